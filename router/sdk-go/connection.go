@@ -1,0 +1,203 @@
+package undb
+
+import (
+	"context"
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/encoding/protowire"
+
+	"undb.io/sdk-go/internal/pb"
+)
+
+const (
+	// A message takes no further request once it has this many requests or bytes.
+	messageRequestsMax  = 256
+	messageBytesSoftMax = 64 << 10
+	queuedMessagesMax   = 256
+	// One timer checks the deadlines of all requests at this interval.
+	expiryInterval = 20 * time.Millisecond
+)
+
+// connection is one Kv.Session stream. Requests that arrive while a message is being sent share the next message.
+type connection struct {
+	stream   grpc.ClientStream
+	cancel   context.CancelFunc
+	hasEnded atomic.Bool
+	wake     chan struct{}
+
+	mu      sync.Mutex
+	nextID  uint64
+	waiting map[uint64]waiter
+	// queue has encoded KvRequests messages. The last one has lastLen requests.
+	queue   []encoded
+	lastLen int
+	// tickets has, by table, the ticket that the store keeps for this stream.
+	tickets    map[uint64]*ticket
+	isExpiring bool
+}
+
+// Whoever removes a waiter from its connection sends exactly one answer to it.
+type waiter struct {
+	answer   chan answer
+	deadline time.Time
+}
+
+type answer struct {
+	response *pb.KvResponse
+	failed   *failure
+}
+
+var answerChannels = sync.Pool{New: func() any { return make(chan answer, 1) }}
+
+func newConnection(stream grpc.ClientStream, cancel context.CancelFunc, clock *clusterClock) *connection {
+	c := &connection{stream: stream, cancel: cancel, wake: make(chan struct{}, 1), waiting: map[uint64]waiter{}, tickets: map[uint64]*ticket{}}
+	go c.send()
+	go c.receive(clock)
+	return c
+}
+
+func (c *connection) call(ctx context.Context, request *pb.KvRequest, shown *ticket, now time.Time, timeout time.Duration) (*pb.KvResponse, *failure) {
+	// A deadline of 0 would mean the store's default.
+	request.Header.DeadlineMs = uint32(max(timeout.Milliseconds(), 1))
+	answers := answerChannels.Get().(chan answer)
+	if failed := c.enqueue(request, shown, waiter{answers, now.Add(timeout)}); failed != nil {
+		return nil, failed
+	}
+	var got answer
+	select {
+	case got = <-answers:
+		answerChannels.Put(answers)
+	case <-ctx.Done():
+		c.mu.Lock()
+		delete(c.waiting, request.GetId())
+		c.mu.Unlock()
+		return nil, &failure{reason: "a store had not answered yet", sent: true}
+	}
+	refusal := got.response.GetError()
+	if refusal == nil {
+		return got.response, got.failed
+	}
+	if refusal.GetLogInAgain() {
+		c.mu.Lock()
+		delete(c.tickets, request.GetHeader().GetTableId())
+		c.mu.Unlock()
+	}
+	return nil, &failure{refusal: refusal}
+}
+
+// enqueue encodes the request at once, so that its caller may reuse the value as soon as the call returns.
+func (c *connection) enqueue(request *pb.KvRequest, shown *ticket, w waiter) *failure {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.hasEnded.Load() {
+		return &failure{reason: "the connection to a store has ended"}
+	}
+	if len(c.queue) >= queuedMessagesMax {
+		return &failure{reason: "too many requests are waiting for a store"}
+	}
+	if table := request.Header.GetTableId(); shown != nil && c.tickets[table] != shown {
+		request.Header.Ticket, c.tickets[table] = shown.signed, shown
+	}
+	c.nextID++
+	request.Id = c.nextID
+	size := request.SizeVT()
+	if len(c.queue) == 0 || c.lastLen == messageRequestsMax || len(c.queue[len(c.queue)-1]) >= messageBytesSoftMax {
+		// The previous message predicts the size of this one.
+		c.queue, c.lastLen = append(c.queue, make(encoded, 0, min((c.lastLen+1)*(size+8), max(size+8, messageBytesSoftMax)))), 0
+	}
+	last := &c.queue[len(c.queue)-1]
+	message := protowire.AppendVarint(protowire.AppendTag(*last, 1, protowire.BytesType), uint64(size))
+	message = slices.Grow(message, size)[:len(message)+size]
+	if _, err := request.MarshalToSizedBufferVT(message); err != nil {
+		return &failure{refusal: &pb.Error{Code: pb.ErrorCode_INVALID_ARGUMENT, Message: err.Error()}}
+	}
+	*last, c.waiting[request.Id] = message, w
+	if c.lastLen++; c.lastLen == 1 {
+		select {
+		case c.wake <- struct{}{}:
+		default:
+		}
+	}
+	if !c.isExpiring {
+		c.isExpiring = true
+		time.AfterFunc(expiryInterval, c.expire)
+	}
+	return nil
+}
+
+func (c *connection) send() {
+	for done := c.stream.Context().Done(); ; {
+		select {
+		case <-c.wake:
+		case <-done:
+			return
+		}
+		// Callers that are ready to run add their requests first.
+		runtime.Gosched()
+		c.mu.Lock()
+		messages := c.queue
+		c.queue = nil
+		c.mu.Unlock()
+		for _, message := range messages {
+			if c.stream.SendMsg(message) != nil {
+				c.cancel()
+				return
+			}
+		}
+	}
+}
+
+func (c *connection) receive(clock *clusterClock) {
+	for {
+		message := &pb.KvResponses{}
+		if err := c.stream.RecvMsg(message); err != nil {
+			c.end(&failure{reason: "the connection to a store was lost: " + err.Error(), sent: true})
+			return
+		}
+		var nowMs uint64
+		for _, response := range message.GetResponses() {
+			nowMs = max(nowMs, response.GetNowMs())
+		}
+		clock.observe(nowMs)
+		c.mu.Lock()
+		for _, response := range message.GetResponses() {
+			if w, ok := c.waiting[response.GetId()]; ok {
+				delete(c.waiting, response.GetId())
+				w.answer <- answer{response: response}
+			}
+		}
+		c.mu.Unlock()
+	}
+}
+
+func (c *connection) expire() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now := time.Now()
+	for id, w := range c.waiting {
+		if !now.Before(w.deadline) {
+			delete(c.waiting, id)
+			w.answer <- answer{failed: &failure{reason: "a store did not answer in time", sent: true, timedOut: true}}
+		}
+	}
+	if c.isExpiring = len(c.waiting) > 0; c.isExpiring {
+		time.AfterFunc(expiryInterval, c.expire)
+	}
+}
+
+func (c *connection) end(failed *failure) {
+	c.cancel()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.hasEnded.Store(true)
+	for _, w := range c.waiting {
+		w.answer <- answer{failed: failed}
+	}
+	clear(c.waiting)
+	c.queue = nil
+}

@@ -1,0 +1,164 @@
+// Command adapter runs the requests of the conformance suite through the Go SDK (e2e/sdks/behaviours.yaml).
+// Its argument is the configuration, and it answers one line of JSON for each line that it reads.
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log"
+	"os"
+	"sync"
+	"time"
+
+	undb "undb.io/sdk-go"
+)
+
+type config struct {
+	Endpoints, Sites []string
+	Token            string
+	CAFile           string `json:"ca_file"`
+	TimeoutMs        int64  `json:"timeout_ms"`
+}
+
+type object = map[string]any
+
+type adapter struct {
+	connect  func() (*undb.Client, error)
+	watchers sync.Map
+}
+
+func main() {
+	var given config
+	if len(os.Args) != 2 || json.Unmarshal([]byte(os.Args[1]), &given) != nil {
+		log.Fatal("usage: adapter CONFIG")
+	}
+	settings := undb.Config{Endpoints: given.Endpoints, Token: given.Token, CAFile: given.CAFile, Timeout: milliseconds(given.TimeoutMs)}
+	for _, site := range given.Sites {
+		settings.Sites = append(settings.Sites, undb.Config{Endpoints: []string{site}})
+	}
+	a := &adapter{connect: sync.OnceValues(func() (*undb.Client, error) { return undb.Connect(context.Background(), settings) })}
+	input, output := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
+	var writing sync.Mutex
+	for input.More() {
+		var r request
+		if err := input.Decode(&r); err != nil {
+			log.Fatal(err)
+		}
+		go func() {
+			response, err := a.run(context.Background(), &r)
+			if err != nil {
+				response = showError(err)
+			}
+			response["id"] = r.ID
+			writing.Lock()
+			defer writing.Unlock()
+			if err := output.Encode(response); err != nil {
+				log.Fatal(err)
+			}
+		}()
+	}
+}
+
+func (a *adapter) run(ctx context.Context, r *request) (object, error) {
+	client, err := a.connect()
+	if err != nil {
+		return nil, err
+	}
+	table, err := client.Table(ctx, r.Table)
+	if err != nil {
+		return nil, err
+	}
+	if r.StaleMs != nil && *r.StaleMs < 0 {
+		table = table.AnyStaleness()
+	} else if r.StaleMs != nil {
+		table = table.Stale(milliseconds(*r.StaleMs))
+	}
+	switch r.Op {
+	case "get":
+		return get(ctx, table, r)
+	case "get_many":
+		records, err := table.GetMany(ctx, each(r.Keys, func(k key) undb.Key { return undb.Key(k) })...)
+		return object{"records": each(records, showRecord)}, err
+	case "write":
+		results, err := table.Write(ctx, each(r.Mutations, mutation.build)...)
+		return object{"results": each(results, showResult)}, err
+	case "write_many":
+		// Each outcome has its own error.
+		outcomes, _ := table.WriteMany(ctx, each(r.Mutations, mutation.build)...)
+		return object{"results": each(outcomes, showOutcome)}, nil
+	case "delete_range":
+		deleted, err := table.DeleteRange(ctx, r.Span.build())
+		return object{"deleted": deleted}, err
+	case "scan":
+		return scan(ctx, table, r)
+	case "watch":
+		return a.watch(ctx, table, r)
+	case "next":
+		return a.next(ctx, r)
+	}
+	return nil, fmt.Errorf("unknown op %q", r.Op)
+}
+
+func get(ctx context.Context, table *undb.Table, r *request) (object, error) {
+	read := table.Get
+	if r.Meta {
+		read = table.Meta
+	}
+	record, err := read(ctx, undb.Key(r.Key))
+	if errors.Is(err, undb.ErrNotFound) {
+		return object{"record": nil}, nil
+	}
+	return object{"record": showRecord(&record)}, err
+}
+
+func scan(ctx context.Context, table *undb.Table, r *request) (object, error) {
+	options := undb.ScanOptions{Span: r.Span.build(), Reverse: r.Reverse, KeysOnly: r.KeysOnly, PageSize: r.PageSize, Cursor: []byte(r.Cursor)}
+	records, response := []object{}, object{"cursor": nil}
+	for page, err := range table.ScanPages(ctx, options) {
+		if err != nil {
+			return nil, err
+		}
+		records = append(records, each(page.Records, func(record undb.Record) object { return showRecord(&record) })...)
+		if r.Pages--; r.Pages == 0 && page.Cursor != nil {
+			response["cursor"] = text(page.Cursor)
+			break
+		}
+	}
+	response["records"] = records
+	return response, nil
+}
+
+func (a *adapter) watch(ctx context.Context, table *undb.Table, r *request) (object, error) {
+	options := undb.WatchOptions{Span: r.Span.build(), FromStart: r.FromStart, Cursor: string(r.Cursor)}
+	if r.FromMs != 0 {
+		options.From = time.UnixMilli(r.FromMs)
+	}
+	watcher, err := table.Watch(ctx, options)
+	if err != nil {
+		return nil, err
+	}
+	a.watchers.Store(r.Name, watcher)
+	return object{"cursor": watcher.Cursor()}, nil
+}
+
+func (a *adapter) next(ctx context.Context, r *request) (response object, err error) {
+	stored, _ := a.watchers.Load(r.Name)
+	watcher := stored.(*undb.Watcher)
+	var events []undb.Event
+	if r.Count == 0 {
+		events, err = watcher.Next(ctx)
+	} else {
+		for event, failure := range watcher.Events(ctx) {
+			if events, err = append(events, event), failure; len(events) == r.Count {
+				break
+			}
+		}
+	}
+	response = object{"events": each(events, showEvent), "cursor": watcher.Cursor()}
+	if watermark := watcher.Watermark(); !watermark.IsZero() {
+		response["watermark_ms"] = watermark.UnixMilli()
+	}
+	return response, err
+}

@@ -1,0 +1,119 @@
+package undb
+
+import (
+	"time"
+
+	"undb.io/sdk-go/internal/keys"
+	"undb.io/sdk-go/internal/pb"
+)
+
+const (
+	keyBytesMax   = 65534
+	valueBytesMax = 16 << 20
+)
+
+// Key identifies a record. Both parts may contain any bytes. Records with the same hash key are always in one shard, ordered by
+// their sort keys.
+type Key struct{ Hash, Sort string }
+
+// K returns a key without a sort key.
+func K(hash string) Key { return Key{Hash: hash} }
+
+func (k Key) encode(hashed bool) (string, error) {
+	key := keys.Encode(hashed, k.Hash, k.Sort)
+	return key, checkSize("bytes of a key (zero bytes count twice)", len(key), keyBytesMax)
+}
+
+// Record is a value and its metadata.
+type Record struct {
+	Key   Key
+	Value []byte
+	// Version changes with every write and is never reused. Pass it to [IfVersion].
+	Version uint64
+	// ExpiresAt is the zero time if the record does not expire.
+	ExpiresAt time.Time
+	// Kind is 0 for a plain value. Other kinds belong to the Redis and HTTP protocols.
+	Kind uint32
+	// Size is the length of the value, even if the value was not read.
+	Size int
+}
+
+func recordOf(key Key, sent *pb.Record) Record {
+	record := Record{Key: key, Value: sent.GetValue(), Version: sent.GetVersion(), Kind: sent.GetKind(), Size: int(sent.GetValueLen())}
+	if at := sent.GetExpireAtMs(); at != 0 {
+		record.ExpiresAt = time.UnixMilli(int64(min(at, 1<<62)))
+	}
+	return record
+}
+
+func optionalRecord(key Key, sent *pb.Record) *Record {
+	if sent == nil {
+		return nil
+	}
+	record := recordOf(key, sent)
+	return &record
+}
+
+// keyedRecord reports false for a key that no client can name, which old stores accepted.
+func keyedRecord(hashed bool, sent *pb.Record) (Record, bool) {
+	hash, sort, ok := keys.Decode(hashed, string(sent.GetKey()))
+	return recordOf(Key{hash, sort}, sent), ok
+}
+
+// Span is a part of a table. The zero value is the whole table.
+type Span struct {
+	needsOrder bool
+	bounds     func(hashed bool) keys.Range
+}
+
+// All returns the whole table. The records of a hash table are in the order of their hashes.
+func All() Span { return Span{} }
+
+// Prefix returns the records whose hash key begins with prefix. It needs a table with range partitioning.
+func Prefix(prefix string) Span {
+	return Span{prefix != "", func(bool) keys.Range { return keys.WithPrefix(keys.Escape(prefix)) }}
+}
+
+// Between returns the records from start inclusive to end exclusive. A zero end means no upper bound. It needs a table with range
+// partitioning.
+func Between(start, end Key) Span {
+	return Span{true, func(bool) keys.Range {
+		bounds := keys.Range{Start: keys.Encode(false, start.Hash, start.Sort)}
+		if end != (Key{}) {
+			bounds.End = keys.Encode(false, end.Hash, end.Sort)
+		}
+		return bounds
+	}}
+}
+
+// Within returns the records of one hash key whose sort key begins with sortPrefix.
+func Within(hash, sortPrefix string) Span {
+	return Span{false, func(hashed bool) keys.Range { return keys.WithPrefix(keys.Encode(hashed, hash, sortPrefix)) }}
+}
+
+// SortBetween returns the records of one hash key with sort keys from start inclusive to end exclusive. An empty end means no
+// upper bound.
+func SortBetween(hash, start, end string) Span {
+	return Span{false, func(hashed bool) keys.Range {
+		bounds := keys.Range{Start: keys.Encode(hashed, hash, start), End: keys.Encode(hashed, hash, end)}
+		if end == "" {
+			bounds.End = keys.WithPrefix(bounds.End).End
+		}
+		return bounds
+	}}
+}
+
+func (s Span) encode(hashed bool) (keys.Range, error) {
+	if s.needsOrder && hashed {
+		return keys.Range{}, newError(pb.ErrorCode_NOT_SUPPORTED,
+			"a hash table has no order between hash keys: use the whole table or one hash key, or a range table")
+	}
+	if s.bounds == nil {
+		return keys.Range{}, nil
+	}
+	return s.bounds(hashed), nil
+}
+
+func rangeToWire(r keys.Range) *pb.KeyRange {
+	return &pb.KeyRange{Start: []byte(r.Start), End: []byte(r.End)}
+}

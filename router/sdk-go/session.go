@@ -1,0 +1,136 @@
+package undb
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"undb.io/sdk-go/internal/pb"
+)
+
+const (
+	// Larger requests use a second connection, so that they do not delay small ones.
+	smallBytesMax = 128 << 10
+	// The most large requests that run at a time on one store.
+	largeRequestsMax = 4
+	// A failed connection is tried again after this time.
+	reconnectPause = 100 * time.Millisecond
+)
+
+// failure says why an attempt has no result.
+type failure struct {
+	// refusal is the store's error. It is nil if the store did not answer.
+	refusal *pb.Error
+	reason  string
+	// sent is set if an unanswered request may have reached the store.
+	sent     bool
+	timedOut bool
+}
+
+func (f *failure) String() string {
+	if f == nil {
+		return "none was made"
+	}
+	if f.refusal != nil {
+		return f.refusal.GetCode().String() + ": " + f.refusal.GetMessage()
+	}
+	return f.reason
+}
+
+// session has the connections to one store at one address.
+type session struct {
+	client       *Client
+	address      string
+	ctx          context.Context
+	close        context.CancelFunc
+	small, large lane
+	largeTurns   chan struct{}
+	breaker      circuitBreaker
+}
+
+// lane is a connection that is opened when it is needed.
+type lane struct {
+	open       atomic.Pointer[connection]
+	connecting singleFlight
+}
+
+func newSession(client *Client, address string) *session {
+	s := &session{client: client, address: address, largeTurns: make(chan struct{}, largeRequestsMax)}
+	s.ctx, s.close = context.WithCancel(client.ctx)
+	return s
+}
+
+// call makes one attempt, which ends after timeout or at the deadline.
+func (s *session) call(ctx context.Context, request *pb.KvRequest, shown *ticket, bytes int, now, deadline time.Time, timeout time.Duration) (*pb.KvResponse, *failure) {
+	lane := &s.small
+	if bytes > smallBytesMax {
+		lane = &s.large
+		if !s.awaitTurn(ctx, deadline) {
+			return nil, &failure{reason: "too many large requests are waiting for " + s.address}
+		}
+		defer func() { <-s.largeTurns }()
+		now = time.Now()
+	}
+	conn := lane.open.Load()
+	if conn == nil || conn.hasEnded.Load() {
+		opening := lane.connecting.start(reconnectPause, func() error { return s.connect(lane, shown) })
+		if err := opening.wait(ctx, earlier(deadline, now.Add(timeout)), s.address); err != nil {
+			return nil, s.connectionFailure(ctx, err, shown)
+		}
+		conn, now = lane.open.Load(), time.Now()
+	}
+	response, failed := conn.call(ctx, request, shown, now, min(timeout, deadline.Sub(now)))
+	if failed == nil || failed.refusal != nil {
+		s.breaker.success()
+	} else if ctx.Err() == nil && time.Now().Before(deadline) {
+		s.breaker.failure()
+	}
+	return response, failed
+}
+
+// awaitTurn gives up after half of the remaining time, because a request that is sent later would probably time out.
+func (s *session) awaitTurn(ctx context.Context, deadline time.Time) bool {
+	ctx, cancel := context.WithTimeout(ctx, time.Until(deadline)/2)
+	defer cancel()
+	select {
+	case s.largeTurns <- struct{}{}:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+func (s *session) connectionFailure(ctx context.Context, err error, shown *ticket) *failure {
+	if errors.Is(err, ErrUnauthenticated) && shown != nil {
+		return &failure{refusal: &pb.Error{Code: pb.ErrorCode_UNAUTHENTICATED, Message: err.Error(), LogInAgain: true}}
+	}
+	if ctx.Err() == nil {
+		s.breaker.failure()
+	}
+	return &failure{reason: err.Error()}
+}
+
+func (s *session) connect(lane *lane, shown *ticket) error {
+	// Another call may have connected since this one looked.
+	if conn := lane.open.Load(); conn != nil && !conn.hasEnded.Load() {
+		return nil
+	}
+	token, err := s.client.bearer(shown)
+	if err != nil {
+		return err
+	}
+	stream, cancel, err := s.client.config.openStream(s.ctx, s.address, "/undb.v1.Kv/Session", token)
+	if err != nil {
+		return err
+	}
+	lane.open.Store(newConnection(stream, cancel, &s.client.clock))
+	return nil
+}
+
+func earlier(a, b time.Time) time.Time {
+	if a.Before(b) {
+		return a
+	}
+	return b
+}

@@ -1,0 +1,131 @@
+package undb
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"undb.io/sdk-go/internal/keys"
+	"undb.io/sdk-go/internal/pb"
+	"undb.io/sdk-go/internal/route"
+)
+
+const (
+	batchLenMax   = 1000
+	batchBytesMax = 8 << 20
+	// How many request ids a write gets if shards refuse them for their time.
+	requestIDsMax = 3
+	// A shard forgets more while its refusal is on the way.
+	forgettingMarginMs = 100
+	// One shard's part of a range deletion can take this long.
+	deleteRangeTimeout = time.Minute
+)
+
+// Write applies up to 1,000 mutations atomically and exactly once, and returns a result for each. Their keys must be in one shard,
+// as keys with the same hash key always are. If a condition does not hold, it returns a [*ConditionError].
+func (t *Table) Write(ctx context.Context, mutations ...Mutation) ([]Result, error) {
+	if err := checkSize("mutations of a batch", len(mutations), batchLenMax); err != nil || len(mutations) == 0 {
+		return nil, err
+	}
+	batch := make([]encodedMutation, len(mutations))
+	for i := range mutations {
+		var err error
+		if batch[i], err = mutations[i].encode(t.hashed()); err != nil {
+			return nil, err
+		}
+	}
+	return t.writeEncoded(ctx, batch)
+}
+
+func (t *Table) writeEncoded(ctx context.Context, batch []encodedMutation) ([]Result, error) {
+	write, bytes := &pb.WriteRequest{Mutations: make([]*pb.Mutation, len(batch))}, 0
+	for i, m := range batch {
+		write.Mutations[i], bytes = m.wire, bytes+m.bytes
+	}
+	if err := checkSize("bytes of a batch", bytes, batchBytesMax); err != nil && len(batch) > 1 {
+		return nil, err
+	}
+	build := func(shard *route.Shard, request *pb.KvRequest) bool {
+		request.Op = &pb.KvRequest_Write{Write: write}
+		return !slices.ContainsFunc(batch, func(m encodedMutation) bool { return !shard.Range.Contains(m.encoded) })
+	}
+	now := time.Now()
+	deadline, rule := t.live.client.deadline(ctx, now), t.sites
+	// Each pass has a new request id. It is repeated only if no attempt with the previous id can have been applied.
+	for ids := 1; ; now = time.Now() {
+		live := t.serving(rule, pb.Consistency_LINEARIZABLE)
+		shard := live.route.Load().Locate(batch[0].encoded).ID
+		id, window := live.requestIDs.take(shard, live.client.clock.nowMs())
+		c := call{live: live, started: now, deadline: deadline, key: batch[0].encoded, build: build, bytes: bytes, id: id}
+		result, err := c.run(ctx)
+		live.requestIDs.finish(id, window)
+		if err == nil {
+			return resultsOf(batch, result.response.GetWrite())
+		}
+		if tooOld := (*tooOldError)(nil); errors.As(err, &tooOld) {
+			if ids++; ids > requestIDsMax {
+				return nil, newError(pb.ErrorCode_TOO_OLD, "this machine's clock and the cluster's differ: %v", err)
+			}
+			live.requestIDs.learnEarliest(shard, tooOld.refusal.GetWatermarkMs()+forgettingMarginMs)
+		} else if err := t.awaitPrimary(ctx, err, &rule, deadline); err != nil {
+			return nil, err
+		}
+	}
+}
+
+func resultsOf(batch []encodedMutation, response *pb.WriteResponse) ([]Result, error) {
+	sent, failed := response.GetResults(), int(response.GetFailed())
+	if response == nil || failed >= len(batch) || (response.GetApplied() && len(sent) != len(batch)) {
+		return nil, newError(pb.ErrorCode_AMBIGUOUS, "a store sent an invalid response")
+	}
+	if !response.GetApplied() {
+		err := &ConditionError{Index: failed}
+		if at := min(failed, len(sent)-1); at >= 0 {
+			err.Current = optionalRecord(batch[failed].key, sent[at].GetPrevious())
+		}
+		return nil, err
+	}
+	results := make([]Result, len(sent))
+	for i, one := range sent {
+		results[i] = Result{one.GetVersion(), one.GetExisted(), one.GetNumber(), optionalRecord(batch[i].key, one.GetPrevious())}
+	}
+	return results, nil
+}
+
+// DeleteRange removes all records of a span, and returns their number. It is not atomic, and is safe to repeat after an error.
+func (t *Table) DeleteRange(ctx context.Context, span Span) (int64, error) {
+	left, err := span.encode(t.hashed())
+	// No encoded key is empty.
+	left.Start = cmp.Or(left.Start, "\x00")
+	var deleted int64
+	for err == nil && !left.Empty() {
+		var result served
+		if result, err = t.deleteFirstShard(ctx, left); err != nil {
+			break
+		}
+		for _, one := range result.response.GetWrite().GetResults() {
+			deleted += one.GetNumber()
+		}
+		if left.Start = result.shard.Range.End; left.Start == "" {
+			break
+		}
+	}
+	return deleted, err
+}
+
+func (t *Table) deleteFirstShard(ctx context.Context, of keys.Range) (served, error) {
+	if _, ok := ctx.Deadline(); !ok {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, max(t.live.client.config.Timeout, deleteRangeTimeout))
+		defer cancel()
+	}
+	build := func(shard *route.Shard, request *pb.KvRequest) bool {
+		op := &pb.Mutation_DeleteRange{DeleteRange: &pb.DeleteRange{End: []byte(of.Intersect(shard.Range).End)}}
+		request.Op = &pb.KvRequest_Write{Write: &pb.WriteRequest{Mutations: []*pb.Mutation{{Key: []byte(of.Start), Op: op}}}}
+		return true
+	}
+	linearizable := &Table{live: t.live, sites: t.sites}
+	return linearizable.repeatable(ctx, call{key: of.Start, build: build}, &linearizable.sites)
+}

@@ -1,0 +1,74 @@
+"""The Python client of UNDB. `undb.aio` has the same API for asyncio.
+
+>>> import undb
+>>> table = undb.Client("127.0.0.1:7384").table("default")
+>>> result = table.put("greeting", "hello")
+>>> table.get("greeting").value
+b'hello'
+"""
+
+from undb import aio
+from undb._client import Client, Table, Watcher
+from undb._errors import (
+    AmbiguousError,
+    ClosedError,
+    ConditionFailedError,
+    CursorExpiredError,
+    FullError,
+    IntegerOverflowError,
+    InvalidArgumentError,
+    NotAnIntegerError,
+    NotPrimaryError,
+    NotSupportedError,
+    PartialWriteError,
+    PermissionDeniedError,
+    QuotaExceededError,
+    TableNotFoundError,
+    TooLargeError,
+    UnauthenticatedError,
+    UnavailableError,
+    UndbError,
+    WrongKindError,
+)
+from undb._mutations import Check, Delete, Expire, Increment, Mutation, Persist, Put
+from undb._types import Event, Key, KeyLike, Page, Record, Result, Span
+
+__all__ = [
+    "AmbiguousError",
+    "Check",
+    "Client",
+    "ClosedError",
+    "ConditionFailedError",
+    "CursorExpiredError",
+    "Delete",
+    "Event",
+    "Expire",
+    "FullError",
+    "Increment",
+    "IntegerOverflowError",
+    "InvalidArgumentError",
+    "Key",
+    "KeyLike",
+    "Mutation",
+    "NotAnIntegerError",
+    "NotPrimaryError",
+    "NotSupportedError",
+    "Page",
+    "PartialWriteError",
+    "PermissionDeniedError",
+    "Persist",
+    "Put",
+    "QuotaExceededError",
+    "Record",
+    "Result",
+    "Span",
+    "Table",
+    "TableNotFoundError",
+    "TooLargeError",
+    "UnauthenticatedError",
+    "UnavailableError",
+    "UndbError",
+    "Watcher",
+    "WrongKindError",
+    "aio",
+]

@@ -1,0 +1,255 @@
+"""The synchronous client."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from datetime import datetime
+from typing import Any, Self, TypeVar, Unpack, cast
+
+import grpc
+
+from undb._errors import ClosedError, UndbError
+from undb._gateways import CHANNEL_OPTIONS, ClientOptions, Gateways
+from undb._mutations import (
+    Delete,
+    Duration,
+    Expire,
+    Increment,
+    IncrementOptions,
+    Mutation,
+    Persist,
+    Put,
+    PutOptions,
+    WriteOptions,
+)
+from undb._operations import CONCURRENT_WRITES_MAX, BaseTable, BaseWatcher, ScanOptions, all_results, by_key
+from undb._retry import Call, CallError, Operation
+from undb._types import Data, Event, KeyLike, Page, Record, Result, Span
+
+T = TypeVar("T")
+
+
+class Client:
+    """A connection to the gRPC gateways of a cluster's proxies. It is safe for concurrent use by threads.
+
+    `endpoints` is HOST:PORT, or several of them to fail over between. A process that forks must create its client
+    after the fork.
+    """
+
+    def __init__(self, endpoints: str | Sequence[str] = "127.0.0.1:7384", **options: Unpack[ClientOptions]) -> None:
+        self._gateways = Gateways(endpoints, options)
+        self._tables: dict[str, Table] = {}
+        self._channels: dict[str, grpc.Channel] = {}
+        self._lock = threading.Lock()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Closes all connections. Calls that are running fail, and writes among them may still be applied."""
+        with self._lock:
+            self._gateways.is_closed = True
+            for channel in self._channels.values():
+                channel.close()
+
+    def table(self, name: str) -> Table:
+        """Returns a table. Nothing is sent until its first call."""
+        if name not in self._tables:
+            self._tables.setdefault(name, Table(self, self._gateways, name))
+        return self._tables[name]
+
+    def _run(self, operation: Operation[T]) -> T:
+        with closing(operation):
+            try:
+                step = next(operation)
+                while True:
+                    try:
+                        result = self._perform(step)
+                    except CallError as failure:
+                        step = operation.throw(failure)
+                    else:
+                        step = operation.send(result)
+            except StopIteration as finished:
+                return cast(T, finished.value)
+
+    def _channel(self, address: str) -> grpc.Channel:
+        with self._lock:
+            if address not in self._channels:
+                credentials = self._gateways.credentials
+                self._channels[address] = (
+                    grpc.secure_channel(address, credentials, CHANNEL_OPTIONS)
+                    if credentials
+                    else grpc.insecure_channel(address, CHANNEL_OPTIONS)
+                )
+            return self._channels[address]
+
+    def _perform(self, step: Call | float) -> Any:
+        if not isinstance(step, Call):
+            return time.sleep(step)
+        channel, metadata = self._channel(step.address), self._gateways.metadata()
+        codecs = (type(step.request).SerializeToString, step.response_type.FromString)
+        try:
+            if not step.is_stream:
+                return channel.unary_unary(step.path, *codecs)(step.request, timeout=step.timeout, metadata=metadata)
+            stream = channel.unary_stream(step.path, *codecs)(step.request, metadata=metadata)
+            # The timeout is only for the first response.
+            timer = threading.Timer(step.timeout, stream.cancel)
+            timer.start()
+            try:
+                return next(stream), stream
+            finally:
+                timer.cancel()
+        except grpc.RpcError as failure:
+            raise CallError.of(step.address, failure) from None
+        except StopIteration:
+            raise CallError.lost(f"the gateway at {step.address} sent no response") from None
+        except ValueError:
+            # gRPC raises this for a channel that another thread has closed.
+            if self._gateways.is_closed:
+                raise CallError.lost("the client is closed") from None
+            raise
+
+
+class Table(BaseTable[Client]):
+    """Reads and writes the records of one table. Reads are linearizable, and writes are applied at most once."""
+
+    def get(self, key: KeyLike) -> Record | None:
+        """Returns a record, or None if there is none."""
+        return self._client._run(self._get(key, no_value=False))
+
+    def meta(self, key: KeyLike) -> Record | None:
+        """Is like `get`, but does not read the value."""
+        return self._client._run(self._get(key, no_value=True))
+
+    def get_many(self, keys: Iterable[KeyLike]) -> list[Record | None]:
+        """Returns the records of `keys` in their order."""
+        return self._client._run(self._get_many(keys))
+
+    def put(self, key: KeyLike, value: Data, **options: Unpack[PutOptions]) -> Result:
+        """Writes a value. Text is stored as UTF-8."""
+        return self._client._run(self._write(Put(key, value, **options)))
+
+    def delete(self, key: KeyLike, **options: Unpack[WriteOptions]) -> Result:
+        """Removes a record. It is not an error if there is none; see `Result.existed`."""
+        return self._client._run(self._write(Delete(key, **options)))
+
+    def increment(self, key: KeyLike, by: int = 1, **options: Unpack[IncrementOptions]) -> int:
+        """Adds to a value that is a decimal integer, and returns the sum."""
+        return (self._client._run(self._write(Increment(key, by, **options)))).number
+
+    def expire(self, key: KeyLike, when: Duration | datetime, **options: Unpack[WriteOptions]) -> bool:
+        """Makes a record expire after a duration, or at a time. Returns False if there is no record."""
+        return (self._client._run(self._write(Expire(key, when, **options)))).existed
+
+    def persist(self, key: KeyLike, **options: Unpack[WriteOptions]) -> bool:
+        """Removes the expiry of a record. Returns False if there is no record."""
+        return (self._client._run(self._write(Persist(key, **options)))).existed
+
+    def batch(self, mutations: Iterable[Mutation]) -> list[Result]:
+        """Applies up to 1,000 mutations atomically. They must be in one shard, which one hash key ensures."""
+        return self._client._run(self._batch(mutations))
+
+    def write_many(self, mutations: Iterable[Mutation]) -> list[Result]:
+        """Applies independent mutations concurrently, and those of one key in order. It is not atomic.
+
+        If any fail, it raises a `PartialWriteError` after all have finished.
+        """
+        outcomes: dict[int, Result | UndbError] = {}
+        groups = deque(by_key(mutations))
+
+        def work() -> None:
+            while True:
+                try:
+                    group = groups.popleft()
+                except IndexError:
+                    return
+                self._client._run(self._write_in_order(group, outcomes))
+
+        with ThreadPoolExecutor(CONCURRENT_WRITES_MAX) as pool:
+            try:
+                for worker in [pool.submit(work) for _ in range(min(len(groups), CONCURRENT_WRITES_MAX))]:
+                    worker.result()
+            finally:
+                # After an interrupt, the workers must start nothing more.
+                groups.clear()
+        return all_results(outcomes)
+
+    def delete_range(self, span: Span) -> int:
+        """Removes all records of a span, and returns their number. It is not atomic, and is safe to repeat."""
+        return self._client._run(self._delete_range(span))
+
+    def scan(self, span: Span | None = None, **options: Unpack[ScanOptions]) -> Iterator[Record]:
+        """Iterates over records in key order. It is not a snapshot, but returns no record twice."""
+        for page in self.scan_pages(span, **options):
+            yield from page.records
+
+    def scan_pages(self, span: Span | None = None, **options: Unpack[ScanOptions]) -> Iterator[Page]:
+        """Is like `scan`, but yields pages with their cursors."""
+        request = self._scan_request(span, options)
+        while True:
+            page = self._client._run(self._scan_page(request))
+            yield page
+            if page.cursor is None:
+                return
+
+    def watch(
+        self,
+        span: Span | None = None,
+        *,
+        from_start: bool = False,
+        since: datetime | None = None,
+        cursor: str | None = None,
+    ) -> Watcher:
+        """Opens a stream of changes. By default, it has the writes that begin after this call has returned.
+
+        The table needs `spec.changes`. `from_start` begins with the current state of every record.
+        """
+        watcher = Watcher(self, span, from_start, since, cursor)
+        self._client._run(watcher._open())
+        return watcher
+
+
+class Watcher(BaseWatcher[Client]):
+    """An open stream of changes, in order for each key. Iterating over it yields events until it is closed."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Event:
+        try:
+            while not self._unread:
+                self._receive()
+        except ClosedError:
+            raise StopIteration from None
+        return self._take(1)[0]
+
+    def next_batch(self) -> list[Event]:
+        """Waits for the next changes. If nothing changes, it returns an empty list about once a second."""
+        if not self._unread:
+            self._receive()
+        return self._take(len(self._unread))
+
+    def _receive(self) -> None:
+        self._client._run(self._ensure_open())
+        try:
+            response = next(self._stream or iter(()), None)
+        except grpc.RpcError:
+            response = None
+        if response is None:
+            self._drop_stream()
+        else:
+            self._accept(response)

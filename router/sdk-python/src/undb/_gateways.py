@@ -1,0 +1,151 @@
+"""What the calls of one client share: its endpoints, credentials, clock and retry budget."""
+
+from __future__ import annotations
+
+import math
+import os
+import random
+import re
+import threading
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TypedDict
+
+import grpc
+
+from undb._errors import invalid
+
+CHANNEL_OPTIONS = [
+    ("grpc.max_receive_message_length", 128 << 20),
+    # Pings find a proxy that has stopped answering.
+    ("grpc.keepalive_time_ms", 2000),
+    ("grpc.keepalive_timeout_ms", 2000),
+    ("grpc.http2.ping_timeout_ms", 2000),
+    ("grpc.http2.max_pings_without_data", 0),
+    ("grpc.initial_reconnect_backoff_ms", 100),
+    ("grpc.max_reconnect_backoff_ms", 1000),
+    # Despite its name, this is the timeout of a connection attempt.
+    ("grpc.min_reconnect_backoff_ms", 2000),
+]
+BACKOFF_MAX = 0.5
+_TOKEN_RELOAD_SECONDS = 1.0
+# A reported time that is earlier by less than this was only delayed on its way.
+_REPORT_DELAY_MAX = 0.2
+
+
+class ClientOptions(TypedDict, total=False):
+    """The keywords of a client."""
+
+    token: str | None
+    """A token of the cluster or of a user."""
+    token_file: str | os.PathLike[str] | None
+    """A file with the token, such as the projected token of a ServiceAccount. It is reloaded every second."""
+    ca_file: str | os.PathLike[str] | None
+    """A PEM file with the cluster's CA. It turns TLS on."""
+    tls: bool
+    """Turns TLS on with the system's CAs."""
+    timeout: float
+    """The seconds for one call, with all its retries. The default is 10."""
+
+
+@dataclass(eq=False)
+class Endpoint:
+    address: str
+    has_answered: bool = False
+
+
+def check_timeout(timeout: float) -> float:
+    if not 0 < timeout < math.inf:
+        raise invalid("a timeout must be a positive number of seconds")
+    return timeout
+
+
+def _read(path: str | os.PathLike[str], what: str) -> bytes:
+    try:
+        return Path(path).read_bytes()
+    except OSError as error:
+        raise invalid(f"cannot read {what}: {error}") from error
+
+
+def _bearer(token: str) -> tuple[tuple[str, str], ...]:
+    if not (token.isascii() and token.isprintable()):
+        raise invalid("the token must be one line of printable ASCII characters")
+    return (("authorization", f"Bearer {token}"),) if token else ()
+
+
+class Gateways:
+    """The client uses one endpoint at a time, and moves to the next when that one fails."""
+
+    def __init__(self, endpoints: str | Sequence[str], options: ClientOptions) -> None:
+        if unknown := options.keys() - ClientOptions.__optional_keys__:
+            raise TypeError(f"Client got an unexpected keyword argument {min(unknown)!r}")
+        addresses = endpoints.split(",") if isinstance(endpoints, str) else endpoints
+        self._endpoints = [Endpoint(address.strip()) for address in addresses]
+        for endpoint in self._endpoints or [Endpoint("")]:
+            parts = re.fullmatch(r"[^/\s]+:([0-9]{1,5})", endpoint.address)
+            if not parts or int(parts[1]) > 65535:
+                raise invalid(f"the endpoint {endpoint.address!r} is not HOST:PORT, as in 127.0.0.1:7384")
+        self.current = random.choice(self._endpoints)
+        self.timeout = check_timeout(options.get("timeout", 10.0))
+        self.is_closed = False
+
+        self.credentials = grpc.ssl_channel_credentials() if options.get("tls") else None
+        if (ca_file := options.get("ca_file")) is not None:
+            if b"-----BEGIN CERTIFICATE-----" not in (ca := _read(ca_file, "ca_file")):
+                raise invalid(f"{ca_file} contains no certificate in PEM format")
+            self.credentials = grpc.ssl_channel_credentials(ca)
+        token, self._token_file = options.get("token"), options.get("token_file")
+        if token and self._token_file is not None:
+            raise invalid("give token or token_file, not both")
+        self._metadata, self._reload_at = _bearer((token or "").strip()), 0.0
+        self.metadata()
+
+        self._lock = threading.Lock()
+        self._offset = time.time() - time.monotonic()
+        self._retries, self._refilled = 100.0, time.monotonic()
+
+    def metadata(self) -> tuple[tuple[str, str], ...]:
+        """A token file can hold several tokens during a rotation, and the first is sent."""
+        if self._token_file is not None and time.monotonic() >= self._reload_at:
+            try:
+                lines = _read(self._token_file, "token_file").decode("utf-8-sig", "replace").strip().splitlines()
+                if not lines:
+                    raise invalid(f"the token file {self._token_file} is empty")
+                self._metadata = _bearer(lines[0].strip())
+            except ValueError:
+                # The file may be in the middle of its replacement.
+                if not self._metadata:
+                    raise
+            self._reload_at = time.monotonic() + _TOKEN_RELOAD_SECONDS
+        return self._metadata
+
+    def leave(self, failed: Endpoint) -> None:
+        """Calls that fail together move on only once."""
+        with self._lock:
+            if self.current is failed:
+                self.current = self._endpoints[(self._endpoints.index(failed) + 1) % len(self._endpoints)]
+
+    def observe_time(self, now_ms: int) -> None:
+        offset = now_ms / 1000 - time.monotonic()
+        if not 0 < self._offset - offset < _REPORT_DELAY_MAX:
+            self._offset = offset
+
+    def now_ms(self) -> int:
+        """Returns the cluster's time, so that idempotency keys do not depend on this machine's clock."""
+        return int((self._offset + time.monotonic()) * 1000)
+
+    def note_success(self) -> None:
+        with self._lock:
+            self._retries += 0.1
+
+    def pace(self, planned: float) -> float:
+        """Allows one retry for every ten successes, and ten more each second. Beyond that, retries slow down."""
+        with self._lock:
+            now = time.monotonic()
+            self._retries, self._refilled = min(self._retries + (now - self._refilled) * 10, 1000.0), now
+            if self._retries < 1:
+                return max(planned, BACKOFF_MAX)
+            self._retries -= 1
+            return planned

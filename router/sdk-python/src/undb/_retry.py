@@ -1,0 +1,224 @@
+"""The retry rules (docs/reference/protocol.md), without I/O.
+
+An operation is a generator. It yields the calls and pauses that it needs, and the synchronous or the asyncio client
+carries them out. A failed call is thrown into the generator as a `CallError`.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import threading
+import time
+import uuid
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Any, TypeAlias, TypeVar
+
+import grpc
+from google.protobuf.message import Message
+
+from undb import _errors as errors
+from undb._gateways import BACKOFF_MAX, Endpoint, Gateways
+from undb.gateway.v1 import gateway_pb2 as pb
+
+T = TypeVar("T")
+
+# A shard remembers the last 128 writes of an id, so no write gets further than this ahead of an unfinished one.
+_WINDOW_LEN = 64
+# A shard gives these errors after it has looked up the key, so they also hold for earlier attempts.
+_SETTLING_CODES = frozenset({"NOT_AN_INTEGER", "OVERFLOW", "WRONG_KIND"})
+_TRANSPORT_REFUSALS = {
+    grpc.StatusCode.UNAUTHENTICATED: "UNAUTHENTICATED",
+    grpc.StatusCode.OUT_OF_RANGE: "TOO_LARGE",
+    grpc.StatusCode.UNIMPLEMENTED: "NOT_SUPPORTED",
+}
+
+
+@dataclass(frozen=True)
+class Call:
+    """One attempt. Its result is the response, or for a stream the first response and the open stream."""
+
+    address: str
+    method: str
+    request: Message
+    timeout: float
+    is_stream: bool
+
+    @property
+    def path(self) -> str:
+        return f"/undb.gateway.v1.Gateway/{self.method}"
+
+    @property
+    def response_type(self) -> Any:
+        return getattr(pb, f"{self.method}Response")
+
+
+Operation: TypeAlias = Generator[Call | float, Any, T]
+"""Yields calls, and pauses in seconds."""
+
+
+class CallError(Exception):
+    """A failed attempt. `is_lost` is set if the gateway did not answer."""
+
+    def __init__(self, error: pb.Error, is_lost: bool = False) -> None:
+        super().__init__(error.message)
+        self.error, self.is_lost = error, is_lost
+
+    @classmethod
+    def lost(cls, reason: str) -> CallError:
+        return cls(pb.Error(code="UNAVAILABLE", kind=pb.Error.KIND_AMBIGUOUS, message=reason), is_lost=True)
+
+    @classmethod
+    def of(cls, address: str, failure: Any) -> CallError:
+        """Converts the `RpcError` of either API."""
+        for name, value in failure.trailing_metadata() or ():
+            if name == "undb-error-bin":
+                return cls(pb.Error.FromString(value))
+        code, details = _TRANSPORT_REFUSALS.get(failure.code()), failure.details()
+        if code is None:
+            return cls.lost(f"the gateway at {address}: {details}")
+        if code == "NOT_SUPPORTED":
+            details = f"{address} is not a gateway; use the `grpc` address of a proxy, which `undb dev` prints"
+        return cls(pb.Error(code=code, kind=pb.Error.KIND_REJECTED, message=details))
+
+
+class Retries:
+    """The state of one call across its attempts."""
+
+    def __init__(self, gateways: Gateways, timeout: float) -> None:
+        self._gateways, self._timeout = gateways, timeout
+        self._deadline = time.monotonic() + timeout
+        self._round = 0
+        self.may_be_applied = False
+
+    def attempt(self, endpoint: Endpoint, method: str, request: Message, is_stream: bool = False) -> Operation[Any]:
+        if self._gateways.is_closed:
+            raise self.final(errors.closed("client"))
+        try:
+            response = yield Call(endpoint.address, method, request, self._deadline - time.monotonic(), is_stream)
+        except CallError as failure:
+            endpoint.has_answered = not failure.is_lost
+            if failure.error.kind != pb.Error.KIND_REJECTED:
+                self._gateways.leave(endpoint)
+            raise
+        endpoint.has_answered = True
+        self._gateways.note_success()
+        return response
+
+    def pause(self, error: pb.Error) -> Operation[None]:
+        """Waits until the next attempt is due, or raises the error that ends the call."""
+        if error.kind in (pb.Error.KIND_REJECTED, pb.Error.KIND_FATAL):
+            raise self.final(errors.from_message(error)) from None
+        backoff = min(0.002 * 2 ** min(self._round, 8), BACKOFF_MAX) * random.uniform(0.5, 1)
+        pause = self._gateways.pace(max(backoff, error.retry_after_ms / 1000))
+        self._round += 1
+        if time.monotonic() + pause < self._deadline:
+            yield pause
+        elif error.code == "QUOTA_EXCEEDED":
+            raise self.final(errors.from_message(error)) from None
+        else:
+            message = f"no answer within {self._timeout:g} s: {error.message}"
+            raise self.final(errors.UnavailableError("DEADLINE_EXCEEDED", message)) from None
+
+    def final(self, error: errors.UndbError) -> errors.UndbError:
+        """A refusal of one attempt says nothing about an earlier one that got no answer."""
+        if self.may_be_applied and error.code not in _SETTLING_CODES:
+            return errors.AmbiguousError("AMBIGUOUS", f"the write may have been applied: {error.message}")
+        return error
+
+
+def repeatable(
+    gateways: Gateways, timeout: float, method: str, request: Message, is_stream: bool = False
+) -> Operation[Any]:
+    """Runs a call that is safe to repeat."""
+    retries = Retries(gateways, timeout)
+    while True:
+        try:
+            return (yield from retries.attempt(gateways.current, method, request, is_stream))
+        except CallError as failure:
+            yield from retries.pause(failure.error)
+
+
+@dataclass
+class _Window:
+    id: str = field(default_factory=lambda: uuid.uuid4().hex)
+    next: int = 0
+    unfinished: set[int] = field(default_factory=set)
+
+
+class IdempotencyKeys:
+    """Hands out the keys of one table's writes."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._windows: list[_Window] = []
+        self._pid = os.getpid()
+        self.link_term: int | None = None
+
+    @contextmanager
+    def take(self, created_ms: int) -> Iterator[pb.IdempotencyKey]:
+        with self._lock:
+            # A forked process must not continue the ids of its parent.
+            if self._pid != os.getpid():
+                self._windows, self._pid = [], os.getpid()
+            with_room = (w for w in self._windows if w.next - min(w.unfinished, default=w.next) < _WINDOW_LEN)
+            if (window := next(with_room, None)) is None:
+                self._windows.append(window := _Window())
+            sequence = window.next
+            window.next += 1
+            window.unfinished.add(sequence)
+        try:
+            yield pb.IdempotencyKey(
+                id=window.id, sequence=sequence % 2**32, created_ms=created_ms, link_term=self.link_term
+            )
+        finally:
+            with self._lock:
+                window.unfinished.remove(sequence)
+
+
+def write(
+    gateways: Gateways, timeout: float, keys: IdempotencyKeys, request: pb.BatchRequest
+) -> Operation[pb.BatchResponse]:
+    """Sends a write. It keeps its idempotency key once any attempt may have been applied."""
+    retries = Retries(gateways, timeout)
+    if keys.link_term is None:
+        described = yield from repeatable(gateways, timeout, "Describe", pb.DescribeRequest(table=request.table))
+        gateways.observe_time(described.now_ms)
+        keys.link_term = described.link_term
+    created_ms, too_old = gateways.now_ms(), 0
+    while True:
+        with keys.take(created_ms) as key:
+            request.idempotency_key.CopyFrom(key)
+            outcome = yield from _write_with_key(gateways, retries, request)
+        if isinstance(outcome, pb.BatchResponse):
+            gateways.observe_time(outcome.now_ms)
+            return outcome
+        created_ms, keys.link_term = outcome.next_key.created_ms, outcome.next_key.link_term
+        too_old += outcome.kind == pb.Error.KIND_REJECTED
+        if retries.may_be_applied or too_old > 4:
+            raise retries.final(errors.from_message(outcome))
+        if outcome.kind == pb.Error.KIND_RETRY:
+            yield from retries.pause(outcome)
+
+
+def _write_with_key(
+    gateways: Gateways, retries: Retries, request: pb.BatchRequest
+) -> Operation[pb.BatchResponse | pb.Error]:
+    """Returns the response, or the error that asks for a new key."""
+    while True:
+        endpoint, is_sent = gateways.current, False
+        try:
+            # A proxy that is down must not make the outcome ambiguous.
+            if not endpoint.has_answered:
+                yield from retries.attempt(endpoint, "Describe", pb.DescribeRequest())
+            is_sent = True
+            response: pb.BatchResponse = yield from retries.attempt(endpoint, "Batch", request)
+            return response
+        except CallError as failure:
+            if failure.error.HasField("next_key"):
+                return failure.error
+            is_refused = failure.error.kind in (pb.Error.KIND_RETRY, pb.Error.KIND_REJECTED, pb.Error.KIND_FATAL)
+            retries.may_be_applied |= is_sent and not is_refused
+            yield from retries.pause(failure.error)

@@ -1,0 +1,265 @@
+"""The asyncio client. It shares its types, mutations and errors with `undb`.
+
+A write that is cancelled may still be applied.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import closing
+from datetime import datetime
+from typing import Any, Self, TypeVar, Unpack, cast
+
+import grpc
+
+from undb._errors import ClosedError, UndbError
+from undb._gateways import CHANNEL_OPTIONS, ClientOptions, Gateways
+from undb._mutations import (
+    Delete,
+    Duration,
+    Expire,
+    Increment,
+    IncrementOptions,
+    Mutation,
+    Persist,
+    Put,
+    PutOptions,
+    WriteOptions,
+)
+from undb._operations import CONCURRENT_WRITES_MAX, BaseTable, BaseWatcher, ScanOptions, all_results, by_key
+from undb._retry import Call, CallError, Operation
+from undb._types import Data, Event, KeyLike, Page, Record, Result, Span
+
+T = TypeVar("T")
+
+__all__ = ["Client", "Table", "Watcher"]
+
+
+def _is_cancelled() -> bool:
+    """gRPC raises CancelledError also in a task that was not cancelled, when its call or channel is closed."""
+    task = asyncio.current_task()
+    return task is None or task.cancelling() > 0
+
+
+class Client:
+    """A connection to the gRPC gateways of a cluster's proxies, for use in one event loop.
+
+    `endpoints` is HOST:PORT, or several of them to fail over between.
+    """
+
+    def __init__(self, endpoints: str | Sequence[str] = "127.0.0.1:7384", **options: Unpack[ClientOptions]) -> None:
+        self._gateways = Gateways(endpoints, options)
+        self._tables: dict[str, Table] = {}
+        self._channels: dict[str, grpc.aio.Channel] = {}
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Closes all connections. Calls that are running fail, and writes among them may still be applied."""
+        self._gateways.is_closed = True
+        for channel in self._channels.values():
+            await channel.close(None)
+
+    def table(self, name: str) -> Table:
+        """Returns a table. Nothing is sent until its first call."""
+        if name not in self._tables:
+            self._tables.setdefault(name, Table(self, self._gateways, name))
+        return self._tables[name]
+
+    async def _run(self, operation: Operation[T]) -> T:
+        with closing(operation):
+            try:
+                step = next(operation)
+                while True:
+                    try:
+                        result = await (self._call(step) if isinstance(step, Call) else asyncio.sleep(step))
+                    except CallError as failure:
+                        step = operation.throw(failure)
+                    else:
+                        step = operation.send(result)
+            except StopIteration as finished:
+                return cast(T, finished.value)
+
+    def _channel(self, address: str) -> grpc.aio.Channel:
+        if address not in self._channels:
+            credentials = self._gateways.credentials
+            self._channels[address] = (
+                grpc.aio.secure_channel(address, credentials, CHANNEL_OPTIONS)
+                if credentials
+                else grpc.aio.insecure_channel(address, CHANNEL_OPTIONS)
+            )
+        return self._channels[address]
+
+    async def _call(self, call: Call) -> Any:
+        channel, metadata = self._channel(call.address), self._gateways.metadata()
+        codecs = (type(call.request).SerializeToString, call.response_type.FromString)
+        try:
+            if not call.is_stream:
+                return await channel.unary_unary(call.path, *codecs)(
+                    call.request, timeout=call.timeout, metadata=metadata
+                )
+            stream = channel.unary_stream(call.path, *codecs)(call.request, metadata=metadata)
+            # The timeout is only for the first response.
+            async with asyncio.timeout(call.timeout):
+                if (first := await stream.read()) is not grpc.aio.EOF:
+                    return first, stream
+        except grpc.RpcError as failure:
+            raise CallError.of(call.address, failure) from None
+        except TimeoutError:
+            pass
+        except asyncio.CancelledError:
+            if _is_cancelled():
+                raise
+        raise CallError.lost(f"the gateway at {call.address} sent no response")
+
+
+class Table(BaseTable[Client]):
+    """Reads and writes the records of one table. Reads are linearizable, and writes are applied at most once."""
+
+    async def get(self, key: KeyLike) -> Record | None:
+        """Returns a record, or None if there is none."""
+        return await self._client._run(self._get(key, no_value=False))
+
+    async def meta(self, key: KeyLike) -> Record | None:
+        """Is like `get`, but does not read the value."""
+        return await self._client._run(self._get(key, no_value=True))
+
+    async def get_many(self, keys: Iterable[KeyLike]) -> list[Record | None]:
+        """Returns the records of `keys` in their order."""
+        return await self._client._run(self._get_many(keys))
+
+    async def put(self, key: KeyLike, value: Data, **options: Unpack[PutOptions]) -> Result:
+        """Writes a value. Text is stored as UTF-8."""
+        return await self._client._run(self._write(Put(key, value, **options)))
+
+    async def delete(self, key: KeyLike, **options: Unpack[WriteOptions]) -> Result:
+        """Removes a record. It is not an error if there is none; see `Result.existed`."""
+        return await self._client._run(self._write(Delete(key, **options)))
+
+    async def increment(self, key: KeyLike, by: int = 1, **options: Unpack[IncrementOptions]) -> int:
+        """Adds to a value that is a decimal integer, and returns the sum."""
+        return (await self._client._run(self._write(Increment(key, by, **options)))).number
+
+    async def expire(self, key: KeyLike, when: Duration | datetime, **options: Unpack[WriteOptions]) -> bool:
+        """Makes a record expire after a duration, or at a time. Returns False if there is no record."""
+        return (await self._client._run(self._write(Expire(key, when, **options)))).existed
+
+    async def persist(self, key: KeyLike, **options: Unpack[WriteOptions]) -> bool:
+        """Removes the expiry of a record. Returns False if there is no record."""
+        return (await self._client._run(self._write(Persist(key, **options)))).existed
+
+    async def batch(self, mutations: Iterable[Mutation]) -> list[Result]:
+        """Applies up to 1,000 mutations atomically. They must be in one shard, which one hash key ensures."""
+        return await self._client._run(self._batch(mutations))
+
+    async def write_many(self, mutations: Iterable[Mutation]) -> list[Result]:
+        """Applies independent mutations concurrently, and those of one key in order. It is not atomic.
+
+        If any fail, it raises a `PartialWriteError` after all have finished.
+        """
+        outcomes: dict[int, Result | UndbError] = {}
+        groups = deque(by_key(mutations))
+
+        async def work() -> None:
+            while groups:
+                await self._client._run(self._write_in_order(groups.popleft(), outcomes))
+
+        await asyncio.gather(*(work() for _ in range(min(len(groups), CONCURRENT_WRITES_MAX))))
+        return all_results(outcomes)
+
+    async def delete_range(self, span: Span) -> int:
+        """Removes all records of a span, and returns their number. It is not atomic, and is safe to repeat."""
+        return await self._client._run(self._delete_range(span))
+
+    async def scan(self, span: Span | None = None, **options: Unpack[ScanOptions]) -> AsyncIterator[Record]:
+        """Iterates over records in key order. It is not a snapshot, but returns no record twice."""
+        async for page in self.scan_pages(span, **options):
+            for record in page.records:
+                yield record
+
+    async def scan_pages(self, span: Span | None = None, **options: Unpack[ScanOptions]) -> AsyncIterator[Page]:
+        """Is like `scan`, but yields pages with their cursors."""
+        request = self._scan_request(span, options)
+        while True:
+            page = await self._client._run(self._scan_page(request))
+            yield page
+            if page.cursor is None:
+                return
+
+    async def watch(
+        self,
+        span: Span | None = None,
+        *,
+        from_start: bool = False,
+        since: datetime | None = None,
+        cursor: str | None = None,
+    ) -> Watcher:
+        """Opens a stream of changes. By default, it has the writes that begin after this call has returned.
+
+        The table needs `spec.changes`. `from_start` begins with the current state of every record.
+        """
+        watcher = Watcher(self, span, from_start, since, cursor)
+        await self._client._run(watcher._open())
+        return watcher
+
+
+class Watcher(BaseWatcher[Client]):
+    """An open stream of changes, in order for each key. `async for` yields events until it is closed.
+
+    Cancelling a wait loses no event.
+    """
+
+    _reading: asyncio.Future[Any] | None = None
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        self.close()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Event:
+        try:
+            while not self._unread:
+                await self._receive()
+        except ClosedError:
+            raise StopAsyncIteration from None
+        return self._take(1)[0]
+
+    async def next_batch(self) -> list[Event]:
+        """Waits for the next changes. If nothing changes, it returns an empty list about once a second."""
+        if not self._unread:
+            await self._receive()
+        return self._take(len(self._unread))
+
+    async def _receive(self) -> None:
+        await self._client._run(self._ensure_open())
+        # Cancelling a read would end the stream, so a read outlives the wait for it.
+        if self._reading is None:
+            self._reading = asyncio.ensure_future(self._read(self._stream))
+        response = await asyncio.shield(self._reading)
+        self._reading = None
+        if response is None:
+            self._drop_stream()
+        else:
+            self._accept(response)
+
+    @staticmethod
+    async def _read(stream: Any) -> Any:
+        try:
+            response = await stream.read()
+        except grpc.RpcError:
+            return None
+        except asyncio.CancelledError:
+            if _is_cancelled():
+                raise
+            return None
+        return None if response is grpc.aio.EOF else response

@@ -1,0 +1,1 @@
+"""Version 1 of the gateway. `router/sdks generate` writes `gateway_pb2`."""

@@ -1,0 +1,526 @@
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+
+DESCRIPTOR: _descriptor.FileDescriptor
+
+class Site(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    SITE_UNSPECIFIED: _ClassVar[Site]
+    SITE_LOCAL: _ClassVar[Site]
+    SITE_PRIMARY: _ClassVar[Site]
+SITE_UNSPECIFIED: Site
+SITE_LOCAL: Site
+SITE_PRIMARY: Site
+
+class Key(_message.Message):
+    __slots__ = ("key", "sort_key")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SORT_KEY_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    sort_key: bytes
+    def __init__(self, key: _Optional[bytes] = ..., sort_key: _Optional[bytes] = ...) -> None: ...
+
+class Record(_message.Message):
+    __slots__ = ("value", "version", "expire_at_ms", "kind", "value_len")
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    EXPIRE_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    VALUE_LEN_FIELD_NUMBER: _ClassVar[int]
+    value: bytes
+    version: int
+    expire_at_ms: int
+    kind: int
+    value_len: int
+    def __init__(self, value: _Optional[bytes] = ..., version: _Optional[int] = ..., expire_at_ms: _Optional[int] = ..., kind: _Optional[int] = ..., value_len: _Optional[int] = ...) -> None: ...
+
+class ReadOptions(_message.Message):
+    __slots__ = ("no_value", "max_staleness_ms", "any_staleness", "site")
+    NO_VALUE_FIELD_NUMBER: _ClassVar[int]
+    MAX_STALENESS_MS_FIELD_NUMBER: _ClassVar[int]
+    ANY_STALENESS_FIELD_NUMBER: _ClassVar[int]
+    SITE_FIELD_NUMBER: _ClassVar[int]
+    no_value: bool
+    max_staleness_ms: int
+    any_staleness: bool
+    site: Site
+    def __init__(self, no_value: bool = ..., max_staleness_ms: _Optional[int] = ..., any_staleness: bool = ..., site: _Optional[_Union[Site, str]] = ...) -> None: ...
+
+class IdempotencyKey(_message.Message):
+    __slots__ = ("id", "created_ms", "sequence", "link_term")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    CREATED_MS_FIELD_NUMBER: _ClassVar[int]
+    SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    LINK_TERM_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    created_ms: int
+    sequence: int
+    link_term: int
+    def __init__(self, id: _Optional[str] = ..., created_ms: _Optional[int] = ..., sequence: _Optional[int] = ..., link_term: _Optional[int] = ...) -> None: ...
+
+class Condition(_message.Message):
+    __slots__ = ("exists", "version", "value")
+    EXISTS_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    exists: bool
+    version: int
+    value: bytes
+    def __init__(self, exists: bool = ..., version: _Optional[int] = ..., value: _Optional[bytes] = ...) -> None: ...
+
+class Expiry(_message.Message):
+    __slots__ = ("ttl_ms", "expire_at_ms", "never", "keep")
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    EXPIRE_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    NEVER_FIELD_NUMBER: _ClassVar[int]
+    KEEP_FIELD_NUMBER: _ClassVar[int]
+    ttl_ms: int
+    expire_at_ms: int
+    never: bool
+    keep: bool
+    def __init__(self, ttl_ms: _Optional[int] = ..., expire_at_ms: _Optional[int] = ..., never: bool = ..., keep: bool = ...) -> None: ...
+
+class Span(_message.Message):
+    __slots__ = ("prefix", "between", "within", "sort_between")
+    class Between(_message.Message):
+        __slots__ = ("start", "end")
+        START_FIELD_NUMBER: _ClassVar[int]
+        END_FIELD_NUMBER: _ClassVar[int]
+        start: Key
+        end: Key
+        def __init__(self, start: _Optional[_Union[Key, _Mapping]] = ..., end: _Optional[_Union[Key, _Mapping]] = ...) -> None: ...
+    class Within(_message.Message):
+        __slots__ = ("key", "sort_key_prefix")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        SORT_KEY_PREFIX_FIELD_NUMBER: _ClassVar[int]
+        key: bytes
+        sort_key_prefix: bytes
+        def __init__(self, key: _Optional[bytes] = ..., sort_key_prefix: _Optional[bytes] = ...) -> None: ...
+    class SortBetween(_message.Message):
+        __slots__ = ("key", "start", "end")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        START_FIELD_NUMBER: _ClassVar[int]
+        END_FIELD_NUMBER: _ClassVar[int]
+        key: bytes
+        start: bytes
+        end: bytes
+        def __init__(self, key: _Optional[bytes] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ...) -> None: ...
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    BETWEEN_FIELD_NUMBER: _ClassVar[int]
+    WITHIN_FIELD_NUMBER: _ClassVar[int]
+    SORT_BETWEEN_FIELD_NUMBER: _ClassVar[int]
+    prefix: bytes
+    between: Span.Between
+    within: Span.Within
+    sort_between: Span.SortBetween
+    def __init__(self, prefix: _Optional[bytes] = ..., between: _Optional[_Union[Span.Between, _Mapping]] = ..., within: _Optional[_Union[Span.Within, _Mapping]] = ..., sort_between: _Optional[_Union[Span.SortBetween, _Mapping]] = ...) -> None: ...
+
+class Error(_message.Message):
+    __slots__ = ("code", "kind", "message", "retry_after_ms", "next_key")
+    class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        KIND_UNSPECIFIED: _ClassVar[Error.Kind]
+        KIND_RETRY: _ClassVar[Error.Kind]
+        KIND_AMBIGUOUS: _ClassVar[Error.Kind]
+        KIND_REJECTED: _ClassVar[Error.Kind]
+        KIND_FATAL: _ClassVar[Error.Kind]
+    KIND_UNSPECIFIED: Error.Kind
+    KIND_RETRY: Error.Kind
+    KIND_AMBIGUOUS: Error.Kind
+    KIND_REJECTED: Error.Kind
+    KIND_FATAL: Error.Kind
+    class NextKey(_message.Message):
+        __slots__ = ("created_ms", "link_term")
+        CREATED_MS_FIELD_NUMBER: _ClassVar[int]
+        LINK_TERM_FIELD_NUMBER: _ClassVar[int]
+        created_ms: int
+        link_term: int
+        def __init__(self, created_ms: _Optional[int] = ..., link_term: _Optional[int] = ...) -> None: ...
+    CODE_FIELD_NUMBER: _ClassVar[int]
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    RETRY_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_KEY_FIELD_NUMBER: _ClassVar[int]
+    code: str
+    kind: Error.Kind
+    message: str
+    retry_after_ms: int
+    next_key: Error.NextKey
+    def __init__(self, code: _Optional[str] = ..., kind: _Optional[_Union[Error.Kind, str]] = ..., message: _Optional[str] = ..., retry_after_ms: _Optional[int] = ..., next_key: _Optional[_Union[Error.NextKey, _Mapping]] = ...) -> None: ...
+
+class DescribeRequest(_message.Message):
+    __slots__ = ("table",)
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    def __init__(self, table: _Optional[str] = ...) -> None: ...
+
+class DescribeResponse(_message.Message):
+    __slots__ = ("cluster_id", "now_ms", "user", "table_id", "ordered", "shards", "hash_tags", "active_active", "link_term")
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    NOW_MS_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
+    TABLE_ID_FIELD_NUMBER: _ClassVar[int]
+    ORDERED_FIELD_NUMBER: _ClassVar[int]
+    SHARDS_FIELD_NUMBER: _ClassVar[int]
+    HASH_TAGS_FIELD_NUMBER: _ClassVar[int]
+    ACTIVE_ACTIVE_FIELD_NUMBER: _ClassVar[int]
+    LINK_TERM_FIELD_NUMBER: _ClassVar[int]
+    cluster_id: str
+    now_ms: int
+    user: str
+    table_id: int
+    ordered: bool
+    shards: int
+    hash_tags: bool
+    active_active: bool
+    link_term: int
+    def __init__(self, cluster_id: _Optional[str] = ..., now_ms: _Optional[int] = ..., user: _Optional[str] = ..., table_id: _Optional[int] = ..., ordered: bool = ..., shards: _Optional[int] = ..., hash_tags: bool = ..., active_active: bool = ..., link_term: _Optional[int] = ...) -> None: ...
+
+class GetRequest(_message.Message):
+    __slots__ = ("table", "key", "sort_key", "options")
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SORT_KEY_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    key: bytes
+    sort_key: bytes
+    options: ReadOptions
+    def __init__(self, table: _Optional[str] = ..., key: _Optional[bytes] = ..., sort_key: _Optional[bytes] = ..., options: _Optional[_Union[ReadOptions, _Mapping]] = ...) -> None: ...
+
+class GetResponse(_message.Message):
+    __slots__ = ("record",)
+    RECORD_FIELD_NUMBER: _ClassVar[int]
+    record: Record
+    def __init__(self, record: _Optional[_Union[Record, _Mapping]] = ...) -> None: ...
+
+class MultiGetRequest(_message.Message):
+    __slots__ = ("table", "keys", "options")
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    keys: _containers.RepeatedCompositeFieldContainer[Key]
+    options: ReadOptions
+    def __init__(self, table: _Optional[str] = ..., keys: _Optional[_Iterable[_Union[Key, _Mapping]]] = ..., options: _Optional[_Union[ReadOptions, _Mapping]] = ...) -> None: ...
+
+class MultiGetResponse(_message.Message):
+    __slots__ = ("results", "snapshot")
+    RESULTS_FIELD_NUMBER: _ClassVar[int]
+    SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
+    results: _containers.RepeatedCompositeFieldContainer[GetResponse]
+    snapshot: bool
+    def __init__(self, results: _Optional[_Iterable[_Union[GetResponse, _Mapping]]] = ..., snapshot: bool = ...) -> None: ...
+
+class StreamGetsRequest(_message.Message):
+    __slots__ = ("table", "options", "gets")
+    class Get(_message.Message):
+        __slots__ = ("id", "key", "sort_key")
+        ID_FIELD_NUMBER: _ClassVar[int]
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        SORT_KEY_FIELD_NUMBER: _ClassVar[int]
+        id: int
+        key: bytes
+        sort_key: bytes
+        def __init__(self, id: _Optional[int] = ..., key: _Optional[bytes] = ..., sort_key: _Optional[bytes] = ...) -> None: ...
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    GETS_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    options: ReadOptions
+    gets: _containers.RepeatedCompositeFieldContainer[StreamGetsRequest.Get]
+    def __init__(self, table: _Optional[str] = ..., options: _Optional[_Union[ReadOptions, _Mapping]] = ..., gets: _Optional[_Iterable[_Union[StreamGetsRequest.Get, _Mapping]]] = ...) -> None: ...
+
+class StreamGetsResponse(_message.Message):
+    __slots__ = ("results",)
+    class Result(_message.Message):
+        __slots__ = ("id", "record", "error", "too_large")
+        ID_FIELD_NUMBER: _ClassVar[int]
+        RECORD_FIELD_NUMBER: _ClassVar[int]
+        ERROR_FIELD_NUMBER: _ClassVar[int]
+        TOO_LARGE_FIELD_NUMBER: _ClassVar[int]
+        id: int
+        record: Record
+        error: Error
+        too_large: bool
+        def __init__(self, id: _Optional[int] = ..., record: _Optional[_Union[Record, _Mapping]] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., too_large: bool = ...) -> None: ...
+    RESULTS_FIELD_NUMBER: _ClassVar[int]
+    results: _containers.RepeatedCompositeFieldContainer[StreamGetsResponse.Result]
+    def __init__(self, results: _Optional[_Iterable[_Union[StreamGetsResponse.Result, _Mapping]]] = ...) -> None: ...
+
+class PutRequest(_message.Message):
+    __slots__ = ("table", "key", "sort_key", "value", "expiry", "condition", "return_previous", "idempotency_key")
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SORT_KEY_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    EXPIRY_FIELD_NUMBER: _ClassVar[int]
+    CONDITION_FIELD_NUMBER: _ClassVar[int]
+    RETURN_PREVIOUS_FIELD_NUMBER: _ClassVar[int]
+    IDEMPOTENCY_KEY_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    key: bytes
+    sort_key: bytes
+    value: bytes
+    expiry: Expiry
+    condition: Condition
+    return_previous: bool
+    idempotency_key: IdempotencyKey
+    def __init__(self, table: _Optional[str] = ..., key: _Optional[bytes] = ..., sort_key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., expiry: _Optional[_Union[Expiry, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., return_previous: bool = ..., idempotency_key: _Optional[_Union[IdempotencyKey, _Mapping]] = ...) -> None: ...
+
+class DeleteRequest(_message.Message):
+    __slots__ = ("table", "key", "sort_key", "condition", "return_previous", "idempotency_key")
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SORT_KEY_FIELD_NUMBER: _ClassVar[int]
+    CONDITION_FIELD_NUMBER: _ClassVar[int]
+    RETURN_PREVIOUS_FIELD_NUMBER: _ClassVar[int]
+    IDEMPOTENCY_KEY_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    key: bytes
+    sort_key: bytes
+    condition: Condition
+    return_previous: bool
+    idempotency_key: IdempotencyKey
+    def __init__(self, table: _Optional[str] = ..., key: _Optional[bytes] = ..., sort_key: _Optional[bytes] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., return_previous: bool = ..., idempotency_key: _Optional[_Union[IdempotencyKey, _Mapping]] = ...) -> None: ...
+
+class IncrementRequest(_message.Message):
+    __slots__ = ("table", "key", "sort_key", "by", "initial", "ttl_ms", "condition", "idempotency_key")
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SORT_KEY_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
+    INITIAL_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    CONDITION_FIELD_NUMBER: _ClassVar[int]
+    IDEMPOTENCY_KEY_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    key: bytes
+    sort_key: bytes
+    by: int
+    initial: int
+    ttl_ms: int
+    condition: Condition
+    idempotency_key: IdempotencyKey
+    def __init__(self, table: _Optional[str] = ..., key: _Optional[bytes] = ..., sort_key: _Optional[bytes] = ..., by: _Optional[int] = ..., initial: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., idempotency_key: _Optional[_Union[IdempotencyKey, _Mapping]] = ...) -> None: ...
+
+class SetExpiryRequest(_message.Message):
+    __slots__ = ("table", "key", "sort_key", "expiry", "condition", "idempotency_key")
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SORT_KEY_FIELD_NUMBER: _ClassVar[int]
+    EXPIRY_FIELD_NUMBER: _ClassVar[int]
+    CONDITION_FIELD_NUMBER: _ClassVar[int]
+    IDEMPOTENCY_KEY_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    key: bytes
+    sort_key: bytes
+    expiry: Expiry
+    condition: Condition
+    idempotency_key: IdempotencyKey
+    def __init__(self, table: _Optional[str] = ..., key: _Optional[bytes] = ..., sort_key: _Optional[bytes] = ..., expiry: _Optional[_Union[Expiry, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., idempotency_key: _Optional[_Union[IdempotencyKey, _Mapping]] = ...) -> None: ...
+
+class MutationResult(_message.Message):
+    __slots__ = ("version", "existed", "number", "previous")
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    EXISTED_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    PREVIOUS_FIELD_NUMBER: _ClassVar[int]
+    version: int
+    existed: bool
+    number: int
+    previous: Record
+    def __init__(self, version: _Optional[int] = ..., existed: bool = ..., number: _Optional[int] = ..., previous: _Optional[_Union[Record, _Mapping]] = ...) -> None: ...
+
+class WriteResponse(_message.Message):
+    __slots__ = ("applied", "result", "current")
+    APPLIED_FIELD_NUMBER: _ClassVar[int]
+    RESULT_FIELD_NUMBER: _ClassVar[int]
+    CURRENT_FIELD_NUMBER: _ClassVar[int]
+    applied: bool
+    result: MutationResult
+    current: Record
+    def __init__(self, applied: bool = ..., result: _Optional[_Union[MutationResult, _Mapping]] = ..., current: _Optional[_Union[Record, _Mapping]] = ...) -> None: ...
+
+class Mutation(_message.Message):
+    __slots__ = ("key", "sort_key", "condition", "return_previous", "local", "put", "delete", "increment", "set_expiry", "check")
+    class Put(_message.Message):
+        __slots__ = ("value", "expiry", "kind")
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        EXPIRY_FIELD_NUMBER: _ClassVar[int]
+        KIND_FIELD_NUMBER: _ClassVar[int]
+        value: bytes
+        expiry: Expiry
+        kind: int
+        def __init__(self, value: _Optional[bytes] = ..., expiry: _Optional[_Union[Expiry, _Mapping]] = ..., kind: _Optional[int] = ...) -> None: ...
+    class Delete(_message.Message):
+        __slots__ = ()
+        def __init__(self) -> None: ...
+    class Increment(_message.Message):
+        __slots__ = ("by", "initial", "ttl_ms")
+        BY_FIELD_NUMBER: _ClassVar[int]
+        INITIAL_FIELD_NUMBER: _ClassVar[int]
+        TTL_MS_FIELD_NUMBER: _ClassVar[int]
+        by: int
+        initial: int
+        ttl_ms: int
+        def __init__(self, by: _Optional[int] = ..., initial: _Optional[int] = ..., ttl_ms: _Optional[int] = ...) -> None: ...
+    class Check(_message.Message):
+        __slots__ = ()
+        def __init__(self) -> None: ...
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    SORT_KEY_FIELD_NUMBER: _ClassVar[int]
+    CONDITION_FIELD_NUMBER: _ClassVar[int]
+    RETURN_PREVIOUS_FIELD_NUMBER: _ClassVar[int]
+    LOCAL_FIELD_NUMBER: _ClassVar[int]
+    PUT_FIELD_NUMBER: _ClassVar[int]
+    DELETE_FIELD_NUMBER: _ClassVar[int]
+    INCREMENT_FIELD_NUMBER: _ClassVar[int]
+    SET_EXPIRY_FIELD_NUMBER: _ClassVar[int]
+    CHECK_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    sort_key: bytes
+    condition: Condition
+    return_previous: bool
+    local: bool
+    put: Mutation.Put
+    delete: Mutation.Delete
+    increment: Mutation.Increment
+    set_expiry: Expiry
+    check: Mutation.Check
+    def __init__(self, key: _Optional[bytes] = ..., sort_key: _Optional[bytes] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., return_previous: bool = ..., local: bool = ..., put: _Optional[_Union[Mutation.Put, _Mapping]] = ..., delete: _Optional[_Union[Mutation.Delete, _Mapping]] = ..., increment: _Optional[_Union[Mutation.Increment, _Mapping]] = ..., set_expiry: _Optional[_Union[Expiry, _Mapping]] = ..., check: _Optional[_Union[Mutation.Check, _Mapping]] = ...) -> None: ...
+
+class BatchRequest(_message.Message):
+    __slots__ = ("table", "mutations", "idempotency_key", "site")
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    MUTATIONS_FIELD_NUMBER: _ClassVar[int]
+    IDEMPOTENCY_KEY_FIELD_NUMBER: _ClassVar[int]
+    SITE_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    mutations: _containers.RepeatedCompositeFieldContainer[Mutation]
+    idempotency_key: IdempotencyKey
+    site: Site
+    def __init__(self, table: _Optional[str] = ..., mutations: _Optional[_Iterable[_Union[Mutation, _Mapping]]] = ..., idempotency_key: _Optional[_Union[IdempotencyKey, _Mapping]] = ..., site: _Optional[_Union[Site, str]] = ...) -> None: ...
+
+class BatchResponse(_message.Message):
+    __slots__ = ("applied", "results", "failed_index", "current", "now_ms")
+    APPLIED_FIELD_NUMBER: _ClassVar[int]
+    RESULTS_FIELD_NUMBER: _ClassVar[int]
+    FAILED_INDEX_FIELD_NUMBER: _ClassVar[int]
+    CURRENT_FIELD_NUMBER: _ClassVar[int]
+    NOW_MS_FIELD_NUMBER: _ClassVar[int]
+    applied: bool
+    results: _containers.RepeatedCompositeFieldContainer[MutationResult]
+    failed_index: int
+    current: Record
+    now_ms: int
+    def __init__(self, applied: bool = ..., results: _Optional[_Iterable[_Union[MutationResult, _Mapping]]] = ..., failed_index: _Optional[int] = ..., current: _Optional[_Union[Record, _Mapping]] = ..., now_ms: _Optional[int] = ...) -> None: ...
+
+class DeleteRangeRequest(_message.Message):
+    __slots__ = ("table", "span", "site")
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    SPAN_FIELD_NUMBER: _ClassVar[int]
+    SITE_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    span: Span
+    site: Site
+    def __init__(self, table: _Optional[str] = ..., span: _Optional[_Union[Span, _Mapping]] = ..., site: _Optional[_Union[Site, str]] = ...) -> None: ...
+
+class DeleteRangeResponse(_message.Message):
+    __slots__ = ("deleted",)
+    DELETED_FIELD_NUMBER: _ClassVar[int]
+    deleted: int
+    def __init__(self, deleted: _Optional[int] = ...) -> None: ...
+
+class ScanRequest(_message.Message):
+    __slots__ = ("table", "span", "options", "reverse", "limit", "page_size", "page_bytes", "cursor")
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    SPAN_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    REVERSE_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
+    PAGE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    span: Span
+    options: ReadOptions
+    reverse: bool
+    limit: int
+    page_size: int
+    page_bytes: int
+    cursor: bytes
+    def __init__(self, table: _Optional[str] = ..., span: _Optional[_Union[Span, _Mapping]] = ..., options: _Optional[_Union[ReadOptions, _Mapping]] = ..., reverse: bool = ..., limit: _Optional[int] = ..., page_size: _Optional[int] = ..., page_bytes: _Optional[int] = ..., cursor: _Optional[bytes] = ...) -> None: ...
+
+class ScanResponse(_message.Message):
+    __slots__ = ("entries", "cursor")
+    class Entry(_message.Message):
+        __slots__ = ("key", "sort_key", "record")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        SORT_KEY_FIELD_NUMBER: _ClassVar[int]
+        RECORD_FIELD_NUMBER: _ClassVar[int]
+        key: bytes
+        sort_key: bytes
+        record: Record
+        def __init__(self, key: _Optional[bytes] = ..., sort_key: _Optional[bytes] = ..., record: _Optional[_Union[Record, _Mapping]] = ...) -> None: ...
+    ENTRIES_FIELD_NUMBER: _ClassVar[int]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
+    entries: _containers.RepeatedCompositeFieldContainer[ScanResponse.Entry]
+    cursor: bytes
+    def __init__(self, entries: _Optional[_Iterable[_Union[ScanResponse.Entry, _Mapping]]] = ..., cursor: _Optional[bytes] = ...) -> None: ...
+
+class WatchRequest(_message.Message):
+    __slots__ = ("table", "span", "from_start", "from_ms", "cursor")
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    SPAN_FIELD_NUMBER: _ClassVar[int]
+    FROM_START_FIELD_NUMBER: _ClassVar[int]
+    FROM_MS_FIELD_NUMBER: _ClassVar[int]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    span: Span
+    from_start: bool
+    from_ms: int
+    cursor: str
+    def __init__(self, table: _Optional[str] = ..., span: _Optional[_Union[Span, _Mapping]] = ..., from_start: bool = ..., from_ms: _Optional[int] = ..., cursor: _Optional[str] = ...) -> None: ...
+
+class WatchResponse(_message.Message):
+    __slots__ = ("events", "cursor", "watermark_ms")
+    class Event(_message.Message):
+        __slots__ = ("type", "key", "sort_key", "record", "position", "time_ms", "coalesced")
+        class Type(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+            __slots__ = ()
+            TYPE_UNSPECIFIED: _ClassVar[WatchResponse.Event.Type]
+            TYPE_PUT: _ClassVar[WatchResponse.Event.Type]
+            TYPE_DELETE: _ClassVar[WatchResponse.Event.Type]
+            TYPE_EXPIRE: _ClassVar[WatchResponse.Event.Type]
+            TYPE_SET_EXPIRY: _ClassVar[WatchResponse.Event.Type]
+        TYPE_UNSPECIFIED: WatchResponse.Event.Type
+        TYPE_PUT: WatchResponse.Event.Type
+        TYPE_DELETE: WatchResponse.Event.Type
+        TYPE_EXPIRE: WatchResponse.Event.Type
+        TYPE_SET_EXPIRY: WatchResponse.Event.Type
+        TYPE_FIELD_NUMBER: _ClassVar[int]
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        SORT_KEY_FIELD_NUMBER: _ClassVar[int]
+        RECORD_FIELD_NUMBER: _ClassVar[int]
+        POSITION_FIELD_NUMBER: _ClassVar[int]
+        TIME_MS_FIELD_NUMBER: _ClassVar[int]
+        COALESCED_FIELD_NUMBER: _ClassVar[int]
+        type: WatchResponse.Event.Type
+        key: bytes
+        sort_key: bytes
+        record: Record
+        position: int
+        time_ms: int
+        coalesced: bool
+        def __init__(self, type: _Optional[_Union[WatchResponse.Event.Type, str]] = ..., key: _Optional[bytes] = ..., sort_key: _Optional[bytes] = ..., record: _Optional[_Union[Record, _Mapping]] = ..., position: _Optional[int] = ..., time_ms: _Optional[int] = ..., coalesced: bool = ...) -> None: ...
+    EVENTS_FIELD_NUMBER: _ClassVar[int]
+    CURSOR_FIELD_NUMBER: _ClassVar[int]
+    WATERMARK_MS_FIELD_NUMBER: _ClassVar[int]
+    events: _containers.RepeatedCompositeFieldContainer[WatchResponse.Event]
+    cursor: str
+    watermark_ms: int
+    def __init__(self, events: _Optional[_Iterable[_Union[WatchResponse.Event, _Mapping]]] = ..., cursor: _Optional[str] = ..., watermark_ms: _Optional[int] = ...) -> None: ...
