@@ -16,7 +16,7 @@ jobs:
         with: {fetch-depth: 0} # the chart tests upgrade from the released charts
       - uses: dtolnay/rust-toolchain@1.95.0
         with: {components: "clippy, rustfmt"}
-      - uses: actions/setup-go@v5 # for the test of Neo4j's Go driver
+      - uses: actions/setup-go@v5 # for the Go SDK, and the test of Neo4j's Go driver
         with: {go-version: "1.26", cache: false}
       - uses: mamba-org/setup-micromamba@v2
         with: {init-shell: none}

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use undb_e2e::case::tenants::loud::{self, LoudArgs};
 use undb_e2e::case::{Case, Failure, Run};
 use undb_e2e::load::{self, LoadArgs, StopArgs};
-use undb_e2e::tool::{self, CompareArgs, PlaceArgs, SpreadArgs};
+use undb_e2e::tool::{self, CompareArgs, GatewayGetArgs, PlaceArgs, SpreadArgs};
 
 /// The long tests of UNDB
 #[derive(Debug, Parser)]
@@ -47,6 +47,8 @@ enum Tool {
     Spread(SpreadArgs),
     /// Compares rows of the package index with what a proxy answers
     RespCompare(CompareArgs),
+    /// Reads one key through a gRPC gateway
+    GatewayGet(GatewayGetArgs),
     /// Waits, so that commands can run in the same Pod
     Wait,
 }
@@ -59,6 +61,7 @@ async fn run_tool(tool: Tool) -> ExitCode {
         Tool::Place(args) => print_result(tool::place(args).await),
         Tool::Spread(args) => print_result(tool::spread(args).await),
         Tool::RespCompare(args) => print_result(tool::compare(args).await),
+        Tool::GatewayGet(args) => print_result(tool::gateway_get(args).await),
         Tool::Wait => {
             tool::wait().await;
             Ok(true)

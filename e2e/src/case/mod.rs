@@ -24,6 +24,7 @@ pub mod moving;
 pub mod recover;
 pub mod redis_diff;
 pub mod redis_suite;
+pub mod sdks;
 pub mod sites;
 pub mod tenants;
 pub mod upgrade;
@@ -81,6 +82,10 @@ pub enum Case {
     Changes,
     /// Links three clusters in network namespaces, 50 ms apart: switchovers with each role killed at each step (a few if --seconds is below 60), partitions, a forced failover, and active-active with skewed clocks. Needs root
     Sites,
+    /// The conformance suite of the Rust, Go and Python clients: a list of behaviours, then a shared workload while leaders and proxies are killed, shards split, the table moves and sites switch over. Needs Go and Python
+    Sdks,
+    /// Installs the Go module and the Python package outside the checkout, imports the Debian package index with each (2,000 packages if --seconds is below 60), and runs the Java, TypeScript, grpcurl and OpenAPI examples
+    SdkExamples,
     /// Wipes all metadata members and one store under load (50 tables, 500 shards; 12 if --seconds is below 60), and recovers from PostgreSQL and the stores. Checks that no acknowledged write is lost
     Recover,
     /// Exercises the safety checks: an automatic freeze, an override, a full restart without the control plane, and a table missing from metadata. Checks that no acknowledged write is lost
@@ -188,6 +193,8 @@ impl Case {
             Case::LostDisk => lost_disk::run(run).await,
             Case::Changes => changes::run(run).await,
             Case::Sites => sites::run(run).await,
+            Case::Sdks => sdks::run(run).await,
+            Case::SdkExamples => sdks::examples::run(run).await,
             Case::Recover => recover::run(run).await,
             Case::Intercept => intercept::run(run).await,
             Case::ColdClients => cold_clients::run(run).await,

@@ -148,12 +148,30 @@ impl Cluster {
     /// Starts one more store, in a cluster without tokens and TLS.
     pub async fn add_store(&mut self, number: u64) -> Result<()> {
         let role = roles::store(&self.addresses, self.dir.path(), number)?;
-        let mut store = process(&binary()?, self.dir.path(), &role)?;
-        store.start()?;
-        store.wait_ready().await?;
+        self.add(&role).await
+    }
+
+    async fn add(&mut self, role: &Role) -> Result<()> {
+        let mut started = process(&binary()?, self.dir.path(), role)?;
+        started.start()?;
+        started.wait_ready().await?;
         self.ports.extend(role.ports());
-        self.processes.push(store);
+        self.processes.push(started);
         Ok(())
+    }
+
+    /// Starts a proxy that serves all tables, and returns the address of its gateway.
+    pub async fn add_gateway(&mut self, name: &str, tls: Option<&Certificates>) -> Result<String> {
+        let (to, gateway) = (
+            Addresses { access: self.addresses.access.clone(), ..Addresses::pick(0)? },
+            super::unused_address()?,
+        );
+        let mut role = if tls.is_some() { roles::proxy_with_tls(&to)? } else { roles::proxy(&to)? };
+        role.name = name.into();
+        role.config += &format!("grpc = {gateway:?}\ntables = [\"*\"]\n");
+        self.tokens.iter().for_each(|tokens| tokens.add_to(&mut role, self.dir.path()));
+        tls.map_or(Ok(()), |tls| tls.add_to(std::slice::from_mut(&mut role), self.dir.path()))?;
+        self.add(&role).await.map(|()| gateway)
     }
 
     /// Starts `router-NAME` and `proxy-NAME` of a router group, without TLS; says where the two serve.
@@ -170,11 +188,7 @@ impl Cluster {
             role.config += &format!("group = {name:?}\n");
             tokens.add_to(&mut role, self.dir.path());
             change(&mut role);
-            let mut started = process(&binary()?, self.dir.path(), &role)?;
-            started.start()?;
-            started.wait_ready().await?;
-            self.ports.extend(role.ports());
-            self.processes.push(started);
+            self.add(&role).await?;
         }
         Ok((to.router, to.resp))
     }
@@ -184,11 +198,7 @@ impl Cluster {
         let mut role = roles::graph(&self.addresses, name)?;
         self.tokens.iter().for_each(|tokens| tokens.add_to(&mut role, self.dir.path()));
         change(&mut role);
-        let mut started = process(&binary()?, self.dir.path(), &role)?;
-        started.start()?;
-        started.wait_ready().await?;
-        self.ports.extend(role.ports());
-        self.processes.push(started);
+        self.add(&role).await?;
         Ok(GraphProxy { bolt: role.listen, http: role.admin })
     }
 

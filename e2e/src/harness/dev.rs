@@ -11,6 +11,7 @@ pub struct Dev {
     pub process: Process,
     endpoint: String,
     resp: String,
+    http: String,
     dir: TempDir,
 }
 
@@ -28,10 +29,10 @@ impl Dev {
         let data = dir.path().join("data").display().to_string();
         let args = ["dev", "--dir", &data, "--api", &endpoint, "--resp", &resp, "--http", &http];
         let args = args.iter().chain(flags).map(|arg| arg.to_string()).collect();
-        let mut process = Process::new("dev", &binary()?, args, dir.path(), Ready::Http(http));
+        let mut process = Process::new("dev", &binary()?, args, dir.path(), Ready::Http(http.clone()));
         process.start()?;
         process.wait_ready().await?;
-        Ok(Dev { process, endpoint, resp, dir })
+        Ok(Dev { process, endpoint, resp, http, dir })
     }
 
     /// Where clients begin.
@@ -42,6 +43,11 @@ impl Dev {
     /// Where Redis clients connect.
     pub fn resp(&self) -> &str {
         &self.resp
+    }
+
+    /// Where HTTP clients connect.
+    pub fn http(&self) -> &str {
+        &self.http
     }
 
     /// Room for a case's own files; goes with it.

@@ -69,7 +69,8 @@ impl Images {
     }
 }
 
-async fn command(program: &str, args: &[&str]) -> Result<()> {
+/// Runs a program that builds or loads an image.
+pub async fn command(program: &str, args: &[&str]) -> Result<()> {
     let mut command = Command::new(program);
     command.args(args);
     must(program, args, run(command, None, BUILD_WAIT).await?).map(|_| ())

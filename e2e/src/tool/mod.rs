@@ -1,6 +1,7 @@
 //! What the cases run inside a Pod beside the load: placing replicas, comparing rows, waiting.
 
 mod compare;
+mod gateway;
 mod place;
 
 use std::path::PathBuf;
@@ -9,6 +10,7 @@ use undb_runtime::Shutdown;
 use undb_sdk::{Options, TlsFiles};
 
 pub use compare::{CompareArgs, compare};
+pub use gateway::{GatewayGetArgs, gateway_get};
 pub use place::{PlaceArgs, SpreadArgs, place, spread};
 
 /// How to reach the cluster.

@@ -18,8 +18,8 @@ const CASE: &str = "move";
 const SHAPE: Shape = Shape { members: 1, stores: 6, tokens: None, descriptors: None };
 const TABLE: &str = "moving";
 /// Names of StoreClusters, and of their engines.
-const OLD: &str = "sled";
-const NEW: &str = "separated";
+pub(super) const OLD: &str = "sled";
+pub(super) const NEW: &str = "separated";
 const FACTOR: u64 = 3;
 /// Of --seconds, the full size takes so many; with fewer the table is smaller, and latencies are only printed.
 pub(super) const FULL_SECONDS: u64 = 60;
@@ -87,7 +87,7 @@ async fn work(cluster: &mut Cluster, run: Run) -> Result<String, Failure> {
 }
 
 /// The first half of the stores is of `OLD`, the second of `NEW`. Gives the names of the processes by their addresses too.
-async fn start(
+pub(super) async fn start(
     shape: Shape,
     network: Option<&Network>,
 ) -> Result<(Cluster, BTreeMap<String, String>), Failure> {
@@ -131,7 +131,7 @@ pub(super) async fn objects(admin: &Admin, kind: &str, table: &str) -> Result<Ve
 }
 
 /// The status of the table's last migration.
-async fn status(admin: &Admin, table: &str) -> Result<Value, Failure> {
+pub(super) async fn status(admin: &Admin, table: &str) -> Result<Value, Failure> {
     let status = objects(admin, "migrations", table).await?.pop().unwrap_or_default()["status"].take();
     match status["phase"] == "Halted" {
         true => Err(Failure::Found(format!("the move has halted: {}", status["reason"]))),
@@ -162,7 +162,7 @@ async fn wait_until_over(admin: &Admin, case: &str, table: &str) -> Result<Value
 }
 
 /// The Table says that it belongs there, and every replica is there, with that engine.
-async fn check_arrived(admin: &Admin, table: &str, class: &str) -> Result<(), Failure> {
+pub(super) async fn check_arrived(admin: &Admin, table: &str, class: &str) -> Result<(), Failure> {
     let stores = objects(admin, "stores", "").await?;
     let is_there = |replica: &Value| {
         let store =

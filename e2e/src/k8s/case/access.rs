@@ -46,12 +46,20 @@ async fn play(stage: &Stage) -> Result<String, Failure> {
     let admin = steps.step("start the application", start(stage)).await?;
     steps.step("its ServiceAccount opens its table and no other", by_account(stage)).await?;
     steps.step("so does its Secret, through Redis", by_secret(stage)).await?;
+    steps.step("and through the gRPC gateway", through_gateway(stage)).await?;
+    let pod = application(stage, &first(stage.nodes().await?)?);
+    steps
+        .step(
+            "a Go application logs in with its ServiceAccount",
+            super::go_app::run(stage, pod, OWN, OTHERS[0]),
+        )
+        .await?;
     steps.step("its tenant has its own Router", own_router(stage, &admin)).await?;
     let (open, anew) = steps.step("delete the policy", withdraw(stage)).await?;
     steps.step("delete it while no operator runs", withdraw_later(stage)).await?;
     steps.step("delete Router and Tenant", delete(stage, &admin)).await?;
     Ok(format!(
-        "its table and no other, by ServiceAccount and by Secret; served by its own Router alone; after `kubectl delete` an \
+        "its table and no other, by ServiceAccount (also from Go and through the gateway) and by Secret; served by its own Router alone; after `kubectl delete` an \
          open Redis connection was refused in {:.1} s, the ServiceAccount in {:.1} s",
         open.as_secs_f64(),
         anew.as_secs_f64()
@@ -165,6 +173,18 @@ async fn by_secret(stage: &Stage) -> Result<(), Failure> {
         is_refused(stage, &format!("{} --table {table} GET k", resp()), "NOPERM").await?;
     }
     Ok(())
+}
+
+async fn through_gateway(stage: &Stage) -> Result<(), Failure> {
+    let (gateway, token_file) = (format!("{TENANT}-proxy:7384"), format!("{TOKENS}/token"));
+    let get = |table| ["exec", APP, "--", "/e2e", "gateway-get", &gateway, &token_file, table, "k"];
+    let (own, other) = (stage.kube.kubectl(&get(OWN)).await?, stage.kube.try_kubectl(&get(OTHERS[0])).await?);
+    match own.trim() == OWN && other.err.contains("PERMISSION_DENIED") {
+        true => Ok(()),
+        false => {
+            Err(found(format!("the gateway said {own:?} of its table, and {:?} of another", other.text())))
+        }
+    }
 }
 
 /// Without the Router of everybody a new client of the cluster finds no route; one of the tenant does.

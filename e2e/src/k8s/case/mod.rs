@@ -6,6 +6,7 @@ pub mod changes;
 pub mod control;
 pub mod data;
 pub mod gate;
+mod go_app;
 pub mod graph;
 pub mod install;
 pub mod lifecycle;

@@ -1,0 +1,170 @@
+"""Runs the requests of the conformance suite through the Python client: adapter.py sync|asyncio CONFIG."""
+
+import asyncio
+import inspect
+import json
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime, timedelta
+
+import undb
+
+EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+ERRORS = {
+    undb.AmbiguousError: "AMBIGUOUS",
+    undb.ConditionFailedError: "CONDITION_FAILED",
+    undb.CursorExpiredError: "CURSOR_EXPIRED",
+    undb.IntegerOverflowError: "OVERFLOW",
+    undb.InvalidArgumentError: "INVALID_ARGUMENT",
+    undb.NotAnIntegerError: "NOT_AN_INTEGER",
+    undb.NotSupportedError: "NOT_SUPPORTED",
+    undb.PermissionDeniedError: "PERMISSION_DENIED",
+    undb.TableNotFoundError: "TABLE_NOT_FOUND",
+    undb.TooLargeError: "TOO_LARGE",
+    undb.UnauthenticatedError: "UNAUTHENTICATED",
+    undb.UnavailableError: "UNAVAILABLE",
+}
+
+
+def data(text):
+    return None if text is None else text.encode("latin-1")
+
+
+def text(data):
+    return None if data is None else data.decode("latin-1")
+
+
+def key(written):
+    return data(written) if isinstance(written, str) else tuple(map(data, written))
+
+
+def time(ms):
+    return None if ms is None else EPOCH + timedelta(milliseconds=ms)
+
+
+def ms(time):
+    return None if time is None else (time - EPOCH) // timedelta(milliseconds=1)
+
+
+def span(request):
+    for name, bounds in request.get("span", {}).items():
+        return getattr(undb.Span, name)(*map(key, [bounds] if name == "prefix" else bounds))
+    return undb.Span.all()
+
+
+def mutation(m):
+    options = {
+        name: m[name] for name in ("if_exists", "if_version", "return_previous", "initial", "keep_ttl") if name in m
+    }
+    if "if_value" in m:
+        options["if_value"] = data(m["if_value"])
+    ttl, repeat = m.get("ttl_ms") and m["ttl_ms"] / 1000, m.get("repeat", 1)
+    match m["op"]:
+        case "put":
+            return undb.Put(
+                key(m["key"]), data(m["value"]) * repeat, ttl=ttl, expire_at=time(m.get("expire_at_ms")), **options
+            )
+        case "increment":
+            return undb.Increment(key(m["key"]), m["by"], ttl=ttl, **options)
+        case "expire":
+            return undb.Expire(key(m["key"]), ttl or time(m["expire_at_ms"]), **options)
+        case op:
+            return getattr(undb, op.title())(key(m["key"]) * repeat, **options)
+
+
+def record(r):
+    if r is None:
+        return None
+    shown = {"key": list(map(text, r.key)), "value": text(r.value[:100]), "length": len(r.value), "size": r.size}
+    return shown | {"version": r.version, "expire_at_ms": ms(r.expires_at) or 0}
+
+
+def outcome(o):
+    if isinstance(o, undb.Result):
+        return {"version": o.version, "existed": o.existed, "number": o.number, "previous": record(o.previous)}
+    failed = {"error": ERRORS.get(type(o), "OTHER"), "message": repr(o)}
+    if isinstance(o, undb.ConditionFailedError):
+        failed |= {"index": o.index, "current": record(o.current)}
+    return failed
+
+
+class Adapter:
+    def __init__(self, api, config):
+        self.is_async = api == "asyncio"
+        client = undb.aio.Client if self.is_async else undb.Client
+        options = {"token": config["token"], "ca_file": config["ca_file"], "timeout": config["timeout_ms"] / 1000}
+        self.client = client(config["gateways"], **options)
+        self.watchers = {}
+
+    async def call(self, function, *args, **keywords):
+        if inspect.iscoroutinefunction(function):
+            return await function(*args, **keywords)
+        return await asyncio.to_thread(function, *args, **keywords)
+
+    async def scan(self, table, r):
+        options = {name: r[name] for name in ("reverse", "keys_only", "page_size") if name in r}
+        pages = table.scan_pages(span(r), cursor=data(r.get("cursor")), **options)
+        records, left = [], r.get("pages", -1)
+        while True:
+            page = await (anext(pages) if self.is_async else self.call(next, pages))
+            records, left = records + page.records, left - 1
+            if page.cursor is None or left == 0:
+                return {"records": list(map(record, records)), "cursor": text(page.cursor)}
+
+    async def next(self, r):
+        watcher = self.watchers[r["name"]]
+        events = [] if r.get("count") else await self.call(watcher.next_batch)
+        while len(events) < r.get("count", 0):
+            events.append(await (anext(watcher) if self.is_async else self.call(next, watcher)))
+        shown = [record(event.record) | {"type": event.type, "coalesced": event.coalesced} for event in events]
+        return {"events": shown, "cursor": watcher.cursor, "watermark_ms": ms(watcher.watermark)}
+
+    async def run(self, r):
+        table = self.client.table(r["table"])
+        if "stale_ms" in r:
+            table = table.stale("any" if r["stale_ms"] < 0 else r["stale_ms"] / 1000)
+        match r["op"]:
+            case "get":
+                return {"record": record(await self.call(table.meta if r.get("meta") else table.get, key(r["key"])))}
+            case "get_many":
+                return {"records": list(map(record, await self.call(table.get_many, map(key, r["keys"]))))}
+            case "write":
+                return {"results": list(map(outcome, await self.call(table.batch, map(mutation, r["mutations"]))))}
+            case "write_many":
+                try:
+                    outcomes = await self.call(table.write_many, map(mutation, r["mutations"]))
+                except undb.PartialWriteError as partial:
+                    outcomes = partial.outcomes
+                return {"results": list(map(outcome, outcomes))}
+            case "delete_range":
+                return {"deleted": await self.call(table.delete_range, span(r))}
+            case "scan":
+                return await self.scan(table, r)
+            case "watch":
+                start = {
+                    "from_start": r.get("from_start", False),
+                    "since": time(r.get("from_ms")),
+                    "cursor": r.get("cursor"),
+                }
+                self.watchers[r["name"]] = await self.call(table.watch, span(r), **start)
+                return {"cursor": self.watchers[r["name"]].cursor}
+            case "next":
+                return await self.next(r)
+
+    async def answer(self, request):
+        try:
+            response = await self.run(request)
+        except Exception as error:
+            response = outcome(error)
+        print(json.dumps(response | {"id": request["id"]}), flush=True)
+
+
+async def main():
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(32))
+    adapter = Adapter(sys.argv[1], json.loads(sys.argv[2]))
+    async with asyncio.TaskGroup() as running:
+        while line := await asyncio.to_thread(sys.stdin.readline):
+            running.create_task(adapter.answer(json.loads(line)))
+
+
+asyncio.run(main())

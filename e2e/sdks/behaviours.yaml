@@ -1,0 +1,188 @@
+# What every UNDB client must do (docs/reference/protocol.md). `e2e/run sdks` plays each behaviour through each client's adapter.
+#
+# A step is a request to the adapter, and `expect` is a part of its response. Lists must match in length. A text is bytes, one for
+# each character. A key is a hash key, or [hash key, sort key]. "=name" captures a value, "$name" uses it, and "*" matches
+# anything but null. A response has the first 100 bytes of a value, and `repeat` multiplies a value or key.
+#
+# Each behaviour starts with an empty table, `hashed` (four shards) or `ordered` (split at f, m and t). With `as: user`, the client
+# may write keys that begin with "own", and read those that begin with "shared".
+
+- name: a value is read back until it is deleted
+  table: hashed
+  steps:
+    - {op: get, key: a, expect: {record: null}}
+    - {op: write, mutations: [{op: put, key: a, value: one}], expect: {results: [{existed: false, version: =v1}]}}
+    - {op: get, key: a, expect: {record: {value: one, version: $v1, size: 3, expire_at_ms: 0}}}
+    - {op: get, key: a, meta: true, expect: {record: {value: "", version: $v1, size: 3}}}
+    - {op: write, mutations: [{op: put, key: a, value: "", return_previous: true}], expect: {results: [{existed: true, previous: {value: one}}]}}
+    - {op: get, key: a, expect: {record: {value: "", size: 0}}}
+    - {op: write, mutations: [{op: delete, key: a}], expect: {results: [{existed: true, version: 0}]}}
+    - {op: write, mutations: [{op: delete, key: a}], expect: {results: [{existed: false}]}}
+    - {op: get, key: a, expect: {record: null}}
+
+- name: keys and values are any bytes
+  table: ordered
+  steps:
+    - op: write_many
+      mutations:
+        - {op: put, key: "a\0", value: "\0\xff"}
+        - {op: put, key: [a, "\0"], value: sorted}
+        - {op: put, key: "", value: empty}
+        - {op: put, key: "\xff\xff", value: last}
+    - {op: scan, expect: {records: [{key: ["", ""]}, {key: [a, "\0"]}, {key: ["a\0", ""], value: "\0\xff"}, {key: ["\xff\xff", ""]}]}}
+    - {op: scan, span: {prefix: "a\0"}, expect: {records: [{value: "\0\xff"}]}}
+    - {op: scan, span: {prefix: "\xff"}, expect: {records: [{value: last}]}}
+
+- name: a failed condition changes nothing and reports the record
+  table: hashed
+  steps:
+    - {op: write, mutations: [{op: put, key: a, value: x, if_exists: true}], expect: {error: CONDITION_FAILED, index: 0, current: null}}
+    - {op: write, mutations: [{op: put, key: a, value: one, if_exists: false}], expect: {results: [{version: =v1}]}}
+    - {op: write, mutations: [{op: put, key: a, value: x, if_exists: false}], expect: {error: CONDITION_FAILED, current: {version: $v1, value: ""}}}
+    - {op: write, mutations: [{op: put, key: a, value: two, if_version: $v1}], expect: {results: [{version: =v2}]}}
+    - {op: write, mutations: [{op: delete, key: a, if_version: $v1, return_previous: true}], expect: {error: CONDITION_FAILED, current: {value: two}}}
+    - {op: write, mutations: [{op: put, key: a, value: x, if_value: ""}], expect: {error: CONDITION_FAILED}}
+    - {op: write, mutations: [{op: put, key: b, value: x, if_version: 0}], expect: {error: CONDITION_FAILED}}
+    - {op: write, mutations: [{op: put, key: a, value: three, if_value: two}]}
+    - {op: get, key: a, expect: {record: {value: three}}}
+
+- name: a batch is atomic
+  table: ordered
+  steps:
+    - {op: write, mutations: [{op: put, key: [u, name], value: Ada}, {op: increment, key: [u, visits], by: 2}], expect: {results: ["*", {number: 2}]}}
+    - op: write
+      mutations: [{op: increment, key: [u, visits], by: 1}, {op: check, key: [u, name], if_value: Bob}]
+      expect: {error: CONDITION_FAILED, index: 1, current: {key: [u, name]}}
+    - {op: write, mutations: [{op: delete, key: [u, visits]}, {op: increment, key: [u, name], by: 1}], expect: {error: NOT_AN_INTEGER}}
+    - {op: write, mutations: [{op: put, key: a, value: x}, {op: put, key: z, value: x}], expect: {error: INVALID_ARGUMENT}}
+    - {op: scan, expect: {records: [{value: Ada}, {value: "2"}]}}
+    - {op: write, mutations: [], expect: {results: []}}
+
+- name: an increment is exact over all 64 bits
+  table: hashed
+  steps:
+    - {op: write, mutations: [{op: increment, key: n, by: -3, initial: 10}], expect: {results: [{number: 7}]}}
+    - {op: write, mutations: [{op: increment, key: n, by: 9223372036854775800}], expect: {results: [{number: 9223372036854775807}]}}
+    - {op: write, mutations: [{op: increment, key: n, by: 1}], expect: {error: OVERFLOW}}
+    - {op: get, key: n, expect: {record: {value: "9223372036854775807"}}}
+
+- name: an expiry can be set, kept and removed
+  table: hashed
+  steps:
+    - {op: write, mutations: [{op: put, key: a, value: x, expire_at_ms: 4102444800000}]}
+    - {op: write, mutations: [{op: put, key: a, value: y, keep_ttl: true}]}
+    - {op: get, key: a, expect: {record: {value: y, expire_at_ms: 4102444800000}}}
+    - {op: write, mutations: [{op: persist, key: a}], expect: {results: [{existed: true}]}}
+    - {op: get, key: a, expect: {record: {expire_at_ms: 0}}}
+    - {op: write, mutations: [{op: expire, key: missing, ttl_ms: 1000}], expect: {results: [{existed: false}]}}
+    - op: write_many
+      mutations: [{op: expire, key: a, ttl_ms: 1}, {op: put, key: b, value: x, ttl_ms: 1}, {op: increment, key: c, by: 1, ttl_ms: 1}]
+    - {op: get_many, keys: [a, b, c], eventually: true, expect: {records: [null, null, null]}}
+
+- name: many keys are split by shard, and each mutation has its own result
+  table: ordered
+  steps:
+    - op: write_many
+      mutations:
+        - {op: put, key: a, value: first}
+        - {op: put, key: z, value: last}
+        - {op: put, key: a, value: second}
+        - {op: increment, key: z, by: 1}
+        - {op: put, key: g, value: x, if_exists: true}
+        - {op: increment, key: n, by: 5}
+      expect: {results: [{existed: false}, {existed: false}, {existed: true}, {error: NOT_AN_INTEGER}, {error: CONDITION_FAILED}, {number: 5}]}
+    - {op: get_many, keys: [z, g, a, z], expect: {records: [{value: last}, null, {value: second}, {value: last}]}}
+    - {op: get_many, keys: [], expect: {records: []}}
+
+- name: a scan crosses shards in both directions, and resumes from a cursor
+  table: ordered
+  steps:
+    - op: write_many
+      mutations: [{op: put, key: a, value: "1"}, {op: put, key: b, value: "2"}, {op: put, key: m, value: "3"}, {op: put, key: z, value: "4"}]
+    - {op: scan, page_size: 1, expect: {records: [{value: "1"}, {value: "2"}, {value: "3"}, {value: "4"}], cursor: null}}
+    - {op: scan, reverse: true, page_size: 3, expect: {records: [{value: "4"}, {value: "3"}, {value: "2"}, {value: "1"}]}}
+    - {op: scan, span: {between: [b, z]}, keys_only: true, expect: {records: [{key: [b, ""], value: "", size: 1}, {key: [m, ""]}]}}
+    - {op: scan, span: {between: [f, m]}, reverse: true, expect: {records: []}}
+    - {op: scan, span: {between: [z, a]}, expect: {records: []}}
+    - {op: scan, page_size: 1, pages: 1, expect: {records: [{value: "1"}], cursor: =next}}
+    - {op: scan, cursor: $next, expect: {records: [{value: "2"}, {value: "3"}, {value: "4"}]}}
+    - {op: scan, reverse: true, page_size: 1, pages: 2, expect: {records: [{value: "4"}, {value: "3"}], cursor: =previous}}
+    - {op: scan, reverse: true, cursor: $previous, expect: {records: [{value: "2"}, {value: "1"}]}}
+    - {op: delete_range, span: {between: [b, z]}, expect: {deleted: 2}}
+    - {op: delete_range, expect: {deleted: 2}}
+
+- name: a hash table is ordered only within a hash key
+  table: hashed
+  steps:
+    - op: write_many
+      mutations: [{op: put, key: [u, b1], value: "2"}, {op: put, key: [u, a], value: "1"}, {op: put, key: [u, b2], value: "3"}, {op: put, key: uu, value: x}]
+    - {op: scan, span: {within: [u, ""]}, expect: {records: [{value: "1"}, {value: "2"}, {value: "3"}]}}
+    - {op: scan, span: {within: [u, b]}, reverse: true, expect: {records: [{value: "3"}, {value: "2"}]}}
+    - {op: scan, span: {sort_between: [u, a, b2]}, expect: {records: [{value: "1"}, {value: "2"}]}}
+    - {op: scan, span: {prefix: u}, expect: {error: NOT_SUPPORTED}}
+    - {op: scan, expect: {records: ["*", "*", "*", "*"]}}
+
+- name: stale reads see a write eventually
+  table: hashed
+  steps:
+    - {op: write, mutations: [{op: put, key: a, value: x}]}
+    - {op: get, key: a, stale_ms: 0, expect: {record: {value: x}}}
+    - {op: get, key: a, stale_ms: -1, eventually: true, expect: {record: {value: x}}}
+    - {op: scan, stale_ms: 0, expect: {records: [{value: x}]}}
+
+- name: large values pass, and the limits are errors
+  table: hashed
+  steps:
+    - {op: write, mutations: [{op: put, key: a, value: "0123456789", repeat: 500000}]}
+    - {op: get, key: a, expect: {record: {size: 5000000, length: 5000000}}}
+    - {op: get, key: b, expect: {record: null}}
+    - {op: write, mutations: [{op: put, key: a, value: x, repeat: 16777217}], expect: {error: TOO_LARGE}}
+    - {op: write, mutations: [{op: delete, key: k, repeat: 65535}], expect: {error: TOO_LARGE}}
+    - {op: get, table: t-missing, key: a, expect: {error: TABLE_NOT_FOUND}}
+
+- name: a watch reports each change once, and resumes from its cursor
+  table: ordered
+  steps:
+    - {op: write, mutations: [{op: put, key: w0, value: before}]}
+    - {op: watch, name: live, span: {prefix: w}}
+    - {op: write, mutations: [{op: put, key: x, value: outside}]}
+    - {op: write, mutations: [{op: increment, key: w1, by: 4}], expect: {results: [{version: =v1}]}}
+    - {op: next, name: live, count: 1, expect: {events: [{type: put, key: [w1, ""], value: "4", version: $v1}], cursor: =cursor}}
+    - {op: write, mutations: [{op: expire, key: w1, expire_at_ms: 4102444800000}]}
+    - {op: next, name: live, count: 1, expect: {events: [{type: set_expiry, expire_at_ms: 4102444800000}]}}
+    - {op: write, mutations: [{op: delete, key: w1}]}
+    - {op: next, name: live, count: 1, expect: {events: [{type: delete, key: [w1, ""]}]}}
+    - {op: next, name: live, eventually: true, expect: {events: [], watermark_ms: "*"}}
+    - {op: watch, name: resumed, span: {prefix: w}, cursor: $cursor}
+    - {op: next, name: resumed, count: 2, expect: {events: [{type: set_expiry}, {type: delete}]}}
+    - {op: watch, name: all, span: {prefix: w0}, from_start: true}
+    - {op: next, name: all, count: 1, expect: {events: [{type: put, value: before}]}}
+    - {op: watch, name: other, span: {prefix: x}, cursor: $cursor, expect: {error: INVALID_ARGUMENT}}
+    - {op: watch, name: corrupt, cursor: AQID, expect: {error: INVALID_ARGUMENT}}
+    - {op: watch, name: ancient, from_ms: 1000000, expect: {error: CURSOR_EXPIRED}}
+
+- name: a user has exactly the rights of its policy
+  table: ordered
+  steps:
+    - {op: write_many, mutations: [{op: put, key: shared1, value: public}, {op: put, key: secret, value: private}]}
+    - {as: user, op: watch, name: own, span: {prefix: own}}
+    - {as: user, op: write, mutations: [{op: put, key: own1, value: x}, {op: check, key: shared1, if_value: public}]}
+    - {as: user, op: next, name: own, count: 1, expect: {events: [{key: [own1, ""]}]}}
+    - {as: user, op: get, key: shared1, expect: {record: {value: public}}}
+    - {as: user, op: scan, span: {prefix: shared}, expect: {records: [{value: public}]}}
+    - {as: user, op: get, key: secret, expect: {error: PERMISSION_DENIED}}
+    - {as: user, op: get_many, keys: [own1, secret], expect: {error: PERMISSION_DENIED}}
+    - {as: user, op: scan, span: {prefix: s}, expect: {error: PERMISSION_DENIED}}
+    - {as: user, op: watch, name: all, expect: {error: PERMISSION_DENIED}}
+    - {as: user, op: write, mutations: [{op: delete, key: shared1}], expect: {error: PERMISSION_DENIED}}
+    - {as: user, op: delete_range, span: {prefix: shared}, expect: {error: PERMISSION_DENIED}}
+    - {as: user, op: get, table: default, key: own1, expect: {error: PERMISSION_DENIED}}
+    - {op: scan, expect: {records: [{value: x}, {value: private}, {value: public}]}}
+
+- name: a wrong token is refused, and an unreachable cluster makes no write ambiguous
+  table: hashed
+  steps:
+    - {as: wrong-token, op: get, key: a, expect: {error: UNAUTHENTICATED}}
+    - {as: wrong-token, op: write, mutations: [{op: put, key: a, value: x}], expect: {error: UNAUTHENTICATED}}
+    - {as: unreachable, op: write, mutations: [{op: put, key: a, value: x}], expect: {error: UNAVAILABLE}}
+    - {op: get, key: a, expect: {record: null}}

@@ -1,0 +1,259 @@
+//! Plays the list of behaviours and the key vectors through every client.
+
+use super::adapter::{Adapter, Config, KINDS, Kind, Programs};
+use super::rust::text;
+use super::{CASE, object};
+use crate::case::{Failure, ask_until};
+use crate::harness::{
+    Certificates, Cluster, HarnessError, Shape, Tokens, apply, unused_address, wait_for_table,
+};
+use futures::future::try_join_all;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::collections::HashMap;
+use std::time::Duration;
+use undb_access::{new_token, token_hash};
+use undb_proto::v1::{AddToken, PutUser, change_access_request::Change};
+use undb_sdk::{Admin, ChangesFrom, Key, Options, Partitioning, Span, Table, TlsFiles};
+
+const TOKENS: Tokens = Tokens { client: "the-client-token-of-sdks", admin: "the-admin-token-of-sdks" };
+const SHAPE: Shape = Shape { members: 1, stores: 3, tokens: Some(TOKENS), descriptors: None };
+const PATIENCE: Duration = Duration::from_secs(60);
+const POLL: Duration = Duration::from_millis(50);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Behaviour {
+    name: String,
+    table: String,
+    steps: Vec<Value>,
+}
+
+/// The fields are in hexadecimal.
+#[derive(Deserialize)]
+struct KeyVector {
+    hash_key: String,
+    sort_key: String,
+    in_range_table: String,
+    in_hash_table: String,
+}
+
+fn read<T: serde::de::DeserializeOwned>(file: &str) -> Result<T, HarnessError> {
+    let text = std::fs::read_to_string(file).map_err(HarnessError::io(format!("reading {file}")))?;
+    serde_yaml::from_str(&text).map_err(|error| HarnessError::Other(format!("{file}: {error}")))
+}
+
+fn from_hex(digits: &str) -> Vec<u8> {
+    (0..digits.len())
+        .step_by(2)
+        .filter_map(|at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok())
+        .collect()
+}
+
+pub(super) async fn run(programs: &Programs) -> Result<String, Failure> {
+    let certificates = Certificates::issue()?;
+    let mut cluster = Cluster::start_with_tls(SHAPE, &certificates).await?;
+    let found = async {
+        let gateway = cluster.add_gateway("gateway", Some(&certificates)).await?;
+        let ca_file = cluster.dir().join("ca.pem");
+        let tls = TlsFiles { ca_file: ca_file.clone(), cert_file: None, key_file: None };
+        let options =
+            Options::new([cluster.endpoint()]).token(Some(TOKENS.admin.into())).tls(Some(tls.into()));
+        let user = declare_user(&options).await?;
+        let config = Config {
+            token: Some(TOKENS.client.into()),
+            ca_file: Some(ca_file),
+            ..Config::new(cluster.endpoint(), vec![gateway])
+        };
+        let (behaviours, vectors): (Vec<Behaviour>, Vec<KeyVector>) =
+            (read("e2e/sdks/behaviours.yaml")?, read("e2e/sdks/keys.json")?);
+        let test = async |kind: Kind| {
+            let subject = Subject::start(programs, kind, &options, &config, &user).await?;
+            for behaviour in &behaviours {
+                subject
+                    .play(behaviour)
+                    .await
+                    .map_err(|why| Failure::Found(format!("{kind:?}: {}: {why}", behaviour.name)))?;
+            }
+            subject.agrees_with_rust(&vectors).await.map_err(|why| Failure::Found(format!("{kind:?}: {why}")))
+        };
+        try_join_all(KINDS.map(|kind| test(kind))).await?;
+        Ok(format!(
+            "{} clients pass {} behaviours and {} key vectors",
+            KINDS.len(),
+            behaviours.len(),
+            vectors.len()
+        ))
+    };
+    let found = found.await;
+    cluster.end(CASE, found)
+}
+
+/// Returns the user's token.
+async fn declare_user(options: &Options) -> Result<String, Failure> {
+    wait_for_table(options, "default").await?;
+    let rules = json!([{"tables": ["*"], "prefixes": ["own"], "role": "write"}, {"tables": ["*"], "prefixes": ["shared"], "role": "read"}]);
+    apply(options, &object("Tenant", "t", json!({"tables": ["t-*"]}))).await?;
+    apply(
+        options,
+        &object("AccessPolicy", "t", json!({"tenant": "t", "subjects": [{"user": "ada"}], "rules": rules})),
+    )
+    .await?;
+    let token = new_token("ada", rand::random());
+    let add =
+        Change::AddToken(AddToken { user: "ada".into(), hash: token_hash(&token), ..Default::default() });
+    let user = Change::PutUser(PutUser { name: "ada".into(), tenant: "t".into(), is_service: false });
+    for change in [user, add] {
+        let changed = async { Admin::new(options)?.change_access(change).await };
+        changed.await.map_err(HarnessError::client("adding a user with a token"))?;
+    }
+    Ok(token)
+}
+
+/// Returns a table once all its shards record their changes.
+pub(super) async fn tracked_table(options: &Options, name: &str, mut spec: Value) -> Result<Table, Failure> {
+    spec["changes"] = json!({});
+    apply(options, &object("Table", name, spec)).await?;
+    let table = wait_for_table(options, name).await?;
+    let is_tracked = async || {
+        table.changes(Span::All, ChangesFrom::Now).await.map(drop).map_err(|error| error.to_string())
+    };
+    ask_until("a tracked table", PATIENCE, POLL, is_tracked).await?;
+    Ok(table)
+}
+
+/// One kind of client, with tables of its own.
+struct Subject {
+    /// By the `as` of a step.
+    adapters: HashMap<&'static str, Adapter>,
+    tables: HashMap<&'static str, Table>,
+}
+
+impl Subject {
+    async fn start(
+        programs: &Programs,
+        kind: Kind,
+        options: &Options,
+        config: &Config,
+        user: &str,
+    ) -> Result<Self, Failure> {
+        let mut tables = HashMap::new();
+        for (role, partitioning) in [
+            ("hashed", json!({"type": "hash", "shards": 4})),
+            ("ordered", json!({"type": "range", "splitKeys": ["f", "m", "t"]})),
+        ] {
+            let name = format!("t-{role}-{kind:?}").to_lowercase();
+            tables.insert(role, tracked_table(options, &name, json!({"partitioning": partitioning})).await?);
+        }
+        let (with_token, nobody) =
+            (|token: &str| Config { token: Some(token.into()), ..config.clone() }, unused_address()?);
+        let configs = [
+            ("", config.clone()),
+            ("user", with_token(user)),
+            ("wrong-token", with_token("a-token-that-is-wrong")),
+            ("unreachable", Config { timeout_ms: 300, ..Config::new(&nobody, vec![nobody.clone()]) }),
+        ];
+        let adapters = configs.into_iter().map(|(role, config)| Ok((role, programs.start(kind, &config)?)));
+        Ok(Self { adapters: adapters.collect::<Result<_, Failure>>()?, tables })
+    }
+
+    async fn play(&self, behaviour: &Behaviour) -> Result<(), String> {
+        let table = self.tables.get(behaviour.table.as_str()).ok_or("its table is unknown")?;
+        table.delete_range(Span::All).await.map_err(|error| error.to_string())?;
+        let mut captured = HashMap::new();
+        for step in &behaviour.steps {
+            let mut request = substituted(step, &captured);
+            let expected = request["expect"].take();
+            let adapter =
+                self.adapters.get(step["as"].as_str().unwrap_or_default()).ok_or("its client is unknown")?;
+            let attempt = async || {
+                let response = adapter.ask(table.name(), request.clone()).await;
+                let is_right = response["error"] == expected["error"]
+                    && (expected.is_null() || matches(&expected, &response, &mut captured));
+                if is_right { Ok(()) } else { Err(format!("{step} returned {response}")) }
+            };
+            let patience = if step["eventually"] == true { PATIENCE } else { Duration::ZERO };
+            ask_until("the expected response", patience, POLL, attempt)
+                .await
+                .map_err(|failure| failure.to_string())?;
+        }
+        Ok(())
+    }
+
+    /// The client writes each vector's key where the Rust SDK finds it, and each resumes from the other's cursor.
+    async fn agrees_with_rust(&self, vectors: &[KeyVector]) -> Result<(), Box<dyn std::error::Error>> {
+        let adapter = &self.adapters[""];
+        for table in self.tables.values() {
+            let cursor = table.changes(Span::All, ChangesFrom::Now).await?.cursor().to_string();
+            for (number, vector) in vectors.iter().enumerate() {
+                let key = Key::new(from_hex(&vector.hash_key), from_hex(&vector.sort_key));
+                let encoded = if table.partitioning() == Partitioning::Hash {
+                    &vector.in_hash_table
+                } else {
+                    &vector.in_range_table
+                };
+                let put = json!({"op": "put", "key": [text(&key.hash), text(&key.sort)], "value": number.to_string()});
+                let response = adapter.ask(table.name(), json!({"op": "write", "mutations": [put]})).await;
+                let found = table.get(&key).await?.map(|record| record.value);
+                if key.encode(table.partitioning())? != from_hex(encoded)
+                    || found != Some(number.to_string().into())
+                {
+                    return Err(format!("key vector {number} is not stored as {encoded}: {response}").into());
+                }
+            }
+            let opened =
+                adapter.ask(table.name(), json!({"op": "watch", "name": "foreign", "cursor": cursor})).await;
+            let read = adapter
+                .ask(table.name(), json!({"op": "next", "name": "foreign", "count": vectors.len()}))
+                .await;
+            let (Some(events), Some(cursor)) = (read["events"].as_array(), read["cursor"].as_str()) else {
+                return Err(format!("a watch from the Rust SDK's cursor returned {opened} and {read}").into());
+            };
+            table.delete("greeting").await?;
+            let (mut stream, mut later) =
+                (table.changes(Span::All, ChangesFrom::Cursor(cursor.parse()?)).await?, Vec::new());
+            while later.is_empty() || stream.watermark_ms().is_none() {
+                later.extend(stream.next().await?.events);
+            }
+            if events.len() != vectors.len() || later.len() != 1 {
+                return Err(format!(
+                    "a watch had {} events for {} writes, and after its cursor: {later:?}",
+                    events.len(),
+                    vectors.len()
+                )
+                .into());
+            }
+        }
+        Ok(())
+    }
+}
+
+fn substituted(value: &Value, captured: &HashMap<String, Value>) -> Value {
+    match value {
+        Value::String(text) => {
+            text.strip_prefix('$').and_then(|name| captured.get(name)).unwrap_or(value).clone()
+        }
+        Value::Array(items) => items.iter().map(|item| substituted(item, captured)).collect(),
+        Value::Object(fields) => {
+            fields.iter().map(|(name, field)| (name.clone(), substituted(field, captured))).collect()
+        }
+        other => other.clone(),
+    }
+}
+
+fn matches(expected: &Value, found: &Value, captured: &mut HashMap<String, Value>) -> bool {
+    match (expected, found) {
+        (Value::String(text), _) if text == "*" || text.starts_with('=') => {
+            captured.insert(text[1..].to_owned(), found.clone());
+            !found.is_null()
+        }
+        (Value::Array(expected), Value::Array(found)) => {
+            expected.len() == found.len()
+                && expected.iter().zip(found).all(|(expected, found)| matches(expected, found, captured))
+        }
+        (Value::Object(fields), Value::Object(_)) => {
+            fields.iter().all(|(name, field)| matches(field, &found[name], captured))
+        }
+        _ => expected == found,
+    }
+}
