@@ -1,5 +1,6 @@
 //! `undb-bench`: UNDB measured beside others on this machine, with a sync before every answered write.
 
+mod clients;
 mod console;
 mod control;
 mod engines;
@@ -29,6 +30,7 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Command {
+    Clients(clients::Args),
     Console(console::Args),
     Control(control::Args),
     Engines(engines::Args),
@@ -50,6 +52,7 @@ enum Command {
 
 fn main() -> ExitCode {
     let result = match Args::parse().command {
+        Command::Clients(args) => in_directory(async |dir| clients::run(args, dir).await),
         Command::Console(args) => until_interrupted(console::run(args)),
         Command::Control(args) => in_directory(async |dir| control::run(args, dir).await),
         Command::Engines(args) => until_interrupted(engines::run(args)),

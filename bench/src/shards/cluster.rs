@@ -196,12 +196,17 @@ impl Cluster {
 
     /// Starts a proxy in `dir` that serves `table` as Redis database 0.
     pub async fn start_proxy(&self, table: &Table, dir: &Path) -> Result<Redis> {
+        self.start_proxy_with(table, dir, DEFAULT_SETTINGS).await
+    }
+
+    /// Like `start_proxy`, with TOML that is appended to the configuration.
+    pub async fn start_proxy_with(&self, table: &Table, dir: &Path, settings: &str) -> Result<Redis> {
         let (resp, http) = (undb_runtime::listen::unused_address()?, address()?);
         let (access, table) = (&self.access, table.name());
         let config =
             format!("resp = \"{resp}\"\nhttp = {http:?}\nendpoints = [{access:?}]\ntables = [{table:?}]\n");
         std::fs::create_dir_all(dir)?;
-        std::fs::write(dir.join("config.toml"), config)?;
+        std::fs::write(dir.join("config.toml"), config + settings)?;
         let args = ["run", "proxy", "--config", "config.toml"].map(String::from);
         Ok(Redis::connect(peers::start(&self.stores[0].program, &args, dir)?, resp.port()).await?)
     }

@@ -16,9 +16,9 @@ pub mod cluster;
 pub mod cpu;
 pub mod floor;
 mod many;
-mod proxy;
+pub mod proxy;
 mod runner;
-mod table;
+pub mod table;
 mod throttled;
 
 use crate::servers::program::Program;

@@ -91,7 +91,7 @@ impl Server {
 }
 
 /// Starts the servers below `dir`, and adds their rows.
-pub async fn run(args: &Args, programs: &Programs, dir: &Path, findings: &mut Findings) -> Result<()> {
+pub(super) async fn run(args: &Args, programs: &Programs, dir: &Path, findings: &mut Findings) -> Result<()> {
     let (shards, mut servers) = (args.middle_size(), Vec::new());
     for (system, program, home) in programs.each(dir) {
         let cluster = Cluster::start(program, &home, &settings_to_cache(args.keys)).await?;
@@ -135,23 +135,27 @@ fn key(number: u64) -> Bytes {
     format!("key:{number:012}").into()
 }
 
-/// Runs redis-benchmark, and returns the GETs per second that it reports.
 async fn benchmark(args: &Args, port: u16, requests: u64) -> Result<f64> {
     let connections = (args.in_flight as u64 / args.pipeline).max(1);
-    let flags = [
-        ("-p", port.into()),
-        ("-c", connections),
-        ("-P", args.pipeline),
-        ("-r", args.keys),
-        ("-n", requests),
-    ];
+    redis_benchmark(port, connections, args.pipeline, args.keys, requests).await
+}
+
+/// Runs redis-benchmark, and returns the GETs per second that it reports.
+pub async fn redis_benchmark(
+    port: u16,
+    connections: u64,
+    pipeline: u64,
+    keys: u64,
+    requests: u64,
+) -> Result<f64> {
+    let flags = [("-p", port.into()), ("-c", connections), ("-P", pipeline), ("-r", keys), ("-n", requests)];
     let mut command = tokio::process::Command::new("redis-benchmark");
     command.args(["-h", "127.0.0.1", "-t", "get", "--csv"]).kill_on_drop(true);
     for (flag, value) in flags {
         command.arg(flag).arg(value.to_string());
     }
     let output = command.output().await.map_err(|error| {
-        format!("cannot start redis-benchmark: {error}; install it, or leave `proxy` out of --only")
+        format!("cannot start redis-benchmark: {error}; install it, or leave out this part")
     })?;
     let rate = rate_in(&String::from_utf8_lossy(&output.stdout)).filter(|_| output.status.success());
     let complaint = String::from_utf8_lossy(&output.stderr);
