@@ -5,59 +5,91 @@ use super::script::Command;
 
 /// Times may differ by as much as the two servers were asked one after the other, in ms.
 const TIME_SLACK_MS: i64 = 5_000;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Comparison {
-    Same,
-    Different,
-}
+/// Fields of XINFO whose values are times or describe the encoding.
+const UNSPECIFIED_FIELDS: [&str; 4] = ["radix-tree-keys", "radix-tree-nodes", "idle", "seen-time"];
+/// A larger number in XINFO is a time in milliseconds since 1970.
+const TIMESTAMP_MIN: i64 = 1_000_000_000_000;
 
 fn name(command: &Command) -> String {
     command.first().map(|word| String::from_utf8_lossy(word).to_uppercase()).unwrap_or_default()
 }
 
-/// Compares, leaving aside what Redis itself does not promise: the order of a hash's fields, and the
-/// milliseconds that pass between two questions.
-pub(super) fn compare(command: &Command, redis: &Reply, undb: &Reply) -> Comparison {
-    let same = match (name(command).as_str(), redis, undb) {
-        ("HGETALL", Reply::Array(a), Reply::Array(b)) => pairs(a) == pairs(b),
-        ("HKEYS" | "HVALS" | "KEYS", Reply::Array(a), Reply::Array(b)) => sorted(a) == sorted(b),
-        ("PTTL" | "PEXPIRETIME", Reply::Int(a), Reply::Int(b)) if *a > 0 && *b > 0 => {
-            (a - b).abs() <= TIME_SLACK_MS
+/// Describes the first difference between two replies. It ignores what Redis itself does not promise: the order of a
+/// hash or a set, random choices, and the time that passes between two requests.
+pub(super) fn difference(command: &Command, redis: &Reply, undb: &Reply) -> Option<String> {
+    let name = name(command);
+    if let (Reply::Int(a @ 1..), Reply::Int(b @ 1..)) = (redis, undb) {
+        let slack = match name.as_str() {
+            "PTTL" | "PEXPIRETIME" => TIME_SLACK_MS,
+            "TTL" | "EXPIRETIME" => TIME_SLACK_MS / 1000,
+            _ => 0,
+        };
+        if (a - b).abs() <= slack {
+            return None;
         }
-        ("TTL" | "EXPIRETIME", Reply::Int(a), Reply::Int(b)) if *a > 0 && *b > 0 => {
-            (a - b).abs() <= TIME_SLACK_MS / 1000
-        }
-        ("EXEC", Reply::Array(a), Reply::Array(b)) => {
-            a.len() == b.len()
-                && a.iter().zip(b).all(|(a, b)| match (a, b) {
-                    // Perhaps the fields of a hash.
-                    (Reply::Array(a), Reply::Array(b)) => sorted(a) == sorted(b),
-                    _ => a == b,
-                })
-        }
-        // It names the server and its version.
-        ("HELLO", Reply::Array(a), Reply::Array(b)) => field(a, "proto") == field(b, "proto"),
-        _ => redis == undb,
-    };
-    if same { Comparison::Same } else { Comparison::Different }
+    }
+    let [redis, undb] = [redis, undb].map(|reply| {
+        let mut reply = reply.clone();
+        normalize(&name, &mut reply);
+        reply
+    });
+    let (mut redis, mut undb, mut path) = (&redis, &undb, String::new());
+    if redis == undb {
+        return None;
+    }
+    while let (Some(a), Some(b)) = (redis.items(), undb.items())
+        && a.len() == b.len()
+        && let Some(at) = a.iter().zip(b).position(|(a, b)| a != b)
+    {
+        (redis, undb) = (&a[at], &b[at]);
+        path += &format!("[{at}]");
+    }
+    Some(format!("    redis{path} {redis}\n    undb{path}  {undb}"))
 }
 
-fn sorted(items: &[Reply]) -> Vec<&Reply> {
-    let mut items: Vec<&Reply> = items.iter().collect();
-    items.sort();
-    items
+fn normalize(name: &str, reply: &mut Reply) {
+    match name {
+        "HGETALL" => reply.items_mut().as_chunks_mut::<2>().0.sort(),
+        "HKEYS" | "HVALS" | "KEYS" | "SMEMBERS" | "SINTER" | "SUNION" | "SDIFF" => reply.items_mut().sort(),
+        "SRANDMEMBER" | "ZRANDMEMBER" => keep_shape(reply),
+        "XINFO" => hide_unspecified_fields(reply),
+        // The third item of an entry is its idle time.
+        "XPENDING" => {
+            for entry in reply.items_mut() {
+                if let [Reply::Bulk(_), _, idle, _] = entry.items_mut() {
+                    *idle = Reply::Int(0);
+                }
+            }
+        }
+        // The other fields name the server and its version.
+        "HELLO" => {
+            for [field, value] in reply.items_mut().as_chunks_mut::<2>().0 {
+                if field.bytes() != Some(b"proto".as_slice()) {
+                    *value = Reply::Nothing;
+                }
+            }
+        }
+        _ => {}
+    }
 }
 
-fn pairs(items: &[Reply]) -> Vec<&[Reply]> {
-    let mut pairs: Vec<&[Reply]> = items.chunks(2).collect();
-    pairs.sort();
-    pairs
+fn keep_shape(reply: &mut Reply) {
+    match reply {
+        Reply::Bulk(bytes) => bytes.clear(),
+        Reply::Double(text) => text.clear(),
+        _ => reply.items_mut().iter_mut().for_each(keep_shape),
+    }
 }
 
-fn field<'a>(items: &'a [Reply], name: &str) -> Option<&'a Reply> {
-    let pair = items.chunks(2).find(|pair| pair.first() == Some(&Reply::Bulk(name.as_bytes().to_vec())))?;
-    pair.get(1)
+fn hide_unspecified_fields(reply: &mut Reply) {
+    let mut is_unspecified = false;
+    for item in reply.items_mut() {
+        match item {
+            Reply::Int(number) if is_unspecified || *number > TIMESTAMP_MIN => *number = 0,
+            _ => hide_unspecified_fields(item),
+        }
+        is_unspecified = UNSPECIFIED_FIELDS.iter().any(|field| item.bytes() == Some(field.as_bytes()));
+    }
 }
 
 type Difference = (&'static str, fn(&str, &Reply, &Reply) -> bool);
@@ -101,4 +133,30 @@ fn close(a: f64, b: f64) -> bool {
 pub(super) fn known(command: &Command, redis: &Reply, undb: &Reply) -> Option<&'static str> {
     let name = name(command);
     KNOWN.iter().find(|(_, is)| is(&name, redis, undb)).map(|(reason, _)| *reason)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::script::words;
+    use super::*;
+
+    fn array(items: &[&str]) -> Reply {
+        Reply::Array(items.iter().map(|item| Reply::Bulk(item.as_bytes().to_vec())).collect())
+    }
+
+    #[test]
+    fn order_is_ignored_only_where_redis_promises_none() {
+        let (ab, ba) = (array(&["a", "b"]), array(&["b", "a"]));
+        assert_eq!(difference(&words(["SMEMBERS"]), &ab, &ba), None);
+        assert!(difference(&words(["HGETALL"]), &ab, &ba).is_some());
+        let found = difference(&words(["LRANGE"]), &ab, &ba);
+        assert_eq!(found.as_deref(), Some("    redis[0] \"a\"\n    undb[0]  \"b\""));
+    }
+
+    #[test]
+    fn random_members_are_compared_by_their_number() {
+        let command = words(["SRANDMEMBER"]);
+        assert_eq!(difference(&command, &array(&["a"]), &array(&["b"])), None);
+        assert!(difference(&command, &array(&["a"]), &array(&["a", "b"])).is_some());
+    }
 }

@@ -1,12 +1,17 @@
 //! Random commands, to redis-server and to the proxy of `undb dev`, the answers compared.
+//!
+//! Two workloads run at the same time, each with its own database and random numbers: strings, hashes and expiry here,
+//! and all types in `collections`. A change to one workload therefore does not change what a seed means to the other.
 
+mod collections;
 mod compare;
 mod resp;
 mod script;
+mod templates;
 
 use super::{Failure, Run, say};
 use crate::harness::{Dev, HarnessError, Process, Ready, unused_address, wait_for_table};
-use compare::{Comparison, compare, known};
+use compare::{difference, known};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use resp::{Connection, Reply};
@@ -16,6 +21,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 const CASE: &str = "redis-diff";
+const TABLES: [&str; 2] = ["default", "collections"];
 const SHOWN_MAX: usize = 20;
 const STATE_EVERY: usize = 400;
 const REPORT_EVERY: Duration = Duration::from_secs(10);
@@ -28,8 +34,10 @@ pub async fn run(run: Run) -> Result<String, Failure> {
                 .into(),
         ));
     };
-    let dev = Dev::start().await?;
-    wait_for_table(&undb_sdk::Options::new([dev.endpoint()]), "default").await?;
+    let dev = Dev::start_with(&["--tables", &TABLES.join(",")]).await?;
+    for table in TABLES {
+        wait_for_table(&undb_sdk::Options::new([dev.endpoint()]), table).await?;
+    }
     let address = unused_address()?;
     let port = address.rsplit(':').next().unwrap_or_default().to_string();
     let data = dev.dir().display().to_string();
@@ -39,9 +47,10 @@ pub async fn run(run: Run) -> Result<String, Failure> {
     redis.start()?;
     redis.wait_ready().await?;
     crate_smoke(dev.resp()).await?;
-    let mut pair =
-        Pair { redis: Connection::open(&address).await?, undb: Connection::open(dev.resp()).await? };
-    let found = work(&mut pair, run).await;
+    let mut first = Pair::open(&address, dev.resp(), "0").await?;
+    let mut second = Pair::open(&address, dev.resp(), "1").await?;
+    let found = tokio::try_join!(work(&mut first, run), collections::work(&mut second, run));
+    let found = found.and_then(|(strings, collections)| report(strings, collections));
     if found.is_err() {
         drop(redis);
         say(CASE, format_args!("the log is kept in {}", dev.keep().display()));
@@ -84,6 +93,49 @@ struct Pair {
 }
 
 impl Pair {
+    async fn open(redis: &str, undb: &str, database: &str) -> Result<Pair, Failure> {
+        let mut pair = Pair { redis: Connection::open(redis).await?, undb: Connection::open(undb).await? };
+        match pair.send(&[script::words(["SELECT", database])]).await?.remove(0) {
+            (Reply::Simple(_), Reply::Simple(_)) => Ok(pair),
+            (redis, undb) => Err(Failure::Found(format!("SELECT {database} returned {redis} and {undb}"))),
+        }
+    }
+
+    /// Sends a pipeline to both servers, and returns true if a reply differs. The items of EXEC are compared as the
+    /// replies of the queued commands.
+    async fn compare(&mut self, commands: &[Command], tally: &mut Tally) -> Result<bool, Failure> {
+        let (mut differs, mut queued) = (false, Vec::new());
+        tally.sent += commands.len();
+        for (command, (redis, undb)) in commands.iter().zip(self.send(commands).await?) {
+            match (redis.items(), undb.items()) {
+                (Some(a), Some(b))
+                    if script::is(command, "EXEC") && [a.len(), b.len()] == [queued.len(); 2] =>
+                {
+                    for ((command, a), b) in queued.iter().copied().zip(a).zip(b) {
+                        differs |= tally.judge(command, a, b);
+                    }
+                }
+                _ => differs |= tally.judge(command, &redis, &undb),
+            }
+            if matches!(&redis, Reply::Simple(text) if text == "QUEUED") {
+                queued.push(command);
+            }
+        }
+        Ok(differs)
+    }
+
+    /// Returns true if complete scans differ.
+    async fn compare_scan(
+        &mut self,
+        head: &Command,
+        count: &str,
+        tally: &mut Tally,
+    ) -> Result<bool, Failure> {
+        let redis = self.redis.scan(head, count).await.map_err(HarnessError::io("scanning redis-server"))?;
+        let undb = self.undb.scan(head, count).await.map_err(HarnessError::io("scanning the proxy"))?;
+        Ok(tally.judge(head, &redis, &undb))
+    }
+
     async fn send(&mut self, commands: &[Command]) -> Result<Vec<(Reply, Reply)>, Failure> {
         let redis = self.redis.pipeline(commands).await.map_err(HarnessError::io("asking redis-server"))?;
         let undb = self.undb.pipeline(commands).await.map_err(HarnessError::io("asking the proxy"))?;
@@ -94,7 +146,10 @@ impl Pair {
 /// What was found so far.
 #[derive(Default)]
 struct Tally {
+    /// Replies that were compared.
     commands: usize,
+    /// Commands that were sent in pipelines.
+    sent: usize,
     known: BTreeMap<&'static str, usize>,
     unknown: Vec<String>,
 }
@@ -103,19 +158,17 @@ impl Tally {
     /// Returns true when the answers differ, so that what is stored may differ too.
     fn judge(&mut self, command: &Command, redis: &Reply, undb: &Reply) -> bool {
         self.commands += 1;
-        if compare(command, redis, undb) == Comparison::Same {
-            return false;
-        }
+        let Some(difference) = difference(command, redis, undb) else { return false };
         if let Some(reason) = known(command, redis, undb) {
             *self.known.entry(reason).or_default() += 1;
             return true;
         }
-        self.unknown.push(format!("{}\n    redis {redis}\n    undb  {undb}", shown(command)));
+        self.unknown.push(format!("{}\n{difference}", shown(command)));
         true
     }
 }
 
-async fn work(pair: &mut Pair, run: Run) -> Result<String, Failure> {
+async fn work(pair: &mut Pair, run: Run) -> Result<Tally, Failure> {
     let mut rng = StdRng::seed_from_u64(run.seed);
     let mut tally = Tally::default();
     let end = Instant::now() + run.duration;
@@ -132,15 +185,12 @@ async fn work(pair: &mut Pair, run: Run) -> Result<String, Failure> {
         if rng.random_bool(0.1) {
             commands = script::transaction(&mut rng);
         }
-        let mut differ = false;
-        for (command, (redis, undb)) in commands.iter().zip(pair.send(&commands).await?) {
-            differ |= tally.judge(command, &redis, &undb);
-        }
+        let mut differ = pair.compare(&commands, &mut tally).await?;
         if commands.iter().any(script::expires_soon) {
             tokio::time::sleep(script::SOON * 4).await;
         }
         // What a known difference has stored is no second difference: the states are compared in the next round.
-        if tally.commands >= next_state && !differ {
+        if tally.sent >= next_state && !differ {
             next_state += STATE_EVERY;
             differ = compare_state(pair, &mut tally).await?;
         }
@@ -154,7 +204,7 @@ async fn work(pair: &mut Pair, run: Run) -> Result<String, Failure> {
         }
     }
     compare_state(pair, &mut tally).await?;
-    report(tally)
+    Ok(tally)
 }
 
 async fn compare_state(pair: &mut Pair, tally: &mut Tally) -> Result<bool, Failure> {
@@ -164,21 +214,23 @@ async fn compare_state(pair: &mut Pair, tally: &mut Tally) -> Result<bool, Failu
         commands.extend(["TYPE", "GET", "HGETALL", "PTTL"].map(|name| script::words([name, key])));
     }
     commands.push(script::words(["DBSIZE"]));
-    let mut differ = false;
-    for (command, (redis, undb)) in commands.iter().zip(pair.send(&commands).await?) {
-        differ |= tally.judge(command, &redis, &undb);
-    }
-    let (redis, undb) = (pair.redis.scan().await, pair.undb.scan().await);
-    let (redis, undb) =
-        (redis.map_err(HarnessError::io("scanning"))?, undb.map_err(HarnessError::io("scanning"))?);
-    if redis != undb {
-        tally.unknown.push(format!("SCAN to its end\n    redis {redis:?}\n    undb  {undb:?}"));
-        differ = true;
-    }
-    Ok(differ)
+    let differs = pair.compare(&commands, tally).await?;
+    Ok(pair.compare_scan(&script::words(["SCAN"]), "3", tally).await? || differs)
 }
 
-fn report(tally: Tally) -> Result<String, Failure> {
+fn report(mut tally: Tally, collections: Tally) -> Result<String, Failure> {
+    say(
+        CASE,
+        format_args!(
+            "{} replies for strings and hashes, {} for all types",
+            tally.commands, collections.commands
+        ),
+    );
+    tally.commands += collections.commands;
+    tally.unknown.extend(collections.unknown);
+    for (reason, count) in collections.known {
+        *tally.known.entry(reason).or_default() += count;
+    }
     for (reason, count) in &tally.known {
         say(CASE, format_args!("known difference, {count} times: {reason}"));
     }

@@ -1,25 +1,58 @@
 //! A Redis client that hides nothing: every reply as it came, errors included.
 
-use super::script::Command;
+use super::script::{Command, abridged, shown, words};
 use crate::harness::{HarnessError, Result};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::pin::Pin;
+use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufStream};
 use tokio::net::TcpStream;
 
-const DEPTH_MAX: usize = 8;
+const DEPTH_MAX: usize = 12;
+const SHOWN_ITEMS_MAX: usize = 20;
+const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A reply.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reply {
     Nothing,
+    /// The null array of RESP2.
+    NoArray,
     Simple(String),
     Error(String),
     Int(i64),
     Bulk(Vec<u8>),
+    Double(String),
+    Bool(bool),
     Array(Vec<Reply>),
+    Set(Vec<Reply>),
+    /// Keys and values in turn.
+    Map(Vec<Reply>),
+}
+
+impl Reply {
+    pub(super) fn items(&self) -> Option<&[Reply]> {
+        match self {
+            Reply::Array(items) | Reply::Set(items) | Reply::Map(items) => Some(items),
+            _ => None,
+        }
+    }
+
+    pub(super) fn items_mut(&mut self) -> &mut [Reply] {
+        match self {
+            Reply::Array(items) | Reply::Set(items) | Reply::Map(items) => items,
+            _ => &mut [],
+        }
+    }
+
+    pub(super) fn bytes(&self) -> Option<&[u8]> {
+        match self {
+            Reply::Bulk(bytes) => Some(bytes),
+            _ => None,
+        }
+    }
 }
 
 impl fmt::Display for Reply {
@@ -29,13 +62,23 @@ impl fmt::Display for Reply {
             Reply::Simple(text) => f.write_str(text),
             Reply::Error(text) => write!(f, "(error) {text}"),
             Reply::Int(number) => write!(f, "(integer) {number}"),
-            Reply::Bulk(bytes) => write!(f, "\"{}\"", bytes.escape_ascii()),
-            Reply::Array(items) => {
-                let items: Vec<String> = items.iter().map(|item| item.to_string()).collect();
-                write!(f, "[{}]", items.join(", "))
-            }
+            Reply::NoArray => f.write_str("(nil array)"),
+            Reply::Bulk(bytes) => write!(f, "\"{}\"", abridged(bytes)),
+            Reply::Double(text) => write!(f, "(double) {text}"),
+            Reply::Bool(value) => write!(f, "({value})"),
+            Reply::Array(items) => write!(f, "[{}]", listed(items)),
+            Reply::Set(items) => write!(f, "(set) [{}]", listed(items)),
+            Reply::Map(items) => write!(f, "(map) [{}]", listed(items)),
         }
     }
+}
+
+fn listed(items: &[Reply]) -> String {
+    let mut shown: Vec<String> = items.iter().take(SHOWN_ITEMS_MAX).map(Reply::to_string).collect();
+    if items.len() > SHOWN_ITEMS_MAX {
+        shown.push(format!("...({} items)", items.len()));
+    }
+    shown.join(", ")
 }
 
 pub(super) struct Connection {
@@ -68,31 +111,31 @@ impl Connection {
         self.stream.write_all(&out).await?;
         self.stream.flush().await?;
         let mut replies = Vec::with_capacity(commands.len());
-        for _ in commands {
-            replies.push(self.read(0).await?);
+        for command in commands {
+            let reply = tokio::time::timeout(REPLY_TIMEOUT, self.read(0)).await;
+            replies.push(reply.map_err(|_| bad(format!("no reply to {}", shown(command))))??);
         }
         Ok(replies)
     }
 
-    /// Every key, by SCAN.
-    pub(super) async fn scan(&mut self) -> io::Result<BTreeSet<Vec<u8>>> {
-        let mut keys = BTreeSet::new();
+    pub(super) async fn ask(&mut self, command: Command) -> io::Result<Reply> {
+        Ok(self.pipeline(&[command]).await?.remove(0))
+    }
+
+    /// Follows the cursor of SCAN, SSCAN or ZSCAN to its end. `head` is the command up to the cursor. The result is
+    /// sorted and has no duplicates.
+    pub(super) async fn scan(&mut self, head: &Command, count: &str) -> io::Result<Reply> {
+        let entry_len = if head[0] == b"ZSCAN" { 2 } else { 1 };
+        let mut entries = BTreeSet::new();
         let mut cursor = b"0".to_vec();
         loop {
-            let scan: Command = vec![b"SCAN".to_vec(), cursor, b"COUNT".to_vec(), b"3".to_vec()];
-            let reply = self.pipeline(&[scan]).await?.pop();
-            let Some(Reply::Array(parts)) = reply else {
-                return Err(bad(format!("SCAN answered {reply:?}")));
+            let reply = self.ask([head.clone(), vec![cursor], words(["COUNT", count])].concat()).await?;
+            let Some([Reply::Bulk(next), Reply::Array(page)]) = reply.items() else {
+                return Ok(reply);
             };
-            let [Reply::Bulk(next), Reply::Array(page)] = parts.as_slice() else {
-                return Err(bad(format!("SCAN answered {parts:?}")));
-            };
-            keys.extend(page.iter().filter_map(|key| match key {
-                Reply::Bulk(key) => Some(key.clone()),
-                _ => None,
-            }));
+            entries.extend(page.chunks(entry_len).map(<[Reply]>::to_vec));
             if next == b"0" {
-                return Ok(keys);
+                return Ok(Reply::Array(entries.into_iter().flatten().collect()));
             }
             cursor = next.clone();
         }
@@ -118,6 +161,8 @@ impl Connection {
                 "-" => Reply::Error(rest.into()),
                 ":" => Reply::Int(number()?),
                 "_" => Reply::Nothing,
+                "," => Reply::Double(rest.into()),
+                "#" => Reply::Bool(rest == "t"),
                 "$" => match usize::try_from(number()?) {
                     Ok(len) => {
                         let mut bytes = vec![0; len + 2];
@@ -127,7 +172,6 @@ impl Connection {
                     }
                     Err(_) => Reply::Nothing,
                 },
-                // A map of RESP3 is the flat array of RESP2.
                 "*" | "%" | "~" => match usize::try_from(number()?) {
                     Ok(_) if depth == DEPTH_MAX => return Err(bad("arrays in arrays in arrays".into())),
                     Ok(len) => {
@@ -135,9 +179,13 @@ impl Connection {
                         for _ in 0..if kind == "%" { len * 2 } else { len } {
                             items.push(self.read(depth + 1).await?);
                         }
-                        Reply::Array(items)
+                        match kind {
+                            "%" => Reply::Map(items),
+                            "~" => Reply::Set(items),
+                            _ => Reply::Array(items),
+                        }
                     }
-                    Err(_) => Reply::Nothing,
+                    Err(_) => Reply::NoArray,
                 },
                 _ => return Err(bad(format!("a reply begins with {line:?}"))),
             })

@@ -14,6 +14,8 @@ pub(super) const KEYS: [&str; 12] =
 /// Those of one hash tag.
 const TAGGED: [&str; 4] = ["t", "{t}1", "{t}2", "3{t}"];
 const FIELDS: [&str; 6] = ["f", "g", "h", "", "field \n", "z"];
+const SHOWN_WORDS_MAX: usize = 16;
+const SHOWN_BYTES_MAX: usize = 60;
 
 /// Expiries are this far away or very far.
 pub(super) const SOON: Duration = Duration::from_millis(5);
@@ -24,10 +26,24 @@ pub(super) fn words<'a>(words: impl IntoIterator<Item = &'a str>) -> Command {
 
 pub(super) fn shown(command: &Command) -> String {
     let word = |word: &Vec<u8>| {
-        let text = word.escape_ascii().to_string();
+        let text = abridged(word);
         if text.is_empty() || text.contains(' ') { format!("\"{text}\"") } else { text }
     };
-    command.iter().map(word).collect::<Vec<_>>().join(" ")
+    let more = if command.len() > SHOWN_WORDS_MAX { " ..." } else { "" };
+    command.iter().take(SHOWN_WORDS_MAX).map(word).collect::<Vec<_>>().join(" ") + more
+}
+
+/// Escapes the bytes, and replaces the end of a long word by its length.
+pub(super) fn abridged(word: &[u8]) -> String {
+    if word.len() <= SHOWN_BYTES_MAX {
+        return word.escape_ascii().to_string();
+    }
+    format!("{}...({} bytes)", word[..SHOWN_BYTES_MAX].escape_ascii(), word.len())
+}
+
+/// Returns true if the command has this name.
+pub(super) fn is(command: &Command, name: &str) -> bool {
+    command.first().is_some_and(|first| first.eq_ignore_ascii_case(name.as_bytes()))
 }
 
 /// True when the command may make a key expire within `SOON`.
