@@ -3,8 +3,10 @@
 //! ```text
 //! fields   nothing, or: 01, then (name value)* in the order of the names
 //! value    00 null (only in lists) | 01 false | 02 true | 03 zigzag | 04 f64 little-endian
-//!          | 05 len text | 06 len bytes | 07 len value*
+//!          | 05 len text | 06 len bytes | 07 len value* | 08 len temporal
 //! ```
+//!
+//! Builds below cluster level 3 reject a value of type 08 as malformed.
 
 use bytes::Bytes;
 
@@ -28,6 +30,7 @@ const FLOAT: u8 = 4;
 const TEXT: u8 = 5;
 const BYTES: u8 = 6;
 const LIST: u8 = 7;
+const TEMPORAL: u8 = 8;
 
 /// Without fields it is empty. Those that are null are left out.
 pub fn encode_fields(fields: &Fields) -> Result<Bytes> {
@@ -92,7 +95,7 @@ pub(crate) fn each_field<'a>(
             FALSE | TRUE => {}
             INT => _ = take_number(&mut rest)?,
             FLOAT => _ = take_exactly(&mut rest, 8)?,
-            TEXT | BYTES | LIST => _ = take_bytes(&mut rest)?,
+            TEXT | BYTES | LIST | TEMPORAL => _ = take_bytes(&mut rest)?,
             _ => return Err(Error::Malformed("a field has an unknown type")),
         }
         visit(name, &whole[..whole.len() - rest.len()])?;
@@ -109,6 +112,7 @@ pub(crate) fn put_value(out: &mut Vec<u8>, value: &Value, room: &mut Room, depth
     match value {
         Value::Text(text) => put(TEXT, text.as_bytes()),
         Value::Bytes(bytes) => put(BYTES, bytes),
+        Value::Temporal(bytes) => put(TEMPORAL, bytes),
         Value::List(items) => {
             let mut inner = Vec::new();
             items.iter().try_for_each(|item| put_value(&mut inner, item, room, depth + 1))?;
@@ -141,6 +145,7 @@ pub(crate) fn take_value(rest: &mut &[u8], room: &mut Room, depth: usize) -> Res
         }
         TEXT => Value::Text(text(take_bytes(rest)?)?.into()),
         BYTES => Value::Bytes(Bytes::copy_from_slice(take_bytes(rest)?)),
+        TEMPORAL => Value::Temporal(take_bytes(rest)?.into()),
         LIST => {
             let (mut inner, mut items) = (take_bytes(rest)?, Vec::new());
             while !inner.is_empty() {

@@ -91,6 +91,7 @@ fn equal(left: &Value, right: &Value) -> Option<bool> {
         (Value::List(left), Value::List(right)) if left.len() == right.len() => {
             decided_by(false, left.iter().zip(right).map(|(left, right)| equal(left, right)))
         }
+        (Value::Temporal(left), Value::Temporal(right)) => Some(left == right),
         _ => Some(order(left, right) == Some(Some(Ordering::Equal))),
     }
 }
@@ -105,6 +106,11 @@ fn order(left: &Value, right: &Value) -> Option<Option<Ordering>> {
         (Value::Float(left), Value::Int(right)) => int_to_float(*right, *left).map(Ordering::reverse),
         (Value::Text(left), Value::Text(right)) => left.partial_cmp(right),
         (Value::Bytes(left), Value::Bytes(right)) => left.partial_cmp(right),
+        (Value::Temporal(left), Value::Temporal(right))
+            if left.first() == right.first() && left.first() != Some(&0) =>
+        {
+            left.partial_cmp(right)
+        }
         _ => return None,
     })
 }

@@ -21,4 +21,7 @@ pub enum Value {
     Text(Arc<str>),
     Bytes(Bytes),
     List(Vec<Value>),
+    /// A date, a time or a duration, as `undb-temporal` encodes it. The first byte is its type, and values of one type
+    /// order as their bytes do. Type 0, the duration, has equality but no order.
+    Temporal(Arc<[u8]>),
 }

@@ -44,6 +44,21 @@ fn fields_have_the_bytes_of_format_1() {
 }
 
 #[test]
+fn a_temporal_value_has_a_type_of_its_own_and_orders_only_within_its_kind() {
+    let temporal = |bytes: &[u8]| Value::Temporal(bytes.into());
+    let fields = one(Value::List(vec![temporal(b"\x03a")]));
+    assert_eq!(encode_fields(&fields), Ok(b"\x01\x01a\x07\x04\x08\x02\x03a"[..].into()));
+    assert_eq!(decode_fields(b"\x01\x01a\x08\x02\x03a"), Ok(one(temporal(b"\x03a"))));
+    let truth = |left: &[u8], how, right: &[u8]| {
+        Filter::Compare("a".into(), how, temporal(right)).truth(&|_| temporal(left))
+    };
+    assert_eq!(truth(b"\x03a", Compare::Less, b"\x03b"), Some(true));
+    assert_eq!(truth(b"\x03a", Compare::Less, b"\x04b"), None);
+    assert_eq!(truth(b"\x00a", Compare::Less, b"\x00b"), None);
+    assert_eq!(truth(b"\x00a", Compare::Equal, b"\x00a"), Some(true));
+}
+
+#[test]
 fn keys_have_their_bytes_order_as_their_columns_and_begin_no_other_column() {
     let golden = [0, -1, 258, -258].map(Column::Int).into_iter().chain([Column::Text("a\0\u{1}".into())]);
     assert_eq!(
