@@ -21,8 +21,8 @@ use std::collections::BTreeSet;
 use undb_graph_model::Name;
 
 pub use self::aggregate::{Accumulator, Aggregate, has_aggregate, is_aggregate};
-pub use self::eval::{Flow, Halt, Host, Need};
-pub use self::function::Function;
+pub use self::eval::{Clock, Flow, Halt, Host, Need};
+pub use self::function::{ENTRY, Function};
 pub use self::labels::{Labels, lower_labels};
 pub use self::lower::{Scope, lower, lower_predicate};
 pub use self::operator::Binary;

@@ -6,6 +6,7 @@
 
 mod id;
 mod order;
+mod temporal;
 mod text;
 
 use std::collections::BTreeMap;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use undb_graph_model::{Edge, Fields, Name, Vertex, VertexId};
 use undb_rows::Value as Property;
+use undb_temporal::{Kind as TemporalKind, Temporal};
 
 pub use self::id::{edge_element_id, edge_number, vertex_element_id, vertex_of_element_id};
 use crate::error::{Error, Kind, Result};
@@ -38,6 +40,7 @@ pub enum Value {
     Float(f64),
     Text(Arc<str>),
     Bytes(Bytes),
+    Temporal(Arc<Temporal>),
     List(List),
     Map(Map),
     Vertex(Arc<Vertex>),
@@ -91,6 +94,7 @@ impl Value {
             Value::Null | Value::Bool(_) | Value::Int(_) | Value::Float(_) => VALUE_BYTES,
             Value::Text(text) => VALUE_BYTES + text.len(),
             Value::Bytes(bytes) => VALUE_BYTES + bytes.len(),
+            Value::Temporal(_) => VALUE_BYTES + size_of::<Temporal>(),
             Value::List(list) => list.0.1.weight,
             Value::Map(map) => map.0.1.weight,
             Value::Vertex(it) => vertex(it),
@@ -134,13 +138,22 @@ impl Value {
         match self {
             Value::Text(text) => Some(text.clone()),
             Value::Bool(_) | Value::Int(_) | Value::Float(_) => Some(self.to_string().into()),
+            Value::Temporal(temporal) => Some(temporal.to_string().into()),
             _ => None,
         }
     }
 
     /// For messages, with its article.
     pub fn type_name(&self) -> &'static str {
-        crate::expr::Type::of(self).name()
+        let Value::Temporal(temporal) = self else { return crate::expr::Type::of(self).name() };
+        match temporal.kind() {
+            TemporalKind::DateTime => "a datetime",
+            TemporalKind::LocalDateTime => "a local datetime",
+            TemporalKind::Date => "a date",
+            TemporalKind::Time => "a time",
+            TemporalKind::LocalTime => "a local time",
+            TemporalKind::Duration => "a duration",
+        }
     }
 
     pub fn from_property(property: &Property) -> Result<Value> {
@@ -151,6 +164,7 @@ impl Value {
             Property::Float(number) => Value::Float(*number),
             Property::Text(text) => Value::Text(text.clone()),
             Property::Bytes(bytes) => Value::Bytes(bytes.clone()),
+            Property::Temporal(bytes) => Value::temporal(Temporal::decode(bytes)?),
             Property::List(items) => {
                 Value::list(items.iter().map(Value::from_property).collect::<Result<_>>()?)?
             }
@@ -165,10 +179,12 @@ impl Value {
             Value::Float(number) => Ok(Property::Float(*number)),
             Value::Text(text) => Ok(Property::Text(text.clone())),
             Value::Bytes(bytes) => Ok(Property::Bytes(bytes.clone())),
+            Value::Temporal(temporal) => Ok(Property::Temporal(temporal.encode().into())),
             other => {
                 let (name, within) = (other.type_name(), matches!(self, Value::List(_)));
                 let text = format!(
-                    "a property cannot be {}{name}; store a boolean, a number, a string, bytes, or a list of those",
+                    "a property cannot be {}{name}; store a boolean, a number, a string, bytes, a temporal value, \
+                     or a list of those",
                     if within { "a list with " } else { "" }
                 );
                 Err(Error::new(Kind::Type, "InvalidPropertyType", text))
@@ -245,6 +261,7 @@ fn property_weight(property: &Property) -> usize {
     match property {
         Property::Text(text) => VALUE_BYTES + text.len(),
         Property::Bytes(bytes) => VALUE_BYTES + bytes.len(),
+        Property::Temporal(bytes) => VALUE_BYTES + bytes.len(),
         Property::List(items) => VALUE_BYTES + items.iter().map(property_weight).sum::<usize>(),
         _ => VALUE_BYTES,
     }

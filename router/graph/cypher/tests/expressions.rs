@@ -98,7 +98,7 @@ fn functions_give_what_the_manual_of_neo4j_says() {
         randomUUID() =~ '[0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}' => true
         randomUUID() = randomUUID(), rand() = rand(), timestamp() = timestamp() => false, false, true
         size(1, 2) => InvalidNumberOfArguments
-        datetime() => Unsupported",
+        point({x: 1, y: 2}) => Unsupported",
     );
 }
 

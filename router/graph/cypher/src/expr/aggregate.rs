@@ -94,6 +94,10 @@ impl How {
         !matches!(self, How::Count | How::Collect | How::Min | How::Max)
     }
 
+    fn takes_durations(self) -> bool {
+        matches!(self, How::Sum | How::Mean)
+    }
+
     fn is_percentile(self) -> bool {
         matches!(self, How::ContinuousPercentile | How::DiscretePercentile)
     }
@@ -117,7 +121,9 @@ impl Aggregate {
             return Err(Error::syntax("NonConstantExpression", text));
         }
         let mut numbers = arguments.iter().filter(|_| how.takes_numbers());
-        if let Some(text) = numbers.find_map(|it| it.of.misfit(&[Type::Number], format_args!("{name}()"))) {
+        let wanted: &[Type] =
+            if how.takes_durations() { &[Type::Number, Type::Temporal] } else { &[Type::Number] };
+        if let Some(text) = numbers.find_map(|it| it.of.misfit(wanted, format_args!("{name}()"))) {
             return Err(Error::syntax("InvalidArgumentType", text));
         }
         let first = arguments.first().map_or(Type::Any, |first| first.of);
@@ -125,6 +131,7 @@ impl Aggregate {
             How::Count => Type::Int,
             How::Collect => first.list(),
             How::Min | How::Max => first,
+            How::Sum | How::Mean if first.may_be(Type::Temporal) => Type::Any,
             How::Sum | How::DiscretePercentile => Type::Number,
             _ => Type::Float,
         };
@@ -158,7 +165,11 @@ impl Accumulator {
         if value.is_null() || self.seen.as_ref().is_some_and(|seen| seen.contains(value)) {
             return Ok(());
         }
-        if self.how.takes_numbers() && value.number().is_none() {
+        let is_duration = self.how.takes_durations() && value.as_duration().is_some();
+        if self.how.takes_durations() && self.count > 0 && is_duration != self.value.as_duration().is_some() {
+            return Err(Error::wrong_type("sum() and avg() take either numbers or durations, but not both"));
+        }
+        if self.how.takes_numbers() && value.number().is_none() && !is_duration {
             return Err(Error::wrong_type(format!(
                 "this aggregate takes numbers, not {}",
                 value.type_name()
@@ -181,8 +192,11 @@ impl Accumulator {
                 host.charge(value.weight().saturating_sub(self.value.weight()))?;
                 self.value = value.clone();
             }
-            How::Sum => self.value = Binary::Add.calculate(&self.value, value)?,
-            How::Mean => self.sum += value.number().unwrap_or_default(),
+            How::Sum | How::Mean if self.count == 1 && value.as_duration().is_some() => {
+                self.value = value.clone()
+            }
+            How::Mean if value.as_duration().is_none() => self.sum += value.number().unwrap_or_default(),
+            How::Sum | How::Mean => self.value = Binary::Add.calculate(&self.value, value)?,
             How::SampleDeviation | How::PopulationDeviation => {
                 let number = value.number().unwrap_or_default();
                 let distance = number - self.mean;
@@ -203,6 +217,9 @@ impl Accumulator {
             How::Count => self.count.into(),
             How::Collect => Value::list(self.kept)?,
             How::Min | How::Max | How::Sum => self.value,
+            How::Mean if !self.value.is_null() => {
+                Binary::Divide.calculate(&self.value, &self.count.into())?
+            }
             How::Mean => (self.count > 0).then(|| self.sum / count).into(),
             How::SampleDeviation => (self.squared_distances / (count - 1.0).max(1.0)).sqrt().into(),
             How::PopulationDeviation => (self.squared_distances / count.max(1.0)).sqrt().into(),

@@ -5,6 +5,7 @@ mod loops;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -30,11 +31,18 @@ pub trait Host {
 
     fn parameter(&self, name: &str) -> Option<Value>;
 
-    /// The same for a whole statement.
-    fn now_ms(&self) -> i64;
+    fn now(&self, clock: Clock) -> SystemTime;
 
     /// Asked once by an evaluation, at most. A row that has waited should get the same again.
     fn seed(&self) -> u64;
+}
+
+/// For how long the current time stays the same.
+#[derive(Clone, Copy, Debug)]
+pub enum Clock {
+    Transaction,
+    Statement,
+    Real,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -179,6 +187,7 @@ impl Run<'_> {
         match of {
             Value::Null => Ok(Value::Null),
             Value::Map(map) => Ok(map.get(name).cloned().unwrap_or_default()),
+            Value::Temporal(temporal) => Ok(temporal.component(name).map_err(Error::from)?.into()),
             Value::Vertex(vertex) => self.field(&host.vertex(vertex, need)?.properties, name),
             Value::Edge(edge) => self.field(&host.edge(edge, need)?.properties, name),
             other => Err(no_properties(other)),

@@ -5,6 +5,7 @@ mod conversions;
 mod elements;
 mod lists;
 mod numbers;
+mod temporal;
 mod texts;
 
 use std::fmt;
@@ -43,7 +44,12 @@ const NUMBER: &[Type] = &[Type::Number];
 const TEXT: &[Type] = &[Type::Text];
 const LIST: &[Type] = &[Type::LIST];
 
-const NOT_BUILT: [&str; 7] = ["date", "time", "localtime", "datetime", "localdatetime", "duration", "point"];
+/// Makes a map with one entry, for `SET n[key] = value`.
+pub static ENTRY: Function = Function::new("n[key]", &[TEXT, ANY], Type::Map, |_, of| match &of[0] {
+    Value::Text(key) => Ok(Value::map([(key.clone(), of[1].clone())].into())?),
+    _ => Err(Error::wrong_type("the key of a property must be a string, not null").into()),
+})
+.on_null();
 
 impl Function {
     const fn new(name: &'static str, takes: &'static [&'static [Type]], gives: Type, body: Body) -> Self {
@@ -66,22 +72,27 @@ impl Function {
     /// `name` is in lower case.
     pub(super) fn named(name: &str) -> Result<&'static Function> {
         let tables = [conversions::ALL, elements::ALL, lists::ALL, numbers::ALL, texts::ALL];
-        tables.into_iter().flatten().find(|function| function.name == name).ok_or_else(|| {
-            if name.split('.').next().is_some_and(|family| NOT_BUILT.contains(&family)) {
-                return Error::unsupported(format!("{name}(), like all temporal and spatial values,"));
-            }
-            Error::syntax(
-                "UnknownFunction",
-                format!("there is no function {name}(); docs/reference/cypher.md lists the functions"),
-            )
-        })
+        tables
+            .into_iter()
+            .chain(temporal::FAMILIES)
+            .flatten()
+            .find(|function| function.name == name)
+            .ok_or_else(|| {
+                if name.split('.').next() == Some("point") {
+                    return Error::unsupported(format!("{name}(), like all spatial values,"));
+                }
+                Error::syntax(
+                    "UnknownFunction",
+                    format!("there is no function {name}(); docs/reference/cypher.md lists the functions"),
+                )
+            })
     }
 
     pub(super) fn is_random(&self) -> bool {
-        matches!(self.name, "rand" | "randomuuid")
+        matches!(self.name, "rand" | "randomuuid") || self.name.ends_with(".realtime")
     }
 
-    pub(super) fn applied(&'static self, arguments: Vec<Expr>) -> Result<Expr> {
+    pub(crate) fn applied(&'static self, arguments: Vec<Expr>) -> Result<Expr> {
         check_count(self.name, arguments.len(), self.takes.len() - self.optional..=self.takes.len())?;
         if let Some(text) = self.misfit(arguments.iter().map(|argument| argument.of)) {
             return Err(Error::syntax("InvalidArgumentType", text));

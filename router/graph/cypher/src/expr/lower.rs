@@ -8,8 +8,9 @@ use open_cypher::ast::{self, ExprKind, IsPredicate, ParameterName};
 use undb_graph_model::Name;
 
 use super::function::check_count;
-use super::{Binary, Expr, Function, Op, Slot, Type, is_aggregate, lower_labels};
+use super::{Binary, Each, Expr, Function, Op, Slot, Type, is_aggregate, lower_labels};
 use crate::error::{Error, Kind, Result};
+use crate::syntax::{PLACEHOLDER, lacks_operand};
 
 pub const DEPTH_MAX: usize = 100;
 
@@ -156,7 +157,9 @@ impl Lowering<'_> {
 
     fn property(&mut self, of: &ast::Expr, key: &ast::Name) -> Result<Expr> {
         let (of, key) = (self.expr(of)?, name_of(key));
-        if let Some(text) = of.of.misfit(&[Type::Vertex, Type::Edge, Type::Map], format_args!(".{key}")) {
+        if let Some(text) =
+            of.of.misfit(&[Type::Vertex, Type::Edge, Type::Map, Type::Temporal], format_args!(".{key}"))
+        {
             // So the TCK has it.
             let kind = if of.of == Type::Path { Kind::Syntax } else { Kind::Type };
             return Err(Error::new(kind, "InvalidArgumentType", text));
@@ -166,11 +169,45 @@ impl Lowering<'_> {
 
     fn case(&mut self, case: &ast::CaseExpression) -> Result<Expr> {
         let operand = case.operand.as_ref().map(|operand| self.expr(operand).map(Box::new)).transpose()?;
+        match operand {
+            Some(operand) if case.alternatives.iter().flat_map(|arm| &arm.when).any(lacks_operand) => {
+                self.comparing_case(case, *operand)
+            }
+            operand => self.arms(case, operand, None),
+        }
+    }
+
+    /// `CASE x WHEN > 1 ...` is a loop over the list `[x]`, so that `x` is evaluated once and each test can name it.
+    fn comparing_case(&mut self, case: &ast::CaseExpression, operand: Expr) -> Result<Expr> {
+        let sum = self.scope.bind(PLACEHOLDER, Type::Any);
+        let slot = self.scope.bind(PLACEHOLDER, operand.of);
+        let body = self.arms(case, None, Some(Expr::slot(slot, operand.of)));
+        self.scope.unbind();
+        self.scope.unbind();
+        let (list, body) = (Box::new(Expr::new(Op::List(vec![operand]), Type::LIST)), Box::new(body?));
+        let (initial, of) = (Box::new(Expr::constant(Default::default())), body.of);
+        Ok(Expr::new(Op::Reduce { each: Each { slot, list, body }, sum, initial }, of))
+    }
+
+    /// With `compared`, a test that is a plain value becomes a comparison with it.
+    fn arms(
+        &mut self,
+        case: &ast::CaseExpression,
+        operand: Option<Box<Expr>>,
+        compared: Option<Expr>,
+    ) -> Result<Expr> {
         let mut arms = Vec::new();
         for arm in &case.alternatives {
             let mut tests = Vec::new();
             for test in &arm.when {
-                tests.push(if operand.is_some() { self.expr(test) } else { self.condition(test) }?);
+                tests.push(match &compared {
+                    Some(compared) if !lacks_operand(test) => {
+                        let (left, right) = (Box::new(compared.clone()), Box::new(self.expr(test)?));
+                        Expr::new(Op::Binary(Binary::Equal, left, right), Type::Bool)
+                    }
+                    _ if operand.is_some() => self.expr(test)?,
+                    _ => self.condition(test)?,
+                });
             }
             arms.push((tests, self.expr(&arm.then)?));
         }

@@ -60,7 +60,9 @@ impl Binary {
             Binary::Xor => left.truth()?.zip(right.truth()?).map(|(left, right)| left != right),
             _ if left.is_null() || right.is_null() => None,
             Binary::Add if left.number().is_none() || right.number().is_none() => {
-                return self.join(run, left, right);
+                return self
+                    .on_temporals(left, right)
+                    .map_or_else(|| self.join(run, left, right), |sum| Ok(sum?));
             }
             Binary::Concat => return self.join(run, left, right),
             _ => return Ok(self.calculate(left, right)?),
@@ -77,6 +79,11 @@ impl Binary {
             (Binary::Add | Binary::Concat, Type::List(_), _) | (Binary::Add, _, Type::List(_)) => Type::LIST,
             (Binary::Add | Binary::Concat, Type::Text, Type::Text) => Type::Text,
             (Binary::Add | Binary::Concat, ..) if !left.is_number() || !right.is_number() => Type::Any,
+            (Binary::Subtract, ..) if left.may_be(Type::Temporal) && right.may_be(Type::Temporal) => {
+                Type::Any
+            }
+            (Binary::Multiply | Binary::Divide, ..) if left.may_be(Type::Temporal) => Type::Any,
+            (Binary::Multiply, ..) if right.may_be(Type::Temporal) => Type::Any,
             _ if self == Binary::Add || self.takes_numbers() => match (left, right) {
                 (Type::Int, Type::Int) => Type::Int,
                 (Type::Float, _) | (_, Type::Float) => Type::Float,
@@ -127,7 +134,9 @@ impl Binary {
         if let (Value::Int(left), Value::Int(right), false) = (left, right, self == Binary::Power) {
             return self.on_integers(*left, *right).map(Value::Int);
         }
-        let (a, b) = left.number().zip(right.number()).ok_or_else(|| self.misfit(left, right))?;
+        let Some((a, b)) = left.number().zip(right.number()) else {
+            return self.on_temporals(left, right).unwrap_or_else(|| Err(self.misfit(left, right)));
+        };
         Ok(Value::Float(match self {
             Binary::Add => a + b,
             Binary::Subtract => a - b,
@@ -178,10 +187,12 @@ impl Binary {
     }
 
     fn misfit(self, left: &Value, right: &Value) -> Error {
+        let advice = match (left, right) {
+            (Value::Temporal(_), _) | (_, Value::Temporal(_)) => "use duration() or duration.between()",
+            _ => "convert one, as with toInteger()",
+        };
         let (sign, left, right) = (self.sign(), left.type_name(), right.type_name());
-        Error::wrong_type(format!(
-            "{sign} does not take {left} and {right}; convert one, as with toInteger()"
-        ))
+        Error::wrong_type(format!("{sign} does not take {left} and {right}; {advice}"))
     }
 }
 

@@ -6,16 +6,18 @@ use undb_graph_model::Name;
 use super::scope::{Planner, Scope, name_of};
 use super::{Call, Operator, Plan, Tagged};
 use crate::expr::{self, Expr, Op, Slot};
-use crate::syntax::{self, unexpected};
+use crate::syntax::{self, Section, unexpected};
 use crate::{Error, Kind, Procedure, Procedures, Result, Type};
 
 pub type Columns = Vec<(Name, Slot)>;
+
+const NO_END: &str = "a query must end with RETURN or a write clause: add one";
 
 fn misplaced(text: &str, clause: &ast::Clause) -> Error {
     Error::syntax("InvalidClauseComposition", text).at(clause.span)
 }
 
-fn writes(clause: &ast::Clause) -> bool {
+pub fn writes(clause: &ast::Clause) -> bool {
     use ClauseKind::{Create, Delete, Merge, Remove, Set};
     matches!(clause.kind, Create(_) | Merge(_) | Set(_) | Remove(_) | Delete(_))
 }
@@ -26,41 +28,71 @@ impl<'p> Planner<'p> {
         procedures: &'p Procedures,
         branch: &'p syntax::Branch<'p>,
     ) -> Result<(Vec<Operator>, Columns)> {
-        let clauses: Vec<_> = branch
-            .pieces
-            .iter()
-            .flat_map(|piece| piece.clauses.iter().map(move |clause| (piece, clause)))
-            .collect();
-        let Some(&(piece, _)) = clauses.first() else { return Err(unexpected("a query is missing")) };
-        let mut planner =
-            Planner { plan, procedures, piece, scope: Scope::default(), resolved: Vec::new(), depth: 0 };
+        let Some(first) = branch.sections.first() else { return Err(unexpected("a query is missing")) };
+        let (piece, scope) = (first.first_piece(), Scope::default());
+        let mut planner = Planner { plan, procedures, piece, scope, resolved: Vec::new(), depth: 0 };
+        let planned = planner.sections(&branch.sections)?;
+        planner.spend(0)?;
+        Ok(planned)
+    }
+
+    /// Plans a whole query without UNION, in the current scope.
+    pub fn sections(&mut self, sections: &'p [Section<'p>]) -> Result<(Vec<Operator>, Columns)> {
         let (mut operators, mut columns) = (Vec::new(), Vec::new());
-        for (number, &(piece, clause)) in clauses.iter().enumerate() {
-            planner.piece = piece;
-            let is_last = number + 1 == clauses.len();
-            let planned = match &clause.kind {
-                ClauseKind::Call(call) if clauses.len() == 1 => planner.lone_call(call, &mut operators),
-                ClauseKind::Return(_) if !is_last => Err(misplaced("RETURN must be last: use WITH", clause)),
-                _ => planner.clause(clause, &mut operators),
-            };
-            columns = planned.map_err(|error| piece.place(error.at(clause.span)))?;
-            let is_silent_call =
-                matches!(&clause.kind, ClauseKind::Call(call) if call.yield_clause.is_none());
-            if is_last && columns.is_empty() && !writes(clause) && !is_silent_call {
-                return Err(
-                    piece.place(misplaced("a query must end with RETURN or a write clause: add one", clause))
-                );
+        for (number, section) in sections.iter().enumerate() {
+            let is_last = number + 1 == sections.len();
+            match section {
+                Section::Clauses(piece) => {
+                    self.piece = piece;
+                    let is_alone = sections.len() == 1 && piece.clauses.len() == 1 && self.depth == 0;
+                    for (at, clause) in piece.clauses.iter().enumerate() {
+                        let planned = self.outer_clause(
+                            clause,
+                            is_alone,
+                            is_last && at + 1 == piece.clauses.len(),
+                            &mut operators,
+                        );
+                        columns = planned.map_err(|error| piece.place(error.at(clause.span)))?;
+                    }
+                }
+                Section::Call(call) => {
+                    let (operator, returns) = self.subcall(call).map_err(|error| error.at(call.span))?;
+                    if is_last && returns {
+                        return Err(Error::syntax("InvalidClauseComposition", NO_END).at(call.span));
+                    }
+                    operators.push(operator);
+                }
+                Section::Foreach(it) => operators.push(self.foreach(it).map_err(|error| error.at(it.span))?),
             }
         }
-        planner.spend(0)?;
         Ok((operators, columns))
+    }
+
+    /// A clause that is not inside an expression.
+    fn outer_clause(
+        &mut self,
+        clause: &ast::Clause,
+        is_alone: bool,
+        is_last: bool,
+        operators: &mut Vec<Operator>,
+    ) -> Result<Columns> {
+        let columns = match &clause.kind {
+            ClauseKind::Call(call) if is_alone => self.lone_call(call, operators),
+            ClauseKind::Return(_) if !is_last => Err(misplaced("RETURN must be last: use WITH", clause)),
+            _ => self.clause(clause, operators),
+        }?;
+        let is_silent_call = matches!(&clause.kind, ClauseKind::Call(call) if call.yield_clause.is_none());
+        if is_last && columns.is_empty() && !writes(clause) && !is_silent_call {
+            return Err(misplaced(NO_END, clause));
+        }
+        Ok(columns)
     }
 
     /// Of a subquery.
     pub fn inner_clauses(&mut self, query: &ast::Query, operators: &mut Vec<Operator>) -> Result<Columns> {
         let clauses = match &query.kind {
             ast::QueryKind::Regular(query) if query.unions.is_empty() => &query.head.kind.clauses,
-            _ => return Err(Error::unsupported("UNION in a subquery")),
+            _ => return Err(Error::unsupported("UNION in EXISTS { }, COUNT { } or COLLECT { }")),
         };
         let mut columns = Vec::new();
         for clause in clauses {
@@ -134,7 +166,7 @@ impl<'p> Planner<'p> {
 
     fn procedure(&mut self, call: &ast::CallClause) -> Result<(Procedure, Option<Vec<Expr>>)> {
         let (ast::CallTarget::Procedure { name, arguments }, false) = (&call.target, call.optional) else {
-            return Err(Error::unsupported("CALL { } and OPTIONAL CALL"));
+            return Err(Error::unsupported("this form of CALL"));
         };
         let name = name.parts.iter().map(|part| part.kind.text.as_str()).collect::<Vec<_>>().join(".");
         let Some(procedure) = self.procedures.get(&name).cloned() else {

@@ -32,6 +32,13 @@ impl Plan {
             {
                 self.lines(&inner.operators, &format!("{indent}  "), lines);
             }
+            let Operator::Nested(nested) = operator else { continue };
+            for (number, branch) in nested.branches.iter().enumerate() {
+                if number > 0 {
+                    lines.push(format!("{indent}  Union{}", if nested.is_distinct { "" } else { " all" }));
+                }
+                self.lines(&branch.operators, &format!("{indent}  "), lines);
+            }
         }
     }
 
@@ -65,6 +72,10 @@ impl Plan {
             Operator::Write(Write::Merge(_)) => "Merge".to_owned(),
             Operator::Write(Write::Set(_)) => "Set".to_owned(),
             Operator::Write(Write::Delete { .. }) => "Delete".to_owned(),
+            Operator::Nested(nested) if nested.outputs.is_empty() => "For each row".to_owned(),
+            Operator::Nested(nested) => {
+                format!("For each row, giving {}", self.list(nested.outputs.iter().copied()))
+            }
         }
     }
 

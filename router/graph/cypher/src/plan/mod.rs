@@ -5,6 +5,7 @@
 
 mod clauses;
 mod explain;
+mod nested;
 mod operator;
 mod order;
 mod pattern;
@@ -71,36 +72,49 @@ pub enum Gives {
 
 pub fn plan(branches: &[syntax::Branch<'_>], procedures: &Procedures) -> Result<Plan> {
     let mut plan = Plan::default();
-    for (number, branch) in branches.iter().enumerate() {
-        let (mut operators, columns) = Planner::branch(&mut plan, procedures, branch)?;
-        repeats::prune(&mut operators, false);
-        if number == 0 {
-            plan.columns = columns.iter().map(|(name, _)| name.clone()).collect();
-        } else if branch.union != branches[1].union {
-            let text = "UNION and UNION ALL are mixed: use one of them throughout";
-            return Err(Error::syntax("InvalidClauseComposition", text));
-        }
-        let slot_of = |name| columns.iter().find(|(other, _)| other == name).map(|(_, slot)| *slot);
-        let slots: Option<Vec<Slot>> = plan.columns.iter().map(slot_of).collect();
-        let Some(columns) = slots.filter(|slots| slots.len() == columns.len()) else {
-            let text = "the sides of UNION return different columns: give them the same names with AS";
-            return Err(Error::syntax("DifferentColumnsInUnion", text));
-        };
-        plan.is_distinct = branch.union == Some(ast::UnionOperator::Distinct);
-        plan.branches.push(Branch { operators, columns });
-    }
+    let planned = branches
+        .iter()
+        .map(|branch| Planner::branch(&mut plan, procedures, branch))
+        .collect::<Result<_>>()?;
+    (plan.columns, plan.branches, plan.is_distinct) = union(branches, planned)?;
     plan.uses = uses::of(&plan);
     Ok(plan)
 }
 
+/// Returns the names of the columns, the branches with their columns in that order, and whether duplicates are removed.
+fn union(
+    written: &[syntax::Branch<'_>],
+    planned: Vec<(Vec<Operator>, clauses::Columns)>,
+) -> Result<(Vec<Name>, Vec<Branch>, bool)> {
+    let union = written.last().and_then(|branch| branch.union);
+    if written.iter().skip(1).any(|branch| branch.union != union) {
+        let text = "UNION and UNION ALL are mixed: use one of them throughout";
+        return Err(Error::syntax("InvalidClauseComposition", text));
+    }
+    let names: Vec<Name> =
+        planned.iter().take(1).flat_map(|(_, columns)| columns).map(|(name, _)| name.clone()).collect();
+    let mut branches = Vec::new();
+    for (mut operators, columns) in planned {
+        repeats::prune(&mut operators, false);
+        let slot_of = |name| columns.iter().find(|(other, _)| other == name).map(|(_, slot)| *slot);
+        let slots: Option<Vec<Slot>> = names.iter().map(slot_of).collect();
+        let Some(columns) = slots.filter(|slots| slots.len() == columns.len()) else {
+            let text = "the sides of UNION return different columns: give them the same names with AS";
+            return Err(Error::syntax("DifferentColumnsInUnion", text));
+        };
+        branches.push(Branch { operators, columns });
+    }
+    Ok((names, branches, union == Some(ast::UnionOperator::Distinct)))
+}
+
 impl Plan {
     pub fn writes(&self) -> bool {
-        self.operators().any(|operator| matches!(operator, Operator::Write(_)))
+        self.operators().any(|operator| operator.contains(|it| matches!(it, Operator::Write(_))))
     }
 
     /// Whether some rows can come only after all is read.
     pub fn blocks(&self) -> bool {
-        self.operators().any(Operator::blocks)
+        self.operators().any(|operator| operator.contains(Operator::blocks))
     }
 
     fn operators(&self) -> impl Iterator<Item = &Operator> {

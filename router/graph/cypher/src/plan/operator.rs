@@ -2,6 +2,7 @@
 
 use undb_graph_model::{Compare, Direction, Filter, Name};
 
+use super::Branch;
 use crate::Procedure;
 use crate::expr::{Aggregate, Expr, Slot};
 
@@ -25,6 +26,22 @@ pub enum Operator {
     Slice(Window),
     /// Starts only when all before it is done, and is done before anything after it starts.
     Write(Write),
+    Nested(Nested),
+}
+
+/// `CALL { }` or FOREACH. For each row, the branches run one after the other.
+#[derive(Debug)]
+pub struct Nested {
+    pub branches: Vec<Branch>,
+    /// Where the columns of each branch go in the outer row.
+    pub outputs: Vec<Slot>,
+    /// Holds the number of the outer row, so that many can run as one batch.
+    pub tag: Slot,
+    /// Without RETURN, each outer row goes on once, whatever the branches give.
+    pub returns: bool,
+    pub is_distinct: bool,
+    /// Only used if it runs alone; otherwise it is inside an [`Operator::Optional`].
+    pub is_optional: bool,
 }
 
 /// Vertices by their ids.
@@ -198,7 +215,34 @@ pub enum Change {
     Labels(Vec<Name>, bool),
 }
 
+impl Nested {
+    pub fn operators(&self) -> impl Iterator<Item = &Operator> {
+        self.branches.iter().flat_map(|branch| &branch.operators)
+    }
+
+    pub fn runs_alone(&self) -> bool {
+        !self.returns || self.operators().any(Operator::runs_alone)
+    }
+}
+
 impl Operator {
+    /// It is not a stage of a pipeline: it starts when all before it is done, and is done before anything after it starts.
+    pub fn runs_alone(&self) -> bool {
+        match self {
+            Operator::Nested(nested) => nested.runs_alone(),
+            other => matches!(other, Operator::Write(_)),
+        }
+    }
+
+    /// Whether `test` holds for this operator or for one inside it.
+    pub fn contains(&self, test: fn(&Operator) -> bool) -> bool {
+        match self {
+            Operator::Nested(nested) => nested.operators().any(|inner| inner.contains(test)),
+            Operator::Optional(tagged) => tagged.operators.iter().any(|inner| inner.contains(test)),
+            _ => test(self),
+        }
+    }
+
     /// It gives nothing until it has seen all rows.
     pub fn blocks(&self) -> bool {
         matches!(self, Operator::Group(_) | Operator::Sort(_))

@@ -9,7 +9,7 @@ use super::order::{self, Link, Puzzle};
 use super::scope::{Planner, name_of};
 use super::{Length, Operator, PathOf};
 use crate::expr::{self, Binary, Expr, Labels, Op, Scope as _, Slot};
-use crate::syntax::unexpected;
+use crate::syntax::{map_and_condition, unexpected};
 use crate::{Error, Item, Result, Type};
 
 /// Of one MATCH or MERGE: to order them takes time with their cube.
@@ -256,10 +256,11 @@ impl Planner<'_> {
         if let Some(labels) = &node.syntax.labels {
             puzzle.require(boolean(Op::HasLabels(Box::new(vertex.clone()), expr::lower_labels(labels)?)));
         }
-        for entry in self.entries(node.syntax.properties.as_deref())? {
+        let (map, condition) = map_and_condition(&node.syntax.properties, &node.syntax.where_clause);
+        for entry in self.entries(map)? {
             puzzle.require(has(&vertex, entry));
         }
-        if let Some(condition) = &node.syntax.where_clause {
+        if let Some(condition) = condition {
             puzzle.require(expr::lower_predicate(condition, self)?);
         }
         Ok(())
@@ -271,7 +272,8 @@ impl Planner<'_> {
             return Err(unexpected("a shortest path needs a variable length: add *"));
         }
         let edge = Expr::slot(slot, if length.is_some() { Type::List(Item::Edge) } else { Type::Edge });
-        let mut each = self.entries(syntax.properties.as_deref())?;
+        let (map, condition) = map_and_condition(&syntax.properties, &syntax.where_clause);
+        let mut each = self.entries(map)?;
         if length.is_none() {
             each.drain(..).for_each(|entry| puzzle.require(has(&edge, entry)));
         }
@@ -281,7 +283,7 @@ impl Planner<'_> {
             let what = "within a relationship of variable length, WHERE or a variable of the same pattern";
             return Err(Error::unsupported(what).at(syntax.direction.span));
         }
-        if let Some(condition) = &syntax.where_clause {
+        if let Some(condition) = condition {
             puzzle.require(expr::lower_predicate(condition, self)?);
         }
         if let Some(given) = given {

@@ -40,6 +40,12 @@ fn bare(mut expr: &ast::Expr) -> &ast::Expr {
     expr
 }
 
+/// A variable, or a map projection of a variable, names its column without AS.
+fn implied_name(expr: &ast::Expr) -> Option<&ast::Name> {
+    let named = if let ExprKind::MapProjection(projection) = &expr.kind { &*projection.base } else { expr };
+    if let ExprKind::Variable(name) = &named.kind { Some(name) } else { None }
+}
+
 fn is_plain(mut expr: &ast::Expr) -> bool {
     while let ExprKind::Property { expression, .. } = &expr.kind {
         expr = expression;
@@ -58,7 +64,7 @@ impl Planner<'_> {
         self.projection(&with.projection, with.where_clause.as_ref(), operators)?;
         for item in &with.projection.items {
             if let ast::ProjectionItemKind::Expression { expression, alias: None } = &item.kind
-                && !matches!(expression.kind, ExprKind::Variable(_))
+                && implied_name(expression).is_none()
             {
                 let text = "an expression in WITH needs a name: add AS";
                 return Err(Error::syntax("NoExpressionAlias", text).at(item.span));
@@ -124,9 +130,9 @@ impl Planner<'_> {
         let mut items = Vec::new();
         for item in &clause.items {
             let ast::ProjectionItemKind::Expression { expression, alias } = &item.kind else { continue };
-            let name = match (alias, &expression.kind) {
-                (Some(name), _) | (None, ExprKind::Variable(name)) => name_of(name),
-                (None, _) => self.piece.written(expression.span).into(),
+            let name = match alias.as_ref().or(implied_name(expression)) {
+                Some(name) => name_of(name),
+                None => self.piece.written(expression.span).into(),
             };
             let has_aggregate = expr::has_aggregate(expression);
             items.push(Item { name, expr: Some(expression), has_aggregate, value: (0, Type::Any) });

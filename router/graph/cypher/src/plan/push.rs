@@ -145,7 +145,10 @@ fn constant(expr: &Expr) -> Option<&Value> {
 }
 
 fn scalar(value: &Value) -> Option<model::Value> {
-    let is_scalar = matches!(value, Value::Bool(_) | Value::Int(_) | Value::Float(_) | Value::Text(_));
+    let is_scalar = matches!(
+        value,
+        Value::Bool(_) | Value::Int(_) | Value::Float(_) | Value::Text(_) | Value::Temporal(_)
+    );
     is_scalar.then(|| value.to_property().ok())?
 }
 

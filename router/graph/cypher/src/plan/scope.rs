@@ -11,8 +11,6 @@ use crate::expr::{self, Aggregate, Expr, Op, Slot};
 use crate::syntax::{self, Piece};
 use crate::{Error, Procedures, Result, Type};
 
-/// Each level costs stack, when it is planned and when it runs.
-const SUBQUERIES_DEEP_MAX: usize = 6;
 /// A row is as wide as there are slots.
 const SLOTS_MAX: usize = 4096;
 const STEPS_MAX: usize = 200_000;
@@ -211,6 +209,7 @@ impl expr::Scope for Planner<'_> {
             return Ok(found);
         }
         let error = match &self.scope.place {
+            _ if text == syntax::PLACEHOLDER => syntax::unexpected("a comparison has no left operand"),
             Place::Group { before, .. } if before.contains_key(text) => ambiguous(text, name.span),
             Place::Constant => {
                 Error::syntax("NonConstantExpression", "SKIP and LIMIT cannot use variables: use a parameter")
@@ -270,10 +269,7 @@ impl expr::Scope for Planner<'_> {
 
     fn subquery(&mut self, query: &ast::Expr) -> Result<Expr> {
         self.spend(self.scope.variables.len())?;
-        if self.depth == SUBQUERIES_DEEP_MAX {
-            let text = format!("patterns and subqueries nest more than {SUBQUERIES_DEEP_MAX} deep: use WITH");
-            return Err(Error::syntax("QueryTooLarge", text).at(query.span));
-        }
+        syntax::check_depth(self.depth + 1).map_err(|error| error.at(query.span))?;
         let mut variables = self.scope.variables.clone();
         variables.extend(self.scope.locals.iter().map(|(name, slot, of)| (name.clone(), (*slot, *of))));
         let inner = Scope { imported: variables.clone(), variables, ..Scope::default() };

@@ -6,8 +6,8 @@ use undb_graph_model::{Direction, Name};
 use super::pattern::{self, Part, Relationship};
 use super::scope::{Planner, already_bound, name_of};
 use super::{Assignment, Change, Make, Merge, Tagged, Write};
-use crate::expr::{self, Expr, Labels, Scope as _, Slot};
-use crate::syntax::unexpected;
+use crate::expr::{self, Expr, Labels, Op, Scope as _, Slot};
+use crate::syntax::{map_and_condition, unexpected};
 use crate::{Error, Result, Type, Value};
 
 /// `:A:B`
@@ -78,7 +78,10 @@ impl Planner<'_> {
     }
 
     fn makes(&mut self, part: &Part<'_>) -> Result<Vec<Make>> {
-        let has_where = part.nodes.iter().any(|it| it.syntax.where_clause.is_some())
+        let has_where = part
+            .nodes
+            .iter()
+            .any(|it| map_and_condition(&it.syntax.properties, &it.syntax.where_clause).1.is_some())
             || part.relationships.iter().any(|it| it.syntax.where_clause.is_some());
         if has_where || part.shortest.is_some() {
             return Err(unexpected("a pattern to write cannot contain WHERE or shortestPath"));
@@ -166,6 +169,13 @@ impl Planner<'_> {
     }
 
     fn property(&mut self, target: &ast::Expr, value: Expr) -> Result<Assignment> {
+        if let ExprKind::Index { expression, index } = &target.kind {
+            let change = match self.lower(index)? {
+                Expr { op: Op::Constant(Value::Text(key)), .. } => Change::Property(key, value),
+                key => Change::Add(expr::ENTRY.applied(vec![key, value])?),
+            };
+            return Ok(Assignment { target: self.lower(expression)?, change });
+        }
         let ExprKind::Property { expression, key } = &target.kind else {
             return Err(unexpected("a property is expected here, as in n.name").at(target.span));
         };

@@ -33,12 +33,18 @@ pub fn widen(properties: &mut Properties, more: &Properties) {
 }
 
 pub fn of(plan: &Plan) -> Vec<Use> {
-    let mut uses = Uses { slots: vec![None; plan.names.len()], paths: Vec::new() };
+    let mut uses = Uses { slots: vec![None; plan.names.len()], paths: Vec::new(), copies: Vec::new() };
     for branch in &plan.branches {
         uses.operators(&branch.operators);
         branch.columns.iter().for_each(|slot| uses.add(*slot, &Properties::All));
     }
     plan.subqueries.iter().for_each(|subquery| uses.operators(&subquery.operators));
+    // A copy is listed after the copies that it is made from.
+    for (from, to) in std::mem::take(&mut uses.copies).into_iter().rev() {
+        if let Some(properties) = uses.slots[to].clone() {
+            uses.add(from, &properties);
+        }
+    }
     for path in std::mem::take(&mut uses.paths) {
         if uses.slots[path.slot].is_some() {
             path.edges.iter().for_each(|slot| uses.add(*slot, &Properties::All));
@@ -50,6 +56,8 @@ pub fn of(plan: &Plan) -> Vec<Use> {
 struct Uses<'p> {
     slots: Vec<Use>,
     paths: Vec<&'p PathOf>,
+    /// The columns of `CALL { }`, each with the slot that it is copied to.
+    copies: Vec<(Slot, Slot)>,
 }
 
 impl<'p> Uses<'p> {
@@ -80,6 +88,13 @@ impl<'p> Uses<'p> {
                 }
                 Operator::Distinct(_) | Operator::Sort(_) | Operator::Slice(_) => {}
                 Operator::Write(write) => self.write(write),
+                Operator::Nested(nested) => {
+                    for branch in &nested.branches {
+                        self.operators(&branch.operators);
+                        self.copies
+                            .extend(branch.columns.iter().copied().zip(nested.outputs.iter().copied()));
+                    }
+                }
             }
         }
     }

@@ -5,14 +5,14 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use undb_graph_model::{Edge, Graph, Overlay, Properties, Vertex};
 
 use super::elements::{Elements, Wanted};
 use super::row::{self, ELEMENT_BYTES, Row};
 use super::subquery::{self, Key};
-use crate::expr::{Expr, Flow, Halt, Host, Need, Op};
+use crate::expr::{Clock, Expr, Flow, Halt, Host, Need, Op};
 use crate::plan::{Plan, Pushed};
 use crate::{Parameters, Result, Value};
 
@@ -32,7 +32,8 @@ pub struct Context<'r> {
     /// The bytes of the transaction that are charged, or were there before.
     written: usize,
     steps: usize,
-    now_ms: i64,
+    statement_time: SystemTime,
+    transaction_time: SystemTime,
 }
 
 #[derive(Default)]
@@ -59,7 +60,7 @@ enum Purpose {
 
 impl<'r> Context<'r> {
     pub fn new(plan: &'r Plan, graph: Overlay<'r>, parameters: &'r Parameters) -> Self {
-        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as i64);
+        let statement_time = SystemTime::now();
         let (elements, answers, peaks) = Default::default();
         Context {
             plan,
@@ -70,7 +71,8 @@ impl<'r> Context<'r> {
             peaks,
             written: graph.transaction().bytes(),
             steps: 0,
-            now_ms,
+            statement_time,
+            transaction_time: graph.transaction().started(statement_time),
         }
     }
 
@@ -254,8 +256,12 @@ impl Host for Asking<'_> {
         self.cx.parameters.get(name).cloned()
     }
 
-    fn now_ms(&self) -> i64 {
-        self.cx.now_ms
+    fn now(&self, clock: Clock) -> SystemTime {
+        match clock {
+            Clock::Transaction => self.cx.transaction_time,
+            Clock::Statement => self.cx.statement_time,
+            Clock::Real => SystemTime::now(),
+        }
     }
 
     fn seed(&self) -> u64 {

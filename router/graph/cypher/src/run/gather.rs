@@ -210,8 +210,7 @@ pub struct Grouping<'r> {
 }
 
 impl<'r> Grouping<'r> {
-    pub fn new(group: &'r Group, base: Option<&Row>) -> Self {
-        let base = base.cloned().unwrap_or_default();
+    pub fn new(group: &'r Group, base: Row) -> Self {
         Grouping { group, base, numbers: HashMap::new(), groups: Vec::new(), done: Default::default() }
     }
 

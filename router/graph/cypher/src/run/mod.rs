@@ -13,6 +13,7 @@ mod fill;
 mod gather;
 mod merge;
 mod names;
+mod nested;
 mod pipeline;
 mod row;
 mod scan;
@@ -25,10 +26,9 @@ use std::collections::HashSet;
 
 use undb_graph_model::{self as model, Overlay};
 
-use crate::plan::{Branch, Operator, Plan};
+use crate::plan::{Branch, Plan};
 use crate::{Answer, Error, Kind, Parameters, Result, Value};
 use context::Context;
-use pipeline::Pipeline;
 use row::Row;
 use write::Writer;
 
@@ -69,19 +69,7 @@ impl<'r> Run<'r> {
     }
 
     async fn branch(&mut self, branch: &'r Branch) -> Result<()> {
-        let (mut rows, mut start) = (vec![Row::new()], 0);
-        for (at, operator) in branch.operators.iter().enumerate() {
-            let Operator::Write(write) = operator else { continue };
-            if start < at {
-                rows = Pipeline::new(&branch.operators[start..at], rows, &mut self.cx)
-                    .await?
-                    .all(&mut self.cx)
-                    .await?;
-            }
-            rows = self.writer.write(write, rows, &mut self.cx).await?;
-            start = at + 1;
-        }
-        let mut pipeline = Pipeline::new(&branch.operators[start..], rows, &mut self.cx).await?;
+        let mut pipeline = self.writer.run(&branch.operators, &Row::new(), &mut self.cx).await?;
         pipeline.allow_partial_reads();
         while let Some(rows) = pipeline.next(&mut self.cx).await? {
             if !branch.columns.is_empty() {

@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 use super::context::Context;
 use super::fan::Fan;
 use super::gather::{Grouping, Sorting, Streaming};
+use super::nested::Calling;
 use super::row::{self, BATCH_ROWS, Row};
 use super::scan::Scanning;
 use super::subquery::Optional;
@@ -89,6 +90,17 @@ async fn count(expr: Option<&Expr>, cx: &mut Context<'_>) -> Result<Option<usize
 
 impl<'r> Pipeline<'r> {
     pub async fn new(operators: &'r [Operator], rows: Vec<Row>, cx: &mut Context<'r>) -> Result<Self> {
+        let base = if let [only] = &rows[..] { only.clone() } else { Row::new() };
+        Pipeline::within(operators, rows, &base, cx).await
+    }
+
+    /// `base` has the variables around a subquery, which an aggregate of no rows must keep.
+    pub async fn within(
+        operators: &'r [Operator],
+        rows: Vec<Row>,
+        base: &Row,
+        cx: &mut Context<'r>,
+    ) -> Result<Self> {
         let (mut stations, mut demand) = (Vec::new(), Demand::All);
         for operator in operators.iter().rev() {
             let mut before = demand.before(operator);
@@ -96,9 +108,8 @@ impl<'r> Pipeline<'r> {
                 Operator::Scan(scan) => Box::new(Scanning::new(scan)),
                 Operator::Walk(hop, length) => Box::new(Walking::new(hop, *length)),
                 Operator::Optional(inner) => Box::new(Optional::new(inner)),
-                Operator::Group(group) => {
-                    Box::new(Grouping::new(group, rows.first().filter(|_| rows.len() == 1)))
-                }
+                Operator::Nested(nested) => Box::new(Calling::new(nested)),
+                Operator::Group(group) => Box::new(Grouping::new(group, base.clone())),
                 Operator::Sort(keys) => Box::new(Sorting::new(keys, demand.most())),
                 Operator::Slice(window) => {
                     let skip = count(window.skip.as_ref(), cx).await?.unwrap_or(0);

@@ -3,22 +3,26 @@
 use crate::{Error, Kind};
 
 const ONLY_EQUALITY: &str = "there is only CREATE INDEX FOR (n:Label) ON (n.property)";
+const DYNAMIC: &str =
+    "write the name in the query, or test it with `$label IN labels(n)` or `type(r) = $type`";
 const TABLES: &str =
     "a database is a table in UNDB: create one with `undb apply`, and select it in the driver";
 
 /// The words that begin it, its name, and the advice.
-const MISSING: [(&str, &str, &str); 17] = [
+const MISSING: &[(&str, &str, &str)] = &[
     ("LOAD CSV", "LOAD CSV", "use `undb import graph`, or UNWIND $rows"),
-    ("FOREACH (", "FOREACH", "use UNWIND"),
-    ("CALL {", "CALL { }", "use WITH, or EXISTS { }, COUNT { } and COLLECT { }"),
-    ("CALL (", "CALL { }", "use WITH, or EXISTS { }, COUNT { } and COLLECT { }"),
+    ("CALL {", "CALL { } in an expression", "move it before the clause that has the expression"),
+    ("CALL (", "CALL { } in an expression", "move it before the clause that has the expression"),
+    ("OPTIONAL CALL", "OPTIONAL CALL of a procedure", "call the procedure inside OPTIONAL CALL { }"),
+    ("$ (", "a dynamic label or type", DYNAMIC),
+    (": $all (", "a dynamic label or type", DYNAMIC),
+    (": $any (", "a dynamic label or type", DYNAMIC),
     ("IS ::", "IS :: TYPE", "use toIntegerOrNull() and similar functions"),
     ("USE", "USE", TABLES),
     ("CREATE DATABASE", "CREATE DATABASE", TABLES),
     ("DROP DATABASE", "DROP DATABASE", TABLES),
     ("SHOW DATABASES", "SHOW DATABASES", "`undb get tables` lists the tables"),
-    ("SHOW", "this SHOW", "there is only SHOW INDEXES"),
-    ("CYPHER", "CYPHER before a query", "leave it out"),
+    ("SHOW", "this SHOW", "there are only SHOW INDEXES and SHOW CONSTRAINTS"),
     ("CREATE TEXT INDEX", "a text index", ONLY_EQUALITY),
     ("CREATE FULLTEXT INDEX", "a full-text index", ONLY_EQUALITY),
     ("CREATE VECTOR INDEX", "a vector index", ONLY_EQUALITY),

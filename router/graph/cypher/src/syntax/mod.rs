@@ -6,6 +6,8 @@
 
 mod cost;
 mod missing;
+mod nested;
+mod rewrite;
 mod schema;
 
 use std::collections::BTreeSet;
@@ -14,9 +16,13 @@ use open_cypher::{Diagnostic, DiagnosticCode, Keyword, Span, Token, TokenKind, a
 
 use crate::{Error, Result};
 pub use cost::too_much;
-pub use schema::Schema;
+pub use nested::{Foreach, Imports, Section, Subcall};
+pub use rewrite::{PLACEHOLDER, lacks_operand, map_and_condition};
+pub use schema::{Listing, Schema};
 
 const TEXT_BYTES_MAX: usize = 1 << 20;
+/// Each level costs stack, when it is parsed, when it is planned and when it runs.
+const SUBQUERIES_DEEP_MAX: usize = 6;
 
 pub enum Parsed<'t> {
     Schema(Schema),
@@ -27,7 +33,7 @@ pub enum Parsed<'t> {
 pub struct Branch<'t> {
     /// Of the UNION before it.
     pub union: Option<ast::UnionOperator>,
-    pub pieces: Vec<Piece<'t>>,
+    pub sections: Vec<Section<'t>>,
 }
 
 /// One or more clauses. Their spans count from the start of the piece.
@@ -49,27 +55,93 @@ pub fn parse(text: &str) -> Result<Parsed<'_>> {
     let mut tokens = open_cypher::lex(text).tokens;
     tokens.retain(|token| !token.is_trivia());
     tokens.pop_if(|token| token.kind == TokenKind::Semicolon);
-    if let Some(schema) = schema::parse(text, &tokens) {
+    let mut source = Source { text, allowance: cost::Allowance::default(), depth: 0 };
+    let (tokens, is_explained) = source.after_prefixes(&tokens)?;
+    if !is_explained && let Some(schema) = schema::parse(text, tokens) {
         return schema.map(Parsed::Schema);
     }
-    let starts_with = |word| {
-        tokens.first().and_then(|token| token.text(text)).is_some_and(|it| it.eq_ignore_ascii_case(word))
-    };
-    if starts_with("PROFILE") {
-        return Err(Error::unsupported("PROFILE (unlike EXPLAIN)"));
-    }
-    let is_explained = starts_with("EXPLAIN");
-    let mut allowance = cost::Allowance::default();
-    let mut branches = Vec::new();
-    for tokens in cut(&tokens[usize::from(is_explained)..], is_union) {
-        let (union, tokens) = after_union(tokens, branches.len());
-        if tokens.is_empty() {
-            return Err(unexpected("a query is missing: write one, such as RETURN 1"));
-        }
-        let pieces = cut(tokens, starts_clause).into_iter().map(|it| Piece::parse(text, it, &mut allowance));
-        branches.push(Branch { union, pieces: pieces.collect::<Result<_>>()? });
-    }
+    let branches = source.branches(tokens)?;
     Ok(Parsed::Query { branches, is_explained })
+}
+
+/// The text of a statement, and what is left of the limits for parsing it.
+struct Source<'t> {
+    text: &'t str,
+    allowance: cost::Allowance,
+    /// The number of `CALL { }` and FOREACH clauses around the current position.
+    depth: usize,
+}
+
+impl<'t> Source<'t> {
+    fn is_word(&self, token: &Token, word: &str) -> bool {
+        token.text(self.text).is_some_and(|text| text.eq_ignore_ascii_case(word))
+    }
+
+    /// Skips `EXPLAIN` and `CYPHER 5 option=value`, in any order, and says whether there was an EXPLAIN. The options only
+    /// tune Neo4j's planner.
+    fn after_prefixes<'a>(&self, mut tokens: &'a [Token]) -> Result<(&'a [Token], bool)> {
+        let (mut is_explained, mut has_options) = (false, false);
+        loop {
+            tokens = match tokens {
+                [first, ..] if self.is_word(first, "PROFILE") => {
+                    return Err(Error::unsupported("PROFILE (unlike EXPLAIN)"));
+                }
+                [first, rest @ ..] if self.is_word(first, "EXPLAIN") => {
+                    is_explained = true;
+                    rest
+                }
+                [first, rest @ ..] if self.is_word(first, "CYPHER") => {
+                    has_options = true;
+                    match rest {
+                        [version, rest @ ..] if self.is_word(version, "5") => rest,
+                        [version, ..] if version.kind.is_literal() => {
+                            return Err(
+                                missing::instead("this version of Cypher", "write CYPHER 5").at(version.span)
+                            );
+                        }
+                        _ => rest,
+                    }
+                }
+                [_, equal, _, rest @ ..] if has_options && equal.kind == TokenKind::Equal => rest,
+                _ => return Ok((tokens, is_explained)),
+            };
+        }
+    }
+
+    fn branches(&mut self, tokens: &[Token]) -> Result<Vec<Branch<'t>>> {
+        let mut branches = Vec::new();
+        for tokens in cut(tokens, is_union) {
+            let (union, tokens) = after_union(tokens, branches.len());
+            if tokens.is_empty() {
+                return Err(unexpected("a query is missing: write one, such as RETURN 1"));
+            }
+            branches.push(Branch { union, sections: self.sections(tokens)? });
+        }
+        Ok(branches)
+    }
+}
+
+pub fn check_depth(depth: usize) -> Result<()> {
+    if depth <= SUBQUERIES_DEEP_MAX {
+        return Ok(());
+    }
+    let text = format!("patterns and subqueries nest more than {SUBQUERIES_DEEP_MAX} deep: use WITH");
+    Err(Error::syntax("QueryTooLarge", text))
+}
+
+/// The position of the bracket that closes the one at `open`.
+fn closing(tokens: &[Token], open: usize) -> Option<usize> {
+    let mut depth = 0usize;
+    (open..tokens.len()).find(|at| {
+        let kind = tokens[*at].kind;
+        depth = (depth + usize::from(opens(kind))).saturating_sub(usize::from(closes(kind)));
+        depth == 0
+    })
+}
+
+/// After these tokens, a word is always a name.
+fn may_be_keyword(previous: TokenKind) -> bool {
+    !matches!(previous, TokenKind::Dot | TokenKind::Colon | TokenKind::Keyword(Keyword::As))
 }
 
 /// Cuts outside of all brackets, before each token for which `starts(previous, token)`.
@@ -101,8 +173,7 @@ fn is_operand(kind: TokenKind) -> bool {
 }
 
 fn is_union(previous: TokenKind, token: TokenKind) -> bool {
-    token == TokenKind::Keyword(Keyword::Union)
-        && !matches!(previous, TokenKind::Dot | TokenKind::Colon | TokenKind::Keyword(Keyword::As))
+    token == TokenKind::Keyword(Keyword::Union) && may_be_keyword(previous)
 }
 
 /// Keywords may be names, but not right after an operand. A cut that is missed does no harm.
@@ -181,22 +252,25 @@ pub fn unexpected(text: impl Into<String>) -> Error {
 }
 
 impl<'t> Piece<'t> {
-    fn parse(whole: &'t str, tokens: &[Token], allowance: &mut cost::Allowance) -> Result<Self> {
+    /// The parser gets `tokens` between the two texts of `around`.
+    fn parse(source: &mut Source<'t>, tokens: &[Token], around: [&str; 2]) -> Result<Self> {
         let span = tokens[0].span.cover(tokens[tokens.len() - 1].span);
-        allowance.spend(tokens).map_err(|error| error.at(span))?;
+        source.allowance.spend(tokens).map_err(|error| error.at(span))?;
         if let Some(token) = tokens.iter().find(|token| token.kind == TokenKind::Semicolon) {
             return Err(unexpected("a second statement follows: send one at a time").at(token.span));
         }
-        let (written, offset) = (&whole[span.range()], span.start);
+        let (written, offset) = (&source.text[span.range()], span.start);
         let (clauses, text, insertions) = Default::default();
         let mut piece = Piece { clauses, written, offset, text, insertions, tokens: Vec::new() };
-        piece.copy(whole, tokens);
+        piece.insert(around[0]);
+        piece.copy(source, tokens);
+        piece.insert(around[1]);
         piece.clauses = piece.clauses().map_err(|error| piece.place(error))?;
         Ok(piece)
     }
 
-    fn copy(&mut self, whole: &str, tokens: &[Token]) {
-        let mut copied = self.offset;
+    fn copy(&mut self, source: &Source<'_>, tokens: &[Token]) {
+        let (whole, mut copied, mut edits) = (source.text, self.offset, rewrite::edits(source, tokens));
         let pipes: BTreeSet<usize> =
             (0..tokens.len()).filter_map(|at| pipe_after_labels(tokens, at)).collect();
         for (at, token) in tokens.iter().enumerate() {
@@ -212,12 +286,23 @@ impl<'t> Piece<'t> {
             self.insert(if starts_bare_pattern(tokens, at) { "MATCH " } else { "" });
             // This ends the labels, and changes no condition.
             self.insert(if pipes.contains(&at) { " AND true " } else { "" });
-            let (start, quote) = (self.text.len(), if is_name(tokens, at) { "`" } else { "" });
+            let edit = edits.remove(&at).unwrap_or_default();
+            let instead = if is_doubled { Some("") } else { edit.instead };
+            self.insert(&edit.before);
+            let (start, quote) =
+                (self.text.len(), if instead.is_none() && is_name(tokens, at) { "`" } else { "" });
             self.insert(quote);
-            self.text.push_str(if is_doubled { " " } else { &whole[token.span.range()] });
+            match instead {
+                Some(text) => {
+                    self.text.extend(text.chars().chain(std::iter::repeat(' ')).take(token.span.len()))
+                }
+                None => self.text.push_str(&whole[token.span.range()]),
+            }
             self.insert(quote);
-            self.tokens
-                .extend((!is_doubled).then(|| Token::new(token.kind, Span::new(start, self.text.len()))));
+            self.tokens.extend(
+                (instead != Some("")).then(|| Token::new(token.kind, Span::new(start, self.text.len()))),
+            );
+            self.insert(edit.after);
         }
     }
 
@@ -276,11 +361,9 @@ impl<'t> Piece<'t> {
                 "InvalidUnicodeCharacter",
                 "this character is not valid in Cypher: use ASCII dashes and quotes",
             )),
-            _ if diagnostic.message.starts_with("unexpected token `label predicate`") => Some((
-                "UnexpectedSyntax",
-                "a label is not allowed here. The parser accepts no label after a node that contains `|` \
-                 or WHERE: move that into the WHERE of the MATCH",
-            )),
+            _ if diagnostic.message.starts_with("unexpected token `label predicate`") => {
+                Some(("UnexpectedSyntax", "a label is not allowed here"))
+            }
             _ if touches_number && token.kind == Identifier => Some((
                 "InvalidNumberLiteral",
                 "a number contains a letter that is not a valid digit: remove it",
@@ -300,8 +383,10 @@ impl<'t> Piece<'t> {
     }
 
     fn written_at(&self, offset: usize) -> usize {
-        let before = &self.insertions[..self.insertions.partition_point(|(end, _)| *end <= offset)];
-        offset - before.last().map_or(0, |(_, bytes)| *bytes)
+        let count = self.insertions.partition_point(|(end, _)| *end <= offset);
+        let written = offset - self.insertions[..count].last().map_or(0, |(_, bytes)| *bytes);
+        // An offset inside an insertion maps to the place of that insertion.
+        self.insertions.get(count).map_or(written, |(end, bytes)| written.min(end - bytes))
     }
 
     fn text(&self, span: Span) -> &str {

@@ -1,6 +1,7 @@
 //! What the TCK does not ask: the cost of queries, hostile ones, and random ones against a second opinion.
 
 mod calls;
+mod everyday;
 mod hostile;
 mod random;
 mod statements;

@@ -27,7 +27,7 @@ fn statements_about_indexes_are_handed_to_the_caller() {
         schema("DROP INDEX x IF EXISTS"),
         Some(Schema::DropIndex { name: "x".into(), if_exists: true })
     );
-    assert_eq!(schema("SHOW INDEXES"), Some(Schema::ShowIndexes));
+    assert!(matches!(schema("SHOW INDEXES"), Some(Schema::Show { .. })));
     assert_eq!(schema("CALL undb.repair();"), Some(Schema::Repair));
     for text in [
         "CREATE INDEX FOR (n:A) ON (n.a, n.b)",
@@ -190,17 +190,19 @@ fn the_labels_types_and_keys_in_use_are_listed() {
 fn what_only_neo4j_has_is_refused_by_its_name() {
     for (text, name) in [
         ("LOAD CSV WITH HEADERS FROM 'file:///a.csv' AS row CREATE (:A)", "LOAD CSV"),
-        ("MATCH (n:A) FOREACH (x IN [1] | SET n.a = x)", "FOREACH"),
-        ("MATCH p = (a)-->(b) WHERE a.k = 1 foreach (n IN nodes(p) | SET n.a = 1)", "FOREACH"),
-        ("MATCH (n) CALL { WITH n RETURN 1 AS x } RETURN x", "CALL { }"),
-        ("MATCH (n) CALL (n) { DETACH DELETE n } IN TRANSACTIONS", "CALL { }"),
+        ("MATCH (n:$($label)) RETURN n", "a dynamic label"),
+        ("MATCH (n) SET n:$($label)", "a dynamic label"),
+        ("MATCH ()-[:$any($types)]->() RETURN 1", "a dynamic label"),
+        ("RETURN COUNT { CALL { RETURN 1 AS x } RETURN x }", "CALL { } in an expression"),
+        ("OPTIONAL CALL db.labels() YIELD label RETURN label", "OPTIONAL CALL"),
+        ("MATCH (n) CALL (n) { DETACH DELETE n } IN TRANSACTIONS", "CALL { } IN TRANSACTIONS"),
         ("RETURN 1 IS :: INTEGER", "IS :: TYPE"),
         ("USE movies MATCH (n) RETURN n", "USE"),
         ("CREATE DATABASE movies", "CREATE DATABASE"),
         ("SHOW DATABASES", "SHOW DATABASES"),
         ("SHOW PROCEDURES", "this SHOW"),
         ("CREATE TEXT INDEX t FOR (n:A) ON (n.k)", "a text index"),
-        ("CREATE CONSTRAINT FOR (n:A) REQUIRE n.k IS UNIQUE", "a constraint"),
+        ("CREATE CONSTRAINT FOR (n:A) REQUIRE n.k IS NOT NULL", "an existence constraint"),
     ] {
         let error = prepare(text).expect_err(text);
         assert!(error.kind == Kind::Unsupported && error.text.starts_with(name), "{text}: {error}");
@@ -209,7 +211,6 @@ fn what_only_neo4j_has_is_refused_by_its_name() {
     for (text, says) in [
         ("MATCH (n), (show) RETURN n show", "unexpected word `show`"),
         ("MATCH (n) RETRUN n", "unexpected word `RETRUN`"),
-        ("MATCH (a:A WHERE a.k > 1)-->(c:C) RETURN c", "move that into the WHERE"),
     ] {
         let error = prepare(text).expect_err(text);
         assert!(error.kind == Kind::Syntax && error.text.contains(says), "{text}: {error}");

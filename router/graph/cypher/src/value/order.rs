@@ -38,6 +38,9 @@ impl Value {
             (Value::Bool(_), Value::Bool(_))
             | (Value::Text(_), Value::Text(_))
             | (Value::Bytes(_), Value::Bytes(_)) => Some(Some(self.cmp(other))),
+            (Value::Temporal(left), Value::Temporal(right)) => {
+                (left.kind() == right.kind() && self.as_duration().is_none()).then(|| Some(left.cmp(right)))
+            }
             _ => None,
         }
     }
@@ -54,12 +57,13 @@ impl Value {
             Value::Edge(_) => 2,
             Value::List(_) => 3,
             Value::Path(_) => 4,
-            Value::Bytes(_) => 5,
-            Value::Text(_) => 6,
-            Value::Bool(_) => 7,
-            Value::Float(number) if number.is_nan() => 9,
-            Value::Int(_) | Value::Float(_) => 8,
-            Value::Null => 10,
+            Value::Temporal(_) => 5,
+            Value::Bytes(_) => 6,
+            Value::Text(_) => 7,
+            Value::Bool(_) => 8,
+            Value::Float(number) if number.is_nan() => 10,
+            Value::Int(_) | Value::Float(_) => 9,
+            Value::Null => 11,
         }
     }
 }
@@ -86,6 +90,7 @@ impl Ord for Value {
             (Value::Float(left), Value::Int(right)) => int_to_float(*right, *left).map(Ordering::reverse),
             (Value::Text(left), Value::Text(right)) => left.partial_cmp(right),
             (Value::Bytes(left), Value::Bytes(right)) => left.partial_cmp(right),
+            (Value::Temporal(left), Value::Temporal(right)) => left.partial_cmp(right),
             (Value::List(left), Value::List(right)) => Some(left.iter().cmp(right.iter())),
             (Value::Map(left), Value::Map(right)) => {
                 let keys = left.len().cmp(&right.len()).then_with(|| left.keys().cmp(right.keys()));
@@ -125,6 +130,7 @@ impl Hash for Value {
             Value::Float(number) => whole(*number).unwrap_or(number.to_bits() as i64).hash(state),
             Value::Text(text) => text.hash(state),
             Value::Bytes(bytes) => bytes.hash(state),
+            Value::Temporal(temporal) => temporal.hash(state),
             Value::List(items) => items[..].hash(state),
             Value::Map(entries) => (**entries).hash(state),
             Value::Vertex(vertex) => vertex.id.hash(state),

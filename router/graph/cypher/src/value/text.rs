@@ -18,6 +18,7 @@ impl Display for Value {
                 out.write_str("0x")?;
                 bytes.iter().try_for_each(|byte| write!(out, "{byte:02x}"))
             }
+            Value::Temporal(temporal) => write!(out, "{temporal}"),
             Value::List(items) => {
                 out.write_char('[')?;
                 for (place, item) in items.iter().enumerate() {

@@ -40,6 +40,7 @@ impl Shape {
             Value::Float(number) => float(*number),
             Value::Text(text) => Shape::Text(text.to_string()),
             Value::Bytes(_) => panic!("the kit has no bytes"),
+            Value::Temporal(temporal) => Shape::Text(in_kit_notation(&temporal.to_string())),
             Value::List(items) => Shape::List(items.iter().map(Shape::of).collect()),
             Value::Map(map) => {
                 Shape::Map(map.iter().map(|(key, it)| (key.to_string(), Shape::of(it))).collect())
@@ -84,6 +85,16 @@ impl Shape {
             _ => {}
         }
     }
+}
+
+/// The kit writes times as Java does: without seconds that are zero, and with 3, 6 or 9 decimal places.
+fn in_kit_notation(text: &str) -> String {
+    let Some(colon) = text.find(':') else { return text.to_owned() };
+    let (minutes, rest) = text.split_at(colon + 3);
+    let (seconds, zone) = rest.split_at(rest.find(['Z', '+', '-']).unwrap_or(rest.len()));
+    let places = seconds.len().saturating_sub(":00.".len());
+    let zeros = "0".repeat(places.next_multiple_of(3) - places);
+    format!("{minutes}{}{zeros}{zone}", if seconds == ":00" { "" } else { seconds })
 }
 
 /// The kit knows one zero and one NaN.

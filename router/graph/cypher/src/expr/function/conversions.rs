@@ -1,5 +1,9 @@
 //! From one type to another. A string that cannot be read gives null.
 
+use std::collections::BTreeSet;
+
+use undb_temporal::Kind;
+
 use super::{ANY, Flow, Function, LIST, Run, Type};
 use crate::expr::Item;
 use crate::value::Value;
@@ -12,7 +16,12 @@ pub static ALL: &[Function] = &[
     }),
     Function::new("tointeger", &[PLAIN], Type::Int, |_, of| Ok(integer(&of[0]))),
     Function::new("tofloat", &[&[Type::Number, Type::Text]], Type::Float, |_, of| Ok(float(&of[0]))),
-    Function::new("tostring", &[PLAIN], Type::Text, |_, of| Ok(text(&of[0]))),
+    Function::new(
+        "tostring",
+        &[&[Type::Bool, Type::Number, Type::Text, Type::Temporal]],
+        Type::Text,
+        |_, of| Ok(text(&of[0])),
+    ),
     Function::new("tobooleanornull", &[ANY], Type::Bool, |_, of| Ok(boolean(&of[0]))),
     Function::new("tointegerornull", &[ANY], Type::Int, |_, of| Ok(integer(&of[0]))),
     Function::new("tofloatornull", &[ANY], Type::Float, |_, of| Ok(float(&of[0]))),
@@ -25,7 +34,44 @@ pub static ALL: &[Function] = &[
         Ok(if of[0].equals(&of[1]) == Some(true) { Value::Null } else { of[0].clone() })
     })
     .on_null(),
+    Function::new("valuetype", &[ANY], Type::Text, |_, of| Ok(value_type(&of[..1]).into())).on_null(),
 ];
+
+/// The narrowest type that all of the values have, in the notation of Neo4j.
+fn value_type(values: &[Value]) -> String {
+    let suffix = if values.iter().any(Value::is_null) { "" } else { " NOT NULL" };
+    let types: BTreeSet<(u8, String)> = values.iter().filter_map(ranked_type).collect();
+    if types.is_empty() {
+        return if values.is_empty() { "NOTHING" } else { "NULL" }.to_owned();
+    }
+    types.into_iter().map(|(_, name)| name + suffix).collect::<Vec<_>>().join(" | ")
+}
+
+/// The position of the value's type in a union of types, and its name.
+fn ranked_type(value: &Value) -> Option<(u8, String)> {
+    let (rank, name) = match value {
+        Value::Null => return None,
+        Value::Bool(_) => (0, "BOOLEAN"),
+        Value::Text(_) => (1, "STRING"),
+        Value::Int(_) => (2, "INTEGER"),
+        Value::Float(_) => (3, "FLOAT"),
+        Value::Temporal(temporal) => match temporal.kind() {
+            Kind::Date => (4, "DATE"),
+            Kind::LocalTime => (5, "LOCAL TIME"),
+            Kind::Time => (6, "ZONED TIME"),
+            Kind::LocalDateTime => (7, "LOCAL DATETIME"),
+            Kind::DateTime => (8, "ZONED DATETIME"),
+            Kind::Duration => (9, "DURATION"),
+        },
+        Value::Vertex(_) => (10, "NODE"),
+        Value::Edge(_) => (11, "RELATIONSHIP"),
+        Value::Map(_) => (12, "MAP"),
+        Value::Bytes(_) => (13, "LIST<INTEGER NOT NULL>"),
+        Value::List(items) => return Some((13, format!("LIST<{}>", value_type(items)))),
+        Value::Path(_) => (14, "PATH"),
+    };
+    Some((rank, name.to_owned()))
+}
 
 fn boolean(value: &Value) -> Value {
     match value {

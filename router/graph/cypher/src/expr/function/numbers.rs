@@ -5,6 +5,7 @@ use std::f64::consts;
 use rand::Rng;
 
 use super::{Flow, Function, Gives, INT, NUMBER, Run, Type, out_of_range};
+use crate::expr::Clock;
 use crate::expr::operator::overflow;
 use crate::value::Value;
 
@@ -59,8 +60,12 @@ pub static ALL: &[Function] = &[
     Function::new("e", &[], Type::Float, |_, _| Ok(consts::E.into())),
     Function::new("rand", &[], Type::Float, |run, _| Ok(run.random().random::<f64>().into())),
     Function::new("randomuuid", &[], Type::Text, uuid),
-    Function::new("timestamp", &[], Type::Int, |run, _| Ok(run.meter.host.now_ms().into())),
+    Function::new("timestamp", &[], Type::Int, |run, _| Ok(now_ms(run).into())),
 ];
+
+fn now_ms(run: &Run) -> i64 {
+    (super::temporal::now(run, Clock::Statement) / 1_000_000) as i64
+}
 
 fn cot(angle: f64) -> f64 {
     1.0 / angle.tan()
@@ -87,7 +92,7 @@ fn round(_: &mut Run, of: &[Value]) -> Flow<Value> {
 /// Of version 4. The seed of an evaluation has only 64 bits; with the time mixed in, two must also share a millisecond.
 fn uuid(run: &mut Run, _: &[Value]) -> Flow<Value> {
     run.meter.make(36)?;
-    let bits = run.random().random::<u128>() ^ (run.meter.host.now_ms() as u128);
+    let bits = run.random().random::<u128>() ^ (now_ms(run) as u128);
     let hex = format!("{:032x}", (bits & !(0xf << 76) & !(0x3 << 62)) | (0x4 << 76) | (0x2 << 62));
     Ok([&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-").into())
 }

@@ -1,5 +1,7 @@
 //! Functions of strings. Places and lengths count characters, not bytes.
 
+use std::collections::BTreeSet;
+
 use super::{Flow, Function, INT, Run, TEXT, Type, out_of_range};
 use crate::error::Result;
 use crate::expr::Item;
@@ -10,9 +12,20 @@ pub static ALL: &[Function] = &[
     Function::new("lower", &[TEXT], Type::Text, |run, of| recased(run, of[0].text(), str::to_lowercase)),
     Function::new("toupper", &[TEXT], Type::Text, |run, of| recased(run, of[0].text(), str::to_uppercase)),
     Function::new("upper", &[TEXT], Type::Text, |run, of| recased(run, of[0].text(), str::to_uppercase)),
-    Function::new("trim", &[TEXT], Type::Text, |run, of| copied(run, of[0].text().trim())),
-    Function::new("ltrim", &[TEXT], Type::Text, |run, of| copied(run, of[0].text().trim_start())),
-    Function::new("rtrim", &[TEXT], Type::Text, |run, of| copied(run, of[0].text().trim_end())),
+    Function::new("trim", &[TEXT], Type::Text, |run, of| trim(run, "BOTH", &of[0], None)),
+    Function::new("btrim", &[TEXT, TEXT], Type::Text, |run, of| trim(run, "BOTH", &of[0], of.get(1)))
+        .optional(1),
+    Function::new("ltrim", &[TEXT, TEXT], Type::Text, |run, of| trim(run, "LEADING", &of[0], of.get(1)))
+        .optional(1),
+    Function::new("rtrim", &[TEXT, TEXT], Type::Text, |run, of| trim(run, "TRAILING", &of[0], of.get(1)))
+        .optional(1),
+    // The parser's input has this call in place of `trim(BOTH 'x' FROM text)`.
+    Function::new("trim from", &[TEXT, TEXT, TEXT], Type::Text, |run, of| {
+        trim(run, of[0].text(), &of[of.len() - 1], of.get(1).filter(|_| of.len() == 3))
+    })
+    .optional(1),
+    Function::new("char_length", &[TEXT], Type::Int, char_length),
+    Function::new("character_length", &[TEXT], Type::Int, char_length),
     Function::new("left", &[TEXT, INT], Type::Text, |run, of| {
         copied(run, cut(of[0].text(), count(&of[1])?).0)
     }),
@@ -32,6 +45,19 @@ pub static ALL: &[Function] = &[
 fn copied(run: &mut Run, text: &str) -> Flow<Value> {
     run.meter.make(text.len())?;
     Ok(text.into())
+}
+
+fn char_length(_: &mut Run, of: &[Value]) -> Flow<Value> {
+    Ok(Value::Int(of[0].text().chars().count() as i64))
+}
+
+/// Removes any of `characters`, or else white space. `side` is LEADING, TRAILING or BOTH.
+fn trim(run: &mut Run, side: &str, text: &Value, characters: Option<&Value>) -> Flow<Value> {
+    let set: Option<BTreeSet<char>> = characters.map(|it| it.text().chars().collect());
+    let is_removed = |letter: char| set.as_ref().map_or(letter.is_whitespace(), |set| set.contains(&letter));
+    let text = text.text();
+    let text = if side.eq_ignore_ascii_case("TRAILING") { text } else { text.trim_start_matches(is_removed) };
+    copied(run, if side.eq_ignore_ascii_case("LEADING") { text } else { text.trim_end_matches(is_removed) })
 }
 
 fn recased(run: &mut Run, text: &str, recase: fn(&str) -> String) -> Flow<Value> {

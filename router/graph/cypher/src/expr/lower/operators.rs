@@ -53,6 +53,9 @@ impl Lowering<'_> {
     fn operand(&mut self, how: Binary, operand: &ast::Expr, wanted: Type) -> Result<Expr> {
         match how {
             Binary::Xor => self.condition(operand),
+            Binary::Subtract | Binary::Multiply | Binary::Divide => {
+                self.typed(operand, &[Type::Number, Type::Temporal], how.sign())
+            }
             _ => self.typed(operand, &[if how.takes_numbers() { Type::Number } else { wanted }], how.sign()),
         }
     }
