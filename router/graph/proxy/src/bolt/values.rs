@@ -1,6 +1,7 @@
 //! Values between Cypher and PackStream. Rows are written as they are, not by way of boltr's values, each of which has
 //! 170 bytes.
 
+use super::temporal;
 use crate::error::{Code, Result};
 use crate::room::Buffer;
 use boltr::BoltValue;
@@ -32,11 +33,13 @@ fn parameter(value: BoltValue) -> Result<Value> {
         BoltValue::Bytes(bytes) => Value::Bytes(bytes.into()),
         BoltValue::List(items) => Value::list(items.into_iter().map(parameter).collect::<Result<_>>()?)?,
         BoltValue::Dict(entries) => Value::map(parameters(entries)?)?,
-        _ => {
-            return Err(Code::ARGUMENT.says(
-                "date, time, duration, point and graph element parameters are not supported; send a number \
-                 or a string",
-            ));
+        other => {
+            let refusal =
+                "point and graph element parameters are not supported; send numbers or an element ID";
+            let temporal = temporal::read(&other).ok_or_else(|| Code::ARGUMENT.says(refusal))?;
+            Value::temporal(
+                temporal.map_err(|error| Code::ARGUMENT.says(format!("a parameter is invalid: {error}")))?,
+            )
         }
     })
 }
@@ -88,6 +91,7 @@ fn write(value: &Value, out: &mut Buffer) -> Result<()> {
         Value::Float(float) => encode_float(&mut out.bytes, *float),
         Value::Text(text) => encode_string(&mut out.bytes, text),
         Value::Bytes(bytes) => encode_bytes(&mut out.bytes, bytes),
+        Value::Temporal(value) => temporal::write(value, &mut out.bytes),
         Value::List(items) => list(items, out)?,
         Value::Map(entries) => {
             header(MAP, entries.len(), &mut out.bytes);

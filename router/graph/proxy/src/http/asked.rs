@@ -6,9 +6,13 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value as Json};
 use undb_cypher::{Parameters, Value};
 use undb_graph_model::{Compare, Fields, Filter, Name, VertexId};
+use undb_temporal::{Kind, Temporal};
 
 /// The one field of an object that stands for bytes.
 pub const BYTES: &str = "$base64";
+/// The two fields of an object that stands for a date, a time or a duration.
+pub const TEMPORAL_TYPE: &str = "$type";
+pub const TEMPORAL_TEXT: &str = "value";
 
 pub type Object = Map<String, Json>;
 
@@ -66,7 +70,7 @@ impl Asked {
         for (name, wanted) in self.take::<Object>("where")?.unwrap_or_default() {
             let name = Name::from(name);
             match wanted {
-                Json::Object(tests) if !tests.contains_key(BYTES) => {
+                Json::Object(tests) if !tests.contains_key(BYTES) && temporal(&tests).is_none() => {
                     for (how, right) in tests {
                         parts.push(comparison(&name, &how, right)?);
                     }
@@ -108,6 +112,12 @@ pub fn parameters(given: Object) -> Result<Parameters> {
     given.into_iter().map(|(name, json)| Ok((name.into(), value(json)?))).collect()
 }
 
+/// Recognizes `{"$type": "date", "value": "2015-07-21"}`.
+fn temporal(entries: &Object) -> Option<(Kind, &str)> {
+    let name = entries.get(TEMPORAL_TYPE).filter(|_| entries.len() == 2)?.as_str()?;
+    Some((Kind::ALL.into_iter().find(|kind| kind.name() == name)?, entries.get(TEMPORAL_TEXT)?.as_str()?))
+}
+
 /// As deep as the parser allows.
 fn value(json: Json) -> Result<Value> {
     Ok(match json {
@@ -121,6 +131,9 @@ fn value(json: Json) -> Result<Value> {
         Json::String(text) => Value::Text(text.into()),
         Json::Array(items) => Value::list(items.into_iter().map(value).collect::<Result<_>>()?)?,
         Json::Object(entries) => {
+            if let Some((kind, text)) = temporal(&entries) {
+                return Temporal::parse(kind, text).map(Value::temporal).map_err(wrong);
+            }
             match entries.get(BYTES).and_then(Json::as_str).filter(|_| entries.len() == 1) {
                 Some(text) => {
                     let bytes = base64::engine::general_purpose::STANDARD.decode(text);

@@ -1,6 +1,6 @@
 //! Answers as JSON, written straight into a buffer that is accounted for.
 
-use super::asked::BYTES;
+use super::asked::{BYTES, TEMPORAL_TEXT, TEMPORAL_TYPE};
 use crate::error::{Code, Failure, Result};
 use crate::room::Buffer;
 use base64::Engine;
@@ -139,6 +139,9 @@ impl Show for Value {
             Value::Text(text) => to.serialize_str(text),
             Value::Bytes(bytes) => {
                 to.collect_map([(BYTES, base64::engine::general_purpose::STANDARD.encode(bytes))])
+            }
+            Value::Temporal(it) => {
+                to.collect_map([(TEMPORAL_TYPE, it.kind().to_string()), (TEMPORAL_TEXT, it.to_string())])
             }
             Value::List(items) => to.collect_seq(items.iter().map(Shown)),
             Value::Map(entries) => to.collect_map(entries.iter().map(|(name, value)| (name, Shown(value)))),

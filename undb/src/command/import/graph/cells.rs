@@ -5,6 +5,7 @@ use crate::bytes_text::{counted, from_base64};
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use undb_graph_model::{Edge, EdgeId, Fields, Name, Value, Vertex, VertexId};
+use undb_temporal::{Kind, Temporal};
 
 /// From here on, numbers are those that the graph gives to what queries create.
 const FRESH_FROM: i64 = 1 << 52;
@@ -68,6 +69,12 @@ pub enum Type {
     FloatComma,
     Bool,
     Base64,
+    Date,
+    Time,
+    Localtime,
+    Datetime,
+    Localdatetime,
+    Duration,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -142,11 +149,20 @@ impl Property {
 }
 
 impl Type {
+    pub fn is_temporal(self) -> bool {
+        use Type::{Date, Datetime, Duration, Localdatetime, Localtime, Time};
+        matches!(self, Date | Time | Localtime | Datetime | Localdatetime | Duration)
+    }
+
     fn value(self, cell: &str) -> Result<Value, String> {
         let word = cell.trim();
         let float = |text: &str| text.parse().ok().filter(|float: &f64| float.is_finite()).map(Value::Float);
         let is_any = |words: [&str; 3]| words.iter().any(|one| one.eq_ignore_ascii_case(word));
         let no = |what: &str| format!("`{word:.40}` is not {what}");
+        let temporal = |kind| match Temporal::parse(kind, word) {
+            Ok(value) => Ok(Value::Temporal(value.encode().into())),
+            Err(error) => Err(error.to_string()),
+        };
         match self {
             Self::Text => Ok(Value::Text(cell.into())),
             Self::Int => int(word).map(Value::Int),
@@ -159,6 +175,12 @@ impl Type {
             Self::Bool if is_any(["false", "no", "0"]) => Ok(Value::Bool(false)),
             Self::Bool => Err(no("true or false")),
             Self::Base64 => from_base64(word).map(|bytes| Value::Bytes(bytes.into())),
+            Self::Date => temporal(Kind::Date),
+            Self::Time => temporal(Kind::Time),
+            Self::Localtime => temporal(Kind::LocalTime),
+            Self::Datetime => temporal(Kind::DateTime),
+            Self::Localdatetime => temporal(Kind::LocalDateTime),
+            Self::Duration => temporal(Kind::Duration),
         }
     }
 }
@@ -201,6 +223,7 @@ mod tests {
             (Type::FloatComma, "1,5", Some(Value::Float(1.5))),
             (Type::Bool, "TRUE", Some(Value::Bool(true))),
             (Type::Base64, "/w==", Some(Value::Bytes(vec![255].into()))),
+            (Type::Date, " 1970-01-02", Some(Value::Temporal([3, 128, 0, 0, 0, 0, 0, 0, 1].into()))),
         ] {
             assert_eq!(vertex(value_type, None, &["1", cell, ""]), Ok(value));
         }
@@ -215,6 +238,8 @@ mod tests {
             (Type::Float, &["1", "1,234"], "float-comma"),
             (Type::Float, &["1", "NaN"], "not a number"),
             (Type::FloatComma, &["1", "1.234"], "not a number"),
+            (Type::Date, &["1", "01/02/2020"], "'01/02/2020' is not a date: write it in ISO 8601"),
+            (Type::Localdatetime, &["1", "2020-01-02T10:00Z"], "is not a localdatetime"),
             (Type::Text, &["", "a"], "the id is empty"),
             (Type::Text, &["4503599627370496", "a"], "2^52"),
             (Type::Text, &["1"], "1 column, but the header has 2"),

@@ -128,6 +128,9 @@ pub async fn run(args: Args) -> Outcome {
     let mapping = mapping::load(&args.mapping)?;
     mapping.warnings().iter().for_each(|warning| output::note(format_args!("warning: {warning}")));
     let client = args.connect.client().await?;
+    if mapping.parts.iter().flat_map(|part| &part.rows.properties).any(|it| it.value_type.is_temporal()) {
+        undb_graph::require_temporal_level(&client).await.map_err(Failure::invalid)?;
+    }
     let found = match client.table(&args.table).await {
         Err(error) if error.code() == ErrorCode::TableNotFound && args.create_table => None,
         Err(error) if error.code() == ErrorCode::TableNotFound => {
