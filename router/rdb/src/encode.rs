@@ -1,0 +1,174 @@
+//! Encodes one value in the simplest form that Redis 7.0 loads. Redis chooses its compact encodings itself.
+
+use crate::decode::{HASH, LIST, SET, SORTED_SET, STREAM_2, STRING};
+use crate::packed::{END, back_length_bytes};
+use crate::value::{Group, Pending, Stream, StreamEntry, StreamId, Value};
+
+/// The default limits of a stream's node in Redis.
+const NODE_ENTRIES_MAX: usize = 100;
+const NODE_BYTES_MAX: usize = 4096;
+
+/// Returns the type and the encoding of a value.
+pub fn value(value: &Value) -> Vec<u8> {
+    let mut out = Output(Vec::new());
+    match value {
+        Value::String(string) => out.raw(&[STRING]).string(string),
+        Value::List(elements) => out.raw(&[LIST]).sequence(elements, |out, element| out.string(element)),
+        Value::Set(members) => out.raw(&[SET]).sequence(members, |out, member| out.string(member)),
+        Value::SortedSet(members) => out
+            .raw(&[SORTED_SET])
+            .sequence(members, |out, (member, score)| out.string(member).raw(&score.to_le_bytes())),
+        Value::Hash(fields) => {
+            out.raw(&[HASH]).sequence(fields, |out, (field, value)| out.string(field).string(value))
+        }
+        Value::Stream(stream) => out.raw(&[STREAM_2]).stream(stream),
+    };
+    out.0
+}
+
+struct Output(Vec<u8>);
+
+impl Output {
+    fn raw(&mut self, bytes: &[u8]) -> &mut Self {
+        self.0.extend_from_slice(bytes);
+        self
+    }
+
+    fn length(&mut self, length: u64) -> &mut Self {
+        match length {
+            0..0x40 => self.raw(&[length as u8]),
+            0x40..0x4000 => self.raw(&(length as u16 | 0x4000).to_be_bytes()),
+            0x4000..=0xffff_ffff => self.raw(&[0x80]).raw(&(length as u32).to_be_bytes()),
+            _ => self.raw(&[0x81]).raw(&length.to_be_bytes()),
+        }
+    }
+
+    fn string(&mut self, string: &[u8]) -> &mut Self {
+        match canonical_integer(string) {
+            Some(n @ -0x80..0x80) => self.raw(&[0xc0, n as u8]),
+            Some(n @ -0x8000..0x8000) => self.raw(&[0xc1]).raw(&(n as i16).to_le_bytes()),
+            Some(n @ -0x8000_0000..0x8000_0000) => self.raw(&[0xc2]).raw(&(n as i32).to_le_bytes()),
+            _ => self.length(string.len() as u64).raw(string),
+        }
+    }
+
+    fn sequence<T>(
+        &mut self,
+        elements: &[T],
+        write: impl for<'a> Fn(&'a mut Self, &T) -> &'a mut Self,
+    ) -> &mut Self {
+        elements.iter().fold(self.length(elements.len() as u64), write)
+    }
+
+    fn id(&mut self, id: StreamId) -> &mut Self {
+        self.length(id.ms).length(id.seq)
+    }
+
+    fn stream(&mut self, stream: &Stream) -> &mut Self {
+        let first_id = stream.entries.first().map(|first| first.id).unwrap_or_default();
+        self.sequence(&nodes(&stream.entries), |out, node| {
+            out.length(16).raw(&node[0].id.to_bytes()).string(&node_listpack(node))
+        });
+        self.length(stream.entries.len() as u64).id(stream.last_id).id(first_id).id(stream.max_deleted_id);
+        self.length(stream.entries_added).sequence(&stream.groups, Self::group)
+    }
+
+    fn group(&mut self, group: &Group) -> &mut Self {
+        let mut pending: Vec<&Pending> = group.consumers.iter().flat_map(|owner| &owner.pending).collect();
+        pending.sort_unstable_by_key(|one| one.id);
+        self.string(&group.name).id(group.last_id).length(group.entries_read.unwrap_or(u64::MAX));
+        self.sequence(&pending, |out, one| {
+            out.raw(&one.id.to_bytes()).raw(&one.delivered_ms.to_le_bytes()).length(one.deliveries)
+        });
+        self.sequence(&group.consumers, |out, consumer| {
+            out.string(&consumer.name).raw(&consumer.seen_ms.to_le_bytes());
+            out.sequence(&consumer.pending, |out, one| out.raw(&one.id.to_bytes()))
+        })
+    }
+}
+
+/// Returns the integer whose decimal form is exactly this string.
+fn canonical_integer(string: &[u8]) -> Option<i64> {
+    let text = str::from_utf8(Some(string).filter(|string| string.len() <= 20)?).ok()?;
+    text.parse().ok().filter(|number: &i64| number.to_string() == text)
+}
+
+/// Divides the entries of a stream into nodes, none of which is empty.
+fn nodes(mut entries: &[StreamEntry]) -> Vec<&[StreamEntry]> {
+    let mut nodes = Vec::new();
+    while !entries.is_empty() {
+        let mut bytes = 0;
+        let fits = |entry: &&StreamEntry| {
+            bytes += entry.fields.iter().map(|(field, value)| field.len() + value.len()).sum::<usize>();
+            bytes <= NODE_BYTES_MAX
+        };
+        let len = entries.iter().take(NODE_ENTRIES_MAX).take_while(fits).count().max(1);
+        let (node, rest) = entries.split_at(len);
+        nodes.push(node);
+        entries = rest;
+    }
+    nodes
+}
+
+/// Encodes a node as `stream.rs` describes it, with the first entry as its master.
+fn node_listpack(entries: &[StreamEntry]) -> Vec<u8> {
+    let master = &entries[0];
+    let mut listpack = Listpack::default();
+    listpack.integers(&[entries.len() as i64, 0, master.fields.len() as i64]);
+    master.fields.iter().for_each(|(field, _)| listpack.string(field));
+    listpack.integers(&[0]);
+    for StreamEntry { id, fields } in entries {
+        let (ms, seq) = (id.ms.wrapping_sub(master.id.ms), id.seq.wrapping_sub(master.id.seq));
+        listpack.integers(&[0, ms as i64, seq as i64, fields.len() as i64]);
+        for (field, value) in fields {
+            listpack.string(field);
+            listpack.string(value);
+        }
+        listpack.integers(&[2 * fields.len() as i64 + 4]);
+    }
+    listpack.finish()
+}
+
+#[derive(Default)]
+struct Listpack {
+    elements: Vec<u8>,
+    count: usize,
+}
+
+impl Listpack {
+    fn integers(&mut self, numbers: &[i64]) {
+        for &number in numbers {
+            match number {
+                0..0x80 => self.element(&[number as u8], &[]),
+                -0x8000..0x8000 => self.element(&[0xf1], &(number as i16).to_le_bytes()),
+                _ => self.element(&[0xf4], &number.to_le_bytes()),
+            }
+        }
+    }
+
+    fn string(&mut self, string: &[u8]) {
+        match string.len() {
+            len @ 0..0x40 => self.element(&[0x80 | len as u8], string),
+            len @ 0x40..0x1000 => self.element(&(0xe000 | len as u16).to_be_bytes(), string),
+            len => self.element(&[&[0xf0][..], &(len as u32).to_le_bytes()].concat(), string),
+        }
+    }
+
+    fn element(&mut self, header: &[u8], content: &[u8]) {
+        self.elements.extend_from_slice(header);
+        self.elements.extend_from_slice(content);
+        let len = header.len() + content.len();
+        let groups = back_length_bytes(len);
+        for group in 0..groups {
+            let continues = if group == 0 { 0 } else { 0x80 };
+            self.elements.push((len >> (7 * (groups - 1 - group))) as u8 & 0x7f | continues);
+        }
+        self.count += 1;
+    }
+
+    fn finish(self) -> Vec<u8> {
+        let total = (self.elements.len() + 7) as u32;
+        let count = u16::try_from(self.count).unwrap_or(u16::MAX);
+        [&total.to_le_bytes()[..], &count.to_le_bytes(), &self.elements, &[END]].concat()
+    }
+}

@@ -1,0 +1,25 @@
+//! The serialization format of Redis and Valkey: RDB files and the payloads of DUMP and RESTORE.
+//!
+//! [`Reader`] reads a file one key at a time. [`decode_payload`] and [`encode_payload`] convert a single value. All
+//! encodings of RDB versions 1 to 14 (Redis 2 to 8.8) and 80 (Valkey 9) are read, except the arrays of Redis 8.8.
+//!
+//! **Invariants.** No input causes a panic. Memory is allocated only for bytes that have arrived, never for a length
+//! that the input merely claims, and one value never takes more than the caller's limit. A value that is returned
+//! is well formed as [`Value`] describes, even if the input has no checksum.
+//!
+//! The crate knows nothing about tables, and does no I/O except through the reader that it is given.
+
+mod decode;
+mod encode;
+mod error;
+mod file;
+mod input;
+mod packed;
+mod payload;
+mod stream;
+mod value;
+
+pub use error::{Error, Problem, Unsupported};
+pub use file::{Entry, Item, Reader, has_signature};
+pub use payload::{decode_payload, encode_payload};
+pub use value::{Consumer, Group, Pending, Stream, StreamEntry, StreamId, Value};

@@ -1,0 +1,72 @@
+//! Files of other servers. Each file in `golden/` was written by the server in its name, after
+//! `redis-cli < golden/commands.txt`. A server ignores the commands that it does not know.
+
+use crate::{items, keys, pairs, words};
+use undb_rdb::{Item, Problem, StreamId, Unsupported, Value, has_signature};
+
+pub const FILES: [(&str, &[u8]); 3] = [
+    ("redis-6.2", include_bytes!("golden/redis-6.2.rdb")),
+    ("redis-8.8", include_bytes!("golden/redis-8.8.rdb")),
+    ("valkey-9.1", include_bytes!("golden/valkey-9.1.rdb")),
+];
+
+#[test]
+fn older_and_newer_servers_give_the_same_values() {
+    for (server, file) in FILES {
+        assert!(has_signature(file));
+        let keys = keys(file);
+        let scores = words("b a").into_iter().zip([f64::NEG_INFINITY, 1.5]).collect();
+        for (key, value) in [
+            ("string", Value::String("hello".into())),
+            ("list", Value::List(words("a 1 -300 70000 5000000000 b"))),
+            ("set", Value::Set(words("a b"))),
+            ("integers", Value::Set(words("1 70000"))),
+            ("zset", Value::SortedSet(scores)),
+            ("hash", Value::Hash(pairs("f v"))),
+            ("persisted", Value::Hash(pairs("f v"))),
+        ] {
+            assert_eq!(keys[key].value, Ok(value), "{server}");
+            assert_eq!(keys[key].expire_at_ms, (key == "string").then_some(4_102_444_800_000), "{server}");
+        }
+        let expiring = if server == "redis-6.2" {
+            Ok(Value::Hash(pairs("f v g w")))
+        } else {
+            Err(Unsupported::FieldTtl)
+        };
+        assert_eq!([&keys["expiring"].value, &keys["expiring-table"].value], [&expiring; 2], "{server}");
+
+        let Ok(Value::Stream(stream)) = &keys["stream"].value else { panic!("{server}: no stream") };
+        let (first, last) = (StreamId { ms: 1, seq: 1 }, StreamId { ms: 3, seq: 0 });
+        let entries: Vec<_> = stream.entries.iter().map(|entry| (entry.id, entry.fields.clone())).collect();
+        assert_eq!(entries, [(first, pairs("f v")), (last, pairs("g x"))], "{server}");
+        let consumers = stream.groups[0].consumers.iter();
+        let mut owners: Vec<_> =
+            consumers.flat_map(|c| c.pending.iter().map(|one| (one.id, c.name.clone()))).collect();
+        owners.sort();
+        let last_owner = if server == "redis-8.8" { "" } else { "ada" };
+        assert_eq!(owners, [(first, "ada".into()), (last, last_owner.into())], "{server}");
+    }
+}
+
+#[test]
+fn a_module_value_is_named_and_skipped() {
+    let id = 0x45e2_5238_df91_2c03u64.to_be_bytes();
+    let module = [&b"\x81"[..], &id, b"\x02\x07\x05\x02{}\x04\0\0\0\0\0\0\0\0\0"].concat();
+    let file =
+        [&b"REDIS0004\xf7"[..], &module, b"\x07\x01j", &module, b"\xfd\x02\0\0\0\0\x01k\x01v\xff"].concat();
+    let content = Unsupported::Module("ReJSON-RL".into());
+    assert_eq!(items(&file).expect("valid")[0], Item::Skipped { offset: 9, content: content.clone() });
+    let keys = keys(&file);
+    assert_eq!(keys["j"].value, Err(content));
+    assert_eq!((&keys["k"].value, keys["k"].expire_at_ms), (&Ok(Value::String("v".into())), Some(2000)));
+}
+
+#[test]
+fn unknown_formats_are_refused() {
+    let problem = |file: &[u8]| items(file).expect_err("refused").problem;
+    assert!(matches!(problem(b"REDIS0015\xff"), Problem::Version(15)));
+    assert!(matches!(problem(b"name,city\n"), Problem::NotRdb));
+    assert!(matches!(problem(b"REDIS0014\x1c\x01k"), Problem::UnknownType(28)));
+    assert!(matches!(problem(b"REDIS0004\xff*1\r\n"), Problem::Corrupt(_)));
+    assert!(!has_signature(b"REDIS0011,name\n"));
+}
