@@ -37,6 +37,7 @@ mod meters;
 mod parts;
 mod quota;
 mod readiness;
+mod relay;
 mod replica;
 mod report;
 mod reshape;

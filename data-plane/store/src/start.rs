@@ -18,6 +18,7 @@ use crate::kv::large::Large;
 use crate::kv::{ExportServer, KvServer};
 use crate::meters::Meters;
 use crate::parts::{Home, Intake, Lifecycle, Names, Shards};
+use crate::relay::RelayServer;
 use crate::store::Store;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -381,6 +382,7 @@ fn serve(store: &Arc<Store>, listener: TcpListener, tls: Option<Tls>, checks: Ch
     let routes = Routes::new(InterceptedService::new(kv, entrance.clone()))
         .add_service(InterceptedService::new(ExportServer::new(store.clone()), entrance.clone()))
         .add_service(InterceptedService::new(ChangesServer { store: store.clone() }, entrance.clone()))
+        .add_service(InterceptedService::new(RelayServer::new(store.clone()), entrance.clone()))
         .add_service(InterceptedService::new(bulk, entrance))
         .add_service(InterceptedService::new(admin, internal.clone()))
         .add_service(InterceptedService::new(inventory, internal.clone()))

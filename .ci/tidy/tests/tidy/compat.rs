@@ -26,7 +26,7 @@ fn describe_field(field: &FieldDescriptor) -> String {
 
 #[test]
 fn every_released_protobuf_definition_exists() {
-    let folders = ["base/proto/proto", "base/gateway/proto"];
+    let folders = ["base/proto/proto", "base/gateway/proto", "base/relay/proto"];
     let mut compiler =
         protox::Compiler::new(folders.map(|folder| root().join(folder))).expect("include paths");
     let pool = compiler
