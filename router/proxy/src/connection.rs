@@ -12,6 +12,7 @@
 //! large command that has begun comes in at last, however many others do, if its client sends it: while room is short, at the
 //! `Pace` that all ports demand.
 
+use crate::Failure;
 use crate::resp::{Parser, Protocol, Reply, bytes_of};
 use crate::room::{Held, Precedence, Room, SMALL_BYTES_MAX, Unwritten, too_slow_for_others};
 use crate::seat::{Seat, rate_of};
@@ -46,6 +47,8 @@ const STRANGER_BYTES_MAX: usize = 128 * 1024;
 const ANSWER_BYTES_GUESS: usize = VALUE_BYTES_MAX;
 /// Shorter than the words that would refuse it.
 const SMALL_ANSWER_BYTES: usize = 256;
+/// Published messages wait in the subscriber's inbox while the output has this much.
+const MESSAGES_OUTPUT_BYTES: usize = 64 << 10;
 /// Commands taken before others of this thread have their turn.
 const TURN: usize = 256;
 const CHECK_EVERY: Duration = Duration::from_secs(5);
@@ -175,8 +178,10 @@ impl<S: Stream> Connection<S> {
     /// Serves it to its end.
     pub async fn run(mut self, shutdown: Shutdown) -> io::Result<()> {
         let mut check = checks();
+        let mut killed = std::pin::pin!(self.session.killed().cancelled_owned().fuse());
         loop {
             self.take_commands();
+            self.follow_blocking_command();
             self.count_held();
             self.keep_to_tenants_memory();
             self.follow_large_command();
@@ -194,6 +199,7 @@ impl<S: Stream> Connection<S> {
             let held_back = self.pace.filter(|_| !may_read).map(|_| Instant::now());
             let goes_on = self.has_more && self.may_take();
             let is_paused = self.seat.is_paused();
+            let takes_messages = self.takes_messages();
             let reading = read_some(&mut self.reader, &mut self.input, self.pace, &self.shared.room);
             tokio::select! {
                 read = reading, if may_read => match read {
@@ -205,6 +211,8 @@ impl<S: Stream> Connection<S> {
                 }
                 written = write_some(&mut self.writer, &self.output), if must_write => self.wrote(written),
                 Some(done) = self.running.next(), if !self.running.is_empty() => self.finish(done),
+                messages = self.session.messages(), if takes_messages => self.send_messages(messages),
+                () = &mut killed => self.kill(),
                 () = tokio::task::yield_now(), if goes_on => {}
                 () = self.seat.rest(), if is_paused => {}
                 () = shutdown.begun(), if !self.is_ending => self.is_ending = true,
@@ -223,6 +231,40 @@ impl<S: Stream> Connection<S> {
                 pace.excuse(since.elapsed());
             }
         }
+    }
+
+    fn follow_blocking_command(&mut self) {
+        if !self.session.is_blocking() {
+            return;
+        }
+        if self.is_read_to_end || self.is_ending || self.lost.is_some() {
+            self.session.abandon_blocking();
+        }
+        if self.is_alone {
+            // The command may wait for ever, and the large commands of others must not wait for it.
+            self.precedence = None;
+        }
+    }
+
+    /// Messages wait while a command runs that may change the subscriptions, the protocol or the user.
+    fn takes_messages(&self) -> bool {
+        let is_settled = !self.is_alone || self.session.is_blocking();
+        is_settled && !self.is_ending && !self.is_read_to_end && self.output.len() < MESSAGES_OUTPUT_BYTES
+    }
+
+    fn send_messages(&mut self, messages: Result<Vec<Reply>, Failure>) {
+        match messages {
+            Ok(messages) => {
+                messages.iter().for_each(|message| self.send(self.session.protocol, message, true))
+            }
+            Err(failure) => self.turn_away(Reply::Error(failure.0)),
+        }
+    }
+
+    /// Closes the connection as soon as the commands that have begun are done. Nothing more is sent.
+    fn kill(&mut self) {
+        (self.input, self.next, self.is_ending) = (BytesMut::new(), None, true);
+        self.lose(io::ErrorKind::ConnectionAborted.into());
     }
 
     fn is_over(&self) -> bool {
@@ -284,7 +326,7 @@ impl<S: Stream> Connection<S> {
     }
 
     fn keep_to_tenants_memory(&mut self) {
-        if let Err(last) = self.seat.hold(self.held.commands + self.held.kept)
+        if let Err(last) = self.seat.hold(self.held.commands + self.held.kept + self.session.message_bytes())
             && !self.is_ending
         {
             self.turn_away(last);
@@ -315,6 +357,7 @@ impl<S: Stream> Connection<S> {
         match read {
             Ok(len) => {
                 self.is_read_to_end = len == 0;
+                self.shared.statistics.input_bytes.add(len as u64);
                 self.sip_bytes = self.sip_bytes.saturating_sub(len);
                 self.pace.iter_mut().for_each(|pace| pace.received(len));
             }
@@ -433,11 +476,13 @@ impl<S: Stream> Connection<S> {
                 self.start(write, bytes, 1, async move { vec![future.await] });
             }
             Step::Alone(future) => {
+                // A blocking command may have taken an element, so its reply is never refused.
+                let write = self.session.is_blocking();
                 self.is_alone = true;
                 self.running_bytes += bytes;
                 self.in_flight += 1;
                 self.running.push_back(Box::pin(async move {
-                    Done { answers: Err(future.await), write: false, count: 1, bytes, unwritten: None }
+                    Done { answers: Err(future.await), write, count: 1, bytes, unwritten: None }
                 }));
             }
         }
@@ -511,6 +556,11 @@ impl<S: Stream> Connection<S> {
             drop(unwritten);
             let (protocol, replies) = answers.unwrap_or_else(|found| {
                 self.is_alone = false;
+                if self.session.has_given_up(&found) {
+                    self.session.found(found);
+                    self.is_ending = true;
+                    return (self.session.protocol, Vec::new());
+                }
                 // In this order: HELLO is answered in the protocol that it has chosen.
                 let (mut reply, protocol) = (self.session.found(found), self.session.protocol);
                 // A pool's connection may say nothing more for long, and must not wait among the strangers.
@@ -536,6 +586,9 @@ impl<S: Stream> Connection<S> {
     fn send(&mut self, protocol: Protocol, reply: &Reply, write: bool) {
         if self.lost.is_some() {
             return;
+        }
+        if matches!(reply, Reply::Error(_)) {
+            self.shared.statistics.error_replies.add(1);
         }
         let bytes = reply.bytes();
         if bytes > SMALL_BYTES_MAX {
@@ -567,6 +620,7 @@ impl<S: Stream> Connection<S> {
         };
         self.is_flushed = len == 0;
         self.output.advance(len);
+        self.shared.statistics.output_bytes.add(len as u64);
         if self.output.is_empty() {
             self.output_bytes = 0;
             if self.output.capacity() > READ_BYTES {

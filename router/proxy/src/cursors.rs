@@ -1,9 +1,11 @@
 //! Positions of SCANs under way: a Redis cursor is a number, ours are keys.
 //!
-//! Kept in this process only, and only so many: the connection that has most of them loses its oldest. Who comes
-//! back later than that, or to another proxy, is told that its cursor is invalid and begins again.
+//! Each proxy keeps a limited number of its own cursors, and the connection that has the most loses its oldest. It also
+//! shares them through the table's relay, so that a scan can continue on another proxy. A cursor that neither of them
+//! has is invalid.
 
 use crate::Failure;
+use crate::bus::Bus;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::cmp::Reverse;
@@ -11,15 +13,18 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 const CURSORS_MAX: usize = 10_000;
+/// JavaScript clients keep a cursor in a double.
+const CURSOR_BITS: u32 = f64::MANTISSA_DIGITS;
 
 /// Numbered positions. Cursors stay valid when taken, so that a repeated call finds the same page. Any connection
 /// may go on with one: pools of clients do.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct Cursors {
     connection: u64,
     /// A position counts only in its table. It may be the key of somebody else, which a user could spell out by comparing
     /// it with the keys of a table of its own.
     table: Arc<str>,
+    bus: Arc<Bus>,
     // Leaf lock.
     state: Arc<Mutex<State>>,
 }
@@ -34,13 +39,21 @@ struct State {
 
 impl Cursors {
     /// The same positions, for what another connection adds in a table.
-    pub fn of(&self, connection: u64, table: &str) -> Self {
-        Self { connection, table: table.into(), state: self.state.clone() }
+    pub fn of(&self, connection: u64, bus: Arc<Bus>) -> Self {
+        Self { connection, table: bus.table().into(), bus, state: self.state.clone() }
     }
 
     /// A number for a position.
-    pub fn put(&self, position: Bytes) -> u64 {
-        let cursor = rand::random::<u64>() >> 1 | 1; // positive as an i64, never 0
+    pub async fn put(&self, position: Bytes) -> u64 {
+        // A slice would keep all of the page that it came with.
+        let position = Bytes::copy_from_slice(&position);
+        let cursor = self.put_here(position.clone());
+        self.bus.share_cursor(cursor, position).await;
+        cursor
+    }
+
+    fn put_here(&self, position: Bytes) -> u64 {
+        let cursor = rand::random_range(1..1 << CURSOR_BITS);
         let mut state = self.state.lock();
         if state.at.len() >= CURSORS_MAX {
             state.forget_one();
@@ -48,19 +61,25 @@ impl Cursors {
         state.next += 1;
         let given = (state.next, cursor);
         state.given.entry(self.connection).or_default().push_back(given);
-        // A slice would keep all of the page that it came with.
-        state.at.insert(cursor, (self.table.clone(), Bytes::copy_from_slice(&position)));
+        state.at.insert(cursor, (self.table.clone(), position));
         cursor
     }
 
     /// The position of a number; 0 is the beginning.
-    pub fn take(&self, cursor: u64) -> Result<Option<Bytes>, Failure> {
+    pub async fn take(&self, cursor: u64) -> Result<Option<Bytes>, Failure> {
         if cursor == 0 {
             return Ok(None);
         }
-        let found = self.state.lock().at.get(&cursor).cloned();
-        let found = found.filter(|(table, _)| *table == self.table);
-        found.map(|(_, position)| Some(position)).ok_or(Failure::new("ERR invalid cursor"))
+        let position = match self.take_here(cursor) {
+            None if cursor >> CURSOR_BITS == 0 => self.bus.look_up_cursor(cursor).await?,
+            position => position,
+        };
+        position.map(Some).ok_or(Failure::new("ERR invalid cursor"))
+    }
+
+    fn take_here(&self, cursor: u64) -> Option<Bytes> {
+        let (table, position) = self.state.lock().at.get(&cursor).cloned()?;
+        (table == self.table).then_some(position)
     }
 }
 
@@ -83,26 +102,43 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::bus::tests::{TestRelay, bus_of};
+    use crate::bus::{Buses, Connector};
 
-    #[test]
-    fn a_cursor_counts_only_in_its_table() {
-        let all = Cursors::default();
-        let cursor = all.of(1, "shared").put("secret".into());
-        assert!(all.of(2, "shared").take(cursor).is_ok());
-        assert!(all.of(1, "own").take(cursor).is_err());
+    #[tokio::test(start_paused = true)]
+    async fn a_cursor_counts_only_in_its_table() {
+        let (all, buses) = (Cursors::default(), Buses::new(Connector::in_process()));
+        let cursor = all.of(1, bus_of(&buses, "shared")).put("secret".into()).await;
+        assert!(all.of(2, bus_of(&buses, "shared")).take(cursor).await.is_ok());
+        assert!(all.of(1, bus_of(&buses, "own")).take(cursor).await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_cursor_fits_a_double_and_survives_its_proxy_or_the_relay() {
+        let relay = TestRelay::default();
+        let (first, second) = (relay.proxy(), relay.proxy());
+        let [issuer, other] = [&first, &second].map(|proxy| Cursors::default().of(1, bus_of(proxy, "t")));
+        let cursor = issuer.put("here".into()).await;
+        assert_eq!(cursor as f64 as u64, cursor);
+        assert_eq!(other.take(cursor).await, Ok(Some("here".into())));
+        relay.replace();
+        assert_eq!(other.take(cursor).await, Ok(Some("here".into())));
+        drop(first);
+        assert_eq!(other.take(cursor).await, Ok(Some("here".into())));
+        assert_eq!(other.take(cursor ^ 2).await, Err(Failure::new("ERR invalid cursor")));
     }
 
     #[test]
     fn who_begins_scans_without_end_ends_only_their_own() {
         let all = Cursors::default();
-        let (busy, patient) = (all.of(1, "t"), all.of(2, "t"));
-        let kept = patient.put("here".into());
-        let first = busy.put("a".into());
+        let (busy, patient) = (all.of(1, Arc::default()), all.of(2, Arc::default()));
+        let kept = patient.put_here("here".into());
+        let first = busy.put_here("a".into());
         for _ in 0..2 * CURSORS_MAX {
-            busy.put("b".into());
+            assert!(busy.put_here("b".into()) < 1 << 53);
         }
-        assert_eq!(busy.take(kept), Ok(Some("here".into())));
-        assert!(busy.take(first).is_err());
+        assert_eq!(busy.take_here(kept), Some("here".into()));
+        assert_eq!(busy.take_here(first), None);
         assert_eq!(all.state.lock().at.len(), CURSORS_MAX);
     }
 }

@@ -10,6 +10,7 @@
 //! ```text
 //! Redis ─> server ─> connection ─ resp ─> session ─> command ─┬──────────> keyspace ─> SDK
 //!                                            multi ─> staged ─┘ (layout: where keys lie)
+//!                                            bus ─> the table's relay ─> the other proxies
 //! HTTP ──> http ──────────────────────────────────> command ──────────────> keyspace ─> SDK
 //! gRPC ──> gateway ───────────────────────────────────────────────────────────────────> SDK
 //! ```
@@ -21,6 +22,9 @@
 //! **Where to start**: `command/table.rs`, then `command/model.rs`. A new command is a line in the one, a
 //! function beside its likes, and a line in `command/help.rs`, from which docs/reference/redis-commands.md is made.
 
+mod bus;
+mod clients;
+mod collection;
 mod command;
 mod config;
 mod connection;
@@ -29,6 +33,8 @@ mod error;
 mod gateway;
 mod http;
 mod idempotent;
+mod import;
+mod key_counts;
 mod keyspace;
 mod layout;
 mod logins;
@@ -43,6 +49,7 @@ mod semantics;
 mod server;
 mod session;
 mod staged;
+mod statistics;
 mod tables;
 #[cfg(test)]
 mod tests;
@@ -54,6 +61,7 @@ pub use config::Config;
 use cursors::Cursors;
 use error::Failure;
 use futures::future::BoxFuture;
+pub use import::{ImportError, ImportedKey, Importer};
 pub use layout::placed as stored_key;
 pub use tables::ALL as ALL_TABLES;
 pub use undb_front::{OtherSite, StartError};
@@ -122,12 +130,13 @@ pub fn start(
         let (deputy, cluster_id) = (client.deputy(), client.cluster_id());
         let tables = tables::Tables::new(&config.tables);
         let room = room::Room::new(undb_runtime::memory_bytes());
-        let shared = Arc::new(
-            server::Shared::new(check, tables, config.connections_max, room, opener(client)).behind(door),
-        );
+        let relays = bus::Connector::cluster(client.clone());
+        let shared = server::Shared::new(check, tables, config.connections_max, room, opener(client));
+        let shared = Arc::new(shared.behind(door).with_relays(relays));
 
         let tasks = Tasks::new(shutdown.clone());
         shared.users.get_or_init(|| users::Users::start(deputy, &tasks));
+        tasks.spawn("proxy collector", shared.collector.clone().run(shutdown.clone()));
         let router = http::router(shared.clone(), admin::router(readiness.clone()));
         if let Some(grpc) = grpc {
             tasks.spawn_critical(

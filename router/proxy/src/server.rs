@@ -1,12 +1,18 @@
 //! Accepts Redis connections.
 
 use crate::Failure;
+use crate::bus::{Bus, Buses, Connector};
+use crate::clients::Clients;
+use crate::collection::Collector;
+use crate::command::Scripts;
 use crate::connection::Connection;
 use crate::cursors::Cursors;
+use crate::key_counts::KeyCounts;
 use crate::keyspace::Keyspace;
 use crate::logins::Logins;
 use crate::room::Room;
 use crate::session::Session;
+use crate::statistics::Statistics;
 use crate::tables::Tables;
 use crate::turns::Turns;
 use crate::users::{Users, Who};
@@ -37,6 +43,24 @@ pub struct Shared {
     pub logins: Arc<Logins>,
     /// SCANs under way.
     pub cursors: Arc<Cursors>,
+    /// The links to the relays of tables.
+    pub buses: Buses,
+    /// A relay within this process, for commands that do not come from a Redis connection.
+    pub bus: Arc<Bus>,
+    /// The Lua scripts that clients have loaded.
+    pub scripts: Arc<Scripts>,
+    /// Removes the pages of deleted collections.
+    pub collector: Arc<Collector>,
+    /// What transactions share.
+    pub collections: Arc<crate::command::Collections>,
+    /// The Redis connections.
+    pub clients: Clients,
+    /// The counters of INFO.
+    pub statistics: Statistics,
+    /// The numbers of keys in INFO.
+    pub key_counts: KeyCounts,
+    /// Identifies this run of the proxy, in 40 hexadecimal digits.
+    pub run_id: String,
     /// Clients that change the same key.
     pub turns: Arc<Turns>,
     /// A hash was read or made here.
@@ -68,6 +92,15 @@ impl Shared {
             tables,
             logins: Arc::default(),
             cursors: Arc::default(),
+            buses: Buses::new(Connector::in_process()),
+            bus: Arc::default(),
+            scripts: Arc::default(),
+            collector: Arc::default(),
+            collections: Arc::default(),
+            clients: Clients::default(),
+            statistics: Statistics::default(),
+            key_counts: KeyCounts::default(),
+            run_id: format!("{:032x}{:08x}", rand::random::<u128>(), rand::random::<u32>()),
             turns: Arc::default(),
             met_hashes: Arc::default(),
             started_ms: clock.now_ms(),
@@ -87,6 +120,11 @@ impl Shared {
         Self { door, ..self }
     }
 
+    /// Exchanges messages with other proxies through the relays that `connector` reaches.
+    pub fn with_relays(self, connector: Connector) -> Self {
+        Self { buses: Buses::new(connector), ..self }
+    }
+
     /// Clients now.
     pub fn connections(&self) -> usize {
         self.connections.load(Ordering::Relaxed)
@@ -101,7 +139,9 @@ impl Shared {
     pub async fn open_whole(&self, who: &Who, name: &str) -> Result<Arc<dyn Keyspace>, Failure> {
         // First: whether there is such a table is no business of others.
         who.may_open(name).await?;
-        (self.open)(name.to_owned()).await
+        let keys = (self.open)(name.to_owned()).await?;
+        Collector::watch(&self.collector, name, keys.clone());
+        Ok(keys)
     }
 
     /// Like `open_whole`, but refuses a table that this proxy does not serve.
@@ -162,6 +202,9 @@ impl Counted {
     pub fn new(shared: &Arc<Shared>) -> Option<Self> {
         metrics::gauge!("undb_proxy_connections").increment(1.0);
         let before = shared.connections.fetch_add(1, Ordering::Relaxed);
+        if before >= shared.connections_max {
+            shared.statistics.rejected_connections.add(1);
+        }
         // Made in any case, so that its end subtracts again.
         Some(Self(shared.clone())).filter(|_| before < shared.connections_max)
     }
@@ -178,7 +221,8 @@ async fn talk(stream: listen::Connection, shared: Arc<Shared>, shutdown: Shutdow
     let id = shared.next_id.fetch_add(1, Ordering::Relaxed);
     let peer = Some(stream.peer().clone());
     let mut session = Session::new(shared.clone(), id);
-    session.who.from = Some(stream.peer().address.ip());
+    session.set_addresses(stream.peer().address, stream.local_address().ok());
+    shared.statistics.connections.add(1);
     if let Err(error) = Connection::new(stream, peer, session, shared).run(shutdown).await {
         tracing::debug!(%error, "connection ended");
     }

@@ -3,29 +3,41 @@
 //! Reads that follow one another run side by side, and so do writes of different shards (see `writes`). Answers go out
 //! in the order of the commands. What concerns a whole table, and what changes the connection itself, runs alone.
 
+mod blocking;
+mod catalog;
+mod client;
+mod cluster;
+mod info;
 mod login;
+mod pubsub;
+mod settings;
+#[cfg(test)]
+mod tests;
+mod transaction;
 
 use crate::Failure;
-use crate::command::{Command, Context, Queued, Run, RunTable, command, commands, exec, get_each, watch};
+use crate::bus::{Bus, Subscriber};
+use crate::clients::ClientRecord;
+use crate::command::{Command, Context, Run, command, get_each};
 use crate::cursors::Cursors;
 use crate::keyspace::Keyspace;
 use crate::multi::Multi;
 use crate::resp::{Args, Limits, Protocol, Reply};
 use crate::server::Shared;
 use crate::staged::Watched;
+use crate::statistics::Statistics;
 use crate::users::{User, Who};
 use crate::writes::{Write, write_all};
+use blocking::Blocking;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 use undb_runtime::trace::Span;
 use undb_sdk::Consistency;
-use undb_types::{BATCH_BYTES_MAX, BATCH_LEN_MAX};
-
-/// They only answer, so they may wait for EXEC.
-const CONNECTION_READS: [&str; 5] = ["ping", "echo", "command", "config", "info"];
 
 /// They read once, so they may be stale. What reads a hash and then its fields could get them from different times.
 const STALE_READS: [&str; 9] = ["get", "mget", "exists", "strlen", "getrange", "ttl", "pttl", "type", "hlen"];
@@ -33,8 +45,6 @@ const STALE_READS: [&str; 9] = ["get", "mget", "exists", "strlen", "getrange", "
 const STALENESS: Duration = Duration::from_secs(1);
 
 const VERSION: &str = "7.0.15"; // the redis-server whose texts and behaviour we follow
-
-const NAME_BYTES_MAX: usize = 1024;
 
 /// Answers that a connection without the token gets at once. A load balancer asks for no more; a flood would take the
 /// time of others.
@@ -69,6 +79,8 @@ pub enum Found {
     Watched(Result<Watched, Failure>),
     /// Of AUTH or HELLO with the secret of a user: its words, and whose that is.
     User(Args, Result<Arc<User>, Failure>),
+    /// The reply of a blocking command.
+    Unblocked(Reply),
     /// Of RESET.
     Reset,
 }
@@ -76,7 +88,7 @@ pub enum Found {
 /// One connection's state.
 pub struct Session {
     shared: Arc<Shared>,
-    id: u64,
+    record: Arc<ClientRecord>,
     /// How answers are written.
     pub protocol: Protocol,
     authenticated: bool,
@@ -86,7 +98,6 @@ pub struct Session {
     refused: u32,
     /// Commands that came before the token.
     strange: u32,
-    name: Bytes,
     /// All of it: what is the user's is seen at each command.
     table: Option<(String, Arc<dyn Keyspace>)>,
     multi: Option<Multi>,
@@ -96,28 +107,74 @@ pub struct Session {
     watched_table: String,
     watched: Watched,
     cursors: Arc<Cursors>,
+    /// The selected table's relay, with the rights of `who`.
+    bus: Arc<Bus>,
+    subscriber: Option<Arc<Subscriber>>,
+    blocking: Option<Blocking>,
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.shared.clients.remove(self.record.id);
+    }
 }
 
 impl Session {
     /// A new connection.
     pub fn new(shared: Arc<Shared>, id: u64) -> Self {
-        let authenticated = !shared.token.is_on();
-        Self {
-            cursors: Arc::new(shared.cursors.of(id, shared.tables.first())),
-            shared,
-            id,
+        let mut session = Self {
+            record: shared.clients.add(id),
             protocol: Protocol::default(),
-            authenticated,
+            authenticated: !shared.token.is_on(),
             who: Who::default(),
             refused: 0,
             strange: 0,
-            name: Bytes::new(),
             table: None,
             multi: None,
             stale: None,
             watched_table: String::new(),
             watched: Watched::new(),
-        }
+            cursors: shared.cursors.clone(),
+            bus: shared.bus.clone(),
+            subscriber: None,
+            blocking: None,
+            shared,
+        };
+        session.follow_user_and_table();
+        session
+    }
+
+    /// Records where the client comes from, and the address of this machine to which it has connected.
+    pub fn set_addresses(&mut self, address: SocketAddr, local_address: Option<SocketAddr>) {
+        self.who.from = Some(address.ip());
+        let mut details = self.record.details.lock();
+        (details.address, details.local_address) = (Some(address), local_address);
+    }
+
+    /// Returns the token that is cancelled when the connection must be closed.
+    pub fn killed(&self) -> CancellationToken {
+        self.record.killed.clone()
+    }
+
+    /// Renews everything that depends on the user or on the selected table.
+    fn follow_user_and_table(&mut self) {
+        self.bus = self.bus_of(self.selected_name());
+        self.cursors = Arc::new(self.cursors.of(self.record.id, self.bus.clone()));
+        let mut details = self.record.details.lock();
+        details.user = self.who.user.as_ref().map(|user| user.name.clone());
+        details.table = self.selected_name().to_owned();
+    }
+
+    fn bus_of(&self, table: &str) -> Arc<Bus> {
+        Arc::new(self.shared.buses.of(table, self.who.clone(), self.record.is_blocked.clone()))
+    }
+
+    /// Shows the connection's state to CLIENT LIST.
+    fn update_record(&self) {
+        let subscriptions = self.subscriptions();
+        let mut details = self.record.details.lock();
+        (details.subscriptions, details.is_resp3) = (subscriptions, self.protocol == Protocol::Resp3);
+        details.queued = self.multi.as_ref().map(|_| details.queued.map_or(0, |queued| queued + 1));
     }
 
     /// True once nothing more has to be proven.
@@ -132,7 +189,10 @@ impl Session {
 
     /// What it keeps for as long as the client likes.
     pub fn kept_bytes(&self) -> usize {
-        self.multi.as_ref().map_or(0, Multi::bytes) + bytes_watched(&self.watched)
+        let subscriptions = self.subscriber.as_ref().map_or(0, |subscriber| subscriber.subscription_bytes());
+        self.multi.as_ref().map_or(0, Multi::bytes)
+            + transaction::bytes_watched(&self.watched)
+            + subscriptions
     }
 
     /// What the next command may hold.
@@ -170,19 +230,27 @@ impl Session {
         if !self.authenticated && !["auth", "hello", "quit", "reset"].contains(&command.name) {
             return self.refuse(Reply::error("NOAUTH Authentication required."));
         }
-        if self.multi.is_some()
-            && !["exec", "discard", "multi", "watch", "quit", "reset"].contains(&command.name)
-        {
-            return Step::Answer(self.queue(command, args));
+        if let Some(refusal) = self.refuse_while_subscribed(command.name) {
+            return self.refuse(refusal);
         }
-        match command.run {
+        self.shared.statistics.count_call(command.name);
+        self.record.details.lock().last_command = Some((command.name, Instant::now()));
+        let is_queued = self.multi.is_some()
+            && !["exec", "discard", "multi", "watch", "quit", "reset"].contains(&command.name);
+        let step = match command.run {
+            _ if is_queued => Step::Answer(self.queue(command, args)),
             Run::Session => self.session_command(command.name, &args),
-            Run::Table(_) if command.name == "get" => Step::Get(args[1].clone()),
-            Run::Table(run) => match Write::new(command, run, args) {
-                Ok(write) => Step::Write(write),
-                Err(args) => self.table_command(command, run, args),
-            },
-        }
+            Run::Table(_) if command.name == "get" => return Step::Get(args[1].clone()),
+            Run::Table(_) if command.blocks() => return self.blocking_command(command, args),
+            Run::Table(_) => {
+                return match Write::new(command, args) {
+                    Ok(write) => Step::Write(write),
+                    Err(args) => self.table_command(command, args),
+                };
+            }
+        };
+        self.update_record();
+        step
     }
 
     /// A command that cannot run; inside MULTI the others do not either.
@@ -191,32 +259,6 @@ impl Session {
             Some(multi) => multi.refuse(reply),
             None => reply,
         })
-    }
-
-    fn queue(&mut self, command: &'static Command, args: Args) -> Reply {
-        // They wait for EXEC, and slices would keep all that came in with them.
-        let args: Args = args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
-        let keys = command.keys_of(&args).cloned().collect();
-        let queued = match command.run {
-            _ if command.is_whole_table() => Err(Reply::Error(Failure::NOT_IN_MULTI.0)),
-            Run::Table(run) => Ok(Queued::Run(run, args)),
-            Run::Session if CONNECTION_READS.contains(&command.name) => {
-                match self.session_command(command.name, &args) {
-                    Step::Answer(reply) => Ok(Queued::Answer(reply)),
-                    _ => Err(Reply::Error(Failure::NOT_IN_MULTI.0)),
-                }
-            }
-            Run::Session => Err(Reply::error(format!("ERR {} is not possible inside MULTI", command.name))),
-        };
-        let Some(multi) = &mut self.multi else { return Reply::OK };
-        let reply = match queued {
-            Ok(queued) => multi.queue(queued, keys),
-            Err(reply) => multi.refuse(reply),
-        };
-        match self.shared.room.check(multi.bytes()) {
-            Ok(()) => reply,
-            Err(failure) => multi.refuse(Reply::Error(failure.0)),
-        }
     }
 
     /// Runs `run` with the selected table.
@@ -237,35 +279,44 @@ impl Session {
         has_error: impl FnOnce(&T) -> bool + Send + 'static,
         run: impl FnOnce(Context) -> BoxFuture<'static, Result<T, Failure>> + Send + 'static,
     ) -> BoxFuture<'static, Result<T, Failure>> {
-        let (shared, cursors) = (self.shared.clone(), self.cursors.clone());
-        let (table, who) =
-            (self.table.as_ref().map(|(name, keys)| self.who.confine(name, keys.clone())), self.who.clone());
+        let (shared, cursors, bus) = (self.shared.clone(), self.cursors.clone(), self.bus.clone());
+        let (table, who) = (self.table.as_ref().map(|(_, keys)| keys.clone()), self.who.clone());
         Box::pin(async move {
-            let keys = match table {
+            let whole = match table {
                 Some(table) => table,
-                None => shared.open_for(&who, shared.tables.first()).await?,
+                None => shared.open_whole(&who, bus.table()).await?,
             };
-            let started = shared.clock.now_ms();
+            let keys = who.confine(bus.table(), whole.clone());
+            let cx = Context { cursors, bus, whole, ..Context::new(&shared, keys) };
+            let started = Instant::now();
             let span = Span::request("redis", name, None);
-            let answer = span.scope(run(Context { cursors, ..Context::new(&shared, keys) })).await;
+            let answer = span.scope(run(cx)).await;
             match answer.as_ref().map(has_error) {
                 Ok(false) => {}
                 Ok(true) => span.fail("ERR"),
                 Err(failure) => span.fail(failure.1.as_str_name()),
             }
-            let took = shared.clock.now_ms().saturating_sub(started) as f64 / 1000.0;
+            let took = started.elapsed();
+            shared.statistics.count_time(name, took * count as u32);
             metrics::histogram!("undb_proxy_command_duration_seconds", "command" => name)
-                .record_many(took, count);
+                .record_many(took.as_secs_f64(), count);
             answer
         })
     }
 
-    fn table_command(&mut self, command: &'static Command, run: RunTable, args: Args) -> Step {
+    fn table_command(&mut self, command: &'static Command, args: Args) -> Step {
         let stale = self.stale.filter(|_| STALE_READS.contains(&command.name));
         let answer = self.with_table(command.name, move |cx| {
-            run(cx.reading(stale).at_primary_if(command.depends_on_reads()), args)
+            command.call(cx.reading(stale).at_primary_if(command.depends_on_reads()), args)
         });
-        let future = async move { answer.await.unwrap_or_else(|failure| Reply::Error(failure.0)) };
+        let counts_hits = (command.name == "mget").then(|| self.shared.clone());
+        let future = async move {
+            let reply = answer.await.unwrap_or_else(|failure| Reply::Error(failure.0));
+            if let (Some(shared), Reply::Array(values)) = (counts_hits, &reply) {
+                count_hits(&shared.statistics, values);
+            }
+            reply
+        };
         if command.is_whole_table() {
             return Step::Alone(Box::pin(async move { Found::Answer(future.await) }));
         }
@@ -276,13 +327,26 @@ impl Session {
     pub fn write_all(&self, writes: Vec<Write>) -> BoxFuture<'static, Vec<Reply>> {
         let len = writes.len();
         let name = if let [one] = &writes[..] { one.name() } else { "pipeline" };
-        self.run_together(name, 1, len, |cx| async move { write_all(cx, &writes).await })
+        let shared = self.shared.clone();
+        self.run_together(name, 1, len, move |cx| async move {
+            let started = Instant::now();
+            let replies = write_all(cx, &writes).await;
+            if len > 1 {
+                let took = started.elapsed();
+                writes.iter().for_each(|write| shared.statistics.count_time(write.name(), took));
+            }
+            replies
+        })
     }
 
     /// Runs GETs that followed one another, with the session's current table, user and consistency.
     pub fn get_all(&self, keys: Vec<Bytes>) -> BoxFuture<'static, Vec<Reply>> {
-        let (len, stale) = (keys.len(), self.stale);
-        self.run_together("get", len, len, move |cx| get_each(cx.reading(stale), keys))
+        let (len, stale, shared) = (keys.len(), self.stale, self.shared.clone());
+        self.run_together("get", len, len, move |cx| async move {
+            let values = get_each(cx.reading(stale), keys).await;
+            count_hits(&shared.statistics, &values);
+            values
+        })
     }
 
     /// Runs `len` commands as one call, whose duration is recorded `count` times. If the table cannot be opened, each
@@ -302,12 +366,19 @@ impl Session {
 
     /// Takes over what a command has found that ran alone.
     pub fn found(&mut self, found: Found) -> Reply {
+        let reply = self.take_over(found);
+        self.update_record();
+        reply
+    }
+
+    fn take_over(&mut self, found: Found) -> Reply {
         match found {
+            Found::Unblocked(reply) => return self.unblocked(reply),
             Found::Answer(reply) => return reply,
             Found::User(args, user) => return self.looked_up(args, user),
             Found::Table(Ok(table)) => {
-                self.cursors = Arc::new(self.cursors.of(self.id, &table.0));
                 self.table = Some(table);
+                self.follow_user_and_table();
             }
             Found::Watched(Ok(watched)) => {
                 if let Err(failure) = self.keep_watched(watched) {
@@ -315,9 +386,7 @@ impl Session {
                 }
             }
             Found::Reset => {
-                let kept = Session::new(self.shared.clone(), self.id);
-                let who = Who { user: None, from: self.who.from };
-                *self = Session { who, refused: self.refused, strange: self.strange, ..kept };
+                self.reset();
                 return Reply::Simple("RESET");
             }
             Found::Table(Err(failure)) | Found::Watched(Err(failure)) => return Reply::Error(failure.0),
@@ -325,43 +394,21 @@ impl Session {
         Reply::OK
     }
 
-    fn keep_watched(&mut self, mut found: Watched) -> Result<(), Failure> {
-        if self.watched.is_empty() {
-            self.watched_table = self.selected_name().to_owned();
-        }
-        self.is_watched_here()?;
-        // Watched twice: as it was the first time.
-        found.retain(|key, _| !self.watched.contains_key(key));
-        let (len, bytes) = (self.watched.len() + found.len(), self.kept_bytes() + bytes_watched(&found));
-        // More than EXEC could check in one write.
-        if len > BATCH_LEN_MAX || bytes > BATCH_BYTES_MAX {
-            let message = format!(
-                "ERR at most {BATCH_LEN_MAX} records of {} MiB in total can be watched, counting each hash \
-                 field; watch fewer keys",
-                BATCH_BYTES_MAX >> 20
-            );
-            return Err(Failure::new(message));
-        }
-        self.shared.room.check(bytes)?;
-        self.watched.extend(found);
-        Ok(())
+    /// RESET keeps only the connection's identity and its count of wrong passwords.
+    fn reset(&mut self) {
+        (self.protocol, self.authenticated) = (Protocol::default(), !self.shared.token.is_on());
+        (self.who.user, self.table, self.multi, self.stale, self.subscriber) = (None, None, None, None, None);
+        self.watched.clear();
+        self.record.details.lock().name.clear();
+        self.follow_user_and_table();
     }
 
-    /// A write checks what lies beside it. A look into another table just before could miss a change.
-    fn is_watched_here(&self) -> Result<(), Failure> {
-        let (watched, selected) = (&self.watched_table, self.selected_name());
-        if self.watched.is_empty() || watched == selected {
-            return Ok(());
-        }
-        Err(Failure::new(format!(
-            "CROSSSLOT keys of the table {watched:?} are watched, but {selected:?} is selected: a \
-             transaction must use one table; UNWATCH first, or SELECT the watched table"
-        )))
-    }
-
-    fn session_command(&mut self, name: &str, args: &[Bytes]) -> Step {
+    fn session_command(&mut self, name: &'static str, args: &[Bytes]) -> Step {
         let reply = match name {
             "ping" if args.len() > 2 => wrong_arity("ping"),
+            "ping" if self.is_in_subscriber_mode() => {
+                Reply::Array(vec![Reply::text("pong"), Reply::Bulk(args.get(1).cloned().unwrap_or_default())])
+            }
             "ping" => args.get(1).map_or(Reply::Simple("PONG"), |text| Reply::Bulk(text.clone())),
             "echo" => Reply::Bulk(args[1].clone()),
             "quit" => return Step::Close(Reply::OK),
@@ -376,53 +423,19 @@ impl Session {
             "reset" => return Step::Alone(Box::pin(std::future::ready(Found::Reset))),
             "multi" | "exec" | "discard" | "watch" | "unwatch" => return self.transaction(name, args),
             "flushall" => return self.flush_all(),
-            "client" => self.client(&args[1..]),
-            "command" => command_info(&args[1..]),
-            "config" => config(&args[1..], self.shared.tables.numbered().len()),
-            "info" => Reply::Text(self.info()),
+            "subscribe" | "psubscribe" | "ssubscribe" => return self.subscribe(name, &args[1..]),
+            "unsubscribe" | "punsubscribe" | "sunsubscribe" => return self.unsubscribe(name, &args[1..]),
+            "client" => return self.client(&args[1..]),
+            "info" => return self.info(&args[1..]),
+            "command" => catalog::command_info(&args[1..]),
+            "cluster" => self.cluster(&args[1..]),
+            "config" => self.config(&args[1..]),
+            "slowlog" => settings::slow_log(&args[1..]),
+            "latency" => settings::latency(&args[1..]),
+            "wait" => settings::wait(&args[1], &args[2]),
+            "role" => settings::role(),
+            "lastsave" => Reply::Int((self.shared.clock.now_ms() / 1000) as i64),
             _ => unknown(args),
-        };
-        Step::Answer(reply)
-    }
-
-    fn transaction(&mut self, name: &str, args: &[Bytes]) -> Step {
-        let reply = match (name, &mut self.multi) {
-            ("multi", Some(_)) => Reply::error("ERR MULTI calls can not be nested"),
-            ("watch", Some(_)) => Reply::error("ERR WATCH inside MULTI is not allowed"),
-            ("exec", None) => Reply::error("ERR EXEC without MULTI"),
-            ("discard", None) => Reply::error("ERR DISCARD without MULTI"),
-            ("exec", multi) => {
-                let multi = multi.take().unwrap_or_default();
-                let is_here = self.is_watched_here();
-                let watched = std::mem::take(&mut self.watched);
-                let queued = is_here.map_err(|failure| Reply::Error(failure.0));
-                match queued.and_then(|()| multi.take(&watched)) {
-                    Err(reply) => reply,
-                    Ok(queued) => {
-                        let (queued, shared) = (Arc::new(queued), self.shared.clone());
-                        let answer = self.with_table("exec", move |cx| {
-                            Box::pin(exec(cx.at_primary_if(true), queued, watched, shared))
-                        });
-                        let future =
-                            async move { answer.await.unwrap_or_else(|failure| Reply::Error(failure.0)) };
-                        return Step::Run { future: Box::pin(future), write: true };
-                    }
-                }
-            }
-            ("watch", None) => {
-                let keys = args[1..].to_vec();
-                let found = self.with_table("watch", move |cx| Box::pin(watch(cx.at_primary_if(true), keys)));
-                return Step::Alone(Box::pin(async move { Found::Watched(found.await) }));
-            }
-            ("multi", multi) => {
-                *multi = Some(Multi::default());
-                Reply::OK
-            }
-            (_, multi) => {
-                *multi = None;
-                self.watched.clear();
-                Reply::OK
-            }
         };
         Step::Answer(reply)
     }
@@ -465,65 +478,15 @@ impl Session {
         }))
     }
 
-    /// `None`: that is its name now.
-    fn rename(&mut self, name: &[u8]) -> Option<Reply> {
-        if name.len() > NAME_BYTES_MAX {
-            return Some(Reply::error(format!("ERR Client names have at most {NAME_BYTES_MAX} bytes.")));
-        }
-        if name.iter().any(|b| !(b'!'..=b'~').contains(b)) {
-            let text = "ERR Client names cannot contain spaces, newlines or special characters.";
-            return Some(Reply::error(text));
-        }
-        // Not a slice: that would keep the whole command in memory.
-        self.name = Bytes::copy_from_slice(name);
-        None
-    }
-
-    fn client(&mut self, words: &[Bytes]) -> Reply {
-        let subcommand = String::from_utf8_lossy(&words[0]).to_ascii_uppercase();
-        match (subcommand.as_str(), words.len()) {
-            ("SETNAME", 2) => self.rename(&words[1]).unwrap_or(Reply::OK),
-            ("GETNAME", 1) if self.name.is_empty() => Reply::Null,
-            ("GETNAME", 1) => Reply::Bulk(self.name.clone()),
-            ("ID", 1) => Reply::Int(self.id as i64),
-            ("SETINFO", 3) | ("NO-EVICT", 2) | ("NO-TOUCH", 2) => Reply::OK,
-            ("INFO" | "LIST", 1) => Reply::Text(self.described()),
-            _ => unknown_subcommand("CLIENT", &words[0]),
-        }
-    }
-
-    /// For CLIENT INFO. Clients turn these fields into numbers, all of them; we count none of those that are 0.
-    fn described(&self) -> String {
-        let (id, name, table) = (self.id, String::from_utf8_lossy(&self.name), self.selected_name());
-        let number = self.shared.tables.numbered().iter().position(|numbered| numbered == table);
-        let number = number.map_or(-1, |number| number as i64);
-        format!(
-            "id={id} name={name} age=0 idle=0 db={number} sub=0 psub=0 multi=-1 qbuf=0 qbuf-free=0 argv-mem=0 obl=0 oll=0 omem=0 tot-mem=0 table={table}\n"
-        )
-    }
-
     fn selected_name(&self) -> &str {
         self.table.as_ref().map_or(self.shared.tables.first(), |(name, _)| name)
     }
-
-    fn info(&self) -> String {
-        let tables = self.shared.tables.numbered().iter().enumerate();
-        let databases: String = tables.map(|(i, name)| format!("db{i}:table={name}\r\n")).collect();
-        format!(
-            "# Server\r\nredis_version:{VERSION}\r\nredis_mode:standalone\r\nundb_version:{}\r\nuptime_in_seconds:{}\r\n\r\n\
-             # Clients\r\nconnected_clients:{}\r\nmaxclients:{}\r\n\r\n\
-             # Replication\r\nrole:master\r\nconnected_slaves:0\r\n\r\n\
-             # Cluster\r\ncluster_enabled:0\r\n\r\n# Keyspace\r\n{databases}",
-            env!("CARGO_PKG_VERSION"),
-            self.shared.clock.now_ms().saturating_sub(self.shared.started_ms) / 1000,
-            self.shared.connections(),
-            self.shared.connections_max,
-        )
-    }
 }
 
-fn bytes_watched(watched: &Watched) -> usize {
-    watched.keys().map(|key| key.hash.len() + key.sort.len() + size_of_val(key)).sum()
+fn count_hits(statistics: &Statistics, values: &[Reply]) {
+    let count = |is_counted: fn(&&Reply) -> bool| values.iter().filter(is_counted).count() as u64;
+    statistics.hits.add(count(|value| matches!(value, Reply::Bulk(_))));
+    statistics.misses.add(count(|value| matches!(value, Reply::Null)));
 }
 
 /// Redis's own text; the words are cut as it cuts them.
@@ -542,7 +505,8 @@ fn unknown(args: &[Bytes]) -> Reply {
     Reply::error(format!("ERR unknown command '{}', with args beginning with: {shown}", cut(&args[0])))
 }
 
-fn unknown_subcommand(command: &str, word: &[u8]) -> Reply {
+/// Returns the error for a subcommand that does not exist, or that has the wrong arguments.
+pub fn unknown_subcommand(command: &str, word: &[u8]) -> Reply {
     let word = String::from_utf8_lossy(&word[..word.len().min(128)]).into_owned();
     Reply::error(format!("ERR unknown subcommand '{word}'. Try {command} HELP."))
 }
@@ -551,56 +515,9 @@ fn wrong_arity(name: &str) -> Reply {
     Reply::error(format!("ERR wrong number of arguments for '{name}' command"))
 }
 
-fn command_info(words: &[Bytes]) -> Reply {
-    let Some(subcommand) = words.first() else {
-        return Reply::Array(commands().iter().map(describe).collect());
-    };
-    if subcommand.eq_ignore_ascii_case(b"COUNT") {
-        return Reply::Int(commands().len() as i64);
-    }
-    if subcommand.eq_ignore_ascii_case(b"DOCS") {
-        return Reply::Map(Vec::new());
-    }
-    if subcommand.eq_ignore_ascii_case(b"LIST") {
-        return Reply::Array(commands().iter().map(|c| Reply::text(c.name)).collect());
-    }
-    if subcommand.eq_ignore_ascii_case(b"INFO") {
-        let found = words[1..].iter().map(|name| command(name).map_or(Reply::Null, describe));
-        return Reply::Array(found.collect());
-    }
-    unknown_subcommand("COMMAND", subcommand)
-}
-
-fn describe(command: &Command) -> Reply {
-    let (first, last, step) = command.keys;
-    let flag = if command.writes() { "write" } else { "readonly" };
-    let numbers = [first, last, step].map(|n| Reply::Int(i64::from(n)));
-    let head = [
-        Reply::text(command.name),
-        Reply::Int(command.arity.into()),
-        Reply::Array(vec![Reply::Simple(flag)]),
-    ];
-    // Categories, tips, key specifications and subcommands: redis-py fails where they are missing.
-    let rest = std::iter::repeat_n(Reply::Array(Vec::new()), 4);
-    Reply::Array(head.into_iter().chain(numbers).chain(rest).collect())
-}
-
-fn config(words: &[Bytes], databases: usize) -> Reply {
-    let databases = databases.to_string();
-    if !words[0].eq_ignore_ascii_case(b"GET") {
-        return Reply::error(
-            "ERR only CONFIG GET is supported by UNDB; tables are configured with 'undb apply'",
-        );
-    }
-    // What redis-benchmark and clients ask about; the truth about durability, in Redis's words.
-    let known: HashMap<&str, &str> = HashMap::from([
-        ("save", ""),
-        ("appendonly", "yes"),
-        ("appendfsync", "always"),
-        ("databases", &databases),
-    ]);
-    let asked = words[1..].iter().map(|word| String::from_utf8_lossy(word).to_ascii_lowercase());
-    let found = asked
-        .filter_map(|name| known.get(name.as_str()).map(|value| (Reply::text(&name), Reply::text(value))));
-    Reply::Map(found.collect())
+/// Returns the reply to `command HELP`, which lists the supported forms.
+pub fn help_reply(command: &str, forms: &[&str]) -> Reply {
+    let title = format!("{command} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
+    let forms = forms.iter().chain(&["HELP"]).map(|form| (*form).to_owned());
+    Reply::Array(std::iter::once(title).chain(forms).map(Reply::Status).collect())
 }

@@ -243,6 +243,14 @@ impl Connection {
         &self.peer
     }
 
+    /// Returns the address of this machine to which the peer has connected.
+    pub fn local_address(&self) -> io::Result<SocketAddr> {
+        match &self.io {
+            Io::Plain(tcp) => tcp.local_addr(),
+            Io::Tls(tls) => tls.get_ref().0.local_addr(),
+        }
+    }
+
     /// How long it may say nothing now, and what it is called when it does.
     fn silence(&self) -> Option<(Duration, Reason)> {
         match (self.has_spoken, self.peer.speaks) {

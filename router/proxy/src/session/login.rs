@@ -127,6 +127,7 @@ impl Session {
         };
         if is_right {
             (self.authenticated, self.who.user) = (true, user);
+            self.follow_user_and_table();
             return None;
         }
         self.shared.note_wrong_token(self.who.from);
@@ -184,7 +185,7 @@ impl Session {
             ("server", Reply::text("redis")),
             ("version", Reply::text(VERSION)),
             ("proto", Reply::Int(if protocol == Protocol::Resp3 { 3 } else { 2 })),
-            ("id", Reply::Int(self.id as i64)),
+            ("id", Reply::Int(self.record.id as i64)),
             ("mode", Reply::text("standalone")),
             ("role", Reply::text("master")),
             ("modules", Reply::Array(Vec::new())),

@@ -4,6 +4,7 @@ use crate::invoke::{Anchor, Unanswered};
 use crate::route::ShardRoute;
 use crate::table::unfit;
 use crate::{Consistency, Error, ErrorCode, Result, Table};
+use futures::future::{BoxFuture, try_join_all};
 use std::time::Duration;
 use tokio::time::Instant;
 use undb_proto::v1::{self, kv_request, kv_response};
@@ -63,6 +64,22 @@ impl Table {
             self.route.refresh_soon(&self.core);
             tokio::time::sleep(UNTRACKED_RETRY).await;
         }
+    }
+
+    /// Estimates the number of records in the table from a sample of its shards. Records that have expired but were not
+    /// removed yet, and the tombstones of a tracked table, are included.
+    #[doc(hidden)] // For proxies.
+    pub fn estimate_records(&self) -> BoxFuture<'_, Result<u64>> {
+        const SAMPLE_SHARDS: usize = 16;
+        Box::pin(async move {
+            let routes = self.route.current();
+            let shards = routes.shards();
+            let sample = shards.iter().step_by(shards.len().div_ceil(SAMPLE_SHARDS).max(1));
+            let asked: Vec<_> = sample.map(|shard| self.ask_for_bounds(&shard.range, false)).collect();
+            let sampled = try_join_all(asked).await?;
+            let records: u64 = sampled.iter().map(|shard| shard.bounds.keys).sum();
+            Ok(records.saturating_mul(shards.len() as u64) / sampled.len().max(1) as u64)
+        })
     }
 
     async fn ask_for_bounds(&self, wanted: &KeyRange, is_opening: bool) -> Result<Located> {

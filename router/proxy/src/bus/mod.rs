@@ -1,0 +1,266 @@
+//! What the proxies of a table tell each other: published messages, wake-ups for blocked clients, and shared values
+//! (docs/internals/relay.md).
+//!
+//! ```text
+//! Bus (one client's view) ─> Link (one for each table) ─> state ─> one stream to the relay on a store
+//! Subscriber <─ inbox ─────────────────────────────────────┤
+//! Waiter <─────────────────────────────────────────────────┘
+//! ```
+//! ## Invariants
+//! - A subscriber gets a message at most once, and the messages of one publisher in their order.
+//! - A waiter may fire without a reason. It always fires some time after one of its keys has changed.
+//! - A user's rights on a channel are its rights on the key of the same name.
+
+mod connect;
+mod link;
+mod state;
+mod subscriber;
+#[cfg(test)]
+pub mod tests;
+mod waiters;
+
+pub use connect::Connector;
+pub use subscriber::{Message, Subscriber};
+pub use undb_relay::v1::{Topic, TopicKind};
+
+use crate::Failure;
+use crate::layout::slot;
+use crate::users::Who;
+use bytes::Bytes;
+use link::Link;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+use undb_access::Verb;
+use undb_relay::v1::request::Kind;
+use undb_relay::v1::{Name, Publish, Space, Value};
+use undb_relay::{CHANNEL_BYTES_MAX, PAYLOAD_BYTES_MAX, VALUE_BYTES_MAX};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// How long a request waits for the relay. This covers the election of a new leader.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same for a request without which the command still works on this proxy.
+const OPTIONAL_CALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time that the proxy which issued a cursor gets to share it again with a new relay.
+const RESHARE_WAIT: Duration = Duration::from_millis(500);
+
+/// The links of one proxy. They end when this is dropped.
+pub struct Buses {
+    connector: Connector,
+    // Leaf lock.
+    links: Mutex<HashMap<String, Arc<Link>>>,
+    stop: CancellationToken,
+}
+
+/// One client's view of a table's relay. The default has a relay of its own within the process.
+pub struct Bus {
+    link: Arc<Link>,
+    who: Who,
+    is_blocked: Arc<AtomicBool>,
+}
+
+/// An interest in some keys, until it is dropped.
+pub struct Waiter {
+    link: Arc<Link>,
+    id: u64,
+    hashes: Vec<u64>,
+    signal: Arc<Notify>,
+    is_blocked: Arc<AtomicBool>,
+}
+
+impl Buses {
+    pub fn new(connector: Connector) -> Self {
+        Self { connector, links: Mutex::default(), stop: CancellationToken::new() }
+    }
+
+    /// Returns a client's view of a table. Nothing is connected before the first use. `is_blocked` is set when the client
+    /// begins to wait for a key.
+    pub fn of(&self, table: &str, who: Who, is_blocked: Arc<AtomicBool>) -> Bus {
+        let new = || Link::new(table, self.connector.clone(), self.stop.clone());
+        let link = self.links.lock().entry(table.to_owned()).or_insert_with(new).clone();
+        Bus { link, who, is_blocked }
+    }
+
+    /// Returns how many different topics of this kind the clients of this proxy subscribe to.
+    pub fn topics(&self, kind: TopicKind) -> usize {
+        let links: Vec<_> = self.links.lock().values().cloned().collect();
+        links.iter().map(|link| link.state.lock().topics(kind)).sum()
+    }
+}
+
+impl Drop for Buses {
+    fn drop(&mut self) {
+        self.stop.cancel();
+    }
+}
+
+impl Default for Bus {
+    fn default() -> Self {
+        let link = Link::new("", Connector::in_process(), CancellationToken::new());
+        Self { link, who: Who::default(), is_blocked: Arc::default() }
+    }
+}
+
+impl Bus {
+    /// Returns the table's name.
+    pub fn table(&self) -> &str {
+        &self.link.table
+    }
+
+    /// Refuses a message that is too large, or that this client may not publish.
+    pub async fn check_message(&self, channel: &Topic, message: &[u8]) -> Result<(), Failure> {
+        if message.len() > PAYLOAD_BYTES_MAX {
+            return Err(Failure::new(format!(
+                "ERR a published message holds at most {} MiB",
+                PAYLOAD_BYTES_MAX >> 20
+            )));
+        }
+        self.check_channels(Verb::Write, std::slice::from_ref(&channel.name)).await
+    }
+
+    /// Refuses names that are too long, or on which this client lacks the right.
+    pub async fn check_channels(&self, verb: Verb, names: &[Bytes]) -> Result<(), Failure> {
+        if names.iter().any(|name| name.len() > CHANNEL_BYTES_MAX) {
+            return Err(Failure::new(format!(
+                "ERR the name of a channel holds at most {CHANNEL_BYTES_MAX} bytes"
+            )));
+        }
+        let allowed = self.who.allow(self.table(), verb, |pass| {
+            names.iter().all(|name| pass.allows_hash_key(verb, slot(name)))
+        });
+        allowed.await.map_err(|failure| match failure == Failure::NO_PERMISSION {
+            true => Failure(
+                "NOPERM this user has no permissions to access one of the channels used as arguments".into(),
+                failure.1,
+            ),
+            false => failure,
+        })
+    }
+
+    /// Returns a test of whether this client may read a channel now.
+    pub async fn readable(&self) -> Result<impl Fn(&[u8]) -> bool + use<>, Failure> {
+        let pass = match &self.who.user {
+            Some(user) => Some(user.pass(self.table()).await?),
+            None => None,
+        };
+        Ok(move |name: &[u8]| pass.as_ref().is_none_or(|pass| pass.allows_hash_key(Verb::Read, slot(name))))
+    }
+
+    /// Publishes a message, and returns the number of matching subscriptions on all proxies.
+    pub async fn publish(&self, channel: Topic, message: Bytes) -> Result<u64, Failure> {
+        self.check_message(&channel, &message).await?;
+        let message = Publish { channel: Some(channel), payload: message, publisher: self.link.publisher };
+        Ok(self.link.call(Some(Kind::Publish(message)), CALL_TIMEOUT).await?.count)
+    }
+
+    /// Returns the number of clients on all proxies that subscribe to exactly this channel.
+    pub async fn subscribers(&self, channel: Topic) -> Result<u64, Failure> {
+        Ok(self.link.call(Some(Kind::Count(channel)), CALL_TIMEOUT).await?.count)
+    }
+
+    /// Returns what `publish` would return now, or 0 if the relay is unreachable.
+    pub async fn receivers(&self, channel: Topic) -> u64 {
+        self.link.try_call(Kind::CountReceivers(channel)).await.map_or(0, |answer| answer.count)
+    }
+
+    /// Returns the channels of `pattern.kind` that have subscribers, match `pattern.name` and are readable by this client.
+    pub async fn channels(&self, pattern: Topic) -> Result<Vec<Bytes>, Failure> {
+        let readable = self.readable().await?;
+        let mut names = self.link.call(Some(Kind::List(pattern)), CALL_TIMEOUT).await?.names;
+        names.retain(|name| readable(name));
+        Ok(names)
+    }
+
+    /// Returns the number of different patterns that clients of all proxies subscribe to.
+    pub async fn patterns(&self) -> Result<u64, Failure> {
+        self.who.may_open(self.table()).await?;
+        let all = topic(TopicKind::Pattern, b"");
+        Ok(self.link.call(Some(Kind::List(all)), CALL_TIMEOUT).await?.count)
+    }
+
+    /// Wakes the clients of all proxies that wait for this key. It never waits.
+    pub fn wake(&self, key: &Bytes) {
+        self.link.change(|state| state.waiters.wake(xxh3_64(key)));
+    }
+
+    /// Registers an interest in some keys. The waiter also fires when the relay has learned of the interest, which covers
+    /// the changes that were made before.
+    pub async fn wait_for(&self, keys: &[Bytes]) -> Waiter {
+        let (hashes, signal): (Vec<u64>, Arc<Notify>) =
+            (keys.iter().map(|key| xxh3_64(key)).collect(), Arc::default());
+        let id = self.link.change(|state| state.waiters.add(&hashes, &signal));
+        Waiter { link: self.link.clone(), id, hashes, signal, is_blocked: self.is_blocked.clone() }
+    }
+
+    /// Counts this client as blocked until its command returns.
+    pub fn note_blocked(&self) {
+        self.is_blocked.store(true, Ordering::Relaxed);
+    }
+
+    /// Leaves a value for the other proxies, if the relay is reachable and has room.
+    pub async fn share(&self, name: &str, value: Bytes) {
+        if value.len() <= VALUE_BYTES_MAX {
+            self.link.try_call(Kind::Put(Value { name: Some(shared_name(name)), value })).await;
+        }
+    }
+
+    /// Returns a value that a proxy has shared, if the relay is reachable and still has it.
+    pub async fn look_up(&self, name: &str) -> Option<Bytes> {
+        let value = self.link.try_call(Kind::Get(shared_name(name))).await?.value?;
+        Some(Bytes::copy_from_slice(&value))
+    }
+
+    /// Removes the shared values whose names have this prefix, if the relay is reachable.
+    pub async fn forget(&self, prefix: &str) {
+        self.link.try_call(Kind::Forget(shared_name(prefix))).await;
+    }
+
+    /// Makes a cursor known to the other proxies, now or after the next reconnect.
+    pub async fn share_cursor(&self, cursor: u64, position: Bytes) {
+        let value = Value { name: Some(cursor_name(cursor)), value: position };
+        self.link.change(|state| state.remember_cursor(value.clone()));
+        self.link.try_call(Kind::Put(value)).await;
+    }
+
+    /// Returns the position of a cursor that another proxy has issued.
+    pub async fn look_up_cursor(&self, cursor: u64) -> Result<Option<Bytes>, Failure> {
+        let get = || self.link.call(Some(Kind::Get(cursor_name(cursor))), CALL_TIMEOUT);
+        let mut position = get().await?.value;
+        if position.is_none() && self.link.is_new() {
+            tokio::time::sleep(RESHARE_WAIT).await;
+            position = get().await?.value;
+        }
+        Ok(position)
+    }
+}
+
+impl Waiter {
+    /// Returns when a key may have changed since the last call. It is cancel-safe.
+    pub async fn woken(&mut self) {
+        self.is_blocked.store(true, Ordering::Relaxed);
+        self.signal.notified().await;
+    }
+}
+
+impl Drop for Waiter {
+    fn drop(&mut self) {
+        self.link.state.lock().waiters.remove(self.id, &self.hashes);
+    }
+}
+
+/// Creates a topic with a copy of the name, so that it does not keep a connection's input buffer alive.
+pub fn topic(kind: TopicKind, name: &[u8]) -> Topic {
+    Topic { kind: kind as i32, name: Bytes::copy_from_slice(name) }
+}
+
+fn shared_name(name: &str) -> Name {
+    Name { space: Space::Shared as i32, name: Bytes::copy_from_slice(name.as_bytes()) }
+}
+
+fn cursor_name(cursor: u64) -> Name {
+    Name { space: Space::Cursors as i32, name: Bytes::copy_from_slice(&cursor.to_be_bytes()) }
+}

@@ -1,0 +1,158 @@
+//! The clients of one proxy that wait for keys of one table, and the wake-ups that the proxy owes to others.
+//!
+//! Keys are known by their 64-bit hashes. A collision only wakes a client in vain. Times are in the link's ticks.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use tokio::sync::Notify;
+use undb_relay::v1::Keys;
+use undb_relay::v1::request::Kind;
+
+/// A key stays registered for about two seconds after its last waiter, because workers wait for the same key again.
+const LINGER_TICKS: u32 = 4;
+/// All waiters fire every 30 seconds, for writers that send no wake-up: imports, restores and site links.
+const RECHECK_TICKS: u32 = 60;
+/// A commit of a dead proxy can be applied after its stream has ended, so waiters fire again during these ticks.
+const REPEAT_TICKS: u32 = 3;
+/// The most keys in one request. If more wake-ups are owed, one wake-up for all keys replaces them.
+const KEYS_MAX: usize = 4096;
+
+#[derive(Default)]
+pub(super) struct Waiters {
+    keys: HashMap<u64, AwaitedKey>,
+    last_id: u64,
+    is_connected: bool,
+    to_register: HashSet<u64>,
+    to_unregister: HashSet<u64>,
+    /// The relay has said that another proxy waits for some key.
+    is_awaited: bool,
+    owed: HashSet<u64>,
+    /// A wake-up was not sent, or may not have arrived.
+    owes_all: bool,
+    ticks: u32,
+    repeats: u32,
+}
+
+#[derive(Default)]
+struct AwaitedKey {
+    signals: HashMap<u64, Arc<Notify>>,
+    unused_ticks: u32,
+}
+
+impl Waiters {
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    /// Adds a waiter, and returns its id.
+    pub fn add(&mut self, hashes: &[u64], signal: &Arc<Notify>) -> u64 {
+        self.last_id += 1;
+        for hash in hashes {
+            if self.is_connected && !self.keys.contains_key(hash) {
+                self.to_unregister.remove(hash);
+                self.to_register.insert(*hash);
+            }
+            let key = self.keys.entry(*hash).or_default();
+            key.signals.insert(self.last_id, signal.clone());
+            key.unused_ticks = 0;
+        }
+        self.last_id
+    }
+
+    pub fn remove(&mut self, id: u64, hashes: &[u64]) {
+        for hash in hashes {
+            if let Some(key) = self.keys.get_mut(hash) {
+                key.signals.remove(&id);
+            }
+        }
+    }
+
+    /// Records that a client of this proxy has changed a key.
+    pub fn wake(&mut self, hash: u64) {
+        self.fire(hash);
+        if self.is_awaited && self.owed.len() < KEYS_MAX {
+            self.owed.insert(hash);
+        } else {
+            self.owes_all = true;
+        }
+    }
+
+    /// Handles a wake-up from the relay.
+    pub fn accept(&mut self, keys: &Keys) {
+        keys.hashes.iter().for_each(|hash| self.fire(*hash));
+        if keys.all {
+            self.fire_all();
+            self.repeats = REPEAT_TICKS;
+        }
+    }
+
+    pub fn set_awaited(&mut self, is_awaited: bool) {
+        self.is_awaited = is_awaited;
+    }
+
+    pub fn connect(&mut self) {
+        self.is_connected = true;
+        self.to_register = self.keys.keys().copied().collect();
+    }
+
+    pub fn disconnect(&mut self) {
+        (self.is_connected, self.is_awaited, self.owes_all) = (false, false, true);
+        (self.to_register, self.to_unregister, self.owed) = Default::default();
+    }
+
+    /// Without a relay, waiters fire at every tick.
+    pub fn tick(&mut self) {
+        self.ticks = (self.ticks + 1) % RECHECK_TICKS;
+        if !self.is_connected || self.ticks == 0 || self.repeats > 0 {
+            self.fire_all();
+        }
+        self.repeats = self.repeats.saturating_sub(1);
+        self.keys.retain(|hash, key| {
+            key.unused_ticks = if key.signals.is_empty() { key.unused_ticks + 1 } else { 0 };
+            let is_kept = key.unused_ticks <= LINGER_TICKS;
+            if !is_kept && self.is_connected {
+                self.to_register.remove(hash);
+                self.to_unregister.insert(*hash);
+            }
+            is_kept
+        });
+    }
+
+    pub fn has_requests(&self) -> bool {
+        let owes = !self.owed.is_empty() || (self.owes_all && self.is_awaited);
+        owes || !self.to_register.is_empty() || !self.to_unregister.is_empty()
+    }
+
+    pub fn next_request(&mut self) -> Option<Kind> {
+        if let Some(keys) = take_keys(&mut self.to_register) {
+            return Some(Kind::Wait(keys));
+        }
+        if self.is_awaited && std::mem::take(&mut self.owes_all) {
+            self.owed.clear();
+            return Some(Kind::Wake(Keys { hashes: Vec::new(), all: true }));
+        }
+        take_keys(&mut self.owed)
+            .map(Kind::Wake)
+            .or_else(|| take_keys(&mut self.to_unregister).map(Kind::StopWaiting))
+    }
+
+    fn fire(&self, hash: u64) {
+        self.keys
+            .get(&hash)
+            .into_iter()
+            .flat_map(|key| key.signals.values())
+            .for_each(|signal| signal.notify_one());
+    }
+
+    fn fire_all(&self) {
+        self.keys.values().flat_map(|key| key.signals.values()).for_each(|signal| signal.notify_one());
+    }
+}
+
+fn take_keys(set: &mut HashSet<u64>) -> Option<Keys> {
+    let hashes: Vec<u64> = set.extract_if(|_| true).take(KEYS_MAX).collect();
+    if set.is_empty() {
+        set.shrink_to(64);
+    }
+    (!hashes.is_empty()).then_some(Keys { hashes, all: false })
+}
