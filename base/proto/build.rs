@@ -21,6 +21,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "rights",
         "plan",
         "link",
+        "splits",
     ];
     let files: Vec<String> = names.iter().map(|n| format!("proto/undb/v1/{n}.proto")).collect();
     for file in &files {

@@ -24,6 +24,10 @@ pub struct TableStatus {
     /// rejected) or NotEnforced (an upgrade is unfinished).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quota: Option<String>,
+    /// Set while shards do not split automatically: Held (an application relies on keys staying in one shard) or
+    /// Never (`spec.splitPolicy`).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub splits: Option<String>,
     /// The last generation that the control plane accepted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub applied_generation: Option<i64>,

@@ -165,6 +165,8 @@ fn table(diff: &mut Diff, old: &TableSpec, new: &TableSpec) {
     diff.allow("spec.quota.bytesPerSecond", rate(old), rate(new));
     let policy = |spec: &TableSpec| format!("{:?}", spec.deletion_policy);
     diff.allow("spec.deletionPolicy", policy(old), policy(new));
+    let splits = |spec: &TableSpec| format!("{:?}", spec.split_policy.unwrap_or_default());
+    diff.allow("spec.splitPolicy", splits(old), splits(new));
     diff.allow("spec.planning", json(&old.planning), json(&new.planning));
 }
 

@@ -60,7 +60,7 @@ pub use store_cluster::{
 };
 pub use table::{
     ChangesSpec, DeletionPolicy, PartitioningSpec, PartitioningType, QuotaSpec, RESTORING, ReplicationSpec,
-    SYSTEM_TABLE, Table, TableSpec,
+    SYSTEM_TABLE, SplitPolicy, Table, TableSpec,
 };
 pub use unavailable::MaxUnavailable;
 pub use wording::{paste_hint, toml_cause, yaml_cause};

@@ -50,6 +50,11 @@ pub struct TableSpec {
     /// Records the table's changes, so that clients can read them as a stream. Default: changes are not recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changes: Option<ChangesSpec>,
+    /// When shards split. `UnlessHeld` (default) splits them automatically until an application uses a transaction
+    /// over keys without a common hash tag. `Never` also refuses manual splits. `Always` splits regardless, after
+    /// which such transactions can fail.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub split_policy: Option<SplitPolicy>,
 
     /// Kubernetes only. The ControlPlane to use. Default: the oldest in the namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -71,6 +76,7 @@ impl Default for TableSpec {
             deletion_policy: DeletionPolicy::default(),
             planning: None,
             changes: None,
+            split_policy: None,
             control_plane_ref: None,
         }
     }
@@ -81,6 +87,18 @@ impl TableSpec {
     pub fn change_retention_ms(&self) -> u64 {
         self.changes.as_ref().map_or(0, |changes| changes.retention_seconds.saturating_mul(1000))
     }
+}
+
+/// When the shards of a table split.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum SplitPolicy {
+    /// Automatically, unless an application relies on keys staying in one shard.
+    #[default]
+    UnlessHeld,
+    /// Neither automatically nor manually.
+    Never,
+    /// Automatically, even if an application relies on keys staying in one shard.
+    Always,
 }
 
 /// Settings of a table's change stream.

@@ -29,6 +29,14 @@ pub enum Feature {
     Compression,
     /// Tracked tables: tombstones, versions that are timestamps, and links between sites.
     Changes,
+    /// Holds on automatic splits, and the split policy of a table.
+    SplitHolds,
+    /// Dates, times and durations as properties of a graph.
+    TemporalProperties,
+    /// Uniqueness constraints in a graph, which need format 2 of its catalog.
+    GraphConstraints,
+    /// Redis lists, sets, sorted sets and streams.
+    RedisCollections,
 }
 
 impl Feature {
@@ -44,6 +52,10 @@ impl Feature {
             Self::Plans => 3,
             Self::Compression => 3,
             Self::Changes => 3,
+            Self::SplitHolds => 3,
+            Self::TemporalProperties => 3,
+            Self::GraphConstraints => 3,
+            Self::RedisCollections => 3,
         }
     }
 

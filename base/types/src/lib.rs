@@ -11,6 +11,7 @@ mod log_id;
 mod partition;
 mod positions;
 mod rate_limit;
+pub mod redis_kind;
 mod stamp;
 mod text;
 

@@ -217,6 +217,13 @@ spec:
                 - fieldPath: .minAvailable
                   message: use a value from 1 to factor, or omit the field for a majority
                   rule: "!has(self.minAvailable) || ((self.minAvailable >= 1 || self.factor == 1) && self.minAvailable <= self.factor)"
+              splitPolicy:
+                description: When the shards of a table split.
+                enum:
+                - UnlessHeld
+                - Never
+                - Always
+                type: string
               storeCluster:
                 default: default
                 description: The StoreCluster that stores the table.
@@ -360,6 +367,11 @@ spec:
                     minimum: 0
                     type: integer
                 type: object
+              splits:
+                description: |-
+                  Set while shards do not split automatically: Held (an application relies on keys staying in one shard) or
+                  Never (`spec.splitPolicy`).
+                type: string
               storeCluster:
                 description: The StoreCluster that stores the table, or that it is moving to.
                 type: string

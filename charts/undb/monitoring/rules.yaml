@@ -115,6 +115,15 @@ groups:
           summary: "{{ $labels.namespace }}/{{ $labels.control_plane }}: the cluster is frozen, so drains, moves and splits wait."
           runbook_url: docs/operate/alerts.md#undbclusterfrozen
 
+      - alert: UndbShardCannotSplit
+        expr: |
+          max by (namespace, control_plane, store_cluster) (undb_control_overdue_shards{job="undb"} >= 0) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.control_plane }}: StoreCluster {{ $labels.store_cluster }} has large or busy shards whose tables do not split ({{ $value }})."
+          runbook_url: docs/operate/alerts.md#undbshardcannotsplit
+
       - alert: UndbStoreClusterFillingUp
         expr: |
           min by (namespace, control_plane, store_cluster) (undb_planner_days_until_full{job="undb"}) < 14

@@ -50,6 +50,7 @@ pub mod rebuild;
 mod rights;
 mod roll_group;
 mod room;
+pub mod splits;
 mod state;
 
 pub use apply::{DECISION_MS_MAX, GIVEN_UP, era, is_reshaping};

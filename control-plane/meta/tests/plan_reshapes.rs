@@ -5,8 +5,9 @@ use crate::world::seed_count;
 use bytes::Bytes;
 use rand::Rng;
 use rand::seq::IteratorRandom;
-use undb_meta::is_reshaping;
-use undb_meta::plan::{Action, Observations, Task, plan, plan_and_waits};
+use undb_meta::plan::{Action, Observations, Task, first_shards, plan, plan_and_waits};
+use undb_meta::splits::hold_is_in_effect;
+use undb_meta::{State, is_reshaping};
 use undb_proto::v1::reshape_request::Step as Order;
 use undb_proto::v1::reshape_shard::Step;
 use undb_proto::v1::{self, meta_command::Op};
@@ -111,6 +112,113 @@ fn a_shard_that_lacks_a_replica_is_not_split_and_says_so() {
     let waits = plan_and_waits(&run.state, &run.seen, &run.settings, run.now()).waits;
     assert!(waits.iter().any(|wait| wait.reason.contains("is not split")), "{waits:?}");
     assert!(!run.state.shards().any(is_reshaping));
+}
+
+/// Without a control lease, as the access service proposes it.
+fn hold(run: &mut Run, table_id: u64) -> Result<(), undb_meta::Reject> {
+    let op = Op::HoldSplits(v1::HoldSplitsRequest { table_id, table: "t".into() });
+    run.state.apply(v1::MetaCommand { op: Some(op), ..Default::default() }).map(drop)
+}
+
+fn table(run: &Run) -> v1::TableRecord {
+    run.state.live_table("t").expect("there").clone()
+}
+
+fn set_policy(run: &mut Run, policy: v1::SplitPolicy) {
+    let table = v1::TableRecord { split_policy: policy.into(), has_split_hold: false, ..table(run) };
+    run.apply(Op::AlterTable(v1::AlterTable {
+        expected_revision: table.revision,
+        table: Some(table),
+        shrinks: true,
+    }));
+}
+
+#[test]
+fn a_held_table_splits_only_manually_until_its_policy_overrides_the_hold() {
+    let mut run = cluster(1, 3);
+    let (table_id, first) = (table(&run).table_id, ids(&run)[0]);
+    hold(&mut run, table_id).expect("recorded");
+    run.copy_bytes = run.settings.sizes.split_bytes + 1;
+    run.settle(20);
+    assert_eq!(ids(&run).len(), 1);
+    begin(&mut run, first, Step::BeginSplit("m".into()), false).expect_err("planned from older metadata");
+    split(&mut run, 0, "zz", true);
+    assert_eq!(ids(&run).len(), 2);
+
+    set_policy(&mut run, v1::SplitPolicy::Never);
+    let refused = begin(&mut run, first, Step::BeginSplit("m".into()), true).expect_err("declared");
+    assert!(refused.to_string().contains("spec.splitPolicy is Never"), "{refused}");
+    set_policy(&mut run, v1::SplitPolicy::Always);
+    run.round(0);
+    run.copy_bytes = 1000;
+    run.settle(20);
+    assert_eq!(ids(&run).len(), 4);
+    assert!(table(&run).has_split_hold, "no change of the spec clears a hold");
+}
+
+#[test]
+fn a_hold_takes_effect_only_when_the_split_that_it_overtook_has_ended() {
+    let mut outcomes = std::collections::BTreeSet::new();
+    for rounds in 0..6 {
+        let mut run = cluster(1, 3);
+        let (table_id, first) = (table(&run).table_id, ids(&run)[0]);
+        begin(&mut run, first, Step::BeginSplit("m".into()), false).expect("at rest");
+        (0..rounds).for_each(|_| run.round(0));
+        hold(&mut run, table_id).expect("recorded");
+        let is_in_effect = |run: &Run| hold_is_in_effect(&table(run), run.state.shards_of_table(table_id));
+        assert_eq!(is_in_effect(&run), !run.state.shards().any(is_reshaping));
+        assert_over(&mut run, 1);
+        assert!(is_in_effect(&run));
+        assert!(rounds > 0 || ids(&run).len() == 1, "a split that no leader has applied is aborted");
+        outcomes.insert(ids(&run).len());
+    }
+    assert_eq!(outcomes, [1, 2].into());
+}
+
+#[test]
+fn a_hold_does_not_pass_to_a_new_table_of_the_same_name() {
+    let mut run = cluster(1, 3);
+    let old_id = table(&run).table_id;
+    hold(&mut run, old_id).expect("recorded");
+    run.delete_now("t".into());
+    run.create_table("t", 1);
+    hold(&mut run, old_id).expect_err("that table is deleted");
+    assert!(!table(&run).has_split_hold);
+}
+
+#[test]
+fn a_hold_needs_level_3_and_keeps_its_stored_format() {
+    let held_at = |level| {
+        let table = v1::TableRecord {
+            table_id: 1,
+            name: "t".into(),
+            split_policy: v1::SplitPolicy::Never.into(),
+            ..Default::default()
+        };
+        let mut state = State::from_image(v1::MetaImage {
+            format_version: level,
+            cluster: Some(v1::ClusterRecord {
+                cluster_id: "c".into(),
+                next_id: 3,
+                level,
+                ..Default::default()
+            }),
+            tables: vec![table],
+            shards: first_shards(1, 2, &[]),
+            ..Default::default()
+        })
+        .expect("a valid image");
+        let op = Op::HoldSplits(v1::HoldSplitsRequest { table_id: 1, table: "t".into() });
+        state.apply(v1::MetaCommand { op: Some(op), ..Default::default() }).map(|_| state)
+    };
+    assert!(held_at(2).expect_err("older members cannot apply it").to_string().contains("level 3"));
+    let state = held_at(3).expect("recorded");
+    let hex: String = state.encode().iter().map(|byte| format!("{byte:02x}")).collect();
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/image_v3_split_hold.hex");
+    if std::env::var_os("UPDATE").is_some() {
+        std::fs::write(path, format!("{hex}\n")).expect("writable");
+    }
+    assert_eq!(std::fs::read_to_string(path).expect("the golden file").trim(), hex);
 }
 
 /// apache/kvrocks#3147, tikv#6460: the outcome of the last step is not known, and an old order comes late.

@@ -24,6 +24,8 @@ pub struct Shown {
     pub migration: Option<TableMove>,
     /// How it stands with its quota, in a word.
     pub quota: Option<String>,
+    /// Why its shards do not split automatically, in a word.
+    pub splits: Option<String>,
 }
 
 impl Shown {
@@ -45,6 +47,7 @@ pub fn shown(json: &str) -> Option<Shown> {
         is_creating: status.get("state").and_then(Value::as_str) == Some("Creating"),
         reason: status.get("reason").and_then(Value::as_str).unwrap_or_default().into(),
         quota: status.pointer("/quota/state").and_then(Value::as_str).map(Into::into),
+        splits: status.pointer("/splits/state").and_then(Value::as_str).map(Into::into),
         spec: object["spec"].clone(),
         store_cluster: status["storeCluster"].as_str().map(Into::into),
         placed_at_revision: status["placedAtRevision"].as_u64().unwrap_or(0),
@@ -89,6 +92,7 @@ pub fn of_table(shown: Option<&Shown>, status: &mut TableStatus, generation: Opt
     status.phase = Some(phase.into());
     status.shards = Some(shown.shards.clone());
     status.quota = shown.quota.clone();
+    status.splits = shown.splits.clone();
     let fine = "all shards have a leader and are fully replicated";
     let condition =
         |is_fine: bool| if is_fine { ("Reconciled", fine.to_owned()) } else { (word, sentence.clone()) };

@@ -138,6 +138,12 @@ pub struct TableDone {
     /// The moment of the part that was read last. It is set only together with `changes_from_ms`.
     #[prost(uint64, tag = "6")]
     pub last_moment_ms: u64,
+    /// The table did not split automatically, because of a hold or its spec.
+    #[prost(bool, tag = "7")]
+    pub splits_blocked: bool,
+    /// With `splits_blocked`, the hash keys at which the shards of a range table began, as far as a spec can name them.
+    #[prost(string, repeated, tag = "8")]
+    pub split_keys: Vec<String>,
 }
 
 /// How much something holds.

@@ -37,6 +37,7 @@ pub mod format;
 pub mod patch;
 mod policy;
 
+mod boundaries;
 mod bucket;
 mod error;
 mod pace;

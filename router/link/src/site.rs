@@ -70,6 +70,7 @@ impl Linked {
             // A paused site must not look ready for a switchover.
             lag_ms: self.lag_ms.filter(|_| !self.spec.paused),
             seal: None,
+            splits_blocked: table.splits_blocked(),
         }
     }
 }

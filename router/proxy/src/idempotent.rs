@@ -37,6 +37,13 @@ impl From<Error> for WriteError {
     }
 }
 
+/// Returns true if a batch works now, and would be refused after a split between its hash keys.
+fn relies_on_one_shard(table: &Table, mutations: &[Mutation]) -> bool {
+    let Some((first, rest)) = mutations.split_first() else { return false };
+    rest.iter().any(|other| other.key().hash != first.key().hash)
+        && rest.iter().all(|other| table.same_shard(first.key(), other.key()))
+}
+
 /// Applies a batch if the caller may write its keys.
 pub async fn write(
     shared: &Shared,
@@ -51,6 +58,9 @@ pub async fn write(
         mutations.iter().all(|one| pass.allows_hash_key(verb(one), &one.key().hash))
     });
     allowed.await.map_err(WriteError::Denied)?;
+    if relies_on_one_shard(table, &mutations) {
+        table.hold_splits().await?;
+    }
     let batch: Batch = mutations.into_iter().collect();
     let Some(key) = key else { return Ok(table.write(batch).await?) };
     let id = request_id(who.user.as_ref().map_or("", |user| &user.name), &key, &batch)?;

@@ -127,6 +127,23 @@ tests:
               summary: "a/undb: StoreCluster fast has stores that refuse writes because a disk is full (1)."
               runbook_url: docs/operate/alerts.md#undbdiskfull
 
+  - name: A shard that may not split warns after an hour
+    interval: 1m
+    input_series:
+      - series: 'undb_control_overdue_shards{job="undb", namespace="a", control_plane="undb", store_cluster="fast"}'
+        values: 0 1x70
+      - series: 'undb_control_overdue_shards{job="undb", namespace="b", control_plane="undb", store_cluster="fast"}'
+        values: 1x30 0x40
+    alert_rule_test:
+      - {alertname: UndbShardCannotSplit, eval_time: 59m, exp_alerts: []}
+      - alertname: UndbShardCannotSplit
+        eval_time: 62m
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: a, control_plane: undb, store_cluster: fast}
+            exp_annotations:
+              summary: "a/undb: StoreCluster fast has large or busy shards whose tables do not split (1)."
+              runbook_url: docs/operate/alerts.md#undbshardcannotsplit
+
   - name: The earliest certificate counts from 7 days before its expiry
     interval: 1m
     input_series:

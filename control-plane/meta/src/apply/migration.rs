@@ -40,6 +40,7 @@ impl State {
             spec_json: wanted.spec_json,
             min_available: wanted.min_available,
             replication: wanted.replication,
+            split_policy: wanted.split_policy,
             store_cluster: wanted.store_cluster,
             options: wanted.options,
             first_class: Some(known.first_class.clone().unwrap_or_else(|| class_now(&known))),

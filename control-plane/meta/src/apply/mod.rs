@@ -16,6 +16,7 @@ mod plans;
 mod recovery;
 mod reshape;
 mod shard;
+mod splits;
 mod store;
 mod table;
 mod workers;
@@ -81,6 +82,7 @@ impl State {
             Op::StepMigration(op) => self.step_migration(op),
             Op::ChangePlan(op) => self.change_plan(op),
             Op::ChangeLink(op) => self.change_link(op),
+            Op::HoldSplits(op) => self.hold_splits(op),
         }
     }
 
@@ -95,6 +97,7 @@ impl State {
                 | Op::KeepWorker(_)
                 | Op::NameHistory(_)
                 | Op::NoteAudit(_)
+                | Op::HoldSplits(_)
         ) {
             return Ok(());
         }

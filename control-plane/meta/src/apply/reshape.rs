@@ -108,6 +108,7 @@ impl State {
     }
 
     fn begin_split(&mut self, record: v1::ShardRecord, key: Bytes, by_hand: bool) -> Outcome {
+        self.check_split_policy(shard_of(&record).table_id, by_hand)?;
         self.check_at_rest(&record)?;
         let (parent, range) = (shard_of(&record), keys_of(shard_of(&record)));
         if key == range.start || !range.contains(&key) || key.len() > KEY_BYTES_MAX {

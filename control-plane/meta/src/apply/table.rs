@@ -120,6 +120,7 @@ impl State {
             spec_json: wanted.spec_json,
             min_available: wanted.min_available,
             replication: wanted.replication,
+            split_policy: wanted.split_policy,
             ..known.clone()
         };
         if altered == known {

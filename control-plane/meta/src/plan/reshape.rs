@@ -15,6 +15,7 @@
 
 use super::{Action, Due, LeaderView, Planner};
 use crate::apply::{is_reshaping, keys_of};
+use crate::splits;
 use crate::state::{epoch_of, range_of, shard_of};
 use bytes::Bytes;
 use undb_proto::v1::reshape_request::Step as Order;
@@ -50,6 +51,22 @@ impl Default for Sizes {
             split_load_after_ms: 300_000,
             merge_after_ms: 3_600_000,
         }
+    }
+}
+
+impl Sizes {
+    /// Returns true if the shard of this leader is large or busy enough to be split.
+    pub fn are_exceeded_by(&self, report: &v1::ReplicaReport) -> bool {
+        self.is_large(report) || self.is_busy(report)
+    }
+
+    fn is_large(&self, report: &v1::ReplicaReport) -> bool {
+        let size = report.live_bytes.max(report.live_keys.saturating_mul(RECORD_BYTES_MIN));
+        self.split_bytes > 0 && size > self.split_bytes
+    }
+
+    fn is_busy(&self, report: &v1::ReplicaReport) -> bool {
+        self.split_requests_per_s > 0 && requests_per_s(report) > self.split_requests_per_s
     }
 }
 
@@ -106,9 +123,7 @@ impl<'a> Planner<'a> {
     fn begin_split(&mut self, record: &v1::ShardRecord, leader: &LeaderView<'_>) -> bool {
         let (sizes, report, shard) = (&self.view.settings.sizes, leader.report, shard_of(record));
         let (id, load) = (shard.shard_id, requests_per_s(report));
-        let size = report.live_bytes.max(report.live_keys.saturating_mul(RECORD_BYTES_MIN));
-        let is_large = sizes.split_bytes > 0 && size > sizes.split_bytes;
-        let is_busy = sizes.split_requests_per_s > 0 && load > sizes.split_requests_per_s;
+        let (is_large, is_busy) = (sizes.is_large(report), sizes.is_busy(report));
         let is_inside = |key: &&Bytes| key[..] > *range_of(record).0 && keys_of(shard).contains(key);
         let median = report.load.as_ref().map(|load| &load.median_key).filter(is_inside);
         let median = median.filter(|_| is_busy && self.has_rested(record, sizes.split_load_after_ms));
@@ -120,6 +135,9 @@ impl<'a> Planner<'a> {
             None => format!("shard {id} has {} MiB in {} records", report.live_bytes >> 20, report.live_keys),
         };
         let obstacle = match median {
+            _ if self.view.state.table(shard.table_id).is_some_and(splits::are_blocked) => {
+                "automatic splits of its table are blocked; `undb describe table` shows why"
+            }
             _ if self.has_sled(record) => {
                 "the sled engine would block writes while it copies the shard; move the table, or split the \
                  shard manually"
@@ -233,9 +251,13 @@ impl<'a> Planner<'a> {
             };
         }
         let has_others = epoch_of(actual).conf > epoch_of(shard_of(record)).conf;
-        if let Some(why) =
-            self.obstacle(record, SPLIT_MS_MAX).or(has_others.then(|| "its members have changed".into()))
-        {
+        let table = self.view.state.table(shard_of(record).table_id);
+        let is_blocked = table.is_some_and(|table| splits::must_abort_split(table, record));
+        let obstacle = self
+            .obstacle(record, SPLIT_MS_MAX)
+            .or(has_others.then(|| "its members have changed".into()))
+            .or(is_blocked.then(|| "automatic splits of its table are blocked".into()));
+        if let Some(why) = obstacle {
             let reason = format!("the split of shard {id} is aborted: {why}");
             return self.order(leader.store_id, id, version + 1, Order::Settle(v1::Empty {}), reason);
         }

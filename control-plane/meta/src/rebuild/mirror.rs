@@ -179,6 +179,7 @@ fn as_routes(state: &State) -> v1::LastGoodRoutes {
             name: table.name.clone(),
             partitioning: table.partitioning,
             hash_tags: table.hash_tags,
+            splits_blocked: crate::splits::are_blocked(table),
             shards: shards.into_iter().map(routed).collect(),
             stores: stores.collect(),
             ..Default::default()

@@ -165,6 +165,8 @@ impl<'a> Known<'a> {
             partitioning: options.partitioning,
             store_cluster: store.map_or(DEFAULT_NAME, |store| &store.store_cluster[..]).into(),
             hash_tags: route.is_none_or(|route| route.hash_tags),
+            // A route does not say why splits are blocked, so a policy of `Never` also comes back as a hold.
+            has_split_hold: route.is_some_and(|route| route.splits_blocked),
             options_revision: newest.map_or(0, |(revision, ..)| *revision),
             options: Some(options),
             ..Default::default()

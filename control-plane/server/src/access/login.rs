@@ -42,7 +42,7 @@ impl Login {
     }
 
     /// Asked before the table is looked for: whether there is one is nothing that others learn.
-    fn require_rights(
+    pub(super) fn require_rights(
         &self,
         state: &State,
         who: &Identity,

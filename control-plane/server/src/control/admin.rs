@@ -130,6 +130,9 @@ impl Control {
         if object.spec.changes.is_some() {
             state.require(undb_meta::Feature::Changes, "spec.changes")?;
         }
+        if object.spec.split_policy.is_some() {
+            state.require(undb_meta::Feature::SplitHolds, "spec.splitPolicy")?;
+        }
         let Some(known) = state.live_table(object.name()) else {
             let object = &self.place_if_system(object)?;
             // Also for a dry run: it must be refused for the same reasons as the real call.

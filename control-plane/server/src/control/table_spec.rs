@@ -6,7 +6,7 @@ use undb_meta::State;
 use undb_meta::plan::first_shards;
 use undb_proto::v1::{self, ErrorCode, meta_command::Op};
 use undb_proto::wire_error;
-use undb_spec::{Object, PartitioningType, StoreCluster, Table};
+use undb_spec::{Object, PartitioningType, SplitPolicy, StoreCluster, Table};
 use undb_types::{Feature, hash_split_points, split_point};
 
 const SHARDS_PER_TABLE_MAX: usize = 4096;
@@ -54,6 +54,7 @@ impl Control {
             store_cluster: spec.store_cluster.clone(),
             // Only for new tables: in older ones proxies have put keys with tags under other hash keys.
             hash_tags: true,
+            split_policy: split_policy(table).into(),
             options: Some(v1::TableOptions {
                 name: table.name().into(),
                 ttl_ms: spec.ttl_seconds.saturating_mul(1000),
@@ -117,12 +118,21 @@ pub(super) fn with_spec(known: &v1::TableRecord, table: &Table) -> v1::TableReco
         spec_json: Object::Table(table.clone()).to_json(),
         replication: replication.factor,
         min_available: replication.min_available(),
+        split_policy: split_policy(table).into(),
         options: known.options.clone().map(|options| v1::TableOptions {
             ttl_ms,
             change_retention_ms,
             ..options
         }),
         ..known.clone()
+    }
+}
+
+fn split_policy(table: &Table) -> v1::SplitPolicy {
+    match table.spec.split_policy.unwrap_or_default() {
+        SplitPolicy::UnlessHeld => v1::SplitPolicy::UnlessHeld,
+        SplitPolicy::Never => v1::SplitPolicy::Never,
+        SplitPolicy::Always => v1::SplitPolicy::Always,
     }
 }
 

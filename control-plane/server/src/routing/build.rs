@@ -6,7 +6,7 @@
 //! So the sum only grows, and does with each change.
 
 use std::collections::{BTreeMap, BTreeSet};
-use undb_meta::{IdMap, State};
+use undb_meta::{IdMap, State, splits};
 use undb_proto::v1;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -47,6 +47,8 @@ pub(super) fn table_route(
         hash_tags: table.hash_tags,
         is_tracked: table.options.as_ref().is_some_and(|options| options.change_retention_ms > 0),
         link: table.link.as_ref().and_then(|link| link.role).map(|role| v1::LinkRole { fence: 0, ..role }),
+        has_split_hold: splits::hold_is_in_effect(table, records.iter().copied()),
+        splits_blocked: splits::are_blocked(table),
     };
     route.digest = digest(&route);
     route
@@ -110,7 +112,10 @@ pub(super) fn is_whole(route: &v1::TableRoute) -> bool {
 
 /// What changed between two routes of one table; `None` when a snapshot is the shorter way.
 pub(super) fn delta(old: &v1::TableRoute, new: &v1::TableRoute) -> Option<v1::RouteDelta> {
-    let same = |r: &v1::TableRoute| (r.table_id, r.version.map(|v| v.incarnation), r.is_tracked, r.link);
+    let same = |r: &v1::TableRoute| {
+        let splits = (r.has_split_hold, r.splits_blocked);
+        (r.table_id, r.version.map(|v| v.incarnation), r.is_tracked, r.link, splits)
+    };
     if same(old) != same(new) {
         return None;
     }

@@ -161,7 +161,8 @@ impl Restoring<'_> {
         let Some(table) = self.pacer.patiently(|| target::open(self.client, object.name())).await? else {
             target::check_quota(&object, done.size)?;
             let parts = read::parts(self.place, done).await?;
-            target::partition(self.place, &parts, self.wanted.shards, &mut object.spec.partitioning).await?;
+            target::partition(self.place, done, &parts, self.wanted.shards, &mut object.spec.partitioning)
+                .await?;
             // What the cluster will refuse, it says now and not after hours of reading.
             self.pacer.patiently(|| target::try_out(self.client, &object)).await?;
             return Ok(Plan { done, object, found: None, changes });
@@ -208,6 +209,10 @@ impl Restoring<'_> {
                 found
             }
         };
+        // Before the first record: the table may be large enough to split as soon as it is filled.
+        if done.splits_blocked && !table.splits_blocked() {
+            table.hold_splits().await?;
+        }
         let parts = read::parts(self.place, done).await?;
         let tally = Filling { place: self.place, pacer: &self.pacer, table: &table, parts: &parts, changes }
             .fill(left)

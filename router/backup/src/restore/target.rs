@@ -2,8 +2,8 @@
 
 use super::Restore;
 use crate::chunk::bytes_of;
-use crate::format::{Part, Size};
-use crate::{Error, Place, Result, read};
+use crate::format::{Part, Size, TableDone};
+use crate::{Error, Place, Result, boundaries, read};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use undb_sdk::{Client, ErrorCode, Partitioning, Table};
@@ -39,14 +39,20 @@ pub(super) fn adapted(stored: TableObject, wanted: &Restore) -> TableObject {
 /// Leaves the spec as it is where that will do: its owner's YAML then still applies.
 pub(super) async fn partition(
     place: &Place,
+    done: &TableDone,
     parts: &[Part],
     shards: Option<u32>,
     spec: &mut PartitioningSpec,
 ) -> Result<()> {
     let bytes = parts.iter().map(|part| part.size).sum::<Size>().bytes;
+    let is_too_large = bytes / u64::from(spec.shard_count().max(1)) > SHARD_BYTES_MAX;
     let shards = match shards {
         Some(shards) => shards,
-        None if bytes / u64::from(spec.shard_count().max(1)) <= SHARD_BYTES_MAX => return Ok(()),
+        None if done.splits_blocked => {
+            boundaries::keep(spec, &done.split_keys, is_too_large);
+            return Ok(());
+        }
+        None if !is_too_large => return Ok(()),
         None => bytes.div_ceil(SHARD_BYTES_MAX / 2).min(SHARDS_MAX.into()) as u32,
     };
     if !(1..=SHARDS_MAX).contains(&shards) {

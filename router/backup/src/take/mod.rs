@@ -18,7 +18,7 @@ use part::Reading;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use undb_runtime::Clock;
-use undb_sdk::{Client, ErrorCode, Table};
+use undb_sdk::{Client, ErrorCode, Partitioning, Table};
 use undb_types::stamp_time_ms;
 
 /// What is to be backed up.
@@ -289,7 +289,21 @@ impl Taking<'_> {
         let (index, bytes) = self.place.add(self.head, Body::of(&Index { parts })).await?;
         let size = Size { written_bytes: size.written_bytes.saturating_add(bytes), ..size };
         let (name, hash_tags) = (wanted.name.clone(), table.hash_tags());
-        Ok(TableDone { name, index, size, hash_tags, changes_from_ms, last_moment_ms })
+        let splits_blocked = table.splits_blocked();
+        let split_keys = match table.partitioning() {
+            Partitioning::Range if splits_blocked => crate::boundaries::as_split_keys(&table.shard_ranges()),
+            _ => Vec::new(),
+        };
+        Ok(TableDone {
+            name,
+            index,
+            size,
+            hash_tags,
+            changes_from_ms,
+            last_moment_ms,
+            splits_blocked,
+            split_keys,
+        })
     }
 
     /// By earlier calls. The keys of one that does not read back are taken again.

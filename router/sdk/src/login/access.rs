@@ -96,6 +96,23 @@ impl Access {
         told.map(drop).inspect_err(|_| self.current.store(at.wrapping_add(1), Ordering::Relaxed))
     }
 
+    /// Asks one endpoint to hold the automatic splits of a table. After a failure, the next call asks another.
+    pub async fn hold_splits(&self, request: v1::HoldSplitsRequest) -> Result<()> {
+        let at = self.current.load(Ordering::Relaxed);
+        let endpoint = self.endpoints.get(at % self.endpoints.len().max(1)).map_or("", String::as_str);
+        let mut client = v1::splits_client::SplitsClient::new(self.channel(endpoint)?);
+        let error = match tokio::time::timeout(ANSWERS_WITHIN, client.hold(request)).await {
+            Ok(Ok(answer)) => match answer.into_inner().error {
+                None => return Ok(()),
+                Some(error) => Error::from_wire(&error),
+            },
+            Ok(Err(status)) => Error::from_status(&status),
+            Err(_) => again(format!("the access service at {endpoint} does not answer")),
+        };
+        self.current.store(at.wrapping_add(1), Ordering::Relaxed);
+        Err(error)
+    }
+
     async fn call<T, F>(
         &self,
         at: usize,

@@ -54,6 +54,8 @@ pub(crate) struct LiveRoute {
     pub request_ids: Arc<RequestIds>,
     /// The same table at the other sites of the client.
     pub elsewhere: crate::sites::Elsewhere,
+    /// This client's request to hold the table's splits.
+    pub split_hold: crate::splits::SplitHold,
     /// Set if a gateway serves the table. The route then has one shard without replicas.
     pub described: Option<crate::gateway::Described>,
 }
@@ -70,6 +72,7 @@ impl LiveRoute {
             gone: AtomicBool::new(false),
             request_ids: RequestIds::new(rand::random::<u64>),
             elsewhere: Default::default(),
+            split_hold: Default::default(),
             described: None,
         }
     }

@@ -64,6 +64,10 @@ pub(crate) struct RouteTable {
     pub name: String,
     pub partitioning: Partitioning,
     pub hash_tags: bool,
+    /// A hold on automatic splits is recorded, and has taken effect.
+    pub has_split_hold: bool,
+    /// The table does not split automatically, because of a hold or its spec.
+    pub splits_blocked: bool,
     /// The table records its changes.
     pub is_tracked: bool,
     /// The part that this site has in the table's link, without the fence.
@@ -115,6 +119,8 @@ impl RouteTable {
             name: route.name,
             partitioning,
             hash_tags: route.hash_tags,
+            has_split_hold: route.has_split_hold,
+            splits_blocked: route.splits_blocked,
             is_tracked: route.is_tracked,
             link: route.link.unwrap_or_default().into(),
             version: version_of(&route.version),
@@ -336,6 +342,8 @@ impl RouteTable {
             digest: self.digest,
             stale: true,
             hash_tags: self.hash_tags,
+            has_split_hold: self.has_split_hold,
+            splits_blocked: self.splits_blocked,
             is_tracked: self.is_tracked,
             link: (self.link.site != 0).then(|| self.link.into()),
         }

@@ -39,6 +39,8 @@ fn route(version: (u32, u64), shards: Vec<v1::Shard>) -> v1::TableRoute {
         hash_tags: false,
         is_tracked: false,
         link: None,
+        has_split_hold: false,
+        splits_blocked: false,
     }
 }
 

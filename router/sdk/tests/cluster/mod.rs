@@ -432,6 +432,8 @@ impl World {
             hash_tags: false,
             is_tracked: false,
             link: None,
+            has_split_hold: false,
+            splits_blocked: false,
         }
     }
 }

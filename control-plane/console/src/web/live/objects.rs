@@ -45,8 +45,13 @@ records! {
         shards_available: u64,
         created_at_ms: u64,
         quota: Option<QuotaStatus>,
+        splits: Option<SplitStatus>,
         hot_keys: Vec<String>,
         migration: Option<MigrationStatus>,
+    }
+    SplitStatus {
+        overdue_shards: u64,
+        message: String,
     }
     QuotaStatus {
         message: String,

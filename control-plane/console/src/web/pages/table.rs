@@ -95,6 +95,9 @@ fn notices(status: &TableStatus) -> Markup {
     html! {
         @if !status.reason.is_empty() { (notice(if status.ready { Tone::Warn } else { Tone::Bad }, message(&status.reason))) }
         @if !quota.is_empty() { (notice(Tone::Warn, html! { b { "Quota: " } (message(quota)) })) }
+        @if let Some(splits) = &status.splits {
+            (notice(if splits.overdue_shards > 0 { Tone::Warn } else { Tone::Info }, html! { b { "Splits: " } (message(&splits.message)) }))
+        }
         @if let Some(migration) = &status.migration {
             (notice(Tone::Info, html! { b { "Migration: " } (migration.percent) "% done. " (message(&activity::progress(migration))) }))
         }

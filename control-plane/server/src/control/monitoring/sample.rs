@@ -37,6 +37,7 @@ pub(super) fn take(view: &View<'_>, census: &mut Census) -> Sample {
         totals.creating += creating;
         totals.unavailable += (table.health.shards - table.health.available).saturating_sub(creating);
         totals.under_replicated += table.health.under_replicated.saturating_sub(incomplete);
+        totals.overdue += table.usage.overdue_shards;
     }
     for store in view.part() {
         by_store_cluster.entry(&store.store_cluster).or_default().add_store(view, store);
@@ -70,6 +71,8 @@ struct Totals {
     unavailable: u64,
     creating: u64,
     under_replicated: u64,
+    /// Shards that would be split if their table allowed it.
+    overdue: u64,
     stores_by_condition: BTreeMap<&'static str, u64>,
     restarting: u64,
     disk_full: u64,
@@ -117,6 +120,7 @@ impl Totals {
             sample.set("undb_control_stores", &[label, ("state", &condition.to_lowercase())], count as f64);
         }
         sample.set("undb_control_under_replicated_shards", &[label], self.under_replicated as f64);
+        sample.set("undb_control_overdue_shards", &[label], self.overdue as f64);
         sample.set("undb_control_restarting_stores", &[label], self.restarting as f64);
         sample.set("undb_control_disk_full_stores", &[label], self.disk_full as f64);
         if let Some(disks) = &self.disks {

@@ -1,9 +1,11 @@
 //! The size and load of tables and stores, and the system table in which the planner keeps their history.
 //!
-//! `table` sums up the reports of one table, `heat` divides its load by key range, and `system` recognizes and places
-//! system tables. [`Control::usage`] answers `ReadUsage` from the census, which recounts only tables that have changed.
+//! `table` sums up the reports of one table, `heat` divides its load by key range, `splits` explains why it does not
+//! split, and `system` recognizes and places system tables.
+//! [`Control::usage`] answers `ReadUsage` from the census, which recounts only tables that have changed.
 
 mod heat;
+mod splits;
 pub(crate) mod system;
 mod table;
 

@@ -2,9 +2,10 @@
 
 use super::super::describe::Health;
 use super::super::quotas::{enforced, spec_of};
+use super::splits::BlockedSplits;
 use serde_json::{Value, json};
-use undb_meta::Feature;
 use undb_meta::plan::View;
+use undb_meta::{Feature, splits};
 use undb_proto::v1;
 use undb_spec::QuotaSpec;
 use undb_types::{Partitioning, decode_key};
@@ -17,6 +18,8 @@ const HOT_KEYS_MAX: usize = 10;
 pub(in crate::control) struct Usage {
     /// The shards whose leader has reported.
     shards_reported: u64,
+    /// The shards that would be split if the table's splits were not blocked.
+    overdue_shards: u64,
     live_bytes: u64,
     reads_per_s: u64,
     writes_per_s: u64,
@@ -35,6 +38,9 @@ impl Usage {
             if let Some(leader) = view.leader(shard.shard_id) {
                 usage.shards_reported += 1;
                 usage.live_bytes += leader.report.live_bytes;
+                usage.overdue_shards += u64::from(
+                    splits::are_blocked(table) && view.settings.sizes.are_exceeded_by(leader.report),
+                );
             }
             let loads = || view.reports_of(shard.shard_id).filter_map(|(_, report)| report.load.as_ref());
             loads().for_each(|load| usage.add(load));
@@ -92,7 +98,13 @@ impl Usage {
         let standing =
             spec_of(table).map(|quota| self.standing(view, &quota).1).filter(|words| !words.is_empty());
         let hot = self.hot_keys.iter().map(|(_, words)| format!("the hot key {words}"));
-        standing.into_iter().chain(hot).map(|words| format!("table {}: {words}", table.name)).collect()
+        let splits = BlockedSplits::of(table, self.overdue_shards).filter(|splits| splits.needs_attention);
+        standing
+            .into_iter()
+            .chain(splits.map(|splits| splits.message))
+            .chain(hot)
+            .map(|words| format!("table {}: {words}", table.name))
+            .collect()
     }
 
     /// Returns the table's row in the response to `ReadUsage`, without the load by key range.
@@ -123,6 +135,7 @@ impl Usage {
             heat: Vec::new(),
             planning_store_clusters: planning_store_clusters(table),
             moved_at_ms: table.migrations.last().map_or(0, |migration| migration.ended_at_ms),
+            overdue_shards: self.overdue_shards,
         }
     }
 }
@@ -161,6 +174,9 @@ pub(in crate::control) fn describe(view: &View<'_>, table: &v1::TableRecord, sta
     if let Some(quota) = spec_of(table) {
         let (state, message) = usage.standing(view, &quota);
         status["quota"] = json!({"state": state, "message": message});
+    }
+    if let Some(BlockedSplits { state, message, .. }) = BlockedSplits::of(table, usage.overdue_shards) {
+        status["splits"] = json!({"state": state, "overdueShards": usage.overdue_shards, "message": message});
     }
     if !usage.hot_keys.is_empty() {
         status["hotKeys"] = usage.hot_keys.into_iter().map(|(_, words)| words).collect();

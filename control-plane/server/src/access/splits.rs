@@ -1,0 +1,61 @@
+//! Records a client's hold on the automatic splits of a table.
+//!
+//! The hold goes directly to metadata, so it does not depend on cluster control. Any right on the table suffices, because
+//! a read of several keys relies on their shard as much as a write does.
+
+use super::caller::{Caller, from_of};
+use super::guard::asker;
+use super::login::Login;
+use tonic::{Request, Response, Status};
+use undb_meta::{Feature, splits};
+use undb_proto::v1::{self, ErrorCode, meta_command::Op};
+use undb_proto::wire_error;
+use undb_runtime::listen::Peer;
+
+pub(super) struct SplitHolds(pub Login);
+
+impl SplitHolds {
+    async fn record(&self, request: Request<v1::HoldSplitsRequest>, caller: Caller) -> Result<(), v1::Error> {
+        let Login { callers, limits, .. } = &self.0;
+        let (asked, peer) = (request.get_ref(), request.extensions().get::<Peer>());
+        let _pass = limits.enter(caller.user().map(|user| user.tenant.as_str()), peer).await?;
+        let state = callers.meta.state();
+        if let Some(user) = caller.user() {
+            self.0.require_rights(&state, user, &asked.table, from_of(&request))?;
+        }
+        // An older metadata member would refuse the command without saying what to do.
+        state.require(Feature::SplitHolds, "holding the splits of a table")?;
+        let missing =
+            || wire_error(ErrorCode::TableNotFound, format!("there is no table {:.63}", asked.table));
+        let known = state.live_table(&asked.table).filter(|table| table.table_id == asked.table_id);
+        if !known.ok_or_else(missing)?.has_split_hold {
+            callers.meta.propose(0, Op::HoldSplits(asked.clone())).await?;
+            // Failures are left out of the audit log, because clients repeat the call throughout an outage.
+            let what = format!("hold the automatic splits of table {}", asked.table);
+            callers
+                .audit
+                .begin(v1::AuditEntry { what, ..asker(&request, &caller) })
+                .done("done".into())
+                .await;
+        }
+        let state = callers.meta.state();
+        let table = state.table(asked.table_id).ok_or_else(missing)?;
+        if !splits::hold_is_in_effect(table, state.shards_of_table(table.table_id)) {
+            let message =
+                format!("a split of table {} began before the hold, and has not ended yet", table.name);
+            return Err(wire_error(ErrorCode::Splitting, message));
+        }
+        Ok(())
+    }
+}
+
+#[tonic::async_trait]
+impl v1::splits_server::Splits for SplitHolds {
+    async fn hold(
+        &self,
+        request: Request<v1::HoldSplitsRequest>,
+    ) -> Result<Response<v1::HoldSplitsResponse>, Status> {
+        let caller = Caller::of(&request)?;
+        Ok(Response::new(v1::HoldSplitsResponse { error: self.record(request, caller).await.err() }))
+    }
+}
