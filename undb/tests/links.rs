@@ -6,7 +6,10 @@ use serde_json::{Value, json};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use undb_runtime::listen::unused_address;
-use undb_sdk::{BulkRecord, Client, Consistency, ErrorCode, Expect, Key, Options, Table, Timeouts};
+use undb_sdk::{
+    Batch, BulkRecord, Client, Consistency, ErrorCode, Expect, Key, Mutation, Options, PutOptions, Table,
+    Timeouts,
+};
 
 /// Two sites with one store each, whose proxies know each other.
 async fn sites() -> [World; 2] {
@@ -96,6 +99,58 @@ async fn beside(world: &World, args: &[&str]) -> String {
         .expect("it ran");
     assert_eq!(ran.code, 0, "{}", ran.stderr);
     ran.text()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_takes_over_a_hold_on_splits_and_never_has_a_top_record_without_its_pages() {
+    const PAGES: u64 = 150;
+    let [east, west] = sites().await;
+    let table = east.table("t", json!({"replication": {"factor": 1}})).await;
+    let page = |generation: u64, id: u64| Key::new("jobs", format!("\x03{generation}/{id:03}"));
+    // As a proxy stores a list: the top record names the pages, and a write replaces all of them.
+    let write_list = async |generation: u64| {
+        let put = |key, value: Vec<u8>, kind| Mutation::put_with(key, value, PutOptions::new().kind(kind));
+        let mut batch = Batch::new().and(put(Key::from("jobs"), generation.to_string().into(), 3));
+        for id in 0..PAGES {
+            let value = (0..32 << 10).map(|_| rand::random()).collect();
+            batch = batch
+                .and(put(page(generation, id), value, 7))
+                .and(Mutation::delete(page(generation - 1, id)));
+        }
+        assert!(table.write(batch).await.expect("written").is_applied());
+    };
+    beside(&east, &["link", "add", "t", "--to", &west.dev.api, "--rate", "8Mi"]).await;
+    table.hold_splits().await.expect("held");
+    write_list(1).await;
+    await_equal(&[&east, &west], "t").await;
+    until("the standby holds its splits", || west.dev.run(&["status"]).text().contains("splits are on hold"));
+
+    // A restart empties the history, so the standby catches up in slices.
+    beside(&west, &["link", "pause", "t"]).await;
+    await_phase(&west, "t", "Paused", "");
+    write_list(2).await;
+    let _east = east.dev.restart(&east.dir.path().join("data"));
+    beside(&west, &["link", "resume", "t"]).await;
+    let standby = west.client.table("t").await.expect("a table").at_this_site();
+    let (began, mut generation) = (std::time::Instant::now(), 1);
+    while generation == 1 {
+        assert!(began.elapsed() < PATIENCE, "{}", link(&west, "t"));
+        let mut scan = standby.scan(undb_sdk::ScanOptions::all().keys_only()).expect("a scan");
+        let snapshot = scan.next_page().await.expect("read").expect("one page");
+        let top = standby.get("jobs").await.expect("read").expect("the top record");
+        if top.version == snapshot[0].1.version {
+            generation = String::from_utf8_lossy(&top.value).parse().expect("a number");
+            let missing =
+                (0..PAGES).filter(|id| snapshot.iter().all(|(key, _)| *key != page(generation, *id)));
+            assert_eq!(missing.count(), 0, "pages of generation {generation}");
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    until("the old pages are deleted", || {
+        west.dev.good(&["kv", "scan", "--table", "t", "--stale-ms", "any", "--count"]).trim() == "151"
+    });
+    assert_eq!(west.dev.good(&["kv", "scan", "--table", "t", "--stale-ms", "any"]), "jobs\t(list)\n");
+    refused(west.dev.run(&["kv", "get", "jobs", "--table", "t", "--stale-ms", "any"]), 6, "is a list");
 }
 
 #[tokio::test(flavor = "multi_thread")]

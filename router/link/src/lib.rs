@@ -14,6 +14,7 @@
 //! - It never decides who may write. Metadata records that, and the shards enforce it.
 
 mod bookmarks;
+mod collections;
 mod config;
 mod error;
 mod peer;

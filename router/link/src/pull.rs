@@ -1,5 +1,6 @@
 //! Reads the changes of one other site, and writes them into this site's table.
 
+use crate::collections::phases;
 use crate::peer::Peer;
 use crate::records::unpack;
 use crate::site::{Linked, now_ms};
@@ -119,8 +120,15 @@ impl Pull {
         self.await_time(stamp_time_ms(newest)).await;
         records.sort_by(|a, b| a.key.cmp(&b.key).then(b.version.cmp(&a.version)));
         records.dedup_by(|later, first| later.key == first.key);
+        for phase in phases(records).iter().filter(|phase| !phase.is_empty()) {
+            self.write_sorted(phase).await?;
+        }
+        Ok(())
+    }
+
+    async fn write_sorted(&self, records: &[SiteRecord]) -> Result<()> {
         let rule = if self.linked.is_ready() { Replication::Follow } else { Replication::Copy };
-        let outcomes = replicate(&self.table, &records, self.linked.record.fence, rule).await?;
+        let outcomes = replicate(&self.table, records, self.linked.record.fence, rule).await?;
         if outcomes.contains(&Replicated::TooOld) && !self.is_only_writer() {
             return Err(Error::Broken(
                 "it has sent a write that is older than the deletes which this site remembers".into(),

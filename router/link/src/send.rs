@@ -1,5 +1,6 @@
 //! Turns the change stream of a table into the responses of one `Pull`.
 
+use crate::collections::{HoldBack, Outgoing, is_page_deletion};
 use crate::records::{bytes_of, pack, read_some, site_record};
 use crate::{Error, Result};
 use futures::FutureExt;
@@ -9,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use undb_proto::v1::site_record::Presence;
 use undb_proto::v1::{self, SiteRecord, pull_request};
 use undb_sdk::{ChangeBatch, ChangeKind, ChangeStream, ChangesFrom, Span, Table};
-use undb_types::{ERASED_VERSION, KeyRange, RateLimit, encode_key, site_of, stamp_time_ms};
+use undb_types::{ERASED_VERSION, KeyRange, RateLimit, encode_key, redis_kind, site_of, stamp_time_ms};
 
 const RESPONSE_BYTES: usize = 1 << 20;
 const CURSOR_INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -26,6 +27,9 @@ pub(crate) struct Sender {
     rate: RateLimit,
     /// Records whose expiry has changed. The stream lacks their values, so they are read.
     unread: VecDeque<SiteRecord>,
+    held: HoldBack,
+    /// Page deletions that were held back. They can be too many for the response that has their top record.
+    late_deletions: VecDeque<SiteRecord>,
     cursor_due: Instant,
     has_moved: bool,
 }
@@ -41,6 +45,8 @@ impl Sender {
         };
         Ok(Self {
             stream: table.changes(Span::All, from).await?,
+            held: HoldBack::new(table.partitioning()),
+            late_deletions: VecDeque::new(),
             table,
             caller: (caller, request.own_from_ms),
             joined_ms: request.joined_ms,
@@ -54,13 +60,16 @@ impl Sender {
     /// Waits for records, or for a cursor that is due.
     pub async fn next(&mut self) -> Result<v1::PullResponse> {
         loop {
-            let records =
-                if self.unread.is_empty() { self.collect().await? } else { self.read_values().await? };
+            let records = match () {
+                () if !self.unread.is_empty() => self.read_values().await?,
+                () if !self.late_deletions.is_empty() => self.take_late_deletions(),
+                () => self.collect().await?,
+            };
             self.check_linked(&records).await?;
             let mut response = pack(records)?;
-            if self.has_moved && self.unread.is_empty() && Instant::now() >= self.cursor_due {
-                (response.cursor, response.watermark_ms) =
-                    (self.stream.cursor().to_string(), self.stream.watermark_ms().unwrap_or(0));
+            let has_sent_all = self.unread.is_empty() && self.late_deletions.is_empty();
+            if self.has_moved && has_sent_all && Instant::now() >= self.cursor_due {
+                (response.cursor, response.watermark_ms) = self.progress();
                 let interval = Duration::from_millis((response.cursor.len() / CURSOR_BYTES_PER_MS) as u64);
                 (self.cursor_due, self.has_moved) =
                     (Instant::now() + interval.max(CURSOR_INTERVAL_MIN), false);
@@ -74,6 +83,27 @@ impl Sender {
                 return Ok(response);
             }
         }
+    }
+
+    /// Returns the cursor and the watermark, which must not cover the changes that are held back.
+    fn progress(&self) -> (String, u64) {
+        if self.held.is_empty() {
+            return (self.stream.cursor().to_string(), self.stream.watermark_ms().unwrap_or(0));
+        }
+        let mut cursor = self.stream.cursor().clone();
+        self.held.resume_points().for_each(|(range, position)| cursor.rewind(&range, position));
+        (cursor.to_string(), 0)
+    }
+
+    fn take_late_deletions(&mut self) -> Vec<SiteRecord> {
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        while bytes < RESPONSE_BYTES
+            && let Some(record) = self.late_deletions.pop_front()
+        {
+            bytes += bytes_of(&record);
+            records.push(record);
+        }
+        records
     }
 
     /// Refuses to send what was written after the table had left its link, which this process may not know yet. Such a
@@ -123,13 +153,9 @@ impl Sender {
             match event.kind {
                 _ if is_callers => continue,
                 ChangeKind::Delete if record.version == ERASED_VERSION => continue,
-                ChangeKind::Put => {}
+                ChangeKind::Put | ChangeKind::SetExpiry => {}
                 ChangeKind::Delete => record.set_presence(Presence::Deleted),
                 ChangeKind::Expire => record.set_presence(Presence::Expired),
-                ChangeKind::SetExpiry => {
-                    self.unread.push_back(record);
-                    continue;
-                }
                 other => {
                     return Err(Error::Invalid(format!(
                         "a link cannot send a change of type {}",
@@ -137,9 +163,31 @@ impl Sender {
                     )));
                 }
             }
-            records.push(record);
+            let change = Outgoing {
+                record,
+                position: event.position,
+                lacks_value: event.kind == ChangeKind::SetExpiry,
+            };
+            if let Some(change) = self.held.admit(change, self.stream.cursor().positions()) {
+                self.queue(change, records);
+            }
+        }
+        for change in self.held.release(self.stream.cursor().positions()) {
+            if is_page_deletion(&change.record) {
+                self.late_deletions.push_back(change.record);
+            } else {
+                bytes += bytes_of(&change.record);
+                self.queue(change, records);
+            }
         }
         Ok(bytes)
+    }
+
+    fn queue(&mut self, change: Outgoing, records: &mut Vec<SiteRecord>) {
+        match change.lacks_value {
+            true => self.unread.push_back(change.record),
+            false => records.push(change.record),
+        }
     }
 
     /// A record that is gone by now has expired, or a later change follows in the stream. Either way it may count as expired.
@@ -148,9 +196,12 @@ impl Sender {
         let found = read_some(&self.table, &keys, false).await?;
         let changed = self.unread.drain(..found.len());
         let current = |(changed, found): (SiteRecord, SiteRecord)| match found.version {
-            0 => SiteRecord { presence: Presence::Expired.into(), ..changed },
-            _ => found,
+            // A later state of a collection must arrive in the order of the stream, together with its pages.
+            0 if changed.kind == redis_kind::PAGE => None,
+            version if version != changed.version && redis_kind::has_pages(found.kind) => None,
+            0 => Some(SiteRecord { presence: Presence::Expired.into(), ..changed }),
+            _ => Some(found),
         };
-        Ok(changed.zip(found).map(current).collect())
+        Ok(changed.zip(found).filter_map(current).collect())
     }
 }

@@ -66,6 +66,12 @@ impl ChangeCursor {
         &self.positions
     }
 
+    /// Sets some keys back to a position that they had earlier, so that their later changes are read again.
+    #[doc(hidden)]
+    pub fn rewind(&mut self, range: &undb_types::KeyRange, position: u64) {
+        self.positions.set(range, position);
+    }
+
     /// Refuses a cursor that was made for another stream than `wanted`.
     pub(super) fn check_matches(&self, wanted: &Self) -> Result<()> {
         let why = if self.cluster_id != wanted.cluster_id {
