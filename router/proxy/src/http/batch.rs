@@ -165,7 +165,7 @@ pub(super) async fn batch(
     }
 }
 
-/// A batch changes only a key's own record, and would leave the fields of a Redis hash behind.
+/// A batch changes only a key's own record, and would leave the other records of a Redis collection behind.
 async fn refuse_redis_types(cx: &Context, ops: &[Op], mutations: &[Mutation]) -> Result<(), Failure> {
     let changed = ops.iter().zip(mutations).filter(|(op, _)| !matches!(op, Op::Check | Op::Increment));
     let keys: Vec<Bytes> = changed.map(|(_, mutation)| mutation.key().hash.clone()).collect();

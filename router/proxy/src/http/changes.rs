@@ -20,6 +20,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{MissedTickBehavior, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use undb_sdk::{ChangeBatch, ChangeEvent, ChangeKind, ChangeStream, ChangesFrom, ErrorCode, Span};
+use undb_types::redis_kind;
 
 /// Enough for the cursor of 100,000 shards.
 const CURSOR_BYTES_MAX: usize = 4 << 20;
@@ -135,6 +136,7 @@ impl Sender {
         batch
             .events
             .into_iter()
+            .filter(|event| !redis_kind::is_internal(event.record.kind))
             .map(|event| self.event_json(event, batch.coalesced).to_string() + "\n")
             .collect()
     }
@@ -148,7 +150,10 @@ impl Sender {
         if !key.sort.is_empty() {
             put_bytes(&mut line, "sort_key", &key.sort);
         }
-        if event.kind == ChangeKind::Put {
+        if let Some(name) = redis_kind::type_name(record.kind) {
+            line.insert("redis_type".into(), name.into());
+        }
+        if event.kind == ChangeKind::Put && !redis_kind::has_pages(record.kind) {
             put_bytes(&mut line, "value", &record.value);
         }
         let numbers = [

@@ -23,6 +23,7 @@ mod changes;
 mod content_type;
 mod key;
 mod scan;
+mod tagged_keys;
 mod tenant;
 #[cfg(test)]
 mod tests;
@@ -73,7 +74,10 @@ pub fn router(shared: Arc<Shared>, pages: Router) -> Router {
         .route("/v1/tables/{table}/increment/{*key}", post(update::increment))
         .route("/v1/tables/{table}/ttl/{*key}", put(update::set_ttl).delete(update::remove_ttl))
         .route("/v1/tables/{table}/batch", post(batch::batch))
-        .route("/v1/tables/{table}/scan", get(scan))
+        .route(
+            "/v1/tables/{table}/scan",
+            get(scan).layer(Extension(Arc::<tagged_keys::LargeTables>::default())),
+        )
         .route("/v1/tables/{table}/changes", get(changes::changes).post(changes::changes))
         .with_state(shared.clone())
         .layer(from_fn_with_state(shared.clone(), tenant::admit))
@@ -240,6 +244,8 @@ fn etag(version: u64) -> String {
 struct ReadQuery {
     stale_ms: Option<String>,
     key_encoding: Option<KeyEncoding>,
+    /// Refused, because ignoring it would return another record.
+    sort_key: Option<String>,
 }
 
 async fn read(
@@ -250,6 +256,9 @@ async fn read(
     headers: HeaderMap,
 ) -> Result<Response, Refused> {
     let (table, key) = path.decode(query.key_encoding)?;
+    if query.sort_key.is_some() {
+        return Err(bad("HTTP cannot address a record by its sort key; use an SDK or the gRPC gateway"));
+    }
     let wanted = Wanted::from(&headers)?;
     let cx = open_reading(&shared, &who, &table, query.stale_ms).await?;
     let record = cx.item(&key).await?.text()?;

@@ -1,9 +1,11 @@
 //! Pages of a table's records, in JSON.
 
 use super::body::sent;
+use super::tagged_keys::{LargeTables, Search};
 use super::{Asked, Client, Refused, bad, content_type, open_reading};
 use crate::keyspace::{Found, Walk};
 use crate::server::Shared;
+use crate::users::Who;
 use axum::extract::{Extension, Path, Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
@@ -13,8 +15,15 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use undb_access::Verb;
+use undb_types::redis_kind;
 
 const NOT_OURS: &str = "the cursor is not valid";
+/// Begins the cursors of the search for tagged keys. The dot is not part of the base64 alphabet.
+const TAGGED_CURSOR: &str = "t.";
+const INCOMPLETE: &str = "keys with a hash tag may be missing, because the table is too large to search for them by \
+                          default; add tagged=all to search the whole table, or tagged=none if there are no such keys";
 const SCAN_LIMIT: usize = 100;
 const SCAN_LIMIT_MAX: usize = 10_000;
 
@@ -24,6 +33,16 @@ enum Encoding {
     #[default]
     Base64,
     Text,
+}
+
+/// How far a prefix scan searches for keys that are stored under a hash tag.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum TaggedKeys {
+    #[default]
+    Auto,
+    All,
+    None,
 }
 
 /// What may be asked for.
@@ -36,6 +55,8 @@ pub struct ScanQuery {
     values: Option<bool>,
     #[serde(default)]
     encoding: Encoding,
+    #[serde(default)]
+    tagged: TaggedKeys,
     cursor: Option<String>,
     stale_ms: Option<String>,
 }
@@ -44,24 +65,55 @@ pub struct ScanQuery {
 pub async fn scan(
     State(shared): State<Arc<Shared>>,
     Asked(Extension(who)): Client,
+    Asked(Extension(large_tables)): Asked<Extension<Arc<LargeTables>>>,
     Asked(Path(table)): Asked<Path<String>>,
     Asked(Query(query)): Asked<Query<ScanQuery>>,
 ) -> Result<Response, Refused> {
     let cx = open_reading(&shared, &who, &table, query.stale_ms).await?;
-    let cursor = query.cursor.map(|cursor| URL_SAFE_NO_PAD.decode(cursor)).transpose();
-    let from: Option<Bytes> = cursor.map_err(|_| bad(NOT_OURS))?.map(Into::into);
+    let tagged_cursor = query.cursor.as_deref().and_then(|cursor| cursor.strip_prefix(TAGGED_CURSOR));
+    let is_searching = tagged_cursor.is_some();
+    let cursor =
+        tagged_cursor.or(query.cursor.as_deref()).map(|cursor| URL_SAFE_NO_PAD.decode(cursor)).transpose();
+    let mut from: Option<Bytes> = cursor.map_err(|_| bad(NOT_OURS))?.map(Into::into);
     let prefix = super::key::text_or_base64("prefix", query.prefix, query.prefix_base64)
         .map_err(|why| bad(&why))?
         .unwrap_or_default();
     // A cursor is a key. So a user's scan stays where all keys are its own.
     who.may_read_all(&table, &prefix).await?;
-    let begins = undb_types::key_prefix(&prefix);
-    if who.user.is_some() && from.as_ref().is_some_and(|from| !from.starts_with(&begins)) {
-        return Err(bad(NOT_OURS));
+    let (values, limit) =
+        (query.values != Some(false), query.limit.unwrap_or(SCAN_LIMIT).clamp(1, SCAN_LIMIT_MAX));
+    let (mut page, mut cursor, mut is_incomplete) = (Vec::new(), None, false);
+    if !is_searching {
+        let begins = undb_types::key_prefix(&prefix);
+        if who.user.is_some() && from.as_ref().is_some_and(|from| !from.starts_with(&begins)) {
+            return Err(bad(NOT_OURS));
+        }
+        let skips_parts = query.encoding == Encoding::Text;
+        let walk = Walk { from: from.take(), prefix: prefix.clone(), values, skips_parts };
+        let (found, next) = cx.keys.walk(walk, limit).await?;
+        (page, cursor) = (found, next.map(|next| URL_SAFE_NO_PAD.encode(next)));
     }
-    let walk = Walk { from, prefix, values: query.values != Some(false) };
-    let limit = query.limit.unwrap_or(SCAN_LIMIT).clamp(1, SCAN_LIMIT_MAX);
-    let (page, next) = cx.keys.walk(walk, limit).await?;
+    let search = Search::of(&prefix).filter(|_| cursor.is_none() && query.tagged != TaggedKeys::None);
+    if let Some((search, stored)) = search.zip(cx.keys.untagged())
+        && may_read(&who, &table, &search.tag).await?
+    {
+        let is_bounded = query.tagged == TaggedKeys::Auto;
+        if is_bounded && !is_searching && search.reads_whole_table() && large_tables.contains(&table) {
+            is_incomplete = true;
+        } else {
+            // A page that is already full gets one more record, so that a scan without tagged keys needs no further page.
+            let matches =
+                search.page(&*stored, from, limit.saturating_sub(page.len()).max(1), values).await?;
+            is_incomplete = is_bounded && matches.is_cut_short;
+            if is_incomplete && search.reads_whole_table() {
+                large_tables.insert(&table);
+            }
+            page.extend(matches.found);
+            let next = matches.next.filter(|_| !is_incomplete);
+            cursor = next.map(|next| format!("{TAGGED_CURSOR}{}", URL_SAFE_NO_PAD.encode(next)));
+        }
+    }
+    page.retain(|found| !redis_kind::is_internal(found.record.kind));
     let mut records: Vec<Value> = match query.encoding {
         Encoding::Base64 => page.iter().map(in_base64).collect(),
         Encoding::Text => page.iter().filter_map(in_text).collect(),
@@ -69,20 +121,37 @@ pub async fn scan(
     if query.values == Some(false) {
         records.iter_mut().filter_map(Value::as_object_mut).for_each(|record| drop(record.remove("value")));
     }
-    let cursor = next.map(|cursor| URL_SAFE_NO_PAD.encode(cursor));
     let encoding = if query.encoding == Encoding::Text { "text" } else { "base64" };
-    let page = json!({"encoding": encoding, "records": records, "cursor": cursor}).to_string();
+    let mut page = json!({"encoding": encoding, "records": records, "cursor": cursor});
+    if is_incomplete {
+        page["warning"] = INCOMPLETE.into();
+    }
     let described = [(header::CONTENT_TYPE, "application/json")];
-    Ok((described, sent(page.into(), &cx.unwritten)?).into_response())
+    Ok((described, sent(page.to_string().into(), &cx.unwritten)?).into_response())
+}
+
+/// Returns true if the client may read all hash keys with a prefix. Unlike a refusal, a no is not audited.
+async fn may_read(who: &Who, table: &str, prefix: &[u8]) -> Result<bool, Refused> {
+    let is_allowed = AtomicBool::new(true);
+    who.allow(table, Verb::Read, |pass| {
+        is_allowed.store(pass.allows_hash_key(Verb::Read, prefix), Ordering::Relaxed);
+        true
+    })
+    .await?;
+    Ok(is_allowed.into_inner())
 }
 
 /// A record as it lies in the table, with whatever the Redis protocol keeps there.
 fn in_base64(Found { key, record }: &Found) -> Value {
-    json!({
+    let mut shown = json!({
         "key": STANDARD.encode(&key.hash), "sort_key": STANDARD.encode(&key.sort),
         "value": STANDARD.encode(&record.value), "version": record.version,
         "expire_at_ms": record.expire_at_ms, "value_len": record.value_len,
-    })
+    });
+    if let Some(name) = redis_kind::type_name(record.kind) {
+        shown["type"] = name.into();
+    }
+    shown
 }
 
 /// Adds bytes as text, or in base64 under `NAME_base64` if they are not UTF-8.
@@ -93,8 +162,8 @@ pub(super) fn put_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8
     };
 }
 
-/// A record for people: bytes that are no text are in base64 under another name. A hash of the Redis protocol
-/// is named, without its fields.
+/// A record for people: bytes that are no text are in base64 under another name. A Redis collection
+/// is named, without its elements.
 fn in_text(Found { key, record }: &Found) -> Option<Value> {
     if crate::command::is_field(record) {
         return None;

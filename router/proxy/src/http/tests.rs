@@ -239,6 +239,93 @@ fn a_ttl_is_a_number_with_an_optional_unit() {
     }
 }
 
+/// Returns the keys and values of all pages of a scan, sorted, and whether the last page had a warning.
+async fn scan_all(api: &Api, query: &str) -> (Vec<String>, bool) {
+    let (mut records, mut cursor) = (Vec::new(), String::new());
+    loop {
+        let page = api
+            .ask(&format!("GET /v1/tables/default/scan?encoding=text&{query}{cursor}"), &[], "")
+            .await
+            .json();
+        let text = |field: &Value| field.as_str().unwrap_or_default().to_owned();
+        let shown = |record: &Value| {
+            format!("{}={}{}", text(&record["key"]), text(&record["value"]), text(&record["type"]))
+        };
+        records.extend(page["records"].as_array().expect("records").iter().map(shown));
+        let Some(next) = page["cursor"].as_str() else {
+            records.sort();
+            return (records, page["warning"].is_string());
+        };
+        cursor = format!("&cursor={next}");
+    }
+}
+
+#[tokio::test]
+async fn a_prefix_scan_finds_each_key_once_wherever_its_hash_tag_has_put_it() {
+    let mut redis = crate::tests::Client::new(None);
+    let api = Api(router(redis.shared.clone(), Router::new()));
+    let mut keys = [
+        "user:1",
+        "user:{2}:cart",
+        "user:{2}:name",
+        "user:{22}",
+        "user:{user:9}",
+        "user:{zz}",
+        "user:{}x",
+        "user:{2",
+        "{user:3}:other",
+        "other:{2}",
+        "2",
+        "zz",
+    ];
+    keys.sort_by_key(|key| format!("{key}="));
+    for key in keys {
+        redis.ask(&format!("set {key} v")).await;
+    }
+    for prefix in
+        ["", "u", "user:", "user:{", "user:{2", "user:{2}", "user:{2}:c", "user:{}", "{user:", "none"]
+    {
+        let wanted =
+            Vec::from_iter(keys.iter().filter(|key| key.starts_with(prefix)).map(|key| format!("{key}=v")));
+        let encoded = prefix.replace('{', "%7B").replace('}', "%7D");
+        for limit in [1, 2, 100] {
+            let found = scan_all(&api, &format!("prefix={encoded}&limit={limit}")).await;
+            assert_eq!(found, (wanted.clone(), false), "prefix {prefix}, limit {limit}");
+        }
+    }
+    assert_eq!(scan_all(&api, "prefix=other&tagged=none").await, (Vec::new(), false));
+}
+
+#[tokio::test]
+async fn a_prefix_scan_of_a_large_table_warns_unless_it_is_told_how_far_to_search() {
+    let mut redis = crate::tests::Client::new(None);
+    let api = Api(router(redis.shared.clone(), Router::new()));
+    let filler = (0..tagged_keys::KEYS_MAX).map(|n| Mutation::put(format!("filler{n}"), ""));
+    crate::keyspace::Keyspace::write_each(&*redis.memory, filler.collect()).await.expect("written");
+    redis.ask("set user:{z}:cart v").await;
+    let cart = vec!["user:{z}:cart=v".to_owned()];
+    assert_eq!(scan_all(&api, "prefix=user:").await, (Vec::new(), true));
+    assert_eq!(scan_all(&api, "prefix=user:&tagged=all").await, (cart.clone(), false));
+    assert_eq!(scan_all(&api, "prefix=user:%7Bz%7D").await, (cart, false));
+}
+
+#[tokio::test]
+async fn redis_collections_are_named_by_a_scan_and_refused_as_values() {
+    let mut redis = crate::tests::Client::new(None);
+    let api = Api(router(redis.shared.clone(), Router::new()));
+    let members: String = (0..2000).map(|n| format!(" member-number-{n}")).collect();
+    for command in [&format!("rpush l{members}"), "sadd s a", "zadd z 1 a", "xadd x * f v"] {
+        redis.ask(command).await;
+    }
+    assert_eq!(scan_all(&api, "limit=2").await.0, ["l=list", "s=set", "x=stream", "z=zset"]);
+    let stored = api.ask("GET /v1/tables/default/scan", &[], "").await.json();
+    assert_eq!(stored["records"].as_array().map(Vec::len), Some(4), "pages are hidden: {stored}");
+    assert_eq!(api.ask("GET /v1/tables/default/kv/l", &[], "").await.status, 409);
+    assert_eq!(api.ask("DELETE /v1/tables/default/kv/l", &[], "").await.status, 204);
+    assert_eq!(api.ask("PUT /v1/tables/default/kv/s", &[], "text").await.status, 204);
+    assert_eq!(scan_all(&api, "limit=2").await.0, ["s=text", "x=stream", "z=zset"]);
+}
+
 #[tokio::test]
 async fn a_value_comes_back_with_its_type_and_a_scan_shows_it_as_it_is() {
     let api = Api::new();
@@ -285,6 +372,7 @@ async fn what_is_not_served_is_told_in_json() {
     let answer = api.ask(&format!("POST {K}"), &[], "").await;
     assert_eq!((answer.status, answer.json()["code"].as_str()), (405, Some("NOT_SUPPORTED")));
     assert_eq!(answer.header("allow"), "GET,HEAD,PUT,DELETE");
+    assert_eq!(api.ask(&format!("GET {K}?sort_key=s"), &[], "").await.status, 400);
     // A key may be any bytes, but a table name may not.
     assert_eq!(api.ask("GET /v1/tables/default/kv/%FF", &[], "").await.json()["code"], "NOT_FOUND");
     assert_eq!(api.ask("GET /v1/tables/%FF/kv/k", &[], "").await.json()["code"], "INVALID_ARGUMENT");

@@ -341,10 +341,17 @@ fn has_others(shard: u64) -> Stop {
     )))
 }
 
+/// The end of the year 9999. A load gives its TTL to every record without an expiry, so this stands for none.
+const DISTANT_EXPIRY_MS: u64 = 253_402_300_799_000;
+
 fn record(row: Row, partitioning: Partitioning) -> Result<BulkRecord, Rejected> {
     let rejected = |reason: String| Rejected { line: row.line, reason, row: row.value.to_vec() };
     let key = row.key.encode(partitioning).map_err(|error| rejected(error.to_string()))?;
     // That of --ttl counts from the commit.
-    let expire_at_ms = if let Expiry::AtMs(at_ms) = row.options.expiry { at_ms } else { 0 };
+    let expire_at_ms = match row.options.expiry {
+        Expiry::AtMs(at_ms) => at_ms,
+        Expiry::Forever => DISTANT_EXPIRY_MS,
+        _ => 0,
+    };
     Ok(BulkRecord { key, value: row.value, kind: row.options.kind, expire_at_ms })
 }

@@ -41,6 +41,8 @@ fn parse(line: u64, text: &[u8]) -> Result<Row, String> {
     let sort = bytes("sort_key", printed.sort_key, printed.sort_key_base64)?.unwrap_or_default();
     let value = bytes("value", printed.value, printed.value_base64)?.ok_or("no field `value`")?;
     let expiry = match printed.expire_at_ms {
+        // The pages of a Redis collection must not expire before its top record, whose TTL can be extended.
+        0 if undb_types::redis_kind::is_internal(printed.kind) => Expiry::Forever,
         0 => Expiry::Never,
         at_ms => Expiry::AtMs(at_ms),
     };

@@ -42,12 +42,16 @@ pub async fn run(args: Args) -> Outcome {
         output::line(io::record_json(&key, &record, true).to_string())?;
     } else if args.flags.base64 {
         output::line(bytes_text::to_base64(&record.value))?;
-    } else if record.kind == io::REDIS_HASH {
-        return Err(Failure::invalid(format!(
-            "`{}` is a hash (Redis data type); read it with `redis-cli hgetall`, or list its records \
-             with `undb kv scan --key`",
-            io::shown(&key)
-        )));
+    } else if let Some(name) = undb_types::redis_kind::type_name(record.kind) {
+        let how = match name {
+            "hash" => "`redis-cli hgetall`, or list its records with `undb kv scan --key`",
+            "list" => "`redis-cli lrange KEY 0 -1`",
+            "set" => "`redis-cli smembers KEY`",
+            "zset" => "`redis-cli zrange KEY 0 -1 withscores`",
+            _ => "`redis-cli xrange KEY - +`",
+        };
+        let key = io::shown(&key);
+        return Err(Failure::invalid(format!("`{key}` is a {name} (Redis data type); read it with {how}")));
     } else {
         output::data(&record.value)?;
         if output::is_terminal() {

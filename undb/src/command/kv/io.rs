@@ -4,18 +4,14 @@ use crate::bytes_text;
 use crate::exit::{Exit, Failure, Outcome};
 use bytes::Bytes;
 use serde_json::{Map, Value};
+use std::borrow::Cow;
 use std::ffi::OsString;
 use std::io::{IsTerminal, Read};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use undb_sdk::{ErrorCode, Key, Record, Table, WriteOutcome};
-use undb_types::VALUE_BYTES_MAX;
-
-/// Kind of the record that stands for a hash (`router/proxy/src/command/model.rs`). It holds no value.
-pub const REDIS_HASH: u32 = 1;
-/// Kind of the record that holds one field of a hash. Its sort key is `01 | generation u64 | field name`.
-pub const REDIS_FIELD: u32 = 2;
+use undb_types::{VALUE_BYTES_MAX, redis_kind};
 
 /// Which record, beside the KEY argument.
 #[derive(clap::Args, Clone, Debug)]
@@ -165,6 +161,22 @@ pub fn record_json(key: &Key, record: &Record, with_value: bool) -> Value {
         object.insert("kind".into(), record.kind.into());
     }
     Value::Object(object)
+}
+
+/// Returns what people are shown as a record's value. The top record of a Redis collection holds only its encoding.
+pub fn plain_value(record: &Record) -> Cow<'_, [u8]> {
+    match redis_kind::type_name(record.kind) {
+        Some(name) => format!("({name})").into_bytes().into(),
+        None => record.value[..].into(),
+    }
+}
+
+/// Returns what people are shown as a record's sort key. That of a hash field is `01 | generation u64 | field name`.
+pub fn plain_sort_key<'a>(key: &'a Key, record: &Record) -> &'a [u8] {
+    match &key.sort[..] {
+        [1, _, _, _, _, _, _, _, _, name @ ..] if record.kind == redis_kind::FIELD => name,
+        stored => stored,
+    }
 }
 
 /// The failure for a key that is not there: one line on stderr, exit 1.

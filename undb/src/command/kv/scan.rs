@@ -9,6 +9,7 @@ use bytes::Bytes;
 use std::ffi::OsString;
 use std::io::Write;
 use undb_sdk::{Key, Record, ScanOptions, Span};
+use undb_types::redis_kind;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -20,7 +21,8 @@ Examples:
   undb kv scan --count
 
 A Redis hash is shown as one line with `(hash)`, and one line per field with KEY, FIELD and VALUE.
---raw, --base64 and --json print its records as they are stored.";
+A list, set, sorted set or stream is shown as one line with its type.
+--raw, --base64, --json and --count cover all records as they are stored.";
 
 /// List records in key order
 #[derive(Debug, clap::Args)]
@@ -86,7 +88,10 @@ pub async fn run(args: Args) -> Outcome {
     while left > 0 {
         let Some(page) = scan.next_page().await? else { break };
         let mut out = Vec::new();
-        for (key, record) in page.into_iter().take(usize::try_from(left).unwrap_or(usize::MAX)) {
+        let hides_internal = !(args.json || args.raw || args.base64 || args.count);
+        let shown =
+            page.into_iter().filter(|(_, record)| !(hides_internal && redis_kind::is_internal(record.kind)));
+        for (key, record) in shown.take(usize::try_from(left).unwrap_or(usize::MAX)) {
             left -= 1;
             count += 1;
             if !args.count {
@@ -148,12 +153,8 @@ fn write_record(out: &mut Vec<u8>, args: &Args, key: &Key, record: &Record, with
     };
     // People are spared the header of a hash; who asks for bytes gets them all.
     let is_plain = !args.raw && !args.base64;
-    let value: &[u8] = if is_plain && record.kind == io::REDIS_HASH { b"(hash)" } else { &record.value };
-    let is_field = is_plain && record.kind == io::REDIS_FIELD;
-    let sort: &[u8] = match &key.sort[..] {
-        [1, _, _, _, _, _, _, _, _, name @ ..] if is_field => name,
-        stored => stored,
-    };
+    let value = if is_plain { io::plain_value(record) } else { record.value[..].into() };
+    let sort = if is_plain { io::plain_sort_key(key, record) } else { &key.sort[..] };
     part(out, &key.hash);
     if !key.sort.is_empty() {
         out.push(b'\t');
@@ -161,7 +162,7 @@ fn write_record(out: &mut Vec<u8>, args: &Args, key: &Key, record: &Record, with
     }
     if with_value {
         out.push(b'\t');
-        part(out, value);
+        part(out, &value);
     }
     out.push(b'\n');
 }

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use undb_runtime::Shutdown;
 use undb_sdk::{ChangeBatch, ChangeEvent, ChangeKind, ChangeStream, ChangesFrom, ErrorCode, Span};
+use undb_types::redis_kind;
 
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 const STALL_REPORT_INTERVAL: Duration = Duration::from_secs(10);
@@ -28,7 +29,8 @@ Examples:
 
 The table needs `spec.changes`. TYPE is put, delete, expire or set_expiry.
 A reader that is behind gets only the latest state of each key. It is told so on stderr, and JSON
-marks these changes as \"coalesced\".";
+marks these changes as \"coalesced\".
+A Redis collection is shown by its type. --base64 and --json print its records as they are stored.";
 
 /// Print the changes of a table as they happen
 #[derive(Debug, clap::Args)]
@@ -162,8 +164,10 @@ impl Printer<'_> {
         if !batch.events.is_empty() && self.progress.0.is_none() {
             self.progress.1 = Instant::now();
         }
-        let lines: String =
-            batch.events.iter().map(|event| self.line(event, batch.coalesced) + "\n").collect();
+        let is_plain = !self.args.json && !self.args.base64;
+        let shown =
+            batch.events.iter().filter(|event| !(is_plain && redis_kind::is_internal(event.record.kind)));
+        let lines: String = shown.map(|event| self.line(event, batch.coalesced) + "\n").collect();
         output::offer(output::printable(lines.as_bytes()).as_bytes())
     }
 
@@ -181,8 +185,12 @@ impl Printer<'_> {
         }
         let text = |bytes: &[u8]| if self.args.base64 { to_base64(bytes) } else { escaped(bytes) };
         let mut columns = vec![event.kind.name().to_owned(), text(&key.hash)];
-        columns.extend((!key.sort.is_empty()).then(|| text(&key.sort)));
-        columns.extend(is_put.then(|| text(&record.value)));
+        let (sort, value) = match self.args.base64 {
+            true => (&key.sort[..], record.value[..].into()),
+            false => (io::plain_sort_key(key, record), io::plain_value(record)),
+        };
+        columns.extend((!key.sort.is_empty()).then(|| text(sort)));
+        columns.extend(is_put.then(|| text(&value)));
         columns.join("\t")
     }
 
