@@ -1,0 +1,157 @@
+//! The scripts that a proxy knows and runs. Each table has its own scripts, and other proxies find them through the relay.
+//!
+//! Any script can be forgotten at any time. Clients expect that, and send the source again after NOSCRIPT.
+
+use crate::Failure;
+use crate::bus::Bus;
+use parking_lot::Mutex;
+use quick_cache::Weighter;
+use quick_cache::unsync::Cache;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
+use undb_script::{Error, Limits, Pool, Script};
+
+const CACHE_BYTES_MAX: u64 = 32 << 20;
+/// What an entry takes in addition to its source.
+const ENTRY_BYTES: u64 = 512;
+const SHARED_PREFIX: &str = "script/";
+/// SCRIPT KILL spares younger scripts, which are the ordinary traffic of other clients.
+const KILLABLE_AFTER: Duration = Duration::from_secs(1);
+
+/// The scripts of one proxy, and the threads that run them.
+pub struct Scripts {
+    pub(super) pool: Pool,
+    // Leaf lock.
+    cache: Mutex<Cache<Name, Arc<Script>, SourceBytes>>,
+    // Leaf lock.
+    tables: Mutex<HashMap<String, Arc<RunningScripts>>>,
+}
+
+/// The scripts of one table that are running on this proxy.
+pub struct RunningScripts {
+    permits: Semaphore,
+    wait_max: Duration,
+    /// Its receivers are the scripts that can be killed.
+    kill: watch::Sender<()>,
+}
+
+#[derive(PartialEq, Eq, Hash)]
+struct Name {
+    table: String,
+    sha1: String,
+}
+
+#[derive(Clone)]
+struct SourceBytes;
+
+impl Weighter<Name, Arc<Script>> for SourceBytes {
+    fn weight(&self, _: &Name, script: &Arc<Script>) -> u64 {
+        ENTRY_BYTES + script.source().len() as u64
+    }
+}
+
+impl Default for Scripts {
+    fn default() -> Self {
+        Self::new(Limits::default())
+    }
+}
+
+impl Scripts {
+    pub(super) fn new(limits: Limits) -> Self {
+        let cache = Cache::with_weighter(1024, CACHE_BYTES_MAX, SourceBytes);
+        Self { pool: Pool::new(limits), cache: Mutex::new(cache), tables: Mutex::default() }
+    }
+
+    /// Returns the script with this source. A new one is compiled, cached and shared.
+    pub(super) async fn add(&self, bus: &Bus, source: &[u8]) -> Result<Arc<Script>, Failure> {
+        match self.cached_source(bus, source) {
+            Some(script) => Ok(script),
+            None => self.load(bus, source).await,
+        }
+    }
+
+    /// Like `add`, but also shares a script that is already cached, because the relay may have lost it.
+    pub(super) async fn load(&self, bus: &Bus, source: &[u8]) -> Result<Arc<Script>, Failure> {
+        let script = match self.cached_source(bus, source) {
+            Some(script) => script,
+            None => {
+                let script = Arc::new(Script::new(source)?);
+                let table = self.table(bus.table());
+                let _permit = table.admit().await?;
+                self.pool.compile(script.clone()).await?;
+                self.insert(bus, &script);
+                script
+            }
+        };
+        bus.share(&format!("{SHARED_PREFIX}{}", script.sha1()), script.source().clone()).await;
+        Ok(script)
+    }
+
+    /// Returns the script with this name, if this proxy or the relay has it.
+    pub(super) async fn find(&self, bus: &Bus, sha1: &[u8]) -> Option<Arc<Script>> {
+        let sha1 = str::from_utf8(sha1).ok().filter(|sha1| sha1.len() == 40)?.to_ascii_lowercase();
+        if let Some(script) = self.cached(bus, sha1.clone()) {
+            return Some(script);
+        }
+        let source = bus.look_up(&format!("{SHARED_PREFIX}{sha1}")).await?;
+        let script = Arc::new(Script::new(&source).ok().filter(|script| script.sha1() == sha1)?);
+        self.insert(bus, &script);
+        Some(script)
+    }
+
+    /// Forgets a table's scripts here and on the relay. Other proxies keep their copies.
+    pub(super) async fn flush(&self, bus: &Bus) {
+        bus.forget(SHARED_PREFIX).await;
+        self.cache.lock().retain(|name, _| name.table != bus.table());
+    }
+
+    pub(super) fn table(&self, name: &str) -> Arc<RunningScripts> {
+        let mut tables = self.tables.lock();
+        if let Some(table) = tables.get(name) {
+            return table.clone();
+        }
+        // One table's slow scripts leave a quarter of the threads to the other tables.
+        let Limits { threads, total_time, .. } = *self.pool.limits();
+        let permits = Semaphore::new(threads - threads / 4);
+        let table = Arc::new(RunningScripts { permits, wait_max: total_time, kill: watch::Sender::new(()) });
+        tables.insert(name.to_owned(), table.clone());
+        table
+    }
+
+    /// Compares the source too, so that EVAL never runs another script with the same SHA-1.
+    fn cached_source(&self, bus: &Bus, source: &[u8]) -> Option<Arc<Script>> {
+        let sha1 = (source.len() <= undb_script::SOURCE_BYTES_MAX).then(|| Script::sha1_of(source))?;
+        self.cached(bus, sha1).filter(|script| script.source() == source)
+    }
+
+    fn cached(&self, bus: &Bus, sha1: String) -> Option<Arc<Script>> {
+        self.cache.lock().get(&Name { table: bus.table().to_owned(), sha1 }).cloned()
+    }
+
+    fn insert(&self, bus: &Bus, script: &Arc<Script>) {
+        let name = Name { table: bus.table().to_owned(), sha1: script.sha1().to_owned() };
+        self.cache.lock().insert(name, script.clone());
+    }
+}
+
+impl RunningScripts {
+    /// Waits until the table may use another thread.
+    pub async fn admit(&self) -> Result<SemaphorePermit<'_>, Error> {
+        let permit = tokio::time::timeout(self.wait_max, self.permits.acquire()).await;
+        permit.ok().and_then(Result::ok).ok_or(Error::Busy)
+    }
+
+    /// Returns when the script that began with this call is killed.
+    pub async fn killed(&self) {
+        tokio::time::sleep(KILLABLE_AFTER).await;
+        // The sender lives as long as `self`.
+        let _ = self.kill.subscribe().changed().await;
+    }
+
+    /// Kills the slow scripts, and returns false if there are none.
+    pub fn kill(&self) -> bool {
+        self.kill.send(()).is_ok()
+    }
+}
