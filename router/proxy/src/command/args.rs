@@ -40,14 +40,6 @@ pub fn float(word: &[u8]) -> Option<f64> {
     text.parse::<f64>().ok().filter(|n| !n.is_nan())
 }
 
-/// A number as Redis prints it: no exponent, no trailing zeros.
-pub fn float_text(n: f64) -> String {
-    let text = format!("{n:.17}");
-    let short = format!("{n}");
-    // The shortest text that reads back is what long doubles print for the numbers that people use.
-    if short.contains('e') { text.trim_end_matches('0').trim_end_matches('.').to_owned() } else { short }
-}
-
 /// When something expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
@@ -101,12 +93,5 @@ mod tests {
         for text in ["", "+1", " 1", "1 ", "01", "-0", "9223372036854775808", "1.0", "0x1"] {
             assert_eq!(parse_integer(text.as_bytes()), None, "{text:?}");
         }
-    }
-
-    #[test]
-    fn floats_are_printed_without_exponents() {
-        assert_eq!(float_text(10.5 + 0.1), "10.6");
-        assert_eq!(float_text(5.0e3), "5000");
-        assert_eq!(float_text(3.0), "3");
     }
 }

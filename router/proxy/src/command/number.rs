@@ -1,12 +1,15 @@
 //! Commands that add.
 
-use super::args::{float, float_text, integer, parse_integer};
-use super::model::{put_text, top};
+mod extended;
+
+use super::args::{integer, parse_integer};
+use super::model::top;
 use super::{Context, Outcome};
 use crate::Failure;
 use crate::resp::Reply;
 use bytes::Bytes;
-use undb_sdk::{Batch, Expiry, Mutation};
+use extended::Extended;
+use undb_sdk::{Batch, Expiry, Mutation, PutOptions, Record};
 
 /// INCR key
 pub async fn incr(cx: Context, args: Vec<Bytes>) -> Outcome {
@@ -42,9 +45,11 @@ async fn add(cx: Context, key: &Bytes, by: i64) -> Outcome {
 
 async fn add_to_typed(cx: Context, key: &Bytes, by: i64) -> Outcome {
     cx.update(key, |item| {
-        let old = item.text()?.map_or(Some(0), |r| parse_integer(&r.value)).ok_or(Failure::NOT_AN_INTEGER)?;
-        let sum = old.checked_add(by).ok_or(Failure::OVERFLOW)?;
-        Ok((Some(put_text(key, sum.to_string(), Expiry::Keep)), Reply::Int(sum)))
+        let old = item.text()?;
+        let number =
+            old.as_ref().map_or(Some(0), |r| parse_integer(&r.value)).ok_or(Failure::NOT_AN_INTEGER)?;
+        let sum = number.checked_add(by).ok_or(Failure::OVERFLOW)?;
+        Ok((Some(rewrite(key, old.as_ref(), sum.to_string())), Reply::Int(sum)))
     })
     .await
 }
@@ -53,24 +58,31 @@ async fn add_to_typed(cx: Context, key: &Bytes, by: i64) -> Outcome {
 pub async fn incrbyfloat(cx: Context, args: Vec<Bytes>) -> Outcome {
     let key = &args[1];
     cx.update(key, |item| {
-        let old = item.text()?.map(|r| r.value);
-        // The type is judged before the number.
-        let by = float(&args[2]).ok_or(Failure::NOT_A_FLOAT)?;
-        let text = add_float(old, by, Failure::NOT_A_FLOAT)?;
-        Ok((Some(put_text(key, text.clone(), Expiry::Keep)), Reply::Bulk(text)))
+        // As in Redis, the type is checked before the number.
+        let old = item.text()?;
+        let text = add_float(old.as_ref().map(|r| r.value.clone()), &args[2], Failure::NOT_A_FLOAT)?;
+        Ok((Some(rewrite(key, old.as_ref(), text.clone())), Reply::Bulk(text)))
     })
     .await
 }
 
-/// The sum as text.
-pub fn add_float(old: Option<Bytes>, by: f64, not_a_float: Failure) -> Result<Bytes, Failure> {
-    let old = match old {
-        None => 0.0,
-        Some(text) => float(&text).ok_or(not_a_float)?,
-    };
-    let sum = old + by;
-    if !sum.is_finite() {
-        return Err(Failure::new("ERR increment would produce NaN or Infinity"));
+/// Returns a write that changes a string, and keeps its expiry and its HTTP content type.
+pub fn rewrite(key: &Bytes, old: Option<&Record>, value: impl Into<Bytes>) -> Mutation {
+    let options = PutOptions::new().kind(old.map_or(0, |old| old.kind)).expiry(Expiry::Keep);
+    Mutation::put_with(top(key), value, options)
+}
+
+/// Checks the increment of HINCRBYFLOAT, which Redis does before it looks at the key.
+pub fn check_increment(by: &[u8]) -> Result<(), Failure> {
+    match Extended::parse(by).ok_or(Failure::NOT_A_FLOAT)? {
+        Extended::Finite(_) => Ok(()),
+        Extended::Infinite => Err(Failure::new("ERR value is NaN or Infinity")),
     }
-    Ok(float_text(sum).into())
+}
+
+/// Adds two numbers that are given as text. `not_a_float` is the error if `old` is not a number.
+pub fn add_float(old: Option<Bytes>, by: &[u8], not_a_float: Failure) -> Result<Bytes, Failure> {
+    let old = old.map_or(Some(Extended::ZERO), |text| Extended::parse(&text)).ok_or(not_a_float)?;
+    let sum = old.checked_add(Extended::parse(by).ok_or(Failure::NOT_A_FLOAT)?);
+    Ok(sum.ok_or(Failure::new("ERR increment would produce NaN or Infinity"))?.text().into())
 }
