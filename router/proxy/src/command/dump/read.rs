@@ -1,0 +1,119 @@
+//! Reads a whole key for DUMP.
+
+use super::encoded;
+use crate::Failure;
+use crate::collection::{KIND_LIST, KIND_SET, KIND_SORTED_SET, List, Set, SortedSet, Stream, StreamId};
+use crate::command::model::{Item, back_off};
+use crate::command::{Context, Job, Outcome, hash};
+use crate::resp::Reply;
+use bytes::Bytes;
+use std::collections::HashMap;
+use undb_rdb::{self as rdb, Value};
+
+/// Returns the payload of a key as it was at one moment, or null.
+pub async fn payload(cx: &Context, key: &Bytes) -> Outcome {
+    for attempt in 0..cx.attempts {
+        let outcome = match cx.item(key).await? {
+            Item::Absent => Ok(Reply::Null),
+            Item::Text(record) => Ok(encoded(&Value::String(record.value))),
+            Item::Hash(..) => hash_payload(cx, key).await,
+            Item::Collection(record) if cx.is_staged() => {
+                collection_payload(cx.clone(), key.clone(), record.kind).await
+            }
+            Item::Collection(record) => {
+                let (keys, key, kind) = (vec![(key.clone(), true)], key.clone(), record.kind);
+                Job::new(
+                    cx.clone(),
+                    keys,
+                    Box::new(move |cx| Box::pin(collection_payload(cx, key.clone(), kind))),
+                )
+                .read()
+                .await
+            }
+        };
+        match outcome {
+            // The key has changed its type since it was first read.
+            Err(failure) if failure == Failure::WRONG_TYPE => back_off(attempt).await,
+            outcome => return outcome,
+        }
+    }
+    Err(Failure::CONTENDED)
+}
+
+async fn hash_payload(cx: &Context, key: &Bytes) -> Outcome {
+    let mut fields = Vec::new();
+    if let Reply::Map(pairs) = hash::hgetall(cx.clone(), vec![Bytes::new(), key.clone()]).await? {
+        for pair in pairs {
+            if let (Reply::Bulk(name), Reply::Bulk(value)) = pair {
+                fields.push((name, value));
+            }
+        }
+    }
+    Ok(if fields.is_empty() { Reply::Null } else { encoded(&Value::Hash(fields)) })
+}
+
+/// Runs inside a transaction.
+async fn collection_payload(cx: Context, key: Bytes, kind: u32) -> Outcome {
+    let value = match kind {
+        KIND_LIST => {
+            let Some(mut list) = List::open(&cx, &key).await? else { return Ok(Reply::Null) };
+            Value::List(list.range(0..list.len()).await?)
+        }
+        KIND_SET => {
+            let Some(mut set) = Set::open(&cx, &key).await? else { return Ok(Reply::Null) };
+            Value::Set(set.members().await?)
+        }
+        KIND_SORTED_SET => {
+            let Some(mut set) = SortedSet::open(&cx, &key).await? else { return Ok(Reply::Null) };
+            Value::SortedSet(set.range(0..set.len()).await?)
+        }
+        _ => {
+            let Some(mut stream) = Stream::open(&cx, &key).await? else { return Ok(Reply::Null) };
+            Value::Stream(read_stream(&mut stream).await?)
+        }
+    };
+    Ok(encoded(&value))
+}
+
+fn rdb_id(id: StreamId) -> rdb::StreamId {
+    rdb::StreamId { ms: id.ms, seq: id.sequence }
+}
+
+async fn read_stream(stream: &mut Stream) -> Result<rdb::Stream, Failure> {
+    let entry = |(id, words): (StreamId, Vec<Bytes>)| rdb::StreamEntry {
+        id: rdb_id(id),
+        fields: words
+            .as_chunks::<2>()
+            .0
+            .iter()
+            .map(|[field, value]| (field.clone(), value.clone()))
+            .collect(),
+    };
+    let entries = stream.range(0..stream.len()).await?.into_iter().map(entry).collect();
+    let mut groups = Vec::new();
+    for (name, group) in stream.groups().await? {
+        let positions = stream.pending_positions(&name, None, StreamId::MIN, StreamId::MAX).await?;
+        let mut owned: HashMap<Bytes, Vec<rdb::Pending>> = HashMap::new();
+        for one in stream.pending_at(&name, positions).await? {
+            let pending = rdb::Pending {
+                id: rdb_id(one.id),
+                delivered_ms: one.delivered_ms,
+                deliveries: one.deliveries,
+            };
+            owned.entry(one.consumer).or_default().push(pending);
+        }
+        let consumers = stream.consumers(&name).await?.into_iter().map(|(name, seen_ms)| {
+            let pending = owned.remove(&name).unwrap_or_default();
+            rdb::Consumer { name, seen_ms, pending }
+        });
+        let consumers = consumers.collect();
+        groups.push(rdb::Group {
+            name,
+            last_id: rdb_id(group.last_id),
+            entries_read: group.entries_read,
+            consumers,
+        });
+    }
+    let (last_id, max_deleted_id) = (rdb_id(stream.last_id), rdb_id(stream.max_deleted_id));
+    Ok(rdb::Stream { entries, last_id, max_deleted_id, entries_added: stream.entries_added, groups })
+}

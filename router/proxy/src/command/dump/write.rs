@@ -1,0 +1,206 @@
+//! Writes a whole key, for RESTORE and for `undb import`.
+//!
+//! One transaction replaces the key. A hash that exceeds one batch then grows part by part, as it would with HSET. Its fields
+//! cannot be written ahead of its top record, because any client may remove the fields of a generation that no record names.
+
+use crate::Failure;
+use crate::collection::{Group, List, Pending, Set, SortedSet, Stream, StreamEntry, StreamId};
+use crate::command::hash::{PART_BYTES_MAX, fresh};
+use crate::command::model::{Hash, Item, KIND_FIELD, KIND_HASH, back_off, put_text, same_expiry, top};
+use crate::command::{Context, FIELDS_MAX, Job, Outcome};
+use crate::resp::Reply;
+use bytes::Bytes;
+use std::sync::Arc;
+use undb_rdb::{self as rdb, Value};
+use undb_sdk::{Batch, ErrorCode, Expect, Expiry, Mutation, PutOptions};
+
+type Field = (Bytes, Bytes);
+
+/// What happens if the key exists.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Existing {
+    /// It is replaced, whatever its type.
+    Replace,
+    /// The command fails.
+    Refuse,
+}
+
+impl Existing {
+    pub(super) async fn check(self, cx: &Context, key: &Bytes) -> Result<(), Failure> {
+        if self == Self::Refuse && cx.heads(std::slice::from_ref(key)).await?.pop().flatten().is_some() {
+            return Err(Failure::new("BUSYKEY Target key name already exists."));
+        }
+        Ok(())
+    }
+}
+
+/// Stores a value under a key, inside the context's transaction if it has one.
+pub async fn restore_value(
+    cx: &Context,
+    key: &Bytes,
+    value: Arc<Value>,
+    expiry: Expiry,
+    existing: Existing,
+) -> Result<(), Failure> {
+    let created = if cx.is_staged() {
+        create(cx.clone(), key.clone(), value.clone(), expiry, existing).await?
+    } else {
+        let (keys, key, value) = (vec![(key.clone(), false)], key.clone(), value.clone());
+        Job::new(
+            cx.clone(),
+            keys,
+            Box::new(move |cx| Box::pin(create(cx, key.clone(), value.clone(), expiry, existing))),
+        )
+        .run()
+        .await?
+    };
+    let (Value::Hash(fields), Reply::Int(generation)) = (&*value, created) else { return Ok(()) };
+    let hash = Hash { generation: generation as u64, len: 0 };
+    let grown = grow_hash(cx, key, hash, split_part(key, fields).1).await;
+    if let Err(failure) = &grown {
+        if let Some(staged) = &cx.staged {
+            staged.fail(failure.clone());
+        } else if matches!(failure.1, ErrorCode::TooLarge | ErrorCode::InvalidArgument) {
+            // The hash can never be completed, and a part of it must not pass for the whole.
+            cx.update(key, |item| Ok((item.is_generation(hash).then(|| Mutation::delete(top(key))), ())))
+                .await?;
+        }
+    }
+    grown
+}
+
+/// Replaces the key inside a transaction. For a hash, the reply is its generation.
+async fn create(cx: Context, key: Bytes, value: Arc<Value>, expiry: Expiry, existing: Existing) -> Outcome {
+    existing.check(&cx, &key).await?;
+    let staged = cx.transaction()?;
+    // Half of a key must never be committed.
+    replace(&cx, &key, &value, expiry).await.map_err(|failure| staged.fail(failure))
+}
+
+async fn replace(cx: &Context, key: &Bytes, value: &Value, expiry: Expiry) -> Outcome {
+    match value {
+        Value::String(string) => {
+            cx.remove(key).await?;
+            cx.keys.write(Batch::new().and(put_text(key, string.clone(), expiry))).await?;
+            return Ok(Reply::OK);
+        }
+        Value::Hash(fields) => {
+            cx.remove(key).await?;
+            let hash = fresh(cx, key).await?.ok_or(Failure::CONTENDED)?;
+            let fields = split_part(key, fields).0.iter().collect();
+            cx.keys.write(add_fields(key, hash, fields, expiry, Expect::Absent)).await?;
+            return Ok(Reply::Int(hash.generation as i64));
+        }
+        Value::List(elements) => {
+            let mut list = List::new(cx, key)?;
+            list.insert(0, elements).await?;
+            list.save(cx).await?;
+        }
+        Value::Set(members) => {
+            let mut set = Set::new(cx, key)?;
+            set.add(members).await?;
+            set.save(cx).await?;
+        }
+        Value::SortedSet(members) => {
+            let mut set = SortedSet::new(cx, key)?;
+            set.add(members.clone()).await?;
+            set.save(cx).await?;
+        }
+        Value::Stream(source) => {
+            let mut stream = Stream::new(cx, key)?;
+            fill_stream(&mut stream, source).await?;
+            stream.save(cx).await?;
+        }
+    }
+    if !matches!(expiry, Expiry::Never) {
+        cx.keys.write(Batch::new().and(Mutation::set_expiry(top(key), expiry))).await?;
+    }
+    Ok(Reply::OK)
+}
+
+/// Returns the fields that one batch takes, and the others.
+fn split_part<'a>(key: &Bytes, fields: &'a [Field]) -> (&'a [Field], &'a [Field]) {
+    let mut bytes = 0;
+    let fits = |(name, value): &&Field| {
+        bytes += key.len() + name.len() + value.len();
+        bytes <= PART_BYTES_MAX
+    };
+    fields.split_at(fields.iter().take(FIELDS_MAX).take_while(fits).count().max(1).min(fields.len()))
+}
+
+/// Returns a batch that adds fields which the hash does not have.
+fn add_fields(key: &Bytes, hash: Hash, fields: Vec<&Field>, expiry: Expiry, unchanged: Expect) -> Batch {
+    let options = |kind| PutOptions::new().kind(kind).expiry(expiry);
+    let grown = Hash { len: hash.len + fields.len() as u64, ..hash };
+    let mut batch =
+        Batch::new().and(Mutation::put_with(top(key), grown.encode(), options(KIND_HASH)).when(unchanged));
+    for (name, value) in fields {
+        batch.push(Mutation::put_with(hash.field(key, name), value.clone(), options(KIND_FIELD)));
+    }
+    batch
+}
+
+/// Adds the remaining fields to a new hash. What other clients do to the key meanwhile counts as having happened later.
+async fn grow_hash(cx: &Context, key: &Bytes, created: Hash, mut fields: &[Field]) -> Result<(), Failure> {
+    let mut conflicts = 0;
+    while !fields.is_empty() {
+        let (hash, record) = match cx.item(key).await? {
+            Item::Hash(hash, record) if hash.generation == created.generation => (hash, record),
+            _ => return Ok(()),
+        };
+        let (part, rest) = split_part(key, fields);
+        let found = cx.keys.get(part.iter().map(|(name, _)| hash.field(key, name)).collect(), false).await?;
+        let absent =
+            part.iter().zip(found).filter_map(|(field, found)| found.is_none().then_some(field)).collect();
+        let batch = add_fields(key, hash, absent, same_expiry(&record), Expect::Version(record.version));
+        if cx.keys.write(batch).await?.is_applied() {
+            (fields, conflicts) = (rest, 0);
+        } else if conflicts < cx.attempts {
+            back_off(conflicts).await;
+            conflicts += 1;
+        } else {
+            return Err(Failure::CONTENDED);
+        }
+    }
+    Ok(())
+}
+
+fn own_id(id: rdb::StreamId) -> StreamId {
+    StreamId { ms: id.ms, sequence: id.seq }
+}
+
+fn own_entry(entry: &rdb::StreamEntry) -> StreamEntry {
+    (
+        own_id(entry.id),
+        entry.fields.iter().flat_map(|(field, value)| [field.clone(), value.clone()]).collect(),
+    )
+}
+
+async fn fill_stream(stream: &mut Stream, source: &rdb::Stream) -> Result<(), Failure> {
+    let entries: Vec<StreamEntry> = source.entries.iter().map(own_entry).collect();
+    stream.add(&entries).await?;
+    (stream.last_id, stream.max_deleted_id) = (own_id(source.last_id), own_id(source.max_deleted_id));
+    stream.entries_added = source.entries_added;
+    for group in &source.groups {
+        stream
+            .set_group(
+                &group.name,
+                Group { last_id: own_id(group.last_id), entries_read: group.entries_read },
+            )
+            .await?;
+        let mut pending = Vec::new();
+        for consumer in &group.consumers {
+            stream.set_consumer(&group.name, &consumer.name, consumer.seen_ms).await?;
+            for &rdb::Pending { id, delivered_ms, deliveries } in &consumer.pending {
+                pending.push(Pending {
+                    id: own_id(id),
+                    consumer: consumer.name.clone(),
+                    delivered_ms,
+                    deliveries,
+                });
+            }
+        }
+        stream.change_pending(&group.name, &[], pending).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,129 @@
+//! Lets `undb import` write Redis keys with the proxy's own code, without a running proxy.
+
+use crate::Failure;
+use crate::command::{Collections, Context, Existing, restore_value, top};
+use crate::keyspace::Keyspace;
+use crate::layout::Tagged;
+use crate::room::Room;
+use crate::server::Shared;
+use crate::tables::Tables;
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use undb_rdb::Value;
+use undb_runtime::TokenCheck;
+use undb_sdk::{ErrorCode, Expiry, Mutation, PutOptions, Table};
+
+/// How many keys of one call are written concurrently, apart from strings, which share their requests.
+const CONCURRENT_KEYS_MAX: usize = 64;
+
+/// A key of Redis.
+#[derive(Clone, Debug)]
+pub struct ImportedKey {
+    /// Its name.
+    pub key: Bytes,
+    /// Its value.
+    pub value: Arc<Value>,
+    /// When it expires, in milliseconds since 1970. `None` stands for the table's default, as with SET.
+    pub expire_at_ms: Option<u64>,
+}
+
+/// Why a key was not written, or not completely. Writing it again is always safe.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct ImportError {
+    /// The class of the error.
+    pub code: ErrorCode,
+    /// The reason.
+    pub message: String,
+}
+
+/// Writes keys to one table, as `RESTORE ... REPLACE` does.
+#[derive(Clone)]
+pub struct Importer {
+    shared: Arc<Shared>,
+    keys: Arc<dyn Keyspace>,
+}
+
+impl ImportedKey {
+    fn expiry(&self) -> Expiry {
+        self.expire_at_ms.map_or(Expiry::Never, |at_ms| Expiry::AtMs(at_ms.max(1)))
+    }
+}
+
+impl From<Failure> for ImportError {
+    fn from(failure: Failure) -> Self {
+        Self { code: failure.1, message: failure.message().to_owned() }
+    }
+}
+
+impl Importer {
+    /// Creates an importer for a table.
+    pub fn new(table: Table) -> Self {
+        let keys: Arc<dyn Keyspace> =
+            if table.hash_tags() { Arc::new(Tagged(Arc::new(table))) } else { Arc::new(table) };
+        let opened = keys.clone();
+        let open: crate::server::Opener = Box::new(move |_| Box::pin(std::future::ready(Ok(opened.clone()))));
+        let mut shared = Shared::new(TokenCheck::new(None), Tables::new(&[]), 0, Room::new(u64::MAX), open);
+        let mut collections = Collections::default();
+        collections.is_import = true;
+        shared.collections = Arc::new(collections);
+        // A string may replace a hash of an earlier import, whose fields must then be removed.
+        shared.met_hashes.store(true, Ordering::Relaxed);
+        Self { shared: Arc::new(shared), keys }
+    }
+
+    /// Writes keys, each independently of the others, and returns a result for each.
+    pub fn write<'a>(&'a self, keys: &'a [ImportedKey]) -> BoxFuture<'a, Vec<Result<(), ImportError>>> {
+        Box::pin(async move {
+            let strings = match self.write_strings(keys).await {
+                // One of the strings is at fault. Writing them separately shows which.
+                Err(Failure(_, ErrorCode::TooLarge | ErrorCode::InvalidArgument)) => None,
+                written => Some(written),
+            };
+            let mut writes = Vec::with_capacity(keys.len());
+            for (index, key) in keys.iter().enumerate() {
+                let known = strings.clone().filter(|_| matches!(*key.value, Value::String(_)));
+                writes.push(async move {
+                    match known {
+                        Some(written) => (index, written),
+                        None => (index, self.write_one(key).await),
+                    }
+                });
+            }
+            let mut results: Vec<_> =
+                futures::stream::iter(writes).buffer_unordered(CONCURRENT_KEYS_MAX).collect().await;
+            results.sort_unstable_by_key(|(index, _)| *index);
+            results.into_iter().map(|(_, written)| written.map_err(ImportError::from)).collect()
+        })
+    }
+
+    fn context(&self) -> Context {
+        Context::new(&self.shared, self.keys.clone())
+    }
+
+    async fn write_one(&self, key: &ImportedKey) -> Result<(), Failure> {
+        let cx = self.context().at_primary_if(true);
+        restore_value(&cx, &key.key, key.value.clone(), key.expiry(), Existing::Replace).await
+    }
+
+    async fn write_strings(&self, keys: &[ImportedKey]) -> Result<(), Failure> {
+        let (mut names, mut puts) = (Vec::new(), Vec::new());
+        for key in keys {
+            if let Value::String(string) = &*key.value {
+                names.push(key.key.clone());
+                puts.push(Mutation::put_with(
+                    top(&key.key),
+                    string.clone(),
+                    PutOptions::new().expiry(key.expiry()),
+                ));
+            }
+        }
+        if puts.is_empty() {
+            return Ok(());
+        }
+        self.context().overwrite(&names, self.keys.write_each(puts)).await.map(drop)
+    }
+}
