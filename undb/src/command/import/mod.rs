@@ -1,4 +1,5 @@
-//! `undb import`: CSV, JSON lines, and what `undb kv scan --json` printed, into a table.
+//! `undb import`: CSV, JSON lines, and what `undb kv scan --json` printed, into a table. `from_redis` imports
+//! the keys of Redis, and `graph` imports graphs.
 //!
 //! ```text
 //! reader -> source (a thread) --batches, bounded--> load (window of put_many, AIMD) --> ledger
@@ -20,6 +21,7 @@
 mod bulk;
 mod checkpoint;
 mod flags;
+mod from_redis;
 mod graph;
 mod ledger;
 mod load;
@@ -63,25 +65,27 @@ Examples:
   curl -s \"$URL\" | undb import --key id -
   undb import --bulk --table empty --key id big.jsonl              bulk load, bypassing the log
   undb kv scan --json > table.jsonl; undb import --table copy table.jsonl      copy a table
+  undb import dump.rdb                                             a snapshot of Redis or Valkey
+  undb import redis://cache:6379/0                                 a running Redis or Valkey
   undb import graph --mapping social.yaml                          vertices and edges
 
 --key and --sort-key take a column name, or a template with {column} placeholders. Without --value,
 a CSV row is stored as a JSON object. Compression, UTF-16 and the CSV delimiter are detected. A file
 that could be read in two ways is refused, and the error names the flag that settles it.
-Without --key, the file must be the output of `undb kv scan --json`. Each record keeps its sort key,
-value, expiry time and kind (Redis hash, HTTP content type), and gets a new version. In a table with
-ttlSeconds, records without an expiry time get the table's TTL.
+Without --key, the input must come from Redis, or be the output of `undb kv scan --json`. Each record
+keeps its sort key, value, expiry time and kind (Redis type, HTTP content type), and gets a new
+version. In a table with ttlSeconds, records without an expiry time get the table's TTL.
 To resume an interrupted import, run the same command again. Rejected rows are written to
 FILE.rejected.jsonl with the reason, and the exit code is 10.";
 
-/// Load CSV or JSON files into a table, or CSV files into a graph
+/// Load CSV, JSON or Redis data into a table, or CSV files into a graph
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES, args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 #[command(disable_help_subcommand = true)]
 pub struct Args {
     #[command(subcommand)]
     model: Option<Model>,
-    /// Input files, read in this order; - for stdin
+    /// Input files, read in this order; - for stdin, or redis[s]://[USER:PASSWORD@]HOST[:PORT][/DATABASE]
     #[arg(required = true)]
     file: Vec<PathBuf>,
     /// Key column, or a template such as '{package}/{version}'; omit it for the output of `undb kv scan
@@ -130,6 +134,8 @@ pub struct Args {
     #[command(flatten)]
     format_flags: FormatFlags,
     #[command(flatten)]
+    redis: from_redis::Flags,
+    #[command(flatten)]
     on: OnTable,
 }
 
@@ -148,6 +154,8 @@ pub enum Format {
     /// JSON objects, one per line or in an array
     #[value(alias = "json")]
     Jsonl,
+    /// A snapshot of Redis or Valkey
+    Rdb,
 }
 
 impl Format {
@@ -168,6 +176,9 @@ pub async fn run(args: Args) -> Outcome {
     }
     let first =
         args.file.first().ok_or_else(|| Failure::usage("missing input: give FILE, or - for stdin"))?;
+    if from_redis::is_wanted(&args)? {
+        return from_redis::run(&args).await;
+    }
     let rows = rows_of(&args)?;
     let (checkpoint_path, rejected_path) = outputs(&args, first)?;
     // Connect first: a wrong table is found out before a large file is looked at.

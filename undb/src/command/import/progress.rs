@@ -13,6 +13,8 @@ const PLAIN_INTERVAL_MS: u64 = 5_000;
 pub struct Progress {
     bar: Option<ProgressBar>,
     plain: bool,
+    /// What is counted, in the singular.
+    noun: &'static str,
     started: Instant,
     total: Option<u64>,
     first_offset: u64,
@@ -30,6 +32,7 @@ impl Progress {
         Self {
             bar,
             plain: !terminal && !quiet,
+            noun: "row",
             started: Instant::now(),
             total,
             first_offset: offset,
@@ -40,6 +43,11 @@ impl Progress {
         }
     }
 
+    /// Counts something other than rows.
+    pub fn counting(self, noun: &'static str) -> Self {
+        Self { noun, ..self }
+    }
+
     /// Everything before `offset`, `rows` rows, is done.
     pub fn at(&self, offset: u64, rows: u64, window: usize) {
         self.offset.store(offset, Ordering::Relaxed);
@@ -48,7 +56,10 @@ impl Progress {
         let rate = now as f64 / self.elapsed().as_secs_f64().max(0.001);
         if let Some(bar) = &self.bar {
             bar.set_position(offset);
-            bar.set_message(format!("{}, {rate:.0}/s, batches in flight: {window}", counted(rows, "row")));
+            bar.set_message(format!(
+                "{}, {rate:.0}/s, batches in flight: {window}",
+                counted(rows, self.noun)
+            ));
         }
         if self.plain {
             self.plain_line(offset, rows, rate);
@@ -81,7 +92,7 @@ impl Progress {
                 span(seconds)
             )
         });
-        output::note(format_args!("{}, {rate:.0} rows/s{left}", counted(rows, "row")));
+        output::note(format_args!("{}, {rate:.0} {}s/s{left}", counted(rows, self.noun), self.noun));
     }
 
     /// Rows and bytes of this run.

@@ -44,8 +44,8 @@ pub fn is_stream(path: &Path) -> bool {
         || std::fs::metadata(path).is_ok_and(|meta| !meta.is_file() && !meta.is_dir())
 }
 
-/// Returns the decoded content, and its length if that is known in advance.
-pub fn open(path: &Path, encoding: Option<Encoding>) -> Outcome<(Stream, Option<u64>)> {
+/// Returns the first bytes of the decompressed content, the whole content, and its length if that is known in advance.
+pub fn open_binary(path: &Path) -> Outcome<(Vec<u8>, Stream, Option<u64>)> {
     let failed = |error: io::Error| read_failure(&name(path), &error);
     let (stream, mut len): (Stream, _) = if path.as_os_str() == "-" {
         (Box::new(io::stdin()), None)
@@ -71,6 +71,18 @@ pub fn open(path: &Path, encoding: Option<Encoding>) -> Outcome<(Stream, Option<
     }
     if let Some(what) = unsupported(&start) {
         return Err(Failure::invalid(format!("{} is {what}", name(path))));
+    }
+    Ok((start, stream, len))
+}
+
+/// Returns the decoded content, and its length if that is known in advance.
+pub fn open(path: &Path, encoding: Option<Encoding>) -> Outcome<(Stream, Option<u64>)> {
+    let (start, stream, len) = open_binary(path)?;
+    if undb_rdb::has_signature(&start) {
+        let name = name(path);
+        return Err(Failure::invalid(format!(
+            "{name} is an RDB file; import it with --format rdb, without --key"
+        )));
     }
     let encoding = match (encoding_rs::Encoding::for_bom(&start), encoding, &start[..]) {
         (Some((marked, _)), ..) => marked,

@@ -1,0 +1,99 @@
+//! `undb import` from a real redis-server and from its snapshots.
+
+#[path = "../../router/rdb/tests/redis_server.rs"]
+mod redis_server;
+
+use crate::harness::Dev;
+use redis::Value;
+use redis_server::{RedisServer, call, content, keys_of_every_type, run};
+
+const EXPIRY_MS: i64 = 4_102_444_800_000;
+
+fn assert_same_keys(server: &mut RedisServer, proxy: &mut redis::Connection) {
+    let keys: Vec<String> = redis::from_redis_value(server.run("KEYS *")).expect("names");
+    assert_eq!(run(proxy, "DBSIZE"), Value::Int(keys.len() as i64));
+    for key in keys {
+        assert_eq!(
+            content(&key, |words| call(proxy, words)),
+            content(&key, |words| server.call(words)),
+            "{key}"
+        );
+        match (call(proxy, &["PEXPIRETIME", &key]), server.call(&["PEXPIRETIME", &key])) {
+            // From a running server, the remaining time is copied.
+            (Value::Int(ours), Value::Int(theirs)) => {
+                assert!(ours.abs_diff(theirs) < 60_000, "{key}: {ours}")
+            }
+            other => panic!("{key}: {other:?}"),
+        }
+    }
+}
+
+#[test]
+fn every_type_is_imported_from_a_snapshot_and_from_a_running_server() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
+    std::fs::write(path("cert.pem"), certified.cert.pem()).expect("written");
+    std::fs::write(path("key.pem"), certified.signing_key.serialize_pem()).expect("written");
+    let [port, tls_port] =
+        [(); 2].map(|()| undb_runtime::listen::unused_address().expect("a port").port().to_string());
+    let (cert, key) = (path("cert.pem"), path("key.pem"));
+    let tls = [
+        "--tls-port",
+        &tls_port,
+        "--tls-cert-file",
+        &cert,
+        "--tls-key-file",
+        &key,
+        "--tls-auth-clients",
+        "no",
+    ];
+    let Some(mut server) = RedisServer::start(&[&["--port", &port][..], &tls].concat()) else { return };
+    server.run(&[keys_of_every_type(4), keys_of_every_type(1500)].join("\n"));
+    for key in ["string:4", "list:4", "hash:4", "hash:1500", "zset:1500", "stream:1500"] {
+        server.run(&format!("PEXPIREAT {key} {EXPIRY_MS}"));
+    }
+    server.run("SADD {tag}:set a\nSET {tag}:string b\nSELECT 3\nSET other 3\nSELECT 0\nCONFIG SET requirepass se/cret");
+    let dev = Dev::start(&dir.path().join("data"));
+    let client = redis::Client::open(format!("redis://{}", dev.resp)).expect("a valid URL");
+    let mut proxy = client.get_connection().expect("the proxy");
+    let rejected = path("rejected.jsonl");
+    let import = |args: &[&str]| dev.run(&[&["import", "--rejected", &rejected][..], args].concat());
+
+    // The checksum is verified before the first write, and the content identifies the format.
+    let mut snapshot = std::fs::read(server.save()).expect("the snapshot");
+    std::fs::write(path("snapshot"), &snapshot).expect("written");
+    *snapshot.last_mut().expect("not empty") ^= 1;
+    std::fs::write(path("corrupt.rdb"), &snapshot).expect("written");
+    let corrupt = import(&[&path("corrupt.rdb")]);
+    assert!(corrupt.code == 6 && corrupt.stderr.contains("checksum"), "{}", corrupt.stderr);
+    assert_eq!(run(&mut proxy, "DBSIZE"), Value::Int(0));
+    let from_file = import(&[&path("snapshot")]);
+    assert!(
+        from_file.code == 10 && from_file.stderr.contains("database 3 has 1 key"),
+        "{}",
+        from_file.stderr
+    );
+    assert_same_keys(&mut server, &mut proxy);
+
+    // A second import replaces each key as a whole, whatever its type was.
+    server.run("HDEL hash:1500 f7\nSET set:1500 text\nDEL string:4\nRPUSH string:4 a\nPERSIST zset:1500");
+    let denied = import(&[&format!("redis://:mistaken@127.0.0.1:{port}")]);
+    assert!(denied.code == 4 && !denied.stderr.contains("mistaken"), "{}", denied.stderr);
+    let live = import(&[&format!("redis://:se%2Fcret@127.0.0.1:{port}/0")]);
+    assert!(live.code == 0 && live.stderr.contains("16 keys imported"), "{}", live.stderr);
+    assert_same_keys(&mut server, &mut proxy);
+
+    let secure =
+        import(&["--redis-ca-file", &cert, &format!("rediss://default:se%2Fcret@127.0.0.1:{tls_port}/3")]);
+    assert_eq!(secure.code, 0, "{}", secure.stderr);
+    assert_eq!(run(&mut proxy, "GET other"), Value::BulkString(b"3".to_vec()));
+
+    // Keys that cannot be represented are listed, and the others are imported.
+    let newer = include_bytes!("../../router/rdb/tests/golden/redis-8.8.rdb");
+    let piped = dev.run_fed(&["import", "--rejected", &rejected, "--format", "rdb", "-"], newer);
+    assert!(piped.code == 10 && piped.stderr.contains("2 keys rejected"), "{}", piped.stderr);
+    let listed = std::fs::read_to_string(&rejected).expect("the rejected keys");
+    assert!(listed.contains(r#""key":"expiring""#) && listed.contains("HPERSIST"), "{listed}");
+    assert_eq!(run(&mut proxy, "XLEN stream"), Value::Int(2));
+}
