@@ -132,10 +132,9 @@ impl Report {
 fn server(lines: &mut Lines, shared: &Shared, port: u16) {
     let now_ms = shared.clock.now_ms();
     let uptime = now_ms.saturating_sub(shared.started_ms) / 1000;
+    let own_version = env!("CARGO_PKG_VERSION");
+    lines.0 += &format!("redis_version:{VERSION}\r\nredis_mode:standalone\r\nundb_version:{own_version}\r\n");
     lines
-        .add("redis_version", VERSION)
-        .add("redis_mode", "standalone")
-        .add("undb_version", env!("CARGO_PKG_VERSION"))
         .add("os", format!("{} {}", std::env::consts::OS, std::env::consts::ARCH))
         .add("arch_bits", usize::BITS)
         .add("process_id", std::process::id())
