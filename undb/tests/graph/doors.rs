@@ -2,7 +2,9 @@
 
 pub mod client;
 mod greedy;
+mod isolation;
 mod limits;
+mod temporal;
 
 use super::world;
 use crate::harness::roles::Roles;
@@ -123,7 +125,7 @@ fn hostile_bytes_get_a_failure_or_the_door() {
         (run(&[0xD6, 0xFF, 0xFF, 0xFF, 0xFF]), "values"),
         (run(&[[0xD6, 0, 0x20, 0, 0].as_slice(), &vec![0; 1 << 21]].concat()), "values"),
         (run(&[0xD2, 0xFF, 0xFF, 0xFF, 0xFF]), "Request.Invalid"),
-        (run(&[0xB1, 0x44, 1]), "not supported"),
+        (run(&[0xB1, 0x74, 0xFF]), "a time of day must be"),
         (vec![0; 17 << 20], "16 MiB"),
         (encoded(&ClientMessage::pull_n(-7)), "n must be"),
         (encoded(&ClientMessage::Commit), "no transaction"),

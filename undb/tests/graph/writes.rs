@@ -2,6 +2,7 @@
 
 mod anew;
 mod crashes;
+mod isolation;
 mod records;
 mod repair;
 mod stall;

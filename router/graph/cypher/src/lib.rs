@@ -29,7 +29,7 @@ use undb_graph_model::{Limit, Name, Overlay};
 pub use error::{Error, Kind, Result};
 pub use expr::{Item, Type};
 pub use procedure::{Procedure, Procedures};
-pub use syntax::Schema;
+pub use syntax::{Listing, Schema};
 pub use value::{
     List, Map, Path, Value, edge_element_id, edge_number, vertex_element_id, vertex_of_element_id,
 };

@@ -1,5 +1,5 @@
-//! What a transaction writes. Changes say what differs, not what the result is: two transactions that set different
-//! properties of one vertex both have their way.
+//! What a transaction writes. Changes say what differs, not what the result is, so an update keeps the properties that
+//! it does not name.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,7 @@
 //! Vertices and edges.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::sync::Arc;
 
 use crate::{Fields, Name, Value};
@@ -34,6 +35,12 @@ pub struct Edge {
     pub properties: Fields,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ElementId {
+    Vertex(VertexId),
+    Edge(EdgeId),
+}
+
 /// Of an edge, seen from one of its ends. `Both` gives a loop once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Direction {
@@ -41,6 +48,15 @@ pub enum Direction {
     Out,
     In,
     Both,
+}
+
+impl fmt::Display for VertexId {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            VertexId::Int(number) => write!(formatter, "{number}"),
+            VertexId::Text(text) => write!(formatter, "{text:?}"),
+        }
+    }
 }
 
 impl EdgeId {
@@ -56,6 +72,7 @@ pub fn fields_bytes(fields: &Fields) -> usize {
         match value {
             Value::Text(text) => 16 + text.len(),
             Value::Bytes(bytes) => bytes.len(),
+            Value::Temporal(bytes) => 16 + bytes.len(),
             Value::List(items) => size_of_val(&items[..]) + items.iter().map(value_bytes).sum::<usize>(),
             _ => 0,
         }

@@ -27,6 +27,30 @@ pub enum Error {
     /// The table has a record that is not what a graph writes.
     #[error("{0}")]
     Damaged(String),
+    /// A concurrent transaction changed something that this transaction read or changed. Nothing was written.
+    #[error("{0}")]
+    Conflict(String),
+    /// A constraint, or the rules for creating and dropping one, refused the request. Nothing was written.
+    #[error("{1}")]
+    Schema(SchemaFault, String),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SchemaFault {
+    /// The commit would give two vertices the same value of a unique property.
+    Violation,
+    /// The constraint cannot be created, because existing vertices violate it.
+    DuplicatesExist,
+    /// A constraint with the same name, label and property exists.
+    EquivalentExists,
+    /// A constraint with another name exists for the label and property.
+    ConstraintExists,
+    /// An index without a constraint exists for the label and property.
+    IndexExists,
+    ConstraintNameTaken,
+    IndexNameTaken,
+    /// The index belongs to a constraint, and can be dropped only with it.
+    OwnedByConstraint,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

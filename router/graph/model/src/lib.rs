@@ -9,14 +9,16 @@ mod error;
 mod graph;
 mod meaning;
 mod memory;
+mod reads;
 mod transaction;
 mod traverse;
 
 pub use changes::{Changes, EdgeChange, VertexChange};
-pub use element::{Direction, Edge, EdgeId, Vertex, VertexId, fields_bytes};
-pub use error::{Error, Limit, Result};
+pub use element::{Direction, Edge, EdgeId, ElementId, Vertex, VertexId, fields_bytes};
+pub use error::{Error, Limit, Result, SchemaFault};
 pub use graph::{Answer, Cursor, Found, Graph, Lookup, Properties, Step};
 pub use memory::MemoryGraph;
+pub use reads::{Digest, EdgeRead, ReadSet, Recorder, Recording, VertexRead};
 pub use transaction::{Overlay, Transaction};
 pub use traverse::{
     Hops, Path, Search, Subgraph, Wanted, hop_edges, hop_ids, hop_paths, hop_vertices, neighbours,

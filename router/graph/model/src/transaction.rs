@@ -7,15 +7,19 @@
 mod overlay;
 mod pending;
 
+use std::sync::OnceLock;
+use std::time::SystemTime;
+
 use parking_lot::RwLock;
 
 pub use self::overlay::Overlay;
 use self::pending::Pending;
-use crate::{Changes, EdgeChange, EdgeId, Graph, Result, VertexChange, VertexId};
+use crate::{Changes, EdgeChange, EdgeId, ElementId, Graph, Result, VertexChange, VertexId};
 
 #[derive(Debug)]
 pub struct Transaction {
     pending: RwLock<Pending>,
+    started: OnceLock<SystemTime>,
 }
 
 impl Transaction {
@@ -23,7 +27,12 @@ impl Transaction {
 
     /// `bytes_max`: about how much memory the changes may take.
     pub fn new(bytes_max: usize) -> Self {
-        Transaction { pending: RwLock::new(Pending::new(bytes_max)) }
+        Transaction { pending: RwLock::new(Pending::new(bytes_max)), started: OnceLock::new() }
+    }
+
+    /// The time of the transaction's first statement. Each statement passes its own time.
+    pub fn started(&self, now: SystemTime) -> SystemTime {
+        *self.started.get_or_init(|| now)
     }
 
     pub fn over<'a>(&'a self, graph: &'a dyn Graph) -> Overlay<'a> {
@@ -41,6 +50,11 @@ impl Transaction {
     pub fn is_empty(&self) -> bool {
         let changes = &self.pending.read().changes;
         changes.vertices.is_empty() && changes.edges.is_empty()
+    }
+
+    /// The elements that were changed for the first time since the last call, except those with fresh IDs.
+    pub fn take_newly_changed(&self) -> Vec<ElementId> {
+        std::mem::take(&mut self.pending.write().newly_changed)
     }
 
     pub fn bytes(&self) -> usize {
@@ -64,6 +78,6 @@ impl Default for Transaction {
 
 impl Clone for Transaction {
     fn clone(&self) -> Self {
-        Transaction { pending: RwLock::new(self.pending.read().clone()) }
+        Transaction { pending: RwLock::new(self.pending.read().clone()), started: self.started.clone() }
     }
 }

@@ -1,3 +1,4 @@
 //! The integration tests of this crate. They form one program, so that they are compiled and linked once.
 
+mod reads;
 mod transaction;

@@ -6,7 +6,7 @@ use std::task::{Context, Poll, Waker};
 
 use undb_graph_model::*;
 
-fn now<T>(future: impl Future<Output = Result<T>>) -> T {
+pub fn now<T>(future: impl Future<Output = Result<T>>) -> T {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(answer) => answer.expect("an answer"),
         Poll::Pending => panic!("a graph in memory never waits"),

@@ -2,7 +2,7 @@
 //! themselves, so only what has written nothing may be one.
 
 use undb_cypher::Kind;
-use undb_graph_model::{Error, Limit};
+use undb_graph_model::{Error, Limit, SchemaFault};
 use undb_sdk::ErrorCode;
 
 /// A message may repeat what a client has said, and waits outside the room until that client takes it.
@@ -40,6 +40,13 @@ impl Code {
     pub const SCHEMA_AND_DATA: Code = invalid("Neo.ClientError.Transaction.ForbiddenDueToTransactionType");
     pub const INDEX_EXISTS: Code = invalid("Neo.ClientError.Schema.EquivalentSchemaRuleAlreadyExists");
     pub const NO_INDEX: Code = invalid("Neo.ClientError.Schema.IndexNotFound");
+    pub const CONSTRAINT_EXISTS: Code = invalid("Neo.ClientError.Schema.ConstraintAlreadyExists");
+    pub const NO_CONSTRAINT: Code = invalid("Neo.DatabaseError.Schema.ConstraintDropFailed");
+    pub const VIOLATION: Code = invalid("Neo.ClientError.Schema.ConstraintValidationFailed");
+    pub const NO_ELEMENT: Code = invalid("Neo.ClientError.Statement.EntityNotFound");
+    pub const PROCEDURE_TIMED_OUT: Code =
+        code("Neo.ClientError.Procedure.ProcedureTimedOut", 422, "BUDGET_SPENT");
+    pub const CONFLICT: Code = code("Neo.TransientError.Transaction.Outdated", 409, "CONFLICT");
     pub const TOO_LARGE: Code = code("Neo.ClientError.Request.Invalid", 413, "TOO_LARGE");
     pub const UNAUTHENTICATED: Code = code("Neo.ClientError.Security.Unauthorized", 401, "UNAUTHENTICATED");
     pub const DENIED: Code = code("Neo.ClientError.Security.Forbidden", 403, "PERMISSION_DENIED");
@@ -77,6 +84,19 @@ impl From<Error> for Failure {
             Error::Unavailable(_) => Code::UNAVAILABLE,
             Error::Ambiguous(_) => Code::AMBIGUOUS,
             Error::Damaged(_) => Code::INTERNAL,
+            Error::Conflict(_) => Code::CONFLICT,
+            Error::Schema(fault, _) => match fault {
+                SchemaFault::Violation => Code::VIOLATION,
+                SchemaFault::DuplicatesExist => invalid("Neo.DatabaseError.Schema.ConstraintCreationFailed"),
+                SchemaFault::EquivalentExists => Code::INDEX_EXISTS,
+                SchemaFault::ConstraintExists => Code::CONSTRAINT_EXISTS,
+                SchemaFault::IndexExists => invalid("Neo.ClientError.Schema.IndexAlreadyExists"),
+                SchemaFault::ConstraintNameTaken => {
+                    invalid("Neo.ClientError.Schema.ConstraintWithNameAlreadyExists")
+                }
+                SchemaFault::IndexNameTaken => invalid("Neo.ClientError.Schema.IndexWithNameAlreadyExists"),
+                SchemaFault::OwnedByConstraint => invalid("Neo.DatabaseError.Schema.IndexDropFailed"),
+            },
         };
         code.says(error)
     }
@@ -92,8 +112,8 @@ impl From<undb_cypher::Error> for Failure {
             Kind::Type => invalid("Neo.ClientError.Statement.TypeError"),
             Kind::Argument => Code::ARGUMENT,
             Kind::Arithmetic => invalid("Neo.ClientError.Statement.ArithmeticError"),
-            Kind::EntityNotFound => invalid("Neo.ClientError.Statement.EntityNotFound"),
-            Kind::ConstraintVerification => invalid("Neo.ClientError.Schema.ConstraintValidationFailed"),
+            Kind::EntityNotFound => Code::NO_ELEMENT,
+            Kind::ConstraintVerification => Code::VIOLATION,
             Kind::Procedure => invalid("Neo.ClientError.Procedure.ProcedureCallFailed"),
             Kind::Unsupported => {
                 code("Neo.ClientError.Statement.UnsupportedOperationError", 400, "NOT_SUPPORTED")
@@ -143,6 +163,7 @@ mod tests {
         let is_repeated =
             |error| Failure::from(undb_cypher::Error::from(error)).code.neo4j.contains(".TransientError.");
         assert!(is_repeated(Error::Busy(String::new())) && is_repeated(Error::Unavailable(String::new())));
+        assert!(is_repeated(Error::Conflict(String::new())));
         for error in [Error::Ambiguous(String::new()), Error::Spent(Limit::Time), Error::Spent(Limit::Bytes)]
         {
             assert!(!is_repeated(error.clone()), "{error:?}");

@@ -2,6 +2,7 @@
 
 use crate::Config;
 use crate::error::{Code, Failure, Result};
+use crate::retry::{ConflictQueues, Retries};
 use crate::room::{Held, Room, Seat};
 use crate::threads::{TENANT_THREADS_MAX, THREADS_MAX, Threads};
 use futures::StreamExt;
@@ -17,11 +18,12 @@ use undb_access::Verb;
 use undb_cypher::Statement;
 use undb_front::{Refusal, User, Users};
 use undb_graph::{Budget, GraphTable, Reader, Settings, Shared, SharedOptions};
-use undb_graph_model::Changes;
+use undb_graph_model::{Changes, ReadSet};
 use undb_runtime::trace::{self, Span, with_trace_context};
 use undb_runtime::{Tasks, TokenCheck, Unlogged};
 use undb_sdk::Client;
 use undb_sdk::groups::Door;
+use undb_types::Feature;
 
 /// What a byte of a statement may come to while it is parsed, and in its plan.
 const PARSED_BYTES: usize = 256;
@@ -69,6 +71,7 @@ pub struct Service {
     pub door: Arc<Door>,
     pub room: Arc<Room>,
     pub tasks: Tasks,
+    pub conflict_queues: ConflictQueues,
     users: Arc<Users>,
     client: Client,
     maker: Option<tokio::sync::Mutex<Maker>>,
@@ -95,6 +98,7 @@ impl Service {
             door,
             room: Room::new(usize::try_from(memory / 2).unwrap_or(usize::MAX)),
             tasks: tasks.clone(),
+            conflict_queues: ConflictQueues::default(),
             users: Users::start(client.deputy(), tasks),
             client,
             maker: maker.map(tokio::sync::Mutex::new),
@@ -271,13 +275,35 @@ impl Service {
         answered.await.unwrap_or_else(|_| Err(Code::INTERNAL.says(panicked)))
     }
 
+    /// Refuses a constraint while the cluster can be rolled back to a build that would not open the graph.
+    pub async fn admit_constraint(&self) -> Result<()> {
+        Ok(self.client.require_level(Feature::GraphConstraints, "a uniqueness constraint").await?)
+    }
+
     /// Goes on when its client goes away: a commit that is left half done holds up others until it is swept.
-    pub async fn commit(&self, caller: &Caller, opened: &Opened, changes: Changes, held: Held) -> Result<()> {
+    pub async fn commit(
+        &self,
+        caller: &Caller,
+        opened: &Opened,
+        changes: Changes,
+        reads: ReadSet,
+        held: Held,
+        retries: Option<&mut Retries>,
+    ) -> Result<()> {
         self.allow(caller, &opened.name, Verb::Write).await?;
-        let ((answer, answered), graph) = (oneshot::channel(), opened.graph.clone());
+        if undb_graph::stores_temporal(&changes) {
+            undb_graph::require_temporal_level(&self.client).await?;
+        }
+        let seniority = match retries {
+            Some(retries) => retries.before_commit(&self.conflict_queues, &opened.name, &changes, &reads)?,
+            None => Duration::ZERO,
+        };
+        let ((answer, answered), graph) =
+            (oneshot::channel(), opened.graph.clone().with_seniority(seniority));
         let context = trace::current();
         self.tasks.spawn("graph commit", async move {
-            let _gone = answer.send(with_trace_context(context, graph.commit(&changes)).await);
+            let _gone =
+                answer.send(with_trace_context(context, graph.commit_if_unchanged(&changes, &reads)).await);
             drop(held);
         });
         let cut = |_| {

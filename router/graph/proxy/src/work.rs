@@ -1,16 +1,19 @@
 //! A transaction, whichever protocol it came by: its statements run over its changes, which stay here until the commit.
+//! Its reads are recorded, so that the commit can validate them.
 
 use crate::BudgetConfig;
 use crate::error::{Code, Result};
+use crate::retry::Retries;
 use crate::room::{Buffer, Held};
+use crate::schema::{self, Definition, Report};
 use crate::service::{Caller, Opened, Service};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use undb_access::Verb;
-use undb_cypher::{Answer, Counters, Parameters, Query, Schema, Statement, Value};
-use undb_graph::{Budget, Index, IndexState, Reader, Repaired, Statistics};
-use undb_graph_model::{Error, Limit, Name, Transaction};
+use undb_cypher::{Answer, Counters, Listing, Parameters, Query, Schema, Statement, Value};
+use undb_graph::{Budget, Reader, Statistics};
+use undb_graph_model::{Error, Graph, Limit, Name, Recorder, Transaction};
 
 /// What a client has asked for.
 #[derive(Clone, Copy, Debug)]
@@ -76,44 +79,54 @@ pub struct Summary {
 /// Writes rows as a protocol wants them.
 pub type Render = fn(&[Vec<Value>], &mut Buffer) -> Result<()>;
 
-/// After an error it may hold half a statement, and is dropped.
+/// After an error it may hold half a statement, and is dropped or restarted.
 pub struct Work {
     pub opened: Opened,
     pub terms: Terms,
+    /// The transaction is one statement, which the proxy commits, and repeats after a conflict.
+    pub is_auto_commit: bool,
     caller: Caller,
     changes: Arc<Transaction>,
+    reads: Arc<Recorder>,
     held: Held,
 }
 
 impl Work {
-    pub fn new(service: &Service, caller: &Caller, opened: Opened, terms: Terms) -> Self {
-        Self { opened, terms, caller: caller.clone(), changes: Arc::default(), held: service.share(caller) }
+    pub fn new(
+        service: &Service,
+        caller: &Caller,
+        opened: Opened,
+        terms: Terms,
+        is_auto_commit: bool,
+    ) -> Self {
+        let (caller, held) = (caller.clone(), service.share(caller));
+        Self { opened, terms, is_auto_commit, caller, changes: Arc::default(), reads: Arc::default(), held }
+    }
+
+    /// Forgets the transaction's changes and reads.
+    pub fn restart(&mut self, service: &Service) {
+        (self.changes, self.reads, self.held) = (Arc::default(), Arc::default(), service.share(&self.caller));
     }
 
     pub async fn run(
         &mut self,
         service: &Service,
         text: String,
-        parameters: Parameters,
+        parameters: Arc<Parameters>,
         render: Render,
     ) -> Result<(Summary, Buffer)> {
         let (statement, _planned) = service.prepare(&self.caller, text).await?;
         let writes = match &statement {
             Statement::Query(query) => query.writes(),
-            Statement::Schema(schema) => !matches!(schema, Schema::ShowIndexes),
+            Statement::Schema(schema) => schema.writes(),
         };
         if writes && self.terms.is_read_only {
             return Err(Code::READ_ONLY.says("this statement writes, but its transaction is read-only"));
         }
         service.allow(&self.caller, &self.opened.name, if writes { Verb::Write } else { Verb::Read }).await?;
-        let mut out = Buffer::new(service.share(&self.caller), self.terms.budget.bytes);
         match statement {
-            Statement::Query(query) => self.query(service, query, parameters, render, out).await,
-            Statement::Schema(schema) => {
-                let (summary, rows) = self.schema(schema).await?;
-                render(&rows, &mut out)?;
-                Ok((summary, out))
-            }
+            Statement::Query(query) => self.query(service, query, parameters, render).await,
+            Statement::Schema(schema) => self.schema(service, schema, parameters, render).await,
         }
     }
 
@@ -121,88 +134,121 @@ impl Work {
         &mut self,
         service: &Service,
         query: Query,
-        parameters: Parameters,
+        parameters: Arc<Parameters>,
         render: Render,
-        mut out: Buffer,
     ) -> Result<(Summary, Buffer)> {
-        let (mut budget, changes) = (self.terms.budget, self.changes.clone());
+        let (mut budget, changes, writes) = (self.terms.budget, self.changes.clone(), query.writes());
         if let Some(deadline) = self.terms.deadline {
             budget.time = budget.time.min(deadline.saturating_duration_since(Instant::now()));
         }
-        if query.writes() {
+        if writes {
             budget.cache_age = Duration::ZERO;
         }
-        let takes_partial = self.terms.takes_partial && !query.writes();
+        let takes_partial = self.terms.takes_partial && !writes;
+        let may_write_later = !self.is_auto_commit && !self.terms.is_read_only;
+        let reads = (writes || may_write_later).then(|| self.reads.clone());
+        let mut out = self.buffer(service);
         let run = async move |reader: &Reader| -> Result<(Summary, Buffer)> {
+            let recording = reads.as_ref().map(|reads| reads.over(reader));
+            let graph: &dyn Graph = match &recording {
+                Some(recording) => recording,
+                None => reader,
+            };
             let Answer { columns, rows, counters, partial, .. } =
-                query.run(&changes.over(reader), &parameters).await?;
+                query.run(&changes.over(graph), &parameters).await?;
             if let Some(limit) = partial.filter(|_| !takes_partial) {
                 return Err(Error::Spent(limit).into());
             }
             render(&rows, &mut out)?;
-            let effect = if query.writes() { Effect::Writes } else { Effect::Reads };
+            let effect = if writes { Effect::Writes } else { Effect::Reads };
             let (counters, statistics) = (named(&counters), reader.statistics());
             Ok((Summary { columns, effect, counters, partial, statistics }, out))
         };
-        let (summary, out) = service.read(&self.caller, &self.opened, budget, run).await?;
-        self.held.set(self.changes.bytes())?;
+        let ran = service.read(&self.caller, &self.opened, budget, run).await;
+        // A statement that saw half of a concurrent commit can find a node missing, or still connected.
+        if writes
+            && ran.as_ref().is_err_and(|failure| [Code::NO_ELEMENT, Code::VIOLATION].contains(&failure.code))
+        {
+            self.opened.graph.validate(&self.reads.take()).await?;
+        }
+        let (summary, out) = ran?;
+        if may_write_later {
+            self.record_versions().await?;
+        }
+        self.held.set(self.changes.bytes() + self.reads.bytes())?;
         count_partial(summary.partial);
         Ok((summary, out))
     }
 
-    /// Takes effect at once, and stays after a rollback.
-    async fn schema(&self, schema: Schema) -> Result<(Summary, Vec<Vec<Value>>)> {
-        let graph = &self.opened.graph;
-        let (mut columns, mut rows) = (Vec::new(), Vec::new());
-        let effect = if schema == Schema::ShowIndexes { Effect::Reads } else { Effect::Schema };
-        let counters = match schema {
-            Schema::ShowIndexes => {
-                columns = INDEX_COLUMNS.map(Name::from).to_vec();
-                rows = graph.indexes().await?.iter().map(index_row).collect::<Result<_>>()?;
-                None
-            }
-            _ if !self.changes.is_empty() => {
-                return Err(Code::SCHEMA_AND_DATA.says(
-                    "index changes take effect immediately, not at commit; make them in a transaction that \
-                     has not written",
-                ));
-            }
-            Schema::Repair => {
-                let Repaired { entries_added, entries_removed, edges } = graph.repair().await?;
-                columns = ["entriesAdded", "entriesRemoved", "edgesMended"].map(Name::from).to_vec();
-                rows.push(
-                    [entries_added, entries_removed, edges].map(|count| Value::Int(count as i64)).to_vec(),
-                );
-                None
-            }
-            Schema::CreateIndex { name, label, property, if_not_exists } => {
-                let is_new = graph.create_index(name, label, property).await?;
-                if !is_new && !if_not_exists {
-                    return Err(Code::INDEX_EXISTS
-                        .says("such an index already exists; write CREATE INDEX IF NOT EXISTS"));
-                }
-                Some(("indexes-added", u64::from(is_new)))
-            }
-            Schema::DropIndex { name, if_exists } => {
-                let was_there = graph.drop_index(&name).await?;
-                if !was_there && !if_exists {
-                    return Err(Code::NO_INDEX
-                        .says(format!("there is no index {name:?}; SHOW INDEXES lists the indexes")));
-                }
-                Some(("indexes-removed", u64::from(was_there)))
-            }
-        };
-        let counters = counters.into_iter().filter(|(_, count)| *count > 0).collect();
-        Ok((Summary { columns, effect, counters, partial: None, statistics: Statistics::default() }, rows))
+    /// Makes the commit fail if an element that the statement changed is changed again before then. An auto-commit
+    /// statement needs no such check: repeating it after that conflict would write the same.
+    async fn record_versions(&self) -> Result<()> {
+        let elements = self.changes.take_newly_changed();
+        let versions = self.opened.graph.versions(&elements).await?;
+        self.reads.add_versions(elements.into_iter().zip(versions));
+        Ok(())
     }
 
-    pub async fn commit(self, service: &Service) -> Result<()> {
-        if self.changes.is_empty() {
+    async fn schema(
+        &mut self,
+        service: &Service,
+        statement: Schema,
+        parameters: Arc<Parameters>,
+        render: Render,
+    ) -> Result<(Summary, Buffer)> {
+        if statement.writes() && !self.changes.is_empty() {
+            return Err(Code::SCHEMA_AND_DATA.says(
+                "changes to indexes and constraints take effect immediately, not at commit; make them in a \
+                 transaction that has not written",
+            ));
+        }
+        let (graph, effect) =
+            (&self.opened.graph, if statement.writes() { Effect::Schema } else { Effect::Reads });
+        let Report { columns, rows, counter } = match statement {
+            Schema::Show { listing, query } => {
+                let mut parameters = Arc::unwrap_or_clone(parameters);
+                parameters.insert(Listing::PARAMETER.into(), schema::listing(graph, listing).await?);
+                let (Statement::Query(query), _planned) = service.prepare(&self.caller, query).await? else {
+                    return Err(Code::INTERNAL.says("SHOW was not translated into a query"));
+                };
+                return self.query(service, query, Arc::new(parameters), render).await;
+            }
+            Schema::CreateIndex { name, label, property, if_not_exists } => {
+                schema::create_index(graph, Definition { name, label, property, if_not_exists }).await?
+            }
+            Schema::CreateConstraint { name, label, property, if_not_exists } => {
+                service.admit_constraint().await?;
+                schema::create_constraint(graph, Definition { name, label, property, if_not_exists }).await?
+            }
+            Schema::DropIndex { name, if_exists } => schema::drop_index(graph, &name, if_exists).await?,
+            Schema::DropConstraint { name, if_exists } => {
+                schema::drop_constraint(graph, &name, if_exists).await?
+            }
+            Schema::AwaitIndexes { seconds } => {
+                schema::await_indexes(graph, Duration::from_secs(seconds)).await?
+            }
+            Schema::Repair => schema::repair(graph).await?,
+        };
+        let mut out = self.buffer(service);
+        render(&rows, &mut out)?;
+        let counters = counter.into_iter().map(|name| (name, 1)).collect();
+        Ok((Summary { columns, effect, counters, partial: None, statistics: Statistics::default() }, out))
+    }
+
+    fn buffer(&self, service: &Service) -> Buffer {
+        Buffer::new(service.share(&self.caller), self.terms.budget.bytes)
+    }
+
+    /// Leaves the transaction empty, whatever the outcome.
+    pub async fn commit(&mut self, service: &Service, retries: Option<&mut Retries>) -> Result<()> {
+        let (changes, reads) = (std::mem::take(&mut self.changes), self.reads.take());
+        let held = std::mem::replace(&mut self.held, service.share(&self.caller));
+        if changes.is_empty() {
             return Ok(());
         }
         let changes =
-            Arc::try_unwrap(self.changes).map_or_else(|shared| shared.changes(), Transaction::into_changes);
-        service.commit(&self.caller, &self.opened, changes, self.held).await
+            Arc::try_unwrap(changes).map_or_else(|shared| shared.changes(), Transaction::into_changes);
+        service.commit(&self.caller, &self.opened, changes, reads, held, retries).await
     }
 }
 
@@ -223,18 +269,4 @@ fn named(counters: &Counters) -> Vec<(&'static str, u64)> {
         ("labels-removed", counters.labels_removed),
     ];
     all.into_iter().filter(|(_, count)| *count > 0).collect()
-}
-
-/// As Neo4j names them.
-const INDEX_COLUMNS: [&str; 6] = ["id", "name", "state", "entityType", "labelsOrTypes", "properties"];
-
-fn index_row(index: &Index) -> Result<Vec<Value>> {
-    let state = match index.state {
-        IndexState::Building => "POPULATING",
-        IndexState::Ready => "ONLINE",
-        IndexState::Dropping => "DROPPING",
-    };
-    let list = |name: &Name| Value::list(vec![Value::Text(name.clone())]);
-    let (id, name) = (Value::Int(index.id.into()), Value::Text(index.name.clone()));
-    Ok(vec![id, name, state.into(), "NODE".into(), list(&index.label)?, list(&index.property)?])
 }

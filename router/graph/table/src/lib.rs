@@ -4,17 +4,20 @@
 //! [`Reader`] for each query (`read/`). [`layout`] says which records a graph is made of.
 //!
 //! **What it never does.** Keeps anything outside the table that matters after a crash; starts a task; relies on a
-//! clock, or on a process coming back, to be right; isolates a reader from a commit.
+//! clock, or on a process coming back, to be right; isolates a transaction that only reads.
 //!
 //! **Invariants** (why they hold: `write/mod.rs`).
 //! - A commit is applied wholly or not at all, and wholly before it is acknowledged.
 //! - Each record takes the commits that touch it once each, in one order, which is the same for all records.
+//! - A commit succeeds only if its reads still give the same answers at its place in that order.
+//! - No two vertices have the same value in a unique index that is ready.
 //! - An index may name a vertex that does not fit, but a ready one lacks none that does.
 //! - A half of an edge lies in one place, and never moves.
 
 pub mod layout;
 
 mod error;
+mod level;
 mod read;
 mod write;
 
@@ -26,6 +29,7 @@ use undb_graph_model::Result;
 use undb_sdk::{Consistency, Table};
 
 pub use layout::{Index, IndexState};
+pub use level::{require_temporal_level, stores_temporal};
 pub use read::{Budget, Reader, Shared, SharedOptions, Statistics};
 pub use write::{CHANGES_LEN_MAX, Transport, check_edge, check_vertex};
 
@@ -67,6 +71,7 @@ pub struct GraphTable {
     settings: Settings,
     known: Arc<write::Known>,
     transport: Option<Arc<dyn Transport>>,
+    seniority: Duration,
 }
 
 impl GraphTable {
@@ -74,8 +79,14 @@ impl GraphTable {
     pub fn open(table: Table, settings: Settings) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
             let table = table.reading(Consistency::Linearizable);
-            let graph =
-                Self { table, shared: Shared::default(), settings, known: Arc::default(), transport: None };
+            let graph = Self {
+                table,
+                shared: Shared::default(),
+                settings,
+                known: Arc::default(),
+                transport: None,
+                seniority: Duration::ZERO,
+            };
             graph.check_table().await?;
             Ok(graph)
         })
@@ -89,6 +100,12 @@ impl GraphTable {
     /// The same graph, whose writes go this way: where tests stop a process.
     pub fn through(self, transport: Arc<dyn Transport>) -> Self {
         Self { transport: Some(transport), ..self }
+    }
+
+    /// The same graph, whose commits count as this much older when they compete. A transaction that is repeated after a
+    /// conflict passes the time since its first attempt, so that it does not keep losing.
+    pub fn with_seniority(self, seniority: Duration) -> Self {
+        Self { seniority, ..self }
     }
 
     pub fn table(&self) -> &Table {

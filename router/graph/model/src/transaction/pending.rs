@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::meaning::{hash, update};
 use crate::{Changes, EdgeChange, EdgeId, Error, Filter, Lookup, Name, Result, Value};
-use crate::{VertexChange, VertexId};
+use crate::{ElementId, VertexChange, VertexId};
 
 /// About what an entry takes in the maps, beside its texts.
 const ELEMENT_BYTES: usize = 256;
@@ -15,6 +15,7 @@ const ENTRY_BYTES: usize = 96;
 pub struct Pending {
     pub changes: Changes,
     pub bytes: usize,
+    pub newly_changed: Vec<ElementId>,
     bytes_max: usize,
     edges_at: BTreeMap<VertexId, BTreeSet<EdgeId>>,
     puts: Index,
@@ -42,6 +43,9 @@ impl Pending {
         let after = merged_vertex(before, change);
         let weigh = |change: Option<&VertexChange>| change.map_or(0, |change| vertex_bytes(&id, change));
         self.bytes = self.bytes_with(weigh(before), weigh(after.as_ref()))?;
+        if before.is_none() && !matches!(after, Some(VertexChange::Put { is_new: true, .. })) {
+            self.newly_changed.push(ElementId::Vertex(id.clone()));
+        }
         if let Some(before) = self.changes.vertices.remove(&id) {
             let index = self.index_of(&before);
             keys(&before).iter().for_each(|key| unlist(index, key, &id));
@@ -61,6 +65,9 @@ impl Pending {
         let after = merged_edge(before, change);
         let weigh = |change: Option<&EdgeChange>| change.map_or(0, |change| edge_bytes(&id, change));
         self.bytes = self.bytes_with(weigh(before), weigh(after.as_ref()))?;
+        if before.is_none() && !matches!(after, Some(EdgeChange::Put { is_new: true, .. })) {
+            self.newly_changed.push(ElementId::Edge(id.clone()));
+        }
         for end in [&id.from, &id.to] {
             match after {
                 Some(_) => _ = self.edges_at.entry(end.clone()).or_default().insert(id.clone()),
@@ -157,6 +164,7 @@ fn value_hash(value: &Value) -> u64 {
         Value::Float(number) => number.to_bits(),
         Value::Text(text) => hash(text),
         Value::Bytes(bytes) => hash(bytes),
+        Value::Temporal(bytes) => hash(bytes),
         Value::List(items) => items.iter().fold(0, |sum, item| hash(&(sum, value_hash(item)))),
     }
 }
@@ -245,6 +253,7 @@ fn value_bytes(value: &Value) -> usize {
     match value {
         Value::Text(text) => text.len(),
         Value::Bytes(bytes) => bytes.len(),
+        Value::Temporal(bytes) => bytes.len(),
         Value::List(items) => items.iter().map(|item| size_of::<Value>() + value_bytes(item)).sum(),
         Value::Null | Value::Bool(_) | Value::Int(_) | Value::Float(_) => 0,
     }

@@ -8,6 +8,7 @@
 
 mod inbox;
 mod session;
+mod temporal;
 mod terms;
 mod values;
 

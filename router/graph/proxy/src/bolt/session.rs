@@ -10,6 +10,7 @@ use super::inbox::{Inbox, Message, STRANGER_VALUES_MAX, VALUES_MAX};
 use super::terms::{self, text};
 use super::{Place, dict, values};
 use crate::error::{Code, Failure, Result};
+use crate::retry::Retries;
 use crate::room::{Held, Seat};
 use crate::service::{Caller, Service, count, end_span};
 use crate::work::{Summary, Terms, Work};
@@ -22,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
+use undb_cypher::Parameters;
 use undb_runtime::listen::{Peer, Standing};
 use undb_runtime::trace::{Span, TraceContext};
 use undb_sdk::groups::{Limit, Pass};
@@ -238,18 +240,18 @@ impl Session {
             ClientMessage::Discard { extra } => self.pull(&extra)?.1,
             ClientMessage::Begin { extra } if is_idle => {
                 let _pass = self.enter(caller).await?;
-                self.work = Some(self.begin(&extra, caller).await?);
+                self.work = Some(self.begin(&extra, caller, false).await?);
                 self.trace_parent = trace_parent(&extra);
                 BoltDict::new()
             }
             ClientMessage::Commit => {
-                let work = self
+                let mut work = self
                     .work
                     .take()
                     .ok_or_else(|| Code::REQUEST.says("there is no transaction to commit"))?;
                 self.clear(State::Ready);
                 let span = Span::request("bolt", "commit", self.trace_parent);
-                let committed = span.scope(work.commit(&self.service)).await;
+                let committed = span.scope(work.commit(&self.service, None)).await;
                 end_span(&span, &committed);
                 count("bolt", began, &committed);
                 committed.map(|()| BoltDict::new())?
@@ -285,10 +287,10 @@ impl Session {
         Ok(Some(self.service.door.enter(&user.tenant, None, Limit::Commands).await?))
     }
 
-    async fn begin(&self, extra: &BoltDict, caller: &Caller) -> Result<Work> {
+    async fn begin(&self, extra: &BoltDict, caller: &Caller, is_auto_commit: bool) -> Result<Work> {
         let terms = terms::of_transaction(extra, Terms::new(self.service.config.budget), Instant::now())?;
         let opened = self.service.open(caller, text(extra, "db")).await?;
-        Ok(Work::new(&self.service, caller, opened, terms))
+        Ok(Work::new(&self.service, caller, opened, terms, is_auto_commit))
     }
 
     async fn run(
@@ -303,31 +305,23 @@ impl Session {
             return Err(Code::REQUEST.says(format!("{RESULTS_MAX} results are open; fetch or discard some")));
         }
         let (began, service, _pass) = (Instant::now(), self.service.clone(), self.enter(caller).await?);
-        let (mut work, is_alone) = match self.work.take() {
-            Some(work) => (work, false),
-            None => (self.begin(extra, caller).await?, true),
+        let mut work = match self.work.take() {
+            Some(work) => work,
+            None => self.begin(extra, caller, true).await?,
         };
-        let parameters = values::parameters(parameters)?;
-        let ending = async {
-            service.tasks.shutdown().begun().await;
-            sleep(DRAIN).await;
+        let (parameters, mut retries) =
+            (Arc::new(values::parameters(parameters)?), Retries::new(&work.terms));
+        let ran = loop {
+            match attempt(&service, caller, &mut work, &query, &parameters, &mut retries, inbox).await {
+                Err(failure) if work.is_auto_commit => {
+                    retries.after(&service.conflict_queues, failure).await?
+                }
+                ran => break ran?,
+            }
+            work.restart(&service);
         };
-        let (summary, out) = tokio::select! {
-            ran = work.run(&service, query, parameters, values::render) => ran?,
-            // The RESET is next but for what is ignored, and so nothing can commit.
-            () = inbox.interrupted() => return Ok(Reply::Ignored),
-            () = ending => return Err(Code::UNAVAILABLE.says("this proxy is shutting down; nothing was \
-                                                              written, try again")),
-        };
-        // The names are there twice while the answer to RUN is sent.
-        let names = summary.columns.iter().map(|name| 2 * name.len() + size_of::<BoltValue>());
-        let mut _held = service.share(caller);
-        _held.set(SUMMARY_BYTES + names.sum::<usize>())?;
-        let end = terms::of_summary(&summary, &work.opened.name);
-        let unpulled = Unpulled { records: out.finish(), summary: end, _held };
-        if is_alone {
-            work.commit(&service).await?;
-        } else {
+        let Some((summary, unpulled)) = ran else { return Ok(Reply::Ignored) };
+        if !work.is_auto_commit {
             self.work = Some(work);
         }
         self.last_qid += 1;
@@ -357,6 +351,39 @@ impl Session {
         self.results.insert(qid, result);
         Ok((taken, dict([("has_more", true.into())])))
     }
+}
+
+/// Runs a statement once, and commits it if it is a transaction of its own. Returns `None` if a RESET interrupted it.
+async fn attempt(
+    service: &Service,
+    caller: &Caller,
+    work: &mut Work,
+    query: &str,
+    parameters: &Arc<Parameters>,
+    retries: &mut Retries,
+    inbox: &mut Inbox,
+) -> Result<Option<(Summary, Unpulled)>> {
+    let ending = async {
+        service.tasks.shutdown().begun().await;
+        sleep(DRAIN).await;
+    };
+    let (summary, out) = tokio::select! {
+        ran = work.run(service, query.to_owned(), parameters.clone(), values::render) => ran?,
+        // The RESET is next but for what is ignored, and so nothing can commit.
+        () = inbox.interrupted() => return Ok(None),
+        () = ending => return Err(Code::UNAVAILABLE.says("this proxy is shutting down; nothing was \
+                                                          written, try again")),
+    };
+    // The names are there twice while the answer to RUN is sent.
+    let names = summary.columns.iter().map(|name| 2 * name.len() + size_of::<BoltValue>());
+    let mut _held = service.share(caller);
+    _held.set(SUMMARY_BYTES + names.sum::<usize>())?;
+    let end = terms::of_summary(&summary, &work.opened.name);
+    let unpulled = Unpulled { records: out.finish(), summary: end, _held };
+    if work.is_auto_commit {
+        work.commit(service, Some(retries)).await?;
+    }
+    Ok(Some((summary, unpulled)))
 }
 
 /// Reads `traceparent` from the transaction metadata of BEGIN, or of a RUN outside a transaction.

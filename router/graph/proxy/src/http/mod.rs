@@ -6,6 +6,7 @@ mod shown;
 mod write;
 
 use crate::error::{Code, Failure, Result};
+use crate::retry::Retries;
 use crate::room::{Buffer, Seat};
 use crate::service::{Caller, Opened, Service, count, end_span};
 use crate::work::{Terms, Work};
@@ -22,6 +23,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
+use undb_cypher::Parameters;
 use undb_runtime::listen::http::{OTHER_HOST, is_for_this_machine};
 use undb_runtime::listen::{Peer, Standing};
 use undb_runtime::trace::{Span, TraceContext};
@@ -107,7 +109,7 @@ async fn serve(service: &Service, request: Request) -> Result<Bytes> {
     let span = Span::request("graph", operation, traceparent.and_then(TraceContext::parse));
     let answered = match what {
         "cypher" => span.scope(cypher(service, &caller, opened, asked, terms)).await,
-        "write" => span.scope(write::write(service, &caller, &opened, asked, terms.budget)).await,
+        "write" => span.scope(write::write(service, &caller, &opened, asked, terms)).await,
         _ => {
             let question =
                 reads::Question::parse(what, asked).inspect_err(|failure| span.fail(failure.code.name))?;
@@ -152,12 +154,28 @@ async fn cypher(
     mut asked: Asked,
     mut terms: Terms,
 ) -> Result<Bytes> {
-    let query = asked.need("query")?;
+    let query: String = asked.need("query")?;
     let parameters = asked::parameters(asked.take("parameters")?.unwrap_or_default())?;
     terms.is_read_only = asked.take("read_only")?.unwrap_or_default();
     terms.takes_partial = true;
     asked.finish()?;
-    let mut work = Work::new(service, caller, opened, terms);
+    let (parameters, mut retries) = (Arc::new(parameters), Retries::new(&terms));
+    loop {
+        let work = Work::new(service, caller, opened.clone(), terms, true);
+        match run_and_commit(service, work, query.clone(), parameters.clone(), &mut retries).await {
+            Err(failure) => retries.after(&service.conflict_queues, failure).await?,
+            answered => return answered,
+        }
+    }
+}
+
+async fn run_and_commit(
+    service: &Service,
+    mut work: Work,
+    query: String,
+    parameters: Arc<Parameters>,
+    retries: &mut Retries,
+) -> Result<Bytes> {
     let (summary, mut out) = work.run(service, query, parameters, shown::begin_with_rows).await?;
     let counters: BTreeMap<String, u64> =
         summary.counters.iter().map(|(name, count)| (name.replace('-', "_"), *count)).collect();
@@ -165,6 +183,6 @@ async fn cypher(
     shown::field("counters", &counters, &mut out)?;
     let answer = shown::end(summary.partial, summary.statistics, out)?;
     // Last: nothing may fail behind it.
-    work.commit(service).await?;
+    work.commit(service, Some(retries)).await?;
     Ok(answer)
 }

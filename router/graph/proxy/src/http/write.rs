@@ -2,13 +2,17 @@
 
 use super::asked::{Asked, Object, id, wrong};
 use crate::error::Result;
+use crate::retry::Retries;
 use crate::service::{Caller, Opened, Service};
+use crate::work::Terms;
 use bytes::Bytes;
 use serde_json::{Value as Json, json};
 use std::time::Duration;
 use undb_access::Verb;
 use undb_graph::{Budget, Reader};
-use undb_graph_model::{Changes, Direction, EdgeChange, EdgeId, Graph, Step, VertexChange, VertexId};
+use undb_graph_model::{
+    Changes, Direction, EdgeChange, EdgeId, Graph, ReadSet, Recorder, Step, VertexChange, VertexId,
+};
 
 /// The numbers from here on are those that CREATE gives.
 const FRESH_IDS: i64 = 1 << 52;
@@ -20,22 +24,45 @@ pub async fn write(
     caller: &Caller,
     opened: &Opened,
     asked: Asked,
-    budget: Budget,
+    terms: Terms,
 ) -> Result<Bytes> {
     service.allow(caller, &opened.name, Verb::Write).await?;
-    let (mut changes, mut held) = (parse(asked)?, service.share(caller));
+    let (changes, mut retries) = (parse(asked)?, Retries::new(&terms));
+    loop {
+        match attempt(service, caller, opened, changes.clone(), terms.budget, &mut retries).await {
+            Err(failure) => retries.after(&service.conflict_queues, failure).await?,
+            answered => return answered,
+        }
+    }
+}
+
+/// Fails with a conflict if a vertex that it deletes gets another edge in the meantime.
+async fn attempt(
+    service: &Service,
+    caller: &Caller,
+    opened: &Opened,
+    mut changes: Changes,
+    budget: Budget,
+    retries: &mut Retries,
+) -> Result<Bytes> {
+    let (mut reads, mut held) = (ReadSet::default(), service.share(caller));
     let deleted = changes.vertices.iter().filter(|(_, change)| **change == VertexChange::Delete);
     let deleted: Vec<VertexId> = deleted.map(|(id, _)| id.clone()).collect();
     if !deleted.is_empty() {
         let step = Step { direction: Direction::Both, ..Step::default() };
-        let find = async move |reader: &Reader| -> Result<_> { Ok(reader.edges(&deleted, &step).await?) };
-        let edges =
+        let find = async move |reader: &Reader| -> Result<_> {
+            let recorder = Recorder::default();
+            let edges = recorder.over(reader).edges(&deleted, &step).await?;
+            Ok((edges, recorder.take()))
+        };
+        let (edges, recorded) =
             service.read(caller, opened, Budget { cache_age: Duration::ZERO, ..budget }, find).await?;
+        reads = recorded;
         changes.edges.extend(edges.into_iter().flatten().map(|edge| (edge.id, EdgeChange::Delete)));
     }
     held.set(changes.edges.len() * EDGE_BYTES)?;
     let answer = json!({"vertices": changes.vertices.len(), "edges": changes.edges.len()});
-    service.commit(caller, opened, changes, held).await?;
+    service.commit(caller, opened, changes, reads, held, Some(retries)).await?;
     Ok(format!("{answer}\n").into())
 }
 

@@ -10,6 +10,9 @@ use crate::error::damaged;
 const HASH: &[u8] = b"g";
 const MAGIC: &[u8] = b"undb-graph";
 const FORMAT: u8 = 1;
+/// Format 1 followed by the IDs of the unique indexes. It is written only while there is one, which keeps out the builds
+/// that would not enforce it.
+const FORMAT_UNIQUE: u8 = 2;
 
 /// Its record is what makes a table a graph.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -31,6 +34,9 @@ pub struct Index {
     pub label: Name,
     pub property: Name,
     pub state: IndexState,
+    /// The index enforces a uniqueness constraint of the same name.
+    #[serde(skip)]
+    pub is_unique: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,14 +50,27 @@ pub enum IndexState {
 
 impl Catalog {
     pub fn encode(&self) -> Bytes {
-        postcard::to_extend(self, [MAGIC, &[FORMAT][..]].concat()).expect("a vector takes any length").into()
+        let unique: Vec<u32> = self.indexes.iter().filter(|it| it.is_unique).map(|it| it.id).collect();
+        let value = if unique.is_empty() {
+            postcard::to_extend(self, [MAGIC, &[FORMAT][..]].concat())
+        } else {
+            postcard::to_extend(&(self, unique), [MAGIC, &[FORMAT_UNIQUE][..]].concat())
+        };
+        value.expect("a vector takes any length").into()
     }
 
     pub fn decode(value: &[u8]) -> Result<Self> {
         match value.strip_prefix(MAGIC) {
             Some([FORMAT, body @ ..]) => postcard::from_bytes(body).map_err(|_| damaged("a catalog")),
+            Some([FORMAT_UNIQUE, body @ ..]) => {
+                let (mut catalog, unique): (Self, Vec<u32>) =
+                    postcard::from_bytes(body).map_err(|_| damaged("a catalog"))?;
+                catalog.indexes.iter_mut().for_each(|index| index.is_unique = unique.contains(&index.id));
+                Ok(catalog)
+            }
             Some([format, ..]) => Err(Error::Invalid(format!(
-                "the graph has format {format}, but this build supports format {FORMAT}; use a newer build"
+                "the graph has format {format}, but this build supports formats up to {FORMAT_UNIQUE}; use a \
+                 newer build"
             ))),
             _ => Err(Error::Invalid("the table holds data that is not a graph; name an empty table".into())),
         }

@@ -34,6 +34,17 @@ pub(crate) fn index_spans(index: &Index) -> Vec<Span> {
     (0..=u8::MAX).map(|slot| Span::Within(value_hash(index, slot), Bytes::new())).collect()
 }
 
+/// The spans of the entries whose value's digest begins with `prefix`.
+pub(crate) fn digest_spans(index: &Index, prefix: &[u8]) -> Vec<Span> {
+    let sort = Bytes::from([&[ENTRY][..], prefix].concat());
+    (0..=u8::MAX).map(|slot| Span::Within(value_hash(index, slot), sort.clone())).collect()
+}
+
+/// The index and the digest of a [`value_entry`], which all entries of one value share.
+pub(crate) fn value_group(entry: &Key) -> Bytes {
+    entry.hash.iter().skip(2).chain(entry.sort.iter().skip(1).take(size_of::<u64>())).copied().collect()
+}
+
 pub(crate) fn label_entry(label: Option<&str>, id: &VertexId) -> Key {
     Key::new(label_hash(label, xxh3_64(&home(id)) % LABEL_BUCKETS), with_id(vec![ENTRY], id))
 }
@@ -103,6 +114,7 @@ fn digest(value: &Value) -> u64 {
             Value::Float(float) => add(3, float.to_bits(), &[]),
             Value::Text(text) => add(4, text.len() as u64, text.as_bytes()),
             Value::Bytes(bytes) => add(5, bytes.len() as u64, &bytes[..]),
+            Value::Temporal(bytes) => add(7, bytes.len() as u64, bytes),
             Value::List(items) => {
                 add(6, items.len() as u64, &[]);
                 left.extend(items);

@@ -61,6 +61,11 @@ pub(crate) fn intent_spans() -> Vec<Span> {
     (0..SLOTS).map(|slot| Span::Within(vec![HASH, slot].into(), Bytes::new())).collect()
 }
 
+/// The claims on the records of `hash` whose sort keys begin with `prefix`.
+pub(crate) fn claims_span(hash: Bytes, prefix: &[u8]) -> Span {
+    Span::Within(hash, [&[CLAIM][..], prefix].concat().into())
+}
+
 impl IntentId {
     pub fn key(self) -> Key {
         Key::new(vec![HASH, self.random as u8 % SLOTS], self.encode())
@@ -92,6 +97,11 @@ impl Intent {
 impl Unit {
     pub fn new(key: Key, effect: Effect) -> Self {
         Self { hash: key.hash, sort: key.sort, effect }
+    }
+
+    /// The record that a key from a [`claims_span`] claims.
+    pub fn of_claim(claim: Key) -> Self {
+        Self { hash: claim.hash, sort: claim.sort.slice(1..), effect: Effect::Nothing }
     }
 
     pub fn key(&self) -> Key {

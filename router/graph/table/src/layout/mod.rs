@@ -11,10 +11,11 @@
 //!                     CLAIM sort-key                 id of an intent   while a commit changes that record
 //! l BUCKET label      ENTRY ID                       -                 entries.rs
 //! x SLOT index        ENTRY digest ID                -
-//! t SLOT              id of an intent                what it writes    intent.rs
+//! t SLOT              id of an intent                what it writes    intent.rs, announcement.rs
 //! g                   0, 1 number, 2, 3 index        catalog, spread vertices, last id, backfills: catalog.rs
 //! ```
 
+pub(crate) mod announcement;
 pub(crate) mod catalog;
 mod entries;
 pub(crate) mod intent;
@@ -32,8 +33,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::error::damaged;
 
 pub use catalog::{Index, IndexState};
+pub(crate) use entries::{digest_spans, index_spans, is_ready_entry, label_entry, value_entry, value_group};
 pub use entries::{entry_vertex, label_spans, value_spans};
-pub(crate) use entries::{index_spans, is_ready_entry, label_entry, value_entry};
 
 pub const LABELS: u8 = 1;
 pub const PROPERTIES: u8 = 2;

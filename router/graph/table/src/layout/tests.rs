@@ -1,4 +1,4 @@
-//! Format 1, byte by byte: these must never change.
+//! The stored formats, byte by byte: these must never change.
 
 use super::catalog::{Catalog, backfill_key, catalog_key, ids_key, spread_key};
 use super::intent::{Effect, Intent, IntentId, Stale, Unit};
@@ -13,7 +13,14 @@ fn both(key: &Key) -> String {
 }
 
 fn index() -> Index {
-    Index { id: 2, name: "n".into(), label: "L".into(), property: "p".into(), state: IndexState::Ready }
+    Index {
+        id: 2,
+        name: "n".into(),
+        label: "L".into(),
+        property: "p".into(),
+        state: IndexState::Ready,
+        is_unique: false,
+    }
 }
 
 const SEVEN: VertexId = VertexId::Int(7);
@@ -57,8 +64,37 @@ fn the_catalog_is_golden_and_a_newer_one_is_refused() {
     assert_eq!(Catalog::decode(&catalog.encode()), Ok(catalog));
     let keys = [catalog_key(), spread_key(5), ids_key(), backfill_key(&index())].map(|key| both(&key));
     assert_eq!(keys, ["67 00", "67 010000000000000005", "67 02", "67 0300000002"]);
-    let refusal = Catalog::decode(b"undb-graph\x02").expect_err("newer").to_string();
-    assert!(refusal.contains("has format 2") && refusal.contains("supports format 1"), "{refusal}");
+    let refusal = Catalog::decode(b"undb-graph\x03").expect_err("newer").to_string();
+    assert!(refusal.contains("has format 3") && refusal.contains("formats up to 2"), "{refusal}");
+}
+
+#[test]
+fn a_catalog_with_a_constraint_is_golden() {
+    let indexes = vec![Index { is_unique: true, ..index() }, Index { id: 3, ..index() }];
+    let catalog = Catalog { graph: 300, last_index: 3, indexes, spread_len: 5 };
+    let golden = b"undb-graph\x02\xac\x02\x03\x02\x02\x01n\x01L\x01p\x01\x03\x01n\x01L\x01p\x01\x05\x01\x02";
+    assert_eq!(&catalog.encode()[..], golden);
+    assert_eq!(Catalog::decode(golden), Ok(catalog));
+}
+
+#[test]
+fn an_announcement_is_golden_and_leaves_its_intent_readable() {
+    use undb_graph_model::VertexChange::{Delete, Put, Update};
+    let put =
+        |value| Put { labels: vec!["L".into()], properties: [("p".into(), value)].into(), is_new: false };
+    let update =
+        Update { labels: [("L".into(), false)].into(), properties: [("p".into(), Value::Null)].into() };
+    let changes = [(SEVEN, put(Value::Bool(true))), (VertexId::Int(8), update), (VertexId::Int(9), Delete)];
+    let intent = Intent::default();
+    let value = announcement::append(intent.encode(), &changes.clone().into()).expect("small");
+    let golden = "0000 01 03762107 00 01014c 0401017002 03762108 01 01014c00 00 010170 03762109 02";
+    assert_eq!(hex(&value), golden.replace(' ', ""));
+    assert_eq!(announcement::decode(&value), Ok(changes.into()));
+    assert_eq!(Intent::decode(&value), Ok(intent.clone()));
+
+    let large = [(SEVEN, put(Value::Text("x".repeat(70_000).into())))];
+    assert_eq!(announcement::append(intent.encode(), &large.into()), Ok(intent.encode()));
+    assert_eq!(announcement::decode(&intent.encode()), Ok([].into()));
 }
 
 #[test]

@@ -58,16 +58,21 @@ impl Reader {
             let Some(index) = &index else { return Ok::<_, Error>(true) };
             Ok(self.learn_indexes().await?.contains(index))
         };
-        let read = self.read_vertices(&ids, &lookup.properties, filter_of(lookup));
-        let (is_ready, vertices) = futures::future::try_join(check, read).await?;
-        let has_labels = |vertex: &Vertex| lookup.labels.iter().all(|label| vertex.labels.contains(label));
-        let vertices = vertices.whole()?.into_iter().flatten().filter(has_labels).collect();
+        let (is_ready, vertices) = futures::future::try_join(check, self.matches(lookup, &ids)).await?;
+        let vertices = vertices.into_iter().flatten().collect();
         let next = if left.is_empty() {
             None
         } else {
             Some(Place { index: place.index, left: Some(left) }.encode())
         };
         Ok(is_ready.then_some(Found { vertices, next }))
+    }
+
+    /// In the order of `ids`; `None` for a vertex that the lookup does not find.
+    pub(crate) async fn matches(&self, lookup: &Lookup, ids: &[VertexId]) -> Result<Vec<Option<Vertex>>> {
+        let vertices = self.read_vertices(ids, &lookup.properties, filter_of(lookup)).await?.whole()?;
+        let has_labels = |vertex: &Vertex| lookup.labels.iter().all(|label| vertex.labels.contains(label));
+        Ok(vertices.into_iter().map(|vertex| vertex.filter(has_labels)).collect())
     }
 
     async fn read_entries(
@@ -118,6 +123,13 @@ impl Reader {
         self.graph.shared.indexes.lock().clone_from(&indexes);
         Ok(indexes)
     }
+}
+
+/// The spans whose entries name every vertex that the lookup finds, as long as the catalog has these indexes.
+pub(crate) fn entry_spans(lookup: &Lookup, indexes: &[Index]) -> Vec<Span> {
+    let by_value =
+        indexes.iter().find_map(|index| Some(layout::value_spans(index, value_for(lookup, index)?)));
+    by_value.unwrap_or_else(|| layout::label_spans(lookup.labels.first().map(|label| &**label)))
 }
 
 /// The value by which `index` serves `lookup`, if it does.

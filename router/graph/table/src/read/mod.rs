@@ -25,6 +25,7 @@ use undb_graph_model::{
 use crate::GraphTable;
 use meter::Meter;
 
+pub(crate) use find::entry_spans;
 pub use meter::{Budget, Statistics};
 pub use shared::{Shared, SharedOptions};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use undb_graph_model::{
-    Changes, Edge, EdgeChange, EdgeId, Error, Fields, Name, Result, Vertex, VertexChange, VertexId,
+    Changes, Edge, EdgeChange, EdgeId, Error, Fields, Name, ReadSet, Result, Vertex, VertexChange, VertexId,
 };
 
 use crate::layout;
@@ -44,6 +44,17 @@ pub(super) fn changes(changes: &Changes) -> Result<()> {
     let vertices = changes.vertices.iter().map(|(id, change)| vertex(id, change));
     let edges = changes.edges.iter().map(|(id, change)| edge(id, change));
     intent_bytes(vertices.chain(edges).sum::<Result<usize>>()?)
+}
+
+pub(super) fn reads(reads: &ReadSet) -> Result<()> {
+    if reads.is_too_large {
+        return Err(Error::Invalid(format!(
+            "the transaction read too much to be checked for conflicts: its read set exceeds {} MiB; nothing \
+             was written: split it into several transactions",
+            ReadSet::BYTES_MAX >> 20
+        )));
+    }
+    Ok(())
 }
 
 /// About the bytes that it writes.

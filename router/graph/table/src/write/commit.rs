@@ -4,15 +4,19 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use undb_graph_model::{Changes, EdgeChange, Error, Result, VertexChange};
+use parking_lot::Mutex;
+use undb_graph_model::{Changes, EdgeChange, Error, ReadSet, Result, VertexChange};
 use undb_sdk::{Batch, Expect, Expiry, Key, Mutation, PutOptions};
 
 use super::catalog::View;
 use super::check;
 use super::requests::{Piece, pick, put};
 use super::resolve::{self, Found};
+use super::unique::UniqueValue;
+use super::validate::Validator;
 use crate::GraphTable;
-use crate::error::{cause, from_sdk, unwritten};
+use crate::error::{cause, unwritten};
+use crate::layout::announcement;
 use crate::layout::intent::{COMMITTED, Intent, IntentId, OPEN, Stale, Unit};
 
 /// For so long an older commit lets a younger one go on: most are done by then, and an abort wastes their work.
@@ -20,8 +24,25 @@ const GRACE: Duration = Duration::from_millis(200);
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
+/// The growing, jittered pauses of a commit that waits for another.
+pub(super) struct Backoff(Duration);
+
+impl Default for Backoff {
+    fn default() -> Self {
+        Self(PAUSE_MIN)
+    }
+}
+
+impl Backoff {
+    pub async fn pause(&mut self) {
+        tokio::time::sleep(self.0.mul_f64(0.5 + rand::random::<f64>())).await;
+        self.0 = (self.0 * 2).min(PAUSE_MAX);
+    }
+}
+
 struct Attempt<'a> {
     changes: &'a Changes,
+    reads: &'a ReadSet,
     id: IntentId,
     /// By which the claims were chosen.
     view: &'a View,
@@ -29,6 +50,16 @@ struct Attempt<'a> {
     only_deletes: bool,
     /// When the first attempt began.
     first: Instant,
+    /// The index entries that the commit has written so far. Leaf lock.
+    entries: &'a Mutex<Vec<Key>>,
+}
+
+/// The result of step 3.
+struct Prepared {
+    intent: Intent,
+    value: Bytes,
+    /// How long validation took, which is mostly waiting for other commits.
+    validated_for: Duration,
 }
 
 impl Attempt<'_> {
@@ -45,24 +76,30 @@ fn only_deletes(changes: &Changes) -> bool {
 }
 
 impl GraphTable {
-    pub(super) async fn attempts(&self, changes: &Changes) -> Result<()> {
-        if self.update_in_place(changes).await? {
+    pub(super) async fn attempts(&self, changes: &Changes, reads: &ReadSet) -> Result<()> {
+        if self.update_in_place(changes, reads).await? {
             return Ok(());
         }
-        let (first, first_ms) = (Instant::now(), self.now_ms());
+        let (first, first_ms, entries) = (Instant::now(), self.new_intent_id().first_ms, Mutex::default());
         loop {
             let view = self.view_to_write().await.map_err(unwritten)?;
             let open = Intent { units: resolve::claims(changes, &view), stale: Vec::new() };
-            let value = check::intent(&open)?;
-            let id = IntentId { first_ms, began_ms: self.now_ms(), random: rand::random() };
-            let only_deletes = only_deletes(changes);
-            let attempt = Attempt { changes, id, view: &view, claims: &open.units, only_deletes, first };
+            let value = announcement::append(check::intent(&open)?, &changes.vertices)?;
+            let id = IntentId { first_ms, ..self.new_intent_id() };
+            let (only_deletes, claims) = (only_deletes(changes), &open.units);
+            let attempt =
+                Attempt { changes, reads, id, view: &view, claims, only_deletes, first, entries: &entries };
             match self.decide(&attempt, value).await {
                 Ok(Some(intent)) => return self.carry_out(id, &intent).await,
                 Err(error @ Error::Ambiguous(_)) => return Err(error),
                 undone => {
                     if let Err(error) = self.finish(id, &open).await {
                         tracing::warn!(%error, "the claims of a failed commit are left to the sweeper");
+                    }
+                    if matches!(undone, Err(Error::Conflict(_) | Error::Schema(..)))
+                        && let Err(error) = self.withdraw_entries(&attempt).await
+                    {
+                        tracing::warn!(%error, "the index entries of a failed commit are left to a repair");
                     }
                     undone?;
                 }
@@ -72,30 +109,25 @@ impl GraphTable {
         }
     }
 
-    /// True: it was an update of one vertex that changes no entry, and is done.
-    async fn update_in_place(&self, changes: &Changes) -> Result<bool> {
-        let Some((id, VertexChange::Update { .. })) = changes.vertices.first_key_value() else {
-            return Ok(false);
-        };
-        if changes.vertices.len() > 1 || !changes.edges.is_empty() {
-            return Ok(false);
+    pub(super) fn new_intent_id(&self) -> IntentId {
+        let now_ms = self.now_ms();
+        IntentId {
+            first_ms: now_ms.saturating_sub(self.seniority.as_millis() as u64),
+            began_ms: now_ms,
+            random: rand::random(),
         }
-        let keys = [crate::layout::labels_key(id), crate::layout::properties_key(id)];
-        let records = self.table.get_many(keys.clone()).await.map_err(from_sdk)?;
-        let [Some(labels), Some(properties)] = &records[..] else { return Ok(false) };
-        // IMPORTANT: the catalog is read after the vertex. A backfill that it does not show yet will touch the vertex.
-        let Some(view) = self.view_now().await? else { return Ok(false) };
-        let values = keys.into_iter().zip([labels.value.clone(), properties.value.clone()]).collect();
-        let resolved = resolve::resolve(changes, &view, &Found { values, ..Found::default() })?;
-        if !resolved.new_entries.is_empty() || !resolved.stale_entries.is_empty() {
-            return Ok(false);
+    }
+
+    /// Conflicts are common, so their entries must not pile up. The commit has released its claims.
+    async fn withdraw_entries(&self, attempt: &Attempt<'_>) -> Result<()> {
+        let keys = std::mem::take(&mut *attempt.entries.lock());
+        let entries = self.metas_of(keys).await?;
+        if !entries.is_empty()
+            && let Some(view) = self.view_now().await?
+        {
+            self.remove_unfit_entries(&entries, &view).await?;
         }
-        let unit = &resolved.units[0];
-        let unclaimed = Mutation::check(unit.claim_key(), Expect::Absent);
-        let piece = Piece::guarded(unclaimed, unit).when(unit.key(), Expect::Version(labels.version));
-        let is_done = self.write_pieces(vec![piece]).await.map(|unwritten| unwritten.is_empty());
-        self.shared.forget([id]);
-        is_done
+        Ok(())
     }
 
     /// Steps 1 to 4. `None`: not committed, try again. Only the error of step 4 can be ambiguous.
@@ -104,12 +136,13 @@ impl GraphTable {
         let version = self.write_intent(attempt, open, OPEN, Expect::Absent).await.map_err(unwritten)?;
         let Some(version) = version else { return Ok(None) };
         let waited = self.claim(attempt).await.map_err(unwritten)?;
-        let Some((intent, value)) = self.prepare(attempt).await.map_err(unwritten)? else { return Ok(None) };
+        let Some(prepared) = self.prepare(attempt).await.map_err(unwritten)? else { return Ok(None) };
+        let Prepared { intent, value, validated_for } = prepared;
         if self.write_intent(attempt, value, COMMITTED, Expect::Version(version)).await?.is_some() {
             return Ok(Some(intent));
         }
         // Others took this process for dead, and have gone on. Whether the changes still make sense is the caller's to say.
-        if began.elapsed().saturating_sub(waited) >= self.settings.replay_after {
+        if began.elapsed().saturating_sub(waited + validated_for) >= self.settings.replay_after {
             return Err(Error::Busy(
                 "the transaction took so long that other transactions aborted it; nothing was written: try \
                  again, or use a smaller transaction"
@@ -155,13 +188,13 @@ impl GraphTable {
 
     /// Returns when those who have claims on these are out of the way.
     async fn outwait(&self, attempt: &Attempt<'_>, units: &[Unit]) -> Result<()> {
-        let (mut first_seen, mut pause) = (HashMap::new(), PAUSE_MIN);
+        let (mut first_seen, mut backoff) = (HashMap::new(), Backoff::default());
         loop {
             self.check_time(attempt.first)?;
             let mut is_free = true;
             for (holder, held) in self.holders(units).await? {
                 let seen_for = first_seen.entry(holder).or_insert_with(Instant::now).elapsed();
-                let has_turn = attempt.id < holder && attempt.first.elapsed() >= GRACE;
+                let has_turn = attempt.id < holder && attempt.first.elapsed() + self.seniority >= GRACE;
                 if has_turn || seen_for >= self.settings.replay_after {
                     self.abort(holder).await?;
                     self.take_over(holder, held).await?;
@@ -174,13 +207,12 @@ impl GraphTable {
             if is_free {
                 return Ok(());
             }
-            tokio::time::sleep(pause.mul_f64(0.5 + rand::random::<f64>())).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            backoff.pause().await;
         }
     }
 
     /// Step 3. `None`: a vertex has been spread, and other claims are needed.
-    async fn prepare(&self, attempt: &Attempt<'_>) -> Result<Option<(Intent, Bytes)>> {
+    async fn prepare(&self, attempt: &Attempt<'_>) -> Result<Option<Prepared>> {
         let changes = attempt.changes;
         // IMPORTANT: the catalog is read under the claims; `index.rs` and `spread.rs` build on that.
         let labels = self.values_of(resolve::labels_wanted(changes));
@@ -207,8 +239,26 @@ impl GraphTable {
             intent.stale.push(Stale { hash: key.hash, sort: key.sort, version: record.version });
         }
         let value = check::intent(&intent)?;
+        attempt.entries.lock().clone_from(&resolved.new_entries);
         self.write_entries(resolved.new_entries).await?;
-        Ok(Some((intent, value)))
+        // IMPORTANT: validation comes after the entries, through which concurrent lookups find this commit.
+        let began = Instant::now();
+        self.validate_attempt(attempt, &view, &resolved.unique_values).await?;
+        Ok(Some(Prepared { intent, value, validated_for: began.elapsed() }))
+    }
+
+    /// The reads are checked last, and their conflict wins. A MERGE that lost a race must run again and match the
+    /// winner's vertex, instead of reporting that vertex as a duplicate.
+    async fn validate_attempt(
+        &self,
+        attempt: &Attempt<'_>,
+        view: &View,
+        values: &[UniqueValue],
+    ) -> Result<()> {
+        let validator = Validator::new(self, &view.catalog.indexes, attempt.id, attempt.first);
+        let violation = validator.find_violation(attempt.changes, values).await?;
+        validator.check(attempt.reads).await?;
+        violation.map_or(Ok(()), Err)
     }
 
     async fn read_claimed(&self, changes: &Changes, view: &View, labels: Vec<(Key, Bytes)>) -> Result<Found> {
@@ -243,7 +293,7 @@ impl GraphTable {
         Ok(())
     }
 
-    fn check_time(&self, first: Instant) -> Result<()> {
+    pub(super) fn check_time(&self, first: Instant) -> Result<()> {
         let within = self.settings.commit_within;
         if first.elapsed() > within {
             return Err(Error::Busy(format!(

@@ -5,10 +5,13 @@
 //! vertex before the catalog, and the vertex has its label already: the backfill touches each before it reads it, and
 //! such a write has either happened by then or fails. So each value is seen by the backfill, or written by somebody who
 //! knows the index.
+//!
+//! A unique index is checked for duplicates after its backfill. From then on every writer sees all entries, so no new
+//! duplicate can appear behind the check.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use undb_graph_model::{Error, Name, Result, VertexId};
+use undb_graph_model::{Error, Name, Result, SchemaFault, VertexId};
 use undb_sdk::{Batch, Key, Mutation, Record, ScanOptions, Span};
 
 use super::check;
@@ -38,37 +41,77 @@ impl GraphTable {
         property: Name,
     ) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
-            check::name("a label", &label)?;
-            check::name("the name of a property", &property)?;
             let name = name.unwrap_or_else(|| format!("{label}_{property}").into());
-            check::name("the name of an index", &name)?;
-            let index =
-                self.declare(Index { id: 0, name, label, property, state: IndexState::Building }).await?;
+            let index = self.declare(wanted(name, label, property, false)?).await?;
             if index.state == IndexState::Ready {
                 return Ok(false);
             }
-            self.settle_all().await?;
-            self.backfill(&index).await?;
-            if self.advance(&index, Some(IndexState::Ready)).await? { Ok(true) } else { Err(dropped(&index)) }
+            self.build(&index).await.map(|()| true)
+        })
+    }
+
+    /// Creates a unique index, and returns when it is ready. If it is interrupted, the same call resumes it.
+    pub fn create_constraint(
+        &self,
+        name: Option<Name>,
+        label: Name,
+        property: Name,
+    ) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let name = name.unwrap_or_else(|| format!("{label}_{property}_unique").into());
+            let index = self.declare(wanted(name, label, property, true)?).await?;
+            self.build(&index).await
         })
     }
 
     /// False: there is none of this name. If it ends early, the same call goes on from there.
     pub fn drop_index<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool>> {
         Box::pin(async move {
-            let Some(index) = self.indexes().await?.into_iter().find(|index| &*index.name == name) else {
-                return Ok(false);
-            };
-            self.advance(&index, Some(IndexState::Dropping)).await?;
-            self.settle_all().await?;
-            let mut removals = Vec::new();
-            for (_, span) in self.occupied(layout::index_spans(&index)).await? {
-                removals.push(self.remove_span(span));
+            match self.indexes().await?.into_iter().find(|index| &*index.name == name) {
+                Some(index) if index.is_unique => Err(Error::Schema(
+                    SchemaFault::OwnedByConstraint,
+                    format!("the index {name:?} belongs to a constraint; use DROP CONSTRAINT"),
+                )),
+                Some(index) => self.remove_index(&index).await.map(|()| true),
+                None => Ok(false),
             }
-            side_by_side(removals, SPANS_AT_ONCE).await?;
-            self.advance(&index, None).await?;
-            Ok(true)
         })
+    }
+
+    /// Drops the constraint with its index. Returns false if there is no constraint of this name.
+    pub fn drop_constraint<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            match self.indexes().await?.into_iter().find(|index| index.is_unique && &*index.name == name) {
+                Some(index) => self.remove_index(&index).await.map(|()| true),
+                None => Ok(false),
+            }
+        })
+    }
+
+    async fn build(&self, index: &Index) -> Result<()> {
+        self.settle_all().await?;
+        self.backfill(index).await?;
+        if index.is_unique {
+            // IMPORTANT: a commit in progress may have looked for duplicates before the backfill wrote their entries.
+            self.settle_all().await?;
+            let checked = self.check_no_duplicates(index).await;
+            if matches!(checked, Err(Error::Schema(..))) {
+                self.remove_index(index).await?;
+            }
+            checked?;
+        }
+        if self.advance(index, Some(IndexState::Ready)).await? { Ok(()) } else { Err(dropped(index)) }
+    }
+
+    async fn remove_index(&self, index: &Index) -> Result<()> {
+        self.advance(index, Some(IndexState::Dropping)).await?;
+        self.settle_all().await?;
+        let mut removals = Vec::new();
+        for (_, span) in self.occupied(layout::index_spans(index)).await? {
+            removals.push(self.remove_span(span));
+        }
+        side_by_side(removals, SPANS_AT_ONCE).await?;
+        self.advance(index, None).await.map(drop)
     }
 
     /// Some vertices that have the label; with `None`, any. For tools that need somewhere to begin.
@@ -190,12 +233,23 @@ impl GraphTable {
     }
 }
 
+fn wanted(name: Name, label: Name, property: Name, is_unique: bool) -> Result<Index> {
+    check::name("a label", &label)?;
+    check::name("the name of a property", &property)?;
+    check::name("the name of an index", &name)?;
+    Ok(Index { id: 0, name, label, property, state: IndexState::Building, is_unique })
+}
+
 /// `None`: there is none like it, and room for it.
 fn declared(catalog: &Catalog, wanted: &Index) -> Result<Option<Index>> {
     let is_like = |index: &&Index| index.label == wanted.label && index.property == wanted.property;
     let like = catalog.indexes.iter().find(is_like);
     match like.or_else(|| catalog.indexes.iter().find(|index| index.name == wanted.name)) {
         Some(index) if index.state == IndexState::Dropping => Err(dropped(index)),
+        Some(index) if wanted.is_unique => {
+            let is_interrupted = like.is_some() && index.is_unique && index.state == IndexState::Building;
+            if is_interrupted { Ok(Some(index.clone())) } else { Err(in_the_way(index, wanted)) }
+        }
         Some(index) if like.is_some() => Ok(Some(index.clone())),
         Some(Index { name, label, property, .. }) => Err(Error::Invalid(format!(
             "an index {name:?} already exists, on :{label}({property}); choose another name"
@@ -205,6 +259,21 @@ fn declared(catalog: &Catalog, wanted: &Index) -> Result<Option<Index>> {
         ))),
         None => Ok(None),
     }
+}
+
+/// Why the constraint `wanted` cannot be created next to `existing`, which has its name or its label and property.
+fn in_the_way(existing: &Index, wanted: &Index) -> Error {
+    let Index { name, label, property, is_unique, .. } = existing;
+    let is_like = *label == wanted.label && *property == wanted.property;
+    let (fault, advice) = match (is_unique, is_like) {
+        (true, true) if *name == wanted.name => (SchemaFault::EquivalentExists, "write IF NOT EXISTS"),
+        (true, true) => (SchemaFault::ConstraintExists, "write IF NOT EXISTS"),
+        (true, false) => (SchemaFault::ConstraintNameTaken, "choose another name"),
+        (false, true) => (SchemaFault::IndexExists, "drop it first, because a constraint has its own index"),
+        (false, false) => (SchemaFault::IndexNameTaken, "choose another name"),
+    };
+    let kind = if *is_unique { "a constraint" } else { "an index" };
+    Error::Schema(fault, format!("{kind} {name:?} already exists, on :{label}({property}); {advice}"))
 }
 
 fn dropped(index: &Index) -> Error {

@@ -3,7 +3,8 @@
 //! ```text
 //! 1 open     write the intent: which records it will claim
 //! 2 claim    beside each of them a claim with the intent's id, if there is none
-//! 3 resolve  read the catalog and what is updated; compute the records; write the index entries that they need
+//! 3 resolve  read the catalog and what is updated; compute the records; write the index entries that they need;
+//!            then check unique values (`unique.rs`) and validate the transaction's reads (`validate.rs`)
 //! 4 COMMIT   replace the intent by one with these records, if it still has the version of step 1
 //! 5 apply    each record in one batch with the removal of its claim, if that claim is still there
 //! 6 tidy     remove the index entries that are stale now, then the intent
@@ -30,20 +31,22 @@
 //! only by a request that arrives after its intent is gone, and whose sender has died or given it up; the next writer there
 //! removes them.
 //!
-//! An update of one vertex that changes no entry is a single batch, conditional on the version that it read and on
-//! there being no claim.
+//! An update of one vertex that changes no entry needs no intent (`in_place.rs`).
 
 mod catalog;
 mod check;
 mod commit;
+mod in_place;
 mod index;
 mod requests;
 mod resolve;
 mod settle;
 mod spread;
+mod unique;
+mod validate;
 
 use futures::future::BoxFuture;
-use undb_graph_model::{Changes, Edge, EdgeChange, Error, Result, Vertex, VertexChange};
+use undb_graph_model::{Changes, Edge, EdgeChange, Error, ReadSet, Result, Vertex, VertexChange};
 
 use crate::GraphTable;
 
@@ -59,9 +62,19 @@ impl GraphTable {
     /// After `Ok` all of the changes can be read; after [`Error::Ambiguous`] all or none will be; after any other error,
     /// none. If the future is dropped, writers of the same elements may wait for [`crate::Settings::replay_after`].
     pub fn commit<'a>(&'a self, changes: &'a Changes) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move { self.commit_if_unchanged(changes, &ReadSet::default()).await })
+    }
+
+    /// As [`GraphTable::commit`], but fails with [`Error::Conflict`] if one of the reads would now give another answer.
+    pub fn commit_if_unchanged<'a>(
+        &'a self,
+        changes: &'a Changes,
+        reads: &'a ReadSet,
+    ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             check::changes(changes)?;
-            self.commit_checked(changes).await
+            check::reads(reads)?;
+            self.commit_checked(changes, reads).await
         })
     }
 
@@ -81,22 +94,24 @@ impl GraphTable {
                 let change = EdgeChange::Put { properties: edge.properties.clone(), is_new: false };
                 puts.with_room(check::edge(&edge.id, &change)?).edges.insert(edge.id.clone(), change);
             }
+            let reads = ReadSet::default();
             for changes in &puts.full {
-                self.commit_checked(changes).await?;
+                self.commit_checked(changes, &reads).await?;
             }
-            self.commit_checked(&puts.last).await
+            self.commit_checked(&puts.last, &reads).await
         })
     }
 
-    async fn commit_checked(&self, changes: &Changes) -> Result<()> {
+    async fn commit_checked(&self, changes: &Changes, reads: &ReadSet) -> Result<()> {
         if changes.vertices.is_empty() && changes.edges.is_empty() {
             return Ok(());
         }
-        let outcome = self.attempts(changes).await;
+        let outcome = self.attempts(changes, reads).await;
         let result = match &outcome {
             Ok(()) => "ok",
             Err(Error::Ambiguous(_)) => "ambiguous",
             Err(Error::Busy(_)) => "busy",
+            Err(Error::Conflict(_)) => "conflict",
             Err(_) => "failed",
         };
         metrics::counter!("undb_graph_commits_total", "result" => result).increment(1);

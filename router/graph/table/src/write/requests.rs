@@ -242,6 +242,35 @@ impl GraphTable {
     }
 }
 
+/// Lists the keys of many spans in no particular order, with one request to each store for each page.
+pub(super) struct KeyPages {
+    left: Vec<QueryRange>,
+}
+
+impl KeyPages {
+    pub fn new(spans: Vec<Span>) -> Self {
+        Self { left: spans.into_iter().map(|span| QueryRange::new(0, Keys::Span(span))).collect() }
+    }
+
+    /// A page can be empty and still be followed by another.
+    pub async fn next(&mut self, table: &Table) -> Result<Option<Vec<Key>>> {
+        if self.left.is_empty() {
+            return Ok(None);
+        }
+        let ranges = self.left.split_off(self.left.len().saturating_sub(KEYS_AT_ONCE));
+        let rows_max = Some(KEYS_AT_ONCE as u64);
+        let query = Query { plans: vec![Plan::default()], ranges, rows_max, ..Query::default() };
+        let (answer, mut keys) = (table.query(&query).await.map_err(from_sdk)?, Vec::new());
+        for (range, found) in query.ranges.into_iter().zip(answer.ranges) {
+            keys.extend(found.rows.into_iter().map(|row| row.key));
+            if found.next.is_some() {
+                self.left.push(QueryRange { resume: found.next, ..range });
+            }
+        }
+        Ok(Some(keys))
+    }
+}
+
 /// Reads at most [`KEYS_AT_ONCE`] at a time.
 async fn in_turns<F: Future<Output = undb_sdk::Result<Vec<Option<Record>>>>>(
     keys: &[Key],

@@ -10,6 +10,7 @@ use undb_sdk::Key;
 
 use super::catalog::View;
 use super::check;
+use super::unique::UniqueValue;
 use crate::layout::intent::{Effect, Unit};
 use crate::layout::{self, Index, IndexState, Side};
 
@@ -29,6 +30,7 @@ pub(super) struct Resolved {
     pub units: Vec<Unit>,
     pub new_entries: Vec<Key>,
     pub stale_entries: Vec<Key>,
+    pub unique_values: Vec<UniqueValue>,
 }
 
 /// Of a spread vertex both places of a half are claimed: the home keeps out those who do not know yet that it is spread.
@@ -97,7 +99,17 @@ pub(super) fn resolve(changes: &Changes, view: &View, found: &Found) -> Result<R
     for (id, change) in &changes.vertices {
         let before = vertex_before(id, found)?;
         let had = entries(before.as_ref(), view);
+        let unique_before = unique_values(before.as_ref(), view);
         let after = vertex_after(id, change, before);
+        for pair in unique_values(after.as_ref(), view) {
+            let (is_new, (index, value)) = (!unique_before.contains(&pair), pair);
+            resolved.unique_values.push(UniqueValue {
+                index: index.clone(),
+                vertex: id.clone(),
+                value,
+                is_new,
+            });
+        }
         let has = entries(after.as_ref(), view);
         resolved.new_entries.extend(has.difference(&had).cloned());
         resolved.stale_entries.extend(had.difference(&has).cloned());
@@ -142,7 +154,7 @@ fn vertex_before(id: &VertexId, found: &Found) -> Result<Option<Vertex>> {
     Ok(Some(Vertex { id: id.clone(), labels: layout::decode_labels(labels)?, properties }))
 }
 
-fn vertex_after(id: &VertexId, change: &VertexChange, before: Option<Vertex>) -> Option<Vertex> {
+pub(super) fn vertex_after(id: &VertexId, change: &VertexChange, before: Option<Vertex>) -> Option<Vertex> {
     match change {
         VertexChange::Put { labels, properties, .. } => Some(Vertex {
             id: id.clone(),
@@ -193,6 +205,13 @@ fn update(fields: &mut Fields, changes: &BTreeMap<Name, Value>) {
 /// The indexes that writers keep.
 fn kept(view: &View) -> impl Iterator<Item = &Index> {
     view.catalog.indexes.iter().filter(|index| index.state != IndexState::Dropping)
+}
+
+fn unique_values<'a>(vertex: Option<&Vertex>, view: &'a View) -> Vec<(&'a Index, Value)> {
+    let Some(Vertex { labels, properties, .. }) = vertex else { return Vec::new() };
+    let indexes = kept(view).filter(|index| index.is_unique && labels.contains(&index.label));
+    let values = indexes.filter_map(|index| Some((index, properties.get(&index.property)?.clone())));
+    values.filter(|(_, value)| *value != Value::Null).collect()
 }
 
 pub(super) fn entries(vertex: Option<&Vertex>, view: &View) -> BTreeSet<Key> {

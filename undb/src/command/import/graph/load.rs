@@ -199,9 +199,9 @@ impl Attempts {
     /// Waits for the next attempt, or says why there is none.
     pub async fn failed(&mut self, error: Error) -> Outcome<()> {
         match error {
-            Error::Busy(_) => {}
+            Error::Busy(_) | Error::Conflict(_) => {}
             Error::Unavailable(_) | Error::Ambiguous(_) | Error::Spent(_) => self.failures += 1,
-            Error::Invalid(_) => return Err(Failure::invalid(error)),
+            Error::Invalid(_) | Error::Schema(..) => return Err(Failure::invalid(error)),
             Error::NotFound(_) => return Err(Failure::new(Exit::NotFound, error)),
             Error::Denied(_) => return Err(Failure::new(Exit::Denied, error)),
             Error::Damaged(_) => return Err(Failure::new(Exit::Corrupt, error)),

@@ -79,7 +79,11 @@ impl GraphTable {
         Ok(count)
     }
 
-    async fn remove_unfit_entries(&self, page: &[(Key, Record)], view: &View) -> Result<u64> {
+    pub(in crate::write) async fn remove_unfit_entries(
+        &self,
+        page: &[(Key, Record)],
+        view: &View,
+    ) -> Result<u64> {
         let (mut entries, mut ids) = (Vec::new(), BTreeSet::new());
         for (key, record) in page {
             if layout::is_ready_entry(key, &view.catalog.indexes) {

@@ -1,0 +1,260 @@
+//! Two transactions compete. The first stops before each of its writes in turn, and then dies or continues.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use undb_cypher::{Parameters, Statement, Value};
+use undb_graph::{Budget, GraphTable, Settings};
+use undb_graph_model::{Changes, Error, ReadSet, Recorder, Result, SchemaFault, Transaction};
+
+use super::records::Records;
+use super::stall::{self, Run};
+use super::{PATIENCE, PATIENT, world};
+
+/// A commit that is in the way is aborted at once.
+const HASTY: Settings = Settings { replay_after: Duration::ZERO, ..PATIENT };
+const CLEAR: &str = "MATCH (n) DETACH DELETE n";
+const TWO_NODES: &str = "CREATE (:N {id: 1, n: 10}), (:N {id: 2, n: 10})";
+const LINK: &str = "MATCH (a:N {id: 1}), (b:N {id: 2}) MERGE (a)-[:TO]->(b)";
+const DELETE: &str = "MATCH (b:N {id: 2}) DETACH DELETE b";
+const COUNT_EDGES: &str = "MATCH (:N {id: 1})-[r]->() RETURN count(r)";
+
+struct Race {
+    name: &'static str,
+    is_unique: bool,
+    first: &'static str,
+    second: &'static str,
+    check: &'static str,
+    /// The result of `check` if both transactions finish, and if only the second does.
+    results: [i64; 2],
+}
+
+const RACES: [Race; 9] = [
+    Race {
+        name: "increment",
+        is_unique: false,
+        first: "MATCH (a:N {id: 1}) SET a.n = a.n + 1",
+        second: "MATCH (a:N {id: 1}) SET a.n = a.n + 2",
+        check: "MATCH (a:N {id: 1}) RETURN a.n",
+        results: [13, 12],
+    },
+    Race {
+        name: "transfer",
+        is_unique: true,
+        first: "MATCH (a:N {id: 1}), (b:N {id: 2}) SET a.n = a.n - 1, b.n = b.n + 1",
+        second: "MATCH (a:N {id: 1}), (b:N {id: 2}) SET a.n = a.n + 5, b.n = b.n - 5",
+        check: "MATCH (a:N {id: 1}), (b:N {id: 2}) RETURN 100 * a.n + b.n",
+        results: [1406, 1505],
+    },
+    Race {
+        name: "write-skew",
+        is_unique: false,
+        first: "MATCH (a:N {id: 1}), (b:N {id: 2}) WHERE a.n + b.n = 20 SET a.n = 0",
+        second: "MATCH (a:N {id: 1}), (b:N {id: 2}) WHERE a.n + b.n = 20 SET b.n = 0",
+        check: "MATCH (a:N) RETURN sum(a.n)",
+        results: [10, 10],
+    },
+    Race {
+        name: "merge-edge",
+        is_unique: false,
+        first: LINK,
+        second: LINK,
+        check: COUNT_EDGES,
+        results: [1, 1],
+    },
+    Race {
+        name: "link-delete",
+        is_unique: false,
+        first: LINK,
+        second: DELETE,
+        check: COUNT_EDGES,
+        results: [0, 0],
+    },
+    Race {
+        name: "delete-link",
+        is_unique: false,
+        first: DELETE,
+        second: LINK,
+        check: COUNT_EDGES,
+        results: [0, 1],
+    },
+    Race {
+        name: "merge-node",
+        is_unique: false,
+        first: "MERGE (:N {id: 3})",
+        second: "MERGE (:N {id: 3})",
+        check: "MATCH (a:N {id: 3}) RETURN count(a)",
+        results: [1, 1],
+    },
+    Race {
+        name: "merge-unique",
+        is_unique: true,
+        first: "MERGE (a:N {id: 3}) SET a.n = coalesce(a.n, 0) + 1",
+        second: "MERGE (a:N {id: 3}) SET a.n = coalesce(a.n, 0) + 1",
+        check: "MATCH (a:N {id: 3}) RETURN 100 * count(a) + sum(a.n)",
+        results: [102, 101],
+    },
+    Race {
+        name: "create-unique",
+        is_unique: true,
+        first: "CREATE (:N {id: 3})",
+        second: "CREATE (:N {id: 3.0})",
+        check: "MATCH (a:N {id: 3}) RETURN count(a)",
+        results: [1, 1],
+    },
+];
+
+/// Runs a statement without committing it.
+async fn run(graph: &GraphTable, text: &str) -> (Changes, ReadSet, Vec<Vec<Value>>) {
+    let Ok(Statement::Query(query)) = undb_cypher::prepare(text) else { panic!("not a query: {text}") };
+    let reader = graph.reader(Budget { time: PATIENCE, ..Budget::default() });
+    let (transaction, recorder) = (Transaction::default(), Recorder::default());
+    let answer = query.run(&transaction.over(&recorder.over(&reader)), &Parameters::new()).await.expect(text);
+    (transaction.into_changes(), recorder.take(), answer.rows)
+}
+
+/// Runs and commits a statement, and repeats it after a transient error, as a client would.
+async fn execute(graph: &GraphTable, text: &str) -> Result<()> {
+    for _ in 0..5 {
+        let (changes, reads, _) = run(graph, text).await;
+        match graph.commit_if_unchanged(&changes, &reads).await {
+            Err(Error::Conflict(_) | Error::Busy(_)) => {}
+            outcome => return outcome,
+        }
+    }
+    panic!("{text} keeps failing without a competitor");
+}
+
+async fn commit_stalling(graph: &GraphTable, writes: usize, text: &str) -> Run<Result<()>> {
+    let (changes, reads, _) = run(graph, text).await;
+    stall::before(graph, writes, |graph| async move { graph.commit_if_unchanged(&changes, &reads).await })
+        .await
+}
+
+async fn reset(graph: &GraphTable) {
+    for text in [CLEAR, TWO_NODES] {
+        execute(graph, text).await.expect(text);
+    }
+}
+
+async fn add_constraint(graph: GraphTable) -> Result<()> {
+    graph.create_constraint(Some("ids".into()), "N".into(), "id".into()).await
+}
+
+fn is_violation(outcome: &Result<()>) -> bool {
+    matches!(outcome, Err(Error::Schema(SchemaFault::Violation, _)))
+}
+
+async fn race_at_each_step(race: &Race) {
+    let table = world::table(&format!("race-{}", race.name), 2).await;
+    let graph = GraphTable::open(table, HASTY).await.expect("empty");
+    if race.is_unique {
+        add_constraint(graph.clone()).await.expect("created");
+    }
+    let is_allowed =
+        |outcome: &Result<()>| outcome.is_ok() || race.name == "create-unique" && is_violation(outcome);
+    for step in 0.. {
+        for dies in [false, true] {
+            let at = format!("{}, step {step}, dies: {dies}", race.name);
+            reset(&graph).await;
+            let Run::Stalled(first) = commit_stalling(&graph, step, race.first).await else {
+                return assert!(step >= 2, "{at}");
+            };
+            let was_committed = Records::of(&graph).await.has_committed_intent;
+            let second = execute(&graph, race.second).await;
+            assert!(is_allowed(&second), "{at}: {second:?}");
+            if dies {
+                first.kill();
+                graph.sweep().await.expect("swept");
+            } else {
+                let outcome = match first.wake().await {
+                    Err(Error::Conflict(_) | Error::Busy(_)) if !was_committed => {
+                        execute(&graph, race.first).await
+                    }
+                    outcome => outcome,
+                };
+                assert!(is_allowed(&outcome), "{at}: {outcome:?}");
+            }
+            let wanted = race.results[usize::from(dies && !was_committed)];
+            assert_eq!(run(&graph, race.check).await.2, [[Value::Int(wanted)]], "{at}");
+            let (vertices, edges) = Records::whole(&graph).await.content;
+            assert!(
+                edges.keys().all(|id| vertices.contains_key(&id.from) && vertices.contains_key(&id.to)),
+                "{at}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn competing_commits_are_serializable_wherever_one_stops() {
+    join_all(RACES.iter().map(race_at_each_step)).await;
+}
+
+#[tokio::test]
+async fn a_commit_in_progress_holds_up_no_scan_whose_answer_it_leaves_alone() {
+    let graph = world::graph("isolation-apart", PATIENT).await;
+    reset(&graph).await;
+    let mut steps = 0;
+    let first = "MATCH (a:N {id: 1}) SET a.n = a.n + 1 CREATE (:N {id: 9})";
+    while let Run::Stalled(first) = commit_stalling(&graph, steps, first).await {
+        let (changes, reads, _) = run(&graph, "MATCH (b:N {id: 2}) SET b.n = b.n + 1").await;
+        assert_eq!(graph.commit_if_unchanged(&changes, &reads).await, Ok(()), "step {steps}");
+        assert_eq!(first.wake().await, Ok(()), "step {steps}");
+        steps += 1;
+    }
+    assert!(steps >= 6, "{steps}");
+}
+
+#[tokio::test]
+async fn a_refused_commit_leaves_no_index_entries() {
+    let graph = world::graph("isolation-entries", PATIENT).await;
+    add_constraint(graph.clone()).await.expect("created");
+    reset(&graph).await;
+    let (changes, reads, _) = run(&graph, "MERGE (:N {id: 3})").await;
+    execute(&graph, "MERGE (:N {id: 3})").await.expect("committed");
+    let entries = Records::whole(&graph).await.entries;
+    assert!(matches!(graph.commit_if_unchanged(&changes, &reads).await, Err(Error::Conflict(_))));
+    assert!(is_violation(&execute(&graph, "MATCH (a:N {id: 1}) SET a.id = 2").await));
+    assert_eq!(Records::whole(&graph).await.entries, entries);
+}
+
+#[tokio::test]
+async fn a_constraint_and_a_concurrent_duplicate_never_both_succeed() {
+    const DUPLICATE: &str = "CREATE (:N {id: 2})";
+    let graph = GraphTable::open(world::table("isolation-create", 2).await, PATIENT).await.expect("empty");
+    let mut outcomes = [0, 0];
+    for builder_stalls in [true, false] {
+        for step in 0.. {
+            graph.drop_constraint("ids").await.expect("dropped");
+            reset(&graph).await;
+            let (created, written) = if builder_stalls {
+                let Run::Stalled(builder) = stall::before(&graph, step, add_constraint).await else { break };
+                let written = execute(&graph, DUPLICATE).await;
+                (builder.wake().await, written)
+            } else {
+                let Run::Stalled(writer) = commit_stalling(&graph, step, DUPLICATE).await else { break };
+                (add_constraint(graph.clone()).await, writer.wake().await)
+            };
+            let at = format!("builder stalls: {builder_stalls}, step {step}: {created:?}, {written:?}");
+            let has_failed = matches!(created, Err(Error::Schema(SchemaFault::DuplicatesExist, _)));
+            assert!(created.is_ok() && is_violation(&written) || has_failed && written.is_ok(), "{at}");
+            assert_eq!(graph.indexes().await.expect("read").len(), usize::from(created.is_ok()), "{at}");
+            outcomes[usize::from(has_failed)] += 1;
+        }
+    }
+    assert!(outcomes[0] >= 3 && outcomes[1] >= 3, "{outcomes:?}");
+}
+
+#[tokio::test]
+async fn an_interrupted_constraint_is_resumed_and_still_checks_existing_data() {
+    let graph = GraphTable::open(world::table("isolation-resume", 2).await, PATIENT).await.expect("empty");
+    execute(&graph, "CREATE (:N {id: 1}), (:N {id: 1})").await.expect("committed");
+    let Run::Stalled(builder) = stall::before(&graph, 2, add_constraint).await else {
+        panic!("too few writes")
+    };
+    builder.kill();
+    let resumed = graph.create_index(None, "N".into(), "id".into()).await;
+    assert!(matches!(resumed, Err(Error::Schema(SchemaFault::DuplicatesExist, _))), "{resumed:?}");
+    assert_eq!(graph.indexes().await, Ok(Vec::new()));
+}
