@@ -48,15 +48,35 @@ impl Failure {
         Cow::Borrowed("ERR this command affects the whole table and is not possible inside MULTI"),
         INVALID,
     );
-    /// Only keys that lie together for ever can be changed together.
+    /// Only keys of one shard can be changed together.
     pub const CROSS_SLOT: Failure = Failure(
         Cow::Borrowed(
-            "CROSSSLOT Keys in request don't hash to the same slot: an atomic operation needs keys with \
-             the same hash tag, as in {user:1}:name and {user:1}:age; a pipeline without MULTI accepts any \
-             keys",
+            "CROSSSLOT Keys in request don't hash to the same slot: they are in different shards; give them the same hash tag, \
+             as in {user:1}:name and {user:1}:age, or use a table with one shard; a pipeline without MULTI accepts any keys",
         ),
         INVALID,
     );
+
+    /// A collection's records do not fit together.
+    pub const CORRUPT_COLLECTION: Failure = Failure(
+        Cow::Borrowed(
+            "ERR the value of this key is corrupt or incomplete; restore the table from a backup, or delete the key",
+        ),
+        INVALID,
+    );
+    /// The task that ran a command has ended without a result.
+    pub const INTERRUPTED: Failure = Failure(
+        Cow::Borrowed("AMBIGUOUS the command was interrupted, and may or may not have been applied"),
+        ErrorCode::Ambiguous,
+    );
+
+    /// A command has too few or too many arguments.
+    pub fn wrong_arity(command: &[u8]) -> Self {
+        Self::new(format!(
+            "ERR wrong number of arguments for '{}' command",
+            String::from_utf8_lossy(command).to_lowercase()
+        ))
+    }
 
     /// An error of the command.
     pub fn new(text: impl Into<Cow<'static, str>>) -> Self {

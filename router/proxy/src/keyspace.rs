@@ -5,6 +5,7 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use std::sync::Arc;
 use undb_sdk::{Batch, Consistency, Key, Mutation, Record, WriteOutcome};
+use undb_types::Feature;
 
 /// A record met by a walk over the keys.
 #[derive(Clone, Debug)]
@@ -30,12 +31,19 @@ pub struct Walk {
     pub prefix: Bytes,
     /// With their values.
     pub values: bool,
+    /// A page that ends among the fields or pages of a key may be continued after all of them.
+    pub skips_parts: bool,
 }
 
 impl Walk {
     /// All keys without values.
     pub fn keys(from: Option<Bytes>) -> Self {
         Self { from, ..Self::default() }
+    }
+
+    /// Like `keys`, for a caller that needs only the top records.
+    pub fn tops(from: Option<Bytes>) -> Self {
+        Self { from, skips_parts: true, ..Self::default() }
     }
 }
 
@@ -51,6 +59,9 @@ pub struct Fields {
     /// With their values.
     pub values: bool,
 }
+
+/// Identifies a table and a user within this process. The user is 0 for a client with the proxy's own rights.
+pub type Scope = (usize, usize);
 
 /// A table as the commands see it. Every call is linearizable by itself.
 pub trait Keyspace: Send + Sync + 'static {
@@ -83,6 +94,24 @@ pub trait Keyspace: Send + Sync + 'static {
             Failure("ERR this table does not support the request".into(), undb_sdk::ErrorCode::NotSupported)
         };
         self.table().ok_or_else(unsupported)
+    }
+
+    /// Returns whose view of which table this is. Commands of one scope may share a transaction.
+    fn scope(&self) -> Scope {
+        (std::ptr::from_ref(self).addr(), 0)
+    }
+
+    /// Stops the automatic splits of the table, because a client relies on its keys being in one shard.
+    fn hold_splits(&self) -> Answer<'_, ()> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    /// Fails if the cluster may still be rolled back to a build without lists, sets, sorted sets and streams.
+    fn admit_collections(&self) -> Answer<'_, ()> {
+        Box::pin(async move {
+            let Some(table) = self.table() else { return Ok(()) };
+            Ok(table.require_level(Feature::RedisCollections, "a list, set, sorted set or stream").await?)
+        })
     }
 
     /// A number for the shard of each key, as they lie now.

@@ -9,7 +9,7 @@
 //! that were made before this have every key in the first form, and keep it.
 
 use crate::Failure;
-use crate::keyspace::{Answer, Fields, Found, Keyspace, Walk, Walked};
+use crate::keyspace::{Answer, Fields, Found, Keyspace, Scope, Walk, Walked};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -76,6 +76,14 @@ impl Keyspace for Tagged {
 
     fn table(&self) -> Option<undb_sdk::Table> {
         self.0.table()
+    }
+
+    fn scope(&self) -> Scope {
+        self.0.scope()
+    }
+
+    fn hold_splits(&self) -> Answer<'_, ()> {
+        self.0.hold_splits()
     }
 
     fn shards(&self, keys: &[Key]) -> Vec<usize> {

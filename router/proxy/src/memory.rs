@@ -27,6 +27,8 @@ pub struct Memory {
     pub is_split: AtomicBool,
     /// Writes of this key never end, as when its store pauses.
     pub stuck: Mutex<Option<Bytes>>,
+    /// How many more writes succeed, as if the proxy then crashed. `None` means all.
+    pub writes_left: Mutex<Option<usize>>,
 }
 
 /// Keys that begin so lie in another shard.
@@ -48,6 +50,9 @@ impl Memory {
     }
 
     fn apply(&self, batch: Batch) -> Result<WriteOutcome, Failure> {
+        if let Some(left) = &mut *self.writes_left.lock() {
+            *left = left.checked_sub(1).ok_or(Failure::INTERRUPTED)?;
+        }
         let mutations = batch.encode(Partitioning::Range)?;
         let mut state = self.records.lock();
         let mut seen = std::collections::HashSet::new();

@@ -1,10 +1,7 @@
 //! What a connection collects between MULTI and EXEC.
 
-use crate::Failure;
-use crate::command::{Queued, same_slot};
+use crate::command::Queued;
 use crate::resp::{Reply, bytes_of};
-use crate::staged::Watched;
-use bytes::Bytes;
 
 /// Words, and answers that are known already, that may wait; a batch holds no more either.
 const BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -13,14 +10,13 @@ const BYTES_MAX: usize = 16 * 1024 * 1024;
 #[derive(Default)]
 pub struct Multi {
     commands: Vec<Queued>,
-    keys: Vec<Bytes>,
     bytes: usize,
     is_refused: bool,
 }
 
 impl Multi {
     /// Takes a command, or refuses it and with it the whole.
-    pub fn queue(&mut self, command: Queued, keys: Vec<Bytes>) -> Reply {
+    pub fn queue(&mut self, command: Queued) -> Reply {
         if self.is_refused {
             // As in Redis. Nothing of it is kept.
             return Reply::Simple("QUEUED");
@@ -29,15 +25,11 @@ impl Multi {
             Queued::Answer(reply) => reply.bytes(),
             Queued::Run(_, args) => bytes_of(args),
         };
-        self.bytes += size_of_val(&command) + inside + size_of_val(&keys[..]);
+        self.bytes += size_of_val(&command) + inside;
         if self.bytes > BYTES_MAX {
             let max = BYTES_MAX >> 20;
             return self.refuse(Reply::error(format!("ERR a transaction holds at most {max} MiB")));
         }
-        if !same_slot(self.keys.first().into_iter().chain(&keys)) {
-            return self.refuse(Reply::Error(Failure::CROSS_SLOT.0));
-        }
-        self.keys.extend(keys);
         self.commands.push(command);
         Reply::Simple("QUEUED")
     }
@@ -54,11 +46,10 @@ impl Multi {
     }
 
     /// What to run.
-    pub fn take(self, watched: &Watched) -> Result<Vec<Queued>, Reply> {
+    pub fn take(self) -> Result<Vec<Queued>, Reply> {
         if self.is_refused {
             return Err(Reply::error("EXECABORT Transaction discarded because of previous errors."));
         }
-        let keys = self.keys.iter().chain(watched.keys().map(|key| &key.hash));
-        if same_slot(keys) { Ok(self.commands) } else { Err(Reply::Error(Failure::CROSS_SLOT.0)) }
+        Ok(self.commands)
     }
 }

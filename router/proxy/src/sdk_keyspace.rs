@@ -1,14 +1,25 @@
 //! A table of a cluster, for the commands.
 
 use crate::Failure;
-use crate::keyspace::{Answer, Fields, Found, Keyspace, Walk, Walked, behind};
+use crate::command::is_field;
+use crate::keyspace::{Answer, Fields, Found, Keyspace, Scope, Walk, Walked, behind};
+use crate::layout::{named, placed};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use undb_sdk::{Batch, Consistency, Key, Mutation, Record, ScanOptions, Span, Table, WriteOutcome};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 fn found(page: Vec<(Key, Record)>) -> Vec<Found> {
     page.into_iter().map(|(key, record)| Found { key, record }).collect()
+}
+
+/// Returns the key with which all parts of a hash or collection begin, if this record is one of them.
+fn parts_beside(key: &Key, record: &Record) -> Option<Key> {
+    let Key { hash, sort } = named(key.clone());
+    let is_tagged = sort != key.sort;
+    let parts = Key::new(hash, sort.slice(..sort.len().min(1)));
+    (is_field(record) && !sort.is_empty()).then(|| if is_tagged { placed(parts) } else { parts })
 }
 
 impl Keyspace for Table {
@@ -26,6 +37,15 @@ impl Keyspace for Table {
 
     fn table(&self) -> Option<Table> {
         Some(self.clone())
+    }
+
+    fn scope(&self) -> Scope {
+        // The id alone is not enough, because another site may give it to another table.
+        (xxh3_64_with_seed(self.name().as_bytes(), self.id()) as usize, 0)
+    }
+
+    fn hold_splits(&self) -> Answer<'_, ()> {
+        Box::pin(async move { Ok(Table::hold_splits(self).await?) })
     }
 
     fn shards(&self, keys: &[Key]) -> Vec<usize> {
@@ -106,7 +126,14 @@ impl Keyspace for Table {
             }
             let mut scan = self.scan(options)?;
             let page = scan.next_page().await?.unwrap_or_default();
-            Ok((found(page), scan.cursor()))
+            let mut next = scan.cursor();
+            if let (Some(next), Some((key, record))) = (&mut next, page.last())
+                && walk.skips_parts
+                && let Some(parts) = parts_beside(key, record)
+            {
+                *next = undb_types::prefix_end(&parts.encode(self.partitioning())?).max(next.clone());
+            }
+            Ok((found(page), next))
         })
     }
 

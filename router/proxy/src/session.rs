@@ -474,6 +474,7 @@ impl Session {
                     return Found::Answer(Reply::Error(failure.0));
                 }
             }
+            shared.collections.alert_blocked();
             Found::Answer(Reply::OK)
         }))
     }

@@ -13,17 +13,27 @@
 //! Fields of a hash need no lock on their range: one that comes or goes changes the hash's meta record,
 //! which every command on the hash reads.
 
+mod pages;
+
+#[cfg(test)]
+pub use pages::BYTES_MAX as PAGES_BYTES_MAX;
+pub use pages::PageSource;
+
 use crate::Failure;
+use crate::bus::Topic;
+use crate::collection::len_of;
 use crate::command::ANSWER_BYTES_MAX;
-use crate::keyspace::{Answer, Fields, Found, Keyspace, Walk, Walked};
+use crate::keyspace::{Answer, Fields, Found, Keyspace, Scope, Walk, Walked};
 use crate::semantics::{changed, holds};
 use bytes::Bytes;
+use pages::PageChanges;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use undb_proto::v1::{self, condition::Want, mutation::Op};
 use undb_sdk::{
-    Batch, Change, ErrorCode, Expect, Expiry, Key, Mutation, Partitioning, PutOptions, Record, WriteOutcome,
+    Batch, Change, ErrorCode, Expect, Expiry, Key, Mutation, Partitioning, PutOptions, Record, VIEW_KEYS_MAX,
+    WriteOutcome,
 };
 use undb_types::{VALUE_BYTES_MAX, prefix_end};
 
@@ -44,11 +54,23 @@ pub enum Committed {
     Lost,
 }
 
+/// What others are told once a transaction has committed.
+#[derive(Default)]
+pub struct Effects {
+    /// The keys for which blocked clients may wait.
+    pub woken: BTreeSet<Bytes>,
+    /// The keys that it has deleted.
+    pub deleted: BTreeSet<Bytes>,
+    /// What it has published.
+    pub messages: Vec<(Topic, Bytes)>,
+}
+
 /// A table under a transaction.
 pub struct Staged {
     table: Arc<dyn Keyspace>,
     watched: Arc<Watched>,
     own_ms: u64,
+    source: Arc<PageSource>,
     /// The stores' time since it is known: all commands run at one moment.
     now_ms: OnceLock<u64>,
     // Leaf lock, never held over a call of the table.
@@ -58,6 +80,17 @@ pub struct Staged {
 #[derive(Default)]
 struct State {
     records: BTreeMap<Key, Staging>,
+    /// Records that were read in advance, each with whether it has its value. They count as read only once they are used.
+    prefetched: BTreeMap<Key, (Option<Record>, bool)>,
+    /// Prefixes of sort keys under which the table is known to have nothing.
+    empty: BTreeSet<(Bytes, Bytes)>,
+    /// At how many different moments the table may have been read.
+    moments: usize,
+    /// Counts the changes that were staged.
+    writes: u64,
+    pages: PageChanges,
+    effects: Effects,
+    message_bytes: usize,
     /// Prefixes of one hash key's sort keys that are removed after the commit.
     dropped: Vec<(Bytes, Bytes)>,
     bytes_read: usize,
@@ -86,6 +119,27 @@ struct Written {
     only_expiry: bool,
 }
 
+impl State {
+    fn is_known_absent(&self, key: &Key) -> bool {
+        let before = self.empty.range(..=(key.hash.clone(), key.sort.clone())).next_back();
+        before.is_some_and(|(hash, prefix)| *hash == key.hash && key.sort.starts_with(prefix))
+    }
+
+    /// Returns true if every record that is put is a collection that has become shorter.
+    fn is_shrinking(&self) -> bool {
+        let is_shorter = |staging: &Staging| match (
+            &staging.found,
+            staging.written.as_ref().and_then(|w| w.record.as_ref()),
+        ) {
+            (_, None) => true,
+            (found, Some(written)) => {
+                found.as_ref().and_then(len_of).zip(len_of(written)).is_some_and(|(old, new)| new < old)
+            }
+        };
+        self.records.values().all(is_shorter)
+    }
+}
+
 impl Staging {
     fn now(&self) -> Option<&Record> {
         self.written.as_ref().map_or(self.found.as_ref(), |written| written.record.as_ref())
@@ -108,7 +162,99 @@ fn expect(version: u64) -> Expect {
 impl Staged {
     /// Over a table, with what must not have changed. `own_ms` is the time here, for stores that do not say theirs.
     pub fn new(table: Arc<dyn Keyspace>, own_ms: u64, watched: Arc<Watched>) -> Self {
-        Self { table, watched, own_ms, now_ms: OnceLock::new(), state: Mutex::default() }
+        Self {
+            table,
+            watched,
+            own_ms,
+            source: Arc::default(),
+            now_ms: OnceLock::new(),
+            state: Mutex::default(),
+        }
+    }
+
+    /// Takes the pages of collections from this source.
+    pub fn reading_pages(self, source: Arc<PageSource>) -> Self {
+        Self { source, ..self }
+    }
+
+    /// Returns the keys of the commands that were read or written.
+    pub fn hash_keys(&self) -> Vec<Bytes> {
+        let mut keys: Vec<Bytes> =
+            self.state.lock().records.keys().chain(self.watched.keys()).map(|key| key.hash.clone()).collect();
+        keys.dedup();
+        keys
+    }
+
+    /// Returns a number that grows with every staged change.
+    pub fn writes(&self) -> u64 {
+        self.state.lock().writes
+    }
+
+    /// Makes the whole transaction fail. Returns the first reason.
+    pub fn fail(&self, failure: Failure) -> Failure {
+        self.state.lock().failure.get_or_insert(failure).clone()
+    }
+
+    /// Returns why the transaction can no longer commit, if so.
+    pub fn failure(&self) -> Option<Failure> {
+        self.state.lock().failure.clone()
+    }
+
+    /// Saves the reads of a new hash's fields, whose generation nobody else can have used.
+    pub fn assume_empty(&self, key: &Bytes, prefix: Bytes) {
+        self.state.lock().empty.insert((key.clone(), prefix));
+    }
+
+    /// Adds a key to the effects.
+    pub fn wake_later(&self, key: &Bytes) {
+        self.state.lock().effects.woken.insert(key.clone());
+    }
+
+    /// Adds a message to the effects.
+    pub fn publish_later(&self, channel: Topic, message: Bytes) -> Result<(), Failure> {
+        let mut state = self.state.lock();
+        state.message_bytes += channel.name.len() + message.len() + size_of::<(Topic, Bytes)>();
+        if state.message_bytes > VALUE_BYTES_MAX {
+            let too_much =
+                Failure::new(format!("ERR a transaction publishes at most {} MiB", VALUE_BYTES_MAX >> 20));
+            return Err(state.failure.get_or_insert(too_much).clone());
+        }
+        state.writes += 1;
+        state.effects.messages.push((channel, message));
+        Ok(())
+    }
+
+    /// Returns the effects, which are then the caller's to carry out.
+    pub fn take_effects(&self) -> Effects {
+        std::mem::take(&mut self.state.lock().effects)
+    }
+
+    /// Reads records in few requests before the commands need them. If that fails, they are read when they are needed.
+    pub async fn prefetch(&self, mut keys: Vec<Key>, values: bool) {
+        keys.sort_unstable();
+        keys.dedup();
+        keys.retain(|key| !self.state.lock().prefetched.contains_key(key));
+        // A single read gains nothing from being early.
+        if keys.len() < 2 {
+            return;
+        }
+        let mut bytes = 0;
+        for part in keys.chunks(VIEW_KEYS_MAX).take(8) {
+            let found = match values {
+                true => self.table.view(part.to_vec()).await,
+                false => self.table.get(part.to_vec(), false).await.map(|records| (records, false)),
+            };
+            let Ok((records, is_one_moment)) = found else { return };
+            bytes += records.iter().flatten().map(|record| record.value.len()).sum::<usize>();
+            let mut state = self.state.lock();
+            state.moments += if is_one_moment { 1 } else { part.len() };
+            state
+                .prefetched
+                .extend(part.iter().cloned().zip(records.into_iter().map(|record| (record, values))));
+            if bytes > VALUE_BYTES_MAX {
+                return;
+            }
+        }
     }
 
     /// The versions of all that was read.
@@ -125,12 +271,28 @@ impl Staged {
     }
 
     async fn load(&self, keys: Vec<Key>, values: bool) -> Result<(), Failure> {
-        let missing: Vec<Key> = {
-            let state = self.state.lock();
+        let (mut missing, mut known) = (Vec::new(), Vec::new());
+        {
+            let mut state = self.state.lock();
             let lacks_value =
                 |s: &Staging| values && !s.has_value && s.written.is_none() && s.found.is_some();
-            keys.into_iter().filter(|key| state.records.get(key).is_none_or(lacks_value)).collect()
-        };
+            for key in keys {
+                if !state.records.get(&key).is_none_or(lacks_value) {
+                    continue;
+                }
+                match state.prefetched.remove(&key) {
+                    Some((record, has_value)) if has_value || !values || record.is_none() => {
+                        known.push((key, record, has_value))
+                    }
+                    _ if state.is_known_absent(&key) => known.push((key, None, true)),
+                    _ => missing.push(key),
+                }
+            }
+            state.moments += missing.len();
+        }
+        for (key, record, has_value) in known {
+            self.remember(key, record, has_value)?;
+        }
         if missing.is_empty() {
             return Ok(());
         }
@@ -174,20 +336,23 @@ impl Staged {
     }
 
     async fn stage(&self, batch: Batch) -> Result<WriteOutcome, Failure> {
-        let mut ops = Vec::new();
+        let (mut ops, mut needed) = (Vec::new(), [Vec::new(), Vec::new()]);
         for mutation in batch {
             let key = mutation.key().clone();
             let mutation = mutation.encode(Partitioning::Range)?;
             let blind = matches!(&mutation.op, Some(Op::Put(_) | Op::Delete(_) | Op::Check(_)));
             let by_value = matches!(&mutation.condition, Some(v1::Condition { want: Some(Want::Value(_)) }));
-            self.load(vec![key.clone()], !blind || by_value || mutation.return_previous).await?;
+            needed[usize::from(!blind || by_value || mutation.return_previous)].push(key.clone());
             ops.push((key, mutation));
+        }
+        for (keys, values) in needed.into_iter().zip([false, true]) {
+            self.load(keys, values).await?;
         }
         // After the reads, since the first answer brings the time. By a clock here that is ahead, a record that still lives
         // would be taken for expired, and removed.
         let now_ms = self.now_ms().unwrap_or(self.own_ms);
         let mut state = self.state.lock();
-        let State { records, versions, bytes_written, failure, .. } = &mut *state;
+        let State { records, versions, bytes_written, failure, writes, effects, .. } = &mut *state;
         for (index, (key, mutation)) in ops.iter().enumerate() {
             let current = records.get(key).and_then(Staging::now);
             if !holds(mutation.condition.as_ref(), current) {
@@ -215,6 +380,10 @@ impl Staged {
         // All or nothing: a failure above has changed nothing.
         for (key, next) in written {
             if let (Some(staging), Some(next)) = (records.get_mut(&key), next) {
+                *writes += 1;
+                if key.sort.is_empty() && next.record.is_none() && staging.now().is_some() {
+                    effects.deleted.insert(key.hash.clone());
+                }
                 *bytes_written -= staging.bytes_written();
                 staging.written = Some(next);
                 *bytes_written += staging.bytes_written();
@@ -233,7 +402,7 @@ impl Staged {
 
     /// Sends it all.
     pub async fn commit(&self) -> Result<Committed, Failure> {
-        let (batch, dropped) = {
+        let (batch, dropped, bytes, is_shrinking) = {
             let state = self.state.lock();
             if let Some(failure) = state.failure.clone() {
                 return Err(failure);
@@ -245,18 +414,20 @@ impl Staged {
                 return Ok(Committed::Again);
             }
             let is_read_only = state.records.values().all(|staging| staging.written.is_none());
-            if is_read_only && self.watched.is_empty() && state.records.len() <= 1 {
+            if is_read_only && self.watched.is_empty() && (state.records.len() <= 1 || state.moments <= 1) {
                 return Ok(Committed::Done);
             }
             let unread = self.watched.iter().filter(|(key, _)| !state.records.contains_key(key));
             let unread = unread.map(|(key, version)| Mutation::check(key, expect(*version)));
             let batch: Vec<Mutation> =
                 state.records.iter().map(|(key, staging)| staging.mutation(key)).chain(unread).collect();
-            (batch, state.dropped.clone())
+            let key_bytes: usize =
+                batch.iter().map(|mutation| mutation.key().hash.len() + mutation.key().sort.len()).sum();
+            (batch, state.dropped.clone(), state.bytes_written + key_bytes, state.is_shrinking())
         };
         let keys: Vec<Key> = batch.iter().map(|mutation| mutation.key().clone()).collect();
         if let WriteOutcome::ConditionFailed { index, .. } =
-            self.table.write(batch.into_iter().collect()).await?
+            self.write_with_pages(batch, bytes, is_shrinking).await?
         {
             let watched = keys.get(index).is_some_and(|key| self.watched.contains_key(key));
             return Ok(if watched { Committed::Lost } else { Committed::Again });
@@ -338,6 +509,10 @@ impl Keyspace for Staged {
         known.or_else(|| self.table.now_ms().map(|now_ms| *self.now_ms.get_or_init(|| now_ms)))
     }
 
+    fn scope(&self) -> Scope {
+        self.table.scope()
+    }
+
     fn shards(&self, keys: &[Key]) -> Vec<usize> {
         self.table.shards(keys)
     }
@@ -375,6 +550,7 @@ impl Keyspace for Staged {
             loop {
                 let asked = Fields { hash: hash.clone(), prefix: prefix.clone(), from: from.clone(), values };
                 let (page, mut next) = self.noted(self.table.fields(asked, limit).await)?;
+                self.state.lock().moments += 1;
                 let mut records = BTreeMap::new();
                 for Found { key, record } in page {
                     if let Some(dropped) = self.dropped_prefix(&hash, &key.sort) {

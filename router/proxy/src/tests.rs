@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 use undb_runtime::TokenCheck;
 
 mod hard;
+mod reference;
 
 pub struct Client {
     pub session: Session,
@@ -43,7 +44,7 @@ impl Client {
     }
 
     /// Another connection to the same table.
-    fn another(&self) -> Self {
+    pub fn another(&self) -> Self {
         Self {
             session: Session::new(self.shared.clone(), 2),
             shared: self.shared.clone(),
@@ -406,7 +407,7 @@ async fn a_refused_transaction_runs_nothing() {
             ("SET n 10", "+OK"),
             ("MULTI", "+OK"),
             ("DECRBY n 3", "+QUEUED"),
-            ("BRPOP list 0", "-ERR unknown command 'BRPOP', with args beginning with: 'list' '0'"),
+            ("GEOPOS map here", "-ERR unknown command 'GEOPOS', with args beginning with: 'map' 'here'"),
             ("DECRBY n 3", "+QUEUED"),
             ("EXEC", "-EXECABORT Transaction discarded because of previous errors."),
             ("GET n", "$2 10"),
@@ -414,13 +415,13 @@ async fn a_refused_transaction_runs_nothing() {
             ("DECRBY n 3", "+QUEUED"),
         ])
         .await;
-    let refused = client.ask("SET other 1").await;
+    assert_eq!(client.ask("SET far:other 1").await, "+QUEUED");
+    let refused = client.ask("EXEC").await;
     assert!(refused.starts_with("-CROSSSLOT "), "{refused}");
     client
         .expect(&[
-            ("EXEC", "-EXECABORT Transaction discarded because of previous errors."),
             ("GET n", "$2 10"),
-            ("EXISTS other", ":0"),
+            ("EXISTS far:other", ":0"),
             ("MULTI", "+OK"),
             ("MULTI", "-ERR MULTI calls can not be nested"),
             ("DECRBY n 3", "+QUEUED"),
@@ -572,7 +573,7 @@ async fn keys_are_renamed_and_copied_with_all_that_they_have() {
             ("HGETALL {a}h", "*0"),
         ])
         .await;
-    assert!(client.ask("RENAME {a}2 {b}2").await.starts_with("-CROSSSLOT "));
+    assert!(client.ask("RENAME {a}2 far:2").await.starts_with("-CROSSSLOT "));
     assert_eq!(client.memory.len(), 6, "two hashes of two fields, and nothing of what was replaced");
 }
 

@@ -9,9 +9,9 @@
 //! waits for all before it: else what was copied could be lost, and the original be gone.
 
 use crate::Failure;
-use crate::command::{Command, Context, Mode, RunTable, parse_integer, top};
+use crate::command::{Command, Context, Job, Mode, parse_integer, same_slot, top};
 use crate::resp::{Args, Reply};
-use crate::staged::{Committed, Staged};
+use crate::staged::{Committed, PageSource};
 use bytes::Bytes;
 use futures::future::join_all;
 use std::collections::{BTreeMap, HashMap};
@@ -19,20 +19,26 @@ use std::sync::Arc;
 use undb_sdk::{ErrorCode, Key, Mutation};
 use undb_types::BATCH_LEN_MAX;
 
+/// The commands on collections that have a small reply.
+const ADDING: [&str; 7] = ["lpush", "rpush", "sadd", "zadd", "zincrby", "xadd", "pfadd"];
+const REMOVING: [&str; 7] = ["lrem", "ltrim", "srem", "zrem", "zremrangebyscore", "xack", "xdel"];
+
 /// A write that may share a request with its neighbours.
+#[derive(Clone)]
 pub struct Write {
     command: &'static Command,
-    run: RunTable,
     args: Args,
 }
 
 impl Write {
     /// Gives the words back where the answer could be large, for many of those are not collected, and where they are more
     /// than a batch takes.
-    pub fn new(command: &'static Command, run: RunTable, args: Args) -> Result<Self, Args> {
-        let is_small = matches!(command.mode, Mode::Sets | Mode::Changes) && args.len() <= BATCH_LEN_MAX;
+    pub fn new(command: &'static Command, args: Args) -> Result<Self, Args> {
+        let changes_collection = || ADDING.contains(&command.name) || REMOVING.contains(&command.name);
+        let is_small = (matches!(command.mode, Mode::Sets | Mode::Changes) || changes_collection())
+            && args.len() <= BATCH_LEN_MAX;
         let gets = command.name == "set" && args[3..].iter().any(|word| word.eq_ignore_ascii_case(b"GET"));
-        if is_small && !gets { Ok(Self { command, run, args }) } else { Err(args) }
+        if is_small && !gets { Ok(Self { command, args }) } else { Err(args) }
     }
 
     /// The command's name.
@@ -54,12 +60,15 @@ impl Write {
         match self.command.name {
             "del" | "unlink" | "hdel" | "expireat" | "pexpireat" => true,
             "expire" | "pexpire" => parse_integer(&self.args[2]).is_none_or(|time| time <= 0),
-            _ => false,
+            name => REMOVING.contains(&name),
         }
     }
 
     async fn run(&self, cx: &Context) -> Reply {
-        (self.run)(cx.clone(), self.args.clone()).await.unwrap_or_else(|failure| Reply::Error(failure.0))
+        self.command
+            .call(cx.clone(), self.args.clone())
+            .await
+            .unwrap_or_else(|failure| Reply::Error(failure.0))
     }
 }
 
@@ -157,11 +166,16 @@ async fn stage(cx: &Context, writes: &[&Write]) -> Result<Option<Vec<Reply>>, Fa
         return Ok(None);
     }
     let cx = cx.clone().at_primary_if(writes.iter().any(|write| write.command.depends_on_reads()));
-    let staged = Arc::new(Staged::new(cx.keys.clone(), cx.own_ms, Arc::default()));
-    let cx = Context { keys: staged.clone(), attempts: 1, ..cx };
-    for (mode, values) in [(Mode::Sets, false), (Mode::Changes, true)] {
+    if writes.iter().any(|write| write.command.mode == Mode::Atomic)
+        && same_slot(writes.iter().flat_map(|write| write.keys()))
+    {
+        return in_lane(cx, writes).await;
+    }
+    let staged = cx.begin(Arc::default(), PageSource::new(&cx));
+    let (outside, cx) = (&cx, cx.inside(&staged));
+    for values in [false, true] {
         // Together, or each command would read for itself.
-        let reads = writes.iter().filter(|write| write.command.mode == mode);
+        let reads = writes.iter().filter(|write| (write.command.mode != Mode::Sets) == values);
         let keys: Vec<Key> = reads.flat_map(|write| write.keys()).map(top).collect();
         cx.keys.get(keys, values).await?;
     }
@@ -169,5 +183,28 @@ async fn stage(cx: &Context, writes: &[&Write]) -> Result<Option<Vec<Reply>>, Fa
     for write in writes {
         replies.push(write.run(&cx).await);
     }
-    Ok((staged.commit().await? == Committed::Done).then_some(replies))
+    if staged.is_torn() {
+        return Ok(None);
+    }
+    Ok((outside.commit(&staged).await? == Committed::Done).then_some(replies))
+}
+
+/// Writes of one hash tag share their commit with those of other clients, with which they would otherwise conflict.
+async fn in_lane(cx: Context, writes: &[&Write]) -> Result<Option<Vec<Reply>>, Failure> {
+    let keys = writes.iter().flat_map(|write| write.command.keys_to_read(&write.args)).collect();
+    let writes: Arc<[Write]> = writes.iter().map(|write| (*write).clone()).collect();
+    let work = move |cx: Context| {
+        let writes = writes.clone();
+        Box::pin(async move {
+            let mut replies = Vec::with_capacity(writes.len());
+            for write in writes.iter() {
+                replies.push(write.run(&cx).await);
+            }
+            Ok(Reply::Array(replies))
+        }) as _
+    };
+    match Job::new(cx, keys, Box::new(work)).run().await? {
+        Reply::Array(replies) => Ok(Some(replies)),
+        _ => Err(Failure::INTERRUPTED),
+    }
 }

@@ -51,10 +51,24 @@ pub fn read(input: &mut Input<impl Read>, revision: u8) -> Result<Stream, Error>
     if !sort_distinct(&mut stream.groups, |group| &group.name) {
         return Err(input.corrupt("a consumer group occurs twice"));
     }
+    if revision == 1 {
+        for group in &mut stream.groups {
+            group.entries_read = estimate_entries_read(&stream.entries, stream.last_id, group.last_id);
+        }
+    }
     if revision >= 4 {
         skip_idempotency_state(input)?;
     }
     Ok(stream)
+}
+
+/// The first revision does not count what a group has read. Like Redis, this infers it at the two ends of the stream.
+fn estimate_entries_read(entries: &[StreamEntry], last_id: StreamId, delivered: StreamId) -> Option<u64> {
+    match entries.first() {
+        None => Some(0),
+        Some(_) if delivered == last_id => Some(entries.len() as u64),
+        Some(first) => (delivered <= first.id).then_some(u64::from(delivered == first.id)),
+    }
 }
 
 fn id(input: &mut Input<impl Read>) -> Result<StreamId, Error> {

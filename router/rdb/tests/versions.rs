@@ -39,6 +39,9 @@ fn older_and_newer_servers_give_the_same_values() {
         let (first, last) = (StreamId { ms: 1, seq: 1 }, StreamId { ms: 3, seq: 0 });
         let entries: Vec<_> = stream.entries.iter().map(|entry| (entry.id, entry.fields.clone())).collect();
         assert_eq!(entries, [(first, pairs("f v")), (last, pairs("g x"))], "{server}");
+        if server == "redis-6.2" {
+            assert_eq!(stream.groups[0].entries_read, Some(2));
+        }
         let consumers = stream.groups[0].consumers.iter();
         let mut owners: Vec<_> =
             consumers.flat_map(|c| c.pending.iter().map(|one| (one.id, c.name.clone()))).collect();

@@ -24,7 +24,7 @@ use crate::{Error, Options, Result, Table};
 /// A connection to a cluster. Cheap to clone; all clones share routes and streams.
 #[derive(Clone, Debug)]
 pub struct Client {
-    core: Arc<Core>,
+    pub(crate) core: Arc<Core>,
 }
 
 /// What all tables of a client share.
@@ -43,6 +43,7 @@ pub(crate) struct Core {
     pub discovery: ArcSwap<Discovery>,
     pub tables_changed: Arc<Notify>,
     pub intercepts: Arc<Intercepts>,
+    pub level: crate::level::LevelGate,
     /// A client for each of `options.sites`, once it has connected.
     pub sites: Arc<[tokio::sync::OnceCell<Client>]>,
     // All leaf locks, none held with another.
@@ -181,6 +182,7 @@ impl Core {
             routers: Mutex::default(),
             breakers: Mutex::default(),
             intercepts: Arc::default(),
+            level: Default::default(),
             tasks: Mutex::default(),
             rediscovering: tokio::sync::Mutex::default(),
         }

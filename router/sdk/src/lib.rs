@@ -81,6 +81,7 @@ mod gateway;
 pub mod groups;
 mod intercept;
 mod invoke;
+mod level;
 #[doc(hidden)] // For proxies.
 pub mod login;
 mod many;
@@ -90,6 +91,7 @@ mod options;
 #[doc(hidden)] // For the routing service.
 pub mod probe;
 mod query;
+mod relay;
 mod replicate;
 mod request_id;
 mod retry;
@@ -97,6 +99,7 @@ mod route;
 mod scan;
 mod session;
 mod sites;
+mod splits;
 mod stale;
 mod table;
 mod time;
@@ -116,6 +119,8 @@ pub use once::OnceError;
 pub use op::{Batch, Change, Expect, Expiry, Key, Mutation, PutOptions, Record, WriteOutcome};
 pub use options::{Options, Timeouts};
 pub use query::{Answer, Cut, Keys, Query, QueryRange, Row, Rows};
+#[doc(hidden)] // For proxies.
+pub use relay::RelayEvents;
 pub use request_id::LANE_AHEAD_MAX;
 pub use scan::{Scan, ScanOptions, Span};
 pub use stale::Consistency;

@@ -1,15 +1,13 @@
-//! RENAME and COPY: both keys change at one moment, so they need one hash tag.
+//! RENAME and COPY. They run in a transaction, so both keys change at one moment.
 
 use super::args::{integer, is};
 use super::hash::{fields_of, fresh};
 use super::model::{Hash, Item, KIND_FIELD, KIND_HASH, same_expiry, top};
-use super::transaction::{atomically, same_slot};
 use super::{Context, Outcome};
 use crate::Failure;
 use crate::resp::Reply;
-use crate::staged::Watched;
 use bytes::Bytes;
-use undb_sdk::{Batch, Mutation, PutOptions, Record};
+use undb_sdk::{Batch, Mutation, PutOptions};
 
 /// Each field is read, which the write checks, and written: two mutations of the 1,000 that a batch holds.
 const FIELDS_MAX: u64 = 490;
@@ -65,44 +63,29 @@ async fn copied(
     source: Source,
     target: Target,
 ) -> Result<bool, Failure> {
-    if !same_slot([from, to]) {
-        return Err(Failure::CROSS_SLOT);
+    let item = cx.item(from).await?;
+    if matches!(item, Item::Absent) {
+        return Err(Failure::NO_SUCH_KEY);
     }
-    let _turn = cx.turn(from).await;
-    let done = atomically(&cx, Watched::new(), |cx| {
-        let (from, to) = (from.clone(), to.clone());
-        Box::pin(async move {
-            let item = cx.item(&from).await?;
-            if matches!(item, Item::Absent) {
-                return Err(Failure::NO_SUCH_KEY);
-            }
-            let old = cx.keys.get(vec![top(&to)], true).await?.pop().flatten();
-            if old.is_some() && target == Target::Kept {
-                return Ok(false);
-            }
-            if from == to {
-                return Ok(true);
-            }
-            put(&cx, &from, &to, &item, old).await?;
-            if source == Source::Goes {
-                cx.keys.write(Batch::new().and(Mutation::delete(top(&from)))).await?;
-                if let Item::Hash(hash, _) = item {
-                    cx.drop_generation(&from, hash).await;
-                }
-            }
-            Ok(true)
-        })
-    });
-    done.await?.ok_or(Failure::CONTENDED)
+    if target == Target::Kept && cx.heads(std::slice::from_ref(to)).await?.pop().flatten().is_some() {
+        return Ok(false);
+    }
+    if from != to {
+        put(&cx, from, to, &item).await?;
+        if source == Source::Goes {
+            cx.remove(from).await?;
+        }
+    }
+    Ok(true)
 }
 
-async fn put(
-    cx: &Context,
-    from: &Bytes,
-    to: &Bytes,
-    item: &Item,
-    old: Option<Record>,
-) -> Result<(), Failure> {
+async fn put(cx: &Context, from: &Bytes, to: &Bytes, item: &Item) -> Result<(), Failure> {
+    if matches!(item, Item::Hash(hash, _) if hash.len > FIELDS_MAX) {
+        return Err(Failure::new(format!(
+            "ERR a hash of more than {FIELDS_MAX} fields cannot be renamed or copied"
+        )));
+    }
+    cx.remove(to).await?;
     let mut batch = Batch::new();
     match item {
         Item::Absent => {}
@@ -111,15 +94,7 @@ async fn put(
             batch.push(Mutation::put_with(top(to), record.value.clone(), options));
         }
         Item::Hash(hash, record) => {
-            if hash.len > FIELDS_MAX {
-                return Err(Failure::new(format!(
-                    "ERR a hash of more than {FIELDS_MAX} fields cannot be renamed or copied"
-                )));
-            }
-            let made = match old {
-                None => fresh(cx, to).await?.ok_or(Failure::CONTENDED)?,
-                Some(_) => Hash::fresh(),
-            };
+            let made = fresh(cx, to).await?.ok_or(Failure::CONTENDED)?;
             let options = PutOptions::new().kind(KIND_HASH).expiry(same_expiry(record));
             batch.push(Mutation::put_with(top(to), Hash { len: hash.len, ..made }.encode(), options));
             for (name, value) in fields_of(cx, from, *hash, true).await? {
@@ -127,10 +102,10 @@ async fn put(
                 batch.push(Mutation::put_with(made.field(to, &name), value, options));
             }
         }
+        Item::Collection(record) => {
+            crate::collection::copy(cx, record.kind, from, to).await?;
+            batch.push(Mutation::set_expiry(top(to), same_expiry(record)));
+        }
     }
-    cx.keys.write(batch).await?;
-    if let Some(Ok(Item::Hash(dropped, _))) = old.map(|record| Item::from_record(Some(record))) {
-        cx.drop_generation(to, dropped).await;
-    }
-    Ok(())
+    cx.keys.write(batch).await.map(drop)
 }

@@ -3,12 +3,12 @@
 //! A write names the meta record's version, so that no other change of the hash's shape can come
 //! between; a write that depends on a field's value names that field's version too.
 
-use super::args::{float, integer, is, parse_integer};
+use super::args::{integer, is, parse_integer};
 use super::model::{
     Hash, Item, KIND_FIELD, KIND_HASH, VIEWS_MAX, any_field, back_off, field_name, generation_prefix,
     same_expiry, top,
 };
-use super::number::add_float;
+use super::number::{add_float, check_increment};
 use super::{ANSWER_BYTES_MAX, Context, FIELDS_MAX, Outcome};
 use crate::Failure;
 use crate::keyspace::Fields;
@@ -84,7 +84,9 @@ pub async fn fresh(cx: &Context, key: &Bytes) -> Result<Option<Hash>, Failure> {
         let (left, _) = cx.keys.fields(any, 1).await?;
         // A record of another kind is none of ours: somebody uses the table through the SDK too.
         let Some(found) = left.first().filter(|found| found.record.kind == KIND_FIELD) else {
-            return Ok(Some(Hash::fresh()));
+            let hash = Hash::fresh();
+            cx.staged.iter().for_each(|staged| staged.assume_empty(key, hash.prefix()));
+            return Ok(Some(hash));
         };
         if !matches!(cx.item(key).await?, Item::Absent) {
             return Ok(None);
@@ -234,13 +236,10 @@ pub async fn hincrby(cx: Context, args: Vec<Bytes>) -> Outcome {
 
 /// HINCRBYFLOAT key field amount
 pub async fn hincrbyfloat(cx: Context, args: Vec<Bytes>) -> Outcome {
-    let by = float(&args[3]).ok_or(Failure::NOT_A_FLOAT)?;
-    if by.is_infinite() {
-        return Err(Failure::new("ERR value is NaN or Infinity"));
-    }
+    check_increment(&args[3])?;
     change(&cx, &args[1], &args[2..3], true, |records| {
         let old = records.iter().flatten().next().map(|r| r.value.clone());
-        let text = add_float(old, by, Failure::new("ERR hash value is not a float"))?;
+        let text = add_float(old, &args[3], Failure::new("ERR hash value is not a float"))?;
         let fields = vec![(args[2].clone(), Some(text.clone()))];
         Ok(Change { fields, answer: Reply::Bulk(text), on_values: true })
     })

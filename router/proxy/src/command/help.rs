@@ -3,13 +3,18 @@
 
 use super::hash::PART_BYTES_MAX;
 use super::{ANSWER_BYTES_MAX, FIELDS_MAX, commands};
+use crate::staged::PAGES_BYTES_MAX;
 use undb_types::{BATCH_BYTES_MAX, BATCH_LEN_MAX, VALUE_BYTES_MAX};
 
 /// A group of commands: name, words, and what differs; empty: nothing.
 type Group = (&'static str, &'static [(&'static str, &'static str, &'static str)]);
 
 const WALKS: &str = "Reads every key in the table.";
-const ONE_TAG: &str = "Both keys need the same hash tag. A hash can have at most 490 fields.";
+const ONE_TAG: &str =
+    "Both keys must be in one shard. It copies the value. A hash can have at most 490 fields.";
+const ONE_SHARD: &str = "All keys must be in one shard.";
+const SCANS: &str = "The cursor never expires.";
+const CHOOSES: &str = "A negative count is at most 1,000,000.";
 
 const GROUPS: &[Group] = &[
     (
@@ -25,7 +30,7 @@ const GROUPS: &[Group] = &[
             ("getex", "key [EX s|PX ms|EXAT s|PXAT ms|PERSIST]", ""),
             ("mget", "key ...", "A snapshot only if all keys have the same hash tag."),
             ("mset", "key value ...", "Atomic only if all keys have the same hash tag."),
-            ("msetnx", "key value ...", "All keys must be in one shard. Use a hash tag."),
+            ("msetnx", "key value ...", ONE_SHARD),
             ("append", "key value", ""),
             ("strlen", "key", ""),
             ("getrange", "key start end", ""),
@@ -37,7 +42,66 @@ const GROUPS: &[Group] = &[
             ("decr", "key", ""),
             ("incrby", "key amount", ""),
             ("decrby", "key amount", ""),
-            ("incrbyfloat", "key amount", "Uses 64-bit floats, so the last digits can differ."),
+            ("incrbyfloat", "key amount", ""),
+        ],
+    ),
+    (
+        "Bit operations",
+        &[
+            ("bitcount", "key [start end [BYTE|BIT]]", ""),
+            ("bitpos", "key 0|1 [start [end [BYTE|BIT]]]", ""),
+            ("bitop", "AND|OR|XOR|NOT destination key ...", "All keys must be in one shard."),
+            (
+                "bitfield",
+                "key [GET type offset|SET type offset value|INCRBY type offset amount|OVERFLOW WRAP|SAT|FAIL] ...",
+                "A change rewrites the whole string.",
+            ),
+            ("bitfield_ro", "key [GET type offset] ...", ""),
+        ],
+    ),
+    (
+        "HyperLogLog",
+        &[
+            ("pfadd", "key [element ...]", ""),
+            (
+                "pfcount",
+                "key ...",
+                "All keys must be in one shard. The estimate is not cached in the string.",
+            ),
+            ("pfmerge", "destination [key ...]", "All keys must be in one shard."),
+        ],
+    ),
+    (
+        "Serialization",
+        &[
+            ("dump", "key", "The payload is not compressed. The key must fit into one reply."),
+            (
+                "restore",
+                "key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds|FREQ frequency]",
+                "IDLETIME and FREQ have no effect. The decoded value can take at most 128 MiB. A large hash is written in \
+                 parts, as by HSET. Module values and TTLs of hash fields are rejected.",
+            ),
+        ],
+    ),
+    (
+        "Scripts",
+        &[
+            (
+                "eval",
+                "script numkeys [key ...] [arg ...]",
+                "See [Redis scripts](../develop/redis-scripts.md).",
+            ),
+            ("evalsha", "sha1 numkeys [key ...] [arg ...]", ""),
+            ("eval_ro", "script numkeys [key ...] [arg ...]", ""),
+            ("evalsha_ro", "sha1 numkeys [key ...] [arg ...]", ""),
+            (
+                "script",
+                "LOAD|EXISTS|FLUSH|KILL|HELP ...",
+                "`FLUSH` and `KILL` affect one table on one proxy.",
+            ),
+            ("function", "...", "Not supported."),
+            ("fcall", "function numkeys ...", "Not supported."),
+            ("fcall_ro", "function numkeys ...", "Not supported."),
         ],
     ),
     (
@@ -56,9 +120,150 @@ const GROUPS: &[Group] = &[
             ("hlen", "key", ""),
             ("hstrlen", "key field", ""),
             ("hincrby", "key field amount", ""),
-            ("hincrbyfloat", "key field amount", "Uses 64-bit floats, so the last digits can differ."),
+            ("hincrbyfloat", "key field amount", ""),
             ("hrandfield", "key [count [WITHVALUES]]", "Reads the whole hash."),
             ("hscan", "key cursor [MATCH pattern] [COUNT n]", "Cursors are limited as for `SCAN`."),
+        ],
+    ),
+    (
+        "Lists",
+        &[
+            ("lpush", "key element ...", ""),
+            ("rpush", "key element ...", ""),
+            ("lpushx", "key element ...", ""),
+            ("rpushx", "key element ...", ""),
+            ("lpop", "key [count]", ""),
+            ("rpop", "key [count]", ""),
+            ("lmpop", "numkeys key ... LEFT|RIGHT [COUNT n]", ONE_SHARD),
+            ("llen", "key", ""),
+            ("lrange", "key start stop", ""),
+            ("lindex", "key index", ""),
+            ("lpos", "key element [RANK n] [COUNT n] [MAXLEN n]", ""),
+            ("lset", "key index element", ""),
+            ("linsert", "key BEFORE|AFTER pivot element", ""),
+            ("lrem", "key count element", ""),
+            ("ltrim", "key start stop", ""),
+            ("lmove", "source destination LEFT|RIGHT LEFT|RIGHT", ONE_SHARD),
+            ("rpoplpush", "source destination", ONE_SHARD),
+            ("blpop", "key ... timeout", ONE_SHARD),
+            ("brpop", "key ... timeout", ONE_SHARD),
+            ("blmpop", "timeout numkeys key ... LEFT|RIGHT [COUNT n]", ONE_SHARD),
+            ("blmove", "source destination LEFT|RIGHT LEFT|RIGHT timeout", ONE_SHARD),
+            ("brpoplpush", "source destination timeout", ONE_SHARD),
+        ],
+    ),
+    (
+        "Sets",
+        &[
+            ("sadd", "key member ...", ""),
+            ("srem", "key member ...", ""),
+            ("spop", "key [count]", ""),
+            ("smove", "source destination member", ONE_SHARD),
+            ("scard", "key", ""),
+            ("smembers", "key", ""),
+            ("sismember", "key member", ""),
+            ("smismember", "key member ...", ""),
+            ("srandmember", "key [count]", CHOOSES),
+            ("sscan", "key cursor [MATCH pattern] [COUNT n]", SCANS),
+            ("sinter", "key ...", ONE_SHARD),
+            ("sunion", "key ...", ONE_SHARD),
+            ("sdiff", "key ...", ONE_SHARD),
+            ("sintercard", "numkeys key ... [LIMIT n]", ONE_SHARD),
+            ("sinterstore", "destination key ...", ONE_SHARD),
+            ("sunionstore", "destination key ...", ONE_SHARD),
+            ("sdiffstore", "destination key ...", ONE_SHARD),
+        ],
+    ),
+    (
+        "Sorted sets",
+        &[
+            ("zadd", "key [NX|XX] [GT|LT] [CH] [INCR] score member ...", "The score -0 is stored as 0."),
+            ("zincrby", "key increment member", ""),
+            ("zrem", "key member ...", ""),
+            ("zcard", "key", ""),
+            ("zscore", "key member", ""),
+            ("zmscore", "key member ...", ""),
+            ("zrank", "key member", ""),
+            ("zrevrank", "key member", ""),
+            ("zrandmember", "key [count [WITHSCORES]]", CHOOSES),
+            ("zscan", "key cursor [MATCH pattern] [COUNT n]", SCANS),
+            ("zpopmin", "key [count]", ""),
+            ("zpopmax", "key [count]", ""),
+            ("zmpop", "numkeys key ... MIN|MAX [COUNT n]", ONE_SHARD),
+            ("bzpopmin", "key ... timeout", ONE_SHARD),
+            ("bzpopmax", "key ... timeout", ONE_SHARD),
+            ("bzmpop", "timeout numkeys key ... MIN|MAX [COUNT n]", ONE_SHARD),
+            ("zrange", "key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset n] [WITHSCORES]", ""),
+            ("zrevrange", "key start stop [WITHSCORES]", ""),
+            ("zrangebyscore", "key min max [WITHSCORES] [LIMIT offset n]", ""),
+            ("zrevrangebyscore", "key max min [WITHSCORES] [LIMIT offset n]", ""),
+            ("zrangebylex", "key min max [LIMIT offset n]", ""),
+            ("zrevrangebylex", "key max min [LIMIT offset n]", ""),
+            (
+                "zrangestore",
+                "destination source start stop [BYSCORE|BYLEX] [REV] [LIMIT offset n]",
+                ONE_SHARD,
+            ),
+            ("zcount", "key min max", ""),
+            ("zlexcount", "key min max", ""),
+            ("zremrangebyrank", "key start stop", ""),
+            ("zremrangebyscore", "key min max", ""),
+            ("zremrangebylex", "key min max", ""),
+            (
+                "zunion",
+                "numkeys key ... [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
+                ONE_SHARD,
+            ),
+            (
+                "zinter",
+                "numkeys key ... [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
+                ONE_SHARD,
+            ),
+            ("zdiff", "numkeys key ... [WITHSCORES]", ONE_SHARD),
+            ("zintercard", "numkeys key ... [LIMIT n]", ONE_SHARD),
+            (
+                "zunionstore",
+                "destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX]",
+                ONE_SHARD,
+            ),
+            (
+                "zinterstore",
+                "destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX]",
+                ONE_SHARD,
+            ),
+            ("zdiffstore", "destination numkeys key ...", ONE_SHARD),
+        ],
+    ),
+    (
+        "Streams",
+        &[
+            (
+                "xadd",
+                "key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT n]] *|id field value ...",
+                "With `~`, it removes entries in multiples of 100.",
+            ),
+            ("xdel", "key id ...", ""),
+            ("xtrim", "key MAXLEN|MINID [=|~] threshold [LIMIT n]", "See `XADD`."),
+            ("xsetid", "key id [ENTRIESADDED n] [MAXDELETEDID id]", ""),
+            ("xlen", "key", ""),
+            ("xrange", "key start end [COUNT n]", ""),
+            ("xrevrange", "key end start [COUNT n]", ""),
+            ("xread", "[COUNT n] [BLOCK ms] STREAMS key ... id ...", ONE_SHARD),
+            (
+                "xreadgroup",
+                "GROUP group consumer [COUNT n] [BLOCK ms] [NOACK] STREAMS key ... id ...",
+                "See `XREAD`. A consumer's idle time can be up to a second too high.",
+            ),
+            ("xgroup", "CREATE|SETID|DESTROY|CREATECONSUMER|DELCONSUMER|HELP ...", ""),
+            ("xack", "key group id ...", ""),
+            ("xpending", "key group [[IDLE ms] start end count [consumer]]", ""),
+            ("xclaim", "key group consumer min-idle-time id ... [options]", ""),
+            ("xautoclaim", "key group consumer min-idle-time start [COUNT n] [JUSTID]", ""),
+            (
+                "xinfo",
+                "STREAM|GROUPS|CONSUMERS|HELP ...",
+                "The fields `radix-tree-keys` and `radix-tree-nodes` are 0.",
+            ),
         ],
     ),
     (
@@ -81,12 +286,12 @@ const GROUPS: &[Group] = &[
             ("rename", "key newkey", ONE_TAG),
             ("renamenx", "key newkey", ONE_TAG),
             ("copy", "key newkey [REPLACE]", "No `DB` option. The limits of `RENAME` apply."),
-            ("object", "ENCODING key", "No other subcommands. Returns `int`, `raw` or `hashtable`."),
             (
-                "memory",
-                "USAGE key [SAMPLES n]",
-                "No other subcommands. Returns the key and value size of one replica.",
+                "object",
+                "ENCODING key",
+                "No other subcommands. It returns one name for each type, or `int` or `raw` for a string.",
             ),
+            ("memory", "USAGE key [SAMPLES n]", "No other subcommands. Estimates the size of one replica."),
         ],
     ),
     (
@@ -95,8 +300,8 @@ const GROUPS: &[Group] = &[
             (
                 "scan",
                 "cursor [MATCH pattern] [COUNT n] [TYPE name]",
-                "Returns keys in table order. A cursor works only at the proxy that issued it. \
-                 A proxy keeps 10,000 cursors, then drops the oldest of the connection that has the most.",
+                "Returns keys in table order. A cursor is below 2^53 and works on every proxy, until about 10,000 \
+                 newer cursors have displaced it.",
             ),
             ("keys", "pattern", WALKS),
             ("dbsize", "", "Reads every key. Expired keys are not counted."),
@@ -108,7 +313,7 @@ const GROUPS: &[Group] = &[
     (
         "Transactions",
         &[
-            ("multi", "", "All keys in the transaction need the same hash tag."),
+            ("multi", "", ONE_SHARD),
             ("exec", "", ""),
             ("discard", "", ""),
             (
@@ -118,6 +323,24 @@ const GROUPS: &[Group] = &[
                  A key that was created and deleted again counts as unchanged.",
             ),
             ("unwatch", "", ""),
+        ],
+    ),
+    (
+        "Publish and subscribe",
+        &[
+            (
+                "publish",
+                "channel message",
+                "Channels belong to the selected table. Counts the subscribers of all proxies.",
+            ),
+            ("spublish", "channel message", "See `PUBLISH`."),
+            ("subscribe", "channel ...", "Not possible inside `MULTI`."),
+            ("psubscribe", "pattern ...", "See `SUBSCRIBE`."),
+            ("ssubscribe", "channel ...", "See `SUBSCRIBE`."),
+            ("unsubscribe", "[channel ...]", ""),
+            ("punsubscribe", "[pattern ...]", ""),
+            ("sunsubscribe", "[channel ...]", ""),
+            ("pubsub", "CHANNELS|NUMSUB|NUMPAT|SHARDCHANNELS|SHARDNUMSUB|HELP", "Covers all proxies."),
         ],
     ),
     (
@@ -151,12 +374,36 @@ const GROUPS: &[Group] = &[
             ("time", "", "Returns the stores' time, by which keys expire, with millisecond precision."),
             (
                 "client",
-                "SETNAME|GETNAME|ID|INFO|LIST|SETINFO|NO-EVICT|NO-TOUCH",
-                "`LIST` shows only the current connection.",
+                "SETNAME|GETNAME|ID|INFO|LIST|KILL|UNBLOCK|SETINFO|NO-EVICT|NO-TOUCH|HELP",
+                "Covers the connections of this proxy, and for a user only its own. No `TRACKING`, `PAUSE` or `REPLY`.",
             ),
-            ("command", "[COUNT|LIST|INFO|DOCS]", "`DOCS` returns an empty reply."),
-            ("config", "GET name", "Supports `save`, `appendonly`, `appendfsync` and `databases`."),
-            ("info", "[section]", "Always returns the same sections."),
+            ("command", "[COUNT|LIST|INFO|GETKEYS|DOCS|HELP]", "`DOCS` returns an empty reply."),
+            (
+                "config",
+                "GET pattern ...",
+                "Returns a few fixed settings, such as `maxmemory-policy`. No `SET`.",
+            ),
+            (
+                "info",
+                "[section ...]",
+                "Counters and memory are those of this proxy. Hits and misses count `GET` and `MGET`. The number of \
+                 keys is an estimate for a table with more than about 2,000 records or 16 shards.",
+            ),
+            (
+                "cluster",
+                "SLOTS|SHARDS|NODES|INFO|KEYSLOT|MYID|HELP",
+                "Describes one node with all slots, at the proxy's address on this connection. Behind NAT or a \
+                 port-forward, use a standalone client.",
+            ),
+            ("role", "", "Always a master without replicas."),
+            (
+                "wait",
+                "replicas timeout",
+                "Returns 0 at once. A write is on a quorum of stores before its reply.",
+            ),
+            ("lastsave", "", "Returns the current time, because every acknowledged write is on disk."),
+            ("slowlog", "GET|LEN|RESET|HELP", "The log is always empty. Use the proxy's metrics and traces."),
+            ("latency", "LATEST|HISTORY|HISTOGRAM|RESET|HELP", "See `SLOWLOG`."),
         ],
     ),
 ];
@@ -192,7 +439,11 @@ fn tables() -> String {
             "Records that a transaction watches, reads and writes, counting each hash and each field",
             BATCH_LEN_MAX.to_string(),
         ),
-        ("Data written by a transaction or `MSETNX` with several values", mib(BATCH_BYTES_MAX)),
+        ("Strings and fields written by a transaction or `MSETNX` with several values", mib(BATCH_BYTES_MAX)),
+        (
+            "Lists, sets, sorted sets and streams read by one command or transaction, or written by it",
+            mib(PAGES_BYTES_MAX),
+        ),
         ("Time from connecting to the first command", "60 s, then the connection is closed".to_owned()),
         ("Pattern in `KEYS`, `SCAN` or `HSCAN`", kib(super::glob::PATTERN_BYTES_MAX)),
         (

@@ -21,10 +21,18 @@ pub async fn del(cx: Context, args: Vec<Bytes>) -> Outcome {
         for (key, hash) in hashes {
             cx.drop_generation(&key, hash).await;
         }
-        let changes = outcomes.into_iter().filter_map(|outcome| outcome.change());
-        removed += changes.filter(|change| change.existed).count();
+        for (key, outcome) in keys.iter().zip(outcomes) {
+            if outcome.change().is_some_and(|change| change.existed) {
+                removed += 1;
+                cx.note_deleted(key);
+                if !cx.is_staged() {
+                    // A client that is blocked on a stream's consumer group must learn that the group is gone.
+                    cx.wake(key);
+                }
+            }
+        }
     }
-    Ok(Reply::Int(removed as i64))
+    Ok(Reply::Int(removed))
 }
 
 /// EXISTS key [key ...]

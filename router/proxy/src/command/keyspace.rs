@@ -5,9 +5,11 @@ use super::glob::Glob;
 use super::model::{Item, KIND_HASH, field_name, field_part, top, type_name};
 use super::{ANSWER_BYTES_MAX, Context, Outcome};
 use crate::Failure;
+use crate::collection::{KIND_LIST, KIND_SET, KIND_SORTED_SET, estimate_bytes, is_collection};
 use crate::keyspace::{Fields, Found, Walk};
 use crate::resp::Reply;
 use bytes::Bytes;
+use futures::future::OptionFuture;
 use rand::seq::IndexedRandom;
 use std::sync::Arc;
 
@@ -19,18 +21,24 @@ const SAMPLE: usize = 1000;
 /// What a thread that serves others may compute in one go: about a millisecond.
 const STEPS_MAX: usize = 500_000;
 
-struct ScanWords {
+/// A collection up to this size is returned by one call, as in Redis.
+const SMALL_LEN_MAX: u64 = 128;
+/// The most pages that one SCAN reads in order to find COUNT keys among the parts of hashes and collections.
+const SCAN_PAGES_MAX: usize = 16;
+
+/// The options of SCAN and its relatives.
+pub struct ScanOptions {
     pattern: Option<Arc<Glob>>,
     count: usize,
     type_name: Option<Bytes>,
 }
 
 /// Those of a page whose names fit.
-async fn fitting(
+async fn fitting<T: Send + 'static>(
     pattern: Option<&Arc<Glob>>,
-    mut page: Vec<Found>,
-    name: fn(&Found) -> &[u8],
-) -> Result<Vec<Found>, Failure> {
+    mut page: Vec<T>,
+    name: fn(&T) -> &[u8],
+) -> Result<Vec<T>, Failure> {
     let Some(pattern) = pattern else { return Ok(page) };
     let pattern = pattern.clone();
     let is_short = pattern.steps(page.iter().map(|found| name(found).len()).sum()) < STEPS_MAX;
@@ -45,29 +53,50 @@ async fn fitting(
     done.map_err(|_| Failure::new("ERR the pattern could not be matched"))
 }
 
-/// MATCH, COUNT and, for SCAN, TYPE.
-fn scan_words(words: &[Bytes], with_type: bool) -> Result<ScanWords, Failure> {
-    let mut found = ScanWords { pattern: None, count: SCAN_COUNT, type_name: None };
-    for pair in words.chunks(2) {
-        match pair {
-            [word, value] if is(word, "MATCH") => found.pattern = Some(Arc::new(Glob::new(value)?)),
-            [word, value] if is(word, "COUNT") => {
-                let count = integer(value)?;
-                if count < 1 {
-                    return Err(Failure::SYNTAX);
+impl ScanOptions {
+    /// MATCH, COUNT and, for SCAN, TYPE.
+    pub fn parse(words: &[Bytes], with_type: bool) -> Result<Self, Failure> {
+        let mut found = Self { pattern: None, count: SCAN_COUNT, type_name: None };
+        for pair in words.chunks(2) {
+            match pair {
+                [word, value] if is(word, "MATCH") => found.pattern = Some(Arc::new(Glob::new(value)?)),
+                [word, value] if is(word, "COUNT") => {
+                    let count = integer(value)?;
+                    if count < 1 {
+                        return Err(Failure::SYNTAX);
+                    }
+                    found.count = (count as usize).min(SCAN_COUNT_MAX);
                 }
-                found.count = (count as usize).min(SCAN_COUNT_MAX);
+                [word, value] if with_type && is(word, "TYPE") => found.type_name = Some(value.clone()),
+                _ => return Err(Failure::SYNTAX),
             }
-            [word, value] if with_type && is(word, "TYPE") => found.type_name = Some(value.clone()),
-            _ => return Err(Failure::SYNTAX),
         }
+        Ok(found)
     }
-    Ok(found)
+
+    /// Returns how many members to read of a collection of this size.
+    pub fn count_for(&self, len: u64) -> u64 {
+        if len <= SMALL_LEN_MAX { SMALL_LEN_MAX } else { self.count as u64 }
+    }
+
+    /// Keeps the items whose names match the pattern.
+    pub async fn matching<T: Send + 'static>(
+        &self,
+        items: Vec<T>,
+        name: fn(&T) -> &[u8],
+    ) -> Result<Vec<T>, Failure> {
+        fitting(self.pattern.as_ref(), items, name).await
+    }
 }
 
-fn cursor(word: &[u8]) -> Result<u64, Failure> {
+/// Parses a cursor.
+pub fn cursor(word: &[u8]) -> Result<u64, Failure> {
     let cursor = std::str::from_utf8(word).ok().and_then(|text| text.parse().ok());
     cursor.ok_or(Failure::new("ERR invalid cursor"))
+}
+
+async fn next_cursor(cx: &Context, position: Option<Bytes>) -> u64 {
+    OptionFuture::from(position.map(|position| cx.cursors.put(position))).await.unwrap_or(0)
 }
 
 /// The keys of a page: a hash's fields are none.
@@ -78,10 +107,18 @@ fn keys(page: Vec<Found>) -> impl Iterator<Item = Found> {
 /// SCAN cursor [MATCH pattern] [COUNT n] [TYPE name]
 pub async fn scan(cx: Context, args: Vec<Bytes>) -> Outcome {
     let cursor = cursor(&args[1])?;
-    let words = scan_words(&args[2..], true)?;
-    let from = cx.cursors.take(cursor)?;
-    let (page, next) = cx.keys.walk(Walk::keys(from), words.count).await?;
-    let next = next.map_or(0, |next| cx.cursors.put(next));
+    let words = ScanOptions::parse(&args[2..], true)?;
+    let (mut page, mut next) = (Vec::new(), cx.cursors.take(cursor).await?);
+    for _ in 0..SCAN_PAGES_MAX {
+        let (records, after) = cx.keys.walk(Walk::tops(next), words.count).await?;
+        let has_parts = records.iter().any(|found| !found.key.sort.is_empty());
+        page.extend(keys(records));
+        next = after;
+        if next.is_none() || !has_parts || page.len() >= words.count {
+            break;
+        }
+    }
+    let next = next_cursor(&cx, next).await;
     let of_type =
         |found: &Found| words.type_name.as_ref().is_none_or(|name| is(name, type_name(&found.record)));
     let page = keys(page).filter(of_type).collect();
@@ -89,20 +126,21 @@ pub async fn scan(cx: Context, args: Vec<Bytes>) -> Outcome {
     Ok(page_reply(next, kept.into_iter().map(|found| Reply::Bulk(found.key.hash)).collect()))
 }
 
-fn page_reply(next: u64, items: Vec<Reply>) -> Reply {
+/// Returns the reply of a scan.
+pub fn page_reply(next: u64, items: Vec<Reply>) -> Reply {
     Reply::Array(vec![Reply::text(&next.to_string()), Reply::Array(items)])
 }
 
 /// HSCAN key cursor [MATCH pattern] [COUNT n]
 pub async fn hscan(cx: Context, args: Vec<Bytes>) -> Outcome {
     let cursor = cursor(&args[2])?;
-    let words = scan_words(&args[3..], false)?;
+    let words = ScanOptions::parse(&args[3..], false)?;
     let Some(hash) = cx.item(&args[1]).await?.hash()? else { return Ok(page_reply(0, Vec::new())) };
     // Another hash by now, or the cursor of another: from the beginning.
-    let from = cx.cursors.take(cursor)?.filter(|from| from.starts_with(&hash.prefix()));
+    let from = cx.cursors.take(cursor).await?.filter(|from| from.starts_with(&hash.prefix()));
     let asked = Fields { hash: args[1].clone(), prefix: hash.prefix(), from, values: true };
     let (page, next) = cx.keys.fields(asked, words.count).await?;
-    let next = next.map_or(0, |next| cx.cursors.put(next));
+    let next = next_cursor(&cx, next).await;
     let kept = fitting(words.pattern.as_ref(), page, |found| field_part(&found.key.sort)).await?;
     let pair = |found: Found| [Reply::Bulk(field_name(&found.key.sort)), Reply::Bulk(found.record.value)];
     Ok(page_reply(next, kept.into_iter().flat_map(pair).collect()))
@@ -113,7 +151,7 @@ pub async fn keys_like(cx: Context, args: Vec<Bytes>) -> Outcome {
     let pattern = Arc::new(Glob::new(&args[1])?);
     let (mut from, mut bytes, mut found) = (None, 0, Vec::new());
     loop {
-        let (page, next) = cx.keys.walk(Walk::keys(from), SCAN_COUNT_MAX).await?;
+        let (page, next) = cx.keys.walk(Walk::tops(from), SCAN_COUNT_MAX).await?;
         let page = keys(page).collect();
         for Found { key, .. } in fitting(Some(&pattern), page, |found| &found.key.hash).await? {
             bytes += key.hash.len() + size_of::<Reply>();
@@ -133,7 +171,7 @@ pub async fn keys_like(cx: Context, args: Vec<Bytes>) -> Outcome {
 pub async fn dbsize(cx: Context, _args: Vec<Bytes>) -> Outcome {
     let (mut from, mut count) = (None, 0);
     loop {
-        let (page, next) = cx.keys.walk(Walk::keys(from), SCAN_COUNT_MAX).await?;
+        let (page, next) = cx.keys.walk(Walk::tops(from), SCAN_COUNT_MAX).await?;
         count += keys(page).count() as i64;
         if next.is_none() {
             return Ok(Reply::Int(count));
@@ -146,7 +184,7 @@ pub async fn dbsize(cx: Context, _args: Vec<Bytes>) -> Outcome {
 pub async fn randomkey(cx: Context, _args: Vec<Bytes>) -> Outcome {
     let mut from = None;
     loop {
-        let (page, next) = cx.keys.walk(Walk::keys(from), SAMPLE).await?;
+        let (page, next) = cx.keys.walk(Walk::tops(from), SAMPLE).await?;
         let names: Vec<Bytes> = keys(page).map(|found| found.key.hash).collect();
         if !names.is_empty() || next.is_none() {
             return Ok(Reply::maybe(names.choose(&mut rand::rng()).cloned()));
@@ -163,6 +201,7 @@ pub async fn flushdb(cx: Context, args: Vec<Bytes>) -> Outcome {
         _ => return Err(Failure::SYNTAX),
     }
     cx.keys.clear().await?;
+    cx.collections.alert_blocked();
     Ok(Reply::OK)
 }
 
@@ -185,6 +224,12 @@ pub async fn object(cx: Context, args: Vec<Bytes>) -> Outcome {
     match cx.item(&args[2]).await? {
         Item::Absent => Ok(Reply::Null),
         Item::Hash(..) => Ok(Reply::text("hashtable")),
+        Item::Collection(record) => Ok(Reply::text(match record.kind {
+            KIND_LIST => "quicklist",
+            KIND_SET => "hashtable",
+            KIND_SORTED_SET => "skiplist",
+            _ => "stream",
+        })),
         Item::Text(record) if parse_integer(&record.value).is_some() => Ok(Reply::text("int")),
         Item::Text(_) => Ok(Reply::text("raw")),
     }
@@ -214,6 +259,9 @@ pub async fn memory(cx: Context, args: Vec<Bytes>) -> Outcome {
             |f: &Found| f.key.hash.len() as u64 + f.key.sort.len() as u64 + u64::from(f.record.value_len);
         let seen = page.len().max(1) as u64;
         bytes += page.iter().map(size).sum::<u64>() * hash.len.max(seen) / seen;
+    }
+    if is_collection(&record) {
+        bytes += cx.keys.get(vec![top(key)], true).await?.pop().flatten().as_ref().map_or(0, estimate_bytes);
     }
     Ok(Reply::Int(bytes as i64))
 }

@@ -3,49 +3,94 @@
 //! A string is the record at (key, ""), kind 0. A hash is a meta record at (key, "") of kind 1 and its
 //! fields beside it, in the same shard; see `model`. Commands that read before they write do so
 //! optimistically: the write is conditional on the version that was read, and is repeated when lost.
+//!
+//! Lists, sets, sorted sets and streams are in `collection`. Their commands always run in a transaction; see `job`.
 
+mod absences;
 mod args;
 mod bits;
+mod blocking;
 mod copy;
+mod dump;
 mod glob;
 mod hash;
 #[cfg(test)]
 mod help;
+mod hyperloglog;
+mod job;
 mod key;
 mod keyspace;
+mod list;
 mod model;
 mod number;
+mod positions;
+mod pubsub;
+mod script;
 mod set;
+mod sets;
+mod stream;
 mod string;
 mod table;
 mod transaction;
+mod zset;
 
 pub use args::parse_integer;
+pub use dump::{Existing, restore_value};
+pub use job::Job;
 pub use key::{persist, pexpire};
 pub use model::{FIRST_TYPED_KIND, is_field, is_text, top, type_name};
+pub use script::Scripts;
 pub use string::get_each;
 pub use table::{Command, Mode, Run, command, commands};
 pub use transaction::{Queued, RunTable, exec, same_slot, watch};
 
+use crate::bus::Bus;
+use crate::collection::PageCache;
 use crate::keyspace::Keyspace;
 use crate::resp::Reply;
 use crate::room::Unwritten;
 use crate::server::Shared;
+use crate::staged::Staged;
 use crate::turns::Turns;
 use crate::{Cursors, Failure};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use tokio::sync::MutexGuard;
+use tokio_util::sync::CancellationToken;
 
 /// What a command answers.
 pub type Outcome = Result<Reply, Failure>;
+
+/// What the transactions of one proxy share.
+#[derive(Default)]
+pub struct Collections {
+    /// Recently used pages.
+    pub pages: Arc<PageCache>,
+    /// True in `undb import`, whose transactions may write collections of any size.
+    pub is_import: bool,
+    lanes: job::Lanes,
+    blocked: blocking::Blocked,
+    absences: absences::Absences,
+}
 
 /// What a command runs with.
 #[derive(Clone)]
 pub struct Context {
     /// The selected table.
     pub keys: Arc<dyn Keyspace>,
+    /// The selected table without the user's restrictions.
+    pub whole: Arc<dyn Keyspace>,
+    /// The transaction, if there is one. `keys` is then the same object.
+    pub staged: Option<Arc<Staged>>,
+    /// What transactions share.
+    pub collections: Arc<Collections>,
+    /// Reaches the other proxies of the table.
+    pub bus: Arc<Bus>,
+    /// Compiled scripts.
+    pub scripts: Arc<Scripts>,
+    /// Ends the wait of a blocking command.
+    pub interrupt: CancellationToken,
     /// Positions of SCANs under way.
     pub cursors: Arc<Cursors>,
     /// Clients that change the same key.
@@ -84,7 +129,21 @@ impl Context {
         let met_hashes = shared.met_hashes.clone();
         let unwritten = Arc::new(shared.room.unwritten(0));
         let own_ms = shared.clock.now_ms();
-        Self { keys, cursors, turns, met_hashes, own_ms, unwritten, attempts: ATTEMPTS_MAX }
+        Self {
+            whole: keys.clone(),
+            staged: None,
+            collections: shared.collections.clone(),
+            bus: shared.bus.clone(),
+            scripts: shared.scripts.clone(),
+            interrupt: CancellationToken::new(),
+            keys,
+            cursors,
+            turns,
+            met_hashes,
+            own_ms,
+            unwritten,
+            attempts: ATTEMPTS_MAX,
+        }
     }
 
     /// In ms since 1970, for TTL and what compares with it: the stores' time, and that of this machine only where they do

@@ -16,6 +16,7 @@
 
 use super::{ANSWER_BYTES_MAX, Context};
 use crate::Failure;
+use crate::collection::{KIND_STREAM, is_collection};
 use bytes::{BufMut, Bytes, BytesMut};
 use std::future::Future;
 use std::sync::atomic::Ordering;
@@ -23,12 +24,13 @@ use std::time::Duration;
 use undb_sdk::{
     Batch, ErrorCode, Expect, Expiry, Key, Mutation, PutOptions, Record, VIEW_KEYS_MAX, WriteOutcome,
 };
+use undb_types::redis_kind;
 
 /// Kind of a hash's meta record.
 pub const KIND_HASH: u32 = 1;
 /// Kind of a field.
 pub const KIND_FIELD: u32 = 2;
-/// From here on kinds are strings with a content type, written over HTTP; those between are not used yet.
+/// From here on kinds are strings with a content type, written over HTTP; those between belong to `collection`.
 pub const FIRST_TYPED_KIND: u32 = 16;
 const FIELD: u8 = 1;
 const META_VERSION: u8 = 1;
@@ -37,9 +39,9 @@ pub const KEYS_MAX: usize = 256;
 /// How often records are read again that others change all the time.
 pub const VIEWS_MAX: u32 = 8;
 
-/// True for a record that is a part of a hash.
+/// Returns true for a record that is no key of its own, such as a field of a hash or a page of a collection.
 pub fn is_field(record: &Record) -> bool {
-    record.kind == KIND_FIELD
+    record.kind == KIND_FIELD || redis_kind::is_internal(record.kind)
 }
 
 /// True for a record that string commands may read.
@@ -49,7 +51,7 @@ pub fn is_text(record: &Record) -> bool {
 
 /// What TYPE says.
 pub fn type_name(record: &Record) -> &'static str {
-    if record.kind == KIND_HASH { "hash" } else { "string" }
+    redis_kind::type_name(record.kind).unwrap_or("string")
 }
 
 /// The key of a string, or of a hash's meta record.
@@ -138,6 +140,8 @@ pub enum Item {
     Text(Record),
     /// A hash.
     Hash(Hash, Record),
+    /// A list, set, sorted set or stream.
+    Collection(Record),
 }
 
 impl Item {
@@ -147,6 +151,7 @@ impl Item {
             None => Ok(Item::Absent),
             Some(record) if record.kind == KIND_HASH => Ok(Item::Hash(Hash::decode(&record.value)?, record)),
             Some(record) if is_text(&record) => Ok(Item::Text(record)),
+            Some(record) if is_collection(&record) => Ok(Item::Collection(record)),
             // A type of a newer proxy, or of somebody who uses the SDK.
             Some(_) => Err(Failure::WRONG_TYPE),
         }
@@ -161,7 +166,7 @@ impl Item {
     pub fn version(&self) -> Option<u64> {
         match self {
             Item::Absent => None,
-            Item::Text(record) | Item::Hash(_, record) => Some(record.version),
+            Item::Text(record) | Item::Hash(_, record) | Item::Collection(record) => Some(record.version),
         }
     }
 
@@ -175,7 +180,7 @@ impl Item {
         match self {
             Item::Absent => Ok(None),
             Item::Text(record) => Ok(Some(record)),
-            Item::Hash(..) => Err(Failure::WRONG_TYPE),
+            Item::Hash(..) | Item::Collection(_) => Err(Failure::WRONG_TYPE),
         }
     }
 
@@ -184,7 +189,7 @@ impl Item {
         match self {
             Item::Absent => Ok(None),
             Item::Hash(hash, _) => Ok(Some(*hash)),
-            Item::Text(_) => Err(Failure::WRONG_TYPE),
+            Item::Text(_) | Item::Collection(_) => Err(Failure::WRONG_TYPE),
         }
     }
 }
@@ -215,11 +220,21 @@ impl Context {
         Ok(self.hashes_at(std::slice::from_ref(key)).await?.pop().map(|(_, hash)| hash))
     }
 
-    /// The hashes among some keys. Reads no values of strings.
+    /// Deletes a key of any type.
+    pub async fn remove(&self, key: &Bytes) -> Result<(), Failure> {
+        let delete = self.keys.write(Batch::new().and(Mutation::delete(top(key))));
+        self.overwrite(std::slice::from_ref(key), delete).await.map(drop)
+    }
+
+    /// The hashes among some keys. Reads no values of strings. The keys are about to be replaced or deleted, so clients that are
+    /// blocked on a stream among them are woken when the transaction commits.
     pub async fn hashes_at(&self, keys: &[Bytes]) -> Result<Vec<(Bytes, Hash)>, Failure> {
         let mut hashes = Vec::new();
         for part in keys.chunks(KEYS_MAX) {
             for (key, head) in part.iter().zip(self.heads(part).await?) {
+                if self.staged.is_some() && head.as_ref().is_some_and(|record| record.kind == KIND_STREAM) {
+                    self.wake(key);
+                }
                 if head.is_some_and(|record| record.kind == KIND_HASH)
                     && let Item::Hash(hash, _) = self.item(key).await?
                 {
@@ -350,8 +365,12 @@ impl Context {
             let expect = item.unchanged();
             let (mutation, answer) = decide(item)?;
             let Some(mutation) = mutation else { return Ok(answer) };
-            if let WriteOutcome::Applied(_) = self.keys.write(Batch::new().and(mutation.when(expect))).await?
+            if let WriteOutcome::Applied(changes) =
+                self.keys.write(Batch::new().and(mutation.when(expect))).await?
             {
+                if changes.iter().any(|change| change.existed && change.version == 0) {
+                    self.note_deleted(key);
+                }
                 if let Item::Hash(hash, _) = dropped {
                     self.drop_generation(key, hash).await;
                 }

@@ -2,7 +2,7 @@
 
 use super::args::{Unit, expire_in_future, is};
 use super::model::{Item, put_text, top};
-use super::transaction::same_slot;
+use super::transaction::{require_one_shard, same_slot};
 use super::{Context, Outcome};
 use crate::Failure;
 use crate::resp::Reply;
@@ -152,7 +152,11 @@ pub async fn mset(cx: Context, args: Vec<Bytes>) -> Outcome {
 pub async fn msetnx(cx: Context, args: Vec<Bytes>) -> Outcome {
     let batch = pairs(&args, "msetnx")?
         .map(|(key, value)| Mutation::put_with(top(key), value.clone(), PutOptions::new().if_absent()));
-    Ok(Reply::flag(cx.keys.write(batch.collect()).await?.is_applied()))
+    let batch = batch.collect();
+    if !cx.is_staged() {
+        require_one_shard(&cx, &args[1..].iter().step_by(2).cloned().collect::<Vec<_>>()).await?;
+    }
+    Ok(Reply::flag(cx.keys.write(batch).await?.is_applied()))
 }
 
 fn pairs<'a>(args: &'a [Bytes], name: &str) -> Result<impl Iterator<Item = (&'a Bytes, &'a Bytes)>, Failure> {

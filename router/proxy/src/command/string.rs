@@ -1,7 +1,8 @@
 //! Commands on strings.
 
 use super::args::{expire_in_future, integer, is};
-use super::model::{is_text, put_text, top};
+use super::model::{is_text, top};
+use super::number::rewrite;
 use super::set::expiry_word;
 use super::transaction::same_slot;
 use super::{Context, Outcome};
@@ -89,12 +90,13 @@ pub async fn getex(cx: Context, args: Vec<Bytes>) -> Outcome {
 pub async fn append(cx: Context, args: Vec<Bytes>) -> Outcome {
     let (key, tail) = (&args[1], &args[2]);
     cx.update(key, |item| {
-        let old = item.text()?.map(|r| r.value).unwrap_or_default();
+        let record = item.text()?;
+        let old = record.as_ref().map(|r| r.value.clone()).unwrap_or_default();
         let mut value = BytesMut::with_capacity(old.len() + tail.len());
         value.extend_from_slice(&old);
         value.extend_from_slice(tail);
         let len = value.len() as i64;
-        Ok((Some(put_text(key, value.freeze(), Expiry::Keep)), Reply::Int(len)))
+        Ok((Some(rewrite(key, record.as_ref(), value.freeze())), Reply::Int(len)))
     })
     .await
 }
@@ -126,7 +128,8 @@ pub async fn setrange(cx: Context, args: Vec<Bytes>) -> Outcome {
         return Err(Failure::new("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));
     }
     cx.update(key, |item| {
-        let old = item.text()?.map(|r| r.value).unwrap_or_default();
+        let record = item.text()?;
+        let old = record.as_ref().map(|r| r.value.clone()).unwrap_or_default();
         if patch.is_empty() {
             return Ok((None, Reply::Int(old.len() as i64)));
         }
@@ -134,7 +137,7 @@ pub async fn setrange(cx: Context, args: Vec<Bytes>) -> Outcome {
         value.resize(old.len().max(offset + patch.len()), 0);
         value[offset..offset + patch.len()].copy_from_slice(patch);
         let len = value.len() as i64;
-        Ok((Some(put_text(key, value.freeze(), Expiry::Keep)), Reply::Int(len)))
+        Ok((Some(rewrite(key, record.as_ref(), value.freeze())), Reply::Int(len)))
     })
     .await
 }

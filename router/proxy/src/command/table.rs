@@ -1,8 +1,14 @@
 //! The table of commands: what COMMAND answers, what arities are checked against, what runs.
 
-use super::{RunTable, bits, copy, hash, key, keyspace, number, set, string};
+use super::args::{is, parse_integer};
+use super::job::Job;
+use super::{Context, Outcome, RunTable, bits, copy, dump, hash, hyperloglog, key, keyspace, list, number};
+use super::{pubsub, script, set, sets, stream, string, zset};
+use crate::Failure;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::OnceLock;
 
 /// How a command runs.
@@ -26,6 +32,12 @@ pub enum Mode {
     Sets,
     /// The same, but it needs the value that is there.
     Changes,
+    /// It writes, and always runs in a transaction. If it fails, it has no effect.
+    Atomic,
+    /// It reads at one moment, and always runs in a transaction.
+    Snapshot,
+    /// It may wait for a key, and begins its own transactions.
+    Blocks,
 }
 
 /// A command.
@@ -51,48 +63,108 @@ impl Command {
 
     /// Returns true if what it writes depends on what it reads.
     pub fn depends_on_reads(&self) -> bool {
-        matches!(self.mode, Mode::Writes | Mode::Changes) && self.name != "mset"
+        !matches!(self.mode, Mode::Reads | Mode::Sets) && self.name != "mset"
     }
 
     /// True when it concerns a table as a whole.
     pub fn is_whole_table(&self) -> bool {
-        // TIME asks the stores, but for no record.
-        matches!(self.run, Run::Table(_)) && self.keys.0 == 0 && self.name != "time"
+        self.keys.0 == 0 && matches!(self.name, "scan" | "dbsize" | "keys" | "randomkey" | "flushdb")
     }
 
     /// True when it changes something.
     pub fn writes(&self) -> bool {
-        self.mode != Mode::Reads
+        !matches!(self.mode, Mode::Reads | Mode::Snapshot) && self.name != "xread"
+    }
+
+    /// Returns true if it may wait for another client.
+    pub fn blocks(&self) -> bool {
+        self.mode == Mode::Blocks
     }
 
     /// The keys among its words.
-    pub fn keys_of<'a>(&self, args: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
+    pub fn keys_of<'a>(&self, args: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> + use<'a> {
         let (first, last, step) = self.keys;
         let last = if last < 0 { args.len() as i32 + last } else { last };
         let count = if first == 0 { 0 } else { (last + 1 - first).max(0) as usize };
-        args.iter().skip(first as usize).take(count).step_by(step.max(1) as usize)
+        let fixed = args.iter().skip(first as usize).take(count).step_by(step.max(1) as usize);
+        fixed.chain(self.movable_keys(args).and_then(|keys| args.get(keys)).unwrap_or_default())
+    }
+
+    /// Returns where the keys are whose place or number depends on the other arguments.
+    fn movable_keys(&self, args: &[Bytes]) -> Option<Range<usize>> {
+        if !matches!(self.mode, Mode::Atomic | Mode::Snapshot | Mode::Blocks) {
+            return None;
+        }
+        let count_at = match self.name {
+            "lmpop" | "zmpop" | "sintercard" | "zunion" | "zinter" | "zdiff" | "zintercard" => 1,
+            "blmpop" | "bzmpop" | "zunionstore" | "zinterstore" | "zdiffstore" => 2,
+            "eval" | "evalsha" | "eval_ro" | "evalsha_ro" => 2,
+            "xread" | "xreadgroup" => {
+                let mut at = 1;
+                while !is(args.get(at)?, "STREAMS") {
+                    at += if is(&args[at], "GROUP") { 3 } else { 1 };
+                }
+                return Some(at + 1..at + 1 + (args.len() - at - 1) / 2);
+            }
+            _ => return None,
+        };
+        let count = usize::try_from(parse_integer(args.get(count_at)?)?).ok()?;
+        Some(count_at + 1..(count_at + 1).checked_add(count)?)
+    }
+
+    /// Returns its keys, each with whether a transaction should fetch the value in advance.
+    pub fn keys_to_read(&self, args: &[Bytes]) -> Vec<(Bytes, bool)> {
+        let is_string_or_key =
+            matches!(self.mode, Mode::Reads | Mode::Sets | Mode::Writes) && !self.name.starts_with('h');
+        self.keys_of(args).map(|key| (key.clone(), !is_string_or_key || self.name == "get")).collect()
+    }
+
+    /// Runs a command on the table, inside the context's transaction if it has one.
+    pub fn call(&'static self, cx: Context, args: Vec<Bytes>) -> BoxFuture<'static, Outcome> {
+        let Run::Table(run) = self.run else {
+            return Box::pin(std::future::ready(Err(Failure::new(format!(
+                "ERR {} is not possible here",
+                self.name
+            )))));
+        };
+        match (self.mode, cx.staged.clone()) {
+            (Mode::Atomic | Mode::Snapshot, None) => {
+                let keys = self.keys_to_read(&args);
+                let job = Job::new(cx, keys, Box::new(move |cx| self.call(cx, args.clone())));
+                if self.writes() { Box::pin(job.run()) } else { Box::pin(job.read()) }
+            }
+            (Mode::Atomic | Mode::Blocks, Some(staged)) => Box::pin(async move {
+                let before = staged.writes();
+                // Half of a command must never be committed.
+                run(cx, args)
+                    .await
+                    .map_err(|failure| if staged.writes() == before { failure } else { staged.fail(failure) })
+            }),
+            _ => run(cx, args),
+        }
     }
 }
 
-macro_rules! commands {
+macro_rules! command_list {
     ($($name:literal $arity:literal $keys:tt $mode:ident $($run:path)?;)*) => {
-        vec![$(Command {
+        vec![$($crate::command::Command {
             name: $name,
             arity: $arity,
             keys: $keys,
-            mode: Mode::$mode,
-            run: commands!(@run $($run)?),
+            mode: $crate::command::Mode::$mode,
+            run: $crate::command::table::command_list!(@run $($run)?),
         }),*]
     };
-    (@run) => { Run::Session };
-    (@run $run:path) => { Run::Table(|cx, args| Box::pin($run(cx, args))) };
+    (@run) => { $crate::command::Run::Session };
+    (@run $run:path) => { $crate::command::Run::Table(|cx, args| Box::pin($run(cx, args))) };
 }
+pub(super) use command_list;
 
 /// All of them.
 pub fn commands() -> &'static [Command] {
     static COMMANDS: OnceLock<Vec<Command>> = OnceLock::new();
     COMMANDS.get_or_init(|| {
-        commands! {
+        let mut all = command_list! {
             "auth" -2 (0,0,0) Reads; "client" -2 (0,0,0) Reads; "command" -1 (0,0,0) Reads;
             "config" -2 (0,0,0) Reads; "echo" 2 (0,0,0) Reads; "hello" -1 (0,0,0) Reads;
             "info" -1 (0,0,0) Reads; "ping" -1 (0,0,0) Reads; "quit" -1 (0,0,0) Reads;
@@ -123,8 +195,8 @@ pub fn commands() -> &'static [Command] {
             "exists" -2 (1,-1,1) Reads key::exists; "touch" -2 (1,-1,1) Reads key::exists;
             "type" 2 (1,1,1) Reads key::kind; "object" -2 (2,2,1) Reads keyspace::object;
             "memory" -2 (2,2,1) Reads keyspace::memory;
-            "rename" 3 (1,2,1) Writes copy::rename; "renamenx" 3 (1,2,1) Writes copy::renamenx;
-            "copy" -3 (1,2,1) Writes copy::copy;
+            "rename" 3 (1,2,1) Atomic copy::rename; "renamenx" 3 (1,2,1) Atomic copy::renamenx;
+            "copy" -3 (1,2,1) Atomic copy::copy;
             "expire" -3 (1,1,1) Changes key::expire; "pexpire" -3 (1,1,1) Changes key::pexpire;
             "expireat" -3 (1,1,1) Changes key::expireat; "pexpireat" -3 (1,1,1) Changes key::pexpireat;
             "ttl" 2 (1,1,1) Reads key::ttl; "pttl" 2 (1,1,1) Reads key::pttl;
@@ -143,7 +215,11 @@ pub fn commands() -> &'static [Command] {
             "hincrby" 4 (1,1,1) Changes hash::hincrby; "hincrbyfloat" 4 (1,1,1) Writes hash::hincrbyfloat;
             "hkeys" 2 (1,1,1) Reads hash::hkeys; "hvals" 2 (1,1,1) Reads hash::hvals;
             "hscan" -3 (1,1,1) Reads keyspace::hscan; "hrandfield" -2 (1,1,1) Reads hash::hrandfield;
-        }
+        };
+        let groups = [list::commands, sets::commands, zset::commands, stream::commands, bits::commands];
+        let others = [hyperloglog::commands, dump::commands, script::commands, pubsub::commands];
+        all.extend(groups.into_iter().chain(others).flat_map(|group: fn() -> Vec<Command>| group()));
+        all
     })
 }
 

@@ -1,15 +1,16 @@
-//! MULTI, EXEC and WATCH, and commands that need the same: several reads and writes at one moment.
+//! MULTI, EXEC and WATCH, and what all transactions need: one shard, a beginning and a commit.
 
 use super::hash::names_of;
-use super::model::back_off;
-use super::{ANSWER_BYTES_MAX, ATTEMPTS_MAX, Context, FIELDS_MAX, Outcome};
+use super::job::Job;
+use super::{ANSWER_BYTES_MAX, Command, Context, FIELDS_MAX, Outcome};
 use crate::Failure;
+use crate::bus::Topic;
 use crate::layout::slot;
 use crate::resp::Reply;
 use crate::server::Shared;
-use crate::staged::{Committed, Staged, Watched};
+use crate::staged::{Committed, PageSource, Staged, Watched};
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use std::sync::Arc;
 use undb_types::BATCH_LEN_MAX;
 
@@ -22,7 +23,7 @@ pub enum Queued {
     /// Its answer is known already.
     Answer(Reply),
     /// It concerns the table.
-    Run(RunTable, Vec<Bytes>),
+    Run(&'static Command, Vec<Bytes>),
 }
 
 /// True when all keys share a hash tag, or are the same, and so share a shard for ever.
@@ -32,42 +33,97 @@ pub fn same_slot<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> bool {
     slots.all(|slot| Some(slot) == first)
 }
 
-/// Runs `run` as one write that happens as a whole or not at all; again until nobody comes between.
-/// `None`: something watched has changed.
-pub async fn atomically<T>(
-    cx: &Context,
-    watched: Watched,
-    run: impl Fn(Context) -> BoxFuture<'static, Result<T, Failure>>,
-) -> Result<Option<T>, Failure> {
-    let watched = Arc::new(watched);
-    for attempt in 0..ATTEMPTS_MAX {
-        let staged = Arc::new(Staged::new(cx.keys.clone(), cx.own_ms, watched.clone()));
-        let answer = match run(Context { keys: staged.clone(), attempts: 1, ..cx.clone() }).await {
-            // It may have failed because of what it saw.
-            Err(_) if staged.is_torn() => {
-                back_off(attempt).await;
-                continue;
+/// Fails unless the keys are in one shard. If only the table's present shape puts them there, its automatic splits are held.
+pub async fn require_one_shard(cx: &Context, keys: &[Bytes]) -> Result<(), Failure> {
+    if same_slot(keys) {
+        return Ok(());
+    }
+    let tops: Vec<_> = keys.iter().map(super::top).collect();
+    let are_together = || cx.keys.shards(&tops).windows(2).all(|pair| pair[0] == pair[1]);
+    if !are_together() {
+        return Err(Failure::CROSS_SLOT);
+    }
+    cx.keys.hold_splits().await?;
+    // A split that had begun may have finished in the meantime.
+    are_together().then_some(()).ok_or(Failure::CROSS_SLOT)
+}
+
+impl Context {
+    /// Begins a transaction on the table.
+    pub fn begin(&self, watched: Arc<Watched>, pages: Arc<PageSource>) -> Arc<Staged> {
+        Arc::new(Staged::new(self.keys.clone(), self.own_ms, watched).reading_pages(pages))
+    }
+
+    /// Returns the same context for commands inside a transaction.
+    pub fn inside(&self, staged: &Arc<Staged>) -> Self {
+        Self { keys: staged.clone(), staged: Some(staged.clone()), attempts: 1, ..self.clone() }
+    }
+
+    /// Returns the transaction in which the command runs.
+    pub fn transaction(&self) -> Result<Arc<Staged>, Failure> {
+        self.staged
+            .clone()
+            .ok_or(Failure::new("ERR internal error: a collection was used outside a transaction"))
+    }
+
+    /// Commits a transaction that this context has begun, and then tells those who wait for it.
+    pub async fn commit(&self, staged: &Staged) -> Result<Committed, Failure> {
+        let committed = staged.commit().await;
+        // After an error the commit may have been applied.
+        if matches!(committed, Ok(Committed::Done) | Err(_)) {
+            let effects = staged.take_effects();
+            effects.woken.iter().for_each(|key| self.wake(key));
+            effects.deleted.iter().for_each(|key| self.note_deleted(key));
+            if committed.is_ok() {
+                // Delivery is at most once, so a committed transaction does not fail for a message.
+                join_all(
+                    effects.messages.into_iter().map(|(channel, message)| self.bus.publish(channel, message)),
+                )
+                .await;
             }
-            answer => answer?,
-        };
-        match staged.commit().await? {
-            Committed::Done => return Ok(Some(answer)),
-            Committed::Lost => return Ok(None),
-            Committed::Again => back_off(attempt).await,
+        }
+        committed
+    }
+
+    /// Makes the clients that are blocked on a key look at it again, after the commit if there is a transaction.
+    pub fn wake(&self, key: &Bytes) {
+        match &self.staged {
+            Some(staged) => staged.wake_later(key),
+            None => self.bus.wake(key),
         }
     }
-    Err(Failure::CONTENDED)
+
+    /// Publishes a message, after the commit if there is a transaction. Returns the number of subscribers.
+    pub async fn publish(&self, channel: Topic, message: Bytes) -> Result<u64, Failure> {
+        let Some(staged) = &self.staged else { return self.bus.publish(channel, message).await };
+        staged.publish_later(channel.clone(), message)?;
+        Ok(self.bus.receivers(channel).await)
+    }
+
+    /// Tells WATCH that a key which existed has been deleted.
+    pub fn note_deleted(&self, key: &Bytes) {
+        if self.staged.is_none() {
+            self.collections.absences.note_deleted(self.keys.scope().0, key);
+        }
+    }
 }
 
 /// EXEC: the answers of all commands, or nothing where something watched has changed.
-pub async fn exec(cx: Context, queued: Arc<Vec<Queued>>, watched: Watched, shared: Arc<Shared>) -> Outcome {
-    // Its first key's: where that is changed by commands of their own too, they take turns.
-    let first = queued.iter().find_map(|command| match command {
-        Queued::Run(_, args) => args.get(1),
-        Queued::Answer(_) => None,
+pub async fn exec(
+    cx: Context,
+    queued: Arc<Vec<Queued>>,
+    mut watched: Watched,
+    shared: Arc<Shared>,
+) -> Outcome {
+    if !cx.collections.absences.resolve(cx.keys.scope().0, &mut watched) {
+        return Ok(Reply::NullArray);
+    }
+    let keys = queued.iter().flat_map(|command| match command {
+        Queued::Run(command, args) => command.keys_to_read(args),
+        Queued::Answer(_) => Vec::new(),
     });
-    let _turn = cx.turn(first.unwrap_or(&Bytes::new())).await;
-    let answers = atomically(&cx, watched, |cx| {
+    let keys = keys.collect();
+    let work = move |cx: Context| -> BoxFuture<'static, Outcome> {
         let (queued, shared) = (queued.clone(), shared.clone());
         Box::pin(async move {
             let (mut answers, mut bytes) = (Vec::with_capacity(queued.len()), 0);
@@ -75,22 +131,27 @@ pub async fn exec(cx: Context, queued: Arc<Vec<Queued>>, watched: Watched, share
                 let answer = match command {
                     Queued::Answer(reply) => reply.clone(),
                     // As in Redis, a command that fails does not stop the others.
-                    Queued::Run(run, args) => {
-                        run(cx.clone(), args.clone()).await.unwrap_or_else(|failure| Reply::Error(failure.0))
-                    }
+                    Queued::Run(command, args) => command
+                        .call(cx.clone(), args.clone())
+                        .await
+                        .unwrap_or_else(|failure| Reply::Error(failure.0)),
                 };
                 // One value may be asked for many times. Refused here, nothing has happened yet.
                 bytes += answer.bytes();
-                if bytes > ANSWER_BYTES_MAX {
-                    return Err(Failure::too_much("a transaction"));
+                let fits = match bytes > ANSWER_BYTES_MAX {
+                    true => Err(Failure::too_much("a transaction")),
+                    false => shared.room.check(bytes),
+                };
+                if let Err(failure) = fits {
+                    return Err(cx.transaction()?.fail(failure));
                 }
-                shared.room.check(bytes)?;
                 answers.push(answer);
             }
-            Ok(answers)
+            Ok(Reply::Array(answers))
         })
-    });
-    Ok(answers.await?.map_or(Reply::NullArray, Reply::Array))
+    };
+    let job = Job::new(cx, keys, Box::new(work));
+    if watched.is_empty() { job.run().await } else { job.run_watching(watched).await }
 }
 
 /// What must not change until EXEC for these keys to be as they are now.
@@ -98,8 +159,9 @@ pub async fn watch(cx: Context, keys: Vec<Bytes>) -> Result<Watched, Failure> {
     if keys.len() > BATCH_LEN_MAX {
         return Err(Failure::new(format!("ERR at most {BATCH_LEN_MAX} keys can be watched")));
     }
-    let staged = Arc::new(Staged::new(cx.keys.clone(), cx.own_ms, Arc::default()));
-    let cx = Context { keys: staged.clone(), ..cx };
+    let absences = cx.collections.absences.watch(cx.keys.scope().0, &keys);
+    let staged = cx.begin(Arc::default(), Arc::default());
+    let cx = cx.inside(&staged);
     for key in &keys {
         if let Ok(Some(hash)) = cx.item(key).await?.hash() {
             if hash.len > FIELDS_MAX as u64 {
@@ -110,5 +172,9 @@ pub async fn watch(cx: Context, keys: Vec<Bytes>) -> Result<Watched, Failure> {
             names_of(&cx, key, hash).await?;
         }
     }
-    Ok(staged.versions())
+    Ok(staged
+        .versions()
+        .into_iter()
+        .map(|(key, version)| (key, if version == 0 { absences } else { version }))
+        .collect())
 }

@@ -6,4 +6,4 @@ mod parse;
 mod reply;
 
 pub use parse::{Args, Limits, Parser, bytes_of};
-pub use reply::{Protocol, Reply};
+pub use reply::{Protocol, Reply, double_text};

@@ -36,6 +36,39 @@ pub enum Reply {
     Pairs(Vec<(Reply, Reply)>),
     /// Text for people: a bulk string in version 2.
     Text(String),
+    /// A simple string that is not known in advance.
+    Status(String),
+    /// A score: a bulk string in version 2.
+    Double(f64),
+    /// 1 or 0 in version 2.
+    Bool(bool),
+    /// Decimal digits: a bulk string in version 2.
+    BigNumber(String),
+    /// Distinct members: an array in version 2.
+    Set(Vec<Reply>),
+    /// A message that no command has asked for: an array in version 2.
+    Push(Vec<Reply>),
+    /// Several replies in a row.
+    Frames(Vec<Reply>),
+    /// A map, which is an array of arrays of two in version 2.
+    Nested(Vec<(Reply, Reply)>),
+}
+
+/// Formats a number as Redis 7.0 does, with C's `%.17g`.
+pub fn double_text(number: f64) -> String {
+    let scientific = format!("{number:.16e}");
+    let Some((digits, Ok(exponent))) =
+        scientific.split_once('e').map(|(digits, exponent)| (digits, exponent.parse::<i32>()))
+    else {
+        return scientific.to_ascii_lowercase();
+    };
+    let trimmed = |text: &str| {
+        if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text }.to_owned()
+    };
+    match exponent {
+        -4..17 => trimmed(&format!("{number:.*}", (16 - exponent) as usize)),
+        _ => format!("{}e{exponent:+03}", trimmed(digits)),
+    }
 }
 
 impl Reply {
@@ -65,12 +98,19 @@ impl Reply {
     /// What it takes in memory; on the wire it is hardly more.
     pub fn bytes(&self) -> usize {
         let inside = match self {
-            Reply::Simple(_) | Reply::Int(_) | Reply::Null | Reply::NullArray => 0,
+            Reply::Simple(_)
+            | Reply::Int(_)
+            | Reply::Double(_)
+            | Reply::Bool(_)
+            | Reply::Null
+            | Reply::NullArray => 0,
             Reply::Error(text) => text.len(),
             Reply::Bulk(bytes) => bytes.len(),
-            Reply::Text(text) => text.len(),
-            Reply::Array(items) => items.iter().map(Reply::bytes).sum(),
-            Reply::Map(pairs) | Reply::Pairs(pairs) => {
+            Reply::Text(text) | Reply::Status(text) | Reply::BigNumber(text) => text.len(),
+            Reply::Array(items) | Reply::Set(items) | Reply::Push(items) | Reply::Frames(items) => {
+                items.iter().map(Reply::bytes).sum()
+            }
+            Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Nested(pairs) => {
                 pairs.iter().map(|(key, value)| key.bytes() + value.bytes()).sum()
             }
         };
@@ -88,24 +128,42 @@ impl Reply {
             Reply::Null => out.extend_from_slice(b"$-1\r\n"),
             Reply::NullArray if protocol == Protocol::Resp3 => out.extend_from_slice(b"_\r\n"),
             Reply::NullArray => out.extend_from_slice(b"*-1\r\n"),
-            Reply::Array(items) => {
-                head(out, b'*', items.len());
+            Reply::Status(text) => line(out, b'+', one_line(text).as_bytes()),
+            Reply::Double(number) if protocol == Protocol::Resp3 => {
+                line(out, b',', double_text(*number).as_bytes())
+            }
+            Reply::Double(number) => bulk(out, double_text(*number).as_bytes()),
+            Reply::Bool(is_true) if protocol == Protocol::Resp3 => {
+                line(out, b'#', if *is_true { b"t" } else { b"f" })
+            }
+            Reply::Bool(is_true) => Reply::flag(*is_true).write(protocol, out),
+            Reply::BigNumber(digits) if protocol == Protocol::Resp3 => {
+                line(out, b'(', one_line(digits).as_bytes())
+            }
+            Reply::BigNumber(digits) => bulk(out, digits.as_bytes()),
+            Reply::Array(items) | Reply::Set(items) | Reply::Push(items) | Reply::Frames(items) => {
+                match (self, protocol) {
+                    (Reply::Frames(_), _) => {}
+                    (Reply::Set(_), Protocol::Resp3) => head(out, b'~', items.len()),
+                    (Reply::Push(_), Protocol::Resp3) => head(out, b'>', items.len()),
+                    _ => head(out, b'*', items.len()),
+                }
                 items.iter().for_each(|item| item.write(protocol, out));
             }
-            Reply::Pairs(pairs) if protocol == Protocol::Resp3 => {
-                head(out, b'*', pairs.len());
-                for (key, value) in pairs {
-                    head(out, b'*', 2);
-                    key.write(protocol, out);
-                    value.write(protocol, out);
-                }
-            }
-            Reply::Map(pairs) | Reply::Pairs(pairs) => {
+            Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Nested(pairs) => {
+                let is_nested = matches!(
+                    (self, protocol),
+                    (Reply::Pairs(_), Protocol::Resp3) | (Reply::Nested(_), Protocol::Resp2)
+                );
                 match protocol {
+                    _ if is_nested => head(out, b'*', pairs.len()),
                     Protocol::Resp3 => head(out, b'%', pairs.len()),
                     Protocol::Resp2 => head(out, b'*', pairs.len() * 2),
                 }
                 for (key, value) in pairs {
+                    if is_nested {
+                        head(out, b'*', 2);
+                    }
                     key.write(protocol, out);
                     value.write(protocol, out);
                 }
@@ -163,5 +221,14 @@ mod tests {
         assert_eq!(written(&map, Protocol::Resp3), "%2\r\n$1\r\na\r\n:1\r\n$1\r\nb\r\n_\r\n");
         assert_eq!(written(&Reply::Text("hi".into()), Protocol::Resp3), "=6\r\ntxt:hi\r\n");
         assert_eq!(written(&Reply::error("ERR a\r\nb"), Protocol::Resp2), "-ERR a  b\r\n");
+    }
+
+    #[test]
+    fn scores_are_written_as_redis_writes_them() {
+        let cases =
+            [(0.0, "0"), (100.0, "100"), (1.1, "1.1000000000000001"), (-0.0001, "-0.0001"), (1e17, "1e+17")];
+        for (score, text) in cases.into_iter().chain([(1.5e-5, "1.5e-05"), (f64::NEG_INFINITY, "-inf")]) {
+            assert_eq!(double_text(score), text);
+        }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::User;
 use crate::Failure;
-use crate::keyspace::{Answer, Fields, Keyspace, Walk, Walked};
+use crate::keyspace::{Answer, Fields, Keyspace, Scope, Walk, Walked};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use std::net::IpAddr;
@@ -49,6 +49,14 @@ impl Keyspace for Guarded {
 
     fn reading(&self, consistency: Consistency) -> Option<Arc<dyn Keyspace>> {
         Some(Arc::new(Self { keys: self.keys.reading(consistency)?, ..self.clone() }))
+    }
+
+    fn scope(&self) -> Scope {
+        (self.keys.scope().0, Arc::as_ptr(&self.user).addr())
+    }
+
+    fn hold_splits(&self) -> Answer<'_, ()> {
+        self.keys.hold_splits()
     }
 
     fn shards(&self, keys: &[Key]) -> Vec<usize> {

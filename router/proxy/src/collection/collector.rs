@@ -1,0 +1,153 @@
+//! Removes the pages of collections that were deleted, replaced or have expired.
+//!
+//! Before a generation gets its first page, it is entered in a registry in the same table:
+//!
+//! ```text
+//! (FF "undb:paged", generation u64)    kind 8: time of registration u64 | the collection's key
+//! ```
+//! Every proxy walks the registries of its tables. If a key's top record does not name an entry's generation, it never will
+//! again, because generations are not reused. The pages are removed first and the entry last, so a crash loses no work.
+
+use super::head::{is_collection, summary};
+use super::{KIND_REGISTRY, PageId};
+use crate::Failure;
+use crate::command::top;
+use crate::keyspace::{Fields, Found, Keyspace};
+use bytes::{Buf, Bytes};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use undb_runtime::Shutdown;
+use undb_sdk::{Batch, Expiry, Key, Mutation, PutOptions};
+
+const REGISTRY: Bytes = Bytes::from_static(b"\xffundb:paged");
+const INTERVAL: Duration = Duration::from_secs(30);
+/// A table with an empty registry is left alone for this many intervals.
+const IDLE_INTERVALS: u32 = 10;
+/// A younger entry may belong to a transaction that has yet to commit. It is far longer than `COMMIT_TIME_MAX`.
+const GRACE_MS: u64 = 5 * 60 * 1000;
+const ENTRIES_AT_ONCE: usize = 256;
+
+/// Returns the registry's entry for a generation.
+pub fn register(key: &Bytes, generation: u64, now_ms: u64) -> Mutation {
+    let at = Key::new(REGISTRY, Bytes::copy_from_slice(&generation.to_be_bytes()));
+    let value = Bytes::from([&now_ms.to_be_bytes()[..], key].concat());
+    Mutation::put_with(at, value, PutOptions::new().kind(KIND_REGISTRY).expiry(Expiry::Forever))
+}
+
+#[derive(Clone)]
+struct Watched {
+    keys: Arc<dyn Keyspace>,
+    /// Where the next look at the registry begins.
+    from: Option<Bytes>,
+    idle_intervals: u32,
+}
+
+/// The tables whose registries this proxy walks.
+#[derive(Default)]
+pub struct Collector(Mutex<HashMap<String, Watched>>);
+
+impl Collector {
+    /// Adds a table, which must not be confined to a user.
+    pub fn watch(&self, name: &str, keys: Arc<dyn Keyspace>) {
+        let mut tables = self.0.lock();
+        match tables.get_mut(name) {
+            Some(table) => table.keys = keys,
+            None => {
+                // Proxies begin at different places, so that more of them cover a large registry sooner.
+                let from = Some(Bytes::copy_from_slice(&rand::random::<[u8; 8]>()));
+                tables.insert(name.into(), Watched { keys, from, idle_intervals: 0 });
+            }
+        }
+    }
+
+    /// Runs until the proxy shuts down.
+    pub async fn run(self: Arc<Self>, shutdown: Shutdown) {
+        let work = async {
+            loop {
+                tokio::time::sleep(INTERVAL.mul_f64(rand::random_range(0.5..1.5))).await;
+                let names: Vec<String> = self.0.lock().keys().cloned().collect();
+                for name in names {
+                    self.visit(&name).await;
+                }
+            }
+        };
+        tokio::select! {
+            () = work => {}
+            () = shutdown.begun() => {}
+        }
+    }
+
+    async fn visit(&self, name: &str) {
+        let Some(Watched { keys, mut from, mut idle_intervals }) = self.0.lock().get(name).cloned() else {
+            return;
+        };
+        if idle_intervals > 0 {
+            idle_intervals -= 1;
+        } else {
+            match collect(&*keys.at_primary().unwrap_or(keys), from.take()).await {
+                Ok(Progress::Empty) => idle_intervals = IDLE_INTERVALS,
+                Ok(Progress::Reached(next)) => from = next,
+                // A standby refuses, and so does a table that is unavailable or deleted.
+                Err(failure) => {
+                    tracing::debug!(table = name, reason = %failure.0, "failed to remove unused pages; retrying later");
+                    idle_intervals = IDLE_INTERVALS;
+                }
+            }
+        }
+        if let Some(table) = self.0.lock().get_mut(name) {
+            (table.from, table.idle_intervals) = (from, idle_intervals);
+        }
+    }
+}
+
+pub(super) enum Progress {
+    Empty,
+    /// Where to continue, or `None` for the beginning.
+    Reached(Option<Bytes>),
+}
+
+/// Looks at the next part of a registry, and continues for as long as it finds much to remove.
+pub(super) async fn collect(keys: &dyn Keyspace, mut from: Option<Bytes>) -> Result<Progress, Failure> {
+    loop {
+        let is_beginning = from.is_none();
+        let asked = Fields { hash: REGISTRY, prefix: Bytes::new(), from, values: true };
+        let (entries, next) = keys.fields(asked, ENTRIES_AT_ONCE).await?;
+        if entries.is_empty() && is_beginning {
+            return Ok(Progress::Empty);
+        }
+        let removed = remove_unused(keys, &entries).await?;
+        if next.is_none() || removed * 10 < entries.len() {
+            return Ok(Progress::Reached(next));
+        }
+        from = next;
+    }
+}
+
+/// Returns how many of the entries it has removed, together with their pages.
+async fn remove_unused(keys: &dyn Keyspace, entries: &[Found]) -> Result<usize, Failure> {
+    let now_ms = keys.now_ms().unwrap_or(0);
+    let due = |entry: &Found| {
+        let (generation, mut key) = (entry.key.sort.clone().try_get_u64().ok()?, entry.record.value.clone());
+        let is_old = now_ms.saturating_sub(key.try_get_u64().ok()?) > GRACE_MS;
+        (is_old && entry.record.kind == KIND_REGISTRY).then(|| (entry.key.clone(), generation, key))
+    };
+    let due: Vec<(Key, u64, Bytes)> = entries.iter().filter_map(due).collect();
+    let tops = keys.get(due.iter().map(|(_, _, key)| top(key)).collect(), false).await?;
+    let mut removed = 0;
+    for ((entry, generation, key), found) in due.into_iter().zip(tops) {
+        // The key may hold a large string by now, so only a collection's value is read.
+        let found = match found.filter(is_collection) {
+            Some(_) => keys.get(vec![top(&key)], true).await?.pop().flatten().filter(is_collection),
+            None => None,
+        };
+        // A top record of a later format is assumed to use the pages.
+        if found.is_none_or(|record| summary(&record).is_some_and(|(current, _)| current != generation)) {
+            keys.drop_fields(key, PageId::prefix(generation)).await?;
+            keys.write(Batch::new().and(Mutation::delete(entry))).await?;
+            removed += 1;
+        }
+    }
+    Ok(removed)
+}

@@ -1,0 +1,47 @@
+//! Lists, sets, sorted sets and streams, as B+trees that count their entries.
+//!
+//! ```text
+//! top record  (key, "")                              kind 3 to 6: see `head`; it holds the roots of the trees
+//! page        (key, 03 | generation u64 | id u64)    kind 7: one node of a tree; see `node`
+//! ```
+//! A small collection is its top record alone. A page never changes: a write adds new pages, removes those that they replace,
+//! and is conditional on the top record's version. That version therefore identifies the whole collection, and a cached page
+//! needs no validation.
+//!
+//! Pages have no expiry. Deleting or replacing a collection, or changing its TTL, touches only the top record, and `collector`
+//! removes the pages later.
+//!
+//! All types work inside a transaction (`staged`): open one, change it, and save it.
+
+mod cache;
+mod collector;
+mod head;
+mod list;
+mod node;
+mod set;
+mod sorted_set;
+mod stream;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+pub use cache::{PageCache, PageId};
+pub use collector::{Collector, register};
+pub use head::{copy, estimate_bytes, is_collection, len_of};
+pub use list::{End, List};
+pub use set::Set;
+pub use sorted_set::{Scored, SortedSet};
+pub use stream::{Group, Pending, Stream, StreamEntry, StreamId};
+
+/// The kind of a list's top record.
+pub const KIND_LIST: u32 = 3;
+/// The kind of a set's top record.
+pub const KIND_SET: u32 = 4;
+/// The kind of a sorted set's top record.
+pub const KIND_SORTED_SET: u32 = 5;
+/// The kind of a stream's top record.
+pub const KIND_STREAM: u32 = 6;
+/// The kind of a page.
+pub const KIND_PAGE: u32 = 7;
+/// The kind of an entry in the collector's registry.
+pub const KIND_REGISTRY: u32 = 8;

@@ -1,0 +1,428 @@
+//! A B+tree whose entries can be found by key and by position.
+//!
+//! An operation first walks the tree without changing it, and fetches the pages that the walk lacked, one level in each round.
+//! A change then works on what is in memory. Nodes are split only when the tree is saved, and removed only when they are empty.
+
+use super::PageId;
+use super::node::{Branch, Change, Child, Entry, Link, Node, PAGE_BYTES};
+use crate::Failure;
+use crate::command::ANSWER_BYTES_MAX;
+use crate::staged::Staged;
+use bytes::Bytes;
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// What an entry counts for in a reply, in addition to its bytes.
+const ENTRY_BYTES: usize = 32;
+/// Corrupt pages that refer to one page many times could make a walk endless.
+const STEPS_MAX: u64 = 10_000_000;
+
+/// Where the pages of a collection are.
+#[derive(Clone)]
+pub struct Home {
+    pub staged: Arc<Staged>,
+    pub key: Bytes,
+    pub generation: u64,
+}
+
+pub struct Tree {
+    root: Node,
+    pages: Pages,
+}
+
+struct Pages {
+    home: Home,
+    loaded: HashMap<u64, Node>,
+    replaced: Vec<u64>,
+}
+
+/// One read-only pass over the nodes that are in memory.
+struct Walk<'a> {
+    loaded: &'a HashMap<u64, Node>,
+    missing: Vec<u64>,
+    steps: u64,
+    bytes: usize,
+    is_corrupt: bool,
+}
+
+/// Returns the children that overlap a range of positions, each with its index and its own part of the range.
+fn overlapping(branch: &Branch, range: &Range<u64>) -> Vec<(usize, Range<u64>)> {
+    let (mut parts, mut start) = (Vec::new(), 0);
+    for (index, child) in branch.children.iter().enumerate() {
+        let part = range.start.max(start)..range.end.min(start + child.len);
+        if !part.is_empty() {
+            parts.push((index, part.start - start..part.end - start));
+        }
+        start += child.len;
+    }
+    parts
+}
+
+/// Groups items, which are sorted by key, by the index of their child.
+fn by_child<'a, T>(branch: &Branch, items: &'a [T], key: fn(&T) -> &[u8]) -> Vec<(usize, &'a [T])> {
+    let (mut groups, mut rest) = (Vec::new(), items);
+    while let Some(first) = rest.first() {
+        let index = branch.child_for(key(first));
+        let is_inside =
+            |item: &T| branch.children.get(index + 1).is_none_or(|next| key(item) < &next.low[..]);
+        let (group, behind) = rest.split_at(rest.partition_point(is_inside).max(1));
+        groups.push((index, group));
+        rest = behind;
+    }
+    groups
+}
+
+impl<'a> Walk<'a> {
+    fn child(&mut self, branch: &'a Branch, index: usize) -> Option<&'a Node> {
+        let child = &branch.children[index];
+        let node = match &child.link {
+            Link::Changed(node) => Some(&**node),
+            Link::Stored(number) => self.loaded.get(number).or_else(|| {
+                self.missing.push(*number);
+                None
+            }),
+        }?;
+        self.steps += 1;
+        self.is_corrupt |=
+            self.steps > STEPS_MAX || node.height() + 1 != branch.height || node.len() != child.len;
+        (!self.is_corrupt && self.bytes <= ANSWER_BYTES_MAX).then_some(node)
+    }
+
+    fn range(&mut self, node: &'a Node, range: Range<u64>, out: &mut Vec<Entry>) {
+        match node {
+            Node::Leaf(leaf) => {
+                for slot in leaf.slots().take(range.end as usize).skip(range.start as usize) {
+                    self.bytes += slot.key.len() + slot.value.len() + ENTRY_BYTES;
+                    out.push(leaf.entry(&slot));
+                }
+            }
+            Node::Branch(branch) => {
+                for (index, part) in overlapping(branch, &range) {
+                    if let Some(child) = self.child(branch, index) {
+                        self.range(child, part, out);
+                    }
+                }
+            }
+        }
+    }
+
+    fn rank(&mut self, node: &'a Node, key: &[u8]) -> u64 {
+        match node {
+            Node::Leaf(leaf) => leaf.slots().take_while(|slot| slot.key < key).count() as u64,
+            Node::Branch(branch) => {
+                let index = branch.child_for(key);
+                let before: u64 = branch.children[..index].iter().map(|child| child.len).sum();
+                before + self.child(branch, index).map_or(0, |child| self.rank(child, key))
+            }
+        }
+    }
+
+    fn find<T>(
+        &mut self,
+        node: &'a Node,
+        items: &[T],
+        key: fn(&T) -> &[u8],
+        out: &mut HashMap<Bytes, Bytes>,
+    ) {
+        match node {
+            Node::Leaf(leaf) => {
+                let mut slots = leaf.slots().peekable();
+                for wanted in items.iter().map(key) {
+                    while slots.next_if(|slot| slot.key < wanted).is_some() {}
+                    out.extend(slots.next_if(|slot| slot.key == wanted).map(|slot| leaf.entry(&slot)));
+                }
+            }
+            Node::Branch(branch) => {
+                for (index, group) in by_child(branch, items, key) {
+                    if let Some(child) = self.child(branch, index) {
+                        self.find(child, group, key, out);
+                    }
+                }
+            }
+        }
+    }
+
+    fn everything(&mut self, node: &'a Node) {
+        let Node::Branch(branch) = node else { return };
+        for index in 0..branch.children.len() {
+            if let Some(child) = self.child(branch, index) {
+                self.everything(child);
+            }
+        }
+    }
+
+    /// Visits what the removal of a range needs: all its branches, and the leaves that keep some entries.
+    fn outline(&mut self, node: &'a Node, range: Range<u64>) {
+        let Node::Branch(branch) = node else { return };
+        for (index, part) in overlapping(branch, &range) {
+            let is_whole_leaf = branch.height == 1 && part == (0..branch.children[index].len);
+            if !is_whole_leaf && let Some(child) = self.child(branch, index) {
+                self.outline(child, part);
+            }
+        }
+    }
+}
+
+impl Pages {
+    /// Runs `change` on a child. Its page, which a walk has loaded, will be replaced.
+    fn change(
+        &mut self,
+        child: &mut Child,
+        change: impl FnOnce(&mut Self, &mut Node) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        if let Link::Stored(number) = child.link {
+            child.link =
+                Link::Changed(Box::new(self.loaded.remove(&number).ok_or(Failure::CORRUPT_COLLECTION)?));
+            self.replaced.push(number);
+        }
+        if let Link::Changed(node) = &mut child.link {
+            change(self, node)?;
+            child.len = node.len();
+        }
+        Ok(())
+    }
+
+    fn change_everything(&mut self, node: &mut Node) -> Result<(), Failure> {
+        let Node::Branch(branch) = node else { return Ok(()) };
+        branch.children.iter_mut().try_for_each(|child| self.change(child, Self::change_everything))
+    }
+
+    fn merge(&mut self, node: &mut Node, changes: &[Change]) -> Result<(), Failure> {
+        match node {
+            Node::Leaf(leaf) => leaf.merge(changes),
+            Node::Branch(branch) => {
+                for (index, group) in by_child(branch, changes, |(key, _)| key) {
+                    self.change(&mut branch.children[index], |pages, node| pages.merge(node, group))?;
+                }
+                branch.children.retain(|child| child.len > 0);
+            }
+        }
+        Ok(())
+    }
+
+    fn remove(&mut self, node: &mut Node, range: Range<u64>) -> Result<(), Failure> {
+        match node {
+            Node::Leaf(leaf) => leaf.splice(range, &[]),
+            Node::Branch(branch) => {
+                for (index, part) in overlapping(branch, &range) {
+                    let child = &mut branch.children[index];
+                    match child.link {
+                        Link::Stored(number) if branch.height == 1 && part == (0..child.len) => {
+                            self.replaced.push(number);
+                            child.len = 0;
+                        }
+                        _ => self.change(child, |pages, node| pages.remove(node, part))?,
+                    }
+                }
+                branch.children.retain(|child| child.len > 0);
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces `removed` entries, which is none or one, at a position. The values go to the leaf that has that position.
+    fn splice(&mut self, node: &mut Node, at: u64, removed: u64, values: &[Bytes]) -> Result<(), Failure> {
+        match node {
+            Node::Leaf(leaf) => leaf.splice(at..at + removed, values),
+            Node::Branch(branch) => {
+                let last = branch.children.len() - 1;
+                let at_end = (last, branch.children[last].len);
+                let found = overlapping(branch, &(at..at + 1)).pop();
+                let (index, at) = found.map_or(at_end, |(index, part)| (index, part.start));
+                self.change(&mut branch.children[index], |pages, node| {
+                    pages.splice(node, at, removed, values)
+                })?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Writes a node as one or more pages, and returns the children that refer to them.
+fn store(mut node: Node, low: Bytes, added: &mut Vec<(u64, Bytes)>) -> Vec<Child> {
+    store_children(&mut node, added);
+    let mut first_low = Some(low);
+    let child = |(low, piece): (Bytes, Node)| {
+        let number = rand::random();
+        added.push((number, piece.encode()));
+        Child { low: first_low.take().unwrap_or(low), len: piece.len(), link: Link::Stored(number) }
+    };
+    node.split().into_iter().map(child).collect()
+}
+
+fn store_children(node: &mut Node, added: &mut Vec<(u64, Bytes)>) {
+    let Node::Branch(branch) = node else { return };
+    let count = branch.children.len();
+    for child in std::mem::replace(&mut branch.children, Vec::with_capacity(count + 1)) {
+        match child.link {
+            Link::Stored(_) => branch.children.push(child),
+            Link::Changed(node) => branch.children.extend(store(*node, child.low, added)),
+        }
+    }
+}
+
+impl Tree {
+    pub fn new(home: Home, root: Node) -> Self {
+        Self { root, pages: Pages { home, loaded: HashMap::new(), replaced: Vec::new() } }
+    }
+
+    pub fn len(&self) -> u64 {
+        self.root.len()
+    }
+
+    /// Repeats a walk until it has found all its pages in memory.
+    async fn read<T>(&mut self, visit: impl for<'a> Fn(&mut Walk<'a>, &'a Node) -> T) -> Result<T, Failure> {
+        loop {
+            let mut missing = {
+                let loaded = &self.pages.loaded;
+                let mut walk = Walk { loaded, missing: Vec::new(), steps: 0, bytes: 0, is_corrupt: false };
+                let found = visit(&mut walk, &self.root);
+                if walk.is_corrupt {
+                    return Err(Failure::CORRUPT_COLLECTION);
+                } else if walk.bytes > ANSWER_BYTES_MAX {
+                    return Err(Failure::too_much("one command"));
+                } else if walk.missing.is_empty() {
+                    return Ok(found);
+                }
+                walk.missing
+            };
+            missing.sort_unstable();
+            missing.dedup();
+            let Home { staged, key, generation } = &self.pages.home;
+            let ids: Vec<PageId> =
+                missing.iter().map(|&number| PageId { generation: *generation, number }).collect();
+            for (number, page) in missing.into_iter().zip(staged.read_pages(key, &ids).await?) {
+                self.pages.loaded.insert(number, Node::decode(&page).ok_or(Failure::CORRUPT_COLLECTION)?);
+            }
+        }
+    }
+
+    /// Returns the entries at a range of positions.
+    pub async fn range(&mut self, range: Range<u64>) -> Result<Vec<Entry>, Failure> {
+        self.ranges(&[range]).await
+    }
+
+    /// Returns the entries at several ranges of positions, one range after the other.
+    pub async fn ranges(&mut self, ranges: &[Range<u64>]) -> Result<Vec<Entry>, Failure> {
+        self.read(|walk, root| {
+            let mut found = Vec::new();
+            for range in ranges {
+                if walk.bytes <= ANSWER_BYTES_MAX {
+                    walk.range(root, range.clone(), &mut found);
+                }
+            }
+            found
+        })
+        .await
+    }
+
+    /// Returns the number of entries with a smaller key.
+    pub async fn rank(&mut self, key: &[u8]) -> Result<u64, Failure> {
+        self.read(|walk, root| walk.rank(root, key)).await
+    }
+
+    /// Returns the positions of the keys from `start` up to, but not including, `end`.
+    pub async fn between(&mut self, start: &[u8], end: &[u8]) -> Result<Range<u64>, Failure> {
+        let (start, end) = self.read(|walk, root| (walk.rank(root, start), walk.rank(root, end))).await?;
+        Ok(start..end.max(start))
+    }
+
+    async fn find<T: Sync>(
+        &mut self,
+        sorted: &[T],
+        key: fn(&T) -> &[u8],
+    ) -> Result<HashMap<Bytes, Bytes>, Failure> {
+        self.read(|walk, root| {
+            let mut found = HashMap::new();
+            walk.find(root, sorted, key, &mut found);
+            found
+        })
+        .await
+    }
+
+    /// Returns the values of keys, in the order of the keys.
+    pub async fn get(&mut self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, Failure> {
+        let mut sorted = keys.to_vec();
+        sorted.sort_unstable();
+        let found = self.find(&sorted, |key| key).await?;
+        Ok(keys.iter().map(|key| found.get(key).cloned()).collect())
+    }
+
+    /// Sets and removes keys. Of several changes of one key, the last one counts.
+    pub async fn apply(&mut self, mut changes: Vec<Change>) -> Result<(), Failure> {
+        changes.reverse();
+        changes.sort_by(|(a, _), (b, _)| a.cmp(b));
+        changes.dedup_by(|(a, _), (b, _)| a == b);
+        self.find(&changes, |(key, _)| key).await?;
+        self.pages.merge(&mut self.root, &changes)?;
+        self.reset_if_empty();
+        Ok(())
+    }
+
+    /// Removes the entries at a range of positions. It reads no page that it removes as a whole, apart from branches.
+    pub async fn remove(&mut self, range: Range<u64>) -> Result<(), Failure> {
+        let range = range.start..range.end.min(self.len());
+        if !range.is_empty() {
+            self.read(|walk, root| walk.outline(root, range.clone())).await?;
+            self.pages.remove(&mut self.root, range)?;
+            self.reset_if_empty();
+        }
+        Ok(())
+    }
+
+    /// Inserts values with empty keys before a position, which may be the end. With `replace`, they replace the entry there.
+    pub async fn splice(&mut self, at: u64, replace: bool, values: &[Bytes]) -> Result<(), Failure> {
+        let len = self.len();
+        let neighbour = at.min(len.saturating_sub(1));
+        self.range(neighbour..neighbour + 1).await?;
+        self.pages.splice(&mut self.root, at.min(len), u64::from(replace && at < len), values)
+    }
+
+    /// Returns a tree with the same entries, all of whose pages are yet to be written.
+    pub async fn copy_to(mut self, home: Home) -> Result<Self, Failure> {
+        self.read(|walk, root| walk.everything(root)).await?;
+        self.pages.change_everything(&mut self.root)?;
+        Ok(Self::new(home, self.root))
+    }
+
+    fn reset_if_empty(&mut self) {
+        if self.len() == 0 {
+            self.root = Node::default();
+        }
+    }
+
+    /// Replaces a root that has one small child by that child, so that a collection that shrinks becomes one record again.
+    async fn lower_root(&mut self) -> Result<(), Failure> {
+        while matches!(&self.root, Node::Branch(branch) if branch.children.len() == 1) {
+            let is_small = self.read(|walk, root| match root {
+                Node::Branch(branch) => walk.child(branch, 0).is_some_and(|only| only.bytes() <= PAGE_BYTES),
+                Node::Leaf(_) => false,
+            });
+            let (true, Node::Branch(branch)) = (is_small.await?, &mut self.root) else { break };
+            let mut only = Node::default();
+            self.pages.change(&mut branch.children[0], |_, node| {
+                std::mem::swap(node, &mut only);
+                Ok(())
+            })?;
+            self.root = only;
+        }
+        Ok(())
+    }
+
+    /// Stages the changed pages. Returns the encoded root, and whether it refers to pages.
+    pub async fn save(mut self) -> Result<(Bytes, bool), Failure> {
+        if !self.pages.replaced.is_empty() {
+            self.lower_root().await?;
+        }
+        let (mut root, mut added) = (self.root, Vec::new());
+        store_children(&mut root, &mut added);
+        while root.is_overfull() {
+            let height = root.height() + 1;
+            root = Node::Branch(Branch { height, children: store(root, Bytes::new(), &mut added) });
+        }
+        let Home { staged, key, generation } = &self.pages.home;
+        staged.replace_pages(key, *generation, added, self.pages.replaced)?;
+        Ok((root.encode(), root.height() > 0))
+    }
+}

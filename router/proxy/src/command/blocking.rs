@@ -1,0 +1,179 @@
+//! Commands that wait until a key has something for them.
+//!
+//! A waiting client reads nothing from the stores. It tries again when the bus reports that one of its keys was created, or that
+//! a stream has news. Clients of this proxy that compete for a key form a queue: only the first one reacts to the bus, and it
+//! alerts the next one when it leaves.
+
+use super::args::float;
+use super::job::Job;
+use super::{Collections, Context, Outcome};
+use crate::Failure;
+use crate::resp::Reply;
+use bytes::Bytes;
+use futures::future::{BoxFuture, OptionFuture};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
+
+/// A table, a key, and what its clients compete for.
+type Queue = (usize, Bytes, Bytes);
+
+/// The queues of this proxy's blocked clients, each in the order of arrival.
+#[derive(Default)]
+pub struct Blocked {
+    queues: Mutex<HashMap<Queue, BTreeMap<u64, Arc<Notify>>>>,
+    arrivals: AtomicU64,
+}
+
+impl Collections {
+    /// Makes the blocked clients of this proxy look at their keys again, after a table has been cleared.
+    pub fn alert_blocked(&self) {
+        let queues = self.blocked.queues.lock();
+        queues.values().filter_map(BTreeMap::first_key_value).for_each(|(_, alert)| alert.notify_one());
+    }
+}
+
+/// A client's place in the queues of its keys.
+struct Place {
+    collections: Arc<Collections>,
+    queues: Vec<Queue>,
+    arrival: u64,
+    alert: Arc<Notify>,
+}
+
+impl Place {
+    fn new(cx: &Context, keys: &[Bytes], contest: Option<&Bytes>) -> Self {
+        let (blocked, table) = (&cx.collections.blocked, cx.keys.scope().0);
+        let queue = |key: &Bytes| Some((table, Bytes::copy_from_slice(key), contest?.clone()));
+        let queues: Vec<Queue> = keys.iter().filter_map(queue).collect();
+        let (arrival, alert) = (blocked.arrivals.fetch_add(1, Ordering::Relaxed), Arc::new(Notify::new()));
+        let mut all = blocked.queues.lock();
+        for queue in &queues {
+            all.entry(queue.clone()).or_default().insert(arrival, alert.clone());
+        }
+        Self { collections: cx.collections.clone(), queues, arrival, alert }
+    }
+
+    /// Returns the indexes of the keys in whose queues nobody is ahead.
+    fn first_in(&self, count: usize) -> Vec<usize> {
+        let all = self.collections.blocked.queues.lock();
+        let is_behind = |queue: &Queue| {
+            all.get(queue).is_some_and(|clients| clients.range(..self.arrival).next().is_some())
+        };
+        (0..count).filter(|index| !self.queues.get(*index).is_some_and(is_behind)).collect()
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let mut all = self.collections.blocked.queues.lock();
+        for queue in &self.queues {
+            let Some(clients) = all.get_mut(queue) else { continue };
+            clients.remove(&self.arrival);
+            match clients.first_key_value() {
+                Some((next, alert)) if *next > self.arrival => alert.notify_one(),
+                Some(_) => {}
+                None => drop(all.remove(queue)),
+            }
+        }
+    }
+}
+
+/// One look at the keys of a blocking command.
+#[derive(Clone)]
+pub struct Look {
+    /// The keys from which it may take.
+    pub keys: Vec<Bytes>,
+    /// False for the first look.
+    pub has_waited: bool,
+}
+
+impl Look {
+    /// Treats a key of another type as absent once the client waits, as Redis does.
+    pub fn found<T>(&self, opened: Result<Option<T>, Failure>) -> Result<Option<T>, Failure> {
+        match opened {
+            Err(failure) if self.has_waited && failure == Failure::WRONG_TYPE => Ok(None),
+            opened => opened,
+        }
+    }
+}
+
+/// What a command waits for.
+pub struct Wait {
+    pub keys: Vec<Bytes>,
+    /// A key that the command only writes.
+    pub destination: Option<Bytes>,
+    /// Clients with the same contest take from each other. Those with `None` only read.
+    pub contest: Option<Bytes>,
+    /// `None` waits for ever.
+    pub timeout: Option<Duration>,
+}
+
+/// Parses a timeout in seconds.
+pub fn timeout(word: &[u8]) -> Result<Option<Duration>, Failure> {
+    let seconds = float(word).ok_or(Failure::new("ERR timeout is not a float or out of range"))?;
+    if seconds * 1000.0 >= i64::MAX as f64 {
+        return Err(Failure::new("ERR timeout is out of range"));
+    }
+    timeout_of_ms((seconds * 1000.0).ceil() as i64)
+}
+
+/// Checks a timeout in milliseconds, of which 0 means none.
+pub fn timeout_of_ms(ms: i64) -> Result<Option<Duration>, Failure> {
+    let ms = u64::try_from(ms).map_err(|_| Failure::new("ERR timeout is negative"))?;
+    Ok((ms > 0).then(|| Duration::from_millis(ms)))
+}
+
+/// Repeats `take`, each time in a transaction, until it replies with something other than a null. Inside a transaction it runs
+/// only once. A client that is interrupted is never in the middle of a commit, so it takes nothing with it.
+pub async fn block(
+    cx: Context,
+    wait: Wait,
+    take: impl Fn(Context, Look) -> BoxFuture<'static, Outcome> + Clone + Send + Sync + 'static,
+) -> Outcome {
+    let first_look = Look { keys: wait.keys.clone(), has_waited: false };
+    if cx.is_staged() {
+        return take(cx, first_look).await;
+    }
+    let deadline = wait.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+    let look = |look: Look| {
+        let (keys, take) = (
+            look.keys.iter().chain(&wait.destination).map(|key| (key.clone(), true)).collect(),
+            take.clone(),
+        );
+        let job = Job::new(cx.clone(), keys, Box::new(move |cx| take(cx, look.clone())));
+        let only_reads = wait.contest.is_none();
+        async move {
+            let reply = if only_reads { job.read().await? } else { job.run().await? };
+            Ok::<_, Failure>(Some(reply).filter(|reply| !matches!(reply, Reply::Null | Reply::NullArray)))
+        }
+    };
+    if let Some(reply) = look(first_look).await? {
+        return Ok(reply);
+    }
+    let mut waiter = cx.bus.wait_for(&wait.keys).await;
+    let place = Place::new(&cx, &wait.keys, wait.contest.as_ref());
+    cx.bus.note_blocked();
+    loop {
+        // The first round covers what has arrived before the waiter existed.
+        let keys: Vec<Bytes> =
+            place.first_in(wait.keys.len()).into_iter().map(|index| wait.keys[index].clone()).collect();
+        if !keys.is_empty()
+            && !cx.interrupt.is_cancelled()
+            && let Some(reply) = look(Look { keys, has_waited: true }).await?
+        {
+            return Ok(reply);
+        }
+        tokio::select! {
+            biased;
+            () = cx.interrupt.cancelled() => return Ok(Reply::NullArray),
+            Some(()) = OptionFuture::from(deadline.map(sleep_until)) => return Ok(Reply::NullArray),
+            () = waiter.woken() => {}
+            () = place.alert.notified() => {}
+        }
+    }
+}

@@ -1,0 +1,261 @@
+//! The pages that a transaction reads and replaces, and how they are committed together with its records.
+//!
+//! Pages need no conditions, because the top record's version covers them. If they do not fit into the transaction's batch, new
+//! pages are written before it and replaced ones are removed after it. A crash in between leaves only pages that nothing refers
+//! to, and they are removed with their collection.
+
+use super::{Staged, version};
+use crate::Failure;
+use crate::collection::{KIND_PAGE, PageCache, PageId, register};
+use crate::command::{Context, top};
+use crate::keyspace::Keyspace;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use undb_sdk::{Batch, ErrorCode, Expiry, Key, Mutation, PutOptions, WriteOutcome};
+use undb_types::{BATCH_BYTES_MAX, BATCH_LEN_MAX};
+
+/// The most bytes of pages that one transaction reads, and the most that it writes.
+pub const BYTES_MAX: usize = 128 << 20;
+const READ_AT_ONCE: usize = 512;
+/// What a mutation counts for in addition to its key and value.
+const MUTATION_BYTES: usize = 64;
+/// A commit that takes longer gives up, because the collector might otherwise remove its new pages.
+const COMMIT_TIME_MAX: Duration = Duration::from_secs(120);
+/// An import renews its registry entries this often, and `COMMIT_TIME_MAX` counts from the last renewal.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Where pages come from. All attempts of a transaction share it, so a large read needs fewer pages with each attempt.
+#[derive(Default)]
+pub struct PageSource {
+    cache: Arc<PageCache>,
+    /// The table without the user's restrictions, for the registry. `None` stands for the transaction's own table.
+    whole: Option<Arc<dyn Keyspace>>,
+    /// The pages that were read from the table, and their size.
+    fetched: Mutex<(HashMap<PageId, Bytes>, usize)>,
+    /// Lifts the limits on the size and the duration of a write.
+    is_import: bool,
+}
+
+impl PageSource {
+    /// Uses the proxy's cache.
+    pub fn new(cx: &Context) -> Arc<Self> {
+        Arc::new(Self {
+            cache: cx.collections.pages.clone(),
+            whole: Some(cx.whole.clone()),
+            fetched: Mutex::default(),
+            is_import: cx.collections.is_import,
+        })
+    }
+
+    fn get(&self, id: PageId) -> Option<Bytes> {
+        let fetched = self.fetched.lock().0.get(&id).cloned();
+        fetched.or_else(|| self.cache.get(id))
+    }
+}
+
+/// What a transaction does to pages. Each comes with the key of its collection.
+#[derive(Default)]
+pub(super) struct PageChanges {
+    added: HashMap<PageId, (Bytes, Bytes)>,
+    added_bytes: usize,
+    removed: Vec<(PageId, Bytes)>,
+    registered: Vec<(Bytes, u64)>,
+}
+
+impl Staged {
+    /// Returns pages of a collection whose top record this transaction has read.
+    pub async fn read_pages(&self, key: &Bytes, ids: &[PageId]) -> Result<Vec<Bytes>, Failure> {
+        let mut pages: Vec<Option<Bytes>> = {
+            let state = self.state.lock();
+            let own = |id: &PageId| state.pages.added.get(id).map(|(_, page)| page.clone());
+            ids.iter().map(|id| own(id).or_else(|| self.source.get(*id))).collect()
+        };
+        let missing: Vec<usize> = (0..ids.len()).filter(|index| pages[*index].is_none()).collect();
+        let (mut rest, mut at_once) = (&missing[..], READ_AT_ONCE);
+        while !rest.is_empty() {
+            let (part, behind) = rest.split_at(rest.len().min(at_once));
+            let keys = part.iter().map(|index| ids[*index].key(key)).collect();
+            let records = match self.noted(self.table.get(keys, true).await) {
+                Err(Failure(_, ErrorCode::TooLarge)) if at_once > 1 => {
+                    at_once = at_once.div_ceil(4);
+                    continue;
+                }
+                records => records?,
+            };
+            let (fetched, bytes) = &mut *self.source.fetched.lock();
+            for (index, record) in part.iter().zip(records) {
+                let Some(page) = record.map(|record| record.value) else { continue };
+                // A read of a whole large collection would only displace the pages that are in use.
+                if missing.len() <= READ_AT_ONCE {
+                    self.source.cache.insert(ids[*index], &page);
+                }
+                *bytes += page.len();
+                fetched.insert(ids[*index], page.clone());
+                pages[*index] = Some(page);
+            }
+            if *bytes > BYTES_MAX {
+                let max = BYTES_MAX >> 20;
+                return Err(Failure::new(format!(
+                    "ERR a command or transaction reads at most {max} MiB of collections; use ranges or a scan"
+                )));
+            }
+            rest = behind;
+        }
+        match pages.into_iter().collect() {
+            Some(pages) => Ok(pages),
+            None => Err(self.lacks_page(key).await),
+        }
+    }
+
+    /// A page is missing because a later write has replaced it, unless the top record is still the same.
+    async fn lacks_page(&self, key: &Bytes) -> Failure {
+        let now = match self.noted(self.table.get(vec![top(key)], false).await) {
+            Ok(mut found) => version(found.pop().flatten().as_ref()),
+            Err(failure) => return failure,
+        };
+        let mut state = self.state.lock();
+        let is_same =
+            state.records.get(&top(key)).is_some_and(|staging| version(staging.found.as_ref()) == now);
+        state.is_torn |= !is_same;
+        if is_same { Failure::CORRUPT_COLLECTION } else { Failure::CONTENDED }
+    }
+
+    /// Adds pages to a collection, and removes others. The caller must also write its top record.
+    pub fn replace_pages(
+        &self,
+        key: &Bytes,
+        generation: u64,
+        added: Vec<(u64, Bytes)>,
+        removed: Vec<u64>,
+    ) -> Result<(), Failure> {
+        let mut state = self.state.lock();
+        state.writes += 1;
+        let pages = &mut state.pages;
+        for id in removed.into_iter().map(|number| PageId { generation, number }) {
+            match pages.added.remove(&id) {
+                Some((_, page)) => pages.added_bytes -= page.len(),
+                None => pages.removed.push((id, key.clone())),
+            }
+        }
+        for (number, page) in added {
+            pages.added_bytes += page.len();
+            pages.added.insert(PageId { generation, number }, (key.clone(), page));
+        }
+        if pages.added_bytes <= BYTES_MAX || self.source.is_import {
+            return Ok(());
+        }
+        state.pages = PageChanges::default();
+        let message =
+            format!("ERR a command or transaction writes at most {} MiB of collections", BYTES_MAX >> 20);
+        Err(state.failure.get_or_insert(Failure::new(message)).clone())
+    }
+
+    /// Enters a generation in the collector's registry before the commit.
+    pub fn register(&self, key: &Bytes, generation: u64) {
+        self.state.lock().pages.registered.push((key.clone(), generation));
+    }
+
+    /// Writes the transaction's batch, of about `bytes`, together with its pages. The index of a failed condition is one of `records`.
+    pub(super) async fn write_with_pages(
+        &self,
+        mut records: Vec<Mutation>,
+        bytes: usize,
+        is_shrinking: bool,
+    ) -> Result<WriteOutcome, Failure> {
+        let (mut began, changes) = (Instant::now(), std::mem::take(&mut self.state.lock().pages));
+        let put = |(id, (key, page)): (&PageId, &(Bytes, Bytes))| {
+            let put = Mutation::put_with(
+                id.key(key),
+                page.clone(),
+                PutOptions::new().kind(KIND_PAGE).expiry(Expiry::Forever),
+            );
+            (put, key.len() + page.len() + MUTATION_BYTES)
+        };
+        // A commit that only shortens collections may exceed a quota, so that a full table can be emptied.
+        let may_overdraw = |mutation: Mutation| if is_shrinking { mutation.overdrawing() } else { mutation };
+        let delete = |key: Key| (Mutation::delete(&key), key.hash.len() + MUTATION_BYTES);
+        let puts: Vec<_> = changes.added.iter().map(put).collect();
+        let mut deletes: Vec<_> = changes.removed.iter().map(|(id, key)| delete(id.key(key))).collect();
+
+        self.write_registry(&changes.registered).await?;
+        let is_together = records.len() + puts.len() + deletes.len() <= BATCH_LEN_MAX
+            && bytes + puts.iter().chain(&deletes).map(|(_, bytes)| bytes).sum::<usize>()
+                <= BATCH_BYTES_MAX / 2;
+        let prepared = if is_together {
+            records
+                .extend(puts.into_iter().chain(std::mem::take(&mut deletes)).map(|(mutation, _)| mutation));
+            Ok(())
+        } else {
+            self.write_ahead(puts, &changes.registered, &mut began).await
+        };
+        let outcome = match prepared {
+            Ok(()) if began.elapsed() > COMMIT_TIME_MAX => {
+                Err(Failure::new("ERR the write took too long and was not applied; write less at a time"))
+            }
+            // After an error the batch may have been applied, so its pages must stay.
+            Ok(()) => Ok(self.table.write(records.into_iter().map(may_overdraw).collect()).await?),
+            Err(failure) => Err(failure),
+        };
+        if outcome.as_ref().is_ok_and(WriteOutcome::is_applied) {
+            changes.removed.iter().for_each(|(id, _)| self.source.cache.remove(*id));
+            changes.added.iter().for_each(|(id, (_, page))| self.source.cache.insert(*id, page));
+        } else if !is_together {
+            deletes = changes.added.iter().map(|(id, (key, _))| delete(id.key(key))).collect();
+        }
+        if let Err(failure) = self.write_in_parts(deletes).await {
+            tracing::debug!(reason = %failure.0, "unused pages remain until their collection is deleted");
+        }
+        outcome
+    }
+
+    /// Writes new pages before the commit. It stops early once `COMMIT_TIME_MAX` has passed since `registered_at`.
+    async fn write_ahead(
+        &self,
+        mut puts: Vec<(Mutation, usize)>,
+        generations: &[(Bytes, u64)],
+        registered_at: &mut Instant,
+    ) -> Result<(), Failure> {
+        while !puts.is_empty() && registered_at.elapsed() <= COMMIT_TIME_MAX {
+            if self.source.is_import && registered_at.elapsed() > RENEWAL_INTERVAL {
+                let renewed_at = Instant::now();
+                self.write_registry(generations).await?;
+                // A renewal that comes too late may follow the removal of the first pages.
+                if registered_at.elapsed() <= COMMIT_TIME_MAX {
+                    *registered_at = renewed_at;
+                }
+            }
+            self.write_in_parts(puts.split_off(puts.len().saturating_sub(BATCH_LEN_MAX))).await?;
+        }
+        Ok(())
+    }
+
+    async fn write_registry(&self, generations: &[(Bytes, u64)]) -> Result<(), Failure> {
+        if generations.is_empty() {
+            return Ok(());
+        }
+        // The transaction's own time stands still, however long the transaction takes.
+        let now_ms = self.table.now_ms().unwrap_or(self.own_ms);
+        let entries =
+            generations.iter().map(|(key, generation)| register(key, *generation, now_ms)).collect();
+        self.source.whole.as_ref().unwrap_or(&self.table).write_each(entries).await.map(drop)
+    }
+
+    /// Writes unconditional mutations, each with its size, in as few batches as the limits allow.
+    async fn write_in_parts(&self, mutations: Vec<(Mutation, usize)>) -> Result<(), Failure> {
+        let mut rest = mutations.into_iter().peekable();
+        while let Some((first, mut bytes)) = rest.next() {
+            let (mut batch, mut len) = (Batch::new().and(first), 1);
+            while let Some((next, size)) =
+                rest.next_if(|(_, size)| len < BATCH_LEN_MAX && bytes + size <= BATCH_BYTES_MAX / 4)
+            {
+                batch.push(next);
+                (len, bytes) = (len + 1, bytes + size);
+            }
+            self.table.write(batch).await?;
+        }
+        Ok(())
+    }
+}
