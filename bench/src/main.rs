@@ -1,6 +1,7 @@
 //! `undb-bench`: UNDB measured beside others on this machine, with a sync before every answered write.
 
 mod clients;
+mod collections;
 mod console;
 mod control;
 mod engines;
@@ -31,6 +32,7 @@ struct Args {
 #[derive(Subcommand)]
 enum Command {
     Clients(clients::Args),
+    Collections(collections::Args),
     Console(console::Args),
     Control(control::Args),
     Engines(engines::Args),
@@ -53,6 +55,7 @@ enum Command {
 fn main() -> ExitCode {
     let result = match Args::parse().command {
         Command::Clients(args) => in_directory(async |dir| clients::run(args, dir).await),
+        Command::Collections(args) => in_directory(async |dir| collections::run(args, dir).await),
         Command::Console(args) => until_interrupted(console::run(args)),
         Command::Control(args) => in_directory(async |dir| control::run(args, dir).await),
         Command::Engines(args) => until_interrupted(engines::run(args)),

@@ -18,6 +18,8 @@ namespace eval undb {
     # Pairs of a pattern and a reason.
     variable excluded {}
     variable wait_state
+    # The connection that sent the last command, unless it has read the reply.
+    variable unanswered {}
 }
 
 proc undb::read_excluded {path} {
@@ -77,6 +79,14 @@ proc ::redis::redis_read_reply {id fd} {
     read_reply_without_timeout $id $fd
 }
 
+# Some tests send these commands without waiting, and assume that they run before another connection's next command.
+rename ::redis::__dispatch__ ::redis::dispatch_at_once
+proc ::redis::__dispatch__ {id method args} {
+    if {$undb::unanswered ni [list {} $id]} { after 200 }
+    set undb::unanswered [expr {$::redis::deferred($id) && [regexp -nocase {^(xreadgroup|p?unsubscribe)$} $method] ? $id : {}}]
+    tailcall ::redis::dispatch_at_once $id $method {*}$args
+}
+
 rename test undb::test
 proc test {name args} {
     foreach {pattern reason} $undb::excluded {
@@ -95,4 +105,12 @@ proc test {name args} {
         set connection ::redis::redisHandle$id
         if {$id > $last_connection && $connection ne [srv client]} { $connection close }
     }
+}
+
+# The runner always chooses the same port for itself, so two runs at once would collide.
+proc find_available_port {start count} {
+    set listener [socket -server {} -myaddr 127.0.0.1 0]
+    set port [lindex [fconfigure $listener -sockname] 2]
+    close $listener
+    return $port
 }

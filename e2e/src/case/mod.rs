@@ -6,6 +6,7 @@ pub mod changes;
 pub mod clocks;
 pub mod cold_clients;
 pub mod frozen;
+pub mod graph_bank;
 pub mod graph_crash;
 pub mod graph_drivers;
 pub mod graph_import;
@@ -23,6 +24,7 @@ pub mod monitoring;
 pub mod moving;
 pub mod recover;
 pub mod redis_diff;
+pub mod redis_jobs;
 pub mod redis_suite;
 pub mod sdks;
 pub mod sites;
@@ -98,12 +100,16 @@ pub enum Case {
     Clocks,
     /// Sends random commands to redis-server and to the proxy, and compares the replies
     RedisDiff,
+    /// Runs 10,000 jobs each with Celery and BullMQ (fewer if --seconds is below 60) through two proxies, while stores and a proxy are killed. Checks that no acknowledged job is lost. Needs pip and npm
+    RedisJobs,
     /// Runs Redis's own tests, from Debian's source package, against the proxy. Counts passed, failed and unsupported tests
     RedisSuite,
     /// Runs the unchanged README examples of Neo4j's Python, JavaScript and Go drivers against `undb dev`
     GraphDrivers,
     /// Kills graph proxies with SIGKILL under writes. Checks that acknowledged transactions are complete, and that others are complete or absent after the sweep
     GraphCrash,
+    /// Eight clients transfer between accounts through two graph proxies, which are killed with SIGKILL. Checks that every balance is exact
+    GraphBank,
     /// Sends thousands of idle, slow and half-open connections and garbage to every port, then adds a greedy client. Checks that other clients are served throughout
     Hostile,
     /// Has one tenant hold 10,000 connections and saturate one core. Checks that p99 latency in another router group rises by less than 10% (300 connections and no check if --seconds is below 60), and that remapping a tenant fails no request
@@ -201,8 +207,10 @@ impl Case {
             Case::Access => access::run(run).await,
             Case::Clocks => clocks::run(run).await,
             Case::RedisDiff => redis_diff::run(run).await,
+            Case::RedisJobs => redis_jobs::run(run).await,
             Case::RedisSuite => redis_suite::run(run).await,
             Case::GraphDrivers => graph_drivers::run(run).await,
+            Case::GraphBank => graph_bank::run(run).await,
             Case::GraphCrash => graph_crash::run(run).await,
             Case::Hostile => hostile::run(run).await,
             Case::Tenants => tenants::run(run).await,

@@ -160,6 +160,12 @@ impl Cluster {
         Ok(())
     }
 
+    /// Starts another proxy, in a cluster without tokens and TLS, and returns its Redis address.
+    pub async fn add_proxy(&mut self, name: &str) -> Result<String> {
+        let to = Addresses { access: self.addresses.access.clone(), ..Addresses::pick(0)? };
+        self.add(&Role { name: name.into(), ..roles::proxy(&to)? }).await.map(|()| to.resp)
+    }
+
     /// Starts a proxy that serves all tables, and returns the address of its gateway.
     pub async fn add_gateway(&mut self, name: &str, tls: Option<&Certificates>) -> Result<String> {
         let (to, gateway) = (

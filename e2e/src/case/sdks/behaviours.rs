@@ -77,7 +77,7 @@ pub(super) async fn run(programs: &Programs) -> Result<String, Failure> {
             }
             subject.agrees_with_rust(&vectors).await.map_err(|why| Failure::Found(format!("{kind:?}: {why}")))
         };
-        try_join_all(KINDS.map(|kind| test(kind))).await?;
+        try_join_all(KINDS.map(&test)).await?;
         Ok(format!(
             "{} clients pass {} behaviours and {} key vectors",
             KINDS.len(),
