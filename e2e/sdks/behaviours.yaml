@@ -42,7 +42,8 @@
     - {op: write, mutations: [{op: put, key: a, value: two, if_version: $v1}], expect: {results: [{version: =v2}]}}
     - {op: write, mutations: [{op: delete, key: a, if_version: $v1, return_previous: true}], expect: {error: CONDITION_FAILED, current: {value: two}}}
     - {op: write, mutations: [{op: put, key: a, value: x, if_value: ""}], expect: {error: CONDITION_FAILED}}
-    - {op: write, mutations: [{op: put, key: b, value: x, if_version: 0}], expect: {error: CONDITION_FAILED}}
+    - {op: write, mutations: [{op: put, key: a, value: x, if_version: 0}], expect: {error: CONDITION_FAILED}}
+    - {op: write, mutations: [{op: put, key: b, value: x, if_version: 0}], expect: {results: [{existed: false}]}}
     - {op: write, mutations: [{op: put, key: a, value: three, if_value: two}]}
     - {op: get, key: a, expect: {record: {value: three}}}
 
@@ -61,17 +62,17 @@
 - name: an increment is exact over all 64 bits
   table: hashed
   steps:
-    - {op: write, mutations: [{op: increment, key: n, by: -3, initial: 10}], expect: {results: [{number: 7}]}}
-    - {op: write, mutations: [{op: increment, key: n, by: 9223372036854775800}], expect: {results: [{number: 9223372036854775807}]}}
-    - {op: write, mutations: [{op: increment, key: n, by: 1}], expect: {error: OVERFLOW}}
-    - {op: get, key: n, expect: {record: {value: "9223372036854775807"}}}
+    - {op: write, mutations: [{op: increment, key: num, by: -3, initial: 10}], expect: {results: [{number: 7}]}}
+    - {op: write, mutations: [{op: increment, key: num, by: 9223372036854775800}], expect: {results: [{number: 9223372036854775807}]}}
+    - {op: write, mutations: [{op: increment, key: num, by: 1}], expect: {error: OVERFLOW}}
+    - {op: get, key: num, expect: {record: {value: "9223372036854775807"}}}
 
 - name: an expiry can be set, kept and removed
   table: hashed
   steps:
     - {op: write, mutations: [{op: put, key: a, value: x, expire_at_ms: 4102444800000}]}
-    - {op: write, mutations: [{op: put, key: a, value: y, keep_ttl: true}]}
-    - {op: get, key: a, expect: {record: {value: y, expire_at_ms: 4102444800000}}}
+    - {op: write, mutations: [{op: put, key: a, value: "y", keep_ttl: true}]}
+    - {op: get, key: a, expect: {record: {value: "y", expire_at_ms: 4102444800000}}}
     - {op: write, mutations: [{op: persist, key: a}], expect: {results: [{existed: true}]}}
     - {op: get, key: a, expect: {record: {expire_at_ms: 0}}}
     - {op: write, mutations: [{op: expire, key: missing, ttl_ms: 1000}], expect: {results: [{existed: false}]}}
@@ -89,7 +90,7 @@
         - {op: put, key: a, value: second}
         - {op: increment, key: z, by: 1}
         - {op: put, key: g, value: x, if_exists: true}
-        - {op: increment, key: n, by: 5}
+        - {op: increment, key: num, by: 5}
       expect: {results: [{existed: false}, {existed: false}, {existed: true}, {error: NOT_AN_INTEGER}, {error: CONDITION_FAILED}, {number: 5}]}
     - {op: get_many, keys: [z, g, a, z], expect: {records: [{value: last}, null, {value: second}, {value: last}]}}
     - {op: get_many, keys: [], expect: {records: []}}
@@ -166,7 +167,7 @@
   steps:
     - {op: write_many, mutations: [{op: put, key: shared1, value: public}, {op: put, key: secret, value: private}]}
     - {as: user, op: watch, name: own, span: {prefix: own}}
-    - {as: user, op: write, mutations: [{op: put, key: own1, value: x}, {op: check, key: shared1, if_value: public}]}
+    - {as: user, op: write, mutations: [{op: put, key: own1, value: x}, {op: check, key: own2, if_exists: false}]}
     - {as: user, op: next, name: own, count: 1, expect: {events: [{key: [own1, ""]}]}}
     - {as: user, op: get, key: shared1, expect: {record: {value: public}}}
     - {as: user, op: scan, span: {prefix: shared}, expect: {records: [{value: public}]}}

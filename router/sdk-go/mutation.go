@@ -113,7 +113,7 @@ func IfAbsent() Option { return when(&pb.Condition{Want: &pb.Condition_Absent{Ab
 // IfExists requires that there is a record.
 func IfExists() Option { return when(&pb.Condition{Want: &pb.Condition_Present{Present: &pb.Empty{}}}) }
 
-// IfVersion requires that the record has this version.
+// IfVersion requires that the record has this version. Version 0 requires that there is no record.
 func IfVersion(version uint64) Option {
 	return when(&pb.Condition{Want: &pb.Condition_Version{Version: version}})
 }

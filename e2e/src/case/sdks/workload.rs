@@ -22,6 +22,8 @@ const LAST_KEY: &str = "last";
 
 struct Workload<'a> {
     table: &'a str,
+    /// A link may pass on only the latest of several changes of a key.
+    is_linked: bool,
     clients: Vec<(Kind, Adapter)>,
     started: Instant,
     is_over: AtomicBool,
@@ -52,6 +54,7 @@ pub(super) async fn during(
 ) -> Result<String, Failure> {
     let workload = Workload {
         table,
+        is_linked: !config.sites.is_empty(),
         clients: KINDS
             .into_iter()
             .map(|kind| Ok((kind, programs.start(kind, config)?)))
@@ -223,7 +226,8 @@ impl Workload<'_> {
                     ended = Some(Instant::now());
                 } else if key.starts_with("counter-") {
                     let before = seen.insert(key.into(), sum).unwrap_or(0);
-                    if sum != before + 1 && !(event["coalesced"] == true && sum > before) {
+                    let may_skip = self.is_linked || event["coalesced"] == true;
+                    if sum != before + 1 && !(may_skip && sum > before) {
                         return Err(Failure::Found(format!(
                             "{:?}: a watch had {event} after {before}",
                             client.0
