@@ -137,7 +137,7 @@ func TestContextEndsACall(t *testing.T) {
 
 func TestMistakesAreRefusedBeforeAnythingIsSent(t *testing.T) {
 	for i, mutation := range []Mutation{
-		{}, Put(K("a"), nil, TTL(0)), Put(K("a"), nil, ExpireAt(time.Time{})), Put(K("a"), nil, TTL(time.Second), KeepTTL()),
+		{}, Put(K("a"), nil, TTL(30)), Put(K("a"), nil, ExpireAt(time.Time{})), Put(K("a"), nil, TTL(time.Second), KeepTTL()),
 		Put(K("a"), nil, IfAbsent(), IfVersion(1)), Put(K("a"), nil, Initial(1)), Delete(K("a"), TTL(time.Second)),
 		Increment(K("a"), 1, KeepTTL()), SetExpiry(K("a")), Check(K("a"), ReturnPrevious()),
 	} {

@@ -75,15 +75,16 @@ func expiring(e expiry) Option {
 		if m.expiry != (expiry{}) {
 			m.mistake = "give only one option for the expiry"
 		} else if e == (expiry{}) {
-			m.mistake = "a TTL must be positive, and a time of expiry must be after 1970"
+			m.mistake = "a TTL must be at least a millisecond, as in TTL(30*time.Second), and a time of expiry must be after 1970"
 		}
 		m.expiry = e
 	}
 }
 
-// TTL makes the record expire this long after the write. It is rounded up to a millisecond.
+// TTL makes the record expire this long after the write. It is rounded up to a millisecond. Less than a millisecond is an
+// error, because TTL(30) means 30 nanoseconds.
 func TTL(ttl time.Duration) Option {
-	if ttl <= 0 {
+	if ttl < time.Millisecond {
 		return expiring(expiry{})
 	}
 	return expiring(expiry{ttlMs: uint64((ttl - 1).Milliseconds()) + 1})

@@ -143,6 +143,7 @@ def test_a_cancelled_wait_keeps_the_stream_and_closing_ends_the_iteration(gatewa
         (lambda: undb.Put("k", "v", if_absent=True), TypeError),
         (lambda: undb.Put("k", "v", if_version=None), TypeError),
         (lambda: undb.Put("k", "v", expire_at=1_800_000_000), TypeError),
+        (lambda: undb.Put("k", "v", if_exists=1), TypeError),
         (lambda: undb.Put("k", "v", ttl=0), undb.InvalidArgumentError),
         (lambda: undb.Put("k", "v", ttl=float("nan")), undb.InvalidArgumentError),
         (lambda: undb.Put("k", "v", ttl=1, keep_ttl=True), undb.InvalidArgumentError),

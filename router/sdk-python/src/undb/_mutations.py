@@ -48,6 +48,8 @@ class IncrementOptions(WriteOptions, total=False):
 
 
 def to_ms(duration: Duration, what: str) -> int:
+    if not isinstance(duration, int | float | timedelta):
+        raise TypeError(f"{what} must be a number of seconds or a timedelta, not {type(duration).__name__}")
     seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
     if not 0 <= seconds < _INT64_MAX / 1000:
         raise invalid(f"{what} must be a positive, finite duration")
@@ -71,6 +73,8 @@ def _value(value: Data) -> bytes:
 
 
 def _int64(number: int, what: str) -> int:
+    if not isinstance(number, int):
+        raise TypeError(f"{what} must be an int, not {type(number).__name__}")
     if not -_INT64_MAX - 1 <= number <= _INT64_MAX:
         raise invalid(f"{what} must fit into 64 bits")
     return number
@@ -86,6 +90,8 @@ def _condition(options: WriteOptions) -> pb.Condition | None:
     if "if_value" in options:
         return pb.Condition(value=_value(options["if_value"]))
     if "if_exists" in options:
+        if not isinstance(options["if_exists"], bool):
+            raise TypeError("if_exists must be True or False")
         return pb.Condition(exists=options["if_exists"])
     return pb.Condition(version=options["if_version"]) if given else None
 
