@@ -319,7 +319,8 @@ fn every_link_in_the_documents_leads_somewhere() {
     let read = |path: &Path| std::fs::read_to_string(path).expect("readable page");
     let mut links = 0;
     for page in pages {
-        let text = read(&page);
+        // Code blocks have no links, although generic Go functions look like them.
+        let text: String = read(&page).split("```").step_by(2).collect();
         let targets = text.split("](").skip(1).filter_map(|rest| Some(rest.split_once(')')?.0));
         for link in targets.filter(|link| !link.contains("://")) {
             let (file, anchor) = link.split_once('#').unwrap_or((link, ""));

@@ -105,6 +105,25 @@ impl SortedSet {
         self.by_score.rank(&(sortable(score) + u64::from(or_equal)).to_be_bytes()).await
     }
 
+    /// Returns the number of members that sort before a name. Their order by score must also be that of their names.
+    pub async fn count_before(&mut self, name: &[u8]) -> Result<u64, Failure> {
+        let (mut low, mut high) = (0, self.len());
+        let ends = self.at(&[0, high.saturating_sub(1)]).await?;
+        if let [(_, lowest), (_, highest)] = ends[..]
+            && lowest == highest
+        {
+            return self.rank(name, lowest).await;
+        }
+        while low < high {
+            let middle = low.midpoint(high);
+            match self.range(middle..middle + 1).await?.pop() {
+                Some((member, _)) if member[..] < *name => low = middle + 1,
+                _ => high = middle,
+            }
+        }
+        Ok(low)
+    }
+
     /// Sets scores, and removes the members that get `None`. Of several changes of one member, the last one counts.
     pub async fn change(&mut self, changes: Vec<(Bytes, Option<f64>)>) -> Result<(), Failure> {
         let (members, scores): (Vec<Bytes>, Vec<Option<f64>>) =

@@ -214,6 +214,16 @@ async fn blocked_clients_are_served_in_the_order_in_which_they_came() {
 }
 
 #[tokio::test]
+async fn a_range_by_member_allows_scores_in_the_order_of_the_members() {
+    let mut client = Client::new(None);
+    for members in ["0 a 0 b 0 c 0 d", "1 a 2 b 3 c 4 d"] {
+        client.ask(&format!("ZADD z {members}")).await;
+        assert_eq!(client.ask("ZRANGE z [b (d BYLEX").await, "*2 $1 b $1 c");
+    }
+    assert_eq!(client.ask("ZLEXCOUNT missing [a [z").await, ":0");
+}
+
+#[tokio::test]
 async fn keys_without_a_common_tag_must_share_a_shard() {
     let mut client = Client::new(None);
     assert_eq!(client.ask("SADD a 1").await, ":1");

@@ -72,9 +72,9 @@ Examples:
 --key and --sort-key take a column name, or a template with {column} placeholders. Without --value,
 a CSV row is stored as a JSON object. Compression, UTF-16 and the CSV delimiter are detected. A file
 that could be read in two ways is refused, and the error names the flag that settles it.
-Without --key, the input must come from Redis, or be the output of `undb kv scan --json`. Each record
-keeps its sort key, value, expiry time and kind (Redis type, HTTP content type), and gets a new
-version. In a table with ttlSeconds, records without an expiry time get the table's TTL.
+Without --key, the input must come from Redis, or be the output of `undb kv scan --json`. Each
+record keeps its sort key, value, expiry time and kind (Redis type, HTTP content type), and gets a
+new version. In a table with ttlSeconds, records without an expiry time get the table's TTL.
 To resume an interrupted import, run the same command again. Rejected rows are written to
 FILE.rejected.jsonl with the reason, and the exit code is 10.";
 

@@ -57,11 +57,7 @@ impl Cut {
             Self::End => Ok(set.len()),
             Self::BeforeScore(score) => set.count_below(*score, false).await,
             Self::AfterScore(score) => set.count_below(*score, true).await,
-            // Ranges by member are defined only if all members have one score.
-            Self::BeforeMember(member) => match set.range(0..1).await?.pop() {
-                Some((_, score)) => set.rank(member, score).await,
-                None => Ok(0),
-            },
+            Self::BeforeMember(member) => set.count_before(member).await,
         }
     }
 }
