@@ -37,33 +37,35 @@ pub enum Reply {
     Verbatim(Bytes),
 }
 
-/// Converts a command's reply.
-pub(crate) fn to_lua(lua: &Lua, reply: Reply, resp3: bool) -> mlua::Result<Value> {
+/// Converts a command's reply, or the script's arguments.
+pub(crate) fn to_lua(lua: &Lua, state: &State, reply: Reply) -> mlua::Result<Value> {
+    // Lua hashes only some bytes of a long string, so many similar strings take quadratic time.
+    state.spend(lua, 1)?;
     match reply {
         Reply::Status(text) => tagged(lua, "ok", text),
         Reply::Error(text) => tagged(lua, "err", text),
         Reply::Integer(number) => Ok(Value::Number(number as f64)),
         Reply::Bulk(bytes) => lua.create_string(bytes).map(Value::String),
-        Reply::Null if resp3 => Ok(Value::Nil),
+        Reply::Null if state.resp3.get() => Ok(Value::Nil),
         Reply::Null => Ok(Value::Boolean(false)),
         Reply::Array(items) => {
             let table = lua.create_table_with_capacity(items.len(), 0)?;
             for (index, item) in items.into_iter().enumerate() {
-                table.raw_seti(index + 1, to_lua(lua, item, resp3)?)?;
+                table.raw_seti(index + 1, to_lua(lua, state, item)?)?;
             }
             Ok(Value::Table(table))
         }
         Reply::Map(pairs) => {
             let table = lua.create_table()?;
             for (key, value) in pairs {
-                table.raw_set(to_lua(lua, key, resp3)?, to_lua(lua, value, resp3)?)?;
+                table.raw_set(to_lua(lua, state, key)?, to_lua(lua, state, value)?)?;
             }
             tagged(lua, "map", table)
         }
         Reply::Set(members) => {
             let table = lua.create_table()?;
             for member in members {
-                table.raw_set(to_lua(lua, member, resp3)?, true)?;
+                table.raw_set(to_lua(lua, state, member)?, true)?;
             }
             tagged(lua, "set", table)
         }
@@ -168,6 +170,7 @@ impl ReplyBuilder<'_> {
         if self.bytes > self.state.limits.reply_bytes {
             return Err(self.state.stop(Error::TooLarge(self.state.limits.reply_bytes)));
         }
-        self.state.spend(self.lua, 1)
+        self.state.buffer_bytes.set(self.bytes);
+        self.state.spend(self.lua, 1 + bytes / 64)
     }
 }

@@ -13,7 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
 const SANDBOX_NAME: &str = "=sandbox";
-const INSTRUCTIONS_PER_CHECK: u32 = 500;
+/// One instruction on strings of many megabytes can take a tenth of a second, so this bounds how late a script is stopped.
+const INSTRUCTIONS_PER_CHECK: u32 = 100;
 /// An idle interpreter that is larger than this after a collection is replaced, which also bounds its compiled scripts.
 const IDLE_BYTES_MAX: usize = 1536 << 10;
 /// The number of stack frames that are searched for the script's line.
@@ -105,7 +106,11 @@ impl Interpreter {
 
     fn call(&self, script: &Script, function: Function, input: Input) -> mlua::Result<Reply> {
         let [keys, args] = [input.keys, input.args].map(|strings| {
-            convert::to_lua(&self.lua, Reply::Array(strings.into_iter().map(Reply::Bulk).collect()), false)
+            convert::to_lua(
+                &self.lua,
+                &self.state,
+                Reply::Array(strings.into_iter().map(Reply::Bulk).collect()),
+            )
         });
         let (succeeded, result): (bool, Value) = self.run.call((function, keys?, args?))?;
         if succeeded {

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 pub use convert::Reply;
 pub use error::Error;
-pub use pool::{Pool, Run, Step};
+pub use pool::{Pool, Quota, Run, Step};
 pub use script::{Flags, SOURCE_BYTES_MAX, Script};
 
 /// What scripts may use.
@@ -35,7 +35,8 @@ pub struct Limits {
     pub total_time: Duration,
     /// The memory of one interpreter, including garbage that has not been collected yet.
     pub memory_bytes: usize,
-    /// The memory of all running scripts. It is checked periodically, so it can be exceeded briefly.
+    /// The memory of all running scripts, with the commands and replies that they build. It is checked periodically, so it
+    /// can be exceeded briefly.
     pub pool_memory_bytes: usize,
     /// The size of a script's reply, and of the arguments of one command.
     pub reply_bytes: usize,

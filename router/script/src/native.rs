@@ -24,6 +24,8 @@ pub struct Call<'a> {
     pub state: &'a Rc<State>,
     pub args: Vec<Value>,
     name: &'static str,
+    /// The buffers of the native functions further up the stack, such as a `gsub` whose callback is running.
+    outer_buffer_bytes: usize,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -38,7 +40,10 @@ impl Natives<'_> {
     ) -> mlua::Result<Function> {
         let state = self.state.clone();
         self.lua.create_function(move |lua, args: MultiValue| {
-            body(&Call { lua, state: &state, args: args.into_vec(), name })
+            let outer_buffer_bytes = state.buffer_bytes.get();
+            let result = body(&Call { lua, state: &state, args: args.into_vec(), name, outer_buffer_bytes });
+            state.buffer_bytes.set(outer_buffer_bytes);
+            result
         })
     }
 
@@ -87,9 +92,15 @@ impl Call<'_> {
         self.state.spend(self.lua, steps)
     }
 
+    /// Counts this much memory outside Lua as the script's until the function returns.
+    pub fn hold(&self, bytes: usize) {
+        self.state.buffer_bytes.set(self.outer_buffer_bytes + bytes);
+    }
+
     /// Appends to a string that is being built, which could otherwise grow past the interpreter's memory limit.
     pub fn append(&self, out: &mut Vec<u8>, bytes: &[u8]) -> mlua::Result<()> {
-        if out.len() + bytes.len() + self.lua.used_memory() > self.state.limits.memory_bytes {
+        self.hold(out.len() + bytes.len());
+        if self.state.buffer_bytes.get() + self.lua.used_memory() > self.state.limits.memory_bytes {
             return Err(self.state.stop_for_memory());
         }
         out.extend_from_slice(bytes);

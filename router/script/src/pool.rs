@@ -25,6 +25,9 @@ pub struct Pool {
     memory_used: Arc<AtomicUsize>,
 }
 
+/// Limits how many threads of a pool one group of scripts uses, such as those of a table.
+pub struct Quota(Arc<Semaphore>);
+
 /// A script that is running. Dropping it stops the script.
 pub struct Run {
     steps: mpsc::Receiver<Result<Step, Error>>,
@@ -66,9 +69,17 @@ struct Job {
     /// Without input, the script is only compiled.
     input: Option<Input>,
     bridge: Bridge,
-    permit: OwnedSemaphorePermit,
+    /// Of the quota and of the pool. A dropped run keeps both until its script has noticed and stopped.
+    permits: [OwnedSemaphorePermit; 2],
     /// The thread's only sender, which it puts back into the idle list.
     thread: SyncSender<Job>,
+}
+
+impl Quota {
+    /// Creates a quota of this many threads.
+    pub fn new(threads: usize) -> Self {
+        Self(Arc::new(Semaphore::new(threads)))
+    }
 }
 
 impl Pool {
@@ -84,27 +95,31 @@ impl Pool {
     }
 
     /// Checks a script's syntax without running it.
-    pub async fn compile(&self, script: Arc<Script>) -> Result<(), Error> {
-        self.submit(script, None).await?.step().await.map(drop)
+    pub async fn compile(&self, quota: &Quota, script: Arc<Script>) -> Result<(), Error> {
+        self.submit(quota, script, None).await?.step().await.map(drop)
     }
 
     /// Starts a script as soon as a thread is free.
-    pub async fn start(&self, script: Arc<Script>, keys: Vec<Bytes>, args: Vec<Bytes>) -> Result<Run, Error> {
-        self.submit(script, Some(Input { keys, args })).await
+    pub async fn start(
+        &self,
+        quota: &Quota,
+        script: Arc<Script>,
+        keys: Vec<Bytes>,
+        args: Vec<Bytes>,
+    ) -> Result<Run, Error> {
+        self.submit(quota, script, Some(Input { keys, args })).await
     }
 
-    async fn submit(&self, script: Arc<Script>, input: Option<Input>) -> Result<Run, Error> {
+    async fn submit(&self, quota: &Quota, script: Arc<Script>, input: Option<Input>) -> Result<Run, Error> {
         let deadline = Instant::now() + self.limits.total_time;
-        let Ok(Ok(permit)) = timeout_at(deadline, self.permits.clone().acquire_owned()).await else {
-            return Err(Error::Busy);
-        };
+        let permits = [acquire(&quota.0, deadline).await?, acquire(&self.permits, deadline).await?];
         let idle = self.idle.lock().pop();
         let thread = idle.map_or_else(|| self.spawn(), Ok)?;
         let (step_sender, steps) = mpsc::channel(1);
         let (answers, answer_receiver) = sync_channel(1);
         let bridge = Bridge { steps: step_sender, answers: answer_receiver };
         // If the thread has died, the job is dropped, and the run reports that.
-        let _ = thread.try_send(Job { script, input, bridge, permit, thread: thread.clone() });
+        let _ = thread.try_send(Job { script, input, bridge, permits, thread: thread.clone() });
         Ok(Run { steps, answers, deadline, limits: self.limits })
     }
 
@@ -153,9 +168,14 @@ impl Bridge {
     }
 }
 
+async fn acquire(permits: &Arc<Semaphore>, deadline: Instant) -> Result<OwnedSemaphorePermit, Error> {
+    let permit = timeout_at(deadline, permits.clone().acquire_owned()).await;
+    permit.ok().and_then(Result::ok).ok_or(Error::Busy)
+}
+
 fn work(jobs: &Receiver<Job>, limits: Limits, idle: &Weak<IdleThreads>, memory_used: &Arc<AtomicUsize>) {
     let mut kept = None;
-    while let Ok(Job { script, input, bridge, permit, thread }) = jobs.recv() {
+    while let Ok(Job { script, input, bridge, permits, thread }) = jobs.recv() {
         let steps = bridge.steps.clone();
         let interpreter = kept.take().map_or_else(|| Interpreter::new(limits, memory_used.clone()), Ok);
         let outcome = interpreter.and_then(|mut interpreter: Interpreter| {
@@ -167,7 +187,7 @@ fn work(jobs: &Receiver<Job>, limits: Limits, idle: &Weak<IdleThreads>, memory_u
         if let Some(idle) = idle.upgrade() {
             idle.lock().push(thread);
         }
-        drop(permit);
+        drop(permits);
         let _ = steps.blocking_send(outcome.map(Step::Done));
     }
 }

@@ -24,6 +24,8 @@ pub struct State {
     pub random: Cell<Random>,
     /// The error that ended the script, and the source and line that raised it.
     pub failure: RefCell<Option<(String, Option<String>)>>,
+    /// The script's memory outside Lua: strings, commands and the reply that are being built.
+    pub buffer_bytes: Cell<usize>,
     bridge: RefCell<Option<Bridge>>,
     stopped: RefCell<Option<Error>>,
     /// Moves back by the time that each command takes.
@@ -42,6 +44,7 @@ impl State {
             json: Rc::default(),
             random: Cell::new(Random::unpredictable()),
             failure: RefCell::default(),
+            buffer_bytes: Cell::default(),
             bridge: RefCell::default(),
             stopped: RefCell::default(),
             compute_deadline: Cell::new(Instant::now()),
@@ -65,6 +68,7 @@ impl State {
     /// Ends the run, and returns the reason if it was stopped.
     pub fn end(&self) -> Option<Error> {
         self.bridge.take();
+        self.buffer_bytes.set(0);
         self.count_memory(0);
         self.stopped.borrow().clone()
     }
@@ -91,7 +95,7 @@ impl State {
             return Err(self.stop(Error::ComputeTime(self.limits.compute_time)));
         }
         // Scripts within their fair share continue, so that large scripts cannot make small ones fail.
-        let (own, pool_max) = (lua.used_memory(), self.limits.pool_memory_bytes);
+        let (own, pool_max) = (lua.used_memory() + self.buffer_bytes.get(), self.limits.pool_memory_bytes);
         if self.count_memory(own) > pool_max && own > pool_max / self.limits.threads {
             return Err(self.stop(Error::Busy));
         }

@@ -5,6 +5,7 @@
 
 mod cache;
 mod calls;
+mod clock;
 #[cfg(test)]
 mod tests;
 
@@ -102,13 +103,12 @@ async fn run(
     let args = words.split_off(3 + key_count);
     let keys = words.split_off(3);
     let table = cx.scripts.table(cx.bus.table());
-    let _permit = table.admit().await?;
-    let mut run = cx.scripts.pool.start(script, keys, args).await?;
+    let mut run = cx.scripts.pool.start(&table.quota, script, keys, args).await?;
     let steps = async {
         loop {
             match run.step().await? {
                 Step::Call { args, resp3 } => run.answer(calls::call(cx, args, resp3, access).await?),
-                Step::Done(reply) => return Ok(calls::from_script(reply)),
+                Step::Done(reply) => return counted(cx, calls::from_script(reply)),
             }
         }
     };
@@ -116,6 +116,12 @@ async fn run(
         outcome = steps => outcome,
         () = table.killed() => Err(Failure::new("ERR Script killed by user with SCRIPT KILL...")),
     }
+}
+
+/// Counts a reply among the proxy's unread replies. It waits for the commit, together with those of many other scripts.
+fn counted(cx: &Context, reply: Reply) -> Outcome {
+    cx.unwritten.grow_to(reply.bytes()).inspect_err(|_| _ = cx.unwritten.grow_to(0))?;
+    Ok(reply)
 }
 
 /// SCRIPT LOAD script | EXISTS sha1 ... | FLUSH [ASYNC|SYNC] | KILL | HELP

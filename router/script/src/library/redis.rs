@@ -27,9 +27,9 @@ pub fn library(natives: Natives) -> mlua::Result<Table> {
     library.raw_set("REDIS_VERSION", "7.0.15")?;
     natives.add(&library, "call", |call| match run_command(call)? {
         Reply::Error(text) => Err(fail(call, &text)),
-        reply => to_lua(call.lua, reply, call.state.resp3.get()),
+        reply => to_lua(call.lua, call.state, reply),
     })?;
-    natives.add(&library, "pcall", |call| to_lua(call.lua, run_command(call)?, call.state.resp3.get()))?;
+    natives.add(&library, "pcall", |call| to_lua(call.lua, call.state, run_command(call)?))?;
     natives.add(&library, "error_reply", |call| match &call.args[..] {
         [Value::String(text)] => tagged(call.lua, "err", with_code(&text.to_string_lossy())),
         _ => tagged(call.lua, "err", "ERR wrong number or type of arguments"),
@@ -91,9 +91,13 @@ fn run_command(call: &Call) -> mlua::Result<Reply> {
         if bytes > call.state.limits.reply_bytes {
             return Err(call.state.stop(Error::TooLarge(call.state.limits.reply_bytes)));
         }
+        call.hold(bytes);
+        call.spend(arg.len() / 64)?;
         args.push(arg);
     }
-    call.state.call(call.lua, args)
+    let reply = call.state.call(call.lua, args);
+    call.hold(0);
+    reply
 }
 
 /// Logs at the debug level whatever level the script names, because the text is a user's and can contain keys and values.

@@ -2,18 +2,30 @@
 
 mod limits;
 
-use crate::{Error, Limits, Pool, Reply, Script, Step};
+use crate::{Error, Limits, Pool, Quota, Reply, Run, Script, Step};
 use bytes::Bytes;
 use proptest::prelude::*;
 use std::sync::Arc;
+use std::time::Duration;
+
+const LONG: Duration = Duration::from_secs(600);
+
+/// The default limits, except that a slow machine cannot reach the time limits.
+fn untimed() -> Limits {
+    Limits { compute_time: LONG, total_time: LONG, ..Limits::default() }
+}
 
 fn script(source: &str) -> Arc<Script> {
     Arc::new(Script::new(source.as_bytes()).expect("a valid shebang"))
 }
 
+async fn start(pool: &Pool, source: &str) -> Run {
+    pool.start(&Quota::new(1), script(source), vec![], vec![]).await.expect("starts")
+}
+
 /// Runs a script against a server on which GET finds nothing and INCR finds text.
 async fn eval_with(pool: &Pool, script: Arc<Script>, args: Vec<Bytes>) -> Result<Reply, Error> {
-    let mut run = pool.start(script, vec!["key".into()], args).await?;
+    let mut run = pool.start(&Quota::new(1), script, vec!["key".into()], args).await?;
     loop {
         let args = match run.step().await? {
             Step::Done(reply) => return Ok(reply),
@@ -62,7 +74,7 @@ async fn shown(pool: &Pool, source: &str) -> String {
 
 #[tokio::test]
 async fn replies_are_those_of_redis() {
-    let pool = Pool::new(Limits::default());
+    let pool = Pool::new(untimed());
     let mut differences = Vec::new();
     for case in include_str!("replies.txt").trim_end().split("\n\n").skip(1) {
         let (source, expected) = case.split_once('\n').expect("a script and a reply");
@@ -76,7 +88,7 @@ async fn replies_are_those_of_redis() {
 
 #[tokio::test]
 async fn a_script_leaves_nothing_for_the_next() {
-    let pool = Pool::new(Limits { threads: 1, ..Limits::default() });
+    let pool = Pool::new(Limits { threads: 1, ..untimed() });
     let observe = "return {KEYS[2] or 0, cjson.encode(math.pi), ('a'):upper(), redis.call('get', 'a') == false,
         next(redis) == nil, next(_G) == nil, next(string) == nil, type(string.leak), type(getmetatable('').leak)}";
     let before = shown(&pool, observe).await;
@@ -104,7 +116,7 @@ async fn a_script_leaves_nothing_for_the_next() {
 
 #[tokio::test]
 async fn unsafe_functions_and_bytecode_are_unavailable() {
-    let pool = Pool::new(Limits::default());
+    let pool = Pool::new(untimed());
     for name in [
         "os", "io", "debug", "package", "require", "dofile", "loadfile", "print", "getfenv", "setfenv",
         "newproxy",
@@ -120,9 +132,9 @@ async fn unsafe_functions_and_bytecode_are_unavailable() {
 
 #[tokio::test]
 async fn compiling_checks_the_syntax_and_runs_nothing() {
-    let pool = Pool::new(Limits::default());
-    assert_eq!(pool.compile(script("while true do end")).await, Ok(()));
-    assert!(matches!(pool.compile(script("while")).await, Err(Error::Invalid(_))));
+    let pool = Pool::new(untimed());
+    assert_eq!(pool.compile(&Quota::new(1), script("while true do end")).await, Ok(()));
+    assert!(matches!(pool.compile(&Quota::new(1), script("while")).await, Err(Error::Invalid(_))));
 }
 
 #[test]
@@ -145,7 +157,7 @@ fn patterns_match_as_in_lua() {
         "^", "$", "[", "]", "[^a]", "[a-b%d]", "%b()", "%f[%a]", "%1", "%", "%f", "\0",
     ];
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
-    let (pool, compare, lua) = (Pool::new(Limits::default()), script(COMPARE), mlua::Lua::new());
+    let (pool, compare, lua) = (Pool::new(untimed()), script(COMPARE), mlua::Lua::new());
     let original = lua.load(COMPARE).into_function().expect("compiles");
     let part = proptest::sample::select(&PARTS[..]);
     let inputs = (

@@ -2,6 +2,7 @@
 //!
 //! Any script can be forgotten at any time. Clients expect that, and send the source again after NOSCRIPT.
 
+use super::clock::Clock;
 use crate::Failure;
 use crate::bus::Bus;
 use parking_lot::Mutex;
@@ -10,8 +11,8 @@ use quick_cache::unsync::Cache;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, SemaphorePermit, watch};
-use undb_script::{Error, Limits, Pool, Script};
+use tokio::sync::watch;
+use undb_script::{Limits, Pool, Quota, Script};
 
 const CACHE_BYTES_MAX: u64 = 32 << 20;
 /// What an entry takes in addition to its source.
@@ -23,6 +24,7 @@ const KILLABLE_AFTER: Duration = Duration::from_secs(1);
 /// The scripts of one proxy, and the threads that run them.
 pub struct Scripts {
     pub(super) pool: Pool,
+    pub(super) clock: Clock,
     // Leaf lock.
     cache: Mutex<Cache<Name, Arc<Script>, SourceBytes>>,
     // Leaf lock.
@@ -31,8 +33,7 @@ pub struct Scripts {
 
 /// The scripts of one table that are running on this proxy.
 pub struct RunningScripts {
-    permits: Semaphore,
-    wait_max: Duration,
+    pub quota: Quota,
     /// Its receivers are the scripts that can be killed.
     kill: watch::Sender<()>,
 }
@@ -61,7 +62,12 @@ impl Default for Scripts {
 impl Scripts {
     pub(super) fn new(limits: Limits) -> Self {
         let cache = Cache::with_weighter(1024, CACHE_BYTES_MAX, SourceBytes);
-        Self { pool: Pool::new(limits), cache: Mutex::new(cache), tables: Mutex::default() }
+        Self {
+            pool: Pool::new(limits),
+            clock: Clock::default(),
+            cache: Mutex::new(cache),
+            tables: Mutex::default(),
+        }
     }
 
     /// Returns the script with this source. A new one is compiled, cached and shared.
@@ -78,9 +84,7 @@ impl Scripts {
             Some(script) => script,
             None => {
                 let script = Arc::new(Script::new(source)?);
-                let table = self.table(bus.table());
-                let _permit = table.admit().await?;
-                self.pool.compile(script.clone()).await?;
+                self.pool.compile(&self.table(bus.table()).quota, script.clone()).await?;
                 self.insert(bus, &script);
                 script
             }
@@ -113,9 +117,11 @@ impl Scripts {
             return table.clone();
         }
         // One table's slow scripts leave a quarter of the threads to the other tables.
-        let Limits { threads, total_time, .. } = *self.pool.limits();
-        let permits = Semaphore::new(threads - threads / 4);
-        let table = Arc::new(RunningScripts { permits, wait_max: total_time, kill: watch::Sender::new(()) });
+        let threads = self.pool.limits().threads;
+        let table = Arc::new(RunningScripts {
+            quota: Quota::new(threads - threads / 4),
+            kill: watch::Sender::new(()),
+        });
         tables.insert(name.to_owned(), table.clone());
         table
     }
@@ -137,12 +143,6 @@ impl Scripts {
 }
 
 impl RunningScripts {
-    /// Waits until the table may use another thread.
-    pub async fn admit(&self) -> Result<SemaphorePermit<'_>, Error> {
-        let permit = tokio::time::timeout(self.wait_max, self.permits.acquire()).await;
-        permit.ok().and_then(Result::ok).ok_or(Error::Busy)
-    }
-
     /// Returns when the script that began with this call is killed.
     pub async fn killed(&self) {
         tokio::time::sleep(KILLABLE_AFTER).await;

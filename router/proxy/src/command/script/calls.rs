@@ -18,6 +18,7 @@ pub async fn call(
 ) -> Result<ScriptReply, Failure> {
     let outcome = match allowed(&args, access) {
         Ok(command) if matches!(command.run, Run::Session) => answer_without_session(command, args),
+        Ok(command) if command.name == "time" => Ok(time(cx)),
         Ok(command) => command.call(cx.clone(), args).await,
         Err(refusal) => Err(refusal),
     };
@@ -90,6 +91,12 @@ fn answer_without_session(command: &Command, args: Vec<Bytes>) -> Result<Reply, 
         ("ping", _) => Err(Failure::wrong_arity(b"ping")),
         _ => Err(not_allowed()),
     }
+}
+
+/// The transaction's own time stands still, and is the same for all scripts that are committed together.
+fn time(cx: &Context) -> Reply {
+    let now_us = cx.scripts.clock.next_us(cx.whole.now_ms().unwrap_or(cx.own_ms), std::time::Instant::now());
+    Reply::Array([now_us / 1_000_000, now_us % 1_000_000].map(|part| Reply::text(&part.to_string())).into())
 }
 
 /// Gives the reply the shape that it would have on the wire in the script's protocol.

@@ -52,7 +52,7 @@ async fn an_error_keeps_earlier_writes_and_an_exceeded_limit_undoes_them() {
         ),
         ("GET a", "$4 kept"),
         (
-            r#"EVAL "redis.call('set', 'a', 'lost') pcall(string.rep, ('a'):rep(1e6), 1e3)" 0"#,
+            r#"EVAL "redis.call('set', 'a', 'lost') pcall(function() local s = 'a' while true do s = s..s..s..s..s..s..s..s end end)" 0"#,
             "-ERR the script needed more than 64 MiB",
         ),
         ("GET a", "$4 kept"),
@@ -140,6 +140,25 @@ async fn concurrent_scripts_lose_no_update() {
     });
     futures::future::join_all(workers).await;
     assert_eq!(client.ask("GET n").await, "$3 100");
+}
+
+#[tokio::test]
+async fn scripts_in_one_millisecond_get_different_times() {
+    // The clock of the table in memory stands still.
+    let mut client = Client::new(None);
+    let admit = r#"EVAL "local t = redis.call('time') return redis.call('zadd', KEYS[1], t[1], t[1] .. '.' .. t[2])" 1 window"#;
+    expect(&mut client, &[(admit, ":1"); 20]).await;
+}
+
+#[tokio::test]
+async fn a_reply_for_which_the_proxy_has_no_room_undoes_its_script() {
+    let mut client = Client::new(None);
+    let large = r#"EVAL "redis.call('set', 'a', 1) return ('a'):rep(2e6)" 0"#;
+    let others = client.shared.room.unwritten(256 << 20);
+    expect(&mut client, &[(large, "-OOM"), ("EXISTS a", ":0")]).await;
+    drop(others);
+    expect(&mut client, &[(large, "$2000000 "), ("EXISTS a", ":1")]).await;
+    assert_eq!(client.shared.room.bytes(), 0);
 }
 
 #[tokio::test]
