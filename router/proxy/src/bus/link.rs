@@ -83,11 +83,23 @@ impl Link {
     /// Sends a request behind all earlier changes of subscriptions, and waits for its answer. It is sent again after a
     /// reconnect.
     pub async fn call(self: &Arc<Self>, kind: Option<Kind>, within: Duration) -> Result<Answer, Failure> {
+        self.call_in_turn(std::future::ready(Ok(())), kind, within).await
+    }
+
+    /// Like `call`, but first waits for a guard, which it holds until the request has its place in the queue.
+    pub async fn call_in_turn<Guard>(
+        self: &Arc<Self>,
+        turn: impl Future<Output = Result<Guard, Failure>>,
+        kind: Option<Kind>,
+        within: Duration,
+    ) -> Result<Answer, Failure> {
         let bytes = (CALL_BYTES + kind.as_ref().map_or(0, Kind::encoded_len)).min(WINDOW_BYTES);
         let call = async {
+            let turn = turn.await?;
             let _window = self.window.acquire_many(bytes as u32).await;
             let (id, answer) = self.change(|state| state.add_call(kind))?;
             let _pending = PendingCall(self, id);
+            drop(turn);
             answer.await.unwrap_or_else(|_| Err(self.unreachable(within)))
         };
         let answer = timeout(within, call).await.unwrap_or_else(|_| Err(self.unreachable(within)))?;

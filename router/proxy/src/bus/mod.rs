@@ -61,6 +61,8 @@ pub struct Bus {
     link: Arc<Link>,
     who: Who,
     is_blocked: Arc<AtomicBool>,
+    /// A fair lock that keeps concurrent calls of `publish` in order.
+    publishing: tokio::sync::Mutex<()>,
 }
 
 /// An interest in some keys, until it is dropped.
@@ -82,7 +84,7 @@ impl Buses {
     pub fn of(&self, table: &str, who: Who, is_blocked: Arc<AtomicBool>) -> Bus {
         let new = || Link::new(table, self.connector.clone(), self.stop.clone());
         let link = self.links.lock().entry(table.to_owned()).or_insert_with(new).clone();
-        Bus { link, who, is_blocked }
+        Bus { link, who, is_blocked, publishing: Default::default() }
     }
 
     /// Returns how many different topics of this kind the clients of this proxy subscribe to.
@@ -101,7 +103,7 @@ impl Drop for Buses {
 impl Default for Bus {
     fn default() -> Self {
         let link = Link::new("", Connector::in_process(), CancellationToken::new());
-        Self { link, who: Who::default(), is_blocked: Arc::default() }
+        Self { link, who: Who::default(), is_blocked: Arc::default(), publishing: Default::default() }
     }
 }
 
@@ -150,11 +152,20 @@ impl Bus {
         Ok(move |name: &[u8]| pass.as_ref().is_none_or(|pass| pass.allows_hash_key(Verb::Read, slot(name))))
     }
 
-    /// Publishes a message, and returns the number of matching subscriptions on all proxies.
+    /// Publishes a message, and returns the number of matching subscriptions on all proxies. Concurrent calls, such as those
+    /// of a transaction, send their messages in the order in which they were first polled.
     pub async fn publish(&self, channel: Topic, message: Bytes) -> Result<u64, Failure> {
-        self.check_message(&channel, &message).await?;
-        let message = Publish { channel: Some(channel), payload: message, publisher: self.link.publisher };
-        Ok(self.link.call(Some(Kind::Publish(message)), CALL_TIMEOUT).await?.count)
+        let turn = async {
+            // When a task's budget is used up, Tokio defers its futures and resumes them in another order.
+            let turn = tokio::task::coop::unconstrained(self.publishing.lock()).await;
+            self.check_message(&channel, &message).await.map(|()| turn)
+        };
+        let request = Publish {
+            channel: Some(channel.clone()),
+            payload: message.clone(),
+            publisher: self.link.publisher,
+        };
+        Ok(self.link.call_in_turn(turn, Some(Kind::Publish(request)), CALL_TIMEOUT).await?.count)
     }
 
     /// Returns the number of clients on all proxies that subscribe to exactly this channel.

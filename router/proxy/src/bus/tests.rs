@@ -102,6 +102,17 @@ async fn a_subscriber_that_reconnects_late_gets_each_message_once_and_in_order()
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_many_messages_of_a_transaction_keep_their_order() {
+    let proxy = TestRelay::default().proxy();
+    let bus = bus_of(&proxy, "t");
+    let subscriber = subscribed(&bus).await;
+    let messages: Vec<Bytes> = (0..500).map(|number| number.to_string().into()).collect();
+    let publish = |message: &Bytes| bus.publish(topic(TopicKind::Channel, b"news"), message.clone());
+    futures::future::join_all(messages.iter().map(publish)).await;
+    assert_eq!(received(&subscriber).await, messages);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_message_that_is_sent_again_is_delivered_once() {
     use undb_relay::v1::{Publish, Request, request};
     let relay = TestRelay::default();
