@@ -10,6 +10,7 @@ mod cluster;
 mod info;
 mod login;
 mod pubsub;
+mod replies;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -31,6 +32,7 @@ use crate::writes::{Write, write_all};
 use blocking::Blocking;
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use replies::Replies;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -111,6 +113,9 @@ pub struct Session {
     bus: Arc<Bus>,
     subscriber: Option<Arc<Subscriber>>,
     blocking: Option<Blocking>,
+    replies: Replies,
+    /// The client has sent SENTINEL, so it is finding out what kind of server this is.
+    has_asked_for_sentinel: bool,
 }
 
 impl Drop for Session {
@@ -138,6 +143,8 @@ impl Session {
             bus: shared.bus.clone(),
             subscriber: None,
             blocking: None,
+            replies: Replies::default(),
+            has_asked_for_sentinel: false,
             shared,
         };
         session.follow_user_and_table();
@@ -202,7 +209,9 @@ impl Session {
 
     /// Decides about the next command.
     pub fn step(&mut self, args: Args) -> Step {
+        self.replies.begin_command();
         let step = self.decide(args);
+        let step = self.filter_replies(step);
         self.strange = if self.authenticated { 0 } else { self.strange.saturating_add(1) };
         if self.strange <= STRANGER_ANSWERS {
             return step;
@@ -223,7 +232,10 @@ impl Session {
         if args[0].eq_ignore_ascii_case(b"post") || args[0].eq_ignore_ascii_case(b"host:") {
             return Step::HangUp;
         }
-        let Some(command) = command(&args[0]) else { return self.refuse(unknown(&args)) };
+        let Some(command) = command(&args[0]) else {
+            self.has_asked_for_sentinel |= args[0].eq_ignore_ascii_case(b"sentinel");
+            return self.refuse(unknown(&args));
+        };
         if !command.arity_fits(args.len()) {
             return self.refuse(wrong_arity(command.name));
         }
@@ -368,7 +380,7 @@ impl Session {
     pub fn found(&mut self, found: Found) -> Reply {
         let reply = self.take_over(found);
         self.update_record();
-        reply
+        self.replies.filter(reply)
     }
 
     fn take_over(&mut self, found: Found) -> Reply {
@@ -399,6 +411,7 @@ impl Session {
         (self.protocol, self.authenticated) = (Protocol::default(), !self.shared.token.is_on());
         (self.who.user, self.table, self.multi, self.stale, self.subscriber) = (None, None, None, None, None);
         self.watched.clear();
+        self.replies = Replies::default();
         self.record.details.lock().name.clear();
         self.follow_user_and_table();
     }

@@ -5,6 +5,9 @@ use crate::command::{Command, command, commands};
 use crate::resp::Reply;
 use bytes::Bytes;
 
+/// A description is much larger than the name that asks for it.
+const NAMES_MAX: usize = 1000;
+
 /// The positions of their keys depend on their arguments, so clients ask COMMAND GETKEYS.
 const MOVABLE_KEYS: [&str; 22] = [
     "eval",
@@ -39,6 +42,9 @@ pub(super) fn command_info(words: &[Bytes]) -> Reply {
         b"DOCS" => Reply::Map(Vec::new()),
         b"LIST" => Reply::Array(commands().iter().map(|command| Reply::text(command.name)).collect()),
         b"INFO" if rest.is_empty() => all(),
+        b"INFO" if rest.len() > NAMES_MAX => Reply::error(format!(
+            "ERR COMMAND INFO takes at most {NAMES_MAX} names; without names it describes all commands"
+        )),
         b"INFO" => {
             Reply::Array(rest.iter().map(|name| command(name).map_or(Reply::Null, describe)).collect())
         }

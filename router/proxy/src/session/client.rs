@@ -10,8 +10,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 const NAME_BYTES_MAX: usize = 1024;
+/// Each filter of CLIENT KILL is compared with every connection.
+const FILTERS_MAX: usize = 16;
 
-const FORMS: [&str; 10] = [
+const FORMS: [&str; 11] = [
     "GETNAME",
     "ID",
     "INFO",
@@ -19,6 +21,7 @@ const FORMS: [&str; 10] = [
     "LIST [TYPE type] [ID id ...]",
     "NO-EVICT ON|OFF",
     "NO-TOUCH ON|OFF",
+    "REPLY ON|OFF|SKIP",
     "SETINFO LIB-NAME|LIB-VER value",
     "SETNAME name",
     "UNBLOCK id [TIMEOUT|ERROR]",
@@ -38,6 +41,7 @@ impl Session {
             ("ID", []) => Ok(Reply::Int(self.record.id as i64)),
             ("SETINFO", [attribute, value]) => Ok(self.set_library(attribute, value)),
             ("NO-EVICT" | "NO-TOUCH", [_]) => Ok(Reply::OK),
+            ("REPLY", [mode]) => self.replies.set(mode),
             ("INFO", []) => Ok(Reply::Text(self.describe_client(&self.record))),
             ("LIST", filters) => self.list_clients(filters),
             ("KILL", filters @ [_, ..]) => match self.kill_clients(filters) {
@@ -184,6 +188,9 @@ impl Session {
 
 /// Applies the filters of CLIENT KILL, and returns the value of SKIPME.
 fn keep_matching(clients: &mut Selection, filters: &[Bytes]) -> Result<bool, Failure> {
+    if filters.len() > 2 * FILTERS_MAX {
+        return Err(Failure::new(format!("ERR CLIENT KILL takes at most {FILTERS_MAX} filters")));
+    }
     let mut skips_me = true;
     for pair in filters.chunks(2) {
         let [word, value] = pair else { return Err(Failure::SYNTAX) };

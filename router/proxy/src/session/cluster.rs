@@ -1,4 +1,7 @@
 //! CLUSTER. Each proxy presents itself as a cluster of one node with all slots, so that cluster clients send it everything.
+//!
+//! Some libraries switch to their cluster mode if the server describes a cluster. They would then refuse `SELECT` and keys of
+//! different slots, and connect to an address that may be unreachable. These libraries are told that there is no cluster.
 
 use super::{Session, help_reply, unknown_subcommand};
 use crate::layout::slot;
@@ -7,6 +10,8 @@ use bytes::Bytes;
 use std::net::{Ipv4Addr, SocketAddr};
 
 const SLOTS: i64 = 16_384;
+/// The libraries that detect a cluster, by their names in CLIENT SETINFO. `valkey` is valkey-go.
+const DETECTING_LIBRARIES: [&str; 3] = ["SE.Redis", "rueidis", "valkey"];
 
 impl Session {
     pub(super) fn cluster(&self, words: &[Bytes]) -> Reply {
@@ -16,6 +21,9 @@ impl Session {
             (address.ip().to_canonical().to_string(), i64::from(address.port()), &self.shared.run_id);
         let all_slots = || vec![Reply::Int(0), Reply::Int(SLOTS - 1)];
         match (&words[0].to_ascii_uppercase()[..], &words[1..]) {
+            (b"SLOTS" | b"SHARDS" | b"NODES", []) if self.detects_clusters() => {
+                Reply::error("ERR This instance has cluster support disabled")
+            }
             (b"SLOTS", []) => {
                 let node = Reply::Array(vec![
                     Reply::text(&ip),
@@ -55,6 +63,12 @@ impl Session {
             }
             _ => unknown_subcommand("CLUSTER", &words[0]),
         }
+    }
+
+    /// Older versions of StackExchange.Redis send no library name, but ask for a Sentinel before they ask for a cluster.
+    fn detects_clusters(&self) -> bool {
+        self.has_asked_for_sentinel
+            || DETECTING_LIBRARIES.contains(&self.record.details.lock().library.as_str())
     }
 }
 

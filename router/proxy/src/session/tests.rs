@@ -210,3 +210,61 @@ async fn clients_can_inspect_the_server_and_each_other() {
     client.expect(&[("CLIENT KILL USER default SKIPME no", ":2 EOF")]).await;
     assert_eq!(other.read().await, "EOF");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_library_that_detects_clusters_finds_none() {
+    let mut proxy = Proxy::new();
+    for (greeting, is_cluster) in [
+        ("SENTINEL MASTERS", false),
+        ("CLIENT SETINFO lib-name SE.Redis", false),
+        ("CLIENT SETINFO LIB-NAME rueidis", false),
+        ("CLIENT SETINFO LIB-NAME valkey-py", true),
+    ] {
+        let mut client = proxy.connect();
+        client.ask(greeting).await;
+        for subcommand in ["NODES", "SLOTS", "SHARDS"] {
+            let reply = client.ask(&format!("CLUSTER {subcommand}")).await;
+            assert_eq!(
+                reply != "-ERR This instance has cluster support disabled",
+                is_cluster,
+                "{greeting}: {reply}"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn commands_run_without_replies_after_client_reply_off() {
+    let mut client = Proxy::new().connect();
+    client
+        .expect(&[
+            ("SET a 1\r\nGET a\r\nCLIENT REPLY OFF\r\nINCR a\r\nGET a\r\nRPUSH l x y\r\nNOPE", "+OK $1 1"),
+            ("CLIENT REPLY SKIP\r\nSELECT 0\r\nBLPOP l 0\r\nMULTI\r\nINCR a\r\nEXEC", ""),
+            ("CLIENT REPLY ON\r\nGET a\r\nLLEN l", "+OK $1 3 :1"),
+            ("CLIENT REPLY SKIP\r\nINCR a\r\nINCR a", ":5"),
+            ("CLIENT REPLY SKIP\r\nSELECT 0\r\nPING", "+PONG"),
+            ("CLIENT REPLY OFF\r\nSUBSCRIBE c", "*3 $9 subscribe $1 c :1"),
+            ("RESET\r\nCLIENT REPLY MAYBE", "+RESET -ERR syntax error"),
+        ])
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transaction_may_select_only_its_own_table() {
+    let mut client = Proxy::new().connect();
+    client
+        .expect(&[
+            ("MULTI\r\nSELECT 0\r\nINCR a\r\nEXEC", "+OK +QUEUED +QUEUED *2 +OK :1"),
+            ("MULTI\r\nSELECT 2\r\nDISCARD", "+OK -ERR select is not possible inside MULTI +OK"),
+        ])
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_lists_of_names_and_filters_are_refused() {
+    let mut client = Proxy::new().connect();
+    for (command, repeated) in [("COMMAND INFO", " get"), ("CLIENT KILL", " TYPE normal")] {
+        let reply = client.ask(&format!("{command}{}", repeated.repeat(1001))).await;
+        assert!(reply.starts_with(&format!("-ERR {command} takes at most")), "{reply:.100}");
+    }
+}

@@ -23,6 +23,10 @@ impl Session {
             _ if command.is_whole_table() => Err(Reply::Error(Failure::NOT_IN_MULTI.0)),
             Run::Table(_) => Ok(Queued::Run(command, args)),
             Run::Session if command.name == "unwatch" => Ok(Queued::Answer(Reply::OK)),
+            // Libraries repeat SELECT when they are unsure which database is selected.
+            Run::Session if command.name == "select" && self.is_selected(&args[1]) => {
+                Ok(Queued::Answer(Reply::OK))
+            }
             Run::Session if CONNECTION_READS.contains(&command.name) => {
                 match self.session_command(command.name, &args) {
                     Step::Answer(reply) => Ok(Queued::Answer(reply)),
@@ -40,6 +44,13 @@ impl Session {
             Ok(()) => reply,
             Err(failure) => multi.refuse(Reply::Error(failure.0)),
         }
+    }
+
+    fn is_selected(&self, database: &[u8]) -> bool {
+        self.shared
+            .tables
+            .choose(&String::from_utf8_lossy(database))
+            .is_ok_and(|name| name == self.selected_name())
     }
 
     pub(super) fn keep_watched(&mut self, mut found: Watched) -> Result<(), Failure> {
