@@ -1,4 +1,6 @@
-//! Two transactions compete. The first stops before each of its writes in turn, and then dies or continues.
+//! Two transactions compete. The first stops before one of its writes, and then dies or continues.
+//!
+//! With `UNDB_LONG`, a race tries both at every write, on two shards. By default, it stops on each side of the commit point.
 
 use std::time::Duration;
 
@@ -18,10 +20,22 @@ const TWO_NODES: &str = "CREATE (:N {id: 1, n: 10}), (:N {id: 2, n: 10})";
 const LINK: &str = "MATCH (a:N {id: 1}), (b:N {id: 2}) MERGE (a)-[:TO]->(b)";
 const DELETE: &str = "MATCH (b:N {id: 2}) DETACH DELETE b";
 const COUNT_EDGES: &str = "MATCH (:N {id: 1})-[r]->() RETURN count(r)";
+const COUNT_LINKS: &str = "MATCH (:N {id: 1})-[r:TO]->() RETURN count(r)";
+
+#[derive(Clone, Copy, PartialEq)]
+enum Setup {
+    Plain,
+    /// `id` has a uniqueness constraint.
+    Unique,
+    /// Both nodes are supernodes, so a new edge is stored in their parts.
+    Supernodes,
+}
 
 struct Race {
     name: &'static str,
-    is_unique: bool,
+    setup: Setup,
+    /// The number of writes that `first` makes before its commit point, on a table with one shard.
+    commit_step: usize,
     first: &'static str,
     second: &'static str,
     check: &'static str,
@@ -29,10 +43,11 @@ struct Race {
     results: [i64; 2],
 }
 
-const RACES: [Race; 9] = [
+const RACES: [Race; 11] = [
     Race {
         name: "increment",
-        is_unique: false,
+        setup: Setup::Plain,
+        commit_step: 1,
         first: "MATCH (a:N {id: 1}) SET a.n = a.n + 1",
         second: "MATCH (a:N {id: 1}) SET a.n = a.n + 2",
         check: "MATCH (a:N {id: 1}) RETURN a.n",
@@ -40,7 +55,8 @@ const RACES: [Race; 9] = [
     },
     Race {
         name: "transfer",
-        is_unique: true,
+        setup: Setup::Unique,
+        commit_step: 2,
         first: "MATCH (a:N {id: 1}), (b:N {id: 2}) SET a.n = a.n - 1, b.n = b.n + 1",
         second: "MATCH (a:N {id: 1}), (b:N {id: 2}) SET a.n = a.n + 5, b.n = b.n - 5",
         check: "MATCH (a:N {id: 1}), (b:N {id: 2}) RETURN 100 * a.n + b.n",
@@ -48,7 +64,8 @@ const RACES: [Race; 9] = [
     },
     Race {
         name: "write-skew",
-        is_unique: false,
+        setup: Setup::Plain,
+        commit_step: 1,
         first: "MATCH (a:N {id: 1}), (b:N {id: 2}) WHERE a.n + b.n = 20 SET a.n = 0",
         second: "MATCH (a:N {id: 1}), (b:N {id: 2}) WHERE a.n + b.n = 20 SET b.n = 0",
         check: "MATCH (a:N) RETURN sum(a.n)",
@@ -56,7 +73,8 @@ const RACES: [Race; 9] = [
     },
     Race {
         name: "merge-edge",
-        is_unique: false,
+        setup: Setup::Plain,
+        commit_step: 2,
         first: LINK,
         second: LINK,
         check: COUNT_EDGES,
@@ -64,7 +82,8 @@ const RACES: [Race; 9] = [
     },
     Race {
         name: "link-delete",
-        is_unique: false,
+        setup: Setup::Plain,
+        commit_step: 2,
         first: LINK,
         second: DELETE,
         check: COUNT_EDGES,
@@ -72,15 +91,35 @@ const RACES: [Race; 9] = [
     },
     Race {
         name: "delete-link",
-        is_unique: false,
+        setup: Setup::Plain,
+        commit_step: 2,
         first: DELETE,
         second: LINK,
         check: COUNT_EDGES,
         results: [0, 1],
     },
     Race {
+        name: "merge-edge-supernode",
+        setup: Setup::Supernodes,
+        commit_step: 2,
+        first: LINK,
+        second: LINK,
+        check: COUNT_LINKS,
+        results: [1, 1],
+    },
+    Race {
+        name: "link-delete-supernode",
+        setup: Setup::Supernodes,
+        commit_step: 2,
+        first: LINK,
+        second: DELETE,
+        check: COUNT_EDGES,
+        results: [0, 0],
+    },
+    Race {
         name: "merge-node",
-        is_unique: false,
+        setup: Setup::Plain,
+        commit_step: 3,
         first: "MERGE (:N {id: 3})",
         second: "MERGE (:N {id: 3})",
         check: "MATCH (a:N {id: 3}) RETURN count(a)",
@@ -88,7 +127,8 @@ const RACES: [Race; 9] = [
     },
     Race {
         name: "merge-unique",
-        is_unique: true,
+        setup: Setup::Unique,
+        commit_step: 3,
         first: "MERGE (a:N {id: 3}) SET a.n = coalesce(a.n, 0) + 1",
         second: "MERGE (a:N {id: 3}) SET a.n = coalesce(a.n, 0) + 1",
         check: "MATCH (a:N {id: 3}) RETURN 100 * count(a) + sum(a.n)",
@@ -96,7 +136,8 @@ const RACES: [Race; 9] = [
     },
     Race {
         name: "create-unique",
-        is_unique: true,
+        setup: Setup::Unique,
+        commit_step: 3,
         first: "CREATE (:N {id: 3})",
         second: "CREATE (:N {id: 3.0})",
         check: "MATCH (a:N {id: 3}) RETURN count(a)",
@@ -146,21 +187,29 @@ fn is_violation(outcome: &Result<()>) -> bool {
 }
 
 async fn race_at_each_step(race: &Race) {
-    let table = world::table(&format!("race-{}", race.name), 2).await;
-    let graph = GraphTable::open(table, HASTY).await.expect("empty");
-    if race.is_unique {
+    let is_long = world::size(false, true);
+    let table = world::table(&format!("race-{}", race.name), world::size(1, 2)).await;
+    let spread_edges = if race.setup == Setup::Supernodes { 0 } else { HASTY.spread_edges };
+    let graph = GraphTable::open(table, Settings { spread_edges, ..HASTY }).await.expect("empty");
+    if race.setup == Setup::Unique {
         add_constraint(graph.clone()).await.expect("created");
     }
     let is_allowed =
         |outcome: &Result<()>| outcome.is_ok() || race.name == "create-unique" && is_violation(outcome);
-    for step in 0.. {
-        for dies in [false, true] {
+    for step in world::size(race.commit_step..race.commit_step + 2, 0..usize::MAX) {
+        let is_past_commit = step > race.commit_step;
+        for dies in world::size(vec![is_past_commit], vec![false, true]) {
             let at = format!("{}, step {step}, dies: {dies}", race.name);
             reset(&graph).await;
+            if race.setup == Setup::Supernodes {
+                let crowd = "MATCH (a:N {id: 1}), (b:N {id: 2}) CREATE (a)-[:OTHER]->(b)";
+                execute(&graph, crowd).await.expect(crowd);
+            }
             let Run::Stalled(first) = commit_stalling(&graph, step, race.first).await else {
-                return assert!(step >= 2, "{at}");
+                return assert!(step >= 2 && is_past_commit, "{at}");
             };
             let was_committed = Records::of(&graph).await.has_committed_intent;
+            assert!(is_long || was_committed == is_past_commit, "{at}");
             let second = execute(&graph, race.second).await;
             assert!(is_allowed(&second), "{at}: {second:?}");
             if dies {
@@ -177,7 +226,8 @@ async fn race_at_each_step(race: &Race) {
             }
             let wanted = race.results[usize::from(dies && !was_committed)];
             assert_eq!(run(&graph, race.check).await.2, [[Value::Int(wanted)]], "{at}");
-            let (vertices, edges) = Records::whole(&graph).await.content;
+            let Records { content: (vertices, edges), markers, .. } = Records::whole(&graph).await;
+            assert_eq!(markers > 0, race.setup == Setup::Supernodes, "{at}");
             assert!(
                 edges.keys().all(|id| vertices.contains_key(&id.from) && vertices.contains_key(&id.to)),
                 "{at}"
@@ -244,6 +294,25 @@ async fn a_constraint_and_a_concurrent_duplicate_never_both_succeed() {
         }
     }
     assert!(outcomes[0] >= 3 && outcomes[1] >= 3, "{outcomes:?}");
+}
+
+#[tokio::test]
+async fn a_builder_that_found_duplicates_keeps_the_constraint_that_another_has_created_since() {
+    /// The declaration, and three writes of the backfill for each of the two nodes.
+    const WRITES_BEFORE_REMOVAL: usize = 7;
+    let graph = GraphTable::open(world::table("isolation-builders", 1).await, PATIENT).await.expect("empty");
+    for (step, is_created) in [(WRITES_BEFORE_REMOVAL + 1, false), (WRITES_BEFORE_REMOVAL, true)] {
+        for text in [CLEAR, "CREATE (:N {id: 1}), (:N {id: 1, n: 0})"] {
+            execute(&graph, text).await.expect(text);
+        }
+        let Run::Stalled(first) = stall::before(&graph, step, add_constraint).await else {
+            panic!("too few writes")
+        };
+        execute(&graph, "MATCH (a:N {n: 0}) DELETE a").await.expect("committed");
+        assert_eq!(add_constraint(graph.clone()).await.is_ok(), is_created, "step {step}");
+        assert_eq!(first.wake().await.is_ok(), is_created, "step {step}");
+        assert_eq!(is_violation(&execute(&graph, "CREATE (:N {id: 1})").await), is_created, "step {step}");
+    }
 }
 
 #[tokio::test]

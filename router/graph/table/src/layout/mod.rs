@@ -105,6 +105,11 @@ pub fn marker_key(id: &VertexId, side: Side) -> Key {
     Key::new(home(id), vec![side.kind()])
 }
 
+/// Contains one marker if the vertex is spread, and otherwise nothing.
+pub(crate) fn marker_span(id: &VertexId) -> Span {
+    Span::SortBetween(home(id), Bytes::from_static(&[OUT]), Some(Bytes::from_static(&[OUT, 0])))
+}
+
 /// How the sort keys of these edges begin.
 pub fn edges_prefix(side: Side, edge_type: Option<&str>) -> Bytes {
     let mut sort = vec![side.kind()];

@@ -94,24 +94,35 @@ impl GraphTable {
         if index.is_unique {
             // IMPORTANT: a commit in progress may have looked for duplicates before the backfill wrote their entries.
             self.settle_all().await?;
-            let checked = self.check_no_duplicates(index).await;
-            if matches!(checked, Err(Error::Schema(..))) {
-                self.remove_index(index).await?;
+            match self.check_no_duplicates(index).await {
+                Err(duplicates @ Error::Schema(..)) => return self.abandon(index, duplicates).await,
+                checked => checked?,
             }
-            checked?;
         }
-        if self.advance(index, Some(IndexState::Ready)).await? { Ok(()) } else { Err(dropped(index)) }
+        let is_ready = self.advance(index, Some(IndexState::Ready), Some(IndexState::Dropping)).await?;
+        if is_ready { Ok(()) } else { Err(dropped(index)) }
+    }
+
+    /// Removes a unique index that has duplicates, and fails with that error. A concurrent builder may have found none
+    /// since, and told its client that the constraint exists. Then the index must stay, and this builder succeeds too.
+    async fn abandon(&self, index: &Index, duplicates: Error) -> Result<()> {
+        if self.advance(index, Some(IndexState::Dropping), Some(IndexState::Ready)).await? {
+            self.remove_index(index).await?;
+        } else if self.indexes().await?.contains(&Index { state: IndexState::Ready, ..index.clone() }) {
+            return Ok(());
+        }
+        Err(duplicates)
     }
 
     async fn remove_index(&self, index: &Index) -> Result<()> {
-        self.advance(index, Some(IndexState::Dropping)).await?;
+        self.advance(index, Some(IndexState::Dropping), None).await?;
         self.settle_all().await?;
         let mut removals = Vec::new();
         for (_, span) in self.occupied(layout::index_spans(index)).await? {
             removals.push(self.remove_span(span));
         }
         side_by_side(removals, SPANS_AT_ONCE).await?;
-        self.advance(index, None).await.map(drop)
+        self.advance(index, None, None).await.map(drop)
     }
 
     /// Some vertices that have the label; with `None`, any. For tools that need somewhere to begin.
@@ -153,8 +164,13 @@ impl GraphTable {
         }
     }
 
-    /// To a later state, or with `None` out of the catalog. False: it is beyond that.
-    async fn advance(&self, index: &Index, to: Option<IndexState>) -> Result<bool> {
+    /// To a later state, or with `None` out of the catalog. Returns false if the index is gone, or in the state `unless`.
+    async fn advance(
+        &self,
+        index: &Index,
+        to: Option<IndexState>,
+        unless: Option<IndexState>,
+    ) -> Result<bool> {
         loop {
             let view = self.view_or_found().await?;
             let mut catalog = view.catalog.clone();
@@ -162,9 +178,7 @@ impl GraphTable {
                 return Ok(false);
             };
             match to {
-                Some(IndexState::Ready) if catalog.indexes[at].state == IndexState::Dropping => {
-                    return Ok(false);
-                }
+                _ if Some(catalog.indexes[at].state) == unless => return Ok(false),
                 Some(state) => catalog.indexes[at].state = state,
                 None => catalog.indexes.retain(|other| other.id != index.id),
             }

@@ -249,7 +249,13 @@ pub(super) struct KeyPages {
 
 impl KeyPages {
     pub fn new(spans: Vec<Span>) -> Self {
-        Self { left: spans.into_iter().map(|span| QueryRange::new(0, Keys::Span(span))).collect() }
+        let mut pages = Self { left: Vec::new() };
+        pages.add(spans);
+        pages
+    }
+
+    pub fn add(&mut self, spans: Vec<Span>) {
+        self.left.extend(spans.into_iter().map(|span| QueryRange::new(0, Keys::Span(span))));
     }
 
     /// A page can be empty and still be followed by another.

@@ -10,7 +10,8 @@
 //!
 //! An earlier commit in the serial order had its entries and claims in place before step 1, and removes a claim only
 //! together with writing the record. Step 2 therefore sees its claim, or step 3 sees its record. A later commit sees
-//! our claims in the same way.
+//! our claims in the same way. A later commit can also finish before step 3. If it restores a value that an earlier
+//! commit changed, the digests match although they did not match at our place in the order. The manual states this limit.
 //!
 //! An older commit aborts a younger holder at once, and a younger commit waits, so validations cannot deadlock. A
 //! holder is ignored if the changes that its open intent announces leave the answer as it is. Without that, all
@@ -20,6 +21,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures::future::{BoxFuture, try_join_all, try_join3};
 use parking_lot::Mutex;
 use undb_graph_model::{
@@ -33,7 +35,7 @@ use super::requests::KeyPages;
 use super::resolve::vertex_after;
 use crate::error::from_sdk;
 use crate::layout::intent::{Effect, IntentId, Unit, claims_span};
-use crate::layout::{self, Index, Side, announcement};
+use crate::layout::{self, CLAIM, Index, Side, announcement};
 use crate::read::entry_spans;
 use crate::{Budget, GraphTable, Reader};
 
@@ -200,19 +202,39 @@ impl<'a> Validator<'a> {
     async fn check_edges(&self, read: &EdgeRead) -> Result<()> {
         let all: Vec<VertexId> = read.digests.keys().cloned().collect();
         for from in all.chunks(VERTICES_AT_ONCE) {
-            let mut pages = KeyPages::new(edge_claim_spans(from, &read.step));
-            while let Some(claims) = pages.next(&self.graph.table).await? {
-                let units: Vec<Unit> = claims.into_iter().map(Unit::of_claim).collect();
-                for (id, held) in self.graph.holders(&units).await? {
-                    if id != self.id {
-                        self.settle_holder(id, held).await?;
-                    }
-                }
-            }
+            self.settle_edge_holders(from, &read.step).await?;
             let edges = self.reader().edges(from, &read.step).await?;
             for (id, edges) in from.iter().zip(edges) {
                 if Digest::of_edges(&edges) != read.digests[id] {
                     return Err(conflict(&format!("the relationships of node {id}")));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Step 2 for edges. The claim in a supernode's home can be removed before the edge is written to its part, so the
+    /// claims in the parts count too. A vertex has its marker before any writer claims one of its parts.
+    async fn settle_edge_holders(&self, from: &[VertexId], step: &Step) -> Result<()> {
+        let mut pages = KeyPages::new(Vec::new());
+        for id in from {
+            pages.add(edge_claim_spans(&layout::home(id), step));
+            pages.add(vec![layout::marker_span(id)]);
+        }
+        while let Some(keys) = pages.next(&self.graph.table).await? {
+            let mut units = Vec::new();
+            for key in keys {
+                if key.sort.first() == Some(&CLAIM) {
+                    units.push(Unit::of_claim(key));
+                    continue;
+                }
+                for part in layout::parts(&layout::vertex_of(&key.hash)?) {
+                    pages.add(edge_claim_spans(&part, step));
+                }
+            }
+            for (id, held) in self.graph.holders(&units).await? {
+                if id != self.id {
+                    self.settle_holder(id, held).await?;
                 }
             }
         }
@@ -275,8 +297,8 @@ fn places_of(element: &ElementId) -> Vec<Key> {
     }
 }
 
-/// Every writer of an edge claims its place in the vertex's home, even if the vertex is a supernode.
-fn edge_claim_spans(from: &[VertexId], step: &Step) -> Vec<Span> {
+/// The claims on the step's edges in one home or part of a vertex.
+fn edge_claim_spans(hash: &Bytes, step: &Step) -> Vec<Span> {
     let sides: &[Side] = match step.direction {
         Direction::Out => &[Side::Out],
         Direction::In => &[Side::In],
@@ -289,8 +311,7 @@ fn edge_claim_spans(from: &[VertexId], step: &Step) -> Vec<Span> {
     let mut spans = Vec::new();
     for side in sides {
         for edge_type in &types {
-            let prefix = layout::edges_prefix(*side, *edge_type);
-            spans.extend(from.iter().map(|id| claims_span(layout::home(id), &prefix)));
+            spans.push(claims_span(hash.clone(), &layout::edges_prefix(*side, *edge_type)));
         }
     }
     spans
