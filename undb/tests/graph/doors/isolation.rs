@@ -85,6 +85,26 @@ fn the_proxy_repeats_auto_commit_statements_until_they_are_exact() {
     assert_eq!(cypher(TABLE, totals)["rows"], json!([[20, 5, 5]]));
 }
 
+#[test]
+fn an_http_write_checks_the_endpoints_of_its_edges_on_request() {
+    const TABLE: &str = "doors-endpoints";
+    make_table(TABLE);
+    let write =
+        |body: Value| post(&world::dev().graph_http, &format!("{TABLE}/write"), JSON, &body.to_string());
+    let count_edges = || cypher(TABLE, "MATCH (:A)-[r]->() RETURN count(r)")["rows"].clone();
+    let edges = json!([{"from": "a", "type": "TO", "to": "b"}]);
+    assert_eq!(write(json!({"vertices": [{"id": "a", "labels": ["A"]}]})).0, 200);
+    let with_target =
+        json!({"vertices": [{"id": "b", "labels": ["B"]}], "edges": edges, "check_endpoints": true});
+    assert_eq!(write(with_target).0, 200);
+    cypher(TABLE, "MATCH (b:B) DETACH DELETE b");
+    let (status, answer) = write(json!({"edges": edges, "check_endpoints": true}));
+    assert!(status == 400 && answer.to_string().contains("of an edge does not exist"), "{answer}");
+    assert_eq!(count_edges(), json!([[0]]));
+    assert_eq!(write(json!({"edges": edges})).0, 200, "by default, an edge can precede its vertices");
+    assert_eq!(count_edges(), json!([[1]]));
+}
+
 fn refuses_all(bolt: &mut Bolt, cases: &[(&str, &str)]) {
     for (statement, words) in cases {
         bolt.refused(statement, words);

@@ -1,17 +1,19 @@
 //! Vertices and edges by their ids, put and deleted in one commit.
 
 use super::asked::{Asked, Object, id, wrong};
-use crate::error::Result;
+use crate::error::{Code, Result};
 use crate::retry::Retries;
 use crate::service::{Caller, Opened, Service};
 use crate::work::Terms;
 use bytes::Bytes;
 use serde_json::{Value as Json, json};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use undb_access::Verb;
 use undb_graph::{Budget, Reader};
 use undb_graph_model::{
-    Changes, Direction, EdgeChange, EdgeId, Graph, ReadSet, Recorder, Step, VertexChange, VertexId,
+    Changes, Direction, EdgeChange, EdgeId, Graph, Properties, ReadSet, Recorder, Step, VertexChange,
+    VertexId,
 };
 
 /// The numbers from here on are those that CREATE gives.
@@ -23,35 +25,55 @@ pub async fn write(
     service: &Service,
     caller: &Caller,
     opened: &Opened,
-    asked: Asked,
+    mut asked: Asked,
     terms: Terms,
 ) -> Result<Bytes> {
     service.allow(caller, &opened.name, Verb::Write).await?;
+    let checks_endpoints: bool = asked.take("check_endpoints")?.unwrap_or_default();
     let (changes, mut retries) = (parse(asked)?, Retries::new(&terms));
+    let required = if checks_endpoints { other_endpoints(&changes) } else { Vec::new() };
     loop {
-        match attempt(service, caller, opened, changes.clone(), terms.budget, &mut retries).await {
+        match attempt(service, caller, opened, changes.clone(), required.clone(), terms.budget, &mut retries)
+            .await
+        {
             Err(failure) => retries.after(&service.conflict_queues, failure).await?,
             answered => return answered,
         }
     }
 }
 
-/// Fails with a conflict if a vertex that it deletes gets another edge in the meantime.
+/// The endpoints of the written edges, except the vertices that the request writes itself.
+fn other_endpoints(changes: &Changes) -> Vec<VertexId> {
+    let written = changes.edges.iter().filter(|(_, change)| **change != EdgeChange::Delete);
+    let ends: BTreeSet<&VertexId> = written.flat_map(|(id, _)| [&id.from, &id.to]).collect();
+    ends.into_iter().filter(|id| !changes.vertices.contains_key(*id)).cloned().collect()
+}
+
+/// Fails with a conflict if, in the meantime, a vertex that it deletes gets another edge or a `required` vertex is deleted.
 async fn attempt(
     service: &Service,
     caller: &Caller,
     opened: &Opened,
     mut changes: Changes,
+    required: Vec<VertexId>,
     budget: Budget,
     retries: &mut Retries,
 ) -> Result<Bytes> {
     let (mut reads, mut held) = (ReadSet::default(), service.share(caller));
     let deleted = changes.vertices.iter().filter(|(_, change)| **change == VertexChange::Delete);
     let deleted: Vec<VertexId> = deleted.map(|(id, _)| id.clone()).collect();
-    if !deleted.is_empty() {
+    if !deleted.is_empty() || !required.is_empty() {
         let step = Step { direction: Direction::Both, ..Step::default() };
         let find = async move |reader: &Reader| -> Result<_> {
             let recorder = Recorder::default();
+            let found = recorder.over(reader).vertices(&required, &Properties::None).await?;
+            if let Some(at) = found.iter().position(Option::is_none) {
+                return Err(Code::NO_ELEMENT.says(format!(
+                    "the vertex {} of an edge does not exist; nothing was written: write the vertex first, or in \
+                     the same request",
+                    required[at]
+                )));
+            }
             let edges = recorder.over(reader).edges(&deleted, &step).await?;
             Ok((edges, recorder.take()))
         };
