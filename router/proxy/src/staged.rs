@@ -17,7 +17,7 @@ mod pages;
 
 #[cfg(test)]
 pub use pages::BYTES_MAX as PAGES_BYTES_MAX;
-pub use pages::PageSource;
+pub use pages::{PageSource, is_refusal};
 
 use crate::Failure;
 use crate::bus::Topic;

@@ -19,7 +19,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use undb_runtime::Shutdown;
-use undb_sdk::{Batch, Expiry, Key, Mutation, PutOptions};
+use undb_sdk::{Batch, Expiry, Key, Mutation, PutOptions, Record};
 
 const REGISTRY: Bytes = Bytes::from_static(b"\xffundb:paged");
 const INTERVAL: Duration = Duration::from_secs(30);
@@ -137,17 +137,41 @@ async fn remove_unused(keys: &dyn Keyspace, entries: &[Found]) -> Result<usize, 
     let tops = keys.get(due.iter().map(|(_, _, key)| top(key)).collect(), false).await?;
     let mut removed = 0;
     for ((entry, generation, key), found) in due.into_iter().zip(tops) {
-        // The key may hold a large string by now, so only a collection's value is read.
-        let found = match found.filter(is_collection) {
-            Some(_) => keys.get(vec![top(&key)], true).await?.pop().flatten().filter(is_collection),
-            None => None,
-        };
-        // A top record of a later format is assumed to use the pages.
-        if found.is_none_or(|record| summary(&record).is_some_and(|(current, _)| current != generation)) {
-            keys.drop_fields(key, PageId::prefix(generation)).await?;
-            keys.write(Batch::new().and(Mutation::delete(entry))).await?;
-            removed += 1;
+        if is_in_use(keys, &key, generation, found).await? {
+            continue;
         }
+        // IMPORTANT: the top record is read again after a page has been seen. A restore loads one shard at a time, so a
+        // collection can arrive with all its pages long after its entry.
+        if has_pages(keys, &key, generation).await? {
+            let found = keys.get(vec![top(&key)], false).await?.pop().flatten();
+            if is_in_use(keys, &key, generation, found).await? {
+                continue;
+            }
+            keys.drop_fields(key, PageId::prefix(generation)).await?;
+        }
+        keys.write(Batch::new().and(Mutation::delete(entry))).await?;
+        removed += 1;
     }
     Ok(removed)
+}
+
+/// Returns true if the key still has this generation. `found` is its top record without the value.
+async fn is_in_use(
+    keys: &dyn Keyspace,
+    key: &Bytes,
+    generation: u64,
+    found: Option<Record>,
+) -> Result<bool, Failure> {
+    // The key may hold a large string by now, so only a collection's value is read.
+    if !found.as_ref().is_some_and(is_collection) {
+        return Ok(false);
+    }
+    let found = keys.get(vec![top(key)], true).await?.pop().flatten().filter(is_collection);
+    // A top record of a later format is assumed to use the pages.
+    Ok(found.is_some_and(|record| summary(&record).is_none_or(|(current, _)| current == generation)))
+}
+
+async fn has_pages(keys: &dyn Keyspace, key: &Bytes, generation: u64) -> Result<bool, Failure> {
+    let asked = Fields { hash: key.clone(), prefix: PageId::prefix(generation), from: None, values: false };
+    Ok(!keys.fields(asked, 1).await?.0.is_empty())
 }

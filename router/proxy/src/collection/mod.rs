@@ -31,7 +31,7 @@ pub use head::{copy, estimate_bytes, is_collection, len_of};
 pub use list::{End, List};
 pub use set::Set;
 pub use sorted_set::{Scored, SortedSet};
-pub use stream::{Group, Pending, Stream, StreamEntry, StreamId};
+pub use stream::{Group, GroupState, Pending, Stream, StreamEntry, StreamId};
 
 /// The kind of a list's top record.
 pub const KIND_LIST: u32 = 3;

@@ -15,10 +15,16 @@ use super::head::Head;
 use super::node::{Change, Entry, put_sized, take_sized};
 use super::tree::Tree;
 use crate::Failure;
-use crate::command::Context;
+use crate::command::{ANSWER_BYTES_MAX, Context};
 use bytes::{Buf, Bytes};
 use std::ops::Range;
 use undb_types::prefix_end;
+
+/// What a field or a value counts for in a reply, in addition to its bytes.
+const WORD_BYTES: usize = 16;
+/// The most bytes of keys and values that one change builds. A name is repeated in each of its pending entries, so a small
+/// command could otherwise take any amount of memory.
+const CHANGE_BYTES_MAX: usize = 2 * ANSWER_BYTES_MAX;
 
 /// The id of an entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -93,6 +99,18 @@ pub struct Pending {
     pub deliveries: u64,
 }
 
+/// A consumer group with all that belongs to it.
+pub struct GroupState {
+    /// The group's name.
+    pub name: Bytes,
+    /// How far it has read.
+    pub group: Group,
+    /// Its consumers, each with the time at which it was last seen.
+    pub consumers: Vec<(Bytes, u64)>,
+    /// Its pending entries.
+    pub pending: Vec<Pending>,
+}
+
 /// An open stream.
 pub struct Stream {
     head: Head,
@@ -106,6 +124,10 @@ pub struct Stream {
     pub entries_added: u64,
     /// Whether blocked readers should look at the stream again.
     has_news: bool,
+    /// The size of the entries that have been returned.
+    returned_bytes: usize,
+    /// An import has no limit on the size of a change.
+    is_import: bool,
 }
 
 fn state_key(tag: u8, names: &[&[u8]], last: &[u8]) -> Bytes {
@@ -115,10 +137,36 @@ fn state_key(tag: u8, names: &[&[u8]], last: &[u8]) -> Bytes {
     key.into()
 }
 
-fn entry((key, value): Entry) -> StreamEntry {
-    let mut rest = &value[..];
-    let words = std::iter::from_fn(|| take_sized(&mut rest).map(|word| value.slice_ref(word)));
-    (StreamId::at_end_of(&key), words.collect())
+fn entry_keys(ids: &[StreamId]) -> Vec<Bytes> {
+    ids.iter().map(|id| Bytes::copy_from_slice(&id.bytes())).collect()
+}
+
+fn entry_change((id, words): &StreamEntry) -> Change {
+    let mut value = Vec::new();
+    words.iter().for_each(|word| put_sized(&mut value, word));
+    (Bytes::copy_from_slice(&id.bytes()), Some(value.into()))
+}
+
+fn group_change(name: &[u8], group: Group) -> Change {
+    let value = [&group.last_id.bytes()[..], &group.entries_read.unwrap_or(u64::MAX).to_be_bytes()].concat();
+    (state_key(b'G', &[], name), Some(value.into()))
+}
+
+fn consumer_change(group: &[u8], name: &[u8], seen_ms: u64) -> Change {
+    (state_key(b'C', &[group], name), Some(Bytes::copy_from_slice(&seen_ms.to_be_bytes())))
+}
+
+fn pending_keys(group: &[u8], pending: &Pending) -> [Bytes; 2] {
+    let id = pending.id.bytes();
+    [state_key(b'P', &[group], &id), state_key(b'O', &[group, &pending.consumer], &id)]
+}
+
+fn pending_changes(group: &[u8], pending: &Pending) -> [Change; 2] {
+    let value =
+        [&pending.delivered_ms.to_be_bytes()[..], &pending.deliveries.to_be_bytes(), &pending.consumer]
+            .concat();
+    let [key, owned] = pending_keys(group, pending);
+    [(key, Some(value.into())), (owned, Some(Bytes::new()))]
 }
 
 fn group(mut value: &[u8]) -> Result<Group, Failure> {
@@ -150,22 +198,65 @@ async fn positions(
 }
 
 impl Stream {
-    fn of((head, [entries, groups]): (Head, [Tree; 2])) -> Self {
+    fn of(cx: &Context, (head, [entries, groups]): (Head, [Tree; 2])) -> Self {
         let mut header = &head.header[..];
         let mut id = || StreamId::from_number(header.try_get_u128().unwrap_or(0));
         let (last_id, max_deleted_id) = (id(), id());
         let entries_added = header.try_get_u64().unwrap_or(0);
-        Self { head, entries, groups, last_id, max_deleted_id, entries_added, has_news: false }
+        Self {
+            head,
+            entries,
+            groups,
+            last_id,
+            max_deleted_id,
+            entries_added,
+            has_news: false,
+            returned_bytes: 0,
+            is_import: cx.collections.is_import,
+        }
+    }
+
+    fn check_change_size(&self, bytes: usize) -> Result<(), Failure> {
+        if bytes <= CHANGE_BYTES_MAX || self.is_import {
+            return Ok(());
+        }
+        Err(Failure::new(format!(
+            "ERR one command handles at most {} MiB of a stream, counting the names of the group and the consumer for each \
+             pending entry; use fewer entries or shorter names",
+            CHANGE_BYTES_MAX >> 20
+        )))
+    }
+
+    /// Collects changes, and stops as soon as they are too large.
+    fn limited(&self, changes: impl Iterator<Item = Change>) -> Result<Vec<Change>, Failure> {
+        let mut bytes = 0;
+        let check = |(key, value): Change| {
+            bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
+            self.check_change_size(bytes).map(|()| (key, value))
+        };
+        changes.map(check).collect()
+    }
+
+    /// Decodes the fields and values of an entry, unless the command's reply would become too large.
+    fn words(&mut self, value: &Bytes) -> Result<Vec<Bytes>, Failure> {
+        let mut rest = &value[..];
+        let words: Vec<Bytes> =
+            std::iter::from_fn(|| take_sized(&mut rest).map(|word| value.slice_ref(word))).collect();
+        self.returned_bytes += value.len() + words.len() * WORD_BYTES;
+        if self.returned_bytes > ANSWER_BYTES_MAX {
+            return Err(Failure::too_much("one command"));
+        }
+        Ok(words)
     }
 
     /// Begins an empty stream. Saving it replaces whatever the key holds.
     pub fn new(cx: &Context, key: &Bytes) -> Result<Self, Failure> {
-        Head::new(cx, key, KIND_STREAM).map(Self::of)
+        Head::new(cx, key, KIND_STREAM).map(|parts| Self::of(cx, parts))
     }
 
     /// Opens the stream under a key, if there is one.
     pub async fn open(cx: &Context, key: &Bytes) -> Result<Option<Self>, Failure> {
-        Ok(Head::open(cx, key, KIND_STREAM).await?.map(Self::of))
+        Ok(Head::open(cx, key, KIND_STREAM).await?.map(|parts| Self::of(cx, parts)))
     }
 
     /// Returns the number of entries.
@@ -180,28 +271,20 @@ impl Stream {
 
     /// Returns the entries at a range of positions.
     pub async fn range(&mut self, positions: Range<u64>) -> Result<Vec<StreamEntry>, Failure> {
-        Ok(self.entries.range(positions).await?.into_iter().map(entry).collect())
+        let entries = self.entries.range(positions).await?;
+        entries.iter().map(|(key, value)| Ok((StreamId::at_end_of(key), self.words(value)?))).collect()
     }
 
     /// Returns the fields and values of each entry that exists.
     pub async fn get(&mut self, ids: &[StreamId]) -> Result<Vec<Option<Vec<Bytes>>>, Failure> {
-        let keys: Vec<Bytes> = ids.iter().map(|id| Bytes::copy_from_slice(&id.bytes())).collect();
-        Ok(self
-            .entries
-            .get(&keys)
-            .await?
-            .into_iter()
-            .map(|value| Some(entry((Bytes::new(), value?)).1))
-            .collect())
+        let values = self.entries.get(&entry_keys(ids)).await?;
+        values.into_iter().map(|value| value.map(|value| self.words(&value)).transpose()).collect()
     }
 
     /// Adds entries, and raises `last_id` and `entries_added`.
     pub async fn add(&mut self, entries: &[StreamEntry]) -> Result<(), Failure> {
-        let mut changes = Vec::with_capacity(entries.len());
-        for (id, words) in entries {
-            let mut value = Vec::new();
-            words.iter().for_each(|word| put_sized(&mut value, word));
-            changes.push((Bytes::copy_from_slice(&id.bytes()), Some(value.into())));
+        let changes = self.limited(entries.iter().map(entry_change))?;
+        for (id, _) in entries {
             (self.last_id, self.entries_added) =
                 (self.last_id.max(*id), self.entries_added.saturating_add(1));
         }
@@ -211,7 +294,7 @@ impl Stream {
 
     /// Removes entries, and returns how many of them existed.
     pub async fn delete(&mut self, ids: &[StreamId]) -> Result<u64, Failure> {
-        let (before, found) = (self.len(), self.get(ids).await?);
+        let (before, found) = (self.len(), self.entries.get(&entry_keys(ids)).await?);
         let existing: Vec<StreamId> =
             ids.iter().zip(found).filter_map(|(id, found)| found.map(|_| *id)).collect();
         self.max_deleted_id = existing.iter().copied().fold(self.max_deleted_id, StreamId::max);
@@ -247,6 +330,29 @@ impl Stream {
         entries.into_iter().map(|(name, value)| Ok((name, group(&value)?))).collect()
     }
 
+    /// Returns the number of consumer groups.
+    pub async fn group_count(&mut self) -> Result<u64, Failure> {
+        self.state_under(&state_key(b'G', &[], &[])).await.map(|all| all.end - all.start)
+    }
+
+    /// Returns the number of consumers in a group.
+    pub async fn consumer_count(&mut self, group: &[u8]) -> Result<u64, Failure> {
+        self.state_under(&state_key(b'C', &[group], &[])).await.map(|all| all.end - all.start)
+    }
+
+    /// Adds consumer groups that the stream does not have, in one pass over the tree.
+    pub async fn add_groups(&mut self, groups: &[GroupState]) -> Result<(), Failure> {
+        let changes =
+            self.limited(groups.iter().flat_map(|GroupState { name, group, consumers, pending }| {
+                let consumers = consumers
+                    .iter()
+                    .map(move |(consumer, seen_ms)| consumer_change(name, consumer, *seen_ms));
+                let pending = pending.iter().flat_map(move |pending| pending_changes(name, pending));
+                std::iter::once(group_change(name, *group)).chain(consumers).chain(pending)
+            }))?;
+        self.groups.apply(changes).await
+    }
+
     /// Returns a consumer group, if it exists.
     pub async fn group(&mut self, name: &[u8]) -> Result<Option<Group>, Failure> {
         self.state(state_key(b'G', &[], name)).await?.map(|value| group(&value)).transpose()
@@ -254,10 +360,8 @@ impl Stream {
 
     /// Creates or changes a consumer group.
     pub async fn set_group(&mut self, name: &[u8], group: Group) -> Result<(), Failure> {
-        let value =
-            [&group.last_id.bytes()[..], &group.entries_read.unwrap_or(u64::MAX).to_be_bytes()].concat();
         self.has_news |= self.group(name).await?.is_some_and(|old| group.last_id < old.last_id);
-        self.groups.apply(vec![(state_key(b'G', &[], name), Some(value.into()))]).await
+        self.groups.apply(vec![group_change(name, group)]).await
     }
 
     /// Removes a consumer group with its consumers and pending entries.
@@ -283,8 +387,7 @@ impl Stream {
 
     /// Creates a consumer, or notes when it was seen.
     pub async fn set_consumer(&mut self, group: &[u8], name: &[u8], seen_ms: u64) -> Result<(), Failure> {
-        let value = Bytes::copy_from_slice(&seen_ms.to_be_bytes());
-        self.groups.apply(vec![(state_key(b'C', &[group], name), Some(value))]).await
+        self.groups.apply(vec![consumer_change(group, name, seen_ms)]).await
     }
 
     /// Removes a consumer, and returns how many pending entries were removed with it.
@@ -318,6 +421,7 @@ impl Stream {
 
     /// Returns the state of each id that is pending in a group.
     pub async fn pending(&mut self, group: &[u8], ids: &[StreamId]) -> Result<Vec<Option<Pending>>, Failure> {
+        self.check_change_size(ids.len().saturating_mul(group.len()))?;
         let keys: Vec<Bytes> = ids.iter().map(|id| state_key(b'P', &[group], &id.bytes())).collect();
         let values = self.groups.get(&keys).await?;
         ids.iter().zip(values).map(|(id, value)| value.map(|value| pending(*id, value)).transpose()).collect()
@@ -330,23 +434,13 @@ impl Stream {
         removed: &[StreamId],
         set: Vec<Pending>,
     ) -> Result<u64, Failure> {
-        let keys = |pending: &Pending| {
-            let id = pending.id.bytes();
-            [state_key(b'P', &[group], &id), state_key(b'O', &[group, &pending.consumer], &id)]
-        };
         let ids: Vec<StreamId> =
             removed.iter().copied().chain(set.iter().map(|pending| pending.id)).collect();
         let old = self.pending(group, &ids).await?;
-        let mut changes: Vec<Change> = old.iter().flatten().flat_map(keys).map(|key| (key, None)).collect();
-        for pending in &set {
-            let value = [
-                &pending.delivered_ms.to_be_bytes()[..],
-                &pending.deliveries.to_be_bytes(),
-                &pending.consumer,
-            ]
-            .concat();
-            changes.extend(keys(pending).into_iter().zip([Some(value.into()), Some(Bytes::new())]));
-        }
+        let changes = self.limited(
+            (old.iter().flatten().flat_map(|old| pending_keys(group, old)).map(|key| (key, None)))
+                .chain(set.iter().flat_map(|new| pending_changes(group, new))),
+        )?;
         let before = self.groups.len();
         self.groups.apply(changes).await?;
         Ok(before.saturating_sub(self.groups.len()) / 2)

@@ -1,9 +1,13 @@
 //! Collections over a table in memory: against models, with concurrent clients, and with a crash at every write.
 
+mod commits;
+mod limits;
+mod races;
+
 use super::collector::collect;
 use super::{End, List, SortedSet};
 use crate::Failure;
-use crate::command::{Context, Job};
+use crate::command::{Context, Job, command};
 use crate::keyspace::Keyspace;
 use crate::resp::Reply;
 use crate::tests::Client;
@@ -17,18 +21,28 @@ use undb_sdk::{Batch, Key, Mutation, PutOptions};
 
 const KEY: Bytes = Bytes::from_static(b"k");
 
+/// Returns the context of a proxy with an empty cache.
+fn context(client: &Client) -> Context {
+    Context { collections: Default::default(), ..Context::new(&client.shared, client.memory.clone()) }
+}
+
+/// Runs a command line of any length.
+async fn call(cx: Context, line: &str) -> Result<Reply, Failure> {
+    let args: Vec<Bytes> =
+        line.trim_end().split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
+    command(&args[0]).expect("a known command").call(cx, args).await
+}
+
 /// Runs one transaction on a proxy with an empty cache.
 async fn transact(
     client: &Client,
     work: impl Fn(Context) -> BoxFuture<'static, Result<(), Failure>> + Send + Sync + 'static,
 ) -> Result<Reply, Failure> {
-    let cx =
-        Context { collections: Default::default(), ..Context::new(&client.shared, client.memory.clone()) };
     let work = move |cx| {
         let done = work(cx);
         Box::pin(async move { done.await.map(|()| Reply::OK) }) as _
     };
-    Job::new(cx, vec![(KEY, true)], Box::new(work)).run().await
+    Job::new(context(client), vec![(KEY, true)], Box::new(work)).run().await
 }
 
 /// Long values with a long common prefix make a tree of a few hundred entries three levels tall.

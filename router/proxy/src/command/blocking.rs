@@ -6,6 +6,7 @@
 
 use super::args::float;
 use super::job::Job;
+use super::transaction::check_key_count;
 use super::{Collections, Context, Outcome};
 use crate::Failure;
 use crate::resp::Reply;
@@ -135,6 +136,7 @@ pub async fn block(
     wait: Wait,
     take: impl Fn(Context, Look) -> BoxFuture<'static, Outcome> + Clone + Send + Sync + 'static,
 ) -> Outcome {
+    check_key_count(&wait.keys)?;
     let first_look = Look { keys: wait.keys.clone(), has_waited: false };
     if cx.is_staged() {
         return take(cx, first_look).await;
@@ -145,7 +147,14 @@ pub async fn block(
             look.keys.iter().chain(&wait.destination).map(|key| (key.clone(), true)).collect(),
             take.clone(),
         );
-        let job = Job::new(cx.clone(), keys, Box::new(move |cx| take(cx, look.clone())));
+        // A job can wait for seconds before it runs, and its client may have left by then.
+        let work = move |cx: Context| -> BoxFuture<'static, Outcome> {
+            if look.has_waited && cx.interrupt.is_cancelled() {
+                return Box::pin(std::future::ready(Ok(Reply::NullArray)));
+            }
+            take(cx, look.clone())
+        };
+        let job = Job::new(cx.clone(), keys, Box::new(work));
         let only_reads = wait.contest.is_none();
         async move {
             let reply = if only_reads { job.read().await? } else { job.run().await? };

@@ -11,7 +11,7 @@ use crate::Failure;
 use crate::keyspace::Scope;
 use crate::layout::slot;
 use crate::resp::Reply;
-use crate::staged::{Committed, PageSource, Watched};
+use crate::staged::{Committed, PageSource, Watched, is_refusal};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -21,7 +21,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use undb_sdk::ErrorCode;
 
 const GROUP_LEN_MAX: usize = 128;
 /// A job that keeps losing conflicts, or has waited in its lane for this long, fails without effect.
@@ -184,20 +183,18 @@ async fn attempt(jobs: &[Job], watched: &Arc<Watched>, source: &Arc<PageSource>)
         let keys = jobs.iter().flat_map(|job| &job.keys).filter(|(_, needs_value)| *needs_value == values);
         staged.prefetch(keys.map(|(key, _)| top(key)).collect(), values).await;
     }
-    // These errors may be the fault of one job, or of their number. After any other, the commit may have been applied.
-    let is_harmless = |failure: &Failure| {
-        use ErrorCode::{DiskFull, InvalidArgument, PermissionDenied, QuotaExceeded, TooLarge, WrongKind};
-        matches!(
-            failure.1,
-            InvalidArgument | TooLarge | PermissionDenied | WrongKind | QuotaExceeded | DiskFull
-        )
-    };
     let mut outcomes = Vec::with_capacity(jobs.len());
     for job in jobs {
-        outcomes.push((job.work)(job.cx.inside(&staged)).await);
+        let before = staged.writes();
+        let outcome = (job.work)(job.cx.inside(&staged)).await;
+        // Half of a job must never be committed.
+        outcomes.push(
+            outcome.map_err(|failure| if staged.writes() == before { failure } else { staged.fail(failure) }),
+        );
+        // A refusal may be the fault of one job, or of their number.
         match staged.failure() {
             _ if staged.is_torn() => return Attempt::Conflict(staged.hash_keys()),
-            Some(failure) if !is_harmless(&failure) => {
+            Some(failure) if !is_refusal(&failure) => {
                 return Attempt::Answered(vec![Err(failure); jobs.len()]);
             }
             Some(_) if outcomes.len() > 1 => return Attempt::Fewer(outcomes.len() - 1),
@@ -214,7 +211,7 @@ async fn attempt(jobs: &[Job], watched: &Arc<Watched>, source: &Arc<PageSource>)
         Ok(Committed::Done) => Attempt::Answered(outcomes),
         Ok(Committed::Lost) => Attempt::Answered(vec![Ok(Reply::NullArray)]),
         Ok(Committed::Again) => Attempt::Conflict(used),
-        Err(failure) if jobs.len() > 1 && is_harmless(&failure) => Attempt::Fewer(jobs.len() / 2),
+        Err(failure) if jobs.len() > 1 && is_refusal(&failure) => Attempt::Fewer(jobs.len() / 2),
         Err(failure) => Attempt::Answered(vec![Err(failure); jobs.len()]),
     }
 }

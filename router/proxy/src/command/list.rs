@@ -4,6 +4,7 @@ use super::args::{integer, is};
 use super::blocking::{Look, Wait, block, timeout};
 use super::positions::{at_least, between, bulks, end, multi_pop, number, pop_count};
 use super::table::command_list;
+use super::transaction::check_key_count;
 use super::{Command, Context, Outcome};
 use crate::Failure;
 use crate::collection::{End, List};
@@ -53,6 +54,7 @@ async fn pop_first(
     end: End,
     count: u64,
 ) -> Result<Option<(Bytes, Vec<Bytes>)>, Failure> {
+    check_key_count(&look.keys)?;
     for key in &look.keys {
         let Some(mut list) = look.found(List::open(cx, key).await)? else { continue };
         let elements = list.pop(end, count).await?;

@@ -4,11 +4,13 @@ use super::args::{is, parse_integer};
 use super::keyspace::{ScanOptions, cursor, page_reply};
 use super::positions::{at_least, bulks, draw, draw_count, number, pop_count};
 use super::table::command_list;
-use super::{Command, Context, Outcome};
+use super::transaction::check_key_count;
+use super::{ANSWER_BYTES_MAX, Command, Context, Outcome};
 use crate::Failure;
 use crate::collection::Set;
 use crate::resp::Reply;
 use bytes::Bytes;
+use std::collections::HashSet;
 
 /// Redis returns a set of integers up to this size in numeric order, and programs rely on that by accident.
 const ORDERED_LEN_MAX: usize = 512;
@@ -43,6 +45,18 @@ impl Operation {
             b'u' => Self::Union,
             _ => Self::Difference,
         }
+    }
+}
+
+/// The size of a union that is being built.
+#[derive(Default)]
+pub struct UnionSize(usize);
+
+impl UnionSize {
+    /// Counts a new member. Fails once the union is larger than a reply may be.
+    pub fn add(&mut self, member: &[u8]) -> Result<(), Failure> {
+        self.0 += member.len() + size_of::<Bytes>();
+        if self.0 > ANSWER_BYTES_MAX { Err(Failure::too_much("one command")) } else { Ok(()) }
     }
 }
 
@@ -148,24 +162,38 @@ async fn sscan(cx: Context, args: Vec<Bytes>) -> Outcome {
 
 /// An intersection reads all of only the smallest set, and a difference all of only the first one.
 async fn combined(cx: &Context, operation: Operation, keys: &[Bytes]) -> Result<Vec<Bytes>, Failure> {
+    check_key_count(keys)?;
     let mut sets = Vec::with_capacity(keys.len());
     for key in keys {
         sets.push(Set::open_or_new(cx, key).await?);
     }
-    if operation == Operation::Intersection {
-        sets.sort_by_key(Set::len);
+    match operation {
+        Operation::Union => return union(sets).await,
+        Operation::Intersection => sets.sort_by_key(Set::len),
+        Operation::Difference => {}
     }
-    let mut members = sets[0].members().await?;
-    for set in &mut sets[1..] {
-        if operation == Operation::Union {
-            members.extend(set.members().await?);
-            members.sort();
-            members.dedup();
-        } else {
-            let mut found = set.contains(&members).await?.into_iter();
-            members.retain(|_| found.next() == Some(operation == Operation::Intersection));
+    let mut members = sets.remove(0).members().await?;
+    for mut set in sets {
+        let mut found = set.contains(&members).await?.into_iter();
+        members.retain(|_| found.next() == Some(operation == Operation::Intersection));
+        // Pages that are in memory never make the task wait, so other clients of this thread would not be served.
+        tokio::task::yield_now().await;
+    }
+    Ok(members)
+}
+
+async fn union(sets: Vec<Set>) -> Result<Vec<Bytes>, Failure> {
+    let (mut seen, mut members, mut size) = (HashSet::new(), Vec::new(), UnionSize::default());
+    for mut set in sets {
+        for member in set.members().await? {
+            if seen.insert(member.clone()) {
+                size.add(&member)?;
+                members.push(member);
+            }
         }
+        tokio::task::yield_now().await;
     }
+    members.sort_unstable();
     Ok(members)
 }
 

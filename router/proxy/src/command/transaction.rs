@@ -33,6 +33,16 @@ pub fn same_slot<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> bool {
     slots.all(|slot| Some(slot) == first)
 }
 
+/// Refuses more keys than a commit could check, before the command opens them one after the other.
+pub fn check_key_count(keys: &[Bytes]) -> Result<(), Failure> {
+    if keys.len() > BATCH_LEN_MAX {
+        return Err(Failure::new(format!(
+            "ERR this command takes at most {BATCH_LEN_MAX} keys; name fewer keys"
+        )));
+    }
+    Ok(())
+}
+
 /// Fails unless the keys are in one shard. If only the table's present shape puts them there, its automatic splits are held.
 pub async fn require_one_shard(cx: &Context, keys: &[Bytes]) -> Result<(), Failure> {
     if same_slot(keys) {

@@ -8,6 +8,7 @@ use super::blocking::{Look, Wait, block, timeout};
 use super::keyspace::{ScanOptions, cursor, page_reply};
 use super::positions::{bulks, draw, draw_count, multi_pop, number, pop_count};
 use super::table::command_list;
+use super::transaction::check_key_count;
 use super::{Command, Context, Outcome};
 use crate::Failure;
 use crate::collection::{End, Scored, SortedSet};
@@ -194,6 +195,7 @@ async fn pop_first(
     end: End,
     count: u64,
 ) -> Result<Option<(Bytes, Vec<Scored>)>, Failure> {
+    check_key_count(&look.keys)?;
     for key in &look.keys {
         let Some(mut set) = look.found(SortedSet::open(cx, key).await)? else { continue };
         let mut members = set.remove(end.positions(set.len(), count)).await?;

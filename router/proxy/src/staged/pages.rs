@@ -9,12 +9,14 @@ use crate::Failure;
 use crate::collection::{KIND_PAGE, PageCache, PageId, register};
 use crate::command::{Context, top};
 use crate::keyspace::Keyspace;
+use crate::room::Unwritten;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
-use undb_sdk::{Batch, ErrorCode, Expiry, Key, Mutation, PutOptions, WriteOutcome};
+use undb_sdk::{Batch, ErrorCode, Expect, Expiry, Key, Mutation, PutOptions, WriteOutcome};
 use undb_types::{BATCH_BYTES_MAX, BATCH_LEN_MAX};
 
 /// The most bytes of pages that one transaction reads, and the most that it writes.
@@ -27,6 +29,12 @@ const COMMIT_TIME_MAX: Duration = Duration::from_secs(120);
 /// An import renews its registry entries this often, and `COMMIT_TIME_MAX` counts from the last renewal.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
 
+/// Returns true if a write that fails in this way has certainly not been applied.
+pub fn is_refusal(failure: &Failure) -> bool {
+    use ErrorCode::{DiskFull, InvalidArgument, PermissionDenied, QuotaExceeded, TooLarge, WrongKind};
+    matches!(failure.1, InvalidArgument | TooLarge | PermissionDenied | WrongKind | QuotaExceeded | DiskFull)
+}
+
 /// Where pages come from. All attempts of a transaction share it, so a large read needs fewer pages with each attempt.
 #[derive(Default)]
 pub struct PageSource {
@@ -35,6 +43,8 @@ pub struct PageSource {
     whole: Option<Arc<dyn Keyspace>>,
     /// The pages that were read from the table, and their size.
     fetched: Mutex<(HashMap<PageId, Bytes>, usize)>,
+    /// Counts the fetched pages against the memory that the proxy has for all its clients.
+    unwritten: Option<Arc<Unwritten>>,
     /// Lifts the limits on the size and the duration of a write.
     is_import: bool,
 }
@@ -46,6 +56,7 @@ impl PageSource {
             cache: cx.collections.pages.clone(),
             whole: Some(cx.whole.clone()),
             fetched: Mutex::default(),
+            unwritten: Some(cx.unwritten.clone()),
             is_import: cx.collections.is_import,
         })
     }
@@ -66,12 +77,19 @@ pub(super) struct PageChanges {
 }
 
 impl Staged {
+    /// Returns the name under which the proxy remembers a page. It depends on the table and the key, because an SDK client can
+    /// store a page with any id under a key of its own, and that page must not pass for the page of another key.
+    fn cached_as(&self, key: &Bytes, id: PageId) -> PageId {
+        static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+        PageId { generation: HASHER.hash_one((self.table.scope().0, key, id.generation)), ..id }
+    }
+
     /// Returns pages of a collection whose top record this transaction has read.
     pub async fn read_pages(&self, key: &Bytes, ids: &[PageId]) -> Result<Vec<Bytes>, Failure> {
         let mut pages: Vec<Option<Bytes>> = {
             let state = self.state.lock();
             let own = |id: &PageId| state.pages.added.get(id).map(|(_, page)| page.clone());
-            ids.iter().map(|id| own(id).or_else(|| self.source.get(*id))).collect()
+            ids.iter().map(|id| own(id).or_else(|| self.source.get(self.cached_as(key, *id)))).collect()
         };
         let missing: Vec<usize> = (0..ids.len()).filter(|index| pages[*index].is_none()).collect();
         let (mut rest, mut at_once) = (&missing[..], READ_AT_ONCE);
@@ -85,22 +103,30 @@ impl Staged {
                 }
                 records => records?,
             };
-            let (fetched, bytes) = &mut *self.source.fetched.lock();
+            let mut guard = self.source.fetched.lock();
+            let (fetched, bytes) = &mut *guard;
             for (index, record) in part.iter().zip(records) {
                 let Some(page) = record.map(|record| record.value) else { continue };
+                let name = self.cached_as(key, ids[*index]);
                 // A read of a whole large collection would only displace the pages that are in use.
                 if missing.len() <= READ_AT_ONCE {
-                    self.source.cache.insert(ids[*index], &page);
+                    self.source.cache.insert(name, &page);
                 }
                 *bytes += page.len();
-                fetched.insert(ids[*index], page.clone());
+                fetched.insert(name, page.clone());
                 pages[*index] = Some(page);
             }
-            if *bytes > BYTES_MAX {
+            let bytes = *bytes;
+            drop(guard);
+            if bytes > BYTES_MAX {
                 let max = BYTES_MAX >> 20;
-                return Err(Failure::new(format!(
+                // The whole transaction fails, or each of its later commands would add more pages.
+                return Err(self.fail(Failure::new(format!(
                     "ERR a command or transaction reads at most {max} MiB of collections; use ranges or a scan"
-                )));
+                ))));
+            }
+            if let Some(Err(failure)) = self.source.unwritten.as_ref().map(|held| held.grow_to(bytes)) {
+                return Err(self.fail(failure));
             }
             rest = behind;
         }
@@ -165,21 +191,30 @@ impl Staged {
         bytes: usize,
         is_shrinking: bool,
     ) -> Result<WriteOutcome, Failure> {
+        if records.len() > BATCH_LEN_MAX {
+            let message = format!(
+                "ERR a transaction watches, reads and writes at most {BATCH_LEN_MAX} records, but this one has {}; use \
+                 fewer keys or fields",
+                records.len()
+            );
+            return Err(Failure(message.into(), ErrorCode::TooLarge));
+        }
         let (mut began, changes) = (Instant::now(), std::mem::take(&mut self.state.lock().pages));
+        // A commit that only shortens collections may exceed a quota, so that a full table can be emptied.
+        let may_overdraw = |mutation: Mutation| if is_shrinking { mutation.overdrawing() } else { mutation };
         let put = |(id, (key, page)): (&PageId, &(Bytes, Bytes))| {
             let put = Mutation::put_with(
                 id.key(key),
                 page.clone(),
                 PutOptions::new().kind(KIND_PAGE).expiry(Expiry::Forever),
             );
-            (put, key.len() + page.len() + MUTATION_BYTES)
+            (may_overdraw(put), key.len() + page.len() + MUTATION_BYTES)
         };
-        // A commit that only shortens collections may exceed a quota, so that a full table can be emptied.
-        let may_overdraw = |mutation: Mutation| if is_shrinking { mutation.overdrawing() } else { mutation };
         let delete = |key: Key| (Mutation::delete(&key), key.hash.len() + MUTATION_BYTES);
         let puts: Vec<_> = changes.added.iter().map(put).collect();
         let mut deletes: Vec<_> = changes.removed.iter().map(|(id, key)| delete(id.key(key))).collect();
 
+        self.check_may_register(&changes.registered).await?;
         self.write_registry(&changes.registered).await?;
         let is_together = records.len() + puts.len() + deletes.len() <= BATCH_LEN_MAX
             && bytes + puts.iter().chain(&deletes).map(|(_, bytes)| bytes).sum::<usize>()
@@ -189,19 +224,28 @@ impl Staged {
                 .extend(puts.into_iter().chain(std::mem::take(&mut deletes)).map(|(mutation, _)| mutation));
             Ok(())
         } else {
+            // FLUSHDB may remove the pages before the commit, which the condition on a key that was absent would not notice.
+            let first = puts.first().filter(|_| records.len() < BATCH_LEN_MAX);
+            records.extend(first.map(|(put, _)| Mutation::check(put.key(), Expect::Present)));
             self.write_ahead(puts, &changes.registered, &mut began).await
         };
         let outcome = match prepared {
             Ok(()) if began.elapsed() > COMMIT_TIME_MAX => {
                 Err(Failure::new("ERR the write took too long and was not applied; write less at a time"))
             }
-            // After an error the batch may have been applied, so its pages must stay.
-            Ok(()) => Ok(self.table.write(records.into_iter().map(may_overdraw).collect()).await?),
+            Ok(()) => match self.table.write(records.into_iter().map(may_overdraw).collect()).await {
+                // The batch may have been applied, so its pages must stay.
+                Err(failure) if !is_refusal(&failure) => return Err(failure),
+                outcome => outcome,
+            },
             Err(failure) => Err(failure),
         };
         if outcome.as_ref().is_ok_and(WriteOutcome::is_applied) {
-            changes.removed.iter().for_each(|(id, _)| self.source.cache.remove(*id));
-            changes.added.iter().for_each(|(id, (_, page))| self.source.cache.insert(*id, page));
+            changes.removed.iter().for_each(|(id, key)| self.source.cache.remove(self.cached_as(key, *id)));
+            changes
+                .added
+                .iter()
+                .for_each(|(id, (key, page))| self.source.cache.insert(self.cached_as(key, *id), page));
         } else if !is_together {
             deletes = changes.added.iter().map(|(id, (key, _))| delete(id.key(key))).collect();
         }
@@ -211,14 +255,15 @@ impl Staged {
         outcome
     }
 
-    /// Writes new pages before the commit. It stops early once `COMMIT_TIME_MAX` has passed since `registered_at`.
+    /// Writes new pages in their order before the commit. It stops early once `COMMIT_TIME_MAX` has passed since `registered_at`.
     async fn write_ahead(
         &self,
-        mut puts: Vec<(Mutation, usize)>,
+        puts: Vec<(Mutation, usize)>,
         generations: &[(Bytes, u64)],
         registered_at: &mut Instant,
     ) -> Result<(), Failure> {
-        while !puts.is_empty() && registered_at.elapsed() <= COMMIT_TIME_MAX {
+        let mut puts = puts.into_iter();
+        while puts.len() > 0 && registered_at.elapsed() <= COMMIT_TIME_MAX {
             if self.source.is_import && registered_at.elapsed() > RENEWAL_INTERVAL {
                 let renewed_at = Instant::now();
                 self.write_registry(generations).await?;
@@ -227,9 +272,22 @@ impl Staged {
                     *registered_at = renewed_at;
                 }
             }
-            self.write_in_parts(puts.split_off(puts.len().saturating_sub(BATCH_LEN_MAX))).await?;
+            self.write_in_parts(puts.by_ref().take(BATCH_LEN_MAX).collect()).await?;
         }
         Ok(())
+    }
+
+    /// The registry is written with the proxy's own rights, so a user must first show that it may write the keys. It does so by
+    /// deleting a page of each generation, which has none yet.
+    async fn check_may_register(&self, generations: &[(Bytes, u64)]) -> Result<(), Failure> {
+        let is_confined = self.source.whole.as_ref().is_some_and(|whole| !Arc::ptr_eq(whole, &self.table));
+        if generations.is_empty() || !is_confined {
+            return Ok(());
+        }
+        let delete = |(key, generation): &(Bytes, u64)| {
+            Mutation::delete(PageId { generation: *generation, number: 0 }.key(key))
+        };
+        self.table.write_each(generations.iter().map(delete).collect()).await.map(drop)
     }
 
     async fn write_registry(&self, generations: &[(Bytes, u64)]) -> Result<(), Failure> {

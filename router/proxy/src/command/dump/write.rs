@@ -4,7 +4,7 @@
 //! cannot be written ahead of its top record, because any client may remove the fields of a generation that no record names.
 
 use crate::Failure;
-use crate::collection::{Group, List, Pending, Set, SortedSet, Stream, StreamEntry, StreamId};
+use crate::collection::{Group, GroupState, List, Pending, Set, SortedSet, Stream, StreamEntry, StreamId};
 use crate::command::hash::{PART_BYTES_MAX, fresh};
 use crate::command::model::{Hash, Item, KIND_FIELD, KIND_HASH, back_off, put_text, same_expiry, top};
 use crate::command::{Context, FIELDS_MAX, Job, Outcome};
@@ -181,26 +181,23 @@ async fn fill_stream(stream: &mut Stream, source: &rdb::Stream) -> Result<(), Fa
     stream.add(&entries).await?;
     (stream.last_id, stream.max_deleted_id) = (own_id(source.last_id), own_id(source.max_deleted_id));
     stream.entries_added = source.entries_added;
-    for group in &source.groups {
-        stream
-            .set_group(
-                &group.name,
-                Group { last_id: own_id(group.last_id), entries_read: group.entries_read },
-            )
-            .await?;
-        let mut pending = Vec::new();
-        for consumer in &group.consumers {
-            stream.set_consumer(&group.name, &consumer.name, consumer.seen_ms).await?;
-            for &rdb::Pending { id, delivered_ms, deliveries } in &consumer.pending {
-                pending.push(Pending {
-                    id: own_id(id),
-                    consumer: consumer.name.clone(),
-                    delivered_ms,
-                    deliveries,
-                });
-            }
-        }
-        stream.change_pending(&group.name, &[], pending).await?;
+    let groups: Vec<GroupState> = source.groups.iter().map(own_group).collect();
+    stream.add_groups(&groups).await
+}
+
+fn own_group(group: &rdb::Group) -> GroupState {
+    let pending = group.consumers.iter().flat_map(|consumer| {
+        consumer.pending.iter().map(|&rdb::Pending { id, delivered_ms, deliveries }| Pending {
+            id: own_id(id),
+            consumer: consumer.name.clone(),
+            delivered_ms,
+            deliveries,
+        })
+    });
+    GroupState {
+        name: group.name.clone(),
+        group: Group { last_id: own_id(group.last_id), entries_read: group.entries_read },
+        consumers: group.consumers.iter().map(|consumer| (consumer.name.clone(), consumer.seen_ms)).collect(),
+        pending: pending.collect(),
     }
-    Ok(())
 }

@@ -116,9 +116,9 @@ async fn groups(stream: &mut Stream) -> Outcome {
     let (counters, mut replies) = (Counters::of(stream).await?, Vec::new());
     for (name, group) in stream.groups().await? {
         let (consumers, (pending, _)) =
-            (stream.consumers(&name).await?.len(), pending(stream, &name, None, 0).await?);
+            (stream.consumer_count(&name).await?, pending(stream, &name, None, 0).await?);
         let counts =
-            vec![("name", Reply::Bulk(name)), ("consumers", number(consumers as u64)), ("pending", pending)];
+            vec![("name", Reply::Bulk(name)), ("consumers", number(consumers)), ("pending", pending)];
         replies.push(map([counts, counters.progress(group)].concat()));
     }
     Ok(Reply::Array(replies))
@@ -139,7 +139,7 @@ async fn consumers(stream: &mut Stream, group: &[u8], now_ms: u64) -> Outcome {
 
 /// With `full`, it lists up to that many entries, and as many pending ones of each group and consumer.
 async fn describe(stream: &mut Stream, full: Option<u64>) -> Outcome {
-    let (counters, groups) = (Counters::of(stream).await?, stream.groups().await?);
+    let counters = Counters::of(stream).await?;
     let mut fields = vec![
         ("length", number(counters.len)),
         // There is no radix tree, but clients require these fields.
@@ -151,7 +151,7 @@ async fn describe(stream: &mut Stream, full: Option<u64>) -> Outcome {
         ("recorded-first-entry-id", id_reply(counters.first_id)),
     ];
     let Some(count) = full else {
-        fields.push(("groups", number(groups.len() as u64)));
+        fields.push(("groups", number(stream.group_count().await?)));
         for (name, at) in [("first-entry", 0), ("last-entry", counters.len.saturating_sub(1))] {
             let entry = stream.range(at..at + 1).await?.pop();
             fields.push((name, entry.map_or(Reply::Null, |(id, words)| entry_reply(id, Some(words)))));
@@ -160,7 +160,7 @@ async fn describe(stream: &mut Stream, full: Option<u64>) -> Outcome {
     };
     fields.push(("entries", entries_reply(stream.range(0..count.min(counters.len)).await?)));
     let mut described = Vec::new();
-    for (name, group) in groups {
+    for (name, group) in stream.groups().await? {
         let mut consumers = Vec::new();
         for (consumer, seen_ms) in stream.consumers(&name).await? {
             let (len, listed) = pending(stream, &name, Some(&consumer), count).await?;

@@ -7,7 +7,8 @@ use crate::collection::{End, Pending, Stream, StreamId};
 use crate::command::args::{integer, is, parse_integer, shown};
 use crate::command::blocking::{Look, Wait, block, timeout_of_ms};
 use crate::command::job::Job;
-use crate::command::{Context, Outcome};
+use crate::command::transaction::check_key_count;
+use crate::command::{ANSWER_BYTES_MAX, Context, Outcome};
 use crate::resp::Reply;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -80,6 +81,7 @@ fn parse(args: &[Bytes]) -> Result<Request, Failure> {
         return Err(Failure::new("ERR Missing GROUP option for XREADGROUP"));
     }
     let (keys, starts) = streams.split_at(streams.len() / 2);
+    check_key_count(keys)?;
     let start = |word: &Bytes| match (&word[..], is_group) {
         (b"$", false) => Ok(Start::Latest),
         (b">", true) => Ok(Start::Undelivered),
@@ -130,7 +132,7 @@ async fn read(cx: Context, request: Arc<Request>, look: Look) -> Outcome {
             require_group(&cx, key, group, &look).await?;
         }
     }
-    let mut found = Vec::new();
+    let (mut found, mut bytes) = (Vec::new(), 0);
     for (index, key) in wanted {
         let stream = look.found(Stream::open(&cx, key).await)?;
         let start = request.starts.lock()[index];
@@ -151,6 +153,11 @@ async fn read(cx: Context, request: Arc<Request>, look: Look) -> Outcome {
             }
             _ => None,
         };
+        // One stream can be named many times.
+        bytes += entries.as_ref().map_or(0, Reply::bytes);
+        if bytes > ANSWER_BYTES_MAX {
+            return Err(Failure::too_much("one command"));
+        }
         found.extend(entries.map(|entries| (Reply::Bulk(key.clone()), entries)));
     }
     Ok(if found.is_empty() { Reply::NullArray } else { Reply::Nested(found) })

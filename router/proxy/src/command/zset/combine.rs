@@ -5,10 +5,12 @@ use crate::Failure;
 use crate::collection::{Scored, Set, SortedSet};
 use crate::command::args::{float, integer, is, shown};
 use crate::command::positions::number;
-use crate::command::sets::{Operation, limit};
+use crate::command::sets::{Operation, UnionSize, limit};
+use crate::command::transaction::check_key_count;
 use crate::command::{Context, Outcome};
 use bytes::Bytes;
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 
 enum Members {
     Sorted(Box<SortedSet>),
@@ -76,6 +78,7 @@ async fn sources<'a>(
         )));
     }
     let (keys, options) = words[1..].split_at_checked(count as usize).ok_or(Failure::SYNTAX)?;
+    check_key_count(keys)?;
     let mut sources = Vec::with_capacity(keys.len());
     for key in keys {
         sources.push(Source::open(cx, key).await?);
@@ -95,17 +98,11 @@ async fn combined(
     if operation != Operation::Difference {
         sources.sort_by_key(Source::len);
     }
-    let mut members = sources[0].all().await?;
     if operation == Operation::Union {
-        let mut union: HashMap<Bytes, f64> = members.into_iter().collect();
-        for source in &mut sources[1..] {
-            for (member, score) in source.all().await? {
-                union.entry(member).and_modify(|total| *total = aggregate(*total, score)).or_insert(score);
-            }
-        }
-        return Ok(union.into_iter().collect());
+        return union(sources, aggregate).await;
     }
-    for source in &mut sources[1..] {
+    let mut members = sources.remove(0).all().await?;
+    for mut source in sources {
         let names: Vec<Bytes> = members.iter().map(|(member, _)| member.clone()).collect();
         let keep = |((member, total), found): (Scored, Option<f64>)| match (operation, found) {
             (Operation::Intersection, Some(score)) => Some((member, aggregate(total, score))),
@@ -114,8 +111,27 @@ async fn combined(
         };
         let scores = source.scores(&names).await?;
         members = members.into_iter().zip(scores).filter_map(keep).collect();
+        // Pages that are in memory never make the task wait, so other clients of this thread would not be served.
+        tokio::task::yield_now().await;
     }
     Ok(members)
+}
+
+async fn union(sources: Vec<Source>, aggregate: Aggregate) -> Result<Vec<Scored>, Failure> {
+    let (mut totals, mut size) = (HashMap::<Bytes, f64>::new(), UnionSize::default());
+    for mut source in sources {
+        for (member, score) in source.all().await? {
+            match totals.entry(member) {
+                Entry::Occupied(mut total) => *total.get_mut() = aggregate(*total.get(), score),
+                Entry::Vacant(new) => {
+                    size.add(new.key())?;
+                    new.insert(score);
+                }
+            }
+        }
+        tokio::task::yield_now().await;
+    }
+    Ok(totals.into_iter().collect())
 }
 
 /// Runs `numkeys key [key ...] [options]`. Returns the members in any order, and whether scores were asked for.
