@@ -30,6 +30,9 @@ pub enum Problem {
     /// The checksum does not match.
     #[error("the data is corrupt: its checksum does not match")]
     Checksum,
+    /// The file is the base of an append-only file, whose later writes are in other files.
+    #[error("this is the base of an append-only file, so it lacks the later writes")]
+    AppendOnly,
     /// The input violates the format.
     #[error("the data is corrupt: {0}")]
     Corrupt(&'static str),

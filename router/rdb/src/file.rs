@@ -102,7 +102,13 @@ impl<R: BufRead> Reader<R> {
                 SLOT_SIZES => input.skip_lengths(3)?,
                 IDLE_TIME => input.skip_lengths(1)?,
                 FREQUENCY => _ = input.byte()?,
-                AUXILIARY_FIELD => _ = (input.string()?, input.string()?),
+                AUXILIARY_FIELD => {
+                    // Since Redis 7, such a base is a complete RDB file with the extension .rdb.
+                    let (name, value) = (input.string()?, input.string()?);
+                    if name == "aof-base" && value != "0" {
+                        return Err(input.error(Problem::AppendOnly));
+                    }
+                }
                 MODULE_DATA => {
                     return Ok(Some(Item::Skipped { offset, content: decode::skip_module(input)? }));
                 }

@@ -71,5 +71,6 @@ fn unknown_formats_are_refused() {
     assert!(matches!(problem(b"name,city\n"), Problem::NotRdb));
     assert!(matches!(problem(b"REDIS0014\x1c\x01k"), Problem::UnknownType(28)));
     assert!(matches!(problem(b"REDIS0004\xff*1\r\n"), Problem::Corrupt(_)));
+    assert!(matches!(problem(b"REDIS0004\xfa\x08aof-base\xc0\x01\xff"), Problem::AppendOnly));
     assert!(!has_signature(b"REDIS0011,name\n"));
 }

@@ -82,6 +82,9 @@ fn failure(path: &Path, error: undb_rdb::Error) -> Failure {
         Problem::NotRdb | Problem::Truncated | Problem::Checksum | Problem::Corrupt(_) => {
             (Exit::Invalid, "take a new snapshot with `redis-cli --rdb FILE`")
         }
+        Problem::AppendOnly => {
+            (Exit::Unsupported, "start Redis with its append-only files, and import from the running server")
+        }
         Problem::TooLarge(_) => {
             (Exit::Invalid, "check the file with redis-check-rdb, or use a machine with more memory")
         }

@@ -146,10 +146,21 @@ impl Server {
         keys.iter().map(next).collect()
     }
 
-    /// Asks for what SCAN does not show. A user who may not run INFO gets no such notes.
+    /// Asks for what SCAN does not show.
     async fn survey(&mut self) -> Remainder {
         let mut remainder = Remainder::default();
-        let report: String = redis::cmd("INFO").query_async(&mut self.connection).await.unwrap_or_default();
+        let report: String = redis::cmd("INFO").query_async(&mut self.connection).await.unwrap_or_else(|error| {
+            remainder.warnings.push(format!(
+                "INFO failed ({error}), so the import cannot tell whether other databases or other nodes of a cluster \
+                 have keys; check that yourself"
+            ));
+            String::new()
+        });
+        if report.lines().any(|line| line == "master_link_status:down") {
+            remainder
+                .warnings
+                .push("this replica is disconnected from its primary, so its keys may be outdated".into());
+        }
         if report.lines().any(|line| line == "cluster_enabled:1") {
             remainder.warnings.push("this is one node of a Redis Cluster; import from every primary".into());
         }
