@@ -69,10 +69,12 @@ impl<'p> Planner<'p> {
         }
         self.scope.variables.remove(&name_of(&head.variable));
         let mut operators = vec![Operator::Unwind(self.declare(&head.variable, list.of.item())?, list)];
+        let subqueries_before = self.plan.subqueries.len();
         let (body, _) = self.sections(&foreach.body)?;
         self.leave(outer);
-        // One clause already handles its rows in order. Several clauses must all finish an item before the next starts.
-        if body.len() == 1 {
+        // One clause already handles its rows in order, but its subqueries do not see its writes. Several clauses must
+        // all finish an item before the next starts.
+        if body.len() == 1 && self.plan.subqueries.len() == subqueries_before {
             operators.extend(body);
         } else {
             operators.push(self.unit(body));

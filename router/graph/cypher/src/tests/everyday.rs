@@ -70,6 +70,7 @@ fn foreach_finishes_one_item_before_the_next() {
         FOREACH (i IN [1, 2, 1] | FOREACH (j IN [x IN [1, 2] | x] | MERGE (:New {k: i * j}))) RETURN COUNT { (:New) } => 3
         MATCH p = ({name: 'b'})-->() FOREACH (n IN nodes(p) | SET n:Seen) RETURN COUNT { (:Seen) } => 2
         MATCH (r:Robot) UNWIND [1, 2] AS i FOREACH (i IN CASE WHEN r.k IS NULL THEN [7] ELSE [] END | SET r.k = i CREATE (:Log)) RETURN i, r.k, COUNT { (:Log) } => 1 7 1; 2 7 1
+        FOREACH (i IN [1, 2, 3] | CREATE (:New {k: COUNT { (:New) }})) WITH 1 AS one MATCH (n:New) RETURN n.k ORDER BY n.k => 0; 1; 2
         FOREACH (i IN [1] | CREATE (n)) RETURN n => UndefinedVariable
         FOREACH (i IN [1] | MATCH (n) SET n.k = i) => InvalidClauseComposition
         FOREACH (i IN 1 | CREATE ()) => InvalidArgumentType
