@@ -177,10 +177,15 @@ impl Graph for Recording<'_> {
     }
 
     async fn find(&self, lookup: &Lookup, from: Option<Cursor>) -> Result<Found> {
+        let (is_first_page, request) = (from.is_none(), Request::of(lookup));
         let found = self.below.find(lookup, from).await?;
         let answers = found.vertices.iter().map(|vertex| (&vertex.id, Digest::of_vertex(Some(vertex))));
-        self.recorder
-            .record(|reads| reads.add_vertices(lookup, Request::of(lookup), answers, found.next.is_none()));
+        self.recorder.record(|reads| {
+            // A complete answer lacks a vertex that an earlier answer had.
+            let earlier = reads.vertices.get(&request.hash).filter(|_| is_first_page && found.next.is_none());
+            reads.is_inconsistent |= earlier.is_some_and(|read| found.vertices.len() < read.digests.len());
+            reads.add_vertices(lookup, request, answers, found.next.is_none());
+        });
         Ok(found)
     }
 

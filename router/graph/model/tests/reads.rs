@@ -24,6 +24,10 @@ fn a_repeated_lookup_is_inconsistent_only_if_its_answer_differs() {
         assert_eq!(recorder.take().is_inconsistent, differs, "{id}, {age}, {size}");
         assert!(recorder.take().is_empty());
     }
+    let recorder = Recorder::default();
+    now(recorder.over(&before).find(&lookup, None));
+    now(recorder.over(&MemoryGraph::default()).find(&lookup, None));
+    assert!(recorder.take().is_inconsistent, "the second answer lacks the vertex");
 }
 
 #[test]
