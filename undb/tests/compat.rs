@@ -12,7 +12,7 @@ use crate::harness::{Dev, undb, until};
 use serde_json::Value;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Sends `METHOD TARGET` and returns the status and the whole response, or `None` if nothing listens.
@@ -79,9 +79,16 @@ fn every_released_http_request_and_command_form_is_served() {
     assert_eq!((flags_first.code, flags_first.stderr), (usual.code, usual.stderr));
 }
 
-fn unpack(release_dir: &Path) -> tempfile::TempDir {
-    let (archive, dir) = (release_dir.join("fixture.tar.gz"), tempfile::tempdir().expect("temp dir"));
-    let status = Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(dir.path()).status();
+/// Returns the name and archive of the fixture of each release, and of the formats that no release has yet.
+fn fixtures() -> Vec<(String, PathBuf)> {
+    let released = lists::releases().into_iter().map(|(release, dir)| (release, dir.join("fixture.tar.gz")));
+    let unreleased = Path::new(env!("CARGO_MANIFEST_DIR")).join("../compat/level-3.tar.gz");
+    released.chain([("level 3".to_owned(), unreleased)]).collect()
+}
+
+fn unpack(archive: &Path) -> tempfile::TempDir {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let status = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir.path()).status();
     assert!(status.expect("tar runs").success(), "cannot unpack {}", archive.display());
     dir
 }
@@ -112,12 +119,20 @@ fn assert_same_records(dev: &Dev, release: &str, fixture: &Path, ignored: Option
             http(&dev.graph_http, "POST /v1/graphs/graph/cypher", &request).expect("it listens");
         assert_eq!(rows(response.split_once("\r\n\r\n").expect("a body").1), expected, "graph of {release}");
     }
+    if let Ok(commands) = std::fs::read_to_string(fixture.join("redis/commands.txt")) {
+        let reply = |line: &str| {
+            undb(&["resp", "--proxy", &dev.resp, "--"].into_iter().chain(line.split(' ')).collect::<Vec<_>>())
+                .text()
+        };
+        let expected = std::fs::read_to_string(fixture.join("redis/replies.txt")).expect("text");
+        assert_eq!(commands.lines().map(reply).collect::<String>(), expected, "collections of {release}");
+    }
 }
 
 #[test]
 fn the_data_directory_of_each_release_opens_with_every_record() {
-    for (release, dir) in lists::releases() {
-        let fixture = unpack(&dir);
+    for (release, archive) in fixtures() {
+        let fixture = unpack(&archive);
         let data = fixture.path().join("data");
         let dev = Dev::start(&data);
         until("a healthy cluster", || dev.run(&["status"]).code == 0);
@@ -135,8 +150,8 @@ fn the_data_directory_of_each_release_opens_with_every_record() {
 #[test]
 fn the_backup_of_each_release_restores_every_record() {
     // The first release had no backups.
-    for (release, dir) in lists::releases().into_iter().filter(|(release, _)| release != "45de420") {
-        let fixture = unpack(&dir);
+    for (release, archive) in fixtures().into_iter().filter(|(release, _)| release != "45de420") {
+        let fixture = unpack(&archive);
         let dev = Dev::start(&fixture.path().join("empty"));
         dev.good(&["apply", "-f", &fixture.path().join("store-clusters.yaml").to_string_lossy()]);
         dev.good(&["restore", &fixture.path().join("backup").to_string_lossy(), "latest"]);
