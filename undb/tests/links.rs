@@ -151,6 +151,11 @@ async fn a_standby_takes_over_a_hold_on_splits_and_never_has_a_top_record_withou
     });
     assert_eq!(west.dev.good(&["kv", "scan", "--table", "t", "--stale-ms", "any"]), "jobs\t(list)\n");
     refused(west.dev.run(&["kv", "get", "jobs", "--table", "t", "--stale-ms", "any"]), 6, "is a list");
+
+    let described = west.dev.good(&["describe", "link", "t"]);
+    assert!(described.contains("  peers:\n  - ") && described.contains(" site: east\n"), "{described}");
+    let deleted = west.dev.run(&["delete", "table", "t"]);
+    assert!(deleted.code == 0 && deleted.stderr.contains("`undb link remove t`"), "{}", deleted.stderr);
 }
 
 #[tokio::test(flavor = "multi_thread")]

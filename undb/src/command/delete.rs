@@ -47,11 +47,18 @@ pub async fn run(args: Args) -> Outcome {
         return Err(Failure::usage("--kept applies only to tables"));
     }
     let admin = args.connect.admin()?;
+    let was_linked = kind == Kind::Tables && !args.kept && super::link::is_linked(&admin, &args.name).await;
     let message = match args.kept {
         true => admin.delete_kept(&args.name).await?,
         false => admin.delete(kind.as_str(), &args.name, args.now).await?,
     };
     let singular = kind.as_str().trim_end_matches('s');
     output::line(if message.is_empty() { format!("{singular}/{} deleted", args.name) } else { message })?;
+    if was_linked {
+        output::note(format_args!(
+            "table {0} was linked, and the other sites keep their copies; run `undb link remove {0}` there",
+            args.name
+        ));
+    }
     Ok(Exit::Ok)
 }

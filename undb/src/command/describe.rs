@@ -17,7 +17,7 @@ Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// table, store, shard, storecluster or migration
+    /// table, store, shard, storecluster, migration or link
     kind: String,
     /// Object name or ID
     name: String,
@@ -87,6 +87,14 @@ fn lines(out: &mut String, value: &Value, indent: usize, name: &str) {
                     Value::Array(items) if key == "hotKeys" => {
                         out.push_str(&format!("{pad}{key}:\n"));
                         items.iter().for_each(|item| lines(out, item, indent + 1, key));
+                    }
+                    Value::Array(items) if ["sites", "peers"].contains(&key.as_str()) => {
+                        out.push_str(&format!("{pad}{key}:\n"));
+                        for item in items {
+                            let mut block = String::new();
+                            lines(&mut block, item, indent + 1, key);
+                            out.push_str(&format!("{pad}- {}", block.trim_start()));
+                        }
                     }
                     other => out.push_str(&format!("{pad}{key}: {}\n", scalar(key, other))),
                 }

@@ -140,6 +140,12 @@ async fn links(admin: &Admin, name: &str) -> Outcome<Vec<Link>> {
     fetch(admin, Kind::Links, name, "").await?.into_iter().map(read).collect()
 }
 
+/// Returns true if a table is known to have a link at this site.
+pub async fn is_linked(admin: &Admin, table: &str) -> bool {
+    let found = links(admin, "").await.unwrap_or_default();
+    found.iter().any(|link| link.object.spec.table == table && !link.is_removed())
+}
+
 impl Selection {
     /// Returns the selected links, at least one.
     async fn links(&self, with_removed: bool) -> Outcome<(Admin, Vec<Link>)> {
