@@ -75,6 +75,8 @@ fn every_type_is_imported_from_a_snapshot_and_from_a_running_server() {
         from_file.stderr
     );
     assert_same_keys(&mut server, &mut proxy);
+    let mistyped = import(&["--database", "5", &path("snapshot")]);
+    assert!(mistyped.code == 5 && mistyped.stderr.contains("has no keys"), "{}", mistyped.stderr);
 
     // A second import replaces each key as a whole, whatever its type was.
     server.run("HDEL hash:1500 f7\nSET set:1500 text\nDEL string:4\nRPUSH string:4 a\nPERSIST zset:1500");

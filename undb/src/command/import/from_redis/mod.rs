@@ -139,12 +139,14 @@ pub async fn run(args: &Args) -> Outcome {
     let writing = Writing { concurrency: args.concurrency, retry_for: Duration::from_secs(args.retry_for) };
     let mut load = Load::new(table.clone(), writing, rejected_path, stop_on_signal())?;
     let (started, mut expired, mut has_left_databases) = (Instant::now(), 0, false);
+    let mut has_other_databases = false;
     for input in inputs {
         let (name, is_selected) = match &input {
             Input::File(path, _) => (name(path), args.redis.database.is_some()),
             Input::Server(server) => (server.name.clone(), server.database.is_some()),
         };
         let remainder = import(input, &name, args, &table, &mut load).await?;
+        has_other_databases |= !remainder.other_databases.is_empty();
         remainder
             .warnings
             .iter()
@@ -167,6 +169,12 @@ pub async fn run(args: &Args) -> Outcome {
         let advice =
             "only database 0 was imported; import each other database with --database N --table NAME";
         return Err(Failure::new(Exit::Partial, advice));
+    }
+    if load.imported + expired == 0 && has_other_databases {
+        return Err(Failure::new(
+            Exit::NotFound,
+            "the chosen database has no keys; choose one of those listed above",
+        ));
     }
     Ok(Exit::Ok)
 }

@@ -240,7 +240,9 @@ fn invalid_url(cause: impl std::fmt::Display) -> Failure {
 fn unreachable(name: &str, cause: impl std::fmt::Display) -> Failure {
     Failure::new(
         Exit::Unavailable,
-        format!("{name}: {cause}; check the address, and whether the server needs TLS"),
+        format!(
+            "{name}: {cause}; check that this is the address of a Redis server, and whether it needs TLS"
+        ),
     )
 }
 
@@ -259,6 +261,9 @@ fn failure(name: &str, error: &RedisError) -> Failure {
         }
         Some("NOPERM") => (Exit::Denied, "the user needs SCAN, DUMP and PTTL on all keys"),
         Some("LOADING" | "BUSY" | "MASTERDOWN") => (Exit::Unavailable, "try again later"),
+        Some(_) if error.detail() == Some("DB index is out of range") => {
+            (Exit::Invalid, "check the database number")
+        }
         Some(_) => {
             (Exit::Invalid, "if the server cannot run SCAN, DUMP and PTTL, import an RDB file instead")
         }
