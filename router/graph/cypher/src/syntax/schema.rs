@@ -23,6 +23,12 @@ const OTHER_CONSTRAINTS: [(&str, &str); 7] = [
     ("[", "a constraint on relationships"),
     (",", "a constraint on several properties"),
 ];
+/// The words that mark each unsupported form of CREATE INDEX, and its name.
+const OTHER_INDEXES: [(&str, &str); 3] = [
+    (") OPTIONS", "an index with OPTIONS"),
+    ("[", "an index on relationships"),
+    (",", "an index on several properties"),
+];
 /// The default timeout of `db.awaitIndexes` in Neo4j.
 const AWAIT_SECONDS: u64 = 300;
 
@@ -58,6 +64,9 @@ pub fn parse(text: &str, tokens: &[Token]) -> Option<Result<Schema>> {
         return None;
     }
     let (schema, form) = if words.eat("CREATE INDEX") || words.eat("CREATE RANGE INDEX") {
+        if let Some((_, kind)) = OTHER_INDEXES.iter().find(|(marker, _)| words.contains(marker)) {
+            return Some(Err(missing::instead(kind, &format!("there is only {CREATE_INDEX}"))));
+        }
         (words.create_index(), CREATE_INDEX)
     } else if words.eat("DROP INDEX") {
         let drop = words.name().map(|name| Schema::DropIndex { name, if_exists: words.eat("IF EXISTS") });

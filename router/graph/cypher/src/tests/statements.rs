@@ -29,12 +29,7 @@ fn statements_about_indexes_are_handed_to_the_caller() {
     );
     assert!(matches!(schema("SHOW INDEXES"), Some(Schema::Show { .. })));
     assert_eq!(schema("CALL undb.repair();"), Some(Schema::Repair));
-    for text in [
-        "CREATE INDEX FOR (n:A) ON (n.a, n.b)",
-        "CREATE INDEX FOR (n:A) ON (m.a)",
-        "DROP INDEX",
-        "SHOW INDEXES x",
-    ] {
+    for text in ["CREATE INDEX FOR (n:A) ON (m.a)", "DROP INDEX", "SHOW INDEXES x"] {
         assert!(prepare(text).expect_err(text).text.starts_with("write "), "{text}");
     }
     assert!(matches!(prepare("CREATE index = (a)-[:T]->(b)"), Ok(Statement::Query(_))));
@@ -201,6 +196,9 @@ fn what_only_neo4j_has_is_refused_by_its_name() {
         ("CREATE DATABASE movies", "CREATE DATABASE"),
         ("SHOW DATABASES", "SHOW DATABASES"),
         ("SHOW PROCEDURES", "this SHOW"),
+        ("CREATE INDEX FOR (n:A) ON (n.a, n.b)", "an index on several properties"),
+        ("CREATE INDEX FOR ()-[r:A]-() ON (r.a)", "an index on relationships"),
+        ("CREATE INDEX FOR (n:A) ON (n.a) OPTIONS {}", "an index with OPTIONS"),
         ("CREATE TEXT INDEX t FOR (n:A) ON (n.k)", "a text index"),
         ("CREATE CONSTRAINT FOR (n:A) REQUIRE n.k IS NOT NULL", "an existence constraint"),
     ] {
