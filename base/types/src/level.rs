@@ -37,6 +37,8 @@ pub enum Feature {
     GraphConstraints,
     /// Redis lists, sets, sorted sets and streams.
     RedisCollections,
+    /// Batches of more than 1,000 mutations, which an older replica would reject when it applies them.
+    LargeBatches,
 }
 
 impl Feature {
@@ -56,6 +58,7 @@ impl Feature {
             Self::TemporalProperties => 3,
             Self::GraphConstraints => 3,
             Self::RedisCollections => 3,
+            Self::LargeBatches => 3,
         }
     }
 

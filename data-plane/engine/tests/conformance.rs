@@ -264,7 +264,7 @@ fn delete_range_goes_on_where_it_stopped(w: &mut World) {
 fn oversized_commands_are_rejected(w: &mut World) {
     let long = Mutation::put(vec![b'k'; 65_535], "v");
     assert_eq!(rejected(w.command(NOW, Command::write(vec![long]))), RejectCode::TooLarge);
-    let many = (0..1001).map(|i| Mutation::put(i.to_string(), "v")).collect();
+    let many = (0..=undb_types::LARGE_BATCH_LEN_MAX).map(|i| Mutation::put(i.to_string(), "v")).collect();
     assert_eq!(rejected(w.command(NOW, Command::write(many))), RejectCode::TooLarge);
     assert_eq!(rejected(w.command(NOW, Command::write(vec![Mutation::put("", "v")]))), RejectCode::Invalid);
     assert_eq!(w.shard().stats().keys, 0);

@@ -4,7 +4,7 @@ use crate::support;
 use crate::support::world::{MemHome, World};
 use undb_engine::command::*;
 use undb_engine::shard::*;
-use undb_types::{BATCH_LEN_MAX, KeyRange};
+use undb_types::{BATCH_LEN_MAX, KeyRange, LARGE_BATCH_LEN_MAX};
 
 const NOW: u64 = 1_700_000_000_000;
 
@@ -19,7 +19,7 @@ fn a_repeated_batch_gets_its_first_answer_however_long_it_is() {
     let counts = (0..BATCH_LEN_MAX).map(|n| Mutation::new(format!("n{n}"), count(n))).collect();
     let mut w = world();
     let mut first = Vec::new();
-    for (seq, mutations) in (1..).zip([puts(60), puts(BATCH_LEN_MAX), counts]) {
+    for (seq, mutations) in (1..).zip([puts(60), puts(LARGE_BATCH_LEN_MAX), counts]) {
         let request = Some(RequestId { client: 5, seq, first_attempt_ms: NOW });
         let command = Command { request, action: Action::Write(mutations) };
         let outcome = w.command(NOW, command.clone());

@@ -3,7 +3,10 @@
 use bytes::Bytes;
 use std::time::Duration;
 use undb_proto::v1;
-use undb_types::{BATCH_BYTES_MAX, BATCH_LEN_MAX, KEY_BYTES_MAX, Partitioning, VALUE_BYTES_MAX, encode_key};
+use undb_types::{
+    BATCH_BYTES_MAX, BATCH_LEN_MAX, KEY_BYTES_MAX, LARGE_BATCH_LEN_MAX, Partitioning, VALUE_BYTES_MAX,
+    encode_key,
+};
 
 use crate::{Error, Result};
 
@@ -359,6 +362,13 @@ impl Batch {
     /// As it is sent: for gateways that check, and for tests that stand in for a store.
     pub fn encode(self, partitioning: Partitioning) -> Result<Vec<v1::Mutation>> {
         check_max("mutations of a batch", self.mutations.len(), BATCH_LEN_MAX)?;
+        self.encode_large(partitioning)
+    }
+
+    /// Like [`encode`](Self::encode), with the higher limit of a Redis transaction.
+    #[doc(hidden)]
+    pub fn encode_large(self, partitioning: Partitioning) -> Result<Vec<v1::Mutation>> {
+        check_max("mutations of a batch", self.mutations.len(), LARGE_BATCH_LEN_MAX)?;
         let one = self.mutations.len() == 1;
         let encoded: Vec<_> =
             self.mutations.into_iter().map(|m| m.encode(partitioning)).collect::<Result<_>>()?;

@@ -199,7 +199,19 @@ impl Table {
         if let Some(gateway) = self.through_gateway() {
             return gateway.write(batch).await;
         }
-        let mutations = batch.encode(self.partitioning())?;
+        self.write_in_one_shard(batch.encode(self.partitioning())?).await
+    }
+
+    /// Like [`write`](Self::write), with the higher limit of a Redis transaction. A gateway keeps the usual limit.
+    #[doc(hidden)]
+    pub async fn write_large(&self, batch: Batch) -> Result<WriteOutcome> {
+        if let Some(gateway) = self.through_gateway() {
+            return gateway.write(batch).await;
+        }
+        self.write_in_one_shard(batch.encode_large(self.partitioning())?).await
+    }
+
+    async fn write_in_one_shard(&self, mutations: Vec<v1::Mutation>) -> Result<WriteOutcome> {
         self.write_encoded(mutations).await.map_err(|unanswered| match unanswered {
             Unanswered::Regroup => spans_shards(),
             other => other.into_error(),

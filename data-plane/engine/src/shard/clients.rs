@@ -325,7 +325,7 @@ fn put_record(out: &mut Vec<u8>, request: &RequestId, client: &Head, outcome: &O
     }
 }
 
-/// True when `BATCH_LEN_MAX` alone bounds what an outcome takes.
+/// True when `LARGE_BATCH_LEN_MAX` alone bounds what an outcome takes.
 fn has_only_numbers(outcome: &Outcome) -> bool {
     let is_small = |result: &MutationResult| result.previous.is_none() && result.next.is_none();
     matches!(outcome, Outcome::Applied { results } if results.iter().all(is_small))

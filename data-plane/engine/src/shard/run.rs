@@ -14,7 +14,7 @@ use crate::error::EngineError;
 use crate::tree::{RecordMeta, SystemChanges, TREE_KEY_BYTES_MAX, Tree, TreeBatch};
 use bytes::Bytes;
 use undb_log::LogOffset;
-use undb_types::{BATCH_LEN_MAX, KeyRange, VALUE_BYTES_MAX};
+use undb_types::{KeyRange, LARGE_BATCH_LEN_MAX, VALUE_BYTES_MAX};
 
 /// One entry being applied.
 pub(super) struct Run<'a> {
@@ -428,10 +428,11 @@ fn clock_ahead(request: &RequestId, now_ms: u64) -> Outcome {
 }
 
 fn check_shape(mutations: &[Mutation]) -> Result<(), Stop> {
-    if mutations.len() > BATCH_LEN_MAX {
+    // Stores of earlier levels never logged more than `BATCH_LEN_MAX`, so their logs apply as they did.
+    if mutations.len() > LARGE_BATCH_LEN_MAX {
         return reject(
             RejectCode::TooLarge,
-            format!("{} mutations in one batch; at most {BATCH_LEN_MAX}", mutations.len()),
+            format!("{} mutations in one batch; at most {LARGE_BATCH_LEN_MAX}", mutations.len()),
         );
     }
     for mutation in mutations {

@@ -3,8 +3,9 @@
 use crate::store::Store;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use undb_proto::v1;
-use undb_types::{Feature, LEVEL};
+use undb_proto::v1::ErrorCode;
+use undb_proto::{v1, wire_error};
+use undb_types::{BATCH_LEN_MAX, Feature, LEVEL};
 
 /// What this store may write, and which builds may open its directory.
 #[derive(Debug)]
@@ -25,6 +26,21 @@ impl Level {
     pub fn allows(&self, feature: Feature) -> bool {
         // A store that was away while the level rose may hear of it before it can write it down.
         self.cluster.load(Ordering::Relaxed).min(self.kept()) >= feature.level()
+    }
+
+    /// Refuses a batch of so many mutations if an older replica would not apply it.
+    pub fn admit_batch(&self, len: usize) -> Result<(), v1::Error> {
+        if len <= BATCH_LEN_MAX || self.allows(Feature::LargeBatches) {
+            return Ok(());
+        }
+        let (cluster, kept) = (self.cluster.load(Ordering::Relaxed), self.kept());
+        let what = format!("a batch or transaction of more than {BATCH_LEN_MAX} records");
+        // A store that has just started, or has just heard of the new level, will allow it after its next heartbeat.
+        if cluster.max(kept) >= Feature::LargeBatches.level() {
+            let message = format!("{what} must wait until this store has learned the cluster's level");
+            return Err(wire_error(ErrorCode::Unavailable, message));
+        }
+        Err(wire_error(ErrorCode::TooLarge, Feature::LargeBatches.refusal(&what, cluster.max(kept))))
     }
 
     /// Builds below it do not open this directory.
@@ -61,6 +77,20 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_large_batch_needs_a_level_that_is_known() {
+        let code = |cluster: u32, kept, len| {
+            Level { cluster: cluster.into(), ..Level::new(kept) }
+                .admit_batch(len)
+                .map_err(|error| error.code())
+        };
+        assert_eq!(code(0, 0, BATCH_LEN_MAX), Ok(()));
+        assert_eq!(code(2, 2, BATCH_LEN_MAX + 1), Err(ErrorCode::TooLarge));
+        assert_eq!(code(0, 3, BATCH_LEN_MAX + 1), Err(ErrorCode::Unavailable));
+        assert_eq!(code(3, 2, BATCH_LEN_MAX + 1), Err(ErrorCode::Unavailable));
+        assert_eq!(code(3, 3, BATCH_LEN_MAX + 1), Ok(()));
+    }
 
     #[test]
     fn nothing_new_is_written_to_a_directory_that_older_builds_still_open() {

@@ -12,7 +12,7 @@ use undb_engine::tree::{Row, TREE_KEY_BYTES_MAX};
 use undb_proto::{v1, wire_error};
 use undb_raft::RaftError;
 use undb_types::{
-    BATCH_BYTES_MAX, BATCH_LEN_MAX, KeyRange, Partitioning, VALUE_BYTES_MAX, decode_key, encode_key,
+    BATCH_BYTES_MAX, KeyRange, LARGE_BATCH_LEN_MAX, Partitioning, VALUE_BYTES_MAX, decode_key, encode_key,
 };
 use v1::ErrorCode;
 
@@ -53,9 +53,9 @@ pub fn write_from_wire(
     if len == 0 {
         return Err(invalid("a write needs at least one mutation"));
     }
-    if len > BATCH_LEN_MAX {
+    if len > LARGE_BATCH_LEN_MAX {
         return Err(too_large(format!(
-            "a batch of {len} mutations is too large; at most {BATCH_LEN_MAX} are allowed"
+            "a batch of {len} mutations is too large; at most {LARGE_BATCH_LEN_MAX} are allowed"
         )));
     }
     let mutations: Vec<_> =
@@ -380,7 +380,7 @@ mod tests {
     #[test]
     fn batches_are_bounded_by_count_and_bytes_and_one_large_value_is_not() {
         let op = || v1::mutation::Op::Delete(v1::Delete {});
-        let many = (0..=BATCH_LEN_MAX).map(|_| mutation(b"c", op())).collect();
+        let many = (0..=LARGE_BATCH_LEN_MAX).map(|_| mutation(b"c", op())).collect();
         assert_eq!(code(write(many)), ErrorCode::TooLarge);
         let large =
             |len: usize| v1::mutation::Op::Put(v1::Put { value: vec![0; len].into(), ..Default::default() });

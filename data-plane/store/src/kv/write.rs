@@ -27,6 +27,7 @@ pub fn submit(
 ) {
     let confined = confine_to_links(open, &mut request);
     match confined
+        .and_then(|()| store.home.level.admit_batch(request.mutations.len()))
         .and_then(|()| write_from_wire(request, id, &target.shape.range, target.replica.partitioning))
     {
         Err(error) => reply.send(Err(error)),
