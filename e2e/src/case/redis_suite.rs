@@ -13,7 +13,7 @@ use tokio::process::Command;
 const CASE: &str = "redis-suite";
 const SCRIPT: &str = "e2e/redis/suite";
 /// The long ones come last.
-const UNITS: [&str; 22] = [
+const UNITS: [&str; 23] = [
     "quit",
     "protocol",
     "multi",
@@ -22,6 +22,7 @@ const UNITS: [&str; 22] = [
     "expire",
     "pubsub",
     "dump",
+    "sort",
     "scripting",
     "bitfield",
     "bitops",

@@ -53,7 +53,7 @@ impl Memory {
         if let Some(left) = &mut *self.writes_left.lock() {
             *left = left.checked_sub(1).ok_or(Failure::INTERRUPTED)?;
         }
-        let mutations = batch.encode(Partitioning::Range)?;
+        let mutations = batch.encode_large(Partitioning::Range)?;
         let mut state = self.records.lock();
         let mut seen = std::collections::HashSet::new();
         assert!(mutations.iter().all(|m| seen.insert(m.key.clone())), "a batch names a key once");

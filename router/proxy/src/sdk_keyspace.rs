@@ -79,7 +79,7 @@ impl Keyspace for Table {
     }
 
     fn write(&self, batch: Batch) -> Answer<'_, WriteOutcome> {
-        Box::pin(async move { Ok(Table::write(self, batch).await?) })
+        Box::pin(async move { Ok(self.write_large(batch).await?) })
     }
 
     fn write_each(&self, mutations: Vec<Mutation>) -> Answer<'_, Vec<WriteOutcome>> {

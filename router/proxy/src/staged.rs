@@ -26,6 +26,7 @@ use crate::command::ANSWER_BYTES_MAX;
 use crate::keyspace::{Answer, Fields, Found, Keyspace, Scope, Walk, Walked};
 use crate::semantics::{changed, holds};
 use bytes::Bytes;
+use futures::StreamExt;
 use pages::PageChanges;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +43,8 @@ pub type Watched = BTreeMap<Key, u64>;
 
 /// Versions of records that exist only here; stores count from below.
 const OWN_VERSIONS: u64 = 1 << 63;
+/// How many deleted hashes have their fields removed concurrently after a commit.
+const DROPS_AT_ONCE: usize = 32;
 
 /// How a commit ended without an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -183,6 +186,11 @@ impl Staged {
             self.state.lock().records.keys().chain(self.watched.keys()).map(|key| key.hash.clone()).collect();
         keys.dedup();
         keys
+    }
+
+    /// Returns the number of records that were read or written.
+    pub fn record_count(&self) -> usize {
+        self.state.lock().records.len()
     }
 
     /// Returns a number that grows with every staged change.
@@ -432,12 +440,13 @@ impl Staged {
             let watched = keys.get(index).is_some_and(|key| self.watched.contains_key(key));
             return Ok(if watched { Committed::Lost } else { Committed::Again });
         }
-        for (hash, prefix) in dropped {
+        let drop_fields = |(hash, prefix)| async move {
             // What stays is never seen again, and goes before the next hash is made under the key.
             if let Err(failure) = self.table.drop_fields(hash, prefix).await {
                 tracing::debug!(reason = %failure.0, "fields of a dropped hash are left to be swept");
             }
-        }
+        };
+        futures::stream::iter(dropped).for_each_concurrent(DROPS_AT_ONCE, drop_fields).await;
         Ok(Committed::Done)
     }
 
@@ -583,8 +592,8 @@ impl Keyspace for Staged {
     fn drop_fields(&self, hash: Bytes, prefix: Bytes) -> Answer<'_, ()> {
         let mut state = self.state.lock();
         // What was written here need not be written at all; what was read must still be unchanged.
-        let own =
-            state.records.iter_mut().filter(|(key, _)| key.hash == hash && key.sort.starts_with(&prefix));
+        let behind = state.records.range_mut(Key::new(hash.clone(), prefix.clone())..);
+        let own = behind.take_while(|(key, _)| key.hash == hash && key.sort.starts_with(&prefix));
         let mut dropped_bytes = 0;
         own.for_each(|(_, staging)| {
             dropped_bytes += staging.bytes_written();

@@ -42,6 +42,7 @@ const LISTS: &[&str] = &[
     "LPOP|RPOP $list $count|",
     "LLEN $list",
     "LINDEX $list $index",
+    "SORT $list ALPHA|ALPHA|BY,nosort| DESC|ASC| LIMIT,$count,$count",
     "LRANGE $list $index $index",
     "LSET $list $index $member",
     "LINSERT $list BEFORE|AFTER $member $member",

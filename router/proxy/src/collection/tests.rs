@@ -3,6 +3,7 @@
 mod commits;
 mod limits;
 mod races;
+mod sort;
 
 use super::collector::collect;
 use super::{End, List, SortedSet};

@@ -9,8 +9,8 @@ use crate::resp::Reply;
 use bytes::Bytes;
 use undb_sdk::{Batch, Mutation, PutOptions};
 
-/// Each field is read, which the write checks, and written: two mutations of the 1,000 that a batch holds.
-const FIELDS_MAX: u64 = 490;
+/// Each field is read, which the write checks, and written: two mutations of the 50,000 that a commit holds.
+const FIELDS_MAX: u64 = 24_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Source {

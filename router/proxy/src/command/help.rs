@@ -4,14 +4,14 @@
 use super::hash::PART_BYTES_MAX;
 use super::{ANSWER_BYTES_MAX, FIELDS_MAX, commands};
 use crate::staged::PAGES_BYTES_MAX;
-use undb_types::{BATCH_BYTES_MAX, BATCH_LEN_MAX, VALUE_BYTES_MAX};
+use undb_types::{BATCH_BYTES_MAX, LARGE_BATCH_LEN_MAX, VALUE_BYTES_MAX};
 
 /// A group of commands: name, words, and what differs; empty: nothing.
 type Group = (&'static str, &'static [(&'static str, &'static str, &'static str)]);
 
 const WALKS: &str = "Reads every key in the table.";
 const ONE_TAG: &str =
-    "Both keys must be in one shard. It copies the value. A hash can have at most 490 fields.";
+    "Both keys must be in one shard. It copies the value. A hash can have at most 24,000 fields.";
 const ONE_SHARD: &str = "All keys must be in one shard.";
 const SCANS: &str = "The cursor never expires.";
 const CHOOSES: &str = "A negative count is at most 1,000,000.";
@@ -285,6 +285,16 @@ const GROUPS: &[Group] = &[
             ("persist", "key", "See `EXPIRE`."),
             ("rename", "key newkey", ONE_TAG),
             ("renamenx", "key newkey", ONE_TAG),
+            (
+                "sort",
+                "key [BY pattern] [LIMIT offset n] [GET pattern ...] [ASC|DESC] [ALPHA] [STORE destination]",
+                "All keys, including those of the patterns, must be in one shard. `ALPHA` compares bytes.",
+            ),
+            (
+                "sort_ro",
+                "key [BY pattern] [LIMIT offset n] [GET pattern ...] [ASC|DESC] [ALPHA]",
+                "See `SORT`.",
+            ),
             ("copy", "key newkey [REPLACE]", "No `DB` option. The limits of `RENAME` apply."),
             (
                 "object",
@@ -371,11 +381,15 @@ const GROUPS: &[Group] = &[
             ("echo", "text", ""),
             ("quit", "", ""),
             ("reset", "", ""),
-            ("time", "", "Returns the stores' time, by which keys expire, with millisecond precision."),
+            (
+                "time",
+                "",
+                "Returns the stores' time, by which keys expire, with millisecond precision. Scripts get microseconds.",
+            ),
             (
                 "client",
-                "SETNAME|GETNAME|ID|INFO|LIST|KILL|UNBLOCK|SETINFO|NO-EVICT|NO-TOUCH|HELP",
-                "Covers the connections of this proxy, and for a user only its own. No `TRACKING`, `PAUSE` or `REPLY`.",
+                "SETNAME|GETNAME|ID|INFO|LIST|KILL|UNBLOCK|SETINFO|NO-EVICT|NO-TOUCH|REPLY|HELP",
+                "Covers the connections of this proxy, and for a user only its own. No `TRACKING` or `PAUSE`.",
             ),
             ("command", "[COUNT|LIST|INFO|GETKEYS|DOCS|HELP]", "`DOCS` returns an empty reply."),
             (
@@ -393,7 +407,8 @@ const GROUPS: &[Group] = &[
                 "cluster",
                 "SLOTS|SHARDS|NODES|INFO|KEYSLOT|MYID|HELP",
                 "Describes one node with all slots, at the proxy's address on this connection. Behind NAT or a \
-                 port-forward, use a standalone client.",
+                 port-forward, use a standalone client. StackExchange.Redis, rueidis and valkey-go, which would switch to \
+                 their cluster mode, are told that there is no cluster.",
             ),
             ("role", "", "Always a master without replicas."),
             (
@@ -436,14 +451,19 @@ fn tables() -> String {
         ),
         ("One reply (request more data in parts)", mib(ANSWER_BYTES_MAX)),
         (
-            "Records that a transaction watches, reads and writes, counting each hash and each field",
-            BATCH_LEN_MAX.to_string(),
+            "Records that a transaction or script watches, reads and writes, counting each key and each field of a hash",
+            format!("{LARGE_BATCH_LEN_MAX}, and 1000 below cluster level 3"),
         ),
         ("Strings and fields written by a transaction or `MSETNX` with several values", mib(BATCH_BYTES_MAX)),
         (
             "Lists, sets, sorted sets and streams read by one command or transaction, or written by it",
             mib(PAGES_BYTES_MAX),
         ),
+        (
+            "Keys of `WATCH`, `XREAD`, a multi-key pop, or a union, intersection or difference",
+            "1000".to_owned(),
+        ),
+        ("Result of a union", mib(ANSWER_BYTES_MAX)),
         ("Time from connecting to the first command", "60 s, then the connection is closed".to_owned()),
         ("Pattern in `KEYS`, `SCAN` or `HSCAN`", kib(super::glob::PATTERN_BYTES_MAX)),
         (

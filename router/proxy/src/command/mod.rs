@@ -28,6 +28,7 @@ mod pubsub;
 mod script;
 mod set;
 mod sets;
+mod sort;
 mod stream;
 mod string;
 mod table;

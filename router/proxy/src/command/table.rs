@@ -197,6 +197,7 @@ pub fn commands() -> &'static [Command] {
             "memory" -2 (2,2,1) Reads keyspace::memory;
             "rename" 3 (1,2,1) Atomic copy::rename; "renamenx" 3 (1,2,1) Atomic copy::renamenx;
             "copy" -3 (1,2,1) Atomic copy::copy;
+            "sort" -2 (1,1,1) Atomic super::sort::sort; "sort_ro" -2 (1,1,1) Snapshot super::sort::sort;
             "expire" -3 (1,1,1) Changes key::expire; "pexpire" -3 (1,1,1) Changes key::pexpire;
             "expireat" -3 (1,1,1) Changes key::expireat; "pexpireat" -3 (1,1,1) Changes key::pexpireat;
             "ttl" 2 (1,1,1) Reads key::ttl; "pttl" 2 (1,1,1) Reads key::pttl;

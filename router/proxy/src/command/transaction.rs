@@ -2,7 +2,7 @@
 
 use super::hash::names_of;
 use super::job::Job;
-use super::{ANSWER_BYTES_MAX, Command, Context, FIELDS_MAX, Outcome};
+use super::{ANSWER_BYTES_MAX, Command, Context, Outcome};
 use crate::Failure;
 use crate::bus::Topic;
 use crate::layout::slot;
@@ -12,7 +12,7 @@ use crate::staged::{Committed, PageSource, Staged, Watched};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use std::sync::Arc;
-use undb_types::BATCH_LEN_MAX;
+use undb_types::{BATCH_LEN_MAX, LARGE_BATCH_LEN_MAX};
 
 /// What runs a command on a table.
 pub type RunTable = fn(Context, Vec<Bytes>) -> BoxFuture<'static, Outcome>;
@@ -33,7 +33,7 @@ pub fn same_slot<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> bool {
     slots.all(|slot| Some(slot) == first)
 }
 
-/// Refuses more keys than a commit could check, before the command opens them one after the other.
+/// Refuses too many keys before the command opens them one after the other.
 pub fn check_key_count(keys: &[Bytes]) -> Result<(), Failure> {
     if keys.len() > BATCH_LEN_MAX {
         return Err(Failure::new(format!(
@@ -172,10 +172,13 @@ pub async fn watch(cx: Context, keys: Vec<Bytes>) -> Result<Watched, Failure> {
     let absences = cx.collections.absences.watch(cx.keys.scope().0, &keys);
     let staged = cx.begin(Arc::default(), Arc::default());
     let cx = cx.inside(&staged);
+    let mut records = keys.len() as u64;
     for key in &keys {
         if let Ok(Some(hash)) = cx.item(key).await?.hash() {
-            if hash.len > FIELDS_MAX as u64 {
-                let message = format!("ERR a hash of more than {FIELDS_MAX} fields cannot be watched");
+            records = records.saturating_add(hash.len);
+            if records > LARGE_BATCH_LEN_MAX as u64 {
+                let message =
+                    format!("ERR at most {LARGE_BATCH_LEN_MAX} keys and hash fields can be watched");
                 return Err(Failure::new(message));
             }
             // A new value of a field that was there leaves the hash's own record as it is.

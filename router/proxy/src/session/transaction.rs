@@ -8,7 +8,7 @@ use crate::resp::{Args, Reply};
 use crate::staged::Watched;
 use bytes::Bytes;
 use std::sync::Arc;
-use undb_types::{BATCH_BYTES_MAX, BATCH_LEN_MAX};
+use undb_types::{BATCH_BYTES_MAX, LARGE_BATCH_LEN_MAX};
 
 /// They only answer, so they may wait for EXEC.
 const CONNECTION_READS: [&str; 11] = [
@@ -62,9 +62,9 @@ impl Session {
         found.retain(|key, _| !self.watched.contains_key(key));
         let (len, bytes) = (self.watched.len() + found.len(), self.kept_bytes() + bytes_watched(&found));
         // More than EXEC could check in one write.
-        if len > BATCH_LEN_MAX || bytes > BATCH_BYTES_MAX {
+        if len > LARGE_BATCH_LEN_MAX || bytes > BATCH_BYTES_MAX {
             let message = format!(
-                "ERR at most {BATCH_LEN_MAX} records of {} MiB in total can be watched, counting each hash \
+                "ERR at most {LARGE_BATCH_LEN_MAX} records of {} MiB in total can be watched, counting each hash \
                  field; watch fewer keys",
                 BATCH_BYTES_MAX >> 20
             );

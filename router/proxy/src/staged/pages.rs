@@ -17,7 +17,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 use undb_sdk::{Batch, ErrorCode, Expect, Expiry, Key, Mutation, PutOptions, WriteOutcome};
-use undb_types::{BATCH_BYTES_MAX, BATCH_LEN_MAX};
+use undb_types::{BATCH_BYTES_MAX, BATCH_LEN_MAX, LARGE_BATCH_LEN_MAX};
 
 /// The most bytes of pages that one transaction reads, and the most that it writes.
 pub const BYTES_MAX: usize = 128 << 20;
@@ -191,9 +191,9 @@ impl Staged {
         bytes: usize,
         is_shrinking: bool,
     ) -> Result<WriteOutcome, Failure> {
-        if records.len() > BATCH_LEN_MAX {
+        if records.len() > LARGE_BATCH_LEN_MAX {
             let message = format!(
-                "ERR a transaction watches, reads and writes at most {BATCH_LEN_MAX} records, but this one has {}; use \
+                "ERR a transaction watches, reads and writes at most {LARGE_BATCH_LEN_MAX} records, but this one has {}; use \
                  fewer keys or fields",
                 records.len()
             );
@@ -225,7 +225,7 @@ impl Staged {
             Ok(())
         } else {
             // FLUSHDB may remove the pages before the commit, which the condition on a key that was absent would not notice.
-            let first = puts.first().filter(|_| records.len() < BATCH_LEN_MAX);
+            let first = puts.first().filter(|_| records.len() < LARGE_BATCH_LEN_MAX);
             records.extend(first.map(|(put, _)| Mutation::check(put.key(), Expect::Present)));
             self.write_ahead(puts, &changes.registered, &mut began).await
         };

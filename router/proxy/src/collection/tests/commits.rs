@@ -42,7 +42,7 @@ async fn a_list_whose_new_pages_are_flushed_before_its_commit_is_written_again()
 
 #[tokio::test]
 async fn a_refused_commit_leaves_no_pages_in_a_live_collection() {
-    for (strings, string_bytes) in [(1000, 1), (2, 5 << 20)] {
+    for (strings, string_bytes) in [(undb_types::LARGE_BATCH_LEN_MAX, 1), (2, 5 << 20)] {
         let client = Client::new(None);
         push(&client, 10).await.expect("a commit");
         let before = client.memory.len();

@@ -91,3 +91,19 @@ async fn commands_on_many_collections_refuse_more_keys_than_a_commit_can_check()
     }
     assert_eq!(call(context(&client), &format!("SUNION {}", &keys[2..])).await, Ok(Reply::Set(Vec::new())));
 }
+
+#[tokio::test]
+async fn a_transaction_takes_thousands_of_records_and_refuses_more_than_a_commit_holds() {
+    let mut client = Client::new(None);
+    let fields: String = (0..3000).map(|n| format!(" f{n} v")).collect();
+    assert_eq!(call(context(&client), &format!("HSET h{fields}")).await, Ok(Reply::Int(3000)));
+    for line in ["WATCH h", "MULTI", "EXPIRE h 100", "RENAME h g", "HLEN g"] {
+        client.ask(line).await;
+    }
+    assert_eq!(client.ask("EXEC").await, "*3 :1 +OK :3000");
+
+    let elements: String = (0..51_000).map(|n| format!(" {n}")).collect();
+    call(context(&client), &format!("RPUSH l{elements}")).await.expect("a list");
+    assert_refused(&client, "SORT l BY weight-* STORE g", "at most 50000").await;
+    assert_eq!(client.ask("HLEN g").await, ":3000");
+}
