@@ -48,6 +48,9 @@ pub(super) fn difference(command: &Command, redis: &Reply, undb: &Reply) -> Opti
 }
 
 fn normalize(name: &str, reply: &mut Reply) {
+    if ["Z", "BZ", "EVAL", "EXEC"].iter().any(|start| name.starts_with(start)) {
+        remove_sign_of_zero(reply);
+    }
     match name {
         "HGETALL" => reply.items_mut().as_chunks_mut::<2>().0.sort(),
         "HKEYS" | "HVALS" | "KEYS" | "SMEMBERS" | "SINTER" | "SUNION" | "SDIFF" => reply.items_mut().sort(),
@@ -73,6 +76,15 @@ fn normalize(name: &str, reply: &mut Reply) {
     }
 }
 
+/// UNDB stores the score -0 as 0, and Redis does so in one of its two encodings.
+fn remove_sign_of_zero(reply: &mut Reply) {
+    match reply {
+        Reply::Bulk(bytes) if bytes == b"-0" => *bytes = b"0".to_vec(),
+        Reply::Double(text) if text == "-0" => *text = "0".to_owned(),
+        _ => reply.items_mut().iter_mut().for_each(remove_sign_of_zero),
+    }
+}
+
 fn keep_shape(reply: &mut Reply) {
     match reply {
         Reply::Bulk(bytes) => bytes.clear(),
@@ -92,47 +104,36 @@ fn hide_unspecified_fields(reply: &mut Reply) {
     }
 }
 
-type Difference = (&'static str, fn(&str, &Reply, &Reply) -> bool);
+type Difference = (&'static str, fn(&str, &Command, &Reply, &Reply) -> bool);
 
-/// Differences that are meant, each with its reason. README and the proxy's help name them too.
-const KNOWN: [Difference; 4] = [
+/// Differences that are meant, each with its reason.
+const KNOWN: [Difference; 3] = [
     (
-        "INCRBYFLOAT and HINCRBYFLOAT add in 64-bit floats, Redis in the 80-bit ones of x86: the last digits \
-         differ",
-        |name, redis, undb| {
-            let both = (number(redis), number(undb));
-            name.ends_with("INCRBYFLOAT") && matches!(both, (Some(a), Some(b)) if close(a, b))
+        "XPENDING with a word too many is a syntax error, whereas Redis ignores the word",
+        |name, command, _, undb| {
+            name == "XPENDING"
+                && command.last().is_some_and(|word| word == b"extra")
+                && matches!(undb, Reply::Error(_))
         },
     ),
-    ("64-bit floats end at 1.8e308, those of Redis at 1.2e4932", |name, redis, undb| {
-        let is_beyond = number(redis).is_some_and(f64::is_infinite);
-        name.ends_with("INCRBYFLOAT") && is_beyond && matches!(undb, Reply::Error(_))
-    }),
     (
         "SELECT takes a table's name too, so a word that is no number is an unknown table",
-        |name, redis, undb| name == "SELECT" && matches!((redis, undb), (Reply::Error(_), Reply::Error(_))),
+        |name, _, redis, undb| {
+            name == "SELECT" && matches!((redis, undb), (Reply::Error(_), Reply::Error(_)))
+        },
     ),
     (
         "CLIENT with a word too many is an unknown subcommand, not a wrong number of words",
-        |name, redis, undb| name == "CLIENT" && matches!((redis, undb), (Reply::Error(_), Reply::Error(_))),
+        |name, _, redis, undb| {
+            name == "CLIENT" && matches!((redis, undb), (Reply::Error(_), Reply::Error(_)))
+        },
     ),
 ];
-
-fn number(reply: &Reply) -> Option<f64> {
-    match reply {
-        Reply::Bulk(bytes) => std::str::from_utf8(bytes).ok()?.parse().ok(),
-        _ => None,
-    }
-}
-
-fn close(a: f64, b: f64) -> bool {
-    (a - b).abs() <= 1e-12 * a.abs().max(b.abs()).max(1.0)
-}
 
 /// The reason for a difference, if it is a known one.
 pub(super) fn known(command: &Command, redis: &Reply, undb: &Reply) -> Option<&'static str> {
     let name = name(command);
-    KNOWN.iter().find(|(_, is)| is(&name, redis, undb)).map(|(reason, _)| *reason)
+    KNOWN.iter().find(|(_, is)| is(&name, command, redis, undb)).map(|(reason, _)| *reason)
 }
 
 #[cfg(test)]
