@@ -22,7 +22,7 @@ struct Options<'a> {
 }
 
 fn options(args: &[Bytes]) -> Result<Options<'_>, Failure> {
-    let (mut options, mut words) = (Options::default(), args[2..].iter());
+    let (mut options, mut words) = (Options::default(), args.iter().skip(2));
     while let Some(word) = words.next() {
         let mut next = || words.next().ok_or(Failure::SYNTAX);
         match () {
@@ -39,6 +39,12 @@ fn options(args: &[Bytes]) -> Result<Options<'_>, Failure> {
         }
     }
     Ok(options)
+}
+
+/// Returns the position of the key that the result is stored under, if there is one.
+pub fn destination_at(args: &[Bytes]) -> Option<usize> {
+    let destination = options(args).ok()?.destination?;
+    args.iter().position(|word| std::ptr::eq(word, destination))
 }
 
 /// SORT key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA] [STORE destination]

@@ -99,6 +99,7 @@ impl Command {
             "lmpop" | "zmpop" | "sintercard" | "zunion" | "zinter" | "zdiff" | "zintercard" => 1,
             "blmpop" | "bzmpop" | "zunionstore" | "zinterstore" | "zdiffstore" => 2,
             "eval" | "evalsha" | "eval_ro" | "evalsha_ro" => 2,
+            "sort" => return super::sort::destination_at(args).map(|at| at..at + 1),
             "xread" | "xreadgroup" => {
                 let mut at = 1;
                 while !is(args.get(at)?, "STREAMS") {

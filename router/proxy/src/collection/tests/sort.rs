@@ -23,6 +23,7 @@ async fn collections_are_sorted_by_their_elements_or_by_other_keys() {
         ("LRANGE text 0 -1", "*2 $1 a $1 b"),
         ("SORT missing STORE text", ":0"),
         ("EXISTS text", ":0"),
+        ("COMMAND GETKEYS SORT l GET store STORE a STORE b", "*2 $1 l $1 b"),
         ("SORT w1", "-WRONGTYPE Operation against a key holding the wrong kind of value"),
         ("SORT_RO l STORE text", "-ERR syntax error"),
         ("SORT l LIMIT 1", "-ERR syntax error"),
