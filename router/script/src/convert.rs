@@ -39,7 +39,7 @@ pub enum Reply {
 
 /// Converts a command's reply, or the script's arguments.
 pub(crate) fn to_lua(lua: &Lua, state: &State, reply: Reply) -> mlua::Result<Value> {
-    // Lua hashes only some bytes of a long string, so many similar strings take quadratic time.
+    // Lua hashes only some bytes of a long string. Creating many similar strings therefore takes quadratic time.
     state.spend(lua, 1)?;
     match reply {
         Reply::Status(text) => tagged(lua, "ok", text),

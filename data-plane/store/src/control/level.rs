@@ -28,7 +28,7 @@ impl Level {
         self.cluster.load(Ordering::Relaxed).min(self.kept()) >= feature.level()
     }
 
-    /// Refuses a batch of so many mutations if an older replica would not apply it.
+    /// Refuses a batch of `len` mutations if an older replica would not apply it.
     pub fn admit_batch(&self, len: usize) -> Result<(), v1::Error> {
         if len <= BATCH_LEN_MAX || self.allows(Feature::LargeBatches) {
             return Ok(());

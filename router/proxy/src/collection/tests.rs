@@ -211,7 +211,7 @@ async fn a_missing_page_is_an_error_and_not_a_shorter_list() {
     assert_eq!(push(&client, 2).await, Err(Failure::CORRUPT_COLLECTION));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn blocked_clients_are_served_in_the_order_in_which_they_came() {
     let mut client = Client::new(None);
     let mut blocked = Vec::new();

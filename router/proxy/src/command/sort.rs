@@ -113,7 +113,7 @@ async fn sorted(cx: &Context, elements: Vec<Bytes>, options: &Options<'_>) -> Re
         return Ok(weighted.into_iter().map(|(_, element)| element).collect());
     }
     let score = |weight: Option<Bytes>| match weight.filter(|text| !text.is_empty()) {
-        Some(text) => float(text.trim_ascii_start()).filter(|score| !score.is_nan()),
+        Some(text) => float(text.trim_ascii_start()),
         None => Some(0.0),
     };
     let scores = weights.into_iter().map(score).collect::<Option<Vec<f64>>>();
