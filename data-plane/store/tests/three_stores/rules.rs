@@ -33,17 +33,30 @@ async fn report(cluster: &Cluster, at: usize) -> Option<v1::ReplicaReport> {
     answer.replicas.pop()
 }
 
-/// Ends a follower, and waits until the leader has missed it. Gives both.
+/// Stops a follower, and waits until a leader that has replicated to it misses it. Returns both. A leader that has never reached
+/// the follower would not start a handover to it, with or without the rules.
 async fn lose_a_follower(cluster: &mut Cluster) -> (usize, usize) {
     let away = (cluster.leader().await + 1) % 3;
-    cluster.down(away).await;
-    let is_missed =
-        |peer: &v1::PeerProgress| peer.replica_id == 101 + away as u64 && peer.last_ack_ms_ago > 1500;
-    let began = std::time::Instant::now();
+    let (began, mut is_down) = (std::time::Instant::now(), false);
     loop {
         let leader = cluster.leader().await;
-        if leader != away && report(cluster, leader).await.is_some_and(|r| r.peers.iter().any(is_missed)) {
-            return (leader, away);
+        let progress = match leader == away {
+            true if !is_down => return Box::pin(lose_a_follower(cluster)).await,
+            true => None,
+            false => report(cluster, leader).await.filter(|report| report.is_leader),
+        };
+        match progress.and_then(|report| report.peers.into_iter().find(|p| p.replica_id == 101 + away as u64))
+        {
+            Some(peer) if peer.match_index == 0 && is_down => {
+                cluster.up(away).await.expect("it starts");
+                is_down = false;
+            }
+            Some(peer) if peer.match_index > 0 && !is_down => {
+                cluster.down(away).await;
+                is_down = true;
+            }
+            Some(peer) if is_down && peer.last_ack_ms_ago > 1500 => return (leader, away),
+            _ => {}
         }
         assert!(began.elapsed() < PATIENCE, "nobody misses it");
         cluster.control.next_heartbeat().await;
