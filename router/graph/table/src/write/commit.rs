@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use undb_graph_model::{Changes, EdgeChange, Error, ReadSet, Result, VertexChange};
+use undb_runtime::Backoff;
 use undb_sdk::{Batch, Expect, Expiry, Key, Mutation, PutOptions};
 
 use super::catalog::View;
@@ -21,23 +22,12 @@ use crate::layout::intent::{COMMITTED, Intent, IntentId, OPEN, Stale, Unit};
 
 /// For so long an older commit lets a younger one go on: most are done by then, and an abort wastes their work.
 const GRACE: Duration = Duration::from_millis(200);
-const PAUSE_MIN: Duration = Duration::from_millis(2);
-const PAUSE_MAX: Duration = Duration::from_millis(200);
+const PAUSE_MIN: Duration = Duration::from_millis(3);
+const PAUSE_MAX: Duration = Duration::from_millis(300);
 
-/// The growing, jittered pauses of a commit that waits for another.
-pub(super) struct Backoff(Duration);
-
-impl Default for Backoff {
-    fn default() -> Self {
-        Self(PAUSE_MIN)
-    }
-}
-
-impl Backoff {
-    pub async fn pause(&mut self) {
-        tokio::time::sleep(self.0.mul_f64(0.5 + rand::random::<f64>())).await;
-        self.0 = (self.0 * 2).min(PAUSE_MAX);
-    }
+/// Returns the growing, jittered pauses of a commit that waits for another.
+pub(super) fn pauses() -> Backoff {
+    Backoff::new(PAUSE_MIN, PAUSE_MAX)
 }
 
 struct Attempt<'a> {
@@ -188,7 +178,7 @@ impl GraphTable {
 
     /// Returns when those who have claims on these are out of the way.
     async fn outwait(&self, attempt: &Attempt<'_>, units: &[Unit]) -> Result<()> {
-        let (mut first_seen, mut backoff) = (HashMap::new(), Backoff::default());
+        let (mut first_seen, mut backoff) = (HashMap::new(), pauses());
         loop {
             self.check_time(attempt.first)?;
             let mut is_free = true;
@@ -207,7 +197,7 @@ impl GraphTable {
             if is_free {
                 return Ok(());
             }
-            backoff.pause().await;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 

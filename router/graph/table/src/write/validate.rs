@@ -30,7 +30,7 @@ use undb_graph_model::{
 };
 use undb_sdk::{Key, Span};
 
-use super::commit::Backoff;
+use super::commit::pauses;
 use super::requests::KeyPages;
 use super::resolve::vertex_after;
 use crate::error::from_sdk;
@@ -243,14 +243,14 @@ impl<'a> Validator<'a> {
 
     /// Returns when the holder has written the `held` records, or never will.
     async fn settle_holder(&self, id: IntentId, held: Vec<Unit>) -> Result<()> {
-        let (graph, mut backoff) = (self.graph, Backoff::default());
+        let (graph, mut backoff) = (self.graph, pauses());
         while graph.is_open(id).await? {
             if self.id < id || self.holder(id).await?.first_seen.elapsed() >= graph.settings.replay_after {
                 graph.abort(id).await?;
                 break;
             }
             graph.check_time(self.first)?;
-            backoff.pause().await;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
         graph.take_over(id, held).await
     }
