@@ -9,6 +9,7 @@ use super::tree::Tree;
 use crate::Failure;
 use crate::command::Context;
 use bytes::Bytes;
+use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_64;
 
 const HASH_BYTES: usize = 6;
@@ -80,7 +81,12 @@ impl Set {
 
     /// Returns all members.
     pub async fn members(&mut self) -> Result<Vec<Bytes>, Failure> {
-        Ok(members(self.tree.range(0..self.len()).await?))
+        self.range(0..self.len()).await
+    }
+
+    /// Returns the members in a range of the set's own order.
+    pub async fn range(&mut self, positions: Range<u64>) -> Result<Vec<Bytes>, Failure> {
+        Ok(members(self.tree.range(positions).await?))
     }
 
     /// Returns the members at some positions of the set's own order.

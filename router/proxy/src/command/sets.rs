@@ -5,6 +5,7 @@ use super::keyspace::{ScanOptions, cursor, page_reply};
 use super::positions::{at_least, bulks, draw, draw_count, number, pop_count};
 use super::table::command_list;
 use super::transaction::check_key_count;
+use super::zset::count_common_in_sets;
 use super::{ANSWER_BYTES_MAX, Command, Context, Outcome};
 use crate::Failure;
 use crate::collection::Set;
@@ -160,13 +161,18 @@ async fn sscan(cx: Context, args: Vec<Bytes>) -> Outcome {
     Ok(page_reply(next, members.into_iter().map(Reply::Bulk).collect()))
 }
 
-/// An intersection reads all of only the smallest set, and a difference all of only the first one.
-async fn combined(cx: &Context, operation: Operation, keys: &[Bytes]) -> Result<Vec<Bytes>, Failure> {
+async fn open_all(cx: &Context, keys: &[Bytes]) -> Result<Vec<Set>, Failure> {
     check_key_count(keys)?;
     let mut sets = Vec::with_capacity(keys.len());
     for key in keys {
         sets.push(Set::open_or_new(cx, key).await?);
     }
+    Ok(sets)
+}
+
+/// An intersection reads all of only the smallest set, and a difference all of only the first one.
+async fn combined(cx: &Context, operation: Operation, keys: &[Bytes]) -> Result<Vec<Bytes>, Failure> {
+    let mut sets = open_all(cx, keys).await?;
     match operation {
         Operation::Union => return union(sets).await,
         Operation::Intersection => sets.sort_by_key(Set::len),
@@ -217,7 +223,7 @@ async fn sintercard(cx: Context, args: Vec<Bytes>) -> Outcome {
     let too_many = Failure::new("ERR Number of keys can't be greater than number of args");
     let (keys, options) = args[2..].split_at_checked(count as usize).ok_or(too_many)?;
     let limit = limit(options)?;
-    Ok(number(limit.min(combined(&cx, Operation::Intersection, keys).await?.len() as u64)))
+    count_common_in_sets(open_all(&cx, keys).await?, limit).await
 }
 
 /// Parses the options of SINTERCARD and ZINTERCARD.

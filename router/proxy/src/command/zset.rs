@@ -3,6 +3,8 @@
 mod combine;
 mod range;
 
+pub use combine::count_common_in_sets;
+
 use super::args::{float, is};
 use super::blocking::{Look, Wait, block, timeout};
 use super::keyspace::{ScanOptions, cursor, page_reply};

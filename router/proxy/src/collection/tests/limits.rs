@@ -6,6 +6,7 @@ use crate::resp::Reply;
 use crate::tests::Client;
 use bytes::Bytes;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use undb_rdb::{self as rdb, Value};
 use undb_sdk::Expiry;
 
@@ -106,4 +107,25 @@ async fn a_transaction_takes_thousands_of_records_and_refuses_more_than_a_commit
     call(context(&client), &format!("RPUSH l{elements}")).await.expect("a list");
     assert_refused(&client, "SORT l BY weight-* STORE g", "at most 50000").await;
     assert_eq!(client.ask("HLEN g").await, ":3000");
+}
+
+#[tokio::test]
+async fn counting_an_intersection_stops_reading_at_the_limit() {
+    let client = Client::new(None);
+    let members = |step| (0..6000).step_by(step).map(|n| format!(" {n:0>200}")).collect::<String>();
+    for line in [format!("SADD a{}", members(2)), format!("SADD b{}", members(3))] {
+        call(context(&client), &line).await.expect("a set");
+    }
+    for name in ["SINTERCARD", "ZINTERCARD"] {
+        for (limit, count) in [(0, 1000), (1, 1), (999, 999), (1001, 1000)] {
+            client.memory.keys_max.store(0, Relaxed);
+            let counted = call(context(&client), &format!("{name} 2 a b LIMIT {limit}")).await;
+            assert_eq!(counted, Ok(Reply::Int(count)), "{name} with the limit {limit}");
+            assert_eq!(
+                client.memory.keys_max.load(Relaxed) < 10,
+                limit == 1,
+                "{name} with the limit {limit}"
+            );
+        }
+    }
 }

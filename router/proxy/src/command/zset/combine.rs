@@ -11,6 +11,7 @@ use crate::command::{Context, Outcome};
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::ops::Range;
 
 enum Members {
     Sorted(Box<SortedSet>),
@@ -51,6 +52,16 @@ impl Source {
             Members::Plain(set) => set.members().await?.into_iter().map(|member| (member, 1.0)).collect(),
         };
         Ok(members.into_iter().map(|(member, score)| (member, or_zero(score * self.weight))).collect())
+    }
+
+    /// Returns the members at some positions of the collection's own order.
+    async fn names(&mut self, positions: Range<u64>) -> Result<Vec<Bytes>, Failure> {
+        match &mut self.members {
+            Members::Sorted(set) => {
+                Ok(set.range(positions).await?.into_iter().map(|(name, _)| name).collect())
+            }
+            Members::Plain(set) => set.range(positions).await,
+        }
     }
 
     async fn scores(&mut self, members: &[Bytes]) -> Result<Vec<Option<f64>>, Failure> {
@@ -183,6 +194,28 @@ pub async fn store(cx: Context, args: Vec<Bytes>) -> Outcome {
 /// ZINTERCARD numkeys key [key ...] [LIMIT limit]
 pub async fn zintercard(cx: Context, args: Vec<Bytes>) -> Outcome {
     let (sources, options) = sources(&cx, &args[0], &args[1..]).await?;
-    let limit = limit(options)?;
-    Ok(number(limit.min(combined(Operation::Intersection, sources, SUM).await?.len() as u64)))
+    count_common(sources, limit(options)?).await
+}
+
+/// Counts the members that all sets have, up to a limit.
+pub async fn count_common_in_sets(sets: Vec<Set>, limit: u64) -> Outcome {
+    let source = |set: Set| Source { members: Members::Plain(set.into()), weight: 1.0 };
+    count_common(sets.into_iter().map(source).collect(), limit).await
+}
+
+/// Reads the smallest source in parts of doubling size, and stops at the limit.
+async fn count_common(mut sources: Vec<Source>, limit: u64) -> Outcome {
+    sources.sort_by_key(Source::len);
+    let (mut smallest, mut read, mut count) = (sources.remove(0), 0, 0);
+    while read < smallest.len() && count < limit {
+        let end = smallest.len().min(limit.saturating_add(2 * read));
+        let mut names = smallest.names(read..end).await?;
+        for source in &mut sources {
+            let mut scores = source.scores(&names).await?.into_iter();
+            names.retain(|_| scores.next().flatten().is_some());
+            tokio::task::yield_now().await;
+        }
+        (read, count) = (end, count + names.len() as u64);
+    }
+    Ok(number(count.min(limit)))
 }
