@@ -198,6 +198,14 @@ impl Bus {
         self.link.change(|state| state.waiters.wake(xxh3_64(key)));
     }
 
+    /// Wakes the clients of this proxy that wait for these keys, without any request to the relay.
+    pub fn wake_locally(&self, keys: &[Bytes]) {
+        let state = self.link.state.lock();
+        if !state.waiters.is_empty() {
+            keys.iter().for_each(|key| state.waiters.fire(xxh3_64(key)));
+        }
+    }
+
     /// Registers an interest in some keys. The waiter also fires when the relay has learned of the interest, which covers
     /// the changes that were made before.
     pub async fn wait_for(&self, keys: &[Bytes]) -> Waiter {

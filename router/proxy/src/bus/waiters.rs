@@ -136,7 +136,8 @@ impl Waiters {
             .or_else(|| take_keys(&mut self.to_unregister).map(Kind::StopWaiting))
     }
 
-    fn fire(&self, hash: u64) {
+    /// Wakes the waiters of a key on this proxy only.
+    pub fn fire(&self, hash: u64) {
         self.keys
             .get(&hash)
             .into_iter()

@@ -5,6 +5,7 @@ use super::hash::fresh;
 use super::model::{KEYS_MAX, KIND_FIELD, KIND_HASH, any_field, back_off, same_expiry, top, type_name};
 use super::{Context, FIELDS_MAX, Outcome};
 use crate::Failure;
+use crate::collection::KIND_STREAM;
 use crate::keyspace::{Fields, Found};
 use crate::resp::Reply;
 use bytes::Bytes;
@@ -181,6 +182,10 @@ async fn change_expiry(
             _ => expire_top(&cx, key, &record, expiry).await?,
         };
         if is_done {
+            if record.kind == KIND_STREAM {
+                // An expiry in the past deletes the stream and its consumer groups.
+                cx.wake(key);
+            }
             return Ok(Reply::Int(1));
         }
         back_off(attempt).await;

@@ -251,6 +251,15 @@ impl Context {
         keys: &[Bytes],
         write: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
+        let write = async {
+            let written = write.await;
+            // A key may have held a stream with blocked readers. Telling the other proxies would cost every SET a message, so
+            // their readers find out at their periodic check.
+            if !self.is_staged() {
+                self.bus.wake_locally(keys);
+            }
+            written
+        };
         // Caches without a hash pay nothing. What another proxy made is removed at last when it expires, or when the
         // next hash is made under its key.
         if !self.is_staged() && !self.met_hashes.load(Ordering::Relaxed) {

@@ -5,6 +5,7 @@ use crate::command::Context;
 use crate::keyspace::{Keyspace, Walk};
 use crate::resp::Reply;
 use crate::tests::Client;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use undb_sdk::{Batch, Mutation, PutOptions};
 
@@ -26,6 +27,22 @@ async fn the_collector_spares_a_collection_that_a_restore_loads_after_its_regist
         }
         let found = call(context(&client), "LPOS k missing").await;
         assert_eq!((found, client.memory.len() > 10), (Ok(Reply::Null), true), "after {reads_before} reads");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_of_a_group_is_unblocked_at_once_by_whatever_removes_its_stream() {
+    for line in ["SET s v", "SETEX s 9 v", "MSET s v t v", "DEL s", "PEXPIREAT s 1", "SUNIONSTORE s none"] {
+        let mut client = Client::new(None);
+        client.memory.now_ms.store(1_000, Relaxed);
+        client.ask("XGROUP CREATE s g $ MKSTREAM").await;
+        let read = call(context(&client), "XREADGROUP GROUP g c BLOCK 10 STREAMS s >");
+        let remove = async {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+            call(context(&client), line).await.expect("a write");
+        };
+        let refusal = tokio::join!(read, remove).0.expect_err(line).0;
+        assert!(refusal.starts_with("UNBLOCKED"), "{line}: {refusal}");
     }
 }
 
