@@ -18,7 +18,8 @@ struct Options<'a> {
     limit: Option<(i64, i64)>,
     is_descending: bool,
     is_alphabetic: bool,
-    destination: Option<&'a Bytes>,
+    /// The position of the key that the result is stored under.
+    destination_at: Option<usize>,
 }
 
 fn options(args: &[Bytes]) -> Result<Options<'_>, Failure> {
@@ -30,7 +31,10 @@ fn options(args: &[Bytes]) -> Result<Options<'_>, Failure> {
             () if is(word, "ALPHA") => options.is_alphabetic = true,
             () if is(word, "BY") => options.by = Some(next()?),
             () if is(word, "GET") => options.gets.push(next()?),
-            () if is(word, "STORE") && is(&args[0], "SORT") => options.destination = Some(next()?),
+            () if is(word, "STORE") && is(&args[0], "SORT") => {
+                next()?;
+                options.destination_at = Some(args.len() - words.len() - 1);
+            }
             () if is(word, "LIMIT") => {
                 let (offset, count) = (next()?, next()?);
                 options.limit = Some((integer(offset)?, integer(count)?));
@@ -43,8 +47,7 @@ fn options(args: &[Bytes]) -> Result<Options<'_>, Failure> {
 
 /// Returns the position of the key that the result is stored under, if there is one.
 pub fn destination_at(args: &[Bytes]) -> Option<usize> {
-    let destination = options(args).ok()?.destination?;
-    args.iter().position(|word| std::ptr::eq(word, destination))
+    options(args).ok()?.destination_at
 }
 
 /// SORT key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA] [STORE destination]
@@ -66,7 +69,7 @@ pub async fn sort(cx: Context, args: Vec<Bytes>) -> Outcome {
         [] => elements.into_iter().map(Some).collect(),
         patterns => rows(&cx, &elements, patterns).await?,
     };
-    let Some(destination) = options.destination else {
+    let Some(destination) = options.destination_at.map(|at| &args[at]) else {
         return Ok(Reply::Array(values.into_iter().map(Reply::maybe).collect()));
     };
     let values: Vec<Bytes> = values.into_iter().map(Option::unwrap_or_default).collect();
