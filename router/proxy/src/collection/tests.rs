@@ -1,6 +1,7 @@
 //! Collections over a table in memory: against models, with concurrent clients, and with a crash at every write.
 
 mod commits;
+mod errors;
 mod limits;
 mod races;
 mod sort;

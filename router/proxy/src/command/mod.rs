@@ -31,6 +31,7 @@ mod sets;
 mod sort;
 mod stream;
 mod string;
+mod subcommands;
 mod table;
 mod transaction;
 mod zset;
@@ -42,6 +43,7 @@ pub use key::{persist, pexpire};
 pub use model::{FIRST_TYPED_KIND, is_field, is_text, top, type_name};
 pub use script::Scripts;
 pub use string::get_each;
+pub use subcommands::subcommand;
 pub use table::{Command, Mode, Run, command, commands};
 pub use transaction::{Queued, RunTable, exec, same_slot, watch};
 

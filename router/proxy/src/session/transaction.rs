@@ -2,7 +2,7 @@
 
 use super::{Found, Session, Step};
 use crate::Failure;
-use crate::command::{Command, Queued, Run, exec, watch};
+use crate::command::{Command, Queued, Run, exec, subcommand, watch};
 use crate::multi::Multi;
 use crate::resp::{Args, Reply};
 use crate::staged::Watched;
@@ -21,7 +21,10 @@ impl Session {
         let args: Args = args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
         let queued = match command.run {
             _ if command.is_whole_table() => Err(Reply::Error(Failure::NOT_IN_MULTI.0)),
-            Run::Table(_) => Ok(Queued::Run(command, args)),
+            Run::Table(_) => match subcommand(&args) {
+                Ok(_) => Ok(Queued::Run(command, args)),
+                Err(failure) => Err(Reply::Error(failure.0)),
+            },
             Run::Session if command.name == "unwatch" => Ok(Queued::Answer(Reply::OK)),
             // Libraries repeat SELECT when they are unsure which database is selected.
             Run::Session if command.name == "select" && self.is_selected(&args[1]) => {

@@ -5,7 +5,7 @@ use crate::Failure;
 use crate::collection::{End, Group, Pending, Stream, StreamId};
 use crate::command::args::{integer, is, parse_integer, shown};
 use crate::command::positions::number;
-use crate::command::{Context, Outcome};
+use crate::command::{Context, Outcome, subcommand};
 use crate::resp::Reply;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -21,22 +21,6 @@ pub fn no_group(key: &[u8], group: &[u8]) -> Failure {
 /// The reply to HELP.
 pub fn help(lines: &[&'static str]) -> Reply {
     Reply::Array(lines.iter().map(|line| Reply::Simple(line)).collect())
-}
-
-/// Checks the subcommand and the number of its words, against a list of names with their least and most words.
-pub fn subcommand(args: &[Bytes], known: &[(&'static str, usize, usize)]) -> Result<&'static str, Failure> {
-    let command = shown(&args[0]);
-    match known.iter().find(|(name, ..)| is(&args[1], name)) {
-        Some((name, least, most)) if (*least..=*most).contains(&args.len()) => Ok(name),
-        Some((name, ..)) => Err(Failure::wrong_arity(format!("{command}|{name}").as_bytes())),
-        None => {
-            let name = shown(&args[1][..args[1].len().min(128)]);
-            Err(Failure::new(format!(
-                "ERR unknown subcommand '{name}'. Try {} HELP.",
-                command.to_uppercase()
-            )))
-        }
-    }
 }
 
 /// The error for options that a subcommand does not have.
@@ -63,16 +47,7 @@ async fn open(cx: &Context, args: &[Bytes]) -> Result<(Stream, Group), Failure> 
 
 /// XGROUP CREATE, SETID, DESTROY, CREATECONSUMER and DELCONSUMER key group ...
 pub async fn xgroup(cx: Context, args: Vec<Bytes>) -> Outcome {
-    const ANY: usize = usize::MAX;
-    let known = [
-        ("create", 5, ANY),
-        ("setid", 5, ANY),
-        ("destroy", 4, 4),
-        ("createconsumer", 5, 5),
-        ("delconsumer", 5, 5),
-        ("help", 2, 2),
-    ];
-    let action = subcommand(&args, &known)?;
+    let action = subcommand(&args)?;
     if action == "help" {
         return Ok(help(&[
             "XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD count]",

@@ -1,12 +1,12 @@
 //! XINFO, and the counters from which it derives how far a consumer group is behind.
 
-use super::group::{bad_options, help, no_group, subcommand};
+use super::group::{bad_options, help, no_group};
 use super::{entries_reply, entry_reply, id_reply};
 use crate::Failure;
 use crate::collection::{Group, Pending, Stream, StreamId};
 use crate::command::args::{integer, is};
 use crate::command::positions::number;
-use crate::command::{Context, Outcome};
+use crate::command::{Context, Outcome, subcommand};
 use crate::resp::Reply;
 use bytes::Bytes;
 
@@ -86,10 +86,7 @@ async fn pending(
 
 /// XINFO STREAM key [FULL [COUNT count]], XINFO GROUPS key and XINFO CONSUMERS key group
 pub async fn xinfo(cx: Context, args: Vec<Bytes>) -> Outcome {
-    let action = subcommand(
-        &args,
-        &[("stream", 3, usize::MAX), ("groups", 3, 3), ("consumers", 4, 4), ("help", 2, 2)],
-    )?;
+    let action = subcommand(&args)?;
     if action == "help" {
         return Ok(help(&[
             "XINFO STREAM key [FULL [COUNT count]]",

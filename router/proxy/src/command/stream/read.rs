@@ -38,6 +38,8 @@ struct Request {
     block: Option<Option<Duration>>,
     keys: Vec<Bytes>,
     starts: Mutex<Vec<Start>>,
+    /// The index of the first invalid id, and its error. Redis first reports a wrong type or a missing group up to that key.
+    invalid: Option<(usize, Failure)>,
 }
 
 fn parse(args: &[Bytes]) -> Result<Request, Failure> {
@@ -94,10 +96,10 @@ fn parse(args: &[Bytes]) -> Result<Request, Failure> {
         )),
         _ => id(word).map(Start::After),
     };
-    let starts = Mutex::new(starts.iter().map(start).collect::<Result<_, _>>()?);
     Ok(Request {
         keys: keys.to_vec(),
-        starts,
+        starts: Mutex::new(starts.iter().map_while(|word| start(word).ok()).collect()),
+        invalid: starts.iter().enumerate().find_map(|(index, word)| Some((index, start(word).err()?))),
         count: if request.count == 0 { u64::MAX } else { request.count },
         ..request
     })
@@ -125,12 +127,18 @@ pub async fn xread(cx: Context, args: Vec<Bytes>) -> Outcome {
 }
 
 async fn read(cx: Context, request: Arc<Request>, look: Look) -> Outcome {
+    let keys = request.invalid.as_ref().map_or(&request.keys[..], |(index, _)| &request.keys[..=*index]);
     let wanted: Vec<(usize, &Bytes)> =
-        request.keys.iter().enumerate().filter(|(_, key)| look.keys.contains(key)).collect();
-    if let Some((group, _)) = &request.member {
-        for (_, key) in &wanted {
-            require_group(&cx, key, group, &look).await?;
+        keys.iter().enumerate().filter(|(_, key)| look.keys.contains(key)).collect();
+    for (_, key) in &wanted {
+        match &request.member {
+            Some((group, _)) => require_group(&cx, key, group, &look).await?,
+            None if request.invalid.is_some() => drop(Stream::open(&cx, key).await?),
+            None => {}
         }
+    }
+    if let Some((_, failure)) = &request.invalid {
+        return Err(failure.clone());
     }
     let (mut found, mut bytes) = (Vec::new(), 0);
     for (index, key) in wanted {
