@@ -12,6 +12,9 @@
 //!
 //! Fields of a hash need no lock on their range: one that comes or goes changes the hash's meta record,
 //! which every command on the hash reads.
+//!
+//! A list of the table's keys has no such record, so the commit cannot tell whether a key was created since. A transaction that
+//! lists keys therefore must not create one: two of them could each rely on the absence of the other's key.
 
 mod pages;
 
@@ -103,6 +106,8 @@ struct State {
     /// What was read does not belong to one moment.
     is_torn: bool,
     watch_lost: bool,
+    has_listed_keys: bool,
+    has_created_key: bool,
     /// Of the table. Commands turn it into an answer of their own, but the whole has failed.
     failure: Option<Failure>,
 }
@@ -360,7 +365,8 @@ impl Staged {
         // would be taken for expired, and removed.
         let now_ms = self.now_ms().unwrap_or(self.own_ms);
         let mut state = self.state.lock();
-        let State { records, versions, bytes_written, failure, writes, effects, .. } = &mut *state;
+        let State { records, versions, bytes_written, failure, writes, effects, has_created_key, .. } =
+            &mut *state;
         for (index, (key, mutation)) in ops.iter().enumerate() {
             let current = records.get(key).and_then(Staging::now);
             if !holds(mutation.condition.as_ref(), current) {
@@ -389,6 +395,7 @@ impl Staged {
         for (key, next) in written {
             if let (Some(staging), Some(next)) = (records.get_mut(&key), next) {
                 *writes += 1;
+                *has_created_key |= key.sort.is_empty() && staging.found.is_none() && next.record.is_some();
                 if key.sort.is_empty() && next.record.is_none() && staging.now().is_some() {
                     effects.deleted.insert(key.hash.clone());
                 }
@@ -420,6 +427,11 @@ impl Staged {
             }
             if state.is_torn {
                 return Ok(Committed::Again);
+            }
+            if state.has_listed_keys && state.has_created_key {
+                return Err(Failure::new(
+                    "ERR a script or transaction that calls KEYS or SCAN cannot create a key; list the keys in a separate command",
+                ));
             }
             let is_read_only = state.records.values().all(|staging| staging.written.is_none());
             if is_read_only && self.watched.is_empty() && (state.records.len() <= 1 || state.moments <= 1) {
@@ -604,8 +616,10 @@ impl Keyspace for Staged {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    fn walk(&self, _walk: Walk, _limit: usize) -> Answer<'_, Walked> {
-        Box::pin(std::future::ready(Err(Failure::NOT_IN_MULTI)))
+    /// Returns the table's records without the transaction's own writes. The caller must read those that it uses.
+    fn walk(&self, walk: Walk, limit: usize) -> Answer<'_, Walked> {
+        self.state.lock().has_listed_keys = true;
+        Box::pin(async move { self.noted(self.table.walk(walk, limit).await) })
     }
 
     fn clear(&self) -> Answer<'_, ()> {

@@ -428,7 +428,7 @@ async fn a_refused_transaction_runs_nothing() {
             ("DISCARD", "+OK"),
             ("GET n", "$2 10"),
             ("MULTI", "+OK"),
-            ("KEYS *", "-ERR this command affects the whole table and is not possible inside MULTI"),
+            ("DBSIZE", "-ERR this command affects the whole table and is not possible inside MULTI"),
             ("EXEC", "-EXECABORT Transaction discarded because of previous errors."),
         ])
         .await;

@@ -223,7 +223,7 @@ impl Generator {
         for _ in 0..self.rng.random_range(1..8) {
             commands.push(self.command());
         }
-        // These commands read the whole table, which a transaction cannot do.
+        // A transaction that lists keys cannot create one.
         commands.retain(|command| command[0] != b"KEYS");
         commands.push(self.expand("EXEC|EXEC|EXEC|EXEC|EXEC|EXEC|EXEC|DISCARD"));
         commands

@@ -2,7 +2,7 @@
 
 use super::args::{integer, is, parse_integer};
 use super::glob::Glob;
-use super::model::{Item, KIND_HASH, field_name, field_part, top, type_name};
+use super::model::{Item, KEYS_MAX, KIND_HASH, field_name, field_part, top, type_name};
 use super::{ANSWER_BYTES_MAX, Context, Outcome};
 use crate::Failure;
 use crate::collection::{KIND_LIST, KIND_SET, KIND_SORTED_SET, estimate_bytes, is_collection};
@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures::future::OptionFuture;
 use rand::seq::IndexedRandom;
 use std::sync::Arc;
+use undb_types::LARGE_BATCH_LEN_MAX;
 
 const SCAN_COUNT: usize = 10;
 const SCAN_COUNT_MAX: usize = 10_000;
@@ -104,6 +105,25 @@ fn keys(page: Vec<Found>) -> impl Iterator<Item = Found> {
     page.into_iter().filter(|found| found.key.sort.is_empty())
 }
 
+/// Returns the names of the keys that match. A transaction reads each of them, so that it sees its own deletions and runs again if
+/// another client changes one.
+async fn names(cx: &Context, pattern: Option<&Arc<Glob>>, page: Vec<Found>) -> Result<Vec<Bytes>, Failure> {
+    let kept = fitting(pattern, page, |found| &found.key.hash).await?;
+    let names: Vec<Bytes> = kept.into_iter().map(|found| found.key.hash).collect();
+    let Some(staged) = &cx.staged else { return Ok(names) };
+    if staged.record_count() + names.len() > LARGE_BATCH_LEN_MAX {
+        return Err(staged.fail(Failure::new(format!(
+            "ERR a script or transaction lists at most {LARGE_BATCH_LEN_MAX} keys; call SCAN from the client"
+        ))));
+    }
+    let mut present = Vec::with_capacity(names.len());
+    for part in names.chunks(KEYS_MAX) {
+        let heads = cx.heads(part).await?;
+        present.extend(part.iter().zip(heads).filter_map(|(name, head)| head.map(|_| name.clone())));
+    }
+    Ok(present)
+}
+
 /// SCAN cursor [MATCH pattern] [COUNT n] [TYPE name]
 pub async fn scan(cx: Context, args: Vec<Bytes>) -> Outcome {
     let cursor = cursor(&args[1])?;
@@ -122,8 +142,8 @@ pub async fn scan(cx: Context, args: Vec<Bytes>) -> Outcome {
     let of_type =
         |found: &Found| words.type_name.as_ref().is_none_or(|name| is(name, type_name(&found.record)));
     let page = keys(page).filter(of_type).collect();
-    let kept = fitting(words.pattern.as_ref(), page, |found| &found.key.hash).await?;
-    Ok(page_reply(next, kept.into_iter().map(|found| Reply::Bulk(found.key.hash)).collect()))
+    let kept = names(&cx, words.pattern.as_ref(), page).await?;
+    Ok(page_reply(next, kept.into_iter().map(Reply::Bulk).collect()))
 }
 
 /// Returns the reply of a scan.
@@ -153,9 +173,9 @@ pub async fn keys_like(cx: Context, args: Vec<Bytes>) -> Outcome {
     loop {
         let (page, next) = cx.keys.walk(Walk::tops(from), SCAN_COUNT_MAX).await?;
         let page = keys(page).collect();
-        for Found { key, .. } in fitting(Some(&pattern), page, |found| &found.key.hash).await? {
-            bytes += key.hash.len() + size_of::<Reply>();
-            found.push(Reply::Bulk(key.hash));
+        for name in names(&cx, Some(&pattern), page).await? {
+            bytes += name.len() + size_of::<Reply>();
+            found.push(Reply::Bulk(name));
         }
         if bytes > ANSWER_BYTES_MAX {
             return Err(Failure::too_much("KEYS"));

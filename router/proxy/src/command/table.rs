@@ -71,6 +71,11 @@ impl Command {
         self.keys.0 == 0 && matches!(self.name, "scan" | "dbsize" | "keys" | "randomkey" | "flushdb")
     }
 
+    /// Returns true if a script or transaction cannot call it, because a commit cannot cover a whole table.
+    pub fn is_refused_in_transactions(&self) -> bool {
+        self.is_whole_table() && !matches!(self.name, "scan" | "keys")
+    }
+
     /// True when it changes something.
     pub fn writes(&self) -> bool {
         !matches!(self.mode, Mode::Reads | Mode::Snapshot) && self.name != "xread"

@@ -20,7 +20,7 @@ impl Session {
         // They wait for EXEC, and slices would keep all that came in with them.
         let args: Args = args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
         let queued = match command.run {
-            _ if command.is_whole_table() => Err(Reply::Error(Failure::NOT_IN_MULTI.0)),
+            _ if command.is_refused_in_transactions() => Err(Reply::Error(Failure::NOT_IN_MULTI.0)),
             Run::Table(_) => match subcommand(&args) {
                 Ok(_) => Ok(Queued::Run(command, args)),
                 Err(failure) => Err(Reply::Error(failure.0)),

@@ -56,8 +56,8 @@ fn allowed(args: &[Bytes], access: Access) -> Result<&'static Command, Failure> 
         "xread" | "xreadgroup" if has_block_option(args) => {
             Err(Failure::new(format!("ERR {name} command is not allowed with BLOCK option from scripts")))
         }
-        _ if command.is_whole_table() => Err(Failure::new(format!(
-            "ERR '{name}' affects the whole table and is not allowed from scripts; call it from the client and pass the keys"
+        _ if command.is_refused_in_transactions() => Err(Failure::new(format!(
+            "ERR '{name}' affects the whole table and is not allowed from scripts; call it from the client"
         ))),
         _ if access == Access::ReadOnly && command.writes() => {
             Err(Failure::new("ERR Write commands are not allowed from read-only scripts."))
