@@ -270,6 +270,24 @@ async fn a_refused_commit_leaves_no_index_entries() {
 }
 
 #[tokio::test]
+async fn a_merge_is_never_a_violation_while_others_merge_and_delete_its_node() {
+    const MERGE: &str = "MERGE (:N {id: 1})";
+    let graph = world::graph("isolation-merge", PATIENT).await;
+    add_constraint(graph.clone()).await.expect("created");
+    let client = async |text: &str| {
+        for _ in 0..world::size(30, 300) {
+            let (changes, reads, _) = run(&graph, text).await;
+            let outcome = graph.commit_if_unchanged(&changes, &reads).await;
+            assert!(
+                matches!(outcome, Ok(()) | Err(Error::Conflict(_) | Error::Busy(_))),
+                "{text}: {outcome:?}"
+            );
+        }
+    };
+    join_all([MERGE, MERGE, MERGE, CLEAR].map(client)).await;
+}
+
+#[tokio::test]
 async fn a_constraint_and_a_concurrent_duplicate_never_both_succeed() {
     const DUPLICATE: &str = "CREATE (:N {id: 2})";
     let graph = GraphTable::open(world::table("isolation-create", 2).await, PATIENT).await.expect("empty");

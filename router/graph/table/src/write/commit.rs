@@ -246,7 +246,7 @@ impl GraphTable {
         values: &[UniqueValue],
     ) -> Result<()> {
         let validator = Validator::new(self, &view.catalog.indexes, attempt.id, attempt.first);
-        let violation = validator.find_violation(attempt.changes, values).await?;
+        let violation = validator.find_violation(attempt.changes, attempt.reads, values).await?;
         validator.check(attempt.reads).await?;
         violation.map_or(Ok(()), Err)
     }

@@ -9,12 +9,13 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use undb_graph_model::{
-    Changes, Compare, Error, Fields, Filter, Lookup, Name, Properties, Result, SchemaFault, Value, VertexId,
+    Changes, Compare, Error, Fields, Filter, Lookup, Name, Properties, ReadSet, Result, SchemaFault, Value,
+    VertexId,
 };
 use undb_sdk::Span;
 
 use super::requests::KeyPages;
-use super::validate::{VERTICES_AT_ONCE, Validator};
+use super::validate::{VERTICES_AT_ONCE, Validator, check_reads_against};
 use crate::GraphTable;
 use crate::layout::{self, Index};
 
@@ -43,7 +44,12 @@ impl UniqueValue {
 
 impl Validator<'_> {
     /// The violation that the commit would cause, if there is one. The commit has written its entries.
-    pub async fn find_violation(&self, changes: &Changes, values: &[UniqueValue]) -> Result<Option<Error>> {
+    pub async fn find_violation(
+        &self,
+        changes: &Changes,
+        reads: &ReadSet,
+        values: &[UniqueValue],
+    ) -> Result<Option<Error>> {
         let (mut spans, mut asked) = (Vec::new(), BTreeSet::new());
         for new in values {
             if new.is_new && asked.insert(new.group()) {
@@ -68,10 +74,18 @@ impl Validator<'_> {
                 }
             }
             let equal = vec![(index.property.clone(), value.clone())];
-            let lookup = Lookup { labels: vec![index.label.clone()], equal, ..Lookup::default() };
+            let lookup = Lookup {
+                labels: vec![index.label.clone()],
+                equal,
+                filter: None,
+                properties: Properties::All,
+            };
             for ids in others.chunks(VERTICES_AT_ONCE) {
-                let found = self.settled_matches(&lookup, ids).await?;
-                duplicate = duplicate.or(found.into_iter().flatten().next().map(|vertex| vertex.id));
+                for other in self.settled_matches(&lookup, ids).await?.into_iter().flatten() {
+                    // The vertex may be deleted again before the reads are validated, which would then miss the conflict.
+                    check_reads_against(reads, &other)?;
+                    duplicate.get_or_insert(other.id);
+                }
             }
             if let Some(id) = duplicate {
                 // Libraries such as neomodel recognise a violation by the wording of Neo4j.

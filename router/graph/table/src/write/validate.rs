@@ -280,6 +280,17 @@ impl<'a> Validator<'a> {
     }
 }
 
+/// Fails with [`Error::Conflict`] if a lookup would have had another answer with this vertex, which has all its properties.
+pub(super) fn check_reads_against(reads: &ReadSet, vertex: &Vertex) -> Result<()> {
+    for read in reads.vertices.values() {
+        let before = read.digests.get(&vertex.id).copied().or(read.is_complete.then_some(Digest::ABSENT));
+        if before.is_some_and(|before| before != Digest::of_match(&read.lookup, Some(vertex.clone()))) {
+            return Err(conflict(&format!("node {}", vertex.id)));
+        }
+    }
+    Ok(())
+}
+
 fn conflict(what: &str) -> Error {
     Error::Conflict(format!(
         "a concurrent transaction changed {what}; nothing was written: run the transaction again"
