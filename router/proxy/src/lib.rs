@@ -62,7 +62,7 @@ use cursors::Cursors;
 use error::Failure;
 use futures::future::BoxFuture;
 pub use import::{ImportError, ImportedKey, Importer};
-pub use layout::placed as stored_key;
+pub use layout::{named as client_key, placed as stored_key};
 pub use tables::ALL as ALL_TABLES;
 pub use undb_front::{OtherSite, StartError};
 

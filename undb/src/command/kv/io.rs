@@ -2,6 +2,7 @@
 
 use crate::bytes_text;
 use crate::exit::{Exit, Failure, Outcome};
+use crate::output;
 use bytes::Bytes;
 use serde_json::{Map, Value};
 use std::borrow::Cow;
@@ -10,7 +11,7 @@ use std::io::{IsTerminal, Read};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use undb_sdk::{ErrorCode, Key, Record, Table, WriteOutcome};
+use undb_sdk::{ErrorCode, Key, Record, Span, Table, WriteOutcome};
 use undb_types::{VALUE_BYTES_MAX, redis_kind};
 
 /// Which record, beside the KEY argument.
@@ -100,6 +101,19 @@ pub async fn stored(table: &Table, key: &Key) -> Outcome<Key> {
         found => found.map(|record| record.is_some()),
     };
     Ok(if !exists(key).await? && exists(&tagged).await? { tagged } else { key.clone() })
+}
+
+/// Warns if a filter names a key with a Redis hash tag, because it selects only the records that are stored literally.
+pub fn warn_about_hash_tag(table: &Table, span: &Span) {
+    let (Span::Within(key, _) | Span::SortBetween(key, ..) | Span::Prefix(key)) = span else { return };
+    let tag = undb_proxy::stored_key(Key::new(key.clone(), "")).hash;
+    if table.hash_tags() && tag != *key {
+        output::note(format!(
+            "undb: Redis and HTTP clients store a key with a hash tag under that tag, so this filter leaves their keys out; \
+             use --key '{}' to select them",
+            bytes_text::escaped(&tag)
+        ));
+    }
 }
 
 /// A whole file, or stdin. Input that is too large for any key or value, even in base64, is refused without reading it all.

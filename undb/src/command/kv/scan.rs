@@ -72,7 +72,7 @@ pub struct Args {
 pub async fn run(args: Args) -> Outcome {
     let span = span(&args)?;
     let keys_only = args.keys_only || args.count;
-    let mut options = ScanOptions::over(span);
+    let mut options = ScanOptions::over(span.clone());
     if args.reverse {
         options = options.reverse();
     }
@@ -82,6 +82,7 @@ pub async fn run(args: Args) -> Outcome {
     let limit = args.limit.unwrap_or(u64::MAX);
     options = options.page_len(u32::try_from(limit.clamp(1, 1000)).unwrap_or(1000));
     let table = args.on.open().await?.reading(args.stale_ms.unwrap_or_default());
+    io::warn_about_hash_tag(&table, &span);
     let mut scan = table.scan(options)?;
     let mut left = limit;
     let mut count: u64 = 0;

@@ -30,7 +30,8 @@ Examples:
 The table needs `spec.changes`. TYPE is put, delete, expire or set_expiry.
 A reader that is behind gets only the latest state of each key. It is told so on stderr, and JSON
 marks these changes as \"coalesced\".
-A Redis collection is shown by its type. --base64 and --json print its records as they are stored.";
+A Redis collection is shown by its type. --base64 and --json print its records as they are stored.
+To select the Redis keys with a hash tag, such as {user:1}:cart, pass the tag: --key user:1.";
 
 /// Print the changes of a table as they happen
 #[derive(Debug, clap::Args)]
@@ -66,7 +67,9 @@ pub async fn run(args: Args) -> Outcome {
     let span = span(&args)?;
     let saved = args.cursor.as_deref().map(read_cursor).transpose()?.flatten();
     let from = saved.unwrap_or(args.from.clone());
-    let mut stream = args.on.open().await?.changes(span, from).await.map_err(|error| args.failure(error))?;
+    let table = args.on.open().await?;
+    io::warn_about_hash_tag(&table, &span);
+    let mut stream = table.changes(span, from).await.map_err(|error| args.failure(error))?;
     let mut printer =
         Printer { args: &args, saved: String::new(), has_warned: false, progress: (None, Instant::now()) };
     let signal = Shutdown::on_signals(Duration::ZERO);
@@ -184,6 +187,7 @@ impl Printer<'_> {
             return object.to_string();
         }
         let text = |bytes: &[u8]| if self.args.base64 { to_base64(bytes) } else { escaped(bytes) };
+        let key = &if self.args.base64 { key.clone() } else { undb_proxy::client_key(key.clone()) };
         let mut columns = vec![event.kind.name().to_owned(), text(&key.hash)];
         let (sort, value) = match self.args.base64 {
             true => (&key.sort[..], record.value[..].into()),
