@@ -15,6 +15,8 @@
 //!
 //! A list of the table's keys has no such record, so the commit cannot tell whether a key was created since. A transaction that
 //! lists keys therefore must not create one: two of them could each rely on the absence of the other's key.
+//!
+//! There is one exception to the invariant: see `Staged::stop_checking_probed_keys`.
 
 mod pages;
 
@@ -25,7 +27,7 @@ pub use pages::{PageSource, is_refusal};
 use crate::Failure;
 use crate::bus::Topic;
 use crate::collection::len_of;
-use crate::command::ANSWER_BYTES_MAX;
+use crate::command::{ANSWER_BYTES_MAX, top};
 use crate::keyspace::{Answer, Fields, Found, Keyspace, Scope, Walk, Walked};
 use crate::semantics::{changed, holds};
 use bytes::Bytes;
@@ -39,13 +41,15 @@ use undb_sdk::{
     Batch, Change, ErrorCode, Expect, Expiry, Key, Mutation, Partitioning, PutOptions, Record, VIEW_KEYS_MAX,
     WriteOutcome,
 };
-use undb_types::{VALUE_BYTES_MAX, prefix_end};
+use undb_types::{LARGE_BATCH_LEN_MAX, VALUE_BYTES_MAX, prefix_end};
 
 /// What must not have changed, by the versions of its records; 0: there was none.
 pub type Watched = BTreeMap<Key, u64>;
 
 /// Versions of records that exist only here; stores count from below.
 const OWN_VERSIONS: u64 = 1 << 63;
+/// A transaction that has probed at most this many keys always checks them, because a reply of DEL can decide who owns a key.
+const CHECKED_PROBES_MAX: usize = 100;
 /// How many deleted hashes have their fields removed concurrently after a commit.
 const DROPS_AT_ONCE: usize = 32;
 
@@ -90,6 +94,8 @@ struct State {
     prefetched: BTreeMap<Key, (Option<Record>, bool)>,
     /// Prefixes of sort keys under which the table is known to have nothing.
     empty: BTreeSet<(Bytes, Bytes)>,
+    /// Keys that DEL, KEYS or SCAN have looked at, and that no other command has used.
+    probed: BTreeSet<Key>,
     /// At how many different moments the table may have been read.
     moments: usize,
     /// Counts the changes that were staged.
@@ -106,6 +112,7 @@ struct State {
     /// What was read does not belong to one moment.
     is_torn: bool,
     watch_lost: bool,
+    are_probes_unchecked: bool,
     has_listed_keys: bool,
     has_created_key: bool,
     /// Of the table. Commands turn it into an answer of their own, but the whole has failed.
@@ -218,6 +225,25 @@ impl Staged {
         self.state.lock().empty.insert((key.clone(), prefix));
     }
 
+    /// Runs work whose result depends only on whether these keys exist.
+    pub async fn probe<T>(&self, keys: &[Bytes], work: impl Future<Output = T>) -> T {
+        let unused: Vec<Key> = {
+            let state = self.state.lock();
+            let is_unused = |key: &Key| !state.records.contains_key(key) || state.probed.contains(key);
+            keys.iter().map(top).filter(is_unused).collect()
+        };
+        let result = work.await;
+        self.state.lock().probed.extend(unused);
+        result
+    }
+
+    /// Lets the commit succeed even if probed keys have changed, provided that there are many. Thousands of keys of a cache are
+    /// never all unchanged for long enough. They are still deleted atomically, but the replies describe an earlier moment.
+    pub fn stop_checking_probed_keys(&self) {
+        let mut state = self.state.lock();
+        state.are_probes_unchecked = state.probed.len() > CHECKED_PROBES_MAX;
+    }
+
     /// Adds a key to the effects.
     pub fn wake_later(&self, key: &Bytes) {
         self.state.lock().effects.woken.insert(key.clone());
@@ -252,7 +278,8 @@ impl Staged {
             return;
         }
         let mut bytes = 0;
-        for part in keys.chunks(VIEW_KEYS_MAX).take(8) {
+        let parts_max = if values { 8 } else { LARGE_BATCH_LEN_MAX.div_ceil(VIEW_KEYS_MAX) };
+        for part in keys.chunks(VIEW_KEYS_MAX).take(parts_max) {
             let found = match values {
                 true => self.table.view(part.to_vec()).await,
                 false => self.table.get(part.to_vec(), false).await.map(|records| (records, false)),
@@ -290,6 +317,7 @@ impl Staged {
             let lacks_value =
                 |s: &Staging| values && !s.has_value && s.written.is_none() && s.found.is_some();
             for key in keys {
+                state.probed.remove(&key);
                 if !state.records.get(&key).is_none_or(lacks_value) {
                     continue;
                 }
@@ -439,8 +467,17 @@ impl Staged {
             }
             let unread = self.watched.iter().filter(|(key, _)| !state.records.contains_key(key));
             let unread = unread.map(|(key, version)| Mutation::check(key, expect(*version)));
-            let batch: Vec<Mutation> =
-                state.records.iter().map(|(key, staging)| staging.mutation(key)).chain(unread).collect();
+            let mutation = |(key, staging): (&Key, &Staging)| {
+                if state.are_probes_unchecked && state.probed.contains(key) && !self.watched.contains_key(key)
+                {
+                    return staging.written.as_ref().map(|_| Mutation::delete(key));
+                }
+                Some(staging.mutation(key))
+            };
+            let batch: Vec<Mutation> = state.records.iter().filter_map(mutation).chain(unread).collect();
+            if batch.is_empty() {
+                return Ok(Committed::Done);
+            }
             let key_bytes: usize =
                 batch.iter().map(|mutation| mutation.key().hash.len() + mutation.key().sort.len()).sum();
             (batch, state.dropped.clone(), state.bytes_written + key_bytes, state.is_shrinking())

@@ -25,6 +25,10 @@ use tokio::time::Instant;
 const GROUP_LEN_MAX: usize = 128;
 /// A job that keeps losing conflicts, or has waited in its lane for this long, fails without effect.
 const PATIENCE: Duration = Duration::from_secs(15);
+/// A job that runs by itself may lose this many conflicts however long its attempts take.
+const CONFLICTS_MIN: u32 = 8;
+/// After this many conflicts, a job that deletes or lists many keys no longer requires them to be unchanged.
+const CONFLICTS_BEFORE_UNCHECKED: u32 = 2;
 
 /// Does the work of a job inside a transaction. It may be called again, so it must have no other effect.
 pub type Work = Box<dyn Fn(Context) -> BoxFuture<'static, Outcome> + Send + Sync>;
@@ -146,14 +150,16 @@ async fn run_all(jobs: &[Job], watched: &Arc<Watched>, takes_turns: bool) -> Vec
     contended.truncate(1);
     while let Some(next) = jobs.get(outcomes.len()) {
         let is_late = next.created.elapsed() > PATIENCE;
-        let attempt =
-            if (is_late && jobs.len() > 1) || (conflicts >= ATTEMPTS_MAX && (is_late || !takes_turns)) {
-                Attempt::Answered(vec![Err(Failure::CONTENDED)])
-            } else {
-                let group = &jobs[outcomes.len()..jobs.len().min(outcomes.len() + at_once)];
-                let _turns = first.cx.turns.take_all(if takes_turns { &contended } else { &[] }).await;
-                attempt(group, watched, &source).await
-            };
+        let has_lost_often = conflicts >= CONFLICTS_MIN;
+        let attempt = if (is_late && (jobs.len() > 1 || has_lost_often))
+            || (conflicts >= ATTEMPTS_MAX && !takes_turns)
+        {
+            Attempt::Answered(vec![Err(Failure::CONTENDED)])
+        } else {
+            let group = &jobs[outcomes.len()..jobs.len().min(outcomes.len() + at_once)];
+            let _turns = first.cx.turns.take_all(if takes_turns { &contended } else { &[] }).await;
+            attempt(group, watched, &source, conflicts).await
+        };
         match attempt {
             Attempt::Answered(answered) => {
                 (at_once, conflicts) = (2 * at_once.max(answered.len()).min(GROUP_LEN_MAX), 0);
@@ -176,7 +182,7 @@ async fn run_all(jobs: &[Job], watched: &Arc<Watched>, takes_turns: bool) -> Vec
     outcomes
 }
 
-async fn attempt(jobs: &[Job], watched: &Arc<Watched>, source: &Arc<PageSource>) -> Attempt {
+async fn attempt(jobs: &[Job], watched: &Arc<Watched>, source: &Arc<PageSource>, conflicts: u32) -> Attempt {
     let cx = &jobs[0].cx;
     let staged = cx.begin(watched.clone(), source.clone());
     for values in [true, false] {
@@ -201,6 +207,9 @@ async fn attempt(jobs: &[Job], watched: &Arc<Watched>, source: &Arc<PageSource>)
             Some(failure) => return Attempt::Answered(vec![Err(failure)]),
             None => {}
         }
+    }
+    if jobs.len() == 1 && conflicts >= CONFLICTS_BEFORE_UNCHECKED {
+        staged.stop_checking_probed_keys();
     }
     let used = staged.hash_keys();
     let committed = async {

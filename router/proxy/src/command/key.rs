@@ -13,8 +13,15 @@ use undb_sdk::{Batch, Expect, Expiry, Mutation, Record};
 
 /// DEL key [key ...], UNLINK the same
 pub async fn del(cx: Context, args: Vec<Bytes>) -> Outcome {
+    match &cx.staged {
+        Some(staged) => staged.probe(&args[1..], delete(&cx, &args[1..])).await,
+        None => delete(&cx, &args[1..]).await,
+    }
+}
+
+async fn delete(cx: &Context, keys: &[Bytes]) -> Outcome {
     let mut removed = 0;
-    for keys in args[1..].chunks(KEYS_MAX) {
+    for keys in keys.chunks(KEYS_MAX) {
         let hashes = cx.hashes_at(keys).await?;
         // A key that is named twice counts once: the second delete finds nothing.
         let deletes = keys.iter().map(|key| Mutation::delete(top(key))).collect();

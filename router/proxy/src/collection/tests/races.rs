@@ -1,13 +1,14 @@
 //! What other clients and the collector can do in the middle of an operation.
 
 use super::{KEY, call, collect_everything, context, push};
+use crate::Failure;
 use crate::command::Context;
 use crate::keyspace::{Keyspace, Walk};
 use crate::resp::Reply;
 use crate::tests::Client;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use undb_sdk::{Batch, Mutation, PutOptions};
+use undb_sdk::{Batch, Key, Mutation, PutOptions};
 
 #[tokio::test]
 async fn the_collector_spares_a_collection_that_a_restore_loads_after_its_registry_entry() {
@@ -62,4 +63,28 @@ async fn a_blocked_client_that_leaves_while_its_job_waits_takes_nothing() {
     };
     assert_eq!(tokio::join!(call(blocked, "BLPOP q 0"), leave).0, Ok(Reply::NullArray));
     assert_eq!(client.ask("LLEN q").await, ":1");
+}
+
+/// Runs a script while another client overwrites `c:0` after every read.
+async fn run_beside_a_writer(key_count: usize, script: &str) -> (Result<Reply, Failure>, usize) {
+    let client = Client::new(None);
+    let pairs: String = (0..key_count).map(|n| format!(" c:{n} v")).collect();
+    call(context(&client), &format!("MSET{pairs}")).await.expect("a write");
+    let overwrite = |_| Batch::new().and(Mutation::put(Key::new("c:0", ""), "new"));
+    *client.memory.others.lock() = (0..24).map(overwrite).collect();
+    let outcome = call(context(&client), &format!("EVAL {} 0", script.replace(' ', "\t"))).await;
+    (outcome, client.memory.others.lock().len())
+}
+
+#[tokio::test]
+async fn only_a_script_that_deletes_many_unread_keys_commits_while_they_keep_changing() {
+    let delete = "return redis.call('del', unpack(redis.call('keys', 'c:*')))";
+    let read_and_delete = format!("redis.call('get', 'c:0') {delete}");
+    for (key_count, script, must_wait) in
+        [(101, delete, false), (100, delete, true), (102, &read_and_delete, true)]
+    {
+        let (outcome, writes_left) = run_beside_a_writer(key_count, script).await;
+        assert_eq!(outcome, Ok(Reply::Int(key_count as i64)), "{key_count} keys");
+        assert_eq!(writes_left == 0, must_wait, "{key_count} keys");
+    }
 }
