@@ -42,7 +42,9 @@ const LISTS: &[&str] = &[
     "LPOP|RPOP $list $count|",
     "LLEN $list",
     "LINDEX $list $index",
-    "SORT $list ALPHA|ALPHA|BY,nosort| DESC|ASC| LIMIT,$count,$count",
+    "SORT $list ALPHA|ALPHA| DESC|ASC| LIMIT,$count,$count",
+    // The key may hold a set, which Redis returns in no defined order unless the result is stored.
+    "SORT $list BY nosort DESC|ASC| LIMIT,$count,$count| STORE $list",
     "LRANGE $list $index $index",
     "LSET $list $index $member",
     "LINSERT $list BEFORE|AFTER $member $member",
