@@ -83,7 +83,7 @@ proc ::redis::redis_read_reply {id fd} {
 rename ::redis::__dispatch__ ::redis::dispatch_at_once
 proc ::redis::__dispatch__ {id method args} {
     if {$undb::unanswered ni [list {} $id]} { after 200 }
-    set undb::unanswered [expr {$::redis::deferred($id) && [regexp -nocase {^(xreadgroup|p?unsubscribe)$} $method] ? $id : {}}]
+    set undb::unanswered [expr {$::redis::deferred($id) && [regexp -nocase {^(brpoplpush|xreadgroup|p?unsubscribe)$} $method] ? $id : {}}]
     tailcall ::redis::dispatch_at_once $id $method {*}$args
 }
 
