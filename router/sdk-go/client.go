@@ -15,6 +15,9 @@ import (
 // Client is a connection to a cluster. It is safe for concurrent use.
 type Client struct {
 	config Config
+	// isOtherSite is set in the client for an entry of Config.Sites. Such a client does not wait for a cluster that refuses
+	// connections, because calls may be waiting for the outcome. Its owner tries again later.
+	isOtherSite bool
 	// ctx ends when the client is closed, and stops all of its goroutines.
 	ctx   context.Context
 	close context.CancelFunc
@@ -37,6 +40,10 @@ type Client struct {
 
 // Connect finds the cluster. The context bounds only this call, not the life of the client.
 func Connect(ctx context.Context, config Config) (*Client, error) {
+	return connect(ctx, config, false)
+}
+
+func connect(ctx context.Context, config Config, isOtherSite bool) (*Client, error) {
 	if err := config.check(); err != nil {
 		return nil, err
 	}
@@ -46,6 +53,7 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 	config.Endpoints = slices.Clone(config.Endpoints)
 	c := &Client{
 		config:        config,
+		isOtherSite:   isOtherSite,
 		tablesChanged: make(chan struct{}, 1),
 		tables:        map[string]*liveRoute{},
 		sessions:      map[uint64]*session{},
@@ -146,6 +154,9 @@ func (c *Client) untilAvailable(ctx context.Context, attempt func(context.Contex
 		if !isRetryable(err) {
 			return err
 		}
+		if c.isOtherSite && c.refusesConnections(ctx, err) {
+			return err
+		}
 		if last == nil || ctx.Err() == nil {
 			last = err
 		}
@@ -153,6 +164,15 @@ func (c *Client) untilAvailable(ctx context.Context, attempt func(context.Contex
 			return expired(ctx.Err(), last.Error())
 		}
 	}
+}
+
+// refusesConnections reports whether a call to the control plane has failed because no endpoint accepts connections.
+func (c *Client) refusesConnections(ctx context.Context, err error) bool {
+	if c.discovery.Load() != nil {
+		// The error is from a router, which may only have moved.
+		err = c.rediscover().wait(ctx, c.deadline(ctx, time.Now()), "the access service")
+	}
+	return isUnreachable(err)
 }
 
 // session returns the connections to a store, and replaces them if its address has changed.

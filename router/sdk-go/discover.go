@@ -2,11 +2,14 @@ package undb
 
 import (
 	"context"
+	"errors"
 	"math/rand/v2"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/peer"
 	"google.golang.org/protobuf/proto"
 
 	"undb.io/sdk-go/internal/pb"
@@ -23,12 +26,12 @@ type discovery struct {
 }
 
 // invoke makes a unary call to an access server or router.
-func (c *Client) invoke(ctx context.Context, address, method, token string, request, response proto.Message) error {
+func (c *Client) invoke(ctx context.Context, address, method, token string, request, response proto.Message, options ...grpc.CallOption) error {
 	conn, err := c.controlConn(address)
 	if err != nil {
 		return err
 	}
-	if err := conn.Invoke(withBearer(ctx, token), method, request, response); err != nil {
+	if err := conn.Invoke(withBearer(ctx, token), method, request, response, options...); err != nil {
 		return fromStatus(address, err)
 	}
 	return nil
@@ -74,10 +77,14 @@ func (c *Client) discover(ctx context.Context) (*pb.DiscoverResponse, error) {
 		err   error
 	}
 	answers := make(chan answer, len(c.config.Endpoints))
+	var hasConnected atomic.Bool
 	for _, endpoint := range c.config.Endpoints {
 		go func() {
-			found := &pb.DiscoverResponse{}
-			err := c.invoke(ctx, endpoint, "/undb.v1.Access/Discover", token, &pb.DiscoverRequest{}, found)
+			found, server := &pb.DiscoverResponse{}, &peer.Peer{}
+			err := c.invoke(ctx, endpoint, "/undb.v1.Access/Discover", token, &pb.DiscoverRequest{}, found, grpc.Peer(server))
+			if server.Addr != nil {
+				hasConnected.Store(true)
+			}
 			if err == nil && found.GetError() != nil {
 				err = fromWire(found.GetError())
 			} else if err == nil && len(found.GetRouters()) == 0 {
@@ -91,6 +98,9 @@ func (c *Client) discover(ctx context.Context) (*pb.DiscoverResponse, error) {
 		if last = <-answers; !isRetryable(last.err) {
 			break
 		}
+	}
+	if failed := (*Error)(nil); errors.As(last.err, &failed) {
+		failed.isUnreachable = !hasConnected.Load()
 	}
 	return last.found, last.err
 }

@@ -81,6 +81,8 @@ type Error struct {
 	code      pb.ErrorCode
 	retryable bool
 	cause     error
+	// isUnreachable is set if no endpoint of the cluster has accepted a connection.
+	isUnreachable bool
 }
 
 func (e *Error) Error() string { return "undb: " + e.Code + ": " + e.Message }
@@ -187,6 +189,11 @@ func codeOf(err error) pb.ErrorCode {
 		return known.code
 	}
 	return pb.ErrorCode_ERROR_CODE_UNSPECIFIED
+}
+
+func isUnreachable(err error) bool {
+	var known *Error
+	return errors.As(err, &known) && known.isUnreachable
 }
 
 func isRetryable(err error) bool { return errors.Is(err, ErrUnavailable) }
