@@ -29,7 +29,8 @@ type Config struct {
 	Zone string
 	// Timeout bounds a call, with all its retries, if its context has no deadline. The default is 10 seconds.
 	Timeout time.Duration
-	// Sites are the other sites of linked tables. The client then follows the primary, also through a switchover.
+	// Sites are the other sites of linked tables. The client then follows the primary, also through a switchover. At a
+	// secondary site of an active-active table, its calls see its own earlier writes, whichever site served them.
 	Sites []Config
 }
 

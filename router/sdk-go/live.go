@@ -26,6 +26,7 @@ type liveRoute struct {
 	refreshing singleFlight
 	requestIDs requestIDs
 	elsewhere  elsewhere
+	ownWrites  ownWrites
 }
 
 // update replaces the route, unless next refuses.

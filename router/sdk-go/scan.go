@@ -97,7 +97,7 @@ func (t *Table) scanPage(ctx context.Context, options *ScanOptions, left keys.Ra
 	if options.Reverse {
 		read.key = left.End
 	}
-	result, err := t.repeatable(ctx, read, &scan.Sites)
+	result, err := t.repeatable(ctx, read, &footprint{span: left}, &scan.Sites)
 	if err != nil {
 		return Page{}, err
 	}

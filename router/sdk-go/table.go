@@ -83,7 +83,7 @@ func (t *Table) getEncoded(ctx context.Context, encoded []string, noValue bool) 
 		}
 		return true
 	}
-	result, err := t.repeatable(ctx, read, &get.Sites)
+	result, err := t.repeatable(ctx, read, &footprint{keys: encoded}, &get.Sites)
 	found := result.response.GetGet().GetRecords()
 	if err == nil && len(found) != len(encoded) {
 		return nil, invalidResponse()
@@ -92,20 +92,26 @@ func (t *Table) getEncoded(ctx context.Context, encoded []string, noValue bool) 
 }
 
 // repeatable runs a call that needs no request id, at the site that must serve it. It updates rule if that must be the primary.
-func (t *Table) repeatable(ctx context.Context, template call, rule *pb.SiteRule) (served, error) {
-	template.started, template.isStale = time.Now(), t.consistency != pb.Consistency_LINEARIZABLE
-	template.deadline = t.live.client.deadline(ctx, template.started)
-	for {
+func (t *Table) repeatable(ctx context.Context, template call, f *footprint, rule *pb.SiteRule) (served, error) {
+	template.isStale = t.consistency != pb.Consistency_LINEARIZABLE
+	template.deadline = t.live.client.deadline(ctx, time.Now())
+	for asked := *rule; ; {
 		c := template
-		c.live = t.serving(*rule, t.consistency)
-		result, err := c.run(ctx)
-		if err == nil {
-			return result, nil
+		var result served
+		var err error
+		if c.live, err = t.chooseSite(ctx, f, rule, t.consistency, c.deadline); err == nil {
+			c.started = time.Now()
+			if result, err = c.run(ctx); err == nil {
+				t.rememberWrite(c.live, f, result)
+				return result, nil
+			}
 		}
 		if err := t.awaitPrimary(ctx, err, rule, c.deadline); err != nil {
+			if *rule != asked && f != nil && f.placement == eitherSite {
+				err = explainRedirect(err)
+			}
 			return served{}, err
 		}
-		template.started = time.Now()
 	}
 }
 

@@ -164,7 +164,7 @@ func (t *Table) locateChanges(ctx context.Context, wanted keys.Range, isOpening 
 	var shard *located
 	untracked := 0
 	err := t.live.client.untilAvailable(ctx, func(ctx context.Context) error {
-		result, err := local.repeatable(ctx, call{key: wanted.Start, build: build}, &local.sites)
+		result, err := local.repeatable(ctx, call{key: wanted.Start, build: build}, nil, &local.sites)
 		if err != nil {
 			return err
 		}

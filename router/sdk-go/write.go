@@ -51,17 +51,24 @@ func (t *Table) writeEncoded(ctx context.Context, batch []encodedMutation) ([]Re
 		request.Op = &pb.KvRequest_Write{Write: write}
 		return !slices.ContainsFunc(batch, func(m encodedMutation) bool { return !shard.Range.Contains(m.encoded) })
 	}
-	now := time.Now()
-	deadline, rule := t.live.client.deadline(ctx, now), t.sites
+	deadline, rule := t.live.client.deadline(ctx, time.Now()), t.sites
+	f := t.footprintOf(batch)
 	// Each pass has a new request id. It is repeated only if no attempt with the previous id can have been applied.
-	for ids := 1; ; now = time.Now() {
-		live := t.serving(rule, pb.Consistency_LINEARIZABLE)
+	for ids := 1; ; {
+		live, err := t.chooseSite(ctx, f, &rule, pb.Consistency_LINEARIZABLE, deadline)
+		if err != nil {
+			if err := t.awaitPrimary(ctx, err, &rule, deadline); err != nil {
+				return nil, err
+			}
+			continue
+		}
 		shard := live.route.Load().Locate(batch[0].encoded).ID
 		id, window := live.requestIDs.take(shard, live.client.clock.nowMs())
-		c := call{live: live, started: now, deadline: deadline, key: batch[0].encoded, build: build, bytes: bytes, id: id}
+		c := call{live: live, started: time.Now(), deadline: deadline, key: batch[0].encoded, build: build, bytes: bytes, id: id}
 		result, err := c.run(ctx)
 		live.requestIDs.finish(id, window)
 		if err == nil {
+			t.rememberWrite(live, f, result)
 			return resultsOf(batch, result.response.GetWrite())
 		}
 		if tooOld := (*tooOldError)(nil); errors.As(err, &tooOld) {
@@ -127,5 +134,5 @@ func (t *Table) deleteFirstShard(ctx context.Context, of keys.Range) (served, er
 		return true
 	}
 	linearizable := &Table{live: t.live, sites: t.sites}
-	return linearizable.repeatable(ctx, call{key: of.Start, build: build}, &linearizable.sites)
+	return linearizable.repeatable(ctx, call{key: of.Start, build: build}, &footprint{span: of, placement: onlyPrimary}, &linearizable.sites)
 }

@@ -57,6 +57,9 @@ func WithPrefix(prefix string) Range {
 	return Range{Start: prefix}
 }
 
+// Only returns the range that contains key and nothing else.
+func Only(key string) Range { return Range{key, key + "\x00"} }
+
 // Contains reports whether key is in the range.
 func (r Range) Contains(key string) bool {
 	return key >= r.Start && (r.End == "" || key < r.End)
@@ -65,6 +68,15 @@ func (r Range) Contains(key string) bool {
 // Empty reports whether the range has no keys.
 func (r Range) Empty() bool {
 	return r.End != "" && r.End <= r.Start
+}
+
+// Hull returns the smallest range that contains both ranges.
+func (r Range) Hull(other Range) Range {
+	if r.End != "" && (other.End == "" || other.End > r.End) {
+		r.End = other.End
+	}
+	r.Start = min(r.Start, other.Start)
+	return r
 }
 
 // Intersect returns the keys that are in both ranges.
