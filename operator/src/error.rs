@@ -79,6 +79,14 @@ pub enum Error {
     /// A volume claim will not be bound until an administrator acts.
     #[error("PersistentVolumeClaim {name} {problem}")]
     ClaimUnusable { name: String, problem: String },
+    /// The claim of a metadata member is being deleted, and only the member's Pod keeps its volume.
+    #[error(
+        "PersistentVolumeClaim {name} is being deleted, and its volume is lost as soon as Pod {pod} stops, so \
+         the operator does not restart this member. If the other members are ready, delete the Pod, and the \
+         member rejoins with an empty volume. Otherwise, first set persistentVolumeReclaimPolicy: Retain on \
+         its PersistentVolume"
+    )]
+    ClaimDeleting { name: String, pod: String },
     /// The process itself cannot go on: a port, a file, its environment.
     #[error("{0}")]
     Fatal(String),
@@ -169,6 +177,7 @@ impl Error {
                 true
             }
             Self::CertificateUnusable { .. } | Self::ClaimUnusable { .. } => true,
+            Self::ClaimDeleting { .. } => true,
             Self::Control(error) => matches!(
                 error,
                 SdkError::Rejected { .. } | SdkError::InvalidArgument { .. } | SdkError::TooLarge { .. }
@@ -193,6 +202,7 @@ impl Error {
             Self::Certificate { .. } => "CertificateError",
             Self::CertificateUnusable { .. } => "CertificateUnusable",
             Self::ClaimUnusable { .. } => "ClaimUnusable",
+            Self::ClaimDeleting { .. } => "ClaimDeleting",
             Self::Fatal(_) => "Fatal",
         }
     }

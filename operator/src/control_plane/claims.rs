@@ -113,8 +113,36 @@ pub(super) fn check(parent: &ControlPlane, claims: &[Claim], now_ms: u64) -> Res
     Ok(())
 }
 
+/// Fails if the claim of this member is being deleted.
+fn check_not_deleted(claims: &[Claim], member: &str) -> Result<()> {
+    let name = claim_name(member);
+    match claims.iter().any(|claim| claim.name_any() == name && claim.metadata.deletion_timestamp.is_some()) {
+        true => Err(Error::ClaimDeleting { name, pod: member.into() }),
+        false => Ok(()),
+    }
+}
+
+/// Fails if only a member's Pod keeps the volume of a deleted claim.
+pub(super) fn check_deletions(claims: &[Claim], members: &[Member]) -> Result<()> {
+    let has_pod = |member: &&Member| member.pod.as_ref().is_some_and(|pod| !pod.is_ending);
+    members.iter().filter(has_pod).try_for_each(|member| check_not_deleted(claims, &member.name))
+}
+
+/// Turns a restart into a wait if the member's volume would be deleted with its Pod.
+pub(super) fn unless_deleted(step: Step, claims: &[Claim]) -> Step {
+    let (Step::Evict { name, .. } | Step::Delete { name, .. }) = &step else { return step };
+    match check_not_deleted(claims, name) {
+        Ok(()) => step,
+        Err(error) => Step::Wait { reason: error.reason(), message: error.to_string() },
+    }
+}
+
 /// What a claim is waiting for, if any is.
 pub(super) fn waiting(parent: &ControlPlane, claims: &[Claim]) -> Option<Step> {
+    if let Some(claim) = claims.iter().find(|claim| claim.metadata.deletion_timestamp.is_some()) {
+        let message = format!("PersistentVolumeClaim {} is being deleted", claim.name_any());
+        return Some(Step::Wait { reason: WAITING_FOR_VOLUME, message });
+    }
     if let Some(claim) = claims.iter().find(|claim| is_in_phase(claim, "Pending")) {
         let (name, class) = (claim.name_any(), class(claim).unwrap_or("(none)"));
         let message = format!("PersistentVolumeClaim {name} of the StorageClass {class} is not bound yet");

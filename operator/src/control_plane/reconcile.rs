@@ -225,6 +225,7 @@ impl Reconcile for ControlPlanes {
         Box::pin(observed.cold.keep_copy(ctx, parent, desired)).await?;
         Box::pin(around(ctx, parent, desired)).await?;
         let mut blocked = Blocked::default();
+        blocked.unless(claims::check_deletions(&observed.claims, &observed.members))?;
         let may_roll = Box::pin(apply_parts(ctx, seen, plan, &mut blocked)).await?;
         blocked.unless(claims::check(parent, &observed.claims, seen.now_ms))?;
         blocked.unless(Box::pin(claims::update(ctx, parent, &observed.claims)).await)?;
@@ -355,7 +356,10 @@ fn next(parent: &ControlPlane, desired: &Desired, observed: &Observed, wanted: &
     // Nobody is restarted while a member is being replaced.
     match candidates.is_empty() {
         false => Next::Replace(candidates),
-        true => Next::Roll(roll::next(members, wanted, &observed.asked.answers)),
+        true => {
+            let step = roll::next(members, wanted, &observed.asked.answers);
+            Next::Roll(claims::unless_deleted(step, &observed.claims))
+        }
     }
 }
 

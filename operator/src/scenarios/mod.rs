@@ -3,6 +3,7 @@
 //! failure of other operators: README.md.
 
 mod crash;
+mod deleted_claims;
 mod keys;
 mod newer;
 mod nodes;

@@ -3,7 +3,7 @@
 use super::*;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
-const CLAIMS: &str = "persistentvolumeclaims";
+pub(super) const CLAIMS: &str = "persistentvolumeclaims";
 
 async fn started_with(storage: Value) -> (World, Operator) {
     let mut world = World::new();
@@ -113,7 +113,7 @@ impl World {
         self.provision();
     }
 
-    async fn idle(&mut self) {
+    pub(super) async fn idle(&mut self) {
         for _ in 0..40 {
             self.tick().await;
         }

@@ -111,6 +111,8 @@ pub struct StoreSeen {
     /// Its volume is older than itself: what another store left on it may be all that there is of some data.
     pub is_claim_adopted: bool,
     pub claims: Vec<ClaimSeen>,
+    /// The name of a claim that is being deleted. Kubernetes keeps its volume only for as long as the Pod exists.
+    pub deleted_claim: Option<String>,
     pub fence: Option<Fence>,
     /// Another budget that selects its Pod: while there is one, nobody can evict it.
     pub second_budget: Option<String>,
@@ -313,6 +315,11 @@ impl StoreSeen {
     pub fn not_evictable(&self) -> Option<&str> {
         let is_guarded = self.live_pod().is_some_and(|pod| !pod.is_pending);
         self.second_budget.as_deref().filter(|_| is_guarded)
+    }
+
+    /// Whether its Pod can be evicted without the loss of a volume.
+    pub fn can_restart(&self) -> bool {
+        self.not_evictable().is_none() && self.deleted_claim.is_none()
     }
 
     pub fn is_fence_closed(&self) -> bool {

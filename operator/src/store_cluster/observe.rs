@@ -257,6 +257,7 @@ fn store_seen(
         lacks_claim: wanted.iter().any(|(claim, _)| !children.has_claim(&name, claim)),
         is_claim_adopted: claims.iter().any(|c| c.creation_timestamp() < store.creation_timestamp()),
         claims: claims_seen,
+        deleted_claim: claims.iter().find(|c| c.metadata.deletion_timestamp.is_some()).map(|c| c.name_any()),
         fence: children.fences.get(&name).map(fence::read),
         second_budget: pod.and_then(|pod| fence::second(children.others.iter(), &name, pod.labels())),
         node: NodeSeen { name: node_name, ..NodeSeen::default() },

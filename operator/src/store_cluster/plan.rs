@@ -23,6 +23,8 @@ use super::model::{Lease, Observed, Why};
 
 /// The reason for conditions when a claim cannot be expanded.
 pub const EXPANSION_FAILED: &str = "VolumeExpansionFailed";
+/// The reason for conditions while a claim is being deleted.
+pub const CLAIM_DELETING: &str = "ClaimDeleting";
 
 /// One thing to do. Each is idempotent.
 #[derive(Clone, Debug, PartialEq)]

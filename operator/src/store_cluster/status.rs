@@ -18,7 +18,7 @@ use super::act::{Effect, NO_TARGET};
 use super::desired::Desired;
 use super::model::{ClaimSeen, Observed, Record, State, StoreSeen};
 use super::observe::{Answers, TABLES_MAX};
-use super::plan::{Action, EXPANSION_FAILED, Plan, Wait};
+use super::plan::{Action, CLAIM_DELETING, EXPANSION_FAILED, Plan, Wait};
 use crate::conditions::{self, Condition, Status};
 use crate::fence::{TWO_BUDGETS, two_budgets};
 use crate::gate::Denial;
@@ -39,8 +39,9 @@ const FAILURES: [&str; 5] = ["StoreDown", "StoreSilent", "TooFewVoters", "Single
 const STALLING_ERRORS: [&str; 3] = ["InvalidSpec", "NameInUse", "AdmissionRefused"];
 
 /// Reasons that do not go away by waiting, beside those of the kubelet.
-const STALLING: [&str; 9] = [
+const STALLING: [&str; 10] = [
     TWO_BUDGETS,
+    CLAIM_DELETING,
     EXPANSION_FAILED,
     "ClaimUnusable",
     "RunContainerError",
@@ -410,12 +411,24 @@ fn obstacles<'a>(pass: &'a Pass<'_>) -> impl Iterator<Item = &'a Wait> {
     let mut all: Vec<&Wait> =
         pass.effects.iter().flat_map(|effect| &effect.refusals).chain(planned).collect();
     // An unusable claim explains an unschedulable Pod. A volume that cannot grow is the least urgent.
-    all.sort_by_key(|wait| (wait.why.reason != "ClaimUnusable", wait.why.reason == EXPANSION_FAILED));
+    all.sort_by_key(|wait| {
+        let reason = wait.why.reason.as_str();
+        (reason != CLAIM_DELETING, reason != "ClaimUnusable", reason == EXPANSION_FAILED)
+    });
     all.into_iter()
 }
 
 fn volumes_ready(pass: &Pass<'_>) -> Condition {
     let not_ready = |reason: &str, message: String| Condition::new("VolumesReady", false, reason, message);
+    let stores = pass.observed.stores.iter().filter(|store| !store.is_state(State::Removed));
+    let deleted: Vec<&str> = stores.filter_map(|store| store.deleted_claim.as_deref()).collect();
+    if let Some(claim) = deleted.first() {
+        let others = match deleted.len() - 1 {
+            0 => String::new(),
+            count => format!(", and so are claims of {count} other stores"),
+        };
+        return not_ready(CLAIM_DELETING, format!("claim {claim} is being deleted{others}"));
+    }
     if let Some(wait) = obstacles(pass).find(|wait| wait.why.reason == EXPANSION_FAILED) {
         return not_ready(EXPANSION_FAILED, format!("{}: {}", wait.store, wait.why.message));
     }

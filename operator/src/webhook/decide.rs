@@ -1,7 +1,7 @@
 //! Whether a Pod may be evicted: looked up, asked of the gate, never waited for.
 
-use super::node;
 use super::review::{Denied, Review, cause};
+use super::{claims, node};
 use crate::control::ControlApi;
 use crate::ctx::Ctx;
 use crate::error::{Error, Result};
@@ -9,6 +9,7 @@ use crate::fence::{self, Fence};
 use crate::gate::{self, Answer, Ask, Denial, Holder};
 use crate::permit::{self, FenceApi, Permit};
 use crate::store_cluster::admission;
+use crate::store_cluster::plan::CLAIM_DELETING;
 use crate::telemetry::{Decision, Source, decided};
 use crate::workload::{self, names};
 use async_trait::async_trait;
@@ -75,6 +76,13 @@ pub(super) async fn decide(ctx: &Ctx, request: &Review) -> Verdict {
             Ok(None) => return allow("there is no such Pod"),
             Err(error) => return unknown(&error),
         };
+    if is_ours(&pod) && pod.metadata.deletion_timestamp.is_none() {
+        match within(API_TIMEOUT, "the API server", Box::pin(claims::deleted_claim(ctx, &pod))).await {
+            Ok(None) => {}
+            Ok(Some(claim)) => return deny_for_claim(&claim),
+            Err(error) => return unknown(&error),
+        }
+    }
     let store = match look(&pod, request.uid.as_deref()) {
         Looked::Verdict(verdict) => return verdict,
         Looked::Store(store) => store,
@@ -91,14 +99,25 @@ fn unknown(error: &Error) -> Verdict {
     Verdict::Deny(Denied::because(format!("cannot determine whether the store may stop: {error}")))
 }
 
+fn deny_for_claim(claim: &str) -> Verdict {
+    decided(Source::Eviction, Decision::Denied, CLAIM_DELETING);
+    Verdict::Deny(Denied::because(format!(
+        "PersistentVolumeClaim {claim} is being deleted, so its volume would be lost with the Pod; see the \
+         condition Stalled of the Pod's StoreCluster or ControlPlane"
+    )))
+}
+
+fn is_ours(pod: &Pod) -> bool {
+    let has = |name: &str, value: &str| pod.labels().get(name).is_some_and(|found| found == value);
+    has("app.kubernetes.io/name", "undb") && has(workload::LABEL_MANAGED_BY, workload::FIELD_MANAGER)
+}
+
 /// `meant`: the uid that the eviction names, if any.
 fn look(pod: &Pod, meant: Option<&str>) -> Looked {
     let labels = pod.labels();
     let label = |name: &str| labels.get(name).map(String::as_str).unwrap_or_default();
-    let ours = label("app.kubernetes.io/name") == "undb"
-        && label("app.kubernetes.io/managed-by") == workload::FIELD_MANAGER;
     let verdict = |note: &str| Looked::Verdict(allow(note));
-    if !ours {
+    if !is_ours(pod) {
         return verdict("not a UNDB Pod");
     }
     if label(workload::LABEL_COMPONENT) != names::Role::Store.component() {

@@ -8,6 +8,7 @@
 //!        granted, drains  429 "drain started, N leaders left"    the client comes again
 //!        SAFE_TO_STOP     its PDB is opened; allowed
 //! ```
+//! A store or metadata member whose claim is being deleted is always refused (`claims`).
 //! On a cordoned node the stores of a StoreCluster are asked for together (`node`).
 //! A store under somebody else's lease may go when that lease says SAFE_TO_STOP and the gate says yes again.
 //! An open budget is an answer of the past: when the gate says no by now, it is closed.
@@ -21,6 +22,7 @@
 //! rotates and reloads them -> `identity`; TLS -> `listen`.
 
 pub mod certificate;
+mod claims;
 mod decide;
 mod identity;
 mod listen;

@@ -23,7 +23,9 @@ pub(super) async fn drained_with(ctx: &Ctx, pod: &Pod) -> Result<Vec<Pod>> {
     let cluster = pod.labels().get(LABEL_STORE_CLUSTER).map_or("", String::as_str);
     let there = ListParams::default().labels(&format!("{LABEL_STORE_CLUSTER}={cluster}"));
     let pods = Api::<Pod>::namespaced(ctx.client.clone(), &namespace);
-    Ok(pods.list(&there.fields(&format!("spec.nodeName={name}"))).await?.items)
+    let found = pods.list(&there.fields(&format!("spec.nodeName={name}"))).await?.items;
+    // A store that is never evicted would keep the shared lease from ending.
+    super::claims::evictable(ctx, found).await
 }
 
 fn node_of(pod: &Pod) -> Option<&str> {

@@ -15,6 +15,7 @@ use std::time::Duration;
 use tower::ServiceExt;
 use undb_proto::v1;
 
+mod claims;
 mod node;
 
 const NS: &str = "data";

@@ -50,7 +50,7 @@ impl World {
         bundle(&secret).matches("BEGIN").count()
     }
 
-    fn stalled_message(&self) -> String {
+    pub(super) fn stalled_message(&self) -> String {
         let status = self.parent().status.expect("a status");
         crate::conditions::find(&status.conditions, "Stalled").expect("reported").message.clone()
     }

@@ -140,3 +140,30 @@ async fn a_member_with_its_old_disk_keeps_no_other_from_its_place() {
     let message = &conditions.iter().find(|c| c.type_ == "Reconciling").expect("said").message;
     assert!(message.contains("undb-meta-1") && message.contains("old disk"), "{message}");
 }
+
+#[tokio::test]
+async fn a_member_whose_claim_is_being_deleted_is_named_and_not_restarted() {
+    let world = World::grouped().await;
+    world.server.change("persistentvolumeclaims", NS, "data-undb-meta-1", |claim| {
+        claim["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:01Z");
+    });
+    world.set_image("undb:2");
+    for status in [
+        state(true, &json!({"running": {}})),
+        json!({"containerStatuses": [{
+            "name": "undb", "ready": false, "restartCount": 1, "image": "i", "imageID": "i",
+            "state": {"waiting": {"reason": "ContainerCreating"}},
+        }]}),
+    ] {
+        world.set_pod(1, status);
+        world.pass().await;
+        assert_eq!(world.server.names("pods", NS).len(), 3);
+        assert_eq!(world.condition("Stalled"), ("True".into(), "ClaimDeleting".into()));
+        assert!(world.stalled_message().contains("data-undb-meta-1"));
+    }
+    world.server.change("pods", NS, "undb-meta-1", |pod| {
+        pod["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:02Z");
+    });
+    world.pass().await;
+    assert_eq!(world.condition("Stalled").0, "False", "the administrator has deleted the Pod");
+}

@@ -61,7 +61,7 @@ pub(super) fn standing(observed: &Observed, lease: &Lease, now_ms: u64) -> Stand
         }
         Some(holder @ Holder::Eviction(_)) => {
             let is_meant = |s: &&StoreSeen| s.live_pod().is_some_and(|p| holder.evicts(&p.uid));
-            let can_go = stores.iter().any(|s| is_meant(s) && s.not_evictable().is_none());
+            let can_go = stores.iter().any(|s| is_meant(s) && s.can_restart());
             // In CATCHING_UP its Pod was never stopped: the gate took its yes back, see `gate::may_stop_with`.
             can_go && !lease.is_lapsed(now_ms) && lease.phase() != Phase::CatchingUp
         }
@@ -82,7 +82,7 @@ fn is_better_later(observed: &Observed, lease: &Lease, store: &StoreSeen) -> boo
 
 /// Its Pod is not as it should be, and it is us who restart it, and can.
 pub(super) fn is_restart_wanted(observed: &Observed, store: &StoreSeen) -> bool {
-    is_restart_due(observed, store) && store.not_evictable().is_none()
+    is_restart_due(observed, store) && store.can_restart()
 }
 
 /// Its Pod is not as it should be, and it is us who restart it. One that leaves is left alone, unless it

@@ -18,10 +18,16 @@ pub(super) fn plan(observed: &Observed, now_ms: u64, plan: &mut Plan) {
                 "the store's id was permanently removed; set spec.offline of the Store to have it replaced";
             plan.wait(&store.name, "StoreRemoved", message);
         }
+        if let Some(claim) = &store.deleted_claim {
+            wait_for_deletion(observed, store, claim, plan);
+        }
         if needs_pod(observed, store) {
             make(store, plan);
         }
-        if let Some(pod) = store.pod.as_ref().filter(|pod| pod.has_ended && !pod.is_terminating) {
+        // Even a Pod that does not run keeps the volume of a deleted claim.
+        let keeps_volume = store.deleted_claim.is_some() && !is_empty(store);
+        let ended = store.pod.as_ref().filter(|pod| pod.has_ended && !pod.is_terminating);
+        if let Some(pod) = ended.filter(|_| !keeps_volume) {
             plan.act(Action::DeleteEndedPod { store: store.name.clone(), pod_uid: pod.uid.clone() });
             plan.wait(
                 &store.name,
@@ -44,6 +50,34 @@ pub(super) fn plan(observed: &Observed, now_ms: u64, plan: &mut Plan) {
     }
 }
 
+/// Whether the store is leaving and has handed over all its data.
+fn is_empty(store: &StoreSeen) -> bool {
+    store.is_state(State::Removed)
+        || store.is_offline && store.known().is_some_and(|known| known.replicas == 0)
+}
+
+/// Only an administrator may stop a Pod that keeps the volume of a deleted claim.
+fn wait_for_deletion(observed: &Observed, store: &StoreSeen, claim: &str, plan: &mut Plan) {
+    if is_empty(store) || observed.is_replaced(store) || store.is_offline && store.is_running() {
+        return;
+    }
+    // A Pod without a node does not hold up the deletion.
+    if store.pod.as_ref().is_some_and(|pod| !pod.is_terminating && pod.unschedulable.is_none()) {
+        let message = format!(
+            "claim {claim} is being deleted, and its volume is lost as soon as the Pod stops, so the operator \
+             does not restart this store. Set spec.offline of the Store to move its data to other stores, or \
+             delete the Pod to restart the store with an empty volume"
+        );
+        plan.wait(&store.name, super::CLAIM_DELETING, message);
+    } else {
+        plan.wait(
+            &store.name,
+            "WaitingForClaim",
+            format!("claim {claim} is recreated once it has been deleted"),
+        );
+    }
+}
+
 /// The volume, then the fence, then the Pod: no Pod is ever without its fence.
 fn make(store: &StoreSeen, plan: &mut Plan) {
     let name = || store.name.clone();
@@ -53,7 +87,7 @@ fn make(store: &StoreSeen, plan: &mut Plan) {
     if store.fence.is_none() {
         plan.act(Action::CreateFence { store: name() });
     }
-    if store.pod.is_none() {
+    if store.pod.is_none() && store.deleted_claim.is_none() {
         plan.act(Action::CreatePod { store: name() });
     }
 }
