@@ -122,6 +122,12 @@ pub async fn apply_if_changed<K: Object>(ctx: &Ctx, object: K, existing: Option<
     if !is_new && existing.is_some_and(|found| !has_drifted(found, &object)) {
         return Ok(());
     }
+    // An apply would keep a reference that a restore has written, and an object cannot have two controllers.
+    if let (Some(found), [owner]) = (existing, object.owner_references())
+        && !found.owner_references().is_empty()
+    {
+        crate::adopt::adopt(ctx, found, owner).await?;
+    }
     match force_apply(ctx, &object).await {
         // An apply keeps the list items of other managers, and one of those can clash with ours: a Service port whose
         // number was edited has the name of the port that is restored. A merge patch replaces whole lists.

@@ -87,6 +87,12 @@ pub trait Reconcile: Sized + Send + Sync + 'static {
         async { None }
     }
 
+    /// Fills in the choices that a lost status had recorded, from the children of a former object with this name.
+    /// Without them, `resolve` would choose again and restart the Pods that are being adopted.
+    fn inherit(_: &Ctx, _: &mut Subject<Self::Kind>) -> impl Future<Output = Result<()>> + Send {
+        async { Ok(()) }
+    }
+
     fn resolve(subject: &Subject<Self::Kind>, settings: &Settings) -> Result<Self::Desired>;
 
     fn observe(
@@ -335,6 +341,9 @@ async fn pass<R: Reconcile>(ctx: &Ctx, subject: &mut Subject<R::Kind>) -> Result
             Err(Error::Missing { .. }) if subject.object.meta().deletion_timestamp.is_some() => None,
             found => Some(found?),
         };
+    }
+    if subject.object.meta().deletion_timestamp.is_none() {
+        Box::pin(R::inherit(ctx, subject)).await?;
     }
     let subject = &*subject;
     if subject.object.meta().deletion_timestamp.is_some()

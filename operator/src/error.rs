@@ -23,6 +23,12 @@ pub enum Error {
         /// The labels that identify the object as ours, as arguments of `kubectl label`.
         labels: String,
     },
+    /// A Store has the name and the labels of one of ours, but another owner.
+    #[error(
+        "Store {name} belongs to {owner}, so the operator leaves it alone. To hand it over to this \
+         StoreCluster, remove its metadata.ownerReferences"
+    )]
+    OwnedByAnother { name: String, owner: String },
     /// The API server refused to create or change an object: a quota, Pod Security, a policy or validation.
     #[error("Kubernetes refused {kind} {name}: {cause}")]
     Refused {
@@ -173,6 +179,7 @@ impl Error {
     /// It comes back until somebody changes the object.
     pub fn needs_a_person(&self) -> bool {
         match self {
+            Self::OwnedByAnother { .. } => true,
             Self::InvalidSpec { .. } | Self::TableLost(_) | Self::NotOurs { .. } | Self::Refused { .. } => {
                 true
             }
@@ -191,7 +198,7 @@ impl Error {
         match self {
             Self::Kube(_) if self.is_conflict() => "Conflict",
             Self::Kube(_) => "KubernetesError",
-            Self::NotOurs { .. } => "NameInUse",
+            Self::NotOurs { .. } | Self::OwnedByAnother { .. } => "NameInUse",
             Self::Refused { .. } => "AdmissionRefused",
             Self::ControlPlaneUnreachable { .. } => "ControlPlaneUnreachable",
             Self::Control(_) if self.is_unreachable() => "ControlPlaneUnreachable",

@@ -93,6 +93,13 @@ impl World {
         eventually("it is gone", async || api.get_opt(name).await.ok()?.is_none().then_some(())).await;
     }
 
+    /// Deletes a resource and applies its spec again.
+    async fn recreate<K: Object>(&self) {
+        let spec = self.get::<K>("shop").await["spec"].clone();
+        self.ns.api::<K>().delete("shop", &Default::default()).await.expect("deleted");
+        self.ns.apply::<K>(json!({"metadata": {"name": "shop"}, "spec": spec})).await;
+    }
+
     async fn quota(&self, hard: Value) {
         self.ns.apply::<ResourceQuota>(json!({"metadata": {"name": "q"}, "spec": {"hard": hard}})).await;
         let is_counted =
@@ -391,5 +398,39 @@ async fn a_second_tool_applies_the_same_definitions_without_a_conflict() {
         let crd: Value = serde_yaml::from_str(&yaml).expect("YAML");
         let name = crd["metadata"]["name"].as_str().expect("a name");
         api.patch(name, &params, &Patch::Apply(&crd)).await.expect(&file);
+    }
+}
+
+#[tokio::test]
+async fn a_control_plane_and_a_router_adopt_their_workloads_and_keep_their_image() {
+    let Some(mut world) = world("adoption", json!({"class": "none"})).await else { return };
+    let workloads = async |world: &World| {
+        let owners = [world.reconcile::<ControlPlanes>().await, world.reconcile::<Routers>().await];
+        let objects =
+            [world.get::<StatefulSet>("shop-meta").await, world.get::<Deployment>("shop-proxy").await];
+        for (object, owner) in objects.iter().zip(&owners) {
+            let references = object["metadata"]["ownerReferences"].as_array().into_iter().flatten();
+            let uids: Vec<&Value> = references.map(|reference| &reference["uid"]).collect();
+            assert_eq!(uids, [&owner["metadata"]["uid"]], "{owner}");
+        }
+        objects.map(|object| (object["metadata"]["uid"].clone(), object["spec"].clone()))
+    };
+    let before = workloads(&world).await;
+    let mut upgraded = Ctx::clone(&world.ctx);
+    upgraded.settings.image = "undb:newer".into();
+    world.ctx = Arc::new(upgraded);
+
+    for keeps_owners in [false, true] {
+        // The garbage collector cannot look up an owner of an unserved version, so it does not race with the test.
+        let owned_by = |kind: &str| {
+            let old = json!({"apiVersion": "undb.io/v0", "kind": kind, "name": "shop", "uid": "old", "controller": true});
+            json!({"metadata": {"ownerReferences": keeps_owners.then_some([old])}})
+        };
+        world.edit::<StatefulSet>("shop-meta", owned_by("ControlPlane")).await;
+        world.edit::<Deployment>("shop-proxy", owned_by("Router")).await;
+        world.edit::<Deployment>("shop-routing", owned_by("Router")).await;
+        world.recreate::<ControlPlane>().await;
+        world.recreate::<Router>().await;
+        assert_eq!(workloads(&world).await, before);
     }
 }

@@ -135,6 +135,24 @@ async fn a_pod_that_has_ended_is_recreated() {
 }
 
 #[tokio::test]
+async fn an_orphaned_store_is_adopted_and_gets_its_next_pod() {
+    let Some(web) = Web::new("stores-orphan", json!({})).await else { return };
+    let pod = web.run_next_pod(None).await;
+    web.ns.api::<StoreCluster>().delete("web", &DeleteParams::orphan()).await.expect("deleted");
+    eventually("the StoreCluster is gone", async || {
+        web.get::<StoreCluster>("web").await.is_none().then_some(())
+    })
+    .await;
+    web.create(json!({})).await;
+    let cluster = web.pass().await;
+    let store = web.json::<undb_crd::Store>("web-0").await;
+    assert_eq!(store["metadata"]["ownerReferences"][0]["uid"], json!(cluster.uid()));
+    web.assert_untouched(&pod).await;
+    web.ns.api::<Pod>().delete("web-0", &Default::default()).await.expect("deleted");
+    web.run_next_pod(Some(&pod)).await;
+}
+
+#[tokio::test]
 async fn a_late_eviction_or_deletion_spares_the_next_pod() {
     let Some(web) = Web::new("stores-uid", json!({})).await else { return };
     // No budget protects a pending Pod, so only its UID does.

@@ -205,6 +205,9 @@ namespaceSelector:
 - apiGroups: [apps]
   resources: [statefulsets, deployments]
   verbs: [get, list, watch, create, patch]
+- apiGroups: [apps]        # adoption: OwnerReferencesPermissionEnforcement requires this verb to change an owner
+  resources: [statefulsets]
+  verbs: [delete]
 - apiGroups: [policy]      # update: opening one names the version that was read
   resources: [poddisruptionbudgets]
   verbs: [get, list, watch, create, patch, update]

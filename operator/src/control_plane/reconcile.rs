@@ -110,6 +110,21 @@ impl Reconcile for ControlPlanes {
             )
     }
 
+    async fn inherit(ctx: &Ctx, subject: &mut Subject<ControlPlane>) -> Result<()> {
+        let parent = &mut subject.object;
+        if parent.spec.image.is_some() || parent.status.as_ref().is_some_and(|status| status.image.is_some())
+        {
+            return Ok(());
+        }
+        let name = names::service_name(&subject.name, Role::Meta);
+        let found = api::<StatefulSet>(ctx, &subject.namespace).get_opt(&name).await?;
+        let ours = found.filter(|set| set.labels().get(LABEL_CONTROL_PLANE) == Some(&subject.name));
+        if let Some(image) = ours.and_then(|set| crate::adopt::image_of(set.spec?.template)) {
+            parent.status.get_or_insert_default().image = Some(image);
+        }
+        Ok(())
+    }
+
     fn resolve(subject: &Subject<ControlPlane>, settings: &Settings) -> Result<Desired> {
         let gate = if settings.unsafe_gate_off { GateOff::Yes } else { GateOff::No };
         let mut desired = resolve(&subject.object, &settings.image, gate)?;
@@ -524,6 +539,14 @@ async fn apply_parts(
     let is_applied = apply_set(ctx, observed.meta.as_ref(), &plan.meta, &observed.pods, blocked).await?;
     // Only a change waits for its turn. The repair of drift does not.
     let (control, access) = (observed.control.as_ref(), observed.access.as_ref());
+    // Neither does adoption.
+    let owner = owner_reference(&seen.subject.object)?;
+    if let Some(control) = control {
+        crate::adopt::adopt(ctx, control, &owner).await?;
+    }
+    if let Some(access) = access {
+        crate::adopt::adopt(ctx, access, &owner).await?;
+    }
     if plan.is_control_due || control.is_none() || is_current(control, plan.control.clone()) {
         apply_set(ctx, control, &plan.control, &observed.pods, blocked).await?;
     }

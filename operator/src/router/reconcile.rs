@@ -104,6 +104,21 @@ impl Reconcile for Routers {
         group::leave(ctx, subject).await.map(Some)
     }
 
+    async fn inherit(ctx: &Ctx, subject: &mut Subject<Router>) -> Result<()> {
+        let router = &mut subject.object;
+        if router.spec.image.is_some() || router.status.as_ref().is_some_and(|status| status.image.is_some())
+        {
+            return Ok(());
+        }
+        let name = names::service_name(&subject.name, Role::Proxy);
+        let found = api::<Deployment>(ctx, &subject.namespace).get_opt(&name).await?;
+        let ours = found.filter(|proxies| proxies.labels().contains_key(LABEL_CONTROL_PLANE));
+        if let Some(image) = ours.and_then(|proxies| crate::adopt::image_of(proxies.spec?.template)) {
+            router.status.get_or_insert_default().image = Some(image);
+        }
+        Ok(())
+    }
+
     fn resolve(subject: &Subject<Router>, settings: &Settings) -> Result<Desired> {
         let mut desired = build::resolve(&subject.object, subject.control_plane()?, &settings.image)?;
         crate::workload::default_pull_secrets(&mut desired.pod_template, &settings.image_pull_secrets);
@@ -238,6 +253,10 @@ fn part(seen: &Seen<'_, Routers>, role: Role, existing: Option<&Deployment>, is_
 async fn apply_part(ctx: &Ctx, seen: &Seen<'_, Routers>, part: &Part) -> Result<()> {
     let config = part.config.name_any();
     keep(ctx, part.config.clone()).await?;
+    // Adoption does not wait for the part's turn.
+    if let Some(existing) = &part.existing {
+        crate::adopt::adopt(ctx, existing, &owner_reference(&seen.subject.object)?).await?;
+    }
     if part.is_due || part.existing.is_none() {
         apply_if_changed(ctx, part.wanted.clone(), part.existing.as_ref()).await?;
     }

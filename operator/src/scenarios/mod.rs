@@ -2,6 +2,7 @@
 //! worst moment, and see old watches. Time is the runtime's and moves by itself. Which test is of which known
 //! failure of other operators: README.md.
 
+mod adoption;
 mod crash;
 mod deleted_claims;
 mod keys;

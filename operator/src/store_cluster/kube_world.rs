@@ -5,6 +5,7 @@ use super::desired::Desired;
 use super::observe::{Children, MARK, ZONE, pod_seen};
 use super::pods::Pods;
 use super::world::{Offline, World};
+use crate::adopt;
 use crate::apply::{self, Object, api};
 use crate::control::ControlApi;
 use crate::ctx::Ctx;
@@ -14,6 +15,7 @@ use crate::workload::names;
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt;
 use kube::api::{DeleteParams, EvictParams, Patch, PatchParams, PostParams, Preconditions};
 use serde_json::{Value, json};
@@ -92,6 +94,21 @@ impl KubeWorld<'_> {
     }
 }
 
+/// Explains why a Store that `owner` does not own has the name of a new one.
+fn name_is_taken(there: &Store, owner: &OwnerReference) -> Error {
+    let name = there.name_any();
+    let remedy = match adopt::other_owner(there, owner) {
+        _ if there.metadata.deletion_timestamp.is_some() => {
+            "the Store with this name is being deleted, and the operator will retry"
+        }
+        Some(other) => {
+            return Error::OwnedByAnother { name, owner: format!("{} {}", other.kind, other.name) };
+        }
+        None => "a Store with this name has just appeared, and the operator will adopt it",
+    };
+    Error::Missing { what: "a free name for Store", name, remedy: remedy.into() }
+}
+
 #[async_trait]
 impl World for KubeWorld<'_> {
     fn control(&self) -> Option<&dyn ControlApi> {
@@ -104,12 +121,9 @@ impl World for KubeWorld<'_> {
         // its number is not used up: its volume comes to whom gets this number next.
         let there = api::<Store>(self.ctx, self.namespace).get_opt(&store.name_any()).await?;
         there.as_ref().map_or(Ok(()), |there| apply::check_ours(there, &store))?;
-        if there.is_some_and(|there| there.owner_references() != store.owner_references()) {
-            return Err(Error::Missing {
-                what: "a free name for Store",
-                name: store.name_any(),
-                remedy: "the Store with this name is being deleted, and the operator will retry".into(),
-            });
+        let owner = apply::owner_reference(self.parent)?;
+        if let Some(there) = there.filter(|there| !adopt::is_owned_by(there, &owner)) {
+            return Err(name_is_taken(&there, &owner));
         }
         let next = self.parent.status.as_ref().map_or(0, |s| s.next_ordinal).max(ordinal + 1);
         let body = json!({"metadata": {"uid": self.parent.uid()}, "status": {"nextOrdinal": next}});

@@ -26,6 +26,7 @@
 //!   stores that were removed for ever are passed over; a volume that nobody can be asked about waits
 //!   (`VolumeUnknown`). Its class in the control plane goes once nothing uses it, without a finalizer; else
 //!   an event says what holds it (`StoreClusterKept`).
+//! - Stores that have lost their owner are adopted as they run (`adopt`).
 //! - The zone is known once the Pod has a node: the operator writes it into an annotation, a file brings it
 //!   into the container, and the store waits for it (`zone_file`). Without the node's label each machine is a
 //!   zone.
@@ -35,6 +36,7 @@
 
 pub mod act;
 pub mod admission;
+mod adopt;
 pub mod build;
 mod claims;
 pub mod desired;

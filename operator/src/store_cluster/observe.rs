@@ -5,6 +5,7 @@ use super::model::{
     Cluster, Control, Known, Lease, Mark, NodeSeen, Observed, PodSeen, Record, Remains, State, StoreSeen, Why,
 };
 use super::{build, claims, volumes};
+use crate::adopt;
 use crate::apply::api;
 use crate::conditions;
 use crate::control::ControlApi;
@@ -82,11 +83,10 @@ pub async fn children(ctx: &Ctx, parent: &StoreCluster) -> Result<Children> {
         fences.list(&all),
         tables.list(&naming_it)
     )?;
-    // A Store of a StoreCluster of the same name that was deleted is not ours.
-    let uid = parent.uid();
+    // An orphan counts as ours before it is adopted, so that no other Store is created in its place.
+    let owner = crate::apply::owner_reference(parent)?;
     let is_ours = |s: &Store| {
-        let mut owners = s.owner_references().iter();
-        s.spec.store_cluster == name && owners.any(|o| Some(&o.uid) == uid.as_ref())
+        s.spec.store_cluster == name && (adopt::is_owned_by(s, &owner) || adopt::is_orphan(s, &owner))
     };
     let mut stores: Vec<Store> = stores.items.into_iter().filter(is_ours).collect();
     stores.sort_by_key(|s| s.spec.ordinal);

@@ -11,6 +11,7 @@ use super::model::ClaimSeen;
 use super::observe::Children;
 use super::volumes::{self, Sizes};
 use super::{claims, nodes};
+use crate::adopt;
 use crate::apply::{self, api, owner_reference};
 use crate::config::{self, Place, StoreSettings};
 use crate::ctx::Ctx;
@@ -95,6 +96,13 @@ impl Pods<'_> {
         let found: BTreeSet<String> =
             listed.iter().map(ResourceExt::name_any).filter(|name| name.starts_with(&prefix)).collect();
         self.cache.config_maps.lock().extend(found.iter().cloned());
+        let owner = owner_reference(self.parent)?;
+        for map in &listed {
+            let is_orphan = found.contains(&map.name_any()) && adopt::is_orphan(map, &owner);
+            if is_orphan && adopt::can_adopt(self.ctx, self.parent).await? {
+                adopt::adopt(self.ctx, map, &owner).await?;
+            }
+        }
 
         let pods = &self.children.pods;
         let mut needed: BTreeSet<String> = pods.values().flat_map(build::config_maps_of).collect();

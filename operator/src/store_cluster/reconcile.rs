@@ -2,6 +2,7 @@
 
 use super::StoreClusters;
 use super::act::{self, Effect};
+use super::adopt;
 use super::build;
 use super::desired::{self, Desired};
 use super::kube_world::KubeWorld;
@@ -76,6 +77,10 @@ impl Reconcile for StoreClusters {
 
     fn control_plane_ref(cluster: &StoreCluster) -> Option<Option<&ControlPlaneRef>> {
         Some(cluster.spec.control_plane_ref.as_ref())
+    }
+
+    async fn inherit(ctx: &Ctx, subject: &mut Subject<StoreCluster>) -> Result<()> {
+        adopt::inherit(ctx, &mut subject.object).await
     }
 
     fn resolve(subject: &Subject<StoreCluster>, settings: &Settings) -> Result<Desired> {
@@ -222,7 +227,9 @@ async fn shared(ctx: &Ctx, seen: &Seen<'_, StoreClusters>, pods: &Pods<'_>) -> R
     if parent.spec.paused {
         return Ok(());
     }
+    Box::pin(adopt::stores(ctx, parent, &scene.children)).await?;
     let mut service = headless_service(&desired.instance, Role::Store);
+    adopt::record(&mut service, desired);
     service.metadata.owner_references = Some(vec![owner.clone()]);
     let existing = api::<Service>(ctx, namespace).get_opt(&service.name_any()).await?;
     apply_if_changed(ctx, service, existing.as_ref()).await?;
@@ -265,6 +272,9 @@ async fn own_claims(ctx: &Ctx, seen: &Seen<'_, StoreClusters>) -> Result<()> {
     for claim in seen.observed.children.claims.values().flatten() {
         if claim.metadata.owner_references.clone().unwrap_or_default() == wanted.clone().unwrap_or_default() {
             continue;
+        }
+        if !crate::adopt::can_adopt(ctx, &seen.subject.object).await? {
+            break;
         }
         let body = json!({"metadata": {"uid": claim.uid(), "ownerReferences": wanted}});
         api::<PersistentVolumeClaim>(ctx, &seen.subject.namespace)

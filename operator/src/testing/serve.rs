@@ -104,6 +104,22 @@ impl ApiServer {
         self.put(resource, object);
     }
 
+    /// Recreates all objects of a resource in a namespace with new UIDs, as a restore from a backup does.
+    /// Custom resources lose their status. `keeps_owners` keeps the references to the owners' old UIDs.
+    pub fn restore(&self, resource: &str, namespace: &str, keeps_owners: bool) {
+        for name in self.names(resource, namespace) {
+            self.change(resource, namespace, &name, |object| {
+                object["metadata"]["uid"] = Value::Null;
+                if !keeps_owners {
+                    object["metadata"].as_object_mut().and_then(|all| all.remove("ownerReferences"));
+                }
+                if resource.ends_with(".undb.io") {
+                    object.as_object_mut().and_then(|all| all.remove("status"));
+                }
+            });
+        }
+    }
+
     /// From now on watches, and lists that may come from a cache, stand still.
     pub fn freeze_watches(&self) {
         *self.inner.frozen_at.lock() = Some(self.with(|cluster| cluster.version));

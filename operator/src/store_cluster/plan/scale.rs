@@ -34,9 +34,11 @@ pub(super) fn plan(observed: &Observed, plan: &mut Plan) {
 pub(super) fn next_ordinals(observed: &Observed) -> impl Iterator<Item = u32> {
     let beyond = observed.stores.iter().map(|s| s.ordinal + 1).max().unwrap_or(0);
     let first = beyond.max(observed.cluster.next_ordinal);
-    // Also those below: a pass may have counted a number and ended before it made the Store.
-    let kept = observed.remains.claims.range(..first).copied();
-    kept.chain(first..).filter(|ordinal| !observed.remains.removed.contains(ordinal))
+    // Numbers that have a volume come first, so that no volume is passed over for a gap in the numbers. That includes
+    // those below `first`: a pass may have counted a number and ended before it made the Store.
+    let kept = &observed.remains.claims;
+    let unused = (first..).filter(|ordinal| !kept.contains(ordinal));
+    kept.iter().copied().chain(unused).filter(|ordinal| !observed.remains.removed.contains(ordinal))
 }
 
 fn grow(observed: &Observed, mut missing: usize, plan: &mut Plan) {

@@ -163,6 +163,8 @@ fn a_cluster_made_again_adopts_volumes_but_not_those_of_removed_stores() {
     observed.cluster.next_ordinal = 2;
     assert_eq!(made(&planned(&observed)), [0, 2, 3], "counted, and not made before the operator ended");
     observed.cluster.next_ordinal = 0;
+    observed.remains = Remains { removed: [].into(), claims: [0, 1, 3].into() };
+    assert_eq!(made(&planned(&observed)), [0, 1, 3], "a gap in the numbers replaces no store");
     observed.control = None;
     let plan = planned(&observed);
     assert!(made(&plan).is_empty() && waits(&plan, "VolumeUnknown"), "{plan:?}");

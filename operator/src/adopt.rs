@@ -1,0 +1,66 @@
+//! Gives objects their owner back after `kubectl delete --cascade=orphan`, or after a restore with new UIDs.
+//!
+//! Only one object of a kind and name exists in a namespace. A reference to that kind and name with another UID is
+//! therefore a reference to an owner that no longer exists.
+//!
+//! Never: adopts an object that is being deleted, or that has any other owner.
+
+use crate::apply::{self, FIELD_MANAGER, Object, api};
+use crate::ctx::Ctx;
+use crate::error::{Error, Result};
+use crate::workload::CONTAINER;
+use k8s_openapi::api::core::v1::PodTemplateSpec;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kube::ResourceExt;
+use kube::api::{Patch, PatchParams};
+use serde_json::json;
+
+pub fn is_owned_by<K: Object>(object: &K, owner: &OwnerReference) -> bool {
+    object.owner_references().iter().any(|found| found.uid == owner.uid)
+}
+
+/// Returns an owner of the object that is neither `owner` nor a predecessor with its name.
+pub fn other_owner<'a, K: Object>(object: &'a K, owner: &OwnerReference) -> Option<&'a OwnerReference> {
+    let group = |of: &OwnerReference| of.api_version.split_once('/').map(|(group, _)| group.to_owned());
+    let is_other = |found: &&OwnerReference| {
+        found.kind != owner.kind || found.name != owner.name || group(found) != group(owner)
+    };
+    object.owner_references().iter().find(is_other)
+}
+
+/// Whether `owner` should adopt the object. The caller has checked the object's labels.
+pub fn is_orphan<K: Object>(object: &K, owner: &OwnerReference) -> bool {
+    object.meta().deletion_timestamp.is_none()
+        && !is_owned_by(object, owner)
+        && other_owner(object, owner).is_none()
+}
+
+/// Makes `owner` the only owner of an orphan. An object that has changed since it was read waits for the next pass.
+pub async fn adopt<K: Object>(ctx: &Ctx, object: &K, owner: &OwnerReference) -> Result<()> {
+    if !is_orphan(object, owner) {
+        return Ok(());
+    }
+    let (name, objects) = (object.name_any(), api::<K>(ctx, &apply::namespace(object)?));
+    let body =
+        json!({"metadata": {"resourceVersion": object.resource_version(), "ownerReferences": [owner]}});
+    let params = PatchParams { field_manager: Some(FIELD_MANAGER.into()), ..PatchParams::default() };
+    let patched = objects.patch(&name, &params, &Patch::Merge(&body)).await;
+    match patched.map_err(|error| Error::of_write::<K>(&name, error)) {
+        Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
+        outcome => outcome.map(|_| ()),
+    }
+}
+
+/// Whether an owner that was read earlier still exists and is not being deleted.
+///
+/// IMPORTANT: ask this after the orphans were read. They may be the result of a deletion that began during this pass, and
+/// the garbage collector would delete them if they got their owner back.
+pub async fn can_adopt<K: Object>(ctx: &Ctx, owner: &K) -> Result<bool> {
+    let now = api::<K>(ctx, &apply::namespace(owner)?).get_opt(&owner.name_any()).await?;
+    Ok(now.is_some_and(|now| now.uid() == owner.uid() && now.meta().deletion_timestamp.is_none()))
+}
+
+/// The image of the database's container in the template of a workload.
+pub fn image_of(template: PodTemplateSpec) -> Option<String> {
+    template.spec?.containers.into_iter().find(|container| container.name == CONTAINER)?.image
+}
