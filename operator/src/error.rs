@@ -82,6 +82,9 @@ pub enum Error {
     /// The certificate that the user or cert-manager provides cannot be used.
     #[error("the certificate in Secret {secret} cannot be used: {problem}; issue it again")]
     CertificateUnusable { secret: String, problem: String },
+    /// The tokens that the user provides cannot be used.
+    #[error("the tokens in Secret {secret} cannot be used: {problem}")]
+    TokensUnusable { secret: String, problem: String },
     /// A volume claim will not be bound until an administrator acts.
     #[error("PersistentVolumeClaim {name} {problem}")]
     ClaimUnusable { name: String, problem: String },
@@ -185,6 +188,7 @@ impl Error {
             }
             Self::CertificateUnusable { .. } | Self::ClaimUnusable { .. } => true,
             Self::ClaimDeleting { .. } => true,
+            Self::TokensUnusable { .. } => true,
             Self::Control(error) => matches!(
                 error,
                 SdkError::Rejected { .. } | SdkError::InvalidArgument { .. } | SdkError::TooLarge { .. }
@@ -206,6 +210,7 @@ impl Error {
             Self::Missing { .. } => "DependencyNotFound",
             Self::InvalidSpec { .. } => "InvalidSpec",
             Self::TableLost(_) => "TableLost",
+            Self::TokensUnusable { .. } => "TokensUnusable",
             Self::Certificate { .. } => "CertificateError",
             Self::CertificateUnusable { .. } => "CertificateUnusable",
             Self::ClaimUnusable { .. } => "ClaimUnusable",

@@ -73,6 +73,9 @@ pub struct ControlPlaneSpec {
     /// TLS between all processes and for clients.
     #[serde(default)]
     pub tls: TlsSpec,
+    /// The token for clients and the token for administrators.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub tokens: TokensSpec,
     /// Restricts who may connect. Each field lists NetworkPolicy peers. The database's own Pods, its backup Jobs and
     /// the operator are always allowed.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -200,6 +203,17 @@ pub struct PlannerSpec {
     /// CPU and memory of the Pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourcesSpec>,
+}
+
+/// Where the tokens come from.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct TokensSpec {
+    /// A Secret with your own tokens, in `token` and `admin-token`. A change of them starts a rotation. Default: the
+    /// operator generates the tokens.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub secret_name: Option<String>,
 }
 
 /// How access finds out whose a token is.

@@ -43,8 +43,8 @@ pub use backup::{
 };
 pub use control_plane::{
     ColdBackupSpec, ComponentSpec, ControlPlane, ControlPlaneSpec, ControlPlaneStatus,
-    ControlPlaneVolumeRetentionSpec, IssuerRef, MemberStatus, MetadataSpec, MetadataStorageSpec, PlannerSpec,
-    RecoveryStatus, TlsSpec, TokenReviewSpec, TuningSpec,
+    ControlPlaneVolumeRetentionSpec, IssuerRef, MemberStatus, MetadataSpec, MetadataStorageSpec,
+    PlannerSpec, RecoveryStatus, TlsSpec, TokenReviewSpec, TokensSpec, TuningSpec,
 };
 pub use convert::{partial_pod_template, resource_requirements};
 pub use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};

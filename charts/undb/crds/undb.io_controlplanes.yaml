@@ -1001,6 +1001,17 @@ spec:
                 required:
                 - serviceAccountName
                 type: object
+              tokens:
+                description: The token for clients and the token for administrators.
+                properties:
+                  secretName:
+                    description: |-
+                      A Secret with your own tokens, in `token` and `admin-token`. A change of them starts a rotation. Default: the
+                      operator generates the tokens.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                type: object
               tuning:
                 description: Settings of cluster control.
                 properties:

@@ -14,19 +14,22 @@
 //! guessed: what cannot be read is made anew.
 //!
 //! Where to look: what is due -> `decide` (pure); keys and signatures -> `authority`; Secrets -> `secrets`;
-//! certificates of the user or of cert-manager -> `provided` and `issuer`.
+//! certificates of the user or of cert-manager -> `provided` and `issuer`; tokens -> `tokens` and `rotation`.
 
 mod authority;
 mod decide;
 mod issuer;
 mod names;
 mod provided;
+mod rotation;
 mod secrets;
+mod tokens;
 
 pub use authority::{Authority, Leaf};
 pub use decide::{Authorities, Due, SPREAD_SECONDS, decide, leaf_is_due};
 pub use names::{dialled_hosts, of_service, server_names};
 pub use secrets::{Ensured, Source, Wanted, covers, ensure, read_ours};
+pub use tokens::admin_token;
 
 #[cfg(test)]
 mod tests;

@@ -6,12 +6,11 @@
 use super::authority::{Authority, Leaf};
 use super::decide::{Authorities, Due, decide, leaf_is_due};
 use super::names::dialled_hosts;
-use super::{issuer, provided};
+use super::{issuer, provided, tokens};
 use crate::apply::{self, api};
 use crate::ctx::Ctx;
 use crate::error::{Error, Result};
 use crate::workload::{Instance, LABEL_COMPONENT, LABEL_CONTROL_PLANE, Role, labels, names};
-use base64::Engine;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
@@ -21,8 +20,6 @@ use std::collections::BTreeMap;
 use undb_crd::IssuerRef;
 
 pub(super) type Data = BTreeMap<String, ByteString>;
-
-const TOKEN_BYTES: usize = 32;
 
 /// What a ControlPlane needs of its Secrets.
 #[derive(Clone, Debug)]
@@ -38,6 +35,12 @@ pub struct Wanted<'a> {
     pub source: Source<'a>,
     /// Asks for a new authority when it changes.
     pub rotation: String,
+    /// The user's Secret with the tokens. `None`: the operator generates them.
+    pub token_source: Option<&'a str>,
+    /// A new value asks for new tokens.
+    pub token_rotation: String,
+    /// Whether metadata has started, so that missing tokens are lost tokens.
+    pub has_begun: bool,
     /// What clients dial.
     pub endpoint: String,
 }
@@ -58,28 +61,30 @@ pub enum Source<'a> {
 pub struct Ensured {
     /// What was done, for an event; empty: nothing.
     pub done: Vec<String>,
+    /// The reasons and notes of warning events.
+    pub warnings: Vec<(&'static str, String)>,
     /// When the certificate ends, in seconds since 1970.
     pub expires: Option<u64>,
-    /// Why the provided certificate is not used. The previous one stays in use.
+    /// Why the provided certificate or tokens are not used. The previous ones stay in use.
     pub problem: Option<Error>,
 }
 
 /// Makes, renews and rotates what is due; at most one step of the authorities.
-pub async fn ensure(ctx: &Ctx, wanted: &Wanted<'_>) -> Result<Ensured> {
-    let mut ensured = Ensured::default();
-    let opens = tokens(ctx, wanted, &mut ensured).await?;
+///
+/// `ensured` is filled in as the work proceeds, so that a later failure does not hide an earlier change.
+pub async fn ensure(ctx: &Ctx, wanted: &Wanted<'_>, ensured: &mut Ensured) -> Result<()> {
+    let tokens = Box::pin(tokens::ensure(ctx, wanted, ensured)).await?;
     let bundle = match &wanted.server_names {
         Some(server_names) if matches!(wanted.source, Source::Operator) => {
-            Some(certificates(ctx, wanted, server_names, &mut ensured).await?)
+            Some(certificates(ctx, wanted, server_names, ensured).await?)
         }
-        Some(server_names) => Some(Box::pin(copy_provided(ctx, wanted, server_names, &mut ensured)).await?),
+        Some(server_names) => Some(Box::pin(copy_provided(ctx, wanted, server_names, ensured)).await?),
         None => None,
     };
     let (clients, admins) =
         (names::client_secret(wanted.control_plane), names::admin_secret(wanted.control_plane));
-    callers(ctx, wanted, &clients, &opens.tables, bundle.as_deref()).await?;
-    callers(ctx, wanted, &admins, &opens.everything, bundle.as_deref()).await?;
-    Ok(ensured)
+    callers(ctx, wanted, &clients, &tokens.client, bundle.as_deref()).await?;
+    callers(ctx, wanted, &admins, &tokens.admin, bundle.as_deref()).await
 }
 
 /// Whether a `NAME-tls` Secret holds a certificate for this host: a Pod that is started before would be
@@ -89,34 +94,6 @@ pub fn covers(secret: &Secret, host: &str) -> bool {
     let Some(leaf) = leaf(data) else { return provided::has_name(data, host) };
     let parent = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
     leaf.names.iter().any(|name| name == host || Some(name) == parent.as_ref())
-}
-
-/// The two tokens.
-struct Opens {
-    tables: String,
-    everything: String,
-}
-
-async fn tokens(ctx: &Ctx, wanted: &Wanted<'_>, ensured: &mut Ensured) -> Result<Opens> {
-    let name = names::token_secret(wanted.control_plane);
-    let found = read(ctx, wanted, &name).await?;
-    let known = |key: &str| found.as_ref().and_then(|secret| text(secret.data.as_ref()?, key));
-    let opens = match (known("token"), known("admin-token")) {
-        (Some(tables), Some(everything)) => Opens { tables, everything },
-        // A cluster of before there were two: its Pods know one, and would refuse each other during a roll.
-        (Some(one), None) => Opens { tables: one.clone(), everything: one },
-        (None, _) => {
-            ensured.done.push("created tokens".into());
-            Opens { tables: new_token(), everything: new_token() }
-        }
-    };
-    let data = Data::from([bytes("token", &opens.tables), bytes("admin-token", &opens.everything)]);
-    write(ctx, wanted, found, secret(wanted, &name, "Opaque", data)).await?;
-    Ok(opens)
-}
-
-fn new_token() -> String {
-    base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(rand::random::<[u8; TOKEN_BYTES]>())
 }
 
 /// The bundle to trust.
@@ -318,7 +295,7 @@ async fn callers(
     write(ctx, wanted, found, secret(wanted, name, "Opaque", data)).await
 }
 
-fn secret(wanted: &Wanted<'_>, name: &str, kind: &str, data: Data) -> Secret {
+pub(super) fn secret(wanted: &Wanted<'_>, name: &str, kind: &str, data: Data) -> Secret {
     Secret {
         metadata: ObjectMeta {
             name: Some(name.into()),
@@ -333,7 +310,7 @@ fn secret(wanted: &Wanted<'_>, name: &str, kind: &str, data: Data) -> Secret {
     }
 }
 
-async fn read(ctx: &Ctx, wanted: &Wanted<'_>, name: &str) -> Result<Option<Secret>> {
+pub(super) async fn read(ctx: &Ctx, wanted: &Wanted<'_>, name: &str) -> Result<Option<Secret>> {
     read_ours(&ctx.client, wanted.namespace, wanted.control_plane, name).await
 }
 
@@ -359,7 +336,12 @@ pub async fn read_ours(
 }
 
 /// Creates it, or replaces the version that was read; nothing when it is as it should be.
-async fn write(ctx: &Ctx, wanted: &Wanted<'_>, found: Option<Secret>, secret: Secret) -> Result<()> {
+pub(super) async fn write(
+    ctx: &Ctx,
+    wanted: &Wanted<'_>,
+    found: Option<Secret>,
+    secret: Secret,
+) -> Result<()> {
     let mut secret = apply::labelled(ctx, secret);
     let name = secret.name_any();
     let refused = |error| Error::of_write::<Secret>(&name, error);

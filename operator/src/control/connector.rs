@@ -67,9 +67,7 @@ impl KubeConnector {
             .secret(namespace, control_plane, &name)
             .await?
             .ok_or_else(|| missing(name.clone(), control_plane))?;
-        // Made before there were two: one opens everything.
-        let token = text(&token, "admin-token").or_else(|| text(&token, "token"));
-        token.ok_or_else(|| missing(name, control_plane))
+        crate::certs::admin_token(&token).ok_or_else(|| missing(name, control_plane))
     }
 
     async fn secret(&self, namespace: &str, control_plane: &str, name: &str) -> Result<Option<Secret>> {
@@ -81,11 +79,6 @@ fn missing(name: String, control_plane: &str) -> Error {
     let remedy =
         format!("the operator creates it for ControlPlane {control_plane}; check the ControlPlane's status");
     Error::Missing { what: "Secret", name, remedy }
-}
-
-fn text(secret: &Secret, key: &str) -> Option<String> {
-    let bytes = secret.data.as_ref()?.get(key)?;
-    Some(String::from_utf8_lossy(&bytes.0).trim().to_owned()).filter(|text| !text.is_empty())
 }
 
 #[async_trait]

@@ -15,6 +15,8 @@ use undb_spec::{EncryptionSpec, ResourcesSpec, VolumeRetention};
 
 /// Annotation of a ControlPlane: another text asks for another certificate authority.
 pub const ROTATE_CA: &str = "undb.io/rotate-ca";
+/// Annotation of a ControlPlane: a new value that is not empty asks for new tokens.
+pub const ROTATE_TOKENS: &str = "undb.io/rotate-tokens";
 const MEMBERS: [u32; 3] = [1, 3, 5];
 /// Two processes of control are one and its spare, which restarts without anybody noticing. Who asks for more wants them to work.
 const SHARING_REPLICAS_MIN: u32 = 3;

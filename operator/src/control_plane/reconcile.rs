@@ -3,7 +3,7 @@
 use super::act::{REPLACING, replace_one, restart_one};
 use super::ask::{Asked, ask};
 use super::cold::{self, Cold};
-use super::desired::{Desired, GateOff, ROTATE_CA, resolve};
+use super::desired::{Desired, GateOff, ROTATE_CA, ROTATE_TOKENS, resolve};
 use super::observe::{find_gone_disks, images, members, pods};
 use super::recover::{self, Survey};
 use super::replace::{self, Replace};
@@ -236,7 +236,8 @@ impl Reconcile for ControlPlanes {
         if is_led || observed.asked.leader.is_some() || observed.begun.is_some() {
             beside_data(ctx, build::begun(parent, desired)?, observed.begun.as_ref()).await?;
         }
-        let certificate = Box::pin(secrets(ctx, &seen.subject.namespace, parent, desired)).await?;
+        let has_begun = observed.begun.is_some();
+        let certificate = Box::pin(secrets(ctx, &seen.subject.namespace, parent, desired, has_begun)).await?;
         Box::pin(observed.cold.keep_copy(ctx, parent, desired)).await?;
         Box::pin(around(ctx, parent, desired)).await?;
         let mut blocked = Blocked::default();
@@ -420,12 +421,13 @@ async fn beside_data(ctx: &Ctx, wanted: ConfigMap, found: Option<&ConfigMap>) ->
     Ok(())
 }
 
-/// Returns why a provided certificate is not used, if it is not.
+/// Returns why a provided certificate or provided tokens are not used, if they are not.
 async fn secrets(
     ctx: &Ctx,
     namespace: &str,
     parent: &ControlPlane,
     desired: &Desired,
+    has_begun: bool,
 ) -> Result<Option<Error>> {
     // All of the namespace, not only those of this ControlPlane: the metadata that is read here does not say
     // whose they are, and a name too many in the certificate harms nobody.
@@ -458,9 +460,17 @@ async fn secrets(
         server_names: desired.has_tls.then_some(server_names),
         source,
         rotation: parent.annotations().get(ROTATE_CA).cloned().unwrap_or_default(),
+        token_source: parent.spec.tokens.secret_name.as_deref(),
+        token_rotation: parent.annotations().get(ROTATE_TOKENS).map_or("", |value| value.trim()).to_owned(),
+        has_begun,
         endpoint: names::access_endpoint(&desired.instance.name, namespace),
     };
-    let ensured = certs::ensure(ctx, &wanted).await?;
+    let mut ensured = certs::Ensured::default();
+    let outcome = certs::ensure(ctx, &wanted, &mut ensured).await;
+    for (reason, note) in &ensured.warnings {
+        tracing::warn!(control_plane = desired.instance.name, note, "tokens changed");
+        ctx.event(parent, EventType::Warning, reason, note.clone()).await;
+    }
     for done in &ensured.done {
         tracing::info!(control_plane = desired.instance.name, done, "secrets changed");
         ctx.event(parent, EventType::Normal, "SecretsChanged", done.clone()).await;
@@ -469,7 +479,7 @@ async fn secrets(
         let left = expires.saturating_sub(ctx.clock.now_ms() / 1000);
         telemetry::role_certificate_left(namespace, &desired.instance.name, Duration::from_secs(left));
     }
-    Ok(ensured.problem)
+    outcome.map(|()| ensured.problem)
 }
 
 /// Services, budgets, network policies: harmless in any order, so always as they should be.

@@ -5,6 +5,7 @@ mod cold;
 mod planner;
 mod recover;
 mod replace;
+mod tokens;
 
 use super::ControlPlanes;
 use super::desired::{GateOff, resolve};
