@@ -1,5 +1,6 @@
 //! What can go wrong, by what a reconcile does about it.
 
+use crate::store_cluster::claims::EXPANSION_MINUTES_MAX;
 use undb_sdk::Error as SdkError;
 
 /// The result of everything here.
@@ -37,6 +38,14 @@ pub enum Error {
         /// The message of the API server.
         cause: String,
     },
+    /// The expansion of a metadata member's claim does not complete.
+    #[error(
+        "PersistentVolumeClaim {0} has not been expanded within {EXPANSION_MINUTES_MAX} minutes; see \
+         `kubectl describe pvc {0}`. Some drivers expand only volumes that are not in use. Restart the members \
+         with the annotation undb.io/restartedAt; if that does not help, drain the member's node until the \
+         volume has grown"
+    )]
+    ExpansionOverdue(String),
     /// The control plane cannot be reached: what it knows is unknown.
     #[error("control plane {namespace}/{control_plane} cannot be reached: {cause}")]
     ControlPlaneUnreachable {
@@ -186,6 +195,7 @@ impl Error {
             Self::InvalidSpec { .. } | Self::TableLost(_) | Self::NotOurs { .. } | Self::Refused { .. } => {
                 true
             }
+            Self::ExpansionOverdue(_) => true,
             Self::CertificateUnusable { .. } | Self::ClaimUnusable { .. } => true,
             Self::ClaimDeleting { .. } => true,
             Self::TokensUnusable { .. } => true,
@@ -207,6 +217,7 @@ impl Error {
             Self::ControlPlaneUnreachable { .. } => "ControlPlaneUnreachable",
             Self::Control(_) if self.is_unreachable() => "ControlPlaneUnreachable",
             Self::Control(_) => "ControlPlaneRefused",
+            Self::ExpansionOverdue(_) => "VolumeExpansionFailed",
             Self::Missing { .. } => "DependencyNotFound",
             Self::InvalidSpec { .. } => "InvalidSpec",
             Self::TableLost(_) => "TableLost",

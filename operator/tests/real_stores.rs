@@ -379,6 +379,9 @@ async fn an_expandable_volume_grows_without_a_restart() {
     web.change(storage("2Gi")).await;
     let stalled = web.until("Stalled", "VolumeExpansionFailed").await;
     assert!(stalled.message.contains("claim data-web-0 cannot be expanded to 2Gi"), "{stalled:?}");
+    web.change(storage("1Gi")).await;
+    web.until("Stalled", "AsExpected").await;
+    web.change(storage("2Gi")).await;
     web.class("elastic", class(true)).await;
     web.until("Progressing", "ExpandingVolumes").await;
     for claim in ["data-web-0", "log-web-0"] {

@@ -141,7 +141,13 @@ fn finish(derived: &CustomResourceDefinition) -> CustomResourceDefinition {
             bound(node, patch);
         }
     }
-    let rules = [RULES, backup::schema::RULES, super::control_plane::RULES, super::plan::RULES];
+    let rules = [
+        RULES,
+        backup::schema::RULES,
+        super::control_plane::RULES,
+        super::plan::RULES,
+        super::store_cluster::RULES,
+    ];
     for rule in rules.into_iter().flatten().filter(|rule| rule.kind == kind) {
         let node = find(schema, rule.at).expect("a rule is about a field that exists");
         let mut validation = json!({"rule": rule.rule, "message": rule.message});

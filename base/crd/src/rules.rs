@@ -62,9 +62,7 @@ const OUR_LABELS_MESSAGE: &str =
 const KEPT_REF: &str = "!has(oldSelf.controlPlaneRef) || (has(self.controlPlaneRef) && self.controlPlaneRef.name == oldSelf.controlPlaneRef.name)";
 const KEPT_CLASS: &str =
     "has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class == oldSelf.class)";
-const NOT_SHRUNK: &str = "quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) >= 0";
-const KEPT_TIER: &str = "quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) >= 0 && has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class == oldSelf.class)";
-const KEPT_TIER_MESSAGE: &str = "the log, values and device volumes cannot be added, removed, shrunk or given another StorageClass; create another StoreCluster";
+const KEPT_TIER_MESSAGE: &str = "the log, values and device volumes cannot be added, removed or given another StorageClass; create another StoreCluster";
 const TIER_SIZE: &str = "quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0";
 const TIER_SIZE_MESSAGE: &str = "this volume is too small for a store; use 256Mi or more";
 
@@ -114,14 +112,13 @@ pub(super) const RULES: &[Rule] = &[
     rule(SC, "spec.engine", "!has(self.diskBytesPerSecond) || quantity(string(self.diskBytesPerSecond)).compareTo(quantity('8Mi')) >= 0", "this rate is too slow to write a large value in time; use 8Mi or more").field(".diskBytesPerSecond"),
     rule(SC, "spec.engine.separation", "quantity(string(self.threshold)).compareTo(quantity('1Mi')) <= 0", "the threshold is too large; use at most 1Mi, or engine type lsm to keep every value in the index").field(".threshold"),
     rule(SC, "spec.storage", "quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0", "the volume is too small for a log of several segments; use 256Mi or more").field(".size"),
-    rule(SC, "spec.storage", NOT_SHRUNK, "a volume cannot shrink; create another StoreCluster with smaller volumes").field(".size"),
     rule(SC, "spec.storage", KEPT_CLASS, "the StorageClass cannot be changed, because stores keep their volumes; create another StoreCluster").field(".class"),
     rule(SC, "spec.storage", "has(self.log) == has(oldSelf.log) && has(self.values) == has(oldSelf.values)", KEPT_TIER_MESSAGE),
-    rule(SC, "spec.storage.log", KEPT_TIER, KEPT_TIER_MESSAGE),
+    rule(SC, "spec.storage.log", KEPT_CLASS, KEPT_TIER_MESSAGE),
     rule(SC, "spec.storage.log", TIER_SIZE, TIER_SIZE_MESSAGE).field(".size"),
-    rule(SC, "spec.storage.values", KEPT_TIER, KEPT_TIER_MESSAGE),
+    rule(SC, "spec.storage.values", KEPT_CLASS, KEPT_TIER_MESSAGE),
     rule(SC, "spec.storage.values", TIER_SIZE, TIER_SIZE_MESSAGE).field(".size"),
-    rule(SC, "spec.storage.device", KEPT_TIER, KEPT_TIER_MESSAGE),
+    rule(SC, "spec.storage.device", KEPT_CLASS, KEPT_TIER_MESSAGE),
     rule(SC, "spec.storage.device", TIER_SIZE, TIER_SIZE_MESSAGE).field(".size"),
     rule(SC, "spec", "(self.engine.type == 'device') == has(self.storage.device)", "engine type device and storage.device require each other; set both or neither").field(".storage.device"),
     rule(SC, "spec.storage", "!has(self.device) || (!has(self.log) && !has(self.values))", "a device also holds the log and values; remove storage.log and storage.values"),

@@ -1,9 +1,41 @@
 //! What the operator reports of a StoreCluster.
 
+use super::rules::{Rule, rule};
 use super::{Condition, Time};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use undb_spec::ByteSize;
+
+/// A size may be lowered only to one that a volume still has. `$at` is the volume's path below `spec.storage`.
+macro_rules! not_shrunk {
+    ($volume:literal, $at:literal) => {
+        rule(
+            "StoreCluster",
+            "",
+            concat!(
+                "!has(self.spec.storage) || !has(oldSelf.spec.storage)",
+                " || !has(self.spec.storage", $at, ") || !has(oldSelf.spec.storage", $at, ")",
+                " || quantity(string(self.spec.storage", $at, ".size))",
+                ".compareTo(quantity(string(oldSelf.spec.storage", $at, ".size))) >= 0",
+                " || (has(oldSelf.status) && has(oldSelf.status.smallestVolumeSizes)",
+                " && '", $volume, "' in oldSelf.status.smallestVolumeSizes",
+                " && quantity(string(self.spec.storage", $at, ".size))",
+                ".compareTo(quantity(string(oldSelf.status.smallestVolumeSizes['", $volume, "']))) >= 0)",
+            ),
+            "a volume cannot shrink; keep at least the size in status.smallestVolumeSizes, or create another StoreCluster with smaller volumes",
+        )
+        .field(concat!(".spec.storage", $at, ".size"))
+    };
+}
+
+/// The rules that depend on the status. The others are in `rules`.
+pub(super) const RULES: &[Rule] = &[
+    not_shrunk!("data", ""),
+    not_shrunk!("log", ".log"),
+    not_shrunk!("values", ".values"),
+    not_shrunk!("device", ".device"),
+];
 
 /// Observed state of the StoreCluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -30,6 +62,10 @@ pub struct StoreClusterStatus {
     /// The size in bytes that the spec first gave each volume.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub initial_volume_bytes: BTreeMap<String, u64>,
+    /// The size of the smallest `data`, `log`, `values` and `device` volume, or 0 if none is bound. A size in the spec can be
+    /// lowered to this size.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub smallest_volume_sizes: BTreeMap<String, ByteSize>,
     /// Label selector of the store Pods.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub selector: Option<String>,

@@ -176,6 +176,19 @@ fn what_may_change_later_is_not_refused() {
 }
 
 #[test]
+fn a_size_can_be_withdrawn_down_to_the_smallest_volume() {
+    let sized = |size: &str| {
+        let storage = json!({"size": size, "log": {"size": size}});
+        let mut cluster = object("StoreCluster", "small", json!({"storage": storage}));
+        cluster["status"] = json!({"smallestVolumeSizes": {"data": "10Gi", "log": "0"}});
+        cluster
+    };
+    for (size, refusals) in [("100Gi", 0), ("10Gi", 0), ("9Gi", 1)] {
+        assert_eq!(refused(&sized(size), Some(&sized("100Ti"))).len(), refusals, "{size}");
+    }
+}
+
+#[test]
 fn specs_of_both_worlds_read_the_same_yaml() {
     let text = "replicas: 4\nresources: {requests: {cpu: 2, memory: 1Gi}, limits: {memory: 1.5Gi}}\npodTemplate: {spec: {nodeSelector: {disk: fast}}}\n";
     let spec: undb_spec::StoreClusterSpec = serde_yaml::from_str(text).expect("fits");

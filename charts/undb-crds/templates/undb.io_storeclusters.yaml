@@ -368,10 +368,9 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - message: >-
-                        the log, values and device volumes cannot be added, removed, shrunk or given
-                        another StorageClass; create another StoreCluster
+                        the log, values and device volumes cannot be added, removed or given another
+                        StorageClass; create another StoreCluster
                       rule: >-
-                        quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) >= 0 &&
                         has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class ==
                         oldSelf.class)
                     - fieldPath: .size
@@ -395,10 +394,9 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - message: >-
-                        the log, values and device volumes cannot be added, removed, shrunk or given
-                        another StorageClass; create another StoreCluster
+                        the log, values and device volumes cannot be added, removed or given another
+                        StorageClass; create another StoreCluster
                       rule: >-
-                        quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) >= 0 &&
                         has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class ==
                         oldSelf.class)
                     - fieldPath: .size
@@ -428,10 +426,9 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - message: >-
-                        the log, values and device volumes cannot be added, removed, shrunk or given
-                        another StorageClass; create another StoreCluster
+                        the log, values and device volumes cannot be added, removed or given another
+                        StorageClass; create another StoreCluster
                       rule: >-
-                        quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) >= 0 &&
                         has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class ==
                         oldSelf.class)
                     - fieldPath: .size
@@ -442,9 +439,6 @@ spec:
                 - fieldPath: .size
                   message: the volume is too small for a log of several segments; use 256Mi or more
                   rule: quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0
-                - fieldPath: .size
-                  message: a volume cannot shrink; create another StoreCluster with smaller volumes
-                  rule: quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) >= 0
                 - fieldPath: .class
                   message: >-
                     the StorageClass cannot be changed, because stores keep their volumes; create
@@ -453,8 +447,8 @@ spec:
                     has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class ==
                     oldSelf.class)
                 - message: >-
-                    the log, values and device volumes cannot be added, removed, shrunk or given
-                    another StorageClass; create another StoreCluster
+                    the log, values and device volumes cannot be added, removed or given another
+                    StorageClass; create another StoreCluster
                   rule: has(self.log) == has(oldSelf.log) && has(self.values) == has(oldSelf.values)
                 - message: a device also holds the log and values; remove storage.log and storage.values
                   rule: "!has(self.device) || (!has(self.log) && !has(self.values))"
@@ -702,6 +696,15 @@ spec:
                     minimum: 0
                     type: integer
                 type: object
+              smallestVolumeSizes:
+                additionalProperties:
+                  maxLength: 32
+                  pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
+                  x-kubernetes-int-or-string: true
+                description: |-
+                  The size of the smallest `data`, `log`, `values` and `device` volume, or 0 if none is bound. A size in the spec can be
+                  lowered to this size.
+                type: object
               updateRevision:
                 description: The Pod template that stores are updated to.
                 type: string
@@ -721,6 +724,26 @@ spec:
           rule: >-
             self.metadata.name.size() <= 40 &&
             self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
+        - fieldPath: .spec.storage.size
+          message: >-
+            a volume cannot shrink; keep at least the size in status.smallestVolumeSizes,
+            or create another StoreCluster with smaller volumes
+          rule: "!has(self.spec.storage) || !has(oldSelf.spec.storage) || !has(self.spec.storage) || !has(oldSelf.spec.storage) || quantity(string(self.spec.storage.size)).compareTo(quantity(string(oldSelf.spec.storage.size))) >= 0 || (has(oldSelf.status) && has(oldSelf.status.smallestVolumeSizes) && 'data' in oldSelf.status.smallestVolumeSizes && quantity(string(self.spec.storage.size)).compareTo(quantity(string(oldSelf.status.smallestVolumeSizes['data']))) >= 0)"
+        - fieldPath: .spec.storage.log.size
+          message: >-
+            a volume cannot shrink; keep at least the size in status.smallestVolumeSizes,
+            or create another StoreCluster with smaller volumes
+          rule: "!has(self.spec.storage) || !has(oldSelf.spec.storage) || !has(self.spec.storage.log) || !has(oldSelf.spec.storage.log) || quantity(string(self.spec.storage.log.size)).compareTo(quantity(string(oldSelf.spec.storage.log.size))) >= 0 || (has(oldSelf.status) && has(oldSelf.status.smallestVolumeSizes) && 'log' in oldSelf.status.smallestVolumeSizes && quantity(string(self.spec.storage.log.size)).compareTo(quantity(string(oldSelf.status.smallestVolumeSizes['log']))) >= 0)"
+        - fieldPath: .spec.storage.values.size
+          message: >-
+            a volume cannot shrink; keep at least the size in status.smallestVolumeSizes,
+            or create another StoreCluster with smaller volumes
+          rule: "!has(self.spec.storage) || !has(oldSelf.spec.storage) || !has(self.spec.storage.values) || !has(oldSelf.spec.storage.values) || quantity(string(self.spec.storage.values.size)).compareTo(quantity(string(oldSelf.spec.storage.values.size))) >= 0 || (has(oldSelf.status) && has(oldSelf.status.smallestVolumeSizes) && 'values' in oldSelf.status.smallestVolumeSizes && quantity(string(self.spec.storage.values.size)).compareTo(quantity(string(oldSelf.status.smallestVolumeSizes['values']))) >= 0)"
+        - fieldPath: .spec.storage.device.size
+          message: >-
+            a volume cannot shrink; keep at least the size in status.smallestVolumeSizes,
+            or create another StoreCluster with smaller volumes
+          rule: "!has(self.spec.storage) || !has(oldSelf.spec.storage) || !has(self.spec.storage.device) || !has(oldSelf.spec.storage.device) || quantity(string(self.spec.storage.device.size)).compareTo(quantity(string(oldSelf.spec.storage.device.size))) >= 0 || (has(oldSelf.status) && has(oldSelf.status.smallestVolumeSizes) && 'device' in oldSelf.status.smallestVolumeSizes && quantity(string(self.spec.storage.device.size)).compareTo(quantity(string(oldSelf.status.smallestVolumeSizes['device']))) >= 0)"
     selectableFields:
     - jsonPath: .spec.controlPlaneRef.name
     served: true

@@ -1,10 +1,10 @@
-# refused: a volume cannot shrink; create another StoreCluster with smaller volumes
+# refused: a volume cannot shrink; keep at least the size in status.smallestVolumeSizes, or create another StoreCluster with smaller volumes
 apiVersion: undb.io/v1alpha1
 kind: StoreCluster
 metadata: {name: shrunk}
-spec: {storage: {size: 2Gi}}
+spec: {paused: true, storage: {size: 2Gi}}
 ---
 apiVersion: undb.io/v1alpha1
 kind: StoreCluster
 metadata: {name: shrunk}
-spec: {storage: {size: 1Gi}}
+spec: {paused: true, storage: {size: 1Gi}}

@@ -1,4 +1,4 @@
-# refused: the log, values and device volumes cannot be added, removed, shrunk or given another StorageClass; create another StoreCluster
+# refused: the log, values and device volumes cannot be added, removed or given another StorageClass; create another StoreCluster
 apiVersion: undb.io/v1alpha1
 kind: StoreCluster
 metadata: {name: tier-added}

@@ -1,10 +1,10 @@
-# refused: the log, values and device volumes cannot be added, removed, shrunk or given another StorageClass; create another StoreCluster
+# refused: a volume cannot shrink; keep at least the size in status.smallestVolumeSizes, or create another StoreCluster with smaller volumes
 apiVersion: undb.io/v1alpha1
 kind: StoreCluster
 metadata: {name: tier-shrunk}
-spec: {storage: {values: {size: 3Gi}}}
+spec: {paused: true, storage: {values: {size: 3Gi}}}
 ---
 apiVersion: undb.io/v1alpha1
 kind: StoreCluster
 metadata: {name: tier-shrunk}
-spec: {storage: {values: {size: 2Gi}}}
+spec: {paused: true, storage: {values: {size: 2Gi}}}

@@ -12,6 +12,7 @@ use crate::apply::{self, FIELD_MANAGER, api};
 use crate::conditions::time_ms;
 use crate::ctx::Ctx;
 use crate::error::{Error, Result};
+use crate::store_cluster::claims::{expanding_since_ms, is_overdue};
 use crate::workload::{Role, bytes, selector};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim as Claim;
@@ -92,7 +93,13 @@ pub(super) async fn update(ctx: &Ctx, parent: &ControlPlane, claims: &[Claim]) -
 }
 
 /// Fails for a claim that was never bound and was not made for this spec, as after a mistyped StorageClass.
+/// Also fails for an expansion that does not complete.
 pub(super) fn check(parent: &ControlPlane, claims: &[Claim], now_ms: u64) -> Result<()> {
+    let is_stuck =
+        |claim: &&Claim| capacity(claim) < requested(claim) && is_overdue(expanding_since_ms(claim), now_ms);
+    if let Some(claim) = claims.iter().filter(|claim| is_in_phase(claim, "Bound")).find(is_stuck) {
+        return Err(Error::ExpansionOverdue(claim.name_any()));
+    }
     let created_ms = parent.creation_timestamp().map_or(0, |at| time_ms(&at));
     for claim in claims.iter().filter(|claim| is_in_phase(claim, "Pending")) {
         let is_leftover = claim.creation_timestamp().is_some_and(|at| time_ms(&at) < created_ms);

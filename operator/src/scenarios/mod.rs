@@ -5,6 +5,7 @@
 mod adoption;
 mod crash;
 mod deleted_claims;
+mod expansion;
 mod keys;
 mod newer;
 mod nodes;

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
 pub(super) const CLAIMS: &str = "persistentvolumeclaims";
 
-async fn started_with(storage: Value) -> (World, Operator) {
+pub(super) async fn started_with(storage: Value) -> (World, Operator) {
     let mut world = World::new();
     world.change_spec(|spec| spec["storage"] = storage);
     let operator = world.operator();
@@ -90,7 +90,7 @@ async fn a_device_is_a_block_volume_and_another_cache_is_a_roll() {
 
 impl World {
     /// Binds every claim, or completes its expansion, as a storage driver would.
-    fn provision(&self) {
+    pub(super) fn provision(&self) {
         for name in self.server.names(CLAIMS, NS) {
             self.server.change(CLAIMS, NS, &name, |claim| {
                 claim["spec"]["volumeName"] = json!(format!("pv-{name}"));
@@ -100,7 +100,7 @@ impl World {
         }
     }
 
-    fn config_of(&self, store: &str) -> Value {
+    pub(super) fn config_of(&self, store: &str) -> Value {
         let pod = serde_json::from_value(self.server.get("pods", NS, store).expect("a Pod")).expect("a Pod");
         let name = crate::store_cluster::build::config_maps_of(&pod).remove(0);
         let map = self.server.get("configmaps", NS, &name).expect("its ConfigMap");

@@ -80,8 +80,9 @@ pub async fn perform(world: &dyn World, cluster_uid: &str, action: &Action) -> R
         Action::ExpandClaim { store, claim, bytes } => return expand(world, store, claim, *bytes).await,
         Action::DeleteLeftoverClaim { store, claim } => {
             if world.delete_leftover_claim(store, claim).await? {
-                let note =
-                    format!("recreating claim {claim} with the spec's StorageClass; it was never bound");
+                let note = format!(
+                    "recreating claim {claim} with the spec's StorageClass and size; it was never bound"
+                );
                 return Ok(Effect::event("ClaimRecreated", note));
             }
         }

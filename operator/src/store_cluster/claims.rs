@@ -4,17 +4,21 @@
 //! must restart to use a larger one. Its Pod records these limits.
 
 use super::desired::Desired;
-use super::model::ClaimSeen;
+use super::model::{ClaimSeen, Observed};
 use super::volumes::{self, Sizes};
 use crate::workload;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec, Pod};
 use kube::ResourceExt;
+use std::collections::BTreeMap;
 use undb_crd::Store;
+use undb_spec::ByteSize;
 
 /// On a Pod, as JSON: the bytes that its store may use of each volume. It uses all of a volume that is not listed.
 pub const LIMITS: &str = "undb.io/volume-limits";
 /// On a volume claim: where the scheduler put it.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+/// How long an expansion may take before it is reported as stalled.
+pub const EXPANSION_MINUTES_MAX: u64 = 10;
 
 /// Those of `found` that the store needs and that are not being deleted.
 pub fn seen(found: &[PersistentVolumeClaim], store: &Store, desired: &Desired) -> Vec<ClaimSeen> {
@@ -36,15 +40,16 @@ fn one(claim: &PersistentVolumeClaim, wanted: &PersistentVolumeClaimSpec, store:
     let is_inherited = claim.creation_timestamp() < store.creation_timestamp();
     let is_infeasible = |state: &String| state.ends_with("Infeasible");
     let mut conditions = status.conditions.iter().flatten().filter(|c| c.status == "True");
+    let is_unwanted = match is_inherited {
+        true => spec.storage_class_name != wanted.storage_class_name,
+        false => requested(&spec) > requested(wanted),
+    };
     let error = conditions.clone().find(|c| c.type_.ends_with("ResizeError"));
     let progress = error.or_else(|| conditions.find(|c| c.type_.contains("Resiz")));
     ClaimSeen {
         volume: name.split('-').next().unwrap_or_default().to_owned(),
         is_bound,
-        is_leftover: is_inherited
-            && !is_bound
-            && !may_get_data
-            && spec.storage_class_name != wanted.storage_class_name,
+        is_leftover: is_unwanted && !is_bound && !may_get_data,
         wanted_bytes: requested(wanted),
         requested_bytes: requested(&spec),
         capacity_bytes: capacity.filter(|_| status.phase.as_deref() == Some("Bound")),
@@ -53,6 +58,8 @@ fn one(claim: &PersistentVolumeClaim, wanted: &PersistentVolumeClaimSpec, store:
             .iter()
             .flatten()
             .any(|(_, s)| is_infeasible(s)),
+        has_expansion_error: error.is_some(),
+        expanding_since_ms: expanding_since_ms(claim),
         expansion_note: progress.map(|c| c.message.clone().unwrap_or_else(|| c.type_.clone())),
         wanted_class: wanted.storage_class_name.clone(),
         class: spec.storage_class_name,
@@ -63,6 +70,32 @@ fn one(claim: &PersistentVolumeClaim, wanted: &PersistentVolumeClaimSpec, store:
 fn requested(spec: &PersistentVolumeClaimSpec) -> u64 {
     let requests = spec.resources.as_ref().and_then(|resources| resources.requests.as_ref());
     requests.and_then(|all| workload::bytes(all.get("storage")?)).unwrap_or(0)
+}
+
+/// Since when the claim has a condition that reports an expansion.
+pub fn expanding_since_ms(claim: &PersistentVolumeClaim) -> Option<u64> {
+    let all = claim.status.as_ref()?.conditions.as_ref()?;
+    let resizing = all.iter().filter(|c| c.status == "True" && c.type_.contains("Resiz"));
+    resizing.filter_map(|c| c.last_transition_time.as_ref()).map(crate::conditions::time_ms).min()
+}
+
+/// Whether an expansion takes so long that it probably needs an administrator. A claim does not say whether its driver
+/// expands only unused volumes; such an expansion simply never completes.
+pub fn is_overdue(expanding_since_ms: Option<u64>, now_ms: u64) -> bool {
+    expanding_since_ms
+        .is_some_and(|since_ms| now_ms.saturating_sub(since_ms) >= EXPANSION_MINUTES_MAX * 60_000)
+}
+
+/// For each volume of the spec, the size of its smallest bound claim, or 0. Empty while there is no store.
+pub fn smallest_sizes(observed: &Observed, desired: &Desired) -> BTreeMap<String, ByteSize> {
+    let smallest = |volume: String| {
+        let claims = observed.counted().flat_map(|store| &store.claims);
+        let bound = claims.filter(|claim| claim.volume == volume && claim.is_bound);
+        let bytes = bound.map(ClaimSeen::bytes).min().unwrap_or(0);
+        (volume, ByteSize(bytes))
+    };
+    let volumes = volumes::sizes(&desired.storage).into_keys();
+    volumes.filter(|_| !observed.stores.is_empty()).map(smallest).collect()
 }
 
 /// The limits that a Pod records. A Pod of an earlier release records none.

@@ -38,7 +38,7 @@ pub mod act;
 pub mod admission;
 mod adopt;
 pub mod build;
-mod claims;
+pub(crate) mod claims;
 pub mod desired;
 pub mod keys;
 pub mod kube_world;

@@ -166,7 +166,8 @@ pub struct ClaimSeen {
     /// The StorageClass that the spec names.
     pub wanted_class: Option<String>,
     pub is_bound: bool,
-    /// It is older than its store, was never bound, is to get no data, and does not have the spec's StorageClass.
+    /// It was never bound and is to get no data. Either it is older than its store and does not have the spec's
+    /// StorageClass, or it was created for its store with a size that has since been withdrawn.
     pub is_leftover: bool,
     /// The size in the spec.
     pub wanted_bytes: u64,
@@ -175,6 +176,10 @@ pub struct ClaimSeen {
     pub capacity_bytes: Option<u64>,
     /// The storage driver has given up expanding it.
     pub is_expansion_infeasible: bool,
+    /// The last attempt to expand it has failed. The driver may try again.
+    pub has_expansion_error: bool,
+    /// Since when Kubernetes reports that it is being expanded.
+    pub expanding_since_ms: Option<u64>,
     /// What Kubernetes reports about its expansion.
     pub expansion_note: Option<String>,
 }
@@ -191,7 +196,18 @@ impl ClaimSeen {
     }
 
     pub fn is_expanding(&self) -> bool {
-        self.bytes() < self.requested_bytes
+        // Kubernetes cannot cancel a failed request, but the request does not matter once the spec no longer has it.
+        let is_withdrawn = self.has_failed_to_expand() && self.bytes() >= self.wanted_bytes;
+        self.bytes() < self.requested_bytes && !is_withdrawn
+    }
+
+    /// It failed to reach a size that the spec no longer has, and should request the size in the spec instead.
+    pub fn requests_too_much(&self) -> bool {
+        self.has_failed_to_expand() && self.is_expanding() && self.wanted_bytes < self.requested_bytes
+    }
+
+    fn has_failed_to_expand(&self) -> bool {
+        self.is_expansion_infeasible || self.has_expansion_error
     }
 
     pub fn has_other_class(&self) -> bool {

@@ -274,7 +274,7 @@ pub fn plan(observed: &Observed, now_ms: u64) -> Plan {
             "no store is stopped, removed or replaced until the control plane responds",
         );
     }
-    claims::plan(observed, &mut plan);
+    claims::plan(observed, now_ms, &mut plan);
     replace::plan(observed, now_ms, &mut plan);
     scale::plan(observed, &mut plan);
     roll::plan(observed, now_ms, &mut plan);

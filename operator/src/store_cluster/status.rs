@@ -92,6 +92,7 @@ pub fn of_cluster(pass: &Pass<'_>, before: &StoreClusterStatus) -> StoreClusterS
         offline_replicas: count(&|s| s.is_offline),
         next_ordinal: next_ordinal(pass, before),
         initial_volume_bytes: pass.desired.initial_sizes.clone(),
+        smallest_volume_sizes: super::claims::smallest_sizes(observed, pass.desired),
         selector: Some(super::build::selector_text(pass.desired, None)),
         current_revision: if is_all_updated {
             Some(revision.clone())

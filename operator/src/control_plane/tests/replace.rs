@@ -120,6 +120,20 @@ async fn a_disk_that_went_with_its_node_is_given_up_and_one_that_can_move_is_not
     }
 }
 
+#[tokio::test]
+async fn an_expansion_that_does_not_complete_stalls_the_control_plane() {
+    let world = World::grouped().await;
+    world.server.change("persistentvolumeclaims", NS, "data-undb-meta-1", |claim| {
+        let resizing =
+            json!({"type": "Resizing", "status": "True", "lastTransitionTime": "2020-01-01T00:00:00Z"});
+        claim["spec"]["resources"] = json!({"requests": {"storage": "1Gi"}});
+        claim["status"] =
+            json!({"phase": "Bound", "capacity": {"storage": "512Mi"}, "conditions": [resizing]});
+    });
+    world.pass().await;
+    assert_eq!(world.condition("Stalled"), ("True".into(), "VolumeExpansionFailed".into()));
+}
+
 /// After metadata was begun anew with the first one.
 #[tokio::test]
 async fn a_member_with_its_old_disk_keeps_no_other_from_its_place() {
