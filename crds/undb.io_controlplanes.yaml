@@ -925,6 +925,31 @@ spec:
                   enabled: true
                 description: TLS between all processes and for clients.
                 properties:
+                  certificate:
+                    description: Settings of the cert-manager Certificate, for issuers that require them. Needs `issuerRef`.
+                    properties:
+                      commonName:
+                        description: "The common name, which Vault requires by default. Default: none."
+                        maxLength: 64
+                        minLength: 1
+                        type: string
+                      duration:
+                        description: "The lifetime in hours, such as `720h`. Default: that of cert-manager, 90 days."
+                        maxLength: 7
+                        pattern: ^[1-9][0-9]*h$
+                        type: string
+                      keyType:
+                        description: "The type of the private key. Default: that of cert-manager, RSA2048."
+                        enum:
+                        - RSA2048
+                        - RSA3072
+                        - RSA4096
+                        - ECDSA256
+                        - ECDSA384
+                        - Ed25519
+                        - null
+                        type: string
+                    type: object
                   enabled:
                     default: true
                     description: >-
@@ -986,6 +1011,10 @@ spec:
                   rule: >-
                     self.enabled || !(has(self.secretName) || has(self.issuerRef) ||
                     has(self.extraDnsNames) || has(self.extraIpAddresses))
+                - message: >-
+                    certificate configures the request to cert-manager; set issuerRef, or remove
+                    certificate
+                  rule: "!has(self.certificate) || has(self.issuerRef)"
               tokenReview:
                 description: "Lets Pods log in with ServiceAccount tokens for the audience `NAME-access.NAMESPACE.svc`. Default: disabled."
                 properties:

@@ -30,6 +30,12 @@ pub(super) const RULES: &[Rule] = &[
         "self.enabled || !(has(self.secretName) || has(self.issuerRef) || has(self.extraDnsNames) || has(self.extraIpAddresses))",
         "certificates are used only if enabled is true; remove the other fields of tls",
     ),
+    rule(
+        "ControlPlane",
+        "spec.tls",
+        "!has(self.certificate) || has(self.issuerRef)",
+        "certificate configures the request to cert-manager; set issuerRef, or remove certificate",
+    ),
 ];
 
 /// Desired state of the ControlPlane.
@@ -235,6 +241,9 @@ pub struct TlsSpec {
     /// A cert-manager issuer that signs the certificate. The operator creates the Certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issuer_ref: Option<IssuerRef>,
+    /// Settings of the cert-manager Certificate, for issuers that require them. Needs `issuerRef`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<CertificateSpec>,
     /// A Secret with your own certificate, in `tls.crt`, `tls.key` and `ca.crt`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
@@ -253,6 +262,39 @@ pub struct TlsSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64), inner(length(min = 2, max = 45)))]
     pub extra_ip_addresses: Vec<String>,
+}
+
+/// What the operator requests from cert-manager.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct CertificateSpec {
+    /// The common name, which Vault requires by default. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 64))]
+    pub common_name: Option<String>,
+    /// The lifetime in hours, such as `720h`. Default: that of cert-manager, 90 days.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 7), regex(pattern = r"^[1-9][0-9]*h$"))]
+    pub duration: Option<String>,
+    /// The type of the private key. Default: that of cert-manager, RSA2048.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_type: Option<KeyType>,
+}
+
+/// The types of key that both cert-manager and the servers support.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum KeyType {
+    #[serde(rename = "RSA2048")]
+    Rsa2048,
+    #[serde(rename = "RSA3072")]
+    Rsa3072,
+    #[serde(rename = "RSA4096")]
+    Rsa4096,
+    #[serde(rename = "ECDSA256")]
+    Ecdsa256,
+    #[serde(rename = "ECDSA384")]
+    Ecdsa384,
+    Ed25519,
 }
 
 /// An issuer of cert-manager.
@@ -278,6 +320,7 @@ impl Default for TlsSpec {
         Self {
             enabled: true,
             issuer_ref: None,
+            certificate: None,
             secret_name: None,
             extra_dns_names: Vec::new(),
             extra_ip_addresses: Vec::new(),

@@ -42,8 +42,8 @@ pub use backup::{
     Restore, RestoreSpec, RestoreStatus, RunStatus, SourceSpec,
 };
 pub use control_plane::{
-    ColdBackupSpec, ComponentSpec, ControlPlane, ControlPlaneSpec, ControlPlaneStatus,
-    ControlPlaneVolumeRetentionSpec, IssuerRef, MemberStatus, MetadataSpec, MetadataStorageSpec,
+    CertificateSpec, ColdBackupSpec, ComponentSpec, ControlPlane, ControlPlaneSpec, ControlPlaneStatus,
+    ControlPlaneVolumeRetentionSpec, IssuerRef, KeyType, MemberStatus, MetadataSpec, MetadataStorageSpec,
     PlannerSpec, RecoveryStatus, TlsSpec, TokenReviewSpec, TokensSpec, TuningSpec,
 };
 pub use convert::{partial_pod_template, resource_requirements};

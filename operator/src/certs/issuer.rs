@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::borrow::Cow;
 use std::net::IpAddr;
-use undb_crd::IssuerRef;
+use undb_crd::{CertificateSpec, IssuerRef, KeyType};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Certificate {
@@ -58,6 +58,7 @@ pub(super) async fn request(
     ctx: &Ctx,
     wanted: &Wanted<'_>,
     issuer: &IssuerRef,
+    settings: Option<&CertificateSpec>,
     owner: &OwnerReference,
     server_names: &[String],
 ) -> Result<()> {
@@ -66,7 +67,7 @@ pub(super) async fn request(
         server_names.iter().partition(|name| name.parse::<IpAddr>().is_ok());
     let mut labels = ctx.settings.platform.common_labels.clone();
     labels.extend(wanted.labels.clone());
-    let spec = json!({
+    let mut spec = json!({
         "secretName": name,
         "secretTemplate": {"labels": labels},
         "issuerRef": issuer,
@@ -75,6 +76,9 @@ pub(super) async fn request(
         "ipAddresses": addresses,
         "usages": ["digital signature", "key encipherment", "server auth", "client auth"],
     });
+    if let Some(settings) = settings {
+        add_settings(&mut spec, settings);
+    }
     let metadata = ObjectMeta {
         name: Some(name),
         namespace: Some(wanted.namespace.into()),
@@ -88,5 +92,33 @@ pub(super) async fn request(
             "cert-manager is not installed; install it, or remove the field",
         )),
         outcome => outcome,
+    }
+}
+
+/// A setting that is absent stays absent, because any change of a Certificate makes cert-manager issue it again.
+fn add_settings(spec: &mut Value, settings: &CertificateSpec) {
+    if let Some(common_name) = &settings.common_name {
+        spec["commonName"] = json!(common_name);
+    }
+    if let Some(duration) = &settings.duration {
+        spec["duration"] = json!(duration);
+    }
+    let Some(key_type) = settings.key_type else { return };
+    let (algorithm, size) = match key_type {
+        KeyType::Rsa2048 => ("RSA", Some(2048)),
+        KeyType::Rsa3072 => ("RSA", Some(3072)),
+        KeyType::Rsa4096 => ("RSA", Some(4096)),
+        KeyType::Ecdsa256 => ("ECDSA", Some(256)),
+        KeyType::Ecdsa384 => ("ECDSA", Some(384)),
+        KeyType::Ed25519 => ("Ed25519", None),
+    };
+    // With the policy Never, cert-manager would not replace a key of another type.
+    spec["privateKey"] = json!({"algorithm": algorithm, "rotationPolicy": "Always"});
+    if let Some(size) = size {
+        spec["privateKey"]["size"] = json!(size);
+    }
+    if algorithm != "RSA" {
+        // Only an RSA key can be used for key encipherment.
+        spec["usages"] = json!(["digital signature", "server auth", "client auth"]);
     }
 }

@@ -17,7 +17,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference}
 use kube::api::{ListParams, PostParams};
 use kube::{Api, Client, ResourceExt};
 use std::collections::BTreeMap;
-use undb_crd::IssuerRef;
+use undb_crd::{CertificateSpec, IssuerRef};
 
 pub(super) type Data = BTreeMap<String, ByteString>;
 
@@ -53,7 +53,7 @@ pub enum Source<'a> {
     /// The user keeps it in this Secret.
     Secret(&'a str),
     /// cert-manager issues it for a Certificate that has this owner.
-    Issuer(&'a IssuerRef, OwnerReference),
+    Issuer(&'a IssuerRef, Option<&'a CertificateSpec>, OwnerReference),
 }
 
 /// How it stands.
@@ -207,10 +207,10 @@ async fn required_hosts(ctx: &Ctx, wanted: &Wanted<'_>, current: Option<&Data>) 
 async fn offered(ctx: &Ctx, wanted: &Wanted<'_>, server_names: &[String], hosts: &[String]) -> Result<Data> {
     let issued = issuer::name(wanted.control_plane);
     let (name, found, remedy) = match &wanted.source {
-        Source::Issuer(issuer, owner) => {
+        Source::Issuer(issuer, settings, owner) => {
             // First, because cert-manager would overwrite a Secret of somebody else.
             let found = read(ctx, wanted, &issued).await?;
-            issuer::request(ctx, wanted, issuer, owner, server_names).await?;
+            issuer::request(ctx, wanted, issuer, *settings, owner, server_names).await?;
             let remedy = format!("waiting for cert-manager; see `kubectl describe certificate {issued}`");
             (issued.as_str(), found, remedy)
         }

@@ -449,7 +449,9 @@ async fn secrets(
     server_names.dedup();
     let source = match (&tls.secret_name, &tls.issuer_ref) {
         (Some(name), _) => certs::Source::Secret(name),
-        (None, Some(issuer)) => certs::Source::Issuer(issuer, owner_reference(parent)?),
+        (None, Some(issuer)) => {
+            certs::Source::Issuer(issuer, tls.certificate.as_ref(), owner_reference(parent)?)
+        }
         (None, None) => certs::Source::Operator,
     };
     let wanted = certs::Wanted {

@@ -152,3 +152,18 @@ async fn cert_manager_is_asked_for_all_names_and_no_pod_starts_before_it_has_ans
     assert_eq!(world.mounted()["data"]["tls.crt"], issued["tls.crt"]);
     assert_eq!(world.server.names("statefulsets.apps", NS).len(), 2);
 }
+
+#[tokio::test]
+async fn the_common_name_duration_and_key_type_are_requested_only_if_they_are_set() {
+    let requested = async |certificate: Value| {
+        let world = with_tls(json!({"issuerRef": {"name": "vault"}, "certificate": certificate}));
+        let waiting = reconcile::<ControlPlanes>(by_name(&world.parent()), world.ctx.clone()).await;
+        assert!(waiting.is_err());
+        let found = world.server.get("certificates.cert-manager.io", NS, "undb-tls-issued").expect("made");
+        json!(["commonName", "duration", "privateKey"].map(|field| found["spec"][field].clone()))
+    };
+    assert_eq!(requested(json!({})).await, json!([null, null, null]));
+    let settings = json!({"commonName": "undb.example.com", "duration": "720h", "keyType": "ECDSA384"});
+    let key = json!({"algorithm": "ECDSA", "size": 384, "rotationPolicy": "Always"});
+    assert_eq!(requested(settings).await, json!(["undb.example.com", "720h", key]));
+}
