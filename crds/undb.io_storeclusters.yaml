@@ -313,6 +313,10 @@ spec:
                     a request must not be greater than its limit; raise the limit or lower the
                     request
                   rule: "!has(self.requests) || !has(self.limits) || self.requests.all(k, !(k in self.limits) || quantity(string(self.requests[k])).compareTo(quantity(string(self.limits[k]))) <= 0)"
+                - message: >-
+                    no container can start with this memory limit; use a unit such as Mi or Gi (the
+                    suffix m means thousandths of a byte)
+                  rule: "!has(self.limits) || !('memory' in self.limits) || quantity(string(self.limits['memory'])).compareTo(quantity('4Mi')) >= 0 || quantity(string(self.limits['memory'])).compareTo(quantity('0')) == 0"
               storage:
                 default:
                   size: 10Gi

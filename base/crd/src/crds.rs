@@ -147,6 +147,7 @@ fn finish(derived: &CustomResourceDefinition) -> CustomResourceDefinition {
         super::control_plane::RULES,
         super::plan::RULES,
         super::store_cluster::RULES,
+        super::memory::RULES,
     ];
     for rule in rules.into_iter().flatten().filter(|rule| rule.kind == kind) {
         let node = find(schema, rule.at).expect("a rule is about a field that exists");

@@ -26,6 +26,7 @@ mod control_plane;
 mod convert;
 pub mod crds;
 mod link;
+mod memory;
 mod migration;
 mod network;
 mod plan;

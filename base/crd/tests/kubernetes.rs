@@ -58,6 +58,8 @@ fn object(kind: &str, name: &str, spec: Value) -> Value {
 /// Pairs of before and after that no file shows: the same rule at another kind.
 fn more() -> Vec<(Option<Value>, Value)> {
     let greedy = json!({"requests": {"memory": "2Gi"}, "limits": {"memory": "1Gi"}});
+    let tiny = json!({"limits": {"memory": "512m"}});
+    let backup = json!({"to": {"claimName": "backups"}, "resources": tiny});
     let ours = json!({"metadata": {"labels": {"undb.io/component": "mine"}}});
     let members = |storage: Value| object("ControlPlane", "undb", json!({"metadata": {"storage": storage}}));
     let plan = |field: &str, value: Value| object("Plan", "p", json!({field: value}));
@@ -82,6 +84,18 @@ fn more() -> Vec<(Option<Value>, Value)> {
         (None, object("Router", "undb", json!({"proxy": {"resources": greedy}}))),
         (None, object("Router", "undb", json!({"graph": {"resources": greedy}}))),
         (None, object("Router", "undb", json!({"podTemplate": ours}))),
+        (None, object("ControlPlane", "undb", json!({"planner": {"resources": tiny}}))),
+        (None, object("Router", "undb", json!({"routing": {"resources": tiny}}))),
+        (None, object("Restore", "a", json!({"from": {"backup": "nightly"}, "resources": tiny}))),
+        (
+            None,
+            object(
+                "BackupSchedule",
+                "a",
+                json!({"schedule": "@daily", "keep": {"last": 3}, "backup": backup}),
+            ),
+        ),
+        (None, object("Backup", "a", backup)),
         (None, object("Table", "packages", json!({"storeCluster": "Small"}))),
         (None, object("TableMigration", "a.b", json!({"table": "t", "to": "fast"}))),
         (None, object("TableMigration", "a", json!({"table": "t", "to": "fast", "replicationFactor": 2}))),

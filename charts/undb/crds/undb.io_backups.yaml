@@ -145,6 +145,11 @@ spec:
                     maxProperties: 8
                     type: object
                 type: object
+                x-kubernetes-validations:
+                - message: >-
+                    no container can start with this memory limit; use a unit such as Mi or Gi (the
+                    suffix m means thousandths of a byte)
+                  rule: "!has(self.limits) || !('memory' in self.limits) || quantity(string(self.limits['memory'])).compareTo(quantity('4Mi')) >= 0 || quantity(string(self.limits['memory'])).compareTo(quantity('0')) == 0"
               tables:
                 description: "Names of the tables to back up. Default: all tables of the ControlPlane."
                 items:

@@ -103,6 +103,10 @@ spec:
                         a request must not be greater than its limit; raise the limit or lower the
                         request
                       rule: "!has(self.requests) || !has(self.limits) || self.requests.all(k, !(k in self.limits) || quantity(string(self.requests[k])).compareTo(quantity(string(self.limits[k]))) <= 0)"
+                    - message: >-
+                        no container can start with this memory limit; use a unit such as Mi or Gi (the
+                        suffix m means thousandths of a byte)
+                      rule: "!has(self.limits) || !('memory' in self.limits) || quantity(string(self.limits['memory'])).compareTo(quantity('4Mi')) >= 0 || quantity(string(self.limits['memory'])).compareTo(quantity('0')) == 0"
                 type: object
               control:
                 default:
@@ -145,6 +149,10 @@ spec:
                         a request must not be greater than its limit; raise the limit or lower the
                         request
                       rule: "!has(self.requests) || !has(self.limits) || self.requests.all(k, !(k in self.limits) || quantity(string(self.requests[k])).compareTo(quantity(string(self.limits[k]))) <= 0)"
+                    - message: >-
+                        no container can start with this memory limit; use a unit such as Mi or Gi (the
+                        suffix m means thousandths of a byte)
+                      rule: "!has(self.limits) || !('memory' in self.limits) || quantity(string(self.limits['memory'])).compareTo(quantity('4Mi')) >= 0 || quantity(string(self.limits['memory'])).compareTo(quantity('0')) == 0"
                 type: object
               image:
                 description: "Container image. Default: the operator's default image when the first Pod started."
@@ -185,6 +193,11 @@ spec:
                         description: "Resource requests, for example `{cpu: \"1\", memory: 2Gi}`."
                         type: object
                     type: object
+                    x-kubernetes-validations:
+                    - message: >-
+                        no container can start with this memory limit; use a unit such as Mi or Gi (the
+                        suffix m means thousandths of a byte)
+                      rule: "!has(self.limits) || !('memory' in self.limits) || quantity(string(self.limits['memory'])).compareTo(quantity('4Mi')) >= 0 || quantity(string(self.limits['memory'])).compareTo(quantity('0')) == 0"
                   secretNames:
                     description: >-
                       The Secrets that TableLinks may name. Each has `token`, and `ca.crt` of its
@@ -291,6 +304,10 @@ spec:
                         a request must not be greater than its limit; raise the limit or lower the
                         request
                       rule: "!has(self.requests) || !has(self.limits) || self.requests.all(k, !(k in self.limits) || quantity(string(self.requests[k])).compareTo(quantity(string(self.limits[k]))) <= 0)"
+                    - message: >-
+                        no container can start with this memory limit; use a unit such as Mi or Gi (the
+                        suffix m means thousandths of a byte)
+                      rule: "!has(self.limits) || !('memory' in self.limits) || quantity(string(self.limits['memory'])).compareTo(quantity('4Mi')) >= 0 || quantity(string(self.limits['memory'])).compareTo(quantity('0')) == 0"
                   storage:
                     default:
                       size: 1Gi
@@ -888,6 +905,11 @@ spec:
                         description: "Resource requests, for example `{cpu: \"1\", memory: 2Gi}`."
                         type: object
                     type: object
+                    x-kubernetes-validations:
+                    - message: >-
+                        no container can start with this memory limit; use a unit such as Mi or Gi (the
+                        suffix m means thousandths of a byte)
+                      rule: "!has(self.limits) || !('memory' in self.limits) || quantity(string(self.limits['memory'])).compareTo(quantity('4Mi')) >= 0 || quantity(string(self.limits['memory'])).compareTo(quantity('0')) == 0"
                 type: object
               podTemplate:
                 description: Additions to the Pods.

@@ -84,6 +84,11 @@ spec:
               from:
                 description: The backup to restore.
                 properties:
+                  asReceived:
+                    description: |-
+                      With `time`, accepts what the backed-up site of a linked table had received by then, even if writes of other
+                      sites were still on their way.
+                    type: boolean
                   backup:
                     description: A Backup in this namespace. If it is still running, the Restore waits.
                     maxLength: 63
@@ -239,6 +244,11 @@ spec:
                     maxProperties: 8
                     type: object
                 type: object
+                x-kubernetes-validations:
+                - message: >-
+                    no container can start with this memory limit; use a unit such as Mi or Gi (the
+                    suffix m means thousandths of a byte)
+                  rule: "!has(self.limits) || !('memory' in self.limits) || quantity(string(self.limits['memory'])).compareTo(quantity('4Mi')) >= 0 || quantity(string(self.limits['memory'])).compareTo(quantity('0')) == 0"
               shards:
                 description: "Number of shards of a newly created table. Default: as in its spec, or more if the table has outgrown that."
                 format: int64
