@@ -20,8 +20,6 @@ const TRUSTING_SINCE: &str = "trusting.since";
 const PREVIOUS_SINCE: &str = "previous.since";
 /// Marks a certificate that the operator did not sign.
 const PROVIDED: &str = "provided";
-/// The year 10000, when every certificate has expired.
-const END_OF_TIME: u64 = 253_402_300_800;
 
 fn certificates(data: &Data, key: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let pem = text(data, key).ok_or_else(|| format!("it has no entry {key}"))?;
@@ -71,12 +69,8 @@ pub(super) fn verify(data: &Data, hosts: &[String], now: u64) -> Result<Data, St
     let mut usable = data.clone();
     usable.retain(|key, _| ["tls.crt", "tls.key", "ca.crt"].contains(&key.as_str()));
     usable.extend([bytes(PROVIDED, "true")]);
-    // rustls reveals when a certificate expires only in this error.
-    if let Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) =
-        of_clients.verify_client_cert(leaf, intermediates, at(END_OF_TIME))
-    {
-        usable.extend([bytes("expires", &not_after.as_secs().to_string())]);
-    }
+    let expiry = undb_runtime::tls::chain_expiry(&chain, &certificates(data, "ca.crt")?);
+    usable.extend(expiry.map(|seconds| bytes("expires", &seconds.to_string())));
     Ok(usable)
 }
 

@@ -66,7 +66,8 @@ impl Identity {
                 return refuse(&names.key, "is a key without its certificate; give the certificate file too");
             }
         };
-        let end = own.as_ref().and_then(|(chain, _)| validity::not_after(chain.first()?));
+        let bundle = certificates(&content.ca, &names.ca)?;
+        let end = own.as_ref().and_then(|(chain, _)| validity::chain_expiry(chain, &bundle));
         let server = match &own {
             Some((chain, key)) => Some(Servers {
                 rpc: rpc_config(&provider, roots.clone(), chain, key, names)?,
@@ -94,8 +95,8 @@ impl Identity {
         metrics::gauge!("undb_tls_certificate_expiry_seconds").set(end as f64);
         if self.has_expired() {
             let file = self.name();
-            tracing::error!(file = %file.display(), "the certificate has expired, so peers reject it; \
-                                                     renew it");
+            tracing::error!(file = %file.display(), "the certificate has expired, or one of its CAs has, so peers \
+                                                     reject it; renew it");
         }
     }
 }

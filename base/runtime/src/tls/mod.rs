@@ -18,6 +18,7 @@ mod validity;
 
 pub(crate) use dial::Dialer;
 pub use dial::{DialError, connect};
+pub use validity::chain_expiry;
 pub(crate) use validity::common_name;
 
 use crate::RuntimeError;

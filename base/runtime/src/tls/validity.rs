@@ -6,10 +6,37 @@ use x509_cert::der::{Decode, Tag, Tagged};
 
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 
-/// Returns the Unix time after which a DER certificate is no longer valid, or `None` if it is malformed.
-pub fn not_after(der: &[u8]) -> Option<i64> {
-    let certificate = CertificateInner::<Raw>::from_der(der).ok()?;
-    certificate.tbs_certificate().validity().not_after.to_unix_duration().as_secs().try_into().ok()
+/// Verifiers accept no more intermediate certificates than this.
+const INTERMEDIATES_MAX: usize = 6;
+
+type Certificate = CertificateInner<Raw>;
+
+/// Returns the Unix time after which peers reject the first DER certificate of `chain`, or `None` if it is malformed.
+///
+/// That is the earliest expiry on its longest-lived path through the rest of `chain` to one of `roots`.
+pub fn chain_expiry(chain: &[impl AsRef<[u8]>], roots: &[impl AsRef<[u8]>]) -> Option<i64> {
+    fn parse(certificates: &[impl AsRef<[u8]>]) -> Vec<Certificate> {
+        certificates.iter().filter_map(|der| Certificate::from_der(der.as_ref()).ok()).collect()
+    }
+    let (leaf, intermediates) = chain.split_first()?;
+    let leaf = Certificate::from_der(leaf.as_ref()).ok()?;
+    path_expiry(&leaf, &parse(intermediates), &parse(roots), INTERMEDIATES_MAX).try_into().ok()
+}
+
+fn path_expiry(
+    certificate: &Certificate,
+    intermediates: &[Certificate],
+    roots: &[Certificate],
+    depth: usize,
+) -> u64 {
+    let not_after = |of: &Certificate| of.tbs_certificate().validity().not_after.to_unix_duration().as_secs();
+    let own = certificate.tbs_certificate();
+    let is_issuer = |other: &&Certificate| other.tbs_certificate().subject() == own.issuer();
+    let has_issuer = depth > 0 && own.subject() != own.issuer();
+    let through = intermediates.iter().filter(|_| has_issuer).filter(is_issuer);
+    let through = through.map(|issuer| path_expiry(issuer, intermediates, roots, depth - 1));
+    let issuer_expiry = through.chain(roots.iter().filter(is_issuer).map(not_after)).max();
+    not_after(certificate).min(issuer_expiry.unwrap_or(u64::MAX))
 }
 
 /// Returns the common name of a DER certificate's subject. A subject with two common names is ambiguous, and has none.
@@ -24,6 +51,37 @@ pub fn common_name(der: &[u8]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn not_after(der: &[u8]) -> Option<i64> {
+        chain_expiry(&[der], &[der])
+    }
+
+    #[test]
+    fn a_chain_expires_with_the_first_certificate_on_its_path() {
+        let key = rcgen::KeyPair::generate().expect("a key");
+        let issue = |name: &str, issuer: &str, day: u8| {
+            let named = |name: &str| {
+                let mut params = rcgen::CertificateParams::default();
+                params.distinguished_name.push(rcgen::DnType::CommonName, name);
+                params.not_after = rcgen::date_time_ymd(1970, 1, 1 + day);
+                params
+            };
+            named(name)
+                .signed_by(&key, &rcgen::Issuer::new(named(issuer), &key))
+                .expect("signed")
+                .der()
+                .to_vec()
+        };
+        let expiry_day = |[leaf, intermediate, root]: [u8; 3], other_root: &str| {
+            let chain = [issue("leaf", "intermediate", leaf), issue("intermediate", "root", intermediate)];
+            let roots = [issue(other_root, other_root, 1), issue("root", "root", root)];
+            chain_expiry(&chain, &roots).map(|seconds| seconds / 86_400)
+        };
+        for days in [[5, 20, 30], [20, 5, 30], [20, 30, 5]] {
+            assert_eq!(expiry_day(days, "unrelated"), Some(5), "{days:?}");
+        }
+        assert_eq!(expiry_day([20, 25, 30], "root"), Some(20), "a root that was renewed does not count");
+    }
 
     #[test]
     fn the_end_of_a_certificate_is_found() {
