@@ -46,6 +46,12 @@ impl Variable {
             self.name
         ))
     }
+
+    /// Warns that the value is replaced. A platform may set it for all of its Pods, so it must not keep a store from starting.
+    fn unsupported<T: std::fmt::Display>(&self, expected: &str, used: T) -> T {
+        tracing::warn!(variable = self.name, %used, "an OpenTelemetry setting is not supported; it must be {expected}");
+        used
+    }
 }
 
 struct Environment<'a>(&'a dyn Fn(&str) -> Option<String>);
@@ -68,13 +74,12 @@ impl Settings {
     pub fn read(role: &str, lookup: &dyn Fn(&str) -> Option<String>) -> Outcome<Option<Self>> {
         let env = Environment(lookup);
         let Some(endpoint) = env.otlp("ENDPOINT") else { return Ok(None) };
-        if choice(env.get("OTEL_SDK_DISABLED"), &["false", "true"])? == "true"
-            || choice(env.get("OTEL_TRACES_EXPORTER"), &["otlp", "none"])? == "none"
+        if choice(env.get("OTEL_SDK_DISABLED"), &["false", "true"]) == "true"
+            || env.get("OTEL_TRACES_EXPORTER").is_some_and(|exporters| !uses_otlp(&exporters))
         {
             return Ok(None);
         }
-        // A platform may set a valid protocol for all of its Pods, and that must not keep a store from starting.
-        let protocol = choice(env.otlp("PROTOCOL"), &["http/protobuf", "http/json", "grpc"])?;
+        let protocol = choice(env.otlp("PROTOCOL"), &["http/protobuf", "http/json", "grpc"]);
         if protocol != "http/protobuf" {
             tracing::warn!(
                 protocol,
@@ -82,32 +87,50 @@ impl Settings {
             );
             return Ok(None);
         }
-        let queue_len = number(env.get("OTEL_BSP_MAX_QUEUE_SIZE"), 4096, QUEUE_LEN_MAX)?;
+        let queue_len = number(env.get("OTEL_BSP_MAX_QUEUE_SIZE"), 4096, QUEUE_LEN_MAX);
         Ok(Some(Self {
             endpoint: url(&endpoint)?,
             headers: env.otlp("HEADERS").as_ref().map(headers).transpose()?.unwrap_or_default(),
             ca_file: env.otlp("CERTIFICATE"),
-            uses_gzip: choice(env.otlp("COMPRESSION"), &["none", "gzip"])? == "gzip",
-            timeout: Duration::from_millis(number(env.otlp("TIMEOUT"), 10_000, MILLIS_MAX)?),
-            delay: Duration::from_millis(number(env.get("OTEL_BSP_SCHEDULE_DELAY"), 1000, MILLIS_MAX)?),
+            uses_gzip: choice(env.otlp("COMPRESSION"), &["none", "gzip"]) == "gzip",
+            timeout: Duration::from_millis(match env.otlp("TIMEOUT") {
+                // The specification uses 0 for "no limit".
+                Some(variable) if variable.value == "0" => MILLIS_MAX,
+                variable => number(variable, 10_000, MILLIS_MAX),
+            }),
+            delay: Duration::from_millis(number(env.get("OTEL_BSP_SCHEDULE_DELAY"), 1000, MILLIS_MAX)),
             queue_len: NonZeroUsize::new(queue_len as usize).unwrap_or(NonZeroUsize::MIN),
-            sampler: sampler(&env)?,
+            sampler: sampler(&env),
             resource: resource(role, &env)?,
         }))
     }
 }
 
-/// Returns the one of `choices` that the variable names. The first is the default.
-fn choice(variable: Option<Variable>, choices: &[&'static str]) -> Outcome<&'static str> {
-    let Some(variable) = variable else { return Ok(choices[0]) };
-    let chosen = choices.iter().copied().find(|choice| choice.eq_ignore_ascii_case(&variable.value));
-    chosen.ok_or_else(|| variable.invalid(&format!("one of {}", choices.join(", "))))
+/// Returns false if a list of exporters names only others than OTLP.
+fn uses_otlp(exporters: &Variable) -> bool {
+    let names: Vec<String> = exporters.value.split(',').map(|name| name.trim().to_lowercase()).collect();
+    let used = if names.iter().any(|name| name == "otlp") { "otlp" } else { "none" };
+    if names != [used] {
+        exporters.unsupported("otlp or none", used);
+    }
+    used == "otlp"
 }
 
-fn number(variable: Option<Variable>, default: u64, max: u64) -> Outcome<u64> {
-    let Some(variable) = variable else { return Ok(default) };
-    let number = variable.value.parse::<u64>().ok().filter(|number| (1..=max).contains(number));
-    number.ok_or_else(|| variable.invalid(&format!("a whole number from 1 to {max}")))
+/// Returns the one of `choices` that the variable names. The first is the default.
+fn choice(variable: Option<Variable>, choices: &[&'static str]) -> &'static str {
+    let Some(variable) = variable else { return choices[0] };
+    let chosen = choices.iter().copied().find(|choice| choice.eq_ignore_ascii_case(&variable.value));
+    chosen.unwrap_or_else(|| variable.unsupported(&format!("one of {}", choices.join(", ")), choices[0]))
+}
+
+fn number(variable: Option<Variable>, default: u64, max: u64) -> u64 {
+    let Some(variable) = variable else { return default };
+    let expected = format!("a whole number from 1 to {max}");
+    match variable.value.parse::<u64>() {
+        Ok(0) | Err(_) => variable.unsupported(&expected, default),
+        Ok(number) if number > max => variable.unsupported(&expected, max),
+        Ok(number) => number,
+    }
 }
 
 fn url(variable: &Variable) -> Outcome<Url> {
@@ -144,7 +167,7 @@ fn headers(variable: &Variable) -> Outcome<HeaderMap> {
     Ok(headers)
 }
 
-fn sampler(env: &Environment<'_>) -> Outcome<Sampler> {
+fn sampler(env: &Environment<'_>) -> Sampler {
     let names = [
         "parentbased_always_on",
         "parentbased_always_off",
@@ -153,16 +176,16 @@ fn sampler(env: &Environment<'_>) -> Outcome<Sampler> {
         "always_off",
         "traceidratio",
     ];
-    let name = choice(env.get("OTEL_TRACES_SAMPLER"), &names)?;
+    let name = choice(env.get("OTEL_TRACES_SAMPLER"), &names);
     let ratio = match (name.trim_start_matches("parentbased_"), env.get("OTEL_TRACES_SAMPLER_ARG")) {
         ("always_off", _) => 0.0,
         ("traceidratio", Some(variable)) => {
             let ratio = variable.value.parse::<f64>().ok().filter(|ratio| (0.0..=1.0).contains(ratio));
-            ratio.ok_or_else(|| variable.invalid("a number from 0 to 1, such as 0.01"))?
+            ratio.unwrap_or_else(|| variable.unsupported("a number from 0 to 1, such as 0.01", 1.0))
         }
         _ => 1.0,
     };
-    Ok(Sampler { follows_parent: name.starts_with("parentbased_"), ratio })
+    Sampler { follows_parent: name.starts_with("parentbased_"), ratio }
 }
 
 fn resource(role: &str, env: &Environment<'_>) -> Outcome<BTreeMap<String, String>> {
@@ -202,6 +225,7 @@ mod tests {
             ("OTEL_EXPORTER_OTLP_ENDPOINT", ""),
             ("OTEL_SDK_DISABLED", "TRUE"),
             ("OTEL_TRACES_EXPORTER", "none"),
+            ("OTEL_TRACES_EXPORTER", "zipkin"),
             ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc"),
         ] {
             assert!(read(&[variable, ENDPOINT]).expect("valid").is_none(), "{variable:?}");
@@ -229,20 +253,35 @@ mod tests {
     }
 
     #[test]
+    fn an_unsupported_choice_or_number_does_not_stop_the_process() {
+        let with = |variables: &[(&str, &str)]| {
+            read(&[variables, &[ENDPOINT]].concat()).expect("valid").expect("on")
+        };
+        for variable in [
+            ("OTEL_TRACES_SAMPLER", "xray"),
+            ("OTEL_TRACES_SAMPLER", "parentbased_jaeger_remote"),
+            ("OTEL_TRACES_EXPORTER", "otlp, console"),
+            ("OTEL_EXPORTER_OTLP_TRACES_TIMEOUT", "10s"),
+            ("OTEL_EXPORTER_OTLP_PROTOCOL", "udp"),
+            ("OTEL_BSP_MAX_QUEUE_SIZE", "0"),
+        ] {
+            assert_eq!(format!("{:?}", with(&[variable])), format!("{:?}", with(&[])), "{variable:?}");
+        }
+        assert_eq!(with(&[("OTEL_BSP_MAX_QUEUE_SIZE", "100000")]).queue_len.get(), 65_536);
+        assert_eq!(with(&[("OTEL_EXPORTER_OTLP_TIMEOUT", "0")]).timeout, Duration::from_secs(3600));
+        let ratio = [("OTEL_TRACES_SAMPLER", "traceidratio"), ("OTEL_TRACES_SAMPLER_ARG", "NaN")];
+        assert_eq!(with(&ratio).sampler, Sampler { follows_parent: false, ratio: 1.0 });
+    }
+
+    #[test]
     fn a_malformed_variable_is_named_but_not_quoted() {
         for (name, value) in [
             ("OTEL_EXPORTER_OTLP_ENDPOINT", "secret:4318"),
             ("OTEL_EXPORTER_OTLP_HEADERS", "secret"),
             ("OTEL_EXPORTER_OTLP_HEADERS", "a b=secret"),
-            ("OTEL_EXPORTER_OTLP_TRACES_TIMEOUT", "10s"),
-            ("OTEL_EXPORTER_OTLP_PROTOCOL", "udp"),
-            ("OTEL_BSP_MAX_QUEUE_SIZE", "0"),
-            ("OTEL_TRACES_SAMPLER", "sometimes"),
-            ("OTEL_TRACES_SAMPLER_ARG", "NaN"),
             ("OTEL_RESOURCE_ATTRIBUTES", "=a"),
         ] {
-            let failure =
-                read(&[(name, value), ENDPOINT, ("OTEL_TRACES_SAMPLER", "traceidratio")]).expect_err(name);
+            let failure = read(&[(name, value), ENDPOINT]).expect_err(name);
             let message = failure.message;
             assert!(
                 message.starts_with(&format!("{name} must be")) && !message.contains("secret"),
