@@ -99,3 +99,18 @@ fn every_type_is_imported_from_a_snapshot_and_from_a_running_server() {
     assert!(listed.contains(r#""key":"expiring""#) && listed.contains("HPERSIST"), "{listed}");
     assert_eq!(run(&mut proxy, "XLEN stream"), Value::Int(2));
 }
+
+#[test]
+fn a_replica_that_has_never_synchronized_is_refused() {
+    let [port, primary_port] =
+        [(); 2].map(|()| undb_runtime::listen::unused_address().expect("a port").port().to_string());
+    let Some(_replica) = RedisServer::start(&["--port", &port, "--replicaof", "127.0.0.1", &primary_port])
+    else {
+        return;
+    };
+    let dir = tempfile::tempdir().expect("temp dir");
+    let dev = Dev::start_at(&dir.path().join("data"), ["127.0.0.1:0"; 3], &["--stores", "1"]);
+    let rejected = dir.path().join("rejected.jsonl").display().to_string();
+    let refused = dev.run(&["import", "--rejected", &rejected, &format!("redis://127.0.0.1:{port}")]);
+    assert!(refused.code == 3 && refused.says("has not finished synchronizing"), "{refused}");
+}

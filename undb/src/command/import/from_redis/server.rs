@@ -83,7 +83,27 @@ impl Server {
         };
         let late = |_| unreachable(&name, format_args!("no reply within {}s", CONNECT_WITHIN.as_secs()));
         let connection = tokio::time::timeout(CONNECT_WITHIN, open).await.map_err(late)??;
-        Ok(Self { name, database, connection })
+        let mut server = Self { name, database, connection };
+        server.refuse_unsynchronized_replica().await?;
+        Ok(server)
+    }
+
+    /// A replica answers with no keys, or with those of another history, until its first synchronization has ended.
+    async fn refuse_unsynchronized_replica(&mut self) -> Outcome<()> {
+        // The survey warns if INFO is not allowed.
+        let report: String = redis::cmd("INFO").query_async(&mut self.connection).await.unwrap_or_default();
+        let signs = ["master_link_down_since_seconds:-1", "master_sync_in_progress:1"];
+        if !report.lines().any(|line| signs.contains(&line)) {
+            return Ok(());
+        }
+        Err(Failure::new(
+            Exit::Unavailable,
+            format!(
+                "{}: this replica has not finished synchronizing with its primary, so it may lack keys; wait until INFO shows \
+                 master_link_status:up, or import from the primary",
+                self.name
+            ),
+        ))
     }
 
     /// Sends every key of the database.
