@@ -66,8 +66,35 @@ impl CallError {
 impl From<CallError> for v1::Error {
     fn from(error: CallError) -> Self {
         match error {
+            // This process has lost its lease. Its caller must try again: a store would take FENCED for its own removal.
+            CallError::Refused(error)
+                if error.code() == v1::ErrorCode::Fenced && error.rule() == v1::Rule::OldOrder =>
+            {
+                undb_proto::wire_error(v1::ErrorCode::Unavailable, error.message)
+            }
             CallError::Refused(error) => error,
             CallError::Unavailable(message) => undb_proto::wire_error(v1::ErrorCode::Unavailable, message),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use v1::meta_command::Op;
+
+    #[test]
+    fn a_caller_is_not_told_that_it_is_fenced_because_control_is() {
+        let mut state = undb_meta::State::default();
+        let mut apply =
+            |op| state.apply(v1::MetaCommand { op: Some(op), control_lease: 7, ..Default::default() });
+        apply(Op::InitCluster(v1::InitCluster { cluster_id: "one".into(), ..Default::default() }))
+            .expect("accepted");
+        let outdated =
+            v1::Error::from(apply(Op::RegisterStore(Default::default())).expect_err("the lease is outdated"));
+        assert_eq!(outdated.code(), v1::ErrorCode::Fenced);
+        assert_eq!(v1::Error::from(CallError::Refused(outdated)).code(), v1::ErrorCode::Unavailable);
+        let removed = undb_proto::wire_error(v1::ErrorCode::Fenced, "store 3 was permanently removed");
+        assert_eq!(v1::Error::from(CallError::Refused(removed.clone())), removed);
     }
 }
