@@ -47,6 +47,11 @@ impl Roles {
         self.running.remove(name).expect("it runs").kill();
     }
 
+    /// Returns the ID of a running process.
+    pub fn id(&self, name: &str) -> u32 {
+        self.running.get(name).and_then(Process::id).expect("it runs")
+    }
+
     /// Sends a signal, such as `-STOP` or `-CONT`.
     pub fn signal(&self, name: &str, signal: &str) {
         must(self.running[name].signal(signal.trim_start_matches('-')));

@@ -5,7 +5,7 @@
 //! Being a worker costs one proposal in a third of `lease_ttl_ms`.
 //!
 //! A worker that is out of touch with the stores stops asking, and its partitions go to the others. That is safe also where the
-//! stores are to blame: the holder can do everything, and loses its lease only to a standby that stores can reach (`takeover`).
+//! stores are to blame: the holder can do everything, and gives up its lease only as `takeover` describes.
 
 use super::execute::{authority, client};
 use super::shared::Control;
@@ -97,25 +97,35 @@ async fn out_of_touch(control: &Control, round: usize, within: Duration) -> Opti
     if heard.len() * 2 < expected {
         return Some("most stores cannot reach this worker; check its `advertise` setting and the network");
     }
+    cannot_call(control, duty.lease, &heard, round, within).await.then_some(
+        "this worker cannot reach any store; check the stores' `advertise` settings and the network",
+    )
+}
+
+/// Calls a few of the stores, which differ from round to round. Returns true if there are any, and none of them answers.
+pub(super) async fn cannot_call(
+    control: &Control,
+    lease: u64,
+    stores: &[u64],
+    round: usize,
+    within: Duration,
+) -> bool {
     let answers = async |store_id: u64| {
         let Ok(mut client) = client(control, store_id) else { return false };
         let request = v1::ListReplicasRequest {
-            authority: Some(authority(control, duty.lease, store_id)),
+            authority: Some(authority(control, lease, store_id)),
             only: Some(v1::ShardIds::default()),
             ..Default::default()
         };
         matches!(tokio::time::timeout(within, client.list_replicas(request)).await, Ok(Ok(_)))
     };
-    let first = (round * CALLED_MAX).checked_rem(heard.len())?;
-    let called = heard.iter().cycle().skip(first).take(CALLED_MAX.min(heard.len()));
-    let is_answered = join_all(called.map(|id| answers(*id))).await.contains(&true);
-    (!is_answered).then_some(
-        "this worker cannot reach any store; check the stores' `advertise` settings and the network",
-    )
+    let Some(first) = (round * CALLED_MAX).checked_rem(stores.len()) else { return false };
+    let called = stores.iter().cycle().skip(first).take(CALLED_MAX.min(stores.len()));
+    !join_all(called.map(|id| answers(*id))).await.contains(&true)
 }
 
 /// Those that it hears, and how many it should: all of which the holder has not written down that they are silent.
-fn heard_stores(view: &View<'_>) -> (Vec<u64>, usize) {
+pub(super) fn heard_stores(view: &View<'_>) -> (Vec<u64>, usize) {
     let expected = || view.state.stores().filter(is_expected).map(|store| store.store_id);
     (expected().filter(|id| view.is_fresh(*id)).collect(), expected().count())
 }

@@ -29,6 +29,8 @@ pub(super) struct Lease {
     problem: Mutex<String>,
     /// Whoever held the lease before is gone, at whatever address it was.
     is_alone: AtomicBool,
+    /// The lease is to expire, so that another process gets it.
+    stands_back: AtomicBool,
 }
 
 impl Lease {
@@ -36,7 +38,13 @@ impl Lease {
         let owner = format!("{address}/{}", crate::running::unique_id());
         let ttl = Duration::from_millis(ttl_ms);
         let (held, epoch, problem) = (Mutex::default(), watch::Sender::default(), Mutex::default());
-        Self { owner, address, ttl, held, epoch, problem, is_alone: AtomicBool::new(false) }
+        let (is_alone, stands_back) = Default::default();
+        Self { owner, address, ttl, held, epoch, problem, is_alone, stands_back }
+    }
+
+    /// Lets the lease expire once. This process asks for it again afterwards, in case no other has taken it.
+    pub fn stand_back(&self) {
+        self.stands_back.store(true, Ordering::Relaxed);
     }
 
     /// This process has the directory of the only metadata member, so no other one decides. Said before metadata serves.
@@ -122,6 +130,10 @@ pub(super) async fn keep(
     meta.ready().await;
     let mut last_epoch = 0;
     loop {
+        if lease.stands_back.swap(false, Ordering::Relaxed) {
+            lease.set(None);
+            tokio::time::sleep(2 * lease.ttl).await;
+        }
         if lease.is_displaced(last_epoch, meta.state().control_lease(), now_ms()) {
             let problem = format!(
                 "another control process uses the same address {}; give each process its own `advertise` \

@@ -139,6 +139,7 @@ pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Co
         lease::keep(&own.0.lease, &own.0.meta, || own.now().wall_ms, || own.takeover_due()).await
     };
     shell.tasks.spawn_until_end("control-lease", keep);
+    shell.tasks.spawn_until_end("control-reach", takeover::yield_if_cut_off(control.clone()));
     shell.tasks.spawn_until_end("control-driver", driver::drive(control.clone()));
     shell.tasks.spawn_until_end("control-level", level::keep(control.clone()));
     shell.tasks.spawn_until_end("control-system-tables", usage::system::keep_placed(control.clone()));

@@ -1,11 +1,15 @@
-//! A standby takes the control lease from a holder that most stores cannot reach.
+//! Moves the control lease away from a holder that is cut off from the stores, in either direction.
 //!
 //! A store calls a standby only after a call to the holder has failed, and is then redirected to the holder. A store that
 //! keeps returning can therefore reach this process, but not the holder. The holder could not decide this itself, because to
 //! it those stores look dead, and it must keep the lease when they are.
+//!
+//! A holder that hears stores but cannot call them knows that they are alive, so it lets its lease expire.
 
+use super::duty::{cannot_call, heard_stores};
 use super::shared::Control;
 use std::collections::HashMap;
+use std::time::Duration;
 use undb_meta::Feature;
 use undb_proto::v1;
 
@@ -13,6 +17,10 @@ use undb_proto::v1;
 const GAP_MS_MAX: u64 = 10_000;
 /// A process takes over at most once in this many times `disconnected_ms`, in case every holder is merely overloaded.
 const COOLDOWN_FACTOR: u64 = 30;
+/// The holder calls some stores this many times in `disconnected_ms`, and yields if none of the calls is answered.
+const FAILED_ROUNDS_MAX: u32 = 4;
+/// It is also the timeout of those calls, which must be long enough for a busy store.
+const CALL_INTERVAL_MIN: Duration = Duration::from_secs(5);
 
 /// The stores that this process keeps redirecting to the holder of one lease epoch.
 #[derive(Default)]
@@ -72,6 +80,30 @@ impl Control {
         let holder = &state.control_lease().address;
         tracing::warn!(holder, "most stores cannot reach the holder of the control lease; taking it over");
         Some(epoch)
+    }
+}
+
+/// Gives a standby the chance to take over while this process holds the lease and cannot call any store. It never returns.
+pub(super) async fn yield_if_cut_off(control: Control) {
+    let patience = Duration::from_millis(control.0.tuning.disconnected_ms);
+    let (interval, mut failed_rounds) = ((patience / FAILED_ROUNDS_MAX).max(CALL_INTERVAL_MIN), 0);
+    for round in 0.. {
+        let is_cut_off = async {
+            let Some(lease) = control.0.lease.held() else { return false };
+            let (heard, _) = control.view(&control.0.meta.state(), heard_stores);
+            cannot_call(&control, lease, &heard, round, interval).await
+        };
+        let (is_cut_off, ()) = tokio::join!(is_cut_off, tokio::time::sleep(interval));
+        failed_rounds = if is_cut_off { failed_rounds + 1 } else { 0 };
+        if failed_rounds >= FAILED_ROUNDS_MAX {
+            tracing::error!(
+                "the holder of the control lease cannot call any store, and lets the lease expire; check the stores' \
+                 `advertise` settings and the network"
+            );
+            control.0.lease.stand_back();
+            tokio::time::sleep(patience.saturating_mul(COOLDOWN_FACTOR as u32)).await;
+            failed_rounds = 0;
+        }
     }
 }
 
