@@ -69,6 +69,12 @@ impl State {
         self.stores().next().is_some()
     }
 
+    /// Returns true if this metadata may have replaced a lost one, and can still be discarded without any loss.
+    pub fn is_unused(&self) -> bool {
+        let has_had_shards = self.shards().next().is_some() || !self.purged_shards.is_empty();
+        !self.has_had_stores() || (self.cluster.incarnation == 1 && !has_had_shards)
+    }
+
     /// The lease of cluster control; epoch 0 before the first.
     pub fn control_lease(&self) -> &v1::ControlLease {
         &self.control_lease

@@ -29,7 +29,7 @@ use std::collections::BTreeSet;
 use undb_proto::v1;
 
 pub use mirror::{ControlMirror, MirrorUse};
-pub(crate) use stores::is_nameless;
+pub use stores::is_nameless;
 
 /// The kind of finding that says that keys are missing.
 pub const HOLE: &str = "Hole";

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use undb_proto::v1::{self, StoreState};
 
 /// True for the record of a store that was only heard of.
-pub(crate) fn is_nameless(store: &v1::StoreRecord) -> bool {
+pub fn is_nameless(store: &v1::StoreRecord) -> bool {
     store.uuid == no_uuid(store.store_id)
 }
 

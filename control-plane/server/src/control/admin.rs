@@ -379,6 +379,7 @@ impl v1::admin_server::Admin for Control {
         let mut status =
             self.view(&state, |view| status::answer(view, &mut self.0.census.lock(), meta, &members));
         status.problems.splice(..0, self.0.gather.problems(&state));
+        status.problems.extend(self.reused_id_problem());
         status.problems.extend(super::links::problems(&state, &self.0.links.lock()));
         status.notes.extend(super::links::summary(&state));
         self.tell_interception(&state, &mut status);

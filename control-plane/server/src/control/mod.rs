@@ -118,6 +118,7 @@ pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Co
             blocked_since: parking_lot::Mutex::default(),
             census: parking_lot::Mutex::default(),
             redirects: parking_lot::Mutex::default(),
+            reused_id: parking_lot::Mutex::default(),
             recovering: Default::default(),
             links: parking_lot::Mutex::default(),
             stopped: parking_lot::Mutex::default(),

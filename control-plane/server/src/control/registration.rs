@@ -4,9 +4,10 @@ use super::execute::{Answers, who_answers};
 use super::shared::{Control, again};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use undb_meta::gate::{Decision, Question, Step};
 use undb_meta::plan::{Held, Subject};
+use undb_meta::rebuild::is_nameless;
 use undb_meta::{DEFAULT_NAME, State};
 use undb_proto::v1::{self, DisruptionKind, ErrorCode, StoreState, meta_command::Op};
 use undb_proto::wire_error;
@@ -14,6 +15,8 @@ use undb_types::counted;
 
 /// How often a registration is made again while metadata changes under it.
 const ATTEMPTS_MAX: usize = 8;
+/// A refused store exits, and Kubernetes restarts it within five minutes.
+const REUSED_ID_SHOWN: Duration = Duration::from_secs(360);
 
 impl Control {
     pub(super) async fn register_store(
@@ -27,6 +30,7 @@ impl Control {
             seen_revision: 0,
         })
         .await;
+        self.refuse_reused_id(&request).await?;
         let epoch = self.owned_or_redirect(request.store_id)?;
         self.refuse_copy(epoch, &request).await?;
         let store_cluster = match request.store_cluster.is_empty() {
@@ -82,6 +86,33 @@ impl Control {
             return Ok(store);
         }
         Err(again("metadata kept changing during the registration; try again"))
+    }
+
+    /// Refuses a store whose ID belongs to another store. Metadata that was lost or restored has then given out the ID again.
+    async fn refuse_reused_id(&self, request: &v1::RegisterStoreRequest) -> Result<(), v1::Error> {
+        let (state, id) = (self.0.meta.state(), request.store_id);
+        let is_other = |store: &v1::StoreRecord| store.uuid != request.uuid && !is_nameless(store);
+        if !state.store(id).is_some_and(is_other) || state.store_by_uuid(&request.uuid).is_some() {
+            return Ok(());
+        }
+        let what = format!(
+            "the store at {} has the ID {id}, which this metadata has given to another store. If the metadata was lost and has \
+             started empty, see \"The members started empty\" in docs/operate/disaster-recovery.md; otherwise check that the \
+             store's directory belongs to this cluster",
+            request.address
+        );
+        if state.is_unused() {
+            self.outgrow(v1::RaiseIncarnation { seen_id: state.cluster().next_id, ..Default::default() })
+                .await;
+            return Err(again(&what));
+        }
+        *self.0.reused_id.lock() = Some((Instant::now(), what.clone()));
+        Err(wire_error(ErrorCode::Conflict, what))
+    }
+
+    /// Returns the problem for `undb status` if a store has lately come with the ID of another store.
+    pub(super) fn reused_id_problem(&self) -> Option<String> {
+        self.0.reused_id.lock().clone().filter(|(at, _)| at.elapsed() < REUSED_ID_SHOWN).map(|(_, what)| what)
     }
 
     /// A store may move, and its directory with it. IMPORTANT: not while its process still answers at the address that it

@@ -31,6 +31,8 @@ pub(super) struct Inner {
     pub links: parking_lot::Mutex<super::links::LinkReports>,
     // Leaf lock.
     pub redirects: parking_lot::Mutex<super::takeover::Redirects>,
+    // Leaf lock. When a store last came with the ID of another store, and its refusal.
+    pub reused_id: parking_lot::Mutex<Option<(std::time::Instant, String)>>,
     /// Held during a forced recovery.
     pub recovering: tokio::sync::Mutex<()>,
     /// What is true.

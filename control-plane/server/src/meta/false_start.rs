@@ -1,7 +1,8 @@
 //! Stops members that have lost their disks, found no trace of earlier metadata, and bootstrapped an empty cluster.
 //!
-//! The other processes prove the mistake: a store has an ID although none has ever registered, or a watcher has seen a later
-//! revision. The leader then refuses every command, so that no table is recreated empty and no ID is given out twice.
+//! The other processes prove the mistake: a store has an ID that this metadata never gave it, or a watcher has seen a later
+//! revision. Unless it has shards already, the leader then refuses every command, so that no table is recreated empty and no ID
+//! is given out twice.
 
 use super::service::MetaService;
 use std::time::Duration;
@@ -32,8 +33,7 @@ impl MetaService {
     /// Returns why this member refuses all commands, if it does.
     pub(super) fn false_start(&self) -> Option<v1::Error> {
         let is_proven = self.0.false_start.lock().is_some_and(|at| at.elapsed() < PROOF_LIFETIME);
-        (is_proven && !self.machine().read(State::has_had_stores))
-            .then(|| wire_error(FALSE_START, METADATA_LOST))
+        (is_proven && self.machine().read(State::is_unused)).then(|| wire_error(FALSE_START, METADATA_LOST))
     }
 
     /// Looks for a proof in a command, and returns the command's refusal.
@@ -42,11 +42,14 @@ impl MetaService {
         group: &Group,
         op: Option<&Op>,
     ) -> Result<Option<v1::Error>, RaftError> {
-        let is_empty = || !self.machine().read(State::has_had_stores);
-        if matches!(op, Some(Op::RaiseIncarnation(seen)) if seen.seen_id > 0) && is_empty() {
-            // A new leader may not have applied the first registration yet.
+        let Some(Op::RaiseIncarnation(seen)) = op else { return Ok(self.false_start()) };
+        let is_proof = |state: &State| {
+            seen.seen_id > 0 && state.is_unused() && (!state.has_had_stores() || state.is_older_than(seen))
+        };
+        if self.machine().read(is_proof) {
+            // A new leader may not have applied the latest registration yet.
             group.barrier(Barrier::ReadIndex).await?;
-            if is_empty() {
+            if self.machine().read(is_proof) {
                 self.note_false_start();
             }
         }

@@ -286,7 +286,7 @@ impl MetaService {
         if seen_incarnation == 0 || !self.machine().read(|s| s.is_older_than(&seen)) {
             return Ok(());
         }
-        if self.machine().read(undb_meta::State::is_blank) {
+        if self.machine().read(|state| state.is_blank() || (state.has_had_stores() && state.is_unused())) {
             return Err(self.note_false_start());
         }
         self.0.peers.note_incarnation(seen_incarnation);
