@@ -88,6 +88,9 @@ impl Service {
     }
 
     fn check(&self, call: &v1::LinkCall, token: &str) -> Result<Arc<Linked>, Status> {
+        if !self.site.knows_links() {
+            return Err(Status::aborted("its link process has not reached cluster control yet"));
+        }
         let missing = || {
             Status::not_found(
                 "it has no link for this table; apply the TableLink there, or remove the link here",

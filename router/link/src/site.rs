@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, OnceCell, watch};
 use tokio::task::JoinSet;
@@ -152,6 +153,8 @@ pub(crate) struct Site {
     /// The reports that cluster control does not have yet, by table.
     reports: Mutex<HashMap<u64, v1::LinkReport>>,
     has_news: Notify,
+    /// Cluster control has listed the links at least once.
+    knows_links: AtomicBool,
 }
 
 impl Site {
@@ -171,6 +174,7 @@ impl Site {
             links,
             reports,
             has_news,
+            knows_links: AtomicBool::new(false),
         })
     }
 
@@ -195,6 +199,11 @@ impl Site {
             true => Ok(table.at_this_site()),
             false => Err(Error::Unreachable(format!("table {} has no current route yet", linked.spec.table))),
         }
+    }
+
+    /// Returns false while a link that is not listed may still exist.
+    pub fn knows_links(&self) -> bool {
+        self.knows_links.load(Ordering::Acquire)
     }
 
     pub fn link_of(&self, table: &str) -> Option<Arc<Linked>> {
@@ -273,6 +282,7 @@ impl Site {
                     known = Some(answer.version);
                     *self.processes.lock() = answer.processes;
                     self.take_links(answer.tables, answer.has_marks, &mut workers);
+                    self.knows_links.store(true, Ordering::Release);
                     tokio::time::sleep(
                         self.for_all_links(EXCHANGE_INTERVAL_PER_LINK).clamp(EXCHANGE_INTERVAL_MIN, RETRY),
                     )

@@ -2,7 +2,7 @@
 
 use super::Cluster;
 use crate::harness::roles::Roles;
-use crate::harness::{Dev, Ran, until};
+use crate::harness::{Dev, Network, Ran, Role, must, until};
 use serde_json::{Value, json};
 
 const CONTROL_PLANE: [&str; 4] = ["meta-1", "control", "router", "access"];
@@ -10,7 +10,7 @@ const CONTROL_PLANE: [&str; 4] = ["meta-1", "control", "router", "access"];
 impl Cluster {
     /// Configures one process of each role and a second control process, and starts none.
     fn configured() -> Self {
-        let names = CONTROL_PLANE.into_iter().chain(["store", "link", "control-2"]);
+        let names = CONTROL_PLANE.into_iter().chain(["store", "store-2", "link", "control-2"]);
         let address = |name| (name, undb_runtime::listen::unused_address().expect("a free port").to_string());
         let cluster = Self { roles: Roles::new(), addresses: names.map(address).collect() };
         for (&name, listen) in &cluster.addresses {
@@ -24,7 +24,9 @@ impl Cluster {
                 ),
                 "router" => meta,
                 "access" => format!("{meta}\nrouters = {}", at("router")),
-                "store" => format!("dir = {dir:?}\ncontrol = {}\nheartbeat_ms = 300", at("control")),
+                "store" | "store-2" => {
+                    format!("dir = {dir:?}\ncontrol = {}\nheartbeat_ms = 300", at("control"))
+                }
                 "link" => format!("endpoints = {}", at("access")),
                 _ => format!(
                     "{meta}\n[tuning]\nstores_expected = 1\nlease_ttl_ms = 3000\ndisconnected_ms = 4000"
@@ -179,6 +181,23 @@ fn link_again(east: &mut Cluster, west: &Dev) {
 }
 
 #[test]
+fn a_link_process_that_has_not_read_its_links_does_not_deny_them() {
+    let mut east = Cluster::configured();
+    east.start_all(&CONTROL_PLANE);
+    east.start_all(&["store", "link"]);
+    let west = Dev::start_at(east.roles.file("west").as_ref(), ["127.0.0.1:0"; 3], &["--stores", "1"]);
+    east.apply("orders");
+    east.good(&["link", "add", "orders", "--to", &west.api]);
+    ["access", "link"].into_iter().for_each(|name| east.roles.kill(name));
+    east.roles.start("link");
+    until("the link process to answer", || {
+        let verified = west.run(&["link", "verify", "orders"]);
+        assert_eq!(verified.code, 3, "a retry may succeed: {verified}");
+        verified.says("has not reached cluster control")
+    });
+}
+
+#[test]
 fn metadata_that_is_lost_without_a_trace_starts_no_empty_cluster() {
     let mut cluster = Cluster::configured();
     cluster.start_all(&CONTROL_PLANE);
@@ -199,6 +218,66 @@ fn metadata_that_is_lost_without_a_trace_starts_no_empty_cluster() {
     assert_eq!(report.matches("UnknownTable").count(), 1, "no second `default` was created: {report}");
     assert!(!report.contains("UnknownKeyLayout"), "{report}");
     assert_eq!(cluster.good(&["kv", "get", "ada"]), "1815");
+}
+
+#[test]
+fn empty_metadata_is_noticed_although_a_new_store_registers_first() {
+    let mut cluster = Cluster::configured();
+    cluster.start_all(&CONTROL_PLANE);
+    cluster.roles.start("store");
+    cluster.good(&["kv", "put", "ada", "1815"]);
+    cluster.roles.kill("store");
+
+    // The default table waits for a second store, so the empty metadata can still be discarded.
+    cluster.restart_after(
+        "rm -r meta-1 sql*; sed s/expected.=.1/expected=2/ control.toml > x; mv x control.toml",
+    );
+    cluster.roles.start("store-2");
+    let new_store = cluster.addresses["store-2"].clone();
+    cluster.says(&["get", "stores", "-o", "json"], &new_store);
+    cluster.roles.start("store");
+    cluster.says(&["status"], "the metadata is empty, but other processes have used this cluster");
+
+    // With a table of its own it keeps serving, but is not healthy.
+    ["store", "store-2"].into_iter().for_each(|name| cluster.roles.kill(name));
+    cluster.restart_after(
+        "rm -r meta-1 store-2 sql*; sed s/expected=2/expected=1/ control.toml > x; mv x control.toml",
+    );
+    cluster.roles.start("store-2");
+    cluster.good(&["kv", "put", "grace", "1906"]);
+    cluster.roles.start("store");
+    until("the status to name the old store", || {
+        let status = cluster.run(&["status"]);
+        status.code != 0 && status.says("has given to another store")
+    });
+}
+
+#[test]
+fn a_holder_that_cannot_call_any_store_lets_another_process_take_the_control_lease() {
+    let (mut cluster, runtime) = (Cluster::configured(), tokio::runtime::Runtime::new().expect("a runtime"));
+    let (_inside, network) = (runtime.enter(), Network::default());
+    let mut store = Role {
+        role: "store",
+        name: "store".into(),
+        config: std::fs::read_to_string(cluster.roles.file("store.toml")).expect("its configuration"),
+        listen: cluster.addresses["store"].clone(),
+        admin: String::new(),
+        flags: Vec::new(),
+        limits: Vec::new(),
+        program: None,
+    };
+    must(network.relay(&mut store));
+    cluster.roles.write("store.toml", &store.config);
+    cluster.start_all(&CONTROL_PLANE);
+    cluster.roles.start("store");
+    cluster.good(&["kv", "put", "ada", "1815"]);
+    cluster.roles.start("control-2");
+
+    // Only the store is behind a relay, so its heartbeats still reach the holder.
+    network.cut_off("control", cluster.roles.id("control"));
+    until("the handover", || cluster.roles.log("control-2").contains("control lease acquired"));
+    cluster.apply("later");
+    cluster.good(&["kv", "put", "--table", "later", "ada", "1815"]);
 }
 
 #[test]
