@@ -411,6 +411,8 @@ impl Call<'_> {
         let header = v1::Header {
             traceparent,
             restore_fence: self.table.restore_fence,
+            after_ms: (self.table.is_causal && routes.link.site != 0)
+                .then(|| self.core.time.latest_change_ms(routes.table_id)),
             tenant: self.core.options.tenant.clone(),
             ticket: issued.map(|issued| issued.signed.clone()).unwrap_or_default(),
             request_id: self.request_id.filter(|_| matches!(op, kv_request::Op::Write(_))),

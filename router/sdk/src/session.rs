@@ -149,6 +149,8 @@ impl Reader {
                 // Callers compute lifetimes from this time, so it is recorded first. All responses of a message carry the
                 // same time, or 0.
                 time.observe(message.responses.iter().map(|response| response.now_ms).max().unwrap_or(0));
+                let clocks = message.responses.iter().filter_map(|response| response.clock.as_ref());
+                clocks.for_each(|clock| time.observe_change(clock));
                 message.responses.into_iter().for_each(|response| deliver(&self.waiting, response));
             }
             Ok::<_, tonic::Status>(())

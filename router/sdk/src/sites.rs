@@ -84,6 +84,13 @@ impl Table {
         Self { sites: SiteRule::Any, ..self.clone() }
     }
 
+    /// Returns the same table, whose writes never get an earlier version than a change that this client has seen in any shard.
+    /// It makes a difference only while the table is linked.
+    #[doc(hidden)] // For graphs.
+    pub fn in_causal_order(&self) -> Self {
+        Self { is_causal: true, ..self.clone() }
+    }
+
     /// Returns true if the table is linked to other sites that take writes too.
     pub fn is_active_active(&self) -> bool {
         self.route.current().link.access.is_active()

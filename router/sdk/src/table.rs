@@ -27,6 +27,7 @@ pub struct Table {
     pub(crate) consistency: Consistency,
     pub(crate) sites: v1::SiteRule,
     pub(crate) restore_fence: u64,
+    pub(crate) is_causal: bool,
 }
 
 /// How long a record still lives.
@@ -56,6 +57,7 @@ impl Table {
             route,
             consistency: Consistency::default(),
             restore_fence: 0,
+            is_causal: false,
             sites: v1::SiteRule::Writable,
         }
     }

@@ -7,7 +7,10 @@
 //! Request ids need the time too (`request_id.rs`). A shard refuses those that may be older than what it has forgotten, and
 //! with many short-lived clients it forgets soon. So an id is never stamped with an earlier time than the cluster's.
 
+use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicI64, Ordering};
+use undb_proto::v1::TableClock;
 use undb_runtime::Clock;
 
 /// An answer that says an earlier time by less than this was only longer on its way.
@@ -20,11 +23,13 @@ pub(crate) struct ClusterTime {
     clock: Clock,
     /// The cluster's time less our monotonic one, in ms.
     offset_ms: AtomicI64,
+    /// The time of the latest change that was seen in each table that is used in causal order.
+    changes_ms: Mutex<HashMap<u64, u64>>,
 }
 
 impl ClusterTime {
     pub fn new(clock: Clock) -> Self {
-        Self { clock, offset_ms: AtomicI64::new(UNKNOWN) }
+        Self { clock, offset_ms: AtomicI64::new(UNKNOWN), changes_ms: Mutex::default() }
     }
 
     fn monotonic_ms(&self) -> i64 {
@@ -41,6 +46,18 @@ impl ClusterTime {
         if old == UNKNOWN || new > old || old.saturating_sub(new) >= DELAY_MS_MAX {
             self.offset_ms.store(new, Ordering::Relaxed);
         }
+    }
+
+    /// Records the clock of a response.
+    pub fn observe_change(&self, clock: &TableClock) {
+        let mut changes_ms = self.changes_ms.lock();
+        let latest_ms = changes_ms.entry(clock.table_id).or_default();
+        *latest_ms = clock.time_ms.max(*latest_ms);
+    }
+
+    /// Returns the time that the next write to a table must follow.
+    pub fn latest_change_ms(&self, table_id: u64) -> u64 {
+        self.changes_ms.lock().get(&table_id).copied().unwrap_or(0)
     }
 
     /// In ms since 1970; none: nobody has said it yet.

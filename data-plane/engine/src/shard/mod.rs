@@ -344,7 +344,7 @@ impl Shard {
                 batch = run.into_batch()?;
             }
         }
-        let recorded = History::prepare(&mut inner.state.tracking, &batch.ops);
+        let recorded = self.history.prepare(&mut inner.state.tracking, &batch.ops);
         let state = inner.state.encode(inner.shape.as_deref());
         batch.applied = Applied { log_id: Some(entry.id), membership, state };
         let bytes: usize = batch.ops.iter().map(TreeOp::user_bytes).sum();

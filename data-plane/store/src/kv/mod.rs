@@ -3,6 +3,7 @@
 pub(crate) mod barrier;
 pub(crate) mod batcher;
 pub(crate) mod budget;
+mod causal;
 pub(crate) mod check;
 mod connection;
 mod export;

@@ -4,6 +4,7 @@
 //! Answers go out in any order. Small ones do not wait until all large ones before them have crossed the network, only
 //! for one.
 
+use super::causal::CausalOrder;
 use super::connection::Flow;
 use crate::kv::budget::{Budget, Permit};
 use crate::load::Tally;
@@ -167,6 +168,7 @@ pub struct Reply {
     pub(super) began: Instant,
     /// From when its replica is known.
     pub(super) tally: Option<Tally>,
+    pub(super) order: Option<Box<CausalOrder>>,
     pub(super) span: Span,
 }
 
@@ -190,7 +192,8 @@ impl Reply {
         if let Some(tally) = self.tally {
             tally.answered(&answer);
         }
-        let response = v1::KvResponse { id: self.id, result: Some(answer), now_ms: 0 };
+        let clock = self.order.map(|order| order.clock());
+        let response = v1::KvResponse { id: self.id, result: Some(answer), now_ms: 0, clock };
         let (mut held, bytes) = (answers.nothing(), size_of_answer(&response));
         held.settle(bytes as u64);
         drop(self.bytes);
@@ -216,7 +219,7 @@ mod tests {
             let record = v1::Record { value: vec![0; len].into(), ..Default::default() };
             let records = vec![v1::MaybeRecord { record: Some(record) }];
             let result = Some(Answer::Get(v1::GetResponse { records }));
-            let response = v1::KvResponse { id, result, now_ms: 0 };
+            let response = v1::KvResponse { id, result, ..Default::default() };
             let bytes = size_of_answer(&response);
             let slot = slots.clone().try_acquire_owned().expect("a slot");
             queue.put(Outgoing { response, held: budget.nothing(), is_by_leader: true, slot }, bytes);

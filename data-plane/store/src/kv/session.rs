@@ -5,6 +5,7 @@
 //! connection's part of it, commands that wait for a shard, bytes of an answer, and the messages of all sessions that
 //! wait (the connection of the oldest is ended).
 
+use super::causal::CausalOrder;
 use super::connection::{Connection, Flow, SESSIONS_MAX, give_up, pushed_out, stalls};
 use super::message::Message;
 use super::query::{query_cost, serve_query};
@@ -254,6 +255,7 @@ impl Session {
                 kind,
                 began: message.received,
                 tally: None,
+                order: None,
                 span: begin_span(kind, request.header.as_ref()),
             };
             // Before any refusal, because later requests may rely on this one to name the cluster.
@@ -306,6 +308,7 @@ impl Session {
         if let Err(error) = check_op(&op) {
             return reply.send(Err(error));
         }
+        reply.order = CausalOrder::of(&self.store, &header, caller, &op);
         if let Op::Query(query) = op {
             let serve = serve_query(self.store.clone(), header, caller.clone(), query, deadline, reply);
             self.store.lifecycle.tasks.spawn("kv query", serve);

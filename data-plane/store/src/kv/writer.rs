@@ -50,6 +50,8 @@ pub struct Ticket {
     pub grows: bool,
     /// The size of the shard, if the command is needed to delete data and may therefore use the disk's reserve.
     pub overdraws_from: Option<u64>,
+    /// The time of its entry must not be earlier than this.
+    pub after_ms: u64,
     /// The span of the request, which is told when the command is proposed.
     pub span: Span,
 }
@@ -258,7 +260,14 @@ impl Writer {
         });
         self.submit(
             command,
-            Ticket { answer, deadline, grows: false, overdraws_from: None, span: Span::default() },
+            Ticket {
+                answer,
+                deadline,
+                grows: false,
+                overdraws_from: None,
+                after_ms: 0,
+                span: Span::default(),
+            },
         );
         self.pump();
         receiver.await.unwrap_or_else(|_| Err(ambiguous("the store is stopping")))
@@ -371,7 +380,8 @@ impl Inner {
         if !commands.is_empty() {
             self.meters.entry_commands.record(commands.len() as f64);
             let default_ttl_ms = self.options.lock().ttl_ms_or(self.first_ttl_ms);
-            let header = EntryHeader { now_ms: self.host.now_ms(), default_ttl_ms };
+            let now_ms = tickets.iter().map(|(_, ticket)| ticket.after_ms).fold(self.host.now_ms(), u64::max);
+            let header = EntryHeader { now_ms, default_ttl_ms };
             let payload = encode(header, &commands);
             drop(commands);
             let outcome = self.propose(payload, until, turn, &mut tickets).await;

@@ -22,6 +22,7 @@ fn submit(writer: &Writer, command: Command) -> oneshot::Receiver<Answer> {
         command,
         Ticket {
             overdraws_from: None,
+            after_ms: 0,
             answer: Box::new(|answer| drop(sender.send(answer))),
             deadline,
             grows,

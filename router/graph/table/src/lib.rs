@@ -78,7 +78,7 @@ impl GraphTable {
     /// Only reads. An empty table is an empty graph; one that holds something else is refused.
     pub fn open(table: Table, settings: Settings) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
-            let table = table.reading(Consistency::Linearizable);
+            let table = table.reading(Consistency::Linearizable).in_causal_order();
             let graph = Self {
                 table,
                 shared: Shared::default(),
@@ -94,7 +94,8 @@ impl GraphTable {
 
     /// The same graph by another client of the same table, such as a user's.
     pub fn on(&self, table: Table) -> Self {
-        Self { table: table.reading(Consistency::Linearizable), shared: self.shared.apart(), ..self.clone() }
+        let table = table.reading(Consistency::Linearizable).in_causal_order();
+        Self { table, shared: self.shared.apart(), ..self.clone() }
     }
 
     /// The same graph, whose writes go this way: where tests stop a process.

@@ -167,7 +167,7 @@ func (x SiteRecord_Presence) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SiteRecord_Presence.Descriptor instead.
 func (SiteRecord_Presence) EnumDescriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{25, 0}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{26, 0}
 }
 
 type KvRequests struct {
@@ -338,7 +338,10 @@ type Header struct {
 	// Export and Bulk go by the ticket that the call came in with.
 	Ticket []byte `protobuf:"bytes,110,opt,name=ticket,proto3" json:"ticket,omitempty"`
 	// The fencing token of the restore that sends this request, or 0. With 1, a restore may read under any fence.
-	RestoreFence  uint64 `protobuf:"varint,130,opt,name=restore_fence,json=restoreFence,proto3" json:"restore_fence,omitempty"`
+	RestoreFence uint64 `protobuf:"varint,130,opt,name=restore_fence,json=restoreFence,proto3" json:"restore_fence,omitempty"`
+	// Keeps the requests to a linked table in causal order. A write gets a version from this time or later, and every response
+	// has a `clock`. It is ignored for a user, and by older builds.
+	AfterMs       *uint64 `protobuf:"varint,131,opt,name=after_ms,json=afterMs,proto3,oneof" json:"after_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -453,6 +456,13 @@ func (x *Header) GetTicket() []byte {
 func (x *Header) GetRestoreFence() uint64 {
 	if x != nil {
 		return x.RestoreFence
+	}
+	return 0
+}
+
+func (x *Header) GetAfterMs() uint64 {
+	if x != nil && x.AfterMs != nil {
+		return *x.AfterMs
 	}
 	return 0
 }
@@ -634,7 +644,8 @@ type KvResponse struct {
 	Result isKvResponse_Result `protobuf_oneof:"result"`
 	// What a majority of the stores takes for the time, in ms since 1970, when this is sent: records expire by it. Only
 	// leaders know it; 0: not said.
-	NowMs         uint64 `protobuf:"varint,6,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
+	NowMs         uint64      `protobuf:"varint,6,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
+	Clock         *TableClock `protobuf:"bytes,7,opt,name=clock,proto3" json:"clock,omitempty"` // Only if the request had `after_ms`.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -753,6 +764,13 @@ func (x *KvResponse) GetNowMs() uint64 {
 	return 0
 }
 
+func (x *KvResponse) GetClock() *TableClock {
+	if x != nil {
+		return x.Clock
+	}
+	return nil
+}
+
 type isKvResponse_Result interface {
 	isKvResponse_Result()
 }
@@ -799,6 +817,59 @@ func (*KvResponse_ChangeBounds) isKvResponse_Result() {}
 
 func (*KvResponse_SiteWrites) isKvResponse_Result() {}
 
+// The request has read and written no change from after this time.
+type TableClock struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	TableId       uint64                 `protobuf:"varint,1,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
+	TimeMs        uint64                 `protobuf:"varint,2,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TableClock) Reset() {
+	*x = TableClock{}
+	mi := &file_undb_v1_kv_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TableClock) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TableClock) ProtoMessage() {}
+
+func (x *TableClock) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TableClock.ProtoReflect.Descriptor instead.
+func (*TableClock) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *TableClock) GetTableId() uint64 {
+	if x != nil {
+		return x.TableId
+	}
+	return 0
+}
+
+func (x *TableClock) GetTimeMs() uint64 {
+	if x != nil {
+		return x.TimeMs
+	}
+	return 0
+}
+
 // Keys are encoded keys (types::key); the order of answers is the order of keys.
 type GetRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -814,7 +885,7 @@ type GetRequest struct {
 
 func (x *GetRequest) Reset() {
 	*x = GetRequest{}
-	mi := &file_undb_v1_kv_proto_msgTypes[6]
+	mi := &file_undb_v1_kv_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -826,7 +897,7 @@ func (x *GetRequest) String() string {
 func (*GetRequest) ProtoMessage() {}
 
 func (x *GetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[6]
+	mi := &file_undb_v1_kv_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -839,7 +910,7 @@ func (x *GetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRequest.ProtoReflect.Descriptor instead.
 func (*GetRequest) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{6}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *GetRequest) GetKeys() [][]byte {
@@ -893,7 +964,7 @@ type GetResponse struct {
 
 func (x *GetResponse) Reset() {
 	*x = GetResponse{}
-	mi := &file_undb_v1_kv_proto_msgTypes[7]
+	mi := &file_undb_v1_kv_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -905,7 +976,7 @@ func (x *GetResponse) String() string {
 func (*GetResponse) ProtoMessage() {}
 
 func (x *GetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[7]
+	mi := &file_undb_v1_kv_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -918,7 +989,7 @@ func (x *GetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResponse.ProtoReflect.Descriptor instead.
 func (*GetResponse) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{7}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *GetResponse) GetRecords() []*MaybeRecord {
@@ -937,7 +1008,7 @@ type MaybeRecord struct {
 
 func (x *MaybeRecord) Reset() {
 	*x = MaybeRecord{}
-	mi := &file_undb_v1_kv_proto_msgTypes[8]
+	mi := &file_undb_v1_kv_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -949,7 +1020,7 @@ func (x *MaybeRecord) String() string {
 func (*MaybeRecord) ProtoMessage() {}
 
 func (x *MaybeRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[8]
+	mi := &file_undb_v1_kv_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -962,7 +1033,7 @@ func (x *MaybeRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaybeRecord.ProtoReflect.Descriptor instead.
 func (*MaybeRecord) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{8}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *MaybeRecord) GetRecord() *Record {
@@ -986,7 +1057,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_undb_v1_kv_proto_msgTypes[9]
+	mi := &file_undb_v1_kv_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -998,7 +1069,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[9]
+	mi := &file_undb_v1_kv_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1011,7 +1082,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{9}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Record) GetKey() []byte {
@@ -1072,7 +1143,7 @@ type ScanRequest struct {
 
 func (x *ScanRequest) Reset() {
 	*x = ScanRequest{}
-	mi := &file_undb_v1_kv_proto_msgTypes[10]
+	mi := &file_undb_v1_kv_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1084,7 +1155,7 @@ func (x *ScanRequest) String() string {
 func (*ScanRequest) ProtoMessage() {}
 
 func (x *ScanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[10]
+	mi := &file_undb_v1_kv_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1097,7 +1168,7 @@ func (x *ScanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanRequest.ProtoReflect.Descriptor instead.
 func (*ScanRequest) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{10}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ScanRequest) GetRange() *KeyRange {
@@ -1167,7 +1238,7 @@ type ScanResponse struct {
 
 func (x *ScanResponse) Reset() {
 	*x = ScanResponse{}
-	mi := &file_undb_v1_kv_proto_msgTypes[11]
+	mi := &file_undb_v1_kv_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1179,7 +1250,7 @@ func (x *ScanResponse) String() string {
 func (*ScanResponse) ProtoMessage() {}
 
 func (x *ScanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[11]
+	mi := &file_undb_v1_kv_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1192,7 +1263,7 @@ func (x *ScanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanResponse.ProtoReflect.Descriptor instead.
 func (*ScanResponse) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{11}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ScanResponse) GetRecords() []*Record {
@@ -1222,7 +1293,7 @@ type ChangeBoundsRequest struct {
 
 func (x *ChangeBoundsRequest) Reset() {
 	*x = ChangeBoundsRequest{}
-	mi := &file_undb_v1_kv_proto_msgTypes[12]
+	mi := &file_undb_v1_kv_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1234,7 +1305,7 @@ func (x *ChangeBoundsRequest) String() string {
 func (*ChangeBoundsRequest) ProtoMessage() {}
 
 func (x *ChangeBoundsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[12]
+	mi := &file_undb_v1_kv_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1247,7 +1318,7 @@ func (x *ChangeBoundsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeBoundsRequest.ProtoReflect.Descriptor instead.
 func (*ChangeBoundsRequest) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{12}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ChangeBoundsRequest) GetRange() *KeyRange {
@@ -1296,7 +1367,7 @@ type ChangeBounds struct {
 
 func (x *ChangeBounds) Reset() {
 	*x = ChangeBounds{}
-	mi := &file_undb_v1_kv_proto_msgTypes[13]
+	mi := &file_undb_v1_kv_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1308,7 +1379,7 @@ func (x *ChangeBounds) String() string {
 func (*ChangeBounds) ProtoMessage() {}
 
 func (x *ChangeBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[13]
+	mi := &file_undb_v1_kv_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1321,7 +1392,7 @@ func (x *ChangeBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeBounds.ProtoReflect.Descriptor instead.
 func (*ChangeBounds) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{13}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ChangeBounds) GetIsTracked() bool {
@@ -1410,7 +1481,7 @@ type SiteWritesRequest struct {
 
 func (x *SiteWritesRequest) Reset() {
 	*x = SiteWritesRequest{}
-	mi := &file_undb_v1_kv_proto_msgTypes[14]
+	mi := &file_undb_v1_kv_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1422,7 +1493,7 @@ func (x *SiteWritesRequest) String() string {
 func (*SiteWritesRequest) ProtoMessage() {}
 
 func (x *SiteWritesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[14]
+	mi := &file_undb_v1_kv_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1435,7 +1506,7 @@ func (x *SiteWritesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteWritesRequest.ProtoReflect.Descriptor instead.
 func (*SiteWritesRequest) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{14}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SiteWritesRequest) GetRange() *KeyRange {
@@ -1487,7 +1558,7 @@ type SiteWritesResponse struct {
 
 func (x *SiteWritesResponse) Reset() {
 	*x = SiteWritesResponse{}
-	mi := &file_undb_v1_kv_proto_msgTypes[15]
+	mi := &file_undb_v1_kv_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1499,7 +1570,7 @@ func (x *SiteWritesResponse) String() string {
 func (*SiteWritesResponse) ProtoMessage() {}
 
 func (x *SiteWritesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[15]
+	mi := &file_undb_v1_kv_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1512,7 +1583,7 @@ func (x *SiteWritesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteWritesResponse.ProtoReflect.Descriptor instead.
 func (*SiteWritesResponse) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{15}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SiteWritesResponse) GetReceivedPosition() uint64 {
@@ -1576,7 +1647,7 @@ type QueryRequest struct {
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_undb_v1_kv_proto_msgTypes[16]
+	mi := &file_undb_v1_kv_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1588,7 +1659,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[16]
+	mi := &file_undb_v1_kv_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1601,7 +1672,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{16}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *QueryRequest) GetPlans() []byte {
@@ -1671,7 +1742,7 @@ type QueryPart struct {
 
 func (x *QueryPart) Reset() {
 	*x = QueryPart{}
-	mi := &file_undb_v1_kv_proto_msgTypes[17]
+	mi := &file_undb_v1_kv_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1683,7 +1754,7 @@ func (x *QueryPart) String() string {
 func (*QueryPart) ProtoMessage() {}
 
 func (x *QueryPart) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[17]
+	mi := &file_undb_v1_kv_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1696,7 +1767,7 @@ func (x *QueryPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryPart.ProtoReflect.Descriptor instead.
 func (*QueryPart) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{17}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *QueryPart) GetShardId() uint64 {
@@ -1734,7 +1805,7 @@ type QueryRange struct {
 
 func (x *QueryRange) Reset() {
 	*x = QueryRange{}
-	mi := &file_undb_v1_kv_proto_msgTypes[18]
+	mi := &file_undb_v1_kv_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1746,7 +1817,7 @@ func (x *QueryRange) String() string {
 func (*QueryRange) ProtoMessage() {}
 
 func (x *QueryRange) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[18]
+	mi := &file_undb_v1_kv_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1759,7 +1830,7 @@ func (x *QueryRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRange.ProtoReflect.Descriptor instead.
 func (*QueryRange) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{18}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *QueryRange) GetStart() []byte {
@@ -1815,7 +1886,7 @@ type QueryResponse struct {
 
 func (x *QueryResponse) Reset() {
 	*x = QueryResponse{}
-	mi := &file_undb_v1_kv_proto_msgTypes[19]
+	mi := &file_undb_v1_kv_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1827,7 +1898,7 @@ func (x *QueryResponse) String() string {
 func (*QueryResponse) ProtoMessage() {}
 
 func (x *QueryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[19]
+	mi := &file_undb_v1_kv_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1840,7 +1911,7 @@ func (x *QueryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryResponse.ProtoReflect.Descriptor instead.
 func (*QueryResponse) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{19}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *QueryResponse) GetParts() []*QueryPartAnswer {
@@ -1868,7 +1939,7 @@ type QueryPartAnswer struct {
 
 func (x *QueryPartAnswer) Reset() {
 	*x = QueryPartAnswer{}
-	mi := &file_undb_v1_kv_proto_msgTypes[20]
+	mi := &file_undb_v1_kv_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1880,7 +1951,7 @@ func (x *QueryPartAnswer) String() string {
 func (*QueryPartAnswer) ProtoMessage() {}
 
 func (x *QueryPartAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[20]
+	mi := &file_undb_v1_kv_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1893,7 +1964,7 @@ func (x *QueryPartAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryPartAnswer.ProtoReflect.Descriptor instead.
 func (*QueryPartAnswer) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{20}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *QueryPartAnswer) GetError() *Error {
@@ -1923,7 +1994,7 @@ type QueryRows struct {
 
 func (x *QueryRows) Reset() {
 	*x = QueryRows{}
-	mi := &file_undb_v1_kv_proto_msgTypes[21]
+	mi := &file_undb_v1_kv_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1935,7 +2006,7 @@ func (x *QueryRows) String() string {
 func (*QueryRows) ProtoMessage() {}
 
 func (x *QueryRows) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[21]
+	mi := &file_undb_v1_kv_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1948,7 +2019,7 @@ func (x *QueryRows) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRows.ProtoReflect.Descriptor instead.
 func (*QueryRows) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{21}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *QueryRows) GetRows() []byte {
@@ -1997,7 +2068,7 @@ type WriteRequest struct {
 
 func (x *WriteRequest) Reset() {
 	*x = WriteRequest{}
-	mi := &file_undb_v1_kv_proto_msgTypes[22]
+	mi := &file_undb_v1_kv_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2009,7 +2080,7 @@ func (x *WriteRequest) String() string {
 func (*WriteRequest) ProtoMessage() {}
 
 func (x *WriteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[22]
+	mi := &file_undb_v1_kv_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2022,7 +2093,7 @@ func (x *WriteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteRequest.ProtoReflect.Descriptor instead.
 func (*WriteRequest) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{22}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *WriteRequest) GetMutations() []*Mutation {
@@ -2054,7 +2125,7 @@ type Mutation struct {
 
 func (x *Mutation) Reset() {
 	*x = Mutation{}
-	mi := &file_undb_v1_kv_proto_msgTypes[23]
+	mi := &file_undb_v1_kv_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2066,7 +2137,7 @@ func (x *Mutation) String() string {
 func (*Mutation) ProtoMessage() {}
 
 func (x *Mutation) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[23]
+	mi := &file_undb_v1_kv_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2079,7 +2150,7 @@ func (x *Mutation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mutation.ProtoReflect.Descriptor instead.
 func (*Mutation) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{23}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Mutation) GetKey() []byte {
@@ -2242,7 +2313,7 @@ type Replicate struct {
 
 func (x *Replicate) Reset() {
 	*x = Replicate{}
-	mi := &file_undb_v1_kv_proto_msgTypes[24]
+	mi := &file_undb_v1_kv_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2254,7 +2325,7 @@ func (x *Replicate) String() string {
 func (*Replicate) ProtoMessage() {}
 
 func (x *Replicate) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[24]
+	mi := &file_undb_v1_kv_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2267,7 +2338,7 @@ func (x *Replicate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Replicate.ProtoReflect.Descriptor instead.
 func (*Replicate) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{24}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Replicate) GetRecord() *SiteRecord {
@@ -2322,7 +2393,7 @@ type SiteRecord struct {
 
 func (x *SiteRecord) Reset() {
 	*x = SiteRecord{}
-	mi := &file_undb_v1_kv_proto_msgTypes[25]
+	mi := &file_undb_v1_kv_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2334,7 +2405,7 @@ func (x *SiteRecord) String() string {
 func (*SiteRecord) ProtoMessage() {}
 
 func (x *SiteRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[25]
+	mi := &file_undb_v1_kv_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2347,7 +2418,7 @@ func (x *SiteRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteRecord.ProtoReflect.Descriptor instead.
 func (*SiteRecord) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{25}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SiteRecord) GetKey() []byte {
@@ -2421,7 +2492,7 @@ type Condition struct {
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_undb_v1_kv_proto_msgTypes[26]
+	mi := &file_undb_v1_kv_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2433,7 +2504,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[26]
+	mi := &file_undb_v1_kv_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2446,7 +2517,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{26}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Condition) GetWant() isCondition_Want {
@@ -2536,7 +2607,7 @@ type Put struct {
 
 func (x *Put) Reset() {
 	*x = Put{}
-	mi := &file_undb_v1_kv_proto_msgTypes[27]
+	mi := &file_undb_v1_kv_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2548,7 +2619,7 @@ func (x *Put) String() string {
 func (*Put) ProtoMessage() {}
 
 func (x *Put) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[27]
+	mi := &file_undb_v1_kv_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2561,7 +2632,7 @@ func (x *Put) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Put.ProtoReflect.Descriptor instead.
 func (*Put) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{27}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Put) GetValue() []byte {
@@ -2621,7 +2692,7 @@ type Delete struct {
 
 func (x *Delete) Reset() {
 	*x = Delete{}
-	mi := &file_undb_v1_kv_proto_msgTypes[28]
+	mi := &file_undb_v1_kv_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2633,7 +2704,7 @@ func (x *Delete) String() string {
 func (*Delete) ProtoMessage() {}
 
 func (x *Delete) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[28]
+	mi := &file_undb_v1_kv_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2646,7 +2717,7 @@ func (x *Delete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delete.ProtoReflect.Descriptor instead.
 func (*Delete) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{28}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{29}
 }
 
 // The value is an i64 in decimal; an absent record counts as `initial`.
@@ -2661,7 +2732,7 @@ type Increment struct {
 
 func (x *Increment) Reset() {
 	*x = Increment{}
-	mi := &file_undb_v1_kv_proto_msgTypes[29]
+	mi := &file_undb_v1_kv_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2673,7 +2744,7 @@ func (x *Increment) String() string {
 func (*Increment) ProtoMessage() {}
 
 func (x *Increment) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[29]
+	mi := &file_undb_v1_kv_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2686,7 +2757,7 @@ func (x *Increment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Increment.ProtoReflect.Descriptor instead.
 func (*Increment) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{29}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Increment) GetBy() int64 {
@@ -2721,7 +2792,7 @@ type SetExpiry struct {
 
 func (x *SetExpiry) Reset() {
 	*x = SetExpiry{}
-	mi := &file_undb_v1_kv_proto_msgTypes[30]
+	mi := &file_undb_v1_kv_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2733,7 +2804,7 @@ func (x *SetExpiry) String() string {
 func (*SetExpiry) ProtoMessage() {}
 
 func (x *SetExpiry) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[30]
+	mi := &file_undb_v1_kv_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2746,7 +2817,7 @@ func (x *SetExpiry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetExpiry.ProtoReflect.Descriptor instead.
 func (*SetExpiry) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{30}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SetExpiry) GetTtlMs() uint64 {
@@ -2774,7 +2845,7 @@ type DeleteRange struct {
 
 func (x *DeleteRange) Reset() {
 	*x = DeleteRange{}
-	mi := &file_undb_v1_kv_proto_msgTypes[31]
+	mi := &file_undb_v1_kv_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2786,7 +2857,7 @@ func (x *DeleteRange) String() string {
 func (*DeleteRange) ProtoMessage() {}
 
 func (x *DeleteRange) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[31]
+	mi := &file_undb_v1_kv_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2799,7 +2870,7 @@ func (x *DeleteRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRange.ProtoReflect.Descriptor instead.
 func (*DeleteRange) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{31}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DeleteRange) GetEnd() []byte {
@@ -2823,7 +2894,7 @@ type WriteResponse struct {
 
 func (x *WriteResponse) Reset() {
 	*x = WriteResponse{}
-	mi := &file_undb_v1_kv_proto_msgTypes[32]
+	mi := &file_undb_v1_kv_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2835,7 +2906,7 @@ func (x *WriteResponse) String() string {
 func (*WriteResponse) ProtoMessage() {}
 
 func (x *WriteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[32]
+	mi := &file_undb_v1_kv_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2848,7 +2919,7 @@ func (x *WriteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteResponse.ProtoReflect.Descriptor instead.
 func (*WriteResponse) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{32}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *WriteResponse) GetApplied() bool {
@@ -2891,7 +2962,7 @@ type MutationResult struct {
 
 func (x *MutationResult) Reset() {
 	*x = MutationResult{}
-	mi := &file_undb_v1_kv_proto_msgTypes[33]
+	mi := &file_undb_v1_kv_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2903,7 +2974,7 @@ func (x *MutationResult) String() string {
 func (*MutationResult) ProtoMessage() {}
 
 func (x *MutationResult) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[33]
+	mi := &file_undb_v1_kv_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2916,7 +2987,7 @@ func (x *MutationResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MutationResult.ProtoReflect.Descriptor instead.
 func (*MutationResult) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{33}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *MutationResult) GetVersion() uint64 {
@@ -2960,7 +3031,7 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\tRequestId\x12\x16\n" +
 	"\x06client\x18\x01 \x01(\x04R\x06client\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12(\n" +
-	"\x10first_attempt_ms\x18\x03 \x01(\x04R\x0efirstAttemptMs\"\x8c\x03\n" +
+	"\x10first_attempt_ms\x18\x03 \x01(\x04R\x0efirstAttemptMs\"\xba\x03\n" +
 	"\x06Header\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12 \n" +
@@ -2977,7 +3048,9 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\vtraceparent\x18\n" +
 	" \x01(\tR\vtraceparent\x12\x16\n" +
 	"\x06ticket\x18n \x01(\fR\x06ticket\x12$\n" +
-	"\rrestore_fence\x18\x82\x01 \x01(\x04R\frestoreFence\"\x84\x03\n" +
+	"\rrestore_fence\x18\x82\x01 \x01(\x04R\frestoreFence\x12\x1f\n" +
+	"\bafter_ms\x18\x83\x01 \x01(\x04H\x00R\aafterMs\x88\x01\x01B\v\n" +
+	"\t_after_ms\"\x84\x03\n" +
 	"\tKvRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12'\n" +
 	"\x06header\x18\x02 \x01(\v2\x0f.undb.v1.HeaderR\x06header\x12'\n" +
@@ -2988,7 +3061,7 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\rchange_bounds\x18\xab\x01 \x01(\v2\x1c.undb.v1.ChangeBoundsRequestH\x00R\fchangeBounds\x12>\n" +
 	"\vsite_writes\x18\xac\x01 \x01(\v2\x1a.undb.v1.SiteWritesRequestH\x00R\n" +
 	"siteWritesB\x04\n" +
-	"\x02op\"\x9d\x03\n" +
+	"\x02op\"\xc8\x03\n" +
 	"\n" +
 	"KvResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12&\n" +
@@ -3000,8 +3073,13 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\rchange_bounds\x18\xab\x01 \x01(\v2\x15.undb.v1.ChangeBoundsH\x00R\fchangeBounds\x12?\n" +
 	"\vsite_writes\x18\xac\x01 \x01(\v2\x1b.undb.v1.SiteWritesResponseH\x00R\n" +
 	"siteWrites\x12\x15\n" +
-	"\x06now_ms\x18\x06 \x01(\x04R\x05nowMsB\b\n" +
-	"\x06result\"\xda\x01\n" +
+	"\x06now_ms\x18\x06 \x01(\x04R\x05nowMs\x12)\n" +
+	"\x05clock\x18\a \x01(\v2\x13.undb.v1.TableClockR\x05clockB\b\n" +
+	"\x06result\"@\n" +
+	"\n" +
+	"TableClock\x12\x19\n" +
+	"\btable_id\x18\x01 \x01(\x04R\atableId\x12\x17\n" +
+	"\atime_ms\x18\x02 \x01(\x04R\x06timeMs\"\xda\x01\n" +
 	"\n" +
 	"GetRequest\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x126\n" +
@@ -3208,7 +3286,7 @@ func file_undb_v1_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_undb_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_undb_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
+var file_undb_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
 var file_undb_v1_kv_proto_goTypes = []any{
 	(Consistency)(0),            // 0: undb.v1.Consistency
 	(SiteRule)(0),               // 1: undb.v1.SiteRule
@@ -3219,102 +3297,104 @@ var file_undb_v1_kv_proto_goTypes = []any{
 	(*Header)(nil),              // 6: undb.v1.Header
 	(*KvRequest)(nil),           // 7: undb.v1.KvRequest
 	(*KvResponse)(nil),          // 8: undb.v1.KvResponse
-	(*GetRequest)(nil),          // 9: undb.v1.GetRequest
-	(*GetResponse)(nil),         // 10: undb.v1.GetResponse
-	(*MaybeRecord)(nil),         // 11: undb.v1.MaybeRecord
-	(*Record)(nil),              // 12: undb.v1.Record
-	(*ScanRequest)(nil),         // 13: undb.v1.ScanRequest
-	(*ScanResponse)(nil),        // 14: undb.v1.ScanResponse
-	(*ChangeBoundsRequest)(nil), // 15: undb.v1.ChangeBoundsRequest
-	(*ChangeBounds)(nil),        // 16: undb.v1.ChangeBounds
-	(*SiteWritesRequest)(nil),   // 17: undb.v1.SiteWritesRequest
-	(*SiteWritesResponse)(nil),  // 18: undb.v1.SiteWritesResponse
-	(*QueryRequest)(nil),        // 19: undb.v1.QueryRequest
-	(*QueryPart)(nil),           // 20: undb.v1.QueryPart
-	(*QueryRange)(nil),          // 21: undb.v1.QueryRange
-	(*QueryResponse)(nil),       // 22: undb.v1.QueryResponse
-	(*QueryPartAnswer)(nil),     // 23: undb.v1.QueryPartAnswer
-	(*QueryRows)(nil),           // 24: undb.v1.QueryRows
-	(*WriteRequest)(nil),        // 25: undb.v1.WriteRequest
-	(*Mutation)(nil),            // 26: undb.v1.Mutation
-	(*Replicate)(nil),           // 27: undb.v1.Replicate
-	(*SiteRecord)(nil),          // 28: undb.v1.SiteRecord
-	(*Condition)(nil),           // 29: undb.v1.Condition
-	(*Put)(nil),                 // 30: undb.v1.Put
-	(*Delete)(nil),              // 31: undb.v1.Delete
-	(*Increment)(nil),           // 32: undb.v1.Increment
-	(*SetExpiry)(nil),           // 33: undb.v1.SetExpiry
-	(*DeleteRange)(nil),         // 34: undb.v1.DeleteRange
-	(*WriteResponse)(nil),       // 35: undb.v1.WriteResponse
-	(*MutationResult)(nil),      // 36: undb.v1.MutationResult
-	(*Epoch)(nil),               // 37: undb.v1.Epoch
-	(*Error)(nil),               // 38: undb.v1.Error
-	(*KeyRange)(nil),            // 39: undb.v1.KeyRange
-	(*LinkRole)(nil),            // 40: undb.v1.LinkRole
-	(*Empty)(nil),               // 41: undb.v1.Empty
+	(*TableClock)(nil),          // 9: undb.v1.TableClock
+	(*GetRequest)(nil),          // 10: undb.v1.GetRequest
+	(*GetResponse)(nil),         // 11: undb.v1.GetResponse
+	(*MaybeRecord)(nil),         // 12: undb.v1.MaybeRecord
+	(*Record)(nil),              // 13: undb.v1.Record
+	(*ScanRequest)(nil),         // 14: undb.v1.ScanRequest
+	(*ScanResponse)(nil),        // 15: undb.v1.ScanResponse
+	(*ChangeBoundsRequest)(nil), // 16: undb.v1.ChangeBoundsRequest
+	(*ChangeBounds)(nil),        // 17: undb.v1.ChangeBounds
+	(*SiteWritesRequest)(nil),   // 18: undb.v1.SiteWritesRequest
+	(*SiteWritesResponse)(nil),  // 19: undb.v1.SiteWritesResponse
+	(*QueryRequest)(nil),        // 20: undb.v1.QueryRequest
+	(*QueryPart)(nil),           // 21: undb.v1.QueryPart
+	(*QueryRange)(nil),          // 22: undb.v1.QueryRange
+	(*QueryResponse)(nil),       // 23: undb.v1.QueryResponse
+	(*QueryPartAnswer)(nil),     // 24: undb.v1.QueryPartAnswer
+	(*QueryRows)(nil),           // 25: undb.v1.QueryRows
+	(*WriteRequest)(nil),        // 26: undb.v1.WriteRequest
+	(*Mutation)(nil),            // 27: undb.v1.Mutation
+	(*Replicate)(nil),           // 28: undb.v1.Replicate
+	(*SiteRecord)(nil),          // 29: undb.v1.SiteRecord
+	(*Condition)(nil),           // 30: undb.v1.Condition
+	(*Put)(nil),                 // 31: undb.v1.Put
+	(*Delete)(nil),              // 32: undb.v1.Delete
+	(*Increment)(nil),           // 33: undb.v1.Increment
+	(*SetExpiry)(nil),           // 34: undb.v1.SetExpiry
+	(*DeleteRange)(nil),         // 35: undb.v1.DeleteRange
+	(*WriteResponse)(nil),       // 36: undb.v1.WriteResponse
+	(*MutationResult)(nil),      // 37: undb.v1.MutationResult
+	(*Epoch)(nil),               // 38: undb.v1.Epoch
+	(*Error)(nil),               // 39: undb.v1.Error
+	(*KeyRange)(nil),            // 40: undb.v1.KeyRange
+	(*LinkRole)(nil),            // 41: undb.v1.LinkRole
+	(*Empty)(nil),               // 42: undb.v1.Empty
 }
 var file_undb_v1_kv_proto_depIdxs = []int32{
 	7,  // 0: undb.v1.KvRequests.requests:type_name -> undb.v1.KvRequest
 	8,  // 1: undb.v1.KvResponses.responses:type_name -> undb.v1.KvResponse
-	37, // 2: undb.v1.Header.epoch:type_name -> undb.v1.Epoch
+	38, // 2: undb.v1.Header.epoch:type_name -> undb.v1.Epoch
 	5,  // 3: undb.v1.Header.request_id:type_name -> undb.v1.RequestId
 	6,  // 4: undb.v1.KvRequest.header:type_name -> undb.v1.Header
-	9,  // 5: undb.v1.KvRequest.get:type_name -> undb.v1.GetRequest
-	13, // 6: undb.v1.KvRequest.scan:type_name -> undb.v1.ScanRequest
-	25, // 7: undb.v1.KvRequest.write:type_name -> undb.v1.WriteRequest
-	19, // 8: undb.v1.KvRequest.query:type_name -> undb.v1.QueryRequest
-	15, // 9: undb.v1.KvRequest.change_bounds:type_name -> undb.v1.ChangeBoundsRequest
-	17, // 10: undb.v1.KvRequest.site_writes:type_name -> undb.v1.SiteWritesRequest
-	38, // 11: undb.v1.KvResponse.error:type_name -> undb.v1.Error
-	10, // 12: undb.v1.KvResponse.get:type_name -> undb.v1.GetResponse
-	14, // 13: undb.v1.KvResponse.scan:type_name -> undb.v1.ScanResponse
-	35, // 14: undb.v1.KvResponse.write:type_name -> undb.v1.WriteResponse
-	22, // 15: undb.v1.KvResponse.query:type_name -> undb.v1.QueryResponse
-	16, // 16: undb.v1.KvResponse.change_bounds:type_name -> undb.v1.ChangeBounds
-	18, // 17: undb.v1.KvResponse.site_writes:type_name -> undb.v1.SiteWritesResponse
-	0,  // 18: undb.v1.GetRequest.consistency:type_name -> undb.v1.Consistency
-	1,  // 19: undb.v1.GetRequest.sites:type_name -> undb.v1.SiteRule
-	11, // 20: undb.v1.GetResponse.records:type_name -> undb.v1.MaybeRecord
-	12, // 21: undb.v1.MaybeRecord.record:type_name -> undb.v1.Record
-	39, // 22: undb.v1.ScanRequest.range:type_name -> undb.v1.KeyRange
-	0,  // 23: undb.v1.ScanRequest.consistency:type_name -> undb.v1.Consistency
-	1,  // 24: undb.v1.ScanRequest.sites:type_name -> undb.v1.SiteRule
-	12, // 25: undb.v1.ScanResponse.records:type_name -> undb.v1.Record
-	39, // 26: undb.v1.ChangeBoundsRequest.range:type_name -> undb.v1.KeyRange
-	40, // 27: undb.v1.ChangeBounds.link:type_name -> undb.v1.LinkRole
-	39, // 28: undb.v1.SiteWritesRequest.range:type_name -> undb.v1.KeyRange
-	1,  // 29: undb.v1.SiteWritesRequest.sites:type_name -> undb.v1.SiteRule
-	28, // 30: undb.v1.SiteWritesResponse.records:type_name -> undb.v1.SiteRecord
-	20, // 31: undb.v1.QueryRequest.parts:type_name -> undb.v1.QueryPart
-	0,  // 32: undb.v1.QueryRequest.consistency:type_name -> undb.v1.Consistency
-	1,  // 33: undb.v1.QueryRequest.sites:type_name -> undb.v1.SiteRule
-	37, // 34: undb.v1.QueryPart.epoch:type_name -> undb.v1.Epoch
-	21, // 35: undb.v1.QueryPart.ranges:type_name -> undb.v1.QueryRange
-	23, // 36: undb.v1.QueryResponse.parts:type_name -> undb.v1.QueryPartAnswer
-	38, // 37: undb.v1.QueryPartAnswer.error:type_name -> undb.v1.Error
-	24, // 38: undb.v1.QueryPartAnswer.ranges:type_name -> undb.v1.QueryRows
-	26, // 39: undb.v1.WriteRequest.mutations:type_name -> undb.v1.Mutation
-	29, // 40: undb.v1.Mutation.condition:type_name -> undb.v1.Condition
-	30, // 41: undb.v1.Mutation.put:type_name -> undb.v1.Put
-	31, // 42: undb.v1.Mutation.delete:type_name -> undb.v1.Delete
-	32, // 43: undb.v1.Mutation.increment:type_name -> undb.v1.Increment
-	33, // 44: undb.v1.Mutation.set_expiry:type_name -> undb.v1.SetExpiry
-	34, // 45: undb.v1.Mutation.delete_range:type_name -> undb.v1.DeleteRange
-	41, // 46: undb.v1.Mutation.check:type_name -> undb.v1.Empty
-	27, // 47: undb.v1.Mutation.replicate:type_name -> undb.v1.Replicate
-	28, // 48: undb.v1.Replicate.record:type_name -> undb.v1.SiteRecord
-	2,  // 49: undb.v1.SiteRecord.presence:type_name -> undb.v1.SiteRecord.Presence
-	41, // 50: undb.v1.Condition.absent:type_name -> undb.v1.Empty
-	41, // 51: undb.v1.Condition.present:type_name -> undb.v1.Empty
-	36, // 52: undb.v1.WriteResponse.results:type_name -> undb.v1.MutationResult
-	12, // 53: undb.v1.MutationResult.previous:type_name -> undb.v1.Record
-	3,  // 54: undb.v1.Kv.Session:input_type -> undb.v1.KvRequests
-	4,  // 55: undb.v1.Kv.Session:output_type -> undb.v1.KvResponses
-	55, // [55:56] is the sub-list for method output_type
-	54, // [54:55] is the sub-list for method input_type
-	54, // [54:54] is the sub-list for extension type_name
-	54, // [54:54] is the sub-list for extension extendee
-	0,  // [0:54] is the sub-list for field type_name
+	10, // 5: undb.v1.KvRequest.get:type_name -> undb.v1.GetRequest
+	14, // 6: undb.v1.KvRequest.scan:type_name -> undb.v1.ScanRequest
+	26, // 7: undb.v1.KvRequest.write:type_name -> undb.v1.WriteRequest
+	20, // 8: undb.v1.KvRequest.query:type_name -> undb.v1.QueryRequest
+	16, // 9: undb.v1.KvRequest.change_bounds:type_name -> undb.v1.ChangeBoundsRequest
+	18, // 10: undb.v1.KvRequest.site_writes:type_name -> undb.v1.SiteWritesRequest
+	39, // 11: undb.v1.KvResponse.error:type_name -> undb.v1.Error
+	11, // 12: undb.v1.KvResponse.get:type_name -> undb.v1.GetResponse
+	15, // 13: undb.v1.KvResponse.scan:type_name -> undb.v1.ScanResponse
+	36, // 14: undb.v1.KvResponse.write:type_name -> undb.v1.WriteResponse
+	23, // 15: undb.v1.KvResponse.query:type_name -> undb.v1.QueryResponse
+	17, // 16: undb.v1.KvResponse.change_bounds:type_name -> undb.v1.ChangeBounds
+	19, // 17: undb.v1.KvResponse.site_writes:type_name -> undb.v1.SiteWritesResponse
+	9,  // 18: undb.v1.KvResponse.clock:type_name -> undb.v1.TableClock
+	0,  // 19: undb.v1.GetRequest.consistency:type_name -> undb.v1.Consistency
+	1,  // 20: undb.v1.GetRequest.sites:type_name -> undb.v1.SiteRule
+	12, // 21: undb.v1.GetResponse.records:type_name -> undb.v1.MaybeRecord
+	13, // 22: undb.v1.MaybeRecord.record:type_name -> undb.v1.Record
+	40, // 23: undb.v1.ScanRequest.range:type_name -> undb.v1.KeyRange
+	0,  // 24: undb.v1.ScanRequest.consistency:type_name -> undb.v1.Consistency
+	1,  // 25: undb.v1.ScanRequest.sites:type_name -> undb.v1.SiteRule
+	13, // 26: undb.v1.ScanResponse.records:type_name -> undb.v1.Record
+	40, // 27: undb.v1.ChangeBoundsRequest.range:type_name -> undb.v1.KeyRange
+	41, // 28: undb.v1.ChangeBounds.link:type_name -> undb.v1.LinkRole
+	40, // 29: undb.v1.SiteWritesRequest.range:type_name -> undb.v1.KeyRange
+	1,  // 30: undb.v1.SiteWritesRequest.sites:type_name -> undb.v1.SiteRule
+	29, // 31: undb.v1.SiteWritesResponse.records:type_name -> undb.v1.SiteRecord
+	21, // 32: undb.v1.QueryRequest.parts:type_name -> undb.v1.QueryPart
+	0,  // 33: undb.v1.QueryRequest.consistency:type_name -> undb.v1.Consistency
+	1,  // 34: undb.v1.QueryRequest.sites:type_name -> undb.v1.SiteRule
+	38, // 35: undb.v1.QueryPart.epoch:type_name -> undb.v1.Epoch
+	22, // 36: undb.v1.QueryPart.ranges:type_name -> undb.v1.QueryRange
+	24, // 37: undb.v1.QueryResponse.parts:type_name -> undb.v1.QueryPartAnswer
+	39, // 38: undb.v1.QueryPartAnswer.error:type_name -> undb.v1.Error
+	25, // 39: undb.v1.QueryPartAnswer.ranges:type_name -> undb.v1.QueryRows
+	27, // 40: undb.v1.WriteRequest.mutations:type_name -> undb.v1.Mutation
+	30, // 41: undb.v1.Mutation.condition:type_name -> undb.v1.Condition
+	31, // 42: undb.v1.Mutation.put:type_name -> undb.v1.Put
+	32, // 43: undb.v1.Mutation.delete:type_name -> undb.v1.Delete
+	33, // 44: undb.v1.Mutation.increment:type_name -> undb.v1.Increment
+	34, // 45: undb.v1.Mutation.set_expiry:type_name -> undb.v1.SetExpiry
+	35, // 46: undb.v1.Mutation.delete_range:type_name -> undb.v1.DeleteRange
+	42, // 47: undb.v1.Mutation.check:type_name -> undb.v1.Empty
+	28, // 48: undb.v1.Mutation.replicate:type_name -> undb.v1.Replicate
+	29, // 49: undb.v1.Replicate.record:type_name -> undb.v1.SiteRecord
+	2,  // 50: undb.v1.SiteRecord.presence:type_name -> undb.v1.SiteRecord.Presence
+	42, // 51: undb.v1.Condition.absent:type_name -> undb.v1.Empty
+	42, // 52: undb.v1.Condition.present:type_name -> undb.v1.Empty
+	37, // 53: undb.v1.WriteResponse.results:type_name -> undb.v1.MutationResult
+	13, // 54: undb.v1.MutationResult.previous:type_name -> undb.v1.Record
+	3,  // 55: undb.v1.Kv.Session:input_type -> undb.v1.KvRequests
+	4,  // 56: undb.v1.Kv.Session:output_type -> undb.v1.KvResponses
+	56, // [56:57] is the sub-list for method output_type
+	55, // [55:56] is the sub-list for method input_type
+	55, // [55:55] is the sub-list for extension type_name
+	55, // [55:55] is the sub-list for extension extendee
+	0,  // [0:55] is the sub-list for field type_name
 }
 
 func init() { file_undb_v1_kv_proto_init() }
@@ -3323,6 +3403,7 @@ func file_undb_v1_kv_proto_init() {
 		return
 	}
 	file_undb_v1_common_proto_init()
+	file_undb_v1_kv_proto_msgTypes[3].OneofWrappers = []any{}
 	file_undb_v1_kv_proto_msgTypes[4].OneofWrappers = []any{
 		(*KvRequest_Get)(nil),
 		(*KvRequest_Scan)(nil),
@@ -3340,10 +3421,10 @@ func file_undb_v1_kv_proto_init() {
 		(*KvResponse_ChangeBounds)(nil),
 		(*KvResponse_SiteWrites)(nil),
 	}
-	file_undb_v1_kv_proto_msgTypes[8].OneofWrappers = []any{}
-	file_undb_v1_kv_proto_msgTypes[14].OneofWrappers = []any{}
-	file_undb_v1_kv_proto_msgTypes[18].OneofWrappers = []any{}
-	file_undb_v1_kv_proto_msgTypes[23].OneofWrappers = []any{
+	file_undb_v1_kv_proto_msgTypes[9].OneofWrappers = []any{}
+	file_undb_v1_kv_proto_msgTypes[15].OneofWrappers = []any{}
+	file_undb_v1_kv_proto_msgTypes[19].OneofWrappers = []any{}
+	file_undb_v1_kv_proto_msgTypes[24].OneofWrappers = []any{
 		(*Mutation_Put)(nil),
 		(*Mutation_Delete)(nil),
 		(*Mutation_Increment)(nil),
@@ -3352,20 +3433,20 @@ func file_undb_v1_kv_proto_init() {
 		(*Mutation_Check)(nil),
 		(*Mutation_Replicate)(nil),
 	}
-	file_undb_v1_kv_proto_msgTypes[26].OneofWrappers = []any{
+	file_undb_v1_kv_proto_msgTypes[27].OneofWrappers = []any{
 		(*Condition_Absent)(nil),
 		(*Condition_Present)(nil),
 		(*Condition_Version)(nil),
 		(*Condition_Value)(nil),
 	}
-	file_undb_v1_kv_proto_msgTypes[33].OneofWrappers = []any{}
+	file_undb_v1_kv_proto_msgTypes[34].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_undb_v1_kv_proto_rawDesc), len(file_undb_v1_kv_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   34,
+			NumMessages:   35,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

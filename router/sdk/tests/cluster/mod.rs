@@ -255,7 +255,8 @@ impl World {
         }
         let leader = self.leaders.get(&header.shard_id).copied().unwrap_or(self.leader);
         let now_ms = if store == leader { self.now_ms } else { 0 };
-        let answer = |result| Handled::Answer(v1::KvResponse { id, result: Some(result), now_ms });
+        let answer =
+            |result| Handled::Answer(v1::KvResponse { id, result: Some(result), now_ms, clock: None });
         let refuse = |error| answer(kv_response::Result::Error(error));
         if header.cluster_id != self.cluster_id {
             return refuse(wire_error(ErrorCode::ClusterMismatch, ""));

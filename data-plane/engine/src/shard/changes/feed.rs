@@ -74,6 +74,11 @@ impl Shard {
         self.history.lock().tracking.filter(Tracking::is_on)
     }
 
+    /// Returns a position that covers every change that a reader has seen, even of an entry that is still being applied.
+    pub fn latest_change(&self) -> u64 {
+        self.history.latest_change()
+    }
+
     /// Returns this site's part in the table's link. Every read asks for it, so an unlinked shard takes no lock.
     pub fn link(&self) -> LinkRole {
         if !self.history.may_be_linked() {

@@ -88,6 +88,8 @@ impl Recorded {
 pub(crate) struct History {
     ring: Mutex<Ring>,
     has_link: AtomicBool,
+    /// The position of the latest change that has been written, or is about to be.
+    announced: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -112,7 +114,7 @@ impl History {
     pub fn new(tracking: Option<Tracking>, budget: Arc<HistoryBudget>) -> Self {
         let mut ring = Ring::default();
         (ring.tracking, ring.start, ring.budget) = (tracking, tracking.map_or(0, |t| t.changed), budget);
-        Self { ring: Mutex::new(ring), has_link: has_link(tracking).into() }
+        Self { ring: Mutex::new(ring), has_link: has_link(tracking).into(), announced: AtomicU64::new(0) }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Ring> {
@@ -124,9 +126,16 @@ impl History {
     }
 
     /// Copies the changes of a batch if the shard records them, and notes them in its state.
-    pub fn prepare(tracking: &mut Option<Tracking>, ops: &[TreeOp]) -> Option<Recorded> {
+    pub fn prepare(&self, tracking: &mut Option<Tracking>, ops: &[TreeOp]) -> Option<Recorded> {
         let tracking = tracking.as_mut().filter(|tracking| tracking.is_on())?;
-        Recorded::of(tracking.clock, ops).inspect(|_| tracking.changed = tracking.clock)
+        let recorded = Recorded::of(tracking.clock, ops)?;
+        tracking.changed = tracking.clock;
+        self.announced.store(tracking.clock, Release);
+        Some(recorded)
+    }
+
+    pub(super) fn latest_change(&self) -> u64 {
+        self.announced.load(Acquire).max(self.lock().tracking.map_or(0, |tracking| tracking.changed))
     }
 
     /// Publishes an entry that has been written to the tree.
