@@ -44,8 +44,8 @@ pub(crate) struct Core {
     pub tables_changed: Arc<Notify>,
     pub intercepts: Arc<Intercepts>,
     pub level: crate::level::LevelGate,
-    /// A client for each of `options.sites`, once it has connected.
-    pub sites: Arc<[tokio::sync::OnceCell<Client>]>,
+    /// In the order of `options.sites`.
+    pub sites: Arc<[crate::sites::OtherSite]>,
     pub change_calls: crate::changes::ChangeCalls,
     // All leaf locks, none held with another.
     pub budget: Mutex<Budget>,
@@ -138,7 +138,12 @@ impl Client {
 
     /// A table by name. Fails with `TableNotFound` when there is none.
     pub async fn table(&self, name: impl AsRef<str>) -> Result<Table> {
-        let name = name.as_ref();
+        let table = self.open_here(name.as_ref()).await?;
+        table.await_other_sites().await;
+        Ok(table)
+    }
+
+    pub(crate) async fn open_here(&self, name: &str) -> Result<Table> {
         if let Some(route) = self.core.open_table(name).filter(|route| !route.is_gone()) {
             return Ok(Table::new(self.core.clone(), route));
         }

@@ -6,55 +6,84 @@
 use crate::route::RouteTable;
 use crate::{Client, Consistency, Error, ErrorCode, Kind, Options, Result, Table};
 use arc_swap::ArcSwapOption;
+use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, SetOnce};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use undb_proto::v1::{SiteRule, kv_request};
 use undb_types::SiteAccess;
 
 const REFUSAL_PAUSE: Duration = Duration::from_millis(50);
 const OPEN_INTERVAL: Duration = Duration::from_secs(1);
+/// Opening a linked table waits this long for the other sites.
+const OTHER_SITES_WITHIN: Duration = Duration::from_secs(2);
+/// No further table waits for a site that was too slow, for this long. A lost site would otherwise delay each of them.
+const OVERDUE_FOR: Duration = Duration::from_secs(60);
 
-type Slot = Arc<ArcSwapOption<Table>>;
+/// One of `Options::sites`.
+#[derive(Debug, Default)]
+pub(crate) struct OtherSite {
+    client: OnceCell<Client>,
+    overdue_until: Mutex<Option<Instant>>,
+}
+
+/// A table at another site.
+#[derive(Debug)]
+struct Slot {
+    table: ArcSwapOption<Table>,
+    /// The first attempt to open it has ended, or has passed the deadline.
+    was_tried: SetOnce<()>,
+    deadline: Instant,
+}
 
 /// A table at each other site, and the tasks that open them. They start with the first call after the table was linked.
 #[derive(Debug, Default)]
-pub(crate) struct Elsewhere(OnceLock<(Vec<Slot>, JoinSet<()>)>);
+pub(crate) struct Elsewhere(OnceLock<(Vec<Arc<Slot>>, JoinSet<()>)>);
 
 impl Elsewhere {
     fn tables<'a>(&'a self, home: &Table) -> impl Iterator<Item = Arc<Table>> + 'a {
+        let opened = self.slots(home).iter().filter_map(|slot| slot.table.load_full());
+        opened.filter(|table| !table.route.is_gone())
+    }
+
+    fn slots(&self, home: &Table) -> &[Arc<Slot>] {
         let (slots, _) = self.0.get_or_init(|| {
             let (mut slots, mut tasks) = (Vec::new(), JoinSet::new());
             for (nth, options) in home.core.options.sites.iter().enumerate() {
-                let (slot, clients, name) =
-                    (Slot::default(), home.core.sites.clone(), home.name().to_owned());
+                let slot = Arc::new(Slot {
+                    table: ArcSwapOption::empty(),
+                    was_tried: SetOnce::new(),
+                    deadline: Instant::now() + OTHER_SITES_WITHIN,
+                });
+                let (sites, name) = (home.core.sites.clone(), home.name().to_owned());
                 let options =
                     Options { timeouts: home.core.options.timeouts, sites: Vec::new(), ..options.clone() };
                 slots.push(slot.clone());
-                tasks.spawn(async move { keep_open(&clients[nth], options, &name, &slot).await });
+                tasks.spawn(async move { keep_open(&sites[nth].client, options, &name, &slot).await });
             }
             (slots, tasks)
         });
-        slots.iter().filter_map(|slot| slot.load_full()).filter(|table| !table.route.is_gone())
+        slots
     }
 }
 
 async fn keep_open(client: &OnceCell<Client>, options: Options, name: &str, slot: &Slot) {
     let mut has_warned = false;
     loop {
-        if slot.load().as_ref().is_none_or(|table| table.route.is_gone()) {
+        if slot.table.load().as_ref().is_none_or(|table| table.route.is_gone()) {
             let open = async {
-                client.get_or_try_init(|| Client::connect(options.clone())).await?.table(name).await
+                client.get_or_try_init(|| Client::connect(options.clone())).await?.open_here(name).await
             };
             match open.await {
-                Ok(table) => slot.store(Some(Arc::new(table))),
+                Ok(table) => slot.table.store(Some(Arc::new(table))),
                 Err(error) if !std::mem::replace(&mut has_warned, true) => {
                     tracing::warn!(table = name, site = ?options.endpoints, %error, "cannot open the table at another site");
                 }
                 Err(_) => {}
             }
+            let _was_set = slot.was_tried.set(());
         }
         tokio::time::sleep(OPEN_INTERVAL).await;
     }
@@ -109,13 +138,33 @@ impl Table {
         }
         let own = self.route.current().link;
         let others = (own.site != 0).then(|| self.route.elsewhere.tables(self))?;
-        if rule == SiteRule::Writable && (own.access.is_active() || consistency == Consistency::Any) {
+        let may_be_local = rule == SiteRule::Writable;
+        if may_be_local && (own.access == SiteAccess::ActiveSecondary || consistency == Consistency::Any) {
             return None;
         }
+        // The primary of an active link keeps serving through a switchover, but not once another site has replaced it.
+        let stays = may_be_local && own.access == SiteAccess::ActivePrimary;
         let claims = others.map(|table| (table.route.current().link, table));
         let primaries = claims
-            .filter(|(link, _)| link.is_named_primary() && link.site != own.site && link.term >= own.term);
-        primaries.max_by_key(|(link, _)| link.term).map(|(_, table)| table)
+            .filter(|(link, _)| link.is_named_primary() && link.site != own.site && link.term >= own.term)
+            .filter(|(link, _)| !stays || link.access.is_primary());
+        let (_, primary) = primaries.max_by_key(|(link, _)| link.term)?;
+        Some(if self.is_causal { Arc::new(primary.in_causal_order()) } else { primary })
+    }
+
+    /// Waits briefly for the routes of the other sites, because this site may not have heard of a failover yet.
+    pub(crate) async fn await_other_sites(&self) {
+        if self.core.sites.is_empty() || self.route.current().link.site == 0 {
+            return;
+        }
+        let slots = self.route.elsewhere.slots(self);
+        let is_overdue = |site: &OtherSite| site.overdue_until.lock().is_some_and(|end| Instant::now() < end);
+        for (slot, site) in slots.iter().zip(self.core.sites.iter()).filter(|(_, site)| !is_overdue(site)) {
+            if timeout_at(slot.deadline, slot.was_tried.wait()).await.is_err() {
+                *site.overdue_until.lock() = Some(Instant::now() + OVERDUE_FOR);
+                let _was_set = slot.was_tried.set(());
+            }
+        }
     }
 
     /// Returns the routes of the site that serves writes.
