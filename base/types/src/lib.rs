@@ -8,6 +8,7 @@ mod key;
 mod level;
 mod limit;
 mod link;
+mod link_gaps;
 mod link_marks;
 mod log_id;
 mod partition;
@@ -31,7 +32,8 @@ pub use link::{
     ERASED_VERSION, LinkRole, Replicated, Replication, SITE_ID_MAX, SiteAccess, link_term, site_of,
     term_epoch,
 };
-pub use link_marks::{LinkMark, LinkMarks, MarkStep, MarkUpdate, Rollback};
+pub use link_gaps::WriteGaps;
+pub use link_marks::{LinkMark, LinkMarks, MarkStep, MarkUpdate};
 pub use log_id::{Epoch, GroupId, LogId};
 pub use partition::{PARTITIONS, partition_of, partitions_in};
 pub use positions::{POSITION_SPANS_MAX, Positions};

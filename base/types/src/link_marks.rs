@@ -3,20 +3,23 @@
 //! The marks are part of the shard's replicated state, so a forced recovery rolls them back together with the data.
 //!
 //! ```text
-//! marks      version u8 = 1 | count u8 | (site u8 | mark)... | has_rollback u8 | [resumed u64 | positions]
+//! marks      version u8 = 1 | count u8 | (site u8 | mark)... | gaps
 //! update     version u8 = 1 | site u8 | step u8 | fence u64 | start bytes | end bytes | mark
-//! mark       writer u64 | sequence u64 | watermark_ms u64 | flags u8 | history bytes | positions
+//! mark       writer u64 | sequence u64 | watermark_ms u64 | flags u8 | history bytes | positions | [gaps]
+//! gaps       count u8 | (resumed u64 | positions)...
 //! positions  count u32 | (start bytes | position u64)...
 //! ```
 //! Numbers are little-endian, and `bytes` begin with their length as a u32.
 
-use crate::{KeyRange, Positions, SITE_ID_MAX};
+use crate::link_gaps::{GAPS_MAX, WriteGap};
+use crate::{KeyRange, Positions, SITE_ID_MAX, WriteGaps, first_stamp_at};
 use bytes::{Buf, BufMut, Bytes};
 use std::collections::BTreeMap;
 
 const FORMAT_VERSION: u8 = 1;
 const IS_UNSETTLED: u8 = 1;
 const IS_BROKEN: u8 = 2;
+const HAS_GAPS: u8 = 4;
 
 /// How much a shard holds of the changes of one other site.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,15 +38,8 @@ pub struct LinkMark {
     pub is_unsettled: bool,
     /// The shard has refused a record of this history as too old.
     pub is_broken: bool,
-}
-
-/// The writes that forced recoveries have taken from a shard: those after `kept` and before `resumed`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rollback {
-    /// The position of the last entry that survived, or 0 for keys that lost nothing.
-    pub kept: Positions,
-    /// The first position after the latest recovery.
-    pub resumed: u64,
+    /// The writes below `positions` that never arrived, because a repair of the other site has discarded them.
+    pub gaps: WriteGaps,
 }
 
 /// All marks of a shard.
@@ -51,18 +47,19 @@ pub struct Rollback {
 pub struct LinkMarks {
     /// The mark of each other site, by its id.
     pub sites: BTreeMap<u8, LinkMark>,
-    /// Set after a forced recovery.
-    pub rollback: Option<Rollback>,
+    /// The writes that forced recoveries have taken from the shard.
+    pub rollback: WriteGaps,
 }
 
 /// What an update does to a mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MarkStep {
-    /// Makes the update's writer the only one that is admitted.
+    /// Makes the update's writer the only one that is admitted. Its `watermark_ms` is the time at which the other site joined the
+    /// link. That site no longer sends earlier writes, so those beyond the mark become a gap.
     Claim = 0,
     /// Accompanies a part of some changes. It can make the mark unsettled, and leaves the progress as it is.
     Begin = 1,
-    /// Replaces the progress.
+    /// Replaces the progress. Without a history, it replaces the gaps too.
     Advance = 2,
 }
 
@@ -86,13 +83,13 @@ fn no_positions() -> Positions {
 }
 
 /// Copies the positions that are not 0.
-fn overlay(onto: &mut Positions, from: &Positions) {
+pub(crate) fn overlay(onto: &mut Positions, from: &Positions) {
     from.spans()
         .filter(|(_, position)| *position != 0)
         .for_each(|(range, position)| onto.set(&range, position));
 }
 
-fn clipped(positions: &Positions, range: &KeyRange) -> Positions {
+pub(crate) fn clipped(positions: &Positions, range: &KeyRange) -> Positions {
     let mut kept = no_positions();
     positions.within(range).iter().for_each(|inside| overlay(&mut kept, inside));
     kept
@@ -108,6 +105,7 @@ impl Default for LinkMark {
             watermark_ms: 0,
             is_unsettled: false,
             is_broken: false,
+            gaps: WriteGaps::default(),
         }
     }
 }
@@ -115,7 +113,8 @@ impl Default for LinkMark {
 impl LinkMark {
     /// Returns the mark for a part of its keys.
     pub fn within(&self, range: &KeyRange) -> Self {
-        Self { positions: clipped(&self.positions, range), history: self.history.clone(), ..*self }
+        let (positions, gaps) = (clipped(&self.positions, range), self.gaps.within(range));
+        Self { positions, gaps, history: self.history.clone(), ..*self }
     }
 
     fn merge(&mut self, other: &Self) {
@@ -130,22 +129,33 @@ impl LinkMark {
         self.watermark_ms = self.watermark_ms.min(other.watermark_ms);
         self.is_unsettled |= other.is_unsettled;
         self.is_broken |= other.is_broken;
+        self.gaps.merge(&other.gaps);
     }
 
     fn put(&self, out: &mut Vec<u8>) {
         [self.writer, self.sequence, self.watermark_ms].into_iter().for_each(|field| out.put_u64_le(field));
-        out.put_u8((u8::from(self.is_unsettled) * IS_UNSETTLED) | (u8::from(self.is_broken) * IS_BROKEN));
+        let flags = [
+            (self.is_unsettled, IS_UNSETTLED),
+            (self.is_broken, IS_BROKEN),
+            (!self.gaps.is_empty(), HAS_GAPS),
+        ];
+        out.put_u8(flags.into_iter().map(|(is_set, flag)| u8::from(is_set) * flag).sum());
         put_bytes(out, &self.history);
         put_positions(out, &self.positions);
+        if !self.gaps.is_empty() {
+            put_gaps(out, &self.gaps);
+        }
     }
 
     fn take(input: &mut &[u8]) -> Option<Self> {
         let mut number = || input.try_get_u64_le().ok();
         let (writer, sequence, watermark_ms) = (number()?, number()?, number()?);
-        let flags = input.try_get_u8().ok().filter(|flags| flags & !(IS_UNSETTLED | IS_BROKEN) == 0)?;
+        let flags =
+            input.try_get_u8().ok().filter(|flags| flags & !(IS_UNSETTLED | IS_BROKEN | HAS_GAPS) == 0)?;
         let (is_unsettled, is_broken) = (flags & IS_UNSETTLED != 0, flags & IS_BROKEN != 0);
         let (history, positions) = (take_bytes(input)?, take_positions(input)?);
-        Some(Self { writer, sequence, history, positions, watermark_ms, is_unsettled, is_broken })
+        let gaps = if flags & HAS_GAPS != 0 { take_gaps(input)? } else { WriteGaps::default() };
+        Some(Self { writer, sequence, history, positions, watermark_ms, is_unsettled, is_broken, gaps })
     }
 }
 
@@ -166,11 +176,17 @@ impl LinkMarks {
         let (mark, next) = (self.sites.entry(update.site).or_default(), &update.mark);
         match update.step {
             _ if mark.writer == next.writer && next.sequence < mark.sequence => return,
-            MarkStep::Claim => mark.writer = next.writer,
+            MarkStep::Claim => {
+                mark.writer = next.writer;
+                mark.gaps.add(&mark.positions, first_stamp_at(next.watermark_ms));
+            }
             MarkStep::Begin => mark.is_unsettled |= next.is_unsettled,
             MarkStep::Advance => {
                 let is_broken = mark.is_broken && mark.history == next.history;
-                *mark = LinkMark { is_broken, ..next.within(&update.range) };
+                let advanced = next.within(&update.range);
+                let gaps =
+                    if next.history.is_empty() { advanced.gaps } else { std::mem::take(&mut mark.gaps) };
+                *mark = LinkMark { is_broken, gaps, ..advanced };
             }
         }
         mark.sequence = next.sequence;
@@ -180,14 +196,12 @@ impl LinkMarks {
     /// Records a forced recovery of `range`. Every writer must then read its mark again.
     pub fn roll_back(&mut self, range: &KeyRange, kept: u64, resumed: u64) {
         self.sites.values_mut().for_each(|mark| mark.writer = 0);
-        let mut kept = clipped(&Positions::new(KeyRange::all(), kept), range);
-        self.rollback.iter().for_each(|earlier| overlay(&mut kept, &earlier.kept));
-        self.rollback = Some(Rollback { kept, resumed });
+        self.rollback.add(&clipped(&Positions::new(KeyRange::all(), kept), range), resumed);
     }
 
     /// Returns the marks of one half of a split.
     pub fn within(&self, range: &KeyRange) -> Self {
-        let rollback = self.rollback.as_ref().map(|all| Rollback { kept: clipped(&all.kept, range), ..*all });
+        let rollback = self.rollback.within(range);
         Self { sites: self.sites.iter().map(|(site, mark)| (*site, mark.within(range))).collect(), rollback }
     }
 
@@ -199,11 +213,7 @@ impl LinkMarks {
         for (site, mark) in &mut self.sites {
             mark.merge(other.sites.get(site).unwrap_or(&LinkMark::default()));
         }
-        if let Some(theirs) = &other.rollback {
-            let own = self.rollback.get_or_insert_with(|| theirs.clone());
-            overlay(&mut own.kept, &theirs.kept);
-            own.resumed = own.resumed.max(theirs.resumed);
-        }
+        self.rollback.merge(&other.rollback);
     }
 
     /// Encodes the marks. The encoding is empty if there are none.
@@ -216,11 +226,7 @@ impl LinkMarks {
             out.put_u8(*site);
             mark.put(&mut out);
         }
-        out.put_u8(self.rollback.is_some().into());
-        if let Some(rollback) = &self.rollback {
-            out.put_u64_le(rollback.resumed);
-            put_positions(&mut out, &rollback.kept);
-        }
+        put_gaps(&mut out, &self.rollback);
         out.into()
     }
 
@@ -234,11 +240,7 @@ impl LinkMarks {
         let input = &mut input;
         let sites =
             (0..count).map(|_| Some((take_site(input)?, LinkMark::take(input)?))).collect::<Option<_>>()?;
-        let rollback = match input.try_get_u8().ok()? {
-            0 => None,
-            1 => Some(Rollback { resumed: input.try_get_u64_le().ok()?, kept: take_positions(input)? }),
-            _ => return None,
-        };
+        let rollback = take_gaps(input)?;
         input.is_empty().then_some(Self { sites, rollback })
     }
 }
@@ -294,4 +296,19 @@ fn take_positions(input: &mut &[u8]) -> Option<Positions> {
     let starts = (0..count).map(|_| Some((take_bytes(input)?, input.try_get_u64_le().ok()?)));
     Positions::from_starts(starts.collect::<Option<_>>()?, Bytes::new())
         .filter(|positions| positions.range() == KeyRange::all())
+}
+
+fn put_gaps(out: &mut Vec<u8>, gaps: &WriteGaps) {
+    out.put_u8(gaps.0.len() as u8);
+    for gap in &gaps.0 {
+        out.put_u64_le(gap.resumed);
+        put_positions(out, &gap.kept);
+    }
+}
+
+fn take_gaps(input: &mut &[u8]) -> Option<WriteGaps> {
+    let count = input.try_get_u8().ok().filter(|count| usize::from(*count) <= GAPS_MAX)?;
+    let take = |_| Some(WriteGap { resumed: input.try_get_u64_le().ok()?, kept: take_positions(input)? });
+    let gaps: Vec<WriteGap> = (0..count).map(take).collect::<Option<_>>()?;
+    gaps.is_sorted_by_key(|gap| gap.resumed).then_some(WriteGaps(gaps))
 }

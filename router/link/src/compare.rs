@@ -1,7 +1,7 @@
 //! Compares a table at this site with another site. Only the keys and values that differ travel.
 
 use crate::channels::Traffic;
-use crate::peer::{Greeting, Peer};
+use crate::peer::{FETCH_KEYS_MAX, Greeting, Peer};
 use crate::records::{digest, read_some, summaries, writer_of};
 use crate::site::{Linked, Site};
 use crate::{Error, Result};
@@ -15,7 +15,6 @@ use undb_sdk::{Key, Options, Table};
 use undb_types::{KeyRange, decode_key};
 
 const ANSWERS_WITHIN: Duration = Duration::from_secs(60);
-const FETCH_KEYS_MAX: usize = 100;
 
 /// The counts of a comparison.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,6 +25,8 @@ pub struct Tally {
     pub differences: u64,
     /// The keys that kept changing, and that were never seen to arrive.
     pub unchecked: u64,
+    /// A repair has found no common history, so a write that it saves as lost may merely be out of date.
+    pub is_unrelated: bool,
 }
 
 /// The versions and kinds of encoded keys at this site and at the other. An absent record has the version 0.
@@ -48,13 +49,8 @@ impl Comparison {
         other: Option<&str>,
     ) -> Result<Self> {
         let site = Site::new(options, secrets_dir)?;
-        let request = v1::ExchangeLinksRequest { table: table.into(), ..Default::default() };
-        let v1::ExchangeLinksResponse { tables, has_marks, .. } = site.admin.exchange_links(request).await?;
-        let linked = tables
-            .into_iter()
-            .filter(|linked| linked.name == table)
-            .find_map(|linked| Linked::of(linked, has_marks, None));
-        let linked = linked.ok_or_else(|| {
+        let (found, has_marks) = site.admin.linked_table(table).await?;
+        let linked = found.and_then(|linked| Linked::of(linked, has_marks, None)).ok_or_else(|| {
             Error::Invalid(format!("table {table} has no link; `undb get links` lists the links"))
         })?;
         let peers: Vec<_> =
@@ -142,16 +138,8 @@ impl Comparison {
         keys_only: bool,
     ) -> Result<Vec<(SiteRecord, SiteRecord)>> {
         let own = read_some(&self.table, &keys[..keys.len().min(FETCH_KEYS_MAX)], keys_only).await?;
-        let request = v1::FetchRequest {
-            call: Some(self.peer.call.clone()),
-            keys: keys[..own.len()].to_vec(),
-            keys_only,
-        };
-        let other = self.peer.answer(ANSWERS_WITHIN, self.peer.client().fetch(request)).await?.records;
+        let other = self.peer.fetch(&keys[..own.len()], keys_only).await?;
         let pairs: Vec<_> = own.into_iter().zip(other).collect();
-        if pairs.is_empty() || pairs.iter().any(|(own, other)| own.key != other.key) {
-            return Err(Error::Invalid("it has answered with other keys than were asked for".into()));
-        }
         *keys = &keys[pairs.len()..];
         Ok(pairs)
     }

@@ -1,4 +1,4 @@
-//! Decides which writes a site has seen. Its marks stay as they were at a forced failover, and so give the fork point.
+//! Decides which writes a site has seen. Its marks keep the fork point of a forced failover, as their positions or as a gap.
 
 use crate::peer::Greeting;
 use crate::records::writer_of;
@@ -50,7 +50,8 @@ impl Fork {
         Ok(Self { own: own.clone(), own_marks, source: source.record.clone(), source_marks })
     }
 
-    fn is_related(&self) -> bool {
+    /// Returns false if the sites have no common history, so that it is unknown which writes the source lacks.
+    pub fn is_related(&self) -> bool {
         self.own.origin == self.source.origin && self.own.joined_ms > 0
     }
 
@@ -58,20 +59,29 @@ impl Fork {
     /// Without marks, a write that the source may have overwritten or deleted counts as lacking too.
     pub fn is_lost(&self, key: &[u8], version: u64, theirs: u64) -> bool {
         let writer = writer_of(version);
+        // The source has overwritten its own write. Its link was lost or replaced, which left no marks to say so.
+        if !self.is_related()
+            && u32::from(writer) == self.source.site
+            && writer_of(theirs) == writer
+            && theirs > version
+        {
+            return false;
+        }
         if version <= ERASED_VERSION || !self.is_related() || (1..version).contains(&theirs) {
             return version > ERASED_VERSION;
         }
         if version == theirs {
             return false;
         }
-        let is_rolled_back = self.source_marks.rollback.as_ref().is_some_and(|rollback| {
-            rollback.kept.get(key).is_some_and(|kept| kept != 0 && kept < version)
-                && version < rollback.resumed
-                && stamp_time_ms(rollback.resumed) > self.own.joined_ms
-        });
+        let gaps = self.source_marks.sites.get(&writer).map(|mark| &mark.gaps);
+        let ends = gaps
+            .into_iter()
+            .chain([&self.source_marks.rollback])
+            .filter_map(|gaps| gaps.end_of(key, version));
+        let is_in_gap = ends.max().is_some_and(|end| stamp_time_ms(end) > self.own.joined_ms);
         let has_failed_over = self.own.data_term < self.source.data_term;
         match position(&self.source_marks, writer, key) {
-            _ if is_rolled_back => true,
+            _ if is_in_gap => true,
             Some(position) => version > position,
             None if writer != 0 && u32::from(writer) != self.source.site => {
                 !has_failed_over || stamp_time_ms(version) >= self.source.failover_watermark_ms
@@ -79,10 +89,16 @@ impl Fork {
             // A source that cannot say what a recovery has taken may have lost any record that it does not have.
             None => {
                 let is_unexplained =
-                    self.source.recovered_ms > self.own.joined_ms && self.source_marks.rollback.is_none();
+                    self.source.recovered_ms > self.own.joined_ms && self.source_marks.rollback.is_empty();
                 theirs == 0 && (is_unexplained || (self.source_marks.sites.is_empty() && !has_failed_over))
             }
         }
+    }
+
+    /// Returns true if the source has written this version, and this site has not received it.
+    pub fn is_unseen(&self, key: &[u8], theirs: u64) -> bool {
+        let writer = writer_of(theirs);
+        u32::from(writer) == self.source.site && position(&self.own_marks, writer, key) < Some(theirs)
     }
 
     /// Returns what this site had seen of a value whose records have these versions.
@@ -118,7 +134,7 @@ impl Fork {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use undb_types::{KeyRange, LinkMark, Positions};
+    use undb_types::{KeyRange, LinkMark, MarkStep, MarkUpdate, Positions};
 
     const BASE_MS: u64 = 1_800_000_000_000;
 
@@ -131,7 +147,7 @@ mod tests {
             positions: Positions::new(KeyRange::all(), version(ms, site.into())),
             ..LinkMark::default()
         };
-        LinkMarks { sites: [(site, mark)].into(), rollback: None }
+        LinkMarks { sites: [(site, mark)].into(), ..LinkMarks::default() }
     }
 
     /// Site 1 follows site 2, and each had read the other up to the time 50.
@@ -148,6 +164,31 @@ mod tests {
                 .map(|own| fork(18).is_lost(b"k", own, theirs));
             assert_eq!(lost, [false, false, false, true]);
         }
+    }
+
+    #[test]
+    fn the_fork_point_outlasts_the_repair_of_the_old_primary() {
+        // This is a third site. Site 1 was repaired at the time 80, and the source has read it up to 90 since.
+        let mut fork = fork(18);
+        fork.own.site = 3;
+        let mut mark = LinkMark { writer: 7, watermark_ms: BASE_MS + 80, ..marks(1, 90).sites[&1].clone() };
+        mark.history = "repaired".into();
+        for step in [MarkStep::Claim, MarkStep::Advance, MarkStep::Claim, MarkStep::Advance] {
+            let update = MarkUpdate { site: 1, step, fence: 0, range: KeyRange::all(), mark: mark.clone() };
+            fork.source_marks.apply(&update, false);
+        }
+        fork.source_marks = LinkMarks::decode(&fork.source_marks.encode()).expect("marks");
+        let lost = [50, 51, 79, 80, 91].map(|ms| fork.is_lost(b"k", version(ms, 1), version(95, 2)));
+        assert_eq!(lost, [false, true, true, false, true]);
+    }
+
+    #[test]
+    fn a_source_with_a_new_link_has_not_lost_what_it_has_overwritten_itself() {
+        let mut fork = fork(0);
+        fork.source.origin = 10;
+        let lost = [(2, version(90, 2)), (2, 0), (1, version(90, 2))]
+            .map(|(site, theirs)| fork.is_lost(b"k", version(10, site), theirs));
+        assert_eq!(lost, [false, true, true]);
     }
 
     #[test]

@@ -58,9 +58,10 @@ pub(crate) async fn with_fence<T, F: Future<Output = undb_sdk::Result<T>>>(
     }
 }
 
-/// Becomes the only writer of a site's marks, and returns the update that did so.
-pub(crate) async fn claim(table: &Table, site: u8, fence: u64) -> Result<MarkUpdate> {
-    let mark = LinkMark { writer: rand::random::<u64>().max(1), ..LinkMark::default() };
+/// Becomes the only writer of a site's marks, and returns the update that did so. `joined_ms` is from that site's record, or 0.
+pub(crate) async fn claim(table: &Table, site: u8, fence: u64, joined_ms: u64) -> Result<MarkUpdate> {
+    let mark =
+        LinkMark { writer: rand::random::<u64>().max(1), watermark_ms: joined_ms, ..LinkMark::default() };
     let update = MarkUpdate { site, step: MarkStep::Claim, fence, range: KeyRange::all(), mark };
     with_fence(|| table.mark_shards(table.shard_ranges(), &update)).await?;
     Ok(update)
@@ -68,7 +69,7 @@ pub(crate) async fn claim(table: &Table, site: u8, fence: u64) -> Result<MarkUpd
 
 /// Replaces a site's mark in every shard.
 pub(crate) async fn replace_mark(table: &Table, site: u8, fence: u64, mark: LinkMark) -> Result<()> {
-    let claimed = claim(table, site, fence).await?;
+    let claimed = claim(table, site, fence, 0).await?;
     let mark = LinkMark { writer: claimed.mark.writer, sequence: 1, ..mark };
     Ok(table
         .mark_shards(table.shard_ranges(), &MarkUpdate { step: MarkStep::Advance, mark, ..claimed })
@@ -136,7 +137,7 @@ impl Ledger {
 
     async fn read_marks(&mut self) -> Result<()> {
         let own = &self.linked.record;
-        self.update = Some(claim(&self.table, self.peer, own.fence).await?);
+        self.update = Some(claim(&self.table, self.peer, own.fence, self.peer_joined_ms).await?);
         let mark = table_marks(&self.table).await?.sites.remove(&self.peer).unwrap_or_default();
         let cursor = cursor_of(&mark).filter(|_| mark.history.starts_with(self.history().as_bytes()));
         let is_needed = self.linked.is_ready() && !self.linked.needs_nothing_of(self.peer);

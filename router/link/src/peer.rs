@@ -3,14 +3,18 @@
 use crate::channels::{Channel, Channels, Traffic};
 use crate::site::{Linked, wire_site};
 use crate::{Error, Result};
+use bytes::Bytes;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use tonic::{Code, Response, Status};
 use undb_proto::v1::link_client::LinkClient;
-use undb_proto::v1::{self, LinkRecord, SiteState};
+use undb_proto::v1::{self, LinkRecord, SiteRecord, SiteState};
 use undb_runtime::{Tokens, rpc};
 use undb_sdk::Table;
 use undb_spec::LinkSite;
+
+pub(crate) const FETCH_KEYS_MAX: usize = 100;
+const FETCHES_WITHIN: Duration = Duration::from_secs(60);
 
 /// Another site of one link.
 #[derive(Clone)]
@@ -68,6 +72,18 @@ impl Peer {
                 "no answer from {endpoint} ({said}); check the site and its endpoint; its Secret needs `ca.crt` if it uses TLS, and none otherwise"
             )),
         }
+    }
+
+    /// Reads the records of the first keys, at least one. An absent record has the version 0.
+    pub async fn fetch(&self, keys: &[Bytes], keys_only: bool) -> Result<Vec<SiteRecord>> {
+        let keys = &keys[..keys.len().min(FETCH_KEYS_MAX)];
+        let request = v1::FetchRequest { call: Some(self.call.clone()), keys: keys.to_vec(), keys_only };
+        let records = self.answer(FETCHES_WITHIN, self.client().fetch(request)).await?.records;
+        if records.is_empty() || !records.iter().map(|record| &record.key).eq(keys.iter().take(records.len()))
+        {
+            return Err(Error::Invalid("it has answered with other keys than were asked for".into()));
+        }
+        Ok(records)
     }
 
     /// Exchanges states, and refuses a site whose table cannot be linked with this one.

@@ -1,10 +1,12 @@
 //! Lets a site of an active link rejoin after a forced failover to another site, if that merges no parts of values.
 //!
 //! Plain records merge by the conflict rule. If the new primary lacks a write to a Redis collection or a graph, the two sites
-//! may have built on different states of it, and this site needs a repair.
+//! may have built on different states of it, and this site needs a repair. So it does if both have changed a number, which may be a
+//! counter: a merge would drop the increments of one site without naming the key.
 
 use crate::fork::Fork;
-use crate::ledger::cursor_of;
+use crate::ledger::{cursor_of, table_marks};
+use crate::peer::Peer;
 use crate::records::is_graph;
 use crate::remote::Remote;
 use crate::serve::seal;
@@ -15,7 +17,7 @@ use tokio::time::Instant;
 use undb_proto::v1::change_link_request::Change;
 use undb_proto::v1::{self, LinkStage};
 use undb_sdk::{ChangeKind, ChangesFrom, Kind, Span, Table};
-use undb_types::{LinkMarks, encode_key, redis_kind, site_of};
+use undb_types::{encode_key, redis_kind, site_of};
 
 const ANSWERS_WITHIN: Duration = Duration::from_secs(30);
 const SEAL_WAIT: Duration = Duration::from_secs(2);
@@ -42,11 +44,15 @@ pub(crate) async fn attempt(
     if !is_current || seal(table, own.term, Instant::now() + SEAL_WAIT).await?.is_none() {
         return Ok(None);
     }
-    let obstacle =
-        match find_obstacle(table, own.site as u8, &Fork::new(own, LinkMarks::default(), &source)?).await {
-            Err(Error::Cluster(error)) if error.kind() == Kind::Reject => Some(UNKNOWN),
-            found => found?,
-        };
+    let marks = table_marks(table).await?;
+    // The new primary completes its own changes, but not necessarily those of a site that is gone.
+    if marks.sites.iter().any(|(id, mark)| mark.is_unsettled && *id != peer.site.id) {
+        return Ok(Some("this site had applied only a part of a catch-up".into()));
+    }
+    let obstacle = match find_obstacle(table, peer, own.site as u8, &Fork::new(own, marks, &source)?).await {
+        Err(Error::Cluster(error)) if error.kind() == Kind::Reject => Some(UNKNOWN),
+        found => found?,
+    };
     if obstacle.is_none() {
         site.change(linked, Change::Rejoin(source.record)).await?;
     }
@@ -54,20 +60,33 @@ pub(crate) async fn attempt(
 }
 
 /// Reads the changes that the new primary would receive from this site.
-async fn find_obstacle(table: &Table, own: u8, fork: &Fork) -> Result<Option<&'static str>> {
+async fn find_obstacle(table: &Table, peer: &Peer, own: u8, fork: &Fork) -> Result<Option<&'static str>> {
     let Some(cursor) = fork.source_marks.sites.get(&own).and_then(cursor_of) else {
         return Ok(Some(UNKNOWN));
     };
     let (is_graph, mut changes) =
         (is_graph(table).await?, table.changes(Span::All, ChangesFrom::Cursor(cursor)).await?);
     while changes.watermark_ms().is_none() {
+        let mut numbers = Vec::new();
         for event in changes.next().await?.events {
-            let is_part =
-                event.kind != ChangeKind::Expire && (is_graph || redis_kind::is_composite(event.record.kind));
             let key = encode_key(table.partitioning(), &event.key.hash, &event.key.sort);
-            if is_part && fork.is_lost(&key, event.record.version, 0) {
+            if event.kind == ChangeKind::Expire || !fork.is_lost(&key, event.record.version, 0) {
+                continue;
+            }
+            if is_graph || redis_kind::is_composite(event.record.kind) {
                 return Ok(Some("some changed a Redis collection or a graph, and cannot be merged"));
             }
+            if str::from_utf8(&event.record.value).is_ok_and(|text| text.parse::<i64>().is_ok()) {
+                numbers.push(key);
+            }
+        }
+        let mut rest = &numbers[..];
+        while !rest.is_empty() {
+            let theirs = peer.fetch(rest, true).await?;
+            if rest.iter().zip(&theirs).any(|(key, record)| fork.is_unseen(key, record.version)) {
+                return Ok(Some("both sites have changed the same counter, so they cannot be merged"));
+            }
+            rest = &rest[theirs.len()..];
         }
     }
     Ok(None)

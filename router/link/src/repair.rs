@@ -12,7 +12,7 @@ use crate::serve::seal;
 use crate::site::present_ms;
 use crate::{Error, Result};
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 use undb_proto::v1::change_link_request::Change;
@@ -73,14 +73,15 @@ impl Comparison {
         }
         if self.linked.has_marks {
             // An active site takes plain writes until its shards have the new fence.
-            crate::ledger::claim(&self.table, self.peer.site.id, self.linked.record.fence).await?;
+            crate::ledger::claim(&self.table, self.peer.site.id, self.linked.record.fence, 0).await?;
         }
         // Writes up to the seal may have moved the clock again.
         let latest = self.greet(true).await?;
         self.await_clock(latest.state.now_ms).await?;
         let fork = Fork::new(&self.linked.record, table_marks(&self.table).await?, &latest)?;
         let is_graph = is_graph(&self.table).await?;
-        let (mut tally, mut next) = (Tally::default(), Some(Bytes::new()));
+        let (mut tally, mut next) =
+            (Tally { is_unrelated: !fork.is_related(), ..Tally::default() }, Some(Bytes::new()));
         while let Some(start) = next {
             let mut differences = Pairs::new();
             next = self.compare(start, &mut differences, &mut tally).await?;
@@ -266,15 +267,21 @@ impl Comparison {
     /// This site now holds the source's history, with its fork points. The source was in use while it was copied, so the copy is
     /// unsettled until the link has caught up.
     async fn adopt_marks(&self, fork: &Fork, copied_from_ms: u64) -> Result<()> {
-        for site in
-            self.linked.spec.peers().map(|site| site.id).filter(|_| self.linked.has_marks).collect::<Vec<_>>()
-        {
+        if !self.linked.has_marks {
+            return Ok(());
+        }
+        // A site that has left the link may have left an unsettled mark.
+        let mut sites: BTreeSet<u8> = table_marks(&self.table).await?.sites.into_keys().collect();
+        sites.extend(self.linked.spec.peers().map(|site| site.id));
+        for site in sites {
             let is_source = site == self.peer.site.id;
-            let positions = match is_source {
-                true => Positions::new(KeyRange::all(), first_stamp_at(copied_from_ms).saturating_sub(1)),
-                false => fork.source_marks.sites.get(&site).cloned().unwrap_or_default().positions,
-            };
-            let mark = LinkMark { positions, is_unsettled: is_source, ..LinkMark::default() };
+            let LinkMark { mut positions, mut gaps, .. } =
+                fork.source_marks.sites.get(&site).cloned().unwrap_or_default();
+            if is_source {
+                positions = Positions::new(KeyRange::all(), first_stamp_at(copied_from_ms).saturating_sub(1));
+                gaps = fork.source_marks.rollback.clone();
+            }
+            let mark = LinkMark { positions, gaps, is_unsettled: is_source, ..LinkMark::default() };
             replace_mark(&self.table, site, self.linked.record.fence, mark).await?;
         }
         Ok(())

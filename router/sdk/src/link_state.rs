@@ -3,7 +3,7 @@
 use crate::invoke::{Anchor, Unanswered};
 use crate::route::ShardRoute;
 use crate::table::unfit;
-use crate::{Admin, Consistency, Error, ErrorCode, Result, Table};
+use crate::{Admin, Client, Consistency, Error, ErrorCode, Result, Table};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -24,18 +24,32 @@ pub struct LinkCopy {
 }
 
 impl Admin {
+    /// Returns the record and the latest report of a table's link, and whether the cluster's level allows link marks.
+    #[doc(hidden)]
+    pub async fn linked_table(&self, table: &str) -> Result<(Option<v1::LinkedTable>, bool)> {
+        let request = v1::ExchangeLinksRequest { table: table.into(), ..Default::default() };
+        let v1::ExchangeLinksResponse { tables, has_marks, .. } = self.exchange_links(request).await?;
+        // An older cluster lists all tables.
+        Ok((tables.into_iter().find(|linked| linked.name == table), has_marks))
+    }
+}
+
+impl Client {
     /// Returns `None` for a table that is not linked, or that only this site writes.
     #[doc(hidden)]
     pub async fn link_copy(&self, table: &str) -> Result<Option<LinkCopy>> {
-        let request = v1::ExchangeLinksRequest { table: table.into(), ..Default::default() };
-        let found =
-            self.exchange_links(request).await?.tables.into_iter().find(|linked| linked.name == table);
+        let (found, has_marks) = self.admin().linked_table(table).await?;
         let Some(v1::LinkedTable { link: Some(link), report, .. }) = found else { return Ok(None) };
         if LinkRole::from(link.role.unwrap_or_default()).access == SiteAccess::Primary {
             return Ok(None);
         }
-        let is_settled =
+        let mut is_settled =
             report.as_ref().map_or(link.recovered_ms <= link.joined_ms, |report| !report.is_unsettled);
+        if has_marks && link.stage() == LinkStage::Removed {
+            // No link process reports on a removed link.
+            is_settled &=
+                !self.open_here(table).await?.link_marks().await?.iter().any(LinkMarks::is_unsettled);
+        }
         let report = report.unwrap_or_default();
         let writers = link.former_primaries | 1 << site_of(link.term);
         let is_writer =

@@ -21,7 +21,7 @@ fn update(step: MarkStep, writer: u64, n: u64, range: KeyRange) -> Mutation {
         positions: Positions::new(KeyRange::all(), n),
         watermark_ms: n,
         is_unsettled: step == MarkStep::Begin,
-        is_broken: false,
+        ..LinkMark::default()
     };
     Mutation::new("mark", Op::Mark(Box::new(MarkUpdate { site: 1, step, fence: FENCE, range, mark })))
 }
@@ -68,8 +68,23 @@ fn only_the_latest_writer_changes_a_mark_and_a_late_request_does_not() -> Result
         NOW_MS + 9,
     )?;
     assert_eq!(refusal(&replica, write(MarkStep::Advance, 5, 3)), Some(RejectCode::Fenced));
-    assert_eq!(marks(&replica).rollback.and_then(|rollback| rollback.kept.get(b"k")), Some(clock));
+    let is_lost = |version| marks(&replica).rollback.end_of(b"k", version).is_some();
+    assert_eq!([clock, clock + 1].map(is_lost), [false, true]);
     assert_eq!(golden("link-marks.hex", &marks(&replica).encode()), marks(&replica).encode());
+    Ok(())
+}
+
+#[test]
+fn a_claim_for_a_repaired_site_leaves_a_gap_that_follows_its_keys() -> Result<(), Failed> {
+    let world = World::new();
+    let left = standby(&world)?;
+    let claim = Command::write(vec![update(MarkStep::Claim, 6, 9, KeyRange::all())]);
+    left.run_at(NOW_MS, &[write(MarkStep::Advance, 5, 3), claim, write(MarkStep::Advance, 6, 10)])?;
+    assert_eq!(golden("link-marks-gap.hex", &marks(&left).encode()), marks(&left).encode());
+    left.reshape(1, range("", "k20"), split_to(&world, Some(EngineKind::Separated))?)?;
+    let lacks =
+        |replica: &Replica| [b"a", b"z"].map(|key| marks(replica).sites[&1].gaps.end_of(key, 4).is_some());
+    assert_eq!((lacks(&left), lacks(&open(&world, 2)?)), ([true, false], [false, true]));
     Ok(())
 }
 

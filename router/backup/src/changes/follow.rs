@@ -276,7 +276,7 @@ impl Open {
         if self.table.link_site().0 == 0 {
             return CopyState::OnlyWriter;
         }
-        match timeout(LOOKUP_TIMEOUT, client.admin().link_copy(self.table.name())).await {
+        match timeout(LOOKUP_TIMEOUT, client.link_copy(self.table.name())).await {
             Ok(Ok(Some(copy))) if copy.is_complete => {
                 CopyState::Complete(LinkCopy { watermark_ms: copy.watermark_ms, generation: copy.generation })
             }

@@ -7,7 +7,7 @@ use serde_json::Value;
 use undb_sdk::{Client, ErrorCode, Table};
 
 /// The phases of a link that last too long to wait for.
-const INCOMPLETE_PHASES: [&str; 3] = ["Copying", "NeedsRepair", "Repairing"];
+const INCOMPLETE_PHASES: [&str; 4] = ["Copying", "NeedsRepair", "Repairing", "Removed"];
 
 /// IMPORTANT: a backup of a half-restored table would count as complete, and push out the backups that have its records.
 pub(super) fn refuse_restoring(table: &TableState) -> Result<()> {
@@ -33,7 +33,7 @@ pub(super) async fn refuse_restored(client: &Client, wanted: &TableHead) -> Resu
 
 /// Returns how much the table has received from other sites, and refuses an incomplete copy.
 pub(super) async fn link_copy(client: &Client, table: &str) -> Result<Option<LinkCopy>> {
-    let Some(copy) = client.admin().link_copy(table).await? else { return Ok(None) };
+    let Some(copy) = client.link_copy(table).await? else { return Ok(None) };
     if copy.is_complete {
         return Ok(Some(LinkCopy { watermark_ms: copy.watermark_ms, generation: copy.generation }));
     }
@@ -45,6 +45,10 @@ pub(super) async fn link_copy(client: &Client, table: &str) -> Result<Option<Lin
     };
     let link = find_link(client, table).await.unwrap_or_default();
     Err(match link["status"]["phase"].as_str().filter(|phase| INCOMPLETE_PHASES.contains(phase)) {
+        Some("Removed") => Error::conflict(format!(
+            "this site's copy of table {table} was incomplete when its link was removed; back up the primary site, or run \
+             `undb link remove {table} --writable` to accept the table as it is"
+        )),
         Some(phase) => Error::conflict(message(&format!("its link is in the phase {phase}"))),
         None => Error::unavailable(message("its link has not finished a copy or a catch-up")),
     })

@@ -137,11 +137,13 @@ pub async fn repair(args: RepairArgs) -> Outcome {
                 )
             }
         };
-        output::line(format!(
-            "site {} lacks the last writes to {}; {next}",
-            args.from,
-            counted(lost, "key")
-        ))?;
+        let (site, keys) = (&args.from, counted(lost, "key"));
+        output::line(match tally.is_unrelated {
+            true => format!(
+                "the sites had no common history, so site {site} may have discarded or never had the writes to {keys}; {next}"
+            ),
+            false => format!("site {site} lacks the last writes to {keys}; {next}"),
+        })?;
     }
     Ok(Exit::Ok)
 }
