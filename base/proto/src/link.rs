@@ -8,6 +8,11 @@ impl v1::LinkRecord {
     pub fn is_lost(&self) -> bool {
         self.stage() == v1::LinkStage::Removed && self.spec_json.is_empty()
     }
+
+    /// Returns true if a forced failover to this site was refused, and the site still waits to become the primary.
+    pub fn has_refused_failover(&self) -> bool {
+        self.refused_term == self.term && self.opened_term != self.term
+    }
 }
 
 impl From<LinkRole> for v1::LinkRole {

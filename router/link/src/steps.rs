@@ -17,9 +17,14 @@ use undb_types::{KeyRange, LinkMark, LinkMarks, site_of, term_epoch};
 const SEAL_WAIT: Duration = Duration::from_secs(2);
 /// A forced failover first tries for this long to lose nothing.
 const FORCE_AFTER: Duration = Duration::from_secs(2);
+/// A forced failover waits for this long for an unsettled site, whose link process may only have to finish a write.
+const REFUSE_AFTER: Duration = Duration::from_secs(10);
+const REFUSED: &str = "the forced failover was refused, and has become a planned switchover. To force it again, repeat `undb link \
+    failover`, or raise spec.primary.epoch";
 
 /// Says why an unsettled site does not take over, and what forcing it would do.
-pub const DAMAGE: &str = "this site has applied only a part of a catch-up, so Redis values, transactions and graphs that changed \
+pub const DAMAGE: &str = "this site has applied only a part of a catch-up, or has not caught up since a repair or a forced \
+    recovery, so Redis values, transactions and graphs that changed \
     after the watermark may be incomplete, including their older content. Let it catch up, fail over to another site, or restore a \
     backup. To use the table as it is, fail over with --accept-damage (spec.primary.acceptDamage)";
 
@@ -85,6 +90,10 @@ pub(crate) async fn advance(
                 && (is_unsettled(linked, remotes)
                     || (linked.has_marks && is_partial(table_marks(table).await?)))
             {
+                // If it stayed forced, it could discard writes of the old primary as soon as that returns.
+                if open.is_forced && linked.has_marks && term_age >= REFUSE_AFTER {
+                    site.change(linked, Change::RefusedTerm(open.term)).await?;
+                }
                 return Ok(DAMAGE.into());
             }
             if open.is_forced {
@@ -174,6 +183,10 @@ fn open(linked: &Linked, remotes: &[Remote], term_age: Duration) -> Step {
     else {
         return Step::Record(Change::Open(v1::OpenLink { term: own.term, ..Default::default() }));
     };
+    if !is_forced(linked) && own.has_refused_failover() {
+        let damage = if is_unsettled(linked, remotes) { format!("; {DAMAGE}") } else { String::new() };
+        return Step::Wait(format!("{REFUSED}{damage}; site {}: {}", reason.0, reason.1));
+    }
     if !is_forced(linked) || term_age < FORCE_AFTER {
         return Step::Wait(format!("site {}: {}", reason.0, reason.1));
     }
@@ -189,7 +202,10 @@ fn open(linked: &Linked, remotes: &[Remote], term_age: Duration) -> Step {
 
 fn is_forced(linked: &Linked) -> bool {
     let primary = &linked.spec.primary;
-    primary.force && primary.site == linked.spec.site && primary.epoch == term_epoch(linked.record.term)
+    primary.force
+        && primary.site == linked.spec.site
+        && primary.epoch == term_epoch(linked.record.term)
+        && (primary.accept_damage || !linked.record.has_refused_failover())
 }
 
 /// Returns why another site keeps this one from becoming the primary.

@@ -1,7 +1,7 @@
 //! The primary is lost while the standby has received only a part of one atomic change.
 
 use super::{Event, Scenario, Stage, TestSite};
-use crate::harness::{Poll, Result, random_text};
+use crate::harness::{Poll, Result, must, random_text};
 use serde_json::json;
 
 /// The standby holds the parts back until the change is complete.
@@ -18,6 +18,8 @@ pub const PARTLY_APPLIED: &[Scenario] = &[
     ("moved-job", |stage| Box::pin(is_refused(stage, Change::MoveJob))),
     ("scanned-hash", |stage| Box::pin(is_refused(stage, Change::Grow("hash")))),
     ("accepted", |stage| Box::pin(damage_can_be_accepted(stage))),
+    ("forced-in-spec", |stage| Box::pin(a_refused_failover_does_not_stay_forced(stage))),
+    ("removed", |stage| Box::pin(a_removal_does_not_complete_the_copy(stage))),
 ];
 
 /// `Change::prepare` writes no more Redis records than this.
@@ -132,7 +134,10 @@ async fn tear(stage: &Stage<'_>, change: Change) -> Result<String> {
     west.await_link(table, "the first records", has_more).await?;
     stage.at_east(Event::Kill).await;
     west.refuses(&format!("link failover {table} --yes"), "--accept-damage").await?;
-    assert_eq!(west.link(table).await?["status"]["role"], "Standby");
+    let is_reported = |status: &serde_json::Value| {
+        status["phase"] == "Interrupted" && status["reason"].to_string().contains("cannot take over")
+    };
+    assert_eq!(west.await_link(table, "both problems", is_reported).await?["status"]["role"], "Standby");
     Ok(after)
 }
 
@@ -156,4 +161,36 @@ async fn damage_can_be_accepted(stage: &Stage<'_>) -> Result<()> {
     west.good(&format!("link failover {table} --yes --accept-damage")).await?;
     west.good(&format!("kv put --table {table} after failover")).await?;
     stage.return_diverged().await
+}
+
+/// On Kubernetes, `force` stays in the TableLink after the refusal.
+async fn a_refused_failover_does_not_stay_forced(stage: &Stage<'_>) -> Result<()> {
+    let Stage { west, table, .. } = *stage;
+    let after = tear(stage, Change::MoveJob).await?;
+    let mut spec = west.link(table).await?["spec"].take();
+    spec["primary"] = json!({"site": "west", "epoch": 2, "force": true});
+    west.apply("TableLink", table, spec).await?;
+    west.await_link(table, "the refusal", |status| status["reason"].to_string().contains("was refused"))
+        .await?;
+
+    west.resume_at(table, "1Gi").await?;
+    stage.at_east(Event::Start).await;
+    let link = west.await_link(table, "the switchover", |status| status["role"] == "Primary").await?;
+    assert!(link["status"]["failoverWatermarkMs"].is_null(), "the failover was forced: {link}");
+    assert_eq!(Change::MoveJob.state(west, table).await?, after);
+    Ok(())
+}
+
+async fn a_removal_does_not_complete_the_copy(stage: &Stage<'_>) -> Result<()> {
+    let Stage { west, table, .. } = *stage;
+    tear(stage, Change::MoveJob).await?;
+    west.good(&format!("link remove {table}")).await?;
+    let poll = Poll::new("the last report of the link process to expire");
+    while must(west.admin.linked_table(table).await).0.is_some_and(|linked| linked.report.is_some()) {
+        poll.pause("it is still listed").await?;
+    }
+    west.refuses(&format!("backup create ./backups --table {table}"), "when its link was removed").await?;
+    let released = west.run(&format!("link remove {table} --writable")).await?;
+    assert!(released.code == 0 && released.says("may hold parts of values"), "{released}");
+    Ok(())
 }

@@ -1,15 +1,22 @@
-//! Verify, repair and the status notice differences that versions and cursors do not show.
+//! Verify, repair, backups, clients and the status notice differences that versions and cursors do not show.
 
 use super::{Scenario, Stage};
-use crate::harness::Result;
+use crate::harness::{Result, must, unused_address};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;
+use undb_proto::v1::{self, LinkStage, change_link_request::Change};
+use undb_sdk::{Client, Options, ScanOptions};
+use undb_types::{Replication, encode_key, first_stamp_at, stamp_time_ms};
 
 pub const SCENARIOS: &[Scenario] = &[
     ("equal-versions", |stage| Box::pin(equal_versions_are_not_equal_values(stage))),
     ("hot-keys", |stage| Box::pin(changing_keys_are_not_called_equal(stage))),
     ("restored", |stage| Box::pin(a_standby_follows_a_restored_primary(stage))),
+    ("half-repaired", |stage| Box::pin(a_removal_does_not_end_a_repair(stage))),
+    ("two-primaries", |stage| Box::pin(a_new_client_asks_the_other_site_first(stage, ""))),
+    ("two-active-primaries", |stage| Box::pin(a_new_client_asks_the_other_site_first(stage, "--active"))),
+    ("skewed-graph", |stage| Box::pin(a_graph_write_follows_what_it_has_read(stage))),
 ];
 
 /// Before a table is tracked, its versions are log indexes, which two sites can share by chance.
@@ -89,4 +96,83 @@ async fn a_standby_follows_a_restored_primary(stage: &Stage<'_>) -> Result<()> {
         "k\tgood\nlater\tgood\n"
     );
     east.await_phase(table, "Replicating").await
+}
+
+async fn a_removal_does_not_end_a_repair(stage: &Stage<'_>) -> Result<()> {
+    let Stage { east, west, table, .. } = *stage;
+    stage.link(1, "").await?;
+    east.good(&format!("kv put --table {table} k v")).await?;
+    west.catch_up(table).await?;
+    // This is the first step of a repair, which is then interrupted.
+    let linked = must(west.admin.linked_table(table).await).0.expect("a link");
+    let (fence, change) =
+        (linked.link.expect("a link").fence, Some(Change::Enter(LinkStage::Repairing.into())));
+    must(west.admin.change_link(v1::ChangeLinkRequest { table_id: linked.table_id, fence, change }).await);
+    west.good(&format!("link remove {table}")).await?;
+    west.refuses(&format!("backup create ./repairs --table {table}"), "when its link was removed")
+        .await
+        .map(drop)
+}
+
+/// The old primary cannot hear of the failover, but the client can reach both sites.
+async fn a_new_client_asks_the_other_site_first(stage: &Stage<'_>, flags: &str) -> Result<()> {
+    let Stage { east, west, table, .. } = *stage;
+    stage.link(1, flags).await?;
+    east.good(&format!("kv put --table {table} k old")).await?;
+    west.catch_up(table).await?;
+    for (site, other) in [(east, 1), (west, 0)] {
+        let mut spec = site.link(table).await?["spec"].take();
+        spec["sites"][other]["endpoint"] = unused_address()?.into();
+        site.apply("TableLink", table, spec).await?;
+        site.await_phase(table, "Interrupted").await?;
+    }
+    west.good(&format!("link failover {table} --yes")).await?;
+    west.good(&format!("kv put --table {table} k new")).await?;
+    assert_eq!(east.link(table).await?["status"]["role"], "Primary");
+
+    // On a busy machine, the other site may need longer than a client waits for it.
+    for _ in 0..5 {
+        let client = must(Client::connect(Options::new([&east.api]).site(Options::new([&west.api]))).await);
+        if must(must(client.table(table).await).get("k").await).is_some_and(|record| record.value == "new") {
+            return Ok(());
+        }
+    }
+    panic!("the first read of every new client was served by the old primary");
+}
+
+/// A link cuts a graph at one time, so a shard whose clock is ahead must not reverse the order of dependent writes.
+async fn a_graph_write_follows_what_it_has_read(stage: &Stage<'_>) -> Result<()> {
+    let Stage { east, table, .. } = *stage;
+    stage.link(4, "").await?;
+    east.cypher(table, "UNWIND range(1, 40) AS n CREATE (:A {n: n})").await?;
+    let handle = must(must(Client::connect(Options::new([&east.api])).await).table(table).await);
+    let versions = async || {
+        let (mut scan, mut versions) = (must(handle.scan(ScanOptions::all())), BTreeSet::new());
+        while let Some((_, record)) = must(scan.next().await) {
+            versions.insert(record.version);
+        }
+        versions
+    };
+    let before = versions().await;
+
+    // A tombstone from a site with a fast clock moves the clock of one shard.
+    let ahead_ms = undb_runtime::Clock::real().now_ms() + 600_000;
+    let tombstone = v1::SiteRecord {
+        key: encode_key(handle.partitioning(), b"unrelated", b""),
+        version: first_stamp_at(ahead_ms) | 2,
+        presence: v1::site_record::Presence::Deleted.into(),
+        ..Default::default()
+    };
+    let fence =
+        must(east.admin.linked_table(table).await).0.and_then(|linked| linked.link).expect("a link").fence;
+    must(handle.replicate(&[tombstone], fence, Replication::Follow).await);
+
+    east.cypher(table, "MATCH (a:A) SET a.n = a.n + 1").await?;
+    let written: Vec<u64> =
+        versions().await.difference(&before).map(|version| stamp_time_ms(*version)).collect();
+    assert!(
+        !written.is_empty() && written.iter().all(|ms| *ms >= ahead_ms),
+        "{written:?} must follow {ahead_ms}"
+    );
+    Ok(())
 }

@@ -40,6 +40,14 @@ impl State {
             link: changed(known.link.clone(), change, op.fence, revision)?,
             ..known.clone()
         };
+        if let Some((before, link)) = known.link.as_ref().zip(table.link.as_mut())
+            && link.stage() == LinkStage::Removed
+            && !matches!(before.stage(), LinkStage::Ready | LinkStage::Removed)
+            && self.allows(Feature::LinkMarks)
+        {
+            // The removal hides the stage, so this is what shows that the copy is incomplete.
+            link.joined_ms = 0;
+        }
         if role_of(&table) != role_of(&known) {
             table.options_revision = revision;
         }
@@ -164,6 +172,7 @@ fn take_step(link: &mut LinkRecord, step: Change, revision: u64) -> Result<(), R
                 link.fence = revision;
             }
         }
+        (Change::RefusedTerm(term), _) => link.refused_term = term,
         (Change::Hear(other), _) if other.origin != link.origin || link.origin == 0 => {}
         (Change::Hear(other), _) => {
             raise_term(link, other.term);

@@ -32,12 +32,12 @@ impl StoredMarks {
         Self(self.get().within(range).encode())
     }
 
-    /// Follows a change of the shard's role. A new fence ends all streams, and nothing will complete their changes. Their
-    /// positions remain as the fork point.
+    /// Follows a change of the shard's role. A new fence ends all streams, and their positions remain as the fork point. A site
+    /// that becomes the primary accepts its data as it is. Any other site stays unsettled until it has caught up or is repaired.
     pub fn follow_role(&mut self, before: LinkRole, after: LinkRole) {
         if after.site == 0 {
             *self = Self::default();
-        } else if after.fence != before.fence {
+        } else if after.fence != before.fence && after.access.is_primary() {
             self.change(|marks| marks.sites.values_mut().for_each(|mark| mark.is_unsettled = false));
         }
     }

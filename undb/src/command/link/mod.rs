@@ -256,9 +256,7 @@ async fn pause(selection: Selection, paused: bool) -> Outcome {
 
 /// Returns the metadata record and the latest report of a table's link.
 async fn linked_table(admin: &Admin, table: &str) -> Outcome<Option<v1::LinkedTable>> {
-    let request = v1::ExchangeLinksRequest { table: table.into(), ..Default::default() };
-    // An older cluster lists all tables.
-    Ok(admin.exchange_links(request).await?.tables.into_iter().find(|linked| linked.name == table))
+    Ok(admin.linked_table(table).await?.0)
 }
 
 /// Forgets a removed link, which makes its table writable.
@@ -297,14 +295,18 @@ async fn remove(args: RemoveArgs) -> Outcome {
             output::line(message)?;
             continue;
         }
-        let linked = linked_table(&admin, table).await?;
-        if let Some(linked) = &linked {
+        // A table whose shards are unavailable must be released too.
+        let copy = async { Ok::<_, Failure>(args.selection.connect.client().await?.link_copy(table).await?) };
+        let warning = match copy.await {
+            Ok(copy) if copy.is_none_or(|copy| copy.is_complete) => None,
+            Ok(_) => Some("was in the middle of a copy, a catch-up or a repair".to_owned()),
+            Err(failure) => Some(format!("could not be checked ({})", failure.message)),
+        };
+        if let Some(linked) = linked_table(&admin, table).await? {
             release(&admin, linked.table_id).await?;
         }
-        if linked.as_ref().is_some_and(switch::is_unsettled) {
-            output::note(format_args!(
-                "warning: table {table} was in the middle of a catch-up, so it may hold parts of values"
-            ));
+        if let Some(warning) = warning {
+            output::note(format_args!("warning: table {table} {warning}, so it may hold parts of values"));
         }
         let arrived = switch::arrived(link.watermark_ms());
         output::line(format!("table {table} is no longer linked, and becomes writable; {arrived}"))?;

@@ -5,7 +5,7 @@ use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use std::time::{Duration, Instant};
 use undb_backup::time_text;
-use undb_proto::v1::{self, LinkStage};
+use undb_proto::v1::{self, LinkStage, change_link_request::Change};
 use undb_sdk::{Admin, Client};
 use undb_spec::{LinkMode, LinkPrimary, LinkProgress};
 use undb_types::{KeyRange, LinkRole};
@@ -124,10 +124,8 @@ pub async fn failover(args: FailoverArgs) -> Outcome {
         );
     }
     let mut failures = Vec::new();
-    found.retain(|link| {
-        let record = records.iter().find(|linked| linked.name == link.object.spec.table);
-        args.check(link, record).map_err(|failure| failures.push(failure)).is_ok()
-    });
+    let record_of = |link: &Link| records.iter().find(|linked| linked.name == link.object.spec.table);
+    found.retain(|link| args.check(link, record_of(link)).map_err(|failure| failures.push(failure)).is_ok());
     if !args.yes && !found.is_empty() {
         failures.iter().for_each(|failure| output::note(&failure.message));
         for link in &found {
@@ -139,6 +137,7 @@ pub async fn failover(args: FailoverArgs) -> Outcome {
     }
     let begin = async |mut link: Link| {
         let (site, accept_damage) = (link.object.spec.site.clone(), args.accept_damage);
+        forget_refusal(&admin, record_of(&link)).await?;
         name_primary(
             &admin,
             &mut link,
@@ -154,20 +153,19 @@ pub async fn failover(args: FailoverArgs) -> Outcome {
     conclude(done.len(), failures)
 }
 
-pub(super) fn is_unsettled(linked: &v1::LinkedTable) -> bool {
+fn is_unsettled(linked: &v1::LinkedTable) -> bool {
     linked.report.as_ref().is_some_and(|report| report.is_unsettled)
 }
 
-/// A refused failover must not stay forced, or it could discard writes of the old primary as soon as that returns.
-async fn withdraw_if_refused(admin: &Admin, link: &Link) -> Outcome<bool> {
-    if !super::linked_table(admin, &link.object.spec.table).await?.as_ref().is_some_and(is_unsettled) {
-        return Ok(false);
+/// Lets the link process try a failover again that it has refused in the same epoch.
+async fn forget_refusal(admin: &Admin, linked: Option<&v1::LinkedTable>) -> Outcome<()> {
+    if let Some(v1::LinkedTable { table_id, link: Some(record), .. }) = linked
+        && record.has_refused_failover()
+    {
+        let (table_id, change) = (*table_id, Some(Change::RefusedTerm(0)));
+        admin.change_link(v1::ChangeLinkRequest { table_id, fence: record.fence, change }).await?;
     }
-    for mut current in super::links(admin, link.object.name()).await? {
-        current.object.spec.primary.force = false;
-        current.apply(admin).await?;
-    }
-    Ok(true)
+    Ok(())
 }
 
 impl FailoverArgs {
@@ -190,18 +188,8 @@ impl FailoverArgs {
 
     async fn await_open(&self, admin: &Admin, client: &Client, link: &Link) -> Outcome<()> {
         let spec = &link.object.spec;
-        let status = match self
-            .patience
-            .until(admin, link.object.name(), |status| status.role == "Primary")
-            .await
-        {
-            Ok(status) => status,
-            Err(failure) if !self.accept_damage && withdraw_if_refused(admin, link).await? => {
-                let next = "The failover is no longer forced, and becomes a planned switchover if the other sites return";
-                return Err(Failure::new(failure.exit, format!("{}. {next}", failure.message)));
-            }
-            Err(failure) => return Err(failure),
-        };
+        let status =
+            self.patience.until(admin, link.object.name(), |status| status.role == "Primary").await?;
         let (table, began) = (client.table(&spec.table).await?, Instant::now());
         let is_open = |(_, shard): &(KeyRange, v1::ChangeBounds)| {
             LinkRole::from(shard.link.unwrap_or_default()).access.is_primary()

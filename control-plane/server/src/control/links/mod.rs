@@ -160,6 +160,7 @@ impl Control {
         if let Some(
             Change::RecoveredMs(_)
             | Change::Rejoin(_)
+            | Change::RefusedTerm(_)
             | Change::Open(v1::OpenLink { starts_data_term: true, .. }),
         ) = request.change
         {

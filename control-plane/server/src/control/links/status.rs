@@ -11,7 +11,7 @@ use undb_types::{LinkRole, SiteAccess, site_of, term_epoch};
 
 /// `undb status` reports a link that is further behind.
 const LAG_PROBLEM_MS: u64 = 60_000;
-const UNSETTLED: &str = "this site is catching up, and cannot take over until it has a consistent copy again";
+const UNSETTLED: &str = "this site cannot take over until it has caught up, and has a consistent copy again";
 const NO_PROCESS: &str =
     "no link process has reported; start one with `undb run link`, or set spec.link in the ControlPlane";
 
@@ -168,6 +168,11 @@ fn phase(link: &LinkRecord, object: &TableLink, report: Option<&v1::LinkReport>)
         }
         None if report.is_unsettled => (PeerState::Copying, UNSETTLED.into()),
         None => (state, reason),
+    };
+    // Whatever else is wrong, an administrator must learn that a failover would be refused.
+    let reason = match report.is_unsettled && state > PeerState::Copying {
+        true => format!("{reason}; {UNSETTLED}"),
+        false => reason,
     };
     let is_switching =
         link.former_primaries != 0 || (role(link).is_named_primary() && link.opened_term != link.term);
