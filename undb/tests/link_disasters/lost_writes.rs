@@ -129,6 +129,7 @@ async fn newer_changes_are_kept(stage: &Stage<'_>) -> Result<()> {
         ["PING", "SET created lost", "SET created newer"],
         ["PING", "SET transient lost", "SET transient newer"],
         ["PING", "PING", "DEL transient"],
+        ["PING", "SET revoked lost", "DEL revoked"],
         ["HSET hash a 1 b 1", "HSET hash a lost", "HSET hash b newer"],
         ["HSET shrunk a 1 b 1", "HSET shrunk a lost", "HDEL shrunk b"],
         ["RPUSH list 1", "RPUSH list lost", "RPUSH list newer"],
@@ -156,6 +157,12 @@ async fn newer_changes_are_kept(stage: &Stage<'_>) -> Result<()> {
     expected.insert("undisputed".into(), lost["undisputed"].clone());
     replay(stage, "", EXIT_SKIPPED).await?;
     new.expect_values("after the replay", &expected).await?;
+
+    // The skipped values can be read in another table, in order to merge them by hand.
+    west.table("scratch", serde_json::json!({"replication": {"factor": 1}})).await?;
+    replay(stage, "--into scratch", 0).await?;
+    west.redis("scratch").await?.expect_values("in another table", &lost).await?;
+    new.expect_values("after the replay into another table", &expected).await?;
 
     new.run("DEL undisputed").await?;
     expected.remove("undisputed");

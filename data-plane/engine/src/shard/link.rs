@@ -62,9 +62,13 @@ impl Run<'_> {
     }
 
     /// Deletes a key for a client. While other sites write too, this leaves a tombstone even where it finds nothing, because
-    /// an older write may be on its way.
+    /// an older write may be on its way. So does every shard with link marks, or a replay would bring back a lost write of the key.
     pub(super) fn delete(&mut self, slot: SlotId) {
-        let Some(tracking) = self.state.tracking.filter(|tracking| tracking.link.access.is_active()) else {
+        // Only replicas of level 4 have marks, so older ones never apply the same entry differently.
+        let has_marks = !self.state.marks.is_empty();
+        let Some(tracking) =
+            self.state.tracking.filter(|tracking| has_marks || tracking.link.access.is_active())
+        else {
             return self.remove(slot);
         };
         let record = self.overlay.slot(slot).current.as_ref().map(|current| current.meta).unwrap_or_default();

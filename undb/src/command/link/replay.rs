@@ -40,6 +40,9 @@ pub struct Args {
     /// Also replace the keys that have changed at the primary; their newer values are lost
     #[arg(long)]
     overwrite: bool,
+    /// Write the values into this other table instead, where you can read them
+    #[arg(long, value_name = "TABLE")]
+    into: Option<String>,
     #[command(flatten)]
     connect: Connect,
 }
@@ -79,6 +82,7 @@ pub async fn run(args: Args) -> Outcome {
             "{path} has lost writes of other tables only; name the table that was repaired"
         )));
     }
+    let name = args.into.as_ref().unwrap_or(name);
     let table = args.connect.client().await?.table(name).await?.at_primary();
     if is_graph || undb_link::is_graph(&table).await? {
         return Err(Failure::new(
@@ -115,7 +119,8 @@ pub async fn run(args: Args) -> Outcome {
         _ => Err(Failure::new(
             Exit::Partial,
             format!(
-                "some values were skipped; merge them by hand from {path}, or add --overwrite to replace the newer values"
+                "some values were skipped; to merge them by hand, replay {path} with --into and an empty table. Or add --overwrite \
+                 to replace the newer values"
             ),
         )),
     }
