@@ -67,6 +67,9 @@ pub struct Target {
     /// The time to restore, in milliseconds since 1970. The order's id is then empty, which an older version refuses.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub time_ms: Option<u64>,
+    /// The time refers to what the backed-up site of a linked table had received.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub as_received: bool,
 }
 
 /// Which backups stay: those that any rule keeps, and always the newest.

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 use undb_sdk::{Client, Options};
+use undb_spec::job::{Order, Target, Work};
 
 fn start(name: &'static str, dir: &Path) -> Result<(Dev, Site)> {
     let dev = Dev::start_at(&dir.join(name), ["127.0.0.1:0"; 3], &["--stores", "1"]);
@@ -112,6 +113,26 @@ async fn lagging(east: &Site, west: &Site, table: &str) -> Result<()> {
         count_at(west, table, after, ""),
     )?;
     assert_eq!(counts, (100, 100, 200), "{table}");
+
+    // The Job of a Restore on Kubernetes makes the same distinction.
+    let job = |as_received: bool| {
+        let target = Target {
+            name: Some(format!("{table}-job")),
+            time_ms: Some(behind),
+            as_received,
+            ..Target::default()
+        };
+        let order = Order {
+            place: "west-backups".into(),
+            id: String::new(),
+            tables: vec![table.into()],
+            work: Work::Fill(target),
+        };
+        format!("backup job --report {table}-report {}", json!(order))
+    };
+    west.refuses(&job(false), "may not have arrived").await?;
+    west.good(&job(true)).await?;
+    assert_eq!(west.records(&format!("{table}-job")).await?.len(), 100);
     Ok(())
 }
 

@@ -243,6 +243,10 @@ pub struct SourceSpec {
     /// or `place`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<Time>,
+    /// With `time`, accepts what the backed-up site of a linked table had received by then, even if writes of other
+    /// sites were still on their way.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub as_received: bool,
 }
 
 /// Observed state of the Restore.

@@ -228,11 +228,14 @@ async fn a_continuous_schedule_keeps_a_follower_and_a_restore_can_name_a_time() 
     });
     assert_eq!(condition(&world.pass::<Schedules>("s").await, "Continuous"), "True Following");
 
-    world.put::<Restores>("r", json!({"from": {"schedule": "s", "time": "2026-01-01T00:00:05Z"}}));
+    world.put::<Restores>(
+        "r",
+        json!({"from": {"schedule": "s", "time": "2026-01-01T00:00:05Z", "asReceived": true}}),
+    );
     world.pass::<Restores>("r").await;
     let order = world.order("r-check");
     assert!(
-        matches!(&order.work, Work::Check(target) if target.time_ms == Some(MADE_MS + 5000)),
+        matches!(&order.work, Work::Check(target) if target.time_ms == Some(MADE_MS + 5000) && target.as_received),
         "{order:?}"
     );
     assert_eq!((order.place.as_str(), order.id.as_str()), ("/backups/ns/s", ""));

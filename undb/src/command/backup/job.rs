@@ -1,14 +1,14 @@
 //! `undb backup job`: what the Pod of a Backup or a Restore runs. The operator writes the order, and reads the report.
 
-use super::pace;
 use super::place::Keys;
+use super::{pace, time_basis};
 use crate::connect::Connect;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use undb_backup::format::{Done, Head, Lacking};
-use undb_backup::{Backup, Error, Pace, Place, Policy, Restore, State, TimeBasis, Wanted};
+use undb_backup::{Backup, Error, Pace, Place, Policy, Restore, State, Wanted};
 use undb_runtime::Clock;
 use undb_sdk::Client;
 use undb_spec::job::{KeepSpec, Order, RESTORED_BY, Report, Take, Target, Work};
@@ -154,8 +154,8 @@ async fn check(client: &Client, place: Place, order: &Order, target: &Target) ->
 async fn find_for(place: &Place, order: &Order, target: &Target) -> Outcome<Done> {
     match target.time_ms {
         Some(time_ms) => {
-            find(place, &undb_backup::backup_for_time(place, &order.tables, time_ms, TimeBasis::Exact).await?)
-                .await
+            let basis = time_basis(target.as_received);
+            find(place, &undb_backup::backup_for_time(place, &order.tables, time_ms, basis).await?).await
         }
         None => find(place, &order.id).await,
     }
@@ -197,6 +197,7 @@ async fn fill(client: &Client, place: Place, order: &Order, target: &Target, pac
         labels: vec![(RESTORED_BY.into(), target.mark.clone())],
         resumes: true,
         time_ms: target.time_ms,
+        basis: time_basis(target.as_received),
         ..Restore::default()
     };
     let restored = undb_backup::restore(client, &place, &done.id, &wanted, pace).await?;
