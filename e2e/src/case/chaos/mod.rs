@@ -28,6 +28,7 @@ mod wan;
 mod workload;
 mod world;
 
+use super::upgrade::before::{self, LATEST_RELEASE};
 use super::{Failure, Run, ask_until};
 use clap::builder::PossibleValuesParser;
 use futures::FutureExt;
@@ -56,6 +57,9 @@ pub struct Options {
     /// Start with this older `undb` binary, and upgrade one site after the other
     #[arg(long, value_name = "FILE")]
     upgrade_from: Option<PathBuf>,
+    /// Like --upgrade-from, with the latest release, which is built from the repository's history
+    #[arg(long, conflicts_with = "upgrade_from")]
+    upgrade: bool,
     /// Print what the seed chooses, without running it
     #[arg(long)]
     plan: bool,
@@ -63,6 +67,11 @@ pub struct Options {
 
 /// Runs the case.
 pub async fn run(run: Run, options: &Options) -> Result<String> {
+    let mut options = options.clone();
+    if options.upgrade {
+        options.upgrade_from =
+            Some(if options.plan { PathBuf::new() } else { before::program(LATEST_RELEASE)? });
+    }
     let plan = Plan::new(run.seed, options.clone());
     let rounds_min = run.duration.as_secs().div_ceil(SECONDS_PER_ROUND) as usize + plan.upgrade_rounds();
     if options.plan {

@@ -6,6 +6,8 @@ use crate::harness::{HarnessError, binary};
 use std::path::PathBuf;
 use std::process::Command;
 
+pub(in crate::case) const LATEST_RELEASE: &str = "b40cdce1";
+
 /// Built once for each revision, beside this version's build.
 pub(in crate::case) fn program(release: &str) -> Result<PathBuf, Failure> {
     if let Some(path) = std::env::var_os("UNDB_BEFORE_BIN") {

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use undb_proto::v1::{RecoveryOutcome, ShardRecovery};
 use undb_sdk::Key;
-use undb_types::KeyRange;
+use undb_types::{KeyRange, LinkRole};
 
 /// The primary is cut off, takes some more writes, and may crash. Another site takes over, and the old primary returns.
 pub async fn failover(world: &World, round: &Round, rng: &mut StdRng) -> Result {
@@ -68,12 +68,38 @@ pub async fn failover(world: &World, round: &Round, rng: &mut StdRng) -> Result 
     drop(paused);
     world.load.burst().await?;
     world.sites[old].revive(&crashed).await?;
+    if watermarks.contains_key(DATA) {
+        write_at_old_primary(world, old, round).await;
+    }
     drop(cut);
-    drop(stranded);
     for table in refused {
         world.sites[old].run(&format!("link switch {table} --to {}", new.name)).await?;
     }
+    await_demotion(world, old).await?;
+    drop(stranded);
     rejoin(world, round, Some(&fork)).await
+}
+
+/// The old primary takes writes until it hears of the failover. Such a write must be merged, or saved by the repair.
+async fn write_at_old_primary(world: &World, old: usize, round: &Round) {
+    let key = format!("written-after-failover-{}", round.number + 1);
+    let written = world.client(old, DATA).table.at_this_site().put(&key, "late").await;
+    world.journal.note(format_args!("the old primary answers a write of {key} with {written:?}"));
+}
+
+/// Waits until no shard of the old primary serves as the primary. The manual keeps that site's clients stopped until then.
+async fn await_demotion(world: &World, old: usize) -> Result {
+    for table in &world.tables {
+        let table = world.client(old, table).table.at_this_site();
+        eventually("the old primary to hear of the failover", async || {
+            let shards =
+                table.change_bounds(&KeyRange::all(), false).await.map_err(|error| error.to_string())?;
+            let mut roles = shards.iter().map(|(_, bounds)| LinkRole::from(bounds.link.unwrap_or_default()));
+            roles.find(|role| role.access.is_primary()).map_or(Ok(()), |role| Err(format!("{role:?}")))
+        })
+        .await?;
+    }
+    Ok(())
 }
 
 /// Returns the watermark, or `None` if the site refuses because a failover would damage the table.
