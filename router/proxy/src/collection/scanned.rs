@@ -9,7 +9,6 @@ use std::collections::HashMap;
 use undb_sdk::{Batch, Key, Mutation, PutOptions};
 
 /// Offsets in the top record, whose format is described in `head`.
-const GENERATION: std::ops::Range<usize> = 1..9;
 const REGISTERED: usize = 17;
 
 /// A top record and the pages that it refers to.
@@ -64,7 +63,7 @@ impl ScannedCollection {
         let is_absent = cx.heads(std::slice::from_ref(key)).await?.pop().flatten().is_none();
         let generation = if is_absent && !has_pages { self.generation } else { rand::random() };
         let mut head = self.head.to_vec();
-        head[GENERATION].copy_from_slice(&generation.to_be_bytes());
+        head[undb_types::redis_kind::GENERATION].copy_from_slice(&generation.to_be_bytes());
         head[REGISTERED] = has_pages.into();
         if has_pages {
             staged.replace_pages(key, generation, self.pages.clone(), Vec::new())?;
