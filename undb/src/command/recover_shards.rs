@@ -99,7 +99,7 @@ fn link_advice(table: &str, access: SiteAccess) -> String {
         SiteAccess::Primary | SiteAccess::ActivePrimary => format!(
             "Table {table} is linked, and this site is its primary. Another site may have writes that the surviving \
              replicas lack, so fail over first: run `undb link failover {table}` at that site. If you recover without \
-             a failover, run `undb link repair {table}` there afterwards, and bring the saved writes back with \
+             a failover, run `undb link repair {table} --from PRIMARY --save FILE` there afterwards, and bring the saved writes back with \
              `undb link replay {table} FILE`."
         ),
         SiteAccess::Standby => format!(
@@ -108,7 +108,7 @@ fn link_advice(table: &str, access: SiteAccess) -> String {
         ),
         SiteAccess::ActiveSecondary => format!(
             "Table {table} is linked, and this site is a secondary. Other sites may have writes that the surviving \
-             replicas lack, so run `undb link repair {table}` here after the recovery, and replay the saved file."
+             replicas lack, so run `undb link repair {table} --from PRIMARY --save FILE` here after the recovery, and replay the saved file."
         ),
     }
 }
