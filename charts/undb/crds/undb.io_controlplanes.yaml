@@ -950,7 +950,9 @@ spec:
                 description: TLS between all processes and for clients.
                 properties:
                   certificate:
-                    description: Settings of the cert-manager Certificate, for issuers that require them. Needs `issuerRef`.
+                    description: >-
+                      Settings of the cert-manager Certificate, for issuers that require them. Needs
+                      `issuerRef`.
                     properties:
                       commonName:
                         description: "The common name, which Vault requires by default. Default: none."
