@@ -73,12 +73,12 @@ impl Fork {
         if version == theirs {
             return false;
         }
-        let gaps = self.source_marks.sites.get(&writer).map(|mark| &mark.gaps);
-        let ends = gaps
-            .into_iter()
-            .chain([&self.source_marks.rollback])
-            .filter_map(|gaps| gaps.end_of(key, version));
-        let is_in_gap = ends.max().is_some_and(|end| stamp_time_ms(end) > self.own.joined_ms);
+        // A recovery rolls the marks back too, so the source reads the writes of other sites again.
+        let gaps = match self.source_marks.sites.get(&writer) {
+            Some(mark) => &mark.gaps,
+            None => &self.source_marks.rollback,
+        };
+        let is_in_gap = gaps.end_of(key, version).is_some_and(|end| stamp_time_ms(end) > self.own.joined_ms);
         let has_failed_over = self.own.data_term < self.source.data_term;
         match position(&self.source_marks, writer, key) {
             _ if is_in_gap => true,
@@ -201,6 +201,7 @@ mod tests {
         );
         let lost = [(b"k", 30), (b"k", 31), (b"x", 31)].map(|(key, ms)| fork.is_lost(key, version(ms, 2), 0));
         assert_eq!(lost, [false, true, false]);
+        assert!(!fork.is_lost(b"k", version(40, 1), version(90, 2)), "the source has read it again");
     }
 
     #[test]
