@@ -78,18 +78,19 @@ pub(crate) async fn advance(
         _ => Step::Wait(String::new()),
     };
     match step {
-        Step::Record(Change::Open(open)) => {
+        Step::Record(Change::Open(mut open)) => {
             let _between_groups = inbound.writing.write().await;
             let accepts_damage = is_forced(linked) && linked.spec.primary.accept_damage;
             // A planned switchover has read everything, unless the former primary was removed from the link.
             let is_relevant = |other: u8| open.is_forced || linked.may_be_primary(other);
-            let is_partial = |marks: LinkMarks| {
-                marks.sites.iter().any(|(other, mark)| mark.is_unsettled && is_relevant(*other))
+            let marks = match linked.has_marks {
+                // The last resort must also work while a shard is unavailable.
+                true if accepts_damage => table_marks(table).await.unwrap_or_default(),
+                true => table_marks(table).await?,
+                false => LinkMarks::default(),
             };
-            if !accepts_damage
-                && (is_unsettled(linked, remotes)
-                    || (linked.has_marks && is_partial(table_marks(table).await?)))
-            {
+            let is_partial = marks.sites.iter().any(|(other, mark)| mark.is_unsettled && is_relevant(*other));
+            if !accepts_damage && (is_partial || is_unsettled(linked, remotes)) {
                 // If it stayed forced, it could discard writes of the old primary as soon as that returns.
                 if open.is_forced && linked.has_marks && term_age >= REFUSE_AFTER {
                     site.change(linked, Change::RefusedTerm(open.term)).await?;
@@ -97,6 +98,7 @@ pub(crate) async fn advance(
                 return Ok(DAMAGE.into());
             }
             if open.is_forced {
+                open.watermark_ms = failover_watermark_ms(linked, remotes, &marks);
                 remotes.iter().for_each(Remote::end_stream);
             }
             site.change(linked, Change::Open(open)).await.map(|_| String::new())
@@ -190,14 +192,20 @@ fn open(linked: &Linked, remotes: &[Remote], term_age: Duration) -> Step {
     if !is_forced(linked) || term_age < FORCE_AFTER {
         return Step::Wait(format!("site {}: {}", reason.0, reason.1));
     }
-    let former = remotes.iter().filter(|remote| own.former_primaries & 1 << remote.site.id != 0);
-    let watermark_ms = former.map(|remote| remote.progress().watermark_ms).min().unwrap_or(0);
     Step::Record(Change::Open(v1::OpenLink {
         term: own.term,
         is_forced: true,
-        watermark_ms,
         starts_data_term: linked.has_marks,
+        ..Default::default()
     }))
+}
+
+/// Returns the time before which this site has every write of the former primaries. A process that has just started may know
+/// less than the marks.
+fn failover_watermark_ms(linked: &Linked, remotes: &[Remote], marks: &LinkMarks) -> u64 {
+    let former = remotes.iter().filter(|remote| linked.record.former_primaries & 1 << remote.site.id != 0);
+    let marked_ms = |remote: &Remote| marks.sites.get(&remote.site.id).map_or(0, |mark| mark.watermark_ms);
+    former.map(|remote| remote.progress().watermark_ms.max(marked_ms(remote))).min().unwrap_or(0)
 }
 
 fn is_forced(linked: &Linked) -> bool {
