@@ -65,10 +65,13 @@ impl Connect {
             admin: total.max(defaults.connect),
             ..defaults
         };
-        Ok(Options::new(self.endpoint.clone())
+        let mut options = Options::new(self.endpoint.clone())
             .token(self.credentials.token()?)
             .tls(self.credentials.tls()?)
-            .timeouts(timeouts))
+            .timeouts(timeouts);
+        // A long command follows a rotation of the token. A pipe can be read only once.
+        options.token_file = self.credentials.token_file.clone().filter(|file| file.is_file());
+        Ok(options)
     }
 
     /// The calls that change or show objects.
@@ -124,6 +127,21 @@ pub fn seconds(timeout: f64) -> Outcome<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_client_gets_the_token_file_so_that_it_follows_a_rotation() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        std::fs::write(&file, "the-first-token").expect("written");
+        let token_file = Some(file.path().to_owned());
+        let credentials = Credentials {
+            token_file: token_file.clone(),
+            ca_file: None,
+            cert_file: None,
+            cert_key_file: None,
+        };
+        let connect = Connect { endpoint: vec!["127.0.0.1:7380".into()], credentials, timeout: 1.0 };
+        assert_eq!(connect.options().expect("valid").token_file, token_file);
+    }
     use crate::exit::Exit;
     use clap::Parser;
 
