@@ -8,6 +8,7 @@ use crate::output;
 use futures::future::try_join_all;
 use std::collections::HashSet;
 use std::path::PathBuf;
+use undb_link::SeenVersions;
 use undb_proxy::{Importer, StoredValue};
 use undb_sdk::{ErrorCode, Key, Table};
 
@@ -62,8 +63,24 @@ struct Replay<'a> {
     args: &'a Args,
     table: Table,
     importer: Importer,
+    known: KnownDeletions,
+}
+
+/// A repair copies no tombstones, so a repaired site knows only the deletions since then.
+struct KnownDeletions {
+    site: u8,
     /// The stamp from which this site has received every deletion.
-    joined: u64,
+    since: u64,
+}
+
+impl KnownDeletions {
+    /// Returns true if a deletion that this site does not know may supersede a lost write.
+    fn may_miss_one_after(&self, seen: &SeenVersions) -> bool {
+        // The sites were still in touch after the repair, and the lost write is newer than all unknown deletions.
+        let has_diverged_later =
+            seen.includes(self.since | u64::from(self.site)) && seen.includes(self.since);
+        (1..self.since).contains(&seen.lowest()) && !has_diverged_later
+    }
 }
 
 /// Checks the whole file before it writes anything.
@@ -93,9 +110,10 @@ pub async fn run(args: Args) -> Outcome {
         ));
     }
     let linked = super::linked_table(&args.connect.admin()?, name).await?;
-    let joined =
-        undb_types::first_stamp_at(linked.and_then(|linked| linked.link).map_or(0, |link| link.read_from_ms));
-    let replay = Replay { joined, args: &args, importer: Importer::new(table.clone()), table };
+    let link = linked.and_then(|linked| linked.link).unwrap_or_default();
+    let known =
+        KnownDeletions { site: link.site as u8, since: undb_types::first_stamp_at(link.read_from_ms) };
+    let replay = Replay { known, args: &args, importer: Importer::new(table.clone()), table };
     let [replayed, present, mut skipped] = replay.all().await?;
     for key in &incomplete {
         output::line(format!("{}\tskipped: the file has only a part of the value", shown(key)))?;
@@ -219,7 +237,7 @@ impl Replay<'_> {
         let key = current.key.encode(self.table.partitioning())?;
         Ok(match self.table.last_versions(&[key]).await?[..] {
             [(0, discarded)]
-                if discarded > lost.seen.lowest() || (1..self.joined).contains(&lost.seen.lowest()) =>
+                if discarded > lost.seen.lowest() || self.known.may_miss_one_after(&lost.seen) =>
             {
                 Some(
                     "it may have been deleted at the primary, which does not know the deletions of that time",
@@ -228,5 +246,24 @@ impl Replay<'_> {
             [(version, _)] if version <= undb_types::ERASED_VERSION || lost.seen.includes(version) => None,
             _ => Some("it was deleted at the primary after the sites had diverged"),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_earlier_repair_of_the_primary_matters_only_if_the_sites_had_diverged_by_then() {
+        let at = |ms: u64, site: u64| undb_types::first_stamp_at(1_800_000_000_000 + ms) | site;
+        let may_miss = |written_ms, primary_seen_ms| {
+            // Site 1 has lost the write, and site 2 has been idle for long.
+            let seen = serde_json::json!({
+                "0": at(written_ms, 1), "1": at(written_ms, 1), "2": at(10, 2), "3": at(primary_seen_ms, 3),
+            });
+            let seen = serde_json::from_str(&seen.to_string()).expect("versions");
+            KnownDeletions { site: 3, since: at(50, 0) }.may_miss_one_after(&seen)
+        };
+        assert_eq!([may_miss(90, 60), may_miss(90, 40), may_miss(40, 60)], [false, true, true]);
     }
 }
