@@ -49,3 +49,11 @@ jobs:
       - uses: actions/upload-artifact@v4
         if: failure()
         with: {name: "logs-${{ matrix.part }}-${{ github.run_attempt }}", path: logs.tar.gz}
+  # The everyday tests leave out openraft's validation of its own state, because it is slow in an unoptimised build.
+  raft-validation:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - uses: dtolnay/rust-toolchain@1.95.0
+      - run: cargo test --config profile.dev.package.validit.debug-assertions=true -p undb-raft -p undb-store -p undb-server
