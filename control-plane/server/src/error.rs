@@ -88,8 +88,7 @@ mod tests {
         let mut state = undb_meta::State::default();
         let mut apply =
             |op| state.apply(v1::MetaCommand { op: Some(op), control_lease: 7, ..Default::default() });
-        apply(Op::InitCluster(v1::InitCluster { cluster_id: "one".into(), ..Default::default() }))
-            .expect("accepted");
+        apply(Op::InitCluster(v1::InitCluster { cluster_id: "one".into() })).expect("accepted");
         let outdated =
             v1::Error::from(apply(Op::RegisterStore(Default::default())).expect_err("the lease is outdated"));
         assert_eq!(outdated.code(), v1::ErrorCode::Fenced);
