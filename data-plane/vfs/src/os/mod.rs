@@ -179,7 +179,7 @@ impl Fs for OsFs {
         file.set_len(0)?;
         file.rewind()?;
         writeln!(file, "{}", std::process::id())?;
-        Ok(Box::new(file))
+        Ok(Box::new(HeldLock(file)))
     }
 
     fn space(&self, dir: &Path) -> io::Result<Space> {
@@ -188,6 +188,15 @@ impl Fs for OsFs {
 
     fn counters(&self) -> Counters {
         self.classes.read()
+    }
+}
+
+/// A locked file. Closing it is not enough to unlock it, because a child process shares the lock between `fork` and `exec`.
+struct HeldLock(fs::File);
+
+impl Drop for HeldLock {
+    fn drop(&mut self) {
+        let _ = self.0.unlock();
     }
 }
 
@@ -226,6 +235,18 @@ mod tests {
     #[cfg(target_os = "linux")]
     fn only_tmpfs_counts_as_memory() {
         assert_eq!(["/dev/shm", "/proc"].map(|dir| is_in_memory(Path::new(dir))), [true, false]);
+    }
+
+    #[test]
+    fn a_lock_is_released_although_a_copy_of_its_descriptor_is_open() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("LOCK");
+        let held = HeldLock(fs::File::create(&path).expect("created"));
+        held.0.try_lock().expect("locked");
+        let _inherited = held.0.try_clone().expect("a copy");
+        assert!(OsFs::default().lock(&path).is_err());
+        drop(held);
+        assert!(OsFs::default().lock(&path).is_ok());
     }
 
     #[test]
