@@ -138,6 +138,18 @@ async fn a_pod_that_has_ended_is_recreated() {
 async fn an_orphaned_store_is_adopted_and_gets_its_next_pod() {
     let Some(web) = Web::new("stores-orphan", json!({})).await else { return };
     let pod = web.run_next_pod(None).await;
+    let before = web.json::<undb_crd::Store>("web-0").await;
+    // The garbage collector needs up to 30 seconds to watch a new kind. It orphans only the objects that it has seen, and
+    // deletes the others later. Once it has collected a newer Store, it has seen this one.
+    let mut owners = before["metadata"]["ownerReferences"].clone();
+    owners[0]["name"] = json!("gone");
+    owners[0]["uid"] = json!("00000000-0000-0000-0000-000000000000");
+    let garbage = json!({"metadata": {"name": "garbage", "ownerReferences": owners}, "spec": before["spec"]});
+    web.ns.apply::<undb_crd::Store>(garbage).await;
+    eventually("Stores are collected", async || {
+        web.get::<undb_crd::Store>("garbage").await.is_none().then_some(())
+    })
+    .await;
     web.ns.api::<StoreCluster>().delete("web", &DeleteParams::orphan()).await.expect("deleted");
     eventually("the StoreCluster is gone", async || {
         web.get::<StoreCluster>("web").await.is_none().then_some(())
@@ -146,6 +158,7 @@ async fn an_orphaned_store_is_adopted_and_gets_its_next_pod() {
     web.create(json!({})).await;
     let cluster = web.pass().await;
     let store = web.json::<undb_crd::Store>("web-0").await;
+    assert_eq!(store["metadata"]["uid"], before["metadata"]["uid"]);
     assert_eq!(store["metadata"]["ownerReferences"][0]["uid"], json!(cluster.uid()));
     web.assert_untouched(&pod).await;
     web.ns.api::<Pod>().delete("web-0", &Default::default()).await.expect("deleted");
