@@ -127,9 +127,11 @@ pub fn seconds(timeout: f64) -> Outcome<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::exit::Exit;
+    use clap::Parser;
 
-    #[test]
-    fn the_client_gets_the_token_file_so_that_it_follows_a_rotation() {
+    #[tokio::test]
+    async fn the_client_gets_the_token_file_so_that_it_follows_a_rotation() {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(&file, "the-first-token").expect("written");
         let token_file = Some(file.path().to_owned());
@@ -142,8 +144,6 @@ mod tests {
         let connect = Connect { endpoint: vec!["127.0.0.1:7380".into()], credentials, timeout: 1.0 };
         assert_eq!(connect.options().expect("valid").token_file, token_file);
     }
-    use crate::exit::Exit;
-    use clap::Parser;
 
     #[derive(Parser)]
     struct Typed {
