@@ -144,10 +144,12 @@ async fn an_orphaned_store_is_adopted_and_gets_its_next_pod() {
     let mut owners = before["metadata"]["ownerReferences"].clone();
     owners[0]["name"] = json!("gone");
     owners[0]["uid"] = json!("00000000-0000-0000-0000-000000000000");
-    let garbage = json!({"metadata": {"name": "garbage", "ownerReferences": owners}, "spec": before["spec"]});
+    let mut garbage =
+        json!({"metadata": {"name": "web-9", "ownerReferences": owners}, "spec": before["spec"]});
+    garbage["spec"]["ordinal"] = json!(9);
     web.ns.apply::<undb_crd::Store>(garbage).await;
     eventually("Stores are collected", async || {
-        web.get::<undb_crd::Store>("garbage").await.is_none().then_some(())
+        web.get::<undb_crd::Store>("web-9").await.is_none().then_some(())
     })
     .await;
     web.ns.api::<StoreCluster>().delete("web", &DeleteParams::orphan()).await.expect("deleted");
