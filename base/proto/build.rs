@@ -22,6 +22,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "plan",
         "link",
         "splits",
+        "health",
     ];
     let files: Vec<String> = names.iter().map(|n| format!("proto/undb/v1/{n}.proto")).collect();
     for file in &files {
