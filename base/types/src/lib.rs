@@ -33,7 +33,7 @@ pub use link::{
     term_epoch,
 };
 pub use link_gaps::WriteGaps;
-pub use link_marks::{LinkMark, LinkMarks, MarkStep, MarkUpdate};
+pub use link_marks::{LinkMark, LinkMarks, MarkStep, MarkUpdate, RelayedVersions};
 pub use log_id::{Epoch, GroupId, LogId};
 pub use partition::{PARTITIONS, partition_of, partitions_in};
 pub use positions::{POSITION_SPANS_MAX, Positions};

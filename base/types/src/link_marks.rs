@@ -5,7 +5,8 @@
 //! ```text
 //! marks      version u8 = 1 | count u8 | (site u8 | mark)... | gaps
 //! update     version u8 = 1 | site u8 | step u8 | fence u64 | start bytes | end bytes | mark
-//! mark       writer u64 | sequence u64 | watermark_ms u64 | flags u8 | history bytes | positions | [gaps]
+//! mark       writer u64 | sequence u64 | watermark_ms u64 | flags u8 | history bytes | positions | [gaps] | [relayed]
+//! relayed    plain u64 | dependent u64
 //! gaps       count u8 | (resumed u64 | positions)...
 //! positions  count u32 | (start bytes | position u64)...
 //! ```
@@ -20,6 +21,23 @@ const FORMAT_VERSION: u8 = 1;
 const IS_UNSETTLED: u8 = 1;
 const IS_BROKEN: u8 = 2;
 const HAS_GAPS: u8 = 4;
+const HAS_RELAYED: u8 = 8;
+
+/// The highest versions of third sites that one site has relayed before their writers had delivered them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RelayedVersions {
+    /// Plain records of an active link, which any site relays.
+    pub plain: u64,
+    /// Records that only a primary writes, and that only a later primary relays.
+    pub dependent: u64,
+}
+
+impl RelayedVersions {
+    /// Returns the higher version of each kind.
+    pub fn highest(self, other: Self) -> Self {
+        Self { plain: self.plain.max(other.plain), dependent: self.dependent.max(other.dependent) }
+    }
+}
 
 /// How much a shard holds of the changes of one other site.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +58,8 @@ pub struct LinkMark {
     pub is_broken: bool,
     /// The writes below `positions` that never arrived, because a repair of the other site has discarded them.
     pub gaps: WriteGaps,
+    /// The shard may have had writes of third sites up to these versions, although their own marks are lower.
+    pub relayed: RelayedVersions,
 }
 
 /// All marks of a shard.
@@ -59,7 +79,7 @@ pub enum MarkStep {
     Claim = 0,
     /// Accompanies a part of some changes. It can make the mark unsettled, and leaves the progress as it is.
     Begin = 1,
-    /// Replaces the progress. Without a history, it replaces the gaps too.
+    /// Replaces the progress. Without a history, it replaces the gaps and the relayed versions too.
     Advance = 2,
 }
 
@@ -106,6 +126,7 @@ impl Default for LinkMark {
             is_unsettled: false,
             is_broken: false,
             gaps: WriteGaps::default(),
+            relayed: RelayedVersions::default(),
         }
     }
 }
@@ -130,14 +151,17 @@ impl LinkMark {
         self.is_unsettled |= other.is_unsettled;
         self.is_broken |= other.is_broken;
         self.gaps.merge(&other.gaps);
+        self.relayed = self.relayed.highest(other.relayed);
     }
 
     fn put(&self, out: &mut Vec<u8>) {
         [self.writer, self.sequence, self.watermark_ms].into_iter().for_each(|field| out.put_u64_le(field));
+        let has_relayed = self.relayed != RelayedVersions::default();
         let flags = [
             (self.is_unsettled, IS_UNSETTLED),
             (self.is_broken, IS_BROKEN),
             (!self.gaps.is_empty(), HAS_GAPS),
+            (has_relayed, HAS_RELAYED),
         ];
         out.put_u8(flags.into_iter().map(|(is_set, flag)| u8::from(is_set) * flag).sum());
         put_bytes(out, &self.history);
@@ -145,17 +169,33 @@ impl LinkMark {
         if !self.gaps.is_empty() {
             put_gaps(out, &self.gaps);
         }
+        if has_relayed {
+            out.put_u64_le(self.relayed.plain);
+            out.put_u64_le(self.relayed.dependent);
+        }
     }
 
     fn take(input: &mut &[u8]) -> Option<Self> {
         let mut number = || input.try_get_u64_le().ok();
         let (writer, sequence, watermark_ms) = (number()?, number()?, number()?);
-        let flags =
-            input.try_get_u8().ok().filter(|flags| flags & !(IS_UNSETTLED | IS_BROKEN | HAS_GAPS) == 0)?;
+        let known = IS_UNSETTLED | IS_BROKEN | HAS_GAPS | HAS_RELAYED;
+        let flags = input.try_get_u8().ok().filter(|flags| flags & !known == 0)?;
         let (is_unsettled, is_broken) = (flags & IS_UNSETTLED != 0, flags & IS_BROKEN != 0);
         let (history, positions) = (take_bytes(input)?, take_positions(input)?);
         let gaps = if flags & HAS_GAPS != 0 { take_gaps(input)? } else { WriteGaps::default() };
-        Some(Self { writer, sequence, history, positions, watermark_ms, is_unsettled, is_broken, gaps })
+        let mut version = || if flags & HAS_RELAYED != 0 { input.try_get_u64_le().ok() } else { Some(0) };
+        let relayed = RelayedVersions { plain: version()?, dependent: version()? };
+        Some(Self {
+            writer,
+            sequence,
+            history,
+            positions,
+            watermark_ms,
+            is_unsettled,
+            is_broken,
+            gaps,
+            relayed,
+        })
     }
 }
 
@@ -184,11 +224,14 @@ impl LinkMarks {
             MarkStep::Advance => {
                 let is_broken = mark.is_broken && mark.history == next.history;
                 let advanced = next.within(&update.range);
-                let gaps =
-                    if next.history.is_empty() { advanced.gaps } else { std::mem::take(&mut mark.gaps) };
-                *mark = LinkMark { is_broken, gaps, ..advanced };
+                let (gaps, relayed) = match next.history.is_empty() {
+                    true => (advanced.gaps, advanced.relayed),
+                    false => (std::mem::take(&mut mark.gaps), mark.relayed),
+                };
+                *mark = LinkMark { is_broken, gaps, relayed, ..advanced };
             }
         }
+        mark.relayed = mark.relayed.highest(next.relayed);
         mark.sequence = next.sequence;
         mark.is_broken |= has_refused;
     }

@@ -6,7 +6,9 @@ use crate::{Error, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use undb_proto::v1::LinkRecord;
-use undb_types::{ERASED_VERSION, LinkMarks, first_stamp_at, site_of, stamp_time_ms};
+use undb_types::{
+    ERASED_VERSION, LinkMarks, RelayedVersions, first_stamp_at, redis_kind, site_of, stamp_time_ms,
+};
 
 /// The newest version of one key that a site had seen from each site. The id 0 stands for versions from before the link.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,6 +97,22 @@ impl Fork {
         }
     }
 
+    /// Returns true if a third site may have relayed a write that is beyond its writer's mark. If the source has replaced that
+    /// record since, nothing shows whether it had the write. `kind` is `None` for a deletion.
+    pub fn may_be_relayed(&self, version: u64, kind: Option<u32>, is_graph: bool) -> bool {
+        let writer = writer_of(version);
+        let others = self.source_marks.sites.iter().filter(|(site, _)| **site != writer);
+        let relayed =
+            others.map(|(_, mark)| mark.relayed).fold(RelayedVersions::default(), RelayedVersions::highest);
+        let highest = match kind {
+            _ if !self.own.is_active || is_graph => relayed.dependent,
+            Some(kind) if redis_kind::is_composite(kind) => relayed.dependent,
+            Some(_) => relayed.plain,
+            None => relayed.plain.max(relayed.dependent),
+        };
+        self.is_related() && writer != 0 && u32::from(writer) != self.source.site && version <= highest
+    }
+
     /// Returns true if the source has written this version, and this site has not received it.
     pub fn is_unseen(&self, key: &[u8], theirs: u64) -> bool {
         let writer = writer_of(theirs);
@@ -180,6 +198,30 @@ mod tests {
         fork.source_marks = LinkMarks::decode(&fork.source_marks.encode()).expect("marks");
         let lost = [50, 51, 79, 80, 91].map(|ms| fork.is_lost(b"k", version(ms, 1), version(95, 2)));
         assert_eq!(lost, [false, true, true, false, true]);
+    }
+
+    #[test]
+    fn only_writes_up_to_the_last_relayed_one_may_have_been_relayed() {
+        let mut fork = fork(18);
+        fork.own.is_active = true;
+        let mut mark = LinkMark { writer: 7, history: "history".into(), ..LinkMark::default() };
+        // A later update of the same stream does not lower the version.
+        for (step, ms) in [(MarkStep::Claim, 0), (MarkStep::Begin, 60), (MarkStep::Advance, 55)] {
+            mark.relayed.plain = version(ms, 1);
+            let update = MarkUpdate { site: 3, step, fence: 0, range: KeyRange::all(), mark: mark.clone() };
+            fork.source_marks.apply(&MarkUpdate::decode(&update.encode()).expect("an update"), false);
+        }
+        fork.source_marks = LinkMarks::decode(&fork.source_marks.encode()).expect("marks");
+        let writes = [
+            (60, 1, Some(0)),
+            (60, 1, None),
+            (61, 1, Some(0)),
+            (55, 1, Some(redis_kind::HASH)),
+            (55, 2, Some(0)),
+            (55, 3, Some(0)),
+        ];
+        let found = writes.map(|(ms, site, kind)| fork.may_be_relayed(version(ms, site), kind, false));
+        assert_eq!(found, [true, true, false, false, false, false]);
     }
 
     #[test]

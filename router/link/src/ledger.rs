@@ -13,7 +13,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use undb_proto::v1::{LinkBookmark, LinkRecord, SiteRecord};
 use undb_sdk::{ChangeCursor, ErrorCode, Table};
-use undb_types::{KeyRange, LinkMark, LinkMarks, MarkStep, MarkUpdate, Replicated, Replication};
+use undb_types::{
+    KeyRange, LinkMark, LinkMarks, MarkStep, MarkUpdate, RelayedVersions, Replicated, Replication,
+};
 
 /// The marks of shards that receive nothing advance this often.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
@@ -162,6 +164,13 @@ impl Ledger {
     /// Returns true until the first copy has been consistent once. Until then the link's stage keeps the site from taking over.
     pub fn is_first_copy(&self) -> bool {
         !self.linked.is_ready() && self.watermark_ms() == 0
+    }
+
+    /// Makes the following writes record that they contain relayed records up to these versions.
+    pub fn note_relayed(&mut self, relayed: RelayedVersions) {
+        if let Some(MarkUpdate { mark, .. }) = &mut self.update {
+            mark.relayed = mark.relayed.highest(relayed);
+        }
     }
 
     /// Writes a group, of which `latest` has the last change of each key in key order. Returns the version and the outcome of each.

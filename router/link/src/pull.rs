@@ -19,7 +19,9 @@ use undb_proto::v1::site_record::Presence;
 use undb_proto::v1::{self, LinkRecord, SiteRecord, pull_request};
 use undb_sdk::{ErrorCode, Table};
 use undb_spec::LinkSite;
-use undb_types::{Positions, Replicated, encode_key, graph_catalog, redis_kind, site_of, stamp_time_ms};
+use undb_types::{
+    Positions, RelayedVersions, Replicated, encode_key, graph_catalog, redis_kind, site_of, stamp_time_ms,
+};
 
 const CLOCK_SKEW_SECONDS: u32 = 5;
 /// Responses that wait are written together, because a write takes about as long for many records as for one.
@@ -277,6 +279,20 @@ impl Pull {
                 >= Some(record.version)
     }
 
+    /// Returns the highest versions of the relayed records that the streams of their writers have not passed.
+    fn relayed(&self, records: &[SiteRecord], is_graph: bool) -> RelayedVersions {
+        let not_relayed = [0, self.peer.id, self.linked.record.site as u8];
+        let mut relayed = RelayedVersions::default();
+        for record in records {
+            if !not_relayed.contains(&writer_of(record.version)) && !self.came_directly(record) {
+                let is_dependent = self.needs_primary(record, is_graph);
+                let highest = if is_dependent { &mut relayed.dependent } else { &mut relayed.plain };
+                *highest = record.version.max(*highest);
+            }
+        }
+        relayed
+    }
+
     fn is_fragile(&self, group: &Group, is_graph: bool) -> bool {
         let is_primary = self.current.borrow().may_be_primary(self.peer.id);
         group
@@ -286,7 +302,9 @@ impl Pull {
     }
 
     async fn write_unwritten(&self, received: &mut Received) -> Result<()> {
-        let Received { ledger, unwritten: Some((group, is_fragile)), .. } = received else { return Ok(()) };
+        let Received { ledger, unwritten: Some((group, is_fragile)), is_graph, .. } = received else {
+            return Ok(());
+        };
         let newest = group.records.iter().map(|record| record.version).max().unwrap_or(0);
         self.stop.run_until_cancelled(self.await_time(stamp_time_ms(newest))).await;
         let latest = latest_changes(&self.table, &group.records).await?;
@@ -294,6 +312,7 @@ impl Pull {
         if self.stop.is_cancelled() {
             return Ok(());
         }
+        ledger.note_relayed(self.relayed(&group.records, *is_graph));
         let written = ledger.write(group, &latest, *is_fragile).await;
         if written.is_ok() || !self.linked.has_marks {
             self.publish(ledger);

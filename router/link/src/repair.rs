@@ -40,6 +40,8 @@ pub struct Replaced {
     pub parts: Vec<(Key, SiteRecord)>,
     /// For a write that the other site lacks: what this site had seen of the key. Other records are merely out of date.
     pub lost_after: Option<SeenVersions>,
+    /// The other site has a later write of the key, and may have received this one through a third site before that.
+    pub may_have_arrived: bool,
     /// The record belongs to a graph.
     pub is_graph: bool,
 }
@@ -183,14 +185,13 @@ impl Comparison {
                 let parts = if is_graph { Vec::new() } else { self.parts_of(&top).await? };
                 bytes += bytes_of(&top) + parts.iter().map(|(_, part)| bytes_of(part)).sum::<usize>();
                 let versions = parts.iter().map(|(_, part)| part.version).chain([version, top.version]);
+                let newest = versions.clone().max().unwrap_or(version);
                 let (key, lost_after) = (self.key(&top.key)?, Some(fork.seen(&top.key, versions)));
-                values.push(Replaced {
-                    key,
-                    record: (top.version != 0).then_some(top),
-                    parts,
-                    lost_after,
-                    is_graph,
-                });
+                let record = (top.version != 0).then_some(top);
+                let may_be_relayed =
+                    fork.may_be_relayed(newest, record.as_ref().map(|top| top.kind), is_graph);
+                let value = Replaced { key, record, parts, lost_after, may_have_arrived: false, is_graph };
+                values.push((value, may_be_relayed.then_some(newest)));
                 if bytes >= SAVE_BYTES {
                     self.save_and_erase(std::mem::take(&mut values), save).await?;
                     bytes = 0;
@@ -213,21 +214,25 @@ impl Comparison {
         Ok(parts)
     }
 
-    async fn save_and_erase(&self, values: Vec<Replaced>, save: Save<'_>) -> Result<()> {
+    /// Each value comes with its version if a third site may have relayed it.
+    async fn save_and_erase(&self, values: Vec<(Replaced, Option<u64>)>, save: Save<'_>) -> Result<()> {
         if values.is_empty() {
             return Ok(());
         }
-        save(&values).map_err(Error::Save)?;
+        let (mut values, relayed): (Vec<_>, Vec<_>) = values.into_iter().unzip();
         let erase = |key: &Key| erased(encode_key(self.table.partitioning(), &key.hash, &key.sort));
         let keys: Vec<_> = values.iter().map(|value| erase(&value.key).key).collect();
-        let (mut rest, mut tops) = (&keys[..], Vec::new());
+        let (mut rest, mut theirs) = (&keys[..], Vec::new());
         while !rest.is_empty() {
-            tops.extend(
-                self.read_both(&mut rest, true).await?.into_iter().map(|(_, other)| tombstone(other)),
-            );
+            theirs.extend(self.read_both(&mut rest, true).await?.into_iter().map(|(_, other)| other));
         }
+        for ((value, relayed), other) in values.iter_mut().zip(relayed).zip(&theirs) {
+            value.may_have_arrived =
+                relayed.is_some_and(|version| other.version.max(other.position) > version);
+        }
+        save(&values).map_err(Error::Save)?;
         let parts: Vec<_> = values.iter().flat_map(|value| &value.parts).map(|(key, _)| erase(key)).collect();
-        self.force(tops).await?;
+        self.force(theirs.into_iter().map(tombstone).collect()).await?;
         self.force(parts).await
     }
 
@@ -246,6 +251,7 @@ impl Comparison {
                         record: Some(own),
                         parts: Vec::new(),
                         lost_after: None,
+                        may_have_arrived: false,
                         is_graph,
                     });
                 }
@@ -275,13 +281,13 @@ impl Comparison {
         sites.extend(self.linked.spec.peers().map(|site| site.id));
         for site in sites {
             let is_source = site == self.peer.site.id;
-            let LinkMark { mut positions, mut gaps, .. } =
+            let LinkMark { mut positions, mut gaps, relayed, .. } =
                 fork.source_marks.sites.get(&site).cloned().unwrap_or_default();
             if is_source {
                 positions = Positions::new(KeyRange::all(), first_stamp_at(copied_from_ms).saturating_sub(1));
                 gaps = fork.source_marks.rollback.clone();
             }
-            let mark = LinkMark { positions, gaps, is_unsettled: is_source, ..LinkMark::default() };
+            let mark = LinkMark { positions, gaps, relayed, is_unsettled: is_source, ..LinkMark::default() };
             replace_mark(&self.table, site, self.linked.record.fence, mark).await?;
         }
         Ok(())

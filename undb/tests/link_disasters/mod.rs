@@ -6,6 +6,7 @@ mod active;
 mod catch_up;
 mod compare;
 mod lost_writes;
+mod relayed;
 
 use crate::harness::{Cluster, Result, Role, Shape, Site, TempDev, http, must, unused_address};
 use futures::FutureExt;

@@ -13,8 +13,9 @@ const SHOWN_MAX: usize = 20;
 const REPAIR_HELP: &str = "\
 Writes at this site stop until the repair has ended. Each record that it replaces is first appended
 to the file, as a line of JSON. \"written_here\": true marks the writes that the other site lacks,
-and \"deleted\": true the deletes. `undb link replay` writes them at the primary. An interrupted
-repair can be run again with the same file.";
+and \"deleted\": true the deletes. \"maybe_lost\": true marks a write that the other site has
+overwritten, and may have received through a third site before. `undb link replay` writes lost
+values at the primary. An interrupted repair can be run again with the same file.";
 
 /// The table, and how both sites are reached.
 #[derive(Debug, clap::Args)]
@@ -112,10 +113,12 @@ pub async fn repair(args: RepairArgs) -> Outcome {
     let comparison = args.sites.open(Some(&args.from)).await?;
     let mut file = saved::open(&args.save).map_err(|error| Failure::file(&args.save, &error))?;
     let (table, mut records, mut lost, mut is_graph) = (&args.sites.table, 0, 0, false);
+    let mut maybe_lost = 0;
     let mut save = |replaced: &[Replaced]| {
         for value in replaced {
             records += 1 + value.parts.len();
-            lost += u64::from(value.lost_after.is_some());
+            lost += u64::from(value.lost_after.is_some() && !value.may_have_arrived);
+            maybe_lost += u64::from(value.may_have_arrived);
             is_graph |= value.is_graph;
         }
         saved::append(&mut file, table, replaced)
@@ -144,6 +147,14 @@ pub async fn repair(args: RepairArgs) -> Outcome {
             ),
             false => format!("site {site} lacks the last writes to {keys}; {next}"),
         })?;
+    }
+    if maybe_lost > 0 {
+        output::line(format!(
+            "site {} has newer writes to {} whose last writes it may or may not have received through a third site; \
+             their lines have \"maybe_lost\": true",
+            args.from,
+            counted(maybe_lost, "key")
+        ))?;
     }
     Ok(Exit::Ok)
 }

@@ -1,6 +1,7 @@
 //! The file that `undb link repair` writes and `undb link replay` reads: one line of JSON for each record.
 //!
 //! The first line of a lost value has `table`, `seen` and `parts`, which is the number of the following lines that belong to it.
+//! Its lines have `maybe_lost` instead of `written_here` if it is unknown whether the other site had received it.
 
 use crate::bytes_text::{from_base64, put_bytes};
 use crate::exit::{Failure, Outcome};
@@ -35,8 +36,8 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
 /// Appends records, and makes them durable.
 pub(super) fn append(file: &mut File, table: &str, replaced: &[Replaced]) -> io::Result<()> {
     let mut out = BufWriter::new(&*file);
-    for Replaced { key, record, parts, lost_after, is_graph } in replaced {
-        let mut first = line(key, record.as_ref(), lost_after.is_some());
+    for Replaced { key, record, parts, lost_after, may_have_arrived, is_graph } in replaced {
+        let mut first = line(key, record.as_ref());
         if let Some(seen) = lost_after {
             let fields = [("table", json!(table)), ("seen", json!(seen)), ("parts", json!(parts.len()))];
             first.extend(
@@ -46,9 +47,10 @@ pub(super) fn append(file: &mut File, table: &str, replaced: &[Replaced]) -> io:
                     .map(|(name, value)| (name.into(), value)),
             );
         }
-        for object in
-            std::iter::once(first).chain(parts.iter().map(|(key, part)| line(key, Some(part), true)))
+        for mut object in std::iter::once(first).chain(parts.iter().map(|(key, part)| line(key, Some(part))))
         {
+            object.insert("written_here".into(), (lost_after.is_some() && !may_have_arrived).into());
+            object.extend(may_have_arrived.then(|| ("maybe_lost".into(), true.into())));
             writeln!(out, "{}", Value::Object(object))?;
         }
     }
@@ -56,13 +58,12 @@ pub(super) fn append(file: &mut File, table: &str, replaced: &[Replaced]) -> io:
     file.sync_data()
 }
 
-fn line(key: &Key, record: Option<&SiteRecord>, is_lost: bool) -> Map<String, Value> {
+fn line(key: &Key, record: Option<&SiteRecord>) -> Map<String, Value> {
     let mut object = Map::new();
     put_bytes(&mut object, "key", &key.hash);
     if !key.sort.is_empty() {
         put_bytes(&mut object, "sort_key", &key.sort);
     }
-    object.insert("written_here".into(), is_lost.into());
     if let Some(record) = record {
         put_bytes(&mut object, "value", &record.value);
         let numbers = [
@@ -87,6 +88,8 @@ struct Line {
     value: Option<String>,
     value_base64: Option<String>,
     written_here: bool,
+    #[serde(default)]
+    maybe_lost: bool,
     #[serde(default)]
     deleted: bool,
     #[serde(default)]
@@ -180,7 +183,7 @@ impl<'a> LostValues<'a> {
         Failure::invalid(format!("{}, line {}: {why}", self.path.display(), self.number))
     }
 
-    /// Returns the next line that is marked as lost.
+    /// Returns the next line that is marked as lost, or as possibly lost.
     fn next_line(&mut self) -> Outcome<Option<Line>> {
         const ADVICE: &str = "give the file of `undb link repair --save`";
         while let Some(text) = self.lines.next() {
@@ -188,7 +191,7 @@ impl<'a> LostValues<'a> {
             let text = text.map_err(|error| self.invalid(format!("{error}; {ADVICE}")))?;
             let text = text.trim_start_matches('\u{feff}').trim();
             match serde_json::from_str::<Line>(text) {
-                Ok(line) if line.written_here => return Ok(Some(line)),
+                Ok(line) if line.written_here || line.maybe_lost => return Ok(Some(line)),
                 Ok(_) => {}
                 Err(error) if error.is_eof() => {
                     self.cut_off.extend((!text.is_empty()).then_some(self.number))

@@ -56,10 +56,22 @@ impl<'a> Fork<'a> {
     }
 
     /// Checks that a repair has marked exactly the hash keys with writes that the primary lacks.
-    fn check_saved(&self, own: &Records, primary: &Records, file: &Path) -> Result {
+    fn check_saved(&self, own: &Records, primary: &Records, file: &Path, sites: usize) -> Result {
         let text = std::fs::read_to_string(file).map_err(HarnessError::io("reading the saved writes"))?;
         let lines = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-        let marked: Vec<Value> = lines.filter(|line| line["written_here"] == true).collect();
+        let (marked, uncertain): (Vec<Value>, Vec<Value>) = lines
+            .filter(|line| line["written_here"] == true || line["maybe_lost"] == true)
+            .partition(|line| line["written_here"] == true);
+        // The product may be uncertain only if a third site could relay the write, and the primary has replaced it.
+        for line in &uncertain {
+            let is_of_line = |key: &Key| line["key"].as_str().is_some_and(|name| key.hash == name);
+            let mut kept =
+                primary.iter().filter(|(key, _)| is_of_line(key)).map(|(_, kept)| kept.version).peekable();
+            let is_replaced = kept.peek().is_none() || kept.max() > line["version"].as_u64();
+            ensure(sites > 2 && is_replaced, || {
+                format!("{} is uncertain about the write of {} without a reason", file.display(), line["key"])
+            })?;
+        }
         let is_lost = |key: &Key| match (own.get(key), self.records.get(key)) {
             (Some(own), Some(kept)) => own.version > kept.version,
             _ => true,
@@ -81,8 +93,10 @@ impl<'a> Fork<'a> {
         let newest = self.records.values().map(|record| record.version).max().unwrap_or(0);
         let kept_version = |key| self.records.get(key).map_or(newest, |kept| kept.version);
         for (key, record) in own.iter().filter(|(key, record)| record.version > kept_version(*key)) {
-            let is_marked =
-                marked.iter().any(|line| line["key"].as_str().is_some_and(|name| key.hash == name));
+            let is_marked = marked
+                .iter()
+                .chain(&uncertain)
+                .any(|line| line["key"].as_str().is_some_and(|name| key.hash == name));
             let needs_no_mark = expires_soon(record)
                 || INTERNAL_KINDS.contains(&record.kind)
                 || primary.get(key) == Some(record);
@@ -218,7 +232,7 @@ async fn repair(
     let own = scan(world, site, table).await?;
     world.journal.operation("repair", world.sites[site].run(&command)).await?;
     if let Some(fork) = fork {
-        fork.check_saved(&own, &scan(world, primary, table).await?, &file)?;
+        fork.check_saved(&own, &scan(world, primary, table).await?, &file, world.sites.len())?;
     }
     Ok((file, own))
 }
