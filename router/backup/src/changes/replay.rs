@@ -33,7 +33,8 @@ pub(crate) async fn replay(
         && let Some(watermark_ms) = watermark_at(table, &files.samples, time_ms)
     {
         pacer.warn(format!(
-            "table {} may lack writes that other sites made after {}",
+            "table {} may lack writes that other sites made after {}, and may have only a part of a \
+             batch or transaction that was arriving at the restored time",
             table.name,
             time_text(watermark_ms)
         ));
