@@ -44,7 +44,9 @@ async fn work(SitePair { clusters, sites }: &mut SitePair, tables: &[String]) ->
 
     say(CASE, "switching over");
     let began = Instant::now();
-    east.refuses(&format!("link switch --all --to west --wait {wait}"), COPYING_TO_WEST).await?;
+    // Each table has this long, and the command ends only after it has given up the table that is copying.
+    let table_wait = 30 + tables.len() / 20;
+    east.refuses(&format!("link switch --all --to west --wait {table_wait}"), COPYING_TO_WEST).await?;
     let switched = began.elapsed();
     advance(west, tables, 3).await?;
     east.good(&format!("kv put --table {COPYING_TO_WEST} still writable")).await?;
