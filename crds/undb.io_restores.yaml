@@ -361,6 +361,11 @@ spec:
                 format: int64
                 minimum: 0
                 type: integer
+              resumedFor:
+                description: |-
+                  The last value of the annotation `undb.io/resume` that the operator has seen. A new value resumes a failed
+                  Restore.
+                type: string
               size:
                 description: "`bytes` in human-readable form."
                 type: string

@@ -18,7 +18,7 @@ priorityClass:
   name: ""                       # an existing class to use instead; then none is created
 
 # The default image for resources that set none. A resource keeps the image that it started with, so changing this
-# value or upgrading the chart restarts no store. To upgrade a resource, set its spec.image.
+# value or upgrading the chart restarts no store. To upgrade, set controlPlane.spec.databaseImage.
 image:
   repository: localhost/undb
   tag: ""                        # default: the chart's appVersion
@@ -58,11 +58,22 @@ tests:
   podLabels: {}
   podSecurityContext: {}         # as for the operator
   securityContext: {}
-  resources: {}
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
 
 # When `kubectl drain` evicts a store, the webhook starts a graceful restart and reports the shards that it waits
 # for. Without the webhook, the PodDisruptionBudgets still reject the eviction, and no restart begins.
 evictionWebhook:
+  enabled: true
+
+# Lets Cluster Autoscaler and Karpenter remove the nodes of stores. The eviction webhook then enforces the availability
+# gate instead of the stores' PodDisruptionBudgets. Read "Node autoscalers" in docs/operate/operate-on-kubernetes.md first.
+nodeAutoscaling:
+  enabled: false
+
+# If the operator's Pod has an IPv6 address, all processes listen on both IP families. Disable this if IPv6 is turned off
+# on some nodes of a dual-stack cluster.
+ipv6:
   enabled: true
 
 # Rejects deleting a Store that still holds data, deleting a StoreCluster or ControlPlane that has Tables, and
@@ -110,7 +121,7 @@ monitoring:
 controlPlane:
   create: true
   name: undb
-  # Keep the resource requests here and below. Without them, the kubelet evicts these Pods first under memory
+  # Request the memory that these Pods use, here and below. Otherwise the kubelet evicts them first under memory
   # pressure, and bypasses both the PodDisruptionBudgets and the availability gate.
   spec:
     metadata:

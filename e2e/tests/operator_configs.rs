@@ -1,15 +1,23 @@
 //! What the operator writes for each role is what that role reads: parsed by its own types, and valid.
 
 use serde::de::DeserializeOwned;
-use serde_json::json;
+use serde_json::{Value, json};
 use undb_operator::config::{self, ClientTls, Place, StoreSettings, Tuning};
-use undb_spec::EngineSpec;
+use undb_operator::workload::Role;
+use undb_spec::{EngineSpec, ServerSettings};
 
 /// What the Pod's environment would put there.
 const ENVIRONMENT: [(&str, &str); 2] = [("${POD_NAME}", "undb-meta-0"), ("${POD_INDEX+1}", "1")];
 
 fn places() -> [Place<'static>; 2] {
-    [true, false].map(|has_tls| Place { namespace: "ns", control_plane: "undb", members: 3, has_tls })
+    [true, false].map(|has_tls| Place {
+        namespace: "ns",
+        control_plane: "undb",
+        members: 3,
+        has_tls,
+        has_ipv6: has_tls,
+        settings: None,
+    })
 }
 
 fn read<T: DeserializeOwned>(role: &str, text: &str) -> T {
@@ -103,4 +111,69 @@ fn a_proxy_reads_what_the_operator_writes() {
             let _found: undb_graph_proxy::Config = read("graph", &text);
         }
     }
+}
+
+/// Parses and validates the file of a role with the types of its server.
+fn check_by_server(role: Role, place: &Place<'_>) -> Result<(), String> {
+    macro_rules! validated {
+        ($config:ty, $text:expr) => {
+            read::<$config>(role.argument(), &$text).validate().map_err(|error| error.to_string())?
+        };
+    }
+    let (engine, storage) = (&EngineSpec::default(), &Default::default());
+    let store =
+        StoreSettings { store_cluster: "main", engine, storage, memory_bytes: None, encryption: None };
+    match role {
+        Role::Meta => validated!(undb_server::meta::Config, config::meta(place, "cluster")),
+        Role::Control => validated!(undb_server::control::Config, config::control(place, &Tuning::default())),
+        Role::Access => validated!(undb_server::access::Config, config::access(place)),
+        Role::Routing | Role::GroupRouting => {
+            validated!(undb_server::routing::Config, config::routing(place, None))
+        }
+        Role::Store => validated!(undb_store::Config, config::store(place, &store)),
+        Role::Proxy => {
+            _ = read::<undb_proxy::Config>("proxy", &config::proxy(place, &[], ClientTls::Plain, None))
+        }
+        Role::Graph => {
+            _ = read::<undb_graph_proxy::Config>("graph", &config::graph(place, &[], ClientTls::Plain, None))
+        }
+        Role::Link => _ = read::<undb_link::Config>("link", &config::link(place, &Default::default())),
+        Role::Planner => unreachable!("this crate does not link the planner"),
+    }
+    Ok(())
+}
+
+#[test]
+fn the_servers_accept_every_setting_that_the_operator_accepts() {
+    let numbers =
+        [0, 1, 2, 29, 299, 999, 4095, 65_535, 600_001, (1 << 20) - 1, (1 << 32) - 1, 1 << 32, 1_u64 << 40];
+    let others =
+        [json!(true), json!(false), json!(""), json!("a"), json!("A b"), json!(-1), json!(0.5), json!([])];
+    let probes: Vec<Value> = numbers.into_iter().map(Value::from).chain(others).collect();
+    let mut refused = Vec::new();
+    for role in [
+        Role::Meta,
+        Role::Control,
+        Role::Access,
+        Role::Routing,
+        Role::Store,
+        Role::Proxy,
+        Role::Graph,
+        Role::Link,
+    ] {
+        let mut accepted = 0;
+        for (name, default) in config::settings::defaults(role) {
+            for value in probes.iter().chain([&default]) {
+                let settings = ServerSettings([(name.clone(), value.clone())].into_iter().collect());
+                if config::settings::check(role, &settings).is_ok() {
+                    accepted += 1;
+                    let [place, _] = places();
+                    let outcome = check_by_server(role, &Place { settings: Some(&settings), ..place });
+                    refused.extend(outcome.err().map(|error| format!("{role:?} {name} = {value}: {error}")));
+                }
+            }
+        }
+        assert!(accepted > 0, "{role:?} has no setting");
+    }
+    assert!(refused.is_empty(), "add these rules to operator/src/config/settings.rs: {refused:#?}");
 }

@@ -3,11 +3,12 @@ apiVersion: undb.io/v1alpha1
 kind: ControlPlane
 metadata: {name: undb}
 spec:
+  # databaseImage: localhost/undb:0.2.0    # default: none; upgrades the whole database
   # image: localhost/undb:0.1.0            # default: the operator's image when the first Pod is created
   metadata:
     replicas: 3                            # 1, 3 or 5
     storage: {size: 1Gi}                   # class: the cluster's default
-    resources: {requests: {cpu: 100m, memory: 256Mi}}   # default: none
+    resources: {requests: {cpu: 100m, memory: 256Mi}}   # default: small requests
     # coldBackup: {secretName: undb-database, key: url}   # default: none; docs/operate/disaster-recovery.md
   control: {replicas: 2}
   access: {replicas: 2}
@@ -28,7 +29,7 @@ spec:
     separation: {threshold: 1Ki}
     memory: 512Mi                          # default: the store's own
   storage: {size: 10Gi}
-  resources: {limits: {memory: 2Gi}}       # default: none
+  resources: {limits: {memory: 2Gi}}       # default: small requests
   topology: {spread: topology.kubernetes.io/zone}
   updateStrategy: {type: RollingUpdate, maxUnavailable: 10%, onTimeout: Block}
   disruptionPolicy: {evictionWebhook: Enforce}

@@ -8,8 +8,7 @@
 use crate::apply::{self, FIELD_MANAGER, Object, api};
 use crate::ctx::Ctx;
 use crate::error::{Error, Result};
-use crate::workload::CONTAINER;
-use k8s_openapi::api::core::v1::PodTemplateSpec;
+use crate::workload::{CONTAINER, LABEL_CONTROL_PLANE};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
@@ -60,7 +59,13 @@ pub async fn can_adopt<K: Object>(ctx: &Ctx, owner: &K) -> Result<bool> {
     Ok(now.is_some_and(|now| now.uid() == owner.uid() && now.meta().deletion_timestamp.is_none()))
 }
 
-/// The image of the database's container in the template of a workload.
-pub fn image_of(template: PodTemplateSpec) -> Option<String> {
-    template.spec?.containers.into_iter().find(|container| container.name == CONTAINER)?.image
+/// Returns the image of a workload that a former resource has left behind, so that its Pods keep that image.
+pub async fn running_image<K: Object>(ctx: &Ctx, namespace: &str, name: &str) -> Result<Option<String>> {
+    let found = api::<K>(ctx, namespace).get_opt(name).await?;
+    let ours = json!(found.filter(|workload| workload.labels().contains_key(LABEL_CONTROL_PLANE)));
+    let mut containers = ours["spec"]["template"]["spec"]["containers"].as_array().into_iter().flatten();
+    Ok(containers
+        .find(|container| container["name"] == CONTAINER)
+        .and_then(|own| own["image"].as_str())
+        .map(String::from))
 }

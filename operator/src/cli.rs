@@ -81,6 +81,13 @@ pub struct Run {
     #[arg(long, env = "UNDB_PLATFORM_USER_IDS", action = ArgAction::Set, num_args = 0..=1, default_value = "false",
         default_missing_value = "true", value_name = "BOOL", value_parser = parse_switch)]
     pub platform_user_ids: bool,
+    /// Addresses of the operator's Pod, separated by commas. If one is IPv6, all processes listen on both IP families
+    #[arg(long, env = "UNDB_POD_IPS", value_delimiter = ',', value_name = "ADDRESSES")]
+    pub pod_ips: Vec<String>,
+    /// Let node autoscalers evict stores. The eviction webhook must have the failure policy Fail
+    #[arg(long, env = "UNDB_NODE_AUTOSCALING", action = ArgAction::Set, num_args = 0..=1, default_value = "false",
+        default_missing_value = "true", value_name = "BOOL", value_parser = parse_switch)]
+    pub node_autoscaling: bool,
     /// The operator's own namespace, which holds its Lease and the webhook's Secret
     #[arg(long, env = "POD_NAMESPACE", default_value = "default", value_name = "NAMESPACE")]
     pub namespace: String,
@@ -138,11 +145,25 @@ impl Run {
                 priority_class: self.priority_class.clone().filter(|name| !name.is_empty()),
                 common_labels: self.common_labels.clone().unwrap_or_default(),
                 assigns_user_ids: self.platform_user_ids,
+                has_ipv6: self.has_ipv6(),
+                has_node_autoscaling: self.node_autoscaling,
             },
             namespace: self.namespace.clone(),
             pod_name: self.pod_name.clone(),
             watch_namespaces: namespaces.filter(|name| !name.is_empty()).collect(),
             unsafe_gate_off: self.unsafe_gate == UnsafeGate::Off,
+        }
+    }
+
+    fn has_ipv6(&self) -> bool {
+        self.pod_ips.iter().any(|address| address.trim().parse::<std::net::Ipv6Addr>().is_ok())
+    }
+
+    /// Extends a listen address for all IPv4 interfaces to IPv6, if the Pod has such an address.
+    pub fn listen_address(&self, address: &str) -> String {
+        match address.strip_prefix("0.0.0.0:") {
+            Some(port) if self.has_ipv6() => format!("[::]:{port}"),
+            _ => address.to_owned(),
         }
     }
 
@@ -187,6 +208,24 @@ mod tests {
         let set = parse("high", "a=b,c=d", "true");
         assert_eq!((set.priority_class.as_deref(), set.common_labels.len()), (Some("high"), 2));
         assert!(set.assigns_user_ids);
+    }
+
+    #[test]
+    fn ipv6_is_used_only_if_the_pod_has_such_an_address() {
+        for (addresses, expected) in [
+            ("", "0.0.0.0:9090"),
+            ("10.0.0.1", "0.0.0.0:9090"),
+            ("fd00::1", "[::]:9090"),
+            ("10.0.0.1,fd00::1", "[::]:9090"),
+        ] {
+            let args = ["undb-operator", "run", "--image", "undb:1", "--pod-ips", addresses];
+            let Command::Run(run) = Cli::try_parse_from(args).expect("parses").command else {
+                panic!("not run")
+            };
+            assert_eq!(run.listen_address(&run.admin), expected);
+            assert_eq!(run.listen_address("127.0.0.1:1"), "127.0.0.1:1");
+            assert_eq!(run.settings().platform.has_ipv6, expected.starts_with('['));
+        }
     }
 
     #[test]

@@ -7,6 +7,8 @@
 //! replaces when it starts. A ConfigMap never changes: another text is another ConfigMap, and the Pods
 //! that were made with the old one keep it until they are gone.
 
+pub mod settings;
+
 use crate::store_cluster::build::{POD_DIR, ZONE_FILE};
 use crate::store_cluster::{keys, volumes};
 use crate::workload::SITE_SECRETS_DIR;
@@ -19,7 +21,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference}
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use undb_spec::{EncryptionSpec, EngineSpec, StorageSpec};
+use undb_spec::{EncryptionSpec, EngineSpec, ServerSettings, StorageSpec};
 
 /// The key of the text in its ConfigMap.
 pub const KEY: &str = "config.toml";
@@ -32,9 +34,17 @@ pub struct Place<'a> {
     /// How many metadata members it has.
     pub members: u32,
     pub has_tls: bool,
+    /// The role listens on IPv6 as well as on IPv4.
+    pub has_ipv6: bool,
+    /// The user's settings, which [`settings::check`] has accepted. They replace those of the operator.
+    pub settings: Option<&'a ServerSettings>,
 }
 
 impl Place<'_> {
+    fn listen(&self, port: i32) -> String {
+        crate::workload::listen_address(self.has_ipv6, port)
+    }
+
     fn meta(&self) -> Vec<String> {
         meta_addresses(self.control_plane, self.namespace, self.members)
     }
@@ -154,9 +164,9 @@ pub fn routing(place: &Place<'_>, group: Option<&str>) -> String {
 pub fn proxy(place: &Place<'_>, tables: &[String], client_tls: ClientTls, group: Option<&str>) -> String {
     let tables = if tables.is_empty() { vec!["default".to_string()] } else { tables.to_vec() };
     let mut fields = json!({
-        "resp": format!("0.0.0.0:{}", Role::Proxy.port()),
-        "grpc": format!("0.0.0.0:{}", names::GATEWAY_PORT),
-        "http": format!("0.0.0.0:{HTTP_PORT}"),
+        "resp": place.listen(Role::Proxy.port()),
+        "grpc": place.listen(names::GATEWAY_PORT),
+        "http": place.listen(HTTP_PORT),
         "endpoints": [access_endpoint(place.control_plane, place.namespace)],
         "tables": tables,
     });
@@ -168,8 +178,8 @@ pub fn proxy(place: &Place<'_>, tables: &[String], client_tls: ClientTls, group:
 /// A graph proxy of a Router.
 pub fn graph(place: &Place<'_>, tables: &[String], client_tls: ClientTls, group: Option<&str>) -> String {
     let mut fields = json!({
-        "bolt": format!("0.0.0.0:{}", Role::Graph.port()),
-        "http": format!("0.0.0.0:{HTTP_PORT}"),
+        "bolt": place.listen(Role::Graph.port()),
+        "http": place.listen(HTTP_PORT),
         "endpoints": [access_endpoint(place.control_plane, place.namespace)],
     });
     set(&mut fields, "tables", (!tables.is_empty()).then(|| tables.to_vec()));
@@ -181,7 +191,7 @@ pub fn graph(place: &Place<'_>, tables: &[String], client_tls: ClientTls, group:
 /// The planner. Its console uses TLS if the cluster does.
 pub fn planner(place: &Place<'_>, spec: &undb_crd::PlannerSpec) -> String {
     let mut fields = json!({
-        "listen": format!("0.0.0.0:{}", Role::Planner.port()),
+        "listen": place.listen(Role::Planner.port()),
         "endpoints": [access_endpoint(place.control_plane, place.namespace)],
         "admin_token_file": format!("{FILES_DIR}/admin-token"),
         "console_tls": place.has_tls,
@@ -192,7 +202,7 @@ pub fn planner(place: &Place<'_>, spec: &undb_crd::PlannerSpec) -> String {
     set(&mut fields, "plan_seconds", spec.plan_seconds);
     set(&mut fields, "sample_seconds", spec.plan_seconds.filter(|seconds| *seconds < 60));
     set(&mut fields, "tls", tls(place));
-    to_toml(&fields)
+    to_toml(place, fields)
 }
 
 /// The link processes.
@@ -200,14 +210,14 @@ pub fn link(place: &Place<'_>, spec: &undb_crd::LinkProcessSpec) -> String {
     let (service, port) =
         (crate::workload::names::service_name(place.control_plane, Role::Link), Role::Link.port());
     let mut fields = json!({
-        "listen": format!("0.0.0.0:{port}"),
+        "listen": place.listen(port),
         "advertise": spec.endpoint.clone().unwrap_or_else(|| format!("{service}.{}.svc:{port}", place.namespace)),
         "endpoints": [access_endpoint(place.control_plane, place.namespace)],
         "admin_token_file": format!("{FILES_DIR}/admin-token"),
         "secrets_dir": SITE_SECRETS_DIR,
     });
     set(&mut fields, "tls", tls(place));
-    to_toml(&fields)
+    to_toml(place, fields)
 }
 
 /// Returns the line that tells a proxy of other sites, or nothing if there are none. It must precede the tables of the file.
@@ -234,7 +244,7 @@ pub fn store(place: &Place<'_>, settings: &StoreSettings<'_>) -> String {
     let memory = memory(settings);
     let mut fields = json!({
         "dir": format!("{DATA_DIR}/store"),
-        "listen": format!("0.0.0.0:{}", Role::Store.port()),
+        "listen": place.listen(Role::Store.port()),
         "advertise": store_address("${POD_NAME}", settings.store_cluster, place.namespace),
         "control": control_addresses(place),
         // Known when the Pod has a node; the operator writes it then.
@@ -297,7 +307,7 @@ fn in_service(place: &Place<'_>, service: &str, role: Role) -> String {
 
 /// What all roles but proxy and store have in common, and the role's own fields.
 fn render(place: &Place<'_>, role: Role, mut fields: Value) -> String {
-    fields["listen"] = json!(format!("0.0.0.0:{}", role.port()));
+    fields["listen"] = json!(place.listen(role.port()));
     finish(place, role, fields)
 }
 
@@ -313,7 +323,7 @@ fn finish(place: &Place<'_>, role: Role, mut fields: Value) -> String {
         (role == Role::Routing).then(|| format!("{DATA_DIR}/routes/last-good")),
     );
     set(&mut fields, "cache_dir", role.is_proxy().then(|| format!("{DATA_DIR}/routes")));
-    to_toml(&fields)
+    to_toml(place, fields)
 }
 
 fn tls(place: &Place<'_>) -> Option<Value> {
@@ -333,7 +343,10 @@ fn set(fields: &mut Value, name: &str, value: Option<impl Into<Value>>) {
 }
 
 /// Simple values first, tables after them, as TOML wants it.
-fn to_toml(fields: &Value) -> String {
+fn to_toml(place: &Place<'_>, mut fields: Value) -> String {
+    if let Some(theirs) = place.settings {
+        settings::overlay(&mut fields, theirs);
+    }
     let empty = Map::new();
     let (tables, simple): (BTreeMap<_, _>, BTreeMap<_, _>) =
         fields.as_object().unwrap_or(&empty).iter().partition(|(_, value)| value.is_object());

@@ -115,6 +115,28 @@ async fn close_by(ctx: &Ctx, namespace: &str, store: &str, mark: Option<&str>) -
     }
 }
 
+/// On a fence that selects no Pod, because the eviction webhook enforces it. No Pod has a label with this key.
+const DELEGATED: &str = "undb.io/enforced-by-webhook";
+
+/// Chooses whether the eviction webhook or Kubernetes enforces a fence, which stays open or closed. A fence that has
+/// changed since it was read waits for the next pass.
+pub async fn set_delegated(ctx: &Ctx, fence: &PodDisruptionBudget, is_delegated: bool) -> Result<()> {
+    if fence.annotations().contains_key(DELEGATED) == is_delegated {
+        return Ok(());
+    }
+    let mut changed = fence.clone();
+    match is_delegated {
+        true => changed.annotations_mut().insert(DELEGATED.into(), "true".into()),
+        false => changed.annotations_mut().remove(DELEGATED),
+    };
+    changed.spec.get_or_insert_default().selector = Some(selector(&changed));
+    let budgets = api::<PodDisruptionBudget>(ctx, &crate::apply::namespace(fence)?);
+    match budgets.replace(&fence.name_any(), &PostParams::default(), &changed).await.map_err(Error::from) {
+        Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
+        outcome => outcome.map(drop),
+    }
+}
+
 // Its status is written by a controller whenever the Pod's readiness changes.
 const CLOSE_TRIES: u32 = 5;
 
@@ -191,13 +213,14 @@ fn is_closed(fence: &PodDisruptionBudget) -> bool {
     })
 }
 
-/// The Pod of the store that it is named after, and nothing else: a budget that selects nobody guards nobody.
+/// The Pod of the store that it is named after, and nothing else. A delegated fence selects no Pod.
 fn selector(fence: &PodDisruptionBudget) -> LabelSelector {
     let store = fence.metadata.name.clone().unwrap_or_default();
-    LabelSelector {
-        match_labels: Some(BTreeMap::from([(STORE_LABEL.to_owned(), store)])),
-        ..LabelSelector::default()
+    let mut labels = BTreeMap::from([(STORE_LABEL.to_owned(), store)]);
+    if fence.annotations().contains_key(DELEGATED) {
+        labels.insert(DELEGATED.into(), "true".into());
     }
+    LabelSelector { match_labels: Some(labels), ..LabelSelector::default() }
 }
 
 async fn existing(ctx: &Ctx, namespace: &str, store: &str) -> Result<PodDisruptionBudget> {

@@ -6,15 +6,16 @@
 //! Never: stops, drains or removes a Pod unless the control plane's gate granted it.
 //!
 //! What restarts a store or a metadata member is a hash of what users set, never what a new operator renders
-//! differently. The Pods of the other roles keep nothing, and roll with their templates.
+//! differently. The Pods of the other roles roll with their templates, so new defaults wait for their next restart
+//! (`workload::PodDefaults`).
 //!
 //! A ControlPlane that is made again over the same volumes is the same cluster. So its keys, its token and
 //! the cluster's id (`NAME-identity`) have no owner, unless `whenDeleted: Delete`. A Pod of metadata whose
 //! process runs goes by eviction only. `undb.io/rotate-ca` on a ControlPlane asks for another authority.
 //! `status.version` is the tag of the image, once every process runs it.
 //!
-//! A Router or StoreCluster without an image begins with that of its ControlPlane and keeps it, so upgrades
-//! have no order to wait for. An image that is named is taken at once.
+//! A Router or StoreCluster without an image begins with that of its ControlPlane and keeps it, until
+//! `spec.databaseImage` gives it another (`control_plane::upgrade`). An image that is named is taken at once.
 //!
 //! Known limits: stores of one node share a lease only within a StoreCluster. Labels, annotations and
 //! tolerations of a `podTemplate` reach new Pods only.

@@ -87,8 +87,9 @@ pub async fn run(options: Run) -> Result<End, Failure> {
     let _installed_before = rustls::crypto::ring::default_provider().install_default();
     let shutdown = Shutdown::on_signals(options.grace());
     let _first_recorder = admin::install_metrics();
-    let admin_listener = rpc::bind(&options.admin, "--admin").await?;
-    let webhook_listener = rpc::bind(&options.webhook_listen, "--webhook-listen").await?;
+    let admin_listener = rpc::bind(&options.listen_address(&options.admin), "--admin").await?;
+    let webhook_listener =
+        rpc::bind(&options.listen_address(&options.webhook_listen), "--webhook-listen").await?;
     let config = Config::infer().await.map_err(|e| Failure::ApiServer(e.to_string()))?;
     let client = client::of_one_attempt(config).map_err(|e| Failure::ApiServer(e.to_string()))?;
     let settings = options.settings();

@@ -206,7 +206,7 @@ fn the_operator_reads_secrets_only_where_it_looks_after_databases() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../charts/undb");
     let helpers = std::fs::read_to_string(root.join("templates/_helpers.tpl")).expect("committed");
     let (_, rule) = helpers.split_once("resources: [secrets]").expect("a rule");
-    assert_eq!(rule.lines().nth(1).map(str::trim), Some("verbs: [get, create, update]"));
+    assert_eq!(rule.lines().nth(1).map(str::trim), Some("verbs: [get, create, update, delete]"));
     assert!(helpers.contains("watchNamespaces | default (list .Release.Namespace)"), "unset: its own");
     let values: Value =
         serde_yaml::from_str(&std::fs::read_to_string(root.join("values.yaml")).expect("committed"))

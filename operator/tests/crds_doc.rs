@@ -82,7 +82,8 @@ fn rows(path: &str, of: &Value, out: &mut String) {
     for (name, field) in fields {
         let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
         let about = field["description"].as_str().unwrap_or_default().replace('\n', " ").replace('|', "\\|");
-        let (kind, default) = (type_of(field), default_of(field));
+        let kind = if name == "settings" { "object".into() } else { type_of(field) };
+        let default = default_of(field);
         let _ = writeln!(out, "| `{path}` | {kind} | {about}{default} |");
         if !SHARED.contains(&name.as_str()) && !NOT_EXPANDED.contains(&name.as_str()) {
             rows(&path, field, out);

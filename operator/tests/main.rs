@@ -8,3 +8,4 @@ mod crds;
 mod crds_doc;
 mod real_objects;
 mod real_stores;
+mod real_webhooks;

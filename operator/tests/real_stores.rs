@@ -175,7 +175,14 @@ async fn a_late_eviction_or_deletion_spares_the_next_pod() {
     let (ctx, namespace, parent) = (&web.ctx, web.ns.name.as_str(), &web.pass().await);
     let control_plane = web.get("undb").await.expect("the ControlPlane");
     let desired = &desired::resolve(parent, &control_plane, "undb:test").expect("a valid spec");
-    let place = Place { namespace, control_plane: "undb", members: 3, has_tls: false };
+    let place = Place {
+        namespace,
+        control_plane: "undb",
+        members: 3,
+        has_tls: false,
+        has_ipv6: false,
+        settings: None,
+    };
     let children = &Default::default();
     let pods = &Pods { ctx, parent, desired, children, place, cache: Default::default() };
     let world = KubeWorld { ctx, namespace, parent, desired, children, control: None, pods, stopping: 0 };

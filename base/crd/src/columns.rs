@@ -37,6 +37,7 @@ pub(super) fn face(kind: &str) -> Face {
             ],
             vec![
                 wide("Mode", "string", ".status.mode"),
+                wide("Upgrade", "string", ".status.upgrade.phase"),
                 wide("Endpoint", "string", ".status.endpoint"),
                 wide("Client-Secret", "string", ".status.clientSecret"),
                 wide("Image", "string", ".status.image"),

@@ -1,12 +1,12 @@
 //! ControlPlane: metadata, cluster control and access of one UNDB.
 
 use super::rules::{Rule, rule};
-use super::{Condition, NetworkPolicySpec, Time};
+use super::{Condition, NetworkPolicySpec, Time, UpgradeStatus};
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use undb_spec::is_default;
-use undb_spec::{ByteSize, EncryptionSpec, PodTemplate, ResourcesSpec, VolumeRetention};
+use undb_spec::{ByteSize, EncryptionSpec, PodTemplate, ResourcesSpec, ServerSettings, VolumeRetention};
 
 /// The rules on certificates and on the size of the volumes. The others are in `rules`.
 pub(super) const RULES: &[Rule] = &[
@@ -53,9 +53,18 @@ pub(super) const RULES: &[Rule] = &[
 )]
 #[serde(rename_all = "camelCase")]
 pub struct ControlPlaneSpec {
-    /// Container image. Default: the operator's default image when the first Pod started.
+    /// Container image of the ControlPlane's own Pods. Default: `databaseImage`, or the operator's default image when
+    /// the first Pod started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
+    /// Container image of the whole database. A new value upgrades the ControlPlane, its StoreClusters and its Routers
+    /// in order, and holds the cluster level. The previous value rolls them back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub database_image: Option<String>,
+    /// Set this to the value of `databaseImage` to finalize the upgrade. The cluster level then rises, and a rollback
+    /// is refused.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub finalized_image: Option<String>,
     /// The members of the metadata service.
     #[serde(default)]
     pub metadata: MetadataSpec,
@@ -104,7 +113,7 @@ pub struct ControlPlaneSpec {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MetadataSpec {
-    /// Number of members: 1, 3 or 5. Immutable.
+    /// Number of members: 1, 3 or 5. It can change while the database serves.
     #[serde(default = "default_members")]
     pub replicas: u32,
     /// The volume of each member.
@@ -113,6 +122,9 @@ pub struct MetadataSpec {
     /// CPU and memory of each member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourcesSpec>,
+    /// Server settings, as `undb run meta --print-config` lists them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub settings: ServerSettings,
     /// Keeps an SQL copy of the declared objects in PostgreSQL, for recovery after all volumes are lost. Default:
     /// none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -145,7 +157,14 @@ fn default_members() -> u32 {
 impl Default for MetadataSpec {
     fn default() -> Self {
         let storage = MetadataStorageSpec::default();
-        Self { replicas: default_members(), storage, resources: None, cold_backup: None, encryption: None }
+        Self {
+            replicas: default_members(),
+            storage,
+            resources: None,
+            settings: ServerSettings::default(),
+            cold_backup: None,
+            encryption: None,
+        }
     }
 }
 
@@ -181,6 +200,9 @@ pub struct ComponentSpec {
     /// CPU and memory of each Pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourcesSpec>,
+    /// Server settings, as `undb run ROLE --print-config` lists them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub settings: ServerSettings,
 }
 
 pub(super) fn default_component_replicas() -> u32 {
@@ -189,7 +211,7 @@ pub(super) fn default_component_replicas() -> u32 {
 
 impl Default for ComponentSpec {
     fn default() -> Self {
-        Self { replicas: default_component_replicas(), resources: None }
+        Self { replicas: default_component_replicas(), resources: None, settings: ServerSettings::default() }
     }
 }
 
@@ -209,6 +231,9 @@ pub struct PlannerSpec {
     /// CPU and memory of the Pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourcesSpec>,
+    /// Server settings, as `undb run planner --print-config` lists them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub settings: ServerSettings,
 }
 
 /// Where the tokens come from.
@@ -369,6 +394,9 @@ pub struct ControlPlaneStatus {
     /// The image tag, once every process runs it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
+    /// The progress of `spec.databaseImage`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<UpgradeStatus>,
     /// Identity of this cluster. Stores of other clusters are rejected.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
@@ -380,6 +408,12 @@ pub struct ControlPlaneStatus {
     pub client_secret: Option<String>,
     /// Metadata members that are caught up.
     pub ready_members: u32,
+    /// The number of metadata members that the Pods are configured for. It follows `spec.metadata.replicas`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub metadata_replicas: Option<u32>,
+    /// The number of metadata members after the removal that is in progress.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub metadata_shrinking_to: Option<u32>,
     /// All metadata members.
     pub members: Vec<MemberStatus>,
     /// The size that the smallest claim of a metadata member requests.

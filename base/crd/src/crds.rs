@@ -148,6 +148,8 @@ fn finish(derived: &CustomResourceDefinition) -> CustomResourceDefinition {
         super::plan::RULES,
         super::store_cluster::RULES,
         super::memory::RULES,
+        super::upgrade::RULES,
+        super::upgrade::STATUS_RULES,
     ];
     for rule in rules.into_iter().flatten().filter(|rule| rule.kind == kind) {
         let node = find(schema, rule.at).expect("a rule is about a field that exists");

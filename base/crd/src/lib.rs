@@ -32,10 +32,12 @@ mod network;
 mod plan;
 mod router;
 mod rules;
+mod service;
 mod shared;
 mod store;
 mod store_cluster;
 mod table;
+mod upgrade;
 
 pub use access::{AccessPolicy, AccessPolicySpec, DeclaredStatus, Tenant, TenantSpec};
 pub use backup::{
@@ -54,8 +56,10 @@ pub use migration::{TableMigrationStatus, TablePlace};
 pub use network::{NetworkPeer, NetworkPolicySpec, RouterNetworkPolicySpec};
 pub use plan::PlanStatus;
 pub use router::{ProxySpec, ProxyTlsSpec, Router, RouterSpec, RouterStatus, RoutingSpec, ServiceType};
+pub use service::{IpFamily, IpFamilyPolicy, ServiceOptions, TrafficPolicy};
 pub use shared::{Plan, StoreCluster, Table, TableLink, TableMigration};
 pub use store::{Store, StoreSpec, StoreStatus};
 pub use store_cluster::{BlockedBy, LeaseStatus, ShardCounts, StoreClusterStatus};
 pub use table::{LastPlace, TableMove, TableStatus};
 pub use undb_spec::{StoreClusterSpec, TableSpec};
+pub use upgrade::UpgradeStatus;

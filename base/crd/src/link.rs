@@ -1,10 +1,10 @@
 //! What Kubernetes has of links between sites, beside the TableLink's spec.
 
-use super::{Condition, ServiceType};
+use super::{Condition, ServiceOptions, ServiceType};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use undb_spec::{LinkProgress, ResourcesSpec, is_default};
+use undb_spec::{LinkProgress, ResourcesSpec, ServerSettings, is_default};
 
 /// Observed state of the TableLink.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -38,6 +38,9 @@ pub struct LinkProcessSpec {
     /// Annotations of that Service.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub service_annotations: BTreeMap<String, String>,
+    /// Load balancer and IP family options of the Service.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub service: ServiceOptions,
     /// HOST:PORT at which other sites reach the Service, for `undb link add` and the certificate. Default: its name inside Kubernetes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = "^[-A-Za-z0-9._:\\[\\]]{1,253}:[0-9]{1,5}$"))]
@@ -45,6 +48,9 @@ pub struct LinkProcessSpec {
     /// CPU and memory of each Pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourcesSpec>,
+    /// Server settings, as `undb run link --print-config` lists them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub settings: ServerSettings,
 }
 
 /// Another site of linked tables, as the proxies of a Router reach it.

@@ -1,13 +1,13 @@
 //! Router: the processes that hand out routes, the proxies that speak Redis and HTTP, and those of graphs.
 
 use super::control_plane::default_component_replicas;
-use super::{Condition, RouterNetworkPolicySpec};
+use super::{Condition, RouterNetworkPolicySpec, ServiceOptions};
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use undb_spec::is_default;
-use undb_spec::{ControlPlaneRef, PodTemplate, ResourcesSpec, TenantLimits};
+use undb_spec::{ControlPlaneRef, PodTemplate, ResourcesSpec, ServerSettings, TenantLimits};
 
 /// Desired state of the Router.
 #[derive(CustomResource, Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -27,7 +27,7 @@ pub struct RouterSpec {
     /// The ControlPlane to use. Default: the oldest in the namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub control_plane_ref: Option<ControlPlaneRef>,
-    /// Container image. Default: the ControlPlane's image when the first Pod started.
+    /// Container image. Default: the ControlPlane's `databaseImage`, or its image when the first Pod started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
     /// Tenants that only this Router serves. The list may change, but the field cannot be added or removed later.
@@ -76,11 +76,14 @@ pub struct RoutingSpec {
     /// CPU and memory of each Pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourcesSpec>,
+    /// Server settings, as `undb run router --print-config` lists them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub settings: ServerSettings,
 }
 
 impl Default for RoutingSpec {
     fn default() -> Self {
-        Self { replicas: default_component_replicas(), resources: None }
+        Self { replicas: default_component_replicas(), resources: None, settings: ServerSettings::default() }
     }
 }
 
@@ -107,6 +110,12 @@ pub struct ProxySpec {
     /// Annotations of the Service, for example for a load balancer.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub service_annotations: BTreeMap<String, String>,
+    /// Load balancer and IP family options of the Service.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub service: ServiceOptions,
+    /// Server settings, as `undb run ROLE --print-config` lists them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub settings: ServerSettings,
 }
 
 impl Default for ProxySpec {
@@ -118,6 +127,8 @@ impl Default for ProxySpec {
             tls: ProxyTlsSpec::default(),
             service_type: ServiceType::default(),
             service_annotations: BTreeMap::new(),
+            service: ServiceOptions::default(),
+            settings: ServerSettings::default(),
         }
     }
 }

@@ -69,7 +69,6 @@ const TIER_SIZE_MESSAGE: &str = "this volume is too small for a store; use 256Mi
 pub(super) const RULES: &[Rule] = &[
     rule(CP, "", SHORT_NAME, SHORT_NAME_MESSAGE),
     rule(CP, "spec.metadata.replicas", "self in [1, 3, 5]", "the number of metadata members must be 1, 3 or 5 (an even number tolerates no more failures than the odd number below it)"),
-    rule(CP, "spec.metadata.replicas", "self == oldSelf", "changing the number of metadata members is not supported yet; keep the original number"),
     rule(CP, "spec.metadata.storage", "quantity(string(self.size)).compareTo(quantity('64Mi')) >= 0", "the volume is too small for metadata; use 64Mi or more").field(".size"),
     rule(CP, "spec.metadata.storage", KEPT_CLASS, "the StorageClass cannot be changed, because members keep their volumes").field(".class"),
     rule(CP, "spec.metadata", "has(self.encryption) == has(oldSelf.encryption)", "metadata encryption cannot be enabled or disabled after creation; create another ControlPlane and restore a backup there").field(".encryption"),
@@ -172,6 +171,8 @@ pub(super) fn bounds() -> Vec<(&'static str, &'static str, Value)> {
     let labels = json!({"maxProperties": 64});
     let texts = json!({"maxLength": 63});
     let mut all = vec![
+        (CP, "spec.databaseImage", image.clone()),
+        (CP, "spec.finalizedImage", image.clone()),
         ("", "spec.image", image),
         ("", "spec.controlPlaneRef.name", name.clone()),
         ("", "spec.podTemplate.metadata.labels", labels.clone()),

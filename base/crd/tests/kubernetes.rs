@@ -64,7 +64,15 @@ fn more() -> Vec<(Option<Value>, Value)> {
     let members = |storage: Value| object("ControlPlane", "undb", json!({"metadata": {"storage": storage}}));
     let plan = |field: &str, value: Value| object("Plan", "p", json!({field: value}));
     let steps = |to: u32| json!([{"action": {"scale": {"storeCluster": "a", "from": 3, "to": to}}}]);
+    let image = |image: Value| object("ControlPlane", "undb", json!({"databaseImage": image}));
+    let upgraded = |upgrade: Value| {
+        let mut parent = image(json!("undb:2"));
+        parent["status"] = json!({"upgrade": upgrade});
+        Some(parent)
+    };
     vec![
+        (upgraded(json!({"retiredImages": ["undb:1"]})), image(json!("undb:1"))),
+        (upgraded(json!({"images": ["undb:1", "undb:2"]})), object("ControlPlane", "undb", json!({}))),
         (Some(plan("steps", steps(4))), plan("steps", steps(40))),
         (Some(plan("approved", json!(true))), plan("approved", json!(false))),
         (Some(plan("cancelled", json!(true))), plan("cancelled", json!(false))),

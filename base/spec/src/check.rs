@@ -341,7 +341,7 @@ fn kubernetes_metadata(m: &Metadata) -> [(&'static str, bool); 9] {
     ]
 }
 
-fn kubernetes_store_cluster(s: &StoreClusterSpec) -> [(&'static str, bool); 20] {
+fn kubernetes_store_cluster(s: &StoreClusterSpec) -> [(&'static str, bool); 21] {
     [
         // Elsewhere a store's own configuration says how much it may use.
         ("spec.engine.memory", s.engine.memory.is_some()),
@@ -358,6 +358,7 @@ fn kubernetes_store_cluster(s: &StoreClusterSpec) -> [(&'static str, bool); 20] 
         ("spec.image", s.image.is_some()),
         ("spec.resources", s.resources.is_some()),
         ("spec.podTemplate", s.pod_template.is_some()),
+        ("spec.settings", !is_default(&s.settings)),
         ("spec.topology", !is_default(&s.topology)),
         ("spec.updateStrategy", !is_default(&s.update_strategy)),
         ("spec.disruptionPolicy", !is_default(&s.disruption_policy)),

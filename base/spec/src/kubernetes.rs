@@ -107,6 +107,11 @@ pub struct PodTemplate {
     pub spec: Map<String, Value>,
 }
 
+/// Settings of a server, with the names and sections of its configuration file.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(transparent)]
+pub struct ServerSettings(#[schemars(schema_with = "anything")] pub Map<String, Value>);
+
 fn anything(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
     schemars::json_schema!({"type": "object", "x-kubernetes-preserve-unknown-fields": true})
 }

@@ -43,7 +43,7 @@ pub use change::{Change, changes};
 pub use error::{Problem, SpecError, Violation};
 pub use kubernetes::{
     Amount, ControlPlaneRef, DisruptionPolicySpec, EvictionWebhook, OnTimeout, PodMetadata, PodTemplate,
-    ReplacementMode, ReplacementPolicySpec, ResourcesSpec, TopologySpec, UpdateStrategySpec,
+    ReplacementMode, ReplacementPolicySpec, ResourcesSpec, ServerSettings, TopologySpec, UpdateStrategySpec,
     UpdateStrategyType, VolumeRetention, VolumeRetentionSpec, is_default,
 };
 pub use link::{LinkMode, LinkPrimary, LinkProgress, LinkSite, PeerProgress, TableLink, TableLinkSpec};

@@ -50,6 +50,9 @@ pub struct StoreClusterSpec {
     /// Kubernetes only. Additions to the Pods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_template: Option<PodTemplate>,
+    /// Kubernetes only. Settings of the stores, as `undb run store --print-config` lists them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub settings: crate::ServerSettings,
     /// Kubernetes only. How Pods are spread across nodes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub topology: TopologySpec,

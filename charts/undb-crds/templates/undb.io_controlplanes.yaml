@@ -40,6 +40,10 @@ spec:
       name: Mode
       priority: 1
       type: string
+    - jsonPath: .status.upgrade.phase
+      name: Upgrade
+      priority: 1
+      type: string
     - jsonPath: .status.endpoint
       name: Endpoint
       priority: 1
@@ -107,6 +111,10 @@ spec:
                         no container can start with this memory limit; use a unit such as Mi or Gi (the
                         suffix m means thousandths of a byte)
                       rule: "!has(self.limits) || !('memory' in self.limits) || quantity(string(self.limits['memory'])).compareTo(quantity('4Mi')) >= 0 || quantity(string(self.limits['memory'])).compareTo(quantity('0')) == 0"
+                  settings:
+                    description: Server settings, as `undb run ROLE --print-config` lists them.
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
                 type: object
               control:
                 default:
@@ -153,9 +161,31 @@ spec:
                         no container can start with this memory limit; use a unit such as Mi or Gi (the
                         suffix m means thousandths of a byte)
                       rule: "!has(self.limits) || !('memory' in self.limits) || quantity(string(self.limits['memory'])).compareTo(quantity('4Mi')) >= 0 || quantity(string(self.limits['memory'])).compareTo(quantity('0')) == 0"
+                  settings:
+                    description: Server settings, as `undb run ROLE --print-config` lists them.
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
                 type: object
+              databaseImage:
+                description: |-
+                  Container image of the whole database. A new value upgrades the ControlPlane, its StoreClusters and its Routers
+                  in order, and holds the cluster level. The previous value rolls them back.
+                maxLength: 512
+                minLength: 1
+                pattern: ^[^\s]+$
+                type: string
+              finalizedImage:
+                description: |-
+                  Set this to the value of `databaseImage` to finalize the upgrade. The cluster level then rises, and a rollback
+                  is refused.
+                maxLength: 512
+                minLength: 1
+                pattern: ^[^\s]+$
+                type: string
               image:
-                description: "Container image. Default: the operator's default image when the first Pod started."
+                description: |-
+                  Container image of the ControlPlane's own Pods. Default: `databaseImage`, or the operator's default image when
+                  the first Pod started.
                 maxLength: 512
                 minLength: 1
                 pattern: ^[^\s]+$
@@ -207,6 +237,54 @@ spec:
                       type: string
                     maxItems: 64
                     type: array
+                  service:
+                    description: Load balancer and IP family options of the Service.
+                    properties:
+                      externalTrafficPolicy:
+                        description: "`Local` keeps the client's address, and sends traffic only to nodes with a Pod. Default: Cluster."
+                        enum:
+                        - Cluster
+                        - Local
+                        - null
+                        type: string
+                      ipFamilies:
+                        description: "The IP families, the primary one first. Default: those of the cluster."
+                        items:
+                          description: An IP family.
+                          enum:
+                          - IPv4
+                          - IPv6
+                          type: string
+                        maxItems: 2
+                        type: array
+                      ipFamilyPolicy:
+                        description: "Whether the Service has addresses of both IP families. Default: SingleStack."
+                        enum:
+                        - SingleStack
+                        - PreferDualStack
+                        - RequireDualStack
+                        - null
+                        type: string
+                      loadBalancerClass:
+                        description: >-
+                          The implementation of the load balancer. Kubernetes does not allow a later
+                          change.
+                        maxLength: 317
+                        minLength: 1
+                        type: string
+                      loadBalancerSourceRanges:
+                        description: "The address ranges, such as 10.0.0.0/8, that may use the load balancer. Default: all."
+                        items:
+                          maxLength: 49
+                          type: string
+                        maxItems: 256
+                        type: array
+                      trafficDistribution:
+                        description: "A preference for nearby Pods, such as PreferClose. Default: none."
+                        maxLength: 63
+                        minLength: 1
+                        type: string
+                    type: object
                   serviceAnnotations:
                     additionalProperties:
                       type: string
@@ -219,6 +297,10 @@ spec:
                     - NodePort
                     - LoadBalancer
                     type: string
+                  settings:
+                    description: Server settings, as `undb run link --print-config` lists them.
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
                 type: object
               metadata:
                 default:
@@ -263,7 +345,7 @@ spec:
                     type: object
                   replicas:
                     default: 3
-                    description: "Number of members: 1, 3 or 5. Immutable."
+                    description: "Number of members: 1, 3 or 5. It can change while the database serves."
                     format: int64
                     maximum: 5
                     minimum: 1
@@ -273,10 +355,6 @@ spec:
                         the number of metadata members must be 1, 3 or 5 (an even number tolerates no
                         more failures than the odd number below it)
                       rule: self in [1, 3, 5]
-                    - message: >-
-                        changing the number of metadata members is not supported yet; keep the original
-                        number
-                      rule: self == oldSelf
                   resources:
                     description: CPU and memory of each member.
                     properties:
@@ -308,6 +386,10 @@ spec:
                         no container can start with this memory limit; use a unit such as Mi or Gi (the
                         suffix m means thousandths of a byte)
                       rule: "!has(self.limits) || !('memory' in self.limits) || quantity(string(self.limits['memory'])).compareTo(quantity('4Mi')) >= 0 || quantity(string(self.limits['memory'])).compareTo(quantity('0')) == 0"
+                  settings:
+                    description: Server settings, as `undb run meta --print-config` lists them.
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
                   storage:
                     default:
                       size: 1Gi
@@ -910,6 +992,10 @@ spec:
                         no container can start with this memory limit; use a unit such as Mi or Gi (the
                         suffix m means thousandths of a byte)
                       rule: "!has(self.limits) || !('memory' in self.limits) || quantity(string(self.limits['memory'])).compareTo(quantity('4Mi')) >= 0 || quantity(string(self.limits['memory'])).compareTo(quantity('0')) == 0"
+                  settings:
+                    description: Server settings, as `undb run planner --print-config` lists them.
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
                 type: object
               podTemplate:
                 description: Additions to the Pods.
@@ -1094,6 +1180,12 @@ spec:
                   message: downSeconds (default 1800) must be greater than disconnectedSeconds (default 20)
                   rule: "(has(self.disconnectedSeconds) ? self.disconnectedSeconds : 20) < (has(self.downSeconds) ? self.downSeconds : 1800)"
             type: object
+            x-kubernetes-validations:
+            - fieldPath: .finalizedImage
+              message: >-
+                finalizedImage finalizes an upgrade by databaseImage; set databaseImage, or
+                remove finalizedImage
+              rule: "!has(self.finalizedImage) || has(self.databaseImage)"
           status:
             description: Observed state of the ControlPlane.
             properties:
@@ -1190,6 +1282,18 @@ spec:
                   type: object
                 maxItems: 9
                 type: array
+              metadataReplicas:
+                description: >-
+                  The number of metadata members that the Pods are configured for. It follows
+                  `spec.metadata.replicas`.
+                format: int64
+                minimum: 0
+                type: integer
+              metadataShrinkingTo:
+                description: The number of metadata members after the removal that is in progress.
+                format: int64
+                minimum: 0
+                type: integer
               metadataVolumeSize:
                 description: The size that the smallest claim of a metadata member requests.
                 maxLength: 32
@@ -1237,6 +1341,38 @@ spec:
                     format: date-time
                     type: string
                 type: object
+              upgrade:
+                description: The progress of `spec.databaseImage`.
+                properties:
+                  dueKinds:
+                    description: The kinds of resource whose turn has come to run the image.
+                    items:
+                      type: string
+                    type: array
+                  image:
+                    description: The image that the database runs, or is changing to.
+                    type: string
+                  images:
+                    description: |-
+                      The last finalized image, followed by those that were tried since. The cluster level is held while there are
+                      several.
+                    items:
+                      type: string
+                    type: array
+                  message:
+                    description: What the operator is waiting for, or what to do next.
+                    type: string
+                  phase:
+                    description: Upgrading, RollingBack, AwaitingFinalization, Finalizing or Complete.
+                    type: string
+                  retiredImages:
+                    description: The most recent images to which the database can no longer roll back.
+                    items:
+                      maxLength: 512
+                      type: string
+                    maxItems: 32
+                    type: array
+                type: object
               version:
                 description: The image tag, once every process runs it.
                 type: string
@@ -1254,6 +1390,19 @@ spec:
         - fieldPath: .spec.metadata.storage.size
           message: a volume cannot shrink; keep at least the size in status.metadataVolumeSize
           rule: "!has(self.spec.metadata) || !has(oldSelf.spec.metadata) || quantity(string(self.spec.metadata.storage.size)).compareTo(quantity(string(oldSelf.spec.metadata.storage.size))) >= 0 || (has(oldSelf.status) && has(oldSelf.status.metadataVolumeSize) && quantity(string(self.spec.metadata.storage.size)).compareTo(quantity(string(oldSelf.status.metadataVolumeSize))) >= 0)"
+        - fieldPath: .spec.databaseImage
+          message: >-
+            the upgrade from this image was finalized, so it may be unable to read the
+            data; restore a backup into a new database instead
+          rule: "!has(self.spec.databaseImage) || (has(oldSelf.spec.databaseImage) && self.spec.databaseImage == oldSelf.spec.databaseImage) || !has(oldSelf.status) || !has(oldSelf.status.upgrade) || !has(oldSelf.status.upgrade.retiredImages) || !(self.spec.databaseImage in oldSelf.status.upgrade.retiredImages)"
+        - fieldPath: .spec.databaseImage
+          message: >-
+            an upgrade is in progress; finalize it with finalizedImage, or roll back by
+            setting databaseImage to the previous image
+          rule: >-
+            has(self.spec.databaseImage) || !has(oldSelf.spec.databaseImage) ||
+            !has(oldSelf.status) || !has(oldSelf.status.upgrade) || !has(oldSelf.status.upgrade.images)
+            || oldSelf.status.upgrade.images.size() < 2
     served: true
     storage: true
     subresources:

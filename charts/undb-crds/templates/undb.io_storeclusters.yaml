@@ -319,6 +319,12 @@ spec:
                     no container can start with this memory limit; use a unit such as Mi or Gi (the
                     suffix m means thousandths of a byte)
                   rule: "!has(self.limits) || !('memory' in self.limits) || quantity(string(self.limits['memory'])).compareTo(quantity('4Mi')) >= 0 || quantity(string(self.limits['memory'])).compareTo(quantity('0')) == 0"
+              settings:
+                description: >-
+                  Kubernetes only. Settings of the stores, as `undb run store --print-config`
+                  lists them.
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               storage:
                 default:
                   size: 10Gi

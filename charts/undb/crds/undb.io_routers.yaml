@@ -117,6 +117,54 @@ spec:
                         no container can start with this memory limit; use a unit such as Mi or Gi (the
                         suffix m means thousandths of a byte)
                       rule: "!has(self.limits) || !('memory' in self.limits) || quantity(string(self.limits['memory'])).compareTo(quantity('4Mi')) >= 0 || quantity(string(self.limits['memory'])).compareTo(quantity('0')) == 0"
+                  service:
+                    description: Load balancer and IP family options of the Service.
+                    properties:
+                      externalTrafficPolicy:
+                        description: "`Local` keeps the client's address, and sends traffic only to nodes with a Pod. Default: Cluster."
+                        enum:
+                        - Cluster
+                        - Local
+                        - null
+                        type: string
+                      ipFamilies:
+                        description: "The IP families, the primary one first. Default: those of the cluster."
+                        items:
+                          description: An IP family.
+                          enum:
+                          - IPv4
+                          - IPv6
+                          type: string
+                        maxItems: 2
+                        type: array
+                      ipFamilyPolicy:
+                        description: "Whether the Service has addresses of both IP families. Default: SingleStack."
+                        enum:
+                        - SingleStack
+                        - PreferDualStack
+                        - RequireDualStack
+                        - null
+                        type: string
+                      loadBalancerClass:
+                        description: >-
+                          The implementation of the load balancer. Kubernetes does not allow a later
+                          change.
+                        maxLength: 317
+                        minLength: 1
+                        type: string
+                      loadBalancerSourceRanges:
+                        description: "The address ranges, such as 10.0.0.0/8, that may use the load balancer. Default: all."
+                        items:
+                          maxLength: 49
+                          type: string
+                        maxItems: 256
+                        type: array
+                      trafficDistribution:
+                        description: "A preference for nearby Pods, such as PreferClose. Default: none."
+                        maxLength: 63
+                        minLength: 1
+                        type: string
+                    type: object
                   serviceAnnotations:
                     additionalProperties:
                       type: string
@@ -130,6 +178,10 @@ spec:
                     - NodePort
                     - LoadBalancer
                     type: string
+                  settings:
+                    description: Server settings, as `undb run ROLE --print-config` lists them.
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
                   tables:
                     description: |-
                       The Tables to serve. The first is used for `SELECT 0` and for Bolt clients that name no database. Default:
@@ -154,7 +206,7 @@ spec:
                     type: object
                 type: object
               image:
-                description: "Container image. Default: the ControlPlane's image when the first Pod started."
+                description: "Container image. Default: the ControlPlane's `databaseImage`, or its image when the first Pod started."
                 maxLength: 512
                 minLength: 1
                 pattern: ^[^\s]+$
@@ -441,6 +493,54 @@ spec:
                         no container can start with this memory limit; use a unit such as Mi or Gi (the
                         suffix m means thousandths of a byte)
                       rule: "!has(self.limits) || !('memory' in self.limits) || quantity(string(self.limits['memory'])).compareTo(quantity('4Mi')) >= 0 || quantity(string(self.limits['memory'])).compareTo(quantity('0')) == 0"
+                  service:
+                    description: Load balancer and IP family options of the Service.
+                    properties:
+                      externalTrafficPolicy:
+                        description: "`Local` keeps the client's address, and sends traffic only to nodes with a Pod. Default: Cluster."
+                        enum:
+                        - Cluster
+                        - Local
+                        - null
+                        type: string
+                      ipFamilies:
+                        description: "The IP families, the primary one first. Default: those of the cluster."
+                        items:
+                          description: An IP family.
+                          enum:
+                          - IPv4
+                          - IPv6
+                          type: string
+                        maxItems: 2
+                        type: array
+                      ipFamilyPolicy:
+                        description: "Whether the Service has addresses of both IP families. Default: SingleStack."
+                        enum:
+                        - SingleStack
+                        - PreferDualStack
+                        - RequireDualStack
+                        - null
+                        type: string
+                      loadBalancerClass:
+                        description: >-
+                          The implementation of the load balancer. Kubernetes does not allow a later
+                          change.
+                        maxLength: 317
+                        minLength: 1
+                        type: string
+                      loadBalancerSourceRanges:
+                        description: "The address ranges, such as 10.0.0.0/8, that may use the load balancer. Default: all."
+                        items:
+                          maxLength: 49
+                          type: string
+                        maxItems: 256
+                        type: array
+                      trafficDistribution:
+                        description: "A preference for nearby Pods, such as PreferClose. Default: none."
+                        maxLength: 63
+                        minLength: 1
+                        type: string
+                    type: object
                   serviceAnnotations:
                     additionalProperties:
                       type: string
@@ -454,6 +554,10 @@ spec:
                     - NodePort
                     - LoadBalancer
                     type: string
+                  settings:
+                    description: Server settings, as `undb run ROLE --print-config` lists them.
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
                   tables:
                     description: |-
                       The Tables to serve. The first is used for `SELECT 0` and for Bolt clients that name no database. Default:
@@ -520,6 +624,10 @@ spec:
                         no container can start with this memory limit; use a unit such as Mi or Gi (the
                         suffix m means thousandths of a byte)
                       rule: "!has(self.limits) || !('memory' in self.limits) || quantity(string(self.limits['memory'])).compareTo(quantity('4Mi')) >= 0 || quantity(string(self.limits['memory'])).compareTo(quantity('0')) == 0"
+                  settings:
+                    description: Server settings, as `undb run router --print-config` lists them.
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
                 type: object
               sites:
                 description: |-

@@ -199,9 +199,9 @@ namespaceSelector:
 - apiGroups: [""]
   resources: [configmaps]
   verbs: [get, list, watch, create, patch, update, delete]
-- apiGroups: [""]
+- apiGroups: [""]          # delete, for adoption: OwnerReferencesPermissionEnforcement requires it to change an owner
   resources: [secrets]
-  verbs: [get, create, update]
+  verbs: [get, create, update, delete]
 - apiGroups: [apps]
   resources: [statefulsets, deployments]
   verbs: [get, list, watch, create, patch]

@@ -54,6 +54,12 @@ spec:
             {{- if (.Values.openshift).enabled }}
             - {name: UNDB_PLATFORM_USER_IDS, value: "true"}
             {{- end }}
+            {{- if dig "enabled" true (.Values.ipv6 | default dict) }}
+            - {name: UNDB_POD_IPS, valueFrom: {fieldRef: {fieldPath: status.podIPs}}}
+            {{- end }}
+            {{- if (.Values.nodeAutoscaling).enabled }}
+            - {name: UNDB_NODE_AUTOSCALING, value: "true"}
+            {{- end }}
             - {name: UNDB_WATCH_NAMESPACES, value: {{ include "undb.watched" . | fromJsonArray | join "," | quote }}}
             - {name: UNDB_LEASE_SECONDS, value: {{ .Values.operator.leaseSeconds | quote }}}
             - {name: UNDB_LOG, value: {{ .Values.operator.log | quote }}}

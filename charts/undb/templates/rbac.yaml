@@ -48,6 +48,10 @@ rules:
     resources: [validatingwebhookconfigurations]
     resourceNames: [undb-eviction-{{ .Release.Namespace }}]
     verbs: [get, patch]
+  - apiGroups: [admissionregistration.k8s.io]
+    resources: [mutatingwebhookconfigurations]
+    resourceNames: [undb-zone-{{ .Release.Namespace }}]
+    verbs: [get, patch]
   {{- if not (include "undb.watched" . | fromJsonArray) }}
   {{- include "undb.rules" . | nindent 2 }}
   {{- end }}

@@ -299,7 +299,7 @@ impl Stage {
     pub async fn clear(&self) -> Result<()> {
         self.clear_namespace().await?;
         self.refuse_others().await?;
-        let kinds = "clusterroles,clusterrolebindings,validatingwebhookconfigurations,priorityclasses";
+        let kinds = "clusterroles,clusterrolebindings,validatingwebhookconfigurations,mutatingwebhookconfigurations,priorityclasses";
         let label = "app.kubernetes.io/name=undb-operator";
         self.kube.kubectl(&["delete", kinds, "-l", label, "--ignore-not-found"]).await?;
         let crds = self.definitions().await?;

@@ -14,7 +14,7 @@ use crate::store_cluster::desired::image;
 use crate::store_cluster::keys;
 use crate::workload::{
     CONTAINER, FIELD_MANAGER, FILES_DIR, KUBELET_STALLING, LABEL_COMPONENT, LABEL_MANAGED_BY,
-    kubelet_trouble, merge, names,
+    kubelet_trouble, merge, names, with_default_requests,
 };
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{
@@ -297,7 +297,7 @@ fn pod(wanted: &WantedPod<'_>, args: &[String], control_plane: &ControlPlane, im
             },
             "containers": [{
                 "name": CONTAINER, "image": image, "args": args, "env": env, "envFrom": env_from, "volumeMounts": mounts,
-                "resources": wanted.resources.map(undb_crd::resource_requirements),
+                "resources": with_default_requests(wanted.resources.map(undb_crd::resource_requirements), None),
                 // A panic, or an image that is too old to know the command, writes no report.
                 "terminationMessagePolicy": "FallbackToLogsOnError",
                 "securityContext": {

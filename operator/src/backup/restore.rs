@@ -22,9 +22,12 @@ use undb_spec::job::{Order, RESTORED_BY, Target, Work};
 
 const CHECK: &str = "check";
 const FILL: &str = "fill";
-const AFTER_CHECK: &str = "Nothing was changed. Fix the cause, then apply a new Restore";
+/// Annotation of a Restore: a new value resumes it after a failure.
+const RESUME: &str = "undb.io/resume";
+const AFTER_CHECK: &str = "Nothing was changed. Fix the cause, then give the annotation undb.io/resume a new value, \
+    or apply a new Restore";
 const AFTER_FILL: &str = "Tables that `undb get tables` shows as Restoring are INCOMPLETE; leave all other \
-    tables alone. To resume, apply a new Restore of the same backup for the incomplete tables. To abandon the \
+    tables alone. To resume, fix the cause and give the annotation undb.io/resume a new value. To abandon the \
     restore, delete those tables (`undb delete table NAME` if there is no Table object)";
 
 /// What there is.
@@ -48,6 +51,8 @@ pub enum Step {
     Create(Box<Job>, String),
     /// Its Job has left no report.
     Again,
+    /// Its failed Job is deleted, so that a new one continues the work.
+    Resume,
     MakeTables,
     DeleteJobs,
 }
@@ -95,6 +100,9 @@ impl Reconcile for Restores {
 
     fn plan(seen: &Seen<'_, Self>) -> Result<Step> {
         let restore = &seen.subject.object;
+        if is_resume_requested(restore) {
+            return Ok(Step::Resume);
+        }
         if has_ended(restore) {
             return Ok(if run(restore).is_some_and(status::has_data) {
                 Step::DeleteJobs
@@ -121,7 +129,7 @@ impl Reconcile for Restores {
         match step {
             Step::Wait | Step::AwaitBackup | Step::Refuse(_) => {}
             Step::Create(job, _) => job::create(ctx, seen.subject, job).await?,
-            Step::Again => job::delete(ctx, namespace, seen.desired).await?,
+            Step::Again | Step::Resume => job::delete(ctx, namespace, seen.desired).await?,
             Step::MakeTables => make_tables(ctx, seen.subject).await?,
             Step::DeleteJobs => {
                 for step in [CHECK, FILL] {
@@ -135,7 +143,12 @@ impl Reconcile for Restores {
     fn status(seen: &Seen<'_, Self>, step: &Step, _: &Acted<()>, status: &mut RestoreStatus) {
         let (job, now_ms) = (&seen.observed.job, seen.now_ms);
         let after_failure = if status.checked { AFTER_FILL } else { AFTER_CHECK };
+        status.resumed_for = seen.subject.object.annotations().get(RESUME).cloned();
         match (step, &job.progress) {
+            (Step::Resume, _) => {
+                status.run.completed_at = None;
+                status::say(&mut status.run, status::RUNNING, "resuming after a failure");
+            }
             _ if status::has_ended(&status.run) => {}
             (Step::AwaitBackup, _) => {
                 status::say(&mut status.run, status::PENDING, "waiting for the Backup to finish")
@@ -157,7 +170,7 @@ impl Reconcile for Restores {
     }
 
     fn is_settled(seen: &Seen<'_, Self>, _: &Step, _: &Acted<()>, _: &RestoreStatus) -> bool {
-        has_ended(&seen.subject.object)
+        has_ended(&seen.subject.object) && !is_resume_requested(&seen.subject.object)
     }
 
     fn events(seen: &Seen<'_, Self>, status: &RestoreStatus) -> Vec<Event> {
@@ -171,6 +184,13 @@ fn run(restore: &Restore) -> Option<&RunStatus> {
 
 fn has_ended(restore: &Restore) -> bool {
     run(restore).is_some_and(status::has_ended)
+}
+
+fn is_resume_requested(restore: &Restore) -> bool {
+    let (Some(status), Some(request)) = (&restore.status, restore.annotations().get(RESUME)) else {
+        return false;
+    };
+    status::phase(&status.run) == status::FAILED && status.resumed_for.as_ref() != Some(request)
 }
 
 fn is_checked(restore: &Restore) -> bool {

@@ -276,6 +276,33 @@ async fn a_restore_whose_check_has_failed_never_fills() {
 }
 
 #[tokio::test]
+async fn a_failed_restore_resumes_once_for_each_value_of_the_annotation() {
+    let world = World::new();
+    let from = json!({"place": {"claimName": "theirs", "path": "ns/b"}, "id": "20270131-235959-0a1b2c3d"});
+    world.put::<Restores>("r", json!({"from": from}));
+    world.pass::<Restores>("r").await;
+    world.pod_ends("r-check", 0, Report::default());
+    let phase = async || {
+        world.pass::<Restores>("r").await;
+        world.pass::<Restores>("r").await["phase"].clone()
+    };
+    assert_eq!(phase().await, "Running");
+    let order = world.order("r-fill");
+    for value in ["1", "2"] {
+        world.pod_ends("r-fill", 6, failure("no space left"));
+        world.job_ends("r-fill", "Failed");
+        assert_eq!(phase().await, "Failed");
+        world.server.change(&resource::<Restores>(), NS, "r", |restore| {
+            restore["metadata"]["annotations"] = json!({"undb.io/resume": value});
+        });
+        assert_eq!(phase().await, "Running");
+        assert_eq!(json!(world.order("r-fill")), json!(order), "the new Job continues the same tables");
+    }
+    world.pod_ends("r-fill", 0, world.report());
+    assert_eq!(phase().await, "Completed");
+}
+
+#[tokio::test]
 async fn who_writes_a_backup_does_not_reach_the_token_of_its_pod() {
     let world = World::new();
     let thief =

@@ -73,7 +73,10 @@ pub struct Ensured {
 ///
 /// `ensured` is filled in as the work proceeds, so that a later failure does not hide an earlier change.
 pub async fn ensure(ctx: &Ctx, wanted: &Wanted<'_>, ensured: &mut Ensured) -> Result<()> {
-    let tokens = Box::pin(tokens::ensure(ctx, wanted, ensured)).await?;
+    let (clients, admins) =
+        (names::client_secret(wanted.control_plane), names::admin_secret(wanted.control_plane));
+    let found = [read(ctx, wanted, &clients).await?, read(ctx, wanted, &admins).await?];
+    let tokens = Box::pin(tokens::ensure(ctx, wanted, &found, ensured)).await?;
     let bundle = match &wanted.server_names {
         Some(server_names) if matches!(wanted.source, Source::Operator) => {
             Some(certificates(ctx, wanted, server_names, ensured).await?)
@@ -81,10 +84,9 @@ pub async fn ensure(ctx: &Ctx, wanted: &Wanted<'_>, ensured: &mut Ensured) -> Re
         Some(server_names) => Some(Box::pin(copy_provided(ctx, wanted, server_names, ensured)).await?),
         None => None,
     };
-    let (clients, admins) =
-        (names::client_secret(wanted.control_plane), names::admin_secret(wanted.control_plane));
-    callers(ctx, wanted, &clients, &tokens.client, bundle.as_deref()).await?;
-    callers(ctx, wanted, &admins, &tokens.admin, bundle.as_deref()).await
+    let [of_clients, of_admins] = found;
+    callers(ctx, wanted, &clients, of_clients, &tokens.client, bundle.as_deref()).await?;
+    callers(ctx, wanted, &admins, of_admins, &tokens.admin, bundle.as_deref()).await
 }
 
 /// Whether a `NAME-tls` Secret holds a certificate for this host: a Pod that is started before would be
@@ -286,12 +288,12 @@ async fn callers(
     ctx: &Ctx,
     wanted: &Wanted<'_>,
     name: &str,
+    found: Option<Secret>,
     token: &str,
     bundle: Option<&str>,
 ) -> Result<()> {
     let mut data = Data::from([bytes("token", token), bytes("endpoint", &wanted.endpoint)]);
     data.extend(bundle.map(|bundle| bytes("ca.crt", bundle)));
-    let found = read(ctx, wanted, name).await?;
     write(ctx, wanted, found, secret(wanted, name, "Opaque", data)).await
 }
 

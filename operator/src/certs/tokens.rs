@@ -20,7 +20,14 @@ fn usable_lines(data: &Data, key: &str) -> Vec<String> {
 }
 
 /// Creates or repairs the Secret, takes a step of a rotation, and returns the tokens for the callers' Secrets.
-pub(super) async fn ensure(ctx: &Ctx, wanted: &Wanted<'_>, ensured: &mut Ensured) -> Result<Pair> {
+///
+/// `callers`: the Secrets of clients and of administrators, as they are now.
+pub(super) async fn ensure(
+    ctx: &Ctx,
+    wanted: &Wanted<'_>,
+    callers: &[Option<Secret>; 2],
+    ensured: &mut Ensured,
+) -> Result<Pair> {
     let name = names::token_secret(wanted.control_plane);
     if wanted.token_source == Some(name.as_str()) {
         let problem = format!("the operator keeps its copy in {name}; give your Secret another name");
@@ -37,7 +44,7 @@ pub(super) async fn ensure(ctx: &Ctx, wanted: &Wanted<'_>, ensured: &mut Ensured
         }
         provided => provided?,
     };
-    let published = published(ctx, wanted).await?;
+    let published = published(callers);
 
     let (tokens, done, warning) = if is_complete {
         let mut tokens = Tokens::resume(client, admin, &data);
@@ -90,9 +97,7 @@ async fn provided(ctx: &Ctx, wanted: &Wanted<'_>) -> Result<Option<Pair>> {
 }
 
 /// The tokens that the callers' Secrets hold now.
-async fn published(ctx: &Ctx, wanted: &Wanted<'_>) -> Result<Option<Pair>> {
-    let token = |secret: Option<Secret>| text(&secret?.data?, CLIENT);
-    let client = token(read(ctx, wanted, &names::client_secret(wanted.control_plane)).await?);
-    let admin = token(read(ctx, wanted, &names::admin_secret(wanted.control_plane)).await?);
-    Ok(client.zip(admin).map(|(client, admin)| Pair { client, admin }))
+fn published([clients, admins]: &[Option<Secret>; 2]) -> Option<Pair> {
+    let token = |secret: &Option<Secret>| text(secret.as_ref()?.data.as_ref()?, CLIENT);
+    Some(Pair { client: token(clients)?, admin: token(admins)? })
 }

@@ -3,7 +3,14 @@
 use super::*;
 
 fn place() -> Place<'static> {
-    Place { namespace: "ns", control_plane: "undb", members: 3, has_tls: true }
+    Place {
+        namespace: "ns",
+        control_plane: "undb",
+        members: 3,
+        has_tls: true,
+        has_ipv6: false,
+        settings: None,
+    }
 }
 
 fn parsed(text: &str) -> toml::Table {
@@ -107,4 +114,25 @@ fn only_config_maps_that_nobody_uses_go() {
     let pod = Pod { spec: Some(spec), ..Pod::default() };
     let found = [map("current"), map("in-pod"), map("old")];
     assert_eq!(unused(&found, "current", &[pod], &[]), ["old"]);
+}
+
+#[test]
+fn every_listener_takes_both_ip_families_where_there_is_ipv6() {
+    let place = Place { has_ipv6: true, ..place() };
+    let (engine, storage) = (&EngineSpec::default(), &StorageSpec::default());
+    let of_store =
+        StoreSettings { store_cluster: "a", engine, storage, encryption: None, memory_bytes: None };
+    for text in [
+        meta(&place, "id"),
+        control(&place, &Tuning::default()),
+        access(&place),
+        routing(&place, None),
+        proxy(&place, &[], ClientTls::Plain, None),
+        graph(&place, &[], ClientTls::Plain, None),
+        planner(&place, &Default::default()),
+        link(&place, &Default::default()),
+        store(&place, &of_store),
+    ] {
+        assert!(text.contains("\"[::]:7") && !text.contains("0.0.0.0"), "{text}");
+    }
 }

@@ -1,7 +1,8 @@
-//! Does what `replace` and `roll` have decided about a member of metadata, and says what is reported of the members.
+//! Does what `replace`, `resize` and `roll` have decided about a member of metadata, and says what is reported of the members.
 
 use super::observe::claim_name;
 use super::replace::Replace;
+use super::resize::Resize;
 use super::roll::Step;
 use crate::apply::api;
 use crate::control::ControlApi;
@@ -18,6 +19,8 @@ use undb_crd::ControlPlane;
 
 /// What is reported while a member is replaced.
 pub(super) const REPLACING: &str = "ReplacingMember";
+/// What is reported while the number of members changes.
+pub(super) const RESIZING: &str = "ResizingMetadata";
 
 /// The first that is not refused; the answer is what is reported of the members.
 pub(super) async fn replace_one(
@@ -53,6 +56,33 @@ pub(super) async fn replace_one(
         return Ok(Step::Wait { reason: REPLACING, message });
     }
     Ok(Step::Wait { reason: REPLACING, message: refused.join("; ") })
+}
+
+/// Takes a step of `resize`, and returns what is reported of the members.
+pub(super) async fn resize_once(
+    ctx: &Ctx,
+    subject: &Subject<ControlPlane>,
+    control: Option<&dyn ControlApi>,
+    step: &Resize,
+) -> Result<Step> {
+    let message = step.message();
+    match (step, control) {
+        (Resize::AwaitGroup, _) | (Resize::Remove { .. }, None) => {
+            return Ok(Step::Wait { reason: RESIZING, message });
+        }
+        (Resize::Remove { member_id, .. }, Some(control)) => {
+            if let Err(error) = control.change_meta_members(*member_id, "").await {
+                return Ok(Step::Wait { reason: RESIZING, message: format!("{message}: {error}") });
+            }
+        }
+        (Resize::DeleteClaim { name, uid }, _) => {
+            let claims = api::<PersistentVolumeClaim>(ctx, &subject.namespace);
+            ignore_gone(claims.delete(name, &this_one(uid.clone())).await)?;
+        }
+        (Resize::BeginShrink(_) | Resize::Scale(_) | Resize::EndShrink, _) => {}
+    }
+    ctx.event(&subject.object, EventType::Normal, RESIZING, message.clone()).await;
+    Ok(Step::Wait { reason: RESIZING, message })
 }
 
 /// The claim stays until its Pod is gone, and the StatefulSet makes both anew.

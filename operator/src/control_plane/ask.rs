@@ -13,6 +13,8 @@ use undb_proto::v1::{MetaStatusResponse, Mode};
 /// What the control plane says of itself.
 pub(super) struct Asked {
     pub mode: Option<Mode>,
+    /// Why the cluster is below the level of the build of cluster control, if it is or if that is unknown.
+    pub level_pending: Option<String>,
     /// What the leader of metadata says.
     pub of_leader: Option<MetaStatusResponse>,
     /// For the roll; an error says why nobody can tell.
@@ -38,6 +40,13 @@ pub(super) async fn ask(ctx: &Ctx, subject: &Subject<ControlPlane>, desired: &De
     };
     match answers.await {
         Ok((control, status, leases, group)) => {
+            let level_pending = (status.level < status.level_wanted).then(|| {
+                format!(
+                    "the cluster level has not risen to {} yet: {}",
+                    status.level_wanted,
+                    status.level_holders.join("; ")
+                )
+            });
             let (mode, meta) = (Some(status.mode()), status.meta.unwrap_or_default());
             let leader = leader(&meta, &desired.member_addresses());
             let of_leader = (meta.member_id != 0 && meta.member_id == meta.leader_member_id).then_some(meta);
@@ -48,6 +57,7 @@ pub(super) async fn ask(ctx: &Ctx, subject: &Subject<ControlPlane>, desired: &De
                 group,
                 control: Some(control),
                 mode,
+                level_pending,
                 of_leader,
             }
         }
@@ -58,6 +68,7 @@ pub(super) async fn ask(ctx: &Ctx, subject: &Subject<ControlPlane>, desired: &De
 impl Asked {
     pub fn nobody(why: String) -> Self {
         Self {
+            level_pending: Some(format!("the cluster level is unknown: {why}")),
             answers: Err(why),
             leader: None,
             group: Vec::new(),

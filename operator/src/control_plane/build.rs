@@ -5,26 +5,29 @@ use crate::apply::owner_reference;
 use crate::error::{Error, Result};
 use crate::store_cluster::keys;
 use crate::workload::{
-    BEGUN, DATA_VOLUME, Data, Replicas, Role, RolePod, budget, deployment, headless_service, labels, names,
-    narrow, network_policy, selector, service,
+    BEGUN, CONTAINER, DATA_VOLUME, Data, Replicas, Role, RolePod, budget, deployment, headless_service,
+    labels, names, narrow, network_policy, selector, service,
 };
 use k8s_openapi::api::apps::v1::{
     Deployment, StatefulSet, StatefulSetPersistentVolumeClaimRetentionPolicy, StatefulSetSpec,
     StatefulSetUpdateStrategy,
 };
 use k8s_openapi::api::core::v1::{
-    ConfigMap, PersistentVolumeClaim, PersistentVolumeClaimSpec, PodTemplateSpec, Service,
+    ConfigMap, EnvVar, PersistentVolumeClaim, PersistentVolumeClaimSpec, PodTemplateSpec, Service,
     VolumeResourceRequirements,
 };
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPeer};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, OwnerReference};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use std::collections::BTreeMap;
 use undb_crd::ControlPlane;
 
 /// The key of the id in the identity's ConfigMap.
 pub const CLUSTER_ID: &str = "cluster-id";
+/// The variable with which cluster control keeps the cluster level as it is.
+const HOLD_LEVEL: &str = "UNDB_HOLD_LEVEL";
 
 /// Owner of what goes with the data: none, unless data goes with the object.
 pub fn data_owner(parent: &ControlPlane) -> Result<Option<OwnerReference>> {
@@ -90,6 +93,7 @@ pub fn template(
         pod_template: pod_template.as_ref(),
         template_hash: &desired.template_hash(role, cluster_id),
         store: None,
+        defaults: desired.defaults,
     }
     .template()
     .map_err(|error| Error::invalid(error.path, error.problem))
@@ -137,7 +141,19 @@ pub fn metadata(
 }
 
 /// The members of cluster control.
-pub fn control(parent: &ControlPlane, desired: &Desired, template: PodTemplateSpec) -> Result<StatefulSet> {
+pub fn control(
+    parent: &ControlPlane,
+    desired: &Desired,
+    mut template: PodTemplateSpec,
+) -> Result<StatefulSet> {
+    if desired.upgrade.as_ref().is_some_and(super::upgrade::holds_level) {
+        let containers = template.spec.iter_mut().flat_map(|pod| &mut pod.containers);
+        for container in containers.filter(|container| container.name == CONTAINER) {
+            let env = container.env.get_or_insert_default();
+            env.retain(|variable| variable.name != HOLD_LEVEL);
+            env.push(EnvVar { name: HOLD_LEVEL.into(), value: Some("1".into()), value_from: None });
+        }
+    }
     let mut set = stateful_set(parent, desired, Role::Control, parent.spec.control.replicas, template)?;
     let spec = set.spec.get_or_insert_default();
     spec.update_strategy =
@@ -193,8 +209,10 @@ fn stateful_set(
 /// How the parts are reached.
 pub fn services(parent: &ControlPlane, desired: &Desired) -> Result<Vec<Service>> {
     let routing = names::routing_of_control_plane(&desired.instance.name);
+    let mut of_members = headless_service(&desired.instance, Role::Meta);
+    super::recorded::record(&mut of_members, parent, desired);
     let mut all = vec![
-        headless_service(&desired.instance, Role::Meta),
+        of_members,
         headless_service(&desired.instance, Role::Control),
         service(&desired.instance, Role::Access, selector(&desired.instance, Role::Access)),
         service(&desired.instance, Role::Routing, routing),
@@ -205,10 +223,18 @@ pub fn services(parent: &ControlPlane, desired: &Desired) -> Result<Vec<Service>
     Ok(all)
 }
 
-/// How many of a part may be away on purpose.
-pub fn budgets(parent: &ControlPlane, desired: &Desired) -> Result<Vec<PodDisruptionBudget>> {
+/// How many of a part may be away on purpose. No member may be evicted while one would lose its volume that way.
+pub fn budgets(
+    parent: &ControlPlane,
+    desired: &Desired,
+    is_volume_at_risk: bool,
+) -> Result<Vec<PodDisruptionBudget>> {
+    let mut of_members = budget(&desired.instance, Role::Meta);
+    if is_volume_at_risk {
+        of_members.spec.get_or_insert_default().max_unavailable = Some(IntOrString::Int(0));
+    }
     let mut all =
-        [Role::Meta, Role::Control, Role::Access].map(|role| budget(&desired.instance, role)).to_vec();
+        vec![of_members, budget(&desired.instance, Role::Control), budget(&desired.instance, Role::Access)];
     for object in &mut all {
         object.metadata.owner_references = Some(vec![owner_reference(parent)?]);
     }

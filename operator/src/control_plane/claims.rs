@@ -5,7 +5,7 @@
 //! Never: deletes a claim.
 
 use super::desired::Desired;
-use super::observe::claim_name;
+use super::observe::{claim_name, member_name};
 use super::roll::{Member, Step};
 use super::status::{GROWING_VOLUMES, WAITING_FOR_VOLUME};
 use crate::apply::{self, FIELD_MANAGER, api};
@@ -19,6 +19,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim as Claim;
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
+use std::ops::Range;
 use undb_crd::ControlPlane;
 use undb_spec::ByteSize;
 
@@ -26,11 +27,11 @@ use undb_spec::ByteSize;
 const LEFTOVER_MS: u64 = 60_000;
 
 /// Reads the claims that exist. Fails if one is not ours, because the StatefulSet would mount it.
-pub(super) async fn observe(ctx: &Ctx, desired: &Desired, members: &[Member]) -> Result<Vec<Claim>> {
+pub(super) async fn observe(ctx: &Ctx, desired: &Desired, ordinals: Range<u32>) -> Result<Vec<Claim>> {
     let mut claims = Vec::new();
-    for member in members {
+    for ordinal in ordinals {
         let mut ours = Claim::default();
-        ours.metadata.name = Some(claim_name(&member.name));
+        ours.metadata.name = Some(claim_name(&member_name(desired, ordinal)));
         ours.metadata.namespace = Some(desired.instance.namespace.clone());
         ours.metadata.labels = Some(selector(&desired.instance, Role::Meta));
         claims.extend(apply::get_ours(ctx, &ours).await?);

@@ -109,9 +109,13 @@ impl Cold {
         self.entries.get(URL).map(|bytes| String::from_utf8_lossy(&bytes.0).into_owned())
     }
 
-    /// Before a Pod names it. One that is not wanted any more is emptied: the operator may delete no Secret.
+    /// Before a Pod names it. One that is not wanted any more is emptied: the operator deletes no Secret.
     pub async fn keep_copy(&self, ctx: &Ctx, parent: &ControlPlane, desired: &Desired) -> Result<()> {
-        if self.copy.as_ref().and_then(|copy| copy.data.clone()).unwrap_or_default() == self.entries {
+        let owner = owner_reference(parent)?;
+        let is_orphan = self.copy.as_ref().is_some_and(|copy| crate::adopt::is_orphan(copy, &owner));
+        if !is_orphan
+            && self.copy.as_ref().and_then(|copy| copy.data.clone()).unwrap_or_default() == self.entries
+        {
             return Ok(());
         }
         let (instance, mut copy) = (&desired.instance, self.copy.clone().unwrap_or_default());
@@ -119,7 +123,7 @@ impl Cold {
         (copy.metadata.name, copy.data) = (Some(name.clone()), Some(self.entries.clone()));
         copy.metadata.namespace = Some(instance.namespace.clone());
         copy.metadata.labels.get_or_insert_default().extend(labels(instance, Role::Meta));
-        copy.metadata.owner_references = Some(vec![owner_reference(parent)?]);
+        copy.metadata.owner_references = Some(vec![owner]);
         let params = PostParams { field_manager: Some(FIELD_MANAGER.into()), ..PostParams::default() };
         let secrets = api::<Secret>(ctx, &instance.namespace);
         let copy = apply::labelled(ctx, copy);

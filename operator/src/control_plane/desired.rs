@@ -1,23 +1,28 @@
 //! What a ControlPlane's spec comes to. Pure.
 
+use super::{resize, upgrade};
 use crate::apply;
 use crate::config::{self, Place, Tuning};
 use crate::error::{Error, Result};
 use crate::store_cluster::desired::image;
 use crate::store_cluster::keys;
-use crate::workload::{ANNOTATION_RESTART, Instance, Platform, Restart, Role, names, restart_hash};
+use crate::workload::{
+    ANNOTATION_RESTART, Instance, Platform, PodDefaults, Restart, Role, names, restart_hash,
+};
+use k8s_openapi::api::core::v1::PodTemplateSpec;
 use kube::ResourceExt;
 use serde::Serialize;
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
-use undb_crd::ControlPlane;
-use undb_spec::{EncryptionSpec, ResourcesSpec, VolumeRetention};
+use undb_crd::{ControlPlane, UpgradeStatus};
+use undb_spec::{EncryptionSpec, ResourcesSpec, ServerSettings, VolumeRetention};
 
 /// Annotation of a ControlPlane: another text asks for another certificate authority.
 pub const ROTATE_CA: &str = "undb.io/rotate-ca";
 /// Annotation of a ControlPlane: a new value that is not empty asks for new tokens.
 pub const ROTATE_TOKENS: &str = "undb.io/rotate-tokens";
-const MEMBERS: [u32; 3] = [1, 3, 5];
+pub(super) const MEMBERS: [u32; 3] = [1, 3, 5];
 /// Two processes of control are one and its spare, which restarts without anybody noticing. Who asks for more wants them to work.
 const SHARING_REPLICAS_MIN: u32 = 3;
 
@@ -29,8 +34,13 @@ pub struct Desired {
     /// The image of all roles.
     pub image: String,
     pub has_tls: bool,
-    /// Members of metadata.
+    /// The members of metadata that have a Pod now. `resize` brings this to the number in the spec.
     pub members: u32,
+    /// The state of `spec.databaseImage`, with any change of that field.
+    pub upgrade: Option<UpgradeStatus>,
+    pub defaults: PodDefaults,
+    /// The server settings of the roles that have any.
+    settings: BTreeMap<Role, ServerSettings>,
     /// What users and tests set of cluster control.
     pub tuning: Tuning,
     /// The ServiceAccount as which access asks whose a token is.
@@ -64,12 +74,25 @@ struct Settings<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     restarted_at: Option<&'a str>,
     members: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    server: Option<&'a ServerSettings>,
 }
 
 /// From the spec. `default_image`: of the operator, used only when nothing was resolved before.
 pub fn resolve(parent: &ControlPlane, default_image: &str, is_gate_off: GateOff) -> Result<Desired> {
     let spec = &parent.spec;
-    let image = image(spec.image.clone(), parent, default_image)?;
+    let upgrade = upgrade::begin(parent)?;
+    let due = upgrade.as_ref().and_then(|upgrade| upgrade::image_for(upgrade, upgrade::CONTROL_PLANE));
+    let image = image(spec.image.clone().or(due), parent, default_image)?;
+    let mut settings = BTreeMap::from([
+        (Role::Meta, spec.metadata.settings.clone()),
+        (Role::Control, spec.control.settings.clone()),
+        (Role::Access, spec.access.settings.clone()),
+    ]);
+    settings.extend(spec.planner.iter().map(|planner| (Role::Planner, planner.settings.clone())));
+    settings.extend(spec.link.iter().map(|link| (Role::Link, link.settings.clone())));
+    settings.retain(|_, settings| !settings.0.is_empty());
+    settings.iter().try_for_each(|(role, settings)| config::settings::check(*role, settings))?;
     let members = spec.metadata.replicas;
     // An even number survives no more failures than the odd one below it.
     if !MEMBERS.contains(&members) {
@@ -93,7 +116,10 @@ pub fn resolve(parent: &ControlPlane, default_image: &str, is_gate_off: GateOff)
         },
         image,
         has_tls: spec.tls.enabled,
-        members,
+        members: resize::member_count(parent),
+        upgrade,
+        defaults: PodDefaults::Current { has_ipv6: false },
+        settings,
         tuning: Tuning {
             balance_replicas: spec.tuning.balance_replicas,
             disconnected_seconds: spec.tuning.disconnected_seconds,
@@ -139,13 +165,21 @@ impl Desired {
         Self { cold_backup_url, ..self.clone() }
     }
 
-    /// Where roles find one another.
-    pub fn place(&self) -> Place<'_> {
+    /// Returns the same with the defaults that the Pods of a role without data get, given their existing template.
+    pub fn for_workload(&self, role: Role, existing: Option<&PodTemplateSpec>) -> Self {
+        let defaults = PodDefaults::of(existing, &self.template_hash(role, ""), self.platform.has_ipv6);
+        Self { defaults, ..self.clone() }
+    }
+
+    /// Where a role finds the others.
+    fn place(&self, role: Role) -> Place<'_> {
         Place {
             namespace: &self.instance.namespace,
             control_plane: &self.instance.control_plane,
             members: self.members,
             has_tls: self.has_tls,
+            has_ipv6: self.defaults.has_ipv6(),
+            settings: self.settings.get(&role),
         }
     }
 
@@ -162,13 +196,13 @@ impl Desired {
                     self.encryption.as_ref().map(|_| format!("encryption_key_file = \"{}\"\n", keys::file()));
                 key_file.unwrap_or_default()
                     + &super::cold::settings(self.cold_backup_url.as_deref())
-                    + &config::meta(&self.place(), cluster_id)
+                    + &config::meta(&self.place(role), cluster_id)
             }
-            Role::Control => config::control(&self.place(), &self.tuning),
-            Role::Planner => config::planner(&self.place(), &self.planner),
-            Role::Link => config::link(&self.place(), &self.link),
-            _ if self.token_reviewer.is_some() => config::access_with_token_review(&self.place()),
-            _ => config::access(&self.place()),
+            Role::Control => config::control(&self.place(role), &self.tuning),
+            Role::Planner => config::planner(&self.place(role), &self.planner),
+            Role::Link => config::link(&self.place(role), &self.link),
+            _ if self.token_reviewer.is_some() => config::access_with_token_review(&self.place(role)),
+            _ => config::access(&self.place(role)),
         }
     }
 
@@ -198,6 +232,7 @@ impl Desired {
                 encryption: self.encryption.as_ref().filter(|_| role == Role::Meta),
                 restarted_at: self.restarted_at.as_deref(),
                 members: self.members,
+                server: self.settings.get(&role),
             },
         })
     }

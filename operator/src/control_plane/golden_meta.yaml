@@ -88,6 +88,10 @@ spec:
             port: 9090
           periodSeconds: 2
           timeoutSeconds: 2
+        resources:
+          requests:
+            cpu: 50m
+            memory: 128Mi
         securityContext:
           allowPrivilegeEscalation: false
           capabilities:

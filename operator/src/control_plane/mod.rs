@@ -14,7 +14,8 @@
 //! Where to look: what is wanted -> `desired`; the objects -> `build`; what there is -> `observe`; which member
 //! next -> `roll`; one that lost its disk -> `replace`; doing so -> `act`; the order -> `reconcile`; conditions -> `status`;
 //! the cold backup -> `cold`; all disks lost -> `recover`, and its words -> `loss`;
-//! volumes -> `claims`; dry runs of Pods -> `admit`; the planner and the link processes -> `optional`.
+//! volumes -> `claims`; dry runs of Pods -> `admit`; the planner and the link processes -> `optional`;
+//! the number of members -> `resize`; `spec.databaseImage` -> `upgrade` and `followers`; a lost status -> `recorded`.
 
 mod act;
 mod admit;
@@ -24,19 +25,24 @@ mod claims;
 mod classes;
 mod cold;
 mod desired;
+mod followers;
 mod loss;
 mod observe;
 mod optional;
 mod reconcile;
+mod recorded;
 mod recover;
 mod replace;
+mod resize;
 mod roll;
 mod status;
 #[cfg(test)]
 mod tests;
+pub(crate) mod upgrade;
 
 pub use desired::{Desired, resolve};
 pub use loss::APPROVAL;
+pub(crate) use resize::member_count;
 
 /// The controller of this kind.
 pub struct ControlPlanes;

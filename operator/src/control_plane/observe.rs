@@ -23,7 +23,7 @@ pub(super) async fn pods(ctx: &Ctx, namespace: &str, parent: &ControlPlane) -> R
     Ok(api::<Pod>(ctx, namespace).list(&ListParams::default().labels(&selector)).await?.items)
 }
 
-fn member_name(desired: &Desired, ordinal: u32) -> String {
+pub(super) fn member_name(desired: &Desired, ordinal: u32) -> String {
     format!("{}-{ordinal}", names::service_name(&desired.instance.name, Role::Meta))
 }
 

@@ -10,7 +10,7 @@ use crate::config;
 use crate::ctx::Ctx;
 use crate::error::Result;
 use crate::workload::{
-    Replicas, Role, deployment, mount_site_secrets, names, narrow, network_policy, progress, refusal,
+    Replicas, Role, deployment, expose, mount_site_secrets, names, narrow, network_policy, progress, refusal,
     selector, selector_text, service,
 };
 use k8s_openapi::api::apps::v1::Deployment;
@@ -54,6 +54,9 @@ async fn deploy(
     are_others_done: bool,
 ) -> Result<()> {
     let (instance, owner) = (&desired.instance, owner_reference(parent)?);
+    let existing = apply::get_ours(ctx, &deployment(instance, role, Default::default(), Replicas(0))).await?;
+    let desired =
+        &desired.for_workload(role, existing.as_ref().and_then(|found| Some(&found.spec.as_ref()?.template)));
     let mut front = service(instance, role, selector(instance, role));
     let mut policy = network_policy(instance, role);
     narrow(&mut policy, instance, role, &parent.spec.network_policy, &ctx.settings.namespace)?;
@@ -64,9 +67,7 @@ async fn deploy(
         let link = &desired.link;
         mount_site_secrets(&mut template, &link.secret_names);
         replicas = link.replicas.unwrap_or(LINK_REPLICAS);
-        front.spec.get_or_insert_default().type_ = Some(link.service_type.as_str().into());
-        front.metadata.annotations =
-            Some(link.service_annotations.clone()).filter(|annotations| !annotations.is_empty());
+        expose(&mut front, link.service_type, &link.service_annotations, &link.service)?;
     }
     let mut wanted = deployment(instance, role, template, Replicas(replicas));
     for metadata in [&mut front.metadata, &mut policy.metadata, &mut wanted.metadata] {
@@ -76,7 +77,6 @@ async fn deploy(
     keep(ctx, policy).await?;
     keep(ctx, config_map).await?;
 
-    let existing = apply::get_ours(ctx, &wanted).await?;
     let is_current = existing.is_some() && !apply::stamped(wanted.clone(), existing.as_ref()).1;
     if are_others_done || is_current || existing.is_none() {
         apply_if_changed(ctx, wanted, existing.as_ref()).await?;

@@ -1,15 +1,17 @@
 //! One pass over one ControlPlane: read, make what is missing, move one thing on, report.
 
-use super::act::{REPLACING, replace_one, restart_one};
+use super::act::{REPLACING, RESIZING, replace_one, resize_once, restart_one};
 use super::ask::{Asked, ask};
 use super::cold::{self, Cold};
 use super::desired::{Desired, GateOff, ROTATE_CA, ROTATE_TOKENS, resolve};
 use super::observe::{find_gone_disks, images, members, pods};
 use super::recover::{self, Survey};
 use super::replace::{self, Replace};
+use super::resize::{self, MEMBERS_MAX, Resize};
 use super::roll::{self, Member, Step};
 use super::status::{self, Pass};
-use super::{ControlPlanes, admit, build, claims, classes, loss, optional};
+use super::upgrade::{self, Pending};
+use super::{ControlPlanes, admit, build, claims, classes, followers, loss, optional, recorded};
 use crate::apply::{self, Object, api, apply_if_changed, keep, owner_reference};
 use crate::certs;
 use crate::conditions;
@@ -21,7 +23,8 @@ use crate::read::{self, Named};
 use crate::scope::Scope;
 use crate::telemetry;
 use crate::workload::{
-    LABEL_COMPONENT, LABEL_CONTROL_PLANE, Progress, Role, kubelet_trouble, labels, names, progress, refusal,
+    LABEL_COMPONENT, LABEL_CONTROL_PLANE, PodDefaults, Progress, Role, kubelet_trouble, labels, names,
+    progress, refusal,
 };
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, PodSpec, Service};
@@ -33,7 +36,7 @@ use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
 use std::sync::Arc;
 use std::time::Duration;
-use undb_crd::{ControlPlane, ControlPlaneStatus, Router, StoreCluster};
+use undb_crd::{ControlPlane, ControlPlaneStatus, Router, StoreCluster, UpgradeStatus};
 use undb_proto::v1::RecoverMetaRequest;
 
 /// What there is.
@@ -45,6 +48,9 @@ pub struct Observed {
     pods: Vec<Pod>,
     members: Vec<Member>,
     claims: Vec<PersistentVolumeClaim>,
+    /// The claims of members that were removed.
+    leftovers: Vec<PersistentVolumeClaim>,
+    followers: Pending,
     meta: Option<StatefulSet>,
     control: Option<StatefulSet>,
     access: Option<Deployment>,
@@ -72,6 +78,7 @@ pub struct Plan {
 enum Next {
     /// One of these: their disks do not come back.
     Replace(Vec<Replace>),
+    Resize(Resize),
     Roll(Step),
     /// All have lost their disks, and a person has agreed to this.
     Recover(RecoverMetaRequest),
@@ -92,6 +99,8 @@ impl Reconcile for ControlPlanes {
 
     fn watch(controller: Watched<ControlPlane>, scope: &Scope) -> Watched<ControlPlane> {
         let ours = watcher::Config::default().labels(LABEL_CONTROL_PLANE);
+        let of_members =
+            watcher::Config::default().labels(&format!("{LABEL_COMPONENT}={}", Role::Meta.component()));
         // A new Router or StoreCluster needs its names in the certificate, before its Pods run.
         let (of_routers, of_stores) = (controller.store(), controller.store());
         controller
@@ -100,6 +109,7 @@ impl Reconcile for ControlPlanes {
             .owns(scope.named::<Service>(), ours.clone())
             .owns(scope.named::<NetworkPolicy>(), ours.clone())
             .watches(scope.api::<Pod>(), ours, |pod| named_by_label(&pod))
+            .watches(scope.named::<PersistentVolumeClaim>(), of_members, |claim| named_by_label(&claim))
             .watches(scope.named::<Router>(), watcher::Config::default(), move |router: Named<Router>| {
                 beside(&of_routers.state(), router.namespace())
             })
@@ -111,18 +121,7 @@ impl Reconcile for ControlPlanes {
     }
 
     async fn inherit(ctx: &Ctx, subject: &mut Subject<ControlPlane>) -> Result<()> {
-        let parent = &mut subject.object;
-        if parent.spec.image.is_some() || parent.status.as_ref().is_some_and(|status| status.image.is_some())
-        {
-            return Ok(());
-        }
-        let name = names::service_name(&subject.name, Role::Meta);
-        let found = api::<StatefulSet>(ctx, &subject.namespace).get_opt(&name).await?;
-        let ours = found.filter(|set| set.labels().get(LABEL_CONTROL_PLANE) == Some(&subject.name));
-        if let Some(image) = ours.and_then(|set| crate::adopt::image_of(set.spec?.template)) {
-            parent.status.get_or_insert_default().image = Some(image);
-        }
-        Ok(())
+        recorded::inherit(ctx, subject).await
     }
 
     fn resolve(subject: &Subject<ControlPlane>, settings: &Settings) -> Result<Desired> {
@@ -130,6 +129,7 @@ impl Reconcile for ControlPlanes {
         let mut desired = resolve(&subject.object, &settings.image, gate)?;
         crate::workload::default_pull_secrets(&mut desired.pod_template, &settings.image_pull_secrets);
         desired.platform = settings.platform.clone();
+        desired.defaults = PodDefaults::Current { has_ipv6: settings.platform.has_ipv6 };
         Ok(desired)
     }
 
@@ -139,7 +139,11 @@ impl Reconcile for ControlPlanes {
         let identity = apply::get_ours(ctx, &build::identity(&subject.object, desired, "")?).await?;
         let pods = pods(ctx, namespace, &subject.object).await?;
         let mut members = members(desired, &pods);
-        let claims = Box::pin(claims::observe(ctx, desired, &members)).await?;
+        let claims = Box::pin(claims::observe(ctx, desired, 0..desired.members)).await?;
+        let leftovers = match resize::shrinking_to(&subject.object) {
+            Some(_) => Box::pin(claims::observe(ctx, desired, desired.members..MEMBERS_MAX)).await?,
+            None => Vec::new(),
+        };
         find_gone_disks(ctx, namespace, &mut members, &pods).await?;
         let begun = apply::get_ours(ctx, &build::begun(&subject.object, desired)?).await?;
         let survey = Box::pin(recover::observe(ctx, subject, desired, &members, begun.as_ref())).await?;
@@ -148,6 +152,8 @@ impl Reconcile for ControlPlanes {
             begun,
             members,
             claims,
+            leftovers,
+            followers: Box::pin(followers::observe(ctx, subject, desired.upgrade.as_ref())).await?,
             pods,
             meta: api::<StatefulSet>(ctx, namespace).get_opt(&of(Role::Meta)).await?,
             control: api::<StatefulSet>(ctx, namespace).get_opt(&of(Role::Control)).await?,
@@ -168,22 +174,24 @@ impl Reconcile for ControlPlanes {
         let cluster_id = cluster_id(parent, observed.identity.as_ref())?;
         let next = next(parent, desired, observed, &desired.template_hash(Role::Meta, &cluster_id));
         let owner = owner_reference(parent)?;
-        let configs = [Role::Meta, Role::Control, Role::Access].map(|role| {
+        let part = |role: Role, desired: &Desired| {
             let text = desired.config(role, &cluster_id);
-            config::config_map(&desired.instance, role, &text, Some(owner.clone()))
-        });
-        let template =
-            |role, config: &ConfigMap| build::template(desired, role, &cluster_id, &config.name_any());
-        let [of_meta, of_control, of_access] = &configs;
-        let mut meta =
-            build::metadata(parent, desired, cold::mounted(template(Role::Meta, of_meta)?, desired))?;
+            let config = config::config_map(&desired.instance, role, &text, Some(owner.clone()));
+            build::template(desired, role, &cluster_id, &config.name_any()).map(|template| (template, config))
+        };
+        let (template, of_meta) = part(Role::Meta, desired)?;
+        let mut meta = build::metadata(parent, desired, cold::mounted(template, desired))?;
         claims::keep_template_size(&mut meta, observed.meta.as_ref());
-        let control = build::control(parent, desired, template(Role::Control, of_control)?)?;
-        let access = build::access(parent, desired, template(Role::Access, of_access)?)?;
+        let existing = observed.control.as_ref().and_then(|found| Some(&found.spec.as_ref()?.template));
+        let (template, of_control) = part(Role::Control, &desired.for_workload(Role::Control, existing))?;
+        let control = build::control(parent, desired, template)?;
+        let existing = observed.access.as_ref().and_then(|found| Some(&found.spec.as_ref()?.template));
+        let (template, of_access) = part(Role::Access, &desired.for_workload(Role::Access, existing))?;
+        let access = build::access(parent, desired, template)?;
+        let configs = [of_meta, of_control, of_access];
         observed.meta.as_ref().map_or(Ok(()), |found| apply::check_ours(found, &meta))?;
         observed.control.as_ref().map_or(Ok(()), |found| apply::check_ours(found, &control))?;
         observed.access.as_ref().map_or(Ok(()), |found| apply::check_ours(found, &access))?;
-        check_members(parent, observed.meta.as_ref(), desired)?;
 
         let is_rolled = matches!(next, Next::Roll(Step::Done)) && is_all_ready(&observed.members);
         let of_control = progress_of_set(parent, observed.control.as_ref(), &control);
@@ -207,12 +215,14 @@ impl Reconcile for ControlPlanes {
 
     fn first(seen: &Seen<'_, Self>, status: &mut ControlPlaneStatus) {
         seen.observed.survey.note_report(status);
+        status.upgrade.clone_from(&seen.desired.upgrade);
         let Ok(cluster_id) = cluster_id(&seen.subject.object, seen.observed.identity.as_ref()) else {
             return;
         };
         if !seen.subject.object.spec.paused {
             status.image = Some(seen.desired.image.clone());
             status.cluster_id = Some(cluster_id);
+            status.metadata_replicas = Some(seen.desired.members);
         }
     }
 
@@ -224,6 +234,7 @@ impl Reconcile for ControlPlanes {
                     let messages: Vec<String> = candidates.iter().map(Replace::message).collect();
                     Step::Wait { reason: REPLACING, message: messages.join("; ") }
                 }
+                Next::Resize(step) => Step::Wait { reason: RESIZING, message: step.message() },
                 Next::Roll(step) => step.clone(),
                 Next::Recover(_) => Step::Done,
             }));
@@ -239,9 +250,10 @@ impl Reconcile for ControlPlanes {
         let has_begun = observed.begun.is_some();
         let certificate = Box::pin(secrets(ctx, &seen.subject.namespace, parent, desired, has_begun)).await?;
         Box::pin(observed.cold.keep_copy(ctx, parent, desired)).await?;
-        Box::pin(around(ctx, parent, desired)).await?;
         let mut blocked = Blocked::default();
-        blocked.unless(claims::check_deletions(&observed.claims, &observed.members))?;
+        let is_volume_at_risk =
+            !blocked.unless(claims::check_deletions(&observed.claims, &observed.members))?;
+        Box::pin(around(ctx, parent, desired, is_volume_at_risk)).await?;
         let may_roll = Box::pin(apply_parts(ctx, seen, plan, &mut blocked)).await?;
         blocked.unless(claims::check(parent, &observed.claims, seen.now_ms))?;
         blocked.unless(Box::pin(claims::update(ctx, parent, &observed.claims)).await)?;
@@ -267,6 +279,9 @@ impl Reconcile for ControlPlanes {
         let step = match &plan.next {
             Next::Replace(candidates) => {
                 replace_one(ctx, seen.subject, observed.asked.control.as_deref(), candidates).await?
+            }
+            Next::Resize(step) => {
+                resize_once(ctx, seen.subject, observed.asked.control.as_deref(), step).await?
             }
             Next::Roll(Step::Done) => waiting.unwrap_or(Step::Done),
             Next::Roll(step) => {
@@ -300,7 +315,15 @@ impl Reconcile for ControlPlanes {
         status.metadata_volume_size = claims::smallest(&observed.claims);
         observed.cold.report(parent, observed.asked.of_leader.as_ref(), seen.now_ms, status);
         let lost = observed.survey.condition(seen.desired, &acted.done, status);
+        if !parent.spec.paused {
+            status.upgrade = advance_upgrade(seen, plan);
+            if let Next::Resize(step) = &plan.next {
+                step.record(status);
+            }
+        }
+        let upgrading = status.upgrade.as_ref().filter(|state| upgrade::is_in_progress(state));
         let pass = Pass {
+            upgrading: upgrading.map(|state| state.message.clone()),
             lost: recover::stalled(lost.as_ref()),
             generation: seen.subject.object.metadata.generation,
             desired: seen.desired,
@@ -325,22 +348,47 @@ impl Reconcile for ControlPlanes {
 
     fn is_settled(_: &Seen<'_, Self>, plan: &Plan, acted: &Acted<Step>, status: &ControlPlaneStatus) -> bool {
         let is_ready = conditions::is_true(&status.conditions, "Ready");
-        is_ready && acted.done == Step::Done && plan.of_control.is_done && plan.of_access.is_done
+        let is_upgrading = status.upgrade.as_ref().is_some_and(upgrade::is_in_progress);
+        is_ready
+            && !is_upgrading
+            && acted.done == Step::Done
+            && plan.of_control.is_done
+            && plan.of_access.is_done
     }
 
     fn events(seen: &Seen<'_, Self>, status: &ControlPlaneStatus) -> Vec<Event> {
         let parent = &seen.subject.object;
+        let phase_before = parent.status.as_ref().and_then(|status| Some(&status.upgrade.as_ref()?.phase));
+        let entered = status.upgrade.as_ref().filter(|state| phase_before != Some(&state.phase));
+        let mut events: Vec<Event> =
+            entered.iter().map(|state| Event::normal(&state.phase, state.message.clone())).collect();
         let was_ready = parent.status.as_ref().is_some_and(|s| conditions::is_true(&s.conditions, "Ready"));
         if conditions::is_true(&status.conditions, "Ready") && !was_ready {
-            return vec![Event::normal("ControlPlaneReady", "all members and processes are ready")];
+            events.push(Event::normal("ControlPlaneReady", "all members and processes are ready"));
+            return events;
         }
         let was_lost =
             parent.status.as_ref().is_some_and(|s| conditions::is_true(&s.conditions, loss::CONDITION));
         let lost =
             conditions::find(&status.conditions, loss::CONDITION).filter(|c| c.status == "True" && !was_lost);
         let lost = lost.map(|lost| Event::warning(loss::CONDITION, lost.message.clone()));
-        lost.or_else(|| Event::stalled(parent.status.as_ref(), status)).into_iter().collect()
+        events.extend(lost.or_else(|| Event::stalled(parent.status.as_ref(), status)));
+        events
     }
+}
+
+fn advance_upgrade(seen: &Seen<'_, ControlPlanes>, plan: &Plan) -> Option<UpgradeStatus> {
+    let (spec, observed, state) = (&seen.subject.object.spec, seen.observed, seen.desired.upgrade.clone()?);
+    let name = &seen.subject.name;
+    let is_done = seen.desired.image == state.image && plan.is_access_due && plan.of_access.is_done;
+    let pending = Pending {
+        control_plane: followers::pinned(upgrade::CONTROL_PLANE, name, spec.image.as_deref(), &state)
+            .or_else(|| (!is_done).then(|| format!("ControlPlane {name} is being updated"))),
+        store_clusters: observed.followers.store_clusters.clone(),
+        routers: observed.followers.routers.clone(),
+        level: observed.asked.level_pending.clone(),
+    };
+    Some(upgrade::advance(state, spec.finalized_image.as_deref(), &pending))
 }
 
 /// The first problem that only an administrator can fix. The rest of the reconciliation goes on despite it.
@@ -368,14 +416,18 @@ fn next(parent: &ControlPlane, desired: &Desired, observed: &Observed, wanted: &
     {
         return next;
     }
-    let candidates = replace::candidates(members, &desired.member_addresses(), &observed.asked.group);
-    // Nobody is restarted while a member is being replaced.
-    match candidates.is_empty() {
-        false => Next::Replace(candidates),
-        true => {
-            let step = roll::next(members, wanted, &observed.asked.answers);
-            Next::Roll(claims::unless_deleted(step, &observed.claims))
-        }
+    let (group, staying) = (&observed.asked.group, &members[..resize::staying(parent, desired) as usize]);
+    let candidates = replace::candidates(staying, &desired.member_addresses(), group);
+    // Nobody is restarted while a member is being replaced, added or removed.
+    if !candidates.is_empty() {
+        return Next::Replace(candidates);
+    }
+    let roll = claims::unless_deleted(roll::next(members, wanted, &observed.asked.answers), &observed.claims);
+    match resize::next(parent, desired, members, group, &observed.leftovers) {
+        // The restart may be what makes the control plane respond.
+        Some(Resize::AwaitGroup) if roll != Step::Done => Next::Roll(roll),
+        Some(step) => Next::Resize(step),
+        None => Next::Roll(roll),
     }
 }
 
@@ -485,31 +537,17 @@ async fn secrets(
 }
 
 /// Services, budgets, network policies: harmless in any order, so always as they should be.
-async fn around(ctx: &Ctx, parent: &ControlPlane, desired: &Desired) -> Result<()> {
+async fn around(ctx: &Ctx, parent: &ControlPlane, desired: &Desired, is_volume_at_risk: bool) -> Result<()> {
     for object in build::services(parent, desired)? {
         keep(ctx, object).await?;
     }
-    for object in build::budgets(parent, desired)? {
+    for object in build::budgets(parent, desired, is_volume_at_risk)? {
         keep(ctx, object).await?;
     }
     for object in build::policies(parent, desired, &ctx.settings.namespace)? {
         keep(ctx, object).await?;
     }
     Ok(())
-}
-
-/// Metadata cannot be made larger or smaller yet; a StatefulSet would just do it.
-fn check_members(parent: &ControlPlane, existing: Option<&StatefulSet>, desired: &Desired) -> Result<()> {
-    let Some(found) = existing.and_then(|set| set.spec.as_ref()?.replicas) else { return Ok(()) };
-    // If the spec has not changed, somebody has scaled the StatefulSet, and that is undone.
-    let is_unchanged =
-        parent.status.as_ref().is_some_and(|status| status.members.len() == desired.members as usize);
-    if is_unchanged || u32::try_from(found).ok() == Some(desired.members) {
-        return Ok(());
-    }
-    let problem =
-        format!("changing it from {found} to {} is not supported; set it back to {found}", desired.members);
-    Err(Error::invalid("spec.metadata.replicas", problem))
 }
 
 /// Whether what is there was made from what is wanted.

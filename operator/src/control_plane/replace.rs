@@ -33,7 +33,7 @@ impl Replace {
                 )
             }
             Self::Change { name, remove: 0, .. } => {
-                format!("adding {name} back as a member; it votes once it has caught up")
+                format!("adding {name} as a member; it votes once it has caught up")
             }
             Self::Change { name, .. } => {
                 format!(

@@ -40,6 +40,8 @@ pub struct Pass<'a> {
     pub lost: Option<(String, String)>,
     /// What else an administrator must fix: a reason and a message.
     pub blocked: Option<(String, String)>,
+    /// What an upgrade of the whole database is waiting for.
+    pub upgrading: Option<String>,
     /// Whether the operator may change anything.
     pub is_paused: bool,
     pub now_ms: u64,
@@ -168,7 +170,13 @@ fn conditions_of(pass: &Pass<'_>, ready_members: usize) -> [Condition; 4] {
     };
     let goes_on = !is_done && trouble.is_none() && !pass.is_paused;
     let degraded = degraded(pass, ready_members);
-    [ready, Condition::new("Reconciling", goes_on, reason, message), stalled, degraded]
+    let reconciling = match &pass.upgrading {
+        Some(message) if is_done && trouble.is_none() && !pass.is_paused => {
+            Condition::new("Reconciling", true, "UpgradingDatabase", message.clone())
+        }
+        _ => Condition::new("Reconciling", goes_on, reason, message),
+    };
+    [ready, reconciling, stalled, degraded]
 }
 
 /// What is not there yet, in order.

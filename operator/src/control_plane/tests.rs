@@ -6,6 +6,7 @@ mod planner;
 mod recover;
 mod replace;
 mod tokens;
+mod upgrade;
 
 use super::ControlPlanes;
 use super::desired::{GateOff, resolve};
@@ -91,7 +92,7 @@ impl World {
     fn members_run(&self) {
         let set = self.server.get("statefulsets.apps", NS, "undb-meta").expect("there");
         let template = &set["spec"]["template"];
-        for ordinal in 0..3 {
+        for ordinal in 0..set["spec"]["replicas"].as_u64().expect("a number") {
             let name = format!("undb-meta-{ordinal}");
             if self.server.get("pods", NS, &name).is_some() {
                 continue;
@@ -476,6 +477,7 @@ async fn platform_settings_reach_new_pods_and_objects_but_no_selector_and_restar
         priority_class: Some("high".into()),
         common_labels: [("team".to_owned(), "a".to_owned())].into(),
         assigns_user_ids: true,
+        ..Default::default()
     };
     world.ctx = Arc::new(ctx);
     world.pass().await;
@@ -512,4 +514,65 @@ async fn only_metadata_members_that_are_not_ready_can_block_a_drain() {
         ["undb-meta", "undb-control", "undb-access"].map(policy),
         ["IfHealthyBudget", "AlwaysAllow", "AlwaysAllow"]
     );
+}
+
+#[tokio::test]
+async fn only_the_stopped_and_empty_stores_of_a_deleted_store_cluster_are_removed() {
+    let world = world(json!({}));
+    let store = |store_id: u64, class: &str, alive: bool, replicas| {
+        let address = crate::workload::names::store_address(&format!("{class}-{store_id}"), class, NS);
+        let record = v1::StoreRecord { store_id, address, store_cluster: class.into(), ..Default::default() };
+        v1::StoreStatus { store: Some(record), alive, replicas, ..Default::default() }
+    };
+    let class =
+        json!({"metadata": {"name": "gone", "labels": {"app.kubernetes.io/managed-by": "undb-operator"}}});
+    world.control.with(|state| {
+        state.objects = vec![class.to_string()];
+        state.status.stores = vec![
+            store(1, "gone", false, 0),
+            store(2, "gone", true, 0),
+            store(3, "gone", false, 1),
+            store(4, "other", false, 0),
+        ];
+    });
+    let removals = async || {
+        world.pass().await;
+        let calls = world.control.with(|state| std::mem::take(&mut state.calls));
+        Vec::from_iter(calls.into_iter().filter(|call| call.starts_with("set_store")))
+    };
+    assert_eq!(removals().await, ["set_store 1 StoreRemove lost=true"]);
+    let orphan =
+        json!({"name": "gone-1", "namespace": NS, "labels": {crate::workload::LABEL_STORE_CLUSTER: "gone"}});
+    world.server.put(
+        "stores.undb.io",
+        json!({"apiVersion": "undb.io/v1alpha1", "kind": "Store", "metadata": orphan}),
+    );
+    assert_eq!(removals().await, [""; 0], "orphaned Stores wait for a new StoreCluster");
+}
+
+#[tokio::test]
+async fn a_setting_restarts_only_its_role_and_a_wrong_one_restarts_nothing() {
+    let world = world(json!({}));
+    world.pass().await;
+    world.everything_runs();
+    let template = |kind, name| world.server.get(kind, NS, name).expect("there")["spec"]["template"].clone();
+    let templates =
+        || (template("statefulsets.apps", "undb-control"), template("deployments.apps", "undb-access"));
+    let before = templates();
+    let set = async |seconds: u32| {
+        let access = json!({"settings": {"ticket_seconds": seconds}});
+        world.server.change(CRD, NS, "undb", |object| object["spec"]["access"] = access);
+        world.pass().await;
+    };
+    set(1).await;
+    assert_eq!(world.condition("Stalled"), ("True".into(), "InvalidSpec".into()));
+    assert_eq!(templates(), before);
+    set(60).await;
+    assert!(
+        templates().0 == before.0 && templates().1 != before.1 && world.server.names("pods", NS).len() == 3
+    );
+    let has_setting = |name: &String| {
+        json!(world.server.get("configmaps", NS, name)).to_string().contains("ticket_seconds = 60")
+    };
+    assert!(world.server.names("configmaps", NS).iter().any(has_setting));
 }

@@ -2,12 +2,13 @@
 
 use crate::apply::{self, owner_reference};
 use crate::config::{self, ClientTls, Place};
+use crate::control_plane::{member_count, upgrade};
 use crate::error::{Error, Result};
 use crate::store_cluster::desired::image;
 use crate::workload::names::{HTTP_SERVICE_PORT, RESP_SERVICE_PORT};
 use crate::workload::{
-    ANNOTATION_RESTART, Data, Instance, Platform, Replicas, Restart, Role, RolePod, budget, deployment,
-    labels, names, narrow, network_policy, restart_hash, selector,
+    ANNOTATION_RESTART, Data, Instance, Platform, PodDefaults, Replicas, Restart, Role, RolePod, budget,
+    deployment, expose, labels, names, narrow, network_policy, restart_hash, selector,
 };
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
@@ -19,8 +20,8 @@ use kube::ResourceExt;
 use serde::Serialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
-use undb_crd::{ControlPlane, NetworkPolicySpec, ProxySpec, Router, ServiceType};
-use undb_spec::ResourcesSpec;
+use undb_crd::{ControlPlane, NetworkPolicySpec, ProxySpec, Router, ServiceOptions, ServiceType};
+use undb_spec::{ResourcesSpec, ServerSettings, is_default};
 
 /// Resolved.
 #[derive(Clone, Debug, PartialEq)]
@@ -39,7 +40,9 @@ pub struct Desired {
     pub routing: Role,
     pub(super) pod_template: Option<Value>,
     pub(super) platform: Platform,
+    defaults: PodDefaults,
     routing_resources: Option<Value>,
+    routing_settings: ServerSettings,
     restarted_at: Option<String>,
     /// The ControlPlane's lists, unless the Router has its own.
     allowed: NetworkPolicySpec,
@@ -54,6 +57,8 @@ struct Proxies {
     resources: Option<Value>,
     service_type: ServiceType,
     service_annotations: BTreeMap<String, String>,
+    service: ServiceOptions,
+    settings: ServerSettings,
 }
 
 #[derive(Serialize)]
@@ -66,6 +71,8 @@ struct Settings<'a> {
     client_tls: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     restarted_at: Option<&'a str>,
+    #[serde(skip_serializing_if = "is_default")]
+    server: ServerSettings,
 }
 
 /// From the spec and its ControlPlane. Where no image is named it is that of the ControlPlane when the
@@ -73,7 +80,11 @@ struct Settings<'a> {
 pub fn resolve(parent: &Router, control_plane: &ControlPlane, default_image: &str) -> Result<Desired> {
     let spec = &parent.spec;
     let kept = parent.status.as_ref().and_then(|status| status.image.clone());
-    let image = image(spec.image.clone().or(kept), control_plane, default_image)?;
+    let due = upgrade::due_image(control_plane, upgrade::ROUTER);
+    let image = image(spec.image.clone().or(due).or(kept), control_plane, default_image)?;
+    config::settings::check(Role::Routing, &spec.routing.settings)?;
+    config::settings::check(Role::Proxy, &spec.proxy.settings)?;
+    spec.graph.as_ref().map_or(Ok(()), |graph| config::settings::check(Role::Graph, &graph.settings))?;
     let proxy = proxies("spec.proxy.tls.enabled", &spec.proxy, control_plane)?;
     let graph = spec.graph.as_ref().map(|graph| proxies("spec.graph.tls.enabled", graph, control_plane));
     let mut allowed = control_plane.spec.network_policy.clone();
@@ -87,13 +98,15 @@ pub fn resolve(parent: &Router, control_plane: &ControlPlane, default_image: &st
         },
         image,
         has_tls: control_plane.spec.tls.enabled,
-        members: control_plane.spec.metadata.replicas,
+        members: member_count(control_plane),
         proxy,
         graph: graph.transpose()?,
         sites: spec.sites.clone(),
         routing: if spec.tenants.is_empty() { Role::Routing } else { Role::GroupRouting },
         pod_template: spec.pod_template.as_ref().and_then(|template| serde_json::to_value(template).ok()),
         platform: Platform::default(),
+        defaults: PodDefaults::Current { has_ipv6: false },
+        routing_settings: spec.routing.settings.clone(),
         routing_resources: json(spec.routing.resources.as_ref()),
         restarted_at: parent.annotations().get(ANNOTATION_RESTART).cloned(),
         allowed,
@@ -114,6 +127,8 @@ fn proxies(tls_field: &str, spec: &ProxySpec, control_plane: &ControlPlane) -> R
         resources: json(spec.resources.as_ref()),
         service_type: spec.service_type,
         service_annotations: spec.service_annotations.clone(),
+        service: spec.service.clone(),
+        settings: spec.settings.clone(),
     })
 }
 
@@ -122,13 +137,35 @@ fn json(resources: Option<&ResourcesSpec>) -> Option<Value> {
 }
 
 impl Desired {
+    /// Returns the same with the defaults that the Pods of a role get, given its existing Deployment.
+    pub fn for_workload(&self, role: Role, existing: Option<&Deployment>) -> Self {
+        let mut desired = self.with_earlier_defaults();
+        let template = existing.and_then(|found| Some(&found.spec.as_ref()?.template));
+        desired.defaults = PodDefaults::of(template, &desired.template_hash(role), self.platform.has_ipv6);
+        desired
+    }
+
+    pub(super) fn with_earlier_defaults(&self) -> Self {
+        Self { defaults: PodDefaults::Earlier, ..self.clone() }
+    }
+
+    fn settings(&self, role: Role) -> &ServerSettings {
+        self.proxies(role).map_or(&self.routing_settings, |proxies| &proxies.settings)
+    }
+
     /// The configuration file of a role.
     pub fn config(&self, role: Role) -> String {
+        let mut settings = self.settings(role).clone();
+        if role == Role::Proxy && self.defaults != PodDefaults::Earlier {
+            settings.0.entry("zone").or_insert_with(|| "${POD_ZONE}".into());
+        }
         let place = Place {
             namespace: &self.instance.namespace,
             control_plane: &self.instance.control_plane,
             members: self.members,
             has_tls: self.has_tls,
+            has_ipv6: self.defaults.has_ipv6(),
+            settings: Some(&settings),
         };
         let group = self.has_tenants().then_some(self.instance.name.as_str());
         match (role, self.proxies(role)) {
@@ -174,10 +211,16 @@ impl Desired {
             tls: self.has_tls,
             settings: Settings {
                 control_plane: &self.instance.control_plane,
-                members: self.members,
+                // Proxies do not connect to the members, so their clients need not reconnect when the number changes.
+                members: if role.is_proxy() && self.defaults != PodDefaults::Earlier {
+                    0
+                } else {
+                    self.members
+                },
                 tables: proxies.map(|proxies| &proxies.tables[..]).filter(|tables| !tables.is_empty()),
                 client_tls: proxies.is_some_and(|proxies| proxies.client_tls == ClientTls::Required),
                 restarted_at: self.restarted_at.as_deref(),
+                server: self.settings(role).clone(),
             },
         })
     }
@@ -201,6 +244,7 @@ pub fn pods(parent: &Router, desired: &Desired, role: Role, config_map: &str) ->
         pod_template: pod_template.as_ref(),
         template_hash: &desired.template_hash(role),
         store: None,
+        defaults: desired.defaults,
     };
     let mut template = template.template().map_err(|error| Error::invalid(error.path, error.problem))?;
     if role.is_proxy() {
@@ -236,24 +280,23 @@ fn service(parent: &Router, desired: &Desired, role: Role, proxies: &Proxies) ->
             ..port("grpc", names::GATEWAY_PORT)
         });
     }
-    let annotations = proxies.service_annotations.clone();
-    Ok(Service {
+    let mut service = Service {
         metadata: ObjectMeta {
             name: Some(names::service_name(&desired.instance.name, role)),
             namespace: Some(desired.instance.namespace.clone()),
             labels: Some(labels(&desired.instance, role)),
-            annotations: (!annotations.is_empty()).then_some(annotations),
             owner_references: Some(vec![owner_reference(parent)?]),
             ..ObjectMeta::default()
         },
         spec: Some(ServiceSpec {
-            type_: Some(proxies.service_type.as_str().into()),
             selector: Some(selector(&desired.instance, role)),
             ports: Some(ports),
             ..ServiceSpec::default()
         }),
         status: None,
-    })
+    };
+    expose(&mut service, proxies.service_type, &proxies.service_annotations, &proxies.service)?;
+    Ok(service)
 }
 
 fn service_port(role: Role) -> i32 {

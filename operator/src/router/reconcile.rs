@@ -105,16 +105,10 @@ impl Reconcile for Routers {
     }
 
     async fn inherit(ctx: &Ctx, subject: &mut Subject<Router>) -> Result<()> {
-        let router = &mut subject.object;
-        if router.spec.image.is_some() || router.status.as_ref().is_some_and(|status| status.image.is_some())
-        {
-            return Ok(());
-        }
-        let name = names::service_name(&subject.name, Role::Proxy);
-        let found = api::<Deployment>(ctx, &subject.namespace).get_opt(&name).await?;
-        let ours = found.filter(|proxies| proxies.labels().contains_key(LABEL_CONTROL_PLANE));
-        if let Some(image) = ours.and_then(|proxies| crate::adopt::image_of(proxies.spec?.template)) {
-            router.status.get_or_insert_default().image = Some(image);
+        if subject.object.status.as_ref().is_none_or(|status| status.image.is_none()) {
+            let name = names::service_name(&subject.name, Role::Proxy);
+            let image = crate::adopt::running_image::<Deployment>(ctx, &subject.namespace, &name).await?;
+            subject.object.status.get_or_insert_default().image = image;
         }
         Ok(())
     }
@@ -233,7 +227,7 @@ impl Reconcile for Routers {
 }
 
 fn part(seen: &Seen<'_, Routers>, role: Role, existing: Option<&Deployment>, is_due: bool) -> Result<Part> {
-    let (router, desired) = (&seen.subject.object, seen.desired);
+    let (router, desired) = (&seen.subject.object, &seen.desired.for_workload(role, existing));
     let owner = owner_reference(router)?;
     let config = config::config_map(&desired.instance, role, &desired.config(role), Some(owner));
     let wanted = build::pods(router, desired, role, &config.name_any())?;

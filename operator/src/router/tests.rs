@@ -296,3 +296,56 @@ async fn a_new_restart_annotation_changes_the_pods_of_routing_and_then_of_the_pr
     world.pass().await;
     assert_ne!(template("edge-proxy"), old[1]);
 }
+
+#[tokio::test]
+async fn a_router_takes_the_image_of_an_upgrade_when_its_turn_comes() {
+    let world = world(Some(json!({})), json!({}));
+    world.pass().await;
+    for (due, image) in [("StoreCluster", "undb:7"), ("Router", "undb:8")] {
+        world.server.change("controlplanes.undb.io", NS, "undb", |parent| {
+            parent["status"] = json!({"image": "undb:8", "upgrade": {"image": "undb:8", "dueKinds": [due]}});
+        });
+        world.pass().await;
+        assert_eq!(world.image_of("edge-routing"), image);
+    }
+}
+
+#[tokio::test]
+async fn the_pods_of_an_earlier_operator_get_the_new_defaults_only_with_their_next_restart() {
+    use crate::workload::Role;
+    let mut world = world(Some(json!({})), json!({}));
+    let mut ctx = Ctx::clone(&world.ctx);
+    ctx.settings.platform.has_ipv6 = true;
+    world.ctx = Arc::new(ctx);
+    let control_plane = world.server.get("controlplanes.undb.io", NS, "undb").expect("there");
+    let control_plane = serde_json::from_value(control_plane).expect("a ControlPlane");
+    let earlier =
+        super::build::resolve(&world.parent(), &control_plane, "").expect("resolved").with_earlier_defaults();
+    let config =
+        crate::config::config_map(&earlier.instance, Role::Proxy, &earlier.config(Role::Proxy), None);
+    let name = config.metadata.name.expect("a name");
+    let made =
+        json!(super::build::pods(&world.parent(), &earlier, Role::Proxy, &name).expect("a Deployment"));
+    world.server.put("deployments.apps", made.clone());
+    let settle = async || {
+        for _ in 0..3 {
+            world.pass().await;
+            world.runs("edge-routing");
+            world.runs("edge-proxy");
+        }
+        world.server.get("deployments.apps", NS, "edge-proxy").expect("there")["spec"]["template"].clone()
+    };
+    assert_eq!(settle().await, made["spec"]["template"]);
+
+    world.server.change(CRD, NS, "edge", |object| object["spec"]["image"] = json!("undb:8"));
+    let pod = settle().await["spec"].clone();
+    let container = &pod["containers"][0];
+    assert!(
+        container["livenessProbe"].is_object() && container["resources"]["requests"]["cpu"] == "50m",
+        "{pod}"
+    );
+    let map = pod["volumes"][0]["projected"]["sources"][0]["configMap"]["name"].as_str().expect("a name");
+    let text = world.server.get("configmaps", NS, map).expect("there")["data"].to_string();
+    assert!(text.contains("${POD_ZONE}") && text.contains("[::]:"), "{text}");
+    assert!(container["env"].to_string().contains("metadata.annotations['undb.io/zone']"), "{pod}");
+}

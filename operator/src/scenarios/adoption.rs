@@ -36,6 +36,19 @@ impl World {
         owners.map(|owner| owner["uid"].clone()).collect()
     }
 
+    pub(super) fn restore_everything(&self, keeps_owners: bool) {
+        for resource in [CLUSTER, STORES, CLAIMS, PDBS, "pods", "configmaps", "services"] {
+            self.server.restore(resource, NS, keeps_owners);
+        }
+        // The restored claims have the same data.
+        for (address, (claim_uid, _)) in store_pods(&self.server, NS) {
+            let mut gate = self.gate.state.lock();
+            if let Some(store) = gate.stores.values_mut().find(|store| store.address == address) {
+                store.claim_uid = claim_uid;
+            }
+        }
+    }
+
     async fn assert_everything_is_adopted(&mut self) {
         let pods = self.pod_uids();
         let _operator = self.operator();
@@ -74,15 +87,7 @@ async fn orphaned_stores_are_adopted_without_a_restart() {
 async fn restored_objects_are_adopted_without_a_restart() {
     for keeps_owners in [false, true] {
         let mut world = with_history().await;
-        for resource in [CLUSTER, STORES, CLAIMS, PDBS, "pods", "configmaps", "services"] {
-            world.server.restore(resource, NS, keeps_owners);
-        }
-        // The restored claims have the same data.
-        for (address, (claim_uid, _)) in store_pods(&world.server, NS) {
-            let mut gate = world.gate.state.lock();
-            let store = gate.stores.values_mut().find(|store| store.address == address);
-            store.expect("it has registered").claim_uid = claim_uid;
-        }
+        world.restore_everything(keeps_owners);
         world.assert_everything_is_adopted().await;
     }
 }

@@ -19,9 +19,9 @@ async fn nodes_are_listed_in_pages_and_only_for_new_stores() {
     assert_eq!(node_calls(&operator).len(), 0);
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_store_whose_node_shut_down_with_its_local_volume_is_replaced() {
-    let (mut world, _operator) = World::started().await;
+/// Loses the node of `main-1`, and returns once `main-3` has been created in its place.
+async fn with_replacement() -> (World, Operator) {
+    let (mut world, operator) = World::started().await;
     world.change_spec(|spec| spec["replacementPolicy"] = json!({"afterSeconds": 60}));
     world
         .server
@@ -39,4 +39,26 @@ async fn a_store_whose_node_shut_down_with_its_local_volume_is_replaced() {
         pod["status"]["conditions"] = json!([{"type": "PodScheduled", "status": "False"}]);
     });
     world.until("replaced", |w| w.server.get("stores.undb.io", NS, "main-3").is_some()).await;
+    (world, operator)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_whose_node_shut_down_with_its_local_volume_is_replaced() {
+    with_replacement().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replacement_survives_a_restore_of_the_objects() {
+    let (mut world, operator) = with_replacement().await;
+    drop(operator);
+    world.restore_everything(false);
+    let _operator = world.operator();
+    for _ in 0..120 {
+        world.tick().await;
+        for name in ["main-0", "main-2", "main-3"] {
+            let store = world.server.get("stores.undb.io", NS, name).expect("a healthy store stays");
+            assert_ne!(store["spec"]["offline"], true, "{name} is drained");
+        }
+        assert!(world.server.get("stores.undb.io", NS, "main-4").is_none(), "it is replaced twice");
+    }
 }

@@ -2,12 +2,12 @@
 //! fence and its Pod. Pure.
 
 use super::desired::Desired;
-use super::observe::{REPLACES, ZONE};
+use super::observe::{REPLACES, REPLACES_NAME, ZONE};
 use super::{keys, volumes};
 use crate::apply::owner_reference;
 use crate::error::{Error, Result};
 use crate::fence;
-use crate::workload::{Data, LABEL_STORE, Role, RolePod, names, selector};
+use crate::workload::{Data, LABEL_STORE, PodDefaults, Role, RolePod, names, selector};
 use k8s_openapi::api::core::v1::{
     Affinity, DownwardAPIVolumeFile, DownwardAPIVolumeSource, ObjectFieldSelector, PersistentVolumeClaim,
     Pod, PodAffinityTerm, PodAntiAffinity, PodSpec, TopologySpreadConstraint, Volume, VolumeMount,
@@ -39,7 +39,7 @@ pub fn store(
     parent: &StoreCluster,
     desired: &Desired,
     ordinal: u32,
-    replaces: Option<&str>,
+    replaces: Option<&Store>,
 ) -> Result<Store> {
     let name = store_name(parent, ordinal);
     let spec = StoreSpec {
@@ -52,8 +52,11 @@ pub fn store(
     store.metadata.namespace = parent.namespace();
     store.metadata.labels = Some(names::store_labels(&desired.instance, &name));
     store.metadata.owner_references = Some(vec![owner_reference(parent)?]);
-    if let Some(uid) = replaces {
-        store.metadata.annotations = Some(BTreeMap::from([(REPLACES.to_owned(), uid.to_owned())]));
+    if let Some(old) = replaces {
+        store.metadata.annotations = Some(BTreeMap::from([
+            (REPLACES.to_owned(), old.uid().unwrap_or_default()),
+            (REPLACES_NAME.to_owned(), old.name_any()),
+        ]));
     }
     Ok(store)
 }
@@ -121,6 +124,7 @@ pub fn pod(store: &Store, desired: &Desired, config_map: &str, spread: Spread<'_
         pod_template: desired.pod_template.as_ref(),
         template_hash: &desired.template_hash,
         store: Some(&name),
+        defaults: PodDefaults::Current { has_ipv6: desired.has_ipv6 },
     };
     let template = role_pod.template().map_err(|e| Error::invalid(e.path, e.problem))?;
     let mut metadata = template.metadata.unwrap_or_default();

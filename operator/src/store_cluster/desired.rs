@@ -2,13 +2,14 @@
 //! hash of what a Pod must be restarted for.
 
 use super::volumes::{self, Sizes};
+use crate::control_plane::upgrade;
 use crate::error::{Error, Result};
-use crate::workload::{DATA_VOLUME, Instance, Restart, names, restart_hash};
+use crate::workload::{DATA_VOLUME, Instance, Restart, Role, names, restart_hash};
 use kube::ResourceExt;
 use serde::Serialize;
 use serde_json::Value;
 use undb_crd::{ControlPlane, StoreCluster};
-use undb_spec::{CacheTierSpec, EncryptionSpec, EngineSpec, StorageSpec};
+use undb_spec::{CacheTierSpec, EncryptionSpec, EngineSpec, ServerSettings, StorageSpec, is_default};
 
 /// Resolved.
 #[derive(Clone, Debug, PartialEq)]
@@ -16,6 +17,7 @@ pub struct Desired {
     pub instance: Instance,
     pub image: String,
     pub has_tls: bool,
+    pub has_ipv6: bool,
     /// The user's, as JSON.
     pub resources: Option<Value>,
     pub pod_template: Option<Value>,
@@ -41,6 +43,8 @@ struct Settings<'a> {
     encryption: Option<&'a EncryptionSpec>,
     #[serde(skip_serializing_if = "Option::is_none")]
     restarted_at: Option<&'a String>,
+    #[serde(skip_serializing_if = "is_default")]
+    server: ServerSettings,
 }
 
 /// The image that is named or kept, else that of the ControlPlane. It is kept in the status, so that an
@@ -48,6 +52,7 @@ struct Settings<'a> {
 pub fn image(own: Option<String>, control_plane: &ControlPlane, default_image: &str) -> Result<String> {
     let status = || control_plane.status.as_ref().and_then(|status| status.image.clone());
     let found = own.or_else(status).or_else(|| control_plane.spec.image.clone());
+    let found = found.or_else(|| control_plane.spec.database_image.clone());
     let found = found.unwrap_or_else(|| default_image.to_owned());
     if found.is_empty() {
         let problem = "is not set, and the operator was started without UNDB_IMAGE";
@@ -60,7 +65,9 @@ pub fn image(own: Option<String>, control_plane: &ControlPlane, default_image: &
 pub fn resolve(parent: &StoreCluster, control_plane: &ControlPlane, default_image: &str) -> Result<Desired> {
     let spec = &parent.spec;
     let kept = parent.status.as_ref().and_then(|s| s.image.clone());
-    let image = image(spec.image.clone().or(kept), control_plane, default_image)?;
+    let due = upgrade::due_image(control_plane, upgrade::STORE_CLUSTER);
+    crate::config::settings::check(Role::Store, &spec.settings)?;
+    let image = image(spec.image.clone().or(due).or(kept), control_plane, default_image)?;
     let json = |value: serde_json::Result<Value>, field: &str| {
         value.map_err(|e| Error::invalid(field, e.to_string()))
     };
@@ -81,6 +88,7 @@ pub fn resolve(parent: &StoreCluster, control_plane: &ControlPlane, default_imag
         cache: storage.cache.as_ref(),
         encryption: spec.encryption.as_ref(),
         restarted_at: parent.annotations().get(crate::workload::ANNOTATION_RESTART),
+        server: spec.settings.clone(),
     };
     let has_tls = control_plane.spec.tls.enabled;
     let template_hash = restart_hash(&Restart {
@@ -100,6 +108,7 @@ pub fn resolve(parent: &StoreCluster, control_plane: &ControlPlane, default_imag
         instance,
         image,
         has_tls,
+        has_ipv6: false,
         resources,
         pod_template,
         storage,
@@ -136,6 +145,7 @@ mod tests {
             cache: None,
             encryption: None,
             restarted_at: None,
+            server: ServerSettings::default(),
         };
         let before = r#"{"engine":{"type":"separated","separation":{"threshold":"1Ki"}},"capacity":null,"control_plane":"undb"}"#;
         assert_eq!(serde_json::to_string(&settings).expect("JSON"), before);

@@ -116,6 +116,8 @@ impl World for KubeWorld<'_> {
     }
 
     async fn create_store(&self, ordinal: u32, replaces: Option<&str>) -> Result<()> {
+        let replaces = replaces
+            .and_then(|uid| self.children.stores.iter().find(|old| old.uid().as_deref() == Some(uid)));
         let store = build::store(self.parent, self.desired, ordinal, replaces)?;
         // One of a StoreCluster of this name that was deleted may still be on its way out. It is not ours, and
         // its number is not used up: its volume comes to whom gets this number next.

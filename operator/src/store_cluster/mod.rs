@@ -24,7 +24,7 @@
 //!   evicted as it is.
 //! - A StoreCluster that was deleted and comes back adopts the volumes of its name, by number. Numbers of
 //!   stores that were removed for ever are passed over; a volume that nobody can be asked about waits
-//!   (`VolumeUnknown`). Its class in the control plane goes once nothing uses it, without a finalizer; else
+//!   (`VolumeUnknown`). Its empty stores and its class leave the control plane without a finalizer; else
 //!   an event says what holds it (`StoreClusterKept`).
 //! - Stores that have lost their owner are adopted as they run (`adopt`).
 //! - The zone is known once the Pod has a node: the operator writes it into an annotation, a file brings it
@@ -37,6 +37,7 @@
 pub mod act;
 pub mod admission;
 mod adopt;
+mod autoscaling;
 pub mod build;
 pub(crate) mod claims;
 pub mod desired;

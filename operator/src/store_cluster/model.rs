@@ -92,7 +92,7 @@ pub struct StoreSeen {
     /// It is to leave, once its data has.
     pub is_offline: bool,
     pub mark: Mark,
-    /// The uid of the Store whose place it took.
+    /// The uid that the Store whose place it took has now.
     pub replaces: Option<String>,
     /// As the Store says it.
     pub template_hash: String,
@@ -292,6 +292,12 @@ impl Cluster {
     pub fn is_current(&self, pod: &PodSeen) -> bool {
         pod.template_hash == self.template_hash && !pod.is_outgrown
     }
+}
+
+/// Whether a store is leaving and has handed over all its data, so that its volume may be lost. An unknown number of
+/// `replicas` is not zero.
+pub fn has_handed_over(is_removed: bool, is_offline: bool, replicas: Option<u64>) -> bool {
+    is_removed || is_offline && replicas == Some(0)
 }
 
 impl PodSeen {

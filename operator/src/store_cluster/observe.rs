@@ -28,6 +28,8 @@ use undb_spec::{ReplacementMode, UpdateStrategyType, VolumeRetention};
 pub const MARK: &str = "undb.io/scale-in";
 /// On a Store: the uid of the one whose place it took.
 pub const REPLACES: &str = "undb.io/replaces";
+/// On a Store: the name of the same Store. Unlike the uid, it survives a restore of the Kubernetes objects.
+pub const REPLACES_NAME: &str = "undb.io/replaces-store";
 /// On a Pod: the zone of its node, for the store to read.
 pub const ZONE: &str = "undb.io/zone";
 
@@ -243,7 +245,7 @@ fn store_seen(
             Some("cancelled") => Mark::Cancelled,
             _ => Mark::None,
         },
-        replaces: store.annotations().get(REPLACES).cloned(),
+        replaces: replaced_uid(store, children),
         template_hash: store.spec.template_hash.clone(),
         is_deleting: store.meta().deletion_timestamp.is_some(),
         known_id: status.store_id,
@@ -264,6 +266,13 @@ fn store_seen(
         record: records.map_or(Record::Unknown, |r| r.find(address, status.store_id)),
         name,
     }
+}
+
+fn replaced_uid(store: &Store, children: &Children) -> Option<String> {
+    let name = store.annotations().get(REPLACES_NAME);
+    let named =
+        name.and_then(|name| children.stores.iter().find(|old| old.metadata.name.as_ref() == Some(name)));
+    named.and_then(ResourceExt::uid).or_else(|| store.annotations().get(REPLACES).cloned())
 }
 
 struct Records<'a> {

@@ -87,6 +87,7 @@ impl Reconcile for StoreClusters {
         let mut desired = desired::resolve(&subject.object, subject.control_plane()?, &settings.image)?;
         crate::workload::default_pull_secrets(&mut desired.pod_template, &settings.image_pull_secrets);
         settings.platform.add_to(&mut desired.pod_template, Some(Role::Store));
+        desired.has_ipv6 = settings.platform.has_ipv6;
         Ok(desired)
     }
 
@@ -127,6 +128,8 @@ impl Reconcile for StoreClusters {
             control_plane: &seen.desired.instance.control_plane,
             members: seen.subject.control_plane()?.spec.metadata.replicas,
             has_tls: seen.desired.has_tls,
+            has_ipv6: seen.desired.has_ipv6,
+            settings: Some(&parent.spec.settings),
         };
         let cache = pods::Cache::default();
         let pods = Pods { ctx, parent, desired: seen.desired, children: &scene.children, place, cache };
@@ -224,6 +227,8 @@ async fn shared(ctx: &Ctx, seen: &Seen<'_, StoreClusters>, pods: &Pods<'_>) -> R
     let (parent, desired, scene) = (&seen.subject.object, seen.desired, seen.observed);
     let namespace = &seen.subject.namespace;
     let owner = owner_reference(parent)?;
+    // Also while paused: the budgets must protect the stores again as soon as the webhook no longer does.
+    Box::pin(super::autoscaling::keep(ctx, parent, &scene.children)).await?;
     if parent.spec.paused {
         return Ok(());
     }

@@ -3,8 +3,10 @@
 //! Kubernetes keeps a deleted claim for as long as a Pod on a node uses it, even if that Pod does not run.
 
 use crate::apply::{self, api};
+use crate::conditions;
 use crate::ctx::Ctx;
 use crate::error::Result;
+use crate::store_cluster::model::has_handed_over;
 use crate::store_cluster::volumes::is_claim_of;
 use crate::workload::LABEL_STORE;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
@@ -32,9 +34,10 @@ pub(super) async fn deleted_claim(ctx: &Ctx, pod: &Pod) -> Result<Option<String>
 
 /// The operator removes a drained store by eviction, so that eviction must pass.
 async fn is_drained(ctx: &Ctx, namespace: &str, name: &str) -> Result<bool> {
-    let store = api::<Store>(ctx, namespace).get_opt(name).await?;
-    let status = store.filter(|store| store.spec.offline).and_then(|store| store.status);
-    Ok(status.is_some_and(|status| status.shards.unwrap_or(0) == 0))
+    let Some(store) = api::<Store>(ctx, namespace).get_opt(name).await? else { return Ok(false) };
+    let status = store.status.unwrap_or_default();
+    let is_removed = conditions::is_true(&status.conditions, "Drained");
+    Ok(has_handed_over(is_removed, store.spec.offline, status.shards.map(u64::from)))
 }
 
 /// Leaves out the Pods that have such a claim.

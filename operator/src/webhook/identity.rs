@@ -13,10 +13,12 @@ use crate::ctx::Ctx;
 use crate::error::{Error, Result};
 use crate::telemetry;
 use crate::workload::FIELD_MANAGER;
-use k8s_openapi::api::admissionregistration::v1::ValidatingWebhookConfiguration;
+use k8s_openapi::api::admissionregistration::v1::{
+    MutatingWebhookConfiguration, ValidatingWebhookConfiguration,
+};
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::jiff::Timestamp;
-use kube::api::{ObjectMeta, Patch, PatchParams, PostParams};
+use kube::api::{ApiResource, DynamicObject, ObjectMeta, Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
 use parking_lot::RwLock;
 use rustls::pki_types::pem::PemObject;
@@ -224,29 +226,50 @@ pub fn path(caller: &str) -> String {
 /// What the path begins with.
 pub const EVICT: &str = "/evict/";
 
-/// Writes the bundle and the path into the webhook's configuration. None installed: nobody calls us, which is
-/// fine.
-async fn trust(ctx: &Ctx, material: &Material) -> Result<()> {
+/// Whether the API server refuses an eviction that the webhook does not answer.
+pub async fn fails_closed(ctx: &Ctx) -> Result<bool> {
     let api: Api<ValidatingWebhookConfiguration> = Api::all(ctx.client.clone());
-    let name = configuration_name(&ctx.settings.namespace);
-    let Some(found) = api.get_opt(&name).await? else {
+    let found = api.get_opt(&configuration_name(&ctx.settings.namespace)).await?;
+    Ok(found.and_then(|found| found.webhooks).unwrap_or_default().iter().any(|webhook| {
+        webhook.name == "eviction.undb.io"
+            && webhook.failure_policy.as_deref() == Some("Fail")
+            && webhook.rules.as_ref().is_some_and(|rules| !rules.is_empty())
+    }))
+}
+
+/// Writes the bundle and the path into both configurations.
+async fn trust(ctx: &Ctx, material: &Material) -> Result<()> {
+    let namespace = &ctx.settings.namespace;
+    let validating = ApiResource::erase::<ValidatingWebhookConfiguration>(&());
+    trust_in(ctx, &validating, &configuration_name(namespace), material).await?;
+    let mutating = ApiResource::erase::<MutatingWebhookConfiguration>(&());
+    match trust_in(ctx, &mutating, &format!("undb-zone-{namespace}"), material).await {
+        // An earlier chart grants no access to it. Proxies then have no zone.
+        Err(error) if error.code() == Some(403) => Ok(()),
+        outcome => outcome,
+    }
+}
+
+/// Does nothing if the configuration is not installed, because then nobody calls the webhook.
+async fn trust_in(ctx: &Ctx, kind: &ApiResource, name: &str, material: &Material) -> Result<()> {
+    let api: Api<DynamicObject> = Api::all_with(ctx.client.clone(), kind);
+    let Some(found) = api.get_opt(name).await? else {
         tracing::debug!(name, "no webhook is configured");
         return Ok(());
     };
-    let bundle = k8s_openapi::ByteString(material.ca_pem.as_bytes().to_vec());
+    let bundle = serde_json::json!(k8s_openapi::ByteString(material.ca_pem.as_bytes().to_vec()));
     let path = path(&material.caller);
-    let webhooks = found.webhooks.clone().unwrap_or_default();
     // The changes name webhooks by position: they are refused if somebody has changed the list meanwhile.
     let mut operations = vec![serde_json::json!({
         "op": "test", "path": "/metadata/resourceVersion", "value": found.resource_version(),
     })];
-    for (at, webhook) in webhooks.iter().enumerate() {
-        if webhook.client_config.ca_bundle.as_ref() != Some(&bundle) {
+    for (at, webhook) in found.data["webhooks"].as_array().into_iter().flatten().enumerate() {
+        let client = &webhook["clientConfig"];
+        if client["caBundle"] != bundle {
             let at_bundle = format!("/webhooks/{at}/clientConfig/caBundle");
             operations.push(serde_json::json!({"op": "add", "path": at_bundle, "value": bundle}));
         }
-        let service = webhook.client_config.service.as_ref();
-        if service.is_some_and(|service| service.path.as_ref() != Some(&path)) {
+        if client["service"].is_object() && client["service"]["path"] != path {
             let at_path = format!("/webhooks/{at}/clientConfig/service/path");
             operations.push(serde_json::json!({"op": "add", "path": at_path, "value": path}));
         }
@@ -256,7 +279,7 @@ async fn trust(ctx: &Ctx, material: &Material) -> Result<()> {
     }
     let patch = serde_json::from_value(serde_json::Value::Array(operations))
         .map_err(|e| Error::Fatal(format!("cannot build the caBundle patch: {e}")))?;
-    api.patch(&name, &PatchParams::default(), &Patch::<()>::Json(patch)).await?;
+    api.patch(name, &PatchParams::default(), &Patch::<()>::Json(patch)).await?;
     tracing::info!(name, "caBundle and path written");
     Ok(())
 }

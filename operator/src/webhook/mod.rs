@@ -16,7 +16,10 @@
 //! Never: answers somebody who does not know the secret path, which only the API server does (`identity`);
 //! waits for a drain (2 s for the control plane, then 429); decides in memory (any replica answers alike, for
 //! the holder of the lease is the Pod's uid). It is a help, not the fence: a store's PDB stays closed until
-//! the gate has allowed, so that a webhook that is down, slow or wrong stops nothing.
+//! the gate has allowed, so that a webhook that is down, slow or wrong stops nothing. The exception is
+//! `store_cluster::autoscaling`.
+//!
+//! The same endpoint refuses wrong server settings (`settings`), and tells a proxy its zone (`zone`).
 //!
 //! Where to look: the wire -> `review`; the decision -> `decide`; certificates -> `certificate`; who issues,
 //! rotates and reloads them -> `identity`; TLS -> `listen`.
@@ -28,9 +31,11 @@ mod identity;
 mod listen;
 mod node;
 mod review;
+mod settings;
+mod zone;
 
 pub use decide::Verdict;
-pub use identity::{Identity, maintain};
+pub use identity::{Identity, fails_closed, maintain};
 pub use listen::serve;
 pub use review::{Denied, Review};
 
@@ -39,6 +44,7 @@ use crate::telemetry;
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use serde_json::{Value, json};
 use std::sync::Arc;
 use undb_runtime::listen::{Peer, Standing};
 
@@ -64,6 +70,9 @@ async fn evict(State((ctx, identity)): State<(Arc<Ctx>, Identity)>, request: Req
     let Ok(body) = axum::body::to_bytes(request.into_body(), BODY_BYTES_MAX).await else {
         return (StatusCode::BAD_REQUEST, "the request body is truncated or too large\n").into_response();
     };
+    if let Some(answer) = review_object(&ctx, &body).await {
+        return ([(header::CONTENT_TYPE, "application/json")], answer.to_string()).into_response();
+    }
     let request = match review::parse(&body) {
         Ok(request) => request,
         Err(problem) => {
@@ -87,6 +96,31 @@ async fn evict(State((ctx, identity)): State<(Arc<Ctx>, Identity)>, request: Req
     );
     let body = review::answer(&request, &verdict).to_string();
     ([(header::CONTENT_TYPE, "application/json")], body).into_response()
+}
+
+/// Answers the review of a Binding or of one of our resources. Returns nothing for any other request.
+async fn review_object(ctx: &Ctx, body: &[u8]) -> Option<Value> {
+    let review: Value = serde_json::from_slice(body).ok()?;
+    let request = &review["request"];
+    let mut response = json!({"uid": request["uid"], "allowed": true});
+    if request["kind"]["group"] == "undb.io" {
+        if let Err(error) = settings::check_spec(&request["object"]["spec"]) {
+            response["allowed"] = json!(false);
+            response["status"] = json!({"code": 400, "message": error.to_string()});
+        }
+    } else if request["kind"]["kind"] == "Binding" {
+        match zone::patch(ctx, request["namespace"].as_str()?, &request["object"]).await {
+            Ok(None) => {}
+            Ok(Some(patch)) => {
+                response["patchType"] = json!("JSONPatch");
+                response["patch"] = json!(k8s_openapi::ByteString(patch.to_string().into_bytes()));
+            }
+            Err(error) => tracing::warn!(%error, "cannot find the zone of a proxy; it starts without one"),
+        }
+    } else {
+        return None;
+    }
+    Some(json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response}))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@
 use crate::ctx::Ctx;
 use crate::error::Result;
 use crate::workload::LABEL_STORE_CLUSTER;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Node, NodeSpec, Pod};
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
 
@@ -17,7 +17,7 @@ use kube::{Api, ResourceExt};
 pub(super) async fn drained_with(ctx: &Ctx, pod: &Pod) -> Result<Vec<Pod>> {
     let (Some(name), Some(namespace)) = (node_of(pod), pod.namespace()) else { return Ok(Vec::new()) };
     let node = Api::<Node>::all(ctx.client.clone()).get_opt(name).await?;
-    if node.and_then(|node| node.spec?.unschedulable) != Some(true) {
+    if !node.and_then(|node| node.spec).is_some_and(|spec| is_being_drained(&spec)) {
         return Ok(Vec::new());
     }
     let cluster = pod.labels().get(LABEL_STORE_CLUSTER).map_or("", String::as_str);
@@ -26,6 +26,13 @@ pub(super) async fn drained_with(ctx: &Ctx, pod: &Pod) -> Result<Vec<Pod>> {
     let found = pods.list(&there.fields(&format!("spec.nodeName={name}"))).await?.items;
     // A store that is never evicted would keep the shared lease from ending.
     super::claims::evictable(ctx, found).await
+}
+
+/// Autoscalers taint a node instead of cordoning it.
+fn is_being_drained(node: &NodeSpec) -> bool {
+    const TAINTS: [&str; 2] = ["ToBeDeletedByClusterAutoscaler", "karpenter.sh/disrupted"];
+    node.unschedulable == Some(true)
+        || node.taints.iter().flatten().any(|taint| TAINTS.contains(&taint.key.as_str()))
 }
 
 fn node_of(pod: &Pod) -> Option<&str> {

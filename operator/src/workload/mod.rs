@@ -5,12 +5,13 @@
 //!                                      restart_hash: of what a running Pod must be restarted for
 //! ```
 //! Every Pod: not root, no privileges, a read-only root file system, no token of the API server (but access, for TokenReviews), one
-//! volume with its files (`/etc/undb`: config.toml, token, tls/), probes on a plain port. No liveness
-//! probe: one that kills what is slow makes it slower.
+//! volume with its files (`/etc/undb`: config.toml, token, tls/), probes on a plain port. Stores and metadata
+//! members have no liveness probe, because the kubelet would stop them without asking the availability gate.
 //!
 //! Where to look: names and addresses -> `names`; the Pod -> `pod`; what users may set -> `merge`;
 //! Services, budgets, network policies -> `service`.
 
+mod defaults;
 mod deployment;
 mod hash;
 mod merge;
@@ -22,6 +23,7 @@ mod quantity;
 mod secrets;
 mod service;
 
+pub use defaults::{PodDefaults, listen_address, with_default_requests};
 pub use deployment::{Progress, Replicas, deployment, progress, refusal};
 pub use hash::{Restart, restart_hash};
 pub use merge::{TemplateError, merge, parse_resources};
@@ -31,7 +33,7 @@ pub use pod::{BEGUN, CONTAINER, DATA_DIR, DATA_VOLUME, Data, FILES_DIR, RolePod}
 pub use pull_secrets::default_pull_secrets;
 pub use quantity::{amount, bytes, memory_limit_bytes};
 pub use secrets::{SITE_SECRETS_DIR, mount_site_secrets};
-pub use service::{budget, headless_service, narrow, network_policy, service};
+pub use service::{budget, expose, headless_service, narrow, network_policy, service};
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;

@@ -16,6 +16,10 @@ pub struct Platform {
     pub common_labels: BTreeMap<String, String>,
     /// The platform chooses the user and the groups of a Pod, as OpenShift does.
     pub assigns_user_ids: bool,
+    /// Pods have IPv6 addresses, so processes listen on both IP families.
+    pub has_ipv6: bool,
+    /// Node autoscalers may evict the database's Pods.
+    pub has_node_autoscaling: bool,
 }
 
 impl Platform {
@@ -26,6 +30,11 @@ impl Platform {
         }
         if let (Some(class), Some(Role::Store | Role::Meta)) = (&self.priority_class, role) {
             set_default(template, &["spec", "priorityClassName"], json!(class));
+        }
+        // Cluster Autoscaler otherwise keeps every node with an emptyDir volume, or with a Pod of a custom controller.
+        if self.has_node_autoscaling && role.is_some() {
+            let annotation = "cluster-autoscaler.kubernetes.io/safe-to-evict";
+            set_default(template, &["metadata", "annotations", annotation], json!("true"));
         }
         for field in USER_IDS.into_iter().filter(|_| self.assigns_user_ids) {
             set_default(template, &["spec", "securityContext", field], Value::Null);
@@ -91,8 +100,12 @@ mod tests {
     #[test]
     fn the_values_of_a_template_take_precedence() {
         let common_labels = parse_labels("a=1,b=2").expect("labels");
-        let platform =
-            Platform { priority_class: Some("high".into()), common_labels, assigns_user_ids: true };
+        let platform = Platform {
+            priority_class: Some("high".into()),
+            common_labels,
+            assigns_user_ids: true,
+            ..Platform::default()
+        };
         let own = json!({
             "metadata": {"labels": {"a": "own", "b": "own"}},
             "spec": {"priorityClassName": "own", "securityContext": {"runAsUser": 1, "runAsGroup": 2, "fsGroup": 3}},

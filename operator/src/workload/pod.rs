@@ -2,7 +2,8 @@
 
 use super::merge::{TemplateError, merge, parse_resources};
 use super::names::{self, ADMIN_PORT, HTTP_PORT, Instance, Role, labels};
-use super::{ANNOTATION_TEMPLATE_HASH, LABEL_STORE};
+use super::{ANNOTATION_TEMPLATE_HASH, LABEL_STORE, PodDefaults, listen_address, with_default_requests};
+use crate::store_cluster::observe::ZONE;
 use k8s_openapi::api::core::v1::{
     Capabilities, ConfigMapProjection, Container, ContainerPort, EmptyDirVolumeSource, EnvVar, EnvVarSource,
     HTTPGetAction, KeyToPath, Lifecycle, LifecycleHandler, ObjectFieldSelector,
@@ -74,6 +75,7 @@ pub struct RolePod<'a> {
     pub template_hash: &'a str,
     /// The Store that it belongs to, if it is one.
     pub store: Option<&'a str>,
+    pub defaults: PodDefaults,
 }
 
 impl RolePod<'_> {
@@ -135,6 +137,11 @@ impl RolePod<'_> {
             sleep: Some(SleepAction { seconds: DEREGISTER_SECONDS }),
             ..LifecycleHandler::default()
         };
+        let is_current = self.defaults != PodDefaults::Earlier;
+        let resources = self.resources.map(parse_resources).transpose()?;
+        // Only a process that has not answered at all for two minutes is restarted.
+        let liveness =
+            Probe { timeout_seconds: Some(10), ..probe("/healthz", Probing { period: 20, failures: 6 }) };
         Ok(Container {
             name: CONTAINER.into(),
             image: Some(self.image.into()),
@@ -144,7 +151,13 @@ impl RolePod<'_> {
             startup_probe: Some(probe("/healthz", Probing { period: 2, failures: 150 })),
             readiness_probe: Some(probe("/readyz", Probing { period: 2, failures: 2 })),
             lifecycle: draining.then(|| Lifecycle { pre_stop: Some(sleep), ..Lifecycle::default() }),
-            resources: self.resources.map(parse_resources).transpose()?,
+            liveness_probe: (is_current && !matches!(self.role, Role::Store | Role::Meta))
+                .then_some(liveness),
+            resources: if is_current {
+                Some(with_default_requests(resources, Some(self.role)))
+            } else {
+                resources
+            },
             security_context: Some(SecurityContext {
                 allow_privilege_escalation: Some(false),
                 read_only_root_filesystem: Some(true),
@@ -159,7 +172,7 @@ impl RolePod<'_> {
 
     fn arguments(&self) -> Vec<String> {
         let config = format!("{FILES_DIR}/config.toml");
-        let admin = format!("0.0.0.0:{ADMIN_PORT}");
+        let admin = listen_address(self.defaults.has_ipv6(), ADMIN_PORT);
         let text =
             ["run", self.role.argument(), "--config", &config, "--admin", &admin, "--log-format", "json"];
         text.map(String::from).to_vec()
@@ -180,6 +193,10 @@ impl RolePod<'_> {
         ];
         if self.role == Role::Meta {
             env.push(field("POD_INDEX", "metadata.labels['apps.kubernetes.io/pod-index']"));
+        }
+        if self.role == Role::Proxy && self.defaults != PodDefaults::Earlier {
+            // The webhook writes the annotation when the Pod gets its node. Without it, the variable is empty.
+            env.push(field("POD_ZONE", &format!("metadata.annotations['{ZONE}']")));
         }
         env
     }

@@ -2,6 +2,7 @@
 
 use super::names::{ADMIN_PORT, Instance, Role, labels, selector};
 use super::{LABEL_COMPONENT, LABEL_CONTROL_PLANE};
+use k8s_openapi::DeepMerge;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::networking::v1::{
     NetworkPolicy, NetworkPolicyIngressRule, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec,
@@ -11,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelecto
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::json;
 use std::collections::BTreeMap;
-use undb_crd::NetworkPeer;
+use undb_crd::{NetworkPeer, ServiceOptions, ServiceType};
 
 fn metadata(instance: &Instance, role: Role, name: &str) -> ObjectMeta {
     ObjectMeta {
@@ -42,6 +43,21 @@ pub fn service(instance: &Instance, role: Role, selects: BTreeMap<String, String
         }),
         status: None,
     }
+}
+
+/// Gives a Service for clients what the user has chosen. The API server refuses options that do not suit its type.
+pub fn expose(
+    service: &mut Service,
+    type_: ServiceType,
+    annotations: &BTreeMap<String, String>,
+    options: &ServiceOptions,
+) -> crate::error::Result<()> {
+    service.metadata.annotations = Some(annotations.clone()).filter(|annotations| !annotations.is_empty());
+    let chosen: ServiceSpec = serde_json::from_value(json!(options)).map_err(kube::Error::SerdeError)?;
+    let spec = service.spec.get_or_insert_default();
+    spec.merge_from(chosen);
+    spec.type_ = Some(type_.as_str().into());
+    Ok(())
 }
 
 /// A Service that only names Pods, ready or not: members find one another before anybody is ready,

@@ -263,6 +263,10 @@ pub struct RestoreStatus {
     /// restored.
     #[serde(skip_serializing_if = "is_default")]
     pub checked: bool,
+    /// The last value of the annotation `undb.io/resume` that the operator has seen. A new value resumes a failed
+    /// Restore.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resumed_for: Option<String>,
     /// Ready (the tables can be used), Reconciling, Stalled.
     pub conditions: Vec<Condition>,
 }

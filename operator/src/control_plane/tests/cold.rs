@@ -120,3 +120,12 @@ async fn members_find_their_keys_in_the_secret_and_another_secret_restarts_them(
     world.pass().await;
     assert_eq!(world.server.names("pods", NS).len(), 2);
 }
+
+#[tokio::test]
+async fn an_orphaned_copy_is_adopted() {
+    let world = World::with_cold_backup(URL).await;
+    world.server.restore("secrets", NS, false);
+    world.pass().await;
+    let copy = world.server.get("secrets", NS, "undb-meta-cold-copy").expect("there");
+    assert_eq!(copy["metadata"]["ownerReferences"][0]["uid"], json!(world.parent().metadata.uid));
+}

@@ -4,7 +4,7 @@ use super::*;
 use crate::control::MetaMember;
 
 fn address(ordinal: u32) -> String {
-    crate::workload::names::meta_addresses("undb", NS, 3)[ordinal as usize].clone()
+    crate::workload::names::meta_address("undb", NS, ordinal)
 }
 
 impl World {
@@ -16,19 +16,47 @@ impl World {
         let members =
             (0..3).map(|n| MetaMember { id: u64::from(n) + 1, address: address(n), is_lost: false });
         world.control.with(|state| state.members = members.collect());
-        let set = world.server.get("statefulsets.apps", NS, "undb-meta").expect("there");
-        let labels = &set["spec"]["volumeClaimTemplates"][0]["metadata"]["labels"];
-        for ordinal in 0..3 {
-            let name = format!("data-undb-meta-{ordinal}");
-            world.server.put(
-                "persistentvolumeclaims",
-                json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
-                    "metadata": {"name": name, "namespace": NS, "labels": labels}, "spec": {"volumeName": name}}),
-            );
-        }
+        (0..3).for_each(|ordinal| world.put_claim(ordinal));
         world.pass().await;
         assert_eq!(world.changes(), Vec::<String>::new(), "all is well");
         world
+    }
+
+    fn put_claim(&self, ordinal: u32) {
+        let set = self.server.get("statefulsets.apps", NS, "undb-meta").expect("there");
+        let labels = &set["spec"]["volumeClaimTemplates"][0]["metadata"]["labels"];
+        let name = format!("data-undb-meta-{ordinal}");
+        self.server.put(
+            "persistentvolumeclaims",
+            json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
+                "metadata": {"name": name, "namespace": NS, "labels": labels}, "spec": {"volumeName": name}}),
+        );
+    }
+
+    /// Changes the number of members, plays the StatefulSet controller, and returns the changes of the group.
+    async fn resize(&self, count: u32, passes: u32) -> Vec<String> {
+        self.server.change(CRD, NS, "undb", |object| object["spec"]["metadata"] = json!({"replicas": count}));
+        for _ in 0..passes {
+            self.pass().await;
+            self.everything_runs();
+            let set = self.server.get("statefulsets.apps", NS, "undb-meta").expect("there");
+            for ordinal in 3..5 {
+                let is_member =
+                    self.control.with(|state| state.members.iter().any(|m| m.address == address(ordinal)));
+                if set["spec"]["replicas"] == 5 {
+                    if !self.has_claim(ordinal) {
+                        self.put_claim(ordinal);
+                    }
+                    self.set_pod(ordinal, state(is_member, &json!({"running": {}})));
+                } else {
+                    assert!(!is_member, "member {ordinal} is stopped while it votes");
+                    let pods = crate::apply::api::<k8s_openapi::api::core::v1::Pod>(&self.ctx, NS);
+                    let _may_be_gone =
+                        pods.delete(&format!("undb-meta-{ordinal}"), &Default::default()).await;
+                }
+            }
+        }
+        self.changes()
     }
 
     /// Of the group, since the last time.
@@ -162,6 +190,9 @@ async fn a_member_whose_claim_is_being_deleted_is_named_and_not_restarted() {
         claim["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:01Z");
     });
     world.set_image("undb:2");
+    let may_be_evicted = || {
+        world.server.get("poddisruptionbudgets.policy", NS, "undb-meta").expect("there")["spec"]["maxUnavailable"].clone()
+    };
     for status in [
         state(true, &json!({"running": {}})),
         json!({"containerStatuses": [{
@@ -174,10 +205,45 @@ async fn a_member_whose_claim_is_being_deleted_is_named_and_not_restarted() {
         assert_eq!(world.server.names("pods", NS).len(), 3);
         assert_eq!(world.condition("Stalled"), ("True".into(), "ClaimDeleting".into()));
         assert!(world.stalled_message().contains("data-undb-meta-1"));
+        assert_eq!(may_be_evicted(), 0, "the budget holds even without the webhook");
     }
     world.server.change("pods", NS, "undb-meta-1", |pod| {
         pod["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:02Z");
     });
     world.pass().await;
     assert_eq!(world.condition("Stalled").0, "False", "the administrator has deleted the Pod");
+    assert_eq!(may_be_evicted(), 1);
+}
+
+#[tokio::test]
+async fn the_group_grows_to_five_members_and_shrinks_to_three() {
+    let world = World::grouped().await;
+    let added = [3, 4].map(|ordinal| format!("change members -0 +{}", address(ordinal)));
+    assert_eq!(world.resize(5, 16).await, added);
+    assert_eq!(world.parent().status.expect("a status").ready_members, 5);
+    assert_eq!(world.condition("Reconciling").0, "False");
+
+    assert_eq!(world.resize(3, 2).await, ["change members -5 +"]);
+    // The removal continues even if the status is lost.
+    world.server.restore(CRD, NS, false);
+    assert_eq!(world.resize(3, 16).await, ["change members -4 +"]);
+    assert_eq!((0..5).filter(|ordinal| world.has_claim(*ordinal)).collect::<Vec<_>>(), [0, 1, 2]);
+    assert_eq!(world.condition("Reconciling").0, "False");
+    assert_eq!(world.parent().status.expect("a status").ready_members, 3);
+}
+
+#[tokio::test]
+async fn no_member_is_removed_while_one_that_stays_is_not_ready() {
+    let world = World::grouped().await;
+    world.set_pod(0, state(false, &json!({"running": {}})));
+    assert_eq!(world.resize(1, 4).await, [""; 0]);
+}
+
+#[tokio::test]
+async fn a_removal_is_completed_before_the_group_grows_again() {
+    let world = World::grouped().await;
+    world.resize(5, 16).await;
+    world.resize(3, 2).await;
+    let added = |ordinal| format!("change members -0 +{}", address(ordinal));
+    assert_eq!(world.resize(5, 24).await, ["change members -4 +".into(), added(3), added(4)]);
 }

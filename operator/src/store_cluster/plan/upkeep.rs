@@ -2,7 +2,7 @@
 //! needs no answer of the control plane.
 
 use super::{Action, Plan, leases};
-use crate::store_cluster::model::{NodeState, Observed, Record, State, StoreSeen};
+use crate::store_cluster::model::{NodeState, Observed, Record, State, StoreSeen, has_handed_over};
 
 pub(super) fn plan(observed: &Observed, now_ms: u64, plan: &mut Plan) {
     let cluster = &observed.cluster;
@@ -50,10 +50,12 @@ pub(super) fn plan(observed: &Observed, now_ms: u64, plan: &mut Plan) {
     }
 }
 
-/// Whether the store is leaving and has handed over all its data.
 fn is_empty(store: &StoreSeen) -> bool {
-    store.is_state(State::Removed)
-        || store.is_offline && store.known().is_some_and(|known| known.replicas == 0)
+    has_handed_over(
+        store.is_state(State::Removed),
+        store.is_offline,
+        store.known().map(|known| known.replicas),
+    )
 }
 
 /// Only an administrator may stop a Pod that keeps the volume of a deleted claim.

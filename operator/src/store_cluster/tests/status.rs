@@ -31,6 +31,7 @@ fn reported_after(observed: &Observed, before: &StoreClusterStatus, effects: &[E
         instance: Instance { namespace: "ns".into(), name: "s".into(), control_plane: "undb".into() },
         image: "undb:1".into(),
         has_tls: false,
+        has_ipv6: false,
         resources: None,
         pod_template: None,
         storage: Default::default(),

@@ -38,16 +38,18 @@ async fn no_store_or_member_is_evicted_while_its_claim_is_being_deleted() {
 #[tokio::test]
 async fn an_offline_store_with_a_deleted_claim_is_evicted_once_it_is_empty() {
     let world = with_deleted_claim();
-    let report = |shards: u32| {
+    let report = |shards: Option<u32>| {
         let store = json!({
             "apiVersion": "undb.io/v1alpha1", "kind": "Store", "metadata": {"name": POD, "namespace": NS},
             "spec": {"storeCluster": "main", "ordinal": 0, "offline": true}, "status": {"shards": shards},
         });
         world.server.put("stores.undb.io", store);
     };
-    report(1);
-    assert_refused(&world).await;
-    report(0);
+    for shards in [Some(1), None] {
+        report(shards);
+        assert_refused(&world).await;
+    }
+    report(Some(0));
     let safe = granted(true, v1::DisruptionPhase::SafeToStop, 0);
     world.control.with(|control| control.disruptions.extend([safe.clone(), safe]));
     let answer = ask(&world, json!({})).await;

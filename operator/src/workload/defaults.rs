@@ -1,0 +1,87 @@
+//! What a Pod gets without being asked: resource requests, a liveness probe, IPv6 listeners and a proxy's zone.
+//!
+//! Kubernetes restarts the Pods of a Deployment for any change of its template. A workload that an earlier operator
+//! created therefore keeps its earlier defaults until the user changes something that restarts it anyway.
+
+use super::{ANNOTATION_TEMPLATE_HASH, CONTAINER, Role};
+use k8s_openapi::api::core::v1::{PodTemplateSpec, ResourceRequirements};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+
+/// Which defaults the Pods of a workload have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PodDefaults {
+    /// No requests, no liveness probe, no zone, and only IPv4.
+    Earlier,
+    Current {
+        has_ipv6: bool,
+    },
+}
+
+impl PodDefaults {
+    /// Chooses for a role that keeps no data. `hash` is the wanted `restart_hash`.
+    pub fn of(existing: Option<&PodTemplateSpec>, hash: &str, has_ipv6: bool) -> Self {
+        let is_earlier = |template: &PodTemplateSpec| {
+            let annotations = template.metadata.as_ref()?.annotations.as_ref()?;
+            let own =
+                template.spec.as_ref()?.containers.iter().find(|container| container.name == CONTAINER)?;
+            Some(own.liveness_probe.is_none() && annotations.get(ANNOTATION_TEMPLATE_HASH)? == hash)
+        };
+        if existing.and_then(is_earlier) == Some(true) { Self::Earlier } else { Self::Current { has_ipv6 } }
+    }
+
+    pub fn has_ipv6(self) -> bool {
+        self == Self::Current { has_ipv6: true }
+    }
+}
+
+/// The address on which a process accepts all connections to a port. In a Pod, `[::]` accepts IPv4 too.
+pub fn listen_address(has_ipv6: bool, port: i32) -> String {
+    format!("{}:{port}", if has_ipv6 { "[::]" } else { "0.0.0.0" })
+}
+
+/// Adds a request for CPU or memory where there is neither a request nor a limit. A Job has no `role`.
+///
+/// The requests are small, so that a whole database fits on a node with two cores.
+pub fn with_default_requests(
+    resources: Option<ResourceRequirements>,
+    role: Option<Role>,
+) -> ResourceRequirements {
+    let (cpu, memory) = match role {
+        Some(Role::Store) => ("50m", "256Mi"),
+        Some(Role::Meta | Role::Proxy | Role::Graph | Role::Link) | None => ("50m", "128Mi"),
+        Some(Role::Control | Role::Access | Role::Routing | Role::GroupRouting | Role::Planner) => {
+            ("10m", "64Mi")
+        }
+    };
+    let mut resources = resources.unwrap_or_default();
+    for (name, amount) in [("cpu", cpu), ("memory", memory)] {
+        // Kubernetes uses a limit as the request.
+        if !resources.limits.as_ref().is_some_and(|limits| limits.contains_key(name)) {
+            resources
+                .requests
+                .get_or_insert_default()
+                .entry(name.into())
+                .or_insert_with(|| Quantity(amount.into()));
+        }
+    }
+    resources
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    #[test]
+    fn a_default_request_never_replaces_a_request_or_a_limit() {
+        let requests = |given: Value| {
+            let given = serde_json::from_value(given).expect("resources");
+            json!(with_default_requests(given, Some(Role::Store)).requests)
+        };
+        assert_eq!(requests(Value::Null), json!({"cpu": "50m", "memory": "256Mi"}));
+        assert_eq!(
+            requests(json!({"requests": {"cpu": "2"}, "limits": {"memory": "1Gi"}})),
+            json!({"cpu": "2"})
+        );
+    }
+}
