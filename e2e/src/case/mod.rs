@@ -188,6 +188,8 @@ pub enum Case {
     K8sLifecycle,
     /// Kubernetes: makes everyday changes under load (pause, resources, labels, Router, cordon and drain, certificates, tables). Checks that only the affected Pods restart
     K8sChanges,
+    /// Kubernetes: under load, upgrades from the latest release with one field and rolls back, resizes metadata, rotates the tokens, and adopts orphaned objects
+    K8sUpgrade,
     /// Kubernetes: a short version of the whole suite, in a few minutes
     K8sShort,
 }
@@ -263,6 +265,7 @@ impl Case {
             Case::K8sSites => k8s::sites::run(run).await,
             Case::K8sLifecycle => k8s::lifecycle::run(run).await,
             Case::K8sChanges => k8s::changes::run(run).await,
+            Case::K8sUpgrade => k8s::upgrade::run(run).await,
             Case::K8sShort => k8s::short::run(run).await,
         }
     }

@@ -16,6 +16,8 @@ pub const TAG: &str = "e2e";
 pub const NEXT: &str = "next";
 /// Its program is no program.
 pub const BROKEN: &str = "broken";
+/// The revision of the latest release, and the tag of its image.
+pub const RELEASED: &str = "b40cdce1";
 
 const BUILD_WAIT: Duration = Duration::from_secs(3600);
 /// The tree does not change while cases run one after the other.
@@ -55,6 +57,22 @@ impl Images {
             ));
         }
         BROUGHT.get_or_try_init(|| self.build_and_load()).await.map(|_| ())
+    }
+
+    /// Builds the latest release once, with that release's own script, and gives it to every node.
+    pub async fn bring_release(&self) -> Result<()> {
+        if std::env::var_os("UNDB_E2E_IMAGE_PREFIX").is_some() {
+            return Ok(());
+        }
+        let script = r#"set -e
+            out=$PWD/target/images source=target/images/source-$0
+            if [ ! -e "$out/undb-$0.tar" ]; then
+                mkdir -p "$source" && git archive "$0" | tar -x -C "$source"
+                env -u CARGO_TARGET_DIR "$source/images/build" --out "$out" --tag "$0" undb
+                rm -r "$source"
+            fi
+            kind load image-archive "$out/undb-$0.tar""#;
+        command("sh", &["-c", script, RELEASED]).await
     }
 
     async fn build_and_load(&self) -> Result<()> {

@@ -21,6 +21,7 @@ pub mod restore_at;
 pub mod short;
 pub mod sites;
 pub mod tiers;
+pub mod upgrade;
 
 use super::{LoadPod, LoadShape, Stage, objects, state};
 use crate::case::{Failure, Run};
