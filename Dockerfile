@@ -1,12 +1,12 @@
-# docker build --tag undb .
-# docker build --tag undb-operator --target undb-operator .
-# The images have the same content as those of images/build: a static binary, root certificates and a non-root user.
+# `images/build --docker` builds the targets undb and undb-operator under the names that the chart expects.
+# Each image has a static binary, root certificates and a non-root user.
 
 FROM rust:1.95-bookworm AS build
+ARG PROFILE=release
 WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/source/target \
-    images/program release undb /undb && images/program release undb-operator /undb-operator
+    images/program "$PROFILE" undb /undb && images/program "$PROFILE" undb-operator /undb-operator
 RUN mkdir -p /base/etc/ssl/certs && mkdir -m 1777 /base/tmp /base/data && \
     echo 'undb:x:65532:65532::/:/none' >/base/etc/passwd && \
     echo 'hosts: files dns' >/base/etc/nsswitch.conf && \
