@@ -21,6 +21,7 @@ pub mod control;
 pub mod embedded;
 mod error;
 pub mod meta;
+pub mod report;
 pub mod routing;
 mod running;
 mod sealed;

@@ -4,5 +4,6 @@ mod support;
 
 mod asleep;
 mod gate;
+mod health;
 mod members;
 mod whole;

@@ -1,24 +1,38 @@
 //! `undb status`: what is where, is it fine, and if not why and what to do.
 
+mod subcommands;
+
 use crate::bytes_text::{size, span};
 use crate::connect::Connect;
-use crate::exit::{Exit, Outcome};
+use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::time::Duration;
 use undb_proto::v1;
+use undb_sdk::{Admin, Error};
+
+const ACCESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 const EXAMPLES: &str = "\
 Examples:
   undb status
   undb status --json | jq .problems
+  undb status processes                          list every process with its version
+  undb status backup nightly --fresh-for 26h     run this after each scheduled backup
+  undb status retire graph                       after you have stopped the last graph proxy
+Healthy means that a new client can log in, get a route and reach its shards, that every role which
+has run still responds, and that links and reported backup schedules make progress.
 `level` is the cluster version, which enables new features once every process supports them.
 `mode` limits automatic data movement; see `undb help mode`.
 Exit code 13: the cluster is reachable but not healthy.";
 
 /// Show the health of the cluster and any problems
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = EXAMPLES, args_conflicts_with_subcommands = true)]
 pub struct Args {
+    #[command(subcommand)]
+    command: Option<subcommands::Command>,
     /// Print one JSON object
     #[arg(long)]
     json: bool,
@@ -28,7 +42,13 @@ pub struct Args {
 
 /// Prints the status; the exit code says whether all is fine.
 pub async fn run(args: Args) -> Outcome {
-    let status = args.connect.admin()?.status().await?;
+    if let Some(command) = args.command {
+        return subcommands::run(command).await;
+    }
+    let status = match args.connect.admin()?.status().await {
+        Ok(status) => status,
+        Err(error) => return Err(without_verdict(&args.connect, error).await),
+    };
     let healthy = status.healthy;
     if args.json {
         output::line(serde_json::to_string_pretty(&as_json(&status)).unwrap_or_default())?;
@@ -38,11 +58,40 @@ pub async fn run(args: Args) -> Outcome {
     Ok(if healthy { Exit::Ok } else { Exit::Unhealthy })
 }
 
+/// Names the role that is down. Access does that for cluster control and metadata, if access itself answers.
+async fn without_verdict(connect: &Connect, error: Error) -> Failure {
+    let is_access_down = match &error {
+        Error::Unreachable { .. } => true,
+        Error::DeadlineExceeded { .. } => !access_answers(connect).await,
+        Error::Unavailable { .. } => false,
+        _ => return error.into(),
+    };
+    let (failure, cause) =
+        (Failure::from(error), if is_access_down { "no access process answers: " } else { "" });
+    Failure::new(failure.exit, format!("not healthy: {cause}{}", failure.message))
+}
+
+async fn access_answers(connect: &Connect) -> bool {
+    let Some(admin) = connect.options().ok().and_then(|options| Admin::new(&options).ok()) else {
+        return false;
+    };
+    let answer = tokio::time::timeout(ACCESS_TIMEOUT, admin.log_in("")).await;
+    answer.is_ok_and(|answer| !matches!(answer, Err(Error::Unreachable { .. })))
+}
+
 fn as_text(s: &v1::StatusResponse) -> String {
     let mut out = format!("cluster   {}\n", s.cluster_id);
     out.push_str(&format!("state     {}\n", if s.healthy { "healthy" } else { "not healthy" }));
     for problem in &s.problems {
         out.push_str(&format!("  - {}\n", output::one_line(problem)));
+    }
+    for warning in &s.warnings {
+        out.push_str(&format!("warning   {}\n", output::one_line(warning)));
+    }
+    if !s.processes.is_empty() {
+        let counts =
+            BTreeMap::from_iter(&s.processes).into_iter().map(|(role, count)| format!("{count} {role}"));
+        out.push_str(&format!("processes {}\n", output::one_line(&Vec::from_iter(counts).join(", "))));
     }
     if let Some(meta) = &s.meta {
         out.push_str(&format!(
@@ -97,7 +146,7 @@ fn level_lines(s: &v1::StatusResponse) -> String {
 /// Of decisions only the last; `undb mode` has all.
 fn mode_lines(s: &v1::StatusResponse) -> String {
     let decided = s.decisions.last().map(|line| format!("  - {line}\n"));
-    let stopped = s.intercepted.iter().map(|line| format!("  - blocked by {line}\n"));
+    let stopped = s.blocked.iter().map(|line| format!("  - blocked by {}\n", output::one_line(line)));
     let meaning = match s.mode() {
         v1::Mode::Unspecified | v1::Mode::Lively => "normal operation",
         v1::Mode::Steady => "no automatic rebalancing, splits or merges",
@@ -139,12 +188,15 @@ fn as_json(s: &v1::StatusResponse) -> Value {
                 "memberId": m.member_id, "address": m.address, "voter": m.voter})).collect::<Vec<_>>(),
         })
     });
+    let cause = |p: &v1::HealthProblem| json!({"cause": p.cause, "subject": p.subject, "message": p.message, "outage": p.is_outage});
     json!({
         "clusterId": s.cluster_id, "healthy": s.healthy, "problems": s.problems, "notes": s.notes, "meta": meta,
         "tables": s.tables, "shards": s.shards, "shardsAvailable": s.shards_available,
         "shardsUnderReplicated": s.shards_under_replicated, "stores": stores,
         "level": s.level, "levelWanted": s.level_wanted, "levelHolders": s.level_holders,
         "mode": s.mode().name(), "intercepted": s.intercepted, "decisions": s.decisions,
+        "causes": Vec::from_iter(s.causes.iter().map(cause)), "warnings": s.warnings, "blocked": s.blocked,
+        "version": s.version, "processes": BTreeMap::from_iter(&s.processes),
     })
 }
 

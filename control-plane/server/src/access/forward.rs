@@ -18,6 +18,8 @@ use undb_runtime::rpc::{AuthChannel, MESSAGE_BYTES_MAX, auth_channel};
 use undb_runtime::{Backoff, Credentials};
 
 const WITHIN: Duration = Duration::from_secs(15);
+/// Shorter than the timeouts of callers, so that they learn which role is down. They ask again.
+const STATUS_WITHIN: Duration = Duration::from_secs(3);
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 const DIAGNOSIS_WITHIN: Duration = Duration::from_millis(500);
 /// Metadata is asked once for the cause, after this many failed attempts.
@@ -52,6 +54,7 @@ impl Forward {
     /// cluster control may not have written down.
     async fn pass<R, F>(
         &self,
+        within: Duration,
         call: impl Fn(AdminClient<AuthChannel>) -> F,
         error_of: fn(&R) -> Option<&v1::Error>,
         refusal: fn(v1::Error) -> R,
@@ -60,7 +63,7 @@ impl Forward {
     where
         F: Future<Output = Result<Response<R>, Status>>,
     {
-        let deadline = Instant::now() + WITHIN;
+        let deadline = Instant::now() + within;
         let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(500));
         loop {
             // Looked up for each attempt: the lease may have gone to another process meanwhile.
@@ -87,7 +90,14 @@ impl Forward {
             let delay = backoff.next_delay();
             if Instant::now() + delay >= deadline {
                 unanswered();
-                let message = format!("cluster control does not answer: {problem}; check its processes");
+                let is_metadata_up = self.meta.seen().borrow().following;
+                let message = match is_metadata_up {
+                    true => format!("cluster control does not answer: {problem}; check its processes"),
+                    false => format!(
+                        "cluster control does not answer, because metadata has no leader; {}",
+                        crate::meta::NO_MAJORITY
+                    ),
+                };
                 return Ok(Response::new(refusal(wire_error(ErrorCode::Unavailable, message))));
             }
             tokio::time::sleep(delay).await;
@@ -105,6 +115,7 @@ macro_rules! forward {
                 let asked_by = MetadataValue::from_bytes(&who.encode_to_vec());
                 let request = request.into_inner();
                 self.pass(
+                    if stringify!($call) == "status" { STATUS_WITHIN } else { WITHIN },
                     |mut client| {
                         let mut request = Request::new(request.clone());
                         request.metadata_mut().insert_bin(ASKED_BY, asked_by.clone());

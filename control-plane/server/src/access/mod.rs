@@ -47,18 +47,19 @@ mod forward;
 mod guard;
 mod identity;
 mod login;
+mod probe;
+mod reports;
 mod review;
 mod splits;
 
 pub use config::{Config, KubernetesConfig};
 
-pub(crate) use caller::Callers;
+pub(crate) use caller::{Caller, Callers};
 pub(crate) use guard::Guard;
 
 use crate::client::MetaClient;
 use crate::running::{Bound, QUESTION_BYTES_MAX, Shell};
 use crate::{Running, ServerError};
-use caller::Caller;
 use discover::Discover;
 use forward::Forward;
 use futures::future::BoxFuture;
@@ -89,8 +90,15 @@ pub fn start(config: Config, shutdown: Shutdown) -> BoxFuture<'static, Result<Ru
             AdminServer::new(Guard::passing_on(&callers, Forward::new(&callers, shell.credentials.clone())))
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        let (meta, credentials) = (callers.meta.clone(), shell.credentials.clone());
+        let forwarder = reports::ReportForwarder::new(meta.clone(), credentials.clone());
+        let (identity, routers) =
+            (crate::report::describe("access", &shell.advertise), config.routers.clone());
         let routes = add_to(Routes::default(), config, &callers, shell)
             .add_service(callers.before(admin, &shell.admin));
+        let routes = crate::report::add_to(routes, forwarder, &callers, shell);
+        let probing = probe::keep(identity, routers, meta, credentials, shell.readiness.clone());
+        shell.tasks.spawn_until_end("access-probe", probing);
         Ok(bound.serve(routes))
     })
 }

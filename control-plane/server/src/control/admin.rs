@@ -5,15 +5,14 @@ use super::migrations::ATTEMPTS_MAX;
 use super::shared::Control;
 use super::table_spec::parse_stored;
 use super::usage::system;
-use super::{describe, explain, gate, restoring, status};
-use std::time::Duration;
+use super::{describe, explain, gate, health, restoring};
 use tonic::{Request, Response, Status};
+use undb_meta::plan::View;
 use undb_proto::v1::{self, ErrorCode, meta_command::Op};
 use undb_proto::wire_error;
 use undb_spec::{Object, StoreCluster, Table};
 
 const MS_PER_HOUR: u64 = 3_600_000;
-const MEMBERS_WITHIN: Duration = Duration::from_millis(1500);
 
 /// What `Apply` found to do.
 pub(super) enum Applied {
@@ -35,6 +34,9 @@ impl Applied {
 impl Control {
     async fn apply_object(&self, request: v1::ApplyRequest) -> Result<v1::ApplyResponse, v1::Error> {
         let epoch = self.owned().map_err(|(error, _)| error)?;
+        if let Some(result) = self.apply_backup_report(&request).await {
+            return Ok(v1::ApplyResponse { result: result?.into(), ..Default::default() });
+        }
         let invalid = |e: undb_spec::SpecError| wire_error(ErrorCode::InvalidArgument, e.to_string());
         let parsed = undb_spec::parse_json(&request.object_json).map_err(invalid)?;
         let (mut warnings, dry_run) = (parsed.warnings, request.dry_run);
@@ -195,6 +197,9 @@ impl Control {
     async fn delete_object(&self, request: v1::DeleteObjectRequest) -> Result<String, v1::Error> {
         let epoch = self.owned().map_err(|(error, _)| error)?;
         let name = request.name.clone();
+        if let Some(result) = self.retire(&request.kind, &name).await {
+            return result;
+        }
         match Kind::parse(&request.kind)? {
             Kind::Tables => self.delete_table(epoch, &request).await,
             Kind::StoreClusters => {
@@ -287,10 +292,16 @@ impl Control {
     /// The objects asked for. A name that does not exist is an error; a kind without objects is not.
     async fn objects(&self, request: &v1::GetObjectsRequest) -> Result<Vec<serde_json::Value>, v1::Error> {
         self.owned().map_err(|(error, _)| error)?;
-        let kind = Kind::parse(&request.kind)?;
-        let (name, table) = (&request.name, &request.table);
-        let mut found = self
-            .view(&self.0.meta.state(), |view| describe::objects(view, &self.0.links, kind, name, table))?;
+        if let Some(objects) = self.health_objects(&request.kind) {
+            return Ok(objects);
+        }
+        let (kind, state) = (Kind::parse(&request.kind)?, self.0.meta.state());
+        let describe =
+            |view: &View<'_>| describe::objects(view, &self.0.links, kind, &request.name, &request.table);
+        let mut found = match kind {
+            Kind::Tables => self.settled_view(&state, describe)?,
+            _ => self.view(&state, describe)?,
+        };
         if matches!(kind, Kind::RouterGroups) {
             self.probe_router_groups(&mut found).await;
         }
@@ -371,23 +382,7 @@ impl v1::admin_server::Admin for Control {
         if let Err((error, _)) = self.owned() {
             return Ok(Response::new(v1::StatusResponse { error: Some(error), ..Default::default() }));
         }
-        // Without a leader nobody knows, and that is said already.
-        let members = tokio::time::timeout(MEMBERS_WITHIN, self.0.meta.members());
-        let (meta, members) = tokio::join!(self.0.meta.meta_status(), members);
-        let state = self.0.meta.state();
-        let members = members.unwrap_or_default();
-        let mut status =
-            self.view(&state, |view| status::answer(view, &mut self.0.census.lock(), meta, &members));
-        status.problems.splice(..0, self.0.gather.problems(&state));
-        status.problems.extend(self.reused_id_problem());
-        status.problems.extend(super::links::problems(&state, &self.0.links.lock()));
-        status.notes.extend(super::links::summary(&state));
-        self.tell_interception(&state, &mut status);
-        if !self.0.asks_for_token && !state.tenants().is_empty() {
-            status.notes.push(status::TENANTS_WITHOUT_TOKEN.into());
-        }
-        status.healthy &= status.problems.is_empty();
-        Ok(Response::new(status))
+        Ok(Response::new(self.verdict().await))
     }
 
     async fn read_usage(
@@ -550,7 +545,7 @@ impl v1::admin_server::Admin for Control {
         let error = self.owned().err().map(|(error, _)| error);
         Ok(Response::new(v1::ReadAuditResponse {
             error,
-            entries: self.0.meta.state().audit(request.get_ref()),
+            entries: health::audit_without_events(&self.0.meta.state(), request.into_inner()),
         }))
     }
 

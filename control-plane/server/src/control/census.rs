@@ -2,10 +2,12 @@
 //! look at a StoreCluster. A call costs the tables in which something has changed, a look at each store, and a sum over tables.
 //!
 //! ## Invariant
-//! After `update` it is what a new one would be. So an entry may depend only on what `changes` watches: records, reports, and
-//! which stores are fresh; never on the time.
+//! After `update` it is what a new one would be. So an entry may depend only on what `changes` watches: records, reports, nodes,
+//! and which stores are fresh; never on the time.
 
-use super::describe::{ELECTS, Health, health, short_words};
+use super::describe::{Health, health};
+use super::health::placement::{self, FailureDomain, Nodes};
+use super::health::shards::Damage;
 use super::restoring;
 use super::usage::Usage;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,15 +15,15 @@ use undb_meta::State;
 use undb_meta::plan::{Observations, View};
 use undb_proto::v1::{self, TableState};
 
-/// Stores that one line names.
-const SILENT_MAX: usize = 20;
-
 #[derive(Default)]
 pub(super) struct Census {
     /// Copies, of the last call.
     state: State,
     observations: Observations,
     fresh: BTreeSet<u64>,
+    nodes: Nodes,
+    /// The stores whose node has changed since the last update.
+    moved: BTreeSet<u64>,
     /// Those of users that are not deleted, by id.
     pub tables: BTreeMap<u64, Counted>,
     /// System tables are kept apart, because they count neither as tables nor towards the cluster's health.
@@ -37,17 +39,35 @@ pub(super) struct Counted {
     /// The other classes whose stores still hold it while it moves.
     pub classes_left: BTreeSet<String>,
     pub health: Health,
-    pub problem: Option<String>,
+    pub damage: Damage,
+    /// The zones and nodes that hold a majority of one of its shards.
+    pub majorities: BTreeSet<FailureDomain>,
+    /// The stores that serve its requests now.
+    pub busy_stores: BTreeSet<u64>,
     pub notes: Vec<String>,
     pub usage: v1::TableUsage,
 }
 
 impl Census {
+    pub fn nodes(&self) -> &Nodes {
+        &self.nodes
+    }
+
+    /// Takes the nodes that stores have reported. A store that is not named keeps its last node.
+    pub fn set_nodes<'a>(&mut self, nodes: impl Iterator<Item = (u64, &'a str)>) {
+        for (id, node) in nodes {
+            if self.nodes.get(&id).is_none_or(|known| known != node) {
+                self.nodes.insert(id, node.to_owned());
+                self.moved.insert(id);
+            }
+        }
+    }
+
     /// Gives the number of tables that it has looked at.
     pub fn update(&mut self, view: &View<'_>) -> usize {
         let era = |state: &State| (state.cluster().incarnation, state.cluster().level);
         if era(view.state) != era(&self.state) {
-            *self = Self::default();
+            *self = Self { nodes: std::mem::take(&mut self.nodes), ..Self::default() };
         }
         let (shards, tables) = self.changes(view);
         for id in shards {
@@ -62,7 +82,7 @@ impl Census {
             if let Some(table) =
                 view.state.table(*id).filter(|table| table.state() != TableState::TableDeleted)
             {
-                let counted = Counted::of(view, table);
+                let counted = Counted::of(view, table, &self.nodes);
                 let kind = if counted.usage.is_system { &mut self.system_tables } else { &mut self.tables };
                 kind.insert(*id, counted);
             }
@@ -78,12 +98,13 @@ impl Census {
             view.state.stores().map(|store| store.store_id).filter(|id| view.is_fresh(*id)).collect();
         let mut shards = BTreeSet::from_iter(view.observations.shards_changed_since(&self.observations));
         shards.extend(changed.shards);
-        for id in fresh.symmetric_difference(&self.fresh).chain(&changed.stores) {
+        for id in fresh.symmetric_difference(&self.fresh).chain(&changed.stores).chain(&self.moved) {
             let listed = view.state.shards_on(*id).map(|record| &record.shard);
             let reports = view.observations.store(*id).into_iter().flat_map(|seen| seen.replicas.values());
             shards.extend(listed.chain(reports.map(|r| &r.shard)).flatten().map(|shard| shard.shard_id));
         }
         self.fresh = fresh;
+        self.moved.clear();
         let records = shards.iter().filter_map(|id| view.state.shard(*id).or_else(|| self.state.shard(*id)));
         let of_shards = records.filter_map(|record| Some(record.shard.as_ref()?.table_id));
         let tables = of_shards.chain(changed.tables).collect();
@@ -94,7 +115,7 @@ impl Census {
 }
 
 impl Counted {
-    fn of(view: &View<'_>, table: &v1::TableRecord) -> Self {
+    fn of(view: &View<'_>, table: &v1::TableRecord, nodes: &Nodes) -> Self {
         let (health, usage) = (health(view, table), Usage::of(view, table));
         // No problem: a roll need not wait for a restore.
         let restoring =
@@ -102,7 +123,9 @@ impl Counted {
         Self {
             class: table.store_cluster.clone(),
             classes_left: classes_left(view, table),
-            problem: table_problem(view, table, &health),
+            damage: Damage::of(view, table, &health),
+            majorities: placement::majorities(view, table, nodes),
+            busy_stores: busy_stores(view, table),
             notes: restoring.into_iter().chain(usage.notes(view, table)).collect(),
             usage: usage.into_row(table, &health),
             health,
@@ -119,51 +142,10 @@ fn classes_left(view: &View<'_>, table: &v1::TableRecord) -> BTreeSet<String> {
     classes.filter(|class| **class != table.store_cluster).cloned().collect()
 }
 
-fn table_problem(view: &View<'_>, table: &v1::TableRecord, health: &Health) -> Option<String> {
-    let (name, Health { shards, available, under_replicated, .. }) = (&table.name, health);
-    if !table.condition.is_empty() {
-        return Some(format!("table {name}: {}", short_words(&table.condition)));
-    }
-    if table.state() == TableState::TableCreating {
-        return Some(format!("table {name} is being created; no action is needed"));
-    }
-    if available < shards {
-        let holes = view.state.shards_of_table(table.table_id).filter(|record| record.is_hole).count();
-        if holes > 0 {
-            return Some(format!(
-                "table {name} has {holes} missing key ranges since metadata was rebuilt; start the stores \
-                 that held them, or accept their loss with `undb meta recover --config FILE \
-                 --accept-data-loss {name}`"
-            ));
-        }
-        let silent = silent_stores(view, table);
-        let next = match silent.is_empty() {
-            true => ELECTS.to_owned(),
-            false => format!(
-                "start their unresponsive stores: {}; if those are permanently lost, see `undb help recover`",
-                silent.join(", ")
-            ),
-        };
-        let unled = shards - available;
-        return Some(format!(
-            "table {name}: {unled} of {shards} shards have no leader with a majority; {next}"
-        ));
-    }
-    (*under_replicated > 0).then(|| {
-        format!(
-            "table {name}: {under_replicated} of {shards} shards lack a replica; the missing replicas are \
-             being recreated, or are waiting for their stores to return"
-        )
-    })
-}
-
-/// Of the shards of a table that are not led.
-fn silent_stores(view: &View<'_>, table: &v1::TableRecord) -> Vec<String> {
-    let shards = view.table_shards(table.table_id).iter().filter_map(|r| r.shard.as_ref());
-    let unled = shards.filter(|s| view.serving_leader(s.shard_id).is_none());
-    let stores: BTreeSet<u64> = unled.flat_map(|s| &s.replicas).map(|r| r.store_id).collect();
-    let silent = stores.into_iter().filter(|id| !view.is_fresh(*id));
-    silent.take(SILENT_MAX).map(|id| id.to_string()).collect()
+fn busy_stores(view: &View<'_>, table: &v1::TableRecord) -> BTreeSet<u64> {
+    let shards = view.table_shards(table.table_id).iter().filter_map(|record| record.shard.as_ref());
+    let reports = shards.flat_map(|shard| view.reports_of(shard.shard_id));
+    reports.filter(|(_, report)| report.load.is_some()).map(|(store_id, _)| store_id).collect()
 }
 
 /// Replicas that do not serve, and those that nobody knows: never deleted because a record is missing.
@@ -252,7 +234,7 @@ mod tests {
         assert_eq!(update(&mut census, &state, &seen, 1000), 0);
         seen.note_shard(1, 104, 1000, vec![v1::ReplicaReport { is_leader: false, ..leader(4) }]);
         assert_eq!(update(&mut census, &state, &seen, 1000), 1);
-        assert_eq!(census.tables.values().filter(|table| table.problem.is_some()).count(), 1);
+        assert_eq!(census.tables.values().filter(|table| table.damage.fault.is_some()).count(), 1);
     }
 
     #[test]

@@ -44,7 +44,7 @@ pub(super) fn objects(
     }
 }
 
-fn object(kind: &str, name: impl Into<String>, spec: Value, status: Value) -> Value {
+pub(super) fn object(kind: &str, name: impl Into<String>, spec: Value, status: Value) -> Value {
     json!({
         "apiVersion": API_VERSION, "kind": kind, "metadata": {"name": name.into()}, "spec": spec, "status": status,
     })

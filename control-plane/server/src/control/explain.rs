@@ -1,6 +1,7 @@
 //! `undb explain`: what is, what is wanted, what the plan would do now and why, and what it waits for.
 
 use super::describe::{ELECTS, health, readable, shard_reason, short_words, store_condition, store_counts};
+use super::health::placement::{self, Nodes};
 use super::shared::no_store;
 use std::collections::BTreeSet;
 use undb_meta::plan::{
@@ -118,8 +119,8 @@ fn silence(view: &View<'_>, store_id: u64) -> Option<String> {
         |ms: u64| if ms < 120_000 { format!("{} s", ms / 1000) } else { format!("{} min", ms / 60_000) };
     let (silent, patience) = (span(view.waited_ms(store_id)), span(view.patience_ms()));
     Some(format!(
-        "store {store_id} has been unresponsive for {silent}; start it, or its replicas are recreated on \
-         other stores after {patience}"
+        "store {store_id} has been unresponsive for {silent}; start it. After {patience} it counts as \
+         down, and its replicas are recreated if other stores can take them"
     ))
 }
 
@@ -161,12 +162,19 @@ fn explain_store(view: &View<'_>, plan: &Plan, id: u64) -> Result<Vec<String>, v
     let (condition, reason) = store_condition(view, store);
     let (replicas, leaders) = store_counts(view, id);
     let reason = if reason.is_empty() { reason } else { format!(": {reason}") };
-    let zone = if store.zone.is_empty() { "no zone".to_owned() } else { format!("zone `{}`", store.zone) };
+    let zone = if store.zone.is_empty() { "no zone".to_owned() } else { format!("zone {}", store.zone) };
     let mut lines = vec![
         format!("store {id} at {}, StoreCluster {}, {zone}", store.address, store.store_cluster),
         format!("is {condition}{reason}; {}, {}", counted(replicas, "replica"), counted(leaders, "leader")),
     ];
-    lines.extend(balance_of_store(view, store));
+    let mut balance = balance_of_store(view, store);
+    // The first line names the roll group, which would only repeat the zone.
+    if let (undb_meta::RollGroup::Zone(_), Some(first)) =
+        (undb_meta::roll_group(view.state, id), balance.first_mut())
+    {
+        *first = "a rolling update may restart it together with the other stores of its zone".into();
+    }
+    lines.extend(balance);
     lines.extend(lease_line(view, id));
     if let Some(why) = view.leaders_leave(id) {
         lines.push(format!("wanted: no leaders on it, because {why}"));
@@ -221,6 +229,9 @@ fn explain_table(view: &View<'_>, plan: &Plan, name: &str) -> Result<Vec<String>
         table.min_available
     ));
     lines.extend(super::migrations::line(view, table));
+    let majorities = placement::majorities(view, table, &Nodes::new());
+    let warnings = placement::warnings(view, &Nodes::new(), std::iter::once((name, &majorities)));
+    lines.extend(warnings.into_iter().map(|warning| format!("warning: {warning}")));
     let all: Vec<&v1::Shard> =
         view.state.table_shards(table.table_id).into_iter().filter_map(|s| s.shard.as_ref()).collect();
     let shards: Vec<u64> = all.iter().map(|s| s.shard_id).collect();

@@ -1,6 +1,7 @@
 //! With several workers the holder of the control lease hears only of its own partitions. Before it answers a person or
 //! the operator it asks the others what has changed in theirs: one call to each. It also asks before it samples the metrics.
 
+use super::health::problem::Cause;
 use super::shared::Control;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
@@ -20,6 +21,20 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The webhook of evictions has 2 s for all of its question. What is not there by then is for the next one.
 const WAIT_MAX: Duration = Duration::from_millis(700);
 
+/// Long enough for a worker's lease to expire, and for the stores to report to its successors.
+const HANDOVER_MS_MAX: u64 = 20_000;
+
+/// What all workers had heard when they last all answered.
+struct CompleteView {
+    /// The incarnation, and the epoch of the control lease.
+    term: (u32, u64),
+    workers_epoch: u64,
+    seen: Observations,
+    at_ms: u64,
+    /// Whether it was last shown in place of the live observations.
+    is_shown: bool,
+}
+
 type Clients = BTreeMap<String, ControlClient<AuthChannel>>;
 
 pub(super) struct Gather {
@@ -30,6 +45,8 @@ pub(super) struct Gather {
     gathered: Mutex<((u32, u64, u64), Gathered)>,
     // Leaf lock.
     pub told: Mutex<Told>,
+    // Leaf lock.
+    complete: Mutex<Option<CompleteView>>,
     // Leaf lock. By address: what rules have stopped at each worker, as it has last said.
     intercepted: Mutex<BTreeMap<String, Vec<v1::Intercepted>>>,
 }
@@ -41,6 +58,7 @@ impl Gather {
             clients: Arc::default(),
             gathered: Mutex::default(),
             told: Mutex::default(),
+            complete: Mutex::default(),
             intercepted: Mutex::default(),
         }
     }
@@ -53,18 +71,60 @@ impl Gather {
         self.under(state, |gathered| gathered.with(&own)).unwrap_or(own)
     }
 
-    /// For `undb status`.
-    pub fn problems(&self, state: &State) -> Vec<String> {
-        let is_silent = |w: &&v1::ControlWorker| self.under(state, |all| all.number_of(&w.owner)) == Some(0);
+    /// Returns the observations to show, and their time. A worker that restarts takes its reports with it, although its
+    /// shards serve. The last complete observations stand in until its successors have heard from the leaders.
+    pub fn settled(&self, state: &State, live: Observations, now_ms: u64) -> (Observations, u64) {
+        let (term, workers_epoch) =
+            ((state.cluster().incarnation, state.control_lease().epoch), state.workers().epoch);
+        if workers_epoch == 0 {
+            return (live, now_ms);
+        }
+        let has_silent_worker = self.silent_workers(state).next().is_some();
+        let is_led = |seen: &Observations, id: u64| seen.reports_of(id).any(|(_, report)| report.is_leader);
+        let mut complete = self.complete.lock();
+        if let Some(last) = complete.as_mut() {
+            let is_recent = last.term == term && now_ms.saturating_sub(last.at_ms) < HANDOVER_MS_MAX;
+            let is_lost = |id: u64| !is_led(&live, id) && is_led(&last.seen, id) && state.shard(id).is_some();
+            let is_handover = has_silent_worker || last.workers_epoch != workers_epoch;
+            let is_shown = is_recent && is_handover && last.seen.shard_ids().any(is_lost);
+            last.is_shown = is_shown;
+            if is_shown {
+                return (last.seen.clone(), last.at_ms);
+            }
+        }
+        if !has_silent_worker {
+            *complete = Some(CompleteView {
+                term,
+                workers_epoch,
+                seen: live.clone(),
+                at_ms: now_ms,
+                is_shown: false,
+            });
+        }
+        (live, now_ms)
+    }
+
+    fn silent_workers<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a v1::ControlWorker> {
+        state.other_workers().filter(move |w| self.under(state, |all| all.number_of(&w.owner)) == Some(0))
+    }
+
+    /// For `undb status`, after [`Self::settled`]. Old observations are no evidence of health.
+    pub fn problems(&self, state: &State) -> Vec<v1::HealthProblem> {
         let problem = |w: &v1::ControlWorker| {
             let (address, count) = (&w.address, w.partitions.count_ones());
-            format!(
-                "cluster control at {address} does not answer, so the shards of its {count} partitions \
-                 appear to have no leader; if that process is down, the others take over its partitions \
+            let message = format!(
+                "cluster control at {address} does not answer, so the state of the shards of its {count} \
+                 partitions is not current; if that process is down, the others take over its partitions \
                  within seconds"
-            )
+            );
+            Cause::Control.problem(format!("control {address}"), message)
         };
-        state.other_workers().filter(is_silent).map(problem).collect()
+        let mut problems: Vec<v1::HealthProblem> = self.silent_workers(state).map(problem).collect();
+        if problems.is_empty() && self.complete.lock().as_ref().is_some_and(|last| last.is_shown) {
+            let message = "control partitions are changing hands, so the state of shards is not current; wait a few seconds";
+            problems.push(Cause::Starting.problem("control partitions", message));
+        }
+        problems
     }
 
     /// Likewise: what rules have stopped at the other workers.
@@ -168,4 +228,37 @@ where
 
 impl<S: NamedService> NamedService for Gathering<S> {
     const NAME: &'static str = S::NAME;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leaders_stay_known_for_a_while_when_partitions_change_hands() {
+        let shard = v1::Shard { shard_id: 5, table_id: 4, ..Default::default() };
+        let state = |epoch: u64| {
+            let image = v1::MetaImage {
+                format_version: 1,
+                shards: vec![v1::ShardRecord { shard: Some(shard.clone()), ..Default::default() }],
+                workers: Some(v1::ControlWorkers { epoch, ..Default::default() }),
+                ..Default::default()
+            };
+            State::from_image(image).expect("a valid image")
+        };
+        let (nothing, mut led) = (Observations::new(0), Observations::new(0));
+        let report = v1::ReplicaReport { shard: Some(shard.clone()), is_leader: true, ..Default::default() };
+        led.note_report(1, 0, 20_000, vec![report]);
+        let gather = Gather::new(Credentials::default());
+        let shown = |epoch: u64, live: &Observations, now_ms: u64| {
+            let (seen, _) = gather.settled(&state(epoch), live.clone(), now_ms);
+            (seen.reports_of(5).count(), gather.problems(&state(epoch)).len())
+        };
+        assert_eq!(shown(1, &led, 0), (1, 0));
+        assert_eq!(shown(2, &nothing, 1_000), (1, 1), "old reports are shown, but prove no health");
+        assert_eq!(shown(2, &led, 2_000), (1, 0));
+        assert_eq!(shown(2, &nothing, 3_000), (0, 0), "a leader that is lost without a handover");
+        assert_eq!(shown(2, &led, 4_000), (1, 0));
+        assert_eq!(shown(3, &nothing, 4_000 + HANDOVER_MS_MAX), (0, 0));
+    }
 }

@@ -2,9 +2,10 @@
 //!
 //! The rules are in `undb_meta::intercept`. What is remembered here goes with the process; what people decide does not.
 
+use super::health::problem::Cause;
 use super::quotas::spec_of;
 use super::shared::Control;
-use super::stopped::ago;
+use super::stopped::{RECENT_MS, SHOWN_MS, ago};
 use crate::error::CallError;
 use undb_meta::intercept::{PASS_MS, TableChange};
 use undb_meta::plan::{Held, Subject, View};
@@ -119,13 +120,16 @@ impl Control {
         status.set_mode(state.mode());
         // First: it explains why what is listed behind it does not move.
         if let Some(why) = state.why_not_lively().filter(|_| state.mode() == Mode::Frozen) {
-            status.problems.insert(
-                0,
-                format!("{why}. Meanwhile, lost replicas are still recreated, but nothing else moves"),
-            );
+            let message =
+                format!("{why}. Meanwhile, lost replicas are still recreated, but nothing else moves");
+            status.problems.insert(0, message.clone());
+            status.causes.insert(0, Cause::Frozen.problem("frozen", message));
+            status.healthy = false;
         }
-        let of_workers = self.0.gather.intercepted(state);
-        status.intercepted = self.0.stopped.lock().lines(&of_workers, self.monotonic_ms());
+        let (of_workers, stopped) = (self.0.gather.intercepted(state), self.0.stopped.lock());
+        status.intercepted = stopped.lines(&of_workers, self.monotonic_ms(), SHOWN_MS);
+        status.blocked = stopped.lines(&of_workers, self.monotonic_ms(), RECENT_MS);
+        drop(stopped);
         let now_ms = self.now().wall_ms;
         let line = |word: &v1::Word| {
             format!("{}: {} {}: {}", ago(now_ms, word.at_ms), word.who, word.what, word.reason)

@@ -6,9 +6,10 @@ use super::shared::Control;
 use super::table_spec::{engine_in, parse_stored, with_spec};
 use super::usage::system::is_system;
 use serde_json::Value;
+use std::collections::BTreeSet;
 use undb_meta::State;
-use undb_meta::migration::{is_same_place, place_of, under_way};
-use undb_meta::plan::{Progress, View, progress};
+use undb_meta::migration::{class_of, is_same_place, place_of, under_way};
+use undb_meta::plan::{MoveStep, Progress, View, move_step, progress};
 use undb_proto::v1::{self, ErrorCode, MigrationState, TableState, meta_command::Op};
 use undb_proto::wire_error;
 use undb_spec::{ByteSize, MigrationPhase, MigrationProgress, Object, ReplicationSpec, Table};
@@ -265,7 +266,16 @@ fn window_of(pace: &v1::MigrationPace) -> Option<Window> {
 
 fn status(view: &View<'_>, table: &v1::TableRecord, migration: &v1::Migration) -> MigrationProgress {
     let (far, from) = (progress(view, table, migration), migration.from.clone().unwrap_or_default());
+    let is_over = under_way(table) != Some(migration);
+    let is_complete = !is_over && awaits_only_the_thaw(view, table);
+    let far = if is_complete {
+        Progress { percent: 100, shards_done: far.shards, shards_moving: 0, seconds_left: None, ..far }
+    } else {
+        far
+    };
     let phase = match migration.state() {
+        MigrationState::MigrationReturning if is_complete => MigrationPhase::Cancelled,
+        _ if is_complete => MigrationPhase::Done,
         MigrationState::MigrationDone => MigrationPhase::Done,
         MigrationState::MigrationCancelled => MigrationPhase::Cancelled,
         MigrationState::MigrationSuperseded => MigrationPhase::Superseded,
@@ -274,12 +284,15 @@ fn status(view: &View<'_>, table: &v1::TableRecord, migration: &v1::Migration) -
         MigrationState::MigrationReturning => MigrationPhase::Returning,
         MigrationState::MigrationRunning | MigrationState::Unspecified => MigrationPhase::Moving,
     };
-    let ready = under_way(table) != Some(migration);
-    let until_ms = if ready { migration.ended_at_ms } else { view.now.wall_ms };
+    let until_ms = if is_over { migration.ended_at_ms } else { view.now.wall_ms };
     MigrationProgress {
         phase,
-        ready,
-        reason: if ready { String::new() } else { reason(table, migration, &far) },
+        ready: is_over || is_complete,
+        reason: match () {
+            () if is_over => String::new(),
+            () if is_complete => "Frozen: the old replicas are removed when the freeze ends".into(),
+            () => reason(table, migration, &far),
+        },
         from: from.store_cluster,
         from_replication_factor: from.replication,
         percent: far.percent,
@@ -293,6 +306,28 @@ fn status(view: &View<'_>, table: &v1::TableRecord, migration: &v1::Migration) -
         seconds_left: far.seconds_left,
         seconds_elapsed: until_ms.saturating_sub(migration.started_at_ms) / 1000,
     }
+}
+
+/// Returns true if every shard has arrived, and only the freeze keeps its old replicas from being removed.
+fn awaits_only_the_thaw(view: &View<'_>, table: &v1::TableRecord) -> bool {
+    if view.state.mode() != v1::Mode::Frozen {
+        return false;
+    }
+    let stores: BTreeSet<u64> = view.stores_of(&table.store_cluster).map(|store| store.store_id).collect();
+    view.table_shards(table.table_id).iter().all(|record| {
+        let Some(shard) = &record.shard else { return false };
+        let has_arrived = |replica: &v1::Replica| {
+            let engine = class_of(table, record, replica.store_id).engine;
+            replica.role() == v1::Role::Voter
+                && stores.contains(&replica.store_id)
+                && table.options.as_ref().is_none_or(|options| options.engine == engine)
+        };
+        let step = view.state.replica_move(shard.shard_id).map(|found| move_step(view, found));
+        !record.bootstrapping
+            && shard.replicas.len() == table.replication as usize
+            && shard.replicas.iter().all(has_arrived)
+            && matches!(step, None | Some(MoveStep::CleaningUp | MoveStep::Over(_)))
+    })
 }
 
 fn reason(table: &v1::TableRecord, migration: &v1::Migration, far: &Progress) -> String {
@@ -318,5 +353,66 @@ fn reason(table: &v1::TableRecord, migration: &v1::Migration, far: &Progress) ->
             pace.bytes_per_s, table.name
         ),
         _ => table.condition.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use undb_meta::plan::{Now, Observations, Settings};
+
+    /// The table's only replica is on the given store. Store 2 is in its new StoreCluster, and store 1 has an old replica.
+    fn phase(mode: v1::Mode, store_id: u64) -> (MigrationPhase, bool) {
+        let migration =
+            v1::Migration { state: MigrationState::MigrationRunning as i32, ..Default::default() };
+        let table = v1::TableRecord {
+            table_id: 4,
+            replication: 1,
+            store_cluster: "new".into(),
+            migrations: vec![migration.clone()],
+            ..Default::default()
+        };
+        let replicas =
+            vec![v1::Replica { replica_id: 10 + store_id, store_id, role: v1::Role::Voter as i32 }];
+        let shard = v1::Shard { shard_id: 5, table_id: 4, replicas, ..Default::default() };
+        let store = |(store_id, class): (u64, &str)| v1::StoreRecord {
+            store_id,
+            uuid: class.into(),
+            store_cluster: class.into(),
+            ..Default::default()
+        };
+        let image = v1::MetaImage {
+            format_version: 1,
+            tables: vec![table.clone()],
+            shards: vec![v1::ShardRecord { shard: Some(shard.clone()), ..Default::default() }],
+            stores: [(1, "old"), (2, "new")].map(store).into(),
+            replica_moves: vec![v1::ReplicaMove {
+                shard_id: 5,
+                from_store_id: 1,
+                to_store_id: 2,
+                from_replica_id: 11,
+                of_migration: true,
+                ..Default::default()
+            }],
+            interception: Some(v1::Interception { mode: mode as i32, ..Default::default() }),
+            ..Default::default()
+        };
+        let (state, settings, mut seen) =
+            (State::from_image(image).expect("valid"), Settings::default(), Observations::new(0));
+        let old = v1::ReplicaReport { shard: Some(shard), replica_id: 11, ..Default::default() };
+        seen.note_report(1, 1, settings.disconnected_ms, vec![old]);
+        let found = status(
+            &View::new(&state, &seen, &settings, Now { monotonic_ms: 1, wall_ms: 1 }),
+            &table,
+            &migration,
+        );
+        (found.phase, found.ready)
+    }
+
+    #[test]
+    fn a_move_whose_old_replicas_wait_for_the_end_of_a_freeze_is_done() {
+        assert_eq!(phase(v1::Mode::Frozen, 2), (MigrationPhase::Done, true));
+        assert_eq!(phase(v1::Mode::Frozen, 1), (MigrationPhase::Moving, false));
+        assert_eq!(phase(v1::Mode::Lively, 2), (MigrationPhase::Moving, false));
     }
 }

@@ -11,7 +11,7 @@
 //! paused while another took over changes nothing.
 //!
 //! Where to look: why something is done -> the reason in the log line `task begun`, and `undb_meta::plan`;
-//! what `undb get` and `undb status` show -> `describe`, `status`; leases that let stores be down -> `gate`.
+//! what `undb get` and `undb status` show -> `describe`, `health`; leases that let stores be down -> `gate`.
 
 mod admin;
 mod census;
@@ -28,6 +28,7 @@ mod gate_gauges;
 mod gate_since;
 mod gather;
 mod groups;
+mod health;
 mod intercept;
 mod kind;
 mod lease;
@@ -88,7 +89,11 @@ pub fn start(config: Config, shutdown: Shutdown) -> BoxFuture<'static, Result<Ru
         let shell = &bound.shell;
         refuse_wildcard(&shell.advertise)?;
         let meta = MetaClient::start(&config.meta, shell.credentials.clone(), &shell.tasks)?;
-        let control = open(config.tuning, shell, meta)?;
+        let control = open(config.tuning, shell, meta.clone())?;
+        let identity = crate::report::describe("control", &shell.advertise);
+        crate::report::start_in_control_plane(shell, identity, move || {
+            meta.state().control_lease().address.clone()
+        });
         let offers = mirror::keep_offering(control.clone(), config.meta, shell.credentials.clone());
         shell.tasks.spawn_until_end("control-mirror", offers);
         let routes = add_to(Routes::default(), &control, shell);
@@ -122,6 +127,7 @@ pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Co
             recovering: Default::default(),
             links: parking_lot::Mutex::default(),
             stopped: parking_lot::Mutex::default(),
+            health: health::HealthState::default(),
             callers: Callers::start("control", meta.clone(), &shell.tasks),
             asks_for_token: shell.check.asks_for_token(),
             settings,
@@ -147,6 +153,7 @@ pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Co
     shell.tasks.spawn_until_end("control-trust", rights::keep(control.clone()));
     shell.tasks.spawn_until_end("control-gate-gauges", gate_gauges::keep(control.clone()));
     shell.tasks.spawn_until_end("control-monitoring", monitoring::keep(control.clone()));
+    shell.tasks.spawn_until_end("control-health", health::keep(control.clone()));
     // Ready also without the lease, since it names the holder. Else only one process could ever be ready, and
     // a rollout of several would never end.
     let known = control.clone();
@@ -173,7 +180,7 @@ pub(crate) fn add_to(routes: Routes, control: &Control, shell: &Shell) -> Routes
     let admin = AdminServer::new(Guard::new(callers, control.clone()))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    routes
+    crate::report::add_to(routes, control.clone(), callers, shell)
         .add_service(InterceptedService::new(service, callers.audit.noting(&shell.internal)))
         .add_service(callers.before(gather::Gathering(control.clone(), admin), &shell.admin))
 }

@@ -23,7 +23,7 @@ pub(super) struct Inner {
     pub gate: gate::Settings,
     // Leaf lock.
     pub blocked_since: parking_lot::Mutex<super::gate_since::Since>,
-    // Leaf lock.
+    // Only leaf locks are taken under it.
     pub census: parking_lot::Mutex<super::census::Census>,
     // Leaf lock.
     pub stopped: parking_lot::Mutex<super::stopped::Stopped>,
@@ -33,6 +33,7 @@ pub(super) struct Inner {
     pub redirects: parking_lot::Mutex<super::takeover::Redirects>,
     // Leaf lock. When a store last came with the ID of another store, and its refusal.
     pub reused_id: parking_lot::Mutex<Option<(std::time::Instant, String)>>,
+    pub health: super::health::HealthState,
     /// Held during a forced recovery.
     pub recovering: tokio::sync::Mutex<()>,
     /// What is true.
@@ -94,6 +95,14 @@ impl Control {
         let own = self.0.reports.read(Clone::clone);
         let seen = if self.1.is_some() { own } else { self.0.gather.whole(state, own) };
         read(&View::new(state, &seen, &self.0.settings, now))
+    }
+
+    /// The view that is shown to people. While control partitions change hands, it is the last complete one.
+    pub(super) fn settled_view<T>(&self, state: &State, read: impl FnOnce(&View<'_>) -> T) -> T {
+        let now = self.now();
+        let live = self.0.gather.whole(state, self.0.reports.read(Clone::clone));
+        let (seen, monotonic_ms) = self.0.gather.settled(state, live, now.monotonic_ms);
+        read(&View::new(state, &seen, &self.0.settings, Now { monotonic_ms, ..now }))
     }
 
     /// The times that the plan takes. This process's wall clock has no say once metadata has answered

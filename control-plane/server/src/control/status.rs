@@ -1,7 +1,9 @@
-//! `undb status`: what is where, is it fine, and if not why and what to do.
+//! Assembles the answer to `undb status` from metadata, the census and the other problems. It is pure.
 
 use super::census::Census;
-use super::describe::{is_full, lease_words, store_condition, store_counts};
+use super::describe::{lease_words, store_condition, store_counts};
+use super::health::problem::Cause;
+use super::health::{placement, shards};
 use crate::error::CallError;
 use std::collections::BTreeMap;
 use undb_meta::plan::View;
@@ -15,55 +17,47 @@ const NOTES_MAX: usize = 50;
 /// Many heartbeats of a leader, also of one that has just begun.
 const MEMBER_SILENT_MS: u64 = 5_000;
 
-/// All of it, from what metadata and stores say.
+/// `others` are the problems that follow from neither metadata nor the reports of stores.
 pub(super) fn answer(
     view: &View<'_>,
     census: &mut Census,
     meta: Result<v1::MetaStatusResponse, CallError>,
     members: &v1::MetaMembersResponse,
+    others: Vec<v1::HealthProblem>,
 ) -> v1::StatusResponse {
-    let mut problems = Vec::new();
-    meta_problems(&meta, &mut problems);
-    let false_start = members.error.iter().filter(|error| error.code() == crate::meta::FALSE_START);
-    problems.extend(false_start.map(|error| error.message.clone()));
-    for lost in members.members.iter().filter(|m| m.lost) {
-        problems.push(format!(
-            "metadata member {} at {} lost its disk; run `undb meta replace {}` to replace it with the \
-             empty process",
-            lost.member_id, lost.address, lost.member_id
-        ));
-    }
-    for silent in members.members.iter().filter(|m| !m.lost && m.silent_ms >= MEMBER_SILENT_MS) {
-        problems.push(format!(
-            "metadata member {} at {} does not answer; restart it, or replace it with `undb meta replace`",
-            silent.member_id, silent.address
-        ));
-    }
-    for lease in view.state.disruption_leases().filter(|l| l.expires_at_ms <= view.now.wall_ms) {
-        problems.push(format!(
-            "disruption lease {} ({}) has expired, and its stores {:?} get neither leaders nor replicas; \
-             if its holder is no longer running, run `undb release lease {}`",
-            lease.lease_id,
-            lease_words(lease),
-            lease.stores,
-            lease.lease_id
-        ));
-    }
-    let mut status = status_of_stores(view, &mut problems);
-    problems.extend(view.state.lost_links());
     census.update(view);
-    add_tables(census, &mut status);
-    let of_tables = census.tables.values().flat_map(|table| &table.problem);
-    let counted = of_tables.chain(census.replica_problems.values().flatten());
-    let more = (problems.len() + counted.clone().count()).saturating_sub(PROBLEMS_MAX);
-    problems.extend(counted.take(PROBLEMS_MAX).cloned());
-    if more > 0 {
-        problems.truncate(PROBLEMS_MAX);
-        problems.push(format!("... and {more} more; `undb get shards` lists them"));
+    let mut causes = meta_problems(&meta, members);
+    causes.extend(others);
+    for lease in view.state.disruption_leases().filter(|l| l.expires_at_ms <= view.now.wall_ms) {
+        let (id, words, stores) = (lease.lease_id, lease_words(lease), &lease.stores);
+        let message = format!(
+            "disruption lease {id} ({words}) has expired, and its stores {stores:?} get neither leaders nor \
+             replicas; if its holder is no longer running, run `undb release lease {id}`"
+        );
+        causes.push(Cause::Lease.problem(format!("lease {id}"), message));
     }
-    status.cluster_id = view.state.cluster().cluster_id.clone();
-    status.healthy = problems.is_empty();
-    status.problems = problems;
+    causes.extend(shards::problems(view, census));
+    causes.extend(view.state.lost_links().map(link_problem));
+    // The sort is stable, and no outage is cut off.
+    causes.sort_by_key(|problem| !problem.is_outage);
+    if causes.len() > PROBLEMS_MAX {
+        let more = causes.split_off(PROBLEMS_MAX).len();
+        causes.push(
+            Cause::Table
+                .problem("more problems", format!("... and {more} more; `undb get shards` lists them")),
+        );
+    }
+    let mut status = v1::StatusResponse {
+        cluster_id: view.state.cluster().cluster_id.clone(),
+        version: env!("CARGO_PKG_VERSION").into(),
+        healthy: causes.is_empty(),
+        problems: causes.iter().map(|problem| problem.message.clone()).collect(),
+        causes,
+        warnings: placement::table_warnings(view, census),
+        stores: store_statuses(view),
+        ..Default::default()
+    };
+    add_tables(census, &mut status);
     (status.level, status.level_wanted) = (view.state.cluster().level, undb_types::LEVEL);
     status.level_holders = super::level::holders(view, members, meta.as_ref().ok().map(|meta| meta.level));
     status.meta = meta.ok();
@@ -81,51 +75,53 @@ pub(super) fn answer(
     status
 }
 
-fn meta_problems(meta: &Result<v1::MetaStatusResponse, CallError>, problems: &mut Vec<String>) {
-    match meta {
-        Ok(meta) if meta.leader_member_id == 0 => {
-            problems.push(format!("metadata has no leader; {}", crate::meta::NO_MAJORITY));
-        }
-        Ok(_) => {}
-        Err(error) => problems.push(format!("metadata does not answer: {error}; check its processes")),
-    }
+/// The line begins with the kind and the name of its link or table.
+pub(super) fn link_problem(line: String) -> v1::HealthProblem {
+    let subject: Vec<&str> = line.split([' ', ':']).take(2).collect();
+    Cause::Link.problem(subject.join(" "), &line)
 }
 
-pub(super) fn status_of_stores(view: &View<'_>, problems: &mut Vec<String>) -> v1::StatusResponse {
-    let mut status = v1::StatusResponse::default();
-    if view.part().next().is_none() {
-        problems.push("no store has registered yet; start some with `undb run store`".into());
-    }
-    for store in view.part() {
-        let (condition, reason) = store_condition(view, store);
-        let (replicas, leaders) = store_counts(view, store.store_id);
-        let stats = view.observations.store(store.store_id).map(|s| s.stats);
-        // Cordoned and drained is what somebody wants; where it cannot go on, the table says so.
-        if !matches!(condition, "Up" | "Cordoned" | "Draining") {
-            let next = match condition {
-                "Down" => "its replicas are recreated on other stores, if any can take them",
-                "Disconnected" => {
-                    "restart it; once it counts as down, its replicas are recreated on other stores"
-                }
-                _ => "no action is needed",
-            };
-            problems.push(format!(
-                "store {} at {}: {condition}, {reason}; {next}",
-                store.store_id, store.address
-            ));
-        } else if is_full(view, store.store_id) {
-            problems.push(format!("store {} at {}: {condition}, {reason}", store.store_id, store.address));
+fn meta_problems(
+    meta: &Result<v1::MetaStatusResponse, CallError>,
+    members: &v1::MetaMembersResponse,
+) -> Vec<v1::HealthProblem> {
+    let mut lines = match meta {
+        Ok(meta) if meta.leader_member_id == 0 => {
+            vec![format!("metadata has no leader; {}", crate::meta::NO_MAJORITY)]
         }
-        status.stores.push(v1::StoreStatus {
+        Ok(_) => Vec::new(),
+        Err(error) => vec![format!("metadata does not answer: {error}; check its processes")],
+    };
+    let false_start = members.error.iter().filter(|error| error.code() == crate::meta::FALSE_START);
+    lines.extend(false_start.map(|error| error.message.clone()));
+    let mut problems: Vec<_> = lines.into_iter().map(|line| Cause::Meta.problem("metadata", line)).collect();
+    for member in members.members.iter().filter(|m| m.lost || m.silent_ms >= MEMBER_SILENT_MS) {
+        let (id, address) = (member.member_id, &member.address);
+        let state = match member.lost {
+            true => {
+                format!("lost its disk; run `undb meta replace {id}` to replace it with the empty process")
+            }
+            false => "does not answer; restart it, or replace it with `undb meta replace`".to_owned(),
+        };
+        let subject = format!("metadata member {id}");
+        problems.push(Cause::Meta.problem(&subject, format!("{subject} at {address} {state}")));
+    }
+    problems
+}
+
+pub(super) fn store_statuses(view: &View<'_>) -> Vec<v1::StoreStatus> {
+    let status = |store: &v1::StoreRecord| {
+        let (replicas, leaders) = store_counts(view, store.store_id);
+        v1::StoreStatus {
             store: Some(store.clone()),
-            alive: matches!(condition, "Up" | "Cordoned" | "Stopping" | "Draining"),
+            alive: matches!(store_condition(view, store).0, "Up" | "Cordoned" | "Stopping" | "Draining"),
             silent_ms: view.silent_ms(store.store_id),
-            stats,
+            stats: view.observations.store(store.store_id).map(|s| s.stats),
             replicas,
             leaders,
-        });
-    }
-    status
+        }
+    };
+    view.part().map(status).collect()
 }
 
 fn add_tables(census: &Census, status: &mut v1::StatusResponse) {
@@ -152,9 +148,13 @@ fn add_tables(census: &Census, status: &mut v1::StatusResponse) {
     let unavailable = census.system_tables.values().filter(|table| {
         table.usage.state() == v1::TableState::TableReady && table.health.available < table.health.shards
     });
-    status
-        .notes
-        .extend(unavailable.flat_map(|table| &table.problem).map(|problem| format!("system {problem}")));
+    status.notes.extend(unavailable.map(|table| {
+        let (name, shards) = (&table.usage.name, table.health.shards);
+        format!(
+            "system table {name}: {} of {shards} shards have no leader with a majority",
+            shards - table.health.available
+        )
+    }));
 }
 
 #[cfg(test)]
@@ -177,8 +177,8 @@ mod tests {
         let settings = Settings::default();
         let reported = |observations: &Observations| {
             let view = View::new(&state, observations, &settings, Now { monotonic_ms: 1, wall_ms: 1 });
-            let mut problems = Vec::new();
-            status_of_stores(&view, &mut problems);
+            let problems: Vec<String> =
+                shards::problems(&view, &Census::default()).into_iter().map(|p| p.message).collect();
             (store_condition(&view, &store).1, problems)
         };
         observations.note_report(3, 1, settings.disconnected_ms, Vec::new());
@@ -208,7 +208,7 @@ mod tests {
             let members = vec![member(1, 0), member(2, silent_ms)];
             let members = v1::MetaMembersResponse { members, ..Default::default() };
             let meta = v1::MetaStatusResponse { leader_member_id: 1, ..Default::default() };
-            answer(&view, &mut Census::default(), Ok(meta), &members).problems
+            answer(&view, &mut Census::default(), Ok(meta), &members, Vec::new()).problems
         };
         assert_eq!(problems(100, 49), ["no store has registered yet; start some with `undb run store`"]);
         let found = problems(u64::MAX, 50);
@@ -255,5 +255,105 @@ mod tests {
             super::super::describe::health(&view, &table).available
         };
         assert_eq!((available(1_000), available(60_000)), (1, 0));
+    }
+
+    /// Returns the status of 200 tables on stores 1 to 3. Store N has the Nth place, and sends heartbeats unless it is dead.
+    fn status_of(places: &[(&str, &str)], dead: &[u64]) -> v1::StatusResponse {
+        let replica = |table_id: u64, id: u64| v1::Replica {
+            replica_id: table_id * 10 + id,
+            store_id: id,
+            role: v1::Role::Voter as i32,
+        };
+        let shard = |table_id: u64| v1::Shard {
+            shard_id: table_id,
+            table_id,
+            replicas: (1..=3).map(|id| replica(table_id, id)).collect(),
+            ..Default::default()
+        };
+        let table = |table_id: u64| v1::TableRecord {
+            table_id,
+            name: format!("t{table_id}"),
+            replication: 3,
+            ..Default::default()
+        };
+        let store = |(store_id, place): (u64, &(&str, &str))| v1::StoreRecord {
+            store_id,
+            uuid: store_id.to_string(),
+            address: format!("s{store_id}:1"),
+            zone: place.0.into(),
+            state: v1::StoreState::StoreUp as i32,
+            ..Default::default()
+        };
+        let image = v1::MetaImage {
+            format_version: 1,
+            tables: (101..=300).map(table).collect(),
+            shards: (101..=300)
+                .map(|id| v1::ShardRecord { shard: Some(shard(id)), ..Default::default() })
+                .collect(),
+            stores: (1..).zip(places).map(store).collect(),
+            ..Default::default()
+        };
+        let (state, settings, mut seen) =
+            (State::from_image(image).expect("valid"), Settings::default(), Observations::new(0));
+        let alive: Vec<u64> = (1..=places.len() as u64).filter(|id| !dead.contains(id)).collect();
+        for &id in &alive {
+            let report = |table_id: u64| v1::ReplicaReport {
+                shard: Some(shard(table_id)),
+                replica_id: table_id * 10 + id,
+                is_leader: id == 1,
+                peers: alive
+                    .iter()
+                    .map(|peer| v1::PeerProgress { replica_id: table_id * 10 + peer, ..Default::default() })
+                    .collect(),
+                ..Default::default()
+            };
+            seen.note_report(
+                id,
+                30_000,
+                settings.disconnected_ms,
+                (101..=300).filter(|_| id <= 3).map(report).collect(),
+            );
+        }
+        let view = View::new(&state, &seen, &settings, Now { monotonic_ms: 30_000, wall_ms: 1 });
+        let mut census = Census::default();
+        census.update(&view);
+        census.set_nodes((1..).zip(places.iter().map(|place| place.1)));
+        let meta = v1::MetaStatusResponse { leader_member_id: 1, ..Default::default() };
+        answer(&view, &mut census, Ok(meta), &v1::MetaMembersResponse::default(), Vec::new())
+    }
+
+    #[test]
+    fn a_dead_store_is_one_line_that_promises_repair_only_with_a_spare_store() {
+        let only_line = |stores: usize| match &status_of(&vec![("", ""); stores], &[2]).problems[..] {
+            [line] => line.clone(),
+            lines => panic!("{lines:?}"),
+        };
+        assert_eq!(
+            only_line(3),
+            "store 2 at s2:1: Disconnected, no heartbeat for 30 s; shards of 200 tables (t101, t102, t103 and \
+             197 more) lack a replica; restart it or add a store, because no other store can take the replicas"
+        );
+        assert!(only_line(4).contains("recreated on other stores after"));
+        let causes = status_of(&[("", ""); 3], &[2, 3]).causes;
+        assert!(causes.len() == 2 && causes.iter().all(|p| p.is_outage && p.cause == "store"), "{causes:?}");
+        assert_eq!(status_of(&[("", ""); 20], &Vec::from_iter(3..=20)).problems.len(), 1);
+    }
+
+    #[test]
+    fn a_majority_in_one_zone_or_node_is_a_warning_if_the_cluster_has_others() {
+        let warnings = |places: &[(&str, &str)]| {
+            let status = status_of(places, &[]);
+            assert!(status.healthy, "{:?}", status.problems);
+            status.warnings.join("\n")
+        };
+        assert_eq!(warnings(&[("a", "n"); 3]), "");
+        assert_eq!(warnings(&[("a", "n1"), ("b", "n2"), ("c", "n3")]), "");
+        let of_zone = warnings(&[("a", "n1"), ("a", "n2"), ("a", "n3"), ("b", "n4"), ("c", "n5")]);
+        assert!(
+            of_zone.starts_with("zone a holds a majority") && of_zone.ends_with("at least 3 zones"),
+            "{of_zone}"
+        );
+        let of_node = warnings(&[("", "n1"), ("", "n2"), ("", "n2")]);
+        assert!(of_node.starts_with("node n2 holds") && of_node.contains("a third node"), "{of_node}");
     }
 }

@@ -4,7 +4,8 @@
 //! stores --heartbeats--------------------+
 //! clients --after a digest--> routers ---+--> the holder of the control lease <--asked for a status-- other workers
 //! ```
-//! One entry for each place and rule, however many processes there are. It goes with this process.
+//! One entry for each place and rule, however many processes there are. It goes with this process, so `health` also records
+//! events. The lines give no counts, because a report that is sent again cannot be told from a new one.
 
 use std::collections::BTreeMap;
 use undb_meta::plan::{Held, Subject};
@@ -12,7 +13,9 @@ use undb_proto::v1::{self, Place, Rule};
 
 /// The same is held by plan after plan, and counts again only after it was not for so long.
 const SAME_MS: u64 = 60_000;
-const SHOWN_MS: u64 = 3600 * 1000;
+pub(super) const SHOWN_MS: u64 = 3600 * 1000;
+/// What is still blocked is reported again within this time.
+pub(super) const RECENT_MS: u64 = 30_000;
 
 /// Times are of the monotonic clock.
 #[derive(Default)]
@@ -62,25 +65,30 @@ impl Stopped {
         self.by_rule.iter().map(entry).filter(|entry| entry.ms_ago < SHOWN_MS).collect()
     }
 
-    /// One for each place and rule, with the entries of the other workers.
-    pub fn lines(&self, of_workers: &[v1::Intercepted], now_ms: u64) -> Vec<String> {
-        let mut all: BTreeMap<(Place, Rule), v1::Intercepted> = BTreeMap::new();
-        for entry in self.entries(now_ms).iter().chain(of_workers) {
-            let first = || v1::Intercepted { count: 0, ..entry.clone() };
-            let sum = all.entry((entry.place(), entry.rule())).or_insert_with(first);
-            sum.count = sum.count.saturating_add(entry.count);
-            if entry.ms_ago < sum.ms_ago {
-                (sum.ms_ago, sum.what) = (entry.ms_ago, entry.what.clone());
-            }
-        }
-        all.values().map(line).collect()
+    /// Returns the latest entry of each place and rule within the given time, including those of the other workers.
+    pub fn merged(
+        &self,
+        of_workers: &[v1::Intercepted],
+        now_ms: u64,
+        within_ms: u64,
+    ) -> Vec<v1::Intercepted> {
+        let mut all = self.entries(now_ms);
+        all.extend_from_slice(of_workers);
+        all.retain(|entry| entry.ms_ago < within_ms);
+        all.sort_by_key(|entry| (entry.place, entry.rule, entry.ms_ago));
+        all.dedup_by_key(|entry| (entry.place, entry.rule));
+        all
+    }
+
+    /// Returns a line for each entry of [`Self::merged`].
+    pub fn lines(&self, of_workers: &[v1::Intercepted], now_ms: u64, within_ms: u64) -> Vec<String> {
+        self.merged(of_workers, now_ms, within_ms).iter().map(line).collect()
     }
 }
 
 fn line(entry: &v1::Intercepted) -> String {
     let (place, rule, last) = (entry.place(), entry.rule(), ago(entry.ms_ago, 0));
-    let (count, what) = (entry.count, &entry.what);
-    let said = format!("{} ({}: {count} so far, the last {last}): {what}", rule.name(), place.name());
+    let said = format!("{} ({}, {last}): {}", rule.name(), place.name(), entry.what);
     match advice(place, rule) {
         Some(advice) => format!("{said}. {advice}"),
         None => said,
@@ -144,11 +152,7 @@ fn advice(place: Place, rule: Rule) -> Option<&'static str> {
 }
 
 pub(super) fn ago(now_ms: u64, at_ms: u64) -> String {
-    match now_ms.saturating_sub(at_ms) / 1000 {
-        s @ 0..120 => format!("{s} s ago"),
-        s @ 120..7200 => format!("{} min ago", s / 60),
-        s => format!("{} h ago", s / 3600),
-    }
+    format!("{} ago", super::health::problem::span(now_ms.saturating_sub(at_ms)))
 }
 
 #[cfg(test)]
@@ -165,11 +169,13 @@ mod tests {
         let new = (0..200).filter(|second| stopped.note(held(1), second * 1000)).count();
         assert_eq!((new, stopped.note(held(2), 200_000)), (1, true));
         assert_eq!(
-            stopped.lines(&[], 205_000),
-            ["frozen (control: 2 so far, the last 5 s ago): shard 2. To unblock it, run \
+            stopped.lines(&[], 205_000, RECENT_MS),
+            ["frozen (control, 5 s ago): shard 2. To unblock it, run \
                  `undb mode lively --reason WHY`"]
         );
-        assert!(stopped.lines(&[], 200_000 + SHOWN_MS).is_empty());
+        assert!(stopped.lines(&[], 200_000 + RECENT_MS, RECENT_MS).is_empty());
+        assert_eq!(stopped.lines(&[], 200_000 + RECENT_MS, SHOWN_MS).len(), 1);
+        assert!(stopped.lines(&[], 200_000 + SHOWN_MS, SHOWN_MS).is_empty());
     }
 
     #[test]
@@ -181,11 +187,11 @@ mod tests {
         for count in [1, 0] {
             holder.add(&v1::Intercepted { place, rule, count, what: "table t".into(), ms_ago: 0 }, 9000);
         }
-        let lines = holder.lines(&worker.entries(72_000), 9000);
+        let lines = holder.lines(&worker.entries(72_000), 9000, SHOWN_MS);
         assert_eq!(lines.len(), 2);
-        assert!(lines[0].starts_with("frozen (control: 2 so far, the last 2 s ago): shard 2"), "{lines:?}");
+        assert!(lines[0].starts_with("frozen (control, 2 s ago): shard 2"), "{lines:?}");
         assert!(
-            lines[1].starts_with("too_large (router: 1 so far") && lines[1].contains("--table"),
+            lines[1].starts_with("too_large (router, 0 s ago)") && lines[1].contains("--table"),
             "{lines:?}"
         );
     }

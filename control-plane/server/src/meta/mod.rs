@@ -84,6 +84,10 @@ pub fn start(config: Config, shutdown: Shutdown) -> BoxFuture<'static, Result<Ru
         let tokens = [&config.token_file, &config.admin_token_file];
         let bound = Bound::open(&config.listen, &config.advertise, tokens, &config.tls, shutdown).await?;
         let part = open(config, &bound.shell, Arc::new(OsFs::default())).await?;
+        let (identity, service) =
+            (crate::report::describe("meta", &bound.shell.advertise), part.service.clone());
+        let holder = move || service.machine().read(|state| state.control_lease().address.clone());
+        crate::report::start_in_control_plane(&bound.shell, identity, holder);
         let routes = part.add_to(Routes::default(), &bound.shell);
         Ok(bound.serve(routes))
     })

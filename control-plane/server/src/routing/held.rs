@@ -80,6 +80,24 @@ impl Turns {
     }
 }
 
+/// Names as many tables as fit into a report, and counts the others.
+fn describe_held(mut tables: Vec<&str>) -> String {
+    const NAMES_BYTES_MAX: usize = 170;
+    tables.sort_unstable();
+    let mut bytes = 0;
+    let fits = |name: &&&str| {
+        bytes += name.len() + 2;
+        bytes <= NAMES_BYTES_MAX
+    };
+    let (named, others) = tables.split_at(tables.iter().take_while(fits).count());
+    let noun = if tables.len() == 1 { "table" } else { "tables" };
+    let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    format!(
+        "the last good route of {noun} {}{more} is served; the stores have not confirmed the new route",
+        named.join(", ")
+    )
+}
+
 /// Ends with the process.
 pub(super) async fn probe(routing: Routing, credentials: Credentials) {
     let publisher = &routing.0.publisher;
@@ -109,8 +127,9 @@ pub(super) async fn probe(routing: Routing, credentials: Credentials) {
             publisher.clear(key, &held);
         } else if let Some(route) = now.routes.get(&key).filter(|_| now.held.contains_key(&key)) {
             let (table, rule) = (&route.name, held.doubt.rule);
-            let what = format!(
-                "the last good route of table {table} is served; the stores have not confirmed the new route"
+            let tables = now.held.iter().filter(|(_, other)| other.doubt.rule == rule);
+            let what = describe_held(
+                tables.filter_map(|(key, _)| Some(now.routes.get(key)?.name.as_str())).collect(),
             );
             if is_first_refusal {
                 now.stops.note(rule, &what);
@@ -154,5 +173,12 @@ mod tests {
         let held = IdMap::from_iter([(0, ())]);
         assert!(turns.take(&held, later).is_empty(), "it was refused a moment ago");
         assert_eq!(turns.take(&held, later + AGAIN_AFTER), [0]);
+    }
+
+    #[test]
+    fn a_report_names_or_counts_every_held_table() {
+        assert!(describe_held(vec!["b", "a"]).contains("of tables a, b is served"));
+        let many = describe_held(vec!["a-table-with-a-long-name"; 100]);
+        assert!(many.contains("-name and 94 more is served") && many.len() <= 300, "{many}");
     }
 }

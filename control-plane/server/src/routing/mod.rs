@@ -42,6 +42,9 @@ use undb_runtime::rpc::spliced::Splicing;
 use undb_runtime::rpc::{MESSAGE_BYTES_MAX, Routes};
 use undb_sdk::groups::{Door, Host};
 
+/// The metadata key of a health probe's `Resolve`. The router neither counts the call nor keeps the route.
+pub(crate) const PROBE_HEADER: &str = "undb-probe";
+
 /// Starts routing on its own listener.
 pub fn start(config: Config, shutdown: Shutdown) -> BoxFuture<'static, Result<Running, ServerError>> {
     Box::pin(async move {
@@ -50,7 +53,12 @@ pub fn start(config: Config, shutdown: Shutdown) -> BoxFuture<'static, Result<Ru
         let bound = Bound::open(&config.listen, &config.advertise, tokens, &config.tls, shutdown).await?;
         let shell = &bound.shell;
         let meta = MetaClient::start(&config.meta, shell.credentials.clone(), &shell.tasks)?;
-        let routing = open(config, shell, meta).await?;
+        let mut identity = crate::report::describe("router", &shell.advertise);
+        identity.group.clone_from(&config.group);
+        let routing = open(config, shell, meta.clone()).await?;
+        crate::report::start_in_control_plane(shell, identity, move || {
+            meta.state().control_lease().address.clone()
+        });
         let routes = add_to(Routes::default(), &routing, shell);
         Ok(bound.serve(routes))
     })

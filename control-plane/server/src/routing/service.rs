@@ -43,9 +43,12 @@ impl v1::router_server::Router for Routing {
         if let Some(answer) = self.instead_of_route(&caller, request.get_ref()) {
             return Ok(Response::new(answer));
         }
+        let is_probe = request.metadata().contains_key(super::PROBE_HEADER) && caller.pass.is_none();
         let request = request.into_inner();
-        metrics::counter!("undb_router_resolves_total").increment(1);
-        self.0.publisher.hold(&request.table);
+        if !is_probe {
+            metrics::counter!("undb_router_resolves_total").increment(1);
+            self.0.publisher.hold(&request.table);
+        }
         let routes = self.0.publisher.now();
         let found = match self.wrong_cluster(&request.cluster_id) {
             Some(error) => Err(error),

@@ -14,6 +14,7 @@ use undb_runtime::Shutdown;
 use undb_runtime::admin::Readiness;
 use undb_sdk::{Admin, Options};
 use undb_server::embedded;
+use undb_server::report::{self, Process};
 
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 const ASK_INTERVAL: Duration = Duration::from_millis(100);
@@ -93,6 +94,7 @@ pub async fn start(args: &Args, addresses: &Addresses, directory: &Directory) ->
     let (planner, console) = start_planner(args, addresses, &api, &readiness).await?;
     let shutdown = Shutdown::new(GRACE);
     let running = super::link::start(args, directory, &api, shutdown.clone()).await?;
+    let link_address = running.address.to_string();
     let link =
         Part::new("link".into(), shutdown, async move { running.join().await.map_err(Failure::local) });
     let shutdown = Shutdown::new(GRACE);
@@ -112,6 +114,21 @@ pub async fn start(args: &Args, addresses: &Addresses, directory: &Directory) ->
     let (resp, http, grpc) = (proxy.resp.clone(), proxy.http.clone(), proxy.grpc.clone().unwrap_or_default());
     let proxy =
         Part::new("proxy".into(), shutdown, async move { proxy.join().await.map_err(Failure::local) });
+    let of_control = ["meta", "control", "router", "access"].map(|role| (role, &api, &control));
+    let others = [
+        ("proxy", &resp, &proxy),
+        ("graph", &bolt, &graph),
+        ("planner", &console, &planner),
+        ("link", &link_address, &link),
+    ];
+    for (role, address, part) in of_control.into_iter().chain(others) {
+        report_part(
+            args,
+            &api,
+            Process { role, address: address.clone(), ..Process::default() },
+            &part.shutdown,
+        )?;
+    }
     Ok(Cluster {
         api,
         resp,
@@ -127,6 +144,14 @@ pub async fn start(args: &Args, addresses: &Addresses, directory: &Directory) ->
         stores,
         control,
     })
+}
+
+/// Lists a part among the cluster's processes.
+fn report_part(args: &Args, api: &str, process: Process, shutdown: &Shutdown) -> Outcome<()> {
+    let credentials =
+        report::credentials(args.token_file.as_deref(), args.admin_token_file.as_deref(), None)?;
+    Process { is_embedded: true, ..process }.start_reporting(vec![api.to_owned()], credentials, shutdown);
+    Ok(())
 }
 
 fn other_sites(args: &Args) -> Vec<undb_proxy::OtherSite> {
@@ -300,6 +325,13 @@ async fn start_store(
     let running = undb_store::start(config, shutdown.child()).await.map_err(store_failed)?;
     let checks = running.readiness.clone();
     readiness.register(name.clone(), move || checks.check());
+    let (address, store_id, store_label) = (running.address.clone(), running.store_id, Some(name.clone()));
+    report_part(
+        args,
+        api,
+        Process { role: "store", address, store_id, store_label, ..Process::default() },
+        &shutdown,
+    )?;
     let (part, end) = (name.clone(), shutdown.clone());
     let join = async move {
         match running.join().await {

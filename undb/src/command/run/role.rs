@@ -3,8 +3,9 @@
 use crate::exit::{Exit, Failure, Outcome};
 use std::path::Path;
 use undb_runtime::admin::{Pages, Readiness};
-use undb_runtime::{RuntimeError, Shutdown, close_directory, config};
+use undb_runtime::{RuntimeError, Shutdown, Tokens, close_directory, config};
 use undb_server::ServerError;
+use undb_server::report::{self, Process};
 use undb_store::StoreError;
 
 /// What a process can be.
@@ -105,6 +106,10 @@ fn started(readiness: &Readiness) {
     readiness.register("started", || Ok(()));
 }
 
+fn process(role: Role, address: &str, readiness: &Readiness) -> Process {
+    Process { role: role.name(), address: address.into(), readiness: readiness.clone(), ..Process::default() }
+}
+
 /// Folds the checks of a part into one of the process.
 fn first_reason(checks: &Readiness) -> Result<(), String> {
     match checks.not_ready().into_iter().next() {
@@ -120,18 +125,25 @@ async fn store(
     shutdown: &Shutdown,
 ) -> Outcome<()> {
     close_directory(&config.dir);
-    let running = undb_store::start(config, shutdown.clone()).await.map_err(store_failed)?;
+    let running = undb_store::start(config.clone(), shutdown.clone()).await.map_err(store_failed)?;
     tracing::info!(role = "store", address = running.address, store = running.store_id, "role serves");
     started(readiness);
     let checks = running.readiness.clone();
     readiness.register("store", move || checks.check());
     pages.register("/replicas", running.replicas_page());
+    let mut credentials =
+        report::credentials(config.token_file.as_deref(), config.admin_token_file.as_deref(), config.tls)?;
+    if config.token_file.is_none() && config.admin_token_file.is_none() {
+        credentials.bearer = Tokens::fixed(&config.token).into();
+    }
+    Process { store_id: running.store_id, ..process(Role::Store, &running.address, readiness) }
+        .start_reporting(config.control, credentials, shutdown);
     running.join().await.map_err(store_failed)
 }
 
 async fn proxy(config: undb_proxy::Config, readiness: &Readiness, shutdown: &Shutdown) -> Outcome<()> {
     let running =
-        undb_proxy::start(config, readiness.clone(), shutdown.clone()).await.map_err(proxy_failed)?;
+        undb_proxy::start(config.clone(), readiness.clone(), shutdown.clone()).await.map_err(proxy_failed)?;
     tracing::info!(
         role = "proxy",
         resp = running.resp,
@@ -140,30 +152,55 @@ async fn proxy(config: undb_proxy::Config, readiness: &Readiness, shutdown: &Shu
         "role serves"
     );
     started(readiness);
+    let credentials = report::credentials(config.token_file.as_deref(), None, config.tls)?;
+    Process { group: config.group, ..process(Role::Proxy, &running.resp, readiness) }.start_reporting(
+        config.endpoints,
+        credentials,
+        shutdown,
+    );
     running.join().await.map_err(Failure::local)
 }
 
 async fn graph(config: undb_graph_proxy::Config, readiness: &Readiness, shutdown: &Shutdown) -> Outcome<()> {
-    let running = undb_graph_proxy::start(config, None, readiness.clone(), shutdown.clone())
+    let running = undb_graph_proxy::start(config.clone(), None, readiness.clone(), shutdown.clone())
         .await
         .map_err(proxy_failed)?;
     tracing::info!(role = "graph", bolt = running.bolt, http = running.http, "role serves");
     started(readiness);
+    let credentials = report::credentials(config.token_file.as_deref(), None, config.tls)?;
+    Process { group: config.group, ..process(Role::Graph, &running.bolt, readiness) }.start_reporting(
+        config.endpoints,
+        credentials,
+        shutdown,
+    );
     running.join().await.map_err(Failure::local)
 }
 
 async fn planner(config: undb_console::Config, readiness: &Readiness, shutdown: &Shutdown) -> Outcome<()> {
-    let running =
-        undb_console::start(config, readiness.clone(), shutdown.clone()).await.map_err(planner_failed)?;
+    let running = undb_console::start(config.clone(), readiness.clone(), shutdown.clone())
+        .await
+        .map_err(planner_failed)?;
     tracing::info!(role = "planner", console = %running.address, "role serves");
     started(readiness);
+    let credentials = report::credentials(None, config.admin_token_file.as_deref(), config.tls)?;
+    process(Role::Planner, &running.address.to_string(), readiness).start_reporting(
+        config.endpoints,
+        credentials,
+        shutdown,
+    );
     running.join().await.map_err(Failure::local)
 }
 
 async fn link(config: undb_link::Config, readiness: &Readiness, shutdown: &Shutdown) -> Outcome<()> {
-    let running = undb_link::start(config, readiness.clone(), shutdown.clone()).await?;
+    let running = undb_link::start(config.clone(), readiness.clone(), shutdown.clone()).await?;
     tracing::info!(role = "link", address = %running.address, "role serves");
     started(readiness);
+    let credentials = report::credentials(None, config.admin_token_file.as_deref(), config.tls)?;
+    process(Role::Link, &running.address.to_string(), readiness).start_reporting(
+        config.endpoints,
+        credentials,
+        shutdown,
+    );
     running.join().await.map_err(Failure::local)
 }
 

@@ -57,14 +57,18 @@ pub(super) async fn keep(control: Control) {
         }
         control.gather().await;
         let began = Instant::now();
-        let sample = control.view(&control.0.meta.state(), |view| {
+        let sample = control.settled_view(&control.0.meta.state(), |view| {
             sample::stores_had_time(view, term_began.elapsed())
                 .then(|| sample::take(view, &mut control.0.census.lock()))
         });
-        // The term can end while the other workers are asked.
-        if let Some(sample) = sample.filter(|_| term_of(&control) == term) {
+        let (Some(mut sample), took) = (sample, began.elapsed()) else { continue };
+        let verdict = control.verdict().await;
+        // The term can end while the other workers and metadata are asked.
+        if term_of(&control) == term {
+            sample::add_verdict(&verdict, &mut sample);
             gauges.publish(sample);
-            due = began + HealthSampler::interval(began.elapsed());
+            control.0.health.record(verdict);
+            due = began + HealthSampler::interval(took);
         }
     }
 }

@@ -6,6 +6,7 @@
 use super::gauges::Sample;
 use crate::control::census::Census;
 use crate::control::describe::store_condition;
+use crate::control::health::problem::Cause;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use undb_meta::plan::View;
@@ -51,6 +52,16 @@ pub(super) fn take(view: &View<'_>, census: &mut Census) -> Sample {
     }
     sample.set("undb_control_cluster_level", &[], f64::from(view.state.cluster().level));
     sample
+}
+
+/// Adds the verdict of `undb status`. Each cause has a gauge, even if it is 0.
+pub(super) fn add_verdict(verdict: &v1::StatusResponse, sample: &mut Sample) {
+    sample.set("undb_control_healthy", &[], f64::from(u8::from(verdict.healthy)));
+    sample.set("undb_control_warnings", &[], verdict.warnings.len() as f64);
+    for (_, cause) in Cause::ALL {
+        let count = verdict.causes.iter().filter(|problem| problem.cause == cause).count();
+        sample.set("undb_control_problems", &[("cause", cause)], count as f64);
+    }
 }
 
 /// Counts the shards of a table that have never served, and those of them that lack a replica. A table can wait for

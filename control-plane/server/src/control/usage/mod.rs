@@ -12,7 +12,7 @@ mod table;
 pub(super) use table::{Usage, describe};
 
 use super::shared::Control;
-use super::status::status_of_stores;
+use super::status::store_statuses;
 use std::cmp::Reverse;
 use undb_meta::plan::View;
 use undb_proto::v1::{self, ErrorCode};
@@ -30,7 +30,7 @@ impl Control {
             return Err(wire_error(ErrorCode::InvalidArgument, message));
         }
         let state = self.0.meta.state();
-        Ok(self.view(&state, |view| {
+        Ok(self.settled_view(&state, |view| {
             let mut census = self.0.census.lock();
             census.update(view);
             let counted = census.tables.values().chain(census.system_tables.values());
@@ -42,7 +42,7 @@ impl Control {
                 cluster_id: state.cluster().cluster_id.clone(),
                 now_ms: view.now.wall_ms,
                 tables,
-                stores: status_of_stores(view, &mut Vec::new()).stores,
+                stores: store_statuses(view),
                 store_clusters: state.store_clusters().cloned().collect(),
                 mode: state.mode() as i32,
             }

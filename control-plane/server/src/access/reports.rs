@@ -1,0 +1,54 @@
+//! Forwards the reports of proxies, planners and link processes to the holder of the control lease.
+
+use crate::client::MetaClient;
+use crate::report::ReportSink;
+use parking_lot::Mutex;
+use std::time::Duration;
+use undb_proto::v1::{self, ErrorCode, health_client::HealthClient};
+use undb_proto::wire_error;
+use undb_runtime::Credentials;
+use undb_runtime::rpc::{AuthChannel, auth_channel};
+
+/// Shorter than the sender's timeout.
+const FORWARD_TIMEOUT: Duration = Duration::from_millis(1500);
+
+pub(super) struct ReportForwarder {
+    meta: MetaClient,
+    credentials: Credentials,
+    // Leaf lock. The holder's address, and the channel that all reports share.
+    holder: Mutex<Option<(String, AuthChannel)>>,
+}
+
+impl ReportForwarder {
+    pub fn new(meta: MetaClient, credentials: Credentials) -> Self {
+        Self { meta, credentials, holder: Mutex::default() }
+    }
+
+    fn channel(&self) -> Option<AuthChannel> {
+        let (address, mut holder) = (self.meta.state().control_lease().address.clone(), self.holder.lock());
+        if holder.as_ref().is_none_or(|(known, _)| *known != address) {
+            *holder = Some((address.clone(), auth_channel(&address, self.credentials.clone()).ok()?));
+        }
+        holder.as_ref().map(|(_, channel)| channel.clone())
+    }
+
+    async fn forward(&self, report: v1::ProcessReport) -> Option<v1::ProcessReportResponse> {
+        let mut client = HealthClient::new(self.channel()?);
+        match tokio::time::timeout(FORWARD_TIMEOUT, client.report(report)).await.ok()? {
+            Ok(response) => Some(response.into_inner()),
+            Err(status) => (status.code() == tonic::Code::Unimplemented).then(Default::default),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl ReportSink for ReportForwarder {
+    /// It never redirects, because the senders may be unable to reach cluster control.
+    async fn accept(&self, report: v1::ProcessReport) -> v1::ProcessReportResponse {
+        let error = match self.forward(report).await {
+            Some(response) => response.error,
+            None => Some(wire_error(ErrorCode::Unavailable, "cluster control does not answer")),
+        };
+        v1::ProcessReportResponse { error, ..Default::default() }
+    }
+}

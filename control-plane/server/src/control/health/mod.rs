@@ -1,0 +1,295 @@
+//! The health verdict. `undb status`, the metrics behind the alerts, and the console all get it from
+//! [`Control::verdict`].
+//!
+//! ```text
+//! heartbeats of stores ----> census --> shards, placement --+
+//! reports of processes ----> roster ------------------------+--> status::answer --> StatusResponse
+//! events in metadata ------> ledger --> backups ------------+
+//! ```
+//!
+//! ## Invariants
+//! - The cluster is healthy only with evidence. A new holder of the control lease reports a problem for each store and
+//!   each remembered role until it has heard from it.
+//! - Only an administrator retires a role. A graceful stop of its last process is an outage like any other.
+
+mod backups;
+mod ledger;
+mod objects;
+pub(super) mod placement;
+pub(super) mod problem;
+mod roster;
+pub(super) mod shards;
+
+pub(super) use ledger::audit_without_events;
+
+use super::shared::Control;
+use super::status;
+use crate::report::ReportSink;
+use backups::BackupReportObject;
+use ledger::Ledger;
+use parking_lot::Mutex;
+use problem::Cause;
+use roster::Roster;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use undb_meta::State;
+use undb_proto::v1::{self, ClusterEventKind, ErrorCode, meta_command::Op};
+use undb_proto::wire_error;
+use undb_sdk::groups::named;
+
+const MEMBERS_WITHIN: Duration = Duration::from_millis(1500);
+const RECORD_INTERVAL: Duration = Duration::from_secs(1);
+/// Metadata takes no more in one command. The rest follows after the next sample.
+const EVENTS_PER_COMMAND_MAX: usize = 64;
+const BACKUP_SCHEDULES_MAX: usize = 500;
+
+/// All locks are leaf locks, except that the census may be locked before the roster.
+#[derive(Default)]
+pub(super) struct HealthState {
+    roster: Mutex<Roster>,
+    /// With the incarnation and the revision of the metadata that it was read from.
+    ledger: Mutex<((u32, u64), Arc<Ledger>)>,
+    /// The latest sampled verdict, until its changes are recorded as events.
+    unrecorded: Mutex<Option<v1::StatusResponse>>,
+}
+
+impl HealthState {
+    /// Hands a verdict to the task that records events.
+    pub fn record(&self, verdict: v1::StatusResponse) {
+        *self.unrecorded.lock() = Some(verdict);
+    }
+
+    fn ledger(&self, state: &State) -> Arc<Ledger> {
+        let (version, mut cached) = ((state.cluster().incarnation, state.revision()), self.ledger.lock());
+        if cached.0 != version {
+            *cached = (version, Arc::new(Ledger::of(state)));
+        }
+        cached.1.clone()
+    }
+}
+
+/// A RouterGroup that does not exist has no tenants, so its processes are not needed.
+fn is_needed(state: &State, role_name: &str) -> bool {
+    role_name.split_once('/').is_none_or(|(_, group)| named(state.router_groups(), group).is_some())
+}
+
+impl Control {
+    /// Returns the verdict. The caller has checked that this process holds the control lease.
+    pub(super) async fn verdict(&self) -> v1::StatusResponse {
+        // Without a leader the members are unknown, which is reported as a problem of its own.
+        let members = tokio::time::timeout(MEMBERS_WITHIN, self.0.meta.members());
+        let (meta, members) = tokio::join!(self.0.meta.meta_status(), members);
+        let (state, members) = (self.0.meta.state(), members.unwrap_or_default());
+        let ledger = self.0.health.ledger(&state);
+        let (backup_problems, backup_warnings) = backups::judge(&ledger.backups, self.0.clock.now_ms());
+        let mut status = self.settled_view(&state, |view| {
+            let (mut census, roster) = (self.0.census.lock(), self.0.health.roster.lock());
+            let now_ms = self.monotonic_ms();
+            census.set_nodes(roster.stores().into_iter().map(|(id, store)| (id, store.report.node.as_str())));
+            let expected = ledger.roles.iter().filter(|name| is_needed(&state, name)).cloned().collect();
+            let has_silent_stores = view.part().any(|store| !view.is_fresh(store.store_id));
+            let mut others = self.0.gather.problems(&state);
+            others.extend(roster.problems(&expected, has_silent_stores, now_ms));
+            let processes = roster.responding(now_ms).into_iter().collect();
+            let spread = metadata_warning(&roster, members.members.len(), now_ms);
+            drop(roster);
+            others.extend(self.reused_id_problem().map(|line| Cause::Store.problem("reused store ID", line)));
+            others.extend(
+                super::links::problems(&state, &self.0.links.lock()).into_iter().map(status::link_problem),
+            );
+            others.extend(backup_problems);
+            let mut status = status::answer(view, &mut census, meta, &members, others);
+            status.warnings.extend(spread.into_iter().chain(backup_warnings));
+            v1::StatusResponse { processes, ..status }
+        });
+        status.notes.extend(super::links::summary(&state));
+        self.tell_interception(&state, &mut status);
+        if !self.0.asks_for_token && !state.tenants().is_empty() {
+            status.notes.push(status::TENANTS_WITHOUT_TOKEN.into());
+        }
+        status
+    }
+
+    /// Returns `None` for the kinds that are not about health.
+    pub(super) fn health_objects(&self, kind: &str) -> Option<Vec<Value>> {
+        let (state, health, now_ms) = (self.0.meta.state(), &self.0.health, self.monotonic_ms());
+        Some(match kind {
+            "processes" => {
+                self.settled_view(&state, |view| objects::processes(view, &health.roster.lock(), now_ms))
+            }
+            "storerequests" => {
+                self.settled_view(&state, |view| objects::store_requests(view, &health.roster.lock(), now_ms))
+            }
+            "tablerequests" => self.settled_view(&state, |view| {
+                let mut census = self.0.census.lock();
+                census.update(view);
+                objects::table_requests(&census, &health.roster.lock(), now_ms)
+            }),
+            "events" => objects::events(&health.ledger(&state)),
+            "backupreports" => objects::backup_reports(&health.ledger(&state), self.0.clock.now_ms()),
+            _ => return None,
+        })
+    }
+
+    /// Returns `None` if the object is no `BackupReport`.
+    pub(super) async fn apply_backup_report(
+        &self,
+        request: &v1::ApplyRequest,
+    ) -> Option<Result<&'static str, v1::Error>> {
+        Some(match BackupReportObject::parse(&request.object_json)? {
+            Ok(object) => self.save_backup_report(object, request.dry_run).await,
+            Err(error) => Err(error),
+        })
+    }
+
+    async fn save_backup_report(
+        &self,
+        object: BackupReportObject,
+        dry_run: bool,
+    ) -> Result<&'static str, v1::Error> {
+        let (state, name, now_ms) = (self.0.meta.state(), &object.metadata.name, self.0.clock.now_ms());
+        if !ledger::is_available(&state) {
+            let message = "backup reports need a finished upgrade; `undb status` lists what holds it back";
+            return Err(wire_error(ErrorCode::NotSupported, message));
+        }
+        let ledger = self.0.health.ledger(&state);
+        let known = ledger.backups.get(name);
+        let report = object.applied_to(known, now_ms);
+        let result = match known {
+            Some(known) if *known == report => return Ok("unchanged"),
+            Some(_) => "configured",
+            None if ledger.backups.len() < BACKUP_SCHEDULES_MAX => "created",
+            None => {
+                let message = format!(
+                    "at most {BACKUP_SCHEDULES_MAX} backup schedules can report; use one name for all runs of a \
+                     schedule, and remove old names with `undb status retire --backup NAME`"
+                );
+                return Err(wire_error(ErrorCode::TooLarge, message));
+            }
+        };
+        let text = match (report.error.as_str(), report.succeeded_at_ms) {
+            ("", 0) => format!("backup schedule {name} has not run yet"),
+            ("", _) => format!("backup schedule {name} succeeded"),
+            (error, _) => format!("backup schedule {name} failed: {error}"),
+        };
+        let mut entry = ledger::event(ClusterEventKind::BackupReported, name, &text);
+        // The log would merge two reports whose texts are equal, and keep the times of the first.
+        entry.from = format!("{} {}", report.succeeded_at_ms, report.fresh_until_ms);
+        entry.event.get_or_insert_default().backup = Some(report);
+        if !dry_run {
+            self.write_events(vec![entry]).await?;
+        }
+        Ok(result)
+    }
+
+    /// Retires a role or a backup schedule. Returns `None` for other kinds.
+    pub(super) async fn retire(&self, kind: &str, name: &str) -> Option<Result<String, v1::Error>> {
+        let ledger = self.0.health.ledger(&self.0.meta.state());
+        let (kind, noun, known): (ClusterEventKind, &str, Vec<&str>) = match kind {
+            "roles" => {
+                (ClusterEventKind::RoleRetired, "role", ledger.roles.iter().map(String::as_str).collect())
+            }
+            "backupreports" => (
+                ClusterEventKind::BackupRetired,
+                "backup schedule",
+                ledger.backups.keys().map(String::as_str).collect(),
+            ),
+            _ => return None,
+        };
+        if !known.contains(&name) {
+            let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+            let message =
+                format!("the verdict does not expect the {noun} {name:.127}; it expects {known:.300}");
+            return Some(Err(wire_error(ErrorCode::NotFound, message)));
+        }
+        if kind == ClusterEventKind::RoleRetired {
+            self.0.health.roster.lock().forget(name);
+        }
+        // An earlier sample would record the absence of what is retired as a new problem.
+        *self.0.health.unrecorded.lock() = None;
+        let text = format!("{noun} {name} is retired");
+        let written = self.write_events(vec![ledger::event(kind, name, &text)]).await;
+        Some(written.map(|()| format!("{text}; it is expected again as soon as it reports")))
+    }
+
+    async fn write_events(&self, mut entries: Vec<v1::AuditEntry>) -> Result<(), v1::Error> {
+        entries.truncate(EVENTS_PER_COMMAND_MAX);
+        self.0.meta.propose(0, Op::NoteAudit(v1::NoteAudit { entries })).await?;
+        Ok(())
+    }
+
+    /// Returns what has changed since the last call. `blocked` has the safety checks that were blocking then.
+    fn new_events(&self, blocked: &mut BTreeSet<String>) -> Vec<v1::AuditEntry> {
+        let (state, health, now_ms) = (self.0.meta.state(), &self.0.health, self.monotonic_ms());
+        health.roster.lock().listen(now_ms);
+        if !ledger::is_available(&state) {
+            return Vec::new();
+        }
+        let (ledger, running) = (health.ledger(&state), health.roster.lock().roles_to_remember(now_ms));
+        let started = running.difference(&ledger.roles).filter(|name| is_needed(&state, name));
+        let mut events: Vec<v1::AuditEntry> = started
+            .map(|name| {
+                ledger::event(ClusterEventKind::RoleStarted, name, &format!("role {name} is running"))
+            })
+            .collect();
+        let Some(verdict) = health.unrecorded.lock().take() else { return events };
+        events.extend(ledger.problem_events(&verdict.causes));
+        let of_workers = self.0.gather.intercepted(&state);
+        let recent = self.0.stopped.lock().merged(&of_workers, now_ms, super::stopped::RECENT_MS);
+        let before = std::mem::take(blocked);
+        for entry in recent {
+            let subject = format!("{} ({})", entry.rule().name(), entry.place().name());
+            if !before.contains(&subject) {
+                events.push(ledger::event(
+                    ClusterEventKind::ChangeBlocked,
+                    &subject,
+                    &format!("{subject}: {}", entry.what),
+                ));
+            }
+            blocked.insert(subject);
+        }
+        events
+    }
+}
+
+fn metadata_warning(roster: &Roster, member_count: usize, now_ms: u64) -> Option<String> {
+    let members = roster.of(Cause::Meta).filter(|member| member.responds(now_ms));
+    let nodes: Vec<&str> = members.map(|member| member.report.node.as_str()).collect();
+    // While members are missing or being replaced, the reports do not describe the group.
+    if nodes.len() != member_count {
+        return None;
+    }
+    placement::metadata_warning(&nodes, roster.all().map(|process| process.report.node.as_str()))
+}
+
+#[tonic::async_trait]
+impl ReportSink for Control {
+    async fn accept(&self, report: v1::ProcessReport) -> v1::ProcessReportResponse {
+        if let Err((error, owner_address)) = self.owned() {
+            return v1::ProcessReportResponse { error: Some(error), owner_address };
+        }
+        let error = self.wrong_cluster(&report.cluster_id);
+        let error = error.or_else(|| self.0.health.roster.lock().add(report, self.monotonic_ms()).err());
+        v1::ProcessReportResponse { error, ..Default::default() }
+    }
+}
+
+/// Records new roles, and the beginning and end of problems, while this process holds the control lease. It never returns.
+pub(super) async fn keep(control: Control) {
+    let mut blocked = BTreeSet::new();
+    loop {
+        tokio::time::sleep(RECORD_INTERVAL).await;
+        if control.0.lease.held().is_none() {
+            *control.0.health.unrecorded.lock() = None;
+            continue;
+        }
+        let events = control.new_events(&mut blocked);
+        if !events.is_empty()
+            && let Err(error) = control.write_events(events).await
+        {
+            tracing::debug!(error = error.message, "cluster events not recorded");
+        }
+    }
+}
