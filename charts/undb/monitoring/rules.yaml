@@ -40,6 +40,15 @@ groups:
           summary: "{{ $labels.namespace }}/{{ $labels.control_plane }}: no process holds the control lease, so nothing is repaired."
           runbook_url: docs/operate/alerts.md#undbnocontrollease
 
+      - alert: UndbRoleDown
+        expr: |
+          max by (namespace, control_plane, cause) (undb_control_problems{job="undb", cause=~"router|access|proxy|graph"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.control_plane }}: the role {{ $labels.cause }} does not serve, so clients cannot connect."
+          runbook_url: docs/operate/alerts.md#undbroledown
+
       - alert: UndbReplicasDiffer
         expr: |
           sum by (namespace, control_plane, instance) (increase(undb_store_replica_differences_total{job="undb"}[1h])) > 0
@@ -87,6 +96,16 @@ groups:
   - name: undb-warning
     interval: 1m
     rules:
+      # A planned restart has the cause `maintenance`, and a table that is being created has `starting`.
+      - alert: UndbUnhealthy
+        expr: |
+          max by (namespace, control_plane, cause) (undb_control_problems{job="undb", cause!~"maintenance|starting"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.control_plane }}: the cluster is not healthy, and the cause is {{ $labels.cause }}."
+          runbook_url: docs/operate/alerts.md#undbunhealthy
+
       - alert: UndbShardUnderReplicated
         expr: |
           max by (namespace, control_plane, store_cluster) (undb_control_under_replicated_shards{job="undb"}) > 0

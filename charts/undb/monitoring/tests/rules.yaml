@@ -26,6 +26,46 @@ tests:
               runbook_url: docs/operate/alerts.md#undbshardunavailable
       - {alertname: UndbShardUnavailable, eval_time: 7m, exp_alerts: []}
 
+  - name: A restart of the only router is quiet, its absence pages, and a missing planner does not
+    interval: 1m
+    input_series:
+      - series: 'undb_control_problems{job="undb", namespace="a", control_plane="undb", cause="router", instance="new"}'
+        values: 0 1 0 0 1 1 1 0
+      - series: 'undb_control_problems{job="undb", namespace="a", control_plane="undb", cause="router", instance="old"}'
+        values: NaN NaN NaN NaN NaN NaN NaN NaN
+      - series: 'undb_control_problems{job="undb", namespace="a", control_plane="undb", cause="planner"}'
+        values: 1x7
+    alert_rule_test:
+      - {alertname: UndbRoleDown, eval_time: 1m, exp_alerts: []}
+      - {alertname: UndbRoleDown, eval_time: 3m, exp_alerts: []}
+      - alertname: UndbRoleDown
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: a, control_plane: undb, cause: router}
+            exp_annotations:
+              summary: "a/undb: the role router does not serve, so clients cannot connect."
+              runbook_url: docs/operate/alerts.md#undbroledown
+      - {alertname: UndbRoleDown, eval_time: 7m, exp_alerts: []}
+
+  - name: A lasting problem warns, and a long rolling update does not
+    interval: 1m
+    input_series:
+      - series: 'undb_control_problems{job="undb", namespace="a", control_plane="undb", cause="planner"}'
+        values: 1x20
+      - series: 'undb_control_problems{job="undb", namespace="a", control_plane="undb", cause="maintenance"}'
+        values: 1x20
+      - series: 'undb_control_problems{job="undb", namespace="a", control_plane="undb", cause="starting"}'
+        values: 1x20
+    alert_rule_test:
+      - {alertname: UndbUnhealthy, eval_time: 14m, exp_alerts: []}
+      - alertname: UndbUnhealthy
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: a, control_plane: undb, cause: planner}
+            exp_annotations:
+              summary: "a/undb: the cluster is not healthy, and the cause is planner."
+              runbook_url: docs/operate/alerts.md#undbunhealthy
+
   - name: Another cluster's lease does not count, and neither does a dead holder
     interval: 1m
     input_series:
