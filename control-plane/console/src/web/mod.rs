@@ -10,7 +10,8 @@
 //! - [`Usage`] is collected with the administrators' token. Pages read it only through `Context`, which applies the
 //!   viewer's rights.
 //! - All markup comes from `maud::html!`, which escapes text. Nothing here uses `PreEscaped`.
-//! - The console changes nothing in the cluster except the approval of a plan, and never shows a value.
+//! - The console changes nothing in the cluster except the approval of a plan, and shows a value only in the
+//!   key browser, which reads it with the viewer's own token.
 
 mod assets;
 mod charts;
@@ -22,7 +23,7 @@ mod problem;
 mod session;
 mod view;
 
-pub use live::{AdminCalls, Connect};
+pub use live::{AdminCalls, Connect, RecordPage, RecordQuery};
 
 use crate::usage::Usage;
 use axum::Router;

@@ -18,13 +18,18 @@ impl Params {
 
     /// Refuses a parameter that is not `format` or in `known`, is repeated, or is too long.
     pub fn check(&self, known: &[&str]) -> Result<(), Problem> {
+        self.check_up_to(known, VALUE_BYTES_MAX)
+    }
+
+    /// Like [`Self::check`], with another limit for the length of a value.
+    pub fn check_up_to(&self, known: &[&str], bytes_max: usize) -> Result<(), Problem> {
         for (at, (name, value)) in self.0.iter().enumerate() {
             let problem = if name != "format" && !known.contains(&name.as_str()) {
                 format!("is unknown; this page accepts {}", [known, &["format"]].concat().join(", "))
             } else if self.0[..at].iter().any(|(earlier, _)| earlier == name) {
                 "is given twice; remove one".to_owned()
-            } else if value.len() > VALUE_BYTES_MAX {
-                format!("has {} bytes; the limit is {VALUE_BYTES_MAX}", value.len())
+            } else if value.len() > bytes_max {
+                format!("has {} bytes; the limit is {bytes_max}", value.len())
             } else {
                 continue;
             };

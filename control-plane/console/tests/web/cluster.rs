@@ -4,7 +4,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::sync::Arc;
-use undb_console::web::AdminCalls;
+use undb_console::web::{AdminCalls, RecordPage, RecordQuery};
 use undb_proto::v1::{self, ErrorCode, change_plan_request::Change};
 use undb_sdk::{Error, Result};
 
@@ -155,6 +155,22 @@ impl Cluster {
                 let status = json!({"phase": "NeedsRepair", "reason": text, "role": text, "primary": text, "lagMs": 1500});
                 vec![object(text.clone(), json!({"table": table.name, "site": text}), status)]
             }
+            "processes" => vec![object(
+                text.clone(),
+                json!({"role": text, "group": text, "host": text, "node": text, "address": text, "storeId": 1}),
+                json!({"state": "NotReady", "reason": text, "version": text}),
+            )],
+            "storerequests" | "tablerequests" => {
+                let name = if kind == "storerequests" { "1".into() } else { table.name.clone() };
+                vec![object(
+                    name,
+                    json!({}),
+                    json!({"readP99Seconds": 0.565, "errorsPerSecond": 2, "topError": text}),
+                )]
+            }
+            "events" | "backupreports" => {
+                vec![object(text.clone(), json!({}), json!({"message": text, "reason": text}))]
+            }
             "migrations" => {
                 vec![object(text.clone(), json!({"table": table.name, "to": text}), json!({"reason": text}))]
             }
@@ -240,6 +256,22 @@ impl AdminCalls for Client {
 
     fn explain<'a>(&'a self, _: &'a str, _: &'a str) -> BoxFuture<'a, Result<Vec<String>>> {
         Box::pin(self.call("explain".into(), false, |cluster, _| Ok(vec![cluster.text.clone()])))
+    }
+
+    fn records(&self, query: RecordQuery) -> BoxFuture<'_, Result<RecordPage>> {
+        Box::pin(self.call(
+            format!("records {:?} {:?}", query.span, query.cursor),
+            true,
+            move |cluster, prefix| {
+                if !query.table.starts_with(prefix) {
+                    return rejected(ErrorCode::PermissionDenied);
+                }
+                let bytes = bytes::Bytes::from([cluster.text.as_bytes(), b"\\\xff"].concat());
+                let record = v1::Record { value: bytes.clone(), ..Default::default() };
+                let key = undb_sdk::Key::new(bytes.clone(), bytes.clone());
+                Ok(RecordPage { records: vec![(key, record.into())], next: Some(bytes) })
+            },
+        ))
     }
 
     fn may_stop(&self, _: u64) -> BoxFuture<'_, Result<v1::DisruptionResponse>> {

@@ -4,6 +4,7 @@ mod browser;
 mod cluster;
 mod escaping;
 mod heat_map;
+mod keys;
 mod lists;
 mod outages;
 mod plans;

@@ -48,6 +48,8 @@ async fn no_path_gives_away_a_table_name_to_another_tenant() {
                 let other = console.get(&path.replace("bank-secret", "bank-absent"), &shop).await;
                 // Only the viewer's own query may be repeated, and an existing table looks like a missing one.
                 let unechoed = page.body.replace("?table=bank-secret", "?table=bank-absent");
+                let unechoed = unechoed
+                    .replace(r#"name="table" value="bank-secret""#, r#"name="table" value="bank-absent""#);
                 assert!(
                     !unechoed.contains("secret") && !unechoed.contains("store-1.undb"),
                     "{path}: {unechoed}"

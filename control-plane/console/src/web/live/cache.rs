@@ -67,6 +67,13 @@ impl<T> Panel<T> {
     }
 }
 
+impl<T> Panel<Vec<T>> {
+    /// Returns the last answer, or nothing.
+    pub fn items(&self) -> &[T] {
+        self.value.as_deref().map(Vec::as_slice).unwrap_or_default()
+    }
+}
+
 /// How long an answer is reused, and how long a page waits for a new one.
 #[derive(Clone, Copy)]
 pub(super) struct Timing {

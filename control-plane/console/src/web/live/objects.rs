@@ -15,6 +15,10 @@ pub(in crate::web) type Shard = Object<ShardSpec, ShardStatus>;
 pub(in crate::web) type Migration = Object<MigrationSpec, MigrationStatus>;
 pub(in crate::web) type Link = Object<LinkSpec, LinkStatus>;
 pub(in crate::web) type Lease = Object<LeaseSpec, LeaseStatus>;
+pub(in crate::web) type Process = Object<ProcessSpec, ProcessStatus>;
+pub(in crate::web) type Requests = Object<EmptySpec, RequestStatus>;
+pub(in crate::web) type Event = Object<EmptySpec, EventStatus>;
+pub(in crate::web) type BackupReport = Object<EmptySpec, BackupStatus>;
 
 impl<Spec: Default, Status: Default> Object<Spec, Status> {
     /// Returns the id of a shard or a lease, which is its name.
@@ -115,6 +119,44 @@ records! {
         epoch: u32,
         lag_ms: Option<u64>,
         conflicts: u64,
+    }
+    EmptySpec {}
+    ProcessSpec {
+        role: String,
+        group: String,
+        host: String,
+        node: String,
+        address: String,
+        store_id: Option<u64>,
+    }
+    ProcessStatus {
+        state: String,
+        reason: String,
+        version: String,
+        level: u32,
+        uptime_ms: Option<u64>,
+        silent_ms: u64,
+    }
+    RequestStatus {
+        unavailable: bool,
+        requests_per_second: Option<f64>,
+        errors_per_second: Option<f64>,
+        top_error: String,
+        read_p50_seconds: Option<f64>,
+        read_p99_seconds: Option<f64>,
+        write_p50_seconds: Option<f64>,
+        write_p99_seconds: Option<f64>,
+    }
+    EventStatus {
+        at_ms: u64,
+        r#type: String,
+        message: String,
+    }
+    BackupStatus {
+        ready: bool,
+        reason: String,
+        succeeded_at_ms: Option<u64>,
+        fresh_until_ms: u64,
     }
     LeaseSpec {
         kind: String,

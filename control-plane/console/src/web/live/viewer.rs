@@ -1,8 +1,8 @@
 //! A viewer: one token, its rights, and the calls that are made with it.
 
 use super::cache::{Cache, DEADLINE, Panel, RIGHTS, Timing};
-use super::objects::{Lease, Link, Migration, Shard, Table};
-use super::{AdminCalls, Connect};
+use super::objects::{BackupReport, Event, Lease, Link, Migration, Process, Requests, Shard, Table};
+use super::{AdminCalls, Connect, RecordPage, RecordQuery};
 use crate::web::problem::Problem;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -21,6 +21,7 @@ const SHARDS_PER_SECOND: u64 = 2_000;
 /// The wait for each further panel, once a page has waited in vain for the viewer's rights.
 const WAIT_DURING_OUTAGE: Duration = Duration::from_millis(250);
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
+const RECORDS_TIMEOUT: Duration = Duration::from_secs(3);
 const AUDIT_ENTRIES_MAX: u32 = 1_000;
 
 /// Everything that is cached for a token belongs to its `Viewer`, so no other token can reach it.
@@ -161,6 +162,44 @@ impl Viewer {
 
     pub async fn leases(&self) -> Panel<Vec<Lease>> {
         self.objects("leases", "", "", self.cheap()).await
+    }
+
+    pub async fn processes(&self) -> Panel<Vec<Process>> {
+        self.objects("processes", "", "", self.cheap()).await
+    }
+
+    pub async fn store_requests(&self) -> Panel<Vec<Requests>> {
+        self.objects("storerequests", "", "", self.cheap()).await
+    }
+
+    pub async fn table_requests(&self) -> Panel<Vec<Requests>> {
+        self.objects("tablerequests", "", "", self.cheap()).await
+    }
+
+    pub async fn events(&self) -> Panel<Vec<Event>> {
+        self.objects("events", "", "", self.cheap()).await
+    }
+
+    pub async fn backup_reports(&self) -> Panel<Vec<BackupReport>> {
+        self.objects("backupreports", "", "", self.cheap()).await
+    }
+
+    /// The answer is never cached. An error does not reveal whether a table that the viewer may not read exists.
+    pub async fn records(&self, query: RecordQuery) -> Result<RecordPage, Problem> {
+        let Ok(answer) = tokio::time::timeout(RECORDS_TIMEOUT, self.admin.records(query)).await else {
+            return Err(Problem::unavailable(
+                "The table has not answered in time. Its shards or the routers may be unavailable.",
+            ));
+        };
+        answer.map_err(|error| match error.code() {
+            ErrorCode::Unauthenticated => invalid_token(),
+            ErrorCode::PermissionDenied => Problem::forbidden(
+                "You may not read these keys. If your policy covers only some keys, enter its prefix or an exact key.",
+            ),
+            ErrorCode::TableNotFound => Problem::not_found("There is no table of this name."),
+            _ if error.kind() == undb_sdk::Kind::Reject => Problem::bad_request(format!("The read was refused: {error}.")),
+            _ => Problem::unavailable(format!("The table cannot be read now: {error}.")),
+        })
     }
 
     /// The answer is never reused, so that the page after an approval shows it.

@@ -38,7 +38,7 @@ struct MoveRow<'a> {
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct AuditRow<'a> {
+pub(super) struct AuditRow<'a> {
     at_ms: u64,
     is_refusal: bool,
     count: u64,
@@ -64,20 +64,20 @@ pub(super) async fn page(context: &Context) -> Result<Page, Problem> {
     );
     let mut sections = Sections { context, is_summary: view.is_none(), html: Vec::new(), json: json!({}) };
     if let Some(panel) = &migrations {
-        sections.add(0, panel, migration_list(), items(panel))?;
+        sections.add(0, panel, migration_list(), panel.items())?;
     }
     if let Some(panel) = &shards {
-        sections.add(1, panel, move_list(), &Vec::from_iter(items(panel).iter().filter_map(move_row)))?;
+        sections.add(1, panel, move_list(), &Vec::from_iter(panel.items().iter().filter_map(move_row)))?;
     } else if shows(1) {
         let text = "In a cluster of this size, moves are shown in each table's list of shards.";
         sections.html.push(card(SECTIONS[1].1, empty(text)));
         sections.json[SECTIONS[1].0] = json!({"data": null, "error": text});
     }
     if let Some(panel) = &leases {
-        sections.add(2, panel, lease_list(), items(panel))?;
+        sections.add(2, panel, lease_list(), panel.items())?;
     }
     if let Some(panel) = &audit {
-        sections.add(3, panel, audit_list(), &Vec::from_iter(items(panel).iter().rev().map(audit_row)))?;
+        sections.add(3, panel, audit_list(), &Vec::from_iter(panel.items().iter().rev().map(audit_row)))?;
     }
     let html = html! {
         (heading(view.map(|_| ("/activity", "All activity")), html! { "Activity" }, html! {}))
@@ -114,10 +114,6 @@ impl Sections<'_> {
         self.json[view] = panel.json(json);
         Ok(())
     }
-}
-
-fn items<T>(panel: &Panel<Vec<T>>) -> &[T] {
-    panel.value.as_deref().map(Vec::as_slice).unwrap_or_default()
 }
 
 /// Says what a migration waits for, or how much is left.
@@ -219,12 +215,12 @@ fn lease_list() -> List<'static, Lease> {
     List { noun: "lease", sort: "state", columns }
 }
 
-fn audit_row(entry: &v1::AuditEntry) -> AuditRow<'_> {
+pub(super) fn audit_row(entry: &v1::AuditEntry) -> AuditRow<'_> {
     let v1::AuditEntry { last_ms, is_refusal, count, who, from, what, result, .. } = entry;
     AuditRow { at_ms: *last_ms, is_refusal: *is_refusal, count: *count, who, from, what, result }
 }
 
-fn audit_list<'a>() -> List<'a, AuditRow<'a>> {
+pub(super) fn audit_list<'a>() -> List<'a, AuditRow<'a>> {
     type C<'a> = Column<'a, AuditRow<'a>>;
     let what = |row: &AuditRow| html! { (clip(row.what, 200)) @if row.count > 1 { span.muted { " (" (exact(row.count)) " times)" } } };
     let columns = vec![

@@ -17,12 +17,14 @@ const LINES_SHOWN: usize = 6;
 const LINES_MAX: usize = 60;
 /// The start of the notes about safety checks. They are routine, so they come last and are folded away.
 const BLOCKED: &str = "blocked by ";
+const NOTE: &str = "Note: ";
 
 struct Verdict {
     tone: Tone,
     title: String,
     summary: String,
     problems: Vec<String>,
+    warnings: Vec<String>,
     notes: Vec<String>,
 }
 
@@ -43,23 +45,32 @@ pub(super) fn render(context: &Context) -> Rendered {
             let mut problems = vec![format!("Cause: {}", cause.unwrap_or("unknown")), advice.to_owned()];
             problems.extend(last.into_iter().flat_map(|last| last.problems));
             let title = "The control plane does not answer".to_owned();
-            Verdict { tone: Tone::Bad, title, summary: known, problems, notes: Vec::new() }
+            Verdict {
+                tone: Tone::Bad,
+                title,
+                summary: known,
+                problems,
+                warnings: Vec::new(),
+                notes: Vec::new(),
+            }
         }
     };
     verdict.notes.splice(..0, context.history_error().map(str::to_owned));
     verdict.problems.truncate(LINES_MAX);
     verdict.notes.truncate(LINES_MAX);
-    let problems = verdict.problems.iter().map(|line| (line, false));
-    let lines: Vec<_> = problems.chain(verdict.notes.iter().map(|line| (line, true))).collect();
-    let is_routine = |(line, is_note): &&(&String, bool)| *is_note && line.starts_with(BLOCKED);
+    verdict.warnings.truncate(LINES_MAX);
+    let labelled = [(&verdict.problems, ""), (&verdict.warnings, "Warning: "), (&verdict.notes, NOTE)];
+    let lines: Vec<(&String, &str)> =
+        labelled.into_iter().flat_map(|(lines, label)| lines.iter().map(move |line| (line, label))).collect();
+    let is_routine = |(line, label): &&(&String, &str)| *label == NOTE && line.starts_with(BLOCKED);
     let urgent = lines.iter().take_while(|line| !is_routine(line)).count();
     let (shown, more) = lines.split_at(urgent.min(LINES_SHOWN));
-    let list = |lines: &[(&String, bool)]| {
+    let list = |lines: &[(&String, &str)]| {
         html! {
             ul.lines {
-                @for (line, is_note) in lines {
+                @for (line, label) in lines {
                     li {
-                        @if *is_note { span.muted { "Note: " } }
+                        @if !label.is_empty() { span.muted { (label) } }
                         @if context.is_administrator() { (linked_message(line)) } @else { (message(line)) }
                     }
                 }
@@ -80,7 +91,7 @@ pub(super) fn render(context: &Context) -> Rendered {
     };
     let json = json!({
         "healthy": verdict.tone == Tone::Good, "title": verdict.title, "summary": verdict.summary,
-        "problems": verdict.problems, "notes": verdict.notes,
+        "problems": verdict.problems, "warnings": verdict.warnings, "notes": verdict.notes,
     });
     Rendered { html, json }
 }
@@ -89,13 +100,15 @@ fn of_cluster(status: &v1::StatusResponse) -> Verdict {
     let unavailable = status.shards.saturating_sub(status.shards_available);
     let (tone, title, summary) = if unavailable > 0 {
         (Tone::Bad, unavailable_title(unavailable, status.shards), "Requests for their keys fail.")
+    } else if status.causes.iter().any(|problem| problem.is_outage) {
+        (Tone::Bad, "Some clients cannot be served".to_owned(), "All shards are available.")
     } else if !status.healthy {
         (Tone::Warn, "The cluster needs attention".to_owned(), "All shards are available.")
     } else {
         (
             Tone::Good,
             "The cluster is healthy".to_owned(),
-            "No store, shard or metadata member reports a problem.",
+            "All shards are available, and every role that has run responds.",
         )
     };
     let mut notes = status.notes.clone();
@@ -105,8 +118,9 @@ fn of_cluster(status: &v1::StatusResponse) -> Verdict {
             .insert(0, format!("the mode is `{mode}`, so rebalancing is off; `undb mode lively` resumes it"));
     }
     notes.extend(status.level_holders.iter().map(|holder| format!("the upgrade is not finalized: {holder}")));
-    notes.extend(status.intercepted.iter().map(|line| format!("{BLOCKED}{line}")));
-    Verdict { tone, title, summary: summary.to_owned(), problems: status.problems.clone(), notes }
+    notes.extend(status.blocked.iter().map(|line| format!("{BLOCKED}{line}")));
+    let (problems, warnings) = (status.problems.clone(), status.warnings.clone());
+    Verdict { tone, title, summary: summary.to_owned(), problems, warnings, notes }
 }
 
 fn of_tables(tables: &BTreeMap<u64, Table>) -> Verdict {
@@ -127,7 +141,7 @@ fn of_tables(tables: &BTreeMap<u64, Table>) -> Verdict {
         (Tone::Good, "Your tables are healthy".to_owned())
     };
     let summary = format!("Your policies grant the admin role on {}.", counted(tables.len() as u64, "table"));
-    Verdict { tone, title, summary, problems, notes }
+    Verdict { tone, title, summary, problems, warnings: Vec::new(), notes }
 }
 
 fn unavailable_title(unavailable: u64, shards: u64) -> String {

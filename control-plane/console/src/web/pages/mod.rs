@@ -1,13 +1,18 @@
 //! The pages. Each one gathers its data concurrently, and then renders both HTML and JSON.
 
 mod activity;
+mod backups;
+mod events;
 mod forecasts;
 mod health;
 mod heat_map;
+mod keys;
 mod links;
 mod overview;
 mod plan;
 mod plans;
+mod processes;
+mod requests;
 mod shard;
 mod shards;
 mod store;
@@ -108,6 +113,11 @@ async fn route(context: &Context, section: &str, name: &str) -> Result<Page, Pro
         ("heatmap", "") => heat_map::page(context).await,
         ("shards", "") => shards::page(context).await,
         ("shards", _) => shard::page(context, id()?).await,
+        ("requests", "") => requests::page(context).await,
+        ("processes", "") => processes::page(context).await,
+        ("events", "") => events::page(context).await,
+        ("backups", "") => backups::page(context).await,
+        ("keys", "") => keys::page(context).await,
         ("links", "") => links::page(context).await,
         ("forecasts", "") => forecasts::page(context),
         ("plans", "") => plans::page(context).await,

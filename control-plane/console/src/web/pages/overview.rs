@@ -2,7 +2,7 @@
 
 use super::stores::{self, StoreTotals};
 use super::tables::{self, TableRow, TableTotals};
-use super::{Page, forecasts, health, plans};
+use super::{Page, forecasts, health, plans, requests};
 use crate::usage::{Metric, Subject};
 use crate::web::charts::TimeRange;
 use crate::web::charts::line::{self, Chart};
@@ -11,8 +11,9 @@ use crate::web::problem::Problem;
 use crate::web::view::layout::heading;
 use crate::web::view::list::List;
 use crate::web::view::parts::{card_with, tile};
+use crate::web::view::text::clip;
 use crate::web::view::units::{Unit, exact};
-use futures::future::try_join_all;
+use futures::future::{OptionFuture, try_join_all};
 use maud::{Markup, html};
 use serde_json::json;
 use std::cmp::Reverse;
@@ -33,12 +34,24 @@ pub(super) async fn page(context: &Context) -> Result<Page, Problem> {
         (totals.shards, totals.shards_available) = (status.shards, status.shards_available);
         (totals.tables, totals.shards_under_replicated) = (status.tables, status.shards_under_replicated);
     }
-    let plans = if context.is_administrator() { context.viewer.plans().await.value } else { None };
+    let status = cluster.as_ref().and_then(|cluster| cluster.status.value.clone());
+    let panels = context
+        .is_administrator()
+        .then(|| futures::future::join(context.viewer.plans(), context.viewer.store_requests()));
+    let (plans, by_store) = OptionFuture::from(panels).await.unzip();
+    let plans = plans.and_then(|panel| panel.value);
     let stores = cluster.map(|cluster| StoreTotals::of(&stores::rows(&cluster)));
     let limits = forecasts::list(context).top(&forecasts::rows(context), ROWS_MAX);
     let busiest = List { sort: "requests", ..tables::list(context) }.top(&rows, ROWS_MAX);
     let html = html! {
         (heading(None, html! { "Overview" }, range.switch))
+        @if let Some(status) = &status {
+            p.muted.identity {
+                "Cluster " code { (clip(&status.cluster_id, 64)) }
+                @if !status.version.is_empty() { " · version " (clip(&status.version, 32)) }
+                " · level " (status.level) " · " a href="/processes" { "processes" } " · " a href="/events" { "events" }
+            }
+        }
         (health.html)
         @if let Some(plans) = &plans { (plans::open_plan(plans)) }
         dl.tiles {
@@ -47,6 +60,7 @@ pub(super) async fn page(context: &Context) -> Result<Page, Problem> {
             (totals.tiles())
             @if let Some(stores) = &stores { (stores.disk_tile()) }
         }
+        @if let Some(panel) = by_store.as_ref().filter(|panel| panel.failure.is_none()) { (requests::tiles(panel.items().iter(), "stores")) }
         (charts.html)
         (card_with("What runs out first", html! { a href="/forecasts" { "All forecasts" } }, limits.html))
         (card_with("Busiest tables", html! { a href="/tables?sort=requests" { "All tables" } }, busiest.html))
@@ -54,6 +68,7 @@ pub(super) async fn page(context: &Context) -> Result<Page, Problem> {
     let json = json!({
         "health": health.json, "stores": stores, "tables": totals, "charts": charts.json,
         "forecasts": limits.json, "busiestTables": busiest.json,
+        "cluster": status.map(|status| json!({"id": status.cluster_id, "version": status.version, "level": status.level})),
     });
     Ok(Page { title: "Overview".into(), html, json })
 }

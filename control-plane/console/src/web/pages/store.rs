@@ -1,7 +1,7 @@
 //! One store: its state and history, and whether it may stop now.
 
-use super::Page;
 use super::stores::{self, StoreRow, StoreTotals};
+use super::{Page, requests};
 use crate::usage::{History, Metric, Subject};
 use crate::web::charts::TimeRange;
 use crate::web::charts::line::{self, Chart};
@@ -26,7 +26,8 @@ pub(super) async fn page(context: &Context, id: u64) -> Result<Page, Problem> {
     let row = stores::rows(&cluster).into_iter().find(|row| row.id == id);
     let row =
         row.ok_or_else(|| Problem::not_found(format!("There is no store {id}, or it has been removed.")))?;
-    let (gate, explained, history) = tokio::join!(
+    let (by_store, gate, explained, history) = tokio::join!(
+        context.viewer.store_requests(),
         context.viewer.may_stop(id),
         context.viewer.explain("store", id.to_string()),
         context.history(Subject::Store(id), range.span_ms),
@@ -43,6 +44,7 @@ pub(super) async fn page(context: &Context, id: u64) -> Result<Page, Problem> {
             }))
         }
         (tiles(&row))
+        @if by_store.failure.is_none() { (requests::tiles(by_store.items().iter().filter(|other| other.id() == id), "stores")) }
         div.columns { (may_stop(&gate)) (details(&row)) }
         (charts.html)
         div.columns {

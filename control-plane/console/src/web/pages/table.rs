@@ -1,7 +1,7 @@
 //! One table: its state, history and forecast.
 
 use super::tables::{TableRow, TableTotals};
-use super::{Page, activity, forecasts};
+use super::{Page, activity, forecasts, requests};
 use crate::usage::{History, Metric, Subject};
 use crate::web::charts::TimeRange;
 use crate::web::charts::line::{self, Chart};
@@ -24,8 +24,14 @@ pub(super) async fn page(context: &Context, name: &str) -> Result<Page, Problem>
     let sampled = context.table(name).ok();
     let history = sampled.map(|table| context.history(Subject::Table(table.table_id), range.span_ms));
     let explained = context.is_administrator().then(|| context.viewer.explain("table", name.to_owned()));
-    let (current, history, explained) =
-        tokio::join!(context.live_table(name), OptionFuture::from(history), OptionFuture::from(explained));
+    // The latency covers the other tables of the same stores, so only administrators see it.
+    let by_table = context.is_administrator().then(|| context.viewer.table_requests());
+    let (current, history, explained, by_table) = tokio::join!(
+        context.live_table(name),
+        OptionFuture::from(history),
+        OptionFuture::from(explained),
+        OptionFuture::from(by_table),
+    );
     let current = current?;
     // The last sample may have an earlier table of the same name.
     let is_same = |table: &&v1::TableUsage| {
@@ -39,6 +45,7 @@ pub(super) async fn page(context: &Context, name: &str) -> Result<Page, Problem>
     let title = html! { (clip(name, 64)) @if let Some(row) = &row { (row.state) } };
     let controls = html! {
         div.controls {
+            a.button href={ "/keys?table=" (encoded(name)) } { "Keys" }
             a.button href={ "/heatmap?table=" (encoded(name)) } { "Heat map" }
             a.button href={ "/shards?table=" (encoded(name)) } { "Shards" }
             (range.switch)
@@ -55,6 +62,9 @@ pub(super) async fn page(context: &Context, name: &str) -> Result<Page, Problem>
         (live(&current, |table| notices(&table.status)))
         @if let Some((table, row)) = sampled.zip(row.as_ref()) {
             (tiles(table, row))
+            @if let Some(panel) = by_table.as_ref().filter(|panel| panel.failure.is_none()) {
+                (requests::tiles(panel.items().iter().filter(|other| other.metadata.name == name), "tables"))
+            }
             (charts.html)
             div.columns {
                 (forecasts::of_table(forecast))

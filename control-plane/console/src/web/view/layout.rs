@@ -4,11 +4,20 @@ use crate::web::assets::address;
 use maud::{DOCTYPE, Markup, html};
 
 /// The first path segment, title and icon of each section, and whether only administrators may open it.
-const SECTIONS: [(&str, &str, &str, bool); 10] = [
+const SECTIONS: [(&str, &str, &str, bool); 15] = [
     ("", "Overview", "M2 2h5v7H2zM9 2h5v4H9zM2 11h5v3H2zM9 8h5v6H9z", false),
+    ("requests", "Requests", "M8 14A6 6 0 108 2a6 6 0 000 12zM8 5v3l2 2", true),
+    (
+        "processes",
+        "Processes",
+        "M4 4h8v8H4zM6.5 1.5V4M9.5 1.5V4M6.5 12v2.5M9.5 12v2.5M1.5 8H4M12 8h2.5",
+        true,
+    ),
+    ("events", "Events", "M3.5 14V2.5h9l-2 3 2 3h-9", true),
     ("storeclusters", "StoreClusters", "M8 2l6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3", true),
     ("stores", "Stores", "M2 2.5h12v4.5H2zM2 9h12v4.5H2zM4.5 4.75h1M4.5 11.25h1", true),
     ("tables", "Tables", "M2 3h12v10H2zM2 6.5h12M6 6.5V13", false),
+    ("keys", "Keys", "M5 13.5a3 3 0 100-6 3 3 0 000 6zM7.2 8.3L13 2.5M11 4.5l2 2", false),
     (
         "heatmap",
         "Heat map",
@@ -17,6 +26,7 @@ const SECTIONS: [(&str, &str, &str, bool); 10] = [
     ),
     ("shards", "Shards", "M2 3h3v10H2zM6.5 3h3v10h-3zM11 3h3v10h-3z", false),
     ("links", "Links", "M2 5h11M10.5 2.5L13 5l-2.5 2.5M14 11H3M5.5 8.5L3 11l2.5 2.5", true),
+    ("backups", "Backups", "M2 3h12v3H2zM3 6v7h10V6M6.5 9h3", true),
     ("forecasts", "Forecasts", "M1.5 12.5L6 8l2.5 2.5L14 4M10.5 4H14v3.5", false),
     ("plans", "Plans", "M2 4l1.5 1.5L6 3M8.5 4.5H14M2 11l1.5 1.5L6 10M8.5 11.5H14", true),
     ("activity", "Activity", "M1.5 8h3l2-5 3 10 2-5h3", true),

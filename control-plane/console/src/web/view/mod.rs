@@ -1,5 +1,6 @@
 //! The building blocks of pages.
 
+pub(super) mod escape;
 pub(super) mod layout;
 pub(super) mod list;
 pub(super) mod parts;
