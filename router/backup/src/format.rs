@@ -84,6 +84,9 @@ pub struct TableHead {
     /// Its [`Index`] in the backup that this one builds on.
     #[prost(message, optional, tag = "4")]
     pub parent: Option<Link>,
+    /// When the table was created, by the cluster's clock. It is 0 if that is unknown.
+    #[prost(uint64, tag = "5")]
+    pub created_ms: u64,
 }
 
 /// `ID/done`: a backup has ended, and the tables that it has are whole.

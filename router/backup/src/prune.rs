@@ -72,19 +72,51 @@ fn not_kept(backups: &[Backup], policy: &Policy, now_ms: u64) -> BTreeSet<String
     // One from a machine with a wrong clock would be the newest for years, and push out each that follows. It stays, uncounted.
     let latest_ms = now_ms.saturating_add(AHEAD_MS_MAX);
     // By what they lack: those without a table must not push out the last that has it. Nor those of a cluster that has lost all.
-    let mut alike: BTreeMap<(bool, Vec<&str>), Vec<&Head>> = BTreeMap::new();
+    let mut alike: BTreeMap<(u32, bool, Vec<&str>), Vec<&Head>> = BTreeMap::new();
     let mut whole: Vec<(&Head, &Done)> = Vec::new();
+    let mut lifetimes: BTreeMap<&str, Lifetime> = BTreeMap::new();
     for backup in backups {
         if let State::Whole(head, done) = &backup.state
             && head.begun_ms <= latest_ms
         {
             let lacking: Vec<&str> = done.lacking.iter().map(|table| table.name.as_str()).collect();
-            alike.entry((done.tables.is_empty(), lacking)).or_default().push(head);
+            let rebuilds = lifetimes.entry(&head.cluster_id).or_default().rebuilds_before(head);
+            alike.entry((rebuilds, done.tables.is_empty(), lacking)).or_default().push(head);
             whole.push((head, done));
         }
     }
     let awaited = awaited(&whole);
     alike.into_values().flat_map(|heads| policy.unwanted(heads)).filter(|id| !awaited.contains(id)).collect()
+}
+
+/// Notices when a cluster was replaced by one with the same ID. The new cluster's backups must not displace those of the old one,
+/// whose tables may not be restored yet.
+#[derive(Default)]
+struct Lifetime {
+    rebuilds: u32,
+    highest_table_id: u64,
+    /// All tables up to that ID existed at this time.
+    seen_ms: u64,
+}
+
+impl Lifetime {
+    /// Takes the backups of one cluster ID, oldest first. A cluster gives each new table a higher ID than all earlier ones.
+    fn rebuilds_before(&mut self, head: &Head) -> u32 {
+        if head
+            .tables
+            .iter()
+            .any(|table| table.table_id <= self.highest_table_id && table.created_ms > self.seen_ms)
+        {
+            *self = Self { rebuilds: self.rebuilds + 1, ..Self::default() };
+        }
+        for table in &head.tables {
+            self.highest_table_id = self.highest_table_id.max(table.table_id);
+            // An older `undb` records no creation times.
+            let created_ms = if table.created_ms == 0 { head.begun_ms } else { table.created_ms };
+            self.seen_ms = self.seen_ms.max(created_ms);
+        }
+        self.rebuilds
+    }
 }
 
 /// IMPORTANT: a table that was deleted and applied again is empty until somebody restores it. So long the last backup with records of
@@ -274,6 +306,35 @@ mod tests {
     #[test]
     fn backups_of_a_cluster_without_tables_push_out_none_that_has_some() {
         assert_eq!(pruned(&[Some((1, 5)), Some((1, 5)), None, None]), ["0", "2"]);
+    }
+
+    #[test]
+    fn backups_of_a_rebuilt_cluster_with_the_same_id_displace_none_of_the_old_cluster() {
+        // Each backup has the IDs and creation times of its tables, and begins at 100 times its position plus 100.
+        let pruned = |backups: &[&[(u64, u64)]]| {
+            let backup = |(at, tables): (usize, &&[(u64, u64)])| {
+                let table = |&(table_id, created_ms): &(u64, u64)| TableHead {
+                    table_id,
+                    created_ms,
+                    ..TableHead::default()
+                };
+                let (id, begun_ms, tables) =
+                    (at.to_string(), 100 * at as u64 + 100, tables.iter().map(table).collect());
+                let head = Head { id: id.clone(), begun_ms, is_of_all: true, tables, ..Head::default() };
+                Backup { id, state: State::Whole(head, Done::default()) }
+            };
+            let backups: Vec<Backup> = backups.iter().enumerate().map(backup).collect();
+            Vec::from_iter(not_kept(&backups, &Policy::default(), 1000))
+        };
+        let old = &[(2, 10), (7, 20)];
+        assert_eq!(pruned(&[old, old, &[(2, 250)], &[(2, 250), (5, 350)]]), ["0", "2"]);
+        assert_eq!(pruned(&[&[(2, 0), (7, 0)], &[(2, 150)]]), [""; 0], "the first is from an older release");
+        assert_eq!(pruned(&[&[(2, 0), (7, 0)], old]), ["0"], "only the release has changed");
+        assert_eq!(
+            pruned(&[old, &[(9, 150)], &[(7, 20), (9, 150)]]),
+            ["0", "1"],
+            "tables were deleted and undeleted"
+        );
     }
 
     #[test]

@@ -88,10 +88,11 @@ async fn write_head(client: &Client, place: &Place, wanted: &Wanted, id: Option<
                     _retried_later => {}
                 }
             }
-            let TableState { name, table_id, object, .. } = table;
+            let TableState { name, table_id, object, status } = table;
+            let created_ms = status["createdAtMs"].as_u64().unwrap_or(0);
             tables.insert(
                 name.clone(),
-                TableHead { name, table_id, object_json: object.to_string(), parent: None },
+                TableHead { name, table_id, object_json: object.to_string(), parent: None, created_ms },
             );
         }
     }
