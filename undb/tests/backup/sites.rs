@@ -191,9 +191,16 @@ async fn a_restore_of_all_tables_names_new_and_recreated_tables_and_skips_delete
     assert_eq!(new.records("default").await?.len(), 10);
     old.refuses(&restore(&old, "recreated", after), "the latest time").await?;
     assert_eq!(count_at(&old, "recreated", before, "").await?, 10);
+    let ran = new.run("restore old-backups latest --table default --as stale").await?;
+    assert!(ran.code == 0 && ran.says("were saved after this backup"), "{ran}");
 
     old.good("backup create old-backups --all").await?;
-    new.good("restore old-backups latest --table dropped").await?;
+    let restored = new.good("restore old-backups latest --table dropped").await?;
+    assert!(!restored.contains("NOT restored"), "{restored}");
     assert_eq!(new.records("dropped").await?.len(), 10);
+
+    old.good("backup create old-backups --table later").await?;
+    let ran = new.refuses("restore old-backups latest", "table orders is NOT restored").await?;
+    assert!(ran.code == 10 && ran.says("table later is restored") && !ran.says("table dropped"), "{ran}");
     new.refuses("restore old-backups latest --table never", "no finished backup with never").await.map(drop)
 }

@@ -6,9 +6,10 @@ use crate::bytes_text::counted;
 use crate::connect::Connect;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
+use std::collections::BTreeMap;
 use std::time::Instant;
-use undb_backup::format::Lacking;
-use undb_backup::{Place, Restore, Restored, State};
+use undb_backup::format::{Done, Head, Lacking};
+use undb_backup::{Backup, Place, Restore, Restored, State, TimeBasis};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -75,12 +76,19 @@ pub struct Args {
 pub async fn run(args: Args) -> Outcome {
     let (place, started) = (args.keys.open(&args.place)?, Instant::now());
     let basis = time_basis(args.as_received);
+    let mut listed = Vec::new();
     let id = match (args.id.filter(|id| id != "latest"), args.at) {
         (Some(id), _) => id,
         (None, Some(time_ms)) => undb_backup::backup_for_time(&place, &args.table, time_ms, basis).await?,
-        (None, None) => latest(&place, &args.table).await?,
+        (None, None) => {
+            listed = undb_backup::list(&place).await?;
+            latest(&place, &listed, &args.table)?
+        }
     };
     let (head, done) = undb_backup::find_whole(&place, &id).await?;
+    if !listed.is_empty() {
+        note_later_changes(&place, &listed, (&head, &done), &args.table).await;
+    }
     let client = args.connect.client().await?;
     let wanted = Restore {
         tables: args.table,
@@ -125,7 +133,14 @@ pub async fn run(args: Args) -> Outcome {
     let exit = if is_all { report_lacking(&done)? } else { Exit::Ok };
     let Some(time_ms) = args.at else {
         report_watermarks(done.tables.iter().filter(|table| is_all || wanted.tables.contains(&table.name)))?;
-        return Ok(exit);
+        let omitted =
+            if is_all && wanted.name.is_none() { only_in_older(&listed, &head) } else { BTreeMap::new() };
+        for (name, older) in &omitted {
+            output::line(format!(
+                "table {name} is NOT restored: the latest backup is only of some tables; restore it from backup {older} with --table"
+            ))?;
+        }
+        return Ok(if omitted.is_empty() { exit } else { Exit::Partial });
     };
     let omitted =
         if is_all { undb_backup::omitted_tables(&place, &head, &done, time_ms).await? } else { Vec::new() };
@@ -146,9 +161,9 @@ fn parse_time(text: &str) -> Result<u64, &'static str> {
 
 /// The ID of the newest finished backup that has these tables. An unreadable backup counts too, so that a missing key or
 /// corruption fails the restore instead of silently selecting older data.
-async fn latest(place: &Place, tables: &[String]) -> Outcome<String> {
-    let mut backups = undb_backup::list(place).await?;
-    backups.retain(|backup| matches!(backup.state, State::Whole(..) | State::Unreadable(_)));
+fn latest(place: &Place, backups: &[Backup], tables: &[String]) -> Outcome<String> {
+    let backups =
+        backups.iter().filter(|backup| matches!(backup.state, State::Whole(..) | State::Unreadable(_)));
     let has_tables = |state: &State| match state {
         State::Whole(_, done) => {
             tables.iter().all(|name| done.tables.iter().any(|table| table.name == *name))
@@ -156,9 +171,7 @@ async fn latest(place: &Place, tables: &[String]) -> Outcome<String> {
         _ => true,
     };
     let with = if tables.is_empty() { String::new() } else { format!(" with {}", tables.join(" and ")) };
-    let Some((newer, found)) =
-        backups.into_iter().rev().enumerate().find(|(_, backup)| has_tables(&backup.state))
-    else {
+    let Some((newer, found)) = backups.rev().enumerate().find(|(_, backup)| has_tables(&backup.state)) else {
         let place = place.name();
         let message = format!("{place} has no finished backup{with}; see `undb backup list {place}`");
         return Err(Failure::new(Exit::NotFound, message));
@@ -171,5 +184,48 @@ async fn latest(place: &Place, tables: &[String]) -> Outcome<String> {
             counted(newer, "newer backup")
         )),
     }
-    Ok(found.id)
+    Ok(found.id.clone())
+}
+
+/// Returns the tables that the latest backup lacks because it is only of some tables, each with the newest backup that has it.
+fn only_in_older<'a>(backups: &'a [Backup], latest: &Head) -> BTreeMap<&'a str, &'a str> {
+    let mut omitted = BTreeMap::new();
+    for backup in backups.iter().rev() {
+        let State::Whole(head, done) = &backup.state else { continue };
+        if head.cluster_id != latest.cluster_id {
+            continue;
+        }
+        for table in &done.tables {
+            omitted.entry(table.name.as_str()).or_insert(backup.id.as_str());
+        }
+        // A table that only earlier backups have was deleted.
+        if head.is_of_all {
+            break;
+        }
+    }
+    latest.tables.iter().for_each(|table| _ = omitted.remove(table.name.as_str()));
+    omitted
+}
+
+/// Says that saved changes reach beyond a backup. The restore does not need them, so it ignores those that cannot be listed.
+async fn note_later_changes(
+    place: &Place,
+    backups: &[Backup],
+    (head, done): (&Head, &Done),
+    tables: &[String],
+) {
+    let spans = undb_backup::restorable(place, backups, TimeBasis::Exact).await.unwrap_or_default();
+    let is_later = |span: &&undb_backup::Restorable| {
+        span.cluster_id == head.cluster_id
+            && *span.times.end() > done.ended_ms
+            && (tables.is_empty() || tables.contains(&span.table))
+    };
+    if let Some(latest_ms) = spans.iter().filter(is_later).map(|span| *span.times.end()).max() {
+        output::note(format_args!(
+            "changes up to {} were saved after this backup, and are not restored; to get them, choose a time from \
+             `undb backup list {} --times`, and restore with --at",
+            undb_backup::time_text(latest_ms),
+            place.name()
+        ));
+    }
 }
