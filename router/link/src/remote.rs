@@ -194,6 +194,7 @@ impl Remote {
         };
         let primary = linked.spec.site_name(site_of(linked.record.term));
         let repair_standby = repair(&primary, if primary == *own { &self.site.name } else { own });
+        let source = if primary == self.site.name { own } else { &primary };
         let other = match &self.greeting {
             _ if matches!(linked.record.stage(), LinkStage::NeedsRepair | LinkStage::Repairing) => {
                 return (State::NeedsRepair, "this site needs a repair".into());
@@ -215,7 +216,7 @@ impl Remote {
             ),
             stage if is_outdated || matches!(stage, LinkStage::NeedsRepair | LinkStage::Repairing) => (
                 State::NeedsRepair,
-                format!("it may have writes that this site lacks; {}", repair(own, &self.site.name)),
+                format!("it may have writes that this site lacks; {}", repair(source, &self.site.name)),
             ),
             _ if !linked.can_read(other) => (
                 State::Waiting,

@@ -60,6 +60,10 @@ async fn fail_over_after_a_relay(dir: &Path) -> Result<()> {
 
     Event::Start.apply_to(&mut east_dev).await?;
     east.await_phase(TABLE, "NeedsRepair").await?;
+    south.good(&format!("link resume {TABLE}")).await?;
+    let names_the_primary =
+        |status: &Value| status["reason"].to_string().contains("--from west --save FILE` at site east");
+    south.await_link(TABLE, "the advice", names_the_primary).await?;
     assert_eq!(
         east.repair(TABLE, &west).await?,
         BTreeSet::from(["lost", "lost-list", "lost-overwritten"].map(String::from))

@@ -143,7 +143,8 @@ pub async fn repair(args: RepairArgs) -> Outcome {
         let (site, keys) = (&args.from, counted(lost, "key"));
         output::line(match tally.is_unrelated {
             true => format!(
-                "the sites had no common history, so site {site} may have discarded or never had the writes to {keys}; {next}"
+                "the sites had no common history, so it is unknown whether site {site} lacks the writes to {keys}, or has replaced them; \
+                 do not replay them if its table was restored or replaced on purpose; otherwise, {next}"
             ),
             false => format!("site {site} lacks the last writes to {keys}; {next}"),
         })?;
