@@ -30,7 +30,9 @@ def run(arguments: list[str]) -> int:
     if verb == "exec":
         words = [word.replace("/etc/undb", str(DIRECTORY)) for word in arguments[arguments.index("/undb") + 1 :]]
         words = [word.replace("undb-access.shop.svc:7380", os.environ["FAKE_API"]) for word in words]
-        code = subprocess.call([os.environ["UNDB_BIN"], *words], cwd="/")
+        limit = os.environ.get("FAKE_INPUT_BYTES")
+        received = sys.stdin.buffer.read(int(limit)) if limit else None
+        code = subprocess.run([os.environ["UNDB_BIN"], *words], cwd="/", input=received).returncode
         if code != 0:
             print(f"command terminated with exit code {code}", file=sys.stderr)
         return code

@@ -65,6 +65,19 @@ def test_data_and_exit_codes_pass_through(tmp_path: Path) -> None:
     assert plugin("kv", "get", "7").stdout == b"Ada"
 
 
+def test_input_that_is_cut_off_stores_no_part_of_a_value(monkeypatch: pytest.MonkeyPatch) -> None:
+    rows = b"id,name\n" + b"".join(b"row-%03d,complete\n" % number for number in range(100))
+    with monkeypatch.context() as patch:
+        # The connection ends in the middle of the value of row 50.
+        patch.setenv("FAKE_INPUT_BYTES", str(4 + rows.index(b"row-050") + 11))
+        put = plugin("kv", "put", "cut-off", stdin=rows)
+        imported = plugin("import", "-", "--format", "csv", "--key", "id", "--value", "name", stdin=rows)
+    for result in (put, imported):
+        assert result.returncode != 0
+        assert b"interrupted before its end" in result.stderr
+    assert [plugin("kv", "get", key).returncode for key in ("cut-off", "row-050")] == [1, 1]
+
+
 @pytest.mark.parametrize(
     ("error", "code"),
     [("Error from server (Forbidden): no", 4), ("error: unable to upgrade connection", 3), ("error: EOF", 8)],

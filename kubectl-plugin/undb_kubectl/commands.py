@@ -65,6 +65,13 @@ class Command:
         end = self.arguments.index("--") if "--" in self.arguments else len(self.arguments)
         return [word.partition("=")[0] for word in self.arguments[:end] if word.startswith("-")]
 
+    @property
+    def may_store_input(self) -> bool:
+        """Whether it can read data from standard input. A path such as /dev/stdin bypasses that reader."""
+        reads = self.name in ("apply", "import", "kv put", "kv cas") or "-" in self.arguments
+        has_device = any(re.search(r"/dev/(stdin|fd/)|/proc/self/", word) for word in self.arguments)
+        return self.connects and reads and not has_device
+
     def with_defaults(self, defaults: dict[str, str]) -> Command:
         """Adds the flags that the user has not given. They go first, because later words may be taken as data."""
         added = [f"{flag}={value}" for flag, value in defaults.items() if flag not in self.flags]

@@ -20,6 +20,7 @@ from .kube import CONTAINER, Database, Object, exit_code_of, mounted_files, name
 # kubectl reports the command's exit code with this line. Without it, a non-zero code is kubectl's own.
 TERMINATED = re.compile(rb"command terminated with exit code \d+\r?\n$")
 NOT_STARTED = re.compile(r"Error from server|unable to upgrade connection|Unable to connect|connection to the server")
+CHUNK_BYTES = 1 << 16
 CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
 
@@ -35,7 +36,8 @@ def exec_arguments(database: Database, pod: Object, command: Command, *options: 
         command = command.with_defaults(commands.connection(database.access_host, files))
     if command.connects and command.name in ("mode", "allow") and os.environ.get("USER"):
         command = command.with_defaults({"--who": os.environ["USER"]})
-    return ["exec", *options, "-n", database.namespace, name_of(pod), "-c", CONTAINER, "--", "/undb", *command.words()]
+    program = ["/undb", "--chunked-stdin"] if "-i" in options and command.may_store_input else ["/undb"]
+    return ["exec", *options, "-n", database.namespace, name_of(pod), "-c", CONTAINER, "--", *program, *command.words()]
 
 
 def run(database: Database, pod: Object, command: Command) -> int:
@@ -45,6 +47,8 @@ def run(database: Database, pod: Object, command: Command) -> int:
         # With a terminal, Ctrl-C reaches the command, and `undb` escapes the data that it prints.
         has_terminal = file is None and all(os.isatty(descriptor) for descriptor in (0, 1, 2))
         options = ["-it"] if has_terminal else ["-i"] if file or not os.isatty(0) else []
+        if "-i" in options and command.may_store_input:
+            file = stack.enter_context(in_chunks(file.fileno() if file else 0))
         process = subprocess.Popen(
             database.kubectl.command(*exec_arguments(database, pod, command, *options)),
             stdin=file,
@@ -57,6 +61,22 @@ def run(database: Database, pod: Object, command: Command) -> int:
         except KeyboardInterrupt:
             message = f"interrupted; the command may still be running in Pod {name_of(pod)}"
             raise Failure(Exit.INTERRUPTED, message) from None
+
+
+def in_chunks(source: int) -> IO[bytes]:
+    """Returns a pipe with the input in chunks. The last one is empty, so `undb` notices input that is cut off."""
+    read_end, write_end = os.pipe()
+
+    def send() -> None:
+        # After a read error, the command misses the last chunk and fails.
+        with contextlib.suppress(OSError), open(write_end, "wb") as pipe:
+            while chunk := os.read(source, CHUNK_BYTES):
+                pipe.write(len(chunk).to_bytes(4, "big") + chunk)
+                pipe.flush()
+            pipe.write(bytes(4))
+
+    threading.Thread(target=send, daemon=True).start()
+    return open(read_end, "rb")
 
 
 def open_input(path: str) -> IO[bytes]:

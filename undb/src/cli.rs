@@ -23,6 +23,9 @@ Run `undb help COMMAND` for details, and `undb help exit-codes` for the exit cod
 #[derive(Debug, Parser)]
 #[command(name = "undb", version, after_help = EXAMPLES, disable_help_subcommand = true)]
 pub struct Cli {
+    /// Expect standard input in chunks, as `kubectl undb` sends it
+    #[arg(long, hide = true)]
+    pub chunked_stdin: bool,
     #[command(subcommand)]
     pub command: Command,
 }

@@ -18,6 +18,7 @@ mod exit;
 mod output;
 #[cfg(test)]
 mod reference;
+mod stdin;
 mod traces;
 
 use clap::Parser;
@@ -29,6 +30,7 @@ pub fn main() -> ExitCode {
     undb_runtime::listen::raise_descriptor_limit();
     let cli =
         cli::Cli::parse_from(command::move_replica::with_subcommand_first(std::env::args_os().collect()));
+    stdin::set_chunked(cli.chunked_stdin);
     if matches!(cli.command, cli::Command::Run(_) | cli::Command::Dev(_)) {
         allocator::tune();
     }

@@ -133,7 +133,7 @@ fn check_value(value: &OsStr) -> Outcome<()> {
 pub fn read(path: &Path) -> Outcome<Vec<u8>> {
     let (mut bytes, bytes_max) = (Vec::new(), 2 * VALUE_BYTES_MAX as u64);
     let result = if path.as_os_str() == "-" {
-        std::io::stdin().lock().take(bytes_max + 1).read_to_end(&mut bytes)
+        crate::stdin::open().take(bytes_max + 1).read_to_end(&mut bytes)
     } else {
         std::fs::File::open(path).and_then(|f| f.take(bytes_max + 1).read_to_end(&mut bytes))
     };

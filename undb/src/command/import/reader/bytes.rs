@@ -48,7 +48,7 @@ pub fn is_stream(path: &Path) -> bool {
 pub fn open_binary(path: &Path) -> Outcome<(Vec<u8>, Stream, Option<u64>)> {
     let failed = |error: io::Error| read_failure(&name(path), &error);
     let (stream, mut len): (Stream, _) = if path.as_os_str() == "-" {
-        (Box::new(io::stdin()), None)
+        (crate::stdin::open(), None)
     } else {
         let file = File::open(path).map_err(failed)?;
         let meta = file.metadata().map_err(failed)?;
