@@ -8,11 +8,13 @@ use crate::driver::Subject;
 use crate::error::Result;
 use std::sync::Arc;
 use undb_crd::ControlPlane;
-use undb_proto::v1::{MetaStatusResponse, Mode};
+use undb_proto::v1::{HealthProblem, MetaStatusResponse, Mode};
 
 /// What the control plane says of itself.
 pub(super) struct Asked {
     pub mode: Option<Mode>,
+    /// Why the cluster is not healthy.
+    pub problems: Vec<HealthProblem>,
     /// Why the cluster is below the level of the build of cluster control, if it is or if that is unknown.
     pub level_pending: Option<String>,
     /// What the leader of metadata says.
@@ -57,6 +59,7 @@ pub(super) async fn ask(ctx: &Ctx, subject: &Subject<ControlPlane>, desired: &De
                 group,
                 control: Some(control),
                 mode,
+                problems: status.causes,
                 level_pending,
                 of_leader,
             }
@@ -74,6 +77,7 @@ impl Asked {
             group: Vec::new(),
             control: None,
             mode: None,
+            problems: Vec::new(),
             of_leader: None,
         }
     }

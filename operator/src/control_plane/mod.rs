@@ -15,7 +15,8 @@
 //! next -> `roll`; one that lost its disk -> `replace`; doing so -> `act`; the order -> `reconcile`; conditions -> `status`;
 //! the cold backup -> `cold`; all disks lost -> `recover`, and its words -> `loss`;
 //! volumes -> `claims`; dry runs of Pods -> `admit`; the planner and the link processes -> `optional`;
-//! the number of members -> `resize`; `spec.databaseImage` -> `upgrade` and `followers`; a lost status -> `recorded`.
+//! the number of members -> `resize`; `spec.databaseImage` -> `upgrade` and `followers`; a lost status -> `recorded`;
+//! the cluster's health -> `verdict`.
 
 mod act;
 mod admit;
@@ -39,6 +40,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 pub(crate) mod upgrade;
+mod verdict;
 
 pub use desired::{Desired, resolve};
 pub use loss::APPROVAL;

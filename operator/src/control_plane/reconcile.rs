@@ -11,7 +11,7 @@ use super::resize::{self, MEMBERS_MAX, Resize};
 use super::roll::{self, Member, Step};
 use super::status::{self, Pass};
 use super::upgrade::{self, Pending};
-use super::{ControlPlanes, admit, build, claims, classes, followers, loss, optional, recorded};
+use super::{ControlPlanes, admit, build, claims, classes, followers, loss, optional, recorded, verdict};
 use crate::apply::{self, Object, api, apply_if_changed, keep, owner_reference};
 use crate::certs;
 use crate::conditions;
@@ -276,6 +276,14 @@ impl Reconcile for ControlPlanes {
         {
             tracing::debug!(%error, "policies without an object not looked for");
         }
+        if let Some(control) = observed.asked.control.as_deref() {
+            let (namespace, problems) = (&seen.subject.namespace, &observed.asked.problems);
+            if let Err(error) =
+                Box::pin(verdict::retire_removed_roles(ctx, namespace, parent, control, problems)).await
+            {
+                tracing::warn!(%error, "cannot retire a role that was removed");
+            }
+        }
         let step = match &plan.next {
             Next::Replace(candidates) => {
                 replace_one(ctx, seen.subject, observed.asked.control.as_deref(), candidates).await?
@@ -332,6 +340,7 @@ impl Reconcile for ControlPlanes {
             images: images(seen.desired, &seen.observed.pods),
             leader: seen.observed.asked.leader,
             group: &seen.observed.asked.group,
+            problems: &seen.observed.asked.problems,
             step: &acted.done,
             control: plan.of_control,
             access: plan.of_access,

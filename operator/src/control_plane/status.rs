@@ -8,6 +8,7 @@ use crate::conditions::{self, Condition};
 use crate::control::MetaMember;
 use crate::workload::{DATA_VOLUME, KUBELET_STALLING, Progress, Role, names};
 use undb_crd::{ControlPlaneStatus, MemberStatus};
+use undb_proto::v1::HealthProblem;
 
 pub(super) const WAITING_FOR_VOLUME: &str = "WaitingForVolume";
 pub(super) const GROWING_VOLUMES: &str = "GrowingVolumes";
@@ -42,6 +43,8 @@ pub struct Pass<'a> {
     pub blocked: Option<(String, String)>,
     /// What an upgrade of the whole database is waiting for.
     pub upgrading: Option<String>,
+    /// Why the cluster is not healthy.
+    pub problems: &'a [HealthProblem],
     /// Whether the operator may change anything.
     pub is_paused: bool,
     pub now_ms: u64,
@@ -112,7 +115,8 @@ fn degraded(pass: &Pass<'_>, ready_members: usize) -> Condition {
         ))
     });
     let Some((reason, what)) = broken else {
-        return Condition::new("Degraded", false, "AsExpected", "");
+        return super::verdict::degraded(pass.problems)
+            .unwrap_or_else(|| Condition::new("Degraded", false, "AsExpected", ""));
     };
     let members = pass.desired.members;
     let is_alone = ready_members + 1 >= pass.members.len();

@@ -317,6 +317,27 @@ async fn a_class_of_stores_goes_with_its_store_cluster() {
 }
 
 #[tokio::test]
+async fn the_verdict_degrades_a_control_plane_and_a_removed_role_is_retired() {
+    let world = world(json!({}));
+    world.pass().await;
+    world.everything_runs();
+    for (cause, subject, degraded) in [
+        ("maintenance", "store 1", "False"),
+        ("access", "role access", "True"),
+        ("graph", "role graph", "True"),
+    ] {
+        let problem =
+            v1::HealthProblem { cause: cause.into(), subject: subject.into(), ..Default::default() };
+        world.control.with(|state| state.status.causes = vec![problem]);
+        world.pass().await;
+        assert_eq!(world.condition("Degraded").0, degraded, "{subject}");
+    }
+    let mut calls = world.control.with(|state| state.calls.clone());
+    calls.retain(|call| call.starts_with("delete roles"));
+    assert_eq!(calls, ["delete roles graph now=false"]);
+}
+
+#[tokio::test]
 async fn a_member_whose_data_is_damaged_is_degraded_with_what_to_do() {
     let world = world(json!({}));
     world.pass().await;

@@ -194,6 +194,10 @@ impl RolePod<'_> {
         if self.role == Role::Meta {
             env.push(field("POD_INDEX", "metadata.labels['apps.kubernetes.io/pod-index']"));
         }
+        if self.role == Role::Store {
+            // Cluster control warns when one node holds a majority of a shard.
+            env.push(field("UNDB_NODE", "spec.nodeName"));
+        }
         if self.role == Role::Proxy && self.defaults != PodDefaults::Earlier {
             // The webhook writes the annotation when the Pod gets its node. Without it, the variable is empty.
             env.push(field("POD_ZONE", &format!("metadata.annotations['{ZONE}']")));
