@@ -12,6 +12,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use undb_sdk::Key;
+use undb_types::{site_of, stamp_time_ms};
 
 /// The pages of Redis collections and their registry, which proxies remove in the background.
 const INTERNAL_KINDS: [u32; 2] = [7, 8];
@@ -20,6 +21,9 @@ const INTERNAL_KINDS: [u32; 2] = [7, 8];
 pub struct Fork<'a> {
     /// What the primary had just after the forced operation.
     records: Records,
+    /// The ID of the primary's site, and the time at which those records had been read.
+    primary_id: u8,
+    read_ms: u64,
     /// The subjects of the forced tables, with their numbers of acknowledged writes.
     survivors: Vec<(&'a Subject, u64)>,
     /// The site whose lost writes are replayed, and the period that its states are from.
@@ -52,7 +56,8 @@ impl<'a> Fork<'a> {
             .count();
         world.journal.note(format_args!("{count} of {} subjects have lost writes", survivors.len()));
         let survivors = survivors.into_iter().map(|(subject, _)| (subject, subject.writes.get())).collect();
-        Ok(Self { records: scan(world, primary, DATA).await?, survivors, loser, lost })
+        let records = scan(world, primary, DATA).await?;
+        Ok(Self { records, primary_id: primary as u8 + 1, read_ms: now_ms(), survivors, loser, lost })
     }
 
     /// Checks that a repair has marked exactly the hash keys with writes that the primary lacks.
@@ -97,7 +102,11 @@ impl<'a> Fork<'a> {
                 .iter()
                 .chain(&uncertain)
                 .any(|line| line["key"].as_str().is_some_and(|name| key.hash == name));
+            // An active site can rejoin, and receive the primary's new writes, just before its repair begins.
+            let is_new_at_primary =
+                site_of(record.version) == self.primary_id && stamp_time_ms(record.version) > self.read_ms;
             let needs_no_mark = expires_soon(record)
+                || is_new_at_primary
                 || INTERNAL_KINDS.contains(&record.kind)
                 || primary.get(key) == Some(record);
             ensure(is_marked || needs_no_mark, || {
