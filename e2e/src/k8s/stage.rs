@@ -60,10 +60,16 @@ impl Stage {
     }
 
     async fn ensure_installed(&self) -> Result<()> {
-        // What a case leaves when it fails: the short one a single metadata member, k8s-lifecycle a release without any.
+        // What a case leaves when it fails: the short one a single metadata member, k8s-lifecycle a release without any,
+        // and k8s-upgrade another image.
         if self.kube.find(&["crd", "controlplanes.undb.io"]).await?.is_some() {
             let found = self.kube.find(&["controlplane", CONTROL_PLANE]).await?;
-            if found.is_none_or(|found| found["spec"]["metadata"]["replicas"] == 1) {
+            let is_unusual = |found: Value| {
+                found["spec"]["metadata"]["replicas"] == 1
+                    || found["spec"]["databaseImage"].is_string()
+                    || found["status"]["image"] != self.image(TAG)
+            };
+            if found.is_none_or(is_unusual) {
                 self.clear().await?;
             }
         }
@@ -170,8 +176,9 @@ impl Stage {
     /// Brings the StoreCluster back to what the suite installs, whatever an earlier case did to it.
     async fn restore(&self) -> Result<()> {
         if self.kube.find(&["storecluster", STORES]).await?.is_some() {
-            let patch = json!({"spec": {"replicas": 3, "image": self.image(TAG), "paused": false}});
-            self.kube.patch("storecluster", STORES, &patch).await?;
+            let spec =
+                json!({"replicas": 3, "image": self.image(TAG), "paused": false, "replacementPolicy": null});
+            self.kube.patch("storecluster", STORES, &json!({"spec": spec})).await?;
         }
         // A case that was cut short may have left the gate off.
         self.kube.kubectl(&["set", "env", OPERATOR, "UNDB_UNSAFE_GATE-"]).await.map(|_| ())
@@ -288,7 +295,19 @@ impl Stage {
                 self.kube.helm(&["uninstall", RELEASE, "--wait", "--timeout", "100s"]).await?;
             }
             self.forget_finalizers().await?;
-            let args = ["delete", "namespace", &self.kube.namespace, "--wait", "--timeout=180s"];
+            self.kube.kubectl(&["delete", "namespace", &self.kube.namespace, "--wait=false"]).await?;
+            // If Kubernetes finds a Pod, it looks at the namespace again only after half of the Pod's grace period.
+            self.kube
+                .kubectl(&["delete", "pods", "--all", "--grace-period=0", "--force", "--wait=false"])
+                .await?;
+            let args = [
+                "delete",
+                "namespace",
+                &self.kube.namespace,
+                "--ignore-not-found",
+                "--wait",
+                "--timeout=180s",
+            ];
             let ended = self.kube.try_kubectl_for(&args, Duration::from_secs(200)).await?;
             super::kube::must("kubectl", &args, ended)?;
         }
@@ -299,7 +318,8 @@ impl Stage {
     pub async fn clear(&self) -> Result<()> {
         self.clear_namespace().await?;
         self.refuse_others().await?;
-        let kinds = "clusterroles,clusterrolebindings,validatingwebhookconfigurations,mutatingwebhookconfigurations,priorityclasses";
+        let kinds = "clusterroles,clusterrolebindings,validatingwebhookconfigurations,mutatingwebhookconfigurations,\
+            priorityclasses,validatingadmissionpolicybindings,validatingadmissionpolicies";
         let label = "app.kubernetes.io/name=undb-operator";
         self.kube.kubectl(&["delete", kinds, "-l", label, "--ignore-not-found"]).await?;
         let crds = self.definitions().await?;

@@ -43,11 +43,15 @@ pub(super) async fn examples(stage: &Stage) -> Result<(), HarnessError> {
 
 /// Their three stores would take the processors from the cases that follow.
 pub(super) async fn delete_examples(stage: &Stage) -> Result<(), HarnessError> {
+    // The example retains this table for a week. Its stores would stay in the cluster as dead ones, and a recovery of
+    // the metadata would report its keys as missing.
+    let purged = serde_json::json!({"spec": {"deletionPolicy": "Delete"}});
+    stage.kube.patch("table", "packages", &purged).await?;
     stage.kube.kubectl(&["delete", "table", "packages", "sessions", "--timeout=100s"]).await?;
     stage.kube.kubectl(&["delete", "storecluster", "small-values", "--timeout=100s"]).await?;
-    // The example keeps its volumes.
-    let claims = ["data-small-values-0", "data-small-values-1", "data-small-values-2"];
-    stage.kube.kubectl(&[&["delete", "pvc", "--timeout=100s"][..], &claims].concat()).await.map(|_| ())
+    // The example keeps its volumes. Their numbers vary, because those of removed stores are not used again.
+    let claims = "undb.io/store-cluster=small-values";
+    stage.kube.kubectl(&["delete", "pvc", "-l", claims, "--timeout=100s"]).await.map(|_| ())
 }
 
 async fn refusals(stage: &Stage, kube: &Kube) -> Result<usize, Failure> {
