@@ -4,12 +4,14 @@ use crate::harness::{HarnessError, Poll, Result};
 use serde_json::Value;
 use std::path::PathBuf;
 use std::process::Stdio;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 const CALL_WAIT: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(500);
+/// Each call of kubectl costs about 0.1 s of CPU, which the cluster on the same machine lacks.
+const LONG_POLL: Duration = Duration::from_secs(2);
 
 /// How a process ended.
 #[derive(Clone, Debug)]
@@ -145,22 +147,45 @@ impl Kube {
     }
 
     /// Asks until the answer is something, or time is over; then `what` and the last word are the error.
+    /// It asks less often as the wait grows longer.
     pub async fn until<T, F: Future<Output = Result<Result<T, String>>>>(
         &self,
         what: &str,
         wait: Duration,
-        mut ask: impl FnMut() -> F,
+        ask: impl FnMut() -> F,
     ) -> Result<T> {
-        let poll = Poll::new(format!("this to hold: {what}")).within(wait).every(POLL);
-        loop {
-            // A call that fails is a "not yet", too: an API server may be slow for a moment.
-            let word = match ask().await {
-                Ok(Ok(found)) => return Ok(found),
-                Ok(Err(word)) => word,
-                Err(error) => error.to_string(),
-            };
-            poll.pause(word).await?;
-        }
+        ask_repeatedly(what, wait, LONG_POLL, ask).await
+    }
+
+    /// Like [`Kube::until`], but at a constant rate. Use it to see a brief state, or to measure a time.
+    pub async fn until_closely<T, F: Future<Output = Result<Result<T, String>>>>(
+        &self,
+        what: &str,
+        wait: Duration,
+        ask: impl FnMut() -> F,
+    ) -> Result<T> {
+        ask_repeatedly(what, wait, POLL, ask).await
+    }
+}
+
+/// The pause between attempts is a tenth of the time so far, between `POLL` and `pause_max`.
+async fn ask_repeatedly<T, F: Future<Output = Result<Result<T, String>>>>(
+    what: &str,
+    wait: Duration,
+    pause_max: Duration,
+    mut ask: impl FnMut() -> F,
+) -> Result<T> {
+    let poll = Poll::new(format!("this to hold: {what}")).within(wait).every(POLL);
+    let began = Instant::now();
+    loop {
+        // A call that fails is a "not yet", too: an API server may be slow for a moment.
+        let word = match ask().await {
+            Ok(Ok(found)) => return Ok(found),
+            Ok(Err(word)) => word,
+            Err(error) => error.to_string(),
+        };
+        poll.pause(word).await?;
+        tokio::time::sleep((began.elapsed() / 10).min(pause_max).saturating_sub(POLL)).await;
     }
 }
 

@@ -240,7 +240,7 @@ async fn until_denied(stage: &Stage, began: Instant) -> Result<Duration> {
         let ended = undb(stage, &format!("kv get k --table {OWN}")).await?;
         Ok(if ended.err.contains(DENIED) { Ok(began.elapsed()) } else { Err(ended.text()) })
     };
-    stage.kube.until("the ServiceAccount is refused", WAIT, is_denied).await
+    stage.kube.until_closely("the ServiceAccount is refused", WAIT, is_denied).await
 }
 
 /// To the tenant's proxy, with the token of the Secret. It lasts as long as the child.

@@ -197,7 +197,7 @@ async fn kill_half_way(stage: &Stage, prefix: &str) -> Result<()> {
         let log = stage.kube.kubectl(&["logs", &pod]).await?;
         Ok(if log.contains("records are") { Ok(pod) } else { Err(log) })
     };
-    let pod = stage.kube.until("a first shard is done", WAIT, has_begun).await?;
+    let pod = stage.kube.until_closely("a first shard is done", WAIT, has_begun).await?;
     stage.kube.kubectl(&["delete", "pod", &pod, "--wait=false"]).await.map(|_| ())
 }
 

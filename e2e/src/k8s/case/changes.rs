@@ -132,7 +132,7 @@ async fn rolled(stage: &Stage, wanted: usize) -> Result<Vec<String>> {
         let stores = stage.kube.get(&["storecluster", STORES]).await?;
         Ok(if state::stores_settled(&stores) { Ok(()) } else { Err(state::shown(&stores)) })
     };
-    stage.kube.until("the stores are as wanted", WAIT, ask).await?;
+    stage.kube.until_closely("the stores are as wanted", WAIT, ask).await?;
     Ok(away_max.into_inner())
 }
 
@@ -199,6 +199,9 @@ async fn certificate(stage: &Stage) -> Result<(), Failure> {
         return Err(found(format!("{secret}: with the certificate went the authority: ca.crt has changed")));
     }
     stage.steps.say(format_args!("{secret} has a new certificate of the same authority"));
+    // A kubelet refreshes a Pod's volumes when the Pod changes, and otherwise only after a minute or more.
+    let refresh = format!("e2e/refreshed={}", crate::load::report::wall_ms());
+    stage.kube.kubectl(&["annotate", "--overwrite", "pods", "-l", "undb.io/component", &refresh]).await?;
     let read = || async {
         let now = certificates_read(stage, &before).await?;
         let late: Vec<&String> =
@@ -230,11 +233,8 @@ async fn restore(stage: &Stage, load: &LoadPod) -> Result<()> {
 }
 
 async fn others(stage: &Stage) -> Result<Runs> {
-    let mut all = Runs::new();
-    for component in OTHERS {
-        all.extend(runs_of(&stage.pods_of(component).await?));
-    }
-    Ok(all)
+    let selector = format!("undb.io/component in ({})", OTHERS.join(","));
+    Ok(runs_of(&stage.kube.list(&["pods", "-l", &selector]).await?))
 }
 
 async fn everything(stage: &Stage) -> Result<Runs> {

@@ -133,19 +133,13 @@ async fn delete_all(stage: &Stage) -> Result<(), Failure> {
         stage.kube.kubectl(&["delete", kind, "--all", "--timeout=100s"]).await?;
     }
     let empty = || async {
-        let mut left = Vec::new();
-        for kind in ["stores.undb.io", "tables.undb.io"] {
-            let found = stage.kube.list(&[kind]).await?;
-            left.extend(found.iter().map(|object| format!("{kind}/{}", state::name(object))));
-        }
+        let mut left = stage.kube.list(&["stores.undb.io,tables.undb.io"]).await?;
         // The chart's own objects have another name: they stay with the release.
-        for kind in MADE {
-            let found = stage.kube.list(&[kind, "-l", "app.kubernetes.io/name=undb"]).await?;
-            left.extend(found.iter().map(|object| format!("{kind}/{}", state::name(object))));
-        }
-        let pods = stage.kube.list(&["pods", "-l", "undb.io/component"]).await?;
-        left.extend(pods.iter().map(|pod| format!("pod/{}", state::name(pod))));
-        Ok(if left.is_empty() { Ok(()) } else { Err(left.join(", ")) })
+        left.extend(stage.kube.list(&[&MADE.join(","), "-l", "app.kubernetes.io/name=undb"]).await?);
+        left.extend(stage.kube.list(&["pods", "-l", "undb.io/component"]).await?);
+        let names: Vec<String> =
+            left.iter().map(|object| format!("{} {}", object["kind"], state::name(object))).collect();
+        Ok(if names.is_empty() { Ok(()) } else { Err(names.join(", ")) })
     };
     stage.kube.until("nothing is left behind", GONE_WAIT, empty).await?;
     Ok(())

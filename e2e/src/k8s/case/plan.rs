@@ -133,7 +133,7 @@ async fn until(stage: &Stage, name: &str, holds: impl Fn(&Value) -> bool) -> Res
             Err(state::shown(&plan))
         })
     };
-    stage.kube.until("the Plan advances", WAIT, ask).await
+    stage.kube.until_closely("the Plan advances", WAIT, ask).await
 }
 
 async fn delete(stage: &Stage) -> Result<()> {

@@ -6,15 +6,13 @@ use crate::case::{Failure, Run};
 use crate::harness::Result;
 use crate::k8s::objects::STORES;
 use crate::k8s::{Client, Stage, state};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::time::Duration;
 
 const TABLE: &str = "followed";
 const RESTORED: &str = "followed-before";
 const NAME: &str = "continuous";
 const WAIT: Duration = Duration::from_secs(180);
-/// The follower writes a file every ten seconds.
-const SAVED_WITHIN: Duration = Duration::from_secs(25);
 
 /// Runs the case.
 pub async fn run(run: Run) -> Result<String, Failure> {
@@ -31,7 +29,7 @@ async fn play(stage: &Stage) -> Result<String, Failure> {
         (chrono::Utc::now() + Duration::from_secs(1)).to_rfc3339_opts(chrono::SecondsFormat::Secs, true);
     tokio::time::sleep(Duration::from_secs(2)).await;
     kv(&["put", "k", "too late", "--table", TABLE]).await?;
-    tokio::time::sleep(SAVED_WITHIN).await;
+    stage.steps.step("both writes are saved", saved(stage)).await?;
     apply(stage, "Restore", NAME, json!({"from": {"schedule": NAME, "time": time}, "newName": RESTORED}))
         .await?;
     stage.steps.step("a Restore to a time", ended(stage, "restore", NAME, "Completed")).await?;
@@ -64,6 +62,21 @@ async fn schedule(stage: &Stage) -> Result<()> {
         Ok(if holds { Ok(()) } else { Err(state::shown(&schedule)) })
     };
     stage.kube.until("a first Backup, and a follower", WAIT, is_running).await
+}
+
+/// Waits until the follower has saved every change up to now.
+async fn saved(stage: &Stage) -> Result<()> {
+    let now_ms = crate::load::report::wall_ms();
+    let place = format!("/backups/{}/{NAME}", stage.kube.namespace);
+    let command = format!("exec deploy/{NAME}-changes -- /undb backup list {place} --times --json");
+    let args: Vec<&str> = command.split(' ').collect();
+    let is_saved = || async {
+        let output = stage.kube.kubectl(&args).await?;
+        let end_ms = |line: &str| serde_json::from_str::<Value>(line).ok()?["toMs"].as_u64();
+        let is_saved = output.lines().filter_map(end_ms).any(|end_ms| end_ms > now_ms);
+        Ok(if is_saved { Ok(()) } else { Err(format!("the restorable times are {output:?}")) })
+    };
+    stage.kube.until("the follower has saved the latest changes", WAIT, is_saved).await
 }
 
 async fn clear(stage: &Stage) -> Result<()> {
