@@ -5,7 +5,8 @@
 
 use super::kube::{must, run};
 use super::machine::Machines;
-use crate::harness::{HarnessError, Result};
+use crate::harness::{HarnessError, Poll, Result};
+use std::fs::File;
 use std::time::Duration;
 use tokio::process::Command;
 use tokio::sync::OnceCell;
@@ -76,6 +77,7 @@ impl Images {
     }
 
     async fn build_and_load(&self) -> Result<()> {
+        let _lock = lock_archives().await?;
         let arguments = ["--kind", "--tag", TAG, "--tag", NEXT, "undb", "undb-operator", "undb-e2e"];
         command("images/build", &arguments).await?;
         let dir = tempfile::tempdir().map_err(HarnessError::io("making a directory"))?;
@@ -85,6 +87,17 @@ impl Images {
         command("images/pack", &[archive, &folder, "65532", "/undb", &self.name("undb", BROKEN)]).await?;
         command("kind", &["load", "image-archive", archive]).await
     }
+}
+
+/// Keeps a run on another cluster from rewriting the programs and archives until the returned file is dropped.
+async fn lock_archives() -> Result<File> {
+    std::fs::create_dir_all("target/images").map_err(HarnessError::io("making a directory"))?;
+    let file = File::create("target/images/lock").map_err(HarnessError::io("creating target/images/lock"))?;
+    let poll = Poll::new("another run to load its images").within(BUILD_WAIT);
+    while let Err(error) = file.try_lock() {
+        poll.pause(error).await?;
+    }
+    Ok(file)
 }
 
 /// Runs a program that builds or loads an image.
