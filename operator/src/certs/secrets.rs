@@ -5,8 +5,9 @@
 
 use super::authority::{Authority, Leaf};
 use super::decide::{Authorities, Due, decide, leaf_is_due};
-use super::names::dialled_hosts;
+use super::names::{dialled_hosts, of_service};
 use super::{issuer, provided, tokens};
+use crate::adopt;
 use crate::apply::{self, api};
 use crate::ctx::Ctx;
 use crate::error::{Error, Result};
@@ -16,7 +17,7 @@ use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::api::{ListParams, PostParams};
 use kube::{Api, Client, ResourceExt};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use undb_crd::{CertificateSpec, IssuerRef};
 
 pub(super) type Data = BTreeMap<String, ByteString>;
@@ -77,16 +78,33 @@ pub async fn ensure(ctx: &Ctx, wanted: &Wanted<'_>, ensured: &mut Ensured) -> Re
         (names::client_secret(wanted.control_plane), names::admin_secret(wanted.control_plane));
     let found = [read(ctx, wanted, &clients).await?, read(ctx, wanted, &admins).await?];
     let tokens = Box::pin(tokens::ensure(ctx, wanted, &found, ensured)).await?;
-    let bundle = match &wanted.server_names {
-        Some(server_names) if matches!(wanted.source, Source::Operator) => {
-            Some(certificates(ctx, wanted, server_names, ensured).await?)
-        }
-        Some(server_names) => Some(Box::pin(copy_provided(ctx, wanted, server_names, ensured)).await?),
-        None => None,
-    };
+    let mut bundle = None;
+    if let Some(server_names) = &wanted.server_names {
+        let server_names = Box::pin(with_existing_services(ctx, wanted, server_names)).await?;
+        bundle = Some(match wanted.source {
+            Source::Operator => certificates(ctx, wanted, &server_names, ensured).await?,
+            _ => Box::pin(copy_provided(ctx, wanted, &server_names, ensured)).await?,
+        });
+    }
     let [of_clients, of_admins] = found;
     callers(ctx, wanted, &clients, of_clients, &tokens.client, bundle.as_deref()).await?;
     callers(ctx, wanted, &admins, of_admins, &tokens.admin, bundle.as_deref()).await
+}
+
+/// Adds the names of the Services of stores and routers. After an orphaning deletion, their Pods still serve although no
+/// resource asks for these names.
+async fn with_existing_services(ctx: &Ctx, wanted: &Wanted<'_>, names: &[String]) -> Result<Vec<String>> {
+    let components = [Role::Store, Role::Proxy, Role::Graph, Role::GroupRouting].map(Role::component);
+    let selector = format!(
+        "{LABEL_CONTROL_PLANE}={},{LABEL_COMPONENT} in ({})",
+        wanted.control_plane,
+        components.join(", ")
+    );
+    let services =
+        api::<Service>(ctx, wanted.namespace).list(&ListParams::default().labels(&selector)).await?;
+    let mut all: BTreeSet<String> = names.iter().cloned().collect();
+    all.extend(services.iter().flat_map(|service| of_service(&service.name_any(), wanted.namespace)));
+    Ok(all.into_iter().collect())
 }
 
 /// Whether a `NAME-tls` Secret holds a certificate for this host: a Pod that is started before would be
@@ -360,6 +378,9 @@ pub(super) async fn write(
             == secret.metadata.owner_references.clone().unwrap_or_default();
     if is_same {
         return Ok(());
+    }
+    if let Some(owner) = wanted.owner.as_ref().filter(|owner| !adopt::is_owned_by(&found, owner)) {
+        Box::pin(adopt::require_owner(ctx, wanted.namespace, owner)).await?;
     }
     let mut labels = found.metadata.labels.clone().unwrap_or_default();
     labels.extend(secret.metadata.labels.take().unwrap_or_default());

@@ -2,6 +2,7 @@
 
 use super::tiers::CLAIMS;
 use super::*;
+use k8s_openapi::api::core::v1::Service;
 
 const STORES: &str = "stores.undb.io";
 const CONTROL_PLANES: &str = "controlplanes.undb.io";
@@ -36,17 +37,22 @@ impl World {
         owners.map(|owner| owner["uid"].clone()).collect()
     }
 
-    pub(super) fn restore_everything(&self, keeps_owners: bool) {
+    /// Returns the addresses of the stores that have a Pod but have not registered.
+    pub(super) fn restore_everything(&self, keeps_owners: bool) -> Vec<String> {
         for resource in [CLUSTER, STORES, CLAIMS, PDBS, "pods", "configmaps", "services"] {
             self.server.restore(resource, NS, keeps_owners);
         }
+        let mut unregistered = Vec::new();
         // The restored claims have the same data.
         for (address, (claim_uid, _)) in store_pods(&self.server, NS) {
             let mut gate = self.gate.state.lock();
-            if let Some(store) = gate.stores.values_mut().find(|store| store.address == address) {
-                store.claim_uid = claim_uid;
+            let store = gate.stores.values_mut().find(|store| store.address == address);
+            match store {
+                Some(store) => store.claim_uid = claim_uid,
+                None => unregistered.push(address),
             }
         }
+        unregistered
     }
 
     async fn assert_everything_is_adopted(&mut self) {
@@ -87,7 +93,7 @@ async fn orphaned_stores_are_adopted_without_a_restart() {
 async fn restored_objects_are_adopted_without_a_restart() {
     for keeps_owners in [false, true] {
         let mut world = with_history().await;
-        world.restore_everything(keeps_owners);
+        assert_eq!(world.restore_everything(keeps_owners), [""; 0], "every store has registered");
         world.assert_everything_is_adopted().await;
     }
 }
@@ -134,4 +140,13 @@ async fn a_store_cluster_that_is_deleted_during_a_pass_adopts_nothing() {
         cluster["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:01Z");
     });
     assert!(!crate::adopt::can_adopt(&ctx, &parent).await.expect("an answer"));
+
+    world.server.change("services", NS, "main-stores", |service| {
+        service["metadata"]["ownerReferences"] = json!([]);
+    });
+    let orphan = world.server.get("services", NS, "main-stores").expect("it exists");
+    let orphan: Service = serde_json::from_value(orphan).expect("a Service");
+    let owner = crate::apply::owner_reference(&parent).expect("a reference");
+    assert!(crate::adopt::adopt(&ctx, &orphan, &owner).await.is_err_and(|error| error.is_conflict()));
+    assert!(world.owners("services", "main-stores").is_empty());
 }

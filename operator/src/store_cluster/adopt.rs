@@ -7,7 +7,7 @@
 use super::desired::Desired;
 use super::observe::Children;
 use super::volumes::Sizes;
-use crate::adopt::{adopt, can_adopt, is_orphan};
+use crate::adopt::adopt;
 use crate::apply::{self, api, owner_reference};
 use crate::ctx::Ctx;
 use crate::error::Result;
@@ -54,22 +54,12 @@ pub async fn inherit(ctx: &Ctx, parent: &mut StoreCluster) -> Result<()> {
 pub async fn stores(ctx: &Ctx, parent: &StoreCluster, children: &Children) -> Result<()> {
     let cluster = owner_reference(parent)?;
     for store in children.stores.iter().filter(|store| store.metadata.deletion_timestamp.is_none()) {
-        if is_orphan(store, &cluster) {
-            if !can_adopt(ctx, parent).await? {
-                return Ok(());
-            }
-            adopt(ctx, store, &cluster).await?;
-        }
+        adopt(ctx, store, &cluster).await?;
         let (name, owner) = (store.name_any(), owner_reference(store)?);
-        let pod = children.pods.get(&name).filter(|pod| is_orphan(*pod, &owner));
-        let budget = children.fences.get(&name).filter(|budget| is_orphan(*budget, &owner));
-        if pod.is_none() && budget.is_none() || !can_adopt(ctx, store).await? {
-            continue;
-        }
-        if let Some(pod) = pod {
+        if let Some(pod) = children.pods.get(&name) {
             adopt(ctx, pod, &owner).await?;
         }
-        if let Some(budget) = budget {
+        if let Some(budget) = children.fences.get(&name) {
             adopt(ctx, budget, &owner).await?;
         }
     }

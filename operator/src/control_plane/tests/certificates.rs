@@ -78,6 +78,16 @@ async fn extra_names_and_addresses_are_in_the_certificate() {
 }
 
 #[tokio::test]
+async fn orphaned_stores_keep_their_name_in_the_certificate() {
+    let world = with_tls(json!({}));
+    let labels = json!({"undb.io/control-plane": "undb", "undb.io/component": "store"});
+    let metadata = json!({"name": "fast-stores", "namespace": NS, "labels": labels});
+    world.server.put("services", json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata}));
+    world.pass().await;
+    assert!(world.has_name("fast-7.fast-stores.ns.svc"));
+}
+
+#[tokio::test]
 async fn a_bad_renewal_is_reported_and_never_reaches_the_pods() {
     let (world, ca) = (with_tls(json!({"secretName": "own"})), authority());
     let good = issue(&ca, &NAMES);
