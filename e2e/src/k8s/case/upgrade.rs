@@ -1,5 +1,8 @@
 //! A database of the latest release is upgraded, resized, given new tokens and adopted again. No request may fail.
 
+mod probe;
+mod tokens;
+
 use super::{Runs, found, judge, runs_of, start_load};
 use crate::case::{Failure, Run};
 use crate::harness::Result;
@@ -7,6 +10,7 @@ use crate::k8s::images::{RELEASED, TAG};
 use crate::k8s::objects::{CONTROL_PLANE, ROUTER, STORES};
 use crate::k8s::stage::SETTLE_WAIT;
 use crate::k8s::{Stage, state};
+use probe::{Probe, secret_entry};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -14,8 +18,6 @@ const RATE: u32 = 50;
 const COMPONENTS: &str = "undb.io/component in (meta, control, access, store, routing, proxy)";
 /// Every Pod of the database restarts within this time.
 const UPGRADE_WAIT: Duration = Duration::from_secs(1800);
-/// Every kubelet has delivered a changed Secret after this time, and every process has read it.
-const SECRET_SPREAD: Duration = Duration::from_secs(180);
 
 /// Runs the case on an installation of its own, and removes it afterwards.
 pub async fn run(run: Run) -> Result<String, Failure> {
@@ -56,21 +58,14 @@ async fn play(stage: &Stage, run: Run) -> Result<String, Failure> {
 
     let before = pod_runs(stage).await?;
     load.during(stage, "adoption", orphan_and_adopt(stage)).await?;
-    let request = json!({"metadata": {"annotations": {"undb.io/rotate-tokens": "e2e"}}});
-    stage.kube.patch("controlplane", CONTROL_PLANE, &request).await?;
-    load.during(stage, "new tokens", shorten_stage(stage, "next.since")).await?;
-    token_entry(stage, "previous.since", true).await?;
+    let rotation = load.during(stage, "new tokens", Box::pin(tokens::introduce(stage))).await?;
     let first = judge(stage, &load, false, 1).await?;
 
     // A load reads its token once, so another one takes over while both tokens are valid.
     drop(load);
     let (load, _) = start_load(stage, RATE, run.seed + 1).await?;
-    load.during(stage, "old tokens retired", shorten_stage(stage, "previous.since")).await?;
-    load.during(stage, "only new tokens", async {
-        tokio::time::sleep(SECRET_SPREAD).await;
-        stage.settled(SETTLE_WAIT).await
-    })
-    .await?;
+    load.during(stage, "old tokens retired", Box::pin(rotation.retire(stage))).await?;
+    stage.settled(SETTLE_WAIT).await?;
     let second = judge(stage, &load, false, 1).await?;
     let after = pod_runs(stage).await?;
     if after != before {
@@ -129,6 +124,15 @@ async fn resize(stage: &Stage, count: usize) -> Result<()> {
         Ok(if is_done { Ok(()) } else { Err(format!("{claims} claims; {}", state::shown(&parent))) })
     };
     stage.kube.until(&format!("metadata has {count} members"), UPGRADE_WAIT, is_resized).await?;
+    // A member that was added but never promoted is ready too, so the group itself is asked.
+    let (probe, token) = (Probe::new(stage).await?, secret_entry(stage, "admin", "token").await?);
+    let pod = stage.kube.get(&["pod", &format!("{CONTROL_PLANE}-meta-0")]).await?;
+    let all_vote = || async {
+        let members = probe.members(&pod, &token).await?;
+        let is_done = members.len() == count && members.iter().all(|member| member.voter);
+        Ok(if is_done { Ok(()) } else { Err(format!("the members are {members:?}")) })
+    };
+    stage.kube.until(&format!("metadata has {count} voters"), Duration::from_secs(60), all_vote).await?;
     // The routers restart for their new list of members.
     stage
         .kube
@@ -157,28 +161,4 @@ async fn orphan_and_adopt(stage: &Stage) -> Result<()> {
         stage.settled(SETTLE_WAIT).await?;
     }
     Ok(())
-}
-
-/// Ends a stage of the token rotation after three minutes instead of an hour, by backdating its start.
-async fn shorten_stage(stage: &Stage, since: &str) -> Result<()> {
-    token_entry(stage, since, true).await?;
-    tokio::time::sleep(SECRET_SPREAD).await;
-    stage
-        .kube
-        .patch("secret", &format!("{CONTROL_PLANE}-token"), &json!({"stringData": {since: "1"}}))
-        .await?;
-    token_entry(stage, since, false).await
-}
-
-/// Waits until the Secret with the tokens has an entry, or no longer has it.
-async fn token_entry(stage: &Stage, entry: &str, is_present: bool) -> Result<()> {
-    let is_so = || async {
-        let secret = stage.kube.get(&["secret", &format!("{CONTROL_PLANE}-token")]).await?;
-        Ok(if secret["data"][entry].is_string() == is_present {
-            Ok(())
-        } else {
-            Err(format!("{entry} is unchanged"))
-        })
-    };
-    stage.kube.until("the token rotation takes its next step", SETTLE_WAIT, is_so).await
 }
