@@ -14,6 +14,7 @@ spec:
             - {name: UNDB_ENDPOINT, valueFrom: {secretKeyRef: {name: undb-client, key: endpoint}}}
             - {name: UNDB_TOKEN_FILE, value: /undb/token}
             - {name: UNDB_CA_FILE, value: /undb/ca.crt}
+          resources: {requests: {cpu: 10m, memory: 32Mi}}
           volumeMounts: [{name: undb, mountPath: /undb, readOnly: true}]
           securityContext:
             allowPrivilegeEscalation: false
