@@ -103,8 +103,9 @@ impl Scenario<'_> {
         let stores = self.kill_until_paged(["store-2", "store-3"], "UndbShardUnavailable").await?;
         self.cluster.wait_ready().await?;
         self.wait_until_healthy().await?;
-        self.wait_for(&format!("absent({})", firing(MAIN, "UndbShardUnavailable"))).await?;
         fill(table, seed).await?;
+        self.wait_for(&format!("absent({})", firing(MAIN, "UndbShardUnavailable"))).await?;
+        self.wait_for(r#"ALERTS{alertname="UndbUnhealthy", cause="store"}"#).await?;
         self.wait_for(&firing(MAIN, "UndbDiskFull")).await?;
         let members = self.kill_until_paged(["meta-2", "meta-3"], "UndbNoControlLease").await?;
         self.wait_for(&firing(OTHER, "UndbMetricsAbsent")).await?;
@@ -166,10 +167,11 @@ impl Scenario<'_> {
                 .await?;
             if number == 0 {
                 tokio::time::sleep(SLOW_RESTART).await;
-                // The alert for missing replicas takes 15 minutes to fire, so it must not even be pending.
-                let pending = r#"ALERTS{alertname="UndbShardUnderReplicated"}"#;
-                self.wait_for(&format!("undb_control_under_replicated_shards > 0 unless on () {pending}"))
-                    .await?;
+                // These alerts take 15 minutes to fire, so they must not even be pending.
+                let query = r#"undb_control_under_replicated_shards > 0
+                    and on () undb_control_problems{cause="maintenance"} > 0
+                    unless on () ALERTS{alertname=~"UndbShardUnderReplicated|UndbUnhealthy"}"#;
+                self.wait_for(query).await?;
             }
             self.cluster.wait_ready().await?;
             self.advance(&lease, DisruptionPhase::CatchingUp).await?;
