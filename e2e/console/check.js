@@ -25,7 +25,7 @@ async function pages() {
   return [
     ["overview", "/?range=15m", /The cluster is healthy[^]*shop-orders/, /shards are unavailable[^]*Disconnected/],
     ["requests", "/requests", /Serving[^]* ms/, /Unavailable/],
-    ["requests-by-table", "/requests?view=tables", /shop-orders\s+Serving[^]* ms/, /200 tables[^]*Unavailable/],
+    ["requests-by-table", "/requests?view=tables", /shop-orders\s+Serving\s+[\d.]+\/s\s+[\d.]+ ms/, /200 tables[^]*Unavailable/],
     ["processes", "/processes", /router\s+Up\s+\d+\.\d+\.\d+/, /Silent[^]*Silent[^]*Up/],
     ["events", "/events", /role proxy is running/, /Problem\s+store \d at/],
     ["backups", "/backups", /nightly\s+Fresh[^]*backup of table shop-carts/, /hourly\s+Stale[^]*bucket is full/],
