@@ -40,6 +40,7 @@ mod readiness;
 mod relay;
 mod replica;
 mod report;
+mod request_window;
 mod reshape;
 mod start;
 mod stop;

@@ -1,9 +1,10 @@
 //! Counts and times of the request path; registered once, so that a request pays for no look-up.
 
+use crate::request_window::RequestWindow;
 use metrics::{Counter, Histogram, counter, histogram};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use undb_proto::v1::ErrorCode;
 
 /// What a request is.
@@ -43,6 +44,8 @@ pub struct Meters {
     writes: AtomicU64,
     label: String,
     seconds: [Histogram; 4],
+    /// The requests of the last minute, by table.
+    pub window: RequestWindow,
     /// Commands that share a log entry.
     pub entry_commands: Histogram,
     /// From the proposal of an entry to its outcome.
@@ -70,6 +73,7 @@ impl Meters {
             seconds: Kind::ALL.map(
                 |kind| histogram!("undb_store_request_seconds", "store" => store(), "op" => kind.name()),
             ),
+            window: RequestWindow::new(Instant::now()),
             entry_commands: histogram!("undb_store_entry_commands", "store" => store()),
             commit_seconds: histogram!("undb_store_commit_seconds", "store" => store()),
             quarantined: counter!("undb_store_quarantined_replicas_total", "store" => store()),
@@ -80,14 +84,16 @@ impl Meters {
     }
 
     /// A request was answered with what it asked for.
-    pub fn served(&self, kind: Kind, took: Duration) {
+    pub fn served(&self, kind: Kind, table_id: u64, took: Duration) {
         let count = if kind == Kind::Write { &self.writes } else { &self.reads };
         count.fetch_add(1, Ordering::Relaxed);
         self.seconds[kind as usize].record(took.as_secs_f64());
+        self.window.served(table_id, kind == Kind::Write, took);
     }
 
     /// A request was refused.
-    pub fn refused(&self, kind: Kind, code: ErrorCode) {
+    pub fn refused(&self, kind: Kind, table_id: u64, code: ErrorCode) {
+        self.window.refused(table_id, code);
         let labels =
             [("store", self.label.clone()), ("op", kind.name().into()), ("code", code.as_str_name().into())];
         counter!("undb_store_refused_requests_total", &labels).increment(1);

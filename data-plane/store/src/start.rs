@@ -78,6 +78,12 @@ impl StoreRole {
         let store = self.store.clone();
         move || crate::report::page(&store)
     }
+
+    /// Returns a function that summarizes the last minute's requests. It should be called every few seconds.
+    pub fn request_stats(&self) -> impl Fn() -> undb_proto::v1::RequestStats + Send + Sync + 'static {
+        let meters = self.store.meters.clone();
+        move || meters.window.summarize(std::time::Instant::now())
+    }
 }
 
 impl Role for StoreRole {

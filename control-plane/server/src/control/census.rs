@@ -42,8 +42,6 @@ pub(super) struct Counted {
     pub damage: Damage,
     /// The zones and nodes that hold a majority of one of its shards.
     pub majorities: BTreeSet<FailureDomain>,
-    /// The stores that serve its requests now.
-    pub busy_stores: BTreeSet<u64>,
     pub notes: Vec<String>,
     pub usage: v1::TableUsage,
 }
@@ -125,7 +123,6 @@ impl Counted {
             classes_left: classes_left(view, table),
             damage: Damage::of(view, table, &health),
             majorities: placement::majorities(view, table, nodes),
-            busy_stores: busy_stores(view, table),
             notes: restoring.into_iter().chain(usage.notes(view, table)).collect(),
             usage: usage.into_row(table, &health),
             health,
@@ -140,12 +137,6 @@ fn classes_left(view: &View<'_>, table: &v1::TableRecord) -> BTreeSet<String> {
     let classes =
         replicas.filter_map(|replica| view.state.store(replica.store_id)).map(|store| &store.store_cluster);
     classes.filter(|class| **class != table.store_cluster).cloned().collect()
-}
-
-fn busy_stores(view: &View<'_>, table: &v1::TableRecord) -> BTreeSet<u64> {
-    let shards = view.table_shards(table.table_id).iter().filter_map(|record| record.shard.as_ref());
-    let reports = shards.flat_map(|shard| view.reports_of(shard.shard_id));
-    reports.filter(|(_, report)| report.load.is_some()).map(|(store_id, _)| store_id).collect()
 }
 
 /// Replicas that do not serve, and those that nobody knows: never deleted because a record is missing.

@@ -165,6 +165,7 @@ pub struct Reply {
     pub(super) slot: OwnedSemaphorePermit,
     pub(super) bytes: Permit,
     pub(super) kind: Kind,
+    pub(super) table_id: u64,
     pub(super) began: Instant,
     /// From when its replica is known.
     pub(super) tally: Option<Tally>,
@@ -178,11 +179,11 @@ impl Reply {
         let Outlet { queue, answers, flow, meters } = &*self.outlet;
         let answer = match answer {
             Ok(answer) => {
-                meters.served(self.kind, self.began.elapsed());
+                meters.served(self.kind, self.table_id, self.began.elapsed());
                 answer
             }
             Err(error) => {
-                meters.refused(self.kind, error.code());
+                meters.refused(self.kind, self.table_id, error.code());
                 self.span.fail(error.code().as_str_name());
                 Answer::Error(error)
             }

@@ -253,6 +253,7 @@ impl Session {
                 slot,
                 bytes,
                 kind,
+                table_id: request.header.as_ref().map_or(0, |header| header.table_id),
                 began: message.received,
                 tally: None,
                 order: None,

@@ -325,11 +325,12 @@ async fn start_store(
     let running = undb_store::start(config, shutdown.child()).await.map_err(store_failed)?;
     let checks = running.readiness.clone();
     readiness.register(name.clone(), move || checks.check());
-    let (address, store_id, store_label) = (running.address.clone(), running.store_id, Some(name.clone()));
+    let (address, store_id) = (running.address.clone(), running.store_id);
+    let requests = Some(std::sync::Arc::new(running.request_stats()) as _);
     report_part(
         args,
         api,
-        Process { role: "store", address, store_id, store_label, ..Process::default() },
+        Process { role: "store", address, store_id, requests, ..Process::default() },
         &shutdown,
     )?;
     let (part, end) = (name.clone(), shutdown.clone());

@@ -136,7 +136,8 @@ async fn store(
     if config.token_file.is_none() && config.admin_token_file.is_none() {
         credentials.bearer = Tokens::fixed(&config.token).into();
     }
-    Process { store_id: running.store_id, ..process(Role::Store, &running.address, readiness) }
+    let requests = Some(std::sync::Arc::new(running.request_stats()) as _);
+    Process { store_id: running.store_id, requests, ..process(Role::Store, &running.address, readiness) }
         .start_reporting(config.control, credentials, shutdown);
     running.join().await.map_err(store_failed)
 }

@@ -15,9 +15,8 @@ use serde_json::json;
 const VIEWS: [(&str, &str); 2] = [("stores", "By store"), ("tables", "By table")];
 const BY_STORE: &str = "Each store measures the requests of the last minute, from their arrival to its response. Errors \
                         exclude redirects to a new leader.";
-const BY_TABLE: &str = "Only tables that are in use or unavailable are listed. The latency is that of the slowest store \
-                        that serves the table, over all tables of that store. Errors are requests that a quota or a \
-                        hot-key limit refused.";
+const BY_TABLE: &str = "Only tables that are in use or unavailable are listed. Each row has the table's requests of the \
+                        last minute at all stores. A store reports at most 200 tables, and prefers those with errors.";
 
 pub(super) async fn page(context: &Context) -> Result<Page, Problem> {
     context.cluster()?;
@@ -43,7 +42,7 @@ pub(super) fn tiles<'a>(rows: impl Iterator<Item = &'a Requests> + Clone, view: 
     let known =
         |value: fn(&RequestStatus) -> Option<f64>| rows.clone().filter_map(move |row| value(&row.status));
     let link = |text: &str| html! { a href={ "/requests?view=" (view) } { (text) } };
-    let scope = if view == "stores" && rows.clone().count() == 1 { "last minute" } else { "slowest store" };
+    let scope = if rows.clone().count() <= 1 { "last minute" } else { "slowest store" };
     html! {
         dl.tiles {
             (tile("Read latency (p99)", latency(known(|status| status.read_p99_seconds).reduce(f64::max)), link(scope)))

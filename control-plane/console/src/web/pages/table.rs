@@ -24,7 +24,7 @@ pub(super) async fn page(context: &Context, name: &str) -> Result<Page, Problem>
     let sampled = context.table(name).ok();
     let history = sampled.map(|table| context.history(Subject::Table(table.table_id), range.span_ms));
     let explained = context.is_administrator().then(|| context.viewer.explain("table", name.to_owned()));
-    // The latency covers the other tables of the same stores, so only administrators see it.
+    // Only administrators may list the requests by table.
     let by_table = context.is_administrator().then(|| context.viewer.table_requests());
     let (current, history, explained, by_table) = tokio::join!(
         context.live_table(name),

@@ -16,7 +16,9 @@ mod backups;
 mod ledger;
 mod objects;
 pub(super) mod placement;
+mod platform;
 pub(super) mod problem;
+mod requests;
 mod roster;
 pub(super) mod shards;
 
@@ -120,12 +122,12 @@ impl Control {
                 self.settled_view(&state, |view| objects::processes(view, &health.roster.lock(), now_ms))
             }
             "storerequests" => {
-                self.settled_view(&state, |view| objects::store_requests(view, &health.roster.lock(), now_ms))
+                self.settled_view(&state, |view| requests::by_store(view, &health.roster.lock(), now_ms))
             }
             "tablerequests" => self.settled_view(&state, |view| {
                 let mut census = self.0.census.lock();
                 census.update(view);
-                objects::table_requests(&census, &health.roster.lock(), now_ms)
+                requests::by_table(&census, &health.roster.lock(), now_ms)
             }),
             "events" => objects::events(&health.ledger(&state)),
             "backupreports" => objects::backup_reports(&health.ledger(&state), self.0.clock.now_ms()),

@@ -1,12 +1,10 @@
-//! Processes, request statistics, events and backup reports, as the objects of `Admin.Get`. It is pure.
+//! Processes, events and backup reports, as the objects of `Admin.Get`. It is pure.
 
 use super::backups::is_stale;
 use super::ledger::{Ledger, kind_name};
 use super::roster::{Reported, Roster};
-use crate::control::census::Census;
 use crate::control::describe::object;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 use undb_meta::plan::View;
 use undb_proto::v1;
 
@@ -53,64 +51,6 @@ fn process_object(report: &v1::ProcessReport, silent_ms: u64, responds: bool) ->
         "uptimeMs": (responds && report.uptime_ms > 0).then_some(report.uptime_ms), "silentMs": silent_ms,
     });
     object("Process", format!("{}/{}/{}", report.role, report.host, report.address), spec, status)
-}
-
-fn measured(roster: &Roster, now_ms: u64) -> BTreeMap<u64, &v1::RequestStats> {
-    let current = roster.stores().into_iter().filter(|(_, store)| store.responds(now_ms));
-    current.filter_map(|(id, store)| Some((id, store.report.requests.as_ref()?))).collect()
-}
-
-pub(super) fn store_requests(view: &View<'_>, roster: &Roster, now_ms: u64) -> Vec<Value> {
-    let measured = measured(roster, now_ms);
-    let row = |store: &v1::StoreRecord| {
-        let is_up = view.is_fresh(store.store_id);
-        let mut status = json!({"unavailable": !is_up});
-        if let Some(stats) = measured.get(&store.store_id).filter(|_| is_up) {
-            let per_s = |latency: Option<v1::LatencyStats>| latency.map_or(0.0, |latency| latency.per_s);
-            status["requestsPerSecond"] = json!(per_s(stats.reads) + per_s(stats.writes));
-            (status["errorsPerSecond"], status["topError"]) =
-                (json!(stats.errors_per_s), json!(stats.top_error));
-            add_latency(&mut status, stats.reads, stats.writes);
-        }
-        object("Requests", store.store_id.to_string(), json!({}), status)
-    };
-    view.part().map(row).collect()
-}
-
-/// Stores do not measure latency by table, so a table gets that of the slowest store that serves its requests.
-pub(super) fn table_requests(census: &Census, roster: &Roster, now_ms: u64) -> Vec<Value> {
-    let measured = measured(roster, now_ms);
-    let mut objects = Vec::new();
-    for table in census.tables.values() {
-        let usage = &table.usage;
-        let is_unavailable =
-            usage.state() == v1::TableState::TableReady && usage.shards_available < usage.shards;
-        if table.busy_stores.is_empty() && !is_unavailable {
-            continue;
-        }
-        let slowest = |per_s: u64, of: fn(&v1::RequestStats) -> Option<v1::LatencyStats>| {
-            let all = table.busy_stores.iter().filter_map(|id| of(measured.get(id)?));
-            all.max_by(|a, b| a.p99_seconds.total_cmp(&b.p99_seconds)).filter(|_| per_s > 0)
-        };
-        let mut status = json!({
-            "unavailable": is_unavailable, "requestsPerSecond": usage.reads_per_s + usage.writes_per_s,
-            "errorsPerSecond": usage.refused_per_s,
-        });
-        add_latency(
-            &mut status,
-            slowest(usage.reads_per_s, |stats| stats.reads),
-            slowest(usage.writes_per_s, |stats| stats.writes),
-        );
-        objects.push(object("Requests", &usage.name, json!({}), status));
-    }
-    objects
-}
-
-fn add_latency(status: &mut Value, reads: Option<v1::LatencyStats>, writes: Option<v1::LatencyStats>) {
-    for (kind, latency) in [("read", reads), ("write", writes)] {
-        status[format!("{kind}P50Seconds")] = json!(latency.map(|latency| latency.p50_seconds));
-        status[format!("{kind}P99Seconds")] = json!(latency.map(|latency| latency.p99_seconds));
-    }
 }
 
 /// Returns the newest events, oldest first.

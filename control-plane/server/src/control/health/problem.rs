@@ -63,7 +63,7 @@ impl Cause {
             cause: self.name().into(),
             subject: subject.into(),
             message: message.into(),
-            is_outage: false,
+            ..Default::default()
         }
     }
 

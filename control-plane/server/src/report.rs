@@ -6,13 +6,11 @@
 //! ```
 //! A report that fails is not queued, and nothing in the process waits for it.
 
-mod requests;
-
 use crate::access::{Caller, Callers};
 use crate::running::Shell;
-use requests::RequestWindow;
 use std::collections::VecDeque;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 use tonic::service::Interceptor;
 use tonic::{Code, Request, Status};
@@ -26,7 +24,7 @@ use undb_runtime::{CallCheck, Credentials, RoleTokens, RuntimeError, Shutdown, T
 const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-const REPORT_BYTES_MAX: usize = 16 << 10;
+const REPORT_BYTES_MAX: usize = 128 << 10;
 
 /// A process that does not follow metadata, or one part of `undb dev`.
 #[derive(Clone, Default)]
@@ -39,8 +37,8 @@ pub struct Process {
     pub address: String,
     /// The ID of a store.
     pub store_id: u64,
-    /// The `store` label of a store's metrics, if several stores share the process.
-    pub store_label: Option<String>,
+    /// Summarizes the requests of a store.
+    pub requests: Option<Arc<dyn Fn() -> v1::RequestStats + Send + Sync>>,
     /// Whether it is a part of `undb dev`.
     pub is_embedded: bool,
     /// Its readiness checks.
@@ -56,7 +54,6 @@ impl Process {
     }
 
     async fn report_forever(self, endpoints: Vec<String>, mut reporter: Reporter) {
-        let mut window = (self.role == "store").then(|| RequestWindow::new(self.store_label.clone()));
         let identity = v1::ProcessReport {
             group: self.group,
             id: self.store_id,
@@ -66,8 +63,8 @@ impl Process {
         loop {
             let mut report = identity.clone();
             report.not_ready = self.readiness.check().err().unwrap_or_default();
-            if let Some(window) = &mut window {
-                report.requests = window.measure().await;
+            if let Some(summarize) = self.requests.clone() {
+                report.requests = tokio::task::spawn_blocking(move || summarize()).await.ok();
             }
             reporter.send_and_pause(endpoints.clone(), report).await;
         }
@@ -111,6 +108,7 @@ pub(crate) fn describe(role: &str, address: &str) -> v1::ProcessReport {
         host,
         version: env!("CARGO_PKG_VERSION").into(),
         level: undb_types::LEVEL,
+        is_managed: std::env::var_os("UNDB_MANAGED_BY").is_some(),
         ..Default::default()
     }
 }
