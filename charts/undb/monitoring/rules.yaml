@@ -106,6 +106,15 @@ groups:
           summary: "{{ $labels.namespace }}/{{ $labels.control_plane }}: the cluster is not healthy, and the cause is {{ $labels.cause }}."
           runbook_url: docs/operate/alerts.md#undbunhealthy
 
+      - alert: UndbHealthWarning
+        expr: |
+          max by (namespace, control_plane) (undb_control_warnings{job="undb"}) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.control_plane }}: `undb status` has warnings ({{ $value }})."
+          runbook_url: docs/operate/alerts.md#undbhealthwarning
+
       - alert: UndbShardUnderReplicated
         expr: |
           max by (namespace, control_plane, store_cluster) (undb_control_under_replicated_shards{job="undb"}) > 0

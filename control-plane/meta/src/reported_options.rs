@@ -81,8 +81,8 @@ pub(crate) fn lost_link(table: &v1::TableRecord) -> Option<String> {
 }
 
 impl State {
-    /// Returns a line for each table whose link was lost with the metadata.
-    pub fn lost_links(&self) -> impl Iterator<Item = String> {
-        self.tables().filter_map(lost_link)
+    /// Returns the name and a message for each table whose link was lost with the metadata.
+    pub fn lost_links(&self) -> impl Iterator<Item = (&str, String)> {
+        self.tables().filter_map(|table| Some((table.name.as_str(), lost_link(table)?)))
     }
 }

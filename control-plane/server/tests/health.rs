@@ -78,6 +78,11 @@ async fn a_stopped_role_is_missed_after_a_restart_of_control_until_it_is_retired
     let refused = HealthClient::new(channel(&at_control)).report(as_proxy).await.expect_err("no token");
     assert_eq!(refused.code(), tonic::Code::Unauthenticated);
 
+    let report =
+        json!({"kind": "PlatformReport", "metadata": {"name": "kubernetes"}, "warnings": ["a claim"]});
+    admin.apply(report.to_string(), false).await.expect("accepted");
+    assert_eq!(admin.status().await.expect("a verdict").warnings, ["a claim"]);
+
     let spec = json!({"freshForSeconds": 60, "succeededAtMs": 1});
     let stale = json!({"kind": "BackupReport", "metadata": {"name": "nightly"}, "spec": spec});
     admin.apply(stale.to_string(), false).await.expect("recorded");

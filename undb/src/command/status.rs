@@ -146,7 +146,9 @@ fn level_lines(s: &v1::StatusResponse) -> String {
 /// Of decisions only the last; `undb mode` has all.
 fn mode_lines(s: &v1::StatusResponse) -> String {
     let decided = s.decisions.last().map(|line| format!("  - {line}\n"));
-    let stopped = s.blocked.iter().map(|line| format!("  - blocked by {}\n", output::one_line(line)));
+    // An older cluster control, which sends no version, has only the list of the last hour.
+    let blocked = if s.version.is_empty() { &s.intercepted } else { &s.blocked };
+    let stopped = blocked.iter().map(|line| format!("  - blocked by {}\n", output::one_line(line)));
     let meaning = match s.mode() {
         v1::Mode::Unspecified | v1::Mode::Lively => "normal operation",
         v1::Mode::Steady => "no automatic rebalancing, splits or merges",

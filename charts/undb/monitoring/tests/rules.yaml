@@ -66,6 +66,23 @@ tests:
               summary: "a/undb: the cluster is not healthy, and the cause is planner."
               runbook_url: docs/operate/alerts.md#undbunhealthy
 
+  - name: A lasting warning of the verdict fires, although a former holder reports NaN
+    interval: 1m
+    input_series:
+      - series: 'undb_control_warnings{job="undb", namespace="a", control_plane="undb", instance="new"}'
+        values: 2x35
+      - series: 'undb_control_warnings{job="undb", namespace="a", control_plane="undb", instance="old"}'
+        values: _x28 NaN NaN NaN NaN NaN
+    alert_rule_test:
+      - {alertname: UndbHealthWarning, eval_time: 29m, exp_alerts: []}
+      - alertname: UndbHealthWarning
+        eval_time: 31m
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: a, control_plane: undb}
+            exp_annotations:
+              summary: "a/undb: `undb status` has warnings (2)."
+              runbook_url: docs/operate/alerts.md#undbhealthwarning
+
   - name: Another cluster's lease does not count, and neither does a dead holder
     interval: 1m
     input_series:

@@ -37,6 +37,10 @@ impl Control {
         if let Some(result) = self.apply_backup_report(&request).await {
             return Ok(v1::ApplyResponse { result: result?.into(), ..Default::default() });
         }
+        if let Some(result) = self.apply_platform_report(&request) {
+            result?;
+            return Ok(v1::ApplyResponse { result: Applied::Configured.word().into(), ..Default::default() });
+        }
         let invalid = |e: undb_spec::SpecError| wire_error(ErrorCode::InvalidArgument, e.to_string());
         let parsed = undb_spec::parse_json(&request.object_json).map_err(invalid)?;
         let (mut warnings, dry_run) = (parsed.warnings, request.dry_run);
@@ -292,7 +296,8 @@ impl Control {
     /// The objects asked for. A name that does not exist is an error; a kind without objects is not.
     async fn objects(&self, request: &v1::GetObjectsRequest) -> Result<Vec<serde_json::Value>, v1::Error> {
         self.owned().map_err(|(error, _)| error)?;
-        if let Some(objects) = self.health_objects(&request.kind) {
+        if let Some(mut objects) = self.health_objects(&request.kind) {
+            objects.retain(|object| request.name.is_empty() || object["metadata"]["name"] == request.name);
             return Ok(objects);
         }
         let (kind, state) = (Kind::parse(&request.kind)?, self.0.meta.state());

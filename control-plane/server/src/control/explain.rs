@@ -2,6 +2,7 @@
 
 use super::describe::{ELECTS, health, readable, shard_reason, short_words, store_condition, store_counts};
 use super::health::placement::{self, Nodes};
+use super::health::problem::span;
 use super::shared::no_store;
 use std::collections::BTreeSet;
 use undb_meta::plan::{
@@ -115,8 +116,6 @@ fn silence(view: &View<'_>, store_id: u64) -> Option<String> {
     if view.is_fresh(store_id) || view.lease(store_id).is_some() || view.lost(store_id).is_some() {
         return None;
     }
-    let span =
-        |ms: u64| if ms < 120_000 { format!("{} s", ms / 1000) } else { format!("{} min", ms / 60_000) };
     let (silent, patience) = (span(view.waited_ms(store_id)), span(view.patience_ms()));
     Some(format!(
         "store {store_id} has been unresponsive for {silent}; start it. After {patience} it counts as \

@@ -37,7 +37,8 @@ pub(super) fn answer(
         causes.push(Cause::Lease.problem(format!("lease {id}"), message));
     }
     causes.extend(shards::problems(view, census));
-    causes.extend(view.state.lost_links().map(link_problem));
+    let lost = view.state.lost_links();
+    causes.extend(lost.map(|(table, message)| Cause::Link.problem(format!("table {table}"), message)));
     // The sort is stable, and no outage is cut off.
     causes.sort_by_key(|problem| !problem.is_outage);
     if causes.len() > PROBLEMS_MAX {
@@ -53,7 +54,7 @@ pub(super) fn answer(
         healthy: causes.is_empty(),
         problems: causes.iter().map(|problem| problem.message.clone()).collect(),
         causes,
-        warnings: placement::table_warnings(view, census),
+        warnings: [placement::table_warnings(view, census), shards::stopped_class_warnings(view)].concat(),
         stores: store_statuses(view),
         ..Default::default()
     };
@@ -73,12 +74,6 @@ pub(super) fn answer(
         )
     }));
     status
-}
-
-/// The line begins with the kind and the name of its link or table.
-pub(super) fn link_problem(line: String) -> v1::HealthProblem {
-    let subject: Vec<&str> = line.split([' ', ':']).take(2).collect();
-    Cause::Link.problem(subject.join(" "), &line)
 }
 
 fn meta_problems(
@@ -187,6 +182,29 @@ mod tests {
         let (reason, problems) = reported(&observations);
         assert!(reason.starts_with("DiskFull: "), "{reason}");
         assert_eq!(problems, [format!("store 3 at s:7400: Up, {reason}")]);
+    }
+
+    #[test]
+    fn stopped_stores_that_hold_only_deleted_tables_are_a_warning() {
+        let verdict = |table_state: v1::TableState| {
+            let (store_cluster, state) = ("old".to_owned(), table_state as i32);
+            let store =
+                v1::StoreRecord { store_id: 3, store_cluster: store_cluster.clone(), ..Default::default() };
+            let table =
+                v1::TableRecord { table_id: 4, name: "t".into(), store_cluster, state, ..Default::default() };
+            let image = v1::MetaImage {
+                format_version: 1,
+                stores: vec![store],
+                tables: vec![table],
+                ..Default::default()
+            };
+            let state = State::from_image(image).expect("whole");
+            let (observations, settings) = (Observations::new(0), Settings::default());
+            let view = View::new(&state, &observations, &settings, Now { monotonic_ms: 1, wall_ms: 1 });
+            (shards::problems(&view, &Census::default()).len(), shards::stopped_class_warnings(&view).len())
+        };
+        assert_eq!(verdict(v1::TableState::TableReady), (1, 0));
+        assert_eq!(verdict(v1::TableState::TableDeleted), (0, 1));
     }
 
     #[test]

@@ -108,7 +108,7 @@ fn of_cluster(status: &v1::StatusResponse) -> Verdict {
         (
             Tone::Good,
             "The cluster is healthy".to_owned(),
-            "All shards are available, and every role that has run responds.",
+            "All shards are available, and every expected role responds.",
         )
     };
     let mut notes = status.notes.clone();
@@ -118,7 +118,9 @@ fn of_cluster(status: &v1::StatusResponse) -> Verdict {
             .insert(0, format!("the mode is `{mode}`, so rebalancing is off; `undb mode lively` resumes it"));
     }
     notes.extend(status.level_holders.iter().map(|holder| format!("the upgrade is not finalized: {holder}")));
-    notes.extend(status.blocked.iter().map(|line| format!("{BLOCKED}{line}")));
+    // An older cluster control, which sends no version, has only the list of the last hour.
+    let blocked = if status.version.is_empty() { &status.intercepted } else { &status.blocked };
+    notes.extend(blocked.iter().map(|line| format!("{BLOCKED}{line}")));
     let (problems, warnings) = (status.problems.clone(), status.warnings.clone());
     Verdict { tone, title, summary: summary.to_owned(), problems, warnings, notes }
 }

@@ -6,7 +6,7 @@
 //! event is never dropped for other events.
 
 use super::problem::Cause;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use undb_meta::State;
 use undb_proto::v1::{self, ClusterEventKind as Kind};
 
@@ -20,8 +20,8 @@ pub(super) fn is_available(state: &State) -> bool {
 
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
-    /// The roles that have run and are not retired, as `ROLE` or `ROLE/GROUP`.
-    pub roles: BTreeSet<String>,
+    /// The roles that have run and are not retired, as `ROLE` or `ROLE/GROUP`, and whether only the operator has run them.
+    pub roles: BTreeMap<String, bool>,
     pub backups: BTreeMap<String, v1::BackupReport>,
     /// The text of each problem that has begun and not ended, by subject.
     open_problems: BTreeMap<String, String>,
@@ -46,7 +46,7 @@ impl Ledger {
             match event.kind() {
                 Kind::ProblemBegan => drop(ledger.open_problems.insert(subject, text.clone())),
                 Kind::ProblemEnded => drop(ledger.open_problems.remove(&subject)),
-                Kind::RoleStarted => _ = ledger.roles.insert(subject),
+                Kind::RoleStarted => _ = ledger.roles.insert(subject, event.is_managed),
                 Kind::RoleRetired => _ = ledger.roles.remove(&subject),
                 Kind::BackupReported => {
                     ledger.backups.insert(subject, event.backup.clone().unwrap_or_default());
@@ -56,6 +56,21 @@ impl Ledger {
             }
         }
         Self { events, ..ledger }
+    }
+
+    /// Returns an event for each running role that is new, or that runs outside the operator for the first time.
+    pub fn role_events(&self, running: impl IntoIterator<Item = (String, bool)>) -> Vec<v1::AuditEntry> {
+        let is_new = |(name, is_managed): &(String, bool)| {
+            self.roles.get(name).is_none_or(|was_managed| *was_managed && !is_managed)
+        };
+        let started = |(name, is_managed): (String, bool)| {
+            let text =
+                format!("role {name} is running{}", if is_managed { " under the operator" } else { "" });
+            let mut entry = event(Kind::RoleStarted, &name, &text);
+            entry.event.get_or_insert_default().is_managed = is_managed;
+            entry
+        };
+        running.into_iter().filter(is_new).map(started).collect()
     }
 
     /// Returns the events that bring the ledger up to date with the current problems.
@@ -90,7 +105,7 @@ pub(super) fn event(kind: Kind, subject: &str, text: &str) -> v1::AuditEntry {
         what: text.into(),
         // The log merges consecutive entries whose texts are equal, so the kind must be among the texts.
         result: kind_name(kind).into(),
-        event: Some(v1::ClusterEvent { kind: kind as i32, subject: subject.into(), backup: None }),
+        event: Some(v1::ClusterEvent { kind: kind as i32, subject: subject.into(), ..Default::default() }),
         ..Default::default()
     }
 }
@@ -122,6 +137,19 @@ pub(in crate::control) fn audit_without_events(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_role_that_has_run_outside_the_operator_stays_unmanaged() {
+        let mut log: Vec<v1::AuditEntry> = Vec::new();
+        let mut observe = |is_managed: bool| {
+            log.extend(Ledger::replay(log.clone()).role_events([("proxy".to_owned(), is_managed)]));
+            (Ledger::replay(log.clone()).roles["proxy"], log.len())
+        };
+        assert_eq!(
+            [true, true, false, true].map(&mut observe),
+            [(true, 1), (true, 1), (false, 2), (false, 2)]
+        );
+    }
 
     #[test]
     fn a_problem_begins_and_ends_once_even_if_its_text_or_the_holder_changes() {

@@ -46,6 +46,8 @@ const RECORD_INTERVAL: Duration = Duration::from_secs(1);
 /// Metadata takes no more in one command. The rest follows after the next sample.
 const EVENTS_PER_COMMAND_MAX: usize = 64;
 const BACKUP_SCHEDULES_MAX: usize = 500;
+const UNCHECKED_ROLES: &str = "until the upgrade is finalized, the state does not cover backup schedules, proxies, \
+                               graph proxies, planners and link processes; check those yourself";
 
 /// All locks are leaf locks, except that the census may be locked before the roster.
 #[derive(Default)]
@@ -55,6 +57,8 @@ pub(super) struct HealthState {
     ledger: Mutex<((u32, u64), Arc<Ledger>)>,
     /// The latest sampled verdict, until its changes are recorded as events.
     unrecorded: Mutex<Option<v1::StatusResponse>>,
+    /// What the operator has last reported.
+    platform_warnings: Mutex<Vec<String>>,
 }
 
 impl HealthState {
@@ -90,22 +94,27 @@ impl Control {
             let (mut census, roster) = (self.0.census.lock(), self.0.health.roster.lock());
             let now_ms = self.monotonic_ms();
             census.set_nodes(roster.stores().into_iter().map(|(id, store)| (id, store.report.node.as_str())));
-            let expected = ledger.roles.iter().filter(|name| is_needed(&state, name)).cloned().collect();
+            let mut expected = ledger.roles.clone();
+            expected.retain(|name, _| is_needed(&state, name));
             let has_silent_stores = view.part().any(|store| !view.is_fresh(store.store_id));
             let mut others = self.0.gather.problems(&state);
             others.extend(roster.problems(&expected, has_silent_stores, now_ms));
             let processes = roster.responding(now_ms).into_iter().collect();
-            let spread = metadata_warning(&roster, members.members.len(), now_ms);
+            let mut warnings = Vec::from_iter(metadata_warning(&roster, members.members.len(), now_ms));
+            if !ledger::is_available(&state) {
+                warnings.extend(roster.silence_warnings(now_ms));
+            }
             drop(roster);
             others.extend(self.reused_id_problem().map(|line| Cause::Store.problem("reused store ID", line)));
-            others.extend(
-                super::links::problems(&state, &self.0.links.lock()).into_iter().map(status::link_problem),
-            );
+            others.extend(super::links::problems(&state, &self.0.links.lock()));
+            warnings.extend(super::links::paused_warning(&state, &self.0.links.lock()));
             others.extend(backup_problems);
             let mut status = status::answer(view, &mut census, meta, &members, others);
-            status.warnings.extend(spread.into_iter().chain(backup_warnings));
+            status.warnings.extend(warnings.into_iter().chain(backup_warnings));
             v1::StatusResponse { processes, ..status }
         });
+        status.warnings.extend(self.0.health.platform_warnings.lock().clone());
+        status.notes.extend((!ledger::is_available(&state)).then(|| UNCHECKED_ROLES.to_owned()));
         status.notes.extend(super::links::summary(&state));
         self.tell_interception(&state, &mut status);
         if !self.0.asks_for_token && !state.tenants().is_empty() {
@@ -133,6 +142,15 @@ impl Control {
             "backupreports" => objects::backup_reports(&health.ledger(&state), self.0.clock.now_ms()),
             _ => return None,
         })
+    }
+
+    /// Returns `None` if the object is no `PlatformReport`.
+    pub(super) fn apply_platform_report(&self, request: &v1::ApplyRequest) -> Option<Result<(), v1::Error>> {
+        Some(platform::parse(&request.object_json)?.map(|warnings| {
+            if !request.dry_run {
+                *self.0.health.platform_warnings.lock() = warnings;
+            }
+        }))
     }
 
     /// Returns `None` if the object is no `BackupReport`.
@@ -191,7 +209,7 @@ impl Control {
         let ledger = self.0.health.ledger(&self.0.meta.state());
         let (kind, noun, known): (ClusterEventKind, &str, Vec<&str>) = match kind {
             "roles" => {
-                (ClusterEventKind::RoleRetired, "role", ledger.roles.iter().map(String::as_str).collect())
+                (ClusterEventKind::RoleRetired, "role", ledger.roles.keys().map(String::as_str).collect())
             }
             "backupreports" => (
                 ClusterEventKind::BackupRetired,
@@ -230,12 +248,7 @@ impl Control {
             return Vec::new();
         }
         let (ledger, running) = (health.ledger(&state), health.roster.lock().roles_to_remember(now_ms));
-        let started = running.difference(&ledger.roles).filter(|name| is_needed(&state, name));
-        let mut events: Vec<v1::AuditEntry> = started
-            .map(|name| {
-                ledger::event(ClusterEventKind::RoleStarted, name, &format!("role {name} is running"))
-            })
-            .collect();
+        let mut events = ledger.role_events(running.into_iter().filter(|(name, _)| is_needed(&state, name)));
         let Some(verdict) = health.unrecorded.lock().take() else { return events };
         events.extend(ledger.problem_events(&verdict.causes));
         let of_workers = self.0.gather.intercepted(&state);

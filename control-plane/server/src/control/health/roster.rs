@@ -110,31 +110,52 @@ impl Roster {
         counts
     }
 
-    /// Returns the responding roles that must be remembered. Metadata, control and stores have evidence of their own.
-    pub(super) fn roles_to_remember(&self, now_ms: u64) -> BTreeSet<String> {
+    /// Returns the processes of the roles that must be remembered. Metadata, control and stores have evidence of their own.
+    fn of_remembered_roles(&self) -> impl Iterator<Item = &Reported> {
         let roles = [Cause::Router, Cause::Access, Cause::Proxy, Cause::Graph, Cause::Planner, Cause::Link];
-        let all = roles.into_iter().flat_map(|role| self.of(role));
-        all.filter(|process| process.responds(now_ms) && !process.report.is_embedded)
-            .map(Reported::role_name)
+        roles.into_iter().flat_map(|role| self.of(role)).filter(|process| !process.report.is_embedded)
+    }
+
+    /// Returns the responding roles that must be remembered, and whether the operator runs all their processes.
+    pub(super) fn roles_to_remember(&self, now_ms: u64) -> BTreeMap<String, bool> {
+        let mut roles = BTreeMap::new();
+        for process in self.of_remembered_roles().filter(|process| process.responds(now_ms)) {
+            *roles.entry(process.role_name()).or_insert(true) &= process.report.is_managed;
+        }
+        roles
+    }
+
+    /// Returns a warning for each role that has stopped reporting. It is for clusters that may still be rolled back.
+    pub(super) fn silence_warnings(&self, now_ms: u64) -> Vec<String> {
+        let responding = self.responding(now_ms);
+        let known: BTreeSet<String> = self.of_remembered_roles().map(Reported::role_name).collect();
+        let silent = known.into_iter().filter(|name| !responding.contains_key(name));
+        silent
+            .map(|name| {
+                format!("no {name} process reports any more; the role is down, unless it was rolled back")
+            })
             .collect()
     }
 
     /// Returns the problems of the `expected` roles and of new clients. `has_silent_stores` explains a failure to reach one.
     pub(super) fn problems(
         &self,
-        expected: &BTreeSet<String>,
+        expected: &BTreeMap<String, bool>,
         has_silent_stores: bool,
         now_ms: u64,
     ) -> Vec<v1::HealthProblem> {
         let responding = self.responding(now_ms);
-        let is_missing = |name: &str| expected.contains(name) && !responding.contains_key(name);
+        let is_missing = |name: &str| expected.contains_key(name) && !responding.contains_key(name);
         let mut problems = Vec::new();
-        for name in expected.iter().filter(|name| is_missing(name)) {
+        for (name, is_managed) in expected.iter().filter(|(name, _)| is_missing(name)) {
             let role = Cause::of_role(name.split('/').next().unwrap_or_default());
             // The other roles report through access, so nothing is known about them while it is down.
             let is_known =
                 |role: &Cause| matches!(role, Cause::Router | Cause::Access) || !is_missing("access");
-            problems.extend(role.filter(is_known).map(|role| self.missing_role(role, name, now_ms)));
+            problems.extend(role.filter(is_known).map(|role| v1::HealthProblem {
+                managed_role: if *is_managed { name.clone() } else { String::new() },
+                ..self.missing_role(role, name, now_ms)
+            }));
         }
         let is_explained = |step: ProbeStep| match step {
             ProbeStep::Route => is_missing("router"),
@@ -222,7 +243,7 @@ mod tests {
             roster.listen(at_ms);
             reports.iter().for_each(|report| roster.add(report.clone(), at_ms).expect("a known role"));
         }
-        let expected = ["router", "access", "proxy"].map(String::from).into();
+        let expected = ["router", "access", "proxy"].map(|name| (name.to_owned(), false)).into();
         roster
             .problems(&expected, false, now_ms)
             .iter()
@@ -238,6 +259,8 @@ mod tests {
         assert!(run(&mut roster, 30..60, &[router.clone(), access.clone(), report("proxy", 4)]).is_empty());
         let of_group = v1::ProcessReport { group: "shop".into(), ..report("proxy", 5) };
         assert_eq!(run(&mut roster, 60..76, &[router.clone(), access, of_group]), ["proxy: role proxy"]);
+        let warnings = roster.silence_warnings(75_000);
+        assert!(matches!(&warnings[..], [only] if only.starts_with("no proxy process")), "{warnings:?}");
         assert_eq!(run(&mut roster, 76..92, &[router]), ["access: role access"]);
     }
 

@@ -117,7 +117,11 @@ fn store_problems(view: &View<'_>, census: &Census) -> Vec<v1::HealthProblem> {
     let affected: BTreeSet<u64> =
         census.tables.values().flat_map(|table| table.damage.silent_stores.keys()).copied().collect();
     let (mut problems, mut silent) = (Vec::new(), BTreeMap::<Cause, Vec<&v1::StoreRecord>>::new());
-    for store in view.part() {
+    let stopped = stopped_classes(view);
+    let is_needed = |store: &&v1::StoreRecord| {
+        affected.contains(&store.store_id) || !stopped.contains_key(store.store_cluster.as_str())
+    };
+    for store in view.part().filter(is_needed) {
         let (id, (condition, reason)) = (store.store_id, store_condition(view, store));
         let line = || format!("store {id} at {}: {condition}, {reason}", store.address);
         let is_restarting = view.lease(id).is_some_and(|lease| {
@@ -142,6 +146,35 @@ fn store_problems(view: &View<'_>, census: &Census) -> Vec<v1::HealthProblem> {
         problems.extend(stores.chunks(per_line).map(|stores| silent_stores(view, census, cause, stores)));
     }
     problems
+}
+
+/// Returns the StoreClusters that have only deleted tables and no running store, with the names of those tables.
+/// This is what remains of a StoreCluster that was deleted while its tables are retained.
+fn stopped_classes<'a>(view: &View<'a>) -> BTreeMap<&'a str, Vec<&'a str>> {
+    let is_deleted = |table: &&v1::TableRecord| table.state() == TableState::TableDeleted;
+    let mut classes: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for table in view.state.tables().filter(is_deleted) {
+        classes.entry(&table.store_cluster).or_default().push(&table.name);
+    }
+    let in_use = view.state.tables().filter(|table| !is_deleted(table)).map(|table| &table.store_cluster);
+    let running = view.part().filter(|store| view.is_fresh(store.store_id)).map(|store| &store.store_cluster);
+    for class in in_use.chain(running) {
+        classes.remove(class.as_str());
+    }
+    classes.retain(|class, _| view.part().any(|store| store.store_cluster == *class));
+    classes
+}
+
+/// Returns a warning for each StoreCluster whose stopped stores are no problem, because no client needs them.
+pub(in crate::control) fn stopped_class_warnings(view: &View<'_>) -> Vec<String> {
+    let warning = |(class, tables): (&str, Vec<&str>)| {
+        format!(
+            "the stores of StoreCluster {class} have stopped, and hold the deleted {}; start them before you \
+             undelete a table, or end its retention with `undb delete table NAME --now --kept`",
+            some_of("table", tables)
+        )
+    };
+    stopped_classes(view).into_iter().map(warning).collect()
 }
 
 /// `stores` is not empty.

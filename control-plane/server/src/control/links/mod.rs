@@ -2,7 +2,7 @@
 
 mod status;
 
-pub(super) use status::{objects, problems, summary};
+pub(super) use status::{objects, paused_warning, problems, summary};
 
 use super::shared::Control;
 use super::table_spec::parse_stored;
@@ -30,15 +30,38 @@ pub(super) struct LinkReports {
     endpoint: Option<(Instant, String)>,
     /// When each link process last called, by its id.
     processes: HashMap<u64, Instant>,
+    /// When a copy last began or received records.
+    copies_advanced_at: Option<Instant>,
 }
 
 impl LinkReports {
+    fn add(&mut self, report: v1::LinkReport) {
+        if copied_records(&report)
+            .is_some_and(|now| self.of(report.table_id).and_then(copied_records) != Some(now))
+        {
+            self.copies_advanced_at = Some(Instant::now());
+        }
+        self.by_table.insert(report.table_id, (Instant::now(), report));
+    }
+
+    /// Returns for how long no copy has advanced, if any is under way. Copies take turns, so a single one may wait.
+    fn copies_idle_for(&self) -> Option<Duration> {
+        let is_copying = self.by_table.keys().any(|id| self.of(*id).and_then(copied_records).is_some());
+        self.copies_advanced_at.filter(|_| is_copying).map(|at| at.elapsed())
+    }
+
     fn of(&self, table_id: u64) -> Option<&v1::LinkReport> {
         self.by_table
             .get(&table_id)
             .filter(|(at, _)| at.elapsed() < REPORT_LIFETIME)
             .map(|(_, report)| report)
     }
+}
+
+/// Returns how many records a table has received from the sites that it is copying, if there are any.
+fn copied_records(report: &v1::LinkReport) -> Option<u64> {
+    let copying = report.peers.iter().filter(|peer| peer.state() == v1::peer_report::State::Copying);
+    copying.map(|peer| peer.records).reduce(u64::saturating_add)
 }
 
 /// Returns the tables that have a link, including removed ones.
@@ -224,9 +247,7 @@ impl Control {
         {
             let mut reports = self.0.links.lock();
             reports.by_table.retain(|_, (at, _)| at.elapsed() < REPORT_LIFETIME);
-            reports
-                .by_table
-                .extend(request.reports.into_iter().map(|report| (report.table_id, (began, report))));
+            request.reports.into_iter().for_each(|report| reports.add(report));
             reports.processes.retain(|_, at| at.elapsed() < PROCESS_LIFETIME);
             if request.process != 0 {
                 reports.processes.insert(request.process, began);
@@ -266,5 +287,31 @@ impl Control {
             processes: reports.processes.keys().copied().collect(),
             has_marks: state.allows(Feature::LinkMarks),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use v1::peer_report::State as PeerState;
+
+    #[tokio::test(start_paused = true)]
+    async fn copies_are_idle_only_while_none_of_them_advances() {
+        let mut reports = LinkReports::default();
+        let mut after_a_second = async |tables: &[(u64, PeerState, u64)]| {
+            tokio::time::advance(Duration::from_secs(1)).await;
+            for &(table_id, state, records) in tables {
+                let peers = vec![v1::PeerReport { state: state as i32, records, ..Default::default() }];
+                reports.add(v1::LinkReport { table_id, peers, ..Default::default() });
+            }
+            reports.copies_idle_for().map(|idle| idle.as_secs())
+        };
+        assert_eq!(after_a_second(&[(1, PeerState::Copying, 0), (2, PeerState::Copying, 0)]).await, Some(0));
+        assert_eq!(after_a_second(&[(1, PeerState::Copying, 9), (2, PeerState::Copying, 0)]).await, Some(0));
+        assert_eq!(
+            after_a_second(&[(1, PeerState::Replicating, 20), (2, PeerState::Copying, 0)]).await,
+            Some(1)
+        );
+        assert_eq!(after_a_second(&[(2, PeerState::Replicating, 5)]).await, None);
     }
 }

@@ -1,7 +1,10 @@
 //! How a link stands, from its record and the latest report of a link process.
 
 use super::{LinkReports, linked};
+use crate::control::health::problem::{Cause, some_of, span};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::time::Duration;
 use undb_meta::State;
 use undb_meta::plan::View;
 use undb_proto::v1::peer_report::State as PeerState;
@@ -11,6 +14,7 @@ use undb_types::{LinkRole, SiteAccess, site_of, term_epoch};
 
 /// `undb status` reports a link that is further behind.
 const LAG_PROBLEM_MS: u64 = 60_000;
+const COPY_STALL: Duration = Duration::from_secs(300);
 const UNSETTLED: &str = "this site cannot take over until it has caught up, and has a consistent copy again";
 const NO_PROCESS: &str =
     "no link process has reported; start one with `undb run link`, or set spec.link in the ControlPlane";
@@ -32,13 +36,14 @@ pub(in crate::control) fn objects(view: &View<'_>, reports: &LinkReports, name: 
     wanted.map(object).collect()
 }
 
-/// Returns a line for each link that needs attention.
-pub(in crate::control) fn problems(state: &State, reports: &LinkReports) -> Vec<String> {
+/// Returns the problems of the links that need attention. Links that have stopped for the same reason share one.
+pub(in crate::control) fn problems(state: &State, reports: &LinkReports) -> Vec<v1::HealthProblem> {
+    let mut stopped: BTreeMap<(String, String), Vec<String>> = BTreeMap::new();
     let problem = |(table, link, object): (&v1::TableRecord, &LinkRecord, TableLink)| {
         let status = progress(link, &object, reports.of(table.table_id));
         let is_unsettled = reports.of(table.table_id).is_some_and(|report| report.is_unsettled);
         let behind = status.peers.iter().find(|peer| peer.peer_lag_ms > Some(LAG_PROBLEM_MS));
-        match (status.phase.as_str(), status.lag_ms) {
+        let message = match (status.phase.as_str(), status.lag_ms) {
             ("Copying" | "Paused", _) if is_unsettled => Some(format!("link {}: {UNSETTLED}", link.name)),
             ("Replicating", _) if let Some(peer) = behind => {
                 let seconds = peer.peer_lag_ms.unwrap_or(0) / 1000;
@@ -48,10 +53,42 @@ pub(in crate::control) fn problems(state: &State, reports: &LinkReports) -> Vec<
                 Some(format!("link {} is {} s behind", link.name, lag_ms / 1000))
             }
             ("Replicating" | "Copying" | "Paused" | "Removed", _) => None,
-            (phase, _) => Some(format!("link {} is in the phase {phase}: {}", link.name, status.reason)),
-        }
+            (phase, _) => {
+                stopped.entry((phase.to_owned(), status.reason.clone())).or_default().push(link.name.clone());
+                None
+            }
+        };
+        Some(Cause::Link.problem(format!("link {}", link.name), message?))
     };
-    listed(state, "").filter_map(problem).collect()
+    let mut problems: Vec<v1::HealthProblem> = listed(state, "").filter_map(problem).collect();
+    for ((phase, reason), names) in stopped {
+        let (links, verb) = (some_of("link", &names), if names.len() == 1 { "is" } else { "are" });
+        let message = format!("{links} {verb} in the phase {phase}: {reason}");
+        problems.push(Cause::Link.problem(format!("link {}", names[0]), message));
+    }
+    if let Some(idle) = reports.copies_idle_for().filter(|idle| *idle >= COPY_STALL) {
+        let message = format!(
+            "no link that is copying has received a record for {}; see `undb get links`, and the log of the link process",
+            span(idle.as_millis() as u64)
+        );
+        problems.push(Cause::Link.problem("link copies", message));
+    }
+    problems
+}
+
+/// Returns a warning if links are paused.
+pub(in crate::control) fn paused_warning(state: &State, reports: &LinkReports) -> Option<String> {
+    let is_paused = |(table, _): &(&v1::TableRecord, &LinkRecord)| {
+        let mut peers = reports.of(table.table_id).into_iter().flat_map(|report| &report.peers);
+        peers.any(|peer| peer.state() == PeerState::Paused)
+    };
+    let names: Vec<&String> = linked(state).filter(is_paused).map(|(_, link)| &link.name).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "this site receives no changes through the paused {}; unset spec.paused",
+            some_of("link", names)
+        )
+    })
 }
 
 /// Returns the line of `undb status` that counts the links, if there are any.
