@@ -123,9 +123,8 @@ pub async fn apply_if_changed<K: Object>(ctx: &Ctx, object: K, existing: Option<
         return Ok(());
     }
     // An apply would keep a reference that a restore has written, and an object cannot have two controllers.
-    if let (Some(found), [owner]) = (existing, object.owner_references())
-        && !found.owner_references().is_empty()
-    {
+    // It would also give an orphan back to an owner whose deletion began during this pass.
+    if let (Some(found), [owner]) = (existing, object.owner_references()) {
         crate::adopt::adopt(ctx, found, owner).await?;
     }
     match force_apply(ctx, &object).await {

@@ -79,6 +79,8 @@ pub struct MetaMember {
     pub address: String,
     /// The process at its address has another, empty disk.
     pub is_lost: bool,
+    /// It does not vote, because its addition or its removal is incomplete.
+    pub is_learner: bool,
 }
 
 /// Finds a control plane by its name.

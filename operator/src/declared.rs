@@ -16,6 +16,7 @@ pub const POLICIES: &str = "accesspolicies";
 pub const LINKS: &str = "links";
 pub const USERS: &str = "users";
 pub const ROUTER_GROUPS: &str = "routergroups";
+pub const BACKUP_REPORTS: &str = "backupreports";
 
 /// What only a newer control plane knows. It is handed on, or that would take its absence for a change.
 pub fn handed_on(mut newer: Newer) -> Newer {

@@ -3,10 +3,11 @@
 
 use super::reconcile::Declared;
 use crate::apply::Object;
+use crate::backup::REPORT_PREFIX;
 use crate::control::ControlApi;
 use crate::ctx::Ctx;
-use crate::declared::{self, POLICIES, ROUTER_GROUPS, TENANTS};
-use crate::error::Result;
+use crate::declared::{self, BACKUP_REPORTS, POLICIES, ROUTER_GROUPS, TENANTS};
+use crate::error::{Error, Result};
 use crate::read;
 use crate::workload::{FIELD_MANAGER, LABEL_MANAGED_BY, names};
 use kube::ResourceExt;
@@ -15,7 +16,8 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use undb_crd::{AccessPolicy, ControlPlane, Router, Tenant};
+use undb_crd::{AccessPolicy, BackupSchedule, ControlPlane, Router, Tenant};
+use undb_sdk::ErrorCode;
 
 /// A sweep lists everything on both sides, and nearly always finds nothing.
 const EVERY_MS: u64 = 5 * 60 * 1000;
@@ -58,6 +60,16 @@ pub async fn sweep(ctx: &Ctx, parent: &ControlPlane, control: &dyn ControlApi) -
         let outcome = declared::withdraw(control, ROUTER_GROUPS, &name).await;
         tell(ctx, parent, format!("Router {name}"), outcome).await?;
     }
+    // A BackupSchedule has no finalizer, so this is how its report ends. Older releases do not know the kind.
+    let is_of_schedule = |_: &Value, name: &str| name.starts_with(REPORT_PREFIX);
+    match orphans::<BackupSchedule>(ctx, control, &namespace, BACKUP_REPORTS, is_of_schedule).await {
+        Err(Error::Control(error)) if error.code() == ErrorCode::InvalidArgument => {}
+        names => {
+            for name in names? {
+                declared::withdraw(control, BACKUP_REPORTS, &name).await?;
+            }
+        }
+    }
     ctx.swept.0.lock().insert(key, now_ms);
     Ok(())
 }
@@ -80,7 +92,7 @@ async fn orphans<K: Object>(
     if !ours.is_empty() {
         let wanted = read::named::<K>(ctx, namespace).await?;
         let wanted: BTreeSet<String> = wanted.iter().map(ResourceExt::name_any).collect();
-        ours.retain(|name| !wanted.contains(name));
+        ours.retain(|name| !wanted.contains(name.strip_prefix(REPORT_PREFIX).unwrap_or(name)));
     }
     Ok(ours)
 }

@@ -24,6 +24,7 @@ mod take;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use freshness::REPORT_PREFIX;
 pub(crate) use restore::awaited_restore;
 
 /// On a Backup: the BackupSchedule that made it. That is no owner: Backups outlive it.

@@ -87,6 +87,10 @@ impl Reconcile for Schedules {
     }
 
     async fn observe(ctx: &Ctx, subject: &Subject<BackupSchedule>, _: &Cron) -> Result<Observed> {
+        // A backup must start even if the report fails. It always does until an upgrade to level 4 is finalized.
+        if let Err(error) = freshness::report(ctx, &subject.object).await {
+            tracing::debug!(%error, schedule = subject.name, "cannot report to the health verdict");
+        }
         let backups = backups(ctx, &subject.namespace, &subject.name).await?;
         Ok(Observed { backups, follower: follower::find(ctx, subject).await? })
     }

@@ -213,7 +213,12 @@ impl ControlApi for AdminApi {
 
     async fn meta_members(&self) -> Result<Vec<MetaMember>> {
         let found = self.named(self.admin.meta_members().await)?.members;
-        let member = |m: v1::MetaMember| MetaMember { id: m.member_id, address: m.address, is_lost: m.lost };
+        let member = |m: v1::MetaMember| MetaMember {
+            id: m.member_id,
+            address: m.address,
+            is_lost: m.lost,
+            is_learner: !m.voter,
+        };
         Ok(found.into_iter().map(member).collect())
     }
 

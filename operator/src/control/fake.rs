@@ -181,7 +181,7 @@ impl ControlApi for FakeControl {
             s.members.retain(|member| member.id != remove);
             if !add.is_empty() {
                 let id = s.members.iter().map(|member| member.id).max().unwrap_or(0).max(remove) + 1;
-                s.members.push(MetaMember { id, address: add.into(), is_lost: false });
+                s.members.push(MetaMember { id, address: add.into(), ..Default::default() });
             }
             Ok(())
         })?

@@ -15,6 +15,8 @@ pub(super) struct Asked {
     pub mode: Option<Mode>,
     /// Why the cluster is not healthy.
     pub problems: Vec<HealthProblem>,
+    /// The verdict's warnings. An older release, which sends no version, has none and accepts none.
+    pub warnings: Option<Vec<String>>,
     /// Why the cluster is below the level of the build of cluster control, if it is or if that is unknown.
     pub level_pending: Option<String>,
     /// What the leader of metadata says.
@@ -60,6 +62,7 @@ pub(super) async fn ask(ctx: &Ctx, subject: &Subject<ControlPlane>, desired: &De
                 control: Some(control),
                 mode,
                 problems: status.causes,
+                warnings: (!status.version.is_empty()).then_some(status.warnings),
                 level_pending,
                 of_leader,
             }
@@ -78,6 +81,7 @@ impl Asked {
             control: None,
             mode: None,
             problems: Vec::new(),
+            warnings: None,
             of_leader: None,
         }
     }

@@ -118,6 +118,9 @@ impl Cold {
         {
             return Ok(());
         }
+        if is_orphan {
+            Box::pin(crate::adopt::require_owner(ctx, &desired.instance.namespace, &owner)).await?;
+        }
         let (instance, mut copy) = (&desired.instance, self.copy.clone().unwrap_or_default());
         let name = copy_name(&instance.name);
         (copy.metadata.name, copy.data) = (Some(name.clone()), Some(self.entries.clone()));

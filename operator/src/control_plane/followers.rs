@@ -40,7 +40,7 @@ pub(super) async fn observe(
 }
 
 /// Reads them as plain JSON, because a newer version may have written them. `unnamed` is the default ControlPlane.
-async fn list<K: Object>(
+pub(super) async fn list<K: Object>(
     ctx: &Ctx,
     subject: &Subject<ControlPlane>,
     unnamed: &str,

@@ -74,6 +74,12 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+        - name: UNDB_NODE
+          valueFrom:
+            fieldRef:
+              fieldPath: spec.nodeName
+        - name: UNDB_MANAGED_BY
+          value: undb-operator
         image: undb:1
         name: undb
         ports:

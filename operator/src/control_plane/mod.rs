@@ -16,7 +16,7 @@
 //! the cold backup -> `cold`; all disks lost -> `recover`, and its words -> `loss`;
 //! volumes -> `claims`; dry runs of Pods -> `admit`; the planner and the link processes -> `optional`;
 //! the number of members -> `resize`; `spec.databaseImage` -> `upgrade` and `followers`; a lost status -> `recorded`;
-//! the cluster's health -> `verdict`.
+//! the cluster's health -> `verdict` and `warnings`.
 
 mod act;
 mod admit;
@@ -41,6 +41,7 @@ mod status;
 mod tests;
 pub(crate) mod upgrade;
 mod verdict;
+mod warnings;
 
 pub use desired::{Desired, resolve};
 pub use loss::APPROVAL;

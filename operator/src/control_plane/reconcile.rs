@@ -11,7 +11,9 @@ use super::resize::{self, MEMBERS_MAX, Resize};
 use super::roll::{self, Member, Step};
 use super::status::{self, Pass};
 use super::upgrade::{self, Pending};
-use super::{ControlPlanes, admit, build, claims, classes, followers, loss, optional, recorded, verdict};
+use super::{
+    ControlPlanes, admit, build, claims, classes, followers, loss, optional, recorded, verdict, warnings,
+};
 use crate::apply::{self, Object, api, apply_if_changed, keep, owner_reference};
 use crate::certs;
 use crate::conditions;
@@ -284,6 +286,13 @@ impl Reconcile for ControlPlanes {
                 tracing::warn!(%error, "cannot retire a role that was removed");
             }
         }
+        if let (Some(control), Some(shown)) = (observed.asked.control.as_deref(), &observed.asked.warnings) {
+            let report =
+                warnings::report(ctx, seen.subject, control, shown, &observed.pods, &observed.claims);
+            if let Err(error) = Box::pin(report).await {
+                tracing::warn!(%error, "cannot update the warnings of the health verdict");
+            }
+        }
         let step = match &plan.next {
             Next::Replace(candidates) => {
                 replace_one(ctx, seen.subject, observed.asked.control.as_deref(), candidates).await?
@@ -340,7 +349,8 @@ impl Reconcile for ControlPlanes {
             images: images(seen.desired, &seen.observed.pods),
             leader: seen.observed.asked.leader,
             group: &seen.observed.asked.group,
-            problems: &seen.observed.asked.problems,
+            problems: seen.observed.asked.control.is_some().then_some(&seen.observed.asked.problems[..]),
+            has_warnings: observed.asked.warnings.as_ref().is_some_and(|warnings| !warnings.is_empty()),
             step: &acted.done,
             control: plan.of_control,
             access: plan.of_access,
@@ -473,6 +483,9 @@ async fn beside_data(ctx: &Ctx, wanted: ConfigMap, found: Option<&ConfigMap>) ->
             created.map_err(|error| Error::of_write::<ConfigMap>(&wanted.name_any(), error))?;
         }
         Some(found) if owners(found) != owners(&wanted) => {
+            if let [owner] = wanted.owner_references() {
+                Box::pin(crate::adopt::require_owner(ctx, &apply::namespace(found)?, owner)).await?;
+            }
             let mut changed = found.clone();
             changed.metadata.owner_references = wanted.metadata.owner_references;
             maps.replace(&found.name_any(), &PostParams::default(), &changed).await?;

@@ -63,7 +63,9 @@ pub fn candidates(members: &[Member], addresses: &[String], group: &[MetaMember]
     });
     // Those whose vote was taken away, and that run again.
     let waits = |member: &Member| member.pod.as_ref().is_some_and(|pod| pod.is_running && !pod.is_ending);
-    let former = all().filter(|(member, address)| known(address).is_none() && waits(member));
+    // An addition that was interrupted leaves a learner, and continues when it is requested again.
+    let has_no_vote = |address: &str| known(address).is_none_or(|known| known.is_learner);
+    let former = all().filter(|(member, address)| has_no_vote(address) && waits(member));
     let former = former.map(|(member, address)| Replace::Change {
         name: member.name.clone(),
         remove: 0,

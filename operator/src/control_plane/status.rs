@@ -43,8 +43,10 @@ pub struct Pass<'a> {
     pub blocked: Option<(String, String)>,
     /// What an upgrade of the whole database is waiting for.
     pub upgrading: Option<String>,
-    /// Why the cluster is not healthy.
-    pub problems: &'a [HealthProblem],
+    /// Why the cluster is not healthy, or `None` if cluster control does not answer.
+    pub problems: Option<&'a [HealthProblem]>,
+    /// Whether the verdict has warnings.
+    pub has_warnings: bool,
     /// Whether the operator may change anything.
     pub is_paused: bool,
     pub now_ms: u64,
@@ -115,8 +117,16 @@ fn degraded(pass: &Pass<'_>, ready_members: usize) -> Condition {
         ))
     });
     let Some((reason, what)) = broken else {
-        return super::verdict::degraded(pass.problems)
-            .unwrap_or_else(|| Condition::new("Degraded", false, "AsExpected", ""));
+        let condition = super::verdict::degraded(pass.problems);
+        if condition.status == conditions::Status::False && pass.has_warnings {
+            return Condition::new(
+                "Degraded",
+                false,
+                "HasWarnings",
+                "`kubectl undb status` lists the warnings",
+            );
+        }
+        return condition;
     };
     let members = pass.desired.members;
     let is_alone = ready_members + 1 >= pass.members.len();

@@ -7,6 +7,7 @@ mod recover;
 mod replace;
 mod tokens;
 mod upgrade;
+mod warnings;
 
 use super::ControlPlanes;
 use super::desired::{GateOff, resolve};
@@ -321,20 +322,26 @@ async fn the_verdict_degrades_a_control_plane_and_a_removed_role_is_retired() {
     let world = world(json!({}));
     world.pass().await;
     world.everything_runs();
-    for (cause, subject, degraded) in [
-        ("maintenance", "store 1", "False"),
-        ("access", "role access", "True"),
-        ("graph", "role graph", "True"),
+    for (cause, subject, managed_role, degraded) in [
+        ("maintenance", "store 1", "", "False"),
+        ("access", "role access", "access", "True"),
+        ("proxy", "role proxy", "", "True"),
+        ("graph", "role graph", "graph", "True"),
     ] {
+        let (cause, managed_role) = (cause.into(), managed_role.into());
         let problem =
-            v1::HealthProblem { cause: cause.into(), subject: subject.into(), ..Default::default() };
+            v1::HealthProblem { cause, subject: subject.into(), managed_role, ..Default::default() };
         world.control.with(|state| state.status.causes = vec![problem]);
         world.pass().await;
         assert_eq!(world.condition("Degraded").0, degraded, "{subject}");
     }
     let mut calls = world.control.with(|state| state.calls.clone());
     calls.retain(|call| call.starts_with("delete roles"));
-    assert_eq!(calls, ["delete roles graph now=false"]);
+    assert_eq!(calls, ["delete roles graph now=false"], "the proxies ran outside the operator");
+
+    world.control.with(|state| state.down = true);
+    world.pass().await;
+    assert_eq!(world.condition("Degraded"), ("Unknown".into(), "ControlPlaneUnreachable".into()));
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Connects a ControlPlane to the health verdict of cluster control.
 
 use crate::apply::api;
-use crate::conditions::Condition;
+use crate::conditions::{Condition, Status};
 use crate::control::ControlApi;
 use crate::ctx::Ctx;
 use crate::error::Result;
@@ -19,16 +19,24 @@ const TRANSIENT: [&str; 2] = ["maintenance", "starting"];
 const REMOVABLE: [Role; 5] = [Role::GroupRouting, Role::Proxy, Role::Graph, Role::Planner, Role::Link];
 const SUBJECTS_MAX: usize = 5;
 
-/// Returns the condition for an unhealthy cluster. It names only the subjects, because the messages change every second.
-pub(super) fn degraded(problems: &[HealthProblem]) -> Option<Condition> {
+/// Returns the condition that follows from the verdict, or from its absence. It names only the subjects, because the
+/// messages change every second.
+pub(super) fn degraded(problems: Option<&[HealthProblem]>) -> Condition {
+    let Some(problems) = problems else {
+        let message = "cluster control does not answer, so the health of the cluster is unknown";
+        return Condition::new("Degraded", Status::Unknown, "ControlPlaneUnreachable", message);
+    };
     let lasting = problems.iter().filter(|problem| !TRANSIENT.contains(&problem.cause.as_str()));
     let subjects: Vec<&str> = lasting.take(SUBJECTS_MAX).map(|problem| problem.subject.as_str()).collect();
+    if subjects.is_empty() {
+        return Condition::new("Degraded", false, "AsExpected", "");
+    }
     let message =
         format!("the cluster is not healthy ({}); `kubectl undb status` says why", subjects.join(", "));
-    (!subjects.is_empty()).then(|| Condition::new("Degraded", true, "ClusterUnhealthy", message))
+    Condition::new("Degraded", true, "ClusterUnhealthy", message)
 }
 
-/// Tells cluster control to stop expecting the silent roles that no Deployment runs any more.
+/// Tells cluster control to stop expecting the silent roles that only the operator has run, and no longer runs.
 pub(super) async fn retire_removed_roles(
     ctx: &Ctx,
     namespace: &str,
@@ -36,8 +44,8 @@ pub(super) async fn retire_removed_roles(
     control: &dyn ControlApi,
     problems: &[HealthProblem],
 ) -> Result<()> {
-    let silent: Vec<&str> =
-        problems.iter().filter_map(|problem| problem.subject.strip_prefix("role ")).collect();
+    let mut silent: Vec<&str> = problems.iter().map(|problem| problem.managed_role.as_str()).collect();
+    silent.retain(|name| !name.is_empty());
     if silent.is_empty() {
         return Ok(());
     }

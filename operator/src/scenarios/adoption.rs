@@ -148,5 +148,8 @@ async fn a_store_cluster_that_is_deleted_during_a_pass_adopts_nothing() {
     let orphan: Service = serde_json::from_value(orphan).expect("a Service");
     let owner = crate::apply::owner_reference(&parent).expect("a reference");
     assert!(crate::adopt::adopt(&ctx, &orphan, &owner).await.is_err_and(|error| error.is_conflict()));
+    let mut wanted = orphan.clone();
+    wanted.metadata.owner_references = Some(vec![owner]);
+    assert!(crate::apply::keep(&ctx, wanted).await.is_err_and(|error| error.is_conflict()));
     assert!(world.owners("services", "main-stores").is_empty());
 }

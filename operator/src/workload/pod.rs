@@ -194,9 +194,12 @@ impl RolePod<'_> {
         if self.role == Role::Meta {
             env.push(field("POD_INDEX", "metadata.labels['apps.kubernetes.io/pod-index']"));
         }
-        if self.role == Role::Store {
-            // Cluster control warns when one node holds a majority of a shard.
+        if self.defaults != PodDefaults::Earlier {
+            // Cluster control warns when one node holds a majority of a shard or of the metadata members.
             env.push(field("UNDB_NODE", "spec.nodeName"));
+            // The operator retires only the roles whose processes report this.
+            let value = Some(super::FIELD_MANAGER.into());
+            env.push(EnvVar { name: "UNDB_MANAGED_BY".into(), value, ..EnvVar::default() });
         }
         if self.role == Role::Proxy && self.defaults != PodDefaults::Earlier {
             // The webhook writes the annotation when the Pod gets its node. Without it, the variable is empty.

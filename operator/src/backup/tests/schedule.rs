@@ -245,3 +245,32 @@ async fn a_continuous_schedule_keeps_a_follower_and_a_restore_can_name_a_time() 
     assert_eq!(condition(&world.pass::<Schedules>("s").await, "Continuous"), "");
     assert!(world.server.names(DEPLOYMENTS, NS).is_empty());
 }
+
+#[tokio::test]
+async fn a_schedule_reports_each_change_to_the_verdict_until_it_is_deleted() {
+    let world = hourly();
+    let reports = || world.control.with(|state| state.declared.get(crate::declared::BACKUP_REPORTS, ""));
+    let known = || serde_json::from_str::<Value>(&reports()[0]).expect("a report");
+    let applies =
+        || world.control.with(|state| state.calls.iter().filter(|c| c.starts_with("apply")).count());
+    world.after(Duration::ZERO).await;
+    assert_eq!(known()["metadata"]["name"], "backupschedule/s");
+    assert!(known()["spec"]["succeededAtMs"].is_null());
+
+    world.take(FIRST, world.report()).await;
+    for _ in 0..4 {
+        world.after(Duration::ZERO).await;
+    }
+    assert_eq!((&known()["spec"]["succeededAtMs"], applies()), (&json!(MADE_MS), 2));
+
+    let parent = crate::read::control_plane(&world.ctx, NS, None).await.expect("it exists");
+    let sweep = async || {
+        world.ctx.clock.advance(HOUR);
+        crate::access::sweep(&world.ctx, &parent, &world.control).await.expect("swept");
+        reports().len()
+    };
+    assert_eq!(sweep().await, 1);
+    let schedules = crate::apply::api::<undb_crd::BackupSchedule>(&world.ctx, NS);
+    schedules.delete("s", &Default::default()).await.expect("deleted");
+    assert_eq!(sweep().await, 0);
+}

@@ -1,6 +1,6 @@
 //! What the fake control plane keeps of access.
 
-use crate::declared::{POLICIES, ROUTER_GROUPS, TENANTS, USERS};
+use crate::declared::{BACKUP_REPORTS, POLICIES, ROUTER_GROUPS, TENANTS, USERS};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use undb_proto::v1::change_access_request::Change;
@@ -10,7 +10,7 @@ use undb_proto::v1::change_access_request::Change;
 pub struct Declared(pub BTreeMap<(String, String), Value>);
 
 impl Declared {
-    pub const KINDS: [&'static str; 4] = [TENANTS, POLICIES, USERS, ROUTER_GROUPS];
+    pub const KINDS: [&'static str; 5] = [TENANTS, POLICIES, USERS, ROUTER_GROUPS, BACKUP_REPORTS];
 
     pub fn apply(&mut self, json: &str) {
         let mut object: Value = serde_json::from_str(json).unwrap_or_default();
@@ -18,9 +18,16 @@ impl Declared {
             Some("Tenant") => TENANTS,
             Some("AccessPolicy") => POLICIES,
             Some("RouterGroup") => ROUTER_GROUPS,
+            Some("BackupReport") => BACKUP_REPORTS,
             _ => return,
         };
         object["status"] = json!({"ready": true});
+        if kind == BACKUP_REPORTS {
+            let spec = object["spec"].clone();
+            let fresh_for_ms = spec["freshForSeconds"].as_u64().expect("a duration") * 1000;
+            let until_ms = spec["succeededAtMs"].as_u64().unwrap_or(0) + fresh_for_ms;
+            object["status"] = json!({"succeededAtMs": spec["succeededAtMs"], "freshUntilMs": until_ms, "reason": spec["error"]});
+        }
         let name = object["metadata"]["name"].as_str().expect("a name").to_owned();
         self.0.insert((kind.into(), name), object);
     }

@@ -192,7 +192,7 @@ impl Loss {
             let meta = Some(v1::MetaStatusResponse { leader_member_id: 1, ..Default::default() });
             state.status = v1::StatusResponse { meta, mode: v1::Mode::Frozen as i32, ..Default::default() };
             (state.down, state.members) =
-                (false, vec![MetaMember { id: 7, address: address(0), is_lost: false }]);
+                (false, vec![MetaMember { id: 7, address: address(0), ..Default::default() }]);
         });
         self.world.pass().await;
         self.world.pass().await;

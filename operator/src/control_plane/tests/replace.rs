@@ -14,7 +14,7 @@ impl World {
         world.pass().await;
         world.everything_runs();
         let members =
-            (0..3).map(|n| MetaMember { id: u64::from(n) + 1, address: address(n), is_lost: false });
+            (0..3).map(|n| MetaMember { id: u64::from(n) + 1, address: address(n), ..Default::default() });
         world.control.with(|state| state.members = members.collect());
         (0..3).for_each(|ordinal| world.put_claim(ordinal));
         world.pass().await;
@@ -230,6 +230,15 @@ async fn the_group_grows_to_five_members_and_shrinks_to_three() {
     assert_eq!((0..5).filter(|ordinal| world.has_claim(*ordinal)).collect::<Vec<_>>(), [0, 1, 2]);
     assert_eq!(world.condition("Reconciling").0, "False");
     assert_eq!(world.parent().status.expect("a status").ready_members, 3);
+}
+
+#[tokio::test]
+async fn an_interrupted_addition_is_requested_again() {
+    let world = World::grouped().await;
+    world.set_pod(2, state(true, &json!({"running": {}})));
+    world.control.with(|state| state.members[2].is_learner = true);
+    world.pass().await;
+    assert_eq!(world.changes(), [format!("change members -0 +{}", address(2))]);
 }
 
 #[tokio::test]
