@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const SILENT: Duration = Duration::from_secs(2);
-pub(super) const STANDS_STILL: Duration = Duration::from_secs(8);
+pub(crate) const STANDS_STILL: Duration = Duration::from_secs(8);
 const ENTRIES_BEHIND_MAX: u64 = 1000;
 
 /// One element of what a store answers to `GET /replicas`; other fields are not needed here.

@@ -338,8 +338,8 @@ async fn ungated(stage: &Stage, set: &Set, seed: u64) -> Result<Verdict, Failure
             Ok(if answer.ok { Ok(()) } else { Err(answer.text()) })
         };
         stage.kube.until("c goes with the gate off", ALLOWED_WAIT, ask).await?;
-        // Long enough that the sampler calls it silent.
-        tokio::time::sleep(Duration::from_secs(5)).await;
+        // The paused store still accepts connections, so the sampler counts it later than the evicted one.
+        tokio::time::sleep(crate::load::availability::STANDS_STILL + Duration::from_secs(5)).await;
         Ok::<_, HarnessError>(())
     });
     let evicted = evicted.await;
