@@ -1372,7 +1372,7 @@ spec:
                     type: array
                 type: object
               version:
-                description: The image tag, once every process runs it.
+                description: The image tag, once its own roles all run it.
                 type: string
             type: object
         required:

@@ -391,7 +391,7 @@ pub struct ControlPlaneStatus {
     /// The image in use.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
-    /// The image tag, once every process runs it.
+    /// The image tag, once its own roles all run it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
     /// The progress of `spec.databaseImage`.
