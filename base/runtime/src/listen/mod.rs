@@ -30,7 +30,7 @@ pub use connection::{Connection, Peer};
 pub use descriptors::raise_descriptor_limit;
 pub use listener::Listener;
 pub use pace::Pace;
-pub use slots::{Full, Standing};
+pub use slots::{Full, Standing, descriptors_beside_listeners};
 pub use unused::unused_address;
 
 /// What a port speaks: it decides how a peer without TLS is told what is wrong, and how long one may be

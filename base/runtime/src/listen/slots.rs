@@ -55,6 +55,12 @@ impl Limits {
     }
 }
 
+/// The descriptors, out of `limit`, that accepted connections never take. Files and outgoing connections share them.
+pub fn descriptors_beside_listeners(limit: u64) -> u64 {
+    let Limits { open, new, .. } = Limits::of_descriptors(limit);
+    limit.saturating_sub((open + new) as u64)
+}
+
 /// The room for connections.
 #[derive(Debug)]
 pub(super) struct Slots {
