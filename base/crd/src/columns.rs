@@ -142,6 +142,7 @@ pub(super) fn face(kind: &str) -> Face {
             ],
             vec![
                 wide("Moved-%", "integer", ".status.migration.percent"),
+                wide("Move-Seconds-Left", "integer", ".status.migration.secondsLeft"),
                 wide("3-2-1", "string", ".status.conditions[?(@.type==\"ThreeTwoOne\")].reason"),
             ],
             &[".spec.storeCluster", ".spec.controlPlaneRef.name"],

@@ -69,6 +69,11 @@ pub struct TableMove {
     pub phase: String,
     /// Percentage of bytes moved.
     pub percent: u32,
+    /// Average rate of copying and verifying. 0 if unknown, or while the move is stopped or stalled.
+    pub bytes_per_second: u64,
+    /// Estimated time left. Unset if unknown, stopped or stalled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub seconds_left: Option<u64>,
     /// What the move is waiting for, if anything.
     pub reason: String,
 }

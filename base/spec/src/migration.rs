@@ -37,7 +37,7 @@ pub struct TableMigrationSpec {
     /// Daily period in UTC in which copies may start, for example `22:00-06:00`. Default: all day.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub window: Option<String>,
-    /// Number of shards that move at once. Default: 4.
+    /// Maximum number of shards that move at once. Default: the number of stores in the destination, and at least 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1024))]
     pub concurrency: Option<u32>,
@@ -77,9 +77,9 @@ pub struct MigrationProgress {
     pub replicas_compared: u64,
     /// Bytes in the verified replicas.
     pub moved_bytes: u64,
-    /// Rate of copying and verifying, excluding pauses.
+    /// Average rate of copying and verifying, excluding pauses. 0 if unknown, or while the move is stopped or stalled.
     pub bytes_per_second: u64,
-    /// Estimated time left, including hours outside the window. Unset if unknown or stopped.
+    /// Estimated time left, including hours outside the window. Unset if unknown, stopped or stalled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seconds_left: Option<u64>,
     /// Duration of the move so far.

@@ -49,6 +49,8 @@ pub enum Feature {
     RestoreFence,
     /// Prefix watches that read the whole table to find keys with a hash tag. An older proxy refuses their cursors.
     WatchByName,
+    /// A table move copies all replicas of a shard at once. An older control process would promote them without a comparison.
+    WholeShardMoves,
 }
 
 impl Feature {
@@ -74,6 +76,7 @@ impl Feature {
             Self::LeaseTakeover => 4,
             Self::RestoreFence => 4,
             Self::WatchByName => 4,
+            Self::WholeShardMoves => 4,
         }
     }
 
