@@ -23,6 +23,9 @@ pub fn move_reason(why: &v1::MoveWhy, from: u64, to: u64) -> String {
             size(here)
         ),
         MoveCause::Replicas => format!("store {from} holds {here} replicas, store {to} holds {there}"),
+        MoveCause::Table => {
+            format!("store {from} holds {here} replicas of this table, store {to} holds {there}")
+        }
         MoveCause::Load => format!(
             "its leader must leave an overloaded store; store {from} already serves {here} requests per \
              second, store {to} serves {there}"
