@@ -49,6 +49,8 @@ pub enum Feature {
     RestoreFence,
     /// Prefix watches that read the whole table to find keys with a hash tag. An older proxy refuses their cursors.
     WatchByName,
+    /// Bulk loads whose large values are staged as data files, which an older store cannot install.
+    StagedValues,
     /// A table move copies all replicas of a shard at once. An older control process would promote them without a comparison.
     WholeShardMoves,
 }
@@ -76,6 +78,7 @@ impl Feature {
             Self::LeaseTakeover => 4,
             Self::RestoreFence => 4,
             Self::WatchByName => 4,
+            Self::StagedValues => 4,
             Self::WholeShardMoves => 4,
         }
     }
