@@ -124,6 +124,18 @@ pub fn decode_key(partitioning: Partitioning, key: &[u8]) -> Result<(Bytes, Byte
     Err(KeyError::Unterminated(key.len()))
 }
 
+/// Returns true if [`encode_key`] can produce `key`. It allocates only if the hash key contains a zero byte.
+pub fn is_encoded_key(partitioning: Partitioning, key: &[u8]) -> bool {
+    let skip = if partitioning == Partitioning::Hash { HASH_LEN } else { 0 };
+    let Some((hash, body)) = key.split_at_checked(skip) else { return false };
+    let Some(first_zero) = body.iter().position(|byte| *byte == 0) else { return false };
+    if body[first_zero..].starts_with(&TERMINATOR) {
+        return hash.is_empty() || hash == xxhash_rust::xxh3::xxh3_64(&body[..first_zero]).to_be_bytes();
+    }
+    decode_key(partitioning, key)
+        .is_ok_and(|(hash_key, sort_key)| encode_key(partitioning, &hash_key, &sort_key) == key)
+}
+
 /// The first encoded key of the hash key of `key`, which is how `key` begins; none: it is no encoded key.
 pub fn hash_key_start(partitioning: Partitioning, key: &[u8]) -> Option<&[u8]> {
     let skip = if partitioning == Partitioning::Hash { HASH_LEN } else { 0 };
@@ -181,6 +193,21 @@ mod tests {
                     assert_eq!((&h[..], &s[..]), (hash_key, sort_key));
                     let start = encode_key(partitioning, hash_key, b"");
                     assert_eq!(hash_key_start(partitioning, &key), Some(&start[..]));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_key_is_encoded_exactly_if_encoding_its_parts_gives_it_back() {
+        for partitioning in [Partitioning::Range, Partitioning::Hash] {
+            for key in KEYS.iter().flat_map(|hash| KEYS.map(|sort| encode_key(partitioning, hash, sort))) {
+                assert!(is_encoded_key(partitioning, &key));
+                let flipped = (0..key.len()).map(|at| [&key[..at], &[key[at] ^ 1], &key[at + 1..]].concat());
+                for other in flipped.chain((0..key.len()).map(|len| key[..len].to_vec())) {
+                    let again =
+                        decode_key(partitioning, &other).map(|(h, s)| encode_key(partitioning, &h, &s));
+                    assert_eq!(is_encoded_key(partitioning, &other), again.is_ok_and(|again| again == other));
                 }
             }
         }

@@ -20,8 +20,8 @@ mod text;
 
 pub use id::{ReplicaId, ShardId, StoreId, TableId};
 pub use key::{
-    KeyError, KeyRange, Partitioning, decode_key, encode_key, hash_key_start, hash_split_points, key_prefix,
-    prefix_end, split_point,
+    KeyError, KeyRange, Partitioning, decode_key, encode_key, hash_key_start, hash_split_points,
+    is_encoded_key, key_prefix, prefix_end, split_point,
 };
 pub use level::{Feature, LEVEL};
 pub use limit::{

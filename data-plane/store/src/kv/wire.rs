@@ -12,7 +12,7 @@ use undb_engine::tree::{Row, TREE_KEY_BYTES_MAX};
 use undb_proto::{v1, wire_error};
 use undb_raft::RaftError;
 use undb_types::{
-    BATCH_BYTES_MAX, KeyRange, LARGE_BATCH_LEN_MAX, Partitioning, VALUE_BYTES_MAX, decode_key, encode_key,
+    BATCH_BYTES_MAX, KeyRange, LARGE_BATCH_LEN_MAX, Partitioning, VALUE_BYTES_MAX, decode_key, is_encoded_key,
 };
 use v1::ErrorCode;
 
@@ -166,7 +166,7 @@ fn check_value_len(value: &Bytes) -> Result<(), v1::Error> {
     }
 }
 
-fn check_key_len(key: &Bytes) -> Result<(), v1::Error> {
+fn check_key_len(key: &[u8]) -> Result<(), v1::Error> {
     match key.len() {
         0..=TREE_KEY_BYTES_MAX => Ok(()),
         len => Err(too_large(format!(
@@ -176,9 +176,11 @@ fn check_key_len(key: &Bytes) -> Result<(), v1::Error> {
 }
 
 /// Refuses bytes that no (hash key, sort key) is encoded as: scans would meet them and know no key for them.
-pub fn check_encoding(key: &Bytes, partitioning: Partitioning) -> Result<(), v1::Error> {
+pub fn check_encoding(key: &[u8], partitioning: Partitioning) -> Result<(), v1::Error> {
+    if is_encoded_key(partitioning, key) {
+        return Ok(());
+    }
     let why = match decode_key(partitioning, key) {
-        Ok((hash_key, sort_key)) if encode_key(partitioning, &hash_key, &sort_key) == key => return Ok(()),
         Ok(_) => "it does not begin with the hash of its hash key".into(),
         Err(error) => error.to_string(),
     };
@@ -189,7 +191,7 @@ pub fn check_encoding(key: &Bytes, partitioning: Partitioning) -> Result<(), v1:
 }
 
 /// Refuses a key that is too long or lies in another shard.
-pub fn check_key(key: &Bytes, range: &KeyRange) -> Result<(), v1::Error> {
+pub fn check_key(key: &[u8], range: &KeyRange) -> Result<(), v1::Error> {
     if key.is_empty() {
         return Err(invalid("an encoded key must not be empty"));
     }
@@ -333,6 +335,7 @@ pub fn raft_error(error: RaftError) -> v1::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use undb_types::encode_key;
 
     const NOW: u64 = 1_700_000_000_000;
 
