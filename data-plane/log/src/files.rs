@@ -1,16 +1,19 @@
 //! Segment files by id, a bounded number of them open.
 
-use std::collections::HashMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
+use quick_cache::sync::Cache;
 use undb_vfs::{Advice, File, Fs, OpenHow};
 
 use crate::LogError;
 use crate::format::is_cold;
+
+/// The memory that is reserved for an open file: the kernel's file, directory entry and inode, our handle, and its cipher.
+pub const OPEN_FILE_BYTES: u64 = 4 << 10;
 
 const SUFFIX: &str = ".seg";
 /// Digits of the id in a file name; names sort as ids do.
@@ -30,21 +33,14 @@ pub(crate) fn segment_of(name: &str) -> Option<u64> {
     plain.then(|| digits.parse().ok())?
 }
 
-struct Slot {
-    file: Arc<dyn File>,
-    used: AtomicU64,
-}
-
 pub(crate) struct Files {
     pub fs: Arc<dyn Fs>,
     pub dir: PathBuf,
-    open: RwLock<HashMap<u64, Slot>>,
-    /// Read while a file is opened, written while one is renamed: no handle of a spare file gets into `open`.
+    open: Cache<u64, Arc<dyn File>>,
+    /// Read while a file is opened, written while one is renamed or removed: no handle of a deleted segment stays in `open`.
     names: RwLock<()>,
     /// How many files have become spare ones.
     recycled: AtomicU64,
-    clock: AtomicU64,
-    open_max: usize,
     /// The main one, and the cold one.
     tails: [Tail; 2],
 }
@@ -64,11 +60,9 @@ impl Files {
         Files {
             fs,
             dir,
-            open: RwLock::default(),
+            open: Cache::new(open_max.max(2)),
             names: RwLock::default(),
             recycled: AtomicU64::default(),
-            clock: AtomicU64::default(),
-            open_max: open_max.max(2),
             tails: Default::default(),
         }
     }
@@ -108,10 +102,8 @@ impl Files {
         {
             return Ok(file.clone());
         }
-        let now = self.clock.fetch_add(1, Ordering::Relaxed);
-        if let Some(slot) = self.open.read().get(&segment) {
-            slot.used.store(now, Ordering::Relaxed);
-            return Ok(slot.file.clone());
+        if let Some(file) = self.open.get(&segment) {
+            return Ok(file);
         }
         let path = self.path(segment);
         undb_vfs::may_wait().map_err(LogError::io("open", &path))?;
@@ -121,25 +113,25 @@ impl Files {
             _ => LogError::io("open", path)(error),
         })?;
         file.advise(0..u64::MAX, Advice::Random);
-        self.put(segment, file.clone());
+        self.open.insert(segment, file.clone());
         Ok(file)
     }
 
-    pub fn put(&self, segment: u64, file: Arc<dyn File>) {
-        let used = AtomicU64::new(self.clock.fetch_add(1, Ordering::Relaxed));
-        let mut open = self.open.write();
-        open.insert(segment, Slot { file, used });
-        while open.len() > self.open_max {
-            let oldest =
-                open.iter().min_by_key(|(_, slot)| slot.used.load(Ordering::Relaxed)).map(|(id, _)| *id);
-            let Some(oldest) = oldest else { break };
-            open.remove(&oldest);
-        }
+    pub fn open_count(&self) -> usize {
+        self.open.len()
     }
 
     pub fn forget(&self, segment: u64) {
-        // Closed behind the lock, which readers take that must not wait.
-        let _slot = self.open.write().remove(&segment);
+        self.open.remove(&segment);
+    }
+
+    /// Deletes the file of a segment.
+    pub fn remove(&self, segment: u64) -> io::Result<()> {
+        self.fs.remove_file(&self.path(segment))?;
+        // IMPORTANT: a reader may just have opened it. That handle would keep the disk space for as long as it is cached.
+        drop(self.names.write());
+        self.forget(segment);
+        Ok(())
     }
 
     /// Makes a spare file of a segment.

@@ -187,6 +187,10 @@ impl Group {
         if self.entries.is_empty() {
             self.first = upto.index + 1;
         }
+        // Otherwise each of thousands of groups would keep the memory of its largest burst.
+        shrink_if_sparse(&mut self.entries);
+        shrink_if_sparse(&mut self.cache);
+        shrink_if_sparse(&mut self.pending);
         true
     }
 
@@ -217,6 +221,14 @@ impl Group {
             vote: self.vote.clone(),
             committed: self.committed,
         }
+    }
+}
+
+fn shrink_if_sparse<T>(queue: &mut VecDeque<T>) {
+    const LEN_KEPT: usize = 16;
+    let len = queue.len().max(LEN_KEPT);
+    if queue.capacity() > 4 * len {
+        queue.shrink_to(2 * len);
     }
 }
 
@@ -263,6 +275,17 @@ mod tests {
         assert_eq!((gone, group.last(), group.end(), group.live_bytes), (4, Some(id(9)), 10, 0));
         assert!(group.accepts(10) && !group.accepts(11) && !group.accepts(9));
         assert!(!group.purge(id(3), |_| {}));
+    }
+
+    #[test]
+    fn a_purge_releases_the_memory_of_a_burst() {
+        let mut group = filled(0, 10_000);
+        group.durable_through(10_000);
+        group.purge(id(9_899), |_| {});
+        assert_eq!((group.entries.len(), group.get(9_900)), (100, Some(&at(9_900))));
+        for capacity in [group.entries.capacity(), group.cache.capacity(), group.pending.capacity()] {
+            assert!(capacity <= 400, "{capacity}");
+        }
     }
 
     #[test]

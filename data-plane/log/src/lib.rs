@@ -41,8 +41,8 @@
 //!   room for it and two frames more.
 //! - `UNCONFIRMED`, `FORGOTTEN`, `FORGOTTEN_VOTES`: groups whose log may have lost something (`unconfirmed.rs`).
 //!
-//! An open reads header and footer of every segment, frame heads (not payloads) of segments with entries
-//! above some group's purge floor, and every byte of the last segment after a crash.
+//! An open reads the header of every segment, the footers back to the oldest live entry, frame heads (not payloads) of
+//! segments with entries above some group's purge floor, and every byte of the last segment after a crash.
 //!
 //! A payload that cannot be read, or whose checksum is wrong, fails that read only. So does one whose whole frame has
 //! rotted (`salvage.rs`): its group knows that there was an entry. What is refused at open is a segment that is missing
@@ -83,5 +83,6 @@ pub use entry::{
     VOTE_BYTES_MAX,
 };
 pub use error::LogError;
+pub use files::OPEN_FILE_BYTES;
 pub use log::Log;
 pub use options::LogOptions;

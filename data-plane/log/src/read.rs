@@ -180,6 +180,16 @@ impl Log {
         segments.map(info).collect()
     }
 
+    /// The number of segments.
+    pub fn segment_count(&self) -> usize {
+        self.shared().state.lock().segments.len()
+    }
+
+    /// The number of segment files that are kept open for reads.
+    pub fn open_files(&self) -> usize {
+        self.shared().files.open_count()
+    }
+
     /// The groups that have entries in a sealed segment, whether they still count or not.
     pub fn groups_in(&self, segment: u64) -> Result<Vec<GroupId>, LogError> {
         let Files { fs, dir, .. } = &self.shared().files;
@@ -240,7 +250,7 @@ impl Log {
         // A new name may need room on the disk; an unlink never does.
         let spare = spare.filter(|spare| files.recycle(id, spare).is_ok());
         if spare.is_none()
-            && let Err(error) = files.fs.remove_file(&path)
+            && let Err(error) = files.remove(id)
         {
             if let Some(segment) = shared.state.lock().segments.get_mut(&id) {
                 segment.deleting = false;

@@ -16,11 +16,14 @@
 //!   groups of which nothing follows have *forgotten*, and must not vote by what is left.
 //! - A rotten header is made again from the footer or from a frame, a rotten footer from the frames if it is that one
 //!   but for a few bytes, a rotten checkpoint from the segment before.
+//! - Of a segment that is older than every live entry, only the header is read (`recover/needed.rs`).
 //!
 //! What is believed is written again and synced before anything builds on it: after a kill -9 even a good footer may
 //! be in the page cache only, and after a failed sync the kernel takes such pages for clean.
 
 mod cold;
+mod headers;
+mod needed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
@@ -36,6 +39,7 @@ use crate::salvage::{Salvaged, salvage};
 use crate::scan::{Bodies, FramesEnd, MISPLACED, SegmentFile, list_segments};
 use crate::{LogError, LogOffset};
 use cold::Cold;
+use needed::Search;
 
 /// A frame from there on proves that the segment's header and checkpoint had been synced.
 const BEHIND_CHECKPOINT: u64 = SEGMENT_HEADER_LEN as u64 + 1;
@@ -83,7 +87,8 @@ struct Known {
     id: u64,
     len: u64,
     header: SegmentHeader,
-    footer: Option<Footer>,
+    /// The next segment, which says where this one ends, was deleted.
+    lacks_successor: bool,
 }
 
 /// The segments of a directory, ascending.
@@ -100,7 +105,7 @@ pub(crate) fn recover(fs: &dyn Fs, dir: &Path) -> Result<Recovered, LogError> {
     let all = list_segments(fs, dir)?;
     let (ids, cold_ids) = all.split_at(all.partition_point(|id| !is_cold(*id)));
     let next_segment = ids.last().map_or(1, |id| id + 1);
-    let Listed { known, torn, durable } = read_ends(fs, dir, ids, &all)?;
+    let Listed { known, torn, durable } = read_headers(fs, dir, ids, &all)?;
     let Some(last) = known.last() else {
         if let Some(&segment) = cold_ids.first() {
             return Err(LogError::Corrupt {
@@ -112,19 +117,21 @@ pub(crate) fn recover(fs: &dyn Fs, dir: &Path) -> Result<Recovered, LogError> {
         return Ok(Recovered { next_segment, next_seq: 1, torn, ..Recovered::default() });
     };
     check_order(&known)?;
-    let cold_segments: Vec<_> =
-        cold_ids.iter().map(|id| cold::find(fs, dir, *id, last.header)).collect::<Result<_, _>>()?;
+    let cold_segments = headers::read_each(dir, cold_ids, |id| cold::find(fs, dir, id, last.header))?;
     let cold = Cold { fs, dir, log_id: last.header.log_id, ids: cold_ids };
-    let (tail, cold_unproven) = read_last(fs, dir, last, durable, &cold)?;
-    let Replayed { groups, unconfirmed, forgotten } = replay(fs, dir, &known, &tail, &cold)?;
-    let unsealed = (last.footer.is_none() && !tail.is_spoilt).then(|| tail.footer(&last.header, &groups));
+    let (tail, cold_unproven) = read_last(fs, dir, &known, durable, &cold)?;
+    let Replayed { groups, unconfirmed, forgotten, empty } = replay(fs, dir, &known, &tail, &cold)?;
+    let unsealed = (tail.sealed.is_none() && !tail.is_spoilt).then(|| tail.footer(&last.header, &groups));
     let segments = known.iter().map(|segment| {
-        let of_last = unsealed.as_ref().filter(|footer| footer.segment == segment.id);
+        let is_last = segment.id == last.id;
+        let is_empty = match is_last {
+            true => tail.sealed.as_ref().or(unsealed.as_ref()).is_some_and(|f| f.groups.is_empty()),
+            false => empty.contains(&segment.id),
+        };
         FoundSegment {
             header: segment.header,
-            bytes: if of_last.is_some() { tail.found.end.offset } else { segment.len },
-            // Without a footer of its own an older segment is taken to have some.
-            has_entries: segment.footer.as_ref().or(of_last).is_none_or(|f| !f.groups.is_empty()),
+            bytes: if is_last && unsealed.is_some() { tail.found.end.offset } else { segment.len },
+            has_entries: !is_empty,
         }
     });
     let end = &tail.found.end;
@@ -139,43 +146,70 @@ pub(crate) fn recover(fs: &dyn Fs, dir: &Path) -> Result<Recovered, LogError> {
         segments: segments.chain(cold_segments).collect(),
         cold_unproven,
         cut: tail.cut.then(|| (last.id, end.clone())),
-        unproven: if last.footer.is_some() { end.offset..last.len } else { tail.unproven(&last.header) },
+        unproven: if tail.sealed.is_some() { end.offset..last.len } else { tail.unproven(&last.header) },
         unsealed,
         torn,
         forgotten,
     })
 }
 
-/// Reads the header and the footer of every main segment.
-fn read_ends(fs: &dyn Fs, dir: &Path, ids: &[u64], all: &[u64]) -> Result<Listed, LogError> {
-    let mut listed = Listed::default();
-    for (i, id) in ids.iter().enumerate() {
-        let mut file = SegmentFile::open_to_salvage(fs, dir, *id)?;
-        if file.header.is_err_and(|what| what != MISPLACED) {
-            make_header(fs, dir, all, listed.known.last(), &mut file)?;
-        }
-        let expected = listed.known.first().map(|first| first.header.log_id);
-        if let (Ok(header), Some(expected)) = (&file.header, expected)
-            && header.log_id != expected
-        {
-            return Err(LogError::Foreign { segment: *id, found: header.log_id, expected });
-        }
-        if i + 1 == ids.len() && is_torn(&file)? {
-            file.check_steady()?;
-            listed.durable = file.header.ok().map(|header| header.first_seq.saturating_sub(1));
-            listed.torn.push(*id);
-            continue;
-        }
-        let header = file.header.map_err(|what| file.corrupt(0, what))?;
-        let footer = match file.footer(header.log_id)? {
-            // The next segment, which says where this one ends, was deleted.
-            None if ids.get(i + 1).is_some_and(|next| *next != id + 1) => make_footer(&file, &header)?,
-            footer => footer,
-        };
+/// Reads the header of every main segment.
+fn read_headers(fs: &dyn Fs, dir: &Path, ids: &[u64], all: &[u64]) -> Result<Listed, LogError> {
+    let intact = headers::read_each(dir, ids, |id| {
+        let file = SegmentFile::open_to_salvage(fs, dir, id)?;
         file.check_steady()?;
-        listed.known.push(Known { id: *id, len: file.len, header, footer });
+        Ok(file.header.ok().map(|header| (header, file.len)))
+    })?;
+    let mut listed = Listed::default();
+    for (i, (id, intact)) in ids.iter().copied().zip(intact).enumerate() {
+        let check_log_id = |header: &SegmentHeader| match listed.known.first() {
+            Some(first) if first.header.log_id != header.log_id => {
+                Err(LogError::Foreign { segment: id, found: header.log_id, expected: first.header.log_id })
+            }
+            _ => Ok(()),
+        };
+        let is_newest = i + 1 == ids.len();
+        let (header, len) = match intact.filter(|_| !is_newest) {
+            Some((header, len)) => check_log_id(&header).map(|()| (header, len))?,
+            None => {
+                let mut file = SegmentFile::open_to_salvage(fs, dir, id)?;
+                if file.header.is_err_and(|what| what != MISPLACED) {
+                    make_header(fs, dir, all, listed.known.last(), &mut file)?;
+                }
+                file.header.iter().try_for_each(check_log_id)?;
+                if is_newest && is_torn(&file)? {
+                    file.check_steady()?;
+                    listed.durable = file.header.ok().map(|header| header.first_seq.saturating_sub(1));
+                    listed.torn.push(id);
+                    continue;
+                }
+                let header = file.header.map_err(|what| file.corrupt(0, what))?;
+                file.check_steady()?;
+                (header, file.len)
+            }
+        };
+        let lacks_successor = ids.get(i + 1).is_some_and(|next| *next != id + 1);
+        listed.known.push(Known { id, len, header, lacks_successor });
     }
     Ok(listed)
+}
+
+/// Reads the footer of the segment at position `i` from its file, and checks it against the next segment.
+fn read_footer(file: &SegmentFile, known: &[Known], i: usize) -> Result<Option<Footer>, LogError> {
+    let this = &known[i];
+    let footer = match file.footer(this.header.log_id)? {
+        None if this.lacks_successor => make_footer(file, &this.header)?,
+        footer => footer,
+    };
+    file.check_steady()?;
+    if let (Some(footer), Some(next)) = (&footer, known.get(i + 1))
+        && this.id + 1 == next.id
+        && footer.last_seq + 1 != next.header.first_seq
+    {
+        let what = "its last frame and the first frame of the next segment are not consecutive";
+        return Err(file.corrupt(this.len, what));
+    }
+    Ok(footer)
 }
 
 /// Makes a header that does not validate from the segment's footer, or from a frame, and the header of another segment.
@@ -191,11 +225,16 @@ fn make_header(
         let made = match file.footer(like.log_id)? {
             Some(Footer { incarnation, first_seq, .. }) => Some((incarnation, first_seq)),
             // The first frame behind the checkpoint, if nothing is missing. The segment before knows for sure.
-            None => file.find_frame(like.log_id, BEHIND_CHECKPOINT..file.len, |_| true)?.map(|frame| {
-                let footer =
-                    before.filter(|known| known.id + 1 == file.id).and_then(|known| known.footer.as_ref());
-                (frame.incarnation, footer.map_or(frame.seq.saturating_sub(1), |footer| footer.last_seq + 1))
-            }),
+            None => match file.find_frame(like.log_id, BEHIND_CHECKPOINT..file.len, |_| true)? {
+                Some(frame) => {
+                    let next_seq = match before.filter(|known| known.id + 1 == file.id) {
+                        Some(known) => seq_after(fs, dir, known)?,
+                        None => None,
+                    };
+                    Some((frame.incarnation, next_seq.unwrap_or(frame.seq.saturating_sub(1))))
+                }
+                None => None,
+            },
         };
         if let Some((incarnation, first_seq)) = made {
             tracing::error!(
@@ -210,11 +249,19 @@ fn make_header(
     Ok(())
 }
 
+/// The number of the first frame after a segment, if that segment has a footer.
+fn seq_after(fs: &dyn Fs, dir: &Path, segment: &Known) -> Result<Option<u64>, LogError> {
+    let file = SegmentFile::open_to_salvage(fs, dir, segment.id)?;
+    let footer = file.footer(segment.header.log_id)?;
+    file.check_steady()?;
+    Ok(footer.map(|footer| footer.last_seq + 1))
+}
+
 /// The footer that belongs behind the frames, if that is what stands there but for a few bytes: then no frame is
 /// missing.
 fn make_footer(file: &SegmentFile, header: &SegmentHeader) -> Result<Option<Footer>, LogError> {
     let found = salvage(file, header, file.len, 0, Bodies::Skip)?;
-    let footer = Tail { found, cut: false, is_spoilt: false }.footer(header, &BTreeMap::new());
+    let footer = Tail { found, sealed: None, cut: false, is_spoilt: false }.footer(header, &BTreeMap::new());
     let expected = footer.encode(header.log_id);
     if file.len != footer.frames_end + expected.len() as u64 {
         return Ok(None);
@@ -250,16 +297,9 @@ fn is_torn(file: &SegmentFile) -> Result<bool, LogError> {
 fn check_order(known: &[Known]) -> Result<(), LogError> {
     for pair in known.windows(2) {
         let (this, next) = (&pair[0], &pair[1]);
-        let corrupt =
-            |what: &str| LogError::Corrupt { segment: this.id, offset: this.len, what: what.into() };
-        let last_seq = this.footer.as_ref().map(|footer| footer.last_seq);
-        if this.id + 1 == next.id && last_seq.is_some_and(|last| last + 1 != next.header.first_seq) {
-            return Err(corrupt(
-                "its last frame and the first frame of the next segment are not consecutive",
-            ));
-        }
         if this.header.first_seq >= next.header.first_seq {
-            return Err(corrupt("segments out of order"));
+            let what = "segments out of order".into();
+            return Err(LogError::Corrupt { segment: this.id, offset: this.len, what });
         }
     }
     Ok(())
@@ -268,6 +308,8 @@ fn check_order(known: &[Known]) -> Result<(), LogError> {
 /// The last segment.
 struct Tail {
     found: Salvaged,
+    /// The footer in its file.
+    sealed: Option<Footer>,
     /// Something stands behind the end.
     cut: bool,
     /// The end lies on a bad sector, where no footer can be written.
@@ -333,17 +375,18 @@ pub(crate) fn count_run(
 fn read_last(
     fs: &dyn Fs,
     dir: &Path,
-    last: &Known,
+    known: &[Known],
     durable: Option<u64>,
     cold: &Cold<'_>,
 ) -> Result<(Tail, cold::Parts), LogError> {
-    let Known { id, header, footer, .. } = last;
+    let last = known.len() - 1;
+    let Known { id, header, .. } = &known[last];
     let file = SegmentFile::open_to_salvage(fs, dir, *id)?;
-    if let Some(footer) = footer {
+    if let Some(footer) = read_footer(&file, known, last)? {
         let mut found = salvage(&file, header, footer.frames_end, footer.last_seq, Bodies::Skip)?;
         (found.end.offset, found.end.next_seq) = (footer.frames_end, footer.last_seq + 1);
         file.check_steady()?;
-        return Ok((Tail { found, cut: false, is_spoilt: false }, cold::Parts::new()));
+        return Ok((Tail { found, sealed: Some(footer), cut: false, is_spoilt: false }, cold::Parts::new()));
     }
     let mut found = salvage(&file, header, file.len, 0, Bodies::Verify)?;
     let evidence = file.durable_evidence(found.end.offset, Some(header.log_id))?.max(durable);
@@ -362,7 +405,7 @@ fn read_last(
     }
     let cut = !file.ends_at(at, header.log_id)?;
     file.check_steady()?;
-    Ok((Tail { found, cut, is_spoilt }, cold_unproven))
+    Ok((Tail { found, sealed: None, cut, is_spoilt }, cold_unproven))
 }
 
 #[derive(Default)]
@@ -370,6 +413,8 @@ struct Replayed {
     groups: BTreeMap<GroupId, Group>,
     unconfirmed: BTreeSet<GroupId>,
     forgotten: BTreeSet<GroupId>,
+    /// Older segments that are known never to have held an entry.
+    empty: BTreeSet<u64>,
 }
 
 /// Adds the segments up, oldest first, passing over those that no group needs.
@@ -402,25 +447,28 @@ fn replay(
         }
     }
     add_tail(&mut newest, known, tail);
-    let floors = newest.floors();
-    let needs = |(group, range): &(GroupId, FooterGroup)| {
-        floors.get(group).is_some_and(|floor| floor.is_none_or(|floor| range.last > floor))
-    };
-    let mut replay = Replay::default();
-    for (i, segment) in older.iter().enumerate() {
-        if i >= from || segment.footer.as_ref().is_none_or(|footer| footer.groups.iter().any(needs)) {
-            add_older(fs, dir, known, i, &mut replay, Some(&newest))?;
+    let mut search = Search::UntilComplete;
+    loop {
+        let needed = needed::find(fs, dir, known, from, &newest, search)?;
+        let mut replay = Replay::default();
+        for i in &needed.positions {
+            add_older(fs, dir, known, *i, &mut replay, Some(&newest))?;
         }
+        add_tail(&mut replay, known, tail);
+        replay.settle(|segment| !is_cold(segment) || cold.has(segment));
+        let ((unconfirmed, forgotten), is_damaged) = (replay.lacking(), replay.has_met_bad_frame());
+        let finished = replay.finish();
+        if needed.has_stopped_early && (is_damaged || finished.is_err()) {
+            search = Search::Everything;
+            continue;
+        }
+        let groups = finished.map_err(|missing| {
+            let (segment, offset) = missing.near.unwrap_or((last.id, tail.found.end.offset));
+            let what = format!("entry {} of group {} is missing near here", missing.index, missing.group);
+            LogError::Corrupt { segment, offset, what }
+        })?;
+        return Ok(Replayed { groups, unconfirmed, forgotten, empty: needed.empty.into_iter().collect() });
     }
-    add_tail(&mut replay, known, tail);
-    replay.settle(|segment| !is_cold(segment) || cold.has(segment));
-    let (unconfirmed, forgotten) = replay.lacking();
-    let groups = replay.finish().map_err(|missing| {
-        let (segment, offset) = missing.near.unwrap_or((last.id, tail.found.end.offset));
-        let what = format!("entry {} of group {} is missing near here", missing.index, missing.group);
-        LogError::Corrupt { segment, offset, what }
-    })?;
-    Ok(Replayed { groups, unconfirmed, forgotten })
 }
 
 /// Adds a segment that is not the last one; false: without its checkpoint. `newest` knows the groups of later segments.
@@ -432,10 +480,11 @@ fn add_older(
     replay: &mut Replay,
     newest: Option<&Replay>,
 ) -> Result<bool, LogError> {
-    let Known { id, len, header, footer } = &known[i];
+    let Known { id, len, header, .. } = &known[i];
     let file = SegmentFile::open_to_salvage(fs, dir, *id)?;
+    let footer = read_footer(&file, known, i)?;
     let next = known.get(i + 1).filter(|next| next.id == id + 1);
-    let (limit, last_seq) = match (footer, next) {
+    let (limit, last_seq) = match (&footer, next) {
         (Some(footer), _) => (footer.frames_end, footer.last_seq),
         (None, Some(next)) => (*len, next.header.first_seq - 1),
         // Nobody knows how many frames there were.
@@ -463,9 +512,9 @@ fn hit_in(found: &Salvaged, footer: Option<&Footer>) -> Option<Vec<GroupId>> {
 
 /// Adds the last segment.
 fn add_tail(replay: &mut Replay, known: &[Known], tail: &Tail) {
-    let Some((Known { id, header, footer, .. }, older)) = known.split_last() else { return };
+    let Some((Known { id, header, .. }, older)) = known.split_last() else { return };
     let found = &tail.found;
-    let hit = hit_in(found, footer.as_ref());
+    let hit = hit_in(found, tail.sealed.as_ref());
     add(replay, header, found, |replay, offset| {
         let is_checkpoint = offset == SEGMENT_HEADER_LEN as u64
             && found.frames.first().is_some_and(|frame| frame.header.seq == header.first_seq + 1);

@@ -35,6 +35,7 @@ pub(crate) struct Replay {
     groups: BTreeMap<GroupId, Replayed>,
     /// There was a bad frame, and no checkpoint since. A group may have begun there.
     has_gap: bool,
+    has_met_bad_frame: bool,
 }
 
 #[derive(Default)]
@@ -123,7 +124,7 @@ impl Replay {
 
     /// Passes over a bad frame, in which these groups may have had records.
     pub fn pass_over(&mut self, at: LogOffset, groups: impl IntoIterator<Item = (GroupId, Lack)>) {
-        self.has_gap = true;
+        (self.has_gap, self.has_met_bad_frame) = (true, true);
         for (group, lack) in groups {
             let group = self.groups.entry(group).or_default();
             group.bad.push(at);
@@ -151,6 +152,19 @@ impl Replay {
             .iter()
             .map(|(group, replayed)| (*group, replayed.state.purged.map(|id| id.index)))
             .collect()
+    }
+
+    /// The first live index of each group whose entry at that index was in none of the frames so far.
+    pub fn missing_first_entries(&self) -> BTreeMap<GroupId, u64> {
+        let missing = self.groups.iter().filter_map(|(group, replayed)| {
+            let (first, _) = replayed.state.live?;
+            (!replayed.entries.contains_key(&first)).then_some((*group, first))
+        });
+        missing.collect()
+    }
+
+    pub fn has_met_bad_frame(&self) -> bool {
+        self.has_met_bad_frame
     }
 
     /// Decides what bad frames and missing segments have cost. Comes last, before the groups are asked for.

@@ -8,6 +8,7 @@ mod crash;
 mod end_segment;
 mod faults;
 mod golden;
+mod many_segments;
 mod model;
 mod recycle;
 mod salvage;
