@@ -81,8 +81,10 @@ impl State {
     pub fn trash_ms(&self, store_id: u64, shard_id: u64, replica_id: u64) -> u64 {
         let table = self.shard(shard_id).and_then(|record| self.table(shard_of(record).table_id));
         let Some(table) = table.filter(|table| !table.purging) else { return 0 };
-        let is_replaced =
-            self.replica_move(shard_id).is_some_and(|m| m.of_migration && m.from_replica_id == replica_id);
+        // A move replaces the replica that it names, and the others that were compared with its learners.
+        let replaces =
+            |m: &v1::ReplicaMove| m.from_replica_id == replica_id || replica_id < m.compared_replica_id;
+        let is_replaced = self.replica_move(shard_id).is_some_and(|m| m.of_migration && replaces(m));
         // No move names a copy whose store was away meanwhile, or one of those that a lower factor has no use for.
         let is_left = table.migrations.last().is_some_and(|migration| {
             let is_recent =

@@ -17,6 +17,9 @@ enum Fault {
     /// The store that the replica under way leaves; the one that it goes to.
     Source(Mishap),
     Target(Mishap),
+    /// The store of another learner, and that of another old replica.
+    OtherTarget(Mishap),
+    OtherSource(Mishap),
     ControlDiesBefore,
     /// The task is done, and nobody learns of it.
     ControlDiesAfter,
@@ -61,6 +64,8 @@ struct Moving {
     refusing: Option<u64>,
     /// Replicas that were destroyed with a stay in the trash.
     trashed: BTreeSet<u64>,
+    /// The replicas of each comparison that was requested.
+    comparisons: Vec<Vec<u64>>,
 }
 
 impl Moving {
@@ -91,6 +96,7 @@ impl Moving {
             wants_split: false,
             refusing: None,
             trashed,
+            comparisons: Vec::new(),
         }
     }
 
@@ -179,6 +185,8 @@ impl Moving {
         match fault {
             Fault::Source(mishap) => self.hit(source, mishap),
             Fault::Target(mishap) => self.hit(target, mishap),
+            Fault::OtherTarget(mishap) => self.hit(self.other_holder(&self.new, target), mishap),
+            Fault::OtherSource(mishap) => self.hit(self.other_holder(&self.old, source), mishap),
             Fault::ControlDiesBefore => return self.run.seen = Observations::new(now_ms),
             Fault::ControlDiesAfter => self.run.seen = Observations::new(now_ms),
             Fault::ControlFreezes => {
@@ -195,6 +203,12 @@ impl Moving {
             Fault::Split => self.wants_split = !self.split(),
         }
         self.execute(task);
+    }
+
+    /// Returns one of these stores other than `except`, if possible one that has a replica.
+    fn other_holder(&self, stores: &[u64], except: u64) -> u64 {
+        let others = stores.iter().copied().filter(|id| *id != except);
+        others.max_by_key(|id| self.run.state.replica_count(*id)).expect("several")
     }
 
     fn split(&mut self) -> bool {
@@ -231,9 +245,13 @@ impl Moving {
             Action::CreateReplica { store_id, .. } if self.refusing == Some(*store_id) => {
                 return self.run.seen.note_creation(*store_id, false, self.run.now_ms);
             }
-            Action::CreateReplica { store_id, .. }
-            | Action::TransferLeader { store_id, .. }
-            | Action::CompareReplicas { store_id, .. } => !self.is_away(*store_id),
+            Action::CompareReplicas { store_id, request } => {
+                self.comparisons.push(request.replica_ids.clone());
+                !self.is_away(*store_id)
+            }
+            Action::CreateReplica { store_id, .. } | Action::TransferLeader { store_id, .. } => {
+                !self.is_away(*store_id)
+            }
             Action::ChangeMembers { store_id, shard_id, expected, replicas } => {
                 let is_now = self.run.world.groups[shard_id].shard.epoch == Some((*expected).into());
                 let is_heard = is_now && !self.is_away(*store_id);
@@ -309,6 +327,13 @@ impl Moving {
         for store in self.run.world.stores.values().filter(|store| store.up) {
             assert!(store.replicas.keys().all(|id| listed.contains(id)), "{case}: {:?} stay", store.replicas);
         }
+    }
+
+    /// Sets the cluster's level, as if an update had not been finalized or just had been.
+    fn set_level(&mut self, level: u32) {
+        let mut image = self.run.state.image();
+        image.cluster.as_mut().expect("initialized").level = level;
+        self.run.state = State::from_image(image).expect("an image");
     }
 
     fn replicas_on(&self, stores: &[u64]) -> usize {
@@ -410,6 +435,115 @@ fn a_table_arrives_when_control_or_the_leader_of_metadata_fails_at_any_step() {
     for fault in [Fault::ControlDiesBefore, Fault::ControlFreezes, Fault::MetadataDies] {
         at_each_step(fault, arrives_once);
     }
+}
+
+#[test]
+fn a_table_arrives_when_the_store_of_any_other_replica_fails_at_any_step() {
+    for mishap in MISHAPS {
+        at_each_step(Fault::OtherTarget(mishap), arrives_once);
+        at_each_step(Fault::OtherSource(mishap), arrives_once);
+    }
+}
+
+#[test]
+fn a_shard_is_compared_once_with_all_its_replicas_and_changes_its_leader_once() {
+    let mut moving = Moving::new(1, 3);
+    let term = |moving: &Moving| moving.run.world.groups.values().next().expect("one").term;
+    let before = term(&moving);
+    moving.send("new", 3);
+    arrives_once(&mut moving, "undisturbed");
+    assert_eq!(moving.comparisons.iter().map(Vec::len).collect::<Vec<_>>(), [6]);
+    assert!(term(&moving) <= before + 2, "one transfer for the move, and at most one for balance");
+}
+
+#[test]
+fn any_one_replica_that_differs_halts_the_move_before_an_old_one_goes() {
+    for at in 0..6 {
+        let mut moving = Moving::new(1, 3);
+        moving
+            .run
+            .world
+            .corrupting
+            .insert([&moving.old[..], &[moving.new[0]], &moving.new[2..]].concat()[at]);
+        moving.send("new", 3);
+        moving.rounds(30);
+        assert!(moving.migration().halted.contains("differ"), "replica {at}");
+        assert_eq!((moving.replicas_on(&moving.old), moving.replicas_on(&moving.new)), (3, 0));
+    }
+}
+
+#[test]
+fn replicas_move_one_at_a_time_until_an_update_is_finalized_at_any_step() {
+    let level = undb_types::Feature::WholeShardMoves.level();
+    for seconds in 0..40 {
+        let mut moving = Moving::new(1, 3);
+        moving.set_level(level - 1);
+        moving.send("new", 3);
+        for _ in 0..seconds {
+            moving.round();
+            assert!(moving.run.state.shards().flat_map(|r| &r.shard).all(|shard| shard.replicas.len() <= 4));
+        }
+        moving.set_level(level);
+        arrives_once(&mut moving, &format!("finalized after {seconds} s"));
+        assert_eq!(moving.migration().compared_replicas, 3);
+    }
+}
+
+#[test]
+fn concurrency_follows_the_stores_unless_it_is_set_and_leaders_take_turns() {
+    for (concurrency, expected) in [(0, 9), (3, 3)] {
+        let mut moving = Moving::new(24, 3);
+        for number in 4..9 {
+            let store_id = add_store(&mut moving.run, "new", number, ["b", "c", "a"][(number - 4) % 3]);
+            moving.new.push(store_id);
+        }
+        // The first eight shards have the same leader.
+        for (at, group) in moving.run.world.groups.values_mut().enumerate() {
+            let leader = group.shard.replicas.iter().find(|r| r.store_id == moving.old[at / 8]);
+            (group.leader, group.term) = (leader.expect("on all three").replica_id, group.term + 1);
+        }
+        moving.send("new", 3);
+        moving.pace(v1::MigrationPace { concurrency, ..Default::default() });
+        moving.rounds(2);
+        let state = &moving.run.state;
+        let sent_by = |id: &u64| state.replica_moves().filter(|m| m.from_store_id == *id).count();
+        assert_eq!(moving.old.iter().map(sent_by).collect::<Vec<_>>(), [expected / 3; 3]);
+        let received: Vec<usize> = moving.new.iter().map(|id| state.replica_count(*id)).collect();
+        assert_eq!(received, [expected / 3; 9], "a place on each store is left for repairs");
+    }
+}
+
+#[test]
+fn a_move_that_is_paused_or_stalled_shows_neither_rate_nor_time_left() {
+    let mut moving = Moving::new(4, 3);
+    let shown = |moving: &Moving| {
+        let far = moving.progress();
+        (far.bytes_per_s > 0, far.seconds_left.is_some(), far.stalled_s.is_some())
+    };
+    moving.send("new", 3);
+    let pace = v1::MigrationPace { concurrency: 1, ..Default::default() };
+    moving.pace(pace);
+    while moving.migration().compared_replicas == 0 {
+        moving.round();
+    }
+    assert_eq!(shown(&moving), (true, true, false));
+    moving.pace(v1::MigrationPace { paused: true, ..pace });
+    moving.rounds(150);
+    assert_eq!(shown(&moving), (false, false, false));
+    let set_all =
+        |moving: &mut Moving, state| moving.new.clone().into_iter().for_each(|id| moving.run.set(id, state));
+    set_all(&mut moving, v1::StoreState::StoreCordoned);
+    moving.pace(pace);
+    moving.rounds(5);
+    assert_eq!(shown(&moving), (false, false, true), "no store takes a copy");
+    set_all(&mut moving, v1::StoreState::StoreUp);
+    moving.rounds(2);
+    assert_eq!(shown(&moving), (true, true, false));
+    // Nothing that is planned is done.
+    moving.metadata_back_ms = u64::MAX;
+    moving.rounds(130);
+    moving.run.apply(Op::AllocateIds(v1::AllocateIds { count: 1 }));
+    assert_eq!(shown(&moving), (false, false, true), "a copy does not end");
 }
 
 #[test]

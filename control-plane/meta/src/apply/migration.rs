@@ -1,7 +1,7 @@
 //! A table is sent to another StoreCluster or replication factor, and how far it has come is written down.
 //!
 //! ```text
-//! MoveTable --> RUNNING --[BeginCopy --> CopyCompared --> EndMove] for each replica--> end --> DONE
+//! MoveTable --> RUNNING --[BeginCopy --> CopyCompared --> EndMove] for each move   --> end --> DONE
 //!                 |-- MoveTable to where it came from --> RETURNING --[the same]--> end --> CANCELLED
 //!                 '-- MoveTable elsewhere --> SUPERSEDED, and another one runs
 //! ```
@@ -184,8 +184,13 @@ impl State {
         let since_ms = known.started_at_ms.max(migration.compared_at_ms);
         migration.busy_ms += self.now_ms.saturating_sub(since_ms);
         migration.compared_at_ms = self.now_ms;
-        migration.compared_replicas += 1;
-        migration.compared_bytes = migration.compared_bytes.saturating_add(copy.bytes);
+        // The command names the newest of the learners that were compared together.
+        let covered = known.compared_replica_id.saturating_add(1)..=copy.replica_id;
+        let replicas = self.shard(copy.shard_id).map_or(&[][..], super::replicas).iter();
+        let learners = replicas.filter(|r| r.role() == v1::Role::Learner && covered.contains(&r.replica_id));
+        let count = if self.allows(Feature::WholeShardMoves) { learners.count().max(1) as u64 } else { 1 };
+        migration.compared_replicas += count;
+        migration.compared_bytes = migration.compared_bytes.saturating_add(copy.bytes.saturating_mul(count));
         let (compared_replica_id, revision) = (copy.replica_id, self.next_revision());
         Some(v1::ReplicaMove { compared_replica_id, revision, ..*known })
     }

@@ -4,10 +4,11 @@
 //! CompareReplicas --> the leader's report: running --> equal --> CopyCompared (written down) --> the members change
 //!                                                  '-> different --> the migration halts, and the new copy goes
 //! ```
-//! The new replica is compared with a majority of the voters, among them the one that goes. A leader that falls forgets how
-//! far it was, and the next one is asked from the beginning. Repair and drains do not wait for any of this.
+//! All new replicas are compared with a majority of the voters, among them every one that goes and answers. A leader that falls
+//! forgets how far it was, and the next one is asked from the beginning. Repair and drains do not wait for any of this.
 
 use super::migrate::Home;
+use super::shard::{is_member, learners};
 use super::{Action, LeaderView, Planner};
 use crate::migration::under_way;
 use crate::state::{epoch_of, shard_of};
@@ -19,34 +20,54 @@ impl Planner<'_> {
     pub(super) fn awaits_checksums(
         &mut self,
         table: &v1::TableRecord,
-        shard: &v1::Shard,
+        record: &v1::ShardRecord,
         leader: &LeaderView<'_>,
         wanted: &[v1::Replica],
     ) -> bool {
+        let shard = shard_of(record);
         let shard_id = shard.shard_id;
         let goes = |m: &&v1::ReplicaMove| wanted.iter().all(|r| r.replica_id != m.from_replica_id);
         let Some(moved) = self.view.state.replica_move(shard_id).filter(goes) else { return false };
-        let Some(new) = shard.replicas.iter().find(|r| r.role() == Role::Learner) else { return false };
         let old = shard.replicas.iter().find(|r| r.replica_id == moved.from_replica_id);
         let is_repair = old.and_then(|old| self.view.lost_replica(old)).is_some_and(|why| !why.is_planned());
-        if is_repair || moved.compared_replica_id == new.replica_id {
-            return false;
-        }
-        if !moved.of_migration {
+        if !is_repair && !moved.of_migration {
             // Until the migration has given it up.
             return self.would_change_engine(table, moved);
         }
+        !is_repair && self.awaits_comparison(table, record, leader)
+    }
+
+    /// Has all learners of a shard's move compared. True until metadata records that they are equal.
+    pub(super) fn awaits_comparison(
+        &mut self,
+        table: &v1::TableRecord,
+        record: &v1::ShardRecord,
+        leader: &LeaderView<'_>,
+    ) -> bool {
+        let shard = shard_of(record);
+        let shard_id = shard.shard_id;
+        let Some((moved, actual)) = self.view.state.replica_move(shard_id).zip(leader.shard()) else {
+            return true;
+        };
+        // IMPORTANT: the record names only the newest learner of the comparison. One that is listed later has a higher id.
+        let new: Vec<u64> = learners(shard).map(|r| r.replica_id).collect();
+        let Some(newest) = new.iter().copied().max().filter(|id| *id > moved.compared_replica_id) else {
+            return false;
+        };
+        if !learners(shard).all(|r| is_member(actual, &r) && self.caught_up(leader, r.replica_id)) {
+            return true;
+        }
+        let mut required = vec![leader.report.replica_id, moved.from_replica_id];
+        if new.len() > 1 {
+            required.extend(self.outgoing(table, record).iter().map(|r| r.replica_id));
+        }
         let mut asked = self.answering(shard, leader);
-        asked.sort_by_key(|id| (*id != leader.report.replica_id, *id != moved.from_replica_id));
-        asked.truncate(majority(shard));
-        asked.push(new.replica_id);
-        match self.compare(table, leader, &[new.replica_id], asked, majority(shard) + 1) {
+        asked.sort_by_key(|id| (*id != leader.report.replica_id, !required.contains(id)));
+        asked.truncate(majority(shard).max(asked.iter().filter(|id| required.contains(id)).count()));
+        asked.extend(&new);
+        match self.compare(table, leader, &new, asked, majority(shard) + new.len()) {
             Some(found) if found.state() == ComparisonState::ComparisonEqual => {
-                let copy = v1::CopyCompared {
-                    shard_id,
-                    replica_id: new.replica_id,
-                    bytes: leader.report.live_bytes,
-                };
+                let copy = v1::CopyCompared { shard_id, replica_id: newest, bytes: leader.report.live_bytes };
                 let reason =
                     format!("the checksums of {} records of shard {shard_id} are equal", found.records);
                 self.step_migration(table, shard_id, Step::CopyCompared(copy), reason);

@@ -1,9 +1,11 @@
 //! A table that moves: which copy begins next, and when it is over.
 //!
 //! ```text
-//! each shard:  too many or too few voters --> one replica after the other, the leader's last --> arrived
-//! each replica: BeginCopy (a ReplicaMove) --> the steps of `shard` --> compared (`compared`) --> members --> trash
+//! each shard:  too many or too few voters --> moves, the leader's replica last --> arrived
+//! each move:   BeginCopy (a ReplicaMove) --> the steps of `shard` --> compared (`compared`) --> members --> trash
 //! ```
+//! One move usually takes all replicas of its shard (`companions`).
+//!
 //! Nothing is remembered of a shard but its record and its move. So one that splits meanwhile is two that have not
 //! arrived, and a cancel needs no steps of its own: other replicas are astray then.
 //!
@@ -13,15 +15,17 @@
 //! `concurrency` and `TRIES_MAX` of these.
 
 use super::place::Choice;
+use super::shard::learners;
 use super::{Action, Due, Lost, Planner, View, move_step};
 use crate::migration::{has_engine, under_way, window_minutes};
 use crate::state::{epoch_of, shard_of};
 use std::cmp::Ordering;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use undb_proto::v1::step_migration::Step;
 use undb_proto::v1::{self, Role, TableState};
 
-const CONCURRENCY: u32 = 4;
+/// By default one shard moves for each store of the destination, but at least this many.
+const CONCURRENCY_MIN: usize = 4;
 /// Copies may begin so far ahead of the bandwidth: plans are about so far apart, and small shards would wait for them.
 const AHEAD_MS: u64 = 1000;
 /// A copy whose replica is not even made by then begins anew, so that repair and the gate get their turn.
@@ -81,6 +85,28 @@ pub(super) fn window_opens_in(view: &View<'_>, pace: &v1::MigrationPace) -> Opti
     Some(view.clock_ms()).filter(|ms| *ms > 0).map(|ms| window_minutes(pace, ms).1)
 }
 
+/// Returns true if copies may start: the migration is neither paused nor halted, and its window is open.
+pub(super) fn may_copy(view: &View<'_>, migration: &v1::Migration) -> bool {
+    let pace = migration.pace.unwrap_or_default();
+    !pace.paused && migration.halted.is_empty() && window_opens_in(view, &pace) == Some(0)
+}
+
+/// Orders the waiting shards so that their leaders, which send the copies, take turns. Those that send least come first.
+fn spread_over_senders(view: &View<'_>, moving: &[&v1::ShardRecord], waiting: &mut Vec<&v1::ShardRecord>) {
+    let mut sends: BTreeMap<Option<u64>, usize> = BTreeMap::new();
+    let mut next_turn = |record: &v1::ShardRecord| {
+        let count = sends.entry(view.leader(shard_of(record).shard_id).map(|l| l.store_id)).or_default();
+        *count += 1;
+        *count
+    };
+    for record in moving {
+        next_turn(record);
+    }
+    let mut turns: Vec<_> = waiting.iter().map(|record| (next_turn(record), *record)).collect();
+    turns.sort_by_key(|(turn, _)| *turn);
+    *waiting = turns.into_iter().map(|(_, record)| record).collect();
+}
+
 /// True when it is the migration that brings a shard with so many voters to the table's factor, at its pace, and not repair.
 pub(super) fn changes_factor(table: &v1::TableRecord, voters: usize) -> bool {
     let factor =
@@ -109,17 +135,21 @@ impl Planner<'_> {
                 format!("all replicas of table {} are in store cluster {}", table.name, table.store_cluster);
             return self.step_migration(table, 0, Step::End(v1::Empty {}), reason);
         }
-        let (moving, waiting): (Vec<_>, Vec<_>) = left.into_iter().partition(|r| is_moving(&self.view, r));
+        let (moving, mut waiting): (Vec<_>, Vec<_>) =
+            left.into_iter().partition(|r| is_moving(&self.view, r));
         moving.iter().for_each(|record| self.give_up_useless(&home, record));
         let pace = migration.pace.unwrap_or_default();
-        if pace.paused || !migration.halted.is_empty() || window_opens_in(&self.view, &pace) != Some(0) {
+        if !may_copy(&self.view, migration) || self.holds_migration(table) {
             return;
         }
-        if self.holds_migration(table) {
-            return;
+        let concurrency = match pace.concurrency {
+            0 => home.stores.len().max(CONCURRENCY_MIN),
+            concurrency => concurrency as usize,
+        };
+        let (mut free, mut tries) = (concurrency.saturating_sub(moving.len()), TRIES_MAX);
+        if free > 0 {
+            spread_over_senders(&self.view, &moving, &mut waiting);
         }
-        let concurrency = if pace.concurrency == 0 { CONCURRENCY } else { pace.concurrency };
-        let (mut free, mut tries) = ((concurrency as usize).saturating_sub(moving.len()), TRIES_MAX);
         let mut ahead_ms = migration.paid_until_ms.saturating_sub(self.view.now.wall_ms);
         for record in waiting {
             if free == 0 || tries == 0 || ahead_ms >= AHEAD_MS {
@@ -156,21 +186,29 @@ impl Planner<'_> {
     fn begin_next(&mut self, home: &Home<'_>, record: &v1::ShardRecord) -> Option<u64> {
         let (table, shard) = (home.table, shard_of(record));
         let (shard_id, leader) = (shard.shard_id, self.view.leader(shard.shard_id)?);
-        let from_store_id = match shard.replicas.len().cmp(&(table.replication as usize)) {
+        let (from_store_id, to) = match shard.replicas.len().cmp(&(table.replication as usize)) {
             Ordering::Greater => {
                 self.shrink(table, record, &leader);
                 return Some(0);
             }
-            Ordering::Less if changes_factor(table, shard.replicas.len()) => 0,
+            Ordering::Less if changes_factor(table, shard.replicas.len()) => {
+                (0, *self.choose_at_home(table, record, 1)?.first()?)
+            }
             Ordering::Less => return None,
             Ordering::Equal => {
-                let astray =
-                    shard.replicas.iter().filter(|r| !home.has(record, r) && self.gives_more(r.store_id));
+                let mut astray = self.outgoing(table, record);
+                let astray_count = astray.len();
+                astray.retain(|r| self.gives_more(r.store_id));
                 // The leader's last, so that clients change over once.
-                astray.min_by_key(|r| (r.store_id == leader.store_id, r.replica_id))?.store_id
+                astray.sort_by_key(|r| (r.store_id == leader.store_id, r.replica_id));
+                let (first, last) = (*astray.first()?, *astray.last()?);
+                let count = self.copies_at_once(table, record);
+                let targets = self.choose_at_home(table, record, count)?;
+                // The replica that the move names leaves after those that its companions replace.
+                let from = if targets.len() == astray_count { last } else { first };
+                (from.store_id, *targets.first()?)
             }
         };
-        let to = self.choose_at_home(home, record)?;
         let bytes = self.view.live_bytes(shard_id);
         let reason = format!("table {} moves: shard {shard_id} gets a replica on store {to}", table.name);
         let to_store_id = if from_store_id == 0 { 0 } else { to };
@@ -187,16 +225,29 @@ impl Planner<'_> {
         Some(bytes)
     }
 
-    fn choose_at_home(&mut self, home: &Home<'_>, record: &v1::ShardRecord) -> Option<u64> {
-        // Zones are spread among the replicas that stay.
-        let mut staying = record.clone();
-        staying.shard.as_mut()?.replicas.retain(|replica| home.stores.contains(&replica.store_id));
-        let why = match self.choose(&staying, 1, Role::Learner) {
-            Choice::Stores(stores) => return stores.first().copied(),
-            Choice::Busy => "every store that could take it is busy receiving other replicas".to_owned(),
-            Choice::Short(_, why) => {
-                self.note_short_of_spare(home.table, "it is being moved");
-                format!("no store can take its replica: {why}")
+    /// Returns up to `count` stores. It waits for stores that are only busy, because each further move of the shard would
+    /// read all of its replicas again.
+    fn choose_at_home(
+        &mut self,
+        table: &v1::TableRecord,
+        record: &v1::ShardRecord,
+        count: usize,
+    ) -> Option<Vec<u64>> {
+        let mut stores = Vec::new();
+        let why = loop {
+            if stores.len() >= count {
+                return Some(stores);
+            }
+            match self.choose_for_migration(record, &stores) {
+                Choice::Stores(chosen) => stores.extend(chosen),
+                Choice::Busy => {
+                    break "every store that could take it is busy receiving other replicas".to_owned();
+                }
+                Choice::Short(..) if !stores.is_empty() => return Some(stores),
+                Choice::Short(_, why) => {
+                    self.note_short_of_spare(table, "it is being moved");
+                    break format!("no store can take its replica: {why}");
+                }
             }
         };
         self.wait(shard_of(record).shard_id, 0, format!("its table is being moved; {why}"));
@@ -252,7 +303,9 @@ impl Planner<'_> {
             {
                 "a lost replica must be recreated first"
             }
-            Some(new) if is_never_made(new) => "its new replica was not created; see the target store's log",
+            Some(_) if learners(shard).any(|new| is_never_made(&new)) => {
+                "its new replica was not created; see the target store's log"
+            }
             _ => return,
         };
         if move_step(view, moved).is_cancellable() {

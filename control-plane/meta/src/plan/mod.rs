@@ -34,6 +34,7 @@
 mod adopt_options;
 mod agenda;
 mod balance;
+mod companions;
 mod compared;
 mod destroy;
 mod evacuate;

@@ -9,6 +9,7 @@ use super::traffic::{Flow, Traffic};
 use super::{Planner, View};
 use crate::DEFAULT_NAME;
 use crate::destruction::is_superseded;
+use crate::migration::has_engine;
 use crate::room::{is_nearly_full, kept_bytes};
 use crate::state::shard_of;
 use bytes::Bytes;
@@ -60,7 +61,8 @@ pub(super) struct Offer<'a> {
     refuses: Option<&'static str>,
     refuses_copies: bool,
     is_last_choice: bool,
-    receives_more: bool,
+    /// Replicas that it is receiving.
+    learners: u32,
     /// Beside what is on its way there; none: not even for that.
     room_bytes: Option<u64>,
     bytes: u64,
@@ -71,14 +73,63 @@ impl<'a> Planner<'a> {
     /// `count` stores for new replicas of a shard, or how many there are.
     pub(super) fn choose(&mut self, record: &v1::ShardRecord, count: usize, role: Role) -> Choice {
         let shard = shard_of(record);
-        let class = self.view.state.table(shard.table_id).map_or("", |t| &t.store_cluster[..]);
-        // The place of a move is kept for it.
-        let promised = self.view.state.replica_move(shard.shard_id).map_or(0, |m| m.to_store_id);
-        let bytes = self.view.live_bytes(shard.shard_id);
+        let is_urgent = role == Role::Learner
+            && self.view.state.table(shard.table_id).is_some_and(|t| self.view.is_urgent(t, shard));
+        self.choose_within(record, count, role, is_urgent, self.view.settings.moves_per_store_max)
+    }
+
+    /// Chooses one more store for a shard whose table moves, in addition to the stores that are `taken` already.
+    pub(super) fn choose_for_migration(&mut self, record: &v1::ShardRecord, taken: &[u64]) -> Choice {
+        let class = self.view.state.table(shard_of(record).table_id).map_or("", |t| &t.store_cluster[..]);
+        // Zones are spread among the replicas that stay.
+        let mut staying = record.clone();
+        if let Some(shard) = staying.shard.as_mut() {
+            shard.replicas.retain(|replica| self.is_in_class(class, replica.store_id));
+            let learner = |id: &u64| v1::Replica { replica_id: 0, store_id: *id, role: Role::Learner as i32 };
+            shard.replicas.extend(taken.iter().map(learner));
+        }
+        // One place on each store is left for repairs.
+        let learners_max = self.view.settings.moves_per_store_max.saturating_sub(1);
+        self.choose_within(&staying, 1, Role::Learner, false, learners_max)
+    }
+
+    /// The same as `Home::has`, without a pass over all stores for each shard.
+    pub(super) fn is_at_home(
+        &mut self,
+        table: &v1::TableRecord,
+        record: &v1::ShardRecord,
+        replica: &v1::Replica,
+    ) -> bool {
+        let class = self.view.state.table(table.table_id).map_or("", |t| &t.store_cluster[..]);
+        self.is_in_class(class, replica.store_id) && has_engine(table, record, replica.store_id)
+    }
+
+    fn is_in_class(&mut self, class: &'a str, store_id: u64) -> bool {
+        self.collect_offers(class);
+        self.offers[class].binary_search_by_key(&store_id, |offer| offer.store.store_id).is_ok()
+    }
+
+    fn collect_offers(&mut self, class: &'a str) {
         if !self.offers.contains_key(class) {
             let offers = self.view.stores_of(class).map(|store| self.offer(store)).collect();
             self.offers.insert(class, offers);
         }
+    }
+
+    fn choose_within(
+        &mut self,
+        record: &v1::ShardRecord,
+        count: usize,
+        role: Role,
+        is_urgent: bool,
+        learners_max: u32,
+    ) -> Choice {
+        let shard = shard_of(record);
+        let class = self.view.state.table(shard.table_id).map_or("", |t| &t.store_cluster[..]);
+        // The place of a move is kept for it.
+        let promised = self.view.state.replica_move(shard.shard_id).map_or(0, |m| m.to_store_id);
+        let bytes = self.view.live_bytes(shard.shard_id);
+        self.collect_offers(class);
         let refuses = |offer: &Offer<'_>| {
             let is_crowded = role == Role::Learner && offer.room_bytes.is_none_or(|room| room < bytes);
             let is_promised = offer.store.store_id == promised;
@@ -101,11 +152,10 @@ impl<'a> Planner<'a> {
             shard.replicas.iter().filter(stays).filter_map(|r| self.view.state.store(r.store_id)).collect();
         if role == Role::Learner {
             // A copy that still serves waits for the right zone, or it would be moved twice.
-            let is_urgent =
-                self.view.state.table(shard.table_id).is_some_and(|t| self.view.is_urgent(t, shard));
             let best = candidates.iter().filter(|_| !is_urgent).map(|o| clashes(o.store, &beside)).min();
-            candidates
-                .retain(|o| o.receives_more && best.is_none_or(|best| clashes(o.store, &beside) == best));
+            candidates.retain(|o| {
+                o.learners < learners_max.max(1) && best.is_none_or(|best| clashes(o.store, &beside) == best)
+            });
             if candidates.len() < count {
                 return Choice::Busy;
             }
@@ -142,7 +192,7 @@ impl<'a> Planner<'a> {
             refuses: self.view.refuses(id),
             refuses_copies: self.view.refuses_copies(id),
             is_last_choice: self.view.is_last_choice(id),
-            receives_more: self.receives_more(id),
+            learners: flow.learners,
             room_bytes: stats.and_then(|stats| room_bytes(stats)?.checked_sub(coming)),
             bytes: stats.map_or(0, |stats| stats.live_bytes).saturating_add(coming),
             replicas: self.replica_count(id) + u64::from(flow.promised),

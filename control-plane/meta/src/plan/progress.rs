@@ -1,7 +1,7 @@
 //! How far a table that moves is, from its records and its leaders' reports. A look at each of its shards.
 
 use super::View;
-use super::migrate::{Home, is_moving, window_opens_in};
+use super::migrate::{Home, is_moving, may_copy, window_opens_in};
 use crate::migration::{is_under_way, window_minutes};
 use crate::state::shard_of;
 use undb_proto::v1;
@@ -13,6 +13,11 @@ const LARGER_TIMES_MAX: u64 = 4;
 const TELLING_BYTES_MIN: u64 = 64 << 20;
 /// A bandwidth that allows for less is not what a move waits for.
 const LIMITED_S_MIN: u64 = 60;
+/// A move is stalled when it has verified nothing for this long, plus `STALLED_TIMES` as long as its running copies should take.
+const STALLED_MS_MIN: u64 = 120_000;
+const STALLED_TIMES: u64 = 4;
+/// The rate that is assumed for that while no copy of a telling size has been measured.
+const SLOW_BYTES_PER_S: u64 = 4 << 20;
 
 /// Of one migration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,10 +28,12 @@ pub struct Progress {
     /// Each copy counted.
     pub left_bytes: u64,
     pub percent: u32,
-    /// Of the copies so far; 0: there was none.
+    /// Of the copies so far; 0: there was none, or the move stands still.
     pub bytes_per_s: u64,
     /// None: not known, or it stands still.
     pub seconds_left: Option<u64>,
+    /// Seconds since the last progress, if that is far longer than the copies should take.
+    pub stalled_s: Option<u64>,
     /// For so long that a person would wonder.
     pub is_held_by_bandwidth: bool,
     /// Minutes until copies may begin; none: too few stores say what time it is.
@@ -67,12 +74,55 @@ pub fn progress(view: &View<'_>, table: &v1::TableRecord, migration: &v1::Migrat
     let held_ms = migration.paid_until_ms.saturating_sub(view.now.wall_ms);
     progress.is_held_by_bandwidth = pace.bytes_per_s > 0 && held_ms > LIMITED_S_MIN * 1000;
     progress.window_opens_in = window_opens_in(view, &pace);
-    let goes_on = is_sized && !pace.paused && migration.halted.is_empty();
+    let is_frozen = view.state.mode() == v1::Mode::Frozen;
+    let may_start = may_copy(view, migration) && !is_frozen;
+    progress.stalled_s = stalled_s(view, &home, records, migration, may_start && copies_left > 0);
+    let goes_on =
+        is_sized && !pace.paused && migration.halted.is_empty() && !is_frozen && progress.stalled_s.is_none();
     let work_s = work_s(migration, &progress, copies_left).filter(|_| goes_on);
     progress.seconds_left = work_s
         .zip(progress.window_opens_in)
         .map(|(work_s, wait_minutes)| with_closed_hours(work_s, window_minutes(&pace, 0).0, wait_minutes));
+    if progress.stalled_s.is_some() || (!may_start && progress.shards_moving == 0) {
+        progress.bytes_per_s = 0;
+    }
     progress
+}
+
+/// Returns for how long the move has made no progress, if it should have.
+fn stalled_s(
+    view: &View<'_>,
+    home: &Home<'_>,
+    records: &[&v1::ShardRecord],
+    migration: &v1::Migration,
+    should_start: bool,
+) -> Option<u64> {
+    let (mut first_start_ms, mut moving_bytes) = (None::<u64>, 0_u64);
+    for record in records {
+        let shard_id = shard_of(record).shard_id;
+        let is_running = |found: &v1::Comparison| found.state() == v1::ComparisonState::ComparisonRunning;
+        let is_compared =
+            || view.leader(shard_id).is_some_and(|l| l.report.comparison.iter().any(is_running));
+        match view.state.replica_move(shard_id).filter(|moved| moved.of_migration) {
+            Some(moved) => {
+                first_start_ms = Some(first_start_ms.unwrap_or(u64::MAX).min(moved.started_at_ms));
+                let bytes = view.live_bytes(shard_id).saturating_mul(home.copies_left(record) as u64);
+                moving_bytes = moving_bytes.saturating_add(bytes);
+            }
+            // Metadata does not record when a repair or a change of the factor began.
+            None if is_moving(view, record) || is_compared() => return None,
+            None => {}
+        }
+    }
+    let idle_since_ms = should_start.then_some(migration.started_at_ms.max(migration.paid_until_ms));
+    let since_ms = first_start_ms.or(idle_since_ms)?.max(migration.compared_at_ms);
+    let measured = migration.compared_bytes.saturating_mul(1000).checked_div(migration.busy_ms);
+    let bytes_per_s =
+        measured.filter(|_| migration.compared_bytes >= TELLING_BYTES_MIN).unwrap_or(SLOW_BYTES_PER_S);
+    let expected_ms = moving_bytes.saturating_mul(1000) / bytes_per_s.max(1);
+    let waited_ms = view.now.wall_ms.saturating_sub(since_ms);
+    (waited_ms > expected_ms.saturating_mul(STALLED_TIMES).saturating_add(STALLED_MS_MIN))
+        .then_some(waited_ms / 1000)
 }
 
 /// True when a shard of a table that moves has not arrived, and nothing of it is on its way.

@@ -120,8 +120,9 @@ impl<'a> Planner<'a> {
             return; // A new leader that has not yet applied what the one before reported.
         }
         if leader.report.joint {
+            let learner = learners(shard).next();
             let replicas =
-                begun(&leader, actual).unwrap_or_else(|| self.wanted(table, shard, actual, &leader));
+                begun(&leader, actual).unwrap_or_else(|| self.wanted(table, shard, actual, &leader, learner));
             self.change(&leader, shard, epoch, replicas, "a membership change is incomplete");
             return;
         }
@@ -152,10 +153,11 @@ impl<'a> Planner<'a> {
         let why =
             format!("store {store_id} is under disruption lease {} of {}", lease.lease_id, lease.holder);
         let draining = lease.phase() == v1::DisruptionPhase::Draining;
-        let learner = shard.replicas.iter().find(|r| r.role() == Role::Learner);
-        match learner.copied() {
-            Some(learner) if draining => {
-                self.unlist(record, learner.replica_id, format!("{why}; a new replica would delay it"));
+        let learner = learners(shard).next();
+        match learner {
+            Some(_) if draining => {
+                let all: Vec<_> = learners(shard).collect();
+                self.unlist(record, &all, format!("{why}; a new replica would delay it"));
             }
             None if draining && self.remove_strangers(shard, actual, leader) => {}
             _ => {}
@@ -165,10 +167,10 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn unlist(&mut self, record: &v1::ShardRecord, replica_id: u64, reason: String) {
+    fn unlist(&mut self, record: &v1::ShardRecord, learners: &[v1::Replica], reason: String) {
         let mut record = record.clone();
         if let Some(shard) = record.shard.as_mut() {
-            shard.replicas.retain(|r| r.replica_id != replica_id);
+            shard.replicas.retain(|r| !learners.contains(r));
         }
         self.push(Action::PutShard { record }, reason);
     }
@@ -192,7 +194,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Brings a learner in and makes it a voter. True when that is under way.
+    /// Brings learners in and makes them voters, one at a time. True when that is under way.
     fn step_learners(
         &mut self,
         table: &v1::TableRecord,
@@ -201,55 +203,90 @@ impl<'a> Planner<'a> {
         leader: &LeaderView<'_>,
     ) -> bool {
         let shard = shard_of(record);
-        let id = shard.shard_id;
-        let Some(learner) = shard.replicas.iter().find(|r| r.role() == Role::Learner) else {
+        let mut listed: Vec<v1::Replica> = learners(shard).collect();
+        if listed.is_empty() {
             return self.remove_strangers(shard, actual, leader);
-        };
-        let voters = || shard.replicas.iter().filter(|r| r.role() == Role::Voter);
-        let needed = voters().count() < table.replication as usize
-            || voters().any(|r| self.view.lost_replica(r).is_some());
-        let gone = self.view.lost(learner.store_id).is_some()
-            || self.view.lost_replica(learner) == Some(Lost::Faulty)
-            || self.view.lease(learner.store_id).is_some()
-            || self.view.silent_ms(learner.store_id) >= self.view.settings.disconnected_ms;
-        let is_refused = self.view.refuses_copies(learner.store_id)
-            && self.view.report(learner.store_id, learner.replica_id).is_none();
-        if gone || is_refused || !needed {
-            let reason = match gone {
-                true => {
-                    format!("store {} became unavailable before it had received shard {id}", learner.store_id)
-                }
-                false if is_refused => {
-                    format!("store {} rejects the new replica of shard {id}", learner.store_id)
-                }
-                false => format!("shard {id} needs no more replicas"),
-            };
-            self.unlist(record, learner.replica_id, reason);
-            return true;
         }
-        if self.remove_strangers(shard, actual, leader)
-            || self.view.report(learner.store_id, learner.replica_id).is_none()
+        // The learner of the shard's move comes first, and its companions follow.
+        let target = self.view.state.replica_move(shard.shard_id).map(|moved| moved.to_store_id);
+        listed.sort_by_key(|r| Some(r.store_id) != target);
+        let outgoing = self.replaced_by_companions(table, record);
+        if self.abandon_learners(table, record, &listed, outgoing.len())
+            || self.remove_strangers(shard, actual, leader)
         {
             return true;
         }
-        if !actual.replicas.iter().any(|r| r.replica_id == learner.replica_id) {
-            let mut replicas = actual.replicas.clone();
-            replicas.push(*learner);
+        let exists = |r: &&v1::Replica| self.view.report(r.store_id, r.replica_id).is_some();
+        let joining: Vec<_> = listed.iter().filter(exists).filter(|r| !is_member(actual, r)).collect();
+        if !joining.is_empty() {
+            let replicas = actual.replicas.iter().chain(joining).copied().collect();
             self.change(leader, shard, epoch_of(actual), replicas, "a new replica joins");
             return true;
         }
-        if self.caught_up(leader, learner.replica_id) {
-            let replicas = self.wanted(table, shard, actual, leader);
+        if let [_, companion, ..] = listed[..]
+            && !self.needs_repair(table, shard)
+        {
+            self.promote_companion(table, record, leader, companion, &outgoing);
+            return true;
+        }
+        // A repair takes a companion if it can, so that the move goes on.
+        let ready = listed.iter().rev().filter(exists).find(|r| self.caught_up(leader, r.replica_id));
+        if let Some(learner) = ready {
+            let replicas = self.wanted(table, shard, actual, leader, Some(*learner));
             let kept = |id| replicas.iter().any(|r| r.replica_id == id);
             // A leader that is removed from its group steps down, and the shard would wait for an election.
             // The only voter has nobody to hand over to: its store makes the learner a voter first.
-            if !kept(leader.report.replica_id) && voters().count() > 1 {
+            if !kept(leader.report.replica_id) && shard.replicas.len() - listed.len() > 1 {
                 self.hand_over(shard, leader, "its replica is moving to another store");
-            } else if !self.awaits_checksums(table, shard, leader, &replicas) {
+            } else if !self.awaits_checksums(table, record, leader, &replicas) {
                 self.change(leader, shard, epoch_of(actual), replicas, "the new replica has caught up");
             }
         }
         true
+    }
+
+    /// Unlists the learners that cannot be made or are not needed, the last ones first. True if there are any.
+    fn abandon_learners(
+        &mut self,
+        table: &v1::TableRecord,
+        record: &v1::ShardRecord,
+        listed: &[v1::Replica],
+        companions_max: usize,
+    ) -> bool {
+        let shard = shard_of(record);
+        let id = shard.shard_id;
+        let voters = || shard.replicas.iter().filter(|r| r.role() == Role::Voter);
+        let lost = voters().filter(|r| self.view.lost_replica(r).is_some()).count();
+        let needed = (table.replication as usize).saturating_sub(voters().count()) + lost + companions_max;
+        let mut useful = listed.to_vec();
+        // A voter that was just replaced may be reported as a learner. It must not take the place of a companion.
+        useful.retain(|r| listed.len() == 1 || self.is_at_home(table, record, r));
+        useful.truncate(needed);
+        let failed = listed.iter().find_map(|learner| Some((*learner, self.why_failed(id, learner)?)));
+        match failed {
+            Some((learner, reason)) => self.unlist(record, &[learner], reason),
+            None if useful.len() < listed.len() => {
+                let surplus: Vec<_> = listed.iter().filter(|r| !useful.contains(r)).copied().collect();
+                self.unlist(record, &surplus, format!("shard {id} needs no more replicas"));
+            }
+            None => return false,
+        }
+        true
+    }
+
+    fn why_failed(&self, shard_id: u64, learner: &v1::Replica) -> Option<String> {
+        let (view, store_id) = (&self.view, learner.store_id);
+        let gone = view.lost(store_id).is_some()
+            || view.lost_replica(learner) == Some(Lost::Faulty)
+            || view.lease(store_id).is_some()
+            || view.silent_ms(store_id) >= view.settings.disconnected_ms;
+        if gone {
+            return Some(format!(
+                "store {store_id} became unavailable before it had received shard {shard_id}"
+            ));
+        }
+        let is_refused = view.refuses_copies(store_id) && view.report(store_id, learner.replica_id).is_none();
+        is_refused.then(|| format!("store {store_id} rejects the new replica of shard {shard_id}"))
     }
 
     /// Members that metadata no longer lists: learners whose placement was given up.
@@ -288,7 +325,7 @@ impl<'a> Planner<'a> {
             // IMPORTANT: while a migration lowers the factor, only that one. The others go when checksums were compared.
             let replicas = match lost.filter(|_| changes_factor(table, count)) {
                 Some((_, store_id)) => voters().filter(|r| r.store_id != store_id).copied().collect(),
-                None => self.wanted(table, shard, actual, leader),
+                None => self.wanted(table, shard, actual, leader, None),
             };
             self.change(leader, shard, epoch_of(actual), replicas, &reason);
             return;
@@ -324,7 +361,7 @@ impl<'a> Planner<'a> {
         let choice = match moved {
             None => self.choose(record, 1, Role::Learner),
             Some(moved) => match self.choose_for_move(moved) {
-                Ok(store_id) => Choice::Stores(vec![store_id]),
+                Ok(_) => Choice::Stores(self.with_companions(table, record, moved)),
                 Err(why) => return self.wait(id, from, format!("{reason}: {why}")),
             },
         };
@@ -354,20 +391,17 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The membership that ends the change: the learner as voter, and one lost voter gone when there
-    /// would be too many.
+    /// The membership that ends the change: `learner` as voter, and one lost voter gone when there
+    /// would be too many. Other learners stay learners.
     fn wanted(
         &self,
         table: &v1::TableRecord,
         shard: &v1::Shard,
         actual: &v1::Shard,
         leader: &LeaderView<'_>,
+        learner: Option<v1::Replica>,
     ) -> Vec<v1::Replica> {
-        let joins = |r: &&v1::Replica| {
-            r.role() == Role::Learner
-                && actual.replicas.iter().any(|a| a.replica_id == r.replica_id)
-                && (leader.report.joint || self.caught_up(leader, r.replica_id))
-        };
+        let joins = |r: &v1::Replica| Some(*r) == learner && is_member(actual, r);
         let voters = shard.replicas.iter().filter(|r| r.role() == Role::Voter || joins(r));
         let mut wanted: Vec<v1::Replica> =
             voters.map(|r| v1::Replica { role: Role::Voter as i32, ..*r }).collect();
@@ -386,6 +420,7 @@ impl<'a> Planner<'a> {
             let Some((at, _)) = worst else { break };
             wanted.remove(at);
         }
+        wanted.extend(learners(shard).filter(|r| Some(*r) != learner && is_member(actual, r)));
         wanted
     }
 
@@ -421,6 +456,14 @@ impl<'a> Planner<'a> {
             Action::ChangeMembers { store_id: leader.store_id, shard_id: shard.shard_id, expected, replicas };
         self.push(action, format!("shard {}: {reason}", shard.shard_id));
     }
+}
+
+pub(super) fn learners(shard: &v1::Shard) -> impl Iterator<Item = v1::Replica> + '_ {
+    shard.replicas.iter().filter(|r| r.role() == Role::Learner).copied()
+}
+
+pub(super) fn is_member(actual: &v1::Shard, replica: &v1::Replica) -> bool {
+    actual.replicas.iter().any(|r| r.replica_id == replica.replica_id)
 }
 
 /// The membership that a joint one leads to: what was begun is finished, whatever is wanted by now.
