@@ -25,6 +25,7 @@ mod engine;
 mod error;
 pub mod gc;
 pub mod manifest;
+mod open_files;
 mod options;
 pub mod record;
 pub mod shard;

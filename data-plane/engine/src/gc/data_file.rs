@@ -244,6 +244,15 @@ impl DataReader {
         Ok(DataReader { file, len, unpacker, body_at: (HEADER_LEN + dictionary.len()) as u64, path })
     }
 
+    /// The memory that it takes while it is open.
+    pub fn memory_bytes(&self) -> u64 {
+        let dictionary_bytes = match &self.unpacker {
+            Unpacker::Zstd(Some(dictionary)) => dictionary.sizeof() as u64,
+            Unpacker::Zstd(None) | Unpacker::Raw => 0,
+        };
+        undb_log::OPEN_FILE_BYTES + dictionary_bytes
+    }
+
     /// The bytes of a record.
     pub fn read(&self, pointer: Pointer) -> Result<Bytes> {
         let end = pointer.offset.checked_add(pointer.record_len.into());

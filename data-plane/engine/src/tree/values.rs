@@ -5,11 +5,11 @@ use super::entry::{Entry, Place, Pointer};
 use super::value_cache::{Slot, ValueCache};
 use crate::error::{EngineError, Result, may_read, may_wait};
 use crate::gc::data_file::DataReader;
+use crate::open_files::{OpenDataFiles, open_data_files};
 use crate::options::EngineOptions;
 use crate::record::decode_record;
 use crate::store_log::StoreLog;
 use bytes::Bytes;
-use quick_cache::sync::Cache;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use undb_types::GroupId;
@@ -26,7 +26,7 @@ pub struct Values {
     fs: Arc<dyn Fs>,
     log: StoreLog,
     data_dir: PathBuf,
-    files: Cache<u64, Arc<DataReader>>,
+    pub(crate) files: OpenDataFiles,
     /// Reads of one caller at the disk. Each may keep a file open.
     spans_at_once: usize,
     pub(super) cache: ValueCache,
@@ -39,7 +39,7 @@ impl Values {
             fs,
             log,
             data_dir: data_dir.into(),
-            files: Cache::new(options.data_files_open_max),
+            files: open_data_files(options),
             spans_at_once: (options.data_files_open_max / 2).clamp(1, SPANS_AT_ONCE_MAX),
             cache: ValueCache::new(options.value_cache_bytes),
         }
