@@ -4,5 +4,6 @@ mod support;
 
 mod conformance;
 mod golden;
+mod request_id_cache;
 mod requests;
 mod trees;

@@ -33,16 +33,24 @@
 //! it is answered, not packed. A replica of an older build may get these records by a snapshot, and must read them when
 //! the request comes again. What is remembered changes answers only, so builds that forget more come to the same state.
 //!
-//! Whether a request is new is known from memory. Its record costs an entry one append to a buffer; the tree writes the last of
-//! each slot with the next flush (`tree/index/mod.rs`).
+//! Whether a request is new is normally known from memory. Its record costs an entry one append to a buffer; the tree writes the
+//! last of each slot with the next flush (`tree/index/mod.rs`).
+//!
+//! The ids in memory (`clients/recent.rs`) are only a cache of the newest records of each client, within a limit for the shard.
+//! Ids that are not cached are read from their records. IMPORTANT: replicas have different limits, so what is cached must never
+//! change an answer or a record.
 //!
 //! A first attempt that is more than ten minutes ahead of the replicated time is refused.
 
+mod recent;
+
 use super::{Result, state::State};
 use crate::command::{FormatError, MutationResult, Outcome, Reader, RequestId};
+use crate::error::EngineError;
 use crate::tree::{SystemChanges, Tree};
 use bytes::{BufMut, Bytes};
 use foldhash::HashMap;
+use recent::{RecentIds, Stamp};
 use std::collections::BTreeSet;
 
 /// Most clients remembered by a shard.
@@ -56,6 +64,10 @@ pub const CLIENT_IDLE_MS_MAX: u64 = 600_000;
 /// How far ahead of the replicated time a first attempt may be, in ms. Not more than the idle time, so
 /// that forgetting an idle client never puts the watermark ahead of the time.
 pub const CLOCK_AHEAD_MS_MAX: u64 = CLIENT_IDLE_MS_MAX;
+/// The memory for a shard's cached request ids, until its store sets another limit.
+pub const REQUEST_ID_CACHE_BYTES_DEFAULT: u64 = 64 << 10;
+/// The approximate memory of a client that a shard remembers, without its cached request ids.
+pub const CLIENT_BYTES: u64 = 256;
 
 pub(super) const PREFIX: &[u8] = b"r";
 const RECORD_FORMAT_VERSION: u8 = 1;
@@ -75,13 +87,16 @@ pub(super) struct Clients {
     by_idle: BTreeSet<(u64, u64)>,
     /// What the entry that is being applied has changed.
     undo: Vec<Undo>,
+    /// The heap memory of all cached ids.
+    cached_bytes: u64,
+    cached_bytes_max: u64,
 }
 
 #[derive(Debug, Default)]
 struct Client {
     head: Head,
-    /// (seq, first attempt) by slot.
-    ring: Vec<(u64, u64)>,
+    /// The ids of its last writes: all that the ring holds, or only the newest of them.
+    recent: RecentIds,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -100,7 +115,7 @@ struct Head {
 /// How a client was before a change.
 #[derive(Debug)]
 enum Undo {
-    Remembered { id: u64, head: Head, replaced: Option<(u64, u64)> },
+    Remembered { id: u64, head: Head, replaced: Option<Stamp> },
     Forgotten { id: u64, client: Client },
 }
 
@@ -108,13 +123,34 @@ enum Undo {
 pub(super) type RecordKey = [u8; 10];
 
 impl Head {
-    fn slot(&self) -> usize {
-        (self.ordinal % WINDOW_LEN as u64) as usize
+    /// The ordinal of the oldest write in the ring.
+    fn oldest(&self) -> u64 {
+        self.ordinal.saturating_sub(WINDOW_LEN as u64)
     }
 
     /// Since when it counts as idle: when it was seen last, by the replicated time or by its own, whichever is later.
     fn idle_since_ms(&self) -> u64 {
         self.seen_ms.max(self.latest_ms)
+    }
+}
+
+impl Client {
+    /// The ordinal of the write in the ring that has this sequence number.
+    fn find(&self, request: &RequestId, tree: &dyn Tree, system: &SystemChanges) -> Result<Option<u64>> {
+        if request.seq > self.head.seq_max {
+            return Ok(None);
+        }
+        let cached_from = self.head.ordinal - self.recent.len() as u64;
+        if let Some(nth) = self.recent.iter().position(|(seq, _)| seq == request.seq) {
+            return Ok(Some(cached_from + nth as u64));
+        }
+        // Retries are usually of recent writes.
+        for ordinal in (self.head.oldest()..cached_from).rev() {
+            if read_stamp(tree, system, &record_key(request.client, ordinal))?.0 == request.seq {
+                return Ok(Some(ordinal));
+            }
+        }
+        Ok(None)
     }
 }
 
@@ -140,13 +176,35 @@ impl Clients {
         self.by_id.values().map(|client| client.head.latest_ms).max().unwrap_or(0)
     }
 
-    pub(super) fn seen(&self, request: &RequestId, state: &State) -> Seen {
+    pub(super) fn cached_bytes(&self) -> u64 {
+        self.cached_bytes
+    }
+
+    /// Limits the memory of cached ids. If they exceed it, the clients that have been idle longest lose theirs.
+    pub(super) fn limit_cache(&mut self, bytes_max: u64) {
+        self.cached_bytes_max = bytes_max;
+        let mut idlest_first = self.by_idle.iter();
+        while self.cached_bytes > bytes_max
+            && let Some((_, id)) = idlest_first.next()
+        {
+            if let Some(client) = self.by_id.get_mut(id) {
+                self.cached_bytes -= std::mem::take(&mut client.recent).heap_bytes();
+            }
+        }
+    }
+
+    /// `system` has the records of the current entry, which the tree lacks.
+    pub(super) fn seen(
+        &self,
+        request: &RequestId,
+        state: &State,
+        tree: &dyn Tree,
+        system: &SystemChanges,
+    ) -> Result<Seen> {
         let mut watermark_ms = state.forgotten_ms;
         if let Some(client) = self.by_id.get(&request.client) {
-            if request.seq <= client.head.seq_max
-                && let Some(slot) = client.ring.iter().position(|(seq, _)| *seq == request.seq)
-            {
-                return Seen::Before(record_key(request.client, slot));
+            if let Some(ordinal) = client.find(request, tree, system)? {
+                return Ok(Seen::Before(record_key(request.client, ordinal)));
             }
             if request.seq <= client.head.floor_seq {
                 watermark_ms = watermark_ms.max(client.head.floor_ms);
@@ -154,9 +212,9 @@ impl Clients {
         }
         // A watermark of 0: nothing was ever forgotten.
         if watermark_ms != 0 && request.first_attempt_ms <= watermark_ms {
-            return Seen::TooOld { watermark_ms };
+            return Ok(Seen::TooOld { watermark_ms });
         }
-        Seen::Never
+        Ok(Seen::Never)
     }
 
     /// True when there is a place for a request that is to be run now. There always is for one that is not ahead.
@@ -175,21 +233,30 @@ impl Clients {
         request: &RequestId,
         outcome: &Outcome,
         state: &mut State,
+        tree: &dyn Tree,
         system: &mut SystemChanges,
-    ) {
+    ) -> Result<()> {
         if !self.by_id.contains_key(&request.client) && self.by_id.len() >= CLIENTS_MAX {
             self.forget_idlest(state, system);
         }
         let id = request.client;
-        let Client { head, ring } = self.by_id.entry(id).or_default();
-        let (before, mark) = (*head, (request.seq, request.first_attempt_ms));
-        let replaced = ring.get_mut(head.slot()).map(|old| std::mem::replace(old, mark));
-        match replaced {
-            Some((seq, first_ms)) => {
-                (head.floor_seq, head.floor_ms) = (head.floor_seq.max(seq), head.floor_ms.max(first_ms));
-            }
-            None => ring.push(mark),
+        let Client { head, recent } = self.by_id.entry(id).or_default();
+        let (before, key) = (*head, record_key(id, head.ordinal));
+        let replaced = match recent.len() {
+            WINDOW_LEN => recent.pop_front(),
+            _ if head.ordinal >= WINDOW_LEN as u64 => Some(read_stamp(tree, system, &key)?),
+            _ => None,
+        };
+        if let Some((seq, first_ms)) = replaced {
+            (head.floor_seq, head.floor_ms) = (head.floor_seq.max(seq), head.floor_ms.max(first_ms));
         }
+        self.cached_bytes -= recent.heap_bytes();
+        recent.push_back((request.seq, request.first_attempt_ms));
+        if self.cached_bytes + recent.heap_bytes() > self.cached_bytes_max {
+            // Only a complete ring saves a read for each write, so the memory is left to other clients.
+            *recent = RecentIds::default();
+        }
+        self.cached_bytes += recent.heap_bytes();
         head.seen_ms = state.now_ms;
         head.latest_ms = head.latest_ms.max(request.first_attempt_ms);
         head.seq_max = head.seq_max.max(request.seq);
@@ -197,15 +264,19 @@ impl Clients {
             self.by_idle.remove(&(before.idle_since_ms(), id));
             self.by_idle.insert((head.idle_since_ms(), id));
         }
-        system.put_with(&record_key(id, head.slot()), |out| put_record(out, request, head, outcome));
+        system.put_with(&key, |out| put_record(out, request, head, outcome));
         head.ordinal += 1;
         self.undo.push(Undo::Remembered { id, head: before, replaced });
+        Ok(())
     }
 
     /// The entry is applied: its changes stay.
     pub(super) fn commit(&mut self) {
         self.undo.clear();
         self.undo.shrink_to(UNDO_LEN_KEPT);
+        if self.by_id.capacity() > 4 * self.by_id.len().max(UNDO_LEN_KEPT) {
+            self.by_id.shrink_to_fit();
+        }
     }
 
     /// The entry is not applied: all is as it was before it.
@@ -216,14 +287,17 @@ impl Clients {
                 Undo::Remembered { id, head, replaced } => {
                     let mut client = self.by_id.remove(&id).expect("later changes are taken back first");
                     self.by_idle.remove(&(client.head.idle_since_ms(), id));
-                    match replaced {
-                        Some(mark) => client.ring[head.slot()] = mark,
-                        None => drop(client.ring.pop()),
+                    self.cached_bytes -= client.recent.heap_bytes();
+                    client.recent.pop_back();
+                    // If older ids are missing from the cache, the replaced id would not be next to those that are there.
+                    if let Some(stamp) = replaced.filter(|_| client.recent.len() == WINDOW_LEN - 1) {
+                        client.recent.push_front(stamp);
                     }
                     (id, Client { head, ..client })
                 }
             };
             if client.head.ordinal > 0 {
+                self.cached_bytes += client.recent.heap_bytes();
                 self.by_idle.insert((client.head.idle_since_ms(), id));
                 self.by_id.insert(id, client);
             }
@@ -246,51 +320,77 @@ impl Clients {
         let Some((_, id)) = self.by_idle.pop_first() else { return };
         let Some(client) = self.by_id.remove(&id) else { return };
         state.forgotten_ms = state.forgotten_ms.max(client.head.latest_ms).max(1);
-        for slot in 0..client.ring.len() {
+        for slot in 0..client.head.ordinal.min(WINDOW_LEN as u64) {
             system.remove(&record_key(id, slot));
         }
+        self.cached_bytes -= client.recent.heap_bytes();
         self.undo.push(Undo::Forgotten { id, client });
     }
 
     /// Reads back what the tree holds.
     pub(super) fn load(tree: &dyn Tree) -> Result<Clients> {
-        let mut clients = Clients::default();
+        let mut clients = Clients { cached_bytes_max: REQUEST_ID_CACHE_BYTES_DEFAULT, ..Clients::default() };
         let mut after: Option<Bytes> = None;
+        // The records of one client are neighbours.
+        let mut current: Option<LoadedClient> = None;
         loop {
             let page = tree.scan_system(PREFIX, after.as_deref(), LOAD_PAGE)?;
             for (key, value) in &page {
-                clients.load_record(key, value)?;
+                let id = client_of(key)?;
+                if let Some(complete) = current.take_if(|client| client.id != id) {
+                    clients.insert_loaded(complete);
+                }
+                current.get_or_insert_with(|| LoadedClient { id, ..LoadedClient::default() }).add(value)?;
             }
             match page.last() {
                 Some((key, _)) if page.len() == LOAD_PAGE => after = Some(key.clone()),
                 _ => break,
             }
         }
-        clients.by_idle =
-            clients.by_id.iter().map(|(id, client)| (client.head.idle_since_ms(), *id)).collect();
+        if let Some(complete) = current {
+            clients.insert_loaded(complete);
+        }
         Ok(clients)
     }
 
-    fn load_record(&mut self, key: &Bytes, value: &Bytes) -> Result<(), FormatError> {
-        let mut reader = Reader::new("request id record", value);
+    fn insert_loaded(&mut self, LoadedClient { id, head, ring }: LoadedClient) {
+        let mut recent = RecentIds::default();
+        for ordinal in head.oldest()..head.ordinal {
+            recent.push_back(ring[slot_of(ordinal)]);
+        }
+        if self.cached_bytes + recent.heap_bytes() > self.cached_bytes_max {
+            recent = RecentIds::default();
+        }
+        self.cached_bytes += recent.heap_bytes();
+        self.by_idle.insert((head.idle_since_ms(), id));
+        self.by_id.insert(id, Client { head, recent });
+    }
+}
+
+/// A client whose records are being read.
+#[derive(Default)]
+struct LoadedClient {
+    id: u64,
+    head: Head,
+    /// By slot.
+    ring: Vec<Stamp>,
+}
+
+impl LoadedClient {
+    fn add(&mut self, record: &Bytes) -> Result<(), FormatError> {
+        let mut reader = Reader::new("request id record", record);
         reader.version(RECORD_FORMAT_VERSION)?;
-        let mark = (reader.u64()?, reader.u64()?);
+        let stamp = (reader.u64()?, reader.u64()?);
         let (seen_ms, ordinal, floor_seq, floor_ms) =
             (reader.u64()?, reader.u64()?, reader.u64()?, reader.u64()?);
         if ordinal == u64::MAX {
             return Err(reader.bad("ordinal", ordinal, 24));
         }
-        let short = FormatError::Short { what: "request id key", at: key.len() };
-        let id = key.get(PREFIX.len()..).and_then(|rest| rest.first_chunk::<8>()).ok_or(short)?;
-        let client = self.by_id.entry(u64::from_be_bytes(*id)).or_default();
-        let slot = (ordinal % WINDOW_LEN as u64) as usize;
-        if client.ring.len() <= slot {
-            client.ring.resize(slot + 1, (0, 0));
-        }
-        client.ring[slot] = mark;
-        let head = &mut client.head;
-        head.latest_ms = head.latest_ms.max(mark.1).max(floor_ms);
-        head.seq_max = head.seq_max.max(mark.0);
+        self.ring.resize(WINDOW_LEN, (0, 0));
+        self.ring[slot_of(ordinal)] = stamp;
+        let head = &mut self.head;
+        head.latest_ms = head.latest_ms.max(stamp.1).max(floor_ms);
+        head.seq_max = head.seq_max.max(stamp.0);
         // The newest record says what holds for the client.
         if ordinal >= head.ordinal {
             head.ordinal = ordinal + 1;
@@ -300,13 +400,38 @@ impl Clients {
     }
 }
 
-fn record_key(client: u64, slot: usize) -> RecordKey {
+fn slot_of(ordinal: u64) -> usize {
+    (ordinal % WINDOW_LEN as u64) as usize
+}
+
+fn record_key(client: u64, ordinal: u64) -> RecordKey {
     let mut key = RecordKey::default();
     let mut out = &mut key[..];
     out.put_slice(PREFIX);
     out.put_u64(client);
-    out.put_u8(slot as u8);
+    out.put_u8(slot_of(ordinal) as u8);
     key
+}
+
+fn client_of(key: &[u8]) -> Result<u64, FormatError> {
+    let id = key.get(PREFIX.len()..).and_then(|rest| rest.first_chunk::<8>());
+    id.map(|id| u64::from_be_bytes(*id)).ok_or(FormatError::Short { what: "request id key", at: key.len() })
+}
+
+/// Reads the record of a remembered request, from the current entry's changes or else from the tree.
+pub(super) fn read_record(tree: &dyn Tree, system: &SystemChanges, key: &[u8]) -> Result<Bytes> {
+    let record = match system.iter().filter(|(changed, _)| *changed == key).last() {
+        Some((_, value)) => value.map(Bytes::copy_from_slice),
+        None => tree.system(key)?,
+    };
+    record.ok_or_else(|| EngineError::corrupt("tree", "the record of a remembered request is missing").into())
+}
+
+fn read_stamp(tree: &dyn Tree, system: &SystemChanges, key: &RecordKey) -> Result<Stamp> {
+    let record = read_record(tree, system, key)?;
+    let mut reader = Reader::new("request id record", &record);
+    reader.version(RECORD_FORMAT_VERSION)?;
+    Ok((reader.u64()?, reader.u64()?))
 }
 
 fn put_record(out: &mut Vec<u8>, request: &RequestId, client: &Head, outcome: &Outcome) {

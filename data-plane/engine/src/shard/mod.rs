@@ -65,7 +65,10 @@ use undb_types::LogId;
 use verdicts::Verdicts;
 
 pub use changes::{Feed, Followed, HistoryBudget, Tracking, TrackingOrder};
-pub use clients::{CLIENT_IDLE_MS_MAX, CLIENTS_AHEAD_MAX, CLIENTS_MAX, CLOCK_AHEAD_MS_MAX, WINDOW_LEN};
+pub use clients::{
+    CLIENT_BYTES, CLIENT_IDLE_MS_MAX, CLIENTS_AHEAD_MAX, CLIENTS_MAX, CLOCK_AHEAD_MS_MAX,
+    REQUEST_ID_CACHE_BYTES_DEFAULT, WINDOW_LEN,
+};
 pub use error::ShardError;
 pub use load::Load;
 pub use read::{
@@ -158,6 +161,8 @@ pub struct Shard {
     now_ms: AtomicU64,
     /// Bytes of keys and values written since this was opened.
     written_bytes: AtomicU64,
+    /// The limit for cached request ids. The writer adopts it before each entry.
+    request_id_bytes_max: AtomicU64,
     /// Held by the one writer for a whole apply or install, which may last as long as a network does: nobody
     /// else takes it. Rank: before every lock of the tree.
     inner: Mutex<Inner>,
@@ -199,6 +204,7 @@ impl Shard {
             options,
             now_ms,
             written_bytes: AtomicU64::new(0),
+            request_id_bytes_max: AtomicU64::new(REQUEST_ID_CACHE_BYTES_DEFAULT),
             shape: shape::Shown::new(inner.shape.clone()),
             history: History::new(inner.state.tracking, budget),
             marks: Mutex::new(inner.state.marks.clone()),
@@ -268,6 +274,7 @@ impl Shard {
         let Some(applied) = self.position_before(inner, entry.id)? else {
             return Ok(answer.begin(inner.state.now_ms, 0).unwrap_or_default().into());
         };
+        inner.clients.limit_cache(self.request_id_bytes_max.load(Ordering::Relaxed));
         let before = inner.state.clone();
         let result = self.apply_next(inner, applied, entry, answer);
         if result.is_ok() {
@@ -383,6 +390,20 @@ impl Shard {
     /// amplification is measured against.
     pub fn written_bytes(&self) -> u64 {
         self.written_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Limits the memory of cached request ids. Beyond the limit, a write reads an older id from the tree. Never waits.
+    pub fn limit_request_id_cache(&self, bytes_max: u64) {
+        if self.request_id_bytes_max.swap(bytes_max, Ordering::Relaxed) > bytes_max
+            && let Some(mut inner) = self.inner.try_lock()
+        {
+            inner.clients.limit_cache(bytes_max);
+        }
+    }
+
+    /// The memory of cached request ids. Waits for an apply or an install.
+    pub fn request_id_cache_bytes(&self) -> u64 {
+        self.inner.lock().clients.cached_bytes()
     }
 
     /// The tree below, for what goes round the state machine (garbage collection, inspection).

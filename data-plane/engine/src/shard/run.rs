@@ -1,7 +1,7 @@
 //! Running one entry's commands against the overlay.
 
 use super::batch::batch;
-use super::clients::{CLOCK_AHEAD_MS_MAX, Clients, Seen, remembered_outcome};
+use super::clients::{CLOCK_AHEAD_MS_MAX, Clients, Seen, read_record, remembered_outcome};
 use super::expiry;
 use super::overlay::{Current, Overlay, SlotId, Value};
 use super::state::State;
@@ -95,7 +95,7 @@ impl Run<'_> {
             if request.first_attempt_ms > now_ms.saturating_add(CLOCK_AHEAD_MS_MAX) {
                 return Ok(clock_ahead(request, now_ms));
             }
-            match self.clients.seen(request, self.state) {
+            match self.clients.seen(request, self.state, self.tree, &self.system)? {
                 Seen::Never if !self.clients.admits(request, now_ms) => {
                     return Ok(clock_ahead(request, now_ms));
                 }
@@ -123,24 +123,17 @@ impl Run<'_> {
             // IMPORTANT: `answer_bytes_max` differs between replicas, what they remember must not. It is never less than
             // what is remembered at most, so an answer that lacks values is one that nobody remembers.
             let is_whole = self.answer_bytes <= self.answer_bytes_max;
-            self.remember(request, if is_whole { &outcome } else { &Outcome::Forgotten });
+            self.remember(request, if is_whole { &outcome } else { &Outcome::Forgotten })?;
         }
         Ok(outcome)
     }
 
-    fn remember(&mut self, request: &RequestId, outcome: &Outcome) {
-        self.clients.remember(request, outcome, self.state, &mut self.system);
+    fn remember(&mut self, request: &RequestId, outcome: &Outcome) -> Result<()> {
+        self.clients.remember(request, outcome, self.state, self.tree, &mut self.system)
     }
 
     fn remembered(&self, key: &[u8]) -> Result<Outcome> {
-        let value = match self.system.iter().filter(|(changed, _)| *changed == key).last() {
-            Some((_, value)) => value.map(Bytes::copy_from_slice),
-            None => self.tree.system(key)?,
-        };
-        match value {
-            Some(value) => Ok(remembered_outcome(&value)?),
-            None => Err(EngineError::corrupt("tree", "the record of a remembered request is missing").into()),
-        }
+        Ok(remembered_outcome(&read_record(self.tree, &self.system, key)?)?)
     }
 
     fn write(&mut self, mutations: &[Mutation], records: &[Option<u32>]) -> Result<Outcome> {

@@ -27,12 +27,17 @@ pub struct MemTree {
     pub system_scans: Mutex<Vec<Option<Bytes>>>,
     /// How often a key was looked up.
     pub looks: Mutex<u32>,
+    /// How often a system record was looked up.
+    pub system_looks: Mutex<u32>,
+    /// Makes the next write fail.
+    pub fails_once: Mutex<bool>,
 }
 
 impl MemTree {
     pub fn open(disk: Arc<MemDisk>) -> MemTree {
         let content = Mutex::new(disk.0.lock().clone());
-        MemTree { disk, content, system_scans: Mutex::default(), looks: Mutex::default() }
+        let (system_scans, looks, system_looks, fails_once) = Default::default();
+        MemTree { disk, content, system_scans, looks, system_looks, fails_once }
     }
 }
 
@@ -88,6 +93,7 @@ impl Tree for MemTree {
     }
 
     fn system(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        *self.system_looks.lock() += 1;
         Ok(self.content.lock().system.get(key).cloned())
     }
 
@@ -102,6 +108,9 @@ impl Tree for MemTree {
     }
 
     fn write(&self, batch: TreeBatch) -> Result<()> {
+        if std::mem::take(&mut *self.fails_once.lock()) {
+            return Err(undb_engine::EngineError::DiskFull { what: "a test".into() });
+        }
         let mut content = self.content.lock();
         for op in batch.ops {
             match op {
