@@ -5,10 +5,10 @@
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use futures::future::try_join_all;
 use prost::Message;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 use undb_proto::v1::bulk_client::BulkClient;
 use undb_proto::v1::{self, ErrorCode};
@@ -18,7 +18,10 @@ use crate::login::showing;
 use crate::route::ShardRoute;
 use crate::{Error, Result, Scan, ScanOptions, Table};
 
-const PART_BYTES: usize = 4 << 20;
+/// A store reuses buffers of this size. It maps those of 4 MiB anew each time, which costs more than writing them.
+const PART_BYTES: usize = 1 << 20;
+/// Leaves space for the record that completes a part.
+const PART_CAPACITY: usize = PART_BYTES + PART_BYTES / 8;
 const STAGE_WITHIN: Duration = Duration::from_secs(60);
 /// The leader answers when it has written the whole shard; this is the slowest that is waited for.
 const INSTALLED_BYTES_PER_S: u64 = 1 << 20;
@@ -46,6 +49,8 @@ pub struct Loader {
     parts: u32,
     sent_bytes: u64,
     part: Vec<u8>,
+    /// Sends the previous part to each replica while `part` fills. Stores accept parts only in order.
+    sending: JoinSet<Result<()>>,
 }
 
 impl Table {
@@ -70,7 +75,10 @@ impl Table {
             let header = discovery.header(routes.table_id, shard.id, shard.epoch.into(), replica.store_id);
             Ok((v1::Header { restore_fence: self.restore_fence, ..header }, BulkClient::new(channel)))
         };
-        let replicas = shard.replicas.iter().map(replica).collect::<Result<_>>()?;
+        let mut replicas: Vec<_> = shard.replicas.iter().map(replica).collect::<Result<_>>()?;
+        // The commit tries them in this order.
+        let leader = shard.leader_store();
+        replicas.sort_by_key(|(header, _)| Some(header.store_id) != leader);
         Ok(Loader {
             table: self.clone(),
             shard,
@@ -79,6 +87,7 @@ impl Table {
             parts: 0,
             sent_bytes: 0,
             part: Vec::new(),
+            sending: JoinSet::new(),
         })
     }
 }
@@ -104,7 +113,8 @@ impl Loader {
         Scan::within(self.table.reading(Default::default()), ScanOptions::all(), self.shard.range.clone())
     }
 
-    /// Adds a record whose key is behind those before.
+    /// Adds a record whose key is behind those before. Records are sent in the background, so an error can concern
+    /// an earlier record, or be reported only by [`Loader::commit`].
     pub async fn add(&mut self, record: BulkRecord) -> Result<()> {
         let BulkRecord { key, value, kind, expire_at_ms } = record;
         let record = v1::Record { key, value, kind, expire_at_ms, ..Default::default() };
@@ -112,50 +122,34 @@ impl Loader {
         if self.part.len() >= PART_BYTES { self.send().await } else { Ok(()) }
     }
 
+    /// Waits until the previous part has arrived, and begins to send the current one.
     fn send(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let part = Bytes::from(std::mem::take(&mut self.part));
-            let sent: Vec<_> =
-                self.replicas.iter().map(|replica| self.stage(replica, part.clone())).collect();
-            try_join_all(sent).await?;
+            self.await_sent().await?;
+            let part = Bytes::from(std::mem::replace(&mut self.part, Vec::with_capacity(PART_CAPACITY)));
+            for (header, client) in &self.replicas {
+                let request = v1::StageRequest {
+                    header: Some(header.clone()),
+                    load_id: self.load_id,
+                    number: self.parts,
+                    part: part.clone(),
+                };
+                self.sending.spawn(stage(self.table.clone(), client.clone(), header.store_id, request));
+            }
             self.parts += 1;
             self.sent_bytes += part.len() as u64;
             Ok(())
         })
     }
 
-    async fn stage(
-        &self,
-        (header, client): &(v1::Header, BulkClient<AuthChannel>),
-        part: Bytes,
-    ) -> Result<()> {
-        let request = v1::StageRequest {
-            header: Some(header.clone()),
-            load_id: self.load_id,
-            number: self.parts,
-            part,
-        };
-        let (mut client, deadline) = (client.clone(), Instant::now() + STAGE_WITHIN);
-        loop {
-            let issued = self.table.core.ticket(self.table.name()).await?;
-            let sent = client.stage(showing(issued.as_deref(), request.clone()));
-            let answer = tokio::time::timeout_at(deadline, sent).await;
-            let answer = match answer.map_err(|_| again(header.store_id, "no answer in time"))? {
-                Ok(answer) => answer.into_inner(),
-                Err(status) => {
-                    return Err(self
-                        .table
-                        .core
-                        .after_refusal(issued, of_status(header.store_id, &status))
-                        .await);
-                }
-            };
-            match answer.error {
-                None => return Ok(()),
-                Some(error) if error.code() == ErrorCode::ServerBusy => tokio::time::sleep(PAUSE).await,
-                Some(error) => return Err(refused(&error)),
-            }
+    async fn await_sent(&mut self) -> Result<()> {
+        while let Some(sent) = self.sending.join_next().await {
+            sent.map_err(|error| Error::Unavailable {
+                code: ErrorCode::Unavailable,
+                message: format!("a part of a bulk load was not sent: {error}"),
+            })??;
         }
+        Ok(())
     }
 
     /// Makes all records the shard's content, or none. Those without an expiry get `ttl`, or else the table's default; with
@@ -164,6 +158,7 @@ impl Loader {
         if !self.part.is_empty() {
             self.send().await?;
         }
+        self.await_sent().await?;
         if self.parts == 0 {
             return Ok(());
         }
@@ -201,6 +196,29 @@ impl Loader {
             }
         }
         Err(Error::DeadlineExceeded { waited: patience, last })
+    }
+}
+
+async fn stage(
+    table: Table,
+    mut client: BulkClient<AuthChannel>,
+    store: u64,
+    request: v1::StageRequest,
+) -> Result<()> {
+    let deadline = Instant::now() + STAGE_WITHIN;
+    loop {
+        let issued = table.core.ticket(table.name()).await?;
+        let sent = client.stage(showing(issued.as_deref(), request.clone()));
+        let answer = tokio::time::timeout_at(deadline, sent).await;
+        let answer = match answer.map_err(|_| again(store, "no answer in time"))? {
+            Ok(answer) => answer.into_inner(),
+            Err(status) => return Err(table.core.after_refusal(issued, of_status(store, &status)).await),
+        };
+        match answer.error {
+            None => return Ok(()),
+            Some(error) if error.code() == ErrorCode::ServerBusy => tokio::time::sleep(PAUSE).await,
+            Some(error) => return Err(refused(&error)),
+        }
     }
 }
 
