@@ -70,7 +70,8 @@ pub struct HostOptions {
     /// The same on all members of a group.
     pub timing: Timing,
     /// Most bytes a second of all snapshots that this host sends, and of all that it receives; 0: no limit.
-    pub snapshot_bytes_per_s: u64,
+    /// `None`: the rate adapts to the latency of foreground work.
+    pub snapshot_bytes_per_s: Option<u64>,
     /// Shown to every peer.
     pub credentials: Credentials,
 }

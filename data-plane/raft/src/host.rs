@@ -15,7 +15,7 @@ use crate::recovery::{generation_of, voted_term};
 use crate::room::Room;
 use crate::state_machine::{Applying, Shared, StateMachine};
 use crate::storage::{GroupLog, Queue, blocking, durable};
-use crate::transport::{Installs, Network, Peers, Service, received_bytes_max};
+use crate::transport::{CopyRate, Network, Peers, Service, Turns, received_bytes_max};
 use futures::future::BoxFuture;
 use openraft::EntryPayload;
 use parking_lot::{Mutex, RwLock};
@@ -55,7 +55,7 @@ pub(crate) struct Inner {
     /// Bytes of large messages from peers that are not answered yet.
     pub received: Arc<Semaphore>,
     /// Of snapshots that are received.
-    pub installs: Installs,
+    pub installs: Turns,
     pub ended: CancellationToken,
     /// Peers called a replica that is open here, and meant another store at this address.
     pub mistaken: AtomicBool,
@@ -95,7 +95,6 @@ impl Host {
         let neighbours = Arc::new(Neighbours::new(options.store, clock));
         let peers = Peers::new(&options, neighbours.clone(), ended.clone());
         let room = Room::new(options.log.clone());
-        let installs = Installs::new(options.snapshot_bytes_per_s);
         let inner = Inner {
             queue: Queue::new(&options.log),
             options,
@@ -108,7 +107,7 @@ impl Host {
             awake: Arc::default(),
             applying: Applying::default(),
             received: Arc::new(Semaphore::new(received_bytes_max())),
-            installs,
+            installs: Turns::default(),
             ended,
             mistaken: AtomicBool::new(false),
             misdirected: AtomicBool::new(false),
@@ -167,6 +166,16 @@ impl Host {
     /// What another store has last said of that; 0: nothing.
     pub fn sync_us_of(&self, store: u64) -> u64 {
         self.inner.neighbours.sync_us_of(store)
+    }
+
+    /// Returns the rate at which this store copies shards. The caller reports the latency of its clients' requests to it.
+    pub fn copy_rate(&self) -> &Arc<CopyRate> {
+        self.inner.peers.rate()
+    }
+
+    /// Returns the index after which a group's log must be kept for the receiver of a snapshot, if any.
+    pub fn log_needed_after(&self, group: GroupId) -> Option<u64> {
+        self.inner.peers.log_holds().needed_after(group)
     }
 
     /// What this store shows to others.

@@ -76,4 +76,4 @@ pub use neighbours::DiskRoom;
 pub use pulse::Changes;
 pub use recovery::{RecoveryPoint, generation_of};
 pub use status::{GroupStatus, GroupWatch, PeerStatus};
-pub use transport::Service;
+pub use transport::{CopyRate, CopyWork, Foreground, Service};

@@ -246,7 +246,8 @@ pub struct RaftConfig {
     /// Longest wait for a silent leader, in ms.
     pub election_max_ms: u64,
     /// Rate at which snapshots are sent, all together, and at which they are received, in bytes a second; 0: no limit.
-    pub snapshot_bytes_per_s: u64,
+    /// Unset: the rate adapts to the latency of clients' requests.
+    pub snapshot_bytes_per_s: Option<u64>,
     /// Leaders go to stores with faster disks when syncs of the log keep taking so long, in ms; 0: never. Lower it where
     /// a disk that is well takes a millisecond and tails matter.
     pub slow_sync_ms: u64,
@@ -334,7 +335,7 @@ impl Default for RaftConfig {
             heartbeat_ms: 250,
             election_min_ms: 1000,
             election_max_ms: 2000,
-            snapshot_bytes_per_s: 64 * MIB,
+            snapshot_bytes_per_s: None,
             slow_sync_ms: 500,
             reads: ReadBarrier::Lease,
         }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use undb_proto::v1::ErrorCode;
+use undb_raft::{CopyRate, Foreground};
 
 /// What a request is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +44,8 @@ pub struct Meters {
     reads: AtomicU64,
     writes: AtomicU64,
     label: String,
+    /// Falls when requests become slow.
+    copy_rate: Arc<CopyRate>,
     seconds: [Histogram; 4],
     /// The requests of the last minute, by table.
     pub window: RequestWindow,
@@ -62,7 +65,7 @@ pub struct Meters {
 
 impl Meters {
     /// All zero; `label` names the store.
-    pub fn new(label: &str) -> Self {
+    pub fn new(label: &str, copy_rate: Arc<CopyRate>) -> Self {
         let store = || label.to_string();
         Self {
             user_bytes: Arc::default(),
@@ -70,6 +73,7 @@ impl Meters {
             reads: AtomicU64::new(0),
             writes: AtomicU64::new(0),
             label: label.to_string(),
+            copy_rate,
             seconds: Kind::ALL.map(
                 |kind| histogram!("undb_store_request_seconds", "store" => store(), "op" => kind.name()),
             ),
@@ -89,6 +93,12 @@ impl Meters {
         count.fetch_add(1, Ordering::Relaxed);
         self.seconds[kind as usize].record(took.as_secs_f64());
         self.window.served(table_id, kind == Kind::Write, took);
+        match kind {
+            Kind::Get => self.copy_rate.note(Foreground::Read, took),
+            Kind::Write => self.copy_rate.note(Foreground::Write, took),
+            // Their latency depends mostly on how much they ask for.
+            Kind::Scan | Kind::Query => {}
+        }
     }
 
     /// A request was refused.

@@ -337,7 +337,7 @@ fn assemble(
     let budget = Budget::new(request_bytes);
     Ok(Store {
         readers: Readers::new(&budget),
-        meters: Arc::new(Meters::new(&label)),
+        meters: Arc::new(Meters::new(&label, host.copy_rate().clone())),
         guard: Arc::new(crate::kv::rights::recall(&*directory.fs, &directory.path)),
         names: Names { cluster_id, store_id, uuid, address, label },
         intake: Intake {

@@ -107,8 +107,9 @@ async fn destroy(cluster: &Cluster, i: usize, count: u64, trash: Duration) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_of_another_engine_is_found_equal_and_one_that_lacks_a_record_is_not() {
-    let mut cluster = Cluster::start(4).await;
-    // More than one slice.
+    // At this rate there is more than one slice.
+    let mut cluster =
+        Cluster::start_tuned(4, |config| config.raft.snapshot_bytes_per_s = Some(16 << 20)).await;
     let caller = cluster.caller();
     for key in 0..10 {
         caller.put_once(&format!("k{key}"), vec![1; 1 << 20], key + 1).await.expect("written");
@@ -132,6 +133,40 @@ async fn a_learner_of_another_engine_is_found_equal_and_one_that_lacks_a_record_
     let found = compare(&cluster, 2).await;
     assert_eq!(found.state(), ComparisonState::ComparisonDifferent);
     assert!(found.difference.contains("104 on store"), "{}", found.difference);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_that_outlasts_the_retained_log_catches_up_with_a_shard_that_is_written() {
+    let tune = |config: &mut undb_store::Config| {
+        config.raft.snapshot_bytes_per_s = Some(1 << 20);
+        (config.log.retained_bytes_per_shard, config.log.tail_entries) = (64 << 10, 2);
+    };
+    let mut cluster = Cluster::start_tuned(4, tune).await;
+    let (caller, mut value) = (cluster.caller(), vec![0_u8; 32 << 10]);
+    rand::fill(&mut value[..]);
+    // Values differ, so that a snapshot cannot be compressed.
+    let overwrite = async |sequence: u64| {
+        let value: Vec<u8> = value.iter().map(|byte| byte ^ sequence as u8).collect();
+        caller.put_once(&format!("k{}", sequence % 64), value, sequence).await.expect("written");
+    };
+    for sequence in 1..=64 {
+        overwrite(sequence).await;
+    }
+    add_learner(&mut cluster, "separated").await;
+    let (store, shard) = (cluster.nodes[3].store_id, cluster.shard.shard_id);
+    let applied =
+        || cluster.control.state.lock().report(store, shard).map_or(0, |report| report.applied_index);
+    // Each snapshot is far behind when it arrives. Only the log can bring the learner close to a leader that goes on writing.
+    let began = tokio::time::Instant::now();
+    for sequence in 65.. {
+        let leader = report(&cluster, cluster.leader().await, |_| true).await;
+        overwrite(sequence).await;
+        cluster.control.next_heartbeat().await;
+        if applied() + 2 >= leader.last_index {
+            break;
+        }
+        assert!(began.elapsed() < support::PATIENCE, "the learner never catches up");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

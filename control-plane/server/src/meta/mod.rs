@@ -137,7 +137,7 @@ pub(crate) async fn open(config: Config, shell: &Shell, fs: Arc<dyn Fs>) -> Resu
         log: log.clone(),
         addresses: Arc::new(LastKnown),
         timing: timing(&config),
-        snapshot_bytes_per_s: 0,
+        snapshot_bytes_per_s: Some(0),
         credentials: shell.credentials.clone(),
     })?;
     encryption::spawn_follower(shell, &config, &mut directory);

@@ -16,6 +16,7 @@
 
 mod batch;
 mod link;
+mod log_holds;
 mod network;
 mod peers;
 mod rate;
@@ -26,7 +27,7 @@ mod turns;
 pub(crate) use link::LinkError;
 pub(crate) use network::Network;
 pub(crate) use peers::{Peers, Traffic};
-pub(crate) use receive::Installs;
+pub use rate::{CopyRate, CopyWork, Foreground};
 pub use service::Service;
 pub(crate) use turns::Turns;
 

@@ -11,6 +11,7 @@ mod refill;
 use super::batch::Request;
 use super::link::{Link, LinkError};
 use super::peers::{Peers, Traffic};
+use super::rate::CopyWork;
 use crate::codec::{self, Append, AppendReply, CodecError};
 use crate::config::Timing;
 use crate::kinds::{Kinds, LogId, Snapshot, Vote};
@@ -427,9 +428,10 @@ impl Client {
         vote: Vote,
         snapshot: Snapshot<SnapshotData>,
     ) -> Result<SnapshotResponse<Kinds>, RpcError> {
+        let last = snapshot.meta.last_log_id;
+        let hold = self.peers.log_holds().hold(self.from, last.map_or(0, |id| id.index));
         let _turn = self.peers.sends(self.member.store).take().await.map_err(unreachable)?;
         let memory = self.peers.all_sends().take().await.map_err(unreachable)?;
-        let last = snapshot.meta.last_log_id;
         let SnapshotData::Source(source) = snapshot.snapshot else {
             return Err(unreachable("the snapshot has no source"));
         };
@@ -464,6 +466,7 @@ impl Client {
                 let reply = codec::decode_snapshot_reply(reply.reply)?;
                 if reply.vote == vote {
                     acknowledge(&self.acked, vote, last);
+                    hold.extend_for_catch_up();
                 }
                 Ok(reply)
             }
@@ -491,7 +494,7 @@ impl Client {
             // The end is a chunk of its own: without it the receiver takes what came for broken.
             let last = data.is_none();
             let data = data.unwrap_or_default();
-            self.peers.rate().take(data.len()).await;
+            self.peers.rate().take(CopyWork::Send, data.len() as u64).await;
             sent.increment(data.len() as u64);
             let crc32c = crc32c::crc32c(&data);
             place.send(SnapshotChunk { begin: begin.take(), data, crc32c, last });

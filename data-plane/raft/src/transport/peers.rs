@@ -1,7 +1,8 @@
 //! The stores that this host talks to.
 
 use super::link::{Dial, Link};
-use super::rate::SnapshotRate;
+use super::log_holds::LogHolds;
+use super::rate::CopyRate;
 use super::turns::Turns;
 use crate::config::HostOptions;
 use crate::neighbours::Neighbours;
@@ -47,7 +48,8 @@ struct Inner {
     append_timeout: Duration,
     addresses: Arc<dyn AddressBook>,
     credentials: Credentials,
-    rate: SnapshotRate,
+    rate: Arc<CopyRate>,
+    log_holds: LogHolds,
     neighbours: Arc<Neighbours>,
     // Of snapshots that are sent, by store. Leaf lock.
     sends: Mutex<HashMap<u64, Turns>>,
@@ -65,7 +67,8 @@ impl Peers {
             append_timeout: options.timing.election_max * 2,
             addresses: options.addresses.clone(),
             credentials: options.credentials.clone(),
-            rate: SnapshotRate::new(options.snapshot_bytes_per_s),
+            rate: Arc::new(CopyRate::new(options.snapshot_bytes_per_s, options.store)),
+            log_holds: LogHolds::default(),
             sends: Mutex::default(),
             all_sends: Turns::by_memory(),
             neighbours,
@@ -134,8 +137,12 @@ impl Peers {
         self.inner.ended.clone()
     }
 
-    pub fn rate(&self) -> &SnapshotRate {
+    pub fn rate(&self) -> &Arc<CopyRate> {
         &self.inner.rate
+    }
+
+    pub fn log_holds(&self) -> &LogHolds {
+        &self.inner.log_holds
     }
 
     /// The label of this host's metrics.

@@ -7,7 +7,7 @@ use crate::kinds::{LogId, SnapshotMeta, Vote, from_raft};
 use crate::state_machine::{Shared, SnapshotData};
 use crate::storage::on_own_thread;
 use crate::transport::Turns;
-use crate::transport::rate::SnapshotRate;
+use crate::transport::rate::{CopyRate, CopyWork};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver;
@@ -21,19 +21,6 @@ use undb_proto::v1::SnapshotChunk;
 /// A sender that is silent for so long is gone.
 const CHUNK_WITHIN: Duration = Duration::from_secs(60);
 
-/// What a host takes of snapshots.
-pub(crate) struct Installs {
-    turns: Turns,
-    rate: SnapshotRate,
-}
-
-impl Installs {
-    /// 0: no limit.
-    pub fn new(bytes_per_s: u64) -> Self {
-        Self { turns: Turns::default(), rate: SnapshotRate::new(bytes_per_s) }
-    }
-}
-
 enum Piece {
     Chunk(Bytes),
     Broken(io::Error),
@@ -42,7 +29,7 @@ enum Piece {
 
 /// Installs the snapshot that begins with `first` when it is its turn; the encoded reply.
 pub(super) async fn receive(
-    installs: &Installs,
+    turns: &Turns,
     group: &Group,
     vote: Vote,
     meta: SnapshotMeta,
@@ -56,8 +43,8 @@ pub(super) async fn receive(
         return Ok(codec::encode_snapshot_reply(&openraft::raft::SnapshotResponse::new(known)));
     }
     // What the peer sends meanwhile waits on its side: the stream's window is small.
-    let turn = installs.turns.take().await?;
-    install(turn, &installs.rate, group.inner.shared.clone(), meta.clone(), first, rest).await?;
+    let turn = turns.take().await?;
+    install(turn, group.inner.peers.rate(), group.inner.shared.clone(), meta.clone(), first, rest).await?;
     if let Some(last) = meta.last_log_id.filter(|last| is_inside_log(group, *last)) {
         // Entries were on their way when the leader gave up on them. openraft takes a snapshot for the end of the log, and would
         // count its writes backwards. One that it knows to be committed it leaves alone.
@@ -81,7 +68,7 @@ fn is_inside_log(group: &Group, entry: LogId) -> bool {
 
 async fn install(
     turn: OwnedSemaphorePermit,
-    rate: &SnapshotRate,
+    rate: &CopyRate,
     shared: Shared,
     meta: SnapshotMeta,
     first: SnapshotChunk,
@@ -99,7 +86,7 @@ async fn install(
 }
 
 async fn pump(
-    rate: &SnapshotRate,
+    rate: &CopyRate,
     first: SnapshotChunk,
     mut rest: impl Stream<Item = Result<SnapshotChunk, Status>> + Unpin,
     tx: mpsc::Sender<Piece>,
@@ -120,7 +107,7 @@ async fn pump(
             }
             Ok(chunk) if chunk.last && chunk.data.is_empty() => Piece::End,
             Ok(SnapshotChunk { data, last, .. }) => {
-                rate.take(data.len()).await;
+                rate.take(CopyWork::Receive, data.len() as u64).await;
                 if tx.send(Piece::Chunk(data)).await.is_err() {
                     return;
                 }
@@ -185,7 +172,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn snapshots_of_several_senders_share_the_rate_of_the_receiver() {
-        let (rate, began) = (SnapshotRate::new(1000), tokio::time::Instant::now());
+        let (rate, began) = (CopyRate::new(Some(1000), 1), tokio::time::Instant::now());
         let data = Bytes::from(vec![0; 1000]);
         let chunk =
             |last| SnapshotChunk { crc32c: crc32c::crc32c(&data), data: data.clone(), last, begin: None };

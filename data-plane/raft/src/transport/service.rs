@@ -3,7 +3,7 @@
 //! Messages of one stream reach their groups in the order in which they came; answers go back as
 //! they are ready, several in one batch.
 
-use super::{BATCH_LEN_MAX, body_len, receive};
+use super::{BATCH_LEN_MAX, Foreground, body_len, receive};
 use crate::codec::{self, AppendReply};
 use crate::doubt::own_answer;
 use crate::driver::after_turn;
@@ -344,7 +344,14 @@ async fn answer(group: &Group, sender: u64, body: Option<Body>) -> Result<Body, 
             refuse_in_doubt(may_follow || may_listen(group))?;
             commands(&request.entries).for_each(|command| group.inner.shared.prefetch(command));
             let last = request.last_log_id();
+            // No client waits for entries that are committed already, such as those of a replica that catches up.
+            let awaited = commands(&request.entries).next_back().filter(|_| last > request.leader_commit);
+            let awaited = awaited.map(|command| (command.clone(), Instant::now()));
             let reply = AppendReply::of(raft.append_entries(request).await.map_err(|e| stopped(&e))?, last);
+            if let Some((command, began)) = awaited {
+                let is_write = || group.inner.shared.grows(&command);
+                group.inner.peers.rate().note_if(Foreground::Append, began.elapsed(), is_write);
+            }
             if !matches!(reply, AppendReply::HigherVote(_)) {
                 group.inner.pulse.memory().hear_leader(Instant::now());
             }
@@ -431,7 +438,7 @@ fn refuse_for_leader(group: &Group, candidate: u64) -> Option<VoteResponse<Kinds
     is_well.then(|| VoteResponse::new(group.inner.metrics.borrow_watched().vote, None, false))
 }
 
-fn commands(entries: &[Entry]) -> impl Iterator<Item = &Bytes> {
+fn commands(entries: &[Entry]) -> impl DoubleEndedIterator<Item = &Bytes> {
     entries.iter().filter_map(|entry| match &entry.payload {
         EntryPayload::Normal(command) => Some(&command.0),
         _ => None,

@@ -142,7 +142,7 @@ impl Cluster {
             log: log.clone(),
             addresses: Arc::new(BookOf(id, self.book.clone())),
             timing: self.timing,
-            snapshot_bytes_per_s: 0,
+            snapshot_bytes_per_s: Some(0),
             credentials: Credentials::default(),
         })
         .expect("the host starts");

@@ -249,6 +249,12 @@ impl Store {
         let Some(index) = purge_target(retained, &self.config.log, window, pressure, segment_of) else {
             return false;
         };
+        // A copy that loses the entries after its snapshot starts again, so only a disk that is almost full overrides it.
+        let needed_after = self.host.log_needed_after(id).filter(|_| pressure != Pressure::Disk);
+        let index = needed_after.map_or(index, |needed_after| needed_after.min(index));
+        if index <= retained.purged {
+            return true;
+        }
         let Some(durable) = open.machine.shard().durable() else { return false };
         let is_too_long = segment_of(retained.purged + 1).is_some_and(|oldest| oldest < window.cap);
         let purge = match is_too_long {

@@ -14,7 +14,9 @@ use undb_types::KeyRange;
 
 /// How long each step may take.
 pub const STEP_WITHIN: Duration = Duration::from_secs(5);
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(20);
+/// The pause before a replica is asked again doubles from the first of these to the second.
+const ASK_AGAIN_AFTER_MIN: Duration = Duration::from_millis(2);
+const ASK_AGAIN_AFTER_MAX: Duration = Duration::from_millis(20);
 
 /// What the voters said.
 pub struct Round<'a> {
@@ -49,16 +51,23 @@ impl<'a> Round<'a> {
         let heard = status.peers.iter().filter(|peer| peer.ack_age.is_some_and(|age| age < STEP_WITHIN));
         let heard: Vec<u64> = heard.map(|peer| peer.replica).chain([status.replica]).collect();
         let asked = status.voters.keys().copied().filter(|id| heard.contains(id)).collect();
-        Self::run_among(open, asked, range, bytes_max).await
+        Some(Self::begin(open, asked, range, bytes_max).await?.read().await)
     }
 
-    /// The same among these replicas, which may be learners.
+    /// The same among these replicas, which may be learners, and without waiting for a heartbeat.
     pub async fn run_among(
         open: &'a Open,
         asked: Vec<u64>,
         range: &KeyRange,
         bytes_max: u64,
     ) -> Option<Round<'a>> {
+        let round = Self::begin(open, asked, range, bytes_max).await?;
+        // Followers apply the mark once they know that it is committed. Another entry, which nobody expects, tells them at once.
+        let announce = timeout(STEP_WITHIN, open.group.propose(mark(!round.token)));
+        Some(tokio::join!(announce, round.read()).1)
+    }
+
+    async fn begin(open: &'a Open, asked: Vec<u64>, range: &KeyRange, bytes_max: u64) -> Option<Round<'a>> {
         let status = open.group.status();
         let (token, sums) = (rand::random(), BTreeMap::new());
         let mut round = Round { open, status, token, asked, sums, index: 0, bytes_max };
@@ -67,12 +76,16 @@ impl<'a> Round<'a> {
             return None;
         };
         round.index = index;
-        for (id, reply) in round.ask_all(|_| Step::Read(bytes_max)).await {
-            if reply.index == Some(index) {
-                round.sums.insert(id, Sum { hash: reply.hash, records: reply.records, next: reply.next });
+        Some(round)
+    }
+
+    async fn read(mut self) -> Round<'a> {
+        for (id, reply) in self.ask_all(|_| Step::Read(self.bytes_max)).await {
+            if reply.index == Some(self.index) {
+                self.sums.insert(id, Sum { hash: reply.hash, records: reply.records, next: reply.next });
             }
         }
-        Some(round)
+        self
     }
 
     async fn freeze(&mut self, KeyRange { start, end }: KeyRange) -> Option<u64> {
@@ -142,13 +155,14 @@ impl<'a> Round<'a> {
         // Not for a place: leaders that hold one and wait for another could wait for each other.
         let waits = matches!(step, Step::Read(_));
         let question: Bytes = Question { token: self.token, step: Some(step) }.encode_to_vec().into();
-        let began = Instant::now();
+        let (began, mut pause) = (Instant::now(), ASK_AGAIN_AFTER_MIN);
         loop {
             let reply = self.ask_once(id, question.clone()).await.unwrap_or_default();
             if !(waits && reply.ask_again) || began.elapsed() > STEP_WITHIN {
                 return (id, reply);
             }
-            tokio::time::sleep(ASK_AGAIN_AFTER).await;
+            tokio::time::sleep(pause).await;
+            pause = (2 * pause).min(ASK_AGAIN_AFTER_MAX);
         }
     }
 
