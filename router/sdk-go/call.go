@@ -173,7 +173,11 @@ func (c *call) attempt(ctx context.Context, request *pb.KvRequest, address strin
 		return nil, &failure{reason: "a store has no known address"}
 	}
 	session := c.live.client.session(request.GetHeader().GetStoreId(), address)
-	return session.call(ctx, request, shown, c.bytes, now, c.deadline, attemptTimeout(c.bytes, c.timeouts))
+	timeout := attemptTimeout(c.bytes, c.timeouts)
+	if request.GetWrite() != nil && c.bytes <= smallBytesMax {
+		return session.write(ctx, request, shown, c.bytes, c.started, now, c.deadline, timeout)
+	}
+	return session.call(ctx, request, shown, c.bytes, now, c.deadline, timeout)
 }
 
 // recover prepares the next attempt, or returns the error that ends the call.
@@ -192,6 +196,12 @@ func (c *call) recover(ctx context.Context, failed *failure, shard *route.Shard,
 	}
 	wait := time.Duration(refusal.GetRetryAfterMs()) * time.Millisecond
 	switch {
+	case failed.isFinal:
+		return c.stop(newError(pb.ErrorCode_SERVER_BUSY, "%s; try again later", failed.reason))
+	case failed.isThrottled:
+		c.asked = nil
+	case failed.isSlow:
+		c.nextRound(ctx, 0, backoffMax)
 	case refusal == nil, code == pb.ErrorCode_UNAVAILABLE:
 		c.asked = append(c.asked, store)
 	case code == pb.ErrorCode_NOT_LEADER:

@@ -26,6 +26,12 @@ type failure struct {
 	// sent is set if an unanswered request may have reached the store.
 	sent     bool
 	timedOut bool
+	// isSlow is set if the store that timed out is alive but overloaded, so that no other replica would do better.
+	isSlow bool
+	// isThrottled is set if the store's window delays the next attempt.
+	isThrottled bool
+	// isFinal is set if the call has too little time left for another attempt.
+	isFinal bool
 }
 
 func (f *failure) String() string {
@@ -46,6 +52,7 @@ type session struct {
 	close        context.CancelFunc
 	small, large lane
 	largeTurns   chan struct{}
+	window       writeWindow
 	breaker      circuitBreaker
 }
 
@@ -59,6 +66,30 @@ func newSession(client *Client, address string) *session {
 	s := &session{client: client, address: address, largeTurns: make(chan struct{}, largeRequestsMax)}
 	s.ctx, s.close = context.WithCancel(client.ctx)
 	return s
+}
+
+// write makes one attempt of a small write, once it has a place in the window. The wait does not count towards timeout.
+func (s *session) write(ctx context.Context, request *pb.KvRequest, shown *ticket, bytes int, started, now, deadline time.Time, timeout time.Duration) (*pb.KvResponse, *failure) {
+	// A write that is sent with less time than this would probably end as ambiguous.
+	needed := min(timeout, deadline.Sub(started)/2)
+	ok, hasWaited := s.window.acquire(ctx, s.ctx.Done(), started, deadline.Add(-needed))
+	if !ok {
+		return nil, &failure{reason: "too many writes are waiting for " + s.address, isFinal: ctx.Err() == nil && s.ctx.Err() == nil}
+	}
+	if hasWaited {
+		// Otherwise the calls that waited for a failed store would time out there, one window after the other.
+		if s.breaker.isOpen() {
+			failed := &failure{reason: s.address + " does not answer"}
+			s.window.release(failed)
+			return nil, failed
+		}
+		now = time.Now()
+	}
+	response, failed := s.call(ctx, request, shown, bytes, now, deadline, timeout)
+	if s.window.release(failed) && failed != nil && failed.refusal.GetStoreIsOverloaded() {
+		failed.isThrottled = true
+	}
+	return response, failed
 }
 
 // call makes one attempt, which ends after timeout or at the deadline.
@@ -81,7 +112,10 @@ func (s *session) call(ctx context.Context, request *pb.KvRequest, shown *ticket
 		conn, now = lane.open.Load(), time.Now()
 	}
 	response, failed := conn.call(ctx, request, shown, now, min(timeout, deadline.Sub(now)))
-	if failed == nil || failed.refusal != nil {
+	if failed != nil && failed.timedOut {
+		failed.isSlow = s.window.isStoreBusy()
+	}
+	if failed == nil || failed.refusal != nil || failed.isSlow {
 		s.breaker.success()
 	} else if ctx.Err() == nil && time.Now().Before(deadline) {
 		s.breaker.failure()

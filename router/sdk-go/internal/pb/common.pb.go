@@ -648,11 +648,13 @@ type Error struct {
 	Shards []*Shard `protobuf:"bytes,7,rep,name=shards,proto3" json:"shards,omitempty"`
 	// TOO_OLD: what was first attempted up to then is refused. 0: not said.
 	// CURSOR_EXPIRED: the time from which changes can be read.
-	WatermarkMs   uint64 `protobuf:"varint,8,opt,name=watermark_ms,json=watermarkMs,proto3" json:"watermark_ms,omitempty"`
-	Rule          Rule   `protobuf:"varint,60,opt,name=rule,proto3,enum=undb.v1.Rule" json:"rule,omitempty"`                // that has stopped the change, if one has
-	LogInAgain    bool   `protobuf:"varint,100,opt,name=log_in_again,json=logInAgain,proto3" json:"log_in_again,omitempty"` // UNAUTHENTICATED: nothing was done, and a new ticket may pass
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	WatermarkMs uint64 `protobuf:"varint,8,opt,name=watermark_ms,json=watermarkMs,proto3" json:"watermark_ms,omitempty"`
+	// SERVER_BUSY: the whole store has too many writes, so the client should send it fewer at a time.
+	StoreIsOverloaded bool `protobuf:"varint,9,opt,name=store_is_overloaded,json=storeIsOverloaded,proto3" json:"store_is_overloaded,omitempty"`
+	Rule              Rule `protobuf:"varint,60,opt,name=rule,proto3,enum=undb.v1.Rule" json:"rule,omitempty"`                // that has stopped the change, if one has
+	LogInAgain        bool `protobuf:"varint,100,opt,name=log_in_again,json=logInAgain,proto3" json:"log_in_again,omitempty"` // UNAUTHENTICATED: nothing was done, and a new ticket may pass
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *Error) Reset() {
@@ -739,6 +741,13 @@ func (x *Error) GetWatermarkMs() uint64 {
 		return x.WatermarkMs
 	}
 	return 0
+}
+
+func (x *Error) GetStoreIsOverloaded() bool {
+	if x != nil {
+		return x.StoreIsOverloaded
+	}
+	return false
 }
 
 func (x *Error) GetRule() Rule {
@@ -882,7 +891,7 @@ const file_undb_v1_common_proto_rawDesc = "" +
 	"\x05range\x18\x03 \x01(\v2\x11.undb.v1.KeyRangeR\x05range\x12$\n" +
 	"\x05epoch\x18\x04 \x01(\v2\x0e.undb.v1.EpochR\x05epoch\x12,\n" +
 	"\breplicas\x18\x05 \x03(\v2\x10.undb.v1.ReplicaR\breplicas\x12!\n" +
-	"\fversion_base\x18\x06 \x01(\x04R\vversionBase\"\xe7\x02\n" +
+	"\fversion_base\x18\x06 \x01(\x04R\vversionBase\"\x97\x03\n" +
 	"\x05Error\x12&\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x12.undb.v1.ErrorCodeR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12$\n" +
@@ -891,7 +900,8 @@ const file_undb_v1_common_proto_rawDesc = "" +
 	"\x0fleader_store_id\x18\x05 \x01(\x04R\rleaderStoreId\x12\x12\n" +
 	"\x04term\x18\x06 \x01(\x04R\x04term\x12&\n" +
 	"\x06shards\x18\a \x03(\v2\x0e.undb.v1.ShardR\x06shards\x12!\n" +
-	"\fwatermark_ms\x18\b \x01(\x04R\vwatermarkMs\x12!\n" +
+	"\fwatermark_ms\x18\b \x01(\x04R\vwatermarkMs\x12.\n" +
+	"\x13store_is_overloaded\x18\t \x01(\bR\x11storeIsOverloaded\x12!\n" +
 	"\x04rule\x18< \x01(\x0e2\r.undb.v1.RuleR\x04rule\x12 \n" +
 	"\flog_in_again\x18d \x01(\bR\n" +
 	"logInAgain\"\a\n" +

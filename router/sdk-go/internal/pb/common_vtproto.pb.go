@@ -285,6 +285,16 @@ func (m *Error) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i--
 		dAtA[i] = 0xe0
 	}
+	if m.StoreIsOverloaded {
+		i--
+		if m.StoreIsOverloaded {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x48
+	}
 	if m.WatermarkMs != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.WatermarkMs))
 		i--
@@ -542,6 +552,9 @@ func (m *Error) SizeVT() (n int) {
 	}
 	if m.WatermarkMs != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.WatermarkMs))
+	}
+	if m.StoreIsOverloaded {
+		n += 2
 	}
 	if m.Rule != 0 {
 		n += 2 + protohelpers.SizeOfVarint(uint64(m.Rule))
@@ -1324,6 +1337,26 @@ func (m *Error) UnmarshalVT(dAtA []byte) error {
 					break
 				}
 			}
+		case 9:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field StoreIsOverloaded", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.StoreIsOverloaded = bool(v != 0)
 		case 60:
 			if wireType != 0 {
 				return fmt.Errorf("proto: wrong wireType = %d for field Rule", wireType)
