@@ -277,7 +277,7 @@ impl Call<'_> {
         // TOO_OLD leaves doubt itself, but only earlier attempts decide whether a new id is safe.
         progress.doubt_before = progress.doubt;
         progress.doubt |= trouble.leaves_doubt() && !self.repeatable && !only_asks;
-        progress.timeouts += u32::from(matches!(trouble, Trouble::TimedOut));
+        progress.timeouts += u32::from(matches!(trouble, Trouble::TimedOut | Trouble::Slow));
         progress.last = Some(trouble.clone());
         if let Some((login, shown)) = self.core.login.as_ref().zip(issued)
             && self.mend_ticket(login, shown, &trouble, progress).await?
@@ -303,6 +303,7 @@ impl Call<'_> {
                 progress.asked.push(store);
             }
             Step::Other => progress.asked.push(store),
+            Step::Again => progress.asked.clear(),
             Step::Learn => {
                 let reported = match trouble {
                     Trouble::Wire(error) => &error.shards[..],
@@ -387,9 +388,16 @@ impl Call<'_> {
         // IMPORTANT: before the time of the attempt begins. Others of this client may need much longer than that.
         let turn = session.turn(bytes, left()).await?;
         let whole = attempt_timeout(self.core.options.timeouts.attempt, bytes, timeouts);
+        let mut permit = None;
+        if turn.is_none() && matches!(op, kv_request::Op::Write(_)) {
+            // A write that is sent with less time than this would probably end as ambiguous.
+            let needed = whole.min(self.deadline.saturating_duration_since(self.started) / 2);
+            permit = Some(session.admit_write(self.started, self.deadline - needed).await?);
+        }
         let timeout = whole.min(left());
         let (request, span) = self.request(routes, shard, store, op, issued);
         let result = session.call(request, issued, turn.is_some(), timeout).await;
+        let result = session.settle(permit, result);
         record(&session, &span, &result, timeout < whole);
         result
     }

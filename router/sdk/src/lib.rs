@@ -105,6 +105,7 @@ mod splits;
 mod stale;
 mod table;
 mod time;
+mod window;
 
 pub use admin::{Admin, ApplyOutcome};
 pub use bulk::{BulkRecord, Loader};

@@ -21,7 +21,11 @@ pub(crate) enum Trouble {
     Lost { sent: bool, reason: String },
     /// No answer in this attempt's time.
     TimedOut,
-    /// It had no turn among the large requests to its store.
+    /// The same from a store that is alive but overloaded, so no other replica would do better.
+    Slow,
+    /// An overloaded store has refused a write, and the client's window for that store delays the next attempt.
+    Throttled,
+    /// It had no turn among the large requests to its store, or no place in the window of writes.
     Unsent,
 }
 
@@ -31,8 +35,8 @@ impl Trouble {
         match self {
             Trouble::Wire(error) => error.code().kind() == undb_proto::ErrorKind::Unknown,
             Trouble::Lost { sent, .. } => *sent,
-            Trouble::TimedOut => true,
-            Trouble::Unsent => false,
+            Trouble::TimedOut | Trouble::Slow => true,
+            Trouble::Throttled | Trouble::Unsent => false,
         }
     }
 
@@ -41,7 +45,8 @@ impl Trouble {
         match self {
             Trouble::Wire(error) => error.code().as_str_name(),
             Trouble::Lost { .. } => "LOST",
-            Trouble::TimedOut => "TIMED_OUT",
+            Trouble::TimedOut | Trouble::Slow => "TIMED_OUT",
+            Trouble::Throttled => ErrorCode::ServerBusy.as_str_name(),
             Trouble::Unsent => "UNSENT",
         }
     }
@@ -54,9 +59,9 @@ impl std::fmt::Display for Trouble {
             Trouble::Wire(error) => write!(f, "{}: {}", error.code().as_str_name(), error.message),
             Trouble::Lost { reason, .. } => write!(f, "connection lost: {reason}"),
             Trouble::TimedOut => f.write_str("a store did not answer in time"),
-            Trouble::Unsent => {
-                f.write_str("too many large requests are waiting for this store; try again later")
-            }
+            Trouble::Slow => f.write_str("an overloaded store did not answer in time"),
+            Trouble::Throttled => f.write_str("SERVER_BUSY: the store is overloaded with writes"),
+            Trouble::Unsent => f.write_str("too many requests are waiting for this store; try again later"),
         }
     }
 }
@@ -72,6 +77,8 @@ pub(crate) enum Step {
     Learn,
     /// Refresh the route, then go on.
     Refresh,
+    /// The same again at once.
+    Again,
     /// The same again after at least this long.
     Wait(Duration),
     /// The same again after just this long, which the store has reckoned; if the call has less time, it ends with this.
@@ -86,6 +93,8 @@ pub(crate) enum Step {
 pub(crate) fn next_step(trouble: &Trouble) -> Step {
     let error = match trouble {
         Trouble::Lost { .. } | Trouble::TimedOut => return Step::Other,
+        Trouble::Slow => return Step::Wait(Duration::ZERO),
+        Trouble::Throttled => return Step::Again,
         Trouble::Unsent => {
             let (code, message) = (ErrorCode::ServerBusy, trouble.to_string());
             return Step::Stop(Error::Unavailable { code, message });

@@ -28,6 +28,7 @@ use crate::intercept::Intercepts;
 use crate::login::{Issued, credentials};
 use crate::retry::{Breaker, Trouble};
 use crate::time::ClusterTime;
+use crate::window::{Outcome, WindowPermit, WriteWindow};
 
 const QUEUE_LEN_MAX: usize = 1024;
 const MESSAGE_REQUESTS_MAX: usize = 256;
@@ -57,6 +58,7 @@ pub(crate) struct Session {
     large: Arc<Slot>,
     /// In units, of what is large.
     turns: Semaphore,
+    window: WriteWindow,
     next_id: AtomicU64,
     // Leaf lock.
     breaker: Mutex<Breaker>,
@@ -189,6 +191,7 @@ impl Session {
             small: Arc::default(),
             large: Arc::default(),
             turns: Semaphore::new(LARGE_BYTES_MAX / UNIT_BYTES),
+            window: WriteWindow::default(),
             next_id: AtomicU64::new(1),
             breaker: Mutex::default(),
         }
@@ -220,6 +223,33 @@ impl Session {
         let units = u32::try_from(bytes.min(LARGE_BYTES_MAX) / UNIT_BYTES).unwrap_or(u32::MAX);
         let turn = tokio::time::timeout(left / 2, self.turns.acquire_many(units)).await;
         turn.ok().and_then(Result::ok).map(Some).ok_or(Trouble::Unsent)
+    }
+
+    /// Waits until a small write of a call that began at `started` may be sent, at most until `until`.
+    pub async fn admit_write(&self, started: Instant, until: Instant) -> Result<WindowPermit<'_>, Trouble> {
+        let permit = self.window.acquire(started, until).await.ok_or(Trouble::Unsent)?;
+        // Otherwise the calls that waited for a failed store would time out there, one window after the other.
+        if permit.has_waited() && self.is_avoided() {
+            return Err(unsent(format!("{} does not answer", self.address)));
+        }
+        Ok(permit)
+    }
+
+    /// Tells the window how an attempt ended, and returns the result as it is to be read if the store is overloaded.
+    pub fn settle(&self, permit: Option<WindowPermit<'_>>, result: Answer) -> Answer {
+        let outcome = match &result {
+            Ok(_) => Outcome::Succeeded,
+            Err(Trouble::Wire(error)) if error.store_is_overloaded => Outcome::Overloaded,
+            Err(_) => Outcome::Other,
+        };
+        let had_permit = permit.map(|mut permit| permit.outcome = outcome).is_some();
+        match result {
+            Err(_) if had_permit && outcome == Outcome::Overloaded && self.window.is_full() => {
+                Err(Trouble::Throttled)
+            }
+            Err(Trouble::TimedOut) if self.window.is_store_busy() => Err(Trouble::Slow),
+            result => result,
+        }
     }
 
     /// Sends one request and waits for its answer, at most `timeout`. `is_large`: it needed a turn.

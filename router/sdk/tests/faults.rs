@@ -418,6 +418,38 @@ async fn of_too_many_large_writes_some_are_refused_and_not_all_in_doubt() {
 }
 
 #[tokio::test]
+async fn after_an_overload_refusal_writes_wait_in_the_client_and_fail_without_doubt() {
+    for (refusal, sent) in [(Fault::Overloaded, 4), (Fault::Busy, 40)] {
+        let cluster = one_shard().await;
+        let mut options = cluster.options();
+        options.timeouts.write = Duration::from_millis(800);
+        options.timeouts.attempt = options.timeouts.write;
+        let table = Client::connect(options).await.expect("there").table("default").await.expect("exists");
+        cluster.world.lock().faults.push_back(refusal);
+        table.put("k", "v").await.expect("the second attempt is taken");
+        cluster.world.lock().faults.extend((0..sent).map(|_| Fault::Ignore));
+        let writes = futures::future::join_all((0..40).map(|n| table.put(n.to_string(), "v")));
+        let errors = writes.await.into_iter().map(|write| write.expect_err("silence"));
+        let (in_doubt, unsent): (Vec<_>, Vec<_>) = errors.partition(Error::is_ambiguous);
+        assert_eq!(in_doubt.len(), sent);
+        assert!(unsent.iter().all(|error| error.code() == ErrorCode::ServerBusy), "{unsent:?}");
+    }
+}
+
+#[tokio::test]
+async fn an_overloaded_leader_is_asked_again_and_its_followers_are_not() {
+    let cluster = one_shard().await;
+    let mut options = cluster.options();
+    options.timeouts.attempt = Duration::from_millis(100);
+    let table = Client::connect(options).await.expect("there").table("default").await.expect("exists");
+    table.put("k", "v").await.expect("the leader is known");
+    cluster.world.lock().requests.clear();
+    cluster.world.lock().faults.extend([Fault::Overloaded, Fault::Ignore]);
+    table.put("k", "w").await.expect("written");
+    assert_eq!(cluster.world.lock().requests, [1, 1, 1]);
+}
+
+#[tokio::test]
 async fn calls_can_be_spawned_and_a_whole_table_can_be_emptied() {
     let cluster = Cluster::start(vec![shard(1, "", "m", 1), shard(2, "m", "", 1)]).await;
     let table = cluster.client().await.table("default").await.expect("exists");

@@ -92,7 +92,7 @@ impl Call<'_> {
         issued: Option<&Arc<Issued>>,
     ) -> Result<kv_response::Result, Box<Failed>> {
         let First { sent, session, shard, span, is_cut_short } = first;
-        let result = sent.answer(issued).await;
+        let result = session.settle(None, sent.answer(issued).await);
         record(&session, &span, &result, is_cut_short);
         result.map_err(|trouble| {
             let (shard, issued) = (shard.clone(), issued.cloned());

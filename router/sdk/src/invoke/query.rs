@@ -187,7 +187,7 @@ impl Call<'_> {
                     return Ok((id, progress));
                 };
                 metrics::counter!("undb_sdk_retries_total", "reason" => trouble.label()).increment(1);
-                progress.timeouts += u32::from(matches!(trouble, Trouble::TimedOut));
+                progress.timeouts += u32::from(matches!(trouble, Trouble::TimedOut | Trouble::Slow));
                 match self.react(&trouble, &shard, store, began, &mut progress).await {
                     Ok(()) => Ok((id, progress)),
                     Err(unanswered) => Err(unanswered.into_error()),

@@ -31,6 +31,10 @@ pub enum Fault {
     /// Not applied: the id is too old.
     TooOld,
     Busy,
+    /// The whole store is.
+    Overloaded,
+    /// Neither applied nor answered.
+    Ignore,
     Splitting,
     DiskFull,
 }
@@ -283,6 +287,11 @@ impl World {
             Some(Fault::Busy) => {
                 return refuse(v1::Error { retry_after_ms: 5, ..wire_error(ErrorCode::ServerBusy, "") });
             }
+            Some(Fault::Overloaded) => {
+                let busy = v1::Error { retry_after_ms: 5, ..wire_error(ErrorCode::ServerBusy, "") };
+                return refuse(v1::Error { store_is_overloaded: true, ..busy });
+            }
+            Some(Fault::Ignore) => return Handled::Silence,
             Some(Fault::TooOld) => return refuse(wire_error(ErrorCode::TooOld, "")),
             Some(Fault::Splitting) => return refuse(wire_error(ErrorCode::Splitting, "")),
             Some(Fault::DiskFull) => return refuse(wire_error(ErrorCode::DiskFull, "disk full")),
