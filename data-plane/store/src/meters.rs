@@ -88,11 +88,10 @@ impl Meters {
     }
 
     /// A request was answered with what it asked for.
-    pub fn served(&self, kind: Kind, table_id: u64, took: Duration) {
+    pub fn served(&self, kind: Kind, took: Duration) {
         let count = if kind == Kind::Write { &self.writes } else { &self.reads };
         count.fetch_add(1, Ordering::Relaxed);
         self.seconds[kind as usize].record(took.as_secs_f64());
-        self.window.served(table_id, kind == Kind::Write, took);
         match kind {
             Kind::Get => self.copy_rate.note(Foreground::Read, took),
             Kind::Write => self.copy_rate.note(Foreground::Write, took),
@@ -102,8 +101,7 @@ impl Meters {
     }
 
     /// A request was refused.
-    pub fn refused(&self, kind: Kind, table_id: u64, code: ErrorCode) {
-        self.window.refused(table_id, code);
+    pub fn refused(&self, kind: Kind, code: ErrorCode) {
         let labels =
             [("store", self.label.clone()), ("op", kind.name().into()), ("code", code.as_str_name().into())];
         counter!("undb_store_refused_requests_total", &labels).increment(1);

@@ -97,7 +97,8 @@ pub struct Intake {
     pub disk: Arc<DiskGate>,
     /// How fast it may come while garbage collection is behind.
     pub throttle: Arc<Throttle>,
-    pub retries: Arc<crate::kv::retries::RetrySchedule>,
+    /// Which writes an overloaded store refuses.
+    pub admission: Arc<crate::kv::admission::WriteAdmission>,
 }
 
 /// The replicas that are here, and those that were.

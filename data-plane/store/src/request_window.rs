@@ -3,7 +3,7 @@
 //! The metrics have no label for the table, because a store can serve thousands of tables.
 
 use foldhash::HashMap;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -46,29 +46,9 @@ impl RequestWindow {
         Self { current: Mutex::default(), past: Mutex::new(past) }
     }
 
-    pub fn served(&self, table_id: u64, is_write: bool, took: Duration) {
-        let bucket = (took.as_micros() >> 6).checked_ilog2().map_or(0, |log| log as usize + 1);
-        self.change(table_id, |counts| {
-            let buckets = if is_write { &mut counts.writes } else { &mut counts.reads };
-            let count = &mut buckets[bucket.min(BUCKETS - 1)];
-            *count = count.saturating_add(1);
-        });
-    }
-
-    pub fn refused(&self, table_id: u64, code: ErrorCode) {
-        // A redirect is how clients normally find a new leader.
-        if !matches!(code.kind(), ErrorKind::Redirect) {
-            self.change(table_id, |counts| {
-                let count = counts.errors.entry(code).or_default();
-                *count = count.saturating_add(1);
-            });
-        }
-    }
-
-    fn change(&self, table_id: u64, change: impl FnOnce(&mut Counts)) {
-        let mut current = self.current.lock();
-        let has_room = current.len() < TABLES_COUNTED_MAX || current.contains_key(&table_id);
-        change(current.entry(if has_room { table_id } else { NO_TABLE }).or_default());
+    /// Takes the window's lock, so it is meant for all answers of a message.
+    pub fn recorder(&self) -> Recorder<'_> {
+        Recorder(self.current.lock())
     }
 
     /// Returns the counts since the latest summary that is at least a minute old, or else since the start.
@@ -96,6 +76,36 @@ impl RequestWindow {
             all: Some(all),
             tables: tables.into_iter().collect(),
         }
+    }
+}
+
+/// Counts requests while it holds the window's lock.
+pub struct Recorder<'a>(MutexGuard<'a, ByTable>);
+
+impl Recorder<'_> {
+    pub fn served(&mut self, table_id: u64, is_write: bool, took: Duration) {
+        let bucket = (took.as_micros() >> 6).checked_ilog2().map_or(0, |log| log as usize + 1);
+        self.change(table_id, |counts| {
+            let buckets = if is_write { &mut counts.writes } else { &mut counts.reads };
+            let count = &mut buckets[bucket.min(BUCKETS - 1)];
+            *count = count.saturating_add(1);
+        });
+    }
+
+    pub fn refused(&mut self, table_id: u64, code: ErrorCode) {
+        // A redirect is how clients normally find a new leader.
+        if !matches!(code.kind(), ErrorKind::Redirect) {
+            self.change(table_id, |counts| {
+                let count = counts.errors.entry(code).or_default();
+                *count = count.saturating_add(1);
+            });
+        }
+    }
+
+    fn change(&mut self, table_id: u64, change: impl FnOnce(&mut Counts)) {
+        let current = &mut *self.0;
+        let has_room = current.len() < TABLES_COUNTED_MAX || current.contains_key(&table_id);
+        change(current.entry(if has_room { table_id } else { NO_TABLE }).or_default());
     }
 }
 
@@ -128,12 +138,12 @@ mod tests {
         let window = RequestWindow::new(began);
         let after = |seconds| window.summarize(began + Duration::from_secs(seconds));
         for micros in [0, 63, 64, 255, 256] {
-            window.served(1, false, Duration::from_micros(micros));
+            window.recorder().served(1, false, Duration::from_micros(micros));
         }
-        window.served(2, true, Duration::from_secs(3600));
+        window.recorder().served(2, true, Duration::from_secs(3600));
         assert_eq!(after(10).window_ms, 10_000);
-        window.refused(2, ErrorCode::NotLeader);
-        window.refused(2, ErrorCode::DiskFull);
+        window.recorder().refused(2, ErrorCode::NotLeader);
+        window.recorder().refused(2, ErrorCode::DiskFull);
 
         let stats = after(20);
         assert_eq!(stats.tables[&1], v1::RequestCounts { reads: vec![2, 1, 1, 1], ..Default::default() });
@@ -149,9 +159,9 @@ mod tests {
     #[test]
     fn among_too_many_tables_the_failing_and_the_slow_ones_are_reported() {
         let window = RequestWindow::new(Instant::now());
-        window.refused(900, ErrorCode::ServerBusy);
-        window.served(901, true, Duration::from_secs(1));
-        (1..=10_000).for_each(|table_id| window.served(table_id, false, Duration::ZERO));
+        window.recorder().refused(900, ErrorCode::ServerBusy);
+        window.recorder().served(901, true, Duration::from_secs(1));
+        (1..=10_000).for_each(|table_id| window.recorder().served(table_id, false, Duration::ZERO));
         assert_eq!(window.current.lock().len(), TABLES_COUNTED_MAX + 1);
         let stats = window.summarize(Instant::now());
         assert_eq!(

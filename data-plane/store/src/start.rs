@@ -348,7 +348,7 @@ fn assemble(
             large: Large::default(),
             disk: disk.clone(),
             throttle: Arc::default(),
-            retries: Arc::default(),
+            admission: Arc::default(),
         },
         home: Home {
             dir: directory.path.clone(),

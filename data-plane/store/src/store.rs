@@ -204,7 +204,7 @@ impl Store {
             host: self.host.clone(),
             disk: self.intake.disk.clone(),
             throttle: self.intake.throttle.clone(),
-            retries: self.intake.retries.clone(),
+            admission: self.intake.admission.clone(),
             large: self.intake.large.clone(),
             budget: self.intake.budget.clone(),
             meters: self.meters.clone(),

@@ -1,5 +1,7 @@
 //! Load, quotas, stale reads and tickets, on real stores.
 
+#[path = "limits/overload.rs"]
+mod overload;
 #[path = "limits/queries.rs"]
 mod queries;
 #[path = "limits/tickets.rs"]

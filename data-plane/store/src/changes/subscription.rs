@@ -100,6 +100,7 @@ impl<'a> Subscription<'a> {
     async fn send_changes(&mut self, mut feed: Feed) -> Outcome<Infallible> {
         loop {
             if let Some(pass) = &self.caller.pass {
+                self.replica.load.await_page().await;
                 self.call.store.guard.check(pass)?;
             }
             let is_due = self.watermark.is_none() && Instant::now() >= self.next_watermark();
@@ -185,6 +186,12 @@ impl<'a> Subscription<'a> {
         let meters = &self.call.store.meters;
         let sent = if response.coalesced { &meters.scanned_changes } else { &meters.followed_changes };
         sent.increment(response.events.len() as u64);
+        // Links and backups have the cluster's token. A quota must not make them fall behind.
+        if self.caller.pass.is_some() && !response.events.is_empty() {
+            let records = response.events.iter().flat_map(|event| &event.record);
+            let bytes = records.map(|record| record.key.len() + record.value.len()).sum();
+            self.call.store.charge_page(&self.replica, &self.open, bytes);
+        }
         self.call.send(response, turn);
     }
 }

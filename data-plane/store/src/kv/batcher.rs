@@ -136,6 +136,19 @@ impl<T> Batcher<T> {
         out.into_iter().map(|w| w.token).collect()
     }
 
+    /// Takes out the oldest commands, for as long as `is_gone` accepts their tokens and sizes.
+    pub fn remove_oldest(&mut self, mut is_gone: impl FnMut(&T, usize) -> bool) -> Vec<T> {
+        let mut tokens = Vec::new();
+        while let Some(waiting) = self.queue.pop_front_if(|waiting| is_gone(&waiting.token, waiting.bytes)) {
+            self.bytes -= waiting.bytes;
+            if let Some(request) = request_of(&waiting.command) {
+                self.requests.remove(&request);
+            }
+            tokens.push(waiting.token);
+        }
+        tokens
+    }
+
     /// The next entry; none when nothing waits. Its commands are all hot or all cold, as far as `is_cold` says.
     pub fn next(&mut self, is_cold: impl Fn(&Command) -> Option<bool>) -> Option<Batch<T>> {
         let mut batch = Batch { commands: Vec::new(), tokens: Vec::new(), bytes: 0 };

@@ -84,11 +84,13 @@ impl Budget {
 
     /// The same, waiting a little for others to end. Cancel safe.
     pub async fn take_by(&self, bytes: u64, until: Instant) -> Option<Permit> {
-        self.0.waiting.fetch_add(1, Ordering::SeqCst);
-        let _waiting = Waiting(&self.0);
+        // A part that has room is waiting for its whole.
+        let short = &*self.0.whole.as_ref().filter(|_| self.has_room(bytes)).unwrap_or(self).0;
+        short.waiting.fetch_add(1, Ordering::SeqCst);
+        let _waiting = Waiting(short);
         loop {
             // IMPORTANT: listen first, or what is freed between the two is missed.
-            let freed = self.0.freed.notified();
+            let freed = short.freed.notified();
             if let Some(permit) = self.take(bytes) {
                 return Some(permit);
             }

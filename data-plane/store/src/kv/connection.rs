@@ -1,5 +1,6 @@
 //! What one connection may hold: whoever does not read shuts out themselves, not the others.
 
+use crate::kv::admission::{ConnectionWrites, WriteAdmission};
 use crate::kv::budget::Budget;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -26,15 +27,22 @@ const DEAF_AFTER: Duration = Duration::from_millis(100);
 pub struct Connection {
     /// Memory of answers, from the moment in which they are asked for until they are taken.
     pub answers: Budget,
+    /// The memory of writes until they are answered.
+    pub write_memory: Budget,
+    pub writes: Arc<ConnectionWrites>,
     /// Places of sessions.
     pub sessions: Arc<Semaphore>,
 }
 
 impl Connection {
     /// One that holds nothing yet, of a store with this budget for all requests.
-    pub fn new(budget: &Budget) -> Self {
-        let answers = budget.part(PART_BYTES_MIN);
-        Self { answers, sessions: Arc::new(Semaphore::new(SESSIONS_MAX)) }
+    pub fn new(budget: &Budget, admission: Arc<WriteAdmission>) -> Self {
+        Self {
+            answers: budget.part(PART_BYTES_MIN),
+            write_memory: budget.part(PART_BYTES_MIN.max(budget.limit() / 2)),
+            writes: ConnectionWrites::new(admission),
+            sessions: Arc::new(Semaphore::new(SESSIONS_MAX)),
+        }
     }
 }
 
@@ -98,12 +106,21 @@ mod tests {
     #[test]
     fn a_connection_that_does_not_read_leaves_most_of_the_memory_to_others() {
         let budget = Budget::new(256 << 20);
-        let connection = || Connection::new(&budget);
+        let connection = || Connection::new(&budget, Arc::default());
         let (greedy, other) = (connection(), connection());
         let held: Vec<_> = std::iter::from_fn(|| greedy.answers.take(1 << 20)).collect();
         assert_eq!(held.len(), 64);
         assert!(other.answers.take(VALUE_BYTES_MAX as u64).is_some());
         assert!(budget.take(180 << 20).is_some());
+    }
+
+    #[test]
+    fn the_writes_of_one_connection_leave_half_of_the_memory_to_others() {
+        let budget = Budget::new(256 << 20);
+        let [greedy, other] = [(); 2].map(|()| Connection::new(&budget, Arc::default()));
+        let held: Vec<_> = std::iter::from_fn(|| greedy.write_memory.take(1 << 20)).collect();
+        assert_eq!(held.len(), 128);
+        assert!(other.write_memory.take(VALUE_BYTES_MAX as u64).is_some());
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,5 +1,6 @@
 //! The `Kv` service: sessions, reads, writes. And `Export`, the long read of a backup.
 
+pub(crate) mod admission;
 pub(crate) mod barrier;
 pub(crate) mod batcher;
 pub(crate) mod budget;
@@ -13,7 +14,7 @@ mod query;
 mod read;
 mod reply;
 pub mod restore_fence;
-pub(crate) mod retries;
+mod retries;
 pub(crate) mod rights;
 pub(crate) mod seats;
 mod server;
@@ -23,6 +24,7 @@ mod site_writes;
 pub(crate) mod stale;
 pub(crate) mod wire;
 mod write;
+mod write_limit;
 pub(crate) mod writer;
 
 pub use export::ExportServer;

@@ -7,7 +7,7 @@
 //! A read that allows staleness passes `stale.rs` instead, at any replica, and commits nothing.
 
 use super::message::Target;
-use super::reply::Reply;
+use super::reply::{Outlet, Reply};
 use super::session::GET_COST_BYTES;
 use super::site::{check_get, check_read};
 use crate::kv::budget::{Budget, Permit};
@@ -22,13 +22,13 @@ use bytes::Bytes;
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
 use undb_engine::command::Command;
 use undb_engine::shard::{Page, Reading, ScanRequest, Shard, ShardError};
 use undb_engine::{EngineError, tree::Row};
 use undb_proto::v1::ErrorCode;
 use undb_proto::{v1, wire_error};
-use undb_runtime::trace::Span;
 use undb_types::VALUE_BYTES_MAX;
 use undb_types::{GroupId, KeyRange};
 use v1::kv_response::Result as Answer;
@@ -247,7 +247,7 @@ pub async fn serve_scan(
     deadline: Instant,
     mut reply: Reply,
 ) {
-    let page = scan_page(&store, &replica, &open, scan, deadline, &mut reply.bytes, &reply.span).await;
+    let page = scan_page(&store, &replica, &open, scan, deadline, &mut reply).await;
     let answer = page.and_then(|page| pay(page_to_wire(page), &mut reply.bytes));
     reply.send(match answer {
         Ok(page) => Ok(Answer::Scan(page)),
@@ -292,9 +292,9 @@ async fn scan_page(
     open: &Arc<Open>,
     scan: v1::ScanRequest,
     deadline: Instant,
-    paid: &mut Permit,
-    span: &Span,
+    reply: &mut Reply,
 ) -> Result<Page, Failure> {
+    let Reply { bytes: paid, span, outlet, .. } = reply;
     let (freshness, consistency, sites) = (Freshness::of_scan(&scan), scan.consistency(), scan.sites());
     let request = ScanRequest {
         range: KeyRange::from(scan.range.unwrap_or_default()),
@@ -317,16 +317,17 @@ async fn scan_page(
         (reads_values && !is_busy).then(|| store.intake.budget.take(VALUE_BYTES_MAX as u64)).flatten();
     if reads_values && unseen.is_none() {
         let request = request.clone();
+        let _turn = store.scan_turn(outlet, deadline).await.map_err(Failure::Wire)?;
         let look = move |_, open: &Open| vec![bytes_ahead(open.machine.shard(), &request)];
         pay_for(on_thread(now_ms, open, Arc::new(look)).await.pop().unwrap_or(0), paid)?;
     }
-    let mut page = read_page(store, open, &request, (now_ms, deadline)).await;
+    let mut page = read_page(store, outlet, open, &request, (now_ms, deadline)).await;
     if is_damaged(&page) {
         // A failed page does not say which of its values it was.
         let keys = ScanRequest { keys_only: true, ..request.clone() };
-        let rows = read_page(store, open, &keys, (now_ms, deadline)).await?.rows;
+        let rows = read_page(store, outlet, open, &keys, (now_ms, deadline)).await?.rows;
         if store.mend(replica, open, rows.into_iter().map(|row| row.key).collect()).await {
-            page = read_page(store, open, &request, (now_ms, deadline)).await;
+            page = read_page(store, outlet, open, &request, (now_ms, deadline)).await;
         }
     }
     let page = page?;
@@ -335,19 +336,18 @@ async fn scan_page(
     }
     drop(page);
     tick(open, deadline).await.map_err(Failure::Wire)?;
-    read_page(store, open, &request, (now_ms, deadline)).await
+    read_page(store, outlet, open, &request, (now_ms, deadline)).await
 }
 
 async fn read_page(
     store: &Store,
+    outlet: &Outlet,
     open: &Arc<Open>,
     request: &ScanRequest,
     (now_ms, deadline): (u64, Instant),
 ) -> Result<Page, Failure> {
     // A page holds what was paid for and one record more, of any size: so few are read at once.
-    let Ok(Ok(_turn)) = tokio::time::timeout_at(deadline, store.intake.scans.acquire()).await else {
-        return Err(Failure::Wire(busy("too many scans are waiting", 50)));
-    };
+    let _turn = store.scan_turn(outlet, deadline).await.map_err(Failure::Wire)?;
     let request = request.clone();
     let read = move |now_ms: u64, open: &Open| {
         vec![open.machine.shard().scan(&request, now_ms).map_err(Failure::Shard)]
@@ -396,6 +396,18 @@ async fn on_thread<T: Send + 'static>(
 }
 
 impl Store {
+    /// Waits until a scan or query may read. It queues among its own caller's first, so that they delay nobody else.
+    pub(super) async fn scan_turn<'a>(
+        &'a self,
+        outlet: &'a Outlet,
+        deadline: Instant,
+    ) -> Result<[SemaphorePermit<'a>; 2], v1::Error> {
+        let turns =
+            async { Some([outlet.scans.acquire().await.ok()?, self.intake.scans.acquire().await.ok()?]) };
+        let turns = tokio::time::timeout_at(deadline, turns).await.ok().flatten();
+        turns.ok_or_else(|| busy("too many scans and queries are waiting", 50))
+    }
+
     /// The answer to a read that failed. What is wrong with the replica as a whole takes it out of service; a value
     /// that nobody could give back costs this read, and is tried again with the next.
     pub(super) fn read_failed(self: &Arc<Self>, replica: &Arc<Replica>, failure: Failure) -> v1::Error {

@@ -1,18 +1,21 @@
-//! The way back of one request. It holds the request's place in its session and its bytes of the
-//! store's budget until the answer has left the session's queue.
+//! The way back of one request. It holds a read's place in its session, and any request's bytes of the
+//! store's budget, until the answer has left the session's queue.
 //!
 //! Answers go out in any order. Small ones do not wait until all large ones before them have crossed the network, only
 //! for one.
 
+use super::admission::ConnectionWrites;
 use super::causal::CausalOrder;
 use super::connection::Flow;
 use crate::kv::budget::{Budget, Permit};
 use crate::load::Tally;
 use crate::meters::{Kind, Meters};
+use crate::request_window::RequestWindow;
 use prost::Message;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 use undb_proto::v1;
 use undb_runtime::trace::Span;
@@ -25,25 +28,40 @@ pub struct Outgoing {
     /// What it holds, of the store's memory and of its connection's part; to be kept as long as it does.
     pub held: Permit,
     is_by_leader: bool,
-    slot: OwnedSemaphorePermit,
+    slot: Option<OwnedSemaphorePermit>,
+    table_id: u64,
+    took: Duration,
+}
+
+/// Counts the answers of one message for their tables.
+pub fn count_by_table(answers: &[Outgoing], window: &RequestWindow) {
+    let mut recorder = window.recorder();
+    for Outgoing { response, table_id, took, .. } in answers {
+        match &response.result {
+            Some(Answer::Error(error)) => recorder.refused(*table_id, error.code()),
+            result => recorder.served(*table_id, matches!(result, Some(Answer::Write(_))), *took),
+        }
+    }
 }
 
 /// Returns the responses of one message as they are sent at this time, and the memory that they hold. Their slots are
 /// released together.
 pub fn pack(answers: Vec<Outgoing>, now_ms: u64) -> (Vec<v1::KvResponse>, Option<Permit>) {
     let mut responses = Vec::with_capacity(answers.len());
-    let mut all: Option<(Permit, OwnedSemaphorePermit)> = None;
-    for Outgoing { response, held, is_by_leader, slot } in answers {
+    let (mut all_held, mut slots): (Option<Permit>, Option<OwnedSemaphorePermit>) = (None, None);
+    for Outgoing { response, held, is_by_leader, slot, .. } in answers {
         responses.push(v1::KvResponse { now_ms: if is_by_leader { now_ms } else { 0 }, ..response });
-        match &mut all {
-            Some((all_held, slots)) => {
-                all_held.merge(held);
-                slots.merge(slot);
-            }
-            None => all = Some((held, slot)),
+        match &mut all_held {
+            Some(all_held) => all_held.merge(held),
+            None => all_held = Some(held),
+        }
+        match (&mut slots, slot) {
+            (Some(slots), Some(slot)) => slots.merge(slot),
+            (Some(_), None) => {}
+            (None, slot) => slots = slot,
         }
     }
-    (responses, all.map(|(held, _)| held))
+    (responses, all_held)
 }
 
 /// Answers that share one message on the wire.
@@ -55,21 +73,21 @@ const LARGE_BYTES: usize = 64 << 10;
 
 /// Where the answers of a session go in.
 pub struct Queue {
-    small: mpsc::Sender<Outgoing>,
-    large: mpsc::Sender<Outgoing>,
+    small: mpsc::UnboundedSender<Outgoing>,
+    large: mpsc::UnboundedSender<Outgoing>,
 }
 
 /// Where they come out.
 pub struct Answers {
-    small: mpsc::Receiver<Outgoing>,
-    large: mpsc::Receiver<Outgoing>,
+    small: mpsc::UnboundedReceiver<Outgoing>,
+    large: mpsc::UnboundedReceiver<Outgoing>,
     /// They take turns when both wait.
     large_is_next: bool,
 }
 
-/// A queue with room for `len` answers of each size.
-pub fn queue(len: usize) -> (Queue, Answers) {
-    let ((small, out_small), (large, out_large)) = (mpsc::channel(len), mpsc::channel(len));
+/// The queue is bounded by its connection's memory for answers: a session reads no request while that is full.
+pub fn queue() -> (Queue, Answers) {
+    let ((small, out_small), (large, out_large)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
     (Queue { small, large }, Answers { small: out_small, large: out_large, large_is_next: false })
 }
 
@@ -87,7 +105,7 @@ impl Queue {
     fn put(&self, outgoing: Outgoing, bytes: usize) {
         let way = if bytes < LARGE_BYTES { &self.small } else { &self.large };
         // The session may be gone; its client asks again.
-        let _gone = way.try_send(outgoing);
+        let _gone = way.send(outgoing);
     }
 }
 
@@ -134,6 +152,7 @@ pub fn size_of_answer(response: &v1::KvResponse) -> usize {
             write.results.iter().map(|r| 48 + r.previous.as_ref().map_or(0, |p| p.value.len())).sum()
         }
         Some(Answer::SiteWrites(writes)) => writes.encoded_len() + size_of_val(&writes.records[..]),
+        Some(Answer::Error(error)) => error.encoded_len() + size_of_val(&error.shards[..]),
         _ => 64,
     }
 }
@@ -154,6 +173,9 @@ pub struct Outlet {
     pub queue: Queue,
     /// The connection's part of the memory: answers that its client has not taken yet, and those to come.
     pub answers: Budget,
+    pub writes: Arc<ConnectionWrites>,
+    /// The part of the store's concurrent scans that this session's caller may take.
+    pub scans: Arc<Semaphore>,
     pub flow: Weak<Flow>,
     pub meters: Arc<Meters>,
 }
@@ -162,7 +184,8 @@ pub struct Outlet {
 pub struct Reply {
     pub(super) id: u64,
     pub(super) outlet: Arc<Outlet>,
-    pub(super) slot: OwnedSemaphorePermit,
+    /// A write has none.
+    pub(super) slot: Option<OwnedSemaphorePermit>,
     pub(super) bytes: Permit,
     pub(super) kind: Kind,
     pub(super) table_id: u64,
@@ -174,16 +197,17 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// Sends the answer. The queue has a place for every slot, so this never waits.
+    /// Sends the answer, and never waits.
     pub fn send(self, answer: Result<Answer, v1::Error>) {
-        let Outlet { queue, answers, flow, meters } = &*self.outlet;
+        let Outlet { queue, answers, flow, meters, .. } = &*self.outlet;
+        let (table_id, took) = (self.table_id, self.began.elapsed());
         let answer = match answer {
             Ok(answer) => {
-                meters.served(self.kind, self.table_id, self.began.elapsed());
+                meters.served(self.kind, took);
                 answer
             }
             Err(error) => {
-                meters.refused(self.kind, self.table_id, error.code());
+                meters.refused(self.kind, error.code());
                 self.span.fail(error.code().as_str_name());
                 Answer::Error(error)
             }
@@ -196,25 +220,24 @@ impl Reply {
         let clock = self.order.map(|order| order.clock());
         let response = v1::KvResponse { id: self.id, result: Some(answer), now_ms: 0, clock };
         let (mut held, bytes) = (answers.nothing(), size_of_answer(&response));
-        held.settle(bytes as u64);
+        held.settle((size_of::<Outgoing>() + bytes) as u64);
         drop(self.bytes);
         // Before it is sent, or it might be taken before it is counted.
         if let Some(flow) = flow.upgrade() {
             flow.untaken.fetch_add(1, Ordering::Relaxed);
         }
         let is_by_leader = !is_by_follower && is_by_leader(&response);
-        queue.put(Outgoing { response, held, is_by_leader, slot: self.slot }, bytes);
+        queue.put(Outgoing { response, held, is_by_leader, slot: self.slot, table_id, took }, bytes);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tokio::sync::Semaphore;
 
     #[tokio::test]
     async fn a_small_answer_waits_for_one_large_one_at_most() {
-        let (queue, mut answers) = queue(100);
+        let (queue, mut answers) = queue();
         let (slots, budget) = (Arc::new(Semaphore::new(100)), Budget::new(0));
         let put = |id: u64, len: usize| {
             let record = v1::Record { value: vec![0; len].into(), ..Default::default() };
@@ -222,8 +245,18 @@ mod tests {
             let result = Some(Answer::Get(v1::GetResponse { records }));
             let response = v1::KvResponse { id, result, ..Default::default() };
             let bytes = size_of_answer(&response);
-            let slot = slots.clone().try_acquire_owned().expect("a slot");
-            queue.put(Outgoing { response, held: budget.nothing(), is_by_leader: true, slot }, bytes);
+            let slot = Some(slots.clone().try_acquire_owned().expect("a slot"));
+            queue.put(
+                Outgoing {
+                    response,
+                    held: budget.nothing(),
+                    is_by_leader: true,
+                    slot,
+                    table_id: 1,
+                    took: Duration::ZERO,
+                },
+                bytes,
+            );
         };
         (1..=3).for_each(|id| put(id, 1 << 20));
         let mut next = async || {

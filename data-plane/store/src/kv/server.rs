@@ -1,6 +1,7 @@
 //! The `Kv` service by hand and not generated, so that what a message takes in memory is known before it is decoded.
 //! An empty request has two bytes on the wire and hundreds in memory, and no budget counts it before it is there.
 
+use super::seats::CallerLimits;
 use super::session;
 use crate::store::Store;
 use bytes::Bytes;
@@ -55,9 +56,19 @@ impl Service<http::Request<Body>> for KvServer {
             Ok(caller) => caller,
             Err(status) => return ready(Ok(status.into_http())),
         };
+        let Some(limits) = request.extensions().get::<CallerLimits>().cloned() else {
+            return ready(Ok(
+                Status::internal("the call has not passed the store's access check").into_http()
+            ));
+        };
         let messages = framing::messages(request.into_body(), REQUESTS_BYTES_MAX);
-        let answers =
-            session::begin(&self.store, peer, caller, messages.map(|message| decode(message?)).boxed());
+        let answers = session::begin(
+            &self.store,
+            peer,
+            caller,
+            limits,
+            messages.map(|message| decode(message?)).boxed(),
+        );
         let mut response = answers.map_or_else(Status::into_http, framing::response);
         response.headers_mut().insert(undb_proto::SHORT_HEADERS, http::HeaderValue::from_static("1"));
         ready(Ok(response))

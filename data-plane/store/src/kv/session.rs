@@ -1,18 +1,22 @@
 //! One session: a client's stream of requests, answered in any order.
 //!
-//! Bounds: `session_requests` in flight a session (more wait in the socket), the store's budget of bytes that
-//! requests and their answers hold (more are answered SERVER_BUSY, with a time after which to ask again), each
-//! connection's part of it, commands that wait for a shard, bytes of an answer, and the messages of all sessions that
-//! wait (the connection of the oldest is ended).
+//! Writes in progress never keep a session from reading: those that the store cannot take are answered with SERVER_BUSY
+//! (`admission.rs`). A session waits while its client does not take its answers, and while it has `session_requests` reads in
+//! progress.
+//!
+//! Further bounds: the store's budget of bytes that requests and their answers hold (more are answered SERVER_BUSY, with a time
+//! after which to ask again), each connection's part of it, commands that wait for a shard, bytes of an answer, and the messages
+//! of all sessions that wait (the connection of the oldest is ended).
 
 use super::causal::CausalOrder;
 use super::connection::{Connection, Flow, SESSIONS_MAX, give_up, pushed_out, stalls};
 use super::message::Message;
 use super::query::{query_cost, serve_query};
 use super::read::{Reads, serve_scan};
-use super::reply::{Answers, Outlet, Reply, pack, queue};
+use super::reply::{Answers, Outlet, Reply, count_by_table, pack, queue};
+use super::seats::CallerLimits;
 use super::write;
-use crate::kv::budget::Permit;
+use crate::kv::budget::{Budget, Permit};
 use crate::kv::check::{check_op, fits};
 use crate::kv::rights::Shown;
 use crate::kv::writer::busy;
@@ -37,6 +41,8 @@ use undb_types::BATCH_LEN_MAX;
 
 /// What a get is counted as before its answer is known, a key. Larger values are counted before they are read.
 pub(super) const GET_COST_BYTES: u64 = 4096;
+/// What a queued write takes in addition to its mutations.
+const WRITE_COST_BYTES: u64 = 512;
 /// A write of at least this size waits for memory a little before it is refused: sending it again costs more.
 const WAITS_BYTES: u64 = 256 << 10;
 const WAITS_FOR: Duration = Duration::from_millis(100);
@@ -58,9 +64,10 @@ pub(super) fn begin(
     store: &Arc<Store>,
     peer: Option<Peer>,
     caller: Caller,
+    limits: CallerLimits,
     requests: Messages<(KvRequests, usize)>,
 ) -> Result<Messages<(KvResponses, Untaken)>, Status> {
-    let new = || Connection::new(&store.intake.budget);
+    let new = || Connection::new(&store.intake.budget, store.intake.admission.clone());
     let connection = peer.as_ref().and_then(|peer| peer.keep(new)).unwrap_or_else(|| Arc::new(new()));
     let Ok(place) = connection.sessions.clone().try_acquire_owned() else {
         let message = format!(
@@ -68,8 +75,13 @@ pub(super) fn begin(
         );
         return Err(Status::resource_exhausted(message));
     };
+    let Ok(callers_place) = limits.sessions.try_acquire_owned() else {
+        return Err(Status::resource_exhausted(
+            "this tenant or token has as many sessions as the store's memory allows; close unused clients, or add memory",
+        ));
+    };
     let slots = store.config.limits.session_requests;
-    let (queue, outgoing) = queue(slots);
+    let (queue, outgoing) = queue();
     let (slots, answers) = (Arc::new(Semaphore::new(slots)), connection.answers.clone());
     let flow = Arc::new(Flow { peer: peer.clone(), ..Flow::default() });
     let shown = Shown::new(store.guard.clone(), caller, peer);
@@ -82,11 +94,13 @@ pub(super) fn begin(
             }
         });
     }
+    let (writes, meters) = (connection.writes.clone(), store.meters.clone());
     let outlet =
-        Arc::new(Outlet { queue, answers, flow: Arc::downgrade(&flow), meters: store.meters.clone() });
-    let session = Session { store: store.clone(), outlet, slots };
+        Arc::new(Outlet { queue, answers, writes, scans: limits.scans, flow: Arc::downgrade(&flow), meters });
+    let session =
+        Session { store: store.clone(), outlet, slots, write_memory: connection.write_memory.clone() };
     store.lifecycle.tasks.spawn("kv session", session.run(requests, shown));
-    let taking = Taking { outgoing, flow, store: Arc::downgrade(store), _place: place };
+    let taking = Taking { outgoing, flow, store: Arc::downgrade(store), _places: [place, callers_place] };
     Ok(packed(taking).boxed())
 }
 
@@ -96,7 +110,7 @@ struct Taking {
     flow: Arc<Flow>,
     /// Tells the time. A client that stays must not keep a store from ending.
     store: Weak<Store>,
-    _place: OwnedSemaphorePermit,
+    _places: [OwnedSemaphorePermit; 2],
 }
 
 /// The memory of a message of answers, until its client has taken it.
@@ -126,6 +140,9 @@ fn packed(taking: Taking) -> impl Stream<Item = Result<(KvResponses, Untaken), S
         // Once a message: it is agreed on anew each time.
         let store = taking.store.upgrade();
         let now_ms = store.as_ref().map_or(0, |store| store.host.now_ms());
+        if let Some(store) = &store {
+            count_by_table(&answers, &store.meters.window);
+        }
         let (responses, held) = pack(answers, now_ms);
         for response in &responses {
             if let (Some(v1::kv_response::Result::Error(error)), Some(store)) = (&response.result, &store) {
@@ -154,7 +171,9 @@ impl Begun {
 struct Session {
     store: Arc<Store>,
     outlet: Arc<Outlet>,
+    /// The places of reads.
     slots: Arc<Semaphore>,
+    write_memory: Budget,
 }
 
 impl Session {
@@ -198,25 +217,27 @@ impl Session {
     async fn take(&self, requests: KvRequests, shown: &mut Shown, begun: &mut Begun) {
         let mut message = Message::new();
         // Usually there are slots for the whole message, and they are taken in one step.
-        let len = u32::try_from(requests.requests.len()).unwrap_or(u32::MAX);
+        let reads = requests.requests.iter().filter(|request| needs_slot(request)).count();
+        let len = u32::try_from(reads).unwrap_or(u32::MAX);
         let mut slots = self.slots.clone().try_acquire_many_owned(len).ok();
         for request in requests.requests {
-            let taken = slots.as_mut().and_then(|slots| slots.split(1));
-            let slot = match taken.or_else(|| self.slots.clone().try_acquire_owned().ok()) {
-                Some(slot) => slot,
-                None => {
+            let mut slot = None;
+            if needs_slot(&request) {
+                let taken = slots.as_mut().and_then(|slots| slots.split(1));
+                slot = taken.or_else(|| self.slots.clone().try_acquire_owned().ok());
+                if slot.is_none() {
                     // IMPORTANT: what this message has queued so far holds slots; it must run before we
                     // wait for one, or the session waits for itself.
                     begun.go(&self.store);
                     message.forget_shards();
-                    let Ok(slot) = self.slots.clone().acquire_owned().await else { return };
-                    slot
+                    let Ok(freed) = self.slots.clone().acquire_owned().await else { return };
+                    slot = Some(freed);
                 }
-            };
+            }
             let cost = cost(&request);
             // Of a read the answer counts, and that from now on: thousands may be on their way.
             let (budget, answer) = match &request.op {
-                Some(Op::Write(_)) => (&self.store.intake.budget, 1),
+                Some(Op::Write(_)) => (&self.write_memory, 1),
                 _ => (&self.outlet.answers, cost),
             };
             while !self.outlet.answers.has_room(answer) {
@@ -271,7 +292,8 @@ impl Session {
             };
             if over {
                 let retry_ms = 50 + u32::try_from(cost / RETRY_BYTES_PER_MS).unwrap_or(1000).min(1000);
-                reply.send(Err(busy("the store's request memory is all in use", retry_ms)));
+                let error = busy("the store's request memory is all in use", retry_ms);
+                reply.send(Err(v1::Error { store_is_overloaded: kind == Kind::Write, ..error }));
                 continue;
             }
             match address {
@@ -345,7 +367,7 @@ impl Session {
             Op::SiteWrites(asked) => {
                 let (store, replica) = (self.store.clone(), target.replica.clone());
                 self.store.lifecycle.tasks.spawn("kv site writes", async move {
-                    let answer = store.site_writes(&replica, &open, asked, deadline, &mut reply.bytes).await;
+                    let answer = store.site_writes(&replica, &open, asked, deadline, &mut reply).await;
                     reply.send(answer.map(v1::kv_response::Result::SiteWrites));
                 });
             }
@@ -386,13 +408,19 @@ fn begin_span(kind: Kind, header: Option<&v1::Header>) -> Span {
     span
 }
 
+/// Admission control bounds the other writes. A range is deleted by a task that it does not count.
+fn needs_slot(request: &KvRequest) -> bool {
+    let Some(Op::Write(write)) = &request.op else { return true };
+    matches!(write.mutations[..], [v1::Mutation { op: Some(v1::mutation::Op::DeleteRange(_)), .. }])
+}
+
 fn cost(request: &KvRequest) -> u64 {
     let bytes = match &request.op {
         // More keys than that are refused.
         Some(Op::Get(get)) => get.keys.len().min(BATCH_LEN_MAX) as u64 * GET_COST_BYTES,
         Some(Op::Scan(scan)) if scan.max_bytes == 0 => 1 << 20,
         Some(Op::Scan(scan)) => u64::from(scan.max_bytes.min(8 << 20)),
-        Some(Op::Write(write)) => write.mutations.iter().map(mutation_bytes).sum(),
+        Some(Op::Write(write)) => WRITE_COST_BYTES + write.mutations.iter().map(mutation_bytes).sum::<u64>(),
         Some(Op::SiteWrites(asked)) => asked.keys.iter().map(|key| GET_COST_BYTES + key.len() as u64).sum(),
         Some(Op::Query(query)) => query_cost(query),
         Some(Op::ChangeBounds(asked)) => asked.keys.iter().map(|key| key.len() as u64).sum(),

@@ -1,7 +1,7 @@
 //! What a client needs to keep the order of its own writes in an active-active table (docs/internals/read-your-writes.md).
 
-use super::budget::Permit;
 use super::read::pass;
+use super::reply::Reply;
 use super::site::{check_read, not_primary};
 use super::stale::Freshness;
 use super::writer::busy;
@@ -9,7 +9,7 @@ use crate::replica::{Open, Replica};
 use crate::store::Store;
 use bytes::Bytes;
 use std::sync::{Arc, Weak};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 use undb_engine::shard::ShardError;
 use undb_engine::tree::{Caching, Found, TREE_KEY_BYTES_MAX, TreeReader};
 use undb_proto::v1::{self, Consistency, ErrorCode};
@@ -72,7 +72,7 @@ impl Store {
         open: &Arc<Open>,
         asked: v1::SiteWritesRequest,
         deadline: Instant,
-        paid: &mut Permit,
+        reply: &mut Reply,
     ) -> Result<v1::SiteWritesResponse, v1::Error> {
         if !self.knows_link_progress() {
             let message = Feature::LinkMarks.refusal("the progress of a link", self.home.level.kept());
@@ -102,9 +102,7 @@ impl Store {
             ..Default::default()
         };
         let Some(after) = asked.records_after else { return Ok(response) };
-        let _turn = timeout_at(deadline, self.intake.scans.acquire())
-            .await
-            .map_err(|_| busy("too many scans are waiting", 50))?;
+        let _turn = self.scan_turn(&reply.outlet, deadline).await?;
         let machine = open.machine.clone();
         let read = move || {
             machine.shard().read_many(
@@ -116,7 +114,7 @@ impl Store {
         };
         let response = self.read_on_thread(replica, open, read).await?;
         let bytes: usize = response.records.iter().map(|record| record.key.len() + record.value.len()).sum();
-        if bytes == 0 || paid.add(bytes as u64) {
+        if bytes == 0 || reply.bytes.add(bytes as u64) {
             Ok(response)
         } else {
             Err(busy("the store's request memory is all in use", 100))

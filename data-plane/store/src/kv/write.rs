@@ -46,10 +46,12 @@ pub fn submit(
             let (grows, span) = (grows(&command), reply.span.clone());
             let after_ms = reply.order.as_ref().map_or(0, |order| order.after_ms);
             span.phase("queue");
+            let counted = Some(reply.outlet.writes.count(reply.began));
             let answer = Box::new(move |outcome: Result<Outcome, v1::Error>| {
                 reply.send(outcome.and_then(outcome_to_wire).and_then(respond));
             });
-            open.writer.submit(command, Ticket { answer, deadline, grows, overdraws_from, after_ms, span });
+            let ticket = Ticket { answer, deadline, counted, grows, overdraws_from, after_ms, span };
+            open.writer.submit(command, ticket);
         }
         // A range may have any size, an entry may not.
         Ok(Write::DeleteRange { start, end }) => {

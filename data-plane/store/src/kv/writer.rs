@@ -11,11 +11,12 @@
 //!   quorum gets ever more entries, and each is later than the one before.
 
 use crate::disk::{Admission, DiskGate};
+use crate::kv::admission::{CountedWrite, WriteAdmission};
 use crate::kv::batcher::{Batch, Batcher, Bounds, Pushed, request_of};
 use crate::kv::budget::Budget;
 use crate::kv::large::{Large, Turn};
-use crate::kv::retries::RetrySchedule;
 use crate::kv::wire::raft_error;
+use crate::kv::write_limit::CompletedEntry;
 use crate::meters::Meters;
 use crate::quota::Overdraft;
 use crate::replica::options::AppliedOptions;
@@ -46,6 +47,8 @@ pub struct Ticket {
     pub answer: Box<dyn FnOnce(Answer) + Send>,
     /// No caller waits after it.
     pub deadline: Instant,
+    /// Set for a client's write, which may be refused for overload.
+    pub counted: Option<CountedWrite>,
     /// It may make the data larger: refused when the disk is full.
     pub grows: bool,
     /// The size of the shard, if the command is needed to delete data and may therefore use the disk's reserve.
@@ -54,6 +57,15 @@ pub struct Ticket {
     pub after_ms: u64,
     /// The span of the request, which is told when the command is proposed.
     pub span: Span,
+}
+
+impl Ticket {
+    /// Returns the write if it is a client's, and has waited for at least this many thirds of its time.
+    fn after_thirds(&self, thirds: u32, now: Instant) -> Option<&CountedWrite> {
+        self.counted
+            .as_ref()
+            .filter(|write| now >= write.received + (self.deadline - write.received) / 3 * thirds)
+    }
 }
 
 /// The write path of one shard. Clones share it.
@@ -69,7 +81,7 @@ struct Inner {
     host: Host,
     disk: Arc<DiskGate>,
     throttle: Arc<Throttle>,
-    retries: Arc<RetrySchedule>,
+    admission: Arc<WriteAdmission>,
     large: Large,
     budget: Budget,
     meters: Arc<Meters>,
@@ -107,8 +119,8 @@ pub struct WriterParts {
     pub disk: Arc<DiskGate>,
     /// How fast data may come.
     pub throttle: Arc<Throttle>,
-    /// When the writes that are refused for overload should come again.
-    pub retries: Arc<RetrySchedule>,
+    /// Decides which writes an overloaded store refuses.
+    pub admission: Arc<WriteAdmission>,
     /// Whose turn it is, of large entries of all shards.
     pub large: Large,
     /// What requests hold in memory.
@@ -174,7 +186,7 @@ impl Writer {
                 host: parts.host,
                 disk: parts.disk,
                 throttle: parts.throttle,
-                retries: parts.retries,
+                admission: parts.admission,
                 large: parts.large,
                 budget: parts.budget,
                 meters: parts.meters,
@@ -208,9 +220,7 @@ impl Writer {
         match pushed {
             Pushed::Queued => {}
             Pushed::Instead(earlier) => (earlier.answer)(Err(late("superseded by a later attempt"))),
-            Pushed::Full(ticket) => {
-                (ticket.answer)(Err(busy("too many writes are waiting for this shard", 50)));
-            }
+            Pushed::Full(ticket) => (ticket.answer)(Err(shard_is_busy())),
         }
     }
 
@@ -222,17 +232,31 @@ impl Writer {
         }
         state.is_scheduled = true;
         drop(state);
-        let writer = self.clone();
+        let (writer, scheduled) = (self.clone(), Instant::now());
         self.inner.group.spawn_proposal(async move {
-            let Some((batch, place)) = writer.next_entry() else { return };
+            let now = Instant::now();
+            if writer.inner.admission.proposal_starts(now - scheduled, now) {
+                writer.shed_excess(now);
+            }
+            let Some((batch, place)) = writer.next_entry(now) else { return };
             writer.pump();
-            writer.inner.send(batch, &place).await;
+            writer.inner.send(batch, &place, now - scheduled).await;
             drop(place);
             writer.pump();
         });
     }
 
-    fn next_entry(&self) -> Option<(Batch<Ticket>, InFlight)> {
+    /// Refuses the writes that an overloaded store would probably not commit in time.
+    fn shed_excess(&self, now: Instant) {
+        let is_shed =
+            |ticket: &Ticket, _| ticket.after_thirds(1, now).is_some_and(|write| write.is_excess(now));
+        let shed = self.inner.state.lock().batcher.remove_oldest(is_shed);
+        for ticket in shed {
+            (ticket.answer)(Err(self.inner.admission.refusal(now)));
+        }
+    }
+
+    fn next_entry(&self, now: Instant) -> Option<(Batch<Ticket>, InFlight)> {
         let mut state = self.inner.state.lock();
         state.is_scheduled = false;
         if !self.inner.has_entry_due(&state) {
@@ -248,6 +272,13 @@ impl Writer {
         state.in_flight += 1;
         state.small_in_flight += usize::from(is_small);
         state.joined.extend(requests.iter().flatten().map(|request| (*request, Vec::new())));
+        // What an entry leaves behind is the backlog of a hot shard or key. Large values would be expensive to send again.
+        let is_late = |ticket: &Ticket, bytes| bytes < SMALL_BYTES && ticket.after_thirds(2, now).is_some();
+        let shed = state.batcher.remove_oldest(is_late);
+        drop(state);
+        for ticket in shed {
+            (ticket.answer)(Err(shard_is_busy()));
+        }
         Some((batch, InFlight { inner: self.inner.clone(), requests, is_small }))
     }
 
@@ -263,6 +294,7 @@ impl Writer {
             Ticket {
                 answer,
                 deadline,
+                counted: None,
                 grows: false,
                 overdraws_from: None,
                 after_ms: 0,
@@ -314,12 +346,11 @@ impl Inner {
         if let Some(error) = self.group.redirect() {
             return Some(raft_error(error));
         }
+        if let Some(write) = ticket.counted.as_ref().filter(|write| write.is_excess(write.received)) {
+            return Some(self.admission.refusal(write.received));
+        }
         if !ticket.grows {
             return None;
-        }
-        if self.group.is_overloaded() {
-            let why = "the store has too little CPU for its writes; write less, or add CPU or stores";
-            return Some(busy(why, self.retries.next_delay_ms(Instant::now())));
         }
         if self.throttle.backlog(Instant::now().into_std()) > THROTTLED_MAX {
             self.meters.throttled.increment(1);
@@ -342,7 +373,7 @@ impl Inner {
             .then(|| disk_full(whose))
     }
 
-    async fn send(&self, batch: Batch<Ticket>, place: &InFlight) {
+    async fn send(&self, batch: Batch<Ticket>, place: &InFlight, driver_wait: Duration) {
         let until = batch.tokens.iter().map(|t| t.deadline).max().unwrap_or_else(Instant::now);
         // An entry of deletes is not slowed. What comes meanwhile makes the next entries larger.
         if batch.tokens.iter().any(|ticket| ticket.grows) {
@@ -387,7 +418,13 @@ impl Inner {
             let outcome = self.propose(payload, until, turn, &mut tickets).await;
             // With records that were asked for these may be as large as any, and stay until each answer counts itself.
             held.settle(outcome.as_ref().map_or(0, |(_, answers)| answers.len() as u64));
-            self.meters.commit_seconds.record(began.elapsed().as_secs_f64());
+            let now = Instant::now();
+            self.meters.commit_seconds.record((now - began).as_secs_f64());
+            if outcome.is_ok() {
+                let (shard_id, latency) = (self.group.id().shard.0, driver_wait + (now - began));
+                self.admission
+                    .completed(CompletedEntry { shard_id, writes: proposed.len() as u32, latency }, now);
+            }
             for (i, answer) in proposed.iter().zip(self.answers(outcome, proposed.len())) {
                 answers[*i] = Some(answer);
             }
@@ -467,6 +504,10 @@ pub fn grows(command: &Command) -> bool {
 /// A refusal that names the time after which another attempt makes sense.
 pub fn busy(why: &str, retry_after_ms: u32) -> v1::Error {
     v1::Error { retry_after_ms, ..wire_error(ErrorCode::ServerBusy, why) }
+}
+
+fn shard_is_busy() -> v1::Error {
+    busy("too many writes are waiting for this shard", 50)
 }
 
 fn ambiguous(why: &str) -> v1::Error {

@@ -10,10 +10,13 @@ use crate::store::Store;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use undb_proto::v1::kv_request::Op;
 use undb_proto::v1::kv_response::Result as Answer;
 use undb_proto::v1::{self, ErrorCode};
+
+/// A stream that waits for its quota checks this often whether the share has grown.
+const STREAM_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// One request, until it is answered.
 pub struct Tally {
@@ -41,6 +44,23 @@ impl Store {
             ask.role = Role::Follower;
         }
         Tally { load, ask, is_write: matches!(op, Op::Write(_)), is_passed_on: false }
+    }
+
+    /// Counts a page of a stream as load, and charges it to the table's quota of bytes.
+    pub(crate) fn charge_page(&self, replica: &Arc<Replica>, open: &Open, bytes: usize) {
+        self.tally(replica, open, &Op::Scan(v1::ScanRequest::default())).examined(0, bytes as u64);
+    }
+}
+
+impl Load {
+    /// Waits until the table's quota of bytes allows another page of a stream.
+    pub async fn await_page(&self) {
+        let wait = || self.limits.lock().as_mut()?.stream_wait(Instant::now());
+        while self.has_limits.load(Relaxed)
+            && let Some(wait) = wait()
+        {
+            tokio::time::sleep(wait.min(STREAM_WAIT_MAX)).await;
+        }
     }
 }
 

@@ -134,6 +134,11 @@ impl Limits {
         buckets.bytes.iter_mut().for_each(|bucket| bucket.take(-(ask.bytes as f64)));
     }
 
+    /// Returns how long a stream must wait before it reads its next page from the leader.
+    pub fn stream_wait(&mut self, now: Instant) -> Option<Duration> {
+        self.buckets[Role::Leader as usize].bytes.as_mut()?.wait(0.0, now)
+    }
+
     /// For what a read has found.
     pub fn pay_bytes(&mut self, role: Role, bytes: u64) {
         if let Some(bucket) = &mut self.buckets[role as usize].bytes {

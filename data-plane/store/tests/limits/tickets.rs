@@ -316,6 +316,52 @@ async fn seated(cluster: &Cluster, ticket: &[u8]) -> Session {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_changes_that_a_user_reads_count_towards_the_quota_of_bytes() {
+    let cluster = Cluster::start(1).await;
+    let caller = cluster.caller();
+    caller.put("first", "v").await.expect("written");
+    let tracked = v1::SetOptionsRequest {
+        authority: cluster.authority(cluster.nodes[0].store_id),
+        shard_id: cluster.shard.shard_id,
+        revision: 1,
+        change_retention_ms: 3_600_000,
+        ..Default::default()
+    };
+    assert_eq!(cluster.admin(0).set_options(tracked).await.expect("an answer").into_inner().error, None);
+    for n in 0..10 {
+        caller.put(&format!("price:{n}"), vec![0; 100_000]).await.expect("no quota yet");
+    }
+    tell(&cluster, 1, 0).await;
+    let quota = Some(v1::Quota { bytes_per_s: 100, ..Default::default() });
+    let leader = Some(v1::Rates { milli_requests_per_s: 0, bytes_per_s: 100 });
+    super::share(&cluster, v1::ShardShare { quota, leader, ..Default::default() }).await;
+
+    let spans = vec![v1::change_positions::Span { start: "price:".into(), position: 0 }];
+    let positions = Some(v1::ChangePositions { spans, end: "price;".into() });
+    let request = v1::ChangesRequest { header: Some(header(&cluster)), positions, ..Default::default() };
+    let requests = tokio_stream::StreamExt::chain(tokio_stream::once(request), tokio_stream::pending());
+    let mut client = v1::changes_client::ChangesClient::new(channel(&cluster, &signed(ada(1))));
+    let mut pages = client.read(requests).await.expect("a stream").into_inner();
+    let mut next_events = async || loop {
+        let page = pages.message().await.expect("no error").expect("it goes on");
+        assert_eq!(page.error, None);
+        if !page.events.is_empty() {
+            return page.events.len();
+        }
+    };
+    let mut events = next_events().await;
+    let refusal = caller.call(get(&["first"]), None).await.expect_err("the page was charged");
+    assert_eq!(refusal.code(), ErrorCode::QuotaExceeded);
+    assert!(tokio::time::timeout(std::time::Duration::from_millis(300), next_events()).await.is_err());
+    let leader = Some(v1::Rates { milli_requests_per_s: 0, bytes_per_s: 1 << 30 });
+    let quota = Some(v1::Quota { bytes_per_s: 1 << 30, ..Default::default() });
+    super::share(&cluster, v1::ShardShare { quota, leader, ..Default::default() }).await;
+    while events < 10 {
+        events += tokio::time::timeout(PATIENCE, next_events()).await.expect("the new quota allows it");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_tenant_who_leaks_connections_shuts_out_only_itself() {
     let cluster = Cluster::start_tuned(1, |config| config.limits.tenant_connections = 2).await;
     cluster.caller().put("cart:1", "v").await.expect("written");

@@ -12,7 +12,7 @@
 mod shard;
 
 use super::read::{Failure, pass, tick};
-use super::reply::Reply;
+use super::reply::{Outlet, Reply};
 use super::site::check_read;
 use crate::kv::budget::Permit;
 use crate::kv::stale::Freshness;
@@ -25,7 +25,7 @@ use futures::future::join_all;
 use shard::{Read, Reading, Trouble, fits};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 use undb_guard::Caller;
 use undb_proto::v1::kv_request::Op;
 use undb_proto::v1::kv_response::Result as Answer;
@@ -153,7 +153,7 @@ impl Query {
         for _ in 0..READINGS_MAX {
             // One permit for all that it holds: so a record that is larger than the budget is read when nobody else is there.
             let held = std::mem::replace(&mut reply.bytes, reply.outlet.answers.nothing());
-            let (reading, held) = self.read(now_ms, held, paid_bytes).await?;
+            let (reading, held) = self.read(&reply.outlet, now_ms, held, paid_bytes).await?;
             reply.bytes = held;
             if reading.parts.iter().all(Result::is_ok) {
                 return Ok(self.response(reading));
@@ -181,6 +181,7 @@ impl Query {
 
     async fn read(
         &mut self,
+        outlet: &Outlet,
         now_ms: u64,
         held: Permit,
         paid_bytes: u64,
@@ -188,9 +189,7 @@ impl Query {
         if self.parts.is_empty() {
             return Ok((Reading::default(), held));
         }
-        let Ok(Ok(_turn)) = timeout_at(self.deadline, self.store.intake.scans.acquire()).await else {
-            return Err(busy("too many scans and queries are waiting", 50));
-        };
+        let _turn = self.store.scan_turn(outlet, self.deadline).await?;
         let until = halfway(self.deadline).min(Instant::now() + TURN_MAX).into_std();
         let mut read =
             Read { bounds: self.bounds, freshness: self.freshness, now_ms, until, held, paid_bytes };
