@@ -31,7 +31,9 @@ pub fn main() -> ExitCode {
     let cli =
         cli::Cli::parse_from(command::move_replica::with_subcommand_first(std::env::args_os().collect()));
     stdin::set_chunked(cli.chunked_stdin);
-    if matches!(cli.command, cli::Command::Run(_) | cli::Command::Dev(_)) {
+    // Imports and restores free and allocate buffers of a megabyte all the time, and these settings let them reuse the memory.
+    let is_loading = matches!(cli.command, cli::Command::Import(_) | cli::Command::Restore(_));
+    if is_loading || matches!(cli.command, cli::Command::Run(_) | cli::Command::Dev(_)) {
         allocator::tune();
     }
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {

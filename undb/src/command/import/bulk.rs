@@ -1,4 +1,5 @@
-//! `undb import --bulk`: all rows are sorted first, then each shard gets its own at once.
+//! `undb import --bulk`: all rows are sorted first, then each shard gets its own at once. Several shards are staged
+//! concurrently (`staging.rs`), but they are committed in key order.
 //!
 //! There is no checkpoint: the table says how far it came. A shard is empty, and is loaded; or it has all its rows, from an attempt
 //! or a run before, and is passed over; or it ends with a row that is not its last, having been merged with an empty one, and gets the
@@ -7,8 +8,9 @@
 use super::ledger::{Done, Ledger};
 use super::progress::Progress;
 use super::row::{Rejected, Row};
-use super::sort::{Run, Sorter};
+use super::sort::{Cursor, Sorted, Sorter};
 use super::source::Source;
+use super::staging::{Lookahead, Staged, Stop, has_expired, next_of, stage};
 use crate::bytes_text::counted;
 use crate::exit::{Exit, Failure, Outcome};
 use bytes::Bytes;
@@ -46,18 +48,6 @@ struct Loaded {
     last_key: Bytes,
 }
 
-/// Why an attempt at one shard has ended.
-enum Stop {
-    Table(undb_sdk::Error),
-    Final(Failure),
-}
-
-impl From<undb_sdk::Error> for Stop {
-    fn from(error: undb_sdk::Error) -> Self {
-        Stop::Table(error)
-    }
-}
-
 impl Bulk {
     /// Sorts and loads everything.
     pub async fn load(
@@ -67,14 +57,16 @@ impl Bulk {
         ledger: &mut Ledger,
         progress: &Progress,
     ) -> Outcome<()> {
-        let mut sorted = self.sort(source, table.partitioning(), ledger, progress).await?;
-        self.check_quota(&mut sorted)?;
-        let mut last_key = Bytes::new();
+        let sorter = self.sort(source, table, ledger, progress).await?;
+        let added_bytes = sorter.added_bytes();
+        let sorted = sorter.finish().map_err(|e| self.failed(&e))?;
+        self.check_quota(&sorted, added_bytes)?;
+        let mut cursor = sorted.cursor(b"").map_err(|e| self.failed(&e))?;
+        let (mut lookahead, mut last_key) = (Lookahead::new(table.clone(), sorted), Bytes::new());
         loop {
-            let offset = sorted.offset();
-            let Some(first) = sorted.read().map_err(|e| self.failed(&e))? else { return Ok(()) };
-            let loaded =
-                self.load_shard(table, (&last_key, &first.key), (&mut sorted, offset), progress).await?;
+            let Some(key) = cursor.peek().map(|(key, _)| key.clone()) else { return Ok(()) };
+            let staged = lookahead.take(&key).await.map_err(|e| self.failed(&e))?;
+            let loaded = self.load_shard(table, (&last_key, &key), &mut cursor, staged, progress).await?;
             if !self.quiet {
                 progress.say(&loaded.words);
             }
@@ -83,12 +75,12 @@ impl Bulk {
     }
 
     /// Before the first shard: half a table is of use to nobody.
-    fn check_quota(&self, sorted: &mut Run) -> Outcome<()> {
-        let Some(quota) = self.spec.as_ref().and_then(|spec| spec.quota.as_ref()?.bytes) else {
-            return Ok(());
-        };
-        let (start, mut bytes) = (sorted.offset(), 0);
-        while let Some(record) = sorted.read().map_err(|e| self.failed(&e))? {
+    fn check_quota(&self, sorted: &Sorted, added_bytes: u64) -> Outcome<()> {
+        let quota = self.spec.as_ref().and_then(|spec| spec.quota.as_ref()?.bytes);
+        let Some(quota) = quota.filter(|quota| added_bytes > quota.bytes()) else { return Ok(()) };
+        // The rows may still fit, because replaced rows do not count.
+        let (mut cursor, mut bytes) = (sorted.cursor(b"").map_err(|e| self.failed(&e))?, 0);
+        while let Some(record) = cursor.read().map_err(|e| self.failed(&e))? {
             bytes += (record.key.len() + record.value.len()) as u64;
         }
         if bytes > quota.bytes() {
@@ -98,22 +90,24 @@ impl Bulk {
                  Raise spec.quota.bytes"
             )));
         }
-        sorted.go_to(start).map_err(|e| self.failed(&e))
+        Ok(())
     }
 
     async fn sort(
         &self,
         source: Source,
-        keys: Partitioning,
+        table: &Table,
         ledger: &mut Ledger,
         progress: &Progress,
-    ) -> Outcome<Run> {
-        let (mut sorter, mut batches) = (Sorter::new(self.dir.clone(), SORT_MEMORY_BYTES), source.batches());
+    ) -> Outcome<Sorter> {
+        let shard_starts = table.shard_ranges().into_iter().map(|range| range.start).collect();
+        let mut sorter = Sorter::new(self.dir.clone(), SORT_MEMORY_BYTES, shard_starts);
+        let (keys, mut batches) = (table.partitioning(), source.batches());
         while let Some(batch) = batches.recv().await {
             let mut batch = batch?;
             for row in batch.rows {
                 match record(row, keys) {
-                    Ok(record) => sorter.add(record).map_err(|e| self.failed(&e))?,
+                    Ok(record) => sorter.add(&record).map_err(|e| self.failed(&e))?,
                     Err(rejected) => batch.rejected.push(rejected),
                 }
             }
@@ -122,24 +116,32 @@ impl Bulk {
             ledger.record(Done { seq, row_count, rejected: batch.rejected, file, end })?;
             progress.at(end.offset, ledger.state().rows, 0);
         }
-        sorter.finish().map_err(|e| self.failed(&e))
+        Ok(sorter)
     }
 
-    /// The shard of `key`, whose rows begin at that offset; leaves `sorted` behind those that it has now.
+    /// The shard of `key`, whose rows begin with that key; leaves `sorted` behind those that it has now.
     async fn load_shard(
         &self,
         table: &Table,
         (last_key, key): (&Bytes, &[u8]),
-        (sorted, offset): (&mut Run, u64),
+        sorted: &mut Cursor,
+        mut staged: Option<(Staged, Cursor)>,
         progress: &Progress,
     ) -> Outcome<Loaded> {
         let (mut backoff, mut failing) =
             (Backoff::new(Duration::from_millis(200), Duration::from_secs(10)), None);
         loop {
-            sorted.go_to(offset).map_err(|e| self.failed(&e))?;
-            let error = match self.attempt(table, (last_key.clone(), key), sorted).await {
+            let attempt = match staged.take() {
+                Some((staged, after)) => {
+                    *sorted = after;
+                    self.commit(table, (last_key.clone(), key), staged, sorted).await
+                }
+                None => self.attempt(table, (last_key.clone(), key), sorted).await,
+            };
+            let error = match attempt {
                 Ok(loaded) => return Ok(loaded),
                 Err(Stop::Final(failure)) => return Err(failure),
+                Err(Stop::Sort(error)) => return Err(self.failed(&error)),
                 Err(Stop::Table(error)) => error,
             };
             // The next attempt looks at what the shard has.
@@ -164,29 +166,33 @@ impl Bulk {
     async fn attempt(
         &self,
         table: &Table,
-        (mut last_key, key): (Bytes, &[u8]),
-        sorted: &mut Run,
+        (last_key, key): (Bytes, &[u8]),
+        sorted: &mut Cursor,
     ) -> Result<Loaded, Stop> {
-        let mut loader = table.loader(key).await?;
-        let (shard, mut rows) = (loader.shard_id(), 0_u64);
+        sorted.go_to(key)?;
+        let loader = table.loader(key).await?;
         if loader.found().next().await?.is_some() {
             return self.compare(table, &loader, sorted, last_key).await;
         }
-        let (first_offset, first_key) = (sorted.offset(), last_key.clone());
-        while let Some(record) = self.next_of(&loader, sorted)? {
-            if !has_expired(table, &record) {
-                last_key = record.key.clone();
-            }
-            loader.add(record).await?;
-            rows += 1;
-        }
+        let staged = stage(table, loader, sorted).await?;
+        self.commit(table, (last_key, key), staged, sorted).await
+    }
+
+    async fn commit(
+        &self,
+        table: &Table,
+        (key_before, key): (Bytes, &[u8]),
+        Staged { loader, rows, last_key }: Staged,
+        sorted: &mut Cursor,
+    ) -> Result<Loaded, Stop> {
+        let shard = loader.shard_id();
         if let Err(error) = loader.commit(self.ttl).await {
             // A shard with tombstones or expired records looks empty, but refuses a load.
             if error.code() == ErrorCode::AlreadyExists {
                 let loader = table.loader(key).await?;
                 if loader.found().next().await?.is_none() {
-                    sorted.go_to(first_offset).map_err(|e| Stop::Final(self.failed(&e)))?;
-                    let written = self.write_rest(table, &loader, sorted, first_key).await?;
+                    sorted.go_to(key)?;
+                    let written = self.write_rest(table, &loader, sorted, key_before).await?;
                     let words =
                         format!("shard {shard} has traces of removed records: written through its log");
                     return Ok(Loaded { words, ..written });
@@ -194,6 +200,7 @@ impl Bulk {
             }
             return Err(error.into());
         }
+        let last_key = last_key.unwrap_or(key_before);
         Ok(Loaded { words: format!("shard {shard}: {} loaded", counted(rows, "record")), last_key })
     }
 
@@ -201,12 +208,12 @@ impl Bulk {
         &self,
         table: &Table,
         loader: &Loader,
-        sorted: &mut Run,
+        sorted: &mut Cursor,
         mut last_key: Bytes,
     ) -> Result<Loaded, Stop> {
         let (shard, mut found) = (loader.shard_id(), loader.found());
         let mut there = BulkRecord::default();
-        while let (offset, Some(wanted)) = (sorted.offset(), self.next_of(loader, sorted)?) {
+        while let Some(wanted) = next_of(loader, sorted)? {
             while there.key < wanted.key
                 && let Some((key, record)) = found.next().await?
             {
@@ -223,7 +230,7 @@ impl Bulk {
                 continue;
             }
             if !last_key.is_empty() && there.key == last_key {
-                sorted.go_to(offset).map_err(|e| Stop::Final(self.failed(&e)))?;
+                sorted.go_to(&wanted.key)?;
                 return self.write_rest(table, loader, sorted, last_key).await;
             }
             if there != (BulkRecord { expire_at_ms: there.expire_at_ms, ..wanted }) {
@@ -245,13 +252,12 @@ impl Bulk {
         &self,
         table: &Table,
         loader: &Loader,
-        sorted: &mut Run,
+        sorted: &mut Cursor,
         mut last_key: Bytes,
     ) -> Result<Loaded, Stop> {
         let (shard, mut rows) = (loader.shard_id(), 0);
         loop {
-            let offset = sorted.offset();
-            let records = self.next_batch(table, loader, sorted)?;
+            let records = next_batch(table, loader, sorted)?;
             let puts = records.iter().map(|record| self.put(record, table.partitioning()));
             let puts = puts.collect::<Result<Vec<_>, _>>()?;
             let (Some(first), Some(last)) = (puts.first(), puts.last()) else { break };
@@ -260,7 +266,7 @@ impl Bulk {
                 Ok(outcome) if outcome.is_applied() => rows += records.len(),
                 // The next attempt looks at what the shard has, and at where it ends.
                 _ if rows > 0 || !table.same_shard(&ends[0], &ends[1]) => {
-                    sorted.go_to(offset).map_err(|e| Stop::Final(self.failed(&e)))?;
+                    sorted.go_to(&records[0].key)?;
                     break;
                 }
                 Ok(_) => return Err(has_others(shard)),
@@ -272,27 +278,9 @@ impl Bulk {
         Ok(Loaded { words, last_key })
     }
 
-    /// Empty: the shard has no more rows.
-    fn next_batch(&self, table: &Table, loader: &Loader, sorted: &mut Run) -> Result<Vec<BulkRecord>, Stop> {
-        let (mut records, mut bytes) = (Vec::new(), 0);
-        while let (offset, Some(record)) = (sorted.offset(), self.next_of(loader, sorted)?) {
-            if has_expired(table, &record) {
-                continue;
-            }
-            bytes += record.key.len() + record.value.len();
-            if records.len() == BATCH_LEN_MAX || (bytes > BATCH_BYTES && !records.is_empty()) {
-                sorted.go_to(offset).map_err(|e| Stop::Final(self.failed(&e)))?;
-                break;
-            }
-            records.push(record);
-        }
-        Ok(records)
-    }
-
     /// What another client has written meanwhile stays, as it does against a load.
     fn put(&self, record: &BulkRecord, partitioning: Partitioning) -> Result<Mutation, Stop> {
-        let (hash, sort) = decode_key(partitioning, &record.key)
-            .map_err(|e| Stop::Final(self.failed(&std::io::Error::other(e))))?;
+        let (hash, sort) = decode_key(partitioning, &record.key).map_err(std::io::Error::other)?;
         let expiry = match record.expire_at_ms {
             0 => self.ttl.map_or(Expiry::Never, Expiry::After),
             at_ms => Expiry::AtMs(at_ms),
@@ -313,15 +301,6 @@ impl Bulk {
         }
     }
 
-    /// None: the next one is of another shard.
-    fn next_of(&self, loader: &Loader, sorted: &mut Run) -> Result<Option<BulkRecord>, Stop> {
-        let (offset, failed) = (sorted.offset(), |e| Stop::Final(self.failed(&e)));
-        match sorted.read().map_err(failed)? {
-            Some(record) if loader.takes(&record.key) => Ok(Some(record)),
-            _ => sorted.go_to(offset).map(|()| None).map_err(failed),
-        }
-    }
-
     fn failed(&self, error: &std::io::Error) -> Failure {
         Failure::local(format!(
             "cannot sort in {}: {error}; choose another directory with --sort-dir",
@@ -330,8 +309,20 @@ impl Bulk {
     }
 }
 
-fn has_expired(table: &Table, record: &BulkRecord) -> bool {
-    (1..=table.now_ms().unwrap_or(0)).contains(&record.expire_at_ms)
+/// Empty: the shard has no more rows.
+fn next_batch(table: &Table, loader: &Loader, sorted: &mut Cursor) -> Result<Vec<BulkRecord>, Stop> {
+    let (mut records, mut bytes) = (Vec::new(), 0);
+    while records.len() < BATCH_LEN_MAX
+        && let Some((_, next_bytes)) = sorted.peek()
+        && (records.is_empty() || bytes + next_bytes <= BATCH_BYTES)
+        && let Some(record) = next_of(loader, sorted)?
+    {
+        if !has_expired(table, &record) {
+            bytes += next_bytes;
+            records.push(record);
+        }
+    }
+    Ok(records)
 }
 
 fn has_others(shard: u64) -> Stop {

@@ -33,6 +33,7 @@ mod redis_values;
 mod row;
 mod sort;
 mod source;
+mod staging;
 mod stall;
 mod tally;
 mod template;

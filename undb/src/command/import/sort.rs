@@ -1,70 +1,103 @@
-//! Sorts records by key within bounded memory; of those with one key the last stays.
+//! Sorts records by key within bounded memory. Of the records with one key, the last one is kept.
 //!
 //! ```text
-//! records --memory is full--> a sorted run on the disk --16 runs of one size--> a longer one ... --> one
-//! run      (key length u32 | value length u32 | kind u32 | expire_at_ms u64 | key | value)...
+//! records --half of the memory is full--> a sorted run on the disk --64 runs of one size--> a longer run
+//! the remaining runs, and the records still in memory --merged while they are read--> cursors
 //! ```
-//! A run's file has no name: however the process ends, nothing is left. The disk needs room for the records twice.
+//! A thread writes one half of the memory while the other half fills. A run's file has no name, so nothing is left
+//! however the process ends. The disk needs space for at most twice the records.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
+mod cursor;
+mod run;
+
+pub use cursor::{Cursor, Sorted};
+
+use bytes::Bytes;
+use run::{Buffer, Run, RunWriter};
+use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::thread::JoinHandle;
 use undb_sdk::BulkRecord;
 
-/// Of each, one record and a buffer are in memory.
-const MERGED_MAX: usize = 16;
-const BUFFER_BYTES: usize = 256 << 10;
-const HEAD_BYTES: usize = 20;
-/// What a record takes in memory beside its key and value.
-const RECORD_BYTES: usize = 2 * size_of::<BulkRecord>();
+/// The maximum number of runs that one cursor merges. It has a read buffer for each.
+const MERGED_MAX: usize = 64;
 
 /// Takes records in any order.
 pub struct Sorter {
     dir: PathBuf,
-    memory_bytes: usize,
-    records: Vec<BulkRecord>,
-    bytes: usize,
-    /// The oldest first, each with how often it was merged.
-    runs: Vec<(u32, Run)>,
+    shard_starts: Arc<[Bytes]>,
+    buffer_bytes_max: usize,
+    buffer: Buffer,
+    /// Owns the runs while it adds one, and returns them with the emptied buffer.
+    spilling: Option<JoinHandle<io::Result<(Runs, Buffer)>>>,
+    added_bytes: u64,
 }
 
-/// Records in key order, each key once.
-pub struct Run {
-    file: BufReader<File>,
-    /// Where the next one begins.
-    offset: u64,
+/// The runs on the disk.
+struct Runs {
+    dir: PathBuf,
+    shard_starts: Arc<[Bytes]>,
+    /// The oldest comes first. Each has the number of merges that produced it.
+    list: Vec<(u32, Arc<Run>)>,
 }
 
 impl Sorter {
-    /// Runs go into `dir`.
-    pub fn new(dir: PathBuf, memory_bytes: usize) -> Self {
-        Self { dir, memory_bytes, records: Vec::new(), bytes: 0, runs: Vec::new() }
+    /// Runs are written to `dir`. A cursor can begin at any key, but begins fastest at one of the ascending `shard_starts`.
+    pub fn new(dir: PathBuf, memory_bytes: usize, shard_starts: Arc<[Bytes]>) -> Self {
+        let (buffer, buffer_bytes_max) = (Buffer::default(), memory_bytes / 2);
+        Self { dir, shard_starts, buffer_bytes_max, buffer, spilling: None, added_bytes: 0 }
     }
 
-    pub fn add(&mut self, record: BulkRecord) -> io::Result<()> {
-        self.bytes += RECORD_BYTES + record.key.len() + record.value.len();
-        self.records.push(record);
-        if self.bytes >= self.memory_bytes { self.spill() } else { Ok(()) }
+    pub fn add(&mut self, record: &BulkRecord) -> io::Result<()> {
+        self.added_bytes += (record.key.len() + record.value.len()) as u64;
+        self.buffer.add(record);
+        if self.buffer.memory_bytes() >= self.buffer_bytes_max { self.spill() } else { Ok(()) }
     }
 
-    pub fn finish(mut self) -> io::Result<Run> {
-        self.spill()?;
-        while self.runs.len() > 1 {
-            self.merge_last(self.runs.len().min(MERGED_MAX))?;
+    /// Returns the size of all keys and values so far, including those that a later record replaces.
+    pub fn added_bytes(&self) -> u64 {
+        self.added_bytes
+    }
+
+    pub fn finish(mut self) -> io::Result<Sorted> {
+        let newest = Arc::new(std::mem::take(&mut self.buffer).into_run());
+        let (mut runs, _) = self.await_spill()?;
+        while runs.list.len() >= MERGED_MAX {
+            runs.merge_last((runs.list.len() + 2 - MERGED_MAX).min(MERGED_MAX))?;
         }
-        self.runs.pop().map(|(_, run)| run).ok_or_else(|| io::Error::other("no run was written"))
+        Ok(Sorted::new(
+            runs.list.into_iter().map(|(_, run)| run).chain([newest]).collect(),
+            self.shard_starts,
+        ))
     }
 
     fn spill(&mut self) -> io::Result<()> {
-        let mut records = std::mem::take(&mut self.records);
-        self.bytes = 0;
-        // The sort is stable, so the last of a key comes first.
-        records.reverse();
-        records.sort_by(|a, b| a.key.cmp(&b.key));
-        self.runs.push((0, self.write(records.into_iter().map(Ok))?));
-        while let Some(last) = self.runs.last_chunk::<MERGED_MAX>()
+        let (mut runs, empty) = self.await_spill()?;
+        let mut full = std::mem::replace(&mut self.buffer, empty);
+        let spill = move || runs.add(&mut full).map(|()| (runs, full));
+        self.spilling = Some(std::thread::Builder::new().name("undb-sort".into()).spawn(spill)?);
+        Ok(())
+    }
+
+    fn await_spill(&mut self) -> io::Result<(Runs, Buffer)> {
+        match self.spilling.take() {
+            Some(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+            None => {
+                let (dir, shard_starts) = (self.dir.clone(), self.shard_starts.clone());
+                Ok((Runs { dir, shard_starts, list: Vec::new() }, Buffer::default()))
+            }
+        }
+    }
+}
+
+impl Runs {
+    /// Moves the records of `buffer` into a new run.
+    fn add(&mut self, buffer: &mut Buffer) -> io::Result<()> {
+        let mut writer = RunWriter::create(&self.dir, &self.shard_starts)?;
+        buffer.drain_into(&mut writer)?;
+        self.list.push((0, Arc::new(writer.finish()?)));
+        while let Some(last) = self.list.last_chunk::<MERGED_MAX>()
             && last[0].0 == last[MERGED_MAX - 1].0
         {
             self.merge_last(MERGED_MAX)?;
@@ -73,78 +106,15 @@ impl Sorter {
     }
 
     fn merge_last(&mut self, count: usize) -> io::Result<()> {
-        let mut runs = self.runs.split_off(self.runs.len() - count);
-        let mut heads = Vec::new();
-        for (_, run) in &mut runs {
-            heads.push(run.read()?);
+        let merged = self.list.split_off(self.list.len() - count);
+        let merges = merged[0].0 + 1;
+        let sorted = Sorted::new(merged.into_iter().map(|(_, run)| run).collect(), self.shard_starts.clone());
+        let (mut cursor, mut writer) =
+            (sorted.cursor(b"")?, RunWriter::create(&self.dir, &self.shard_starts)?);
+        while let Some(record) = cursor.read()? {
+            writer.add(&record)?;
         }
-        // The smallest key first, and of one key the youngest run.
-        let turn = |i: usize, head: &Option<BulkRecord>| Some((Reverse(head.as_ref()?.key.clone()), i));
-        let mut turns: BinaryHeap<_> =
-            heads.iter().enumerate().filter_map(|(i, head)| turn(i, head)).collect();
-        let times = runs[0].0 + 1;
-        let merged = std::iter::from_fn(|| {
-            let (_, i) = turns.pop()?;
-            let record = runs[i].1.read().map(|next| std::mem::replace(&mut heads[i], next));
-            turns.extend(turn(i, &heads[i]));
-            record.transpose()
-        });
-        self.runs.push((times, self.write(merged)?));
-        Ok(())
-    }
-
-    /// Of those with one key the first is written.
-    fn write(&self, sorted: impl Iterator<Item = io::Result<BulkRecord>>) -> io::Result<Run> {
-        let path = self.dir.join(format!(".undb-sort-{:016x}", rand::random::<u64>()));
-        let mut out = BufWriter::with_capacity(BUFFER_BYTES, File::create_new(&path)?);
-        std::fs::remove_file(&path)?;
-        let mut last = None;
-        for record in sorted {
-            let BulkRecord { key, value, kind, expire_at_ms } = record?;
-            if last.as_ref() == Some(&key) {
-                continue;
-            }
-            let [key_len, value_len, kind] =
-                [key.len() as u32, value.len() as u32, kind].map(u32::to_le_bytes);
-            for part in [&key_len[..], &value_len, &kind, &expire_at_ms.to_le_bytes(), &key, &value] {
-                out.write_all(part)?;
-            }
-            last = Some(key);
-        }
-        let file = out.into_inner().map_err(io::IntoInnerError::into_error)?;
-        let mut run = Run { file: BufReader::with_capacity(BUFFER_BYTES, file), offset: 0 };
-        run.go_to(0)?;
-        Ok(run)
-    }
-}
-
-impl Run {
-    /// The next record.
-    pub fn read(&mut self) -> io::Result<Option<BulkRecord>> {
-        use bytes::Buf;
-        if self.file.fill_buf()?.is_empty() {
-            return Ok(None);
-        }
-        let mut head = [0; HEAD_BYTES];
-        self.file.read_exact(&mut head)?;
-        let mut head = &head[..];
-        let (key_len, value_len) = (head.get_u32_le() as usize, head.get_u32_le() as usize);
-        let mut both = vec![0; key_len + value_len];
-        self.file.read_exact(&mut both)?;
-        self.offset += (HEAD_BYTES + both.len()) as u64;
-        let mut key = bytes::Bytes::from(both);
-        let value = key.split_off(key_len);
-        Ok(Some(BulkRecord { key, value, kind: head.get_u32_le(), expire_at_ms: head.get_u64_le() }))
-    }
-
-    /// Where the next record begins.
-    pub fn offset(&self) -> u64 {
-        self.offset
-    }
-
-    /// Goes on at an earlier `offset`.
-    pub fn go_to(&mut self, offset: u64) -> io::Result<()> {
-        self.offset = self.file.seek(SeekFrom::Start(offset))?;
+        self.list.push((merges, Arc::new(writer.finish()?)));
         Ok(())
     }
 }
@@ -154,23 +124,47 @@ mod tests {
     use super::*;
     use std::collections::BTreeMap;
 
+    fn rest(cursor: &mut Cursor) -> Vec<BulkRecord> {
+        std::iter::from_fn(|| cursor.read().expect("read")).collect()
+    }
+
     #[test]
     fn records_come_back_in_order_with_the_last_of_each_key_whatever_the_memory() {
         let dir = tempfile::tempdir().expect("temp dir");
-        for (count, memory_bytes) in [(0, 1), (3000, 1000), (3000, 20_000), (3000, 1 << 30)] {
-            let (mut sorter, mut wanted) = (Sorter::new(dir.path().into(), memory_bytes), BTreeMap::new());
+        let shard_starts: Arc<[Bytes]> = ["", "3", "31", "5", "z"].map(Bytes::from).into();
+        for (count, memory_bytes) in [(0, 1), (127, 1), (3000, 4000), (3000, 40_000), (3000, 1 << 30)] {
+            let mut sorter = Sorter::new(dir.path().into(), memory_bytes, shard_starts.clone());
+            let mut wanted = BTreeMap::new();
             for i in 0..count {
-                let key = bytes::Bytes::from((i * i % 701).to_string());
-                let record =
-                    BulkRecord { key: key.clone(), value: i.to_string().into(), kind: 7, expire_at_ms: i };
-                wanted.insert(key, record.clone());
-                sorter.add(record).expect("written");
-                assert!(sorter.bytes < memory_bytes && sorter.runs.len() < 3 * MERGED_MAX);
+                // Some keys differ only after eight bytes, and some values are larger than a read buffer.
+                let number = i * i % 701;
+                let key =
+                    Bytes::from(format!("{}{}{number}", number % 7, "-".repeat(number as usize % 2 * 8)));
+                let value = i.to_string().repeat(if i % 997 == 9 { 70_000 } else { 1 }).into();
+                let record = BulkRecord { key: key.clone(), value, kind: 7, expire_at_ms: i };
+                sorter.add(&record).expect("written");
+                wanted.insert(key, record);
+                assert!(sorter.buffer.memory_bytes() <= memory_bytes / 2);
             }
-            let mut run = sorter.finish().expect("merged");
-            let found: Vec<_> = std::iter::from_fn(|| run.read().expect("read")).collect();
-            assert_eq!(found, wanted.into_values().collect::<Vec<_>>());
+            let sorted = sorter.finish().expect("merged");
+            assert!(sorted.run_count() <= MERGED_MAX);
+            let mut cursor = sorted.cursor(b"").expect("opened");
+            for start in ["", "6", "3", "305", "4-", "zz"].map(Bytes::from) {
+                cursor.go_to(&start).expect("found");
+                let wanted: Vec<_> = wanted.range(start..).map(|(_, record)| record.clone()).collect();
+                let first = wanted.first().map(|record| (&record.key, record.key.len() + record.value.len()));
+                assert_eq!(cursor.peek(), first);
+                assert!(rest(&mut cursor) == wanted, "{count} records in {memory_bytes} bytes");
+            }
             assert_eq!(std::fs::read_dir(dir.path()).expect("listed").count(), 0);
         }
+    }
+
+    #[test]
+    fn a_run_that_cannot_be_written_fails_the_sort() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let mut sorter = Sorter::new(dir.path().join("missing"), 1, Arc::default());
+        sorter.add(&BulkRecord { key: "k".into(), ..Default::default() }).expect("the write has only begun");
+        assert_eq!(sorter.finish().err().map(|error| error.kind()), Some(io::ErrorKind::NotFound));
     }
 }
