@@ -1,10 +1,13 @@
 //! The budgets of a store, cut to what its process may use (docs/operate/sizing.md, "Memory").
 
+use crate::background::request_ids::RequestIdBudget;
 use crate::config::{CacheMode, Config};
 use crate::store::Store;
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 use undb_engine::EngineOptions;
+use undb_log::OPEN_FILE_BYTES;
 use undb_vfs::Cache;
 
 /// A new replica takes its memory only as it is written to, so this is soon enough.
@@ -15,6 +18,10 @@ const LOOKS_EVERY: Duration = Duration::from_secs(1);
 const UNDER_WAY_BYTES: u64 = 272 << 20;
 /// The reserve for one replica's Raft state, tasks and queues. With the allocator's eighth, a replica needs 512 KiB of the limit.
 const REPLICA_BYTES: u64 = 448 << 10;
+/// The reserve for what the log, the engine and garbage collection know of one file of values, whether or not it is open.
+const FILE_BYTES: u64 = 512;
+/// Files and request ids are reserved in steps of this size, so that the budgets do not change with each of them.
+const RESERVE_STEP_BYTES: u64 = 4 << 20;
 
 /// What the budgets keep together, however many replicas there are.
 const ROOM_BYTES_MIN: u64 = 128 << 20;
@@ -64,14 +71,20 @@ pub fn beside_cache_tier(tier: Option<&Cache>, limit_bytes: u64) -> u64 {
 }
 
 impl Store {
-    /// Makes the budgets follow the replicas that come and go.
+    /// Makes the budgets follow the replicas, files and clients that come and go.
     pub(crate) async fn keep_within_memory(self: Arc<Self>) {
         let limit_bytes = beside_cache_tier(self.home.cache.as_deref(), undb_runtime::memory_bytes());
+        let request_ids = Arc::new(Mutex::new(RequestIdBudget::new(&self)));
         let mut before = None;
         loop {
-            let history_bytes = self.on_thread(|store| store.trim_histories()).await;
+            let request_ids = request_ids.clone();
+            let reserving = self.on_thread(move |store| {
+                let growing_bytes = store.file_bytes() + request_ids.lock().divide(store, limit_bytes);
+                store.trim_histories() + growing_bytes / RESERVE_STEP_BYTES * RESERVE_STEP_BYTES
+            });
+            let left_bytes = limit_bytes.saturating_sub(reserving.await);
             let replicas = self.shards.replicas.read().len();
-            let budgets = Budgets::fit(&self.config, limit_bytes.saturating_sub(history_bytes), replicas);
+            let budgets = Budgets::fit(&self.config, left_bytes, replicas);
             if before.replace(budgets) != Some(budgets) {
                 // A cache that shrinks may free a million values.
                 self.on_thread(move |store| store.set_budgets(budgets, replicas)).await;
@@ -80,6 +93,15 @@ impl Store {
                 return;
             }
         }
+    }
+
+    /// The memory that grows with the number of files. It blocks.
+    fn file_bytes(&self) -> u64 {
+        let engine = self.engine.stats();
+        let files =
+            self.log.segment_count() as u64 + engine.data_bytes / EngineOptions::default().data_file_bytes;
+        let open_bytes = (self.log.open_files() as u64 + engine.outline.files) * OPEN_FILE_BYTES;
+        files * FILE_BYTES + open_bytes + self.engine.open_data_file_bytes()
     }
 
     fn set_budgets(&self, budgets: Budgets, replicas: usize) {

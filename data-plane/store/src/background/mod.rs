@@ -6,6 +6,7 @@ mod collect;
 pub(crate) mod compact;
 mod maintain;
 pub(crate) mod memory;
+mod request_ids;
 pub(crate) mod retention;
 mod slow;
 mod tend;

@@ -36,7 +36,7 @@ pub fn collect(store: &Store, reported: &Reported) -> v1::StoreStats {
         reads: store.meters.reads(),
         writes: store.meters.writes(),
         memory_bytes: process::resident_bytes().unwrap_or(0),
-        segments: store.log.segments().len() as u64,
+        segments: store.log.segment_count() as u64,
         disk_full: store.intake.disk.refuses(),
         disk_slow: store.lifecycle.is_slow.load(Ordering::Relaxed),
         trash_bytes: store.shards.trash.bytes(),
