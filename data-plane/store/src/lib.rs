@@ -34,6 +34,7 @@ mod error;
 mod kv;
 mod load;
 mod meters;
+mod open_files;
 mod parts;
 mod quota;
 mod readiness;

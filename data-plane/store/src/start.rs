@@ -17,6 +17,7 @@ use crate::kv::budget::Budget;
 use crate::kv::large::Large;
 use crate::kv::{ExportServer, KvServer};
 use crate::meters::Meters;
+use crate::open_files::OpenFileLimits;
 use crate::parts::{Home, Intake, Lifecycle, Names, Shards};
 use crate::relay::RelayServer;
 use crate::store::Store;
@@ -214,6 +215,7 @@ async fn open_disk(
         let data_file_bytes_max = config
             .data_file_bytes_max(&*fs)
             .map_err(|source| StoreError::Io { path: directory.engine(), source })?;
+        let open_files = OpenFileLimits::of_process();
         let log_options = LogOptions {
             // Below ours, so that a user's write is refused before it can stop a replica.
             reserve_bytes: (config.reserve_bytes(capacity) / 2).min(LogOptions::default().reserve_bytes),
@@ -221,7 +223,7 @@ async fn open_disk(
             cold_bytes_min: config.log.cold_bytes_min,
             gather_max: Duration::from_micros(config.log.gather_us),
             cache_bytes: budgets.log_bytes as usize,
-            open_files_max: open_files_max(),
+            open_files_max: open_files.segments,
             store: config.label.clone(),
             ..LogOptions::default()
         };
@@ -231,8 +233,8 @@ async fn open_disk(
         let options = EngineOptions {
             log_tail_bytes_max: config.log.retained_bytes / 2,
             data_file_bytes: sized.data_file_bytes.min(data_file_bytes_max),
-            index_files_open_max: open_files_max(),
-            data_files_open_max: open_files_max(),
+            index_files_open_max: open_files.index_files,
+            data_files_open_max: open_files.data_files,
             ..sized
         };
         let engine = Engine::open(fs, &directory.engine(), log.clone(), options)
@@ -240,13 +242,6 @@ async fn open_disk(
         Ok((config, budgets, directory, log, engine))
     });
     opened.await.map_err(|e| StoreError::Internal(e.to_string()))?
-}
-
-/// For segments, index files and data files, each. Connections may take half of the descriptors, and writing needs some.
-fn open_files_max() -> usize {
-    // An open data file may hold a dictionary. A read of one that is closed goes to a thread, even if its value is in memory.
-    let by_memory = (undb_runtime::memory_bytes() / (2 << 20)).clamp(256, 1024);
-    (undb_runtime::listen::raise_descriptor_limit() / 8).min(by_memory) as usize
 }
 
 fn log_failed(dir: &Path, error: LogError) -> StoreError {
