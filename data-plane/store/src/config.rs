@@ -273,7 +273,7 @@ pub enum ReadBarrier {
 pub struct CompareConfig {
     /// From the end of a shard's comparison to its next, in ms; 0: never. Shorten it where hardware is in doubt.
     pub interval_ms: u64,
-    /// What is compared, all shards together, in bytes a second. Raise it where a store leads more than that gets through.
+    /// What is compared, all shards together, in bytes a second; 0: enough to compare what the store leads in each interval.
     pub bytes_per_s: u64,
     /// Stops a replica here that differs from all others, without asking the gate. Turn it on where a wrong answer is worse than none.
     pub set_aside: bool,
@@ -281,7 +281,7 @@ pub struct CompareConfig {
 
 impl Default for CompareConfig {
     fn default() -> Self {
-        Self { interval_ms: 24 * 3600 * 1000, bytes_per_s: 4 * MIB, set_aside: false }
+        Self { interval_ms: 24 * 3600 * 1000, bytes_per_s: 0, set_aside: false }
     }
 }
 
@@ -446,7 +446,6 @@ impl Config {
             ("limits.shard_queue", limits.shard_queue),
             ("limits.open_concurrency", limits.open_concurrency),
             ("limits.copies_at_once", limits.copies_at_once),
-            ("compare.bytes_per_s", self.compare.bytes_per_s as usize),
             ("heartbeat_ms", self.heartbeat_ms as usize),
             ("engine.maintain_ms", self.engine.maintain_ms as usize),
         ];
@@ -478,14 +477,6 @@ impl Config {
         let mut tokens = RoleTokens::open(self.token_file.as_deref(), self.admin_token_file.as_deref())?;
         tokens.client = tokens.client.or_else(|| Tokens::fixed(&self.token));
         Ok(tokens)
-    }
-
-    /// A store reads for other leaders too: with three replicas all that takes a tenth of a limited disk.
-    pub(crate) fn compare_bytes_per_s(&self) -> u64 {
-        match self.engine.disk_bytes_per_s {
-            0 => self.compare.bytes_per_s,
-            limit => self.compare.bytes_per_s.min(limit / 30),
-        }
     }
 
     /// Free bytes below which user writes are refused, for a disk of `total` bytes.

@@ -18,6 +18,8 @@ use undb_vfs::OsFs;
 const INTERVAL: Duration = Duration::from_millis(100);
 const DIFFERENCES: &str = "undb_store_replica_differences_total";
 const COMPARED: &str = "undb_store_compared_bytes_total";
+const LATE: &str = "undb_store_compare_late_shards";
+const LIMIT: &str = "undb_store_compare_limit_bytes";
 /// In the last of several slices.
 const LAST: &str = "k39";
 
@@ -233,4 +235,40 @@ async fn a_restart_of_all_stores_does_not_put_a_comparison_off() {
     until(&cluster, "all to be compared", || metric(COMPARED, &["restart"]) > 40 * 4000).await;
     let knows = |i: &usize| progress(&cluster, *i).is_some_and(|p| p["ended_ms"] == cluster.clock.now_ms());
     until(&cluster, "a follower to know it too", || (0..3).filter(knows).count() > 1).await;
+}
+
+/// Gauges need a label for each store.
+fn label_by_directory(config: &mut Config) {
+    let label = config.dir.display().to_string();
+    tune(config, &label);
+}
+
+async fn gauge_of_leader(cluster: &Cluster, name: &'static str) -> impl Fn() -> u64 + use<> {
+    let label = cluster.nodes[cluster.leader().await].dir.display().to_string();
+    move || metric(name, &[&label])
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_a_setting_the_rate_follows_the_data_that_a_store_leads() {
+    let cluster = filled(|config| {
+        label_by_directory(config);
+        (config.compare.bytes_per_s, config.compare.interval_ms) = (0, 50);
+    })
+    .await;
+    // 40 records of a little more than 4,000 bytes, in half of the interval.
+    let limit = gauge_of_leader(&cluster, LIMIT).await;
+    until(&cluster, "a rate for its data", || (6_400_000..6_700_000).contains(&limit())).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_comparison_that_misses_its_interval_is_reported_as_late() {
+    let cluster = filled(|config| {
+        label_by_directory(config);
+        config.compare.bytes_per_s = 100;
+    })
+    .await;
+    let (limit, late) = (gauge_of_leader(&cluster, LIMIT).await, gauge_of_leader(&cluster, LATE).await);
+    assert_eq!((limit(), late()), (100, 0));
+    cluster.clock.advance(INTERVAL * 2);
+    until(&cluster, "a late shard", || late() == 1).await;
 }

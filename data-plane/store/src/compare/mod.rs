@@ -18,6 +18,7 @@
 //!   a disruption either has its lease before this check, or is refused at its own second check.
 
 mod message;
+mod pace;
 mod progress;
 mod round;
 mod whole;
@@ -63,7 +64,10 @@ impl Store {
                 known.refresh(&self);
                 let due = known.led_for(self.config.compare.interval_ms, self.clock.now_ms());
                 for replica in due.into_iter().filter_map(|shard| self.replica(shard)) {
-                    while self.compare_slice(&replica).await.is_some() {}
+                    // A round may take hours, in which leaders move and shards grow.
+                    known.refresh(&self);
+                    let bytes_per_s = pace::bytes_per_s(&self.config, known.led_bytes());
+                    while self.compare_slice(&replica, bytes_per_s).await.is_some() {}
                 }
             }
         };
@@ -82,13 +86,12 @@ impl Store {
     }
 
     /// Compares the next slice of a shard. None: there is no more to do until the next look.
-    async fn compare_slice(&self, replica: &Replica) -> Option<()> {
+    async fn compare_slice(&self, replica: &Replica, bytes_per_s: u64) -> Option<()> {
         let open = replica.serving().ok()?;
         if self.age_ms(&open)? < self.config.compare.interval_ms || self.lifecycle.is_stopping() {
             return None;
         }
         let before = open.machine.witness.progress(self.clock.now_ms());
-        let bytes_per_s = self.config.compare_bytes_per_s();
         let bytes_max = (bytes_per_s / u64::from(SLICES_PER_S)).min(SLICE_BYTES_MAX);
         let (machine, start) = (open.machine.clone(), before.next.clone());
         let choose = move || machine.noting_damage(machine.shard().next_slice(start, bytes_max));

@@ -2,8 +2,8 @@
 //!
 //! It is only a hint. One that is damaged, or of another format, is replaced, and the interval begins again.
 
-use super::leads_others;
 use super::message::Progress;
+use super::{leads_others, pace};
 use crate::background::changed::Changed;
 use crate::directory::sealed;
 use crate::error::StoreError;
@@ -15,6 +15,8 @@ use std::time::Duration;
 
 const NAME: &str = "compared.json";
 const FORMAT_VERSION: u32 = 1;
+/// A shard is due after one interval, and late if its comparison has not finished within the next.
+const LATE_AFTER_INTERVALS: u64 = 2;
 
 #[derive(Serialize, Deserialize)]
 struct Compared {
@@ -28,11 +30,20 @@ pub(super) struct Known {
     shards: BTreeMap<u64, Progress>,
     /// Those that are compared from here: when that was done last, and the shard.
     led: BTreeSet<(u64, u64)>,
+    /// The bytes to compare of each shard in `led`, and their sum.
+    bytes: BTreeMap<u64, u64>,
+    led_bytes: u64,
 }
 
 impl Known {
     pub fn new(store: &Store) -> Self {
-        Self { changed: store.changed(), shards: BTreeMap::new(), led: BTreeSet::new() }
+        let (shards, led, bytes) = Default::default();
+        Self { changed: store.changed(), shards, led, bytes, led_bytes: 0 }
+    }
+
+    /// The bytes to compare of all shards that are led here.
+    pub fn led_bytes(&self) -> u64 {
+        self.led_bytes
     }
 
     /// True when some progress is another one now.
@@ -43,10 +54,14 @@ impl Known {
             if let Some(before) = &before {
                 self.led.remove(&(before.ended_ms, shard));
             }
+            self.led_bytes -= self.bytes.remove(&shard).unwrap_or(0);
             if let Some(open) = store.serving(shard) {
                 let progress = open.machine.witness.progress(store.clock.now_ms());
                 if leads_others(&open.group.status()) {
                     self.led.insert((progress.ended_ms, shard));
+                    let bytes = pace::compared_bytes(open.machine.shard().stats());
+                    self.bytes.insert(shard, bytes);
+                    self.led_bytes += bytes;
                 }
                 self.shards.insert(shard, progress);
             }
@@ -81,12 +96,11 @@ impl Store {
     /// For ever: writes the progress down when it has changed, and shows how old it is.
     pub(super) async fn keep_progress(self: &Arc<Self>, every: Duration) {
         let (mut known, mut is_written) = (Known::new(self), true);
+        let mut was_late = false;
         loop {
             tokio::time::sleep(every).await;
             is_written &= !known.refresh(self);
-            let age_ms = known.age_ms_max(self.clock.now_ms());
-            metrics::gauge!("undb_store_compared_age_seconds", "store" => self.names.label.clone())
-                .set(age_ms as f64 / 1000.0);
+            was_late = self.publish_progress(&known, was_late);
             if is_written {
                 continue;
             }
@@ -100,6 +114,28 @@ impl Store {
                 Err(_panicked) => {}
             }
         }
+    }
+
+    /// Sets the gauges, and warns when comparisons begin to be late. Returns whether some are late.
+    fn publish_progress(&self, known: &Known, was_late: bool) -> bool {
+        let (now_ms, labels) = (self.clock.now_ms(), [("store", self.names.label.clone())]);
+        let late_ms = self.config.compare.interval_ms.saturating_mul(LATE_AFTER_INTERVALS);
+        let (shards, led_bytes) = (known.led_for(late_ms, now_ms).len(), known.led_bytes());
+        let bytes_per_s = pace::bytes_per_s(&self.config, led_bytes);
+        metrics::gauge!("undb_store_compared_age_seconds", &labels)
+            .set(known.age_ms_max(now_ms) as f64 / 1000.0);
+        metrics::gauge!("undb_store_compare_late_shards", &labels).set(shards as f64);
+        metrics::gauge!("undb_store_compare_limit_bytes", &labels).set(bytes_per_s as f64);
+        if shards > 0 && !was_late {
+            tracing::warn!(
+                shards,
+                led_bytes,
+                bytes_per_s,
+                "consistency checks are more than one interval late; if all replicas are up and equal, raise \
+                 compare.bytes_per_s or compare.interval_ms, or add stores"
+            );
+        }
+        shards > 0
     }
 
     fn read_progress(&self) -> Result<(), StoreError> {
