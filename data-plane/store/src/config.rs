@@ -289,7 +289,7 @@ impl Default for CompareConfig {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LimitConfig {
-    /// Requests of one session that are worked on at once; more wait in the socket.
+    /// Reads and range deletes of one session that are worked on at once; more wait in the socket.
     pub session_requests: usize,
     /// Connections of one tenant; never more than an eighth of the limit of open files.
     pub tenant_connections: usize,
