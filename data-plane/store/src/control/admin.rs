@@ -199,7 +199,12 @@ impl Store {
         let (shard, descriptor) = wanted(&request)?;
         engine_kind(&descriptor.engine, &self.config)
             .map_err(|why| wire_error(ErrorCode::NotSupported, why))?;
-        self.learn_addresses(&shard).await;
+        // A learner holds no election, and the shard of a repair may list a store whose address will never be known.
+        let is_learner =
+            |r: &v1::Replica| r.replica_id == request.replica_id && r.role() == v1::Role::Learner;
+        if !shard.replicas.iter().any(is_learner) {
+            self.learn_addresses(&shard).await;
+        }
         let one_at_a_time = self.shards.changing(descriptor.shard_id).lock().await;
         let id = descriptor.group();
         if self.shards.tombstones.lock().contains(&id) {
