@@ -7,6 +7,7 @@ mod control;
 mod engines;
 mod forecast;
 mod planner;
+mod scale;
 mod servers;
 mod shards;
 mod sites;
@@ -37,8 +38,12 @@ enum Command {
     Control(control::Args),
     Engines(engines::Args),
     Forecast(forecast::Args),
+    Growth(scale::growth::Args),
+    Instructions(scale::instructions::Args),
+    Motion(scale::motion::Args),
     Planner(planner::Args),
     Servers(servers::Args),
+    Shape(scale::shape::Args),
     Shards(shards::Args),
     Sites(sites::Args),
     Stored(stored::Args),
@@ -60,8 +65,12 @@ fn main() -> ExitCode {
         Command::Control(args) => in_directory(async |dir| control::run(args, dir).await),
         Command::Engines(args) => until_interrupted(engines::run(args)),
         Command::Forecast(args) => forecast::run(&args),
+        Command::Growth(args) => in_directory(async |dir| scale::growth::run(args, dir).await),
+        Command::Instructions(args) => in_directory(async |dir| scale::instructions::run(args, dir).await),
+        Command::Motion(args) => in_directory(async |dir| scale::motion::run(args, dir).await),
         Command::Planner(args) => planner::run(&args),
         Command::Servers(args) => in_directory(async |dir| servers::run(args, dir).await),
+        Command::Shape(args) => in_directory(async |dir| scale::shape::run(args, dir).await),
         Command::Shards(args) => in_directory(async |dir| shards::run(args, dir).await),
         Command::Sites(args) => in_directory(async |dir| sites::run(args, dir).await),
         Command::Floor(args) => shards::floor::serve(&args),

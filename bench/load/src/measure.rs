@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
@@ -170,11 +170,16 @@ impl<T: Target + ?Sized> Load<T> {
 
     /// At fixed times. A request that starts late counts from when it was due.
     pub async fn open(self: &Arc<Self>, rate: f64, duration: Duration) -> Tally {
+        self.open_until(rate, duration, Arc::default()).await
+    }
+
+    /// Like `open`, but ends early when `stop` is set.
+    pub async fn open_until(self: &Arc<Self>, rate: f64, duration: Duration, stop: Arc<AtomicBool>) -> Tally {
         let total = (rate * duration.as_secs_f64()) as u64;
         let next = Arc::new(AtomicU64::new(0));
         let started = Instant::now();
         self.workers(3, move |mut worker| {
-            let next = next.clone();
+            let (next, stop) = (next.clone(), stop.clone());
             async move {
                 loop {
                     let n = next.fetch_add(1, Ordering::Relaxed);
@@ -182,6 +187,9 @@ impl<T: Target + ?Sized> Load<T> {
                         return;
                     }
                     let since = wait_until(started + Duration::from_secs_f64(n as f64 / rate)).await;
+                    if stop.load(Ordering::Relaxed) {
+                        return;
+                    }
                     worker.drawn(since).await;
                     (worker.load.progress)("open loop", n + 1, total);
                 }
@@ -344,6 +352,16 @@ mod tests {
         let load = Load::new(map.clone(), &plan, Arc::new(|_, _, _| {}));
         assert_eq!(load.open(1e6, Duration::from_millis(1)).await.done(), 1000);
         assert!(map.records.lock().expect("not poisoned").len() > 980);
+    }
+
+    #[tokio::test]
+    async fn the_open_loop_ends_when_it_is_stopped() {
+        let stop = Arc::new(AtomicBool::new(false));
+        let stopper = stop.clone();
+        let progress = Arc::new(move |_, done, _| stopper.store(done == 5, Ordering::Relaxed));
+        let load =
+            Load::new(Arc::new(Map::default()), &Plan { threads: 1, ..plan(Workload::Load) }, progress);
+        assert_eq!(load.open_until(1e6, Duration::from_secs(1), stop).await.done(), 5);
     }
 
     #[tokio::test]

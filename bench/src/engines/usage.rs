@@ -17,6 +17,14 @@ pub fn memory_peak_bytes() -> Result<u64> {
     Ok(field(&text, "VmHWM").ok_or("/proc/self/status has no VmHWM")? << 10)
 }
 
+/// Returns the most memory that another process had resident since its start, or since the last call.
+pub fn take_memory_peak_bytes(pid: u32) -> Result<u64> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let kib = field(&text, "VmHWM").ok_or_else(|| format!("process {pid} has ended"))?;
+    std::fs::write(format!("/proc/{pid}/clear_refs"), "5")?;
+    Ok(kib << 10)
+}
+
 /// The number in a line such as `VmHWM:    1234 kB`.
 fn field(text: &str, name: &str) -> Option<u64> {
     let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;

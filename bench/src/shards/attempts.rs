@@ -5,11 +5,12 @@ use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, Share
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A metrics recorder that ignores everything except two kinds of failed attempts.
+/// A metrics recorder that ignores everything except failed attempts.
 #[derive(Clone, Default)]
 pub struct FailedAttempts {
     busy: Arc<AtomicU64>,
     timed_out: Arc<AtomicU64>,
+    other: Arc<AtomicU64>,
 }
 
 impl FailedAttempts {
@@ -18,9 +19,9 @@ impl FailedAttempts {
         Ok(metrics::set_global_recorder(self.clone()).map_err(|error| error.to_string())?)
     }
 
-    /// Returns how many attempts were refused as busy and how many timed out since the last call.
-    pub fn take(&self) -> (u64, u64) {
-        (self.busy.swap(0, Ordering::Relaxed), self.timed_out.swap(0, Ordering::Relaxed))
+    /// Returns how many attempts were refused as busy, timed out, and failed otherwise since the last call.
+    pub fn take(&self) -> [u64; 3] {
+        [&self.busy, &self.timed_out, &self.other].map(|count| count.swap(0, Ordering::Relaxed))
     }
 }
 
@@ -35,7 +36,7 @@ impl Recorder for FailedAttempts {
             Some("TIMED_OUT" | "DEADLINE_EXCEEDED" | "AMBIGUOUS") => {
                 Counter::from_arc(self.timed_out.clone())
             }
-            _ => Counter::noop(),
+            _ => Counter::from_arc(self.other.clone()),
         }
     }
 
@@ -67,6 +68,6 @@ mod tests {
             }
             metrics::counter!("undb_sdk_calls_total", "reason" => "SERVER_BUSY").increment(1);
         });
-        assert_eq!([attempts.take(), attempts.take()], [(1, 2), (0, 0)]);
+        assert_eq!([attempts.take(), attempts.take()], [[1, 2, 1], [0, 0, 0]]);
     }
 }

@@ -3,18 +3,13 @@
 
 use super::cluster::{Cluster, DEFAULT_SETTINGS, settings_to_cache};
 use super::runner::{Runner, System, Track};
-use super::table::{Findings, Goal, Row, Series, Unit, shards_shown};
+use super::table::{Findings, Row, Series, Unit, shards_shown};
 use super::{Args, Part, Programs};
 use crate::Result;
 use std::path::Path;
 use std::rc::Rc;
+use std::time::Duration;
 
-/// The target for writes relative to etcd, for each number of shards.
-const WRITE_GOALS: [(u32, f64); 3] = [(1, 6.0), (64, 3.0), (1000, 1.3)];
-const CPU_GOAL: Goal = Goal::AtMost(0.45);
-const READ_GOAL: Goal = Goal::AtLeast(0.5);
-const LATENCY_GOAL: Goal = Goal::AtMost(0.5);
-const LATENCY_GOAL_SHARDS_MAX: u32 = 64;
 /// Latency is measured at this share of etcd's highest rate.
 const LATENCY_RATE_SHARE: f64 = 0.5;
 const KEYS_FACTOR: u64 = 10;
@@ -43,7 +38,7 @@ pub async fn writes(args: &Args, programs: &Programs, dir: &Path, findings: &mut
         }
         for runner in runners.iter_mut().filter(|_| has_latency) {
             if runner.system == System::Etcd || runner.shards.is_some_and(|n| latency_sizes.contains(&n)) {
-                track.latency(runner, latency_per_s, round).await?;
+                track.latency(runner, latency_per_s, Duration::ZERO, round).await?;
             }
         }
     }
@@ -65,7 +60,7 @@ pub async fn reads(args: &Args, programs: &Programs, dir: &Path, findings: &mut 
     for table in tables(&runners) {
         let row =
             Row::relative("reads/s from memory, 1 KB", &table.name, &table.reads.per_s, redis, Unit::Rate);
-        findings.rows.extend(row.map(|row| row.with_goal(goal_of(table, READ_GOAL))));
+        findings.rows.extend(row);
     }
     findings.reads.extend(runners.into_iter().map(|runner| (runner.name, runner.reads)));
     Ok(())
@@ -114,27 +109,20 @@ fn tables(runners: &[Runner]) -> impl Iterator<Item = &Runner> {
     of(System::Undb).chain(of(System::Baseline))
 }
 
-/// Targets do not apply to the baseline.
-fn goal_of(table: &Runner, goal: Goal) -> Option<Goal> {
-    (table.system == System::Undb).then_some(goal)
-}
-
-fn write_rows(runners: &[Runner]) -> Vec<Row> {
+pub fn write_rows(runners: &[Runner]) -> Vec<Row> {
     let etcd = find(runners, System::Etcd, None).map(|etcd| (&*etcd.name, &*etcd.writes.per_s));
     let mut rows = Vec::new();
     for table in tables(runners) {
-        let goal = WRITE_GOALS.iter().find(|goal| Some(goal.0) == table.shards);
-        let goal = goal.and_then(|goal| goal_of(table, Goal::AtLeast(goal.1)));
         let row =
             Row::relative("writes/s, 1 KB, three stores", &table.name, &table.writes.per_s, etcd, Unit::Rate);
-        rows.extend(row.map(|row| row.with_goal(goal)));
+        rows.extend(row);
     }
     for table in runners.iter().filter(|runner| runner.system == System::Undb) {
         let baseline = find(runners, System::Baseline, table.shards).map(|table| table.writes.servers_us());
         let baseline = baseline.as_deref().map(|us| ("the baseline", us));
         let (what, ours) = ("CPU per write over three stores", table.writes.servers_us());
         let row = Row::relative(what, &table.name, &ours, baseline, Unit::Microseconds);
-        rows.extend(row.map(|row| row.with_goal(Some(CPU_GOAL))));
+        rows.extend(row);
     }
     rows
 }
@@ -142,9 +130,6 @@ fn write_rows(runners: &[Runner]) -> Vec<Row> {
 fn latency_rows(runners: &[Runner], pacer: &Runner) -> Vec<Row> {
     let etcd = (pacer.system == System::Etcd).then_some((&*pacer.name, &*pacer.p99_ms));
     let what = format!("p99 of a write at half of the highest rate of {}", pacer.name);
-    let row = |table: &Runner| {
-        let goal = goal_of(table, LATENCY_GOAL).filter(|_| table.shards <= Some(LATENCY_GOAL_SHARDS_MAX));
-        Some(Row::relative(&what, &table.name, &table.p99_ms, etcd, Unit::Milliseconds)?.with_goal(goal))
-    };
+    let row = |table: &Runner| Row::relative(&what, &table.name, &table.p99_ms, etcd, Unit::Milliseconds);
     tables(runners).filter_map(row).collect()
 }

@@ -1,15 +1,22 @@
 //! The cluster that is measured: three stores and a control plane, with a client and queries about its leaders.
 
+mod objects;
+mod stores;
+
+pub use objects::open_tables;
+
 use super::{VALUE_BYTES, say};
 use crate::Result;
 use crate::servers::peers::Redis;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
-use undb_proto::v1::StoreStatus;
+use tokio::io::AsyncWriteExt;
+use undb_proto::v1::{StoreStats, StoreStatus};
 use undb_sdk::{Client, Options, Table};
 use undb_test_support::roles::{self, Addresses};
-use undb_test_support::{Env, Process, Role, Setup, Shape};
+use undb_test_support::{Env, Process, Ran, Role, Setup, Shape};
 
 pub const STORES: usize = 3;
 /// For whatever is waited for. A slow build shall get a bad figure, not none.
@@ -17,6 +24,9 @@ pub const PATIENCE: Duration = Duration::from_secs(300);
 /// Stores report every second, and cluster control plans as often.
 const BALANCE_INTERVAL: Duration = Duration::from_millis(2500);
 const BALANCE_PATIENCE: Duration = Duration::from_secs(60);
+/// Longer than the time between two reports of a store, and than a group stays awake.
+pub const STILL: Duration = Duration::from_secs(4);
+const ASK_INTERVAL: Duration = Duration::from_millis(500);
 
 pub const DEFAULT_SETTINGS: &str = "";
 
@@ -42,6 +52,15 @@ fn is_store(process: &&Process) -> bool {
     process.name.starts_with("store")
 }
 
+/// The stores with which a cluster starts.
+pub struct Stores<'a> {
+    pub count: usize,
+    /// TOML that is appended to each store's configuration.
+    pub settings: &'a str,
+    /// A command for the shell that becomes a store, whose program and arguments are `"$0" "$@"`.
+    pub prelude: Option<String>,
+}
+
 /// Its processes end when it is dropped.
 pub struct Cluster {
     pub client: Client,
@@ -52,17 +71,25 @@ pub struct Cluster {
 impl Cluster {
     /// Below `dir`; returns when all are ready. `store_settings` is TOML that is appended to each store's configuration.
     pub async fn start(program: &str, dir: &Path, store_settings: &str) -> Result<Self> {
+        Self::start_with(program, dir, Stores { count: STORES, settings: store_settings, prelude: None })
+            .await
+    }
+
+    /// Like `start`, with other stores than the usual three.
+    pub async fn start_with(program: &str, dir: &Path, stores: Stores<'_>) -> Result<Self> {
         let program = PathBuf::from(program);
-        let shape = Shape { members: 1, stores: STORES as u64, tokens: None, descriptors: None };
+        let shape = Shape { members: 1, stores: stores.count as u64, tokens: None, descriptors: None };
         let setup =
             Setup { program: Some(&program), parent_dir: Some(dir), without_proxy: true, ..Setup::default() };
         let prepare = |role: &mut Role| {
             // Benchmarks measure the default timings, not the short ones of tests.
             if let Some(tuning) = role.config.find("[tuning]") {
                 role.config.truncate(tuning);
+                role.config += &format!("[tuning]\nstores_expected = {}\n", stores.count);
             }
             if role.role == "store" {
-                role.config += store_settings;
+                role.config += stores.settings;
+                role.limits.extend(stores.prelude.clone());
             }
             Ok(Env::new())
         };
@@ -84,6 +111,50 @@ impl Cluster {
     /// Returns the process of a store, counted from 0.
     pub fn store(&mut self, index: usize) -> Result<&mut Process> {
         Ok(self.processes.process(&format!("store-{}", index + 1))?)
+    }
+
+    /// Runs the measured program as a client of this cluster, with `input` as its standard input.
+    pub async fn run_command(&self, args: &[&str], input: impl IntoIterator<Item = Vec<u8>>) -> Result<()> {
+        let mut command = tokio::process::Command::from(undb_test_support::command_for(&self.program));
+        command.args(args).env("UNDB_ENDPOINT", self.endpoint()).current_dir(self.processes.dir());
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+        let mut child = command.spawn()?;
+        let mut stdin = child.stdin.take().expect("it is piped");
+        let feed = async move {
+            for chunk in input {
+                stdin.write_all(&chunk).await?;
+            }
+            std::io::Result::Ok(())
+        };
+        let (fed, output) = tokio::join!(feed, child.wait_with_output());
+        match Ran::from(output?) {
+            Ran { code: 0, .. } => Ok(fed?),
+            failed => Err(format!("`undb {}` ended with {failed}", args.join(" ")).into()),
+        }
+    }
+
+    /// Fails as soon as one of the processes has exited without being killed by this program. It never succeeds.
+    pub async fn watch<T>(&self) -> Result<T> {
+        let is_zombie = |pid: u32| {
+            std::fs::read_to_string(format!("/proc/{pid}/status"))
+                .is_ok_and(|text| text.contains("State:\tZ"))
+        };
+        loop {
+            if let Some(process) = self.processes.iter().find(|process| process.id().is_some_and(is_zombie)) {
+                return Err(process.failed("has exited, or was killed for lack of memory").into());
+            }
+            tokio::time::sleep(ASK_INTERVAL).await;
+        }
+    }
+
+    /// Returns the sum of a counter over all stores.
+    pub async fn counter(&self, name: &str) -> Result<u64> {
+        let mut sum = 0;
+        for store in self.stores() {
+            sum +=
+                store.counter(name).await.ok_or_else(|| store.failed(&format!("does not report {name}")))?;
+        }
+        Ok(sum)
     }
 
     fn stores(&self) -> impl Iterator<Item = &Process> {
@@ -161,8 +232,10 @@ impl Cluster {
         let known = self.client.admin().status().await?.stores;
         let of = |store: &Process| {
             let address = self.processes.address_of(&store.name).unwrap_or_default();
-            let found =
-                known.iter().find(|status| status.store.as_ref().is_some_and(|s| s.address == address));
+            let at_address =
+                |status: &&StoreStatus| status.store.as_ref().is_some_and(|s| s.address == address);
+            // A store that has replaced another one has the higher id.
+            let found = known.iter().filter(at_address).max_by_key(|status| store_id(status));
             found.cloned().ok_or_else(|| format!("cluster control knows no store at {address}").into())
         };
         self.stores().map(of).collect()
@@ -178,6 +251,24 @@ impl Cluster {
         }
         let count = |status: &StoreStatus| leaders.iter().filter(|id| **id == store_id(status)).count();
         Ok(self.status().await?.iter().map(count).collect())
+    }
+
+    /// Returns the sum of a statistic over all stores, as of their last reports.
+    pub async fn total(&self, field: fn(StoreStats) -> u64) -> Result<u64> {
+        Ok(self.status().await?.iter().filter_map(|store| store.stats).map(field).sum())
+    }
+
+    /// Waits until flushes, compaction and garbage collection write nothing more. Returns false if the time ends first.
+    pub async fn wait_still(&self, patience: Duration) -> Result<bool> {
+        let (since, mut before) = (Instant::now(), None);
+        while since.elapsed() < patience {
+            let now = self.total(|stats| stats.log_bytes + stats.index_bytes + stats.relocated_bytes).await?;
+            if before.replace(now) == Some(now) {
+                return Ok(true);
+            }
+            tokio::time::sleep(STILL).await;
+        }
+        Ok(false)
     }
 
     /// Waits until cluster control has spread the leaders.

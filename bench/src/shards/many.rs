@@ -1,8 +1,8 @@
 //! A store with many replicas: what it uses when idle, how soon it is back, and how soon others lead in its place.
 
-use super::cluster::{Cluster, DEFAULT_SETTINGS, PATIENCE, STORES, store_id};
+use super::cluster::{Cluster, DEFAULT_SETTINGS, PATIENCE, STILL, STORES};
 use super::cpu::Meter;
-use super::table::{Findings, Goal, Row, median, shards_shown};
+use super::table::{Findings, Row, median, shards_shown};
 use super::{Args, Part, say};
 use crate::Result;
 use std::path::Path;
@@ -10,22 +10,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use undb_load::{Load, Plan, Progress, UndbTarget, Workload, key_of_each_shard};
-use undb_proto::v1::{StoreAction, StoreStats, StoreStatus};
+use undb_proto::v1::{StoreAction, StoreStatus};
 use undb_sdk::Table;
 
-/// What the targets are set for.
-const SHARDS: usize = 1000;
-const DATA_BYTES: u64 = 16_000_000_000;
-const MEMORY_GOAL_KIB: Goal = Goal::AtMost(150.0);
-/// These two targets are the figures of release 4008654c, which must not get worse.
-const IDLE_GOAL_PERCENT: Goal = Goal::AtMost(0.7);
-const FAILOVER_GOAL_SECONDS: Goal = Goal::AtMost(3.4);
 /// With values of 1 KB filling would take longer than all the rest.
 const FILL_VALUE_BYTES: usize = 16 << 10;
-/// Longer than the time between two reports of a store, and than a group stays awake.
-const STILL: Duration = Duration::from_secs(4);
 const STILL_PATIENCE: Duration = Duration::from_secs(120);
-const ASK_INTERVAL: Duration = Duration::from_millis(500);
 
 struct Many<'a> {
     args: &'a Args,
@@ -79,8 +69,7 @@ async fn create_table_and_measure_memory(
     say(format_args!("memory: the stores grew by {each_kib:.0?} KiB per replica"));
     let kib = each_kib.into_iter().fold(0.0, f64::max);
     let what = format!("resident memory per replica in a store with {shards} empty replicas");
-    let row = Row::new(what, kib, format!("{kib:.0} KiB"), Some(MEMORY_GOAL_KIB));
-    findings.rows.push(Row { is_smaller: (shards as usize) < SHARDS, ..row });
+    findings.rows.push(Row::new(what, format!("{kib:.0} KiB")));
     Ok(table)
 }
 
@@ -103,7 +92,10 @@ impl Many<'_> {
 
     async fn idle(&mut self) -> Result<()> {
         self.cluster.wait_balanced().await?;
-        self.wait_still().await?;
+        if !self.cluster.wait_still(STILL_PATIENCE).await? {
+            let note = format!("the idle stores still wrote to their files after {STILL_PATIENCE:?}");
+            self.findings.notes.push(note);
+        }
         let mut percents = Vec::new();
         for _ in 0..self.args.rounds {
             let stores = Meter::start(&self.cluster.store_pids())?;
@@ -117,27 +109,7 @@ impl Many<'_> {
         let (percent, bytes) = (median(&percents).unwrap_or_default(), self.live_bytes().await?);
         let what =
             format!("CPU of a store with {} idle replicas that hold {}", self.keys.len(), gigabytes(bytes));
-        let row = Row::new(what, percent, format!("{percent:.2} % of a core"), Some(IDLE_GOAL_PERCENT));
-        self.findings.rows.push(Row { is_smaller: self.keys.len() < SHARDS || bytes < DATA_BYTES, ..row });
-        Ok(())
-    }
-
-    /// Until flushes, compaction and garbage collection write nothing more.
-    async fn wait_still(&mut self) -> Result<()> {
-        let written = |stats: StoreStats| stats.log_bytes + stats.index_bytes + stats.relocated_bytes;
-        let (since, mut before) = (Instant::now(), None);
-        while since.elapsed() < STILL_PATIENCE {
-            let stores = self.cluster.status().await?;
-            let now = Some(stores.iter().filter_map(|store| store.stats).map(written).sum::<u64>());
-            if now == before {
-                return Ok(());
-            }
-            before = now;
-            tokio::time::sleep(STILL).await;
-        }
-        self.findings
-            .notes
-            .push(format!("the idle stores still wrote to their files after {STILL_PATIENCE:?}"));
+        self.findings.rows.push(Row::new(what, format!("{percent:.2} % of a core")));
         Ok(())
     }
 
@@ -170,7 +142,7 @@ impl Many<'_> {
         }
         let (shards, held) = (shards_shown(self.keys.len() as u32), gigabytes(self.live_bytes().await?));
         let what = format!("restart of a store with {shards} and {held} after kill -9, until all serve");
-        self.add_seconds(what, &seconds, Goal::AtMost(10.0), self.keys.len());
+        self.add_seconds(what, &seconds);
         Ok(())
     }
 
@@ -194,26 +166,16 @@ impl Many<'_> {
         let what = format!(
             "failover of {led_min} sleeping shards after kill -9 of their leader, until all take writes"
         );
-        self.add_seconds(what, &seconds, FAILOVER_GOAL_SECONDS, led_min);
+        self.add_seconds(what, &seconds);
         Ok(())
     }
 
-    /// A store that is drained gives up its leaders; its replicas have nowhere to go. One that is cordoned gets none back.
+    /// A store that is cordoned gets no leaders back.
     async fn move_leaders_to_first_store(&self) -> Result<()> {
-        let others: Vec<u64> = self.cluster.status().await?[1..].iter().map(store_id).collect();
-        let set = async |action| {
-            for store in &others {
-                self.cluster.client.admin().set_store(*store, action, false).await?;
-            }
-            Result::<()>::Ok(())
-        };
-        set(StoreAction::StoreDrain).await?;
-        let since = Instant::now();
-        while self.cluster.led(&self.table).await?[0] < self.keys.len() && since.elapsed() < PATIENCE {
-            tokio::time::sleep(ASK_INTERVAL).await;
-        }
-        set(StoreAction::StoreUncordon).await?;
-        set(StoreAction::StoreCordon).await
+        let others = [1, 2];
+        self.cluster.move_leaders(&self.table, 0, &others).await?;
+        self.cluster.set_stores(&others, StoreAction::StoreUncordon).await?;
+        self.cluster.set_stores(&others, StoreAction::StoreCordon).await
     }
 
     /// All at once.
@@ -228,11 +190,10 @@ impl Many<'_> {
         Ok(())
     }
 
-    fn add_seconds(&mut self, what: String, seconds: &[f64], goal: Goal, shards: usize) {
+    fn add_seconds(&mut self, what: String, seconds: &[f64]) {
         let (figure, longest) =
             (median(seconds).unwrap_or_default(), seconds.iter().copied().fold(0.0, f64::max));
-        let row = Row::new(what, figure, format!("{figure:.2} s, longest {longest:.2}"), Some(goal));
-        self.findings.rows.push(Row { is_smaller: shards < SHARDS, ..row });
+        self.findings.rows.push(Row::new(what, format!("{figure:.2} s, longest {longest:.2}")));
     }
 }
 

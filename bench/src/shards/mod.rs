@@ -1,25 +1,28 @@
-//! `shards`: what a shard costs, in one table of figures beside their targets.
+//! `shards`: what a shard costs, in one table of figures.
 //!
 //! ```text
 //! busy.rs       writes, latency, reads, keys: tables and peers take turns (runner.rs); one peer is floor/
 //! proxy.rs      pipelined GETs by redis-benchmark
 //! throttled.rs  the largest table on half a core; attempts.rs counts refusals and timeouts
+//! tables.rs     many tables of one shard: Zipf popularity, a light load, overload
 //! many.rs       the largest table alone: memory, idle, restart, failover
 //! ```
 //!
 //! Each group of parts starts its own processes (`cluster.rs`) and ends them before the next group begins. `cpu.rs` measures
 //! what they use, and `table.rs` prints the results.
 
-mod attempts;
+pub mod attempts;
 mod busy;
 pub mod cluster;
 pub mod cpu;
 pub mod floor;
 mod many;
 pub mod proxy;
-mod runner;
+pub mod runner;
 pub mod table;
-mod throttled;
+mod tables;
+pub mod tables_target;
+pub mod throttled;
 
 use crate::servers::program::Program;
 use crate::{Result, size};
@@ -30,13 +33,14 @@ use std::time::Duration;
 use table::Findings;
 use undb_load::{Draw, Plan, Workload};
 
-const VALUE_BYTES: usize = 1024;
+pub const VALUE_BYTES: usize = 1024;
 
 const EXAMPLES: &str = "\
 Examples:
   cargo run --release -p undb-bench -- shards
   cargo run --release -p undb-bench -- shards --baseline /path/to/older/undb
   cargo run --release -p undb-bench -- shards --only writes --shards 64 --no-peers --rounds 1 --seconds 20
+  cargo run --release -p undb-bench -- shards --only writes,zipf,light,overload --shards 1,64 --keys 20000 --rounds 3
   cargo run --release -p undb-bench -- shards --only memory,idle,restart,failover --idle-data 1GiB
 
 Parts:
@@ -48,6 +52,10 @@ Parts:
   keys       CPU time of writes and of reads from memory with ten times --keys, on a table of the middle size
   throttled  writes to the largest table while a cgroup limits all stores together to half a core, for three times
              --seconds; first with --in-flight requests, then with 32 times as many. It needs root
+  zipf       like writes, but to --tables tables of one shard, whose popularity follows Zipf's law
+  light      median latency of --light-rate writes per second to those tables, and to one table of 12 shards
+  overload   writes to the same tables, uniformly and with the SDK's default timeouts, for three times --seconds;
+             first with --in-flight requests, then with 32 times as many
   memory     growth of a store's resident memory per empty replica of the largest table
   idle       CPU of the busiest store when the largest table is filled with values of 16 KiB, and nothing is
              written to files any more
@@ -72,12 +80,18 @@ pub struct Args {
         long,
         value_delimiter = ',',
         value_enum,
-        default_value = "writes,latency,reads,proxy,keys,throttled,memory,idle,restart,failover"
+        default_value = "writes,latency,reads,proxy,keys,throttled,zipf,light,overload,memory,idle,restart,failover"
     )]
     only: Vec<Part>,
     /// Number of shards of each table
     #[arg(long, value_delimiter = ',', default_value = "1,64,1000", value_parser = clap::value_parser!(u32).range(1..=1024))]
     shards: Vec<u32>,
+    /// Number of tables in zipf, light and overload
+    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u16).range(2..))]
+    tables: u16,
+    /// Writes per second of the light load
+    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
+    light_rate: u32,
     /// Number of times that each measurement is repeated
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
     rounds: u64,
@@ -102,7 +116,8 @@ pub struct Args {
     /// Measure the floor even with --no-peers
     #[arg(long)]
     floor: bool,
-    /// Another undb binary to compare with, which runs as its own cluster in writes, latency, reads and proxy
+    /// Another undb binary to compare with, which runs as its own cluster in writes, latency, reads, proxy, zipf, light
+    /// and overload
     #[arg(long, value_name = "PATH")]
     baseline: Option<PathBuf>,
     #[command(flatten)]
@@ -117,6 +132,9 @@ enum Part {
     Proxy,
     Keys,
     Throttled,
+    Zipf,
+    Light,
+    Overload,
     Memory,
     Idle,
     Restart,
@@ -124,22 +142,22 @@ enum Part {
 }
 
 /// The absolute paths of the `undb` programs that are measured.
-struct Programs {
+pub struct Programs {
     undb: String,
     baseline: Option<String>,
 }
 
 impl Programs {
-    fn find(args: &Args) -> Result<Self> {
+    pub fn find(undb: &Program, baseline: Option<&PathBuf>) -> Result<Self> {
         let find = |path: &PathBuf| match std::fs::canonicalize(path) {
             Ok(found) => Ok(found.to_string_lossy().into_owned()),
             Err(error) => Err(format!("--baseline {path:?}: {error}; give the path of an undb binary")),
         };
-        Ok(Self { baseline: args.baseline.as_ref().map(find).transpose()?, undb: args.undb.find()? })
+        Ok(Self { baseline: baseline.map(find).transpose()?, undb: undb.find()? })
     }
 
     /// Returns each program with a directory below `dir` for its cluster.
-    fn each(&self, dir: &Path) -> Vec<(System, &str, PathBuf)> {
+    pub fn each(&self, dir: &Path) -> Vec<(System, &str, PathBuf)> {
         let mut all = vec![(System::Undb, &*self.undb, dir.join("undb"))];
         all.extend(self.baseline.as_deref().map(|program| (System::Baseline, program, dir.join("baseline"))));
         all
@@ -190,7 +208,7 @@ impl Args {
 pub async fn run(mut args: Args, dir: &Path) -> Result<()> {
     args.shards.sort_unstable();
     args.shards.dedup();
-    let programs = Programs::find(&args)?;
+    let programs = Programs::find(&args.undb, args.baseline.as_ref())?;
     let mut findings = Findings::default();
     let measured = measure(&args, &programs, dir, &mut findings).await;
     let cores = std::thread::available_parallelism()?;
@@ -203,17 +221,21 @@ pub async fn run(mut args: Args, dir: &Path) -> Result<()> {
 
 /// A group of parts that fails does not keep the later groups from running.
 async fn measure(args: &Args, programs: &Programs, dir: &Path, findings: &mut Findings) -> Result<()> {
-    use Part::{Failover, Idle, Keys, Latency, Memory, Proxy, Reads, Restart, Throttled, Writes};
+    use Part::{
+        Failover, Idle, Keys, Latency, Light, Memory, Overload, Proxy, Reads, Restart, Throttled, Writes,
+        Zipf,
+    };
     let attempts = FailedAttempts::default();
-    if args.wants(&[Throttled]) {
+    if args.wants(&[Throttled, Overload]) {
         attempts.install()?;
     }
-    let groups: [(&str, &[Part]); 6] = [
+    let groups: [(&str, &[Part]); 7] = [
         ("writes", &[Writes, Latency]),
         ("reads", &[Reads]),
         ("proxy", &[Proxy]),
         ("keys", &[Keys]),
         ("throttled", &[Throttled]),
+        ("tables", &[Zipf, Light, Overload]),
         ("replicas", &[Memory, Idle, Restart, Failover]),
     ];
     let mut failures = Vec::new();
@@ -227,6 +249,7 @@ async fn measure(args: &Args, programs: &Programs, dir: &Path, findings: &mut Fi
             Proxy => proxy::run(args, programs, &home, findings).await,
             Keys => busy::keys(args, programs, &home, findings).await,
             Throttled => throttled::run(args, &programs.undb, &attempts, &home, findings).await,
+            Zipf | Light | Overload => tables::run(args, programs, &attempts, &home, findings).await,
             Memory | Idle | Restart | Failover => many::run(args, &programs.undb, &home, findings).await,
         };
         if let Err(error) = measured {

@@ -3,7 +3,7 @@
 use super::cluster::{Cluster, settings_to_cache};
 use super::cpu::{self, Meter};
 use super::runner::{System, disk_note, disk_read_bytes, interference_note, warm};
-use super::table::{Findings, Goal, Row, Unit, median};
+use super::table::{Findings, Row, Unit, median};
 use super::{Args, Programs, VALUE_BYTES, say};
 use crate::Result;
 use crate::servers::peers::Redis;
@@ -14,7 +14,6 @@ use rand::rngs::SmallRng;
 use std::path::Path;
 use undb_load::Target;
 
-const GOAL: Goal = Goal::AtLeast(0.25);
 /// redis-benchmark takes a number of requests instead of a duration, so a first run of this length estimates the rate.
 const CALIBRATION_REQUESTS: u64 = 20_000;
 
@@ -121,11 +120,11 @@ pub(super) async fn run(args: &Args, programs: &Programs, dir: &Path, findings: 
     for proxy in servers.iter().filter(|server| server.cluster.is_some()) {
         let row =
             Row::relative("pipelined GETs/s through the proxy", &proxy.name, &proxy.per_s, redis, Unit::Rate);
-        findings.rows.extend(row.map(|row| row.with_goal((proxy.system == System::Undb).then_some(GOAL))));
+        findings.rows.extend(row);
     }
     for server in &servers {
         let shown = server.cpu_shown(server.cpu_us.each_ref().map(|us| median(us).unwrap_or_default()));
-        findings.rows.push(Row::alone(format!("CPU us per pipelined GET: {}", server.name), shown));
+        findings.rows.push(Row::new(format!("CPU us per pipelined GET: {}", server.name), shown));
     }
     Ok(())
 }

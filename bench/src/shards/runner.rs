@@ -4,6 +4,7 @@ use super::cluster::Cluster;
 use super::cpu::{self, Meter};
 use super::floor::Floor;
 use super::table::{Cost, Findings, Series, shards_shown};
+use super::tables_target::TablesTarget;
 use super::{Args, Programs, VALUE_BYTES, say};
 use crate::Result;
 use crate::servers::peers::{Etcd, Redis};
@@ -13,15 +14,15 @@ use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use undb_load::{Load, Plan, Tally, Target, UndbTarget, Workload};
+use undb_load::{Draw, Load, Plan, Tally, Target, UndbTarget, Workload};
 use undb_sdk::Table;
 
 /// Reads count as reads from memory while the disk supplies at most this share of their bytes.
 const DISK_SHARE_MAX: f64 = 0.01;
 /// After writes to this many shards, stores are idle for ten seconds and then announce their last commits. That work counts
 /// as part of the writes' CPU time, and must not fall into another system's turn.
-const LATE_COMMITS_SHARDS: u32 = 192;
-const LATE_COMMITS_AFTER: Duration = Duration::from_secs(11);
+const LATE_COMMITS_SHARDS: usize = 192;
+pub const LATE_COMMITS_AFTER: Duration = Duration::from_secs(11);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum System {
@@ -35,8 +36,23 @@ pub enum System {
 impl System {
     /// Returns the name of one of this system's tables in the output.
     pub fn table_name(self, shards: u32) -> String {
+        self.label(&shards_shown(shards))
+    }
+
+    pub fn name(self) -> &'static str {
+        match self {
+            System::Undb => "undb",
+            System::Baseline => "baseline",
+            System::Etcd => "etcd",
+            System::Redis => "redis-server",
+            System::Floor => "the floor",
+        }
+    }
+
+    /// Marks a name in the output if it belongs to the baseline.
+    pub fn label(self, name: &str) -> String {
         let prefix = if self == System::Baseline { "baseline, " } else { "" };
-        format!("{prefix}{}", shards_shown(shards))
+        format!("{prefix}{name}")
     }
 }
 
@@ -44,15 +60,17 @@ impl System {
 pub struct Runner {
     pub name: String,
     pub system: System,
-    /// None for a peer.
+    /// None for a peer, and for a set of tables.
     pub shards: Option<u32>,
     pub keys: u64,
     target: Arc<dyn Target>,
     /// The servers whose CPU time is reported.
     pids: Vec<u32>,
-    table: Option<(Rc<Cluster>, Table)>,
+    /// The cluster and its tables that get the load; none for a peer.
+    tables: Option<(Rc<Cluster>, Vec<Table>)>,
     pub writes: Series,
     pub reads: Series,
+    pub p50_ms: Vec<f64>,
     pub p99_ms: Vec<f64>,
 }
 
@@ -66,9 +84,10 @@ impl Runner {
             keys,
             target,
             pids,
-            table: None,
+            tables: None,
             writes,
             reads,
+            p50_ms: Vec::new(),
             p99_ms: Vec::new(),
         }
     }
@@ -78,7 +97,15 @@ impl Runner {
         let table = cluster.table(shards).await?;
         let target = Arc::new(UndbTarget::new(cluster.client.clone(), table.clone()));
         let runner = Self::new(&system.table_name(shards), system, target, cluster.store_pids(), keys);
-        Ok(Self { shards: Some(shards), table: Some((cluster.clone(), table)), ..runner })
+        Ok(Self { shards: Some(shards), tables: Some((cluster.clone(), vec![table])), ..runner })
+    }
+
+    /// Spreads the keys over existing tables of `cluster`, with Zipf popularity.
+    pub fn zipf_tables(system: System, cluster: &Rc<Cluster>, tables: Vec<Table>, keys: u64) -> Self {
+        let name = system.label(&format!("{} tables, Zipf", tables.len()));
+        let target = Arc::new(TablesTarget::new(tables.clone(), Draw::Zipf));
+        let runner = Self::new(&name, system, target, cluster.store_pids(), keys);
+        Self { tables: Some((cluster.clone(), tables)), ..runner }
     }
 
     /// Starts a cluster for each program, with a table of each size. Tables of the same size are adjacent in the result.
@@ -103,7 +130,7 @@ impl Runner {
 
     pub async fn etcd(args: &Args, dir: &Path) -> Result<Self> {
         let etcd = Arc::new(Etcd::start(&dir.join("etcd")).await?);
-        Ok(Self::new("etcd", System::Etcd, etcd.clone(), etcd.pids(), args.keys))
+        Ok(Self::new(System::Etcd.name(), System::Etcd, etcd.clone(), etcd.pids(), args.keys))
     }
 
     /// Starts etcd, redis-server and the floor, as far as the flags ask for them.
@@ -112,29 +139,37 @@ impl Runner {
         if !args.no_peers {
             all.push(Self::etcd(args, dir).await?);
             let redis = Arc::new(Redis::start(&dir.join("redis")).await?);
-            all.push(Self::new("redis-server", System::Redis, redis.clone(), vec![redis.pid()], args.keys));
+            all.push(Self::new(
+                System::Redis.name(),
+                System::Redis,
+                redis.clone(),
+                vec![redis.pid()],
+                args.keys,
+            ));
         }
         if !args.no_peers || args.floor {
             let floor = Arc::new(Floor::start(&dir.join("floor")).await?);
-            all.push(Self::new("the floor", System::Floor, floor.clone(), floor.pids(), args.keys));
+            all.push(Self::new(System::Floor.name(), System::Floor, floor.clone(), floor.pids(), args.keys));
         }
         Ok(all)
     }
 
     /// Returns its servers and its control plane.
     fn all_pids(&self) -> Vec<u32> {
-        self.table.as_ref().map_or_else(|| self.pids.clone(), |(cluster, _)| cluster.pids())
+        self.tables.as_ref().map_or_else(|| self.pids.clone(), |(cluster, _)| cluster.pids())
     }
 
     async fn wait_for_late_commits(&self) {
-        if self.system == System::Undb && self.shards >= Some(LATE_COMMITS_SHARDS) {
+        let shards: usize = self.tables.iter().flat_map(|(_, tables)| tables).map(Table::shard_count).sum();
+        if shards >= LATE_COMMITS_SHARDS {
             tokio::time::sleep(LATE_COMMITS_AFTER).await;
         }
     }
 
     /// Returns the position of the server that leads all shards, if there is one.
     async fn leader(&self) -> Result<Option<usize>> {
-        let Some((cluster, table)) = &self.table else { return Ok(Some(0)) };
+        let Some((cluster, tables)) = &self.tables else { return Ok(Some(0)) };
+        let [table] = &tables[..] else { return Ok(None) };
         Ok(cluster.led(table).await?.iter().position(|led| *led == table.shard_count()))
     }
 }
@@ -225,9 +260,17 @@ impl<'a> Track<'a> {
         Ok((per_s, cost))
     }
 
-    /// Measures the latency of writes that are due at fixed times.
-    pub async fn latency(&mut self, runner: &mut Runner, per_s: f64, round: u64) -> Result<()> {
+    /// Measures the latency of writes that are due at fixed times, after the same load has run for `warm_up`.
+    pub async fn latency(
+        &mut self,
+        runner: &mut Runner,
+        per_s: f64,
+        warm_up: Duration,
+        round: u64,
+    ) -> Result<()> {
         let (plan, others) = (self.plan(runner, Workload::Load, round), self.wait_idle(runner).await?);
+        let warmed = load(&runner.target, &Plan { seed: !plan.seed, ..plan }).open(per_s, warm_up).await;
+        self.findings.note_errors(&runner.name, &warmed);
         let (stolen_before, started) = (cpu::stolen_seconds()?, Instant::now());
         let tally = load(&runner.target, &plan).open(per_s, plan.duration).await;
         // If the machine is paused for more than 1 % of the time, the p99 shows these pauses.
@@ -238,6 +281,7 @@ impl<'a> Track<'a> {
             "{}: at {per_s:.0} writes/s p50 {p50:.2} and p99 {p99:.2} ms; the hypervisor withheld {stolen:.0} % of a core",
             runner.name
         ));
+        runner.p50_ms.push(p50);
         runner.p99_ms.push(p99);
         runner.wait_for_late_commits().await;
         Ok(())
@@ -266,9 +310,18 @@ pub fn interference_note(name: &str, others: &Meter) -> Result<Option<String>> {
 
 /// Returns the bytes that processes have read from disks, if the kernel counts them. The page cache is not a disk.
 pub fn disk_read_bytes(pids: &[u32]) -> Option<u64> {
+    io_counter(pids, "read_bytes: ")
+}
+
+/// Returns the bytes that processes and their ended children have written to disks, if the kernel counts them.
+pub fn disk_written_bytes(pids: &[u32]) -> Option<u64> {
+    io_counter(pids, "write_bytes: ")
+}
+
+fn io_counter(pids: &[u32], prefix: &str) -> Option<u64> {
     let of = |pid: &u32| {
         let counters = std::fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
-        counters.lines().find_map(|line| line.strip_prefix("read_bytes: "))?.parse::<u64>().ok()
+        counters.lines().find_map(|line| line.strip_prefix(prefix))?.parse::<u64>().ok()
     };
     pids.iter().map(of).sum()
 }

@@ -22,13 +22,6 @@ impl Findings {
     }
 }
 
-/// A target. What a load is put on has that name already.
-#[derive(Clone, Copy)]
-pub enum Goal {
-    AtLeast(f64),
-    AtMost(f64),
-}
-
 /// The unit of the two sides of a ratio.
 #[derive(Clone, Copy)]
 pub enum Unit {
@@ -40,23 +33,13 @@ pub enum Unit {
 /// One figure.
 pub struct Row {
     pub what: String,
-    /// None if there is nothing to compare with a target.
-    pub figure: Option<f64>,
     /// With its unit, and what it is made of.
     pub shown: String,
-    pub goal: Option<Goal>,
-    /// With fewer shards or less data than the target is set for.
-    pub is_smaller: bool,
 }
 
 impl Row {
-    pub fn new(what: String, figure: f64, shown: String, goal: Option<Goal>) -> Self {
-        Self { what, figure: Some(figure), shown, goal, is_smaller: false }
-    }
-
-    /// With nothing to compare it to.
-    pub fn alone(what: String, shown: String) -> Self {
-        Self { what, figure: None, shown, goal: None, is_smaller: false }
+    pub fn new(what: String, shown: String) -> Self {
+        Self { what, shown }
     }
 
     /// Returns the ratio of `ours` to the figures of a named `other` system, or only `ours` if that system did not run.
@@ -75,32 +58,15 @@ impl Row {
         };
         let our_median = median(ours)?;
         let Some((other, theirs)) = other else {
-            return Some(Self::alone(format!("{what}: {name}"), format!("{our_median:.digits$}{unit}")));
+            return Some(Self::new(format!("{what}: {name}"), format!("{our_median:.digits$}{unit}")));
         };
         let (figure, their_median) = (ratio(ours, theirs)?, median(theirs)?);
         let shown = format!("{figure:.2} = {our_median:.digits$} / {their_median:.digits$}{unit}");
-        Some(Self::new(format!("{what} / {other}: {name}"), figure, shown, None))
-    }
-
-    pub fn with_goal(self, goal: Option<Goal>) -> Self {
-        Self { goal, ..self }
+        Some(Self::new(format!("{what} / {other}: {name}"), shown))
     }
 
     fn cells(&self) -> Vec<String> {
-        let (goal, is_reached) = match self.goal.zip(self.figure) {
-            None => ("-".into(), None),
-            Some((Goal::AtLeast(least), figure)) => (format!(">= {least}"), Some(figure >= least)),
-            Some((Goal::AtMost(most), figure)) => (format!("<= {most}"), Some(figure <= most)),
-        };
-        let reached = match is_reached {
-            None => "-",
-            // Nothing was answered on one side of a ratio.
-            Some(_) if !self.figure.is_some_and(f64::is_finite) => "unknown",
-            Some(true) if self.is_smaller => "at this size",
-            Some(true) => "yes",
-            Some(false) => "no",
-        };
-        vec![self.what.clone(), self.shown.clone(), goal, reached.into()]
+        vec![self.what.clone(), self.shown.clone()]
     }
 }
 
@@ -179,7 +145,7 @@ impl fmt::Display for Cost {
 
 impl fmt::Display for Findings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        markdown(f, &["", "measured", "target", "reached"], self.rows.iter().map(Row::cells))?;
+        markdown(f, &["", "measured"], self.rows.iter().map(Row::cells))?;
         for (operation, all) in [("write", &self.writes), ("read", &self.reads)] {
             if !all.is_empty() {
                 writeln!(f)?;
@@ -198,7 +164,7 @@ impl fmt::Display for Findings {
     }
 }
 
-fn markdown(
+pub fn markdown(
     f: &mut fmt::Formatter<'_>,
     names: &[&str],
     rows: impl Iterator<Item = Vec<String>>,
@@ -242,27 +208,12 @@ mod tests {
     }
 
     #[test]
-    fn a_row_says_whether_its_target_is_reached_and_at_what_size() {
-        let row = |figure, goal| Row::new(String::new(), figure, String::new(), Some(goal));
-        let reached = |row: Row| row.cells()[3].clone();
-        assert_eq!(reached(row(10.0, Goal::AtLeast(10.0))), "yes");
-        assert_eq!(reached(row(9.9, Goal::AtLeast(10.0))), "no");
-        assert_eq!(reached(row(2.1, Goal::AtMost(2.0))), "no");
-        assert_eq!(reached(row(f64::INFINITY, Goal::AtLeast(10.0))), "unknown");
-        assert_eq!(reached(Row { is_smaller: true, ..row(1.0, Goal::AtMost(2.0)) }), "at this size");
-    }
-
-    #[test]
-    fn a_relative_target_applies_only_if_the_other_system_ran() {
+    fn a_row_has_a_ratio_only_if_the_other_system_ran() {
         let cells = |other| {
-            let row = Row::relative("CPU", "1 shard", &[20.0], other, Unit::Microseconds).expect("a row");
-            row.with_goal(Some(Goal::AtMost(0.45))).cells()
+            Row::relative("CPU", "1 shard", &[20.0], other, Unit::Microseconds).expect("a row").cells()
         };
-        assert_eq!(
-            cells(Some(("old", &[50.0]))),
-            ["CPU / old: 1 shard", "0.40 = 20.0 / 50.0 us", "<= 0.45", "yes"]
-        );
-        assert_eq!(cells(None), ["CPU: 1 shard", "20.0 us", "-", "-"]);
+        assert_eq!(cells(Some(("old", &[50.0]))), ["CPU / old: 1 shard", "0.40 = 20.0 / 50.0 us"]);
+        assert_eq!(cells(None), ["CPU: 1 shard", "20.0 us"]);
     }
 
     #[test]

@@ -7,47 +7,22 @@ use super::attempts::FailedAttempts;
 use super::cluster::{Cluster, DEFAULT_SETTINGS, Leaders};
 use super::cpu::{self, Meter};
 use super::runner::load;
-use super::table::{Findings, Goal, Row, median, ratio, shards_shown};
+use super::table::{Findings, Row, median, ratio, shards_shown};
+use super::tables_target::TablesTarget;
 use super::{Args, say};
 use crate::Result;
-use bytes::Bytes;
-use futures::future::BoxFuture;
 use std::collections::HashSet;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use undb_load::control_group::{self, ControlGroup};
-use undb_load::{Plan, Target, TargetError, UndbTarget, Workload};
+use undb_load::{Draw, Plan, Workload};
 
 const CORES: f64 = 0.5;
-/// The targets are set for this number of shards.
-const SHARDS: u32 = 1000;
-const THROUGHPUT_GOAL_PERCENT: Goal = Goal::AtLeast(60.0);
 const BYSTANDER_SHARDS: u32 = 16;
 /// A limited turn lasts this many times `--seconds`, so that several election timeouts pass.
-const DURATION_FACTOR: u32 = 3;
+pub const DURATION_FACTOR: u32 = 3;
 /// Overload has this many times `--in-flight` concurrent requests.
-const OVERLOAD_FACTOR: usize = 32;
-
-/// Counts acknowledged writes as they happen. A turn's rate must not include the wait for its last timeouts.
-struct CountingTarget {
-    table: UndbTarget,
-    writes: AtomicU64,
-}
-
-impl Target for CountingTarget {
-    fn read(&self, key: Bytes) -> BoxFuture<'_, Result<Option<usize>, TargetError>> {
-        self.table.read(key)
-    }
-
-    fn write(&self, key: Bytes, value: Bytes) -> BoxFuture<'_, Result<(), TargetError>> {
-        Box::pin(async move {
-            self.table.write(key, value).await?;
-            self.writes.fetch_add(1, Ordering::Relaxed);
-            Ok(())
-        })
-    }
-}
+pub const OVERLOAD_FACTOR: usize = 32;
 
 /// The results of one turn with the limit.
 struct Turn {
@@ -66,7 +41,7 @@ struct Throttled<'a> {
     cluster: &'a Cluster,
     group: &'a ControlGroup,
     attempts: &'a FailedAttempts,
-    target: Arc<CountingTarget>,
+    target: Arc<TablesTarget>,
     bystander_shards: HashSet<u64>,
 }
 
@@ -100,8 +75,7 @@ pub async fn run(
     let bystander_shards = cluster.leaders().await?.into_keys().collect();
     let shards = args.largest_size();
     let (table, client) = (cluster.table(shards).await?, cluster.client_with_default_timeouts().await?);
-    let table = UndbTarget::new(client.clone(), client.table(table.name()).await?);
-    let target = Arc::new(CountingTarget { table, writes: AtomicU64::new(0) });
+    let target = Arc::new(TablesTarget::new(vec![client.table(table.name()).await?], Draw::Uniform));
     cluster.wait_balanced().await?;
     say(format_args!("throttled: writing {} keys", args.keys));
     findings.note_errors("before throttling", &load(&target, &args.plan(Workload::Load, 0)).fill(None).await);
@@ -123,8 +97,7 @@ pub async fn run(
             shards_shown(shards),
             args.in_flight.saturating_mul(factor)
         );
-        let rows = rows(&load, &turns, &predicted_per_s, factor == 1);
-        findings.rows.extend(rows.into_iter().map(|row| Row { is_smaller: shards < SHARDS, ..row }));
+        findings.rows.extend(rows(&load, &turns, &predicted_per_s));
     }
     Ok(())
 }
@@ -148,15 +121,15 @@ impl Throttled<'_> {
         cpu::calm(&self.cluster.pids()).await?;
         let before = self.cluster.leaders().await?;
         self.attempts.take();
-        self.target.writes.store(0, Ordering::Relaxed);
+        self.target.take_writes();
         self.group.limit_cpu(Some(CORES))?;
         let (load, stores) = (load(&self.target, plan), Meter::start(&self.cluster.store_pids())?);
         let (tally, (writes, shares)) = tokio::join!(load.closed(plan.duration), async {
             tokio::time::sleep(plan.duration).await;
-            (self.target.writes.load(Ordering::Relaxed), stores.shares())
+            (self.target.take_writes(), stores.shares())
         });
         self.group.limit_cpu(None)?;
-        let (busy_attempts, timed_out_attempts) = self.attempts.take();
+        let [busy_attempts, timed_out_attempts, _] = self.attempts.take();
         let lost = lost_leaders(&before, &self.cluster.leaders().await?);
         let lost_bystander_leaders = lost.intersection(&self.bystander_shards).count() as u64;
         let [p50_ms, p99_ms] =
@@ -191,13 +164,13 @@ impl Throttled<'_> {
 }
 
 /// Returns the shards that are in another term than before, or that have no leader.
-fn lost_leaders(before: &Leaders, after: &Leaders) -> HashSet<u64> {
+pub fn lost_leaders(before: &Leaders, after: &Leaders) -> HashSet<u64> {
     let is_kept = |shard: &u64, term: u64| after.get(shard) == Some(&(term, true));
     before.iter().filter(|(shard, (term, _))| !is_kept(shard, *term)).map(|(shard, _)| *shard).collect()
 }
 
 /// Counts are sums over all rounds, because a median would hide a single loss.
-fn rows(load: &str, turns: &[Turn], predicted_per_s: &[f64], has_throughput_goal: bool) -> Vec<Row> {
+fn rows(load: &str, turns: &[Turn], predicted_per_s: &[f64]) -> Vec<Row> {
     let sum = |field: fn(&Turn) -> u64| turns.iter().map(field).sum::<u64>();
     let each = |field: fn(&Turn) -> f64| turns.iter().map(field).collect::<Vec<_>>();
     let middle = |values: &[f64]| median(values).unwrap_or_default();
@@ -207,17 +180,13 @@ fn rows(load: &str, turns: &[Turn], predicted_per_s: &[f64], has_throughput_goal
     vec![
         Row::new(
             format!("{load}: leaders lost in all rounds"),
-            (lost + lost_bystanders) as f64,
             format!("{lost}, and {lost_bystanders} in an idle table"),
-            Some(Goal::AtMost(0.0)),
         ),
         Row::new(
             format!("{load}: writes/s / what the CPU share predicts"),
-            percent,
             format!("{percent:.0} % = {:.0} / {:.0}", middle(&per_s), middle(predicted_per_s)),
-            has_throughput_goal.then_some(THROUGHPUT_GOAL_PERCENT),
         ),
-        Row::alone(
+        Row::new(
             format!("{load}: failed attempts in all rounds"),
             format!(
                 "{} busy, {} timed out",
@@ -225,7 +194,7 @@ fn rows(load: &str, turns: &[Turn], predicted_per_s: &[f64], has_throughput_goal
                 sum(|turn| turn.timed_out_attempts)
             ),
         ),
-        Row::alone(
+        Row::new(
             format!("{load}: calls in all rounds, with retries"),
             format!(
                 "{} succeeded, {} failed",
@@ -233,7 +202,7 @@ fn rows(load: &str, turns: &[Turn], predicted_per_s: &[f64], has_throughput_goal
                 sum(|turn| turn.failed_calls)
             ),
         ),
-        Row::alone(
+        Row::new(
             format!("{load}: latency of the calls that succeeded"),
             format!(
                 "p50 {:.0}, p99 {:.0} ms",
