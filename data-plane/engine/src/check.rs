@@ -21,6 +21,8 @@ pub struct CheckReport {
     pub live_bytes: u64,
     /// Keys whose value lies outside of the index.
     pub pointers: u64,
+    /// Counts of one tree's live bytes in one file that were in memory.
+    pub counts_in_memory: u64,
     /// What is wrong; empty: nothing.
     pub problems: Vec<String>,
 }
@@ -71,6 +73,9 @@ impl Engine {
                 }
             }
         }
+        if !self.recount_totals()? {
+            report.problems.push("the store's totals of live bytes differ from the sum of its trees".into());
+        }
         self.check_files(&manifest, depth, &mut report)?;
         Ok(report)
     }
@@ -108,6 +113,7 @@ impl Engine {
         report.keys += counted.counts.keys;
         report.live_bytes += counted.counts.live_bytes;
         report.pointers += pointers;
+        report.counts_in_memory += tree.counts_in_memory() as u64;
         report.problems.append(&mut problems);
         // A snapshot that was installed meanwhile brought files that the manifest did not name before.
         let data = self.shared.data_files().0;

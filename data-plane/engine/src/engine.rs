@@ -4,11 +4,12 @@
 //! engine/ MANIFEST           which trees and data files there are; and a second copy of it
 //!         index/             the index of all trees but those of sled (`tree/index/mod.rs`)
 //!         trees/<shard>-<replica>-<generation>/   a tree of sled
+//!         trees/totals/      the live bytes of each file as of the last flush (`tree/index/totals_file.rs`)
 //!         data/<id>.data     values moved out of the log, or received in a snapshot
 //!         trash/             directories being deleted
 //! ```
 //! Opening deletes what the manifest does not name. It opens every tree that it names, because a log segment
-//! may go only when *every* tree has been asked. A damaged tree is set aside: the others serve, it is
+//! may go only when *every* tree has been counted. A damaged tree is set aside: the others serve, it is
 //! refused, and until it is dropped the files of values that hold records of its group stay, because nobody
 //! can say which of them it points to.
 //!
@@ -32,7 +33,8 @@ use crate::tree::health::{Damage, Health};
 use crate::tree::index::{Content, convert, prepare};
 use crate::tree::separated::IndexTree;
 use crate::tree::shared::{
-    DATA_DIR, INDEX_DIR, MANIFEST_FILE, Shared, TRASH_DIR, TREES_DIR, damage, side_by_side, trash, tree_name,
+    DATA_DIR, INDEX_DIR, MANIFEST_FILE, Shared, TOTALS_DIR, TRASH_DIR, TREES_DIR, damage, side_by_side,
+    trash, tree_name,
 };
 use crate::tree::sled_tree::SledTree;
 use crate::tree::{EngineKind, Tree, create_tree_dir};
@@ -40,7 +42,7 @@ use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use undb_index::{DamagedTable, LIST_FILE, Outline};
 use undb_log::Log;
 use undb_log::format::begun_in;
@@ -89,7 +91,7 @@ impl Handle {
                 shared,
                 group,
                 record,
-                Content::new(&shared.index, group, record.generation),
+                Content::create(&shared.index, group, record.generation),
             ));
         }
         create_tree_dir(&*shared.fs, &shared.tree_dir(group, record.generation))?;
@@ -148,6 +150,8 @@ pub struct EngineStats {
     pub index_written_bytes: u64,
     /// Bytes of data files.
     pub data_bytes: u64,
+    /// Counts of one tree's live bytes in one file that were read from the index since the engine was opened.
+    pub count_reads: u64,
     /// Of the index; sled's files are not in it.
     pub outline: Outline,
 }
@@ -166,6 +170,7 @@ impl Engine {
             convert(&shared)?;
         }
         let (handles, damaged) = open_trees(&shared, &trees)?;
+        shared.index.save_opened_totals()?;
         delete_converted(&shared, &trees, &handles)?;
         tracing::info!(trees = handles.len(), damaged = damaged.len(), "engine opened");
         Ok(Arc::new(Engine {
@@ -258,7 +263,7 @@ impl Engine {
     /// Removes a replica's tree, durably. Nothing happens when there is none.
     pub fn drop_tree(&self, group: GroupId) -> Result<()> {
         let _admin = self.admin.lock();
-        let Some(record) = self.shared.manifest().trees.get(&group).copied() else { return Ok(()) };
+        let Some(record) = self.shared.tree_record(group) else { return Ok(()) };
         // IMPORTANT: the manifest first. From here on a crash finishes the work at the next open.
         self.shared.change_manifest(|manifest| {
             manifest.trees.remove(&group);
@@ -273,6 +278,7 @@ impl Engine {
             Some(Handle::Sled(tree)) => self.shared.doom(dir, tree.retire() as _),
             None => {
                 if record.kind.is_indexed() {
+                    self.shared.index.uncount_unopened(record.generation);
                     self.shared.index.forget(record.generation);
                 }
                 trash(&*self.shared.fs, &self.shared.dir, &dir)?;
@@ -310,6 +316,23 @@ impl Engine {
 
     pub(crate) fn handles(&self) -> Vec<(GroupId, Handle)> {
         self.trees.read().iter().map(|(group, handle)| (*group, handle.clone())).collect()
+    }
+
+    /// Sums the live bytes of all trees again, while they are written. Returns false if the totals were wrong although they
+    /// were thought to be exact. The caller holds `gc`.
+    pub(crate) fn recount_totals(&self) -> Result<bool> {
+        let totals = &self.shared.index.totals;
+        let handles = {
+            // IMPORTANT: a tree that is being created must either be listed here or join the recount by itself.
+            let _admin = self.admin.lock();
+            totals.begin_recount();
+            self.handles()
+        };
+        // A tree whose counts cannot be read is damaged from now on, which keeps its files.
+        let mut trees = handles.iter().filter_map(|(_, handle)| handle.index());
+        let added = trees.try_for_each(|tree| unless_lost(tree.add_to_recount()).map(drop));
+        added.inspect_err(|_| totals.cancel_recount())?;
+        Ok(totals.finish_recount() || !self.damaged().is_empty())
     }
 
     fn sled_trees(&self) -> Vec<Arc<SledTree>> {
@@ -406,6 +429,7 @@ impl Engine {
             index_bytes: index.disk_bytes() + sled_bytes,
             index_written_bytes: index.written_bytes(),
             data_bytes: self.shared.data_bytes(),
+            count_reads: index.count_reads.load(Ordering::Relaxed),
             outline: index.outline(),
         }
     }
@@ -528,7 +552,7 @@ fn sweep(fs: &dyn Fs, dir: &Path, manifest: &Manifest) -> Result<()> {
     }
     let named: BTreeSet<String> = manifest.trees.iter().map(|(g, t)| tree_name(*g, t.generation)).collect();
     for name in fs.list(&dir.join(TREES_DIR)).map_err(failed)? {
-        if !named.contains(&name) {
+        if !named.contains(&name) && name != TOTALS_DIR {
             trash(fs, dir, &dir.join(TREES_DIR).join(name))?;
         }
     }

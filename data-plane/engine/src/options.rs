@@ -23,6 +23,9 @@ pub struct EngineOptions {
     pub relocate_bytes_max: u64,
     /// Log bytes behind the durable position of a tree, above which all are flushed. Bounds a restart. Default 512 MiB.
     pub log_tail_bytes_max: u64,
+    /// Up to this many trees times files, a start adds up the live bytes of all trees. Above it, each flush saves the totals.
+    /// Default 10,000.
+    pub recounted_pairs_max: u64,
 }
 
 impl Default for EngineOptions {
@@ -38,6 +41,7 @@ impl Default for EngineOptions {
             space_amplification_max: 1.6,
             relocate_bytes_max: 128 << 20,
             log_tail_bytes_max: 512 << 20,
+            recounted_pairs_max: 10_000,
         }
     }
 }

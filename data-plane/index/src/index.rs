@@ -130,6 +130,12 @@ impl Index {
         self.write(batch);
     }
 
+    /// The number of the last batch. Each batch that is not empty takes the next number. Just after [`open`](Index::open), this
+    /// is the last batch that was flushed.
+    pub fn last_batch(&self) -> u64 {
+        self.core.visible.load(Ordering::Acquire)
+    }
+
     /// Memory of what was written and is not durable.
     pub fn memtable_bytes(&self) -> u64 {
         self.core.current.load().memtables().map(|memtable| memtable.bytes()).sum()

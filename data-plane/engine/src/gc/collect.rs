@@ -10,7 +10,6 @@ use crate::engine::Engine;
 use crate::error::Result;
 use crate::gc::data_file::{DataReader, data_path};
 use crate::manifest::DataRecord;
-use crate::tree::index::Live;
 use crate::tree::{Origin, SegmentRef};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -36,8 +35,8 @@ struct FileState {
     sealed: bool,
     /// Nobody but live values needs it.
     collectable: bool,
-    /// Live bytes after a crash; known only for files that are dying.
-    live_durable: u64,
+    /// A crash could bring back pointers into it.
+    is_held: bool,
 }
 
 impl FileState {
@@ -46,7 +45,7 @@ impl FileState {
     }
 
     fn is_dead(&self) -> bool {
-        self.is_dying() && self.live_durable == 0
+        self.is_dying() && !self.is_held
     }
 }
 
@@ -143,6 +142,7 @@ impl Engine {
 
     fn conclude(&self, budget: &SpaceBudget, files: &[FileState], report: &mut GcReport) {
         report.space_amplification = usage(files.iter().filter(|f| f.sealed)).amplification();
+        report.files = files.len() as u64;
         report.logged_bytes = self.shared.log.payload_bytes();
         let headroom = budget.headroom_bytes().max(HEADROOM_FILES_MIN * self.shared.log.segment_bytes());
         // What is done because there is time for it slows nobody who comes.
@@ -152,48 +152,29 @@ impl Engine {
         report.wants_purge = budget.excess_bytes() > 0 && files.iter().any(is_retained);
     }
 
-    /// What is alive where. Costs a step for each file; trees are asked only about files that have begun to die.
-    fn survey(&self, gc: &mut GcState, now_ms: u64) -> Vec<FileState> {
-        // IMPORTANT: the files first, then the trees. A file that is finished has all the pointers it will ever
+    /// What is alive where. Costs a step for each file, and nothing for a tree.
+    fn survey(&self, gc: &mut GcState, now_ms: u64) -> Result<Vec<FileState>> {
+        let totals = &self.shared.index.totals;
+        if !totals.are_exact() {
+            self.recount_totals()?;
+        }
+        // IMPORTANT: the files first, then the totals. A file that is finished has all the pointers it will ever
         // get, so from here on its live bytes only fall.
         let mut files = self.files(gc, now_ms);
-        // The store's totals say which files look dead. Whether they are is asked of the trees.
-        let totals = self.shared.totals.read();
-        files.iter_mut().for_each(|f| f.file.live_bytes = totals.get(&f.file.segment).copied().unwrap_or(0));
-        let live = self.ask_trees(gc, files.iter().filter(|f| f.is_dying()).map(|f| f.file.segment));
+        let (live, held) = totals.read();
         // IMPORTANT: asked behind the counts: a tree whose damage is found meanwhile may have counted wrongly.
         let damaged: BTreeSet<GroupId> = self.damaged().into_iter().map(|(group, _)| group).collect();
         gc.inherited_until.retain(|group, _| damaged.contains(group));
         for group in damaged.iter().filter(|group| self.shared.may_have_inherited(**group)) {
             let log = || self.shared.log.segments().last().map_or(0, |segment| begun_in(segment.id));
-            gc.inherited_until.entry(*group).or_insert_with(|| (log(), self.shared.manifest().next_data_id));
+            gc.inherited_until.entry(*group).or_insert_with(|| (log(), self.shared.next_data_id()));
         }
         for state in &mut files {
-            if let Some(live) = live.get(&state.file.segment) {
-                (state.file.live_bytes, state.live_durable) = (live.now, live.durable);
-            }
+            state.file.live_bytes = live.get(&state.file.segment).copied().unwrap_or(0);
+            state.is_held = held.contains(&state.file.segment);
             state.collectable = state.collectable && !self.may_hold(gc, state.file.segment, &damaged);
         }
-        files
-    }
-
-    /// What lives in files that look dead. One is dead only when every tree says so; that it is not, one tree can say, step
-    /// after step until the next flush.
-    fn ask_trees(&self, gc: &mut GcState, dying: impl Iterator<Item = SegmentRef>) -> Live {
-        let held = |segment| {
-            let mut live = Live::from([(segment, Default::default())]);
-            self.handle(*gc.holders.get(&segment)?)?.index()?.add_live(&mut live);
-            live.remove(&segment).filter(|live| live.holder.is_some())
-        };
-        let (held, mut live): (Live, Live) = dying
-            .map(|segment| (segment, held(segment).unwrap_or_default()))
-            .partition(|(_, live)| live.holder.is_some());
-        if !live.is_empty() {
-            self.handles().iter().filter_map(|(_, h)| h.index()).for_each(|tree| tree.add_live(&mut live));
-        }
-        live.extend(held);
-        gc.holders = live.iter().filter_map(|(segment, live)| Some((*segment, live.holder?))).collect();
-        live
+        Ok(files)
     }
 
     /// All files of values, without their live bytes.
@@ -205,7 +186,7 @@ impl Engine {
             let bytes = if s.sealed { s.bytes } else { s.bytes.max(self.shared.log.segment_bytes()) };
             let age_ms = u64::try_from(s.age.as_millis()).unwrap_or(u64::MAX);
             let file = Candidate { segment, bytes, record_bytes: bytes, live_bytes: 0, age_ms, class: 0 };
-            FileState { file, sealed: s.sealed, collectable: s.purgeable, live_durable: 0 }
+            FileState { file, sealed: s.sealed, collectable: s.purgeable, is_held: false }
         });
         let data = data.into_iter().map(|(id, DataRecord { bytes, record_bytes, created_ms, class })| {
             let segment = SegmentRef { origin: Origin::Data, id };
@@ -214,7 +195,7 @@ impl Engine {
                 if created_ms == 0 { *gc.first_seen.entry(segment).or_insert(now_ms) } else { created_ms };
             let age_ms = now_ms.saturating_sub(since_ms);
             let file = Candidate { segment, bytes, record_bytes, live_bytes: 0, age_ms, class };
-            FileState { file, sealed: true, collectable: !unfinished.contains(&id), live_durable: 0 }
+            FileState { file, sealed: true, collectable: !unfinished.contains(&id), is_held: false }
         });
         log.chain(data).collect()
     }
@@ -260,7 +241,8 @@ impl Engine {
             self.free_bytes.load(Ordering::Relaxed).saturating_add(self.shared.log.spare_bytes());
         // Small values live in the index. Taken for overhead, they would keep a store above its cap for ever. Too many are
         // counted where data files are compressed, which still keeps the cap to what users have written.
-        let inline_bytes = self.shared.totals.user_bytes().saturating_sub(values.live_bytes).min(index_bytes);
+        let inline_bytes =
+            self.shared.index.totals.user_bytes().saturating_sub(values.live_bytes).min(index_bytes);
         // IMPORTANT: they earn the others no garbage on a full disk.
         let inline_bytes = inline_bytes.min(free_bytes / 2);
         SpaceBudget {
@@ -282,7 +264,7 @@ impl Engine {
     /// Returns the files that are left.
     fn delete_dead(&self, state: &mut GcState, now_ms: u64, report: &mut GcReport) -> Result<Vec<FileState>> {
         let (dead, mut left): (Vec<_>, Vec<_>) =
-            self.survey(state, now_ms).into_iter().partition(FileState::is_dead);
+            self.survey(state, now_ms)?.into_iter().partition(FileState::is_dead);
         self.keep_spares(state, &self.budget(state, &left), 0);
         let mut data = Vec::new();
         for file in dead {

@@ -11,8 +11,8 @@
 //! - Nothing is moved while the space budget holds (`budget.rs`), and the log fits its disk (`collect/spill.rs`), but for
 //!   the neighbours of a value that was mended, and for compression (`collect/compress.rs`).
 //! - A file that cannot be read or deleted costs itself: it stays, is said once, and the others are collected.
-//! - One thread at a time chooses files, finds them dead and deletes them. Files are listed before trees are
-//!   asked, with those that still get pointers, so from then on their live bytes only fall.
+//! - One thread at a time chooses files, finds them dead and deletes them. Files are listed before the totals are
+//!   read, with those that still get pointers, so from then on their live bytes only fall.
 //!
 //! ## Known limits
 //! - A restart between a mend and the next step leaves the damaged file until it has garbage enough.
@@ -27,6 +27,7 @@ mod heat;
 mod mend;
 mod notes;
 pub(crate) mod output;
+mod owners;
 pub mod pins;
 mod relocate;
 mod survivors;
@@ -50,8 +51,6 @@ use undb_types::GroupId;
 pub(crate) struct GcState {
     /// Files found dead, with the moment of the pins then.
     dying: BTreeMap<SegmentRef, u64>,
-    /// For files that only wait for a flush: a tree that was seen to point into it.
-    holders: BTreeMap<SegmentRef, GroupId>,
     /// Victims that are still there, and count as freed already.
     emptied: BTreeSet<SegmentRef>,
     /// Since when files are known that do not say when they were made.
@@ -87,6 +86,10 @@ pub struct GcReport {
     pub freed_bytes: u64,
     /// Keys of the index that were read to find what to move.
     pub scanned_keys: u64,
+    /// How often a tree was asked for a single key, for the same purpose.
+    pub asked_keys: u64,
+    /// Files of values after the step. The cost of a step grows with them.
+    pub files: u64,
     /// Values moved.
     pub moved_values: u64,
     /// Values that were overwritten or deleted while they were copied.

@@ -7,10 +7,14 @@
 //! So with 100 million keys a job costs what it does with one million. A scan also notes the keys in the files that are next in
 //! line (`notes.rs`), and the following jobs ask the index for those. The exact counts say when a walk or the notes have missed
 //! something (a frame has rotted, say); that tree is scanned then.
+//!
+//! Learning which trees have live bytes in the victims costs a read of the index for each tree. A store with many trees therefore
+//! walks first, and reads those counts only if it has found less than the store's totals say.
 
 use super::GcReport;
 use super::data_file::DataReader;
 use super::notes::Notes;
+use super::owners::{Owners, Trees};
 use super::victim::Candidate;
 use crate::command;
 use crate::engine::{Engine, unless_lost};
@@ -25,13 +29,13 @@ use undb_types::GroupId;
 
 /// A walk gets over so many bytes in the time that a scan takes for a key.
 const BYTES_PER_KEY: u64 = 128;
+/// With more trees than this, a job walks before it reads their counts.
+const TREES_COUNTED_MAX: usize = 512;
 /// Memory for keys that wait to be looked up.
 const ASKED_BYTES_MAX: usize = 2 << 20;
 
 /// Live values by their tree, in the order of their keys.
 pub(super) type Survivors = BTreeMap<GroupId, Vec<(Bytes, Entry)>>;
-
-type Trees = BTreeMap<GroupId, Arc<IndexTree>>;
 
 impl Engine {
     pub(super) fn survivors(
@@ -41,29 +45,50 @@ impl Engine {
         report: &mut GcReport,
     ) -> Result<Survivors> {
         let files: BTreeSet<SegmentRef> = victims.iter().map(|victim| victim.segment).collect();
-        let trees = self.handles().into_iter().filter_map(|(g, h)| Some((g, Arc::clone(h.index()?))));
-        let trees: Trees = trees.filter(|(_, tree)| tree.live_in(&files) > 0).collect();
+        let all = self.handles().into_iter().filter_map(|(g, h)| Some((g, Arc::clone(h.index()?))));
+        let all: Trees = all.collect();
         let is_cheaper = |trees: &Trees| {
             let keys: u64 = trees.values().map(|tree| tree.keys()).sum();
             keys * BYTES_PER_KEY > victims.iter().map(|victim| victim.bytes).sum()
         };
         let mut survivors = Survivors::new();
-        if is_cheaper(&trees) {
-            self.walk_all(&files, &trees, Whose::Writer, &mut survivors);
-            let mut heirs = trees.clone();
-            heirs.retain(|group, tree| {
-                is_short(survivors.entry(*group).or_default(), tree, &files)
-                    && self.shared.may_have_inherited(*group)
-            });
+        let walks_first = all.len() > TREES_COUNTED_MAX && is_cheaper(&all);
+        if walks_first {
+            report.asked_keys +=
+                self.walk_all(Asking::new(&all, &all, Whose::Writer, &files, &mut survivors));
+            let found_bytes: u64 = survivors.values_mut().map(sort_and_sum).sum();
+            if found_bytes >= self.shared.index.totals.live_in(&files) {
+                return Ok(survivors);
+            }
+        }
+        let mut trees = Trees::new();
+        for (group, tree) in &all {
+            if live_in(tree, &files)? > 0 {
+                trees.insert(*group, Arc::clone(tree));
+            }
+        }
+        if walks_first || is_cheaper(&trees) {
+            if !walks_first {
+                report.asked_keys +=
+                    self.walk_all(Asking::new(&trees, &all, Whose::Writer, &files, &mut survivors));
+            }
+            let mut heirs = Trees::new();
+            for (group, tree) in trees.iter().filter(|(group, _)| self.shared.may_have_inherited(**group)) {
+                if is_short(survivors.entry(*group).or_default(), tree, &files)? {
+                    heirs.insert(*group, Arc::clone(tree));
+                }
+            }
             if is_cheaper(&heirs) {
-                self.walk_all(&files, &heirs, Whose::Any, &mut survivors);
+                report.asked_keys +=
+                    self.walk_all(Asking::new(&heirs, &heirs, Whose::Any, &files, &mut survivors));
             }
         } else {
-            ask_noted(notes, &files, &trees, &mut survivors);
+            report.asked_keys +=
+                ask_noted(notes, Asking::new(&trees, &all, Whose::Writer, &files, &mut survivors))?;
         }
         for (group, tree) in trees {
             let found = survivors.entry(group).or_default();
-            if is_short(found, &tree, &files) {
+            if is_short(found, &tree, &files)? {
                 // A tree that turns out to be damaged is asked no more, and its files are not deleted.
                 *found = unless_lost(scan(group, &tree, &files, notes))?.unwrap_or_default();
                 report.scanned_keys += tree.keys();
@@ -72,14 +97,15 @@ impl Engine {
         Ok(survivors)
     }
 
-    fn walk_all(&self, files: &BTreeSet<SegmentRef>, trees: &Trees, whose: Whose, found: &mut Survivors) {
-        let mut asking = Asking::new(trees, whose, files, found);
-        for file in files {
+    /// Returns how often a tree was asked.
+    fn walk_all(&self, mut asking: Asking<'_>) -> u64 {
+        for file in asking.files {
             if let Err(error) = self.walk(*file, &mut asking) {
                 tracing::debug!(?file, %error, "file not read to its end: the index says what lives in it");
             }
         }
         asking.ask();
+        asking.asked
     }
 
     fn walk(&self, file: SegmentRef, asking: &mut Asking<'_>) -> Result<()> {
@@ -93,18 +119,19 @@ impl Engine {
     }
 }
 
-/// Asks the trees for the keys that earlier scans have noted in these files.
-fn ask_noted(notes: &Notes, files: &BTreeSet<SegmentRef>, trees: &Trees, found: &mut Survivors) {
-    let mut asking = Asking::new(trees, Whose::Writer, files, found);
+/// Asks the trees for the keys that earlier scans have noted in the victims. Returns how often a tree was asked.
+fn ask_noted(notes: &Notes, mut asking: Asking<'_>) -> Result<u64> {
+    let (trees, files) = (asking.trees, asking.files);
     for (group, tree) in trees {
         let unnoted = files.iter().copied().filter(|file| notes.keys(*file, *group).is_none());
         // Not a tree that will be scanned anyway: values that die meanwhile could hide from the counts what is missing.
-        if tree.live_in(&unnoted.collect()) == 0 {
+        if live_in(tree, &unnoted.collect())? == 0 {
             let keys = files.iter().filter_map(|file| notes.keys(*file, *group)).flatten();
             keys.for_each(|key| asking.add(*group, key));
         }
     }
     asking.ask();
+    Ok(asking.asked)
 }
 
 /// What a tree has in these files, in the order of its keys.
@@ -123,27 +150,39 @@ fn scan(
     Ok(found)
 }
 
-/// Puts what was found in order. True when the tree has more in these files.
-fn is_short(found: &mut Vec<(Bytes, Entry)>, tree: &IndexTree, files: &BTreeSet<SegmentRef>) -> bool {
+/// A tree whose counts cannot be read is damaged. It is left alone, and its files are not deleted.
+fn live_in(tree: &IndexTree, files: &BTreeSet<SegmentRef>) -> Result<u64> {
+    Ok(unless_lost(tree.live_in(files))?.unwrap_or(0))
+}
+
+/// Puts what was found in order, and returns the bytes of its records.
+fn sort_and_sum(found: &mut Vec<(Bytes, Entry)>) -> u64 {
     found.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
     found.dedup_by(|(a, _), (b, _)| a == b);
-    let pointers = found.iter().filter_map(|(_, entry)| entry.pointer());
+    found.iter().filter_map(|(_, entry)| entry.pointer()).map(|pointer| u64::from(pointer.record_len)).sum()
+}
+
+/// Puts what was found in order. True when the tree has more in these files.
+fn is_short(found: &mut Vec<(Bytes, Entry)>, tree: &IndexTree, files: &BTreeSet<SegmentRef>) -> Result<bool> {
     // Counted again: what was overwritten during the walk is not missed.
-    pointers.map(|pointer| u64::from(pointer.record_len)).sum::<u64>() < tree.live_in(files)
+    Ok(sort_and_sum(found) < live_in(tree, files)?)
 }
 
 /// Which tree is asked for a key.
 #[derive(Clone, Copy)]
 enum Whose {
-    /// The one that it was written for.
+    /// The one that it was written for, or the heir that has its range now.
     Writer,
-    /// Each. For the heirs of splits, which say at no cost that a key is not in their range.
+    /// In each space, the one that has its range. For heirs whose ancestor has been dropped or replaced.
     Any,
 }
 
 /// Asks the index for many keys at a time: in their order, so that neighbours share a block, and a hot key only once.
 struct Asking<'a> {
     trees: &'a Trees,
+    owners: Owners,
+    /// How often a tree has been asked.
+    asked: u64,
     whose: Whose,
     files: &'a BTreeSet<SegmentRef>,
     keys: Vec<(GroupId, Vec<u8>)>,
@@ -154,11 +193,13 @@ struct Asking<'a> {
 impl<'a> Asking<'a> {
     fn new(
         trees: &'a Trees,
+        writers: &Trees,
         whose: Whose,
         files: &'a BTreeSet<SegmentRef>,
         found: &'a mut Survivors,
     ) -> Self {
-        Asking { trees, whose, files, keys: Vec::new(), keys_bytes: 0, found }
+        let owners = Owners::among(trees, writers);
+        Asking { trees, owners, asked: 0, whose, files, keys: Vec::new(), keys_bytes: 0, found }
     }
 
     fn add(&mut self, group: GroupId, key: &[u8]) {
@@ -183,17 +224,19 @@ impl<'a> Asking<'a> {
         self.keys_bytes = 0;
         for (group, key) in self.keys.drain(..) {
             undb_vfs::yield_cpu();
-            let asked = match self.whose {
-                Whose::Writer => self.trees.range(group..=group),
-                Whose::Any => self.trees.range(..),
-            };
-            for (group, tree) in asked {
+            let ask = |owner: GroupId| {
+                let Some(tree) = self.trees.get(&owner) else { return };
+                self.asked += 1;
                 // An index that cannot be read is met again by the scan, which takes note of it.
                 if let Ok(Some(entry)) = tree.entry(&key)
                     && entry.pointer().is_some_and(|at| self.files.contains(&at.segment))
                 {
-                    self.found.entry(*group).or_default().push((Bytes::copy_from_slice(&key), entry));
+                    self.found.entry(owner).or_default().push((Bytes::copy_from_slice(&key), entry));
                 }
+            };
+            match self.whose {
+                Whose::Writer => self.owners.of(group, &key).into_iter().for_each(ask),
+                Whose::Any => self.owners.in_each_space(&key).for_each(ask),
             }
         }
     }

@@ -34,7 +34,8 @@ const UTILISATION_MAX: f64 = 0.95;
 pub fn choose(mut candidates: Vec<Candidate>, job_bytes: u64, age_max: Duration) -> Vec<Candidate> {
     let score = |candidate: &Candidate| score(candidate, age_max);
     candidates.retain(|c| utilisation(c) < UTILISATION_MAX);
-    candidates.sort_by(|a, b| score(b).total_cmp(&score(a)).then(a.segment.cmp(&b.segment)));
+    // Scores are not negative, so their bits sort as they do.
+    candidates.sort_by_cached_key(|c| (std::cmp::Reverse(score(c).to_bits()), c.segment));
     let (mut freed_bytes, mut live_bytes) = (0u64, 0u64);
     let mut victims = Vec::new();
     for candidate in candidates {

@@ -321,7 +321,7 @@ fn expiries<'a>(
             .filter(move |record| record.as_ref().map_or(true, |(_, key)| range.contains(key)))
     };
     let stats = tree.stats();
-    let inline_bytes = stats.live_bytes.saturating_sub(stats.live_by_segment.values().sum());
+    let inline_bytes = stats.live_bytes.saturating_sub(tree.live_by_segment()?.values().sum());
     let is_less = 2 * timed_keys * ENTRY_BYTES < (stats.keys * ENTRY_BYTES + inline_bytes) / 2;
     // IMPORTANT: the index lacks none, but it may have too many: of keys that left once, and came back by a merge.
     if is_less && indexed(all).try_fold(0, |count, record| record.map(|_| count + 1))? == timed_keys {

@@ -85,6 +85,13 @@ pub fn parse_live_key(key: &[u8]) -> Result<SegmentRef> {
     Ok(SegmentRef { origin, id: u64::from_be_bytes(id.try_into().map_err(|_| bad())?) })
 }
 
+/// Decodes the value of a live bytes key.
+pub(crate) fn decode_live(bytes: &[u8]) -> Result<u64> {
+    let bytes =
+        bytes.try_into().map_err(|_| EngineError::corrupt("index", "live bytes of a wrong length"))?;
+    Ok(u64::from_le_bytes(bytes))
+}
+
 fn origin_byte(origin: Origin) -> u8 {
     match origin {
         Origin::Log => IN_LOG,

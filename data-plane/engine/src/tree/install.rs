@@ -26,9 +26,9 @@ pub(super) fn install(
     let mut build = Build::new(tree, generation);
     build.add_all(items)?;
     build.finish(applied)?;
-    let Build { filling, mut output, .. } = build;
+    let Build { filling, mut output, ledger, .. } = build;
     shared.switch(Switch { group: tree.group, from: tree.generation(), to: generation }, output.sync()?)?;
-    tree.switch(filling.content);
+    tree.switch(filling.content, &ledger);
     // IMPORTANT: behind the switch. From here on the tree's counts say what lives in the files.
     drop(output);
     Ok(())
@@ -94,10 +94,10 @@ impl<'a> Build<'a> {
     /// Makes it durable, with what it reflects.
     fn finish(&mut self, applied: Applied) -> Result<()> {
         self.output.sync()?;
-        let ledger = std::mem::take(&mut self.ledger);
+        let (content, counted) = (Arc::clone(&self.filling.content), self.ledger.as_change());
         self.filling.end(|state| {
             state.applied = applied;
-            state.ledger = ledger;
+            content.accept(state, &counted);
         });
         self.tree.shared.flush()
     }

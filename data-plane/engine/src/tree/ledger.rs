@@ -8,8 +8,7 @@ use super::{Origin, RecordMeta, SegmentRef, TREE_KEY_BYTES_MAX, TreeOp};
 use crate::error::{EngineError, Result};
 use crate::record::record_len;
 use bytes::Bytes;
-use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap, btree_map};
 use undb_log::LogOffset;
 
 /// What becomes of one key.
@@ -87,48 +86,91 @@ fn entry_of(key: &[u8], meta: RecordMeta, value: &Bytes, at: Option<LogOffset>, 
     Entry { meta, place }
 }
 
-/// Exact counts of a tree.
+/// Live record bytes by file, without zeroes.
+pub type LiveBytes = BTreeMap<SegmentRef, u64>;
+
+/// All exact counts of a tree. It is in memory only while the tree is installed, split or checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ledger {
     /// Keys and bytes.
     pub counts: Counts,
-    /// Live record bytes by segment; no zeroes.
-    pub live: BTreeMap<SegmentRef, u64>,
-    /// Segments whose live bytes changed since they were last written down.
-    pub touched: BTreeSet<SegmentRef>,
+    /// Live record bytes by file.
+    pub live: LiveBytes,
 }
 
-/// The counts after some changes: all counts, and the live bytes of the segments that they touch.
+/// The counts of a tree after some changes.
 #[derive(Debug)]
 pub struct Counted {
-    counts: Counts,
-    live: BTreeMap<SegmentRef, u64>,
+    /// Keys and bytes.
+    pub counts: Counts,
+    /// For the files that the changes touch.
+    pub live: BTreeMap<SegmentRef, LiveChange>,
 }
 
-impl Ledger {
-    /// Counts what changes do. An error means that the counts were wrong before.
-    pub fn count<'a>(&self, changes: impl IntoIterator<Item = &'a KeyChange>) -> Result<Counted> {
-        let mut counted = Counted { counts: self.counts, live: BTreeMap::new() };
+/// How the live bytes of a tree in one file change.
+#[derive(Clone, Copy, Debug)]
+pub struct LiveChange {
+    /// Before the changes.
+    pub before: u64,
+    /// After the changes.
+    pub after: u64,
+}
+
+impl Counted {
+    /// Counts what changes do to a tree with these counts. `live_in` is asked once for each file whose live bytes change.
+    /// A count that would fall below zero is reported as corruption.
+    pub fn of<'a>(
+        counts: Counts,
+        changes: impl IntoIterator<Item = &'a KeyChange>,
+        live_in: impl Fn(SegmentRef) -> Result<u64>,
+    ) -> Result<Counted> {
+        let mut counted = Counted { counts, live: BTreeMap::new() };
         for KeyChange { key, old, new } in changes {
             let bytes = |entry: &Entry| key.len() as u64 + u64::from(entry.meta.value_len);
             let counts = &mut counted.counts;
             if let Some(old) = old {
                 counts.keys = less(counts.keys, 1)?;
                 counts.live_bytes = less(counts.live_bytes, bytes(old))?;
-                if let Some(pointer) = old.pointer() {
-                    let live = self.live_in(&mut counted.live, pointer);
-                    *live = less(*live, pointer.record_len.into())?;
-                }
             }
             if let Some(new) = new {
-                counted.counts.keys += 1;
-                counted.counts.live_bytes += bytes(new);
-                if let Some(pointer) = new.pointer() {
-                    *self.live_in(&mut counted.live, pointer) += u64::from(pointer.record_len);
-                }
+                counts.keys += 1;
+                counts.live_bytes += bytes(new);
+            }
+            let [from, to] = [old, new].map(|entry| entry.as_ref().and_then(Entry::pointer));
+            if from == to {
+                continue;
+            }
+            if let Some(pointer) = from {
+                let live = counted.live_after(pointer.segment, &live_in)?;
+                *live = less(*live, pointer.record_len.into())?;
+            }
+            if let Some(pointer) = to {
+                *counted.live_after(pointer.segment, &live_in)? += u64::from(pointer.record_len);
             }
         }
         Ok(counted)
+    }
+
+    fn live_after(
+        &mut self,
+        file: SegmentRef,
+        live_in: impl Fn(SegmentRef) -> Result<u64>,
+    ) -> Result<&mut u64> {
+        let change = match self.live.entry(file) {
+            btree_map::Entry::Occupied(entry) => entry.into_mut(),
+            btree_map::Entry::Vacant(entry) => {
+                let before = live_in(file)?;
+                entry.insert(LiveChange { before, after: before })
+            }
+        };
+        Ok(&mut change.after)
+    }
+}
+
+impl Ledger {
+    /// Counts what changes do. An error means that the counts were wrong before.
+    pub fn count<'a>(&self, changes: impl IntoIterator<Item = &'a KeyChange>) -> Result<Counted> {
+        Counted::of(self.counts, changes, |file| Ok(self.live_in(file)))
     }
 
     /// The counts without some that are among them.
@@ -137,24 +179,45 @@ impl Ledger {
             keys: less(self.counts.keys, part.counts.keys)?,
             live_bytes: less(self.counts.live_bytes, part.counts.live_bytes)?,
         };
-        let left = |(segment, bytes): (&SegmentRef, &u64)| {
-            Ok((*segment, less(self.live.get(segment).copied().unwrap_or(0), *bytes)?))
+        let left = |(file, bytes): (&SegmentRef, &u64)| {
+            let before = self.live_in(*file);
+            Ok((*file, LiveChange { before, after: less(before, *bytes)? }))
         };
         Ok(Counted { counts, live: part.live.iter().map(left).collect::<Result<_>>()? })
     }
 
-    fn live_in<'a>(&self, counted: &'a mut BTreeMap<SegmentRef, u64>, pointer: Pointer) -> &'a mut u64 {
-        let before = || self.live.get(&pointer.segment).copied().unwrap_or(0);
-        counted.entry(pointer.segment).or_insert_with(before)
+    /// The change that gives an empty tree these counts.
+    pub fn as_change(&self) -> Counted {
+        let live = self.live.iter().map(|(file, bytes)| (*file, LiveChange { before: 0, after: *bytes }));
+        Counted { counts: self.counts, live: live.collect() }
+    }
+
+    fn live_in(&self, file: SegmentRef) -> u64 {
+        self.live.get(&file).copied().unwrap_or(0)
     }
 
     /// Takes over what was counted on it.
     pub fn accept(&mut self, Counted { counts, live }: Counted) {
         self.counts = counts;
-        for (segment, bytes) in live {
-            set_live(&mut self.live, segment, bytes);
-            self.touched.insert(segment);
+        for (file, change) in live {
+            set_live(&mut self.live, file, change.after);
         }
+    }
+
+    /// Counts one more entry.
+    pub fn add(&mut self, key: &[u8], entry: &Entry) {
+        self.counts.keys += 1;
+        self.counts.live_bytes += key.len() as u64 + u64::from(entry.meta.value_len);
+        if let Some(pointer) = entry.pointer() {
+            *self.live.entry(pointer.segment).or_default() += u64::from(pointer.record_len);
+        }
+    }
+
+    /// Counts the entries of another ledger too.
+    pub fn add_all(&mut self, other: &Ledger) {
+        self.counts.keys += other.counts.keys;
+        self.counts.live_bytes += other.counts.live_bytes;
+        other.live.iter().for_each(|(file, bytes)| *self.live.entry(*file).or_default() += bytes);
     }
 
     /// Counts one change.
@@ -165,58 +228,8 @@ impl Ledger {
     }
 }
 
-/// Live bytes by segment of all trees together, so that nobody has to add up thousands of ledgers. Leaf lock.
-#[derive(Debug, Default)]
-pub struct Totals(Mutex<Sums>);
-
-#[derive(Debug, Default)]
-struct Sums {
-    live: BTreeMap<SegmentRef, u64>,
-    user_bytes: u64,
-}
-
-impl Totals {
-    /// A copy.
-    pub fn read(&self) -> BTreeMap<SegmentRef, u64> {
-        self.0.lock().live.clone()
-    }
-
-    /// Of all keys and values, wherever they lie.
-    pub fn user_bytes(&self) -> u64 {
-        self.0.lock().user_bytes
-    }
-
-    /// A ledger counts from now on.
-    pub fn add(&self, ledger: &Ledger) {
-        let live = ledger.live.iter().map(|(segment, bytes)| (*segment, 0, *bytes));
-        self.change(Counts::default(), ledger.counts, live);
-    }
-
-    /// It does not any more.
-    pub fn remove(&self, ledger: &Ledger) {
-        let live = ledger.live.iter().map(|(segment, bytes)| (*segment, *bytes, 0));
-        self.change(ledger.counts, Counts::default(), live);
-    }
-
-    /// It is about to accept these counts.
-    pub fn follow(&self, ledger: &Ledger, counted: &Counted) {
-        let before = |segment| ledger.live.get(segment).copied().unwrap_or(0);
-        let live = counted.live.iter().map(|(segment, bytes)| (*segment, before(segment), *bytes));
-        self.change(ledger.counts, counted.counts, live);
-    }
-
-    fn change(&self, before: Counts, after: Counts, changes: impl Iterator<Item = (SegmentRef, u64, u64)>) {
-        let Sums { live, user_bytes } = &mut *self.0.lock();
-        *user_bytes = (*user_bytes + after.live_bytes).saturating_sub(before.live_bytes);
-        for (segment, before, after) in changes {
-            let total = live.get(&segment).copied().unwrap_or(0);
-            set_live(live, segment, (total + after).saturating_sub(before));
-        }
-    }
-}
-
 /// Notes the live bytes of a segment; none of them are no entry.
-pub fn set_live(live: &mut BTreeMap<SegmentRef, u64>, segment: SegmentRef, bytes: u64) {
+pub fn set_live(live: &mut LiveBytes, segment: SegmentRef, bytes: u64) {
     if bytes == 0 {
         live.remove(&segment);
     } else {
@@ -278,7 +291,7 @@ mod tests {
         let delete = vec![TreeOp::Delete { key: Bytes::from_static(b"a") }];
         let gone = fold(&delete, 1, |_| Ok(first[0].new.clone())).expect("fold");
         ledger.record(&gone[0]).expect("count");
-        assert!(ledger.live.is_empty() && ledger.touched.contains(&segment));
+        assert!(ledger.live.is_empty());
         assert_eq!(ledger.counts, Counts::default());
         assert!(ledger.record(&gone[0]).is_err(), "a second release is noticed");
         assert_eq!(ledger.counts, Counts::default(), "and changes nothing");

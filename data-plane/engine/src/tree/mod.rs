@@ -8,7 +8,7 @@
 //! - Inside of `undb_vfs::without_waiting`, reads and writes that would have to wait fail and change nothing.
 //! - What [`Tree::durable`] names survives a crash, together with exactly what it reflects; after a restart
 //!   [`Tree::applied`] equals it, and applying the entries behind it again gives the same state.
-//! - `TreeStats::live_by_segment` is exact at every moment: the sum over the index entries that point there.
+//! - [`Tree::live_by_segment`] is exact at every moment: the sum over the index entries that point there.
 //! - Position, members, state, counts, live bytes and the entries they reflect become durable in one step.
 //!
 //! A snapshot keeps the versions of its moment, and the values that they point at, until it is dropped; its holder bounds its age.
@@ -254,8 +254,6 @@ pub struct TreeStats {
     pub keys: u64,
     /// Bytes of keys and values.
     pub live_bytes: u64,
-    /// Live record bytes by value segment.
-    pub live_by_segment: BTreeMap<SegmentRef, u64>,
 }
 
 /// Which kind of file a value lies in.
@@ -372,6 +370,10 @@ pub trait Tree: std::any::Any + Send + Sync {
     }
     /// Exact counts.
     fn stats(&self) -> TreeStats;
+    /// Live record bytes by value segment. This reads a record of the index for each segment.
+    fn live_by_segment(&self) -> Result<BTreeMap<SegmentRef, u64>> {
+        Ok(BTreeMap::new())
+    }
 }
 
 /// Creates the directory of a tree and makes its name durable (the crates that fill it sync only what is inside).

@@ -11,8 +11,8 @@
 
 use super::entry::{Entry, Place, Pointer, system_key};
 use super::health::Health;
-use super::index::{Content, Live};
-use super::ledger::{KeyChange, Ledger, check_key, fold};
+use super::index::Content;
+use super::ledger::{Counted, KeyChange, Ledger, check_key, fold};
 use super::reader::{IndexReader, TreeReader};
 use super::rows::{IndexSnapshot, RowIter, RowOrder, system_bounds, system_rows, user_bounds};
 use super::shared::Shared;
@@ -71,7 +71,6 @@ impl IndexTree {
         threshold: u32,
         content: Content,
     ) -> IndexTree {
-        content.state(|state| shared.totals.add(&state.ledger));
         IndexTree {
             group,
             kind,
@@ -110,16 +109,16 @@ impl IndexTree {
         self.content().generation
     }
 
-    /// Replaces the content by one that the manifest names.
-    pub(super) fn switch(&self, content: Arc<Content>) {
+    /// Replaces the content by one that the manifest names, and that has these counts.
+    pub(super) fn switch(&self, content: Arc<Content>, ledger: &Ledger) {
         let mut ahead = self.writer.lock();
         *ahead = None;
         // IMPORTANT: not if it was only abandoned. Then the next start finds what the manifest names.
         let is_dropped = self.is_dropped.load(Ordering::Relaxed);
         content.set_doomed(is_dropped);
         if !is_dropped {
-            content.state(|state| self.shared.totals.add(&state.ledger));
-            self.content().state(|state| self.shared.totals.remove(&state.ledger));
+            self.shared.index.totals.add(content.generation, ledger.counts.live_bytes, &ledger.live);
+            self.content().leave_totals();
         }
         let old = std::mem::replace(&mut *self.content.write(), content);
         old.set_doomed(true);
@@ -134,30 +133,35 @@ impl IndexTree {
         self.content().get_user(key)
     }
 
-    /// Counts changes, and writes them with what else belongs to the same batch.
+    /// The space of keys that it shares with others since a split, and its range in that space.
+    pub(crate) fn shared_range(&self) -> Option<(u64, KeyRange)> {
+        self.content().share().map(|share| (share.space, share.range.clone()))
+    }
+
+    /// Counts what changes do, and changes nothing. The caller holds `writer`.
+    fn count(&self, content: &Content, changes: &[KeyChange]) -> Result<Counted> {
+        Counted::of(content.state(|state| state.counts), changes, |file| content.live_in(file))
+            .map_err(|e| self.health.misread(e))
+    }
+
+    /// Writes counted changes with what else belongs to the same batch.
     fn apply(
-        &self,
         writer: &mut Option<CountAhead>,
         content: &Arc<Content>,
         changes: &[KeyChange],
+        counted: &Counted,
         system: &SystemChanges,
         applied: Option<Applied>,
-    ) -> Result<()> {
-        let counted = content.state(|state| state.ledger.count(changes));
-        let counted = counted.map_err(|e| self.health.failed(&self.shared, e))?;
+    ) {
         if let Some(ahead) = writer {
-            ahead.follow(changes).map_err(|e| self.health.failed(&self.shared, e))?;
+            ahead.follow(changes);
         }
         content.write(content.batch_of(changes), system, |state| {
-            if !self.is_dropped.load(Ordering::Relaxed) {
-                self.shared.totals.follow(&state.ledger, &counted);
-            }
-            state.ledger.accept(counted);
+            content.accept(state, counted);
             if let Some(applied) = applied {
                 state.applied = applied;
             }
         });
-        Ok(())
     }
 
     /// Swaps pointers to copied values, each only where the old one is still current. Returns how many were.
@@ -174,7 +178,10 @@ impl IndexTree {
             undb_vfs::yield_cpu();
             // The shard's writes wait for the lock, so what memory lacks is fetched without it.
             undb_vfs::without_waiting(|| self.swap_some(some)).unwrap_or_else(|| {
-                some.iter().try_for_each(|step| self.entry(&step.key).map(drop))?;
+                for step in some {
+                    self.entry(&step.key)?;
+                    self.content().live_in(step.old.segment)?;
+                }
                 self.swap_some(some)
             })
         };
@@ -194,7 +201,8 @@ impl IndexTree {
                 changes.push(KeyChange { key: step.key.clone(), old: Some(old), new: Some(new) });
             }
         }
-        self.apply(&mut writer, &content, &changes, &SystemChanges::default(), None)?;
+        let counted = self.count(&content, &changes)?;
+        Self::apply(&mut writer, &content, &changes, &counted, &SystemChanges::default(), None);
         self.moves.fetch_add(1, Ordering::Release);
         // Under the lock, or the old value could take the place of one that is written meanwhile.
         for step in moves {
@@ -203,20 +211,32 @@ impl IndexTree {
         Ok(changes.len())
     }
 
-    /// Adds its live bytes to those of other trees.
-    pub fn add_live(&self, live: &mut Live) {
-        self.content().add_live(live);
+    /// Its live bytes in these segments. This may read the index once for each.
+    pub fn live_in(&self, segments: &BTreeSet<SegmentRef>) -> Result<u64> {
+        let content = self.content();
+        let bytes: Result<u64> = segments.iter().map(|segment| content.live_in(*segment)).sum();
+        bytes.map_err(|e| self.health.misread(e))
     }
 
-    /// Its live bytes in these segments.
-    pub fn live_in(&self, segments: &BTreeSet<SegmentRef>) -> u64 {
-        self.content()
-            .state(|state| segments.iter().filter_map(|segment| state.ledger.live.get(segment)).sum())
+    /// Adds its counts to a recount of the store's totals.
+    pub fn add_to_recount(&self) -> Result<()> {
+        let _nobody_writes = self.writer.lock();
+        if !self.is_dropped() {
+            let content = self.content();
+            let ledger = content.ledger().map_err(|e| self.health.misread(e))?;
+            self.shared.index.totals.add(content.generation, ledger.counts.live_bytes, &ledger.live);
+        }
+        Ok(())
+    }
+
+    /// How many of its per-file counts are in memory.
+    pub fn counts_in_memory(&self) -> usize {
+        self.content().counts_in_memory()
     }
 
     /// How many keys it has.
     pub fn keys(&self) -> u64 {
-        self.content().state(|state| state.ledger.counts.keys)
+        self.content().state(|state| state.counts.keys)
     }
 
     /// Gives `visit` the entries whose values lie in one of these segments, in key order.
@@ -246,7 +266,7 @@ impl IndexTree {
             let _nobody_writes = self.writer.lock();
             let content = self.content();
             let (low, high) = user_bounds(&KeyRange::all());
-            (content.state(|state| state.ledger.clone()), content.range(low, high))
+            (content.ledger()?, content.range(low, high))
         };
         let mut counted = Ledger::default();
         for pair in pairs {
@@ -273,7 +293,7 @@ impl IndexTree {
         let mut ahead = self.writer.lock();
         *ahead = None;
         self.is_dropped.store(true, Ordering::Relaxed);
-        self.content().state(|state| self.shared.totals.remove(&state.ledger));
+        self.content().leave_totals();
         self.content().set_doomed(true);
     }
 
@@ -457,8 +477,10 @@ impl Tree for IndexTree {
         let mut writer = self.lock_writer()?;
         let content = self.content();
         let changes = self.changes(&content, &batch.ops, batch.old)?;
+        let counted = self.count(&content, &changes)?;
         self.note_overwritten(&changes, &batch.ops);
-        self.apply(&mut writer, &content, &changes, &batch.system, Some(batch.applied))
+        Self::apply(&mut writer, &content, &changes, &counted, &batch.system, Some(batch.applied));
+        Ok(())
     }
 
     fn flush(&self) -> Result<Option<LogId>> {
@@ -492,10 +514,13 @@ impl Tree for IndexTree {
     }
 
     fn stats(&self) -> TreeStats {
-        self.content().state(|state| TreeStats {
-            keys: state.ledger.counts.keys,
-            live_bytes: state.ledger.counts.live_bytes,
-            live_by_segment: state.ledger.live.clone(),
-        })
+        let counts = self.content().state(|state| state.counts);
+        TreeStats { keys: counts.keys, live_bytes: counts.live_bytes }
+    }
+
+    fn live_by_segment(&self) -> Result<BTreeMap<SegmentRef, u64>> {
+        may_wait()?;
+        let _nobody_writes = self.writer.lock();
+        self.content().ledger().map(|ledger| ledger.live).map_err(|e| self.health.misread(e))
     }
 }

@@ -2,12 +2,11 @@
 
 use super::caches::CacheSizes;
 use super::index::StoreIndex;
-use super::ledger::Totals;
 use super::values::Values;
 use crate::error::{EngineError, Result};
 use crate::gc::data_file::{DataHead, DataWriter, data_path};
 use crate::gc::pins::Pins;
-use crate::manifest::{DataRecord, Manifest};
+use crate::manifest::{DataRecord, Manifest, TreeRecord};
 use crate::options::EngineOptions;
 use crate::store_log::StoreLog;
 use parking_lot::Mutex;
@@ -16,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
-use undb_index::IndexShared;
 use undb_types::GroupId;
 use undb_vfs::{Fs, is_unreadable, write_file_twice};
 
@@ -38,8 +36,6 @@ pub struct Shared {
     pub values: Values,
     /// The index of all trees but those of sled.
     pub index: Arc<StoreIndex>,
-    /// What lives where, of all trees that are not dropped.
-    pub totals: Totals,
     /// Who may still read old pointers.
     pub pins: Pins,
     /// Data files whose pointers are not all in their tree yet; lock rank: behind the manifest's, never across I/O.
@@ -66,19 +62,17 @@ impl Shared {
         manifest: Manifest,
     ) -> Result<Arc<Shared>> {
         let data_dir = dir.join(DATA_DIR);
-        let caches = IndexShared::new(options.block_cache_bytes, options.index_files_open_max);
         let indexed = manifest.trees.values().filter(|tree| tree.kind.is_indexed());
         let live = indexed.map(|tree| tree.generation).collect();
         Ok(Arc::new(Shared {
             values: Values::new(Arc::clone(&fs), log.clone(), &data_dir, &options),
-            index: Arc::new(StoreIndex::open(&fs, &dir.join(INDEX_DIR), caches, live, manifest.has_splits)?),
+            index: Arc::new(StoreIndex::open(&fs, dir, &options, live, manifest.has_splits)?),
             fs,
             dir: dir.into(),
             memtable_bytes: options.memtable_bytes.into(),
             cache_sizes: Mutex::new((CacheSizes::of(&options), CacheSizes::of(&options))),
             options,
             log,
-            totals: Totals::default(),
             pins: Pins::default(),
             unfinished: Mutex::default(),
             data_bytes: data_bytes(&manifest).into(),
@@ -102,6 +96,16 @@ impl Shared {
     /// A copy of the manifest.
     pub fn manifest(&self) -> Manifest {
         self.manifest.lock().clone()
+    }
+
+    /// The manifest's record of a tree.
+    pub fn tree_record(&self, group: GroupId) -> Option<TreeRecord> {
+        self.manifest.lock().trees.get(&group).copied()
+    }
+
+    /// All data files that exist now have a lower id.
+    pub fn next_data_id(&self) -> u64 {
+        self.manifest.lock().next_data_id
     }
 
     /// Bytes of all data files.
@@ -360,8 +364,10 @@ pub fn trash(fs: &dyn Fs, engine_dir: &Path, dir: &Path) -> Result<()> {
     fs.remove_dir_all(&target).map_err(failed)
 }
 
-/// Holds one directory per tree and generation, of sled trees only.
+/// Holds one directory per tree and generation, of sled trees only, and [`TOTALS_DIR`].
 pub const TREES_DIR: &str = "trees";
+/// Holds the checkpoint of the store's live bytes (`index/totals_file.rs`).
+pub const TOTALS_DIR: &str = "totals";
 /// Holds what waits to be deleted.
 pub const TRASH_DIR: &str = "trash";
 /// The manifest.

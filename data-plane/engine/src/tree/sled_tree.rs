@@ -446,7 +446,7 @@ impl Tree for SledTree {
 
     fn stats(&self) -> TreeStats {
         let counts = self.core.writer.lock().counts;
-        TreeStats { keys: counts.keys, live_bytes: counts.live_bytes, ..Default::default() }
+        TreeStats { keys: counts.keys, live_bytes: counts.live_bytes }
     }
 }
 

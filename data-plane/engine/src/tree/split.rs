@@ -6,7 +6,7 @@
 //!
 //! ## Invariants
 //! - After a crash the keys are the heir's, or still the tree's, or both have them. Never neither.
-//! - Live bytes change hands and do not change: garbage collection sees the same totals before, during and after.
+//! - Live bytes change hands and do not change: garbage collection never sees lower totals than before.
 
 use super::entry::Entry;
 use super::index::{Content, Filling, Pair, Range};
@@ -92,29 +92,28 @@ pub(super) struct CountAhead {
     at: Bytes,
     /// The keys from `at` on, as they were when the pass began. Locked while it runs; none: it has failed.
     right_then: Arc<Mutex<Option<Ledger>>>,
-    /// The same, plus the keys before `at` as they are now. So it can follow writes before the pass is over.
-    with_left_now: Ledger,
+    /// The entries that have been written there since. Two sums can follow the writes before the pass is over.
+    added: Ledger,
+    /// The entries that have been replaced or deleted there since.
+    removed: Ledger,
     /// The pass ends when this is dropped.
     _wanted: Arc<()>,
 }
 
 impl CountAhead {
     /// The tree's counts take these changes.
-    pub(super) fn follow(&mut self, changes: &[KeyChange]) -> Result<()> {
-        let counted = self.with_left_now.count(changes.iter().filter(|change| change.key < self.at))?;
-        self.with_left_now.accept(counted);
-        self.with_left_now.touched.clear();
-        Ok(())
+    pub(super) fn follow(&mut self, changes: &[KeyChange]) {
+        for KeyChange { key, old, new } in changes.iter().filter(|change| change.key >= self.at) {
+            old.iter().for_each(|entry| self.removed.add(key, entry));
+            new.iter().for_each(|entry| self.added.add(key, entry));
+        }
     }
 
     /// The counts of the keys from `at` on. Waits for the pass; none: it has failed.
-    fn right_now(self, content: &Content) -> Result<Option<Ledger>> {
-        let Some(right_then) = self.right_then.lock().take() else { return Ok(None) };
-        let (mut left, mut right) = (self.with_left_now, content.state(|state| state.ledger.clone()));
-        left.accept(left.without(&right_then)?);
-        right.accept(right.without(&left)?);
-        // IMPORTANT: the heir has written none of them down.
-        right.touched = right.live.keys().copied().collect();
+    fn right_now(self) -> Result<Option<Ledger>> {
+        let Some(mut right) = self.right_then.lock().take() else { return Ok(None) };
+        right.add_all(&self.added);
+        right.accept(right.without(&self.removed)?);
         Ok(Some(right))
     }
 }
@@ -133,11 +132,12 @@ pub(super) fn count_ahead(tree: &IndexTree, at: Option<&Bytes>) -> Result<()> {
     tree.check_usable()?;
     let (content, pass) = (tree.content(), Arc::new(Mutex::new(None)));
     let mut right_then = pass.lock();
-    // IMPORTANT: of one moment, so both under the writer's lock.
-    let (pairs, with_left_now) = (pairs_from(&content, at), content.state(|state| state.ledger.clone()));
+    // IMPORTANT: under the writer's lock, so that each write is either seen by the pass or followed.
+    let pairs = pairs_from(&content, at);
+    let (added, removed) = Default::default();
     let _wanted = Arc::new(());
     let wanted = Arc::downgrade(&_wanted);
-    *ahead = Some(CountAhead { at: at.clone(), right_then: Arc::clone(&pass), with_left_now, _wanted });
+    *ahead = Some(CountAhead { at: at.clone(), right_then: Arc::clone(&pass), added, removed, _wanted });
     drop(ahead);
     // What it has counted when it breaks off is seen by nobody.
     let pairs = pairs.take_while(|_| wanted.strong_count() > 0);
@@ -165,24 +165,25 @@ pub(super) fn in_place(tree: &IndexTree, split: Split<'_>) -> Result<()> {
     let _heirs = heir.map(|heir| heir.writer.lock());
     tree.check_usable()?;
     let content = tree.content();
-    let counted =
-        ahead.take().filter(|ahead| ahead.at == split.at).map_or(Ok(None), |a| a.right_now(&content));
+    let whole = content.ledger().map_err(|e| tree.health.misread(e))?;
+    let counted = ahead.take().filter(|ahead| ahead.at == split.at).map_or(Ok(None), CountAhead::right_now);
     let moved = match counted.map_err(|e| tree.health.failed(&tree.shared, e))? {
         Some(moved) => moved,
         None => count(pairs_from(&content, split.at)).map_err(|e| tree.health.misread(e))?,
     };
-    let left = content.state(|state| state.ledger.without(&moved));
-    let left = left.map_err(|e| tree.health.failed(&tree.shared, e))?;
+    let left = whole.without(&moved).map_err(|e| tree.health.failed(&tree.shared, e))?;
     let (own, heirs) = (split.applied)(moved.counts.keys, moved.counts.live_bytes);
-    match heir.filter(|heir| !heir.is_dropped()) {
-        Some(heir) => content.hand_over(split.at, &heir.content(), |state, heirs_state| {
-            state.ledger.accept(left);
-            state.applied = own;
-            (heirs_state.ledger, heirs_state.applied) = (moved, heirs);
-        }),
+    match heir.filter(|heir| !heir.is_dropped()).map(IndexTree::content) {
+        Some(heir) => {
+            let inherited = moved.as_change();
+            content.hand_over(split.at, &heir, |state, heirs_state| {
+                heir.accept(heirs_state, &inherited);
+                content.accept(state, &left);
+                (state.applied, heirs_state.applied) = (own, heirs);
+            });
+        }
         None => content.delete_from(split.at, |state| {
-            tree.shared.totals.follow(&state.ledger, &left);
-            state.ledger.accept(left);
+            content.accept(state, &left);
             state.applied = own;
         }),
     }
@@ -206,18 +207,10 @@ fn pairs_from(content: &Arc<Content>, at: &Bytes) -> Range {
 }
 
 fn count(pairs: impl Iterator<Item = Result<Pair>>) -> Result<Ledger> {
-    // Few: an entry of `lsm` has its value in it.
-    const AT_ONCE: usize = 16;
-    let (mut ledger, mut changes) = (Ledger::default(), Vec::with_capacity(AT_ONCE));
+    let mut ledger = Ledger::default();
     for pair in pairs {
         let (key, value) = pair?;
-        let key = key.slice_ref(user_part(&key)?);
-        changes.push(KeyChange { key, old: None, new: Some(Entry::decode(&value)?) });
-        if changes.len() == AT_ONCE {
-            ledger.accept(ledger.count(&changes)?);
-            changes.clear();
-        }
+        ledger.add(user_part(&key)?, &Entry::decode(&value)?);
     }
-    ledger.accept(ledger.count(&changes)?);
     Ok(ledger)
 }

@@ -160,7 +160,7 @@ mod tests {
     use crate::manifest::Manifest;
     use crate::options::EngineOptions;
     use crate::store_log::StoreLog;
-    use crate::tree::index::{Content, Live};
+    use crate::tree::index::Content;
     use crate::tree::separated::{IndexTree, Move};
     use crate::tree::{EngineKind, Origin, RecordMeta, SegmentRef, Tree, TreeBatch, TreeOp};
     use bytes::Bytes;
@@ -179,14 +179,14 @@ mod tests {
         let shared = Shared::open(fs, root, log, options, Manifest::default()).expect("opens");
         let trees = [1, 2].map(|n| {
             let group = GroupId { shard: ShardId(n), replica: ReplicaId(n) };
-            IndexTree::new(&shared, group, EngineKind::Lsm, 0, Content::new(&shared.index, group, n))
+            IndexTree::new(&shared, group, EngineKind::Lsm, 0, Content::create(&shared.index, group, n))
         });
         (shared, trees)
     }
 
     fn separated(shared: &Arc<Shared>) -> IndexTree {
         let group = GroupId { shard: ShardId(3), replica: ReplicaId(3) };
-        IndexTree::new(shared, group, EngineKind::Separated, 1, Content::new(&shared.index, group, 3))
+        IndexTree::new(shared, group, EngineKind::Separated, 1, Content::create(&shared.index, group, 3))
     }
 
     fn write(tree: &IndexTree, version: u64) {
@@ -253,17 +253,21 @@ mod tests {
         let write = |op| tree.write(TreeBatch { ops: vec![op], ..TreeBatch::default() }).expect("write");
         let live = || {
             let segment = SegmentRef { origin: Origin::Log, id: 7 };
-            let mut live = Live::from([(segment, Default::default())]);
-            tree.add_live(&mut live);
-            (live[&segment].now, live[&segment].durable)
+            let (live, held) = shared.index.totals.read();
+            (live.get(&segment).copied().unwrap_or(0), held.contains(&segment))
         };
         let (key, value) = (Bytes::from_static(b"a"), Bytes::from_static(b"value"));
         let at = Some(LogOffset { segment: 7, offset: 0 });
         write(TreeOp::Put { key: key.clone(), meta: RecordMeta::default(), value, at });
         shared.index.rotate(&mut shared.index.sealed.lock());
         write(TreeOp::Delete { key });
-        assert_eq!(live(), (0, 18));
+        assert_eq!(live(), (0, true));
+        // This flush has the pointer, and not its deletion.
+        shared.index.flush_sealed().expect("flush");
+        assert_eq!(live(), (0, true));
+        shared.index.rotate(&mut shared.index.sealed.lock());
+        assert_eq!(live(), (0, true));
         shared.flush().expect("flush");
-        assert_eq!(live(), (0, 0));
+        assert_eq!(live(), (0, false));
     }
 }

@@ -168,7 +168,7 @@ impl Tree for MemTree {
     fn stats(&self) -> TreeStats {
         let content = self.content.lock();
         let live_bytes = content.rows.iter().map(|(key, (_, value))| (key.len() + value.len()) as u64).sum();
-        TreeStats { keys: content.rows.len() as u64, live_bytes, ..Default::default() }
+        TreeStats { keys: content.rows.len() as u64, live_bytes }
     }
 }
 

@@ -115,7 +115,7 @@ fn quiet_hours_compress_old_files_only_and_busy_hours_none() {
     run(&mut store, 15, 200);
     assert_eq!(data_bytes(&store), 0);
     run(&mut store, 1, 50);
-    let live = store.shard.tree().stats().live_by_segment;
+    let live = store.shard.tree().live_by_segment().expect("counts");
     let in_log = live.keys().filter(|file| file.origin == Origin::Log).count();
     assert!(data_bytes(&store) > 0 && (4..20).contains(&in_log), "{live:?}");
     store.check();
@@ -162,7 +162,7 @@ fn a_full_compaction_compresses_at_once_and_leaves_no_spare_files() {
     let dir = fast_dir();
     let store = restarted(loaded(dir.path(), 1000).1);
     assert_eq!(compact(&store.world.engine).expect("compact"), FullCompaction::Done);
-    let live = store.shard.tree().stats().live_by_segment;
+    let live = store.shard.tree().live_by_segment().expect("counts");
     assert!(live.keys().all(|file| file.origin == Origin::Data), "{live:?}");
     assert_eq!((store.world.log.spare_bytes(), store.world.engine.stats().outline.runs), (0, 1));
     assert!(store.amplification() < 0.4, "{}", store.amplification());
@@ -179,7 +179,7 @@ fn the_files_of_an_installed_snapshot_are_compressed() {
     other.install(snapshot.applied(), &mut rows).expect("install");
     drop(rows);
     drop(snapshot);
-    let stored = || other.stats().live_by_segment.values().sum::<u64>();
+    let stored = || other.live_by_segment().expect("counts").values().sum::<u64>();
     let before = stored();
     compress(&store.world.engine, HOUR_MS).expect("compress");
     assert!(stored() < before / 2, "{before} bytes became {}", stored());

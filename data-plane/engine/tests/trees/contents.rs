@@ -241,7 +241,7 @@ fn a_dropped_tree_is_gone_at_once_and_after_a_reopening_and_comes_back_empty() {
         assert!(matches!(tree.write(TreeBatch::default()), Err(EngineError::Gone(_))));
         drop(tree);
         world.engine.gc_step(0).expect("gc");
-        assert_eq!(world.fs.list(&world.root.join("engine/trees")).expect("list"), Vec::<String>::new());
+        assert_eq!(world.tree_dirs(), Vec::<String>::new());
         let again = world.tree(1, kind);
         assert_holds(&*again, &Model::new());
         drop(again);

@@ -28,7 +28,7 @@ fn open_index(dir: &Path) -> Index {
 
 fn tree_dirs(root: &Path) -> Vec<PathBuf> {
     let dirs = std::fs::read_dir(root.join("engine/trees")).expect("trees");
-    dirs.map(|dir| dir.expect("entry").path()).collect()
+    dirs.map(|dir| dir.expect("entry").path()).filter(|dir| !dir.ends_with("totals")).collect()
 }
 
 /// The directory of a store as the build before left it, and what is in its trees.

@@ -179,7 +179,7 @@ fn readers_of_a_dropped_tree_finish_and_its_files_go_with_them_titan_212() {
     assert_eq!(read_all(scan), model);
     drop(tree);
     world.collect();
-    assert_eq!(world.fs.list(&world.root.join("engine/trees")).expect("list"), Vec::<String>::new());
+    assert_eq!(world.tree_dirs(), Vec::<String>::new());
     assert_eq!(world.fs.list(&world.root.join("engine/data")).expect("list"), Vec::<String>::new());
     world.check();
 }
@@ -198,7 +198,7 @@ fn inserting_only_moves_nothing_rocksdb_11570() {
         world.engine.open_tree(group(1), EngineKind::Separated, threshold).expect("open");
         assert_eq!(settle(&world, &*tree), 0);
     }
-    assert!(tree.stats().live_by_segment.keys().all(|segment| segment.origin == Origin::Log));
+    assert!(tree.live_by_segment().expect("counts").keys().all(|segment| segment.origin == Origin::Log));
 }
 
 #[test]
@@ -239,7 +239,8 @@ fn what_does_not_compress_stays_raw_and_what_does_comes_back_the_same() {
         }
     }
     let moved_bytes = settle(&world, &*tree);
-    let moved_values = tree.stats().live_by_segment.iter().filter(|(s, _)| s.origin == Origin::Data).count();
+    let moved_values =
+        tree.live_by_segment().expect("counts").iter().filter(|(s, _)| s.origin == Origin::Data).count();
     assert!(moved_bytes > 0 && moved_values > 0);
     assert_holds(&*tree, &model);
     drop(tree);
@@ -321,7 +322,7 @@ fn a_file_on_a_bad_sector_stays_and_the_others_are_collected() {
     tree.flush().expect("flush");
     world.purge_to_durable(1, &*tree).expect("purge");
     let before = world.log.segments().len();
-    let bad = *tree.stats().live_by_segment.keys().next().expect("values lie in the log");
+    let bad = *tree.live_by_segment().expect("counts").keys().next().expect("values lie in the log");
     fs.inject(Fault::unreadable().on(format!("{:016}.seg", bad.id)));
     let report = world.engine.gc_step(1).expect("the step goes on");
     assert!(report.unreadable_values > 0 && report.moved_values > 0, "{report:?}");
@@ -343,7 +344,7 @@ fn a_dead_file_that_cannot_be_deleted_keeps_no_other() {
     let tree = world.tree(1, EngineKind::Separated);
     let mut model = Model::new();
     fill(&world, &*tree, &mut model, 0..200, 1);
-    let stuck = *tree.stats().live_by_segment.keys().next().expect("values lie in the log");
+    let stuck = *tree.live_by_segment().expect("counts").keys().next().expect("values lie in the log");
     fill(&world, &*tree, &mut model, 0..200, 2);
     fs.inject(Fault::new(OpKind::Remove, std::io::ErrorKind::Other).on(format!("{:016}.seg", stuck.id)));
     // Nor does it become a spare file.

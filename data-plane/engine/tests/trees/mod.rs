@@ -23,5 +23,6 @@ mod reshape;
 mod shared;
 mod space;
 mod tide;
+mod totals;
 mod upkeep;
 mod world;

@@ -280,6 +280,48 @@ fn what_an_heir_has_inherited_is_collected_without_a_pass_over_its_keys() -> Res
 }
 
 #[test]
+fn collection_asks_one_heir_for_each_key_and_reads_no_counts_of_other_trees() -> Result<(), Failed> {
+    const HEIRS: u64 = 10;
+    const KEYS: u64 = 40 + 20 * 300;
+    for (is_parent_dropped, other_trees) in [(false, 0), (true, 0), (false, 520)] {
+        let world = World::new();
+        let parent = Replica::open(&world, 1, Separated)?;
+        for n in 20..40 {
+            let small = |m| Command::write(vec![Mutation::put(format!("{}-{m}", key(n)), "")]);
+            parent.run_at(NOW_MS, &(0..300).map(small).collect::<Vec<_>>())?;
+            parent.fill(0..20, n)?;
+            parent.fill(n..n + 1, 0)?;
+        }
+        let (tree, applied) = (parent.shard.tree(), parent.shard.tree().applied());
+        for nth in (0..HEIRS).rev() {
+            tree.split(undb_engine::tree::Split {
+                at: &key(20 + 2 * nth).into(),
+                heir: Some(&*world.tree(2 + nth, Separated)),
+                system: &mut std::iter::empty(),
+                applied: &|_, _| (applied.clone(), applied.clone()),
+            })?;
+        }
+        (0..other_trees).for_each(|n| drop(world.tree(100 + n, Separated)));
+        world.engine.flush_all()?;
+        world.purge(1, parent.index())?;
+        drop(parent);
+        if is_parent_dropped {
+            world.engine.drop_tree(group(1))?;
+        }
+        let world = world.reopen(options());
+        let before = world.engine.stats().count_reads;
+        let report = world.engine.gc_step(NOW_MS)?;
+        assert!(report.moved_values > 0 && report.scanned_keys == 0, "{report:?}");
+        assert!((report.moved_values..=KEYS).contains(&report.asked_keys), "{report:?}");
+        if other_trees > 0 {
+            assert!(world.engine.stats().count_reads - before <= report.moved_values, "{report:?}");
+        }
+        world.check();
+    }
+    Ok(())
+}
+
+#[test]
 fn a_snapshot_from_before_a_split_has_both_halves_also_when_the_heir_is_dropped() -> Result<(), Failed> {
     let world = World::new();
     let left = Replica::open(&world, 1, Separated)?;

@@ -135,10 +135,10 @@ fn a_job_reads_its_victims_and_not_the_keys_of_the_whole_tree() {
     // First out of the log, then out of the data files that this made.
     for kept_every in [3, 9] {
         store.put((0..90).filter(|n| n % kept_every != 0));
-        let before = store.shard.tree().stats().live_by_segment;
+        let before = store.shard.tree().live_by_segment().expect("counts");
         let report = store.settle(1);
         assert!(report.moved_bytes > 0 && report.scanned_keys == 0, "{report:?}");
-        let after = store.shard.tree().stats().live_by_segment;
+        let after = store.shard.tree().live_by_segment().expect("counts");
         let origin = if kept_every == 3 { Origin::Log } else { Origin::Data };
         assert!(
             before.keys().any(|file| file.origin == origin && !after.contains_key(file)),

@@ -37,6 +37,7 @@ pub fn options() -> EngineOptions {
         sled_cache_bytes: 1 << 20,
         data_file_bytes: 64 << 10,
         relocate_bytes_max: 256 << 10,
+        recounted_pairs_max: 0,
         ..EngineOptions::default()
     }
 }
@@ -213,6 +214,12 @@ impl World {
             }
         }
         panic!("garbage collection does not come to an end");
+    }
+
+    /// The directories of single trees.
+    pub fn tree_dirs(&self) -> Vec<String> {
+        let names = self.fs.list(&self.root.join("engine/trees")).expect("list");
+        names.into_iter().filter(|name| name != "totals").collect()
     }
 
     pub fn check(&self) {

@@ -155,7 +155,7 @@ impl Engine {
     fn mark(&self) -> Mark {
         Mark {
             segment: self.shared.log.segments().last().map_or(0, |segment| begun_in(segment.id)),
-            data_file: self.shared.manifest().next_data_id,
+            data_file: self.shared.next_data_id(),
             table: self.shared.index.next_table_id(),
         }
     }

@@ -1,20 +1,20 @@
 //! What one tree has in the store's index: a range of its keys, and what that reflects.
 
+use super::counts::RecentCounts;
 use super::share::{Holding, Share};
 use super::store::{StoreIndex, Whole};
 use crate::error::{EngineError, Result};
-use crate::tree::entry::{APPLIED_KEY, Entry, LIVE_PREFIX, LOST_KEY, SHARE_KEY, SYSTEM_PREFIX, USER_PREFIX};
-use crate::tree::entry::{decode_applied, encode_applied, live_key, parse_live_key};
-use crate::tree::ledger::{KeyChange, Ledger, set_live};
+use crate::tree::entry::{APPLIED_KEY, Counts, Entry, LOST_KEY, SHARE_KEY, SYSTEM_PREFIX, USER_PREFIX};
+use crate::tree::entry::{decode_applied, decode_live, encode_applied, live_key};
+use crate::tree::ledger::{Counted, KeyChange, Ledger, LiveBytes};
 use crate::tree::{Applied, SegmentRef, SystemChanges};
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use undb_index::{Batch, DamagedTable};
-use undb_types::{GroupId, KeyRange, LogId, prefix_end};
+use undb_types::{GroupId, KeyRange, LogId};
 
 pub use undb_index::Pair;
 
@@ -69,7 +69,9 @@ pub struct State {
     /// The position in the log.
     pub applied: Applied,
     /// Exact counts.
-    pub ledger: Ledger,
+    pub counts: Counts,
+    /// Some of its live bytes by file; the index has the others.
+    live: RecentCounts,
     /// Newer than what the index has.
     system: SystemChanges,
     /// How often some of them have gone there.
@@ -85,23 +87,7 @@ pub struct State {
 struct Durable {
     applied: Applied,
     share: Option<Arc<Share>>,
-    /// Of what is being flushed too, wherever that is more.
-    live: BTreeMap<SegmentRef, u64>,
     batches: u64,
-}
-
-/// Live bytes of some segments.
-pub type Live = HashMap<SegmentRef, LiveBytes>;
-
-/// Live bytes of one.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct LiveBytes {
-    /// As things are.
-    pub now: u64,
-    /// As they would be after a crash.
-    pub durable: u64,
-    /// A tree that has some of either.
-    pub holder: Option<GroupId>,
 }
 
 /// What a sealed memtable says of a content.
@@ -112,8 +98,6 @@ pub struct Reflected {
     applied: Applied,
     share: Option<Arc<Share>>,
     batches: u64,
-    /// Of the segments where they have changed.
-    live: Vec<(SegmentRef, u64)>,
 }
 
 impl Reflected {
@@ -127,9 +111,6 @@ impl Reflected {
         let Some(content) = self.content.upgrade() else { return };
         let mut durable = content.durable.lock();
         (durable.applied, durable.share, durable.batches) = (self.applied, self.share, self.batches);
-        for (segment, bytes) in self.live {
-            set_live(&mut durable.live, segment, bytes);
-        }
     }
 }
 
@@ -149,6 +130,12 @@ impl Content {
         }
     }
 
+    /// The content of a new tree, which is counted in the store's totals from the beginning.
+    pub fn create(store: &Arc<StoreIndex>, group: GroupId, generation: u64) -> Content {
+        store.totals.add(generation, 0, &LiveBytes::new());
+        Content::new(store, group, generation)
+    }
+
     /// One that the manifest names, as the last flush left it.
     pub fn open(store: &Arc<StoreIndex>, group: GroupId, generation: u64) -> Result<Content> {
         let content = Content::new(store, group, generation);
@@ -157,20 +144,14 @@ impl Content {
         }
         let share = store.share_of(group, generation)?;
         *content.share.write() = share.clone();
-        let Some(bytes) = content.get(&APPLIED_KEY)? else { return Ok(content) };
-        let (applied, counts) = decode_applied(&bytes)?;
-        let mut live = BTreeMap::new();
-        let (low, high) = (content.key(&LIVE_PREFIX), content.key(&prefix_end(&LIVE_PREFIX)));
-        for pair in store.index.range(Bound::Included(&low), Bound::Excluded(&high)) {
-            let (key, value) = pair?;
-            let bytes = (*value)
-                .try_into()
-                .map_err(|_| EngineError::corrupt("index", "live bytes of a wrong length"))?;
-            live.insert(parse_live_key(&key[content.prefix.len()..])?, u64::from_le_bytes(bytes));
+        let record = content.get(&APPLIED_KEY)?.map(|bytes| decode_applied(&bytes)).transpose()?;
+        let (applied, counts) = record.unwrap_or_default();
+        if !store.totals.resume(generation, counts.live_bytes) {
+            store.totals.add(generation, counts.live_bytes, &store.stored_live(generation)?);
         }
-        *content.durable.lock() = Durable { applied: applied.clone(), share, live: live.clone(), batches: 0 };
-        let ledger = Ledger { counts, live, ..Ledger::default() };
-        *content.state.lock() = State { applied, ledger, ..State::default() };
+        *content.durable.lock() = Durable { applied: applied.clone(), share, batches: 0 };
+        let live = RecentCounts::up_to(store.totals.newest());
+        *content.state.lock() = State { applied, counts, live, ..State::default() };
         Ok(content)
     }
 
@@ -181,7 +162,8 @@ impl Content {
         tables.iter().find_map(within).map(EngineError::from)
     }
 
-    fn share(&self) -> Option<Arc<Share>> {
+    /// Which keys it has and where, if it has been split or has come of a split.
+    pub fn share(&self) -> Option<Arc<Share>> {
         self.share.read().clone()
     }
 
@@ -244,16 +226,44 @@ impl Content {
         self.durable.lock().applied.log_id
     }
 
-    /// Adds its live bytes in these segments to those of others.
-    pub fn add_live(&self, live: &mut Live) {
-        let (state, durable) = (self.state.lock(), self.durable.lock());
-        for (segment, sum) in live {
-            let [now, kept] = [&state.ledger.live, &durable.live].map(|live| live.get(segment).unwrap_or(&0));
-            (sum.now, sum.durable) = (sum.now + now, sum.durable + kept);
-            if now + kept > 0 {
-                sum.holder = Some(self.group);
-            }
+    /// Its live bytes in a file. This may read the index.
+    pub fn live_in(&self, file: SegmentRef) -> Result<u64> {
+        if let Some(bytes) = self.state(|state| state.live.get(file)) {
+            return Ok(bytes);
         }
+        self.store.count_reads.fetch_add(1, Ordering::Relaxed);
+        self.store.index.get_with(&self.key(&live_key(file)), decode_live)?.unwrap_or(Ok(0))
+    }
+
+    /// Reads all its counts. The caller holds the writer lock of its tree.
+    pub fn ledger(&self) -> Result<Ledger> {
+        // IMPORTANT: memory first. A flush may move counts from there into the index meanwhile.
+        let (counts, recent) = self.state(|state| (state.counts, state.live.clone()));
+        let mut live = self.store.stored_live(self.generation)?;
+        recent.apply_to(&mut live);
+        Ok(Ledger { counts, live })
+    }
+
+    /// Takes over the counts of a batch. To be called with the state that `write`, `hand_over` or `delete_from` passes on.
+    pub fn accept(&self, state: &mut State, counted: &Counted) {
+        state.counts = counted.counts;
+        counted.live.iter().for_each(|(file, change)| state.live.set(*file, change.after));
+        self.store.totals.follow(self.generation, counted);
+    }
+
+    /// Takes it out of the store's totals, once the manifest no longer names it. The caller holds the writer lock of its tree.
+    pub fn leave_totals(&self) {
+        self.store.leave_totals(self.generation, || self.ledger().map(|ledger| ledger.live));
+    }
+
+    /// How many of its per-file counts are in memory.
+    pub fn counts_in_memory(&self) -> usize {
+        self.state(|state| state.live.in_memory())
+    }
+
+    /// Frees the counts that `reflect` has written. IMPORTANT: only once that batch is in the index.
+    pub(super) fn evict_counts(&self) {
+        self.state.lock().live.evict();
     }
 
     /// How many batches there were.
@@ -367,32 +377,13 @@ impl Content {
         let mut state = self.state.lock();
         *batch = self.take_system(&mut state, std::mem::take(batch));
         state.is_noted = false;
-        let touched = std::mem::take(&mut state.ledger.touched);
-        let bytes_in = |segment| state.ledger.live.get(&segment).copied().unwrap_or(0);
-        let live: Vec<_> = touched.into_iter().map(|segment| (segment, bytes_in(segment))).collect();
-        let mut durable = self.durable.lock();
-        for (segment, bytes) in &live {
-            let key = self.key(&live_key(*segment));
-            if *bytes == 0 {
-                batch.delete(&key);
-                continue;
-            }
-            batch.put(&key, &bytes.to_le_bytes());
-            // IMPORTANT: from now on. The disk may say so some time before `settle`, and collection must not delete the file.
-            let kept = durable.live.entry(*segment).or_default();
-            *kept = (*kept).max(*bytes);
-        }
-        drop(durable);
-        batch.put(&self.key(&APPLIED_KEY), &encode_applied(&state.applied, state.ledger.counts));
+        state.live.write_dirty(|file, bytes| match bytes {
+            0 => batch.delete(&self.key(&live_key(file))),
+            _ => batch.put(&self.key(&live_key(file)), &bytes.to_le_bytes()),
+        });
+        batch.put(&self.key(&APPLIED_KEY), &encode_applied(&state.applied, state.counts));
         let (applied, batches) = (state.applied.clone(), state.batches);
-        Reflected {
-            content: Arc::downgrade(self),
-            group: self.group,
-            applied,
-            share: self.share(),
-            batches,
-            live,
-        }
+        Reflected { content: Arc::downgrade(self), group: self.group, applied, share: self.share(), batches }
     }
 
     pub(super) fn prefix(&self) -> &[u8] {

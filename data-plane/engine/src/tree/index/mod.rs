@@ -13,6 +13,8 @@
 //! - **System records**, one for each request id, are overwritten again and again and hardly ever read. They wait with their
 //!   content, unsorted, and count as memtable. The last of each key goes in before a flush, before somebody reads one, and when
 //!   there are many.
+//! - **Live bytes** of a tree in each file are records of its content. Memory has only those that have changed since the last
+//!   flush (`counts.rs`), and the totals of the store (`totals.rs`), which a flush saves for the next start (`totals_file.rs`).
 //! - **Install** fills a new content beside the old one, flushes it, and lets the manifest name it.
 //! - **Split** gives another content a share of the keys, where they lie (`share.rs`).
 //! - **Drop**, and the end of a content that was replaced: out of the manifest first; once nobody reads it, one range delete.
@@ -32,15 +34,18 @@
 
 mod content;
 mod convert;
+mod counts;
 mod filling;
 mod share;
 mod store;
+mod totals;
+mod totals_file;
 
 use crate::error::EngineError;
 use std::ops::Bound;
 use undb_index::IndexError;
 
-pub use content::{Content, Live, Pair, Range, Reflected, View};
+pub use content::{Content, Pair, Range, Reflected, View};
 pub use convert::{convert, prepare};
 pub use filling::Filling;
 pub use store::StoreIndex;

@@ -3,8 +3,13 @@
 use super::Content;
 use super::content::{Reflected, prefix};
 use super::share::{Holding, Share, Span};
+use super::totals::Totals;
+use super::totals_file::TotalsFile;
 use crate::error::{EngineError, Result};
-use crate::tree::entry::SHARE_KEY;
+use crate::options::EngineOptions;
+use crate::tree::entry::{LIVE_PREFIX, SHARE_KEY, decode_live, parse_live_key};
+use crate::tree::ledger::LiveBytes;
+use crate::tree::shared::{INDEX_DIR, TOTALS_DIR, TREES_DIR};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -14,7 +19,7 @@ use std::sync::{Arc, Weak};
 use undb_index::{
     Batch, DamagedTable, FullCompaction, Index, IndexError, IndexOptions, IndexShared, Outline,
 };
-use undb_types::GroupId;
+use undb_types::{GroupId, prefix_end};
 use undb_vfs::Fs;
 
 /// The index of all trees of a store.
@@ -22,6 +27,14 @@ pub struct StoreIndex {
     pub(super) index: Index,
     /// Its blocks in memory.
     pub caches: IndexShared,
+    /// The live bytes of all trees together.
+    pub totals: Totals,
+    /// Lock rank: after `sealed`, and never held together with the index's writer.
+    totals_file: Mutex<TotalsFile>,
+    /// See [`EngineOptions::recounted_pairs_max`].
+    recounted_pairs_max: u64,
+    /// How many per-file counts of trees have been read from the index.
+    pub count_reads: AtomicU64,
     /// Contents that have changed since the index was last sealed.
     changed: Mutex<Vec<Weak<Content>>>,
     /// What is sealed and not durable yet; held over a flush.
@@ -41,24 +54,34 @@ pub struct StoreIndex {
 }
 
 impl StoreIndex {
-    /// Opens or creates the index in `dir`, in which only the contents of `live` are still wanted.
+    /// Opens or creates the index of the engine in `dir`, in which only the contents of `live` are still wanted.
     pub fn open(
         fs: &Arc<dyn Fs>,
         dir: &Path,
-        caches: IndexShared,
+        options: &EngineOptions,
         live: BTreeSet<u64>,
         has_splits: bool,
     ) -> Result<StoreIndex> {
-        let index = Index::open(Arc::clone(fs), dir, &caches, IndexOptions::default())?;
+        let caches = IndexShared::new(options.block_cache_bytes, options.index_files_open_max);
+        let index = Index::open(Arc::clone(fs), &dir.join(INDEX_DIR), &caches, IndexOptions::default())?;
+        let totals_dir = dir.join(TREES_DIR).join(TOTALS_DIR);
+        let (totals_file, checkpoint) = TotalsFile::open(fs, totals_dir, index.last_batch())?;
+        let checkpoint = checkpoint.unwrap_or_default();
+        let unnamed: Vec<u64> =
+            checkpoint.generations.iter().copied().filter(|generation| !live.contains(generation)).collect();
         let holding =
             |generation| if has_splits { holding_of(&index, generation) } else { Ok(Holding::Whole) };
         let live = live
             .into_iter()
             .map(|generation| Ok((generation, holding(generation)?)))
             .collect::<Result<_>>()?;
-        let store = StoreIndex {
+        let mut store = StoreIndex {
             index,
             caches,
+            totals: Totals::from_checkpoint(checkpoint),
+            totals_file: Mutex::new(totals_file),
+            recounted_pairs_max: options.recounted_pairs_max,
+            count_reads: AtomicU64::new(0),
             changed: Mutex::default(),
             sealed: Mutex::default(),
             merging: Mutex::default(),
@@ -68,8 +91,51 @@ impl StoreIndex {
             is_damaged: AtomicBool::new(false),
             wants_flush: AtomicBool::new(false),
         };
+        // These were dropped or replaced after the last flush. IMPORTANT: before the sweep deletes their counts.
+        unnamed.into_iter().for_each(|generation| store.uncount_unopened(generation));
+        if !store.totals.are_exact() {
+            store.totals = Totals::default();
+        }
         store.sweep()?;
         Ok(store)
+    }
+
+    /// Saves the totals if the start had to recount them. To be called when all trees are open, and before any is written.
+    pub fn save_opened_totals(&self) -> Result<()> {
+        let mut file = self.totals_file.lock();
+        let batch = file.batch();
+        file.stage(batch, self.totals.checkpoint(self.recounted_pairs_max));
+        file.save()
+    }
+
+    /// The live bytes of a content as the index has them.
+    pub(super) fn stored_live(&self, generation: u64) -> Result<LiveBytes> {
+        let prefix = prefix(generation);
+        let (low, high) =
+            ([&prefix[..], &LIVE_PREFIX].concat(), [&prefix[..], &prefix_end(&LIVE_PREFIX)].concat());
+        let decode = |pair: undb_index::Result<undb_index::Pair>| {
+            let (key, value) = pair?;
+            Ok((parse_live_key(&key[prefix.len()..])?, decode_live(&value)?))
+        };
+        let pairs = self.index.range(Bound::Included(&low), Bound::Excluded(&high));
+        let live = pairs.map(decode).collect::<Result<LiveBytes>>()?;
+        self.count_reads.fetch_add(live.len() as u64, Ordering::Relaxed);
+        Ok(live)
+    }
+
+    /// Takes a content that is not open out of the totals. IMPORTANT: before it is forgotten.
+    pub fn uncount_unopened(&self, generation: u64) {
+        self.leave_totals(generation, || self.stored_live(generation));
+    }
+
+    pub(super) fn leave_totals(&self, generation: u64, read_live: impl FnOnce() -> Result<LiveBytes>) {
+        if !self.totals.has_member(generation) {
+            return;
+        }
+        let live = read_live().inspect_err(|error| {
+            tracing::warn!(generation, %error, "cannot read the live bytes of a removed tree; recounting the others");
+        });
+        self.totals.remove(generation, live.ok().as_ref());
     }
 
     /// Deletes what a crash has left of contents that are not live. Costs a search for each gap between those that are.
@@ -176,23 +242,32 @@ impl StoreIndex {
     /// Seals what was written, with what each tree reflects now.
     pub fn rotate(&self, sealed: &mut Vec<Reflected>) {
         self.wants_flush.store(false, Ordering::Release);
-        let mut used = Vec::new();
+        let (mut used, mut last_batch, mut checkpoint) = (Vec::new(), 0, None);
         let whole = Whole;
         self.index.rotate_with(|| {
             let mut batch = Batch::default();
             let changed = std::mem::take(&mut *self.changed.lock());
             used.extend(changed.iter().filter_map(Weak::upgrade));
             sealed.extend(used.iter().map(|content| content.reflect(&mut batch)));
+            self.totals.seal();
+            checkpoint = self.totals.checkpoint(self.recounted_pairs_max);
+            last_batch = self.index.last_batch() + u64::from(!batch.is_empty());
             batch
         });
         drop(whole);
+        self.totals_file.lock().stage(last_batch, checkpoint);
+        used.iter().for_each(|content| content.evict_counts());
         // IMPORTANT: only now. The last user of a content deletes it, which needs the index's writer.
         drop(used);
     }
 
     /// Makes all that is sealed durable in one step.
     pub fn flush_sealed(&self) -> Result<()> {
-        Ok(self.index.flush_sealed()?)
+        self.totals_file.lock().save()?;
+        self.index.flush_sealed()?;
+        self.totals.settle();
+        self.totals_file.lock().delete_older();
+        Ok(())
     }
 
     /// One step of compaction, if the shape asks for one. True when there may be more.
