@@ -13,5 +13,6 @@ mod plan_migrates;
 mod plan_reshapes;
 mod plan_restored;
 mod plan_scenarios;
+mod plan_spreads_tables;
 mod plan_stores;
 mod random_commands;

@@ -10,6 +10,7 @@
 //! With 1,000 stores and 100,000 shards a plan in a quiet cluster visits each store a few times and 64 shards a second.
 //! After the loss of a zone it visits 2,000 shards, those with the fewest live copies first, and says that there is more.
 
+use super::balance::TableScan;
 use super::scope::{Due, Scope};
 use super::traffic::Traffic;
 use super::{Lost, Now, Observations, Plan, Settings, Subject, View, plan_within};
@@ -40,6 +41,7 @@ pub struct Agenda {
     open_next: u64,
     tables: BTreeSet<u64>,
     turns: BTreeMap<&'static str, (u64, bool)>,
+    table_scan: TableScan,
     times: BTreeSet<(u64, Due)>,
     time_of: BTreeMap<Due, u64>,
     sweep: Sweep,
@@ -210,12 +212,13 @@ impl Agenda {
             |id: &&u64| [&self.changed, &self.open].iter().any(|q| q.count_by_table.contains_key(id));
         let in_part = tables.iter().filter(is_left).copied().collect();
         self.looked_at = shards.len();
-        Scope { shards, tables, in_part, turns: std::mem::take(&mut self.turns), ..Scope::default() }
+        let (turns, table_scan) = (std::mem::take(&mut self.turns), self.table_scan);
+        Scope { shards, tables, in_part, turns, table_scan, ..Scope::default() }
     }
 
     /// Whoever does a task may fail or leave it out, so its subject is looked at until no plan names it.
     fn keep(&mut self, view: &View<'_>, plan: &Plan, scope: Scope) {
-        self.turns = scope.turns;
+        (self.turns, self.table_scan) = (scope.turns, scope.table_scan);
         let mut again = scope.again.into_inner();
         let half_made = scope.shards.iter().filter(|id| view.state.shard(**id).is_some_and(is_half_made));
         half_made

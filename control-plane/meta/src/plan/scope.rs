@@ -15,6 +15,7 @@
 //! workers only one's own shards and tables are due, and tasks for others are dropped (`View::is_ours`).
 
 use super::Planner;
+use super::balance::TableScan;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use undb_proto::v1;
@@ -43,6 +44,8 @@ pub(super) struct Scope {
     pub in_part: BTreeSet<u64>,
     /// When each rule has had its last turn, and whether anything has happened since. One that is not here has one now.
     pub turns: BTreeMap<&'static str, (u64, bool)>,
+    /// How far rebalancing has got in checking the spread of each table.
+    pub table_scan: TableScan,
     /// What the rules have asked for, and in how many milliseconds.
     pub again: RefCell<Vec<(Due, u64)>>,
 }

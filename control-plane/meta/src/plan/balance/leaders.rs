@@ -40,10 +40,12 @@ pub(super) struct Class {
 }
 
 /// A leader that may move, and the voters that could take over.
-struct Movable {
-    shard_id: u64,
+#[derive(Clone)]
+pub(super) struct Movable {
+    pub shard_id: u64,
+    pub table_id: u64,
     load: f64,
-    heirs: Vec<v1::Replica>,
+    pub heirs: Vec<v1::Replica>,
 }
 
 /// A leader that should leave a hot store, and whose followers are on stores that cannot take its load.
@@ -54,7 +56,7 @@ pub(super) struct HemmedIn {
     pub target_load_max: f64,
 }
 
-struct Tallies {
+pub(super) struct Tallies {
     stores: BTreeMap<u64, Tally>,
     transfers: usize,
 }
@@ -67,7 +69,11 @@ impl Tally {
     /// With a gap of 1 the next round would move it back.
     fn leads_more_than(&self, led: f64) -> bool {
         let gap = self.led.least - led;
-        gap >= 2.0 && gap > 1.0 + 0.05 * self.class.led_mean
+        gap >= 2.0 && gap > self.tolerated_gap()
+    }
+
+    fn tolerated_gap(&self) -> f64 {
+        1.0 + 0.05 * self.class.led_mean
     }
 
     fn target_load_max(&self, load: f64) -> f64 {
@@ -105,7 +111,11 @@ impl<'a> View<'a> {
 }
 
 impl Planner<'_> {
-    pub(super) fn balance_leaders(&mut self, taken: &mut BTreeSet<u64>) -> Vec<HemmedIn> {
+    pub(super) fn balance_leaders(
+        &mut self,
+        tables: &[&v1::TableRecord],
+        taken: &mut BTreeSet<u64>,
+    ) -> Vec<HemmedIn> {
         let mut tallies = self.tallies();
         let mut hot: Vec<(u64, Tally)> =
             tallies.stores.iter().filter(|(_, t)| t.is_hot(HOT)).map(|(id, t)| (*id, *t)).collect();
@@ -113,6 +123,7 @@ impl Planner<'_> {
         let hemmed_in =
             hot.into_iter().filter_map(|(id, _)| self.shed_load(id, &mut tallies, taken)).collect();
         self.even_out(&mut tallies, taken);
+        self.spread_table_leaders(tables, &mut tallies, taken);
         hemmed_in
     }
 
@@ -131,24 +142,21 @@ impl Planner<'_> {
         Tallies { stores: self.view.part().filter_map(tally).collect(), transfers: 0 }
     }
 
-    fn movable(&self, store_id: u64, taken: &BTreeSet<u64>) -> Vec<Movable> {
-        let (view, mut rests) = (&self.view, false);
-        let movable = |(shard_id, _)| {
-            let record = view.state.shard(shard_id).filter(|_| !taken.contains(&shard_id))?;
-            let leader = view.calm_leader(record)?;
-            if view.leader_rests(shard_id) {
-                rests = true;
-                return None;
-            }
-            let is_heir = |r: &&v1::Replica| r.store_id != store_id && self.caught_up(&leader, r.replica_id);
-            let heirs = shard_of(record).replicas.iter().filter(is_heir).copied().collect();
-            Some(Movable { shard_id, load: load_of(leader.report) as f64, heirs })
-        };
-        let movable = view.led_by(store_id).filter_map(movable).collect();
-        if rests {
+    pub(super) fn movable(&self, store_id: u64, taken: &BTreeSet<u64>) -> Vec<Movable> {
+        self.view.led_by(store_id).filter_map(|(shard_id, _)| self.movable_leader(shard_id, taken)).collect()
+    }
+
+    pub(super) fn movable_leader(&self, shard_id: u64, taken: &BTreeSet<u64>) -> Option<Movable> {
+        let record = self.view.state.shard(shard_id).filter(|_| !taken.contains(&shard_id))?;
+        let (shard, leader) = (shard_of(record), self.view.calm_leader(record)?);
+        if self.view.leader_rests(shard_id) {
             self.again_soon();
+            return None;
         }
-        movable
+        let is_heir =
+            |r: &&v1::Replica| r.store_id != leader.store_id && self.caught_up(&leader, r.replica_id);
+        let heirs = shard.replicas.iter().filter(is_heir).copied().collect();
+        Some(Movable { shard_id, table_id: shard.table_id, load: load_of(leader.report) as f64, heirs })
     }
 
     /// Moves leaders off a hot store, the most useful first. Where none can go, it gives the one that should.
@@ -211,7 +219,7 @@ impl Planner<'_> {
         }
     }
 
-    fn transfer(
+    pub(super) fn transfer(
         &mut self,
         tallies: &mut Tallies,
         from: u64,
@@ -238,6 +246,22 @@ impl Planner<'_> {
 }
 
 impl Tallies {
+    /// Returns true if store `to` may get this leader in this plan, and its load fits there.
+    pub fn can_receive(&self, from: u64, to: u64, leader: &Movable) -> bool {
+        let (Some(from), Some(to)) = (self.stores.get(&from), self.stores.get(&to)) else { return false };
+        // The limit leaves space for the second transfer of an exchange.
+        self.transfers + 1 < TRANSFERS_MAX && to.takes > 0 && to.bears(leader.load, from)
+    }
+
+    /// Returns true if a transfer makes the totals no less even, or leaves both stores so near the mean that `even_out`
+    /// moves nothing between such stores.
+    pub fn stay_even(&self, from: u64, to: u64) -> bool {
+        let (Some(from), Some(to)) = (self.stores.get(&from), self.stores.get(&to)) else { return false };
+        let (mean, slack) = (from.class.led_mean, from.tolerated_gap() / 2.0);
+        from.led.least > to.led.most
+            || (from.led.least - 1.0 >= mean - slack && to.led.most + 1.0 <= mean + slack)
+    }
+
     /// Which of them, and to whom.
     fn best(
         &self,

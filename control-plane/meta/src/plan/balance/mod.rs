@@ -5,9 +5,12 @@
 //! | `spread` | a replica | another of its shard is in the same zone or roll group, and need not be |
 //! | `leaders` | a leader | its store serves far more requests, or leads more shards, than another that has the shard |
 //! | `replicas` | a replica | its store has more bytes or replicas than another of its StoreCluster (`pool`) |
+//! | `table_leaders` | a leader | its store leads more shards of its table than another that has the shard |
+//! | `table_replicas` | a replica | its store has more replicas of its table than another of its StoreCluster |
 //!
-//! Each decides by what stores have in all, and looks only at the shards of those that have too much. Where all is even a
-//! turn costs a few passes over the stores; else as well the replicas of the fullest, until the budgets are used up.
+//! `leaders` and `replicas` decide by the stores' totals, and look only at the shards of stores that have too much. The rules
+//! for tables check a bounded number of shards in each turn (`table_scan`). Where all is even, a turn costs that and a few
+//! passes over the stores. Otherwise it also visits the replicas of the fullest stores, and each of their tables once.
 //!
 //! Nothing moves back and forth (cockroachdb/cockroach#93540):
 //! - a move must leave the two stores nearer to each other by more than a margin, so noise does not undo it;
@@ -22,20 +25,28 @@ mod memory;
 mod pool;
 mod replicas;
 mod spread;
+mod table_leaders;
+mod table_replicas;
+mod table_scan;
 mod words;
 
 pub(super) use memory::{LoadSeen, Memory};
 pub(super) use spread::clashes;
+pub(super) use table_scan::TableScan;
 pub use words::{balance_of_shard, balance_of_store, move_reason};
 
 use super::{Action, Due, LeaderView, MoveStep, Planner, Subject, View, move_step};
 use crate::Feature;
 use crate::state::{epoch_of, shard_of};
 use pool::Pools;
-use std::collections::BTreeSet;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use table_replicas::TableReplicas;
 use undb_proto::v1::{self, Role, TableState};
 
 pub(super) const RULE: &str = "balance";
+/// The turns that continue a scan of the tables when nothing else has changed.
+const SCAN_RULE: &str = "table_scan";
 /// Moves of replicas that one plan begins. Each is a write to metadata, and repairs wait behind them.
 const BEGUN_MAX: usize = 32;
 /// A move that has not found its place by then never may; it holds a part of two budgets.
@@ -48,6 +59,8 @@ struct Round<'a> {
     /// Shards that this plan does something about.
     taken: BTreeSet<u64>,
     begun: usize,
+    /// By table id; see `Round::table`.
+    tables: RefCell<BTreeMap<u64, TableReplicas>>,
 }
 
 impl<'a> Planner<'a> {
@@ -61,21 +74,39 @@ impl<'a> Planner<'a> {
             _ => None,
         };
         let taken = self.plan.tasks.iter().filter_map(shard_of_task).collect();
-        let mut round = Round { pools: None, taken, begun: 0 };
+        let mut round = Round { pools: None, taken, begun: 0, tables: RefCell::default() };
         let moves_replicas = self.view.why_replicas_stay().is_none();
         if moves_replicas {
             self.spread(&mut round);
         }
-        if !self.is_turn(RULE) {
-            return;
-        }
-        let hemmed_in = self.balance_leaders(&mut round.taken);
+        let Some(tables) = self.begin_turn() else { return };
+        let hemmed_in = self.balance_leaders(&tables, &mut round.taken);
         if moves_replicas {
             self.make_way_for_leaders(&mut round, &hemmed_in);
             self.balance_replicas(&mut round);
+            self.spread_table_replicas(&mut round, &tables);
         } else if !self.view.state.allows(Feature::Motion) {
             self.again_soon();
         }
+    }
+
+    /// Returns the tables whose spread this turn checks, or `None` if no turn is due.
+    fn begin_turn(&mut self) -> Option<Vec<&'a v1::TableRecord>> {
+        let (has_news, may_continue) = (self.is_turn(RULE), self.is_turn(SCAN_RULE));
+        let (state, observations, scan) =
+            (self.view.state, self.view.observations, &mut self.scope.table_scan);
+        if has_news {
+            scan.restart(state.tables.len());
+        } else if scan.is_finished() || !may_continue {
+            return None;
+        }
+        let shard_count = |id| if observations.is_ours(id) { state.shards_of_table(id).count() } else { 0 };
+        let ids = scan.take(&state.tables, shard_count);
+        if !scan.is_finished() {
+            self.again(Due::Rule(SCAN_RULE), 0);
+        }
+        let tables = ids.into_iter().filter(|id| observations.is_ours(*id)).filter_map(|id| state.table(id));
+        Some(tables.filter(|table| table.state() == TableState::TableReady).collect())
     }
 
     /// For what ends with time alone: a rest, a lease.

@@ -2,7 +2,7 @@
 //!
 //! Unevenness is one number: the sum over the stores of (bytes / mean)² + (replicas / mean)² / 4. Only moves that lower it
 //! are made, so bytes and numbers never pull against each other: an empty shard goes by numbers alone, a large one by
-//! bytes. Bytes count by the share of the disk that they take.
+//! bytes. Bytes count by the share of the disk that they take. `table_replicas` adds a term for each table.
 
 use super::memory::Bounds;
 use super::{BEGUN_MAX, Round};
@@ -41,8 +41,8 @@ pub(super) struct Seat<'a> {
     pub bytes: Bounds,
     pub replicas: f64,
     /// What a byte counts here: above 1 on a disk that is smaller than most.
-    scale: f64,
-    is_nearly_full: bool,
+    pub scale: f64,
+    pub is_nearly_full: bool,
     pub coming: u32,
     pub leaving: u32,
 }
@@ -84,6 +84,12 @@ impl<'a> Pool<'a> {
             bytes: size * (self.bytes_gap(from, to) - size - BYTES_MARGIN),
             replicas: REPLICAS_WEIGHT * one * ((from.replicas - to.replicas - 1.0) * one - REPLICAS_MARGIN),
         }
+    }
+
+    /// Returns a gain that slightly outweighs the harm of moving a replica of this size between two equal stores.
+    pub fn weight_to_move(&self, bytes: f64) -> f64 {
+        let (size, one) = (bytes / self.bytes_mean.max(BYTES_MEAN_MIN), 1.0 / self.replicas_mean.max(1.0));
+        1.25 * (size * (size + BYTES_MARGIN) + REPLICAS_WEIGHT * one * (one + REPLICAS_MARGIN))
     }
 
     /// False when no shard of any size is worth moving.
@@ -258,6 +264,7 @@ impl<'a> Planner<'a> {
             per_store_max: self.budget(),
             why: Some(why),
         };
+        round.table(&self.view, pool, shard_of(chosen.record).table_id).note_move(from_store_id, to_store_id);
         round.taken.insert(shard_id);
         round.begun += 1;
         self.push(

@@ -12,7 +12,7 @@ use std::cell::LazyCell;
 use undb_proto::v1::{self, MoveCause};
 
 /// Of each zone so many of the emptiest are looked at for one move, and of all zones so many.
-const TARGETS_PER_ZONE: usize = 6;
+pub(super) const TARGETS_PER_ZONE: usize = 6;
 const TARGETS_MAX: usize = 32;
 /// In means. An exchange costs two copies, and is for gaps that somebody would notice.
 const EXCHANGE_GAP_MIN: f64 = 0.08;
@@ -21,10 +21,19 @@ const EXCHANGE_REPLICAS_MAX: f64 = 64.0;
 
 /// A replica that may leave its store.
 #[derive(Clone, Copy)]
-struct Held<'a> {
+pub(super) struct Held<'a> {
     record: &'a v1::ShardRecord,
     bytes: f64,
     leads: bool,
+}
+
+/// What a move is meant to even out. Either kind of move must also lower the unevenness as a whole.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Goal {
+    /// The bytes and replicas of the stores.
+    Totals,
+    /// The replicas of the shard's table.
+    Table,
 }
 
 impl<'a> Planner<'a> {
@@ -80,7 +89,7 @@ impl<'a> Planner<'a> {
             return false;
         }
         let held = self.held(source.id());
-        if let Some(best) = self.best_move(round, pool, from, &held, &targets) {
+        if let Some(best) = self.best_move(round, pool, from, &held, &targets, Goal::Totals) {
             self.begin(round, pool, best);
             return true;
         }
@@ -93,6 +102,17 @@ impl<'a> Planner<'a> {
     }
 
     fn held(&self, store_id: u64) -> Vec<Held<'a>> {
+        self.held_among(
+            store_id,
+            self.view.fresh(store_id).into_iter().flat_map(|seen| seen.replicas.values()),
+        )
+    }
+
+    pub(super) fn held_among(
+        &self,
+        store_id: u64,
+        reports: impl Iterator<Item = &'a v1::ReplicaReport>,
+    ) -> Vec<Held<'a>> {
         let Some(seen) = self.view.fresh(store_id) else { return Vec::new() };
         // A leader that carries much of a store's load is there for that reason.
         let load_max = (seen.stats.load_per_s as f64 / 10.0).max(LOAD_MIN / 2.0);
@@ -106,16 +126,17 @@ impl<'a> Planner<'a> {
                 leads: report.is_leader,
             })
         };
-        seen.replicas.values().filter_map(held).collect()
+        reports.filter_map(held).collect()
     }
 
-    fn best_move(
+    pub(super) fn best_move(
         &self,
         round: &Round<'a>,
         pool: &Pool<'a>,
         from: usize,
         held: &[Held<'a>],
         targets: &[usize],
+        goal: Goal,
     ) -> Option<Move<'a>> {
         let source = &pool.seats[from];
         let mut best: Option<(f64, Move<'a>)> = None;
@@ -124,14 +145,22 @@ impl<'a> Planner<'a> {
             let others = LazyCell::new(|| self.view.stores_beside(replica.record, source.id()));
             for (to, target) in targets.iter().map(|to| (*to, &pool.seats[*to])) {
                 let gain = pool.gain(source, target, replica.bytes);
+                if goal == Goal::Totals && gain.sum() <= 0.0
+                    || super::clashes(target.store, &others) > super::clashes(source.store, &others)
+                {
+                    continue;
+                }
+                let table = round.table(&self.view, pool, shard_of(replica.record).table_id);
                 // A follower moves without anybody noticing.
-                let worth = gain.sum() * if replica.leads { 0.9 } else { 1.0 };
-                let is_better = worth > best.map_or(0.0, |(known, _)| known)
-                    && super::clashes(target.store, &others) <= super::clashes(source.store, &others);
+                let worth = (gain.sum() + table.gain(source, target)) * if replica.leads { 0.9 } else { 1.0 };
+                let is_better = worth > best.map_or(0.0, |(known, _)| known);
                 if is_better && self.may_move(round, pool, replica.record, from, to) {
-                    let (cause, amounts) = match gain.bytes > gain.replicas {
-                        true => (MoveCause::Bytes, (source.bytes.least, target.bytes.most)),
-                        false => (MoveCause::Replicas, (source.replicas, target.replicas)),
+                    let (cause, amounts) = match goal {
+                        Goal::Table => (MoveCause::Table, (table.count(source), table.count(target))),
+                        Goal::Totals if gain.bytes > gain.replicas => {
+                            (MoveCause::Bytes, (source.bytes.least, target.bytes.most))
+                        }
+                        Goal::Totals => (MoveCause::Replicas, (source.replicas, target.replicas)),
                     };
                     best = Some((worth, Move { record: replica.record, from, to, cause, amounts }));
                 }
@@ -160,7 +189,17 @@ impl<'a> Planner<'a> {
         let enough = pool.bytes_gap(source, target).powi(2) / 16.0;
         let is_worth =
             |(gain, large, small): &(f64, &Held<'_>, &Held<'_>)| large.bytes > small.bytes && *gain > enough;
-        let (_, large, small) = gains.filter(is_worth).max_by(|a, b| a.0.total_cmp(&b.0))?;
+        let with_tables = gains.filter(is_worth).map(|(gain, large, small)| {
+            let [first, second] = [large, small].map(|held| shard_of(held.record).table_id);
+            let of_table = |id, from, to| round.table(&self.view, pool, id).gain(from, to);
+            let of_tables = match first == second {
+                true => 0.0,
+                false => of_table(first, source, target) + of_table(second, target, source),
+            };
+            (gain + of_tables, large, small)
+        });
+        let (_, large, small) =
+            with_tables.filter(|(gain, ..)| *gain > 0.0).max_by(|a, b| a.0.total_cmp(&b.0))?;
         let (high, low) = (source.bytes.least, target.bytes.most);
         Some([
             Move { record: large.record, from, to, cause: MoveCause::Bytes, amounts: (high, low) },
@@ -231,7 +270,7 @@ impl<'a> Planner<'a> {
 }
 
 /// True for a store that would pass on what it gets, once an emptier one that is busy now has time.
-fn is_stopover(pool: &Pool<'_>, to: usize) -> bool {
+pub(super) fn is_stopover(pool: &Pool<'_>, to: usize) -> bool {
     let seat = &pool.seats[to];
     // With three zones a replica stays in its own.
     let reached = pool.zones.iter().filter(|(zone, _)| pool.zones.len() > 3 || **zone == seat.store.zone);
