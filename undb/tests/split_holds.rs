@@ -36,7 +36,7 @@ async fn write_both_ends(table: &Table) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_held_table_outgrows_the_split_size_in_one_shard_until_its_owner_decides() {
     let dir = tempfile::tempdir().expect("a directory");
-    let tuning = Tuning { split_bytes: 1 << 20, stores_expected: 1, ..Tuning::default() };
+    let tuning = Tuning { split_bytes: Some(1 << 20), stores_expected: 1, ..Tuning::default() };
     let (control, admin, _stores) = start_tuned(dir.path(), tuning, 1).await;
     healthy(&admin).await;
     apply(&admin, "free", json!({"replication": {"factor": 1}})).await;

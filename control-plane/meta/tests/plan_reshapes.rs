@@ -79,6 +79,51 @@ fn a_large_shard_is_split_and_small_ones_are_merged_an_hour_later_but_not_where_
 }
 
 #[test]
+fn the_size_limit_follows_the_smallest_disk_of_a_shard_and_the_record_limit_does_not() {
+    const GIB: u64 = 1 << 30;
+    let mut run = cluster(1, 3);
+    let unused = run.add_store();
+    run.settings.balance_moves_per_store_max = 0;
+    let is_split = |run: &mut Run, smallest_gib: u64, live_bytes, live_keys| {
+        for (nth, store_id) in run.world.stores.keys().enumerate() {
+            let mut reports = run.world.reports(*store_id);
+            reports.iter_mut().for_each(|r| (r.live_bytes, r.live_keys) = (live_bytes, live_keys));
+            let gib = if *store_id == unused { 1 } else { smallest_gib << nth };
+            let seen = run.seen.note_report(*store_id, run.now_ms, run.settings.disconnected_ms, reports);
+            (seen.stats.capacity_bytes, seen.stats.free_bytes) = (gib * GIB, gib * GIB);
+        }
+        tasks(run).iter().any(|task| matches!(task.action, Action::OrderReshape { .. }))
+    };
+    let assert_limits = |run: &mut Run, disk_gib, bytes, records| {
+        assert!(!is_split(run, disk_gib, bytes, records), "{disk_gib} GiB");
+        assert!(is_split(run, disk_gib, bytes + 1, 1), "{disk_gib} GiB");
+        assert!(is_split(run, disk_gib, 1, records + 1), "{disk_gib} GiB");
+    };
+    // A capacity of 0 means that the stores do not report one.
+    for (disk_gib, bytes) in [(0, 4 * GIB), (2048, 4 * GIB), (128, 2 * GIB), (32, GIB / 2), (4, GIB / 2)] {
+        assert_limits(&mut run, disk_gib, bytes, 1 << 20);
+    }
+    // An explicit `tuning.split_bytes` sets both bounds.
+    for bytes in [GIB / 16, 8 * GIB] {
+        (run.settings.sizes.split_bytes, run.settings.sizes.split_bytes_min) = (bytes, bytes);
+        [4, 2048].into_iter().for_each(|disk_gib| assert_limits(&mut run, disk_gib, bytes, bytes / 512));
+    }
+}
+
+#[test]
+fn shards_that_were_split_at_512_mib_are_not_merged_under_the_larger_limit() {
+    let mut run = cluster(1, 3);
+    split(&mut run, 0, "m", false);
+    run.copy_bytes = 256 << 20;
+    run.settings.sizes.merge_after_ms = 1000;
+    run.settle(20);
+    assert_eq!(ids(&run).len(), 2);
+    run.copy_bytes = 1000;
+    run.settle(20);
+    assert_eq!(ids(&run).len(), 1);
+}
+
+#[test]
 fn a_busy_shard_is_split_at_the_median_of_its_load_once_it_has_rested() {
     let mut run = cluster(1, 3);
     let planned = |run: &mut Run, median_key: &'static str, writes_per_s| {

@@ -135,6 +135,10 @@ pub fn defaults(role: Role) -> BTreeMap<String, Value> {
         // The file has it as a comment, because its default depends on the memory limit.
         all.insert("memory_bytes".into(), json!(4096 * MIB));
     }
+    if role == Role::Control {
+        // The file has it as a comment, because its default depends on the disks.
+        all.insert("tuning.split_bytes".into(), json!(512 * MIB));
+    }
     all
 }
 

@@ -275,11 +275,12 @@ impl<'a> View<'a> {
         state.stores().filter(move |s| part(s) && s.store_cluster == class)
     }
 
-    /// What a copy of a shard takes at least, as its leader says. One of another worker is taken to be half as large as any.
+    /// What a copy of a shard takes at least, as its leader says. A shard of another worker counts as half of the smallest
+    /// size limit, because a higher guess would hold up repairs on small disks. A store itself rejects a copy that does not fit.
     pub fn live_bytes(&self, shard_id: u64) -> u64 {
         let is_foreign =
             || self.state.shard(shard_id).is_some_and(|r| !self.observations.is_ours(shard_of(r).table_id));
-        let unknown = || if is_foreign() { self.settings.sizes.split_bytes / 2 } else { 0 };
+        let unknown = || if is_foreign() { self.settings.sizes.split_bytes_min / 2 } else { 0 };
         self.leader(shard_id).map_or_else(unknown, |l| l.report.live_bytes)
     }
 

@@ -13,7 +13,7 @@
 //!
 //! Costs a look at each shard that is due; for one that may merge, a search among the shards of its table.
 
-use super::{Action, Due, LeaderView, Planner};
+use super::{Action, Due, LeaderView, Planner, View};
 use crate::apply::{is_reshaping, keys_of};
 use crate::splits;
 use crate::state::{epoch_of, range_of, shard_of};
@@ -31,13 +31,19 @@ const BEGUN_MAX: usize = 8;
 /// A record counts for so many bytes at least: writes wait while a split copies the expiries of those that change hands, and that
 /// must take less than the shortest election (`e2e/run split-pause`).
 const RECORD_BYTES_MIN: u64 = 512;
+/// Between the bounds in [`Sizes`], a shard may fill one part in this many of the smallest disk that holds it.
+const SHARDS_PER_DISK_MIN: u64 = 64;
 /// The left shard of a merge is written anew, and its writes wait for that.
 pub const MERGE_LEFT_BYTES_MAX: u64 = 4 * MERGE_BYTES_MAX;
 
 /// When shards split and merge by themselves; see the configuration of cluster control.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sizes {
+    /// The size limit of a shard on large disks. 0 disables splits by size and by records.
     pub split_bytes: u64,
+    /// The size limit on small disks. The limit on records and the thresholds for merges derive from this bound, so they
+    /// do not depend on where a shard is.
+    pub split_bytes_min: u64,
     pub split_requests_per_s: u64,
     pub split_load_after_ms: u64,
     pub merge_after_ms: u64,
@@ -46,7 +52,8 @@ pub struct Sizes {
 impl Default for Sizes {
     fn default() -> Self {
         Self {
-            split_bytes: 512 << 20,
+            split_bytes: 4 << 30,
+            split_bytes_min: 512 << 20,
             split_requests_per_s: 10_000,
             split_load_after_ms: 300_000,
             merge_after_ms: 3_600_000,
@@ -55,18 +62,32 @@ impl Default for Sizes {
 }
 
 impl Sizes {
+    fn is_busy(&self, report: &v1::ReplicaReport) -> bool {
+        self.split_requests_per_s > 0 && requests_per_s(report) > self.split_requests_per_s
+    }
+}
+
+impl View<'_> {
     /// Returns true if the shard of this leader is large or busy enough to be split.
-    pub fn are_exceeded_by(&self, report: &v1::ReplicaReport) -> bool {
-        self.is_large(report) || self.is_busy(report)
+    pub fn exceeds_split_limits(&self, report: &v1::ReplicaReport) -> bool {
+        self.is_large(report) || self.settings.sizes.is_busy(report)
     }
 
     fn is_large(&self, report: &v1::ReplicaReport) -> bool {
-        let size = report.live_bytes.max(report.live_keys.saturating_mul(RECORD_BYTES_MIN));
-        self.split_bytes > 0 && size > self.split_bytes
+        let sizes = &self.settings.sizes;
+        let has_many_records = report.live_keys.saturating_mul(RECORD_BYTES_MIN) > sizes.split_bytes_min;
+        let has_many_bytes = report.shard.as_ref().is_some_and(|s| report.live_bytes > self.split_bytes(s));
+        sizes.split_bytes > 0 && (has_many_records || has_many_bytes)
     }
 
-    fn is_busy(&self, report: &v1::ReplicaReport) -> bool {
-        self.split_requests_per_s > 0 && requests_per_s(report) > self.split_requests_per_s
+    /// Returns the size above which a shard is split. Only its own stores count: large shards are never merged again, so
+    /// one small store must not make every shard of its StoreCluster split.
+    fn split_bytes(&self, shard: &v1::Shard) -> u64 {
+        let sizes = &self.settings.sizes;
+        let stores = shard.replicas.iter().filter_map(|r| self.observations.store(r.store_id));
+        let smallest = stores.map(|seen| seen.stats.capacity_bytes).filter(|bytes| *bytes > 0).min();
+        let by_disk = smallest.map_or(u64::MAX, |bytes| bytes / SHARDS_PER_DISK_MIN);
+        by_disk.max(sizes.split_bytes_min).min(sizes.split_bytes)
     }
 }
 
@@ -123,7 +144,7 @@ impl<'a> Planner<'a> {
     fn begin_split(&mut self, record: &v1::ShardRecord, leader: &LeaderView<'_>) -> bool {
         let (sizes, report, shard) = (&self.view.settings.sizes, leader.report, shard_of(record));
         let (id, load) = (shard.shard_id, requests_per_s(report));
-        let (is_large, is_busy) = (sizes.is_large(report), sizes.is_busy(report));
+        let (is_large, is_busy) = (self.view.is_large(report), sizes.is_busy(report));
         let is_inside = |key: &&Bytes| key[..] > *range_of(record).0 && keys_of(shard).contains(key);
         let median = report.load.as_ref().map(|load| &load.median_key).filter(is_inside);
         let median = median.filter(|_| is_busy && self.has_rested(record, sizes.split_load_after_ms));
@@ -169,7 +190,7 @@ impl<'a> Planner<'a> {
     fn begin_merge(&mut self, right: &'a v1::ShardRecord, leader: &LeaderView<'_>) -> bool {
         let sizes = &self.view.settings.sizes;
         let is_small_and_quiet = |report: &v1::ReplicaReport, bytes_max: u64| {
-            let quarter = if sizes.split_bytes == 0 { u64::MAX } else { sizes.split_bytes / 4 };
+            let quarter = if sizes.split_bytes == 0 { u64::MAX } else { sizes.split_bytes_min / 4 };
             merge_bytes(report.live_keys, report.live_bytes) <= bytes_max.min(quarter)
                 && report.live_keys.saturating_mul(RECORD_BYTES_MIN) <= quarter
                 && requests_per_s(report) <= (sizes.split_requests_per_s / 100).max(10)

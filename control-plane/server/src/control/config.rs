@@ -55,8 +55,9 @@ pub struct Tuning {
     pub leader_cooldown_ms: u64,
     /// Leaders that one store gets for balance in one round.
     pub leader_moves_max: u32,
-    /// A shard with more bytes is split in the middle; a record counts as 512 at least. 0: none is.
-    pub split_bytes: u64,
+    /// A shard with more bytes is split in the middle; a record counts as 512 at least. 0: none is. If this is unset, the
+    /// limit is between 512 MiB and 4 GiB, depending on the shard's disks, and about a million records.
+    pub split_bytes: Option<u64>,
     /// A shard whose leader serves more requests a second is split where they part best. 0: none is.
     pub split_requests_per_s: u64,
     /// But not before it is so old, in milliseconds: the halves of the last split get time to spread.
@@ -111,7 +112,7 @@ impl Default for Tuning {
             lag_entries_max: plan.lag_entries_max,
             leader_cooldown_ms: plan.leader_cooldown_ms,
             leader_moves_max: plan.leader_moves_max,
-            split_bytes: plan.sizes.split_bytes,
+            split_bytes: None,
             split_requests_per_s: plan.sizes.split_requests_per_s,
             split_load_after_ms: plan.sizes.split_load_after_ms,
             merge_after_ms: plan.sizes.merge_after_ms,
@@ -152,7 +153,7 @@ impl Tuning {
         if !(1_000..=60_000).contains(&self.gate_fresh_ms) {
             return refuse("tuning.gate_fresh_ms", "must be between 1000 and 60000");
         }
-        if (1..64 << 10).contains(&self.split_bytes) {
+        if self.split_bytes.is_some_and(|bytes| (1..64 << 10).contains(&bytes)) {
             return refuse("tuning.split_bytes", "must be a size in bytes: 0, or at least 65536");
         }
         if self.plan_interval_ms == 0 || self.stores_expected == 0 || self.moves_per_store_max == 0 {

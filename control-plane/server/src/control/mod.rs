@@ -186,6 +186,7 @@ pub(crate) fn add_to(routes: Routes, control: &Control, shell: &Shell) -> Routes
 }
 
 fn settings_of(tuning: &Tuning) -> Settings {
+    let automatic = undb_meta::plan::Sizes::default();
     Settings {
         disconnected_ms: tuning.disconnected_ms,
         down_ms: tuning.down_ms,
@@ -196,7 +197,8 @@ fn settings_of(tuning: &Tuning) -> Settings {
         leader_cooldown_ms: tuning.leader_cooldown_ms,
         leader_moves_max: tuning.leader_moves_max,
         sizes: undb_meta::plan::Sizes {
-            split_bytes: tuning.split_bytes,
+            split_bytes: tuning.split_bytes.unwrap_or(automatic.split_bytes),
+            split_bytes_min: tuning.split_bytes.unwrap_or(automatic.split_bytes_min),
             split_requests_per_s: tuning.split_requests_per_s,
             split_load_after_ms: tuning.split_load_after_ms,
             merge_after_ms: tuning.merge_after_ms,

@@ -326,7 +326,7 @@ mod tests {
         documents(
             Role::Control,
             &control::Config::default(),
-            &["advertise", "token_file", "admin_token_file"],
+            &["advertise", "token_file", "admin_token_file", "split_bytes"],
         );
         documents(
             Role::Router,

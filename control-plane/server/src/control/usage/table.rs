@@ -38,9 +38,8 @@ impl Usage {
             if let Some(leader) = view.leader(shard.shard_id) {
                 usage.shards_reported += 1;
                 usage.live_bytes += leader.report.live_bytes;
-                usage.overdue_shards += u64::from(
-                    splits::are_blocked(table) && view.settings.sizes.are_exceeded_by(leader.report),
-                );
+                usage.overdue_shards +=
+                    u64::from(splits::are_blocked(table) && view.exceeds_split_limits(leader.report));
             }
             let loads = || view.reports_of(shard.shard_id).filter_map(|(_, report)| report.load.as_ref());
             loads().for_each(|load| usage.add(load));
