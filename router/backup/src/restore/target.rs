@@ -10,8 +10,14 @@ use undb_sdk::{Client, ErrorCode, Partitioning, Table};
 use undb_spec::{Metadata, PartitioningSpec, PartitioningType, ReplicationSpec, Table as TableObject};
 use undb_types::{KeyRange, RESTORE_INSPECTION, decode_key};
 
-/// From here on cluster control splits a shard, unless it was told otherwise.
+/// By default, cluster control splits a shard at this size on small disks.
 const SHARD_BYTES_MAX: u64 = 512 << 20;
+/// Half of the size and of the records at which it splits a shard on large disks.
+const LARGE_SHARD_BYTES: u64 = 2 << 30;
+const SHARD_RECORDS: u64 = 1 << 19;
+/// A restore does not know the disks. It makes this many small shards before it makes larger ones, so that each shard is
+/// a small part of the table and finds a store.
+const SMALL_SHARDS_MAX: u64 = 64;
 /// That a table can be made with.
 const SHARDS_MAX: u32 = 1024;
 const SPLIT_KEY_CHARS_MAX: usize = 256;
@@ -42,7 +48,8 @@ pub(super) async fn partition(
     shards: Option<u32>,
     spec: &mut PartitioningSpec,
 ) -> Result<()> {
-    let bytes = parts.iter().map(|part| part.size).sum::<Size>().bytes;
+    let size = parts.iter().map(|part| part.size).sum::<Size>();
+    let bytes = size.bytes;
     let is_too_large = bytes / u64::from(spec.shard_count().max(1)) > SHARD_BYTES_MAX;
     let shards = match shards {
         Some(shards) => shards,
@@ -50,8 +57,8 @@ pub(super) async fn partition(
             boundaries::keep(spec, &done.split_keys, is_too_large);
             return Ok(());
         }
-        None if !is_too_large => return Ok(()),
-        None => bytes.div_ceil(SHARD_BYTES_MAX / 2).min(SHARDS_MAX.into()) as u32,
+        None if !is_too_large || shards_for(size) <= spec.shard_count() => return Ok(()),
+        None => shards_for(size),
     };
     if !(1..=SHARDS_MAX).contains(&shards) {
         return Err(Error::Invalid(format!(
@@ -63,6 +70,13 @@ pub(super) async fn partition(
         PartitioningType::Range => spec.split_keys = split_keys(place, parts, bytes, shards).await?,
     }
     Ok(())
+}
+
+/// Returns the number of shards for a table that has outgrown its spec.
+fn shards_for(size: Size) -> u32 {
+    let small = size.bytes.div_ceil(SHARD_BYTES_MAX / 2).min(SMALL_SHARDS_MAX);
+    let large = size.bytes.div_ceil(LARGE_SHARD_BYTES).max(size.records.div_ceil(SHARD_RECORDS));
+    small.max(large).min(SHARDS_MAX.into()) as u32
 }
 
 /// Hash keys that cut the records into equal bytes. Fewer where they are not text, or one has more than its share.
@@ -138,4 +152,18 @@ pub async fn check_target(client: &Client, name: &str, backup: &str) -> Result<b
     let Some((table, state)) = open(client, name).await? else { return Ok(true) };
     let is_resumable = state.fence() != 0 && state.restoring() == Some(backup);
     Ok(is_resumable || table.scan_encoded(KeyRange::all()).next().await?.is_none())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_table_gets_large_shards_unless_its_records_are_small() {
+        let shards = |gib: u64, record_bytes: u64| {
+            shards_for(Size { bytes: gib << 30, records: (gib << 30) / record_bytes, ..Size::default() })
+        };
+        assert_eq!([2, 16, 100, 512, 4096].map(|gib| shards(gib, 16 << 10)), [8, 64, 64, 256, 1024]);
+        assert_eq!(shards(16, 128), 256);
+    }
 }
