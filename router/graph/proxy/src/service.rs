@@ -238,7 +238,8 @@ impl Service {
                 self.0.stop();
             }
         }
-        let reader = Arc::new(opened.graph.reader(budget));
+        let tenant = caller.user.as_ref().map(|user| user.tenant.as_str());
+        let reader = Arc::new(opened.graph.reader_for(tenant, budget));
         let _stopping = Stopping(reader.clone());
         self.noting(&opened.name, self.apart(caller, async move || query(&reader).await).await)
     }

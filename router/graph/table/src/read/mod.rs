@@ -44,7 +44,12 @@ impl GraphTable {
 
     /// For one query, whose time begins now.
     pub fn reader(&self, budget: Budget) -> Reader {
-        Reader { graph: self.clone(), meter: Meter::new(budget, self.shared.memory()) }
+        self.reader_for(None, budget)
+    }
+
+    /// Like [`reader`](Self::reader), but a tenant's query takes its memory from that tenant's share.
+    pub fn reader_for(&self, tenant: Option<&str>, budget: Budget) -> Reader {
+        Reader { graph: self.clone(), meter: Meter::new(budget, self.shared.memory(tenant)) }
     }
 }
 

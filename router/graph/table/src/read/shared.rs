@@ -1,5 +1,6 @@
 //! What the queries of a process share: their memory, and the cache.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -27,6 +28,8 @@ impl Default for SharedOptions {
 #[derive(Clone)]
 pub struct Shared {
     memory: Arc<Memory>,
+    /// Only tenants that have proven who they are have an entry. Leaf lock.
+    tenants: Arc<Mutex<HashMap<String, Arc<Memory>>>>,
     pub(super) cache: Arc<Neighbourhoods>,
     /// Part of each key of the cache: what one client has read of one table is shown to no other.
     pub(super) opening: u64,
@@ -42,14 +45,15 @@ impl Default for Shared {
 
 impl Shared {
     pub fn new(options: SharedOptions) -> Self {
-        let memory = Memory { bytes_max: options.memory_bytes, bytes: 0.into(), pages: 0.into() };
+        let pool = Arc::new(Pool { bytes_max: options.memory_bytes, bytes: 0.into(), pages: 0.into() });
+        let memory = Arc::new(Memory { pool, tenant_bytes: None });
         let cache = Arc::new(Neighbourhoods::new(options.cache_bytes));
-        Self { memory: Arc::new(memory), opening: cache.open(), cache, indexes: Arc::default() }
+        Self { memory, tenants: Arc::default(), opening: cache.open(), cache, indexes: Arc::default() }
     }
 
     /// What the queries hold now.
     pub fn memory_bytes(&self) -> u64 {
-        self.memory.bytes.load(Relaxed)
+        self.memory.pool.bytes.load(Relaxed)
     }
 
     pub fn cache_bytes(&self) -> u64 {
@@ -66,18 +70,29 @@ impl Shared {
         ends.into_iter().for_each(|end| self.cache.forget(end));
     }
 
-    pub(super) fn memory(&self) -> Arc<Memory> {
-        self.memory.clone()
+    pub(super) fn memory(&self, tenant: Option<&str>) -> Arc<Memory> {
+        let Some(tenant) = tenant else { return self.memory.clone() };
+        let new = || Arc::new(Memory { pool: self.memory.pool.clone(), tenant_bytes: Some(0.into()) });
+        self.tenants.lock().entry(tenant.into()).or_insert_with(new).clone()
     }
 }
 
 /// Below it, requests would be too many.
 const PAGE_BYTES_MIN: u64 = 64 << 10;
 
-pub(super) struct Memory {
+/// A tenant's queries hold at most this many times the memory that is still free, so some is always left for other tenants.
+const TENANT_FACTOR: u64 = 3;
+
+struct Pool {
     bytes_max: u64,
     bytes: AtomicU64,
     pages: AtomicU64,
+}
+
+/// The memory of the process, as one tenant or the cluster's token may use it.
+pub(super) struct Memory {
+    pool: Arc<Pool>,
+    tenant_bytes: Option<AtomicU64>,
 }
 
 /// Room for one round of requests and their answers.
@@ -87,38 +102,55 @@ pub(super) struct Page<'a> {
 }
 
 impl Memory {
+    /// Returns how much more may be taken while all queries together hold `held` bytes.
+    fn room(&self, held: u64) -> u64 {
+        let free = self.pool.bytes_max.saturating_sub(held);
+        let Some(own) = &self.tenant_bytes else { return free };
+        free.saturating_mul(TENANT_FACTOR).saturating_sub(own.load(Relaxed)) / (TENANT_FACTOR + 1)
+    }
+
     pub fn take(&self, bytes: u64) -> Result<()> {
-        let fits = |held: u64| held.checked_add(bytes).filter(|&sum| sum <= self.bytes_max);
-        if self.bytes.fetch_update(Relaxed, Relaxed, fits).is_err() {
+        let fits = |held: u64| (bytes <= self.room(held)).then(|| held + bytes);
+        if self.pool.bytes.fetch_update(Relaxed, Relaxed, fits).is_err() {
             metrics::counter!("undb_graph_memory_refusals_total").increment(1);
+            let whose = if self.tenant_bytes.is_some() {
+                "this tenant need more than their share of"
+            } else {
+                "this process need more than their"
+            };
             return Err(Error::Busy(format!(
-                "the queries of this process need more than their {} bytes of memory; try again, ask for \
-                 less, or give the process more memory",
-                self.bytes_max
+                "the queries of {whose} {} bytes of memory; try again, ask for less, or give the process more memory",
+                self.pool.bytes_max
             )));
+        }
+        if let Some(own) = &self.tenant_bytes {
+            own.fetch_add(bytes, Relaxed);
         }
         metrics::gauge!("undb_graph_query_memory_bytes").increment(bytes as f64);
         Ok(())
     }
 
     pub fn give_back(&self, bytes: u64) {
-        self.bytes.fetch_sub(bytes, Relaxed);
+        self.pool.bytes.fetch_sub(bytes, Relaxed);
+        if let Some(own) = &self.tenant_bytes {
+            own.fetch_sub(bytes, Relaxed);
+        }
         metrics::gauge!("undb_graph_query_memory_bytes").decrement(bytes as f64);
     }
 
     /// Pages shrink as more are out, so many queries make more requests long before one is refused.
     pub fn page(&self, wanted_bytes: u64) -> Result<Page<'_>> {
-        let free = self.bytes_max.saturating_sub(self.bytes.load(Relaxed));
-        let bytes = wanted_bytes.min(free / (8 + self.pages.load(Relaxed))).max(PAGE_BYTES_MIN);
+        let free = self.room(self.pool.bytes.load(Relaxed));
+        let bytes = wanted_bytes.min(free / (8 + self.pool.pages.load(Relaxed))).max(PAGE_BYTES_MIN);
         self.take(bytes)?;
-        self.pages.fetch_add(1, Relaxed);
+        self.pool.pages.fetch_add(1, Relaxed);
         Ok(Page { memory: self, bytes })
     }
 }
 
 impl Drop for Page<'_> {
     fn drop(&mut self) {
-        self.memory.pages.fetch_sub(1, Relaxed);
+        self.memory.pool.pages.fetch_sub(1, Relaxed);
         self.memory.give_back(self.bytes);
     }
 }
@@ -126,6 +158,15 @@ impl Drop for Page<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_queries_of_one_tenant_leave_memory_for_those_of_others() {
+        let shared = Shared::new(SharedOptions { memory_bytes: 64 << 20, cache_bytes: 0 });
+        let take_all = |tenant| std::iter::from_fn(|| shared.memory(tenant).take(1 << 20).ok()).count();
+        assert_eq!([Some("greedy"), Some("other"), Some("greedy")].map(take_all), [48, 12, 0]);
+        shared.memory(Some("greedy")).give_back(48 << 20);
+        assert_eq!([Some("greedy"), None].map(take_all), [39, 13]);
+    }
 
     #[test]
     fn hundreds_of_greedy_queries_get_a_page_before_one_is_refused() {
