@@ -34,6 +34,7 @@ pub(super) fn face(kind: &str) -> Face {
                 integer("Members", ".spec.metadata.replicas"),
                 integer("Members-Ready", ".status.readyMembers"),
                 column("Version", "string", ".status.version"),
+                column("Degraded", "string", ".status.conditions[?(@.type==\"Degraded\")].status"),
             ],
             vec![
                 wide("Mode", "string", ".status.mode"),

@@ -14,7 +14,7 @@ pub(super) const RULES: &[Rule] = &[
     rule(
         "ControlPlane",
         "",
-        "!has(self.spec.metadata) || !has(oldSelf.spec.metadata) || quantity(string(self.spec.metadata.storage.size)).compareTo(quantity(string(oldSelf.spec.metadata.storage.size))) >= 0 || (has(oldSelf.status) && has(oldSelf.status.metadataVolumeSize) && quantity(string(self.spec.metadata.storage.size)).compareTo(quantity(string(oldSelf.status.metadataVolumeSize))) >= 0)",
+        "!has(self.spec.metadata) || !has(oldSelf.spec.metadata) || !isQuantity(string(self.spec.metadata.storage.size)) || quantity(string(self.spec.metadata.storage.size)).compareTo(quantity(string(oldSelf.spec.metadata.storage.size))) >= 0 || (has(oldSelf.status) && has(oldSelf.status.metadataVolumeSize) && quantity(string(self.spec.metadata.storage.size)).compareTo(quantity(string(oldSelf.status.metadataVolumeSize))) >= 0)",
         "a volume cannot shrink; keep at least the size in status.metadataVolumeSize",
     )
     .field(".spec.metadata.storage.size"),

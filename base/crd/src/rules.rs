@@ -63,13 +63,18 @@ const KEPT_REF: &str = "!has(oldSelf.controlPlaneRef) || (has(self.controlPlaneR
 const KEPT_CLASS: &str =
     "has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class == oldSelf.class)";
 const KEPT_TIER_MESSAGE: &str = "the log, values and device volumes cannot be added, removed or given another StorageClass; create another StoreCluster";
-const TIER_SIZE: &str = "quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0";
+// The other rules about a volume's size skip a value that this rule refuses. They would fail with their own messages.
+const IS_SIZE: &str = "isQuantity(string(self.size))";
+const IS_SIZE_MESSAGE: &str = "this is not a size; write it without a B, as in 10Gi or 10G";
+const TIER_SIZE: &str =
+    "!isQuantity(string(self.size)) || quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0";
 const TIER_SIZE_MESSAGE: &str = "this volume is too small for a store; use 256Mi or more";
 
 pub(super) const RULES: &[Rule] = &[
     rule(CP, "", SHORT_NAME, SHORT_NAME_MESSAGE),
     rule(CP, "spec.metadata.replicas", "self in [1, 3, 5]", "the number of metadata members must be 1, 3 or 5 (an even number tolerates no more failures than the odd number below it)"),
-    rule(CP, "spec.metadata.storage", "quantity(string(self.size)).compareTo(quantity('64Mi')) >= 0", "the volume is too small for metadata; use 64Mi or more").field(".size"),
+    rule(CP, "spec.metadata.storage", IS_SIZE, IS_SIZE_MESSAGE).field(".size"),
+    rule(CP, "spec.metadata.storage", "!isQuantity(string(self.size)) || quantity(string(self.size)).compareTo(quantity('64Mi')) >= 0", "the volume is too small for metadata; use 64Mi or more").field(".size"),
     rule(CP, "spec.metadata.storage", KEPT_CLASS, "the StorageClass cannot be changed, because members keep their volumes").field(".class"),
     rule(CP, "spec.metadata", "has(self.encryption) == has(oldSelf.encryption)", "metadata encryption cannot be enabled or disabled after creation; create another ControlPlane and restore a backup there").field(".encryption"),
     rule(CP, "spec.tls.enabled", "self == oldSelf", "TLS cannot be enabled or disabled after creation, because old and new processes could not communicate; create another ControlPlane"),
@@ -110,19 +115,24 @@ pub(super) const RULES: &[Rule] = &[
     rule(SC, "spec.engine", "!has(self.memory) || quantity(string(self.memory)).compareTo(quantity('16Mi')) >= 0", "this is too little memory for a store to run; use 16Mi or more").field(".memory"),
     rule(SC, "spec.engine", "!has(self.diskBytesPerSecond) || quantity(string(self.diskBytesPerSecond)).compareTo(quantity('8Mi')) >= 0", "this rate is too slow to write a large value in time; use 8Mi or more").field(".diskBytesPerSecond"),
     rule(SC, "spec.engine.separation", "quantity(string(self.threshold)).compareTo(quantity('1Mi')) <= 0", "the threshold is too large; use at most 1Mi, or engine type lsm to keep every value in the index").field(".threshold"),
-    rule(SC, "spec.storage", "quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0", "the volume is too small for a log of several segments; use 256Mi or more").field(".size"),
+    rule(SC, "spec.storage", IS_SIZE, IS_SIZE_MESSAGE).field(".size"),
+    rule(SC, "spec.storage", "!isQuantity(string(self.size)) || quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0", "the volume is too small for a log of several segments; use 256Mi or more").field(".size"),
     rule(SC, "spec.storage", KEPT_CLASS, "the StorageClass cannot be changed, because stores keep their volumes; create another StoreCluster").field(".class"),
     rule(SC, "spec.storage", "has(self.log) == has(oldSelf.log) && has(self.values) == has(oldSelf.values)", KEPT_TIER_MESSAGE),
     rule(SC, "spec.storage.log", KEPT_CLASS, KEPT_TIER_MESSAGE),
+    rule(SC, "spec.storage.log", IS_SIZE, IS_SIZE_MESSAGE).field(".size"),
     rule(SC, "spec.storage.log", TIER_SIZE, TIER_SIZE_MESSAGE).field(".size"),
     rule(SC, "spec.storage.values", KEPT_CLASS, KEPT_TIER_MESSAGE),
+    rule(SC, "spec.storage.values", IS_SIZE, IS_SIZE_MESSAGE).field(".size"),
     rule(SC, "spec.storage.values", TIER_SIZE, TIER_SIZE_MESSAGE).field(".size"),
     rule(SC, "spec.storage.device", KEPT_CLASS, KEPT_TIER_MESSAGE),
+    rule(SC, "spec.storage.device", IS_SIZE, IS_SIZE_MESSAGE).field(".size"),
     rule(SC, "spec.storage.device", TIER_SIZE, TIER_SIZE_MESSAGE).field(".size"),
     rule(SC, "spec", "(self.engine.type == 'device') == has(self.storage.device)", "engine type device and storage.device require each other; set both or neither").field(".storage.device"),
     rule(SC, "spec.storage", "!has(self.device) || (!has(self.log) && !has(self.values))", "a device also holds the log and values; remove storage.log and storage.values"),
-    rule(SC, "spec.storage.cache", "quantity(string(self.size)).compareTo(quantity('16Mi')) >= 0", "the cache is too small; use 16Mi or more").field(".size"),
-    rule(SC, "spec", "!has(self.storage.cache) || !has(self.storage.cache.inMemory) || !self.storage.cache.inMemory || !has(self.resources) || !has(self.resources.limits) || !('memory' in self.resources.limits) || quantity(string(self.storage.cache.size)).add(quantity(string(self.storage.cache.size))).compareTo(quantity(string(self.resources.limits['memory']))) <= 0", "an in-memory cache counts toward the container's memory limit; use at most half of the limit").field(".storage.cache.size"),
+    rule(SC, "spec.storage.cache", IS_SIZE, IS_SIZE_MESSAGE).field(".size"),
+    rule(SC, "spec.storage.cache", "!isQuantity(string(self.size)) || quantity(string(self.size)).compareTo(quantity('16Mi')) >= 0", "the cache is too small; use 16Mi or more").field(".size"),
+    rule(SC, "spec", "!has(self.storage.cache) || !has(self.storage.cache.inMemory) || !self.storage.cache.inMemory || !isQuantity(string(self.storage.cache.size)) || !has(self.resources) || !has(self.resources.limits) || !('memory' in self.resources.limits) || quantity(string(self.storage.cache.size)).add(quantity(string(self.storage.cache.size))).compareTo(quantity(string(self.resources.limits['memory']))) <= 0", "an in-memory cache counts toward the container's memory limit; use at most half of the limit").field(".storage.cache.size"),
     rule(SC, "spec", "!has(self.engine.memory) || !has(self.resources) || !has(self.resources.limits) || !('memory' in self.resources.limits) || quantity(string(self.engine.memory)).isLessThan(quantity(string(self.resources.limits['memory'])))", "engine.memory must be less than the container's memory limit, or the store is OOM-killed; leave about half of the limit for connections and the log").field(".engine.memory"),
     rule(SC, "spec", "has(self.encryption) == has(oldSelf.encryption)", "encryption cannot be enabled or disabled after creation; create another StoreCluster and move the tables there").field(".encryption"),
     rule(SC, "spec", "!has(self.encryption) || self.engine.type != 'sled'", "engine type sled does not support encryption; use another engine").field(".engine.type"),

@@ -16,6 +16,7 @@ macro_rules! not_shrunk {
             concat!(
                 "!has(self.spec.storage) || !has(oldSelf.spec.storage)",
                 " || !has(self.spec.storage", $at, ") || !has(oldSelf.spec.storage", $at, ")",
+                " || !isQuantity(string(self.spec.storage", $at, ".size))",
                 " || quantity(string(self.spec.storage", $at, ".size))",
                 ".compareTo(quantity(string(oldSelf.spec.storage", $at, ".size))) >= 0",
                 " || (has(oldSelf.status) && has(oldSelf.status.smallestVolumeSizes)",

@@ -81,6 +81,11 @@ fn more() -> Vec<(Option<Value>, Value)> {
         (None, object("ControlPlane", "undb", json!({"access": {"resources": greedy}}))),
         (None, object("ControlPlane", "undb", json!({"podTemplate": ours}))),
         (None, members(json!({"size": "1Mi"}))),
+        (Some(members(json!({"size": "2Gi"}))), members(json!({"size": "10GB"}))),
+        (
+            Some(object("StoreCluster", "a", json!({"storage": {"size": "1Gi"}}))),
+            object("StoreCluster", "a", json!({"storage": {"size": "10GB"}})),
+        ),
         (Some(members(json!({"size": "2Gi"}))), members(json!({"size": "1Gi"}))),
         (Some(members(json!({"class": "a"}))), members(json!({"class": "b"}))),
         (
