@@ -32,6 +32,7 @@ async fn a_store_whose_claim_is_being_deleted_is_restarted_only_by_an_administra
     world.assert_claim_is_named("VolumesReady", "False");
     world.assert_claim_is_named("Stalled", "True");
     assert!(world.warnings().contains(&"ClaimDeleting".to_owned()));
+    assert!(world.condition("Stalled")["message"].to_string().contains("only copy"));
 
     world.server.change("pods", NS, "main-1", |pod| pod["status"]["phase"] = json!("Failed"));
     world.idle().await;

@@ -34,6 +34,7 @@ async fn a_size_that_the_driver_refuses_can_be_withdrawn_or_corrected() {
         .report_on_all_claims("allocatedResourceStatuses", &json!({"storage": "ControllerResizeInfeasible"}));
     world.idle().await;
     assert_eq!(world.condition("Stalled")["reason"], "VolumeExpansionFailed");
+    assert_eq!(world.condition("Progressing")["reason"], "VolumeExpansionFailed");
     assert_eq!(world.smallest(), json!({"data": "1Gi"}));
 
     world.resize("1Gi").await;
@@ -75,6 +76,7 @@ async fn an_expansion_that_does_not_complete_stalls_with_a_remedy() {
     let stalled = world.condition("Stalled");
     assert_eq!(stalled["reason"], "VolumeExpansionFailed");
     assert!(stalled["message"].to_string().contains("spec.offline"), "{stalled}");
+    assert!(stalled["message"].to_string().contains("withdraw the size"), "{stalled}");
     world.provision();
     world.until("no longer stalled", |w| w.condition("Stalled")["status"] == "False").await;
 }

@@ -155,8 +155,9 @@ async fn expand(world: &dyn World, store: &str, claim: &str, bytes: u64) -> Resu
         Ok(false) => Ok(Effect::default()),
         Err(Error::Refused { cause, .. }) => {
             let message = format!(
-                "claim {claim} cannot be expanded to {size}: {cause}. If its StorageClass cannot have \
-                 allowVolumeExpansion: true, set spec.offline of the Store to replace it with a larger one"
+                "claim {claim} cannot be expanded to {size}: {cause}. To withdraw the size, lower it again \
+                 in spec.storage. If you need it and the StorageClass cannot have allowVolumeExpansion: true, set \
+                 spec.offline of the Store to replace it with a larger one"
             );
             Ok(Effect::refusal(store, EXPANSION_FAILED, message))
         }

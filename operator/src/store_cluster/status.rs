@@ -523,6 +523,10 @@ fn progress(pass: &Pass<'_>, standing: &Standing<'_>) -> (String, String) {
     if volumes.reason == EXPANDING {
         return (volumes.reason, volumes.message);
     }
+    let stalled = stalled(pass);
+    if stalled.status == Status::True {
+        return (stalled.reason, stalled.message);
+    }
     ("UpdateInProgress".into(), "a rolling update is in progress".into())
 }
 

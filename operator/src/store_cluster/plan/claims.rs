@@ -43,7 +43,7 @@ pub(super) fn plan(observed: &Observed, now_ms: u64, plan: &mut Plan) {
                     "claim {name} has not been expanded within {EXPANSION_MINUTES_MAX} minutes: {cause}. Some \
                      drivers expand only volumes that are not in use. Restart the stores with the annotation \
                      undb.io/restartedAt; if that does not help, set spec.offline of the Store to replace it \
-                     with a larger one"
+                     with a larger one. To withdraw the size, lower it again in spec.storage"
                 );
                 plan.wait(&store.name, super::EXPANSION_FAILED, message);
             }

@@ -68,7 +68,8 @@ fn wait_for_deletion(observed: &Observed, store: &StoreSeen, claim: &str, plan: 
         let message = format!(
             "claim {claim} is being deleted, and its volume is lost as soon as the Pod stops, so the operator \
              does not restart this store. Set spec.offline of the Store to move its data to other stores, or \
-             delete the Pod to restart the store with an empty volume"
+             delete the Pod to restart the store with an empty volume. If the volume has the only copy of any \
+             data, first set persistentVolumeReclaimPolicy: Retain on its PersistentVolume"
         );
         plan.wait(&store.name, super::CLAIM_DELETING, message);
     } else {
