@@ -135,6 +135,10 @@ pub fn defaults(role: Role) -> BTreeMap<String, Value> {
         // The file has it as a comment, because its default depends on the memory limit.
         all.insert("memory_bytes".into(), json!(4096 * MIB));
     }
+    if role == Role::Store {
+        // The file has it as a comment, because the rate adapts unless it is set.
+        all.insert("raft.snapshot_bytes_per_s".into(), json!(64 * MIB));
+    }
     if role == Role::Control {
         // The file has it as a comment, because its default depends on the disks.
         all.insert("tuning.split_bytes".into(), json!(512 * MIB));
@@ -288,6 +292,15 @@ mod tests {
             let error = check(role, &settings).expect_err(expected).to_string();
             assert!(error.contains(expected), "{error}");
         }
+    }
+
+    #[test]
+    fn a_store_cluster_can_fix_the_copy_rate() {
+        let check_rate = |rate: Value| {
+            let settings = json!({"raft": {"snapshot_bytes_per_s": rate}});
+            check(Role::Store, &serde_json::from_value(settings).expect("a map")).is_ok()
+        };
+        assert_eq!([json!(100 * MIB), json!(0), json!("100Mi")].map(check_rate), [true, true, false]);
     }
 
     #[test]
