@@ -23,15 +23,16 @@ const PARTIES: [Party; 4] = [
     Party::Control,
     Party::MetadataLeader,
 ];
-/// All that control does for one replica, in order.
-const STEPS: [&str; 10] = [
+/// All that control does for one shard, in order.
+const STEPS: [&str; 11] = [
     "gets a replica on store",
     "place_replicas",
     "create_replica",
     "a new replica joins",
-    "its replica is moving to another store",
     "compare_replicas",
     "are equal",
+    "the new replica has equal checksums",
+    "its replica is moving to another store",
     "the new replica has caught up",
     "is at epoch",
     "destroy_replica",
