@@ -126,6 +126,8 @@ async fn a_table_that_moves_is_ready_and_not_placed() {
     let mut shown: Value = serde_json::from_str(&shown_json(2, 2, 0)).expect("JSON");
     shown["status"]["migration"] =
         json!({"name": "m", "from": "old", "phase": "Moving", "percent": 40, "shards": 2});
+    shown["status"]["migration"]["bytesPerSecond"] = json!(1000);
+    shown["status"]["migration"]["secondsLeft"] = json!(90);
     world.control.with(|state| state.objects = vec![shown.to_string()]);
     world.pass().await.expect("a pass");
     let status = world.table().and_then(|table| table.status).expect("a status");
@@ -133,7 +135,8 @@ async fn a_table_that_moves_is_ready_and_not_placed() {
         conditions::is_true(&status.conditions, "Ready")
             && !conditions::is_true(&status.conditions, "Placed")
     );
-    assert_eq!(status.migration.map(|m| (m.from, m.percent)), Some(("old".into(), 40)));
+    let shown = status.migration.map(|m| (m.from, m.percent, m.bytes_per_second, m.seconds_left));
+    assert_eq!(shown, Some(("old".into(), 40, 1000, Some(90))));
 }
 
 #[tokio::test]

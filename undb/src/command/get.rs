@@ -399,7 +399,10 @@ const MIGRATIONS: &[Column] = &[
     column("PHASE", |o| field(o, "/status/phase")),
     column("DONE", |o| format!("{}%", field(o, "/status/percent"))),
     column("SHARDS", |o| of(o, "/status/shardsDone", "/status/shards")),
-    column("RATE", |o| format!("{}/s", bytes_field(o, "/status/bytesPerSecond"))),
+    column("RATE", |o| {
+        let rate = o.pointer("/status/bytesPerSecond").and_then(Value::as_u64).filter(|rate| *rate > 0);
+        rate.map_or("-".into(), |rate| format!("{}/s", bytes_text::size(rate)))
+    }),
     column("LEFT", |o| {
         o.pointer("/status/secondsLeft").and_then(Value::as_u64).map_or("-".into(), super::move_table::about)
     }),

@@ -46,7 +46,7 @@ pub struct Args {
     /// Daily UTC window in which replica copies may start, such as 22:00-06:00, or `always`
     #[arg(long, value_name = "FROM-UNTIL", value_parser = window)]
     window: Option<String>,
-    /// Number of shards to move concurrently [default: 4]
+    /// Maximum number of shards to move at once [default: one per destination store, at least 4]
     #[arg(long, value_name = "N")]
     concurrency: Option<u32>,
     /// Pause the move: start no new replica copies
@@ -223,10 +223,11 @@ fn line(migration: &TableMigration, progress: &MigrationProgress) -> String {
         line += &format!(", {percent} %, {shards_done} of {}", counted(shards, "shard"));
     }
     if *replicas_compared > 0 {
-        let (moved, rate) =
-            (bytes_text::size(progress.moved_bytes), bytes_text::size(progress.bytes_per_second));
-        line +=
-            &format!(", {} with equal checksums, {moved} at {rate}/s", counted(replicas_compared, "replica"));
+        let moved = bytes_text::size(progress.moved_bytes);
+        line += &format!(", {} with equal checksums, {moved}", counted(replicas_compared, "replica"));
+    }
+    if progress.bytes_per_second > 0 {
+        line += &format!(" at {}/s", bytes_text::size(progress.bytes_per_second));
     }
     line.extend(progress.seconds_left.map(|seconds| format!(", {} left", about(seconds))));
     if reason.is_empty() { line } else { format!("{line}; {reason}") }

@@ -291,7 +291,7 @@ fn status(view: &View<'_>, table: &v1::TableRecord, migration: &v1::Migration) -
         reason: match () {
             () if is_over => String::new(),
             () if is_complete => "Frozen: the old replicas are removed when the freeze ends".into(),
-            () => reason(table, migration, &far),
+            () => reason(table, migration, &far, view.state.mode()),
         },
         from: from.store_cluster,
         from_replication_factor: from.replication,
@@ -330,7 +330,7 @@ fn awaits_only_the_thaw(view: &View<'_>, table: &v1::TableRecord) -> bool {
     })
 }
 
-fn reason(table: &v1::TableRecord, migration: &v1::Migration, far: &Progress) -> String {
+fn reason(table: &v1::TableRecord, migration: &v1::Migration, far: &Progress, mode: v1::Mode) -> String {
     let (pace, resume) =
         (migration.pace.unwrap_or_default(), format!("`undb move table {} --resume`", table.name));
     match (window_of(&pace), far.window_opens_in) {
@@ -352,7 +352,16 @@ fn reason(table: &v1::TableRecord, migration: &v1::Migration, far: &Progress) ->
              --bandwidth 0` removes the limit",
             pace.bytes_per_s, table.name
         ),
-        _ => table.condition.clone(),
+        _ if !table.condition.is_empty() => table.condition.clone(),
+        _ if mode == v1::Mode::Frozen => "Frozen: no copy starts until the freeze ends".into(),
+        _ => far.stalled_s.map_or(String::new(), |seconds| {
+            format!(
+                "Stalled: no replica has been verified for {} minutes; `undb explain table {}` shows what the \
+                 move is waiting for",
+                seconds / 60,
+                table.name
+            )
+        }),
     }
 }
 

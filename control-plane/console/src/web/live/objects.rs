@@ -105,6 +105,7 @@ records! {
         from: String,
         percent: u32,
         left_bytes: u64,
+        bytes_per_second: u64,
         seconds_left: Option<u64>,
     }
     LinkSpec {

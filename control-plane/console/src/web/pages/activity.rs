@@ -116,13 +116,16 @@ impl Sections<'_> {
     }
 }
 
-/// Says what a migration waits for, or how much is left.
+/// Says what a migration waits for, or how much is left and how fast it goes.
 pub(super) fn progress(status: &MigrationStatus) -> String {
-    let left = Unit::Bytes.of(status.left_bytes);
+    let mut left = format!("{} left", Unit::Bytes.of(status.left_bytes));
+    if status.bytes_per_second > 0 {
+        left += &format!(" at {}/s", Unit::Bytes.of(status.bytes_per_second));
+    }
     match status.seconds_left {
         _ if status.ready || !status.reason.is_empty() => status.reason.clone(),
-        Some(seconds) => format!("{left} left, about {}", duration(Duration::from_secs(seconds))),
-        None => format!("{left} left"),
+        Some(seconds) => format!("{left}, about {}", duration(Duration::from_secs(seconds))),
+        None => left,
     }
 }
 
