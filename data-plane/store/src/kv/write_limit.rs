@@ -20,7 +20,7 @@ pub(super) const LIMIT_MIN: u32 = 64;
 /// A proposal that waits this long for its driver shows that the store is short of CPU.
 pub(super) const DRIVER_WAIT_MAX: Duration = Duration::from_millis(300);
 const INTERVAL: Duration = Duration::from_millis(100);
-/// An interval says something about the store only if it has entries of this many shards.
+/// An interval says something about the store only if it has entries of this many shards. It lasts up to `HOLD` to collect them.
 const SHARDS_MIN: u32 = 4;
 /// The limit stays while entries take at least this long.
 const LOADED_LATENCY: Duration = Duration::from_millis(60);
@@ -43,6 +43,15 @@ struct Interval {
     latency_sum: Duration,
     /// Each shard sets one bit, chosen by a hash.
     shards: u64,
+    /// The same for the shards with an entry that took at least `TARGET_LATENCY`.
+    slow_shards: u64,
+}
+
+impl Interval {
+    /// Returns the writes that complete in `TARGET_LATENCY` if this interval has lasted `elapsed`.
+    fn rate(&self, elapsed: Duration) -> u32 {
+        (f64::from(self.writes) * TARGET_LATENCY.div_duration_f64(elapsed)) as u32
+    }
 }
 
 #[derive(Debug, Default)]
@@ -67,7 +76,11 @@ impl WriteLimit {
         interval.entries += 1;
         interval.writes = interval.writes.saturating_add(entry.writes);
         interval.latency_sum += entry.latency;
-        interval.shards |= 1 << (entry.shard_id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 58);
+        let shard = 1 << (entry.shard_id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 58);
+        interval.shards |= shard;
+        if entry.latency >= TARGET_LATENCY {
+            interval.slow_shards |= shard;
+        }
     }
 
     /// Records that a proposal has waited for at least `DRIVER_WAIT_MAX`. A burst is noticed in this way before its first
@@ -75,7 +88,8 @@ impl WriteLimit {
     pub fn driver_is_behind(&mut self, backlog: u32, now: Instant) {
         self.advance(backlog, now);
         if self.get(now).is_none() {
-            self.capacity = self.capacity.max(self.interval.writes);
+            let elapsed = self.interval.began.map_or(Duration::ZERO, |began| now - began);
+            self.capacity = self.capacity.max(self.interval.rate(elapsed.max(TARGET_LATENCY)));
             self.limit_if_behind(backlog, now);
         }
     }
@@ -90,18 +104,20 @@ impl WriteLimit {
     /// Evaluates the current interval if it is over.
     fn advance(&mut self, backlog: u32, now: Instant) {
         let elapsed = now.saturating_duration_since(*self.interval.began.get_or_insert(now));
-        if elapsed < INTERVAL {
+        let has_shards = self.interval.shards.count_ones() >= SHARDS_MIN;
+        if elapsed < if has_shards { INTERVAL } else { HOLD } {
             return;
         }
         let ended =
             std::mem::replace(&mut self.interval, Interval { began: Some(now), ..Interval::default() });
-        let is_evidence = ended.shards.count_ones() >= SHARDS_MIN && elapsed < HOLD;
-        let latency = if is_evidence { ended.latency_sum / ended.entries } else { Duration::ZERO };
-        let rate = (f64::from(ended.writes) * TARGET_LATENCY.div_duration_f64(elapsed)) as u32;
-        let was_slow = std::mem::replace(&mut self.was_slow, latency >= TARGET_LATENCY);
+        let latency =
+            if has_shards && elapsed < HOLD { ended.latency_sum / ended.entries } else { Duration::ZERO };
+        let rate = ended.rate(elapsed);
+        let is_slow = latency >= TARGET_LATENCY && ended.slow_shards.count_ones() >= SHARDS_MIN;
+        let was_slow = std::mem::replace(&mut self.was_slow, is_slow);
         if self.get(now).is_none() {
             self.capacity = rate;
-            if was_slow && self.was_slow {
+            if was_slow && is_slow {
                 self.limit_if_behind(backlog, now);
             }
             return;
@@ -154,6 +170,16 @@ mod tests {
         assert_eq!(store.serve(16_384, 300), Some(500));
         assert_eq!(store.serve(16_384, 10_000), Some(500));
         assert_eq!(store.serve(50, 2200), None);
+    }
+
+    #[test]
+    fn slow_entries_count_even_if_every_other_sync_has_few_shards() {
+        let mut store = Model::new();
+        for shards in [0..1, 1..8].into_iter().cycle().take(6) {
+            store.now += Duration::from_millis(300);
+            shards.for_each(|shard_id| store.complete(shard_id, 1, 600, 800));
+        }
+        assert_eq!(store.limit.get(store.now), Some(LIMIT_MIN));
     }
 
     #[test]
