@@ -5,6 +5,7 @@ use super::wan::Condition;
 use super::world::{DATA, World};
 use super::{PATIENCE, Result, eventually};
 use crate::case::kill9::value::encode;
+use futures::future::join_all;
 use std::time::Duration;
 use tokio::sync::Notify;
 use undb_sdk::PutOptions;
@@ -15,6 +16,22 @@ const BALLAST_BYTES: usize = 200_000;
 const BALLAST_TTL: Duration = Duration::from_secs(120);
 /// This part of a backlog arrives before the operation may begin.
 const BACKLOG_PART_BYTES: usize = 1_500_000;
+const OVERLOAD_WRITES: usize = 10_000;
+
+/// Sends more writes at once than the stores can commit in time, while the workloads go on. Their condition never holds, so they
+/// pass through the log and change nothing.
+pub async fn overload(world: &World) -> Result {
+    let table = &world.client(world.primary.get(), DATA).primary;
+    let write = |nth| table.put_with(format!("absent-{nth}"), "overload", PutOptions::new().if_present());
+    let results = join_all((0..OVERLOAD_WRITES).map(write)).await;
+    let failed = results.iter().filter(|result| result.is_err()).count();
+    let ambiguous =
+        results.iter().filter(|result| result.as_ref().is_err_and(|error| error.is_ambiguous())).count();
+    world.journal.note(format_args!(
+        "overload: {failed} of {OVERLOAD_WRITES} writes failed, {ambiguous} as ambiguous"
+    ));
+    world.load.await_progress().await
+}
 
 /// Causes a fault, tells `has_begun`, and ends the fault after its duration.
 pub async fn inject(world: &World, fault: &Fault, has_begun: &Notify) -> Result {

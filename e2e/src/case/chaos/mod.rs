@@ -97,6 +97,9 @@ async fn rounds(world: &World, rounds_min: usize, duration: Duration) -> Result<
     check::everything(world).boxed_local().await?;
     while count < rounds_min || began.elapsed() < duration {
         let round = world.plan.round(count);
+        if world.plan.has_overload(count) {
+            fault::overload(world).boxed_local().await?;
+        }
         count += 1;
         world.journal.note(format_args!("round {count}: {round}"));
         play(world, &round).await?;

@@ -14,6 +14,8 @@ pub const MIRROR: &str = "mirror";
 pub const REPLAY: &str = "replay";
 /// Link processes have so little memory that they apply a catch-up in parts.
 pub const SMALL_CATCH_UP: &str = "small-catch-up";
+/// Some rounds begin with a burst of writes.
+pub const OVERLOAD: &str = "overload";
 const FAULTS_PER_ROUND: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -114,7 +116,7 @@ pub fn names() -> Vec<&'static str> {
     WORKLOADS
         .iter()
         .map(|workload| workload.name)
-        .chain([MIRROR, REPLAY, SMALL_CATCH_UP])
+        .chain([MIRROR, REPLAY, SMALL_CATCH_UP, OVERLOAD])
         .chain(choices)
         .collect()
 }
@@ -172,6 +174,10 @@ impl Plan {
         self.allows(SMALL_CATCH_UP)
             && self.options.upgrade_from.is_none()
             && rng_for(self.seed, SMALL_CATCH_UP).random_bool(0.3)
+    }
+
+    pub fn has_overload(&self, round: usize) -> bool {
+        self.allows(OVERLOAD) && rng_for(self.seed, &format!("{OVERLOAD} {round}")).random_bool(0.3)
     }
 
     pub fn allows(&self, name: &str) -> bool {
@@ -322,6 +328,7 @@ mod tests {
             let plan = Plan::new(seed, Options { upgrade_from, ..Options::default() });
             seen.extend(plan.workloads.iter().map(|name| name.to_string()));
             seen.extend(plan.has_small_catch_up().then(|| SMALL_CATCH_UP.into()));
+            seen.extend(plan.has_overload(0).then(|| OVERLOAD.into()));
             for round in (0..4).map(|number| plan.round(number)) {
                 seen.extend(round.operation.iter().map(name).chain([name(&round.faults[0].kind)]));
             }
