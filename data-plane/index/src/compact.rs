@@ -41,6 +41,13 @@ pub(crate) struct Jobs {
     compress_below: u64,
 }
 
+impl Jobs {
+    /// Returns true if a job reads or writes this run.
+    pub(crate) fn uses(&self, run: &Run) -> bool {
+        self.open.iter().chain(&self.full).any(|job| job.has(run) || job.target == Some(run.id))
+    }
+}
+
 /// How far a full compaction is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FullCompaction {
@@ -219,7 +226,7 @@ impl Core {
         Ok(true)
     }
 
-    fn output(&self, deletes: RangeDeletes, compress: Compress) -> Output<'_> {
+    pub(crate) fn output(&self, deletes: RangeDeletes, compress: Compress) -> Output<'_> {
         Output::new(&self.home, &self.next_table, self.options, deletes, self.if_enabled(compress))
     }
 

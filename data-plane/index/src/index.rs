@@ -11,6 +11,7 @@ use undb_vfs::Fs;
 use crate::batch::Batch;
 use crate::compact::FullCompaction;
 use crate::error::{IndexError, Result};
+use crate::ingest::Ingestion;
 use crate::merge::{Merge, Reads, Source};
 use crate::options::IndexOptions;
 use crate::shape::{Listed, Run};
@@ -134,6 +135,15 @@ impl Index {
     /// is the last batch that was flushed.
     pub fn last_batch(&self) -> u64 {
         self.core.visible.load(Ordering::Acquire)
+    }
+
+    /// Begins to write sorted pairs from `low` up to, not including, `high` directly as tables. Nobody else may change that
+    /// range until the ingestion ends.
+    ///
+    /// Returns `None` if the range has entries (even deleted ones) or an unflushed range delete, or if it cannot be read. The
+    /// caller then has to [`write`](Index::write) the pairs.
+    pub fn ingest(&self, low: &[u8], high: &[u8]) -> Option<Ingestion<'_>> {
+        Ingestion::begin(&self.core, low, high)
     }
 
     /// Memory of what was written and is not durable.

@@ -24,6 +24,9 @@
 //! - Bytes from the disk are checked before they are believed: a right value or an error that names file and offset.
 //! - A table that is damaged or gone costs the keys that it had, and nothing else: the index opens, and is flushed and compacted.
 //!
+//! ## Ingestion
+//! [`Index::ingest`] writes sorted pairs for an empty range of keys directly as tables, and adds those in one step (`ingest.rs`).
+//!
 //! ## Compression
 //! After [`Index::enable_compression`], merges compress data blocks (`table/compressor.rs`), and [`Index::compress_table`]
 //! rewrites tables that no merge reaches. Flushes never compress. The block cache holds decompressed blocks, and compactions are
@@ -33,7 +36,7 @@
 //! - `INDEX` and `INDEX.copy`: the list of tables, replaced as a whole (`list.rs`). Written when the index is created; never
 //!   deleted.
 //! - `0000000000000042.tbl`: a table, never changed (`table/mod.rs`). Deleted when no list names it and nobody reads it, when the
-//!   flush or compaction that wrote it fails, or at the next open.
+//!   flush, compaction or ingestion that wrote it fails, or at the next open.
 //! - `INDEX.tmp`, `INDEX.copy.tmp`: a list in the making; the next one replaces it.
 //!
 //! ## What it costs at 100 million keys of 16 bytes with values of 50
@@ -57,6 +60,7 @@ mod error;
 mod filter;
 mod flush;
 mod index;
+mod ingest;
 mod list;
 mod memtable;
 mod merge;
@@ -74,6 +78,7 @@ pub use batch::{Batch, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 pub use compact::FullCompaction;
 pub use error::{IndexError, Result};
 pub use index::{DamagedTable, Index, Outline};
+pub use ingest::{Ingestion, WhileCompacting};
 pub use list::LIST_FILE;
 pub use options::IndexOptions;
 pub use shared::IndexShared;

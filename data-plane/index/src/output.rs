@@ -16,6 +16,7 @@ pub(crate) struct Output<'a> {
     next_table: &'a AtomicU64,
     options: IndexOptions,
     compress: Compress,
+    has_whole_filters: bool,
     /// Range deletes that the tables are to have, each its part.
     deletes: RangeDeletes,
     /// From where on the table in the making has range deletes.
@@ -40,12 +41,24 @@ impl<'a> Output<'a> {
             next_table,
             options,
             compress,
+            has_whole_filters: true,
             deletes,
             low: Vec::new(),
             writer: None,
             tables,
             created,
         }
+    }
+
+    /// For tables that live long, however small they are. The memory for whole filters is left to young tables.
+    pub(crate) fn without_whole_filters(mut self) -> Output<'a> {
+        self.has_whole_filters = false;
+        self
+    }
+
+    /// The key that was added last.
+    pub(crate) fn last_key(&self) -> Option<&[u8]> {
+        self.writer.as_ref()?.last_key()
     }
 
     /// Bytes so far, before compression.
@@ -61,7 +74,11 @@ impl<'a> Output<'a> {
         if full.is_some_and(|writer| writer.last_key() != Some(key)) {
             self.end_table(Some(key))?;
         }
-        self.writer()?.add(key, number, value)
+        // A writer is large, and `writer()` moves it.
+        match &mut self.writer {
+            Some(writer) => writer.add(key, number, value),
+            None => self.writer()?.add(key, number, value),
+        }
     }
 
     fn writer(&mut self) -> Result<&mut TableWriter> {
@@ -70,7 +87,8 @@ impl<'a> Output<'a> {
             None => {
                 let id = self.next_table.fetch_add(1, Ordering::Relaxed);
                 self.created.push(id);
-                TableWriter::create(self.home, id, self.options.block_bytes, self.compress)?
+                let writer = TableWriter::create(self.home, id, self.options.block_bytes, self.compress)?;
+                if self.has_whole_filters { writer } else { writer.without_whole_filter() }
             }
         };
         Ok(self.writer.insert(writer))
@@ -105,6 +123,12 @@ impl Written<'_> {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.0.tables.is_empty()
+    }
+
+    /// Takes over other tables, which are then kept or deleted together with these.
+    pub(crate) fn append(&mut self, mut other: Self) {
+        self.0.tables.append(&mut other.0.tables);
+        self.0.created.append(&mut other.0.created);
     }
 
     /// They stay: the list on the disk names them, or may.

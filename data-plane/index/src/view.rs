@@ -116,49 +116,53 @@ impl Range {
 
     /// The next pair whose value is wanted. Those before it cost no allocation.
     pub fn next_where(&mut self, wants: impl Fn(&[u8]) -> bool) -> Option<Result<Pair>> {
-        self.step(Direction::Forward, wants)
+        self.step_forward(wants, |entry| {
+            (Bytes::copy_from_slice(entry.key()), entry.owned_value().unwrap_or_default())
+        })
     }
 
-    fn step(&mut self, direction: Direction, wants: impl Fn(&[u8]) -> bool) -> Option<Result<Pair>> {
+    /// Returns what `read` makes of the next key and value, which it borrows. Costs no allocation.
+    pub fn next_with<T>(&mut self, read: impl FnOnce(&[u8], &[u8]) -> T) -> Option<Result<T>> {
+        self.step_forward(|_| true, |entry| read(entry.key(), entry.value().unwrap_or_default()))
+    }
+
+    fn step_forward<T>(
+        &mut self,
+        wants: impl Fn(&[u8]) -> bool,
+        read: impl FnOnce(&Source) -> T,
+    ) -> Option<Result<T>> {
+        self.step(|Range { view, low, high, front, .. }| {
+            let scan = Scan::refresh(front, view, Direction::Forward, low, high.as_deref())?;
+            let Some(entry) = scan.next(view.number, high.as_deref(), wants)? else { return Ok(None) };
+            // What was given is not given again, by neither end.
+            low.clear();
+            low.extend_from_slice(entry.key());
+            let item = read(entry);
+            scan.skip(low)?;
+            low.push(0);
+            Ok(Some(item))
+        })
+    }
+
+    fn step_back(&mut self) -> Option<Result<Pair>> {
+        self.step(|Range { view, low, high, back, .. }| {
+            let scan = Scan::refresh(back, view, Direction::Backward, low, high.as_deref())?;
+            let Some((key, value)) = scan.next_back(view.number, low)? else { return Ok(None) };
+            let high = high.get_or_insert_default();
+            high.clear();
+            high.extend_from_slice(&key);
+            Ok(Some((key, value)))
+        })
+    }
+
+    /// Ends the range when `find` fails or finds nothing.
+    fn step<T>(&mut self, find: impl FnOnce(&mut Range) -> Result<Option<T>>) -> Option<Result<T>> {
         if self.is_done {
             return None;
         }
-        let found = self.find(direction, wants);
-        match &found {
-            Ok(Some((key, _))) => self.shrink(direction, key),
-            _ => self.is_done = true,
-        }
+        let found = find(self);
+        self.is_done = !matches!(found, Ok(Some(_)));
         found.transpose()
-    }
-
-    /// What was given is not given again, by neither end.
-    fn shrink(&mut self, direction: Direction, key: &[u8]) {
-        let bound = match direction {
-            Direction::Forward => &mut self.low,
-            Direction::Backward => self.high.get_or_insert_default(),
-        };
-        bound.clear();
-        bound.extend_from_slice(key);
-        if direction == Direction::Forward {
-            bound.push(0);
-        }
-    }
-
-    fn find(&mut self, direction: Direction, wants: impl Fn(&[u8]) -> bool) -> Result<Option<Pair>> {
-        let slot = match direction {
-            Direction::Forward => &mut self.front,
-            Direction::Backward => &mut self.back,
-        };
-        let changes = self.view.core.changes.load(Ordering::Relaxed);
-        let scan = match slot.take().filter(|scan| scan.nth >= changes) {
-            Some(scan) => scan,
-            None => Scan::open(&self.view, direction, &self.low, self.high.as_deref())?,
-        };
-        let scan = slot.insert(scan);
-        match direction {
-            Direction::Forward => scan.next(self.view.number, self.high.as_deref(), wants),
-            Direction::Backward => scan.next_back(self.view.number, &self.low),
-        }
     }
 }
 
@@ -172,11 +176,27 @@ impl Iterator for Range {
 
 impl DoubleEndedIterator for Range {
     fn next_back(&mut self) -> Option<Self::Item> {
-        self.step(Direction::Backward, |_| true)
+        self.step_back()
     }
 }
 
 impl Scan {
+    /// Returns the scan in `slot`, after opening a new one if there is none or the contents have changed.
+    fn refresh<'a>(
+        slot: &'a mut Option<Scan>,
+        view: &View,
+        direction: Direction,
+        low: &[u8],
+        high: Option<&[u8]>,
+    ) -> Result<&'a mut Scan> {
+        let changes = view.core.changes.load(Ordering::Relaxed);
+        slot.take_if(|scan| scan.nth < changes);
+        match slot {
+            Some(scan) => Ok(scan),
+            none => Ok(none.insert(Scan::open(view, direction, low, high)?)),
+        }
+    }
+
     fn open(view: &View, direction: Direction, low: &[u8], high: Option<&[u8]>) -> Result<Scan> {
         let contents = view.core.current.load_full();
         let runs = contents.shape.all().filter(|run| !run.tables_within(low, high).is_empty());
@@ -190,13 +210,13 @@ impl Scan {
         Ok(Scan { merge, deletes: deletes_of(&contents, low, high), nth: contents.nth })
     }
 
-    /// The next key below `high` with a wanted value, as a reader at `number` sees it.
+    /// Moves to the next key below `high` with a wanted value, as a reader at `number` sees it.
     fn next(
         &mut self,
         number: u64,
         high: Option<&[u8]>,
         wants: impl Fn(&[u8]) -> bool,
-    ) -> Result<Option<Pair>> {
+    ) -> Result<Option<&Source>> {
         let mut hidden: Vec<u8> = Vec::new();
         let mut hides = false;
         while let Some(entry) = self.merge.top() {
@@ -206,24 +226,17 @@ impl Scan {
             }
             if entry.number() <= number && !(hides && *hidden == *key) {
                 let deleted = newer_delete(&self.deletes, key, entry.number(), number);
-                let is_wanted = deleted.is_none() && entry.value().is_some_and(&wants);
-                match is_wanted.then(|| entry.owned_value()).flatten() {
-                    Some(value) => {
-                        let key = Bytes::copy_from_slice(key);
-                        self.skip(&key)?;
-                        return Ok(Some((key, value)));
-                    }
-                    // Its older versions do not count.
-                    None => {
-                        hides = true;
-                        hidden.clear();
-                        hidden.extend_from_slice(key);
-                        if let Some((deleted, end)) = deleted
-                            && self.merge.skip(end, deleted)?
-                        {
-                            continue;
-                        }
-                    }
+                if deleted.is_none() && entry.value().is_some_and(&wants) {
+                    return Ok(self.merge.top());
+                }
+                // Its older versions do not count.
+                hides = true;
+                hidden.clear();
+                hidden.extend_from_slice(key);
+                if let Some((deleted, end)) = deleted
+                    && self.merge.skip(end, deleted)?
+                {
+                    continue;
                 }
             }
             self.merge.advance()?;

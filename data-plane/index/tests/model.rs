@@ -1,11 +1,11 @@
-//! Random operations beside a model: batches, range deletes, views, flushes, compactions, reopens.
+//! Random operations beside a model: batches, range deletes, views, flushes, compactions, ingestions, reopens.
 
 use std::ops::Bound;
 
 use crate::support::*;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use undb_index::{Index, View};
+use undb_index::{Index, View, WhileCompacting};
 
 /// Some fill a block alone; many are the beginning of others.
 fn key_of(n: usize) -> Vec<u8> {
@@ -31,6 +31,7 @@ struct World {
     sealed: Model,
     durable: Model,
     views: Vec<(View, Model)>,
+    ingestions: usize,
 }
 
 impl World {
@@ -55,11 +56,47 @@ impl World {
             183..200 => self.compare(rng),
             200..203 => _ = self.index.begin_full(),
             203..240 => _ = self.index.step_full().expect("a step"),
+            240..255 => self.ingest(rng, step),
+            255..265 => self.overwrite_any(rng),
             _ => {
                 let changes: Vec<_> = (0..rng.random_range(1..5)).map(|_| random_change(rng, step)).collect();
                 apply(&self.index, &mut self.model, &changes);
             }
         }
+    }
+
+    /// Fills a range that was never used, between the other keys and in the middle of a flush and a step of compaction.
+    fn ingest(&mut self, rng: &mut StdRng, step: usize) {
+        let prefix = format!("{:03}z{step:04}", rng.random_range(0..KEYS));
+        let key = |n: usize| format!("{prefix}{n:03}").into_bytes();
+        let Some(mut ingestion) = self.index.ingest(&key(0), &key(999)) else { return };
+        let count = if rng.random_bool(0.3) { 60 } else { 3 };
+        let pairs: Model = (0..count).map(|n| (key(n), format!("{n:090}").into_bytes())).collect();
+        pairs.iter().for_each(|(key, value)| ingestion.add(key, value).expect("in order"));
+        if rng.random_bool(0.3) {
+            self.index.flush_sealed().expect("flush");
+            self.durable = self.sealed.clone();
+            self.index.compact().expect("compact");
+        }
+        ingestion.finish(WhileCompacting::Wait).expect("ingests");
+        self.ingestions += 1;
+        for model in [&mut self.model, &mut self.sealed, &mut self.durable] {
+            model.extend(pairs.clone());
+        }
+        // An open view may see all of the pairs or none.
+        for (view, model) in &mut self.views {
+            if view.get(&key(0)).expect("get").is_some() {
+                model.extend(pairs.clone());
+            }
+        }
+    }
+
+    /// Overwrites or deletes an existing key, which may have been ingested.
+    fn overwrite_any(&mut self, rng: &mut StdRng) {
+        let nth = rng.random_range(0..=self.model.len());
+        let Some(key) = self.model.keys().nth(nth).cloned() else { return };
+        let change = if rng.random_bool(0.5) { Change::Delete(key) } else { Change::Put(key, "new".into()) };
+        apply(&self.index, &mut self.model, &[change]);
     }
 
     fn reopen(&mut self) {
@@ -106,10 +143,11 @@ fn an_index_does_what_a_sorted_map_does_lsm_tree_316() {
         let dir = fast_dir();
         let index = open(os(), dir.path()).expect("opens");
         let (model, sealed, durable) = Default::default();
-        let mut world = World { dir, index, model, sealed, durable, views: Vec::new() };
+        let mut world = World { dir, index, model, sealed, durable, views: Vec::new(), ingestions: 0 };
         for step in 0..4_000 {
             world.step(&mut rng, step);
         }
+        assert!(world.ingestions > 10, "only {} ingestions", world.ingestions);
         world.compare(&mut rng);
         flush(&world.index);
         settle(&world.index);

@@ -13,6 +13,8 @@ const LEVEL: i32 = 3;
 pub(super) const LARGE_ENTRY_BYTES: usize = 64;
 /// A block is stored compressed if that saves at least one byte in this many.
 const SAVING_DIVISOR: usize = 8;
+/// The same for [`Compress::LargeSavings`].
+const LARGE_SAVING_DIVISOR: usize = 3;
 /// After each block that does not compress, twice as many blocks are skipped, up to this number.
 const SKIPPED_MAX: u32 = 64;
 /// Compressed blocks from one dictionary to the next.
@@ -29,6 +31,8 @@ pub(crate) enum Compress {
     Nothing,
     /// Blocks whose entries have [`LARGE_ENTRY_BYTES`] on average.
     LargeEntries,
+    /// Of those, only blocks that shrink by a third. For ingestion, where compression costs more than all the other work.
+    LargeSavings,
     Everything,
 }
 
@@ -58,6 +62,11 @@ impl BlockCompressor {
         })
     }
 
+    /// Returns false if a later rewrite may compress blocks that this compressor leaves as they are.
+    pub(super) fn is_thorough(&self) -> bool {
+        self.which != Compress::LargeSavings
+    }
+
     /// If a new dictionary is due, gives it to `store` with its compressed form, and uses it from now on.
     pub(super) fn renew_dictionary(&mut self, store: impl FnOnce(&[u8], Option<&[u8]>) -> Handle) {
         if self.compressed_blocks % DICTIONARY_EVERY != SAMPLED_BLOCKS || self.sample.is_empty() {
@@ -67,7 +76,7 @@ impl BlockCompressor {
         let sample = std::mem::take(&mut self.sample);
         let Ok(zstd) = Compressor::with_dictionary(LEVEL, &sample) else { return };
         let frame = zstd::bulk::compress(&sample, LEVEL).ok();
-        let compressed = frame.and_then(|frame| encode(&sample, Handle::default(), &frame));
+        let compressed = frame.and_then(|frame| encode(&sample, Handle::default(), &frame, SAVING_DIVISOR));
         self.dictionary = store(&sample, compressed.as_deref());
         self.zstd = Some(zstd);
     }
@@ -75,7 +84,7 @@ impl BlockCompressor {
     /// The compressed form of a block, or `None` if the block is to be stored as it is.
     pub(super) fn compress(&mut self, block: &[u8], entries: usize) -> Option<Vec<u8>> {
         let has_small_entries = block.len() < entries * LARGE_ENTRY_BYTES;
-        if (has_small_entries && self.which == Compress::LargeEntries) || block.len() > PLAIN_BYTES_MAX {
+        if (has_small_entries && self.which != Compress::Everything) || block.len() > PLAIN_BYTES_MAX {
             return None;
         }
         if self.skipping > 0 {
@@ -86,7 +95,8 @@ impl BlockCompressor {
             self.zstd = Compressor::new(LEVEL).ok();
         }
         let frame = self.zstd.as_mut()?.compress(block).ok()?;
-        let Some(compressed) = encode(block, self.dictionary, &frame) else {
+        let divisor = if self.is_thorough() { SAVING_DIVISOR } else { LARGE_SAVING_DIVISOR };
+        let Some(compressed) = encode(block, self.dictionary, &frame, divisor) else {
             self.skipped = (2 * self.skipped + 1).min(SKIPPED_MAX);
             self.skipping = self.skipped - 1;
             return None;
@@ -102,11 +112,11 @@ impl BlockCompressor {
 }
 
 /// A compressed block, if it saves enough.
-fn encode(plain: &[u8], dictionary: Handle, frame: &[u8]) -> Option<Vec<u8>> {
+fn encode(plain: &[u8], dictionary: Handle, frame: &[u8], divisor: usize) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(frame.len() + 16);
     CompressedHead { plain_len: plain.len(), dictionary }.encode(&mut out);
     out.extend_from_slice(frame);
-    (out.len() < plain.len() - plain.len() / SAVING_DIVISOR).then_some(out)
+    (out.len() < plain.len() - plain.len() / divisor).then_some(out)
 }
 
 #[cfg(test)]

@@ -81,6 +81,11 @@ impl TableWriter {
         })
     }
 
+    /// The table gets no whole filter, even if it is small.
+    pub(crate) fn without_whole_filter(self) -> TableWriter {
+        TableWriter { all_hashes: None, ..self }
+    }
+
     /// Bytes so far, before compression.
     pub(crate) fn bytes(&self) -> u64 {
         self.written + self.saved_bytes + (self.buffer.len() + self.data.len()) as u64
@@ -216,7 +221,9 @@ impl TableWriter {
             }
         }
         self.properties.deletes = deletes;
-        self.properties.saved_bytes = self.compressor.is_some().then_some(self.saved_bytes);
+        let is_tried =
+            self.saved_bytes > 0 || self.compressor.as_ref().is_some_and(BlockCompressor::is_thorough);
+        self.properties.saved_bytes = is_tried.then_some(self.saved_bytes);
         let version = if self.saved_bytes > 0 { VERSION } else { PLAIN_VERSION };
         let properties = &self.properties;
         let properties = put_block(&mut self.buffer, self.id, self.written, |out| properties.encode(out));
