@@ -72,9 +72,8 @@ impl Slice {
                 sum.next = Some(row.key);
                 break;
             }
-            for number in [row.key.len() as u64, value_len.into(), version, expire_at_ms, kind.into()] {
-                hasher.update(&number.to_le_bytes());
-            }
+            let numbers = [row.key.len() as u64, value_len.into(), version, expire_at_ms, kind.into()];
+            hasher.update(numbers.map(u64::to_le_bytes).as_flattened());
             hasher.update(&row.key);
             hasher.update(row.value.as_deref().unwrap_or_default());
             sum.records += 1;

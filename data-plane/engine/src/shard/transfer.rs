@@ -17,7 +17,7 @@ use super::state::State;
 use super::{Inner, Result, Shard, ShardError};
 use crate::command::{FormatError, Reader, put_bytes};
 use crate::error::EngineError;
-use crate::tree::{Applied, Item, Presence, RecordMeta, Row, TreeSnapshot};
+use crate::tree::{Applied, Expected, Item, Presence, RecordMeta, Row, TreeSnapshot};
 use bytes::{BufMut, Bytes};
 use std::collections::VecDeque;
 use std::io;
@@ -111,9 +111,9 @@ impl ShardSnapshot {
     fn page(&self, after: Option<&[u8]>, bytes_max: usize) -> Result<Vec<Row>, EngineError> {
         let mut rows = Vec::new();
         let mut bytes = 0;
-        for row in self.snapshot.rows(after)? {
+        for row in self.snapshot.rows_ahead(after, Expected { rows: usize::MAX, bytes: bytes_max })? {
             let row = row?;
-            bytes += row.key.len() + row.value.as_ref().map_or(0, Bytes::len) + 28;
+            bytes += encoded_len(&row);
             rows.push(row);
             if bytes >= bytes_max {
                 break;
@@ -302,7 +302,14 @@ fn read_system(body: &Bytes) -> Result<VecDeque<Item>, FormatError> {
     Ok(items)
 }
 
+/// The bytes of a row in a chunk of kind 3.
+fn encoded_len(row: &Row) -> usize {
+    row.key.len() + row.value.as_ref().map_or(0, Bytes::len) + 28
+}
+
 pub(super) fn put_rows(out: &mut Vec<u8>, rows: &[Row], is_extended: bool) {
+    let extension_len = if is_extended { 9 } else { 0 };
+    out.reserve(4 + rows.iter().map(|row| encoded_len(row) + extension_len).sum::<usize>());
     out.put_u32_le(rows.len() as u32);
     for row in rows {
         put_bytes(out, &row.key);

@@ -179,6 +179,17 @@ impl Entry {
 
     /// Decodes an entry.
     pub fn decode(bytes: &[u8]) -> Result<Entry> {
+        let (entry, value) = Entry::decode_head(bytes)?;
+        Ok(if value.is_empty() {
+            entry
+        } else {
+            Entry { place: Place::Inline(Bytes::copy_from_slice(value)), ..entry }
+        })
+    }
+
+    /// Decodes an entry without copying an inline value. That value is left out of the entry, and returned separately.
+    #[inline]
+    pub fn decode_head(bytes: &[u8]) -> Result<(Entry, &[u8])> {
         let mut input = Input(bytes);
         let kind = input.byte()?;
         let unknown = || EngineError::corrupt("index entry", format!("unknown kind {kind}"));
@@ -195,7 +206,7 @@ impl Entry {
                 if input.0.len() != meta.value_len as usize {
                     return Err(EngineError::corrupt("index entry", "inline value of another length"));
                 }
-                return Ok(Entry { meta, place: Place::Inline(Bytes::copy_from_slice(input.0)) });
+                return Ok((Entry { meta, place: Place::Inline(Bytes::new()) }, input.0));
             }
             IN_LOG => Origin::Log,
             IN_DATA => Origin::Data,
@@ -204,7 +215,7 @@ impl Entry {
         let segment = SegmentRef { origin, id: input.varint()? };
         let pointer = Pointer { segment, offset: input.varint()?, record_len: input.varint_u32()? };
         input.end()?;
-        Ok(Entry { meta, place: Place::At(pointer) })
+        Ok((Entry { meta, place: Place::At(pointer) }, &[]))
     }
 }
 

@@ -3,15 +3,16 @@
 //! A crash before the switch leaves the old content, one after it the new; the next open deletes the other. A transfer that
 //! breaks off is tried again from its beginning, so what it wrote is deleted at once.
 
-use super::entry::{Entry, Place, system_key, user_key};
+use super::entry::{Entry, Place, SYSTEM_PREFIX, USER_PREFIX};
 use super::index::{Content, Filling};
-use super::ledger::{KeyChange, Ledger, check_key};
+use super::ledger::{Ledger, check_key};
 use super::separated::IndexTree;
 use super::shared::Switch;
 use super::{Applied, Item, Row};
 use crate::error::{EngineError, Result};
 use crate::gc::codec::Codec;
 use crate::gc::output::Output;
+use bytes::Bytes;
 use std::sync::Arc;
 
 /// Replaces the content of `tree`. Nobody waits for it: items come as slowly as a network.
@@ -40,6 +41,9 @@ struct Build<'a> {
     filling: Filling<'a>,
     ledger: Ledger,
     output: Output<'a>,
+    last_row_key: Bytes,
+    /// The entry that is being added, without its inline value; kept for its memory.
+    head: Vec<u8>,
 }
 
 impl<'a> Build<'a> {
@@ -52,6 +56,8 @@ impl<'a> Build<'a> {
             filling,
             ledger: Ledger::default(),
             output: Output::new(&tree.shared, 0, 0, Codec::Raw),
+            last_row_key: Bytes::new(),
+            head: Vec::new(),
         }
     }
 
@@ -63,19 +69,23 @@ impl<'a> Build<'a> {
     }
 
     fn add(&mut self, item: Item) -> Result<()> {
-        let (key, value) = match item {
+        match item {
             Item::System(key, value) => {
                 check_key(&key)?;
-                (system_key(&key), value.to_vec())
+                self.filling.add(&[&SYSTEM_PREFIX, &key], &[&value])
             }
-            Item::Row(row) => self.row(row)?,
-        };
-        self.filling.add(key, value)
+            Item::Row(row) => self.add_row(row),
+        }
     }
 
-    /// Key and value in the index.
-    fn row(&mut self, row: Row) -> Result<(Vec<u8>, Vec<u8>)> {
+    fn add_row(&mut self, row: Row) -> Result<()> {
         check_key(&row.key)?;
+        // A key that came twice would be counted twice.
+        if row.key <= self.last_row_key {
+            let position = self.ledger.counts.keys + 1;
+            let detail = format!("row {position} is out of order: keys must be ascending and unique");
+            return Err(EngineError::corrupt("snapshot", detail));
+        }
         let value = row.value.ok_or_else(|| EngineError::corrupt("snapshot", "row without a value"))?;
         let value_len =
             u32::try_from(value.len()).map_err(|_| EngineError::corrupt("snapshot", "huge value"))?;
@@ -86,9 +96,12 @@ impl<'a> Build<'a> {
             Place::Inline(value)
         };
         let entry = Entry { meta, place };
-        let pair = (user_key(&row.key), entry.encode());
-        self.ledger.record(&KeyChange { key: row.key, old: None, new: Some(entry) })?;
-        Ok(pair)
+        self.ledger.add(&row.key, &entry);
+        self.head.clear();
+        let inline = entry.encode_head(&mut self.head);
+        self.filling.add(&[&USER_PREFIX, &row.key], &[&self.head, inline])?;
+        self.last_row_key = row.key;
+        Ok(())
     }
 
     /// Makes it durable, with what it reflects.
@@ -98,7 +111,9 @@ impl<'a> Build<'a> {
         self.filling.end(|state| {
             state.applied = applied;
             content.accept(state, &counted);
-        });
-        self.tree.shared.flush()
+        })?;
+        // Installs that end at about the same time share one flush.
+        let batches = content.batches();
+        self.tree.shared.flush_if(|| !content.has_durable(batches))
     }
 }

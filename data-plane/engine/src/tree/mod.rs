@@ -304,6 +304,10 @@ pub trait TreeSnapshot: Send + Sync {
     fn applied(&self) -> Applied;
     /// Rows with their values in key order, from behind `start_after`.
     fn rows(&self, start_after: Option<&[u8]>) -> Result<Rows<'_>>;
+    /// The same rows, of which no more are read ahead than `expected`.
+    fn rows_ahead(&self, start_after: Option<&[u8]>, _expected: Expected) -> Result<Rows<'_>> {
+        self.rows(start_after)
+    }
     /// The first `limit` system records in key order, from behind `start_after`.
     fn system(&self, start_after: Option<&[u8]>, limit: usize) -> Result<Vec<(Bytes, Bytes)>>;
 }

@@ -61,15 +61,17 @@ pub struct RowOrder {
 
 /// Values that are fetched together: enough to keep a disk busy, and little memory beside a page.
 const AHEAD: Expected = Expected { rows: 256, bytes: 4 << 20 };
-/// The same where the caller may stop at any row, as a snapshot does after each chunk: what was read ahead is lost then.
-const GUESSED_BYTES: usize = 256 << 10;
+/// The same for callers that do not say how much they will read. Most of them read to the end of the range.
+const GUESSED_BYTES: usize = 1 << 20;
 
-/// Rows of a range.
+/// Rows of a range. The keys and inline values that are read ahead together share one allocation.
 pub struct RowIter {
     pairs: Range,
     order: RowOrder,
     /// Read, and not given out yet.
     ahead: VecDeque<Result<Row>>,
+    /// The size of the last shared allocation, as a guess for the next one.
+    buffer_bytes: usize,
     shared: Arc<Shared>,
     /// Keeps the values of every pointer that it meets, unless somebody else does.
     _pin: Option<Pin>,
@@ -78,28 +80,43 @@ pub struct RowIter {
 impl RowIter {
     /// The rows of these index entries.
     pub fn new(pairs: Range, order: RowOrder, shared: &Arc<Shared>, pin: Option<Pin>) -> RowIter {
-        RowIter { pairs, order, ahead: VecDeque::new(), shared: Arc::clone(shared), _pin: pin }
+        RowIter {
+            pairs,
+            order,
+            ahead: VecDeque::new(),
+            buffer_bytes: 0,
+            shared: Arc::clone(shared),
+            _pin: pin,
+        }
     }
 
-    fn next_entry(&mut self) -> Option<Result<(Bytes, Entry)>> {
-        let pair = if self.order.reverse { self.pairs.next_back() } else { self.pairs.next() }?;
-        Some(
-            pair.and_then(|(key, value)| {
-                Ok((Bytes::copy_from_slice(user_part(&key)?), Entry::decode(&value)?))
-            }),
-        )
+    /// Returns what `read` makes of the next user key, its entry and its inline value.
+    fn next_entry<T>(&mut self, read: impl FnOnce(&[u8], Entry, &[u8]) -> T) -> Option<Result<T>> {
+        let decode = |key: &[u8], value: &[u8]| {
+            let (entry, inline) = Entry::decode_head(value)?;
+            Ok(read(user_part(key)?, entry, inline))
+        };
+        match self.order.reverse {
+            true => Some(self.pairs.next_back()?.and_then(|(key, value)| decode(&key, &value))),
+            false => self.pairs.next_with(decode),
+        }
     }
 
     fn read_ahead(&mut self) {
         let Expected { rows: rows_left, bytes: bytes_left } =
             self.order.expected.unwrap_or(Expected { bytes: GUESSED_BYTES, ..AHEAD });
-        let (mut entries, mut bytes, mut failure) = (Vec::new(), 0, None);
-        while entries.len() < rows_left.clamp(1, AHEAD.rows) && bytes < bytes_left.clamp(1, AHEAD.bytes) {
-            match self.next_entry() {
-                Some(Ok((key, entry))) => {
-                    bytes += key.len() + entry.meta.value_len as usize;
-                    entries.push((key, entry));
-                }
+        let (rows_max, bytes_max) = (rows_left.clamp(1, AHEAD.rows), bytes_left.clamp(1, AHEAD.bytes));
+        let (mut entries, mut bytes, mut failure) = (Vec::with_capacity(rows_max), 0, None);
+        let mut buffer = Vec::with_capacity(self.buffer_bytes.min(bytes_max));
+        while entries.len() < rows_max && bytes < bytes_max {
+            let copy = |key: &[u8], entry: Entry, inline: &[u8]| {
+                buffer.extend_from_slice(key);
+                buffer.extend_from_slice(inline);
+                bytes += key.len() + entry.meta.value_len as usize;
+                entries.push((key.len(), entry));
+            };
+            match self.next_entry(copy) {
+                Some(Ok(())) => {}
                 end => {
                     failure = end.and_then(Result::err);
                     break;
@@ -110,12 +127,30 @@ impl RowIter {
             (left.rows, left.bytes) =
                 (rows_left.saturating_sub(entries.len()), bytes_left.saturating_sub(bytes));
         }
-        let values = self.shared.values.read_all(self.pairs.group(), &entries);
-        let rows = entries.into_iter().zip(values);
+        self.buffer_bytes = buffer.len();
+        self.queue_rows(entries, buffer.into());
         // Each error in its own place: the rows before it are good, and the caller may want no more than those.
-        self.ahead
-            .extend(rows.map(|((key, entry), value)| Ok(Row { key, meta: entry.meta, value: Some(value?) })));
         self.ahead.extend(failure.map(Err));
+    }
+
+    /// Makes rows of entries with their key lengths. `buffer` has the key and then the inline value of each entry.
+    fn queue_rows(&mut self, entries: Vec<(usize, Entry)>, mut buffer: Bytes) {
+        let (mut separated, mut positions) = (Vec::new(), Vec::new());
+        self.ahead.reserve(entries.len());
+        for (key_len, entry) in entries {
+            let mut row = Row { key: buffer.split_to(key_len), meta: entry.meta, value: None };
+            if entry.pointer().is_some() {
+                positions.push(self.ahead.len());
+                separated.push((row.key.clone(), entry));
+            } else {
+                row.value = Some(buffer.split_to(row.meta.value_len as usize));
+            }
+            self.ahead.push_back(Ok(row));
+        }
+        let values = self.shared.values.read_all(self.pairs.group(), &separated);
+        for ((position, (key, entry)), value) in positions.into_iter().zip(separated).zip(values) {
+            self.ahead[position] = value.map(|value| Row { key, meta: entry.meta, value: Some(value) });
+        }
     }
 }
 
@@ -129,7 +164,11 @@ impl Iterator for RowIter {
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.order.keys_only {
-            return Some(self.next_entry()?.map(|(key, entry)| Row { key, meta: entry.meta, value: None }));
+            return self.next_entry(|key, entry, _| Row {
+                key: Bytes::copy_from_slice(key),
+                meta: entry.meta,
+                value: None,
+            });
         }
         if self.ahead.is_empty() {
             self.read_ahead();
@@ -153,8 +192,12 @@ impl TreeSnapshot for IndexSnapshot {
     }
 
     fn rows(&self, start_after: Option<&[u8]>) -> Result<Rows<'_>> {
+        self.rows_ahead(start_after, Expected { rows: usize::MAX, bytes: usize::MAX })
+    }
+
+    fn rows_ahead(&self, start_after: Option<&[u8]>, expected: Expected) -> Result<Rows<'_>> {
         let (low, high) = user_bounds_after(start_after);
-        let order = RowOrder { reverse: false, keys_only: false, expected: None };
+        let order = RowOrder { reverse: false, keys_only: false, expected: Some(expected) };
         let rows = RowIter::new(self.view.range(low, high), order, &self.shared, None);
         // A value that cannot be read may have been overwritten since P. Nobody mends that one: P must move on.
         Ok(Box::new(rows.map(|row| row.inspect_err(|_| self.shared.index.want_flush()))))

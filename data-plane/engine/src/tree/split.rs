@@ -193,10 +193,10 @@ pub(super) fn in_place(tree: &IndexTree, split: Split<'_>) -> Result<()> {
 /// All that may be done twice.
 fn prepare(heir: &IndexTree, system: &mut dyn Iterator<Item = Result<(Bytes, Bytes)>>) -> Result<()> {
     heir.shared.note_splits()?;
-    let mut filling = Filling::new(&heir.shared, heir.content());
+    let mut filling = Filling::urgent(&heir.shared, heir.content());
     for record in system {
         let (key, value) = record?;
-        filling.add(super::entry::system_key(&key), value.to_vec())?;
+        filling.add(&[&super::entry::SYSTEM_PREFIX, &key], &[&value])?;
     }
     filling.write()
 }

@@ -1,5 +1,6 @@
 //! Snapshots that arrive while other work goes on, or do not arrive.
 
+use crate::trees::crash::{make_device, open_on_device, open_small};
 use crate::trees::world::*;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -130,9 +131,12 @@ fn large_values_of_a_snapshot_are_written_a_few_at_a_time() {
     let fs = SimFs::new(dir.path());
     let world = World::open(Arc::new(fs.clone()), dir.path(), options()).expect("open");
     let tree = world.tree(1, EngineKind::Lsm);
-    tree.install(at(50), &mut (0..24).map(|n| row(n, 300_000))).expect("install");
-    let flushes = fs.history().iter().filter(|op| op.contains("engine.flush.begin")).count();
-    assert!(flushes >= 5, "{flushes} flushes of 7 MB");
+    let mut items = (0..24).map(|n| {
+        let written = bytes_below(&dir.path().join("engine/index"));
+        assert!(written + 1_000_000 > u64::from(n) * 300_000, "{written} bytes are written of {n} rows");
+        row(n, 300_000)
+    });
+    tree.install(at(50), &mut items).expect("install");
     assert_eq!(tree.stats().keys, 24);
 }
 
@@ -220,5 +224,93 @@ fn a_snapshot_for_a_dropped_tree_does_not_replace_the_tree_that_took_its_place()
         assert_eq!((tree.stats().keys, tree.applied().log_id), (1, Some(log_id(1))));
         assert!(tree.get(b"new").expect("get").is_some());
         world.check();
+    }
+}
+
+/// Counts the flushes and the new index tables of an install.
+fn flushes_and_tables(items: &mut dyn Iterator<Item = Result<Item>>) -> (usize, usize) {
+    let dir = fast_dir();
+    let (fs, world) = World::simulated(dir.path(), options());
+    world.tree(1, EngineKind::Separated).install(at(50), items).expect("install");
+    let files = files_below(&dir.path().join("engine/index"));
+    let tables = files.iter().filter(|file| file.extension().is_some_and(|end| end == "tbl")).count();
+    (fs.history().iter().filter(|op| op.contains("engine.flush.begin")).count(), tables)
+}
+
+#[test]
+fn a_large_snapshot_bypasses_the_memtable_and_a_small_one_gets_no_table_of_its_own() {
+    assert_eq!(flushes_and_tables(&mut (0..100).map(|n| row(n, 40))), (1, 1));
+    // These are more than the memtable holds.
+    let system = (0..20_000).map(|n| Ok(Item::System(format!("{n:08}").into(), noise(n, 40).into())));
+    assert_eq!(flushes_and_tables(&mut system.chain((0..20_000).map(|n| row(n, 40)))), (1, 2));
+}
+
+#[test]
+fn system_records_may_come_in_any_order_and_the_last_value_of_a_key_wins() {
+    let world = World::new();
+    let tree = world.tree(1, EngineKind::Separated);
+    let system = |n: u32, value: &'static str| Ok(Item::System(format!("{n:08}").into(), value.into()));
+    let sorted = (0..3_000).map(|n| system(n, "old"));
+    let mixed = (0..1_000).flat_map(|n| [system(n * 7 % 1_000 * 2, "new"), row(n, 40)]);
+    tree.install(at(50), &mut sorted.chain(mixed)).expect("install");
+    drop(tree);
+    let world = world.reopen(options());
+    let tree = world.tree(1, EngineKind::Separated);
+    let found = tree.scan_system(b"", None, usize::MAX).expect("scan");
+    let expected = (0..3_000).map(|n| if n < 2_000 && n % 2 == 0 { "new" } else { "old" });
+    assert!(found.iter().map(|(_, value)| &value[..]).eq(expected.map(str::as_bytes)));
+    assert_eq!(read_all(tree.scan(&undb_types::KeyRange::all(), false, false).expect("scan")).len(), 1_000);
+    world.check();
+}
+
+#[test]
+fn rows_out_of_order_are_refused_and_change_nothing() {
+    let world = World::new();
+    let tree = world.tree(1, EngineKind::Separated);
+    world.put(1, &*tree, &[change("old", "value")]);
+    for wrong in [5, 999] {
+        let mut items = (0..1_000).chain([wrong]).map(|n| row(n, 40));
+        let error = tree.install(at(50), &mut items).expect_err("refused").to_string();
+        assert!(error.contains("row 1001 is out of order"), "{error}");
+        assert_eq!(tree.stats().keys, 1);
+    }
+    assert_eq!(world.engine.poisoned(), None);
+    world.check();
+}
+
+#[test]
+fn after_a_crash_in_a_large_install_there_is_one_whole_content_and_the_install_can_be_repeated() {
+    const ROWS: u32 = 200;
+    let install = |world: &World| -> Result<(), Failed> {
+        let tree = world.engine.open_tree(group(1), EngineKind::Separated, THRESHOLD)?;
+        Ok(tree.install(at(50), &mut (0..ROWS).map(|n| row(n, 30 + n as usize % 40)))?)
+    };
+    for is_on_device in [false, true] {
+        for n in 0.. {
+            let (dir, _case) = (fast_dir(), Case(format!("operation {n}, on a device: {is_on_device}")));
+            make_device(dir.path(), 1);
+            let open = |fs: &SimFs| match is_on_device {
+                true => open_on_device(fs, dir.path()),
+                false => open_small(fs, dir.path()),
+            };
+            let fs = SimFs::new(dir.path());
+            let world = open(&fs).expect("open");
+            world.tree(1, EngineKind::Separated);
+            fs.crash_at(fs.ops() + n);
+            let is_installed = install(&world).is_ok();
+            drop(world);
+            fs.crash(n);
+            let world = open(&SimFs::new(dir.path())).expect("reopen");
+            let keys = || world.tree(1, EngineKind::Separated).stats().keys;
+            assert!(keys() == u64::from(ROWS) || (keys() == 0 && !is_installed));
+            world.check();
+            install(&world).expect("install");
+            assert_eq!(keys(), u64::from(ROWS));
+            world.check();
+            if is_installed {
+                assert!(n > 10, "only {n} crash points");
+                break;
+            }
+        }
     }
 }

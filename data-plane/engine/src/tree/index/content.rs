@@ -496,6 +496,12 @@ impl Range {
         self.pairs.next_where(wants).map(|pair| self.own(pair))
     }
 
+    /// Returns what `read` makes of the next key and value, which it borrows. Costs no allocation.
+    pub fn next_with<T>(&mut self, read: impl FnOnce(&[u8], &[u8]) -> Result<T>) -> Option<Result<T>> {
+        let found = self.pairs.next_with(|key, value| read(&key[self.prefix_len..], value))?;
+        Some(found.unwrap_or_else(|error| Err(error.into())))
+    }
+
     fn own(&self, pair: undb_index::Result<Pair>) -> Result<Pair> {
         let (key, value) = pair?;
         Ok((key.slice(self.prefix_len..), value))

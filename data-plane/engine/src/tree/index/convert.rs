@@ -108,7 +108,7 @@ fn copy(shared: &Shared, dir: &Path, content: &Arc<Content>) -> Result<()> {
         let old = Index::open_in(Arc::clone(&shared.fs), dir, &caches, IndexOptions::default());
         for pair in old.map_err(|e| damage(dir, e.into()))?.range(Bound::Unbounded, Bound::Unbounded) {
             let (key, value) = pair.map_err(|e| damage(dir, e.into()))?;
-            filling.add(key.to_vec(), value.to_vec())?;
+            filling.add(&[&key], &[&value])?;
         }
     } else if exists(dir.join(OLD_LIST_FILE))? {
         let unreadable = |error: lsm_tree::Error| match error {
@@ -120,7 +120,7 @@ fn copy(shared: &Shared, dir: &Path, content: &Arc<Content>) -> Result<()> {
         let old = Config::new(native, numbers.0, numbers.1).open().map_err(unreadable)?;
         for guard in old.range::<Vec<u8>, _>(.., lsm_tree::SeqNo::MAX, None) {
             let (key, value) = guard.into_inner().map_err(unreadable)?;
-            filling.add(key.to_vec(), value.to_vec())?;
+            filling.add(&[&key], &[&value])?;
         }
     } else {
         return Err(EngineError::corrupt(dir.display().to_string(), "the tree's index is missing"));

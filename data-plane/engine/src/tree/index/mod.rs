@@ -15,7 +15,7 @@
 //!   there are many.
 //! - **Live bytes** of a tree in each file are records of its content. Memory has only those that have changed since the last
 //!   flush (`counts.rs`), and the totals of the store (`totals.rs`), which a flush saves for the next start (`totals_file.rs`).
-//! - **Install** fills a new content beside the old one, flushes it, and lets the manifest name it.
+//! - **Install** fills a new content beside the old one (`filling.rs`), flushes it, and lets the manifest name it.
 //! - **Split** gives another content a share of the keys, where they lie (`share.rs`).
 //! - **Drop**, and the end of a content that was replaced: out of the manifest first; once nobody reads it, one range delete.
 //!   Tables that it had alone go at once. Known limit: what it had in tables with others stays until those are merged.
