@@ -10,10 +10,18 @@ use std::time::{Duration, Instant};
 use undb_engine::{CompressStep, GcReport};
 use undb_types::GroupId;
 
-/// Between steps that find nothing to do, while the log does not grow.
-const IDLE_EVERY: Duration = Duration::from_secs(1);
+/// Files of values that are surveyed in a second while there is nothing to do and the log does not grow.
+const IDLE_FILES_PER_S: u64 = 2000;
+/// The longest pause between such steps, in seconds.
+const IDLE_SECONDS_MAX: u64 = 30;
 /// Between compression steps that find nothing to do.
 const COMPRESS_EVERY: Duration = Duration::from_secs(10);
+
+/// The pause after a step that found nothing to do. A step surveys every file, so a store with more files pauses longer, unless
+/// it needs the space.
+fn idle_pause(files: u64, is_disk_tight: bool) -> Duration {
+    Duration::from_secs(if is_disk_tight { 1 } else { (files / IDLE_FILES_PER_S).clamp(1, IDLE_SECONDS_MAX) })
+}
 
 impl Store {
     pub(crate) async fn collect(self: Arc<Self>) {
@@ -21,14 +29,16 @@ impl Store {
         let mut compress_at = Instant::now() + COMPRESS_EVERY;
         while !self.lifecycle.closing.is_cancelled() {
             let (segments, began) = (self.log.counters().segments, Instant::now());
-            if self.on_thread(Store::collect_step).await {
+            let report = self.on_thread(Store::collect_step).await;
+            if report.has_more() {
                 continue;
             }
             if Instant::now() >= compress_at {
                 compress_at = self.compress().await;
                 continue;
             }
-            while self.log.counters().segments == segments && began.elapsed() < IDLE_EVERY {
+            let rests = || began.elapsed() < idle_pause(report.files, self.intake.disk.is_tight());
+            while self.log.counters().segments == segments && rests() {
                 tokio::select! {
                     () = tokio::time::sleep(pause) => {}
                     () = self.lifecycle.closing.cancelled() => return,
@@ -57,8 +67,7 @@ impl Store {
         Instant::now() + COMPRESS_EVERY
     }
 
-    /// True when there is more to do at once.
-    fn collect_step(self: &Arc<Self>) -> bool {
+    fn collect_step(self: &Arc<Self>) -> GcReport {
         let began = Instant::now();
         let report = match self.engine.gc_step(self.clock.now_ms()) {
             Ok(report) => {
@@ -74,7 +83,7 @@ impl Store {
         let limit = self.intake.throttle.collected(&report, began.elapsed());
         metrics::gauge!("undb_store_gc_write_limit_bytes", "store" => self.names.label.clone())
             .set(limit as f64);
-        report.has_more()
+        report
     }
 
     fn take_gc_report(self: &Arc<Self>, report: &GcReport) {
@@ -121,5 +130,17 @@ impl Store {
                 store.mend(&replica, &open, keys).await;
             });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_idle_store_with_more_files_surveys_them_less_often_unless_its_disk_is_nearly_full() {
+        let seconds = |files| idle_pause(files, false).as_secs();
+        assert_eq!([0, 3000, 32_000, 1_000_000].map(seconds), [1, 1, 16, 30]);
+        assert_eq!(idle_pause(32_000, true).as_secs(), 1);
     }
 }
