@@ -86,7 +86,11 @@ func (s *session) write(ctx context.Context, request *pb.KvRequest, shown *ticke
 		now = time.Now()
 	}
 	response, failed := s.call(ctx, request, shown, bytes, now, deadline, timeout)
-	if s.window.release(failed) && failed != nil && failed.refusal.GetStoreIsOverloaded() {
+	isOverloaded := failed != nil && failed.refusal.GetStoreIsOverloaded()
+	if isOverloaded {
+		s.window.pauseAfterRefusal(ctx, deadline)
+	}
+	if s.window.release(failed) && isOverloaded {
 		failed.isThrottled = true
 	}
 	return response, failed

@@ -15,6 +15,8 @@ const (
 	recoveredAfter = 2 * time.Second
 	// A store that has refused a write this recently is alive.
 	busyFor = 500 * time.Millisecond
+	// A refused write keeps its place for this long if the window cannot shrink any further.
+	refusedPause = 20 * time.Millisecond
 )
 
 // writeWindow limits the small writes that are in flight to one store, while that store is overloaded.
@@ -72,6 +74,17 @@ func (w *writeWindow) acquire(ctx context.Context, closed <-chan struct{}, start
 		w.release(&failure{})
 	}
 	return false, true
+}
+
+// pauseAfterRefusal waits before a refused write gives up a place that would be filled again at once. Otherwise a store that
+// refuses everything would be asked as fast as it can answer.
+func (w *writeWindow) pauseAfterRefusal(ctx context.Context, deadline time.Time) {
+	w.mu.Lock()
+	isSmallest := w.inFlight <= windowMin
+	w.mu.Unlock()
+	if isSmallest {
+		sleep(ctx, min(refusedPause, time.Until(deadline)))
+	}
 }
 
 // release gives a place back after an attempt, which has succeeded if failed is nil. It reports whether the window is full.

@@ -19,6 +19,8 @@ const SUCCESSES_PER_PLACE: u32 = 8;
 const RECOVERED_AFTER: Duration = Duration::from_secs(2);
 /// A store that has refused a write this recently is alive.
 const BUSY_FOR: Duration = Duration::from_millis(500);
+/// How long a refused write keeps its place if the window cannot shrink any further.
+const REFUSED_PAUSE: Duration = Duration::from_millis(20);
 
 /// The start of a call, and a number that makes the key unique.
 type WaiterKey = (Instant, u64);
@@ -87,6 +89,15 @@ pub(crate) struct WindowPermit<'a> {
 impl WindowPermit<'_> {
     pub fn has_waited(&self) -> bool {
         self.queued.is_some()
+    }
+
+    /// Waits before a refused write gives up a place that would be filled again at once. Otherwise a store that refuses
+    /// everything would be asked as fast as it can answer.
+    pub async fn pause_after_refusal(&self, deadline: Instant) {
+        let is_smallest = self.window.0.lock().size.in_flight <= LIMIT_MIN;
+        if is_smallest {
+            Box::pin(tokio::time::sleep_until(deadline.min(Instant::now() + REFUSED_PAUSE))).await;
+        }
     }
 }
 

@@ -437,6 +437,19 @@ async fn after_an_overload_refusal_writes_wait_in_the_client_and_fail_without_do
 }
 
 #[tokio::test]
+async fn a_store_that_refuses_every_write_is_not_asked_in_a_tight_loop() {
+    let cluster = one_shard().await;
+    let mut options = cluster.options();
+    options.timeouts.write = Duration::from_millis(400);
+    let table = Client::connect(options).await.expect("there").table("default").await.expect("exists");
+    cluster.world.lock().faults.extend((0..10_000).map(|_| Fault::Overloaded));
+    let writes = futures::future::join_all((0..8).map(|n| table.put(n.to_string(), "v"))).await;
+    assert!(writes.iter().all(Result::is_err));
+    let requests = cluster.world.lock().requests.len();
+    assert!((8..=120).contains(&requests), "{requests} requests");
+}
+
+#[tokio::test]
 async fn an_overloaded_leader_is_asked_again_and_its_followers_are_not() {
     let cluster = one_shard().await;
     let mut options = cluster.options();
