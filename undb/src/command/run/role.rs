@@ -343,6 +343,6 @@ mod tests {
         documents(Role::Link, &undb_link::Config::default(), &["advertise", "admin_token_file"]);
         documents(Role::Planner, &undb_console::Config::default(), &["admin_token_file"]);
         let store = undb_store::Config::new("undb-store", vec!["127.0.0.1:7391".into()]);
-        documents(Role::Store, &store, &[]);
+        documents(Role::Store, &store, &["snapshot_bytes_per_s"]);
     }
 }
