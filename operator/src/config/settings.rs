@@ -73,11 +73,10 @@ const FIELDS: [(&str, &str); 20] = [
 ];
 
 /// The smallest and the largest value of a number. Other numbers may have any value from 0.
-const RANGES: [(&str, u64, u64); 35] = [
+const RANGES: [(&str, u64, u64); 34] = [
     ("budget.bytes", 1, ANY),
     ("budget.edges", 1, ANY),
     ("budget.time_ms", 1, ANY),
-    ("compare.bytes_per_s", 1, ANY),
     ("connections_max", 1, U32),
     ("digest_interval_ms", 1, ANY),
     ("discover_ttl_seconds", 0, U32),
@@ -301,6 +300,12 @@ mod tests {
             check(Role::Store, &serde_json::from_value(settings).expect("a map")).is_ok()
         };
         assert_eq!([json!(100 * MIB), json!(0), json!("100Mi")].map(check_rate), [true, true, false]);
+    }
+
+    #[test]
+    fn a_store_cluster_can_choose_the_automatic_rate_of_the_consistency_check() {
+        let settings = serde_json::from_value(json!({"compare": {"bytes_per_s": 0}})).expect("a map");
+        assert!(check(Role::Store, &settings).is_ok());
     }
 
     #[test]
