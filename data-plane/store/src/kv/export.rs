@@ -6,8 +6,8 @@
 //! ## Invariants
 //! - The view is taken behind a barrier, so it has every write that was acknowledged before the call. From then on it needs
 //!   neither the leadership nor the range.
-//! - A view keeps garbage collection from deleting files. So there are few, none gets older than an hour, and each gives way
-//!   to a disk that fills up.
+//! - A view keeps garbage collection from deleting files. So there are few, their age is limited by the size of their shard, and
+//!   each gives way to a disk that fills up.
 //! - A page counts against the memory for requests until it has left the process. That is why the service is not the generated
 //!   one, which cannot tell. A client that takes nothing loses its connection.
 
@@ -56,6 +56,9 @@ const QUEUED_MAX: usize = 1024;
 const VIEW_AGE_MAX: Duration = Duration::from_secs(3600);
 /// While the disk is full: what people delete to make room is not freed before the view ends.
 const VIEW_AGE_FULL_MAX: Duration = Duration::from_secs(300);
+/// Both ages apply to each this many bytes of the shard, so that a larger shard needs no higher rate.
+const VIEW_AGE_UNIT_BYTES: u64 = 512 << 20;
+const VIEW_AGE_UNITS_MAX: u64 = 8;
 /// One record more may be of any size.
 const PAGE_BYTES: usize = 512 << 10;
 /// The next is read while one leaves.
@@ -193,16 +196,17 @@ impl Call {
         self.send(Step::Begun(v1::ExportBegun { moment_ms: view.moment_ms, is_encrypted, position }), None);
         let exported =
             metrics::counter!("undb_store_exported_bytes_total", "store" => store.names.label.clone());
-        let mut records = 0;
+        let (mut records, shard_bytes) = (0, open.machine.shard().stats().bytes);
         loop {
             let turn = self.await_taken(1).await?;
             store.allow_still(&self.caller)?;
-            if since.elapsed() > VIEW_AGE_MAX {
-                let message =
-                    "exporting a shard must take less than an hour; raise the rate, or split the shard";
+            let age = age_per_unit(since.elapsed(), shard_bytes);
+            if age > VIEW_AGE_MAX {
+                let message = "exporting a shard must take less than an hour for each 512 MiB, and at most eight \
+                               hours; raise the rate, or split the shard";
                 return Err(wire_error(ErrorCode::TooLarge, message));
             }
-            if gives_way(first_room, store.intake.disk.room(), since.elapsed()) {
+            if gives_way(first_room, store.intake.disk.room(), age) {
                 return Err(busy(
                     "the store's disk is full, and this export prevents space from being freed",
                     5000,
@@ -316,6 +320,10 @@ impl Store {
     }
 }
 
+fn age_per_unit(age: Duration, shard_bytes: u64) -> Duration {
+    age / shard_bytes.div_ceil(VIEW_AGE_UNIT_BYTES).clamp(1, VIEW_AGE_UNITS_MAX) as u32
+}
+
 /// A disk that is full can still be backed up, but not for long, and not while the copies of garbage collection eat its reserve.
 fn gives_way(first_room: DiskRoom, room: DiskRoom, age: Duration) -> bool {
     room > first_room || (room != DiskRoom::Enough && age > VIEW_AGE_FULL_MAX)
@@ -343,6 +351,13 @@ fn next_page(mut view: View) -> Result<(View, Option<v1::ExportPage>), ShardErro
 mod tests {
     use super::*;
     use undb_raft::DiskRoom::{Enough, Exhausted, Scarce};
+
+    #[test]
+    fn a_view_of_a_larger_shard_may_live_longer_but_not_for_ever() {
+        let sizes = [0, 512 << 20, 1 << 30, 4 << 30, 1 << 40];
+        let hours = sizes.map(|bytes| age_per_unit(8 * VIEW_AGE_MAX, bytes).as_secs() / 3600);
+        assert_eq!(hours, [8, 8, 4, 1, 1]);
+    }
 
     #[test]
     fn a_view_that_began_on_a_full_disk_gives_way_too() {

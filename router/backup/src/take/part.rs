@@ -18,8 +18,8 @@ use undb_types::KeyRange;
 const PATCH_PART_MAX: usize = 4;
 /// How long one request waits in a store's queue of exports.
 const QUEUE_REQUEST_MS: u32 = 120_000;
-/// A store ends every view within an hour, so a queue that has not moved for this long is a failure.
-const QUEUE_WAIT_MAX: Duration = Duration::from_secs(2 * 3600);
+/// A store ends every view within eight hours, so a queue that has not moved for this long is a failure.
+const QUEUE_WAIT_MAX: Duration = Duration::from_secs(9 * 3600);
 /// Stores of older releases have no queue, and refuse at once.
 const QUEUE_PAUSE: Duration = Duration::from_millis(200);
 
