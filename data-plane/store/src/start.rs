@@ -350,7 +350,12 @@ fn assemble(
             fs: directory.fs.clone(),
             cache: directory.cache.clone(),
             descriptors: directory.replicas(),
-            staging: Arc::new(bulk::Staging::new(directory.fs.clone(), &directory.path, disk)),
+            staging: Arc::new(bulk::Staging::open(
+                directory.fs.clone(),
+                &directory.path,
+                disk,
+                engine.clone(),
+            )),
             level: crate::control::level::Level::new(directory.identity.level),
             authority: Mutex::new(directory.authority()?),
             admitting: Mutex::default(),

@@ -266,7 +266,7 @@ impl Store {
             heir: Box::new(heir),
             has_heir: Box::new(has_heir),
             reshaped: Box::new(reshaped),
-            staged: (self.home.staging.clone(), id.shard.0),
+            staged: (self.home.staging.clone(), id),
         }
     }
 

@@ -152,8 +152,9 @@ async fn a_power_failure_of_all_stores_at_any_step_of_a_commit_leaves_all_or_not
         let follower = (cluster.leader().await + 1) % 3;
         stage_everywhere(&cluster, 1).await;
         let dir = cluster.nodes[follower].dir.join(format!("bulk/{}-1", cluster.shard.shard_id));
-        let is_reached =
-            || step == 0 || (step == 1 && std::fs::read_dir(&dir).is_ok_and(|dir| dir.count() > 2));
+        let is_pin = |file: std::fs::DirEntry| file.file_name().to_string_lossy().starts_with("pin-");
+        let is_pinned = || std::fs::read_dir(&dir).is_ok_and(|dir| dir.flatten().any(is_pin));
+        let is_reached = || step == 0 || (step == 1 && is_pinned());
         let reached = async {
             while !is_reached() {
                 tokio::task::yield_now().await;

@@ -179,7 +179,9 @@ impl Engine {
 
     /// All files of values, without their live bytes.
     fn files(&self, gc: &mut GcState, now_ms: u64) -> Vec<FileState> {
-        let (data, unfinished) = self.shared.data_files();
+        let (mut data, unfinished) = self.shared.data_files();
+        // A file that still waits for its pointers is no garbage. Counted as such, a large bulk load would slow all writers.
+        data.retain(|id, _| !unfinished.contains(id));
         let log = self.shared.log.segments().into_iter().map(|s| {
             let segment = SegmentRef { origin: Origin::Log, id: s.id };
             // One that is written has its whole size from the beginning.
@@ -195,7 +197,7 @@ impl Engine {
                 if created_ms == 0 { *gc.first_seen.entry(segment).or_insert(now_ms) } else { created_ms };
             let age_ms = now_ms.saturating_sub(since_ms);
             let file = Candidate { segment, bytes, record_bytes, live_bytes: 0, age_ms, class };
-            FileState { file, sealed: true, collectable: !unfinished.contains(&id), is_held: false }
+            FileState { file, sealed: true, collectable: true, is_held: false }
         });
         log.chain(data).collect()
     }

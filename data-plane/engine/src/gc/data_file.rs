@@ -31,6 +31,7 @@ pub const DATA_FORMAT: u16 = 1;
 const HEADER_LEN: usize = 40;
 const TRAILER_LEN: usize = 16;
 const SECTION_LEN: usize = 40;
+const PAGE_BYTES: usize = 4096;
 const BUFFER_BYTES: usize = 256 << 10;
 /// Where each write waits for the disk, and so behind a flush of the log. With less, collection falls behind writers of large values.
 const UNBUFFERED_BYTES: usize = 1 << 20;
@@ -132,6 +133,16 @@ impl DataWriter {
         }
         let segment = SegmentRef { origin: Origin::Data, id: self.head.id };
         Ok(Pointer { segment, offset, record_len })
+    }
+
+    /// Writes the whole pages that it has buffered and frees the buffer, before a pause of unknown length.
+    pub fn release_memory(&mut self) -> Result<()> {
+        let len = self.buffer.len() - self.buffer.len() % PAGE_BYTES;
+        if len > 0 {
+            self.write_buffer(len)?;
+        }
+        self.buffer.shrink_to_fit();
+        Ok(())
     }
 
     fn write_buffer(&mut self, len: usize) -> Result<()> {

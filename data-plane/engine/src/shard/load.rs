@@ -5,6 +5,7 @@ use super::expiry::index_key;
 use super::state::State;
 use super::{Result, Shard};
 use crate::error::EngineError;
+use crate::tree::entry::{Entry, Place};
 use crate::tree::{Applied, Item, RecordMeta, Row, system_records};
 use bytes::Bytes;
 use std::sync::atomic::Ordering;
@@ -30,7 +31,7 @@ impl Shard {
         &self,
         id: LogId,
         load: Load,
-        rows: &mut dyn Iterator<Item = Result<Row, EngineError>>,
+        rows: &mut dyn Iterator<Item = Result<(Bytes, Entry), EngineError>>,
     ) -> Result<bool> {
         let mut inner = self.inner.lock();
         let may_load = inner.state.keys == 0 && self.link().access.is_primary();
@@ -49,14 +50,20 @@ impl Shard {
         // The request ids stay.
         let system =
             system_records(tree, b"").map(|record| record.map(|(key, value)| Item::System(key, value)));
-        let items = rows.flat_map(|row| match row {
-            Ok(row) => [
-                expiry_of(&row).map(Ok),
-                Some(Ok(Item::Row(Row { meta: RecordMeta { version, ..row.meta }, ..row }))),
-            ],
-            Err(error) => [Some(Err(error)), None],
+        // A row with an expiry becomes two items, and waits here while the first is taken.
+        let mut waiting = None;
+        let items = std::iter::from_fn(|| {
+            waiting.take().or_else(|| {
+                Some(rows.next()?.map(|(key, entry)| match expiry_of(&key, &entry) {
+                    Some(expiry) => {
+                        waiting = Some(Ok(item(key, entry, version)));
+                        expiry
+                    }
+                    None => item(key, entry, version),
+                }))
+            })
         });
-        let installed = tree.install(applied, &mut system.chain(items.flatten()));
+        let installed = tree.install(applied, &mut system.chain(items));
         self.first_expiry.forget();
         installed?;
         inner.state = state;
@@ -67,7 +74,15 @@ impl Shard {
     }
 }
 
-fn expiry_of(row: &Row) -> Option<Item> {
-    let at_ms = Some(row.meta.expire_at_ms).filter(|at_ms| *at_ms != 0)?;
-    Some(Item::System(Bytes::copy_from_slice(&index_key(at_ms, &row.key)), row.key.clone()))
+fn item(key: Bytes, Entry { meta, place }: Entry, version: u64) -> Item {
+    let meta = RecordMeta { version, ..meta };
+    match place {
+        Place::Inline(value) => Item::Row(Row { key, meta, value: Some(value) }),
+        Place::At(pointer) => Item::Staged(key, meta, pointer),
+    }
+}
+
+fn expiry_of(key: &Bytes, entry: &Entry) -> Option<Item> {
+    let at_ms = Some(entry.meta.expire_at_ms).filter(|at_ms| *at_ms != 0)?;
+    Some(Item::System(Bytes::copy_from_slice(&index_key(at_ms, key)), key.clone()))
 }

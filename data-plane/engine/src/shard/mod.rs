@@ -43,6 +43,7 @@ mod read;
 mod reshape;
 mod run;
 mod shape;
+mod staged;
 mod state;
 mod sum;
 mod transfer;
@@ -76,6 +77,7 @@ pub use read::{
 };
 pub use reshape::{Change, Reshape, check_export};
 pub use shape::Shape;
+pub use staged::{NewRow, RowStager, StagedRows};
 pub use sum::{SUM_FORMAT_VERSION, Slice, Sum};
 pub use transfer::{SNAPSHOT_FORMAT_VERSION, ShardSnapshot};
 pub use view::View;

@@ -224,7 +224,7 @@ impl Iterator for Stream<'_> {
         loop {
             if let Some(item) = self.items.pop_front() {
                 match &item {
-                    Item::Row(_) => self.row_count += 1,
+                    Item::Row(_) | Item::Staged(..) => self.row_count += 1,
                     Item::System(..) => self.system_count += 1,
                 }
                 return Some(Ok(item));

@@ -75,17 +75,13 @@ impl<'a> Build<'a> {
                 self.filling.add(&[&SYSTEM_PREFIX, &key], &[&value])
             }
             Item::Row(row) => self.add_row(row),
+            Item::Staged(key, meta, pointer) => {
+                self.add_entry(key, Entry { meta, place: Place::At(pointer) })
+            }
         }
     }
 
     fn add_row(&mut self, row: Row) -> Result<()> {
-        check_key(&row.key)?;
-        // A key that came twice would be counted twice.
-        if row.key <= self.last_row_key {
-            let position = self.ledger.counts.keys + 1;
-            let detail = format!("row {position} is out of order: keys must be ascending and unique");
-            return Err(EngineError::corrupt("snapshot", detail));
-        }
         let value = row.value.ok_or_else(|| EngineError::corrupt("snapshot", "row without a value"))?;
         let value_len =
             u32::try_from(value.len()).map_err(|_| EngineError::corrupt("snapshot", "huge value"))?;
@@ -95,12 +91,22 @@ impl<'a> Build<'a> {
         } else {
             Place::Inline(value)
         };
-        let entry = Entry { meta, place };
-        self.ledger.add(&row.key, &entry);
+        self.add_entry(row.key, Entry { meta, place })
+    }
+
+    fn add_entry(&mut self, key: Bytes, entry: Entry) -> Result<()> {
+        check_key(&key)?;
+        // A key that came twice would be counted twice.
+        if key <= self.last_row_key {
+            let position = self.ledger.counts.keys + 1;
+            let detail = format!("row {position} is out of order: keys must be ascending and unique");
+            return Err(EngineError::corrupt("snapshot", detail));
+        }
+        self.ledger.add(&key, &entry);
         self.head.clear();
         let inline = entry.encode_head(&mut self.head);
-        self.filling.add(&[&USER_PREFIX, &row.key], &[&self.head, inline])?;
-        self.last_row_key = row.key;
+        self.filling.add(&[&USER_PREFIX, &key], &[&self.head, inline])?;
+        self.last_row_key = key;
         Ok(())
     }
 

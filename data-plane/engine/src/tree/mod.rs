@@ -279,6 +279,9 @@ pub struct SegmentRef {
 pub enum Item {
     /// A key with its value.
     Row(Row),
+    /// A key whose value is in a data file already. The [`StagedRows`](crate::shard::StagedRows) that it came from must
+    /// outlive the install.
+    Staged(Bytes, RecordMeta, entry::Pointer),
     /// A system record.
     System(Bytes, Bytes),
 }

@@ -189,6 +189,13 @@ impl Shared {
         }
     }
 
+    /// Protects data files of an earlier process from deletion until `finished`. Returns false if one of them is gone.
+    pub fn protect(&self, ids: &[u64]) -> bool {
+        let manifest = self.manifest.lock();
+        self.unfinished.lock().extend(ids);
+        ids.iter().all(|id| manifest.data.contains_key(id))
+    }
+
     /// Makes written data files durable under their names, and known.
     pub fn commit_data(&self, files: &[(u64, DataRecord)], also: impl FnOnce(&mut Manifest)) -> Result<()> {
         if !files.is_empty() {

@@ -485,6 +485,7 @@ fn fill(db: &sled::Db, applied: &Applied, items: &mut dyn Iterator<Item = Result
     for item in items {
         pairs.push(match item? {
             Item::System(key, value) => (system_key(&key), Some(value.to_vec())),
+            Item::Staged(..) => return Err(EngineError::corrupt("staged rows", "sled has no data files")),
             Item::Row(row) => {
                 check_key(&row.key)?;
                 let value =

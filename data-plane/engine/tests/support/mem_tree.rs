@@ -155,6 +155,7 @@ impl Tree for MemTree {
                 Item::Row(Row { key, meta, value }) => {
                     next.rows.insert(key, (meta, value.unwrap_or_default()));
                 }
+                Item::Staged(..) => unreachable!("this tree has no data files"),
                 Item::System(key, value) => {
                     next.system.insert(key, value);
                 }

@@ -1,7 +1,7 @@
 //! Bulk load: sorted records become the content of an empty shard, and the log carries only a few bytes that name them.
 //!
 //! ```text
-//! client --Stage, part by part--> every replica: files (staged.rs)
+//! client --Stage, part by part--> every replica: checked (part.rs), and written to files (staged.rs)
 //! client --Commit--> leader, with all applied up to N: every replica *pins* its files for N+1 --> entry --> each installs its own
 //! afterwards (upkeep.rs): the log is purged through the entry, and the files go
 //! ```
@@ -15,6 +15,7 @@
 //! - All records get the version of the entry.
 
 mod entry;
+mod part;
 mod quota;
 mod staged;
 mod upkeep;
@@ -30,7 +31,7 @@ use crate::kv::writer::busy;
 use crate::replica::{Open, Replica};
 use crate::store::Store;
 use futures::future::try_join_all;
-use staged::Name;
+use staged::{Destination, Name};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
@@ -43,8 +44,6 @@ use undb_types::Feature;
 
 /// The largest record, and a part's worth of others before it.
 pub const PART_BYTES_MAX: usize = undb_types::VALUE_BYTES_MAX + (5 << 20);
-/// Beside its key and value, with room for an expiry.
-const INDEX_BYTES_PER_KEY: u64 = 128;
 /// As the TTL of a load: records without an expiry get none, whatever the table's default says.
 const NEVER: u64 = u64::MAX;
 const PIN_WITHIN: Duration = Duration::from_secs(5);
@@ -84,11 +83,16 @@ impl Store {
         let name = Name { shard: replica.id.shard.0, load_id: request.load_id };
         self.in_turn(move |store| {
             let _held = held;
-            let keys = (&replica.shape().range, replica.partitioning);
+            let shape = replica.shape();
+            let to = Destination {
+                group: replica.id,
+                keys: (&shape.range, replica.partitioning),
+                may_separate: store.home.level.allows(Feature::StagedValues),
+            };
             // On every replica: an install that meets a full disk stops it, and the leader knows only its own.
-            let may_have = |load: &v1::StagedLoad| {
+            let may_have = |load: &v1::StagedLoad, install_bytes: u64| {
                 quota::check_table(&replica, load.bytes)?;
-                match (bytes + install_bytes(load)).saturating_sub(store.intake.disk.room_bytes()) {
+                match (bytes + install_bytes).saturating_sub(store.intake.disk.room_bytes()) {
                     0 => Ok(()),
                     lacking if store.shards.trash.give_way(lacking) => {
                         Err(busy("the trash is being emptied", 1000))
@@ -96,7 +100,7 @@ impl Store {
                     _ => Err(no_room()),
                 }
             };
-            store.home.staging.add(name, request.number, &request.part, keys, may_have)
+            store.home.staging.add(name, (request.number, &request.part), &to, may_have)
         })
         .await
     }
@@ -198,8 +202,8 @@ impl Store {
         status: &GroupStatus,
         load: v1::StagedLoad,
     ) -> Outcome {
-        let shard = open.group.id().shard.0;
-        self.in_turn(move |store| store.home.staging.pin(shard, &load)).await?;
+        let group = open.group.id();
+        self.in_turn(move |store| store.home.staging.pin(group, &load)).await?;
         let others = status.voters.iter().chain(&status.learners).filter(|(id, _)| **id != status.replica);
         let asked: Vec<_> = others.map(|(id, member)| pin_at(open, *id, member, load)).collect();
         try_join_all(asked).await.map(drop)
@@ -220,14 +224,9 @@ async fn pin_at(open: &Open, replica: u64, member: &Member, load: v1::StagedLoad
     }
 }
 
-/// What a replica needs beside the parts.
-fn install_bytes(load: &v1::StagedLoad) -> u64 {
-    load.bytes + load.keys * INDEX_BYTES_PER_KEY
-}
-
 fn no_room() -> v1::Error {
-    let message = "a store has too little space for the load, which temporarily needs twice its size; add \
-                   disk space, stores or shards";
+    let message = "a store has too little space for the load, which temporarily needs up to twice its size; \
+                   add disk space, stores or shards";
     wire_error(ErrorCode::DiskFull, message)
 }
 

@@ -44,22 +44,19 @@ impl Store {
     /// The loop.
     pub(crate) async fn keep_loads(self: Arc<Self>) {
         let closing = self.lifecycle.closing.clone();
-        self.with_staging(|staging| staging.find()).await;
         let looking = async {
             loop {
-                let store = self.clone();
-                let loads =
-                    tokio::task::spawn_blocking(move || store.home.staging.all()).await.unwrap_or_default();
+                let loads = self.home.staging.all();
                 if loads.is_empty() {
                     self.home.staging.begun.notified().await;
                 }
-                for &(name, kept, is_old) in &loads {
+                for &(name, kept, is_closed) in &loads {
                     let is_later = |(other, theirs, _): &(Name, Kept, bool)| {
                         other.shard == name.shard && theirs.touched > kept.touched
                     };
                     let is_in_the_way = self.intake.disk.is_tight() || loads.iter().any(is_later);
                     let patience = if is_in_the_way { IN_THE_WAY_AFTER } else { GIVEN_UP_AFTER };
-                    self.look_at_load(name, kept, is_old || kept.touched.elapsed() >= patience).await;
+                    self.look_at_load(name, kept, is_closed || kept.touched.elapsed() >= patience).await;
                 }
                 tokio::time::sleep(LOOK_EVERY).await;
             }
@@ -96,8 +93,7 @@ impl Store {
 
     /// Before a member is added, under `joining`: it has no files, so the log must not bring it the entry of a load.
     pub(crate) async fn purge_loads(self: &Arc<Self>, open: &Open) -> Outcome {
-        let (store, shard) = (self.clone(), open.group.id().shard.0);
-        let loads = super::on_thread(move || Ok(store.home.staging.all())).await?;
+        let (loads, shard) = (self.home.staging.all(), open.group.id().shard.0);
         let status = open.group.status();
         let in_log = status.purged.map_or(0, |id| id.index) + 1..=status.last_index.unwrap_or(0);
         let pins = loads.iter().filter(|(name, ..)| name.shard == shard).map(|(_, kept, _)| kept.pin);

@@ -10,7 +10,7 @@
 //! addresses.json         where other stores are (addresses.rs)                 may be deleted
 //! LOCK                   held while a process runs; contains its pid
 //! replicas/S-R.json      one replica: range, epoch, options (descriptor.rs)    stays as a tombstone
-//! bulk/S-ID/             parts of a bulk load (bulk/staged.rs)                 once installed or given up
+//! bulk/S-ID/             files of a bulk load (bulk/staged.rs)                 once installed or given up
 //! log/                   segments of the shared log (undb-log)
 //! engine/                trees and D-segments (undb-engine)
 //! trash/                 what was destroyed by order (undb-engine)

@@ -50,8 +50,8 @@ pub struct Care {
     pub has_heir: Box<dyn Fn(&v1::ReshapeEntry) -> bool + Send + Sync>,
     /// Shape or size may have changed; after a split, with the shard of the right half.
     pub reshaped: Box<dyn Fn(Option<u64>) + Send + Sync>,
-    /// Where bulk loads wait, and the shard whose they must be.
-    pub staged: (Arc<Staging>, u64),
+    /// Where bulk loads wait, and the replica whose they must be.
+    pub staged: (Arc<Staging>, undb_types::GroupId),
 }
 
 /// One replica's state, driven by its group and read by its sessions.
