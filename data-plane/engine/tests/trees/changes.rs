@@ -359,8 +359,9 @@ fn a_bulk_load_ends_the_feed_and_is_scanned_in_slices_of_whole_hash_keys() -> Re
     let replica = tracked(&world, 1, 1 << 20)?;
     let mut feed = replica.shard.feed(Positions::new(KeyRange::all(), clock(&replica)))?;
     let keys: Vec<Bytes> = (0..9).map(|n| encode_key(Partitioning::Range, &[1 + n / 3], &[n])).collect();
-    let row =
-        |key: &Bytes| Ok(Row { key: key.clone(), meta: RecordMeta::default(), value: Some(Bytes::new()) });
+    let row = |key: &Bytes| {
+        Ok((key.clone(), Entry { meta: RecordMeta::default(), place: Place::Inline(Bytes::new()) }))
+    };
     let load = Load { now_ms: NOW_MS, keys: 9, bytes: 36, timed_keys: 0 };
     assert!(replica.shard.load(log_id(replica.append("load".into())?), load, &mut keys.iter().map(row))?);
     assert!(replica.shard.follow(&mut feed, 1 << 20).has_ended);
@@ -399,11 +400,8 @@ fn a_delete_range_continues_after_a_long_run_of_tombstones() -> Result<(), Faile
     let replica = tracked(&world, 1, 0)?;
     let row = |n: u32| {
         let presence = if n < 64_005 { Presence::Deleted } else { Presence::Live };
-        Ok(Row {
-            key: n.to_be_bytes().to_vec().into(),
-            meta: RecordMeta { presence, ..Default::default() },
-            value: Some(Bytes::new()),
-        })
+        let meta = RecordMeta { presence, ..Default::default() };
+        Ok((Bytes::copy_from_slice(&n.to_be_bytes()), Entry { meta, place: Place::Inline(Bytes::new()) }))
     };
     let load = Load { now_ms: NOW_MS, keys: 64_010, bytes: 4 * 64_010, timed_keys: 0 };
     replica.shard.load(log_id(replica.append("load".into())?), load, &mut (0..64_010).map(row))?;
