@@ -131,8 +131,9 @@ fn large_values_of_a_snapshot_are_written_a_few_at_a_time() {
     let fs = SimFs::new(dir.path());
     let world = World::open(Arc::new(fs.clone()), dir.path(), options()).expect("open");
     let tree = world.tree(1, EngineKind::Lsm);
+    let before = fs.used();
     let mut items = (0..24).map(|n| {
-        let written = bytes_below(&dir.path().join("engine/index"));
+        let written = fs.used() - before;
         assert!(written + 1_000_000 > u64::from(n) * 300_000, "{written} bytes are written of {n} rows");
         row(n, 300_000)
     });
