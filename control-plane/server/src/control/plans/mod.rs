@@ -9,7 +9,7 @@ use undb_proto::wire_error;
 use undb_spec::{API_VERSION, Object, TableMigration};
 
 impl Control {
-    /// Returns whether the plan has changed.
+    /// Returns false if the change had already been made.
     pub(super) async fn record_plan_change(&self, request: v1::ChangePlanRequest) -> Result<bool, v1::Error> {
         let epoch = self.owned().map_err(|(error, _)| error)?;
         // A metadata member of an older version could not read the command.
@@ -20,8 +20,23 @@ impl Control {
         }
         let name = request.name.clone();
         let before = self.0.meta.state().plan_named(&name).cloned();
+        let change = request.change.clone();
         self.0.meta.propose(epoch, Op::ChangePlan(request)).await.map_err(v1::Error::from)?;
-        Ok(self.0.meta.state().plan_named(&name) != before.as_ref())
+        Ok(has_made(change.as_ref(), before.as_ref(), self.0.meta.state().plan_named(&name)))
+    }
+}
+
+/// Returns whether an accepted change had an effect. A plan that is being carried out also changes by itself, so a difference
+/// between its records does not show that.
+fn has_made(
+    change: Option<&Change>,
+    before: Option<&v1::PlanRecord>,
+    after: Option<&v1::PlanRecord>,
+) -> bool {
+    match change {
+        Some(Change::Propose(_)) => before.is_none(),
+        Some(Change::Approve(_)) => !before.is_some_and(|plan| plan.is_approved),
+        _ => before != after,
     }
 }
 
@@ -67,6 +82,18 @@ pub(super) fn objects(view: &View<'_>, name: &str) -> Result<Vec<Value>, v1::Err
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn progress_during_a_repeated_request_is_not_its_effect() {
+        let proposed = v1::PlanRecord::default();
+        let approved = v1::PlanRecord { is_approved: true, ..proposed.clone() };
+        let running = v1::PlanRecord { steps_started: 1, ..approved.clone() };
+        let (approve, propose) = (Change::Approve(v1::Empty {}), Change::Propose(v1::ProposePlan::default()));
+        assert!(has_made(Some(&approve), Some(&proposed), Some(&running)));
+        assert!(!has_made(Some(&approve), Some(&approved), Some(&running)));
+        assert!(has_made(Some(&propose), None, Some(&approved)));
+        assert!(!has_made(Some(&propose), Some(&proposed), Some(&approved)));
+    }
 
     #[test]
     fn a_plan_that_could_not_be_carried_out_is_refused() {
