@@ -75,11 +75,6 @@ impl Group {
         self.inner.driver.admit(task);
     }
 
-    /// Returns true while such tasks wait for so long that further writes should be refused.
-    pub fn is_overloaded(&self) -> bool {
-        self.inner.driver.is_overloaded()
-    }
-
     /// Gives a new group its first voters; every one of them may be asked, with the same map. Does
     /// nothing in a group that has begun.
     pub fn initialize(&self, voters: BTreeMap<u64, Member>) -> BoxFuture<'_, Result<(), RaftError>> {

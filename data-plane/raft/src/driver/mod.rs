@@ -9,20 +9,23 @@
 //!                                                                   └──► deferred wake-ups: the log's writer, links, sessions
 //! ```
 //!
+//! New work waits until the driver has finished the work in progress. An entry that is proposed costs CPU time on every replica
+//! until it is applied. If an overloaded store proposed entries as fast as they arrive, their acknowledgements would take longer
+//! than a lease, and heartbeats and elections would add to the load. The delay therefore accumulates before a proposal, where it
+//! also makes the entries larger.
+//!
 //! ## Invariants
 //! - Tasks that are spawned from outside a turn are first polled in the order in which they were spawned.
-//! - A turn never waits for more work. It runs the tasks that were ready at its start and then new work (`admission.rs`),
+//! - A turn never waits for more work. It runs the tasks that were ready at its start and then new work,
 //!   each within a time limit. It starts at least one task of each kind, so neither kind starves.
 //! - A panic ends only its own task.
 //! - If the tokio runtime shuts down, all tasks are dropped, as tokio's own tasks are.
 
-mod admission;
 mod turn;
 
 pub use turn::after_turn;
 pub(crate) use turn::{cooperative, defer};
 
-use admission::Admission;
 use async_task::{FallibleTask, Runnable};
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -33,9 +36,7 @@ use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, Waker};
-use tokio::time::Instant;
 use undb_types::ShardId;
 
 thread_local! {
@@ -83,14 +84,13 @@ struct Scheduler {
     inbox: Mutex<Inbox>,
     /// A waker of each task that has not ended.
     tasks: Mutex<Slab<Option<Waker>>>,
-    is_overloaded: AtomicBool,
 }
 
 #[derive(Default)]
 struct Inbox {
     /// The tasks that were spawned or woken outside a turn of this driver.
     ready: VecDeque<Runnable>,
-    new_work: Admission<Runnable>,
+    new_work: VecDeque<Runnable>,
     /// Set while the driver waits for work.
     driver: Option<Waker>,
     /// No handle is left.
@@ -150,12 +150,7 @@ impl Driver {
     pub fn admit(&self, future: impl Future<Output = ()> + Send + 'static) {
         let (runnable, task) = self.0.0.register(future);
         task.detach();
-        self.0.0.deliver(runnable, |inbox, runnable| inbox.new_work.push(runnable, Instant::now()));
-    }
-
-    /// Returns true while new work waits for so long that more should be refused.
-    pub fn is_overloaded(&self) -> bool {
-        self.0.0.is_overloaded.load(Relaxed)
+        self.0.0.deliver(runnable, |inbox, runnable| inbox.new_work.push_back(runnable));
     }
 
     /// Awaits a future in the caller's task. The tasks that openraft spawns from it run on this driver.
@@ -235,10 +230,8 @@ impl Scheduler {
         }
     }
 
-    fn next_new_work(&self, now: Instant) -> Option<Runnable> {
-        let (runnable, is_overloaded) = self.inbox.lock().new_work.pop(now)?;
-        self.is_overloaded.store(is_overloaded, Relaxed);
-        Some(runnable)
+    fn next_new_work(&self) -> Option<Runnable> {
+        self.inbox.lock().new_work.pop_front()
     }
 
     /// Adds a task to the inbox with `add`, and wakes the driver.

@@ -80,20 +80,18 @@ async fn a_task_that_always_has_input_starves_neither_its_driver_nor_the_runtime
     assert_eq!(busy.await, Ok(()));
 }
 
-#[tokio::test(start_paused = true)]
-async fn new_work_follows_work_in_progress_and_a_long_wait_is_reported_as_overload() {
+#[tokio::test]
+async fn new_work_follows_work_in_progress_and_keeps_its_order() {
     let (driver, (sender, mut receiver)) = (Driver::start(), tokio::sync::mpsc::unbounded_channel());
-    let report = |kind| {
-        let (driver, sender) = (driver.clone(), sender.clone());
-        async move { sender.send((kind, driver.is_overloaded())).expect("the test is waiting") }
+    let report = |work| {
+        let sender = sender.clone();
+        async move { sender.send(work).expect("the test is waiting") }
     };
-    (0..40).for_each(|_| driver.admit(report("new")));
-    driver.spawn(report("in progress")).detach();
-    // The first poll moves the clock, and the driver has not run yet.
-    let _yields = tokio::time::advance(std::time::Duration::from_secs(5)).now_or_never();
-    assert_eq!(receiver.recv().await, Some(("in progress", false)));
+    (0..40).for_each(|number| driver.admit(report(("new", number))));
+    driver.spawn(report(("in progress", 0))).detach();
+    assert_eq!(receiver.recv().await, Some(("in progress", 0)));
     for number in 0..40 {
-        assert_eq!(receiver.recv().await, Some(("new", number < 8)));
+        assert_eq!(receiver.recv().await, Some(("new", number)));
     }
 }
 

@@ -52,9 +52,8 @@ pub(super) fn run(scheduler: &Arc<Scheduler>, backlog: &mut VecDeque<Runnable>) 
             break;
         }
     }
-    let now = tokio::time::Instant::now();
     let mut owed = if backlog.is_empty() { NEW_WORK_MIN } else { 1 };
-    while let Some(first) = scheduler.next_new_work(now) {
+    while let Some(first) = scheduler.next_new_work() {
         run_chain(first, backlog);
         owed = owed.saturating_sub(1);
         if owed == 0 && began.elapsed() >= NEW_WORK_UNTIL {
