@@ -9,6 +9,7 @@
 //! - The writes of a hot shard wait for each other, but its entries are quick.
 //! - A shard without a quorum completes no entries, and one slow shard is too few.
 //! - The entries that a disk stall has delayed complete together, within one interval.
+//! - Entries that are slow even with few writes at a time have a slow disk or distant followers. Their latency is added to the target.
 
 use std::time::Duration;
 use tokio::time::Instant;
@@ -43,14 +44,14 @@ struct Interval {
     latency_sum: Duration,
     /// Each shard sets one bit, chosen by a hash.
     shards: u64,
-    /// The same for the shards with an entry that took at least `TARGET_LATENCY`.
+    /// The same for the shards with an entry that took at least the target latency.
     slow_shards: u64,
 }
 
 impl Interval {
-    /// Returns the writes that complete in `TARGET_LATENCY` if this interval has lasted `elapsed`.
-    fn rate(&self, elapsed: Duration) -> u32 {
-        (f64::from(self.writes) * TARGET_LATENCY.div_duration_f64(elapsed)) as u32
+    /// Returns the writes that complete in `target` if this interval has lasted `elapsed`.
+    fn rate(&self, target: Duration, elapsed: Duration) -> u32 {
+        (f64::from(self.writes) * target.div_duration_f64(elapsed)) as u32
     }
 }
 
@@ -58,8 +59,11 @@ impl Interval {
 pub(super) struct WriteLimit {
     interval: Interval,
     was_slow: bool,
-    /// The writes that the store completes in `TARGET_LATENCY`.
+    was_light: bool,
+    /// The writes that the store completes in the target latency.
     capacity: u32,
+    /// The latency that entries have without any load, if it is too long for `TARGET_LATENCY`.
+    unloaded_latency: Duration,
     limited_until: Option<Instant>,
 }
 
@@ -69,16 +73,20 @@ impl WriteLimit {
         self.limited_until.is_some_and(|until| now < until).then(|| self.capacity.max(LIMIT_MIN))
     }
 
+    fn target(&self) -> Duration {
+        self.unloaded_latency + TARGET_LATENCY
+    }
+
     /// Records an entry. `backlog` is the number of writes that the store has not answered yet.
     pub fn completed(&mut self, entry: CompletedEntry, backlog: u32, now: Instant) {
         self.advance(backlog, now);
-        let interval = &mut self.interval;
+        let (target, interval) = (self.target(), &mut self.interval);
         interval.entries += 1;
         interval.writes = interval.writes.saturating_add(entry.writes);
         interval.latency_sum += entry.latency;
         let shard = 1 << (entry.shard_id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 58);
         interval.shards |= shard;
-        if entry.latency >= TARGET_LATENCY {
+        if entry.latency >= target {
             interval.slow_shards |= shard;
         }
     }
@@ -89,7 +97,7 @@ impl WriteLimit {
         self.advance(backlog, now);
         if self.get(now).is_none() {
             let elapsed = self.interval.began.map_or(Duration::ZERO, |began| now - began);
-            self.capacity = self.capacity.max(self.interval.rate(elapsed.max(TARGET_LATENCY)));
+            self.capacity = self.capacity.max(self.interval.rate(self.target(), elapsed.max(self.target())));
             self.limit_if_behind(backlog, now);
         }
     }
@@ -112,8 +120,16 @@ impl WriteLimit {
             std::mem::replace(&mut self.interval, Interval { began: Some(now), ..Interval::default() });
         let latency =
             if has_shards && elapsed < HOLD { ended.latency_sum / ended.entries } else { Duration::ZERO };
-        let rate = ended.rate(elapsed);
-        let is_slow = latency >= TARGET_LATENCY && ended.slow_shards.count_ones() >= SHARDS_MIN;
+        // After a burst, the first interval with a small backlog still has entries that waited behind it.
+        let is_light = backlog <= 2 * LIMIT_MIN;
+        let was_light = std::mem::replace(&mut self.was_light, is_light);
+        if was_light && is_light && self.was_slow && latency >= self.target() {
+            self.unloaded_latency = latency;
+        } else if !latency.is_zero() && latency < self.unloaded_latency {
+            self.unloaded_latency = if latency < TARGET_LATENCY { Duration::ZERO } else { latency };
+        }
+        let rate = ended.rate(self.target(), elapsed);
+        let is_slow = latency >= self.target() && ended.slow_shards.count_ones() >= SHARDS_MIN;
         let was_slow = std::mem::replace(&mut self.was_slow, is_slow);
         if self.get(now).is_none() {
             self.capacity = rate;
@@ -126,7 +142,7 @@ impl WriteLimit {
         if rate > self.capacity || backlog > rate {
             self.capacity = self.capacity - self.capacity / 4 + rate / 4;
         }
-        if latency >= LOADED_LATENCY {
+        if latency >= self.unloaded_latency + LOADED_LATENCY {
             self.limited_until = Some(now + HOLD);
         }
     }
@@ -180,6 +196,21 @@ mod tests {
             shards.for_each(|shard_id| store.complete(shard_id, 1, 600, 800));
         }
         assert_eq!(store.limit.get(store.now), Some(LIMIT_MIN));
+    }
+
+    #[test]
+    fn distant_followers_do_not_keep_the_limit_at_its_minimum() {
+        let mut store = Model::new();
+        store.limit.driver_is_behind(5000, store.now);
+        // Every entry takes 400 ms, however many there are.
+        for _ in 0..30 {
+            store.now += Duration::from_millis(400);
+            let backlog = store.limit.get(store.now).unwrap_or(5000).min(5000);
+            (0..backlog).for_each(|shard_id| store.complete(shard_id.into(), 1, 400, backlog));
+        }
+        assert_eq!(store.limit.get(store.now), None);
+        store.serve(10, 500);
+        assert_eq!(store.serve(16_384, 500), Some(500), "with near followers the target is short again");
     }
 
     #[test]
