@@ -199,6 +199,13 @@ impl Call {
         let (mut records, shard_bytes) = (0, open.machine.shard().stats().bytes);
         loop {
             let turn = self.await_taken(1).await?;
+            // A quota must not slow down links and backups, which have the cluster's token.
+            let is_charged = self.caller.pass.is_some();
+            if is_charged {
+                let why = "the table's quota of bytes is too small for this export; raise `bytesPerSecond`";
+                let waited = timeout(WAITS_FOR, replica.load.await_page()).await;
+                waited.map_err(|_| wire_error(ErrorCode::QuotaExceeded, why))?;
+            }
             store.allow_still(&self.caller)?;
             let age = age_per_unit(since.elapsed(), shard_bytes);
             if age > VIEW_AGE_MAX {
@@ -219,6 +226,9 @@ impl Call {
             let bytes = page.encoded_len() as u64;
             memory.settle(bytes);
             exported.increment(bytes);
+            if is_charged {
+                store.charge_page(replica, open, bytes as usize);
+            }
             records += page.records.len() as u64;
             self.send(Step::Page(page), Some((turn, memory)));
             view = rest;

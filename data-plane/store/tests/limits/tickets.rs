@@ -316,6 +316,38 @@ async fn seated(cluster: &Cluster, ticket: &[u8]) -> Session {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_export_by_a_user_counts_towards_the_quota_of_bytes() {
+    let cluster = Cluster::start(1).await;
+    let caller = cluster.caller();
+    for n in 0..10 {
+        caller.put(&format!("price:{n}"), vec![0; 200_000]).await.expect("no quota yet");
+    }
+    tell(&cluster, 1, 0).await;
+    let limit = async |bytes_per_s| {
+        let quota = Some(v1::Quota { bytes_per_s, ..Default::default() });
+        let leader = Some(v1::Rates { milli_requests_per_s: 0, bytes_per_s });
+        super::share(&cluster, v1::ShardShare { quota, leader, ..Default::default() }).await;
+    };
+    limit(100).await;
+    let mut export = v1::export_client::ExportClient::new(channel(&cluster, &signed(ada(1))));
+    let request = v1::ExportRequest { header: Some(header(&cluster)), range: range("price:", "price;") };
+    let mut steps = export.read(request).await.expect("let in").into_inner();
+    let mut next_records = async || loop {
+        match steps.message().await.expect("no error").and_then(|message| message.step) {
+            Some(v1::export_response::Step::Page(page)) => return page.records.len(),
+            Some(v1::export_response::Step::Begun(_)) => {}
+            other => panic!("{other:?}"),
+        }
+    };
+    let mut records = next_records().await;
+    assert!(tokio::time::timeout(std::time::Duration::from_millis(300), next_records()).await.is_err());
+    limit(1 << 30).await;
+    while records < 10 {
+        records += tokio::time::timeout(PATIENCE, next_records()).await.expect("the new quota allows it");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_changes_that_a_user_reads_count_towards_the_quota_of_bytes() {
     let cluster = Cluster::start(1).await;
     let caller = cluster.caller();
