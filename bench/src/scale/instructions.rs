@@ -19,8 +19,8 @@ use undb_test_support::Ran;
 
 /// The functions of the C library that allocate.
 const ALLOCATORS: [&str; 6] = ["malloc", "calloc", "realloc", "posix_memalign", "memalign", "aligned_alloc"];
-const START_HINT: &str = "If a store crashed in check_elf_base, this version of valgrind cannot run it on this kernel. \
-                          That is known of valgrind 3.19.";
+const START_HINT: &str = "If a store crashed in check_elf_base, build it with \
+                          `cargo build --release -p undb -p undb-raft --features rustix/use-libc-auxv`.";
 const IDLE_DURATION: Duration = Duration::from_secs(5);
 /// The stores' counters that show whether two runs have batched their work alike.
 const COUNTERS: [&str; 4] = [
