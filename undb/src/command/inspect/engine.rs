@@ -23,6 +23,7 @@ pub fn print(fs: &dyn Fs, dir: &Path, out: &mut String) -> Outcome<()> {
         let names =
             if exists(&path)? { fs.list(&path).map_err(|e| Failure::file(&path, &e))? } else { vec![] };
         for entry in names {
+            let what = if (name, entry.as_str()) == ("trees", "totals") { "live bytes" } else { what };
             out.push_str(&format!("{what:<14} {entry}  {}\n", size(bytes_of(fs, &path.join(&entry)))));
         }
     }
