@@ -68,7 +68,7 @@ spec:
                 description: "Moves the Table back to its source. Cannot be undone. Default: false."
                 type: boolean
               concurrency:
-                description: "Number of shards that move at once. Default: 4."
+                description: "Maximum number of shards that move at once. Default: the number of stores in the destination, and at least 4."
                 format: int64
                 maximum: 1024
                 minimum: 1
@@ -193,7 +193,9 @@ spec:
                 description: Progress as reported by the control plane.
                 properties:
                   bytesPerSecond:
-                    description: Rate of copying and verifying, excluding pauses.
+                    description: >-
+                      Average rate of copying and verifying, excluding pauses. 0 if unknown, or while
+                      the move is stopped or stalled.
                     format: int64
                     minimum: 0
                     type: integer
@@ -249,8 +251,8 @@ spec:
                     type: integer
                   secondsLeft:
                     description: >-
-                      Estimated time left, including hours outside the window. Unset if unknown or
-                      stopped.
+                      Estimated time left, including hours outside the window. Unset if unknown,
+                      stopped or stalled.
                     format: int64
                     minimum: 0
                     type: integer

@@ -27,6 +27,9 @@ spec:
     - jsonPath: .status.version
       name: Version
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Degraded")].status
+      name: Degraded
+      type: string
     - jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
@@ -411,8 +414,11 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - fieldPath: .size
+                      message: this is not a size; write it without a B, as in 10Gi or 10G
+                      rule: isQuantity(string(self.size))
+                    - fieldPath: .size
                       message: the volume is too small for metadata; use 64Mi or more
-                      rule: quantity(string(self.size)).compareTo(quantity('64Mi')) >= 0
+                      rule: "!isQuantity(string(self.size)) || quantity(string(self.size)).compareTo(quantity('64Mi')) >= 0"
                     - fieldPath: .class
                       message: the StorageClass cannot be changed, because members keep their volumes
                       rule: >-
@@ -1389,7 +1395,7 @@ spec:
             self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
         - fieldPath: .spec.metadata.storage.size
           message: a volume cannot shrink; keep at least the size in status.metadataVolumeSize
-          rule: "!has(self.spec.metadata) || !has(oldSelf.spec.metadata) || quantity(string(self.spec.metadata.storage.size)).compareTo(quantity(string(oldSelf.spec.metadata.storage.size))) >= 0 || (has(oldSelf.status) && has(oldSelf.status.metadataVolumeSize) && quantity(string(self.spec.metadata.storage.size)).compareTo(quantity(string(oldSelf.status.metadataVolumeSize))) >= 0)"
+          rule: "!has(self.spec.metadata) || !has(oldSelf.spec.metadata) || !isQuantity(string(self.spec.metadata.storage.size)) || quantity(string(self.spec.metadata.storage.size)).compareTo(quantity(string(oldSelf.spec.metadata.storage.size))) >= 0 || (has(oldSelf.status) && has(oldSelf.status.metadataVolumeSize) && quantity(string(self.spec.metadata.storage.size)).compareTo(quantity(string(oldSelf.status.metadataVolumeSize))) >= 0)"
         - fieldPath: .spec.databaseImage
           message: >-
             the upgrade from this image was finalized, so it may be unable to read the

@@ -351,8 +351,11 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - fieldPath: .size
+                      message: this is not a size; write it without a B, as in 10Gi or 10G
+                      rule: isQuantity(string(self.size))
+                    - fieldPath: .size
                       message: the cache is too small; use 16Mi or more
-                      rule: quantity(string(self.size)).compareTo(quantity('16Mi')) >= 0
+                      rule: "!isQuantity(string(self.size)) || quantity(string(self.size)).compareTo(quantity('16Mi')) >= 0"
                   class:
                     description: "Kubernetes only. StorageClass. Default: the cluster's default."
                     maxLength: 253
@@ -384,8 +387,11 @@ spec:
                         has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class ==
                         oldSelf.class)
                     - fieldPath: .size
+                      message: this is not a size; write it without a B, as in 10Gi or 10G
+                      rule: isQuantity(string(self.size))
+                    - fieldPath: .size
                       message: this volume is too small for a store; use 256Mi or more
-                      rule: quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0
+                      rule: "!isQuantity(string(self.size)) || quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0"
                   log:
                     description: "Kubernetes only. A volume for the write-ahead log, on a disk with fast syncs. Default: the main volume."
                     properties:
@@ -410,8 +416,11 @@ spec:
                         has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class ==
                         oldSelf.class)
                     - fieldPath: .size
+                      message: this is not a size; write it without a B, as in 10Gi or 10G
+                      rule: isQuantity(string(self.size))
+                    - fieldPath: .size
                       message: this volume is too small for a store; use 256Mi or more
-                      rule: quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0
+                      rule: "!isQuantity(string(self.size)) || quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0"
                   size:
                     default: 10Gi
                     description: Kubernetes only. Size of each store's main volume. It can grow but not shrink.
@@ -442,13 +451,19 @@ spec:
                         has(self.class) == has(oldSelf.class) && (!has(self.class) || self.class ==
                         oldSelf.class)
                     - fieldPath: .size
+                      message: this is not a size; write it without a B, as in 10Gi or 10G
+                      rule: isQuantity(string(self.size))
+                    - fieldPath: .size
                       message: this volume is too small for a store; use 256Mi or more
-                      rule: quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0
+                      rule: "!isQuantity(string(self.size)) || quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0"
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .size
+                  message: this is not a size; write it without a B, as in 10Gi or 10G
+                  rule: isQuantity(string(self.size))
+                - fieldPath: .size
                   message: the volume is too small for a log of several segments; use 256Mi or more
-                  rule: quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0
+                  rule: "!isQuantity(string(self.size)) || quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0"
                 - fieldPath: .class
                   message: >-
                     the StorageClass cannot be changed, because stores keep their volumes; create
@@ -518,7 +533,7 @@ spec:
               message: >-
                 an in-memory cache counts toward the container's memory limit; use at most half
                 of the limit
-              rule: "!has(self.storage.cache) || !has(self.storage.cache.inMemory) || !self.storage.cache.inMemory || !has(self.resources) || !has(self.resources.limits) || !('memory' in self.resources.limits) || quantity(string(self.storage.cache.size)).add(quantity(string(self.storage.cache.size))).compareTo(quantity(string(self.resources.limits['memory']))) <= 0"
+              rule: "!has(self.storage.cache) || !has(self.storage.cache.inMemory) || !self.storage.cache.inMemory || !isQuantity(string(self.storage.cache.size)) || !has(self.resources) || !has(self.resources.limits) || !('memory' in self.resources.limits) || quantity(string(self.storage.cache.size)).add(quantity(string(self.storage.cache.size))).compareTo(quantity(string(self.resources.limits['memory']))) <= 0"
             - fieldPath: .engine.memory
               message: >-
                 engine.memory must be less than the container's memory limit, or the store is
@@ -738,22 +753,22 @@ spec:
           message: >-
             a volume cannot shrink; keep at least the size in status.smallestVolumeSizes,
             or create another StoreCluster with smaller volumes
-          rule: "!has(self.spec.storage) || !has(oldSelf.spec.storage) || !has(self.spec.storage) || !has(oldSelf.spec.storage) || quantity(string(self.spec.storage.size)).compareTo(quantity(string(oldSelf.spec.storage.size))) >= 0 || (has(oldSelf.status) && has(oldSelf.status.smallestVolumeSizes) && 'data' in oldSelf.status.smallestVolumeSizes && quantity(string(self.spec.storage.size)).compareTo(quantity(string(oldSelf.status.smallestVolumeSizes['data']))) >= 0)"
+          rule: "!has(self.spec.storage) || !has(oldSelf.spec.storage) || !has(self.spec.storage) || !has(oldSelf.spec.storage) || !isQuantity(string(self.spec.storage.size)) || quantity(string(self.spec.storage.size)).compareTo(quantity(string(oldSelf.spec.storage.size))) >= 0 || (has(oldSelf.status) && has(oldSelf.status.smallestVolumeSizes) && 'data' in oldSelf.status.smallestVolumeSizes && quantity(string(self.spec.storage.size)).compareTo(quantity(string(oldSelf.status.smallestVolumeSizes['data']))) >= 0)"
         - fieldPath: .spec.storage.log.size
           message: >-
             a volume cannot shrink; keep at least the size in status.smallestVolumeSizes,
             or create another StoreCluster with smaller volumes
-          rule: "!has(self.spec.storage) || !has(oldSelf.spec.storage) || !has(self.spec.storage.log) || !has(oldSelf.spec.storage.log) || quantity(string(self.spec.storage.log.size)).compareTo(quantity(string(oldSelf.spec.storage.log.size))) >= 0 || (has(oldSelf.status) && has(oldSelf.status.smallestVolumeSizes) && 'log' in oldSelf.status.smallestVolumeSizes && quantity(string(self.spec.storage.log.size)).compareTo(quantity(string(oldSelf.status.smallestVolumeSizes['log']))) >= 0)"
+          rule: "!has(self.spec.storage) || !has(oldSelf.spec.storage) || !has(self.spec.storage.log) || !has(oldSelf.spec.storage.log) || !isQuantity(string(self.spec.storage.log.size)) || quantity(string(self.spec.storage.log.size)).compareTo(quantity(string(oldSelf.spec.storage.log.size))) >= 0 || (has(oldSelf.status) && has(oldSelf.status.smallestVolumeSizes) && 'log' in oldSelf.status.smallestVolumeSizes && quantity(string(self.spec.storage.log.size)).compareTo(quantity(string(oldSelf.status.smallestVolumeSizes['log']))) >= 0)"
         - fieldPath: .spec.storage.values.size
           message: >-
             a volume cannot shrink; keep at least the size in status.smallestVolumeSizes,
             or create another StoreCluster with smaller volumes
-          rule: "!has(self.spec.storage) || !has(oldSelf.spec.storage) || !has(self.spec.storage.values) || !has(oldSelf.spec.storage.values) || quantity(string(self.spec.storage.values.size)).compareTo(quantity(string(oldSelf.spec.storage.values.size))) >= 0 || (has(oldSelf.status) && has(oldSelf.status.smallestVolumeSizes) && 'values' in oldSelf.status.smallestVolumeSizes && quantity(string(self.spec.storage.values.size)).compareTo(quantity(string(oldSelf.status.smallestVolumeSizes['values']))) >= 0)"
+          rule: "!has(self.spec.storage) || !has(oldSelf.spec.storage) || !has(self.spec.storage.values) || !has(oldSelf.spec.storage.values) || !isQuantity(string(self.spec.storage.values.size)) || quantity(string(self.spec.storage.values.size)).compareTo(quantity(string(oldSelf.spec.storage.values.size))) >= 0 || (has(oldSelf.status) && has(oldSelf.status.smallestVolumeSizes) && 'values' in oldSelf.status.smallestVolumeSizes && quantity(string(self.spec.storage.values.size)).compareTo(quantity(string(oldSelf.status.smallestVolumeSizes['values']))) >= 0)"
         - fieldPath: .spec.storage.device.size
           message: >-
             a volume cannot shrink; keep at least the size in status.smallestVolumeSizes,
             or create another StoreCluster with smaller volumes
-          rule: "!has(self.spec.storage) || !has(oldSelf.spec.storage) || !has(self.spec.storage.device) || !has(oldSelf.spec.storage.device) || quantity(string(self.spec.storage.device.size)).compareTo(quantity(string(oldSelf.spec.storage.device.size))) >= 0 || (has(oldSelf.status) && has(oldSelf.status.smallestVolumeSizes) && 'device' in oldSelf.status.smallestVolumeSizes && quantity(string(self.spec.storage.device.size)).compareTo(quantity(string(oldSelf.status.smallestVolumeSizes['device']))) >= 0)"
+          rule: "!has(self.spec.storage) || !has(oldSelf.spec.storage) || !has(self.spec.storage.device) || !has(oldSelf.spec.storage.device) || !isQuantity(string(self.spec.storage.device.size)) || quantity(string(self.spec.storage.device.size)).compareTo(quantity(string(oldSelf.spec.storage.device.size))) >= 0 || (has(oldSelf.status) && has(oldSelf.status.smallestVolumeSizes) && 'device' in oldSelf.status.smallestVolumeSizes && quantity(string(self.spec.storage.device.size)).compareTo(quantity(string(oldSelf.status.smallestVolumeSizes['device']))) >= 0)"
     selectableFields:
     - jsonPath: .spec.controlPlaneRef.name
     served: true

@@ -43,6 +43,10 @@ spec:
       name: Moved-%
       priority: 1
       type: integer
+    - jsonPath: .status.migration.secondsLeft
+      name: Move-Seconds-Left
+      priority: 1
+      type: integer
     - jsonPath: .status.conditions[?(@.type=="ThreeTwoOne")].reason
       name: 3-2-1
       priority: 1
@@ -313,6 +317,13 @@ spec:
               migration:
                 description: The move in progress, if any.
                 properties:
+                  bytesPerSecond:
+                    description: >-
+                      Average rate of copying and verifying. 0 if unknown, or while the move is
+                      stopped or stalled.
+                    format: int64
+                    minimum: 0
+                    type: integer
                   from:
                     description: The source StoreCluster.
                     type: string
@@ -330,6 +341,11 @@ spec:
                   reason:
                     description: What the move is waiting for, if anything.
                     type: string
+                  secondsLeft:
+                    description: Estimated time left. Unset if unknown, stopped or stalled.
+                    format: int64
+                    minimum: 0
+                    type: integer
                 type: object
               observedGeneration:
                 description: The spec generation that this status describes.
