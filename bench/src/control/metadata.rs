@@ -6,12 +6,15 @@ use bytes::Bytes;
 use prost::Message;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use std::collections::HashSet;
 use undb_meta::plan::first_shards;
 use undb_meta::{DEFAULT_NAME, Reject, State};
 use undb_proto::v1::{self, meta_command::Op};
 
 pub const COPIES: usize = 3;
 pub const ZONES: u64 = 5;
+/// Tables with more replicas than there are stores cannot have a store for each.
+const DRAWS_MAX: usize = 200;
 
 pub struct Metadata {
     pub state: State,
@@ -84,11 +87,25 @@ fn table(table_id: u64) -> v1::TableRecord {
 }
 
 /// Each place of a shard goes round the stores, so that all hold and lead as many. How far it is from the first is drawn anew
-/// for each round, so that a store shares its shards with many others.
+/// for each round, so that a store shares its shards with many others. A draw that gives a store two replicas of one table is
+/// repeated, because cluster control would rebalance them.
 fn place(records: &mut [v1::ShardRecord], stores: u64, next_id: &mut u64) {
-    let mut random = StdRng::seed_from_u64(1);
+    let (mut random, mut taken) = (StdRng::seed_from_u64(1), HashSet::new());
     for round in records.chunks_mut(stores as usize) {
-        let distances = [0, 1, 3].map(|zone| zone + ZONES * random.random_range(0..stores / ZONES));
+        let places = |distances: [u64; COPIES]| -> HashSet<(u64, u64)> {
+            let tables = (0..).zip(round.iter().flat_map(|record| &record.shard).map(|shard| shard.table_id));
+            tables
+                .flat_map(|(at, table)| distances.map(|distance| (table, (at + distance) % stores)))
+                .collect()
+        };
+        let mut draw = || [0, 1, 3].map(|zone| zone + ZONES * random.random_range(0..stores / ZONES));
+        let is_spread = |distances: &[u64; COPIES]| {
+            let places = places(*distances);
+            places.len() == COPIES * round.len() && places.is_disjoint(&taken)
+        };
+        let spread = std::iter::repeat_with(&mut draw).take(DRAWS_MAX).find(is_spread);
+        let distances = spread.unwrap_or_else(draw);
+        taken.extend(places(distances));
         for (at, record) in (0..).zip(round) {
             (record.bootstrapping, record.revision) = (false, 1);
             for distance in distances {
