@@ -24,7 +24,7 @@ const START_HINT: &str = "If a store crashed in check_elf_base, build it with \
 const IDLE_DURATION: Duration = Duration::from_secs(5);
 /// The stores' counters that show whether two runs have batched their work alike.
 const COUNTERS: [&str; 4] = [
-    "undb_store_entry_commands_count",
+    concat!("undb_store_entry_commands", "_count"),
     "undb_raft_messages_total",
     "undb_raft_batches_total",
     "undb_log_frames_total",

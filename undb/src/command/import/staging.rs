@@ -93,6 +93,7 @@ impl Lookahead {
             self.next_shard = shard + 1;
             if first_key >= *key {
                 let start = self.sorted.shard_starts()[shard].clone();
+                // Detached: its handle aborts it, and after a panic the caller stages the shard itself.
                 let task = tokio::spawn(stage_if_empty(self.table.clone(), start, cursor));
                 self.tasks.push_back((first_key, AbortOnDropHandle::new(task)));
             }
