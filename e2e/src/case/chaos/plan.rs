@@ -162,6 +162,8 @@ impl Plan {
         let workloads = workloads
             .filter(|(name, share)| is_chosen(name, *share) && !options.without.iter().any(|it| it == name))
             .map(|(name, _)| name)
+            // The proxy of the latest release does not read its own writes at a secondary site.
+            .filter(|name| *name != "own-writes" || options.upgrade_from.is_none())
             .collect();
         let kinds = FaultKind::value_variants().iter().copied();
         let fault_kinds =
