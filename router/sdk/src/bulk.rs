@@ -18,7 +18,8 @@ use crate::login::showing;
 use crate::route::ShardRoute;
 use crate::{Error, Result, Scan, ScanOptions, Table};
 
-/// A store reuses buffers of this size. It maps those of 4 MiB anew each time, which costs more than writing them.
+/// A store's allocator reuses buffers of this size. It requests each buffer of 4 MiB or more from the kernel, and the page
+/// faults then cost more than writing the data.
 const PART_BYTES: usize = 1 << 20;
 /// Leaves space for the record that completes a part.
 const PART_CAPACITY: usize = PART_BYTES + PART_BYTES / 8;
