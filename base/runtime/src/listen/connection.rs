@@ -10,7 +10,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -21,7 +21,7 @@ use tonic::transport::server::Connected;
 
 /// A client that connects has something to say.
 const FIRST_BYTE_WITHIN: Duration = Duration::from_secs(10);
-/// Pools of Redis clients open connections before they need them.
+/// For a Redis client that has yet to authenticate. Pools open connections before they need them.
 const FIRST_COMMAND_WITHIN: Duration = Duration::from_secs(60);
 /// More than load balancers keep an idle connection (60 s), so that it is they who close it.
 const HTTP_IDLE: Duration = Duration::from_secs(75);
@@ -44,6 +44,8 @@ pub struct Peer {
     speaks: Speaks,
     held: Arc<Held>,
     kept: Arc<Mutex<Vec<Arc<dyn Any + Send + Sync>>>>,
+    /// An HTTP request of this peer is being handled, so its silence is not idleness.
+    awaits_response: Arc<AtomicBool>,
 }
 
 impl Peer {
@@ -78,7 +80,12 @@ impl Peer {
             speaks: Speaks::Rpc,
             held,
             kept: Arc::new(Mutex::new(vec![slot])),
+            awaits_response: Arc::default(),
         }
+    }
+
+    pub(super) fn set_awaits_response(&self, awaits: bool) {
+        self.awaits_response.store(awaits, Ordering::Relaxed);
     }
 
     /// It has shown that it may call us: from now on its connection does not make room for others. `Full`:
@@ -224,6 +231,7 @@ impl Connection {
             speaks,
             held: slot.held().clone(),
             kept: Arc::default(),
+            awaits_response: Arc::default(),
         };
         Self {
             io,
@@ -254,6 +262,8 @@ impl Connection {
     /// How long it may say nothing now, and what it is called when it does.
     fn silence(&self) -> Option<(Duration, Reason)> {
         match (self.has_spoken, self.peer.speaks) {
+            // A port that needs no password lets its clients in before they speak.
+            (false, Speaks::Resp) if self.peer.held.standing() != Standing::New => None,
             (false, Speaks::Resp) => Some((FIRST_COMMAND_WITHIN, Reason::Silent)),
             (false, _) => Some((FIRST_BYTE_WITHIN, Reason::Silent)),
             (true, Speaks::Http) => Some((HTTP_IDLE, Reason::Idle)),
@@ -341,6 +351,10 @@ impl AsyncRead for Connection {
                 weigh(&this.peer, buf.filled().len() - before);
             }
             return read;
+        }
+        if this.peer.awaits_response.load(Ordering::Relaxed) {
+            // The deadline moves instead of going away, so that a timer still fires after the mark is removed.
+            this.moved = Instant::now();
         }
         let end = this.silence().map(|(within, reason)| (this.moved + within, reason));
         this.reading.poll(cx, &this.peer, end).map(Err)

@@ -1,11 +1,11 @@
 //! HTTP/1.1 on a listener, with bounds on time and memory for peers that nobody knows yet.
 
 use super::unread::Explained;
-use super::{Connection, Listener};
+use super::{Connection, Listener, in_progress};
 use crate::{RuntimeError, Shutdown};
 use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode, header};
-use axum::middleware::{Next, from_fn};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router};
 use futures::future::BoxFuture;
@@ -52,7 +52,8 @@ pub fn serve(
 }
 
 async fn answer(connection: Connection, router: Router, shutdown: Shutdown) {
-    let router = router.layer(Extension(connection.peer().clone()));
+    let peer = connection.peer().clone();
+    let router = router.layer(from_fn_with_state(peer.clone(), in_progress::track)).layer(Extension(peer));
     serve_connection(connection, router, shutdown).await;
 }
 
@@ -178,6 +179,23 @@ mod tests {
             assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{answer}");
             assert!(answer.contains(r#"{"code":"INVALID_ARGUMENT","message":"#), "{answer}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_request_is_answered_but_a_stalled_body_is_cut_off() {
+        let tcp = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let address = tcp.local_addr().expect("bound");
+        let router = Router::new().fallback(async |_body: String| {
+            tokio::time::sleep(Duration::from_secs(600)).await;
+            "done"
+        });
+        let listener = Listener::new(tcp, None, crate::listen::Speaks::Http);
+        tokio::spawn(serve(listener, router, Shutdown::new(Duration::from_secs(5))));
+        let post = |body| format!("POST / HTTP/1.1\r\nconnection: close\r\ncontent-length: 4\r\n\r\n{body}");
+        let answer = ask(address, &post("full")).await;
+        assert!(answer.ends_with("done"), "{answer}");
+        let answer = ask(address, &post("fu")).await;
+        assert!(!answer.contains("done"), "{answer}");
     }
 
     #[tokio::test(start_paused = true)]

@@ -245,6 +245,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn an_admitted_redis_client_may_stay_unused() {
+        let (mut listener, address) = listener(Speaks::Resp).await;
+        let (mut ours, mut connection) = connect(&mut listener, address).await;
+        connection.peer().let_in(Standing::Client).expect("the first");
+        let waited = tokio::time::timeout(Duration::from_secs(3600), says(&mut connection)).await;
+        assert_eq!(waited.ok(), None);
+        ours.write_all(b"a").await.expect("still open");
+        assert_eq!(says(&mut connection).await, "a");
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn who_does_not_read_is_cut_off_after_a_minute_not_at_once() {
         let (mut listener, address) = listener(Speaks::Resp).await;
         let (_ours, mut connection) = connect(&mut listener, address).await;

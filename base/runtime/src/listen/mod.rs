@@ -19,6 +19,7 @@ mod connection;
 mod descriptors;
 mod handshake;
 pub mod http;
+mod in_progress;
 mod listener;
 mod pace;
 mod plain;
