@@ -58,8 +58,10 @@ pub async fn write(
         mutations.iter().all(|one| pass.allows_hash_key(verb(one), &one.key().hash))
     });
     allowed.await.map_err(WriteError::Denied)?;
-    if relies_on_one_shard(table, &mutations) {
-        table.hold_splits().await?;
+    // A batch of checks needs only the right to read, which does not allow a hold.
+    let may_hold = who.user.is_none() || !mutations.iter().all(Mutation::is_check);
+    if may_hold && relies_on_one_shard(table, &mutations) {
+        who.hold_splits(table).await?;
     }
     let batch: Batch = mutations.into_iter().collect();
     let Some(key) = key else { return Ok(table.write(batch).await?) };

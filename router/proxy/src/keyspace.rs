@@ -101,8 +101,8 @@ pub trait Keyspace: Send + Sync + 'static {
         (std::ptr::from_ref(self).addr(), 0)
     }
 
-    /// Stops the automatic splits of the table, because a client relies on its keys being in one shard.
-    fn hold_splits(&self) -> Answer<'_, ()> {
+    /// Stops the automatic splits of the table, because a client relies on these keys being in one shard.
+    fn hold_splits(&self, _keys: Vec<Key>) -> Answer<'_, ()> {
         Box::pin(std::future::ready(Ok(())))
     }
 

@@ -82,8 +82,8 @@ impl Keyspace for Tagged {
         self.0.scope()
     }
 
-    fn hold_splits(&self) -> Answer<'_, ()> {
-        self.0.hold_splits()
+    fn hold_splits(&self, keys: Vec<Key>) -> Answer<'_, ()> {
+        self.0.hold_splits(keys.into_iter().map(placed).collect())
     }
 
     fn shards(&self, keys: &[Key]) -> Vec<usize> {

@@ -44,7 +44,7 @@ impl Keyspace for Table {
         (xxh3_64_with_seed(self.name().as_bytes(), self.id()) as usize, 0)
     }
 
-    fn hold_splits(&self) -> Answer<'_, ()> {
+    fn hold_splits(&self, _keys: Vec<Key>) -> Answer<'_, ()> {
         Box::pin(async move { Ok(Table::hold_splits(self).await?) })
     }
 

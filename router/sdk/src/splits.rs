@@ -5,6 +5,7 @@
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -46,8 +47,18 @@ impl Table {
     ///
     /// The first call returns when the hold is durable, and later calls cost nothing. If the control plane is unavailable or
     /// too old, calls wait for three seconds at most and succeed, and the client keeps asking in the background. The call
-    /// fails only through a gateway, which does not offer it.
+    /// fails only through a gateway, which does not offer it. A user who may not write the table gets no hold.
     pub async fn hold_splits(&self) -> Result<()> {
+        self.hold_splits_as(None).await
+    }
+
+    /// Like [`Table::hold_splits`], for a proxy that acts for a user. The audit log names that user.
+    #[doc(hidden)]
+    pub async fn hold_splits_for(&self, tenant: &str, user: &str, from: Option<IpAddr>) -> Result<()> {
+        self.hold_splits_as(Some((tenant, user, from))).await
+    }
+
+    async fn hold_splits_as(&self, user: Option<(&str, &str, Option<IpAddr>)>) -> Result<()> {
         self.core.require_direct_routing()?;
         // A link passes the hold on from the site that serves writes to the others.
         let primary = self.other_site(self.sites, self.consistency);
@@ -56,7 +67,13 @@ impl Table {
         if routes.has_split_hold {
             return Ok(());
         }
-        let (mut is_answered, wait_until) = table.request_hold(&routes);
+        let asked_by = user.map(|(tenant, who, from)| v1::AuditEntry {
+            tenant: tenant.into(),
+            who: who.into(),
+            from: from.map(|from| from.to_string()).unwrap_or_default(),
+            ..Default::default()
+        });
+        let (mut is_answered, wait_until) = table.request_hold(&routes, asked_by);
         if !*is_answered.borrow() && Instant::now() < wait_until {
             let _late = tokio::time::timeout_at(wait_until, is_answered.wait_for(|yes| *yes)).await;
         }
@@ -69,7 +86,11 @@ impl Table {
     }
 
     /// Starts the request unless it has been started.
-    fn request_hold(&self, routes: &RouteTable) -> (watch::Receiver<bool>, Instant) {
+    fn request_hold(
+        &self,
+        routes: &RouteTable,
+        asked_by: Option<v1::AuditEntry>,
+    ) -> (watch::Receiver<bool>, Instant) {
         let subject = (routes.table_id, routes.version.0);
         let mut latest = self.route.split_hold.0.lock();
         latest.take_if(|request| request.subject != subject);
@@ -81,6 +102,7 @@ impl Table {
                 Arc::downgrade(&self.core),
                 Arc::downgrade(&self.route),
                 request,
+                asked_by,
                 answered,
             ));
             HoldRequest { subject, wait_until: Instant::now() + WAIT_MAX, is_answered, _task: task }
@@ -93,6 +115,7 @@ fn keep_asking(
     core: Weak<Core>,
     route: Weak<LiveRoute>,
     request: v1::HoldSplitsRequest,
+    asked_by: Option<v1::AuditEntry>,
     answered: watch::Sender<bool>,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
@@ -103,7 +126,7 @@ fn keep_asking(
         let mut has_warned = false;
         while route.upgrade().is_some_and(is_wanted) {
             let Some(access) = core.upgrade().map(|core| core.access.clone()) else { break };
-            let Err(error) = access.hold_splits(request.clone()).await else { break };
+            let Err(error) = access.hold_splits(request.clone(), asked_by.as_ref()).await else { break };
             if error.code() != ErrorCode::Splitting && !std::mem::replace(&mut has_warned, true) {
                 tracing::warn!(table = request.table, %error, "cannot hold the table's automatic splits yet");
             }

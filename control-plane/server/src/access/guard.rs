@@ -72,7 +72,7 @@ pub(super) fn asker<Q>(request: &Request<Q>, caller: &Caller) -> v1::AuditEntry 
 
 /// Who has called access, by its word. Anybody with the administrators' token could say the same, so the entry also has the
 /// address that this word comes from.
-fn passed_on<Q>(request: &Request<Q>, caller: &Caller) -> Option<v1::AuditEntry> {
+pub(super) fn passed_on<Q>(request: &Request<Q>, caller: &Caller) -> Option<v1::AuditEntry> {
     let said = request.metadata().get_bin(ASKED_BY).filter(|_| caller.user().is_none())?;
     let v1::AuditEntry { tenant, who, from, .. } = v1::AuditEntry::decode(said.to_bytes().ok()?).ok()?;
     let from = format!("{from:.45} by {}", from_of(request)?);

@@ -1,14 +1,15 @@
 //! Records a client's hold on the automatic splits of a table.
 //!
-//! The hold goes directly to metadata, so it does not depend on cluster control. Any right on the table suffices, because
-//! a read of several keys relies on their shard as much as a write does.
+//! The hold goes directly to metadata, so it does not depend on cluster control. A user needs the right to write some of
+//! the table's keys, because the hold is permanent. A proxy names the user for whom it asks.
 
 use super::caller::{Caller, from_of};
-use super::guard::asker;
+use super::guard::{asker, passed_on};
 use super::login::Login;
 use tonic::{Request, Response, Status};
+use undb_access::Refusal;
 use undb_meta::{Feature, splits};
-use undb_proto::v1::{self, ErrorCode, meta_command::Op};
+use undb_proto::v1::{self, AccessRole, ErrorCode, meta_command::Op};
 use undb_proto::wire_error;
 use undb_runtime::listen::Peer;
 
@@ -22,6 +23,14 @@ impl SplitHolds {
         let state = callers.meta.state();
         if let Some(user) = caller.user() {
             self.0.require_rights(&state, user, &asked.table, from_of(&request))?;
+            if state.rules_on(user, &asked.table).iter().all(|rule| rule.role() == AccessRole::Read) {
+                let ((tenant, who), why) = (caller.tenant_and_name(), "it may only read");
+                let what = format!("hold the splits of table {:.63}", asked.table);
+                callers.audit.refuse(Refusal { tenant, who, from: from_of(&request), what: &what, why });
+                let message =
+                    format!("{who} may not {what}: {why}; ask an administrator to set splitPolicy: Never");
+                return Err(wire_error(ErrorCode::PermissionDenied, message));
+            }
         }
         // An older metadata member would refuse the command without saying what to do.
         state.require(Feature::SplitHolds, "holding the splits of a table")?;
@@ -32,11 +41,8 @@ impl SplitHolds {
             callers.meta.propose(0, Op::HoldSplits(asked.clone())).await?;
             // Failures are left out of the audit log, because clients repeat the call throughout an outage.
             let what = format!("hold the automatic splits of table {}", asked.table);
-            callers
-                .audit
-                .begin(v1::AuditEntry { what, ..asker(&request, &caller) })
-                .done("done".into())
-                .await;
+            let entry = passed_on(&request, &caller).unwrap_or_else(|| asker(&request, &caller));
+            callers.audit.begin(v1::AuditEntry { what, ..entry }).done("done".into()).await;
         }
         let state = callers.meta.state();
         let table = state.table(asked.table_id).ok_or_else(missing)?;

@@ -53,7 +53,7 @@ pub async fn require_one_shard(cx: &Context, keys: &[Bytes]) -> Result<(), Failu
     if !are_together() {
         return Err(Failure::CROSS_SLOT);
     }
-    cx.keys.hold_splits().await?;
+    cx.keys.hold_splits(tops.clone()).await?;
     // A split that had begun may have finished in the meantime.
     are_together().then_some(()).ok_or(Failure::CROSS_SLOT)
 }

@@ -1,6 +1,6 @@
 //! A table as far as it is one user's: every call is judged by the ticket that counts at that moment.
 
-use super::User;
+use super::{User, Who};
 use crate::Failure;
 use crate::keyspace::{Answer, Fields, Keyspace, Scope, Walk, Walked};
 use bytes::Bytes;
@@ -23,6 +23,11 @@ impl Guarded {
     async fn allow<T: Sync>(&self, verb: Verb, all: &[T], hash_key: fn(&T) -> &Bytes) -> Result<(), Failure> {
         let opens = |pass: &Pass| all.iter().all(|one| pass.allows_hash_key(verb, hash_key(one)));
         Ok(self.user.allow(&self.table, self.from, verb, opens).await?)
+    }
+
+    async fn hold_splits_as_user(&self) -> Result<(), Failure> {
+        let Some(table) = self.keys.table() else { return Ok(()) };
+        Ok(Who { user: Some(self.user.clone()), from: self.from }.hold_splits(&table).await?)
     }
 }
 
@@ -55,8 +60,16 @@ impl Keyspace for Guarded {
         (self.keys.scope().0, Arc::as_ptr(&self.user).addr())
     }
 
-    fn hold_splits(&self) -> Answer<'_, ()> {
-        self.keys.hold_splits()
+    /// A hold is a permanent change of the table, so neither a reader nor a command that may yet be denied causes one. If the
+    /// user may write only some of the keys, `write` records the hold once it has allowed the commit.
+    fn hold_splits(&self, keys: Vec<Key>) -> Answer<'_, ()> {
+        Box::pin(async move {
+            let pass = self.user.pass(&self.table).await?;
+            if keys.iter().all(|key| pass.allows_hash_key(Verb::Write, &key.hash)) {
+                self.hold_splits_as_user().await?;
+            }
+            Ok(())
+        })
     }
 
     fn shards(&self, keys: &[Key]) -> Vec<usize> {
@@ -100,6 +113,13 @@ impl Keyspace for Guarded {
                 })
             };
             self.user.allow(&self.table, self.from, Verb::Write, opens).await?;
+            if mutations.iter().any(Mutation::is_check) && !mutations.iter().all(Mutation::is_check) {
+                let pass = self.user.pass(&self.table).await?;
+                // A key that the user cannot write differs from the keys that this batch writes.
+                if mutations.iter().any(|one| !pass.allows_hash_key(Verb::Write, of_mutation(one))) {
+                    self.hold_splits_as_user().await?;
+                }
+            }
             self.keys.write(mutations.into_iter().collect()).await
         })
     }

@@ -50,6 +50,14 @@ impl Who {
         Ok(user.allow(table, self.from, verb, opens).await?)
     }
 
+    /// Holds the table's automatic splits, under this client's name in the audit log. The caller has checked its rights.
+    pub async fn hold_splits(&self, table: &undb_sdk::Table) -> undb_sdk::Result<()> {
+        match &self.user {
+            Some(user) => table.hold_splits_for(&user.tenant, &user.name, self.from).await,
+            None => table.hold_splits().await,
+        }
+    }
+
     /// The table as far as it is this client's.
     pub fn confine(&self, table: &str, keys: Arc<dyn Keyspace>) -> Arc<dyn Keyspace> {
         let Some(user) = self.user.clone() else { return keys };

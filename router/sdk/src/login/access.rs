@@ -5,7 +5,8 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::Semaphore;
-use tonic::{Response, Status};
+use tonic::metadata::MetadataValue;
+use tonic::{Request, Response, Status};
 use undb_proto::v1::{self, tickets_client::TicketsClient};
 use undb_runtime::{Credentials, rpc};
 
@@ -19,6 +20,8 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
 const CALLS_MAX: usize = 16;
 /// Beside those. Access thinks about a wrong secret for a while.
 const FIRST_CALLS_MAX: usize = 64;
+/// The metadata in which a call names the user for whom it is made, as a `v1::AuditEntry`.
+const ASKED_BY: &str = "undb-asked-by-bin";
 
 /// Whose login it is. Strangers at a proxy must not keep its users from their tickets.
 #[derive(Clone, Copy)]
@@ -97,7 +100,17 @@ impl Access {
     }
 
     /// Asks one endpoint to hold the automatic splits of a table. After a failure, the next call asks another.
-    pub async fn hold_splits(&self, request: v1::HoldSplitsRequest) -> Result<()> {
+    pub async fn hold_splits(
+        &self,
+        request: v1::HoldSplitsRequest,
+        asked_by: Option<&v1::AuditEntry>,
+    ) -> Result<()> {
+        let mut request = Request::new(request);
+        if let Some(entry) = asked_by {
+            request
+                .metadata_mut()
+                .insert_bin(ASKED_BY, MetadataValue::from_bytes(&prost::Message::encode_to_vec(entry)));
+        }
         let at = self.current.load(Ordering::Relaxed);
         let endpoint = self.endpoints.get(at % self.endpoints.len().max(1)).map_or("", String::as_str);
         let mut client = v1::splits_client::SplitsClient::new(self.channel(endpoint)?);
