@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 use undb_runtime::TokenCheck;
 
 mod hard;
+mod queues;
 mod reference;
 
 pub struct Client {

@@ -2,7 +2,8 @@
 //!
 //! A waiting client reads nothing from the stores. It tries again when the bus reports that one of its keys was created, or that
 //! a stream has news. Clients of this proxy that compete for a key form a queue: only the first one reacts to the bus, and it
-//! alerts the next one when it leaves.
+//! alerts the next one when it leaves. A client that waits for several keys takes nothing from a later key while an earlier one
+//! has elements, even if other clients are ahead of it there.
 
 use super::args::float;
 use super::job::Job;
@@ -15,10 +16,13 @@ use futures::future::{BoxFuture, OptionFuture};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// How soon a client looks again after it has left an earlier key to the clients ahead. Nothing announces that a key is empty.
+const DEFERRED_FOR: Duration = Duration::from_millis(5);
 
 /// A table, a key, and what its clients compete for.
 type Queue = (usize, Bytes, Bytes);
@@ -67,6 +71,13 @@ impl Place {
         };
         (0..count).filter(|index| !self.queues.get(*index).is_some_and(is_behind)).collect()
     }
+
+    /// Makes the first client of each queue look at its keys, in case it has not heard of their elements.
+    fn alert_those_ahead(&self) {
+        let all = self.collections.blocked.queues.lock();
+        let firsts = self.queues.iter().filter_map(|queue| all.get(queue)?.first_key_value());
+        firsts.filter(|(arrival, _)| **arrival < self.arrival).for_each(|(_, alert)| alert.notify_one());
+    }
 }
 
 impl Drop for Place {
@@ -108,7 +119,8 @@ pub struct Wait {
     pub keys: Vec<Bytes>,
     /// A key that the command only writes.
     pub destination: Option<Bytes>,
-    /// Clients with the same contest take from each other. Those with `None` only read.
+    /// Clients with the same contest take from each other. Those with `None` only read. The contest of a pop is the
+    /// name of its type.
     pub contest: Option<Bytes>,
     /// `None` waits for ever.
     pub timeout: Option<Duration>,
@@ -129,6 +141,25 @@ pub fn timeout_of_ms(ms: i64) -> Result<Option<Duration>, Failure> {
     Ok((ms > 0).then(|| Duration::from_millis(ms)))
 }
 
+/// A key in whose queue other clients are ahead, with the number of a look's keys that come before it.
+type Contested = (Bytes, usize);
+
+/// Returns how many of a look's keys come before the first contested key that has elements, if there is such a key.
+async fn keys_before_elements(
+    cx: &Context,
+    contested: &[Contested],
+    contest: &[u8],
+) -> Result<Option<usize>, Failure> {
+    for (key, keys_before) in contested {
+        // A list or sorted set exists only while it has elements.
+        let kind = super::key::kind(cx.clone(), vec![Bytes::from_static(b"type"), key.clone()]).await?;
+        if matches!(kind, Reply::Simple(name) if name.as_bytes() == contest) {
+            return Ok(Some(*keys_before));
+        }
+    }
+    Ok(None)
+}
+
 /// Repeats `take`, each time in a transaction, until it replies with something other than a null. Inside a transaction it runs
 /// only once. A client that is interrupted is never in the middle of a commit, so it takes nothing with it.
 pub async fn block(
@@ -142,17 +173,26 @@ pub async fn block(
         return take(cx, first_look).await;
     }
     let deadline = wait.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
-    let look = |look: Look| {
-        let (keys, take) = (
-            look.keys.iter().chain(&wait.destination).map(|key| (key.clone(), true)).collect(),
-            take.clone(),
-        );
+    let has_deferred = Arc::new(AtomicBool::new(false));
+    let look = |look: Look, contested: Vec<Contested>| {
+        let names = look.keys.iter().chain(contested.iter().map(|(key, _)| key)).chain(&wait.destination);
+        let keys = names.map(|key| (key.clone(), true)).collect();
+        let (take, has_deferred) = (take.clone(), has_deferred.clone());
+        let contest = wait.contest.clone().unwrap_or_default();
         // A job can wait for seconds before it runs, and its client may have left by then.
         let work = move |cx: Context| -> BoxFuture<'static, Outcome> {
             if look.has_waited && cx.interrupt.is_cancelled() {
                 return Box::pin(std::future::ready(Ok(Reply::NullArray)));
             }
-            take(cx, look.clone())
+            let (mut look, contested, contest) = (look.clone(), contested.clone(), contest.clone());
+            let (take, has_deferred) = (take.clone(), has_deferred.clone());
+            Box::pin(async move {
+                if let Some(keys_before) = keys_before_elements(&cx, &contested, &contest).await? {
+                    has_deferred.store(true, Ordering::Relaxed);
+                    look.keys.truncate(keys_before);
+                }
+                if look.keys.is_empty() { Ok(Reply::NullArray) } else { take(cx, look).await }
+            })
         };
         let job = Job::new(cx.clone(), keys, Box::new(work));
         let only_reads = wait.contest.is_none();
@@ -161,7 +201,7 @@ pub async fn block(
             Ok::<_, Failure>(Some(reply).filter(|reply| !matches!(reply, Reply::Null | Reply::NullArray)))
         }
     };
-    if let Some(reply) = look(first_look).await? {
+    if let Some(reply) = look(first_look, Vec::new()).await? {
         return Ok(reply);
     }
     let mut waiter = cx.bus.wait_for(&wait.keys).await;
@@ -169,13 +209,21 @@ pub async fn block(
     cx.bus.note_blocked();
     loop {
         // The first round covers what has arrived before the waiter existed.
-        let keys: Vec<Bytes> =
-            place.first_in(wait.keys.len()).into_iter().map(|index| wait.keys[index].clone()).collect();
+        let (mut keys, mut contested, mut next) = (Vec::new(), Vec::new(), 0);
+        for index in place.first_in(wait.keys.len()) {
+            contested.extend(wait.keys[next..index].iter().map(|key| (key.clone(), keys.len())));
+            keys.push(wait.keys[index].clone());
+            next = index + 1;
+        }
         if !keys.is_empty()
             && !cx.interrupt.is_cancelled()
-            && let Some(reply) = look(Look { keys, has_waited: true }).await?
+            && let Some(reply) = look(Look { keys, has_waited: true }, contested).await?
         {
             return Ok(reply);
+        }
+        let is_deferred = has_deferred.swap(false, Ordering::Relaxed);
+        if is_deferred {
+            place.alert_those_ahead();
         }
         tokio::select! {
             biased;
@@ -183,6 +231,7 @@ pub async fn block(
             Some(()) = OptionFuture::from(deadline.map(sleep_until)) => return Ok(Reply::NullArray),
             () = waiter.woken() => {}
             () = place.alert.notified() => {}
+            () = sleep(DEFERRED_FOR), if is_deferred => {}
         }
     }
 }

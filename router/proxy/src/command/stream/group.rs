@@ -57,7 +57,7 @@ pub async fn xgroup(cx: Context, args: Vec<Bytes>) -> Outcome {
             "XGROUP DELCONSUMER key group consumer",
         ]));
     }
-    let (key, name, mut creates_stream, mut entries_read) = (&args[2], &args[3], false, None);
+    let (key, name, mut creates_stream, mut entries_read) = (&args[2], &args[3], false, None::<u64>);
     let mut options = args.get(5..).unwrap_or_default();
     while !options.is_empty() {
         options = match options {
@@ -102,6 +102,7 @@ pub async fn xgroup(cx: Context, args: Vec<Bytes>) -> Outcome {
             if exists && action == "create" {
                 return Err(Failure::new("BUSYGROUP Consumer Group name already exists"));
             }
+            let entries_read = entries_read.map(|read| read.min(stream.entries_added));
             stream.set_group(name, Group { last_id, entries_read }).await.map(|()| Reply::OK)?
         }
     };

@@ -26,28 +26,36 @@ impl Counters {
         Ok(Self { len: stream.len(), added, first_id, last_id, max_deleted_id })
     }
 
+    /// Returns true if XDEL has removed an entry at or after this id.
     fn has_gap_from(&self, id: StreamId) -> bool {
-        self.len > 0 && self.max_deleted_id != StreamId::MIN && self.first_id.max(id) <= self.max_deleted_id
+        self.len > 0 && self.max_deleted_id != StreamId::MIN && id <= self.max_deleted_id
     }
 
     fn added_up_to(&self, id: StreamId) -> Option<u64> {
         if self.added == 0 || id == self.last_id || (self.len == 0 && id < self.last_id) {
             return Some(self.added);
         }
-        let is_known = id < self.last_id && id <= self.first_id && !self.has_gap_from(StreamId::MIN);
+        let is_known = id < self.last_id && id <= self.first_id && !self.has_gap_from(self.first_id);
         is_known.then(|| self.added.saturating_sub(self.len) + u64::from(id == self.first_id))
+    }
+
+    /// Returns the group's own count, unless entries that it has not read may have been trimmed or deleted.
+    fn trusted_count(&self, group: Group) -> Option<u64> {
+        group.entries_read.filter(|_| group.last_id >= self.first_id && !self.has_gap_from(group.last_id))
     }
 
     /// Returns the state of a group after it has been given the entry with this id.
     pub fn after_delivery(&self, group: Group, id: StreamId) -> Group {
-        let counted = group.entries_read.filter(|_| !self.has_gap_from(id)).map(|read| read + 1);
+        let counted = self.trusted_count(group).map(|read| read + 1);
         Group { last_id: id, entries_read: counted.or_else(|| self.added_up_to(id)) }
     }
 
     fn lag(&self, group: Group) -> Reply {
-        let read = group.entries_read.filter(|_| self.added > 0 && !self.has_gap_from(group.last_id));
-        read.or_else(|| self.added_up_to(group.last_id))
-            .map_or(Reply::Null, |read| Reply::Int(self.added.wrapping_sub(read) as i64))
+        if self.len == 0 || group.last_id.max(self.max_deleted_id) < self.first_id {
+            return number(self.len);
+        }
+        let read = self.trusted_count(group).or_else(|| self.added_up_to(group.last_id));
+        read.map_or(Reply::Null, |read| number(self.added.saturating_sub(read)))
     }
 
     fn progress(&self, group: Group) -> Fields {
