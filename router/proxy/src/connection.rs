@@ -179,6 +179,10 @@ impl<S: Stream> Connection<S> {
     pub async fn run(mut self, shutdown: Shutdown) -> io::Result<()> {
         let mut check = checks();
         let mut killed = std::pin::pin!(self.session.killed().cancelled_owned().fuse());
+        // Without a password a client is let in at once, so that a pool's unused connection is neither closed nor pushed out.
+        if !self.is_let_in() {
+            self.end_with(Reply::error("ERR max number of clients reached"));
+        }
         loop {
             self.take_commands();
             self.follow_blocking_command();

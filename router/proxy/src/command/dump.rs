@@ -21,6 +21,7 @@ const DECODED_BYTES_MAX: usize = 2 * ANSWER_BYTES_MAX;
 pub fn commands() -> Vec<Command> {
     super::table::command_list! {
         "dump" 2 (1,1,1) Reads dump; "restore" -4 (1,1,1) Writes restore;
+        "restore-asking" -4 (1,1,1) Writes restore;
     }
 }
 

@@ -81,6 +81,11 @@ const GROUPS: &[Group] = &[
                 "IDLETIME and FREQ have no effect. The decoded value can take at most 128 MiB. A large hash is written in \
                  parts, as by HSET. Module values and TTLs of hash fields are rejected.",
             ),
+            (
+                "restore-asking",
+                "key ttl payload ...",
+                "The same as `RESTORE`. A node of Redis Cluster sends it for `MIGRATE`.",
+            ),
         ],
     ),
     (
@@ -262,7 +267,7 @@ const GROUPS: &[Group] = &[
             (
                 "xinfo",
                 "STREAM|GROUPS|CONSUMERS|HELP ...",
-                "The fields `radix-tree-keys` and `radix-tree-nodes` are 0.",
+                "The fields `radix-tree-keys` and `radix-tree-nodes` are 0. `entries-read` and `lag` are those of Redis 8.8.",
             ),
         ],
     ),
@@ -464,7 +469,10 @@ fn tables() -> String {
             "1000".to_owned(),
         ),
         ("Result of a union", mib(ANSWER_BYTES_MAX)),
-        ("Time from connecting to the first command", "60 s, then the connection is closed".to_owned()),
+        (
+            "Time from connecting to the first command, if the proxy requires a token",
+            "60 s, then the connection is closed".to_owned(),
+        ),
         ("Pattern in `KEYS`, `SCAN` or `HSCAN`", kib(super::glob::PATTERN_BYTES_MAX)),
         (
             "One command",

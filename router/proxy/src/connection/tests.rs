@@ -227,6 +227,17 @@ async fn only_who_has_given_the_token_is_counted_as_a_client() {
 }
 
 #[tokio::test]
+async fn without_a_token_an_unused_connection_is_a_client() {
+    let shared = Client::new(None).shared;
+    let mut pool: Vec<_> = (0..=shared.connections_max).map(|_| come(&shared)).collect();
+    let mut refusal = String::new();
+    pool.pop().expect("one too many").read_to_string(&mut refusal).await.expect("closed");
+    assert_eq!(refusal, "-ERR max number of clients reached\r\n");
+    tokio::task::yield_now().await;
+    assert_eq!(shared.connections(), pool.len());
+}
+
+#[tokio::test]
 async fn large_answers_are_refused_while_clients_leave_much_unread() {
     let (mut connection, mut client) = sent("");
     assert_eq!(client.ask("SETRANGE k 2000000 x").await, ":2000001");

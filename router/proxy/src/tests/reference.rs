@@ -215,4 +215,6 @@ fn restore_has_the_options_and_the_errors_of_redis() {
     let empty = undb_rdb::encode_payload(&undb_rdb::Value::List(Vec::new()));
     pair.same(&[&b"RESTORE"[..], b"k", b"0", &empty, b"REPLACE"]);
     pair.same_lines("GET k");
+    pair.same(&[&b"RESTORE-ASKING"[..], b"migrated", b"0", &payload]);
+    pair.same_lines("GET migrated");
 }
