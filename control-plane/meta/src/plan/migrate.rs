@@ -245,6 +245,9 @@ impl Planner<'_> {
                 }
                 Choice::Short(..) if !stores.is_empty() => return Some(stores),
                 Choice::Short(_, why) => {
+                    if self.would_take_parts(record) && self.split_to_fit(record) {
+                        break "it is being split, because it fits on no store of the destination".to_owned();
+                    }
                     self.note_short_of_spare(table, "it is being moved");
                     break format!("no store can take its replica: {why}");
                 }

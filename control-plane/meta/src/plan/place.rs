@@ -75,7 +75,7 @@ impl<'a> Planner<'a> {
         let shard = shard_of(record);
         let is_urgent = role == Role::Learner
             && self.view.state.table(shard.table_id).is_some_and(|t| self.view.is_urgent(t, shard));
-        self.choose_within(record, count, role, is_urgent, self.view.settings.moves_per_store_max)
+        self.choose_within(record, count, role, is_urgent)
     }
 
     /// Chooses one more store for a shard whose table moves, in addition to the stores that are `taken` already.
@@ -88,9 +88,27 @@ impl<'a> Planner<'a> {
             let learner = |id: &u64| v1::Replica { replica_id: 0, store_id: *id, role: Role::Learner as i32 };
             shard.replicas.extend(taken.iter().map(learner));
         }
-        // One place on each store is left for repairs.
-        let learners_max = self.view.settings.moves_per_store_max.saturating_sub(1);
-        self.choose_within(&staying, 1, Role::Learner, false, learners_max)
+        self.choose_within(&staying, 1, Role::Learner, false)
+    }
+
+    /// Returns true if a store of the table's StoreCluster lacks the space for a shard, but would take smaller ones.
+    pub(super) fn would_take_parts(&mut self, record: &v1::ShardRecord) -> bool {
+        let shard = shard_of(record);
+        let class = self.view.state.table(shard.table_id).map_or("", |t| &t.store_cluster[..]);
+        let part_bytes = self.view.settings.sizes.split_bytes_min..self.view.live_bytes(shard.shard_id);
+        self.collect_offers(class);
+        self.offers[class].iter().any(|offer| {
+            // What a store is receiving counts twice against its space.
+            offer.learners == 0
+                && offer.refuses.is_none()
+                && offer.room_bytes.is_some_and(|room| part_bytes.contains(&room))
+                && shard.replicas.iter().all(|r| r.store_id != offer.store.store_id)
+        })
+    }
+
+    /// Returns how many replicas a store may receive at once. Other copies leave one of several places to repairs.
+    fn learners_max(&self, is_urgent: bool) -> u32 {
+        self.view.settings.moves_per_store_max.saturating_sub(u32::from(!is_urgent)).max(1)
     }
 
     /// The same as `Home::has`, without a pass over all stores for each shard.
@@ -122,8 +140,8 @@ impl<'a> Planner<'a> {
         count: usize,
         role: Role,
         is_urgent: bool,
-        learners_max: u32,
     ) -> Choice {
+        let learners_max = self.learners_max(is_urgent);
         let shard = shard_of(record);
         let class = self.view.state.table(shard.table_id).map_or("", |t| &t.store_cluster[..]);
         // The place of a move is kept for it.
@@ -154,7 +172,7 @@ impl<'a> Planner<'a> {
             // A copy that still serves waits for the right zone, or it would be moved twice.
             let best = candidates.iter().filter(|_| !is_urgent).map(|o| clashes(o.store, &beside)).min();
             candidates.retain(|o| {
-                o.learners < learners_max.max(1) && best.is_none_or(|best| clashes(o.store, &beside) == best)
+                o.learners < learners_max && best.is_none_or(|best| clashes(o.store, &beside) == best)
             });
             if candidates.len() < count {
                 return Choice::Busy;
@@ -229,9 +247,9 @@ impl<'a> Planner<'a> {
         if self.view.refuses_copies(to) {
             return Err(format!("store {to} {REFUSES_COPIES}"));
         }
-        if !self.receives_more(to) {
-            let limit = self.view.settings.moves_per_store_max;
-            return Err(format!("store {to} is already receiving {limit} replicas, the maximum at a time"));
+        let limit = self.learners_max(false);
+        if self.load.flow(to).learners >= limit {
+            return Err(format!("store {to} is already receiving {limit} replicas, the maximum for moves"));
         }
         let bytes = self.view.live_bytes(replica_move.shard_id);
         if !self.has_room(to, bytes) {
@@ -248,10 +266,6 @@ impl<'a> Planner<'a> {
     /// that are on their way.
     fn has_room(&self, store_id: u64, bytes: u64) -> bool {
         self.view.fits(store_id, self.load.flow(store_id).coming_bytes.saturating_add(bytes))
-    }
-
-    fn receives_more(&self, store_id: u64) -> bool {
-        self.load.flow(store_id).learners < self.view.settings.moves_per_store_max.max(1)
     }
 
     /// One more leaves a store that serves, if it may.

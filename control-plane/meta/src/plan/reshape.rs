@@ -111,7 +111,9 @@ impl<'a> Planner<'a> {
             let Some(leader) = self.view.leader(id) else { continue };
             if begun == BEGUN_MAX {
                 self.again(Due::Shard(id), 0);
-            } else if self.begin_split(record, &leader) || self.begin_merge(record, &leader) {
+            } else if self.begin_split(record, &leader, self.view.is_large(leader.report))
+                || self.begin_merge(record, &leader)
+            {
                 begun += 1;
             }
         }
@@ -141,10 +143,17 @@ impl<'a> Planner<'a> {
         left_ms == 0
     }
 
-    fn begin_split(&mut self, record: &v1::ShardRecord, leader: &LeaderView<'_>) -> bool {
+    /// Begins to split a shard that is too large for the destination of its table's move. Returns false if it cannot.
+    pub(super) fn split_to_fit(&mut self, record: &v1::ShardRecord) -> bool {
+        let may_split = self.view.state.allows(Feature::Motion) && self.view.settings.sizes.split_bytes > 0;
+        let leader = self.view.leader(shard_of(record).shard_id).filter(|_| may_split);
+        leader.is_some_and(|leader| self.begin_split(record, &leader, true))
+    }
+
+    fn begin_split(&mut self, record: &v1::ShardRecord, leader: &LeaderView<'_>, is_large: bool) -> bool {
         let (sizes, report, shard) = (&self.view.settings.sizes, leader.report, shard_of(record));
         let (id, load) = (shard.shard_id, requests_per_s(report));
-        let (is_large, is_busy) = (self.view.is_large(report), sizes.is_busy(report));
+        let is_busy = sizes.is_busy(report);
         let is_inside = |key: &&Bytes| key[..] > *range_of(record).0 && keys_of(shard).contains(key);
         let median = report.load.as_ref().map(|load| &load.median_key).filter(is_inside);
         let median = median.filter(|_| is_busy && self.has_rested(record, sizes.split_load_after_ms));

@@ -69,3 +69,37 @@ fn concurrency_follows_the_stores_unless_it_is_set_and_leaders_take_turns() {
         assert_eq!(received, [expected / 3; 9], "a place on each store is left for repairs");
     }
 }
+
+#[test]
+fn a_shard_that_fits_on_no_store_of_the_destination_is_split_unless_those_are_full() {
+    const GIB: u64 = 1 << 30;
+    // Each store keeps 2 GiB free.
+    for (free_bytes, is_split) in [(4 * GIB, true), (6 * GIB, false), (2 * GIB + 1, false)] {
+        let mut moving = Moving::new(1, 3);
+        // Shards of the sled engine are not split automatically, so this is the move back.
+        moving.send("new", 3);
+        moving.arrive("new", "the first move");
+        moving.send("old", 3);
+        let run = &mut moving.run;
+        for id in moving.old.iter().chain(&moving.new) {
+            let mut reports = run.world.reports(*id);
+            reports.iter_mut().for_each(|report| report.live_bytes = 3 * GIB);
+            let seen = run.seen.note_report(*id, run.now_ms, run.settings.disconnected_ms, reports);
+            (seen.stats.capacity_bytes, seen.stats.free_bytes) = (1000 * GIB, free_bytes);
+        }
+        let tasks = plan(&run.state, &run.seen, &run.settings, run.now());
+        let splits = tasks.iter().any(|task| matches!(task.action, Action::OrderReshape { .. }));
+        assert_eq!(splits, is_split, "{free_bytes}: {tasks:?}");
+    }
+}
+
+#[test]
+fn a_drain_leaves_a_place_for_repairs() {
+    let mut moving = Moving::new(8, 3);
+    let spare = add_store(&mut moving.run, "old", 3, "a");
+    moving.run.settle(60);
+    let before = moving.run.state.replica_count(spare);
+    moving.run.set(moving.old[0], v1::StoreState::StoreDraining);
+    moving.run.round(0);
+    assert_eq!(moving.run.state.replica_count(spare) - before, 3);
+}
