@@ -12,6 +12,7 @@ use super::batch::Request;
 use super::link::{Link, LinkError};
 use super::peers::{Peers, Traffic};
 use super::rate::CopyWork;
+use super::turns::{CopyCause, PLANNED_HEADER};
 use crate::codec::{self, Append, AppendReply, CodecError};
 use crate::config::Timing;
 use crate::kinds::{Kinds, LogId, Snapshot, Vote};
@@ -430,8 +431,9 @@ impl Client {
     ) -> Result<SnapshotResponse<Kinds>, RpcError> {
         let last = snapshot.meta.last_log_id;
         let hold = self.peers.log_holds().hold(self.from, last.map_or(0, |id| id.index));
-        let _turn = self.peers.sends(self.member.store).take().await.map_err(unreachable)?;
-        let memory = self.peers.all_sends().take().await.map_err(unreachable)?;
+        let cause = self.copy_cause(&snapshot);
+        let _turn = self.peers.sends(self.member.store).take(cause).await.map_err(unreachable)?;
+        let memory = self.peers.all_sends().take(cause).await.map_err(unreachable)?;
         let SnapshotData::Source(source) = snapshot.snapshot else {
             return Err(unreachable("the snapshot has no source"));
         };
@@ -446,8 +448,12 @@ impl Client {
         let (out, chunks) = mpsc::channel(1);
         let channel = self.peers.channel(self.member.store, &self.member.address).map_err(unreachable)?;
         let mut client = RaftTransportClient::new(channel);
-        let pump = self.pump(begin, source, out);
-        let call = async { client.install_snapshot(ReceiverStream::new(chunks)).await };
+        let mut request = tonic::Request::new(ReceiverStream::new(chunks));
+        if cause == CopyCause::Planned {
+            request.metadata_mut().insert(PLANNED_HEADER, tonic::metadata::MetadataValue::from_static("1"));
+        }
+        let pump = self.pump(begin, cause, source, out);
+        let call = async { client.install_snapshot(request).await };
         tokio::pin!(call);
         // The peer may answer before the end: it has what it needs, or refuses.
         let response = tokio::select! {
@@ -473,10 +479,19 @@ impl Client {
         }
     }
 
+    /// A copy is a repair if it goes to a voter, or if the store of a voter is unresponsive.
+    fn copy_cause(&self, snapshot: &Snapshot<SnapshotData>) -> CopyCause {
+        let members = snapshot.meta.last_membership.membership();
+        let is_silent = |id: u64| members.get_node(&id).is_some_and(|m| self.pulse.pairs.is_silent(m.store));
+        let is_repair = members.voter_ids().any(|id| id == self.to || is_silent(id));
+        if is_repair { CopyCause::Repair } else { CopyCause::Planned }
+    }
+
     /// Reads chunks and hands them to the stream at the host's rate.
     async fn pump(
         &self,
         begin: SnapshotBegin,
+        cause: CopyCause,
         source: Box<dyn SnapshotSource>,
         out: mpsc::Sender<SnapshotChunk>,
     ) -> Result<(), RpcError> {
@@ -494,7 +509,7 @@ impl Client {
             // The end is a chunk of its own: without it the receiver takes what came for broken.
             let last = data.is_none();
             let data = data.unwrap_or_default();
-            self.peers.rate().take(CopyWork::Send, data.len() as u64).await;
+            self.peers.rate().take_chunk(CopyWork::Send, cause, data.len() as u64).await;
             sent.increment(data.len() as u64);
             let crc32c = crc32c::crc32c(&data);
             place.send(SnapshotChunk { begin: begin.take(), data, crc32c, last });

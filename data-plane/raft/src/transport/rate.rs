@@ -7,6 +7,7 @@ mod controller;
 
 pub use controller::Foreground;
 
+use super::turns::CopyCause;
 use controller::{Controller, Copying, KINDS};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,6 +18,9 @@ use undb_types::RateLimit;
 const INTERVAL: Duration = Duration::from_millis(100);
 /// A copy still disturbs other work for this long after its last chunk, while it is written and synced.
 const AFTERMATH: Duration = Duration::from_secs(2);
+/// For this long after the last chunk of a repair, planned copies get only one part in `PLANNED_SHARE` of the rate.
+const REPAIR_PAUSE: Duration = Duration::from_secs(1);
+const PLANNED_SHARE: u64 = 4;
 
 /// What the rate limits. Each direction has the whole rate, which all its shards share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +49,8 @@ pub struct CopyRate {
 struct State {
     controller: Controller,
     limits: [RateLimit; 3],
+    /// For each kind of work, until when repairs come first, and the share of planned copies meanwhile.
+    during_repairs: [(Option<Instant>, RateLimit); 3],
     /// When the latest chunk may go.
     last_chunk: Option<Instant>,
     has_waited: bool,
@@ -66,6 +72,7 @@ impl CopyRate {
             state: Mutex::new(State {
                 controller: Controller::default(),
                 limits,
+                during_repairs: [(None, RateLimit::new(0)); 3],
                 last_chunk: None,
                 has_waited: false,
             }),
@@ -93,6 +100,28 @@ impl CopyRate {
         if took_us > worst_us.load(Ordering::Relaxed) && is_foreground() {
             worst_us.fetch_max(took_us, Ordering::Relaxed);
         }
+    }
+
+    /// Waits until a chunk of a snapshot may go. Repairs come first.
+    pub(crate) async fn take_chunk(&self, work: CopyWork, cause: CopyCause, bytes: u64) {
+        if cause == CopyCause::Planned {
+            let wait = self.reserve_planned(work, bytes, Instant::now());
+            if !wait.is_zero() {
+                tokio::time::sleep(wait).await;
+            }
+        }
+        self.take(work, bytes).await;
+        if cause == CopyCause::Repair {
+            self.state.lock().during_repairs[work as usize].0 = Some(Instant::now() + REPAIR_PAUSE);
+        }
+    }
+
+    fn reserve_planned(&self, work: CopyWork, bytes: u64, now: Instant) -> Duration {
+        let mut state = self.state.lock();
+        let share = state.limits[work as usize].bytes_per_s / PLANNED_SHARE;
+        let (until, limit) = &mut state.during_repairs[work as usize];
+        limit.bytes_per_s = share;
+        if Some(now) < *until { limit.reserve(bytes, now.into_std()) } else { Duration::ZERO }
     }
 
     /// Waits until `bytes` may go.
@@ -175,5 +204,19 @@ mod tests {
         unlimited.take(CopyWork::Send, 1 << 40).await;
         unlimited.take(CopyWork::Send, 1 << 40).await;
         assert_eq!((unlimited.bytes_per_s(), began.elapsed()), (None, Duration::ZERO));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_repair_gets_most_of_the_rate_and_planned_copies_get_all_of_it_afterwards() {
+        let (rate, began) = (CopyRate::new(Some(10 * MIB), 1), Instant::now());
+        let copy = async |cause| {
+            for _ in 0..100 {
+                rate.take_chunk(CopyWork::Send, cause, MIB).await;
+            }
+            began.elapsed().as_secs()
+        };
+        let (first, second, repair) =
+            tokio::join!(copy(CopyCause::Planned), copy(CopyCause::Planned), copy(CopyCause::Repair));
+        assert!(repair <= 14 && first.max(second) <= 31, "{repair} s, {first} s and {second} s");
     }
 }

@@ -6,15 +6,15 @@ use crate::group::Group;
 use crate::kinds::{LogId, SnapshotMeta, Vote, from_raft};
 use crate::state_machine::{Shared, SnapshotData};
 use crate::storage::on_own_thread;
-use crate::transport::Turns;
 use crate::transport::rate::{CopyRate, CopyWork};
+use crate::transport::turns::{CopyCause, CopyTurn, Turns};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
 use std::io;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 use undb_proto::v1::SnapshotChunk;
 
@@ -30,6 +30,7 @@ enum Piece {
 /// Installs the snapshot that begins with `first` when it is its turn; the encoded reply.
 pub(super) async fn receive(
     turns: &Turns,
+    cause: CopyCause,
     group: &Group,
     vote: Vote,
     meta: SnapshotMeta,
@@ -43,8 +44,9 @@ pub(super) async fn receive(
         return Ok(codec::encode_snapshot_reply(&openraft::raft::SnapshotResponse::new(known)));
     }
     // What the peer sends meanwhile waits on its side: the stream's window is small.
-    let turn = turns.take().await?;
-    install(turn, group.inner.peers.rate(), group.inner.shared.clone(), meta.clone(), first, rest).await?;
+    let turn = turns.take(cause).await?;
+    install(turn, cause, group.inner.peers.rate(), group.inner.shared.clone(), meta.clone(), first, rest)
+        .await?;
     if let Some(last) = meta.last_log_id.filter(|last| is_inside_log(group, *last)) {
         // Entries were on their way when the leader gave up on them. openraft takes a snapshot for the end of the log, and would
         // count its writes backwards. One that it knows to be committed it leaves alone.
@@ -67,7 +69,8 @@ fn is_inside_log(group: &Group, entry: LogId) -> bool {
 }
 
 async fn install(
-    turn: OwnedSemaphorePermit,
+    turn: CopyTurn,
+    cause: CopyCause,
     rate: &CopyRate,
     shared: Shared,
     meta: SnapshotMeta,
@@ -81,12 +84,13 @@ async fn install(
         let _turn = turn;
         shared.receive(&meta, &mut Pieces { rx, over: false })
     });
-    let (installed, ()) = tokio::join!(installing, pump(rate, first, rest, tx));
+    let (installed, ()) = tokio::join!(installing, pump(rate, cause, first, rest, tx));
     installed
 }
 
 async fn pump(
     rate: &CopyRate,
+    cause: CopyCause,
     first: SnapshotChunk,
     mut rest: impl Stream<Item = Result<SnapshotChunk, Status>> + Unpin,
     tx: mpsc::Sender<Piece>,
@@ -107,7 +111,7 @@ async fn pump(
             }
             Ok(chunk) if chunk.last && chunk.data.is_empty() => Piece::End,
             Ok(SnapshotChunk { data, last, .. }) => {
-                rate.take(CopyWork::Receive, data.len() as u64).await;
+                rate.take_chunk(CopyWork::Receive, cause, data.len() as u64).await;
                 if tx.send(Piece::Chunk(data)).await.is_err() {
                     return;
                 }
@@ -178,7 +182,14 @@ mod tests {
             |last| SnapshotChunk { crc32c: crc32c::crc32c(&data), data: data.clone(), last, begin: None };
         let one = || async {
             let (tx, _rx) = mpsc::channel(8);
-            pump(&rate, chunk(false), futures::stream::iter([chunk(false), chunk(true)].map(Ok)), tx).await;
+            pump(
+                &rate,
+                CopyCause::Repair,
+                chunk(false),
+                futures::stream::iter([chunk(false), chunk(true)].map(Ok)),
+                tx,
+            )
+            .await;
         };
         tokio::join!(one(), one());
         assert_eq!(began.elapsed().as_secs_f64().round(), 5.0, "the last of six chunks waits for five");

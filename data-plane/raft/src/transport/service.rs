@@ -3,6 +3,7 @@
 //! Messages of one stream reach their groups in the order in which they came; answers go back as
 //! they are ready, several in one batch.
 
+use super::turns::{CopyCause, PLANNED_HEADER};
 use super::{BATCH_LEN_MAX, Foreground, body_len, receive};
 use crate::codec::{self, AppendReply};
 use crate::doubt::own_answer;
@@ -113,6 +114,8 @@ impl RaftTransport for Service {
         &self,
         request: Request<Streaming<SnapshotChunk>>,
     ) -> Result<Response<SnapshotReply>, Status> {
+        let is_planned = request.metadata().contains_key(PLANNED_HEADER);
+        let cause = if is_planned { CopyCause::Planned } else { CopyCause::Repair };
         let mut chunks = request.into_inner();
         let mut first = chunks.message().await?.ok_or_else(|| Status::invalid_argument("no chunk"))?;
         let begin = first.begin.take().ok_or_else(|| Status::invalid_argument("no begin"))?;
@@ -141,7 +144,7 @@ impl RaftTransport for Service {
         tracing::info!(group = %group.id(), "receiving a snapshot");
         let received = tokio::select! {
             () = self.host.ended.cancelled() => Err(io::Error::other("the store is shutting down")),
-            received = receive::receive(&self.host.installs, &group, vote, meta, first, chunks) => received,
+            received = receive::receive(&self.host.installs, cause, &group, vote, meta, first, chunks) => received,
         };
         let reply = match received {
             Ok(reply) => SnapshotReply { reply, error: None },
