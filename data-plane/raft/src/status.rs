@@ -164,6 +164,12 @@ impl GroupStatus {
         Some(last.saturating_sub(peer.matched? + 1))
     }
 
+    /// Returns true if these peers have the log up to `index`, or this replica does not lead and so cannot send it.
+    pub fn awaits_none_of(&self, replicas: &[u64], index: Option<u64>) -> bool {
+        let mut peers = self.peers.iter().filter(|peer| replicas.contains(&peer.replica));
+        !self.is_leader || peers.all(|peer| peer.matched >= index)
+    }
+
     pub(crate) fn not_leader(&self) -> RaftError {
         RaftError::NotLeader { leader: self.leader_at(), term: self.term }
     }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use undb_engine::shard::{SUM_FORMAT_VERSION, Sum};
 use undb_raft::{GroupStatus, Machine};
+use undb_runtime::Backoff;
 use undb_types::KeyRange;
 
 /// How long each step may take.
@@ -155,14 +156,13 @@ impl<'a> Round<'a> {
         // Not for a place: leaders that hold one and wait for another could wait for each other.
         let waits = matches!(step, Step::Read(_));
         let question: Bytes = Question { token: self.token, step: Some(step) }.encode_to_vec().into();
-        let (began, mut pause) = (Instant::now(), ASK_AGAIN_AFTER_MIN);
+        let (began, mut backoff) = (Instant::now(), Backoff::new(ASK_AGAIN_AFTER_MIN, ASK_AGAIN_AFTER_MAX));
         loop {
             let reply = self.ask_once(id, question.clone()).await.unwrap_or_default();
             if !(waits && reply.ask_again) || began.elapsed() > STEP_WITHIN {
                 return (id, reply);
             }
-            tokio::time::sleep(pause).await;
-            pause = (2 * pause).min(ASK_AGAIN_AFTER_MAX);
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 

@@ -150,10 +150,7 @@ impl Store {
 async fn await_replicas(replica: &Replica, replica_ids: &[u64]) -> Option<()> {
     let mut watch = replica.serving().ok()?.group.watch();
     let last_index = watch.status().last_index;
-    let have_log = |status: &GroupStatus| {
-        let mut peers = status.peers.iter().filter(|peer| replica_ids.contains(&peer.replica));
-        !status.is_leader || peers.all(|peer| peer.matched >= last_index)
-    };
+    let have_log = |status: &GroupStatus| status.awaits_none_of(replica_ids, last_index);
     watch.wait_for("the compared replicas are not caught up", SLICE_WITHIN, have_log).await.ok().map(drop)
 }
 

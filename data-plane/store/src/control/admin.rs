@@ -19,8 +19,6 @@ use undb_types::{GroupId, KeyRange, ReplicaId, ShardId};
 
 /// A replica that lags more than this does not count as caught up.
 const CAUGHT_UP_LAG_MAX: u64 = 1000;
-/// The end of a copy that takes longer is reported with a regular heartbeat.
-const COPY_AWAITED: Duration = Duration::from_secs(60);
 /// How long a new replica waits to hear where its peers are.
 const ADDRESSES_WITHIN: Duration = Duration::from_millis(500);
 
@@ -415,33 +413,12 @@ impl Store {
         let _no_load = if voters.keys().chain(learners.keys()).any(is_new) {
             let joining = open.joining.lock().await;
             self.purge_loads(&open).await?;
+            self.shorten_log_for_copy(&open).await;
             Some(joining)
         } else {
             None
         };
-        let joining: Vec<u64> = learners.keys().copied().filter(is_new).collect();
-        open.group.change_members(voters, learners).await.map_err(raft_error)?;
-        if !joining.is_empty() {
-            self.report_when_caught_up(&open, joining);
-        }
-        Ok(())
-    }
-
-    /// Sends a heartbeat as soon as new learners have caught up, so that the next step does not wait for a regular one.
-    fn report_when_caught_up(self: &Arc<Self>, open: &Open, learners: Vec<u64>) {
-        let (store, mut watch, shard) = (self.clone(), open.group.watch(), open.group.id().shard.0);
-        let last_index = watch.status().last_index;
-        self.lifecycle.tasks.spawn("await learners", async move {
-            let is_over = |status: &GroupStatus| {
-                let mut peers = status.peers.iter().filter(|peer| learners.contains(&peer.replica));
-                !status.is_leader || peers.all(|peer| peer.matched >= last_index)
-            };
-            let waiting = watch.wait_for("new learners are not caught up", COPY_AWAITED, is_over);
-            if let Some(Ok(_)) = store.lifecycle.closing.run_until_cancelled(waiting).await {
-                store.shards.notes.note(shard);
-                store.lifecycle.beat_now.notify_one();
-            }
-        });
+        open.group.change_members(voters, learners).await.map_err(raft_error)
     }
 
     /// An acknowledgement that is older does not count.

@@ -18,7 +18,13 @@ pub async fn answer(store: &Arc<Store>, request: &v1::ListReplicasRequest) -> v1
     let asked = match (&request.only, request.shard_id) {
         (Some(only), _) => only.shard_ids.iter().filter_map(|id| store.replica(*id)).collect(),
         (None, 0) => store.all(),
-        (None, shard_id) => store.replica(shard_id).into_iter().collect(),
+        (None, shard_id) => {
+            // Cluster control asks this after each step, also of a new leader that has not heard from its learners yet.
+            if let Some(open) = store.serving(shard_id) {
+                store.report_when_caught_up(&open);
+            }
+            store.replica(shard_id).into_iter().collect()
+        }
     };
     let replicas = asked.iter().map(|replica| replica.report()).collect();
     // IMPORTANT: after they are gathered. A store that ends lets go of its replicas, and would look empty.

@@ -3,6 +3,7 @@
 
 pub(crate) mod addresses;
 pub(crate) mod admin;
+mod joining;
 pub(crate) mod level;
 pub(crate) mod listing;
 pub(crate) mod reporter;
