@@ -81,11 +81,14 @@ pub struct Window {
     pub due: u64,
     /// Entries before this one are kept for nobody, not even for a follower that is just taking them.
     pub cap: u64,
+    /// The same for a replica that is receiving a snapshot. Its copy starts again without these entries, so a busy store
+    /// would never finish a repair within `cap`. Copies may therefore use a third of the space that is otherwise free.
+    pub copy_cap: u64,
 }
 
 impl Window {
-    /// The tails of all shards lie in a quarter of the budget for the log.
-    pub fn of(mut segments: Vec<SegmentInfo>, log: &LogConfig) -> Self {
+    /// The tails of all shards lie in a quarter of the budget for the log. `free_bytes` is the space above the disk's reserve.
+    pub fn of(mut segments: Vec<SegmentInfo>, log: &LogConfig, free_bytes: u64) -> Self {
         segments.sort_by_key(|segment| std::cmp::Reverse(begun_in(segment.id)));
         let begin = |budget: u64| {
             let mut bytes = 0;
@@ -99,6 +102,7 @@ impl Window {
             keep: begin(log.retained_bytes / 4),
             due: begin(log.retained_bytes / 2),
             cap: begin(log.retained_bytes),
+            copy_cap: begin(log.retained_bytes.saturating_add(free_bytes / 2)),
         }
     }
 }
@@ -232,7 +236,7 @@ mod tests {
         let log = LogConfig { tail_entries: 0, ..LogConfig::default() };
         assert_eq!(target(retained(MIB, 0, 10_000, 500), &log), Some(500));
         assert_eq!(target(retained(MIB, 500, 10_000, 500), &log), None);
-        let all_old = Window { keep: 9, due: 9, cap: 0 };
+        let all_old = Window { keep: 9, due: 9, ..Window::default() };
         for pressure in [Pressure::None, Pressure::Garbage, Pressure::Disk] {
             let now = retained(MIB, 100, 10_000, 500);
             assert_eq!(purge_target(now, &log, all_old, pressure, |_| Some(1)), Some(500));
@@ -253,7 +257,7 @@ mod tests {
         // Ten entries a segment.
         let segment_of = |index: u64| Some(index / 10);
         let now = retained(1000, 0, 100, 100);
-        let window = Window { keep: 6, due: 3, cap: 0 };
+        let window = Window { keep: 6, due: 3, ..Window::default() };
         assert_eq!(purge_target(now, &log, window, Pressure::Garbage, segment_of), Some(59));
         let later = retained(1000, 59, 100, 100);
         assert_eq!(purge_target(later, &log, window, Pressure::Garbage, segment_of), None);
@@ -264,8 +268,9 @@ mod tests {
     fn an_idle_shard_is_purged_when_its_entries_lie_far_back_and_not_with_each_segment() {
         let log = LogConfig::default();
         let now = retained(1000, 0, 50, 50);
-        let purge =
-            |keep, due| purge_target(now, &log, Window { keep, due, cap: 0 }, Pressure::None, |_| Some(5));
+        let purge = |keep, due| {
+            purge_target(now, &log, Window { keep, due, ..Window::default() }, Pressure::None, |_| Some(5))
+        };
         assert_eq!(purge(6, 5), None);
         assert_eq!(purge(9, 6), Some(50));
     }
@@ -294,7 +299,8 @@ mod tests {
             kept_bytes_max =
                 purged.iter().map(|purged| (last - purged) * entry_bytes).sum::<u64>().max(kept_bytes_max);
             if waves.is_due(full * log.segment_bytes, shards as usize, log) {
-                waves.window = Window::of((1..=full).map(|id| segment(id, log.segment_bytes)).collect(), log);
+                waves.window =
+                    Window::of((1..=full).map(|id| segment(id, log.segment_bytes)).collect(), log, 0);
             }
             for purged in &mut purged {
                 let now = retained((last - *purged) * entry_bytes, *purged, last, last);
@@ -324,8 +330,10 @@ mod tests {
     fn the_window_counts_from_the_newest_segment() {
         let log = LogConfig { retained_bytes: 400, ..LogConfig::default() };
         let segment = |id| segment(id, 50);
-        assert_eq!(Window::of((1..=10).map(segment).collect(), &log), Window { keep: 9, due: 7, cap: 3 });
-        assert_eq!(Window::of(vec![segment(3)], &log), Window { keep: 3, due: 3, cap: 3 });
-        assert_eq!(Window::of(Vec::new(), &log), Window::default());
+        let of_ten = |free_bytes| Window::of((1..=10).map(segment).collect(), &log, free_bytes);
+        assert_eq!(of_ten(0), Window { keep: 9, due: 7, cap: 3, copy_cap: 3 });
+        assert_eq!([100, u64::MAX].map(|free_bytes| of_ten(free_bytes).copy_cap), [2, 1]);
+        assert_eq!(Window::of(vec![segment(3)], &log, 0), Window { keep: 3, due: 3, cap: 3, copy_cap: 3 });
+        assert_eq!(Window::of(Vec::new(), &log, 0), Window::default());
     }
 }

@@ -30,6 +30,8 @@ const SWEEP_DEADLINE: Duration = Duration::from_secs(5);
 /// shards are all written has better things to do than to look at them.
 const LOOKS_PER_INTERVAL: usize = 200;
 const INTERVALS_MAX: usize = 5;
+/// The writes of a leader that has heard no quorum for this long are no sign of overload.
+const QUORUM_SILENCE_MAX: Duration = Duration::from_secs(1);
 /// Later expiries are looked for again after this long: about 50 days.
 const QUIET_MS_MAX: u64 = 1 << 32;
 
@@ -83,7 +85,7 @@ impl Store {
         };
         let (log, replicas) = (&self.config.log, self.shards.replicas.read().len());
         if waves.is_due(self.log.counters().written_bytes, replicas, log) {
-            let window = Window::of(self.log.segments(), log);
+            let window = Window::of(self.log.segments(), log, self.intake.disk.room_bytes());
             if std::mem::replace(&mut waves.window, window) != window {
                 due.extend(agenda.for_wave());
             }
@@ -136,6 +138,7 @@ impl Store {
         if leader_term.is_some_and(|term| replica.begins_to_lead(term)) {
             self.lifecycle.beat_now.notify_one();
         }
+        open.lacks_quorum.store(leader_term.is_some() && lacks_quorum(&open), Ordering::Relaxed);
         let is_compared = open.machine.witness.expire(Instant::now());
         open.writer.expire(Instant::now());
         if open.machine.wants_scrub() {
@@ -249,8 +252,11 @@ impl Store {
         let Some(index) = purge_target(retained, &self.config.log, window, pressure, segment_of) else {
             return false;
         };
-        // A copy that loses the entries after its snapshot starts again, so only a disk that is almost full overrides it.
-        let needed_after = self.host.log_needed_after(id).filter(|_| pressure != Pressure::Disk);
+        // A copy that loses the entries after its snapshot starts again, so only a lack of space overrides it.
+        let is_affordable = |after: &u64| {
+            pressure != Pressure::Disk && segment_of(after + 1).is_none_or(|first| first >= window.copy_cap)
+        };
+        let needed_after = self.host.log_needed_after(id).filter(is_affordable);
         let index = needed_after.map_or(index, |needed_after| needed_after.min(index));
         if index <= retained.purged {
             return true;
@@ -312,6 +318,11 @@ fn quiet_until_ms(shard: &Shard, now_ms: u64) -> Result<Option<u64>, ShardError>
         quiet_ms *= 2;
     }
     Ok(Some(now_ms.saturating_add(quiet_ms)))
+}
+
+fn lacks_quorum(open: &Open) -> bool {
+    let status = open.group.status();
+    status.voters.len() > 1 && status.quorum_age.is_none_or(|age| age > QUORUM_SILENCE_MAX)
 }
 
 fn index(id: Option<LogId>) -> u64 {

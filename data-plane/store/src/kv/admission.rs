@@ -48,6 +48,11 @@ impl WriteAdmission {
         v1::Error { store_is_overloaded: true, ..busy(why, self.retries.next_delay_ms(now)) }
     }
 
+    #[cfg(test)]
+    pub fn backlog(&self) -> u32 {
+        self.writes.load(Relaxed)
+    }
+
     fn update(&self, now: Instant, change: impl FnOnce(&mut WriteLimit, u32)) -> Option<u32> {
         let mut limit = self.limit.lock();
         change(&mut limit, self.writes.load(Relaxed));

@@ -10,6 +10,7 @@ use crate::replica::Open;
 use crate::store::Store;
 use bytes::Bytes;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio::time::Instant;
 use undb_engine::command::{Command, Mutation, Op, Outcome};
 use undb_proto::v1::ErrorCode;
@@ -46,7 +47,9 @@ pub fn submit(
             let (grows, span) = (grows(&command), reply.span.clone());
             let after_ms = reply.order.as_ref().map_or(0, |order| order.after_ms);
             span.phase("queue");
-            let counted = Some(reply.outlet.writes.count(reply.began));
+            // Writes that wait for a quorum would use up the limit, and the store would refuse those of healthy shards.
+            let has_quorum = !open.lacks_quorum.load(Ordering::Relaxed);
+            let counted = has_quorum.then(|| reply.outlet.writes.count(reply.began));
             let answer = Box::new(move |outcome: Result<Outcome, v1::Error>| {
                 reply.send(outcome.and_then(outcome_to_wire).and_then(respond));
             });

@@ -20,6 +20,8 @@ const TARGET_LATENCY: Duration = Duration::from_millis(250);
 pub(super) const LIMIT_MIN: u32 = 64;
 /// A proposal that waits this long for its driver shows that the store is short of CPU.
 pub(super) const DRIVER_WAIT_MAX: Duration = Duration::from_millis(300);
+/// One such wait says nothing about the store's rate, so it sets the limit only with a larger backlog than this.
+const BURST_WRITES: u32 = 512;
 const INTERVAL: Duration = Duration::from_millis(100);
 /// An interval says something about the store only if it has entries of this many shards. It lasts up to `HOLD` to collect them.
 const SHARDS_MIN: u32 = 4;
@@ -95,7 +97,7 @@ impl WriteLimit {
     /// entries complete.
     pub fn driver_is_behind(&mut self, backlog: u32, now: Instant) {
         self.advance(backlog, now);
-        if self.get(now).is_none() {
+        if backlog > BURST_WRITES && self.get(now).is_none() {
             let elapsed = self.interval.began.map_or(Duration::ZERO, |began| now - began);
             self.capacity = self.capacity.max(self.interval.rate(self.target(), elapsed.max(self.target())));
             self.limit_if_behind(backlog, now);
@@ -132,8 +134,9 @@ impl WriteLimit {
         let is_slow = latency >= self.target() && ended.slow_shards.count_ones() >= SHARDS_MIN;
         let was_slow = std::mem::replace(&mut self.was_slow, is_slow);
         if self.get(now).is_none() {
-            self.capacity = rate;
-            if was_slow && is_slow {
+            // The rate of one interval is noisy, so the backlog must be too large for both.
+            let previous_rate = std::mem::replace(&mut self.capacity, rate);
+            if was_slow && is_slow && backlog / 2 > previous_rate {
                 self.limit_if_behind(backlog, now);
             }
             return;
@@ -272,5 +275,18 @@ mod tests {
             store.complete(shard_id, 1, 5, 1);
         }
         assert_eq!(store.limit.get(store.now), Some(500));
+    }
+
+    #[test]
+    fn one_hiccup_does_not_limit_a_store_that_keeps_up() {
+        let mut store = Model::new();
+        store.limit.driver_is_behind(512, store.now);
+        assert_eq!(store.limit.get(store.now), None, "its shards are only waking");
+        assert_eq!(store.serve(900, 1000), None);
+        for shard_id in 0..10 {
+            store.now += Duration::from_millis(10);
+            store.complete(shard_id, 2, 450, 900);
+        }
+        assert_eq!(store.serve(900, 1000), None, "one interval had a tenth of the usual rate");
     }
 }

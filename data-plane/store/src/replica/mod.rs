@@ -92,6 +92,8 @@ pub struct Open {
     pub stale: crate::kv::stale::StaleGate,
     /// Held while a member is added, and while a bulk load is committed: that member would not have its files.
     pub joining: tokio::sync::Mutex<()>,
+    /// This replica leads, but has not heard a quorum lately. The maintenance loop sets it.
+    pub lacks_quorum: AtomicBool,
 }
 
 impl Replica {

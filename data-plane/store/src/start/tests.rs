@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use undb_engine::GcReport;
 use undb_engine::command::{Command, Mutation, Op, RequestId};
 use undb_engine::tree::EngineKind;
-use undb_proto::v1::ErrorCode;
+use undb_proto::v1::{self, ErrorCode};
 use undb_types::{GroupId, ReplicaId, ShardId};
 use undb_vfs::OpKind;
 
@@ -40,8 +40,7 @@ async fn a_write_that_was_admitted_before_a_restore_fence_is_not_applied_behind_
     let store = &cluster.nodes[0].running.as_ref().expect("it is up").store;
     let open = store.replica(11).expect("a shard").serving().expect("it serves");
     for (revision, restore_fence, keys) in [(1, 7, 1), (2, 0, 2)] {
-        let order =
-            undb_proto::v1::SetOptionsRequest { shard_id: 11, revision, restore_fence, ..Default::default() };
+        let order = v1::SetOptionsRequest { shard_id: 11, revision, restore_fence, ..Default::default() };
         store.set_options(order).await.expect("applied");
         let answer = submit(&open.writer, Command::write(vec![Mutation::put("late", "value")]));
         open.writer.pump();
@@ -130,4 +129,50 @@ async fn control_hears_of_a_store_whose_manifest_hangs_in_the_disk() {
     }
     drop(release);
     making.await.expect("no panic").expect("made");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_that_wait_for_a_quorum_are_not_part_of_the_stores_backlog() {
+    let mut cluster = Cluster::start(3).await;
+    let caller = cluster.caller();
+    caller.put("first", "v").await.expect("written");
+    let leader = cluster.leader().await;
+    cluster.down((leader + 1) % 3).await;
+    let (store_id, began) = (cluster.nodes[leader].store_id, Instant::now());
+    let admission = cluster.nodes[leader].running.as_ref().expect("it is up").store.intake.admission.clone();
+    // One entry is in flight when the quorum is lost, and later writes wait behind it.
+    let writing = async {
+        loop {
+            assert!(began.elapsed() < PATIENCE, "waiting writes are always counted");
+            let header = v1::Header { deadline_ms: 300, ..caller.header(store_id) };
+            let write = v1::WriteRequest { mutations: vec![support::caller::put("key", "v")] };
+            let mut attempt = Box::pin(caller.attempt(store_id, header, v1::kv_request::Op::Write(write)));
+            if tokio::time::timeout(Duration::from_millis(200), &mut attempt).await.is_err() {
+                if admission.backlog() == 0 {
+                    break;
+                }
+                let _outcome = attempt.await;
+            }
+        }
+    };
+    tokio::join!(cluster.down((leader + 2) % 3), writing);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_replica_starts_from_a_snapshot_instead_of_applying_a_long_log() {
+    let cluster = Cluster::start(4).await;
+    cluster.write_patiently(0..16, |n| (format!("k{n}"), vec![1; 128 << 10])).await;
+    cluster.create(3, 104, false).await.expect("created");
+    let (store_id, role) = (cluster.nodes[3].store_id, v1::Role::Learner as i32);
+    let mut replicas = cluster.shard.replicas.clone();
+    replicas.push(v1::Replica { replica_id: 104, store_id, role });
+    let leader = cluster.leader().await;
+    let authority = cluster.authority(cluster.nodes[leader].store_id);
+    let request = v1::ChangeMembersRequest { authority, shard_id: 11, expected: None, replicas };
+    let answer = cluster.admin(leader).change_members(request).await.expect("an answer");
+    assert_eq!(answer.into_inner().error, None);
+    let store = &cluster.nodes[3].running.as_ref().expect("it is up").store;
+    let open = store.serving(11).expect("it serves");
+    cluster.control.wait("the copy", |_| (open.machine.shard().stats().keys == 16).then_some(())).await;
+    assert_eq!(open.machine.shard().written_bytes(), 0, "no write was applied");
 }
