@@ -42,7 +42,7 @@ pub struct Step {
     pub reason: String,
     /// The estimated keys and values to copy, summed over all replicas.
     pub bytes: u64,
-    /// The estimated time from the first copy to the last, including hours outside the window.
+    /// The estimated time from the first copy to the last at the lowest copy rate, including hours outside the window.
     pub duration_seconds: u64,
     /// The effect on each StoreCluster. A move lists its source first.
     pub effects: Vec<Effect>,
@@ -85,7 +85,7 @@ pub struct Move {
     /// The daily period in UTC in which copies may start, such as `22:00-04:00`. If absent, they start at any time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub window: Option<String>,
-    /// The average copy rate, summed over all replicas.
+    /// The limit on the average copy rate, summed over all replicas. With 0, only the stores limit it.
     pub bytes_per_second: u64,
 }
 

@@ -25,7 +25,7 @@ fn a_growing_table_gets_stores_two_weeks_before_it_needs_them() {
         reason: "Within 14 days, StoreCluster a would need 84% of its disk (limit 80%) with one store lost."
             .into(),
         bytes: 108 * GIB,
-        duration_seconds: 108 * 16,
+        duration_seconds: 108 * 64,
         effects: vec![Effect { store_cluster: "a".into(), before: use_with(4, 84), after: use_with(5, 63) }],
     };
     assert_eq!((plan.steps, plan.shortfalls), (vec![expected], vec![]));
@@ -157,7 +157,7 @@ fn a_long_move_waits_for_the_quietest_hours_unless_the_disk_would_fill_first() {
     };
     let plan = site(30).propose();
     let (change, step) = first_move(&plan);
-    assert_eq!((change.window.as_deref(), change.bytes_per_second), (Some("22:00-04:00"), 64 << 20));
+    assert_eq!((change.window.as_deref(), change.bytes_per_second), (Some("22:00-04:00"), 0));
     assert_eq!((step.bytes, step.duration_seconds), (450 * GIB, 7200));
     assert_eq!(first_move(&site(88).propose()).0.window, None);
     assert_eq!(first_move(&site(30).load("pinned", |_| 5.0).propose()).0.window, None);
@@ -284,8 +284,7 @@ fn a_plan_is_camel_case_json_and_reads_back_unchanged() {
         json["steps"][0]["action"],
         serde_json::json!({"scale": {"storeCluster": "b", "from": 4, "to": 5}})
     );
-    let change =
-        serde_json::json!({"table": "t", "tableId": 1, "from": "a", "to": "b", "bytesPerSecond": 64 << 20});
+    let change = serde_json::json!({"table": "t", "tableId": 1, "from": "a", "to": "b", "bytesPerSecond": 0});
     assert_eq!(json["steps"][1]["action"]["move"], change);
     assert_eq!(json["steps"][1]["effects"][0]["before"]["diskPercent"], 100);
     assert_eq!(serde_json::from_value::<Plan>(json).expect("readable"), plan);

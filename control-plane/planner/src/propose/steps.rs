@@ -10,11 +10,9 @@ use crate::{Action, Effect, HORIZON_DAYS, Move, Scale, Step};
 
 const DAY_SECONDS: u64 = 24 * 3600;
 const WINDOW_SECONDS: u64 = WINDOW_HOURS as u64 * 3600;
-/// The default rate at which one store sends or receives replicas.
-const STORE_BYTES_PER_SECOND: u64 = 64 << 20;
-/// A move takes a quarter of that rate from each store, and copies at most four shards at once.
-const MOVE_STORE_BYTES_PER_SECOND: u64 = STORE_BYTES_PER_SECOND / 4;
-const MOVE_BYTES_PER_SECOND_MAX: u64 = STORE_BYTES_PER_SECOND * 4;
+/// Stores adapt their copy rate to their clients, and this is the lowest. Estimates use it, because a step that relieves a
+/// StoreCluster must end in time however busy that is.
+const STORE_BYTES_PER_SECOND_MIN: u64 = 16 << 20;
 /// A shorter move is not worth waiting for a window.
 const WINDOW_MOVE_SECONDS_MIN: u64 = 300;
 
@@ -96,7 +94,7 @@ fn scale_step(cluster: &mut Cluster<'_>, to: u32, reason: String) -> Step {
         action: Action::Scale(Scale { store_cluster: cluster.name.into(), from, to }),
         reason,
         bytes,
-        duration_seconds: bytes.div_ceil(STORE_BYTES_PER_SECOND * u64::from(parallel)),
+        duration_seconds: bytes.div_ceil(STORE_BYTES_PER_SECOND_MIN * u64::from(parallel)),
         effects: vec![Effect { store_cluster: cluster.name.into(), before, after: cluster.utilization() }],
     }
 }
@@ -123,7 +121,8 @@ fn move_step(
             from: usage.store_cluster.clone(),
             to: model.clusters[target].name.into(),
             window,
-            bytes_per_second: move_rate(model, table, target),
+            // Stores protect their clients themselves, and with a limit they would compare each shard three times.
+            bytes_per_second: 0,
         }),
         reason,
         bytes: model.tables[table].replicated_bytes(),
@@ -165,7 +164,7 @@ impl Schedule {
 
 fn move_rate(model: &Model<'_>, table: usize, target: usize) -> u64 {
     let stores = model.clusters[model.tables[table].origin].stores.min(model.clusters[target].stores);
-    (MOVE_STORE_BYTES_PER_SECOND * u64::from(stores.max(1))).min(MOVE_BYTES_PER_SECOND_MAX)
+    STORE_BYTES_PER_SECOND_MIN * u64::from(stores.max(1))
 }
 
 /// The time until the disk use reaches its limit, if it keeps rising as it does within the horizon.

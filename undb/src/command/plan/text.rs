@@ -46,7 +46,10 @@ fn step_text(at: usize, step: &Step) -> String {
         Action::Move(change) => {
             let window =
                 change.window.as_ref().map(|window| format!(", during {window} UTC")).unwrap_or_default();
-            format!(", at up to {}/s{window}", size(change.bytes_per_second))
+            match change.bytes_per_second {
+                0 => window,
+                limit => format!(", at up to {}/s{window}", size(limit)),
+            }
         }
     };
     let mut rows = vec![["STORECLUSTER", "STORES", "DISK", "PEAK-CPU"].map(str::to_owned).to_vec()];

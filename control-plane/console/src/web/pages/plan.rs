@@ -109,7 +109,9 @@ fn step_card(plan: &StoredPlan, at: usize, step: &Step) -> Markup {
             @if let Action::Move(change) = &step.action {
                 (fact("Table", table_link(&change.table)))
                 (fact("Window (UTC)", change.window.as_deref().map_or("any time".into(), |window| clip(window, 32))))
-                (fact("Rate limit", format!("{}/s", Unit::Bytes.of(change.bytes_per_second))))
+                @if change.bytes_per_second > 0 {
+                    (fact("Rate limit", format!("{}/s", Unit::Bytes.of(change.bytes_per_second))))
+                }
             }
             (fact("To copy", Unit::Bytes.of(step.bytes)))
             (fact("Duration", duration(Duration::from_secs(step.duration_seconds))))
