@@ -177,6 +177,23 @@ impl Index {
         self.core.compact(Compress::Nothing)
     }
 
+    /// How many deleted keys the scans [with markers](Range::with_markers) have skipped since the index was opened. Each marker
+    /// counts the keys that it stands for.
+    pub fn skipped_keys(&self) -> u64 {
+        self.core.skipped.lock().total
+    }
+
+    /// Returns true if those scans have skipped enough deleted keys in one range for [`compact_skipped`](Index::compact_skipped).
+    pub fn has_skipped_range(&self) -> bool {
+        self.core.skipped.lock().worst().is_some()
+    }
+
+    /// Removes the flushed deleted keys of that range, or of its beginning if the range is large. It merges as much as a step of
+    /// [`compact`](Index::compact), and also copies up to two tables of each run. Returns false if there is no such range.
+    pub fn compact_skipped(&self) -> Result<bool> {
+        self.core.compact_skipped()
+    }
+
     /// From now on compactions may write compressed tables, which builds below level 3 cannot read.
     pub fn enable_compression(&self) {
         self.core.compresses.store(true, Ordering::Relaxed);

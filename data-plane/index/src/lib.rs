@@ -27,6 +27,10 @@
 //! ## Ingestion
 //! [`Index::ingest`] writes sorted pairs for an empty range of keys directly as tables, and adds those in one step (`ingest.rs`).
 //!
+//! ## Deleted keys
+//! A scan [with markers](Range::with_markers) does bounded work in each step, and reports where it skips many deleted keys.
+//! [`Index::compact_skipped`] removes them (`compact_range.rs`).
+//!
 //! ## Compression
 //! After [`Index::enable_compression`], merges compress data blocks (`table/compressor.rs`), and [`Index::compress_table`]
 //! rewrites tables that no merge reaches. Flushes never compress. The block cache holds decompressed blocks, and compactions are
@@ -53,6 +57,7 @@ mod batch;
 mod block;
 mod coding;
 mod compact;
+mod compact_range;
 mod compress_tables;
 pub mod compression;
 mod deletes;
@@ -70,6 +75,7 @@ mod plan;
 mod rewrite;
 mod shape;
 mod shared;
+mod skipped;
 mod state;
 mod table;
 mod view;
@@ -82,4 +88,5 @@ pub use ingest::{Ingestion, WhileCompacting};
 pub use list::LIST_FILE;
 pub use options::IndexOptions;
 pub use shared::IndexShared;
+pub use skipped::DELETED_PER_MARKER;
 pub use view::{Pair, Range, View};

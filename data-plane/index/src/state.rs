@@ -23,6 +23,7 @@ use crate::output::Written;
 use crate::rewrite::Views;
 use crate::shape::{Listed, Shape};
 use crate::shared::{Home, table_id};
+use crate::skipped::SkippedSpans;
 use crate::table::Table;
 
 /// All that a reader looks into. Never changes, but for the active memtable, which grows.
@@ -96,6 +97,8 @@ pub(crate) struct Core {
     pub(crate) compacting: Mutex<Jobs>,
     /// How many there are at each number.
     pub(crate) views: Mutex<BTreeMap<u64, usize>>,
+    /// Leaf lock.
+    pub(crate) skipped: Mutex<SkippedSpans>,
     /// Tables that no list names, with readers that may not be done.
     dead: Mutex<Vec<Arc<Table>>>,
     /// Tables in which something cannot be read, and of which nobody was told yet.
@@ -148,6 +151,7 @@ impl Core {
             flushing: Mutex::default(),
             compacting: Mutex::default(),
             views: Mutex::default(),
+            skipped: Mutex::default(),
             dead: Mutex::default(),
             damaged: Mutex::new(damaged),
         })

@@ -12,10 +12,14 @@ use bytes::Bytes;
 use crate::deletes::RangeDeletes;
 use crate::error::Result;
 use crate::merge::{Direction, Merge, Reads, Source};
+use crate::skipped::Markers;
 use crate::state::{Contents, Core};
 
 /// A key and its value.
 pub type Pair = (Bytes, Bytes);
+
+/// The value that a scan returns for an entry if that entry is a marker.
+type MarkerValue = Option<&'static [u8]>;
 
 /// The index as of one moment, until dropped.
 pub struct View {
@@ -84,6 +88,7 @@ pub struct Range {
     high: Option<Vec<u8>>,
     front: Option<Scan>,
     back: Option<Scan>,
+    markers: Option<Markers>,
     is_done: bool,
 }
 
@@ -111,33 +116,46 @@ impl Range {
             Bound::Unbounded => None,
         };
         let is_done = high.as_ref().is_some_and(|high| *high <= low);
-        Range { view, low, high, front: None, back: None, is_done }
+        Range { view, low, high, front: None, back: None, markers: None, is_done }
+    }
+
+    /// Makes the range return one of every [`DELETED_PER_MARKER`](crate::DELETED_PER_MARKER) deleted keys as a *marker*: a pair
+    /// with this value. No step then skips more deleted keys than that, and a caller can stop at a marker and resume there.
+    pub fn with_markers(self, value: &'static [u8]) -> Range {
+        Range { markers: Some(Markers::new(value)), ..self }
     }
 
     /// The next pair whose value is wanted. Those before it cost no allocation.
     pub fn next_where(&mut self, wants: impl Fn(&[u8]) -> bool) -> Option<Result<Pair>> {
-        self.step_forward(wants, |entry| {
-            (Bytes::copy_from_slice(entry.key()), entry.owned_value().unwrap_or_default())
+        self.step_forward(wants, |entry, marker| {
+            let value = marker.map(Bytes::from_static).or_else(|| entry.owned_value());
+            (Bytes::copy_from_slice(entry.key()), value.unwrap_or_default())
         })
     }
 
     /// Returns what `read` makes of the next key and value, which it borrows. Costs no allocation.
     pub fn next_with<T>(&mut self, read: impl FnOnce(&[u8], &[u8]) -> T) -> Option<Result<T>> {
-        self.step_forward(|_| true, |entry| read(entry.key(), entry.value().unwrap_or_default()))
+        self.step_forward(
+            |_| true,
+            |entry, marker| read(entry.key(), marker.or(entry.value()).unwrap_or_default()),
+        )
     }
 
+    /// `read` gets the entry, and the value that replaces the entry's own if it is a marker.
     fn step_forward<T>(
         &mut self,
         wants: impl Fn(&[u8]) -> bool,
-        read: impl FnOnce(&Source) -> T,
+        read: impl FnOnce(&Source, MarkerValue) -> T,
     ) -> Option<Result<T>> {
-        self.step(|Range { view, low, high, front, .. }| {
+        self.step(|Range { view, low, high, front, markers, .. }| {
             let scan = Scan::refresh(front, view, Direction::Forward, low, high.as_deref())?;
-            let Some(entry) = scan.next(view.number, high.as_deref(), wants)? else { return Ok(None) };
+            let Some((entry, marker)) = scan.next(view, high.as_deref(), wants, markers)? else {
+                return Ok(None);
+            };
             // What was given is not given again, by neither end.
             low.clear();
             low.extend_from_slice(entry.key());
-            let item = read(entry);
+            let item = read(entry, marker);
             scan.skip(low)?;
             low.push(0);
             Ok(Some(item))
@@ -145,9 +163,9 @@ impl Range {
     }
 
     fn step_back(&mut self) -> Option<Result<Pair>> {
-        self.step(|Range { view, low, high, back, .. }| {
+        self.step(|Range { view, low, high, back, markers, .. }| {
             let scan = Scan::refresh(back, view, Direction::Backward, low, high.as_deref())?;
-            let Some((key, value)) = scan.next_back(view.number, low)? else { return Ok(None) };
+            let Some((key, value)) = scan.next_back(view, low, markers)? else { return Ok(None) };
             let high = high.get_or_insert_default();
             high.clear();
             high.extend_from_slice(&key);
@@ -210,13 +228,15 @@ impl Scan {
         Ok(Scan { merge, deletes: deletes_of(&contents, low, high), nth: contents.nth })
     }
 
-    /// Moves to the next key below `high` with a wanted value, as a reader at `number` sees it.
+    /// Moves to the next key below `high` with a wanted value, or to the next marker, whose value it then returns too.
     fn next(
         &mut self,
-        number: u64,
+        view: &View,
         high: Option<&[u8]>,
         wants: impl Fn(&[u8]) -> bool,
-    ) -> Result<Option<&Source>> {
+        markers: &mut Option<Markers>,
+    ) -> Result<Option<(&Source, MarkerValue)>> {
+        let number = view.number;
         let mut hidden: Vec<u8> = Vec::new();
         let mut hides = false;
         while let Some(entry) = self.merge.top() {
@@ -226,8 +246,11 @@ impl Scan {
             }
             if entry.number() <= number && !(hides && *hidden == *key) {
                 let deleted = newer_delete(&self.deletes, key, entry.number(), number);
-                if deleted.is_none() && entry.value().is_some_and(&wants) {
-                    return Ok(self.merge.top());
+                let value = entry.value().filter(|_| deleted.is_none());
+                let marker =
+                    markers.as_mut().and_then(|markers| markers.count(key, value.is_some(), &view.core));
+                if marker.is_some() || value.is_some_and(&wants) {
+                    return Ok(self.merge.top().map(|entry| (entry, marker)));
                 }
                 // Its older versions do not count.
                 hides = true;
@@ -253,7 +276,8 @@ impl Scan {
     }
 
     /// The next key from `low` on, downwards. The versions of a key come from the oldest up.
-    fn next_back(&mut self, number: u64, low: &[u8]) -> Result<Option<Pair>> {
+    fn next_back(&mut self, view: &View, low: &[u8], markers: &mut Option<Markers>) -> Result<Option<Pair>> {
+        let number = view.number;
         loop {
             let Some(key) = self.merge.top().map(|entry| Bytes::copy_from_slice(entry.key())) else {
                 return Ok(None);
@@ -269,7 +293,9 @@ impl Scan {
                 }
                 self.merge.advance()?;
             }
-            if let Some(value) = value {
+            let marker =
+                markers.as_mut().and_then(|markers| markers.count(&key, value.is_some(), &view.core));
+            if let Some(value) = value.or(marker.map(Bytes::from_static)) {
                 return Ok(Some((key, value)));
             }
         }

@@ -6,6 +6,7 @@ mod behaviour;
 mod compression;
 mod crash;
 mod damage;
+mod deleted;
 mod faults;
 mod golden;
 mod ingest;

@@ -86,6 +86,18 @@ pub fn compact_fully(index: &Index) -> Result<FullCompaction, IndexError> {
     Ok(progress)
 }
 
+/// The value of markers. No test writes it.
+pub const MARKER: &[u8] = b"\0marker";
+
+/// Scans a range with markers often enough to request its compaction, if it has enough deleted keys for one marker.
+pub fn scan_often(index: &Index, low: &[u8], high: &[u8]) {
+    for _ in 0..16 {
+        let mut range = index.range(Bound::Included(low), Bound::Excluded(high)).with_markers(MARKER);
+        // A scan whose table cannot be read ends early, which requests nothing.
+        while let Some(Ok(_)) = range.next() {}
+    }
+}
+
 pub fn pairs(range: Range) -> Vec<(Vec<u8>, Vec<u8>)> {
     range.map(|pair| pair.expect("a pair")).map(|(key, value)| (key.to_vec(), value.to_vec())).collect()
 }
