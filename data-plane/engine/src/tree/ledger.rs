@@ -116,6 +116,23 @@ pub struct LiveChange {
     pub after: u64,
 }
 
+impl Counts {
+    fn add(&mut self, key: &[u8], entry: &Entry) {
+        self.keys += 1;
+        self.live_bytes += user_bytes(key, entry);
+    }
+
+    fn remove(&mut self, key: &[u8], entry: &Entry) -> Result<()> {
+        self.keys = less(self.keys, 1)?;
+        self.live_bytes = less(self.live_bytes, user_bytes(key, entry))?;
+        Ok(())
+    }
+}
+
+fn user_bytes(key: &[u8], entry: &Entry) -> u64 {
+    key.len() as u64 + u64::from(entry.meta.value_len)
+}
+
 impl Counted {
     /// Counts what changes do to a tree with these counts. `live_in` is asked once for each file whose live bytes change.
     /// A count that would fall below zero is reported as corruption.
@@ -126,15 +143,11 @@ impl Counted {
     ) -> Result<Counted> {
         let mut counted = Counted { counts, live: BTreeMap::new() };
         for KeyChange { key, old, new } in changes {
-            let bytes = |entry: &Entry| key.len() as u64 + u64::from(entry.meta.value_len);
-            let counts = &mut counted.counts;
             if let Some(old) = old {
-                counts.keys = less(counts.keys, 1)?;
-                counts.live_bytes = less(counts.live_bytes, bytes(old))?;
+                counted.counts.remove(key, old)?;
             }
             if let Some(new) = new {
-                counts.keys += 1;
-                counts.live_bytes += bytes(new);
+                counted.counts.add(key, new);
             }
             let [from, to] = [old, new].map(|entry| entry.as_ref().and_then(Entry::pointer));
             if from == to {
@@ -206,8 +219,7 @@ impl Ledger {
 
     /// Counts one more entry.
     pub fn add(&mut self, key: &[u8], entry: &Entry) {
-        self.counts.keys += 1;
-        self.counts.live_bytes += key.len() as u64 + u64::from(entry.meta.value_len);
+        self.counts.add(key, entry);
         if let Some(pointer) = entry.pointer() {
             *self.live.entry(pointer.segment).or_default() += u64::from(pointer.record_len);
         }

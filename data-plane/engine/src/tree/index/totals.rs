@@ -7,6 +7,8 @@
 //!   damaged tree by other means.
 //! - A file in which a batch has released bytes is *held* until that batch is durable. A file without live bytes that is not
 //!   held therefore has no pointers into it after a crash either.
+//! - During a recount, every member of the recounted sums is also a member of the current ones. A content joins, changes and
+//!   leaves under its tree's writer lock, and one that has left is never added again.
 //! - If a content leaves and its counts cannot be read, the totals are too high. They are then not saved, and are recounted.
 
 use super::counts::NewestFiles;
@@ -194,5 +196,43 @@ impl Totals {
         let Some(recounted) = state.recounted.take() else { return true };
         let old = std::mem::replace(&mut state.sums, recounted);
         old.is_inexact || state.sums.is_inexact || old.live == state.sums.live
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tree::Origin;
+
+    /// Leaving takes two steps, between which the counts are read. A recount takes four, of which one reaches the leaving content.
+    #[test]
+    fn a_content_that_leaves_at_any_moment_of_a_recount_leaves_no_live_bytes_behind() {
+        let live = |id| LiveBytes::from([(SegmentRef { origin: Origin::Log, id }, 100)]);
+        let moments = (0..=4).flat_map(|asks| (asks..=4).map(move |removes| (asks, removes)));
+        // Leaving holds the tree's writer lock, so step 1 of the recount cannot come between its two steps.
+        let moments = moments.filter(|(asks, removes)| *asks > 1 || *removes <= 1);
+        for ((asks, removes), is_readable) in moments.flat_map(|moment| [(moment, true), (moment, false)]) {
+            let totals = Totals::default();
+            (1..=2).for_each(|generation| totals.add(generation, 1, &live(generation)));
+            for step in 0..=4 {
+                if step == asks {
+                    assert!(totals.has_member(1));
+                }
+                if step == removes {
+                    totals.remove(1, is_readable.then(|| live(1)).as_ref());
+                }
+                match step {
+                    0 => totals.begin_recount(),
+                    // A dropped tree is not added.
+                    1 if step < asks => totals.add(1, 1, &live(1)),
+                    2 => totals.add(2, 1, &live(2)),
+                    3 => assert!(totals.finish_recount()),
+                    _ => {}
+                }
+            }
+            let is_right = totals.read().0 == live(2);
+            assert_eq!(totals.are_exact(), is_right, "{asks} {removes} {is_readable}");
+            assert!(is_right || !is_readable, "{asks} {removes}");
+        }
     }
 }
