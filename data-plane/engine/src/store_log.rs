@@ -85,6 +85,11 @@ impl StoreLog {
         segments
     }
 
+    /// See [`Log::newest_segments`].
+    pub fn newest_segments(&self, bytes: u64) -> Vec<SegmentInfo> {
+        self.0.newest_segments(bytes)
+    }
+
     /// Bytes of all entries since it was opened.
     pub fn payload_bytes(&self) -> u64 {
         self.0.counters().payload_bytes

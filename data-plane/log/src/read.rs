@@ -11,14 +11,32 @@ use undb_vfs::{Advice, File};
 use crate::LogError;
 use crate::entry::{Entry, EntryHead, SegmentInfo};
 use crate::files::Files;
-use crate::format::{Record, is_cold};
+use crate::format::{COLD_IDS, Record, is_cold};
 use crate::group::Location;
 use crate::log::Log;
 use crate::scan::{Bodies, SegmentFile};
-use crate::state::State;
+use crate::state::{Segment, State};
 
 /// Entries that begin within one such part of a segment are neighbours.
 const WINDOW_BYTES: u64 = 128 << 10;
+
+/// Describes segments, except for those that are being deleted.
+fn describe<'a>(
+    state: &'a State,
+    segments: impl Iterator<Item = (&'a u64, &'a Segment)>,
+) -> impl Iterator<Item = SegmentInfo> {
+    let now_ms = (state.now_ms)();
+    segments.filter(|(_, segment)| !segment.deleting).map(move |(id, segment)| SegmentInfo {
+        id: *id,
+        bytes: segment.bytes,
+        sealed: segment.sealed,
+        purgeable: segment.purgeable(state.durable_seq),
+        live_entries: segment.live,
+        pins: segment.pins,
+        class: segment.class,
+        age: Duration::from_millis(now_ms.saturating_sub(segment.created_ms)),
+    })
+}
 
 /// An entry that was asked for: its payload, or where it lies.
 struct Wanted {
@@ -165,19 +183,23 @@ impl Log {
     /// The segments that are there, ascending.
     pub fn segments(&self) -> Vec<SegmentInfo> {
         let state = self.shared().state.lock();
-        let now_ms = (state.now_ms)();
-        let segments = state.segments.iter().filter(|(_, segment)| !segment.deleting);
-        let info = |(id, segment): (&u64, &crate::state::Segment)| SegmentInfo {
-            id: *id,
-            bytes: segment.bytes,
-            sealed: segment.sealed,
-            purgeable: segment.purgeable(state.durable_seq),
-            live_entries: segment.live,
-            pins: segment.pins,
-            class: segment.class,
-            age: Duration::from_millis(now_ms.saturating_sub(segment.created_ms)),
-        };
-        segments.map(info).collect()
+        describe(&state, state.segments.iter()).collect()
+    }
+
+    /// The newest main segments, and then the newest cold ones. Each kind is listed from its newest segment on, until it has
+    /// more than `bytes`. Older segments cost nothing.
+    pub fn newest_segments(&self, bytes: u64) -> Vec<SegmentInfo> {
+        let state = self.shared().state.lock();
+        let mut newest = Vec::new();
+        for kind in [state.segments.range(..COLD_IDS), state.segments.range(COLD_IDS..)] {
+            let mut listed_bytes = 0;
+            newest.extend(describe(&state, kind.rev()).take_while(|segment| {
+                let is_needed = listed_bytes <= bytes;
+                listed_bytes += segment.bytes;
+                is_needed
+            }));
+        }
+        newest
     }
 
     /// The number of segments.

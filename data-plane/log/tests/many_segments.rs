@@ -129,3 +129,14 @@ fn a_segment_that_is_read_while_it_is_deleted_does_not_stay_open() {
     fs.heal();
     assert_eq!(log.open_files(), 0);
 }
+
+#[test]
+fn the_newest_segments_are_listed_without_the_older_ones() {
+    let dir = tempfile::tempdir().expect("tempdir");
+    let log = write_evenly(&SimFs::new(dir.path()), dir.path(), 10);
+    let ids = |bytes| log.newest_segments(bytes).iter().map(|segment| segment.id).collect::<Vec<_>>();
+    let newest_two: u64 = log.segments().iter().rev().take(2).map(|segment| segment.bytes).sum();
+    assert_eq!(ids(newest_two - 1), [11, 10]);
+    assert_eq!(ids(newest_two), [11, 10, 9]);
+    assert_eq!(ids(u64::MAX).len(), 11);
+}
