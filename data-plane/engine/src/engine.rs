@@ -29,6 +29,7 @@ use crate::gc::{GcState, Heat};
 use crate::manifest::{MANIFEST_FORMAT, Manifest, TreeRecord};
 pub use crate::options::EngineOptions;
 use crate::store_log::StoreLog;
+use crate::tree::deleted::ReadCompactionPace;
 use crate::tree::health::{Damage, Health};
 use crate::tree::index::{Content, convert, prepare};
 use crate::tree::separated::IndexTree;
@@ -64,6 +65,8 @@ pub struct Engine {
     wanted: Mutex<BTreeMap<GroupId, (EngineKind, u32)>>,
     /// The log's bytes and the number of changed trees when the log's tail was last found short enough. Leaf lock.
     tail_checked: Mutex<(u64, usize)>,
+    /// Held over a compaction that reads have requested; taken before the locks of the index.
+    pub(crate) read_compactions: Mutex<ReadCompactionPace>,
     /// Serialises garbage collection; taken before any tree's locks.
     pub(crate) gc: Mutex<GcState>,
     /// Leaf lock.
@@ -152,6 +155,8 @@ pub struct EngineStats {
     pub data_bytes: u64,
     /// Counts of one tree's live bytes in one file that were read from the index since the engine was opened.
     pub count_reads: u64,
+    /// Deleted keys that reads for clients have skipped since the engine was opened, as far as markers have reported them.
+    pub skipped_keys: u64,
     /// Of the index; sled's files are not in it.
     pub outline: Outline,
 }
@@ -181,6 +186,7 @@ impl Engine {
             admin: Mutex::default(),
             wanted: Mutex::default(),
             tail_checked: Mutex::default(),
+            read_compactions: Mutex::default(),
             gc: Mutex::default(),
             heat: Mutex::default(),
             free_bytes: AtomicU64::new(u64::MAX),
@@ -383,14 +389,15 @@ impl Engine {
         Ok(())
     }
 
-    /// Bytes of the log behind the oldest position that a flush of the index would move on.
+    /// Bytes of the log behind the oldest position that a flush of the index would move on. It may count too few above the limit.
     fn log_tail_bytes(&self) -> u64 {
         let behind = self.shared.index.changed().into_iter().filter_map(|content| {
             let (group, durable) = content.behind()?;
             self.shared.log.segment_behind(group, durable)
         });
         let Some(first) = behind.min() else { return 0 };
-        self.shared.log.segments().into_iter().filter(|s| begun_in(s.id) > first).map(|s| s.bytes).sum()
+        let newest = self.shared.log.newest_segments(self.shared.options.log_tail_bytes_max);
+        newest.into_iter().filter(|s| begun_in(s.id) > first).map(|s| s.bytes).sum()
     }
 
     /// A damaged table costs the trees whose keys cannot be read there.
@@ -430,6 +437,7 @@ impl Engine {
             index_written_bytes: index.written_bytes(),
             data_bytes: self.shared.data_bytes(),
             count_reads: index.count_reads.load(Ordering::Relaxed),
+            skipped_keys: index.skipped_keys(),
             outline: index.outline(),
         }
     }

@@ -1,7 +1,7 @@
 //! What an entry has changed so far, over the tree. The tree is asked once for each key.
 
 use crate::error::EngineError;
-use crate::tree::{Old, RecordMeta, Tree};
+use crate::tree::{Old, RecordMeta, RowOrder, Tree};
 use bytes::Bytes;
 use foldhash::{HashMap, HashMapExt};
 use std::collections::BTreeMap;
@@ -120,8 +120,13 @@ impl Overlay {
         let inside = self.slots.iter().filter(|slot| range.contains(&slot.key));
         let touched: BTreeMap<&Bytes, &Slot> = inside.map(|slot| (&slot.key, slot)).collect();
         let (mut keys, mut tombstones, mut unseen) = (Vec::new(), 0, None);
-        for row in tree.scan(range, false, true)? {
+        let order = RowOrder { reverse: false, keys_only: true, expected: None };
+        for row in tree.scan_with_markers(range, order)? {
             let row = row?;
+            // IMPORTANT: replicas have different markers, so these only serve to have the deleted keys compacted.
+            if row.meta.deleted_keys().is_some() {
+                continue;
+            }
             if tombstones == SKIPPED_TOMBSTONES_MAX {
                 unseen = Some(row.key);
                 break;

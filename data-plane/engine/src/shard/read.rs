@@ -6,7 +6,9 @@
 
 use super::expiry::expired;
 use super::{Result, Shape, Shard, expiry};
-use crate::tree::{Expected, RecordMeta, Row, TreeReader};
+use crate::tree::{
+    DELETED_KEY_BYTES, DELETED_KEYS_MAX, Expected, RecordMeta, Row, RowOrder, Rows, TreeReader,
+};
 use bytes::Bytes;
 use undb_types::KeyRange;
 
@@ -63,6 +65,8 @@ pub struct Page {
     pub rows: Vec<Row>,
     /// Go on here (forward: inclusive start; reverse: exclusive end). None: the range is exhausted.
     pub next: Option<Bytes>,
+    /// What a quota charges for the expired and deleted records that were skipped.
+    pub skipped_bytes: usize,
     /// Commit a tick and read again before answering linearizably.
     pub needs_tick: bool,
 }
@@ -124,19 +128,24 @@ impl Shard {
             return Ok(page);
         }
         let mut sight = Sight::new(self, now_ms);
-        let (mut bytes, mut skipped, mut skipped_bytes) = (0, 0, 0);
+        let (mut bytes, mut skipped, mut skipped_bytes, mut deleted) = (0, 0, 0, 0);
         let mut last: Option<Bytes> = None;
-        let rows = match request.keys_only {
-            true => self.tree.scan(&request.range, request.reverse, true)?,
-            // One more row says where the next page begins.
-            false => self.tree.scan_ahead(
-                &request.range,
-                request.reverse,
-                Expected { rows: limit + 1, bytes: bytes_max },
-            )?,
-        };
-        for row in rows {
+        // One more row says where the next page begins.
+        let expected = Some(Expected { rows: limit + 1, bytes: bytes_max });
+        let order = RowOrder { reverse: request.reverse, keys_only: request.keys_only, expected };
+        for row in self.tree.scan_with_markers(&request.range, order)? {
             let row = row?;
+            // Even a full page goes on over deleted keys, so that it usually knows whether the range is exhausted.
+            if let Some(keys) = row.meta.deleted_keys() {
+                deleted += keys;
+                if deleted >= DELETED_KEYS_MAX {
+                    // The key is deleted and is not the first of the range, so both directions can resume at it.
+                    page.next = Some(row.key);
+                    break;
+                }
+                last = Some(row.key);
+                continue;
+            }
             if page.rows.len() >= limit || skipped >= SKIPPED_LEN_MAX || skipped_bytes >= SCAN_BYTES_MAX {
                 // Reverse goes on below the last row seen, forward at this one.
                 page.next = if request.reverse { last } else { Some(row.key) };
@@ -157,8 +166,31 @@ impl Shard {
                 skipped_bytes += row_bytes;
             }
         }
+        page.skipped_bytes = skipped_bytes + deleted * DELETED_KEY_BYTES;
         page.needs_tick = sight.needs_tick;
         Ok(page)
+    }
+
+    /// What a page will read, as the index says: its records, and one more if it ends by their number.
+    pub fn bytes_ahead(&self, request: &ScanRequest) -> u64 {
+        let (limit, bytes_max) = request.bounds();
+        // What fails here fails the page too, which then says why.
+        let keys = self.keys_with_markers(&request.range, request.reverse).into_iter().flatten();
+        let (mut rows, mut bytes, mut deleted) = (0, 0, 0);
+        for row in keys.map_while(Result::ok) {
+            match row.meta.deleted_keys() {
+                Some(keys) => deleted += keys,
+                None => (rows, bytes) = (rows + 1, bytes + row.key.len() + row.meta.value_len as usize),
+            }
+            if rows > limit || bytes >= bytes_max || deleted >= DELETED_KEYS_MAX {
+                break;
+            }
+        }
+        bytes as u64
+    }
+
+    fn keys_with_markers(&self, range: &KeyRange, reverse: bool) -> Result<Rows<'static>> {
+        Ok(self.tree.scan_with_markers(range, RowOrder { reverse, keys_only: true, expected: None })?)
     }
 
     /// Where a scan goes on behind its last key. By the index alone: the next value may be as large as any.
@@ -172,7 +204,7 @@ impl Shard {
         if rest.is_empty() || (request.reverse && last.is_empty()) {
             return Ok(None);
         }
-        let mut rows = self.tree.scan(&rest, request.reverse, true)?;
+        let mut rows = self.keys_with_markers(&rest, request.reverse)?;
         let next = rows.find(|row| !row.as_ref().is_ok_and(|row| row.key == last)).transpose()?;
         Ok(next.map(|row| if request.reverse { last } else { row.key }))
     }

@@ -4,7 +4,7 @@
 //! was alive then: whoever holds a view bounds its age.
 
 use super::{Result, Shard};
-use crate::tree::{Row, Rows};
+use crate::tree::{DELETED_KEY_BYTES, Row, RowOrder, Rows};
 use undb_types::KeyRange;
 
 /// What a record counts for beside its key and value: a page of small ones takes memory too.
@@ -16,6 +16,8 @@ pub struct View {
     pub moment_ms: u64,
     /// A link had written only a part of some changes that belong together.
     pub is_unsettled: bool,
+    /// What a quota charges for the expired and deleted records that the last page has skipped.
+    pub skipped_bytes: usize,
     rows: Rows<'static>,
 }
 
@@ -25,9 +27,10 @@ impl Shard {
         // The marks and the records of a linked shard must belong to the same entry.
         let inner = (self.link().site != 0).then(|| self.inner.lock());
         let is_unsettled = inner.as_ref().is_some_and(|inner| inner.state.marks.get().is_unsettled());
-        let freeze = || Ok(self.tree.scan(range, false, false)?);
+        let order = RowOrder { reverse: false, keys_only: false, expected: None };
+        let freeze = || Ok(self.tree.scan_with_markers(range, order)?);
         let rows = self.shape.read(|shape| shape.serves_all(range), freeze)?;
-        Ok(View { moment_ms: now_ms.max(self.now_ms()), is_unsettled, rows })
+        Ok(View { moment_ms: now_ms.max(self.now_ms()), is_unsettled, skipped_bytes: 0, rows })
     }
 }
 
@@ -35,11 +38,16 @@ impl View {
     /// The live ones of the next records, of which it reads about `bytes_max`; none: that was all. Blocks.
     pub fn next_page(&mut self, bytes_max: usize) -> Result<Option<Vec<Row>>> {
         let (mut page, mut bytes) = (Vec::new(), 0);
+        self.skipped_bytes = 0;
         while bytes < bytes_max {
             let Some(row) = self.rows.next().transpose()? else { break };
-            bytes += ROW_BYTES + row.key.len() + row.meta.value_len as usize;
+            let deleted_bytes = row.meta.deleted_keys().map(|keys| keys * DELETED_KEY_BYTES);
+            let row_bytes = deleted_bytes.unwrap_or(row.key.len() + row.meta.value_len as usize);
+            bytes += ROW_BYTES + row_bytes;
             if row.meta.is_live(self.moment_ms) {
                 page.push(row);
+            } else {
+                self.skipped_bytes += row_bytes;
             }
         }
         Ok((bytes > 0).then_some(page))

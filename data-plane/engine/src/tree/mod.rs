@@ -14,6 +14,7 @@
 //! A snapshot keeps the versions of its moment, and the values that they point at, until it is dropped; its holder bounds its age.
 
 mod caches;
+pub(crate) mod deleted;
 pub mod entry;
 pub(crate) mod health;
 pub(crate) mod index;
@@ -38,7 +39,10 @@ use std::sync::Arc;
 use undb_log::LogOffset;
 use undb_types::{KeyRange, LogId};
 
+pub use deleted::{DELETED_KEY_BYTES, DELETED_KEYS_MAX};
 pub use reader::{Caching, Entries, Found, TreeReader};
+pub use rows::RowOrder;
+pub use shared::{TOTALS_DIR, TREES_DIR};
 pub use split::Split;
 pub(crate) use split::system_records;
 pub use system::SystemChanges;
@@ -339,9 +343,9 @@ pub trait Tree: std::any::Any + Send + Sync {
     }
     /// The rows of a range as of now; `keys_only` reads no values.
     fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Result<Rows<'static>>;
-    /// The same rows with their values, of which no more are read ahead than `expected`.
-    fn scan_ahead(&self, range: &KeyRange, reverse: bool, _expected: Expected) -> Result<Rows<'_>> {
-        self.scan(range, reverse, false)
+    /// The same rows for a client. There may be [markers](RecordMeta::deleted_keys) among them, so that no step takes long.
+    fn scan_with_markers(&self, range: &KeyRange, order: RowOrder) -> Result<Rows<'static>> {
+        self.scan(range, order.reverse, order.keys_only)
     }
     /// For many small reads.
     fn reader(&self) -> Result<Box<dyn TreeReader + '_>> {

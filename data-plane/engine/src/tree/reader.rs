@@ -32,7 +32,7 @@ pub enum Caching {
 pub trait TreeReader {
     /// Reads no separated value.
     fn find(&self, key: &Bytes) -> Result<Option<Found>>;
-    /// Reads no separated value.
+    /// Reads no separated value. There may be [markers](super::RecordMeta::deleted_keys) among the entries.
     fn range(&self, range: &KeyRange) -> Result<Entries>;
     /// One for each.
     fn values(&self, found: &[Found], caching: Caching) -> Result<Vec<Bytes>>;
@@ -60,7 +60,7 @@ impl TreeReader for IndexReader<'_> {
             Ok((key.split_off(USER_PREFIX.len()), Entry::decode(&value)?))
         };
         let (low, high) = user_bounds(range);
-        Ok(Box::new(self.view.range(low, high).map(found)))
+        Ok(Box::new(self.view.range(low, high).with_markers().map(found)))
     }
 
     fn values(&self, found: &[Found], caching: Caching) -> Result<Vec<Bytes>> {

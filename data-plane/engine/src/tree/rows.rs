@@ -108,11 +108,14 @@ impl RowIter {
         let (rows_max, bytes_max) = (rows_left.clamp(1, AHEAD.rows), bytes_left.clamp(1, AHEAD.bytes));
         let (mut entries, mut bytes, mut failure) = (Vec::with_capacity(rows_max), 0, None);
         let mut buffer = Vec::with_capacity(self.buffer_bytes.min(bytes_max));
-        while entries.len() < rows_max && bytes < bytes_max {
+        let mut has_marker = false;
+        // The caller may stop at a marker, so nothing is read beyond one.
+        while entries.len() < rows_max && bytes < bytes_max && !has_marker {
             let copy = |key: &[u8], entry: Entry, inline: &[u8]| {
                 buffer.extend_from_slice(key);
                 buffer.extend_from_slice(inline);
-                bytes += key.len() + entry.meta.value_len as usize;
+                has_marker = entry.meta.deleted_keys().is_some();
+                bytes += if has_marker { 0 } else { key.len() + entry.meta.value_len as usize };
                 entries.push((key.len(), entry));
             };
             match self.next_entry(copy) {
@@ -124,8 +127,8 @@ impl RowIter {
             }
         }
         if let Some(left) = &mut self.order.expected {
-            (left.rows, left.bytes) =
-                (rows_left.saturating_sub(entries.len()), bytes_left.saturating_sub(bytes));
+            let rows = entries.len() - usize::from(has_marker);
+            (left.rows, left.bytes) = (rows_left.saturating_sub(rows), bytes_left.saturating_sub(bytes));
         }
         self.buffer_bytes = buffer.len();
         self.queue_rows(entries, buffer.into());

@@ -11,7 +11,7 @@
 
 use super::entry::{Entry, Place, Pointer, system_key};
 use super::health::Health;
-use super::index::Content;
+use super::index::{Content, Range};
 use super::ledger::{Counted, KeyChange, Ledger, check_key, fold};
 use super::reader::{IndexReader, TreeReader};
 use super::rows::{IndexSnapshot, RowIter, RowOrder, system_bounds, system_rows, user_bounds};
@@ -19,8 +19,8 @@ use super::shared::Shared;
 use super::split::CountAhead;
 use super::value_cache::Slot;
 use super::{
-    Applied, EngineKind, Expected, Item, Old, RecordMeta, Row, Rows, SegmentRef, SystemChanges, Tree,
-    TreeBatch, TreeOp, TreeSnapshot, TreeStats, Wants,
+    Applied, EngineKind, Item, Old, RecordMeta, Row, Rows, SegmentRef, SystemChanges, Tree, TreeBatch,
+    TreeOp, TreeSnapshot, TreeStats, Wants,
 };
 use crate::error::{Result, may_wait};
 use bytes::Bytes;
@@ -316,12 +316,12 @@ impl IndexTree {
         }
     }
 
-    fn scan_rows(&self, range: &KeyRange, order: RowOrder) -> Result<RowIter> {
+    fn scan_rows(&self, range: &KeyRange, order: RowOrder, adapt: fn(Range) -> Range) -> Result<RowIter> {
         may_wait()?;
         self.check_readable()?;
         let pin = self.shared.pins.pin();
         let (low, high) = user_bounds(range);
-        let pairs = self.content().range(low, high);
+        let pairs = adapt(self.content().range(low, high));
         Ok(RowIter::new(pairs, order, &self.shared, Some(pin)))
     }
 
@@ -435,7 +435,7 @@ impl Tree for IndexTree {
     }
 
     fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Result<Rows<'static>> {
-        Ok(Box::new(self.scan_rows(range, RowOrder { reverse, keys_only, expected: None })?))
+        Ok(Box::new(self.scan_rows(range, RowOrder { reverse, keys_only, expected: None }, |pairs| pairs)?))
     }
 
     fn reader(&self) -> Result<Box<dyn TreeReader + '_>> {
@@ -446,8 +446,8 @@ impl Tree for IndexTree {
         Ok(Box::new(IndexReader { view: self.content().view(), values: &self.shared.values, _pin }))
     }
 
-    fn scan_ahead(&self, range: &KeyRange, reverse: bool, expected: Expected) -> Result<Rows<'_>> {
-        Ok(Box::new(self.scan_rows(range, RowOrder { reverse, keys_only: false, expected: Some(expected) })?))
+    fn scan_with_markers(&self, range: &KeyRange, order: RowOrder) -> Result<Rows<'static>> {
+        Ok(Box::new(self.scan_rows(range, order, Range::with_markers)?))
     }
 
     fn system(&self, key: &[u8]) -> Result<Option<Bytes>> {

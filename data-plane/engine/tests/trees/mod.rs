@@ -6,6 +6,7 @@ mod contents;
 mod convert;
 mod crash;
 mod damage;
+mod deleted;
 mod faults;
 mod format;
 mod garbage;

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use undb_engine::EngineOptions;
-use undb_engine::tree::{EngineKind, Expected, Tree};
+use undb_engine::tree::{EngineKind, Expected, RowOrder, Tree};
 use undb_log::LogOptions;
 use undb_types::KeyRange;
 use undb_vfs::SimFs;
@@ -117,7 +117,12 @@ fn wander(tree: &dyn Tree, model: &Model, rng: &mut StdRng) {
             model.range(at.clone()..).take(rows).collect()
         };
         let ahead = Expected { rows: rng.random_range(0..12), bytes: rng.random_range(0..8000) };
-        let found: Vec<_> = tree.scan_ahead(&range, reverse, ahead).expect("scan").take(rows).collect();
+        let order = RowOrder { reverse, keys_only: false, expected: Some(ahead) };
+        let all = tree.scan_with_markers(&range, order).expect("scan");
+        let found: Vec<_> = all
+            .filter(|row| !row.as_ref().is_ok_and(|row| row.meta.deleted_keys().is_some()))
+            .take(rows)
+            .collect();
         assert_eq!(found.len(), expected.len());
         for (row, (key, (version, value))) in found.into_iter().zip(expected) {
             let row = row.expect("row");

@@ -155,7 +155,8 @@ impl Store {
         // Only merges give back the space of small values.
         let is_urgent = self.engine.are_merges_behind() || self.intake.disk.is_tight();
         let rests = !is_urgent && self.shards.merges.lock().holds_at(Instant::now());
-        let done = self.engine.flush_due().and_then(|()| if rests { Ok(true) } else { self.merge_index() });
+        let done = self.engine.flush_due().and_then(|()| self.compact_skipped());
+        let done = done.and_then(|()| if rests { Ok(true) } else { self.merge_index() });
         done.unwrap_or_else(|error| {
             if let EngineError::DiskFull { what } = error {
                 tracing::warn!(store = self.names.store_id, what, "no disk space for background maintenance");
@@ -166,6 +167,16 @@ impl Store {
             }
             true
         })
+    }
+
+    /// Removes deleted keys that slow reads down.
+    fn compact_skipped(&self) -> Result<(), EngineError> {
+        let has_compacted = self.engine.compact_skipped(self.clock.now_ms())?;
+        if has_compacted {
+            metrics::counter!("undb_store_read_compactions_total", "store" => self.names.label.clone())
+                .increment(1);
+        }
+        Ok(())
     }
 
     fn merge_index(&self) -> Result<bool, EngineError> {

@@ -227,7 +227,7 @@ impl Call {
             memory.settle(bytes);
             exported.increment(bytes);
             if is_charged {
-                store.charge_page(replica, open, bytes as usize);
+                store.charge_page(replica, open, bytes as usize + rest.skipped_bytes);
             }
             records += page.records.len() as u64;
             self.send(Step::Page(page), Some((turn, memory)));

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
 use undb_engine::command::Command;
-use undb_engine::shard::{Page, Reading, ScanRequest, Shard, ShardError};
+use undb_engine::shard::{Page, Reading, ScanRequest, ShardError};
 use undb_engine::{EngineError, tree::Row};
 use undb_proto::v1::ErrorCode;
 use undb_proto::{v1, wire_error};
@@ -248,6 +248,9 @@ pub async fn serve_scan(
     mut reply: Reply,
 ) {
     let page = scan_page(&store, &replica, &open, scan, deadline, &mut reply).await;
+    if let (Ok(page), Some(tally)) = (&page, &reply.tally) {
+        tally.charge(page.skipped_bytes as u64);
+    }
     let answer = page.and_then(|page| pay(page_to_wire(page), &mut reply.bytes));
     reply.send(match answer {
         Ok(page) => Ok(Answer::Scan(page)),
@@ -269,21 +272,6 @@ fn pay_for(bytes: u64, paid: &mut Permit) -> Result<(), Failure> {
         return Err(Failure::Wire(busy("the store's request memory is all in use", 500)));
     }
     Ok(())
-}
-
-/// What a page will read, as the index says: its records, and one more if it ends by their number.
-fn bytes_ahead(shard: &Shard, request: &ScanRequest) -> u64 {
-    let (limit, bytes_max) = request.bounds();
-    // What fails here fails the page too, which then says why.
-    let rows = shard.tree().scan(&request.range, request.reverse, true).into_iter().flatten();
-    let mut bytes = 0;
-    for row in rows.map_while(Result::ok).take(limit + 1) {
-        bytes += row.key.len() + row.meta.value_len as usize;
-        if bytes >= bytes_max {
-            break;
-        }
-    }
-    bytes as u64
 }
 
 async fn scan_page(
@@ -318,7 +306,7 @@ async fn scan_page(
     if reads_values && unseen.is_none() {
         let request = request.clone();
         let _turn = store.scan_turn(outlet, deadline).await.map_err(Failure::Wire)?;
-        let look = move |_, open: &Open| vec![bytes_ahead(open.machine.shard(), &request)];
+        let look = move |_, open: &Open| vec![open.machine.shard().bytes_ahead(&request)];
         pay_for(on_thread(now_ms, open, Arc::new(look)).await.pop().unwrap_or(0), paid)?;
     }
     let mut page = read_page(store, outlet, open, &request, (now_ms, deadline)).await;

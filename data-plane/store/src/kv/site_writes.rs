@@ -149,21 +149,22 @@ fn read_records(
     } else {
         Box::new(keys.iter().filter_map(|key| reader.find(key).transpose()))
     };
-    let (mut found, mut bytes) = (Vec::new(), 0);
-    for (examined, entry) in entries.enumerate() {
+    let (mut found, mut bytes, mut examined) = (Vec::new(), 0, 0);
+    for entry in entries {
         let (key, entry) = entry?;
         let meta = entry.meta;
         let is_wanted = meta.position() > after && is_forwardable(meta.kind, meta.version, response.term);
         if is_wanted {
             bytes += key.len() + meta.value_len as usize;
         }
-        if examined == EXAMINED_MAX
+        if examined >= EXAMINED_MAX
             || found.len() == BATCH_LEN_MAX
             || (!found.is_empty() && bytes > BATCH_BYTES_MAX / 2)
         {
             response.next = key;
             break;
         }
+        examined += meta.deleted_keys().unwrap_or(1);
         found.extend(is_wanted.then_some((key, entry)));
     }
     let values = reader.values(&found, Caching::Pass)?;

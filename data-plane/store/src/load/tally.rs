@@ -108,6 +108,16 @@ impl Tally {
         self.count(answer, bytes_read(answer));
     }
 
+    /// Counts bytes that the request has read or skipped as load, and charges them to the table's quota.
+    pub fn charge(&self, bytes: u64) {
+        if bytes > 0 {
+            self.load.read_bytes.fetch_add(bytes, Relaxed);
+            if self.load.has_limits.load(Relaxed) {
+                self.load.limits.lock().iter_mut().for_each(|limits| limits.pay_bytes(self.ask.role, bytes));
+            }
+        }
+    }
+
     fn count(self, answer: &Answer, found: u64) {
         let (load, Ask { keys, bytes, role, is_hot, .. }) = (&self.load, self.ask);
         let add = |count: &AtomicU64, more: u64| _ = count.fetch_add(more, Relaxed);
@@ -131,12 +141,7 @@ impl Tally {
                 add(&load.read_bytes, bytes);
             }
         }
-        if found > 0 {
-            add(&load.read_bytes, found);
-            if load.has_limits.load(Relaxed) {
-                load.limits.lock().iter_mut().for_each(|limits| limits.pay_bytes(role, found));
-            }
-        }
+        self.charge(found);
         if is_hot {
             add(&load.hot_asked, keys);
         }

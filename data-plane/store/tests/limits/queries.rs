@@ -1,7 +1,7 @@
 //! Queries at a real store, from a client that keeps to no rule.
 
 use crate::limits::share;
-use crate::support::caller::mutation;
+use crate::support::caller::{mutation, put};
 use crate::support::{Cluster, START_MS};
 use undb_proto::v1::kv_request::Op;
 use undb_proto::v1::kv_response::Result as Answer;
@@ -88,4 +88,30 @@ async fn what_a_query_saw_expire_never_shows_again() {
     assert_eq!(rows().await, Ok(vec![Ok(0)]));
     cluster.clock.set_wall_ms(START_MS);
     assert_eq!(rows().await, Ok(vec![Ok(0)]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scans_and_queries_pay_for_the_deleted_keys_that_they_skip() {
+    for is_query in [false, true] {
+        let cluster = Cluster::start(1).await;
+        let (caller, store) = (cluster.caller(), cluster.nodes[0].store_id);
+        let keys = || (0..600).map(|n| format!("k{n:03}"));
+        caller.write(keys().map(|key| put(&key, "v")).collect(), None).await.expect("written");
+        let delete = |key: String| mutation(&key, v1::mutation::Op::Delete(Default::default()));
+        caller.write(keys().take(599).map(delete).collect(), None).await.expect("deleted");
+        let quota = Some(v1::Quota { bytes_per_s: 100, ..Default::default() });
+        let leader = Some(v1::Rates { milli_requests_per_s: 0, bytes_per_s: 100 });
+        share(&cluster, v1::ShardShare { quota, leader, ..Default::default() }).await;
+        let read = || match is_query {
+            true => Op::Query(all(&cluster, Plan::default())),
+            false => Op::Scan(v1::ScanRequest::default()),
+        };
+        match caller.attempt(store, caller.header(store), read()).await.expect("an answer") {
+            Ok(Answer::Query(answer)) => assert_eq!(answer.examined, 1),
+            Ok(Answer::Scan(page)) => assert_eq!((page.records.len(), page.next.len()), (1, 0)),
+            other => panic!("{other:?}"),
+        }
+        let refused = ask(&cluster, all(&cluster, Plan::default())).await;
+        assert_eq!(refused, Ok(vec![Err(ErrorCode::QuotaExceeded)]));
+    }
 }

@@ -7,6 +7,7 @@ use crate::output::aligned;
 use std::path::Path;
 use undb_engine::gc::data_file::{DataReader, parse_data_name};
 use undb_engine::manifest::Manifest;
+use undb_engine::tree::{TOTALS_DIR, TREES_DIR};
 use undb_vfs::{Fs, OpenHow};
 
 /// Everything in the directory.
@@ -18,12 +19,12 @@ pub fn print(fs: &dyn Fs, dir: &Path, out: &mut String) -> Outcome<()> {
     } else {
         out.push_str("no MANIFEST: the engine is new\n");
     }
-    for (name, what) in [("trees", "tree"), ("data", "data file"), ("trash", "being deleted")] {
+    for (name, what) in [(TREES_DIR, "tree"), ("data", "data file"), ("trash", "being deleted")] {
         let path = dir.join(name);
         let names =
             if exists(&path)? { fs.list(&path).map_err(|e| Failure::file(&path, &e))? } else { vec![] };
         for entry in names {
-            let what = if (name, entry.as_str()) == ("trees", "totals") { "live bytes" } else { what };
+            let what = if (name, entry.as_str()) == (TREES_DIR, TOTALS_DIR) { "live bytes" } else { what };
             out.push_str(&format!("{what:<14} {entry}  {}\n", size(bytes_of(fs, &path.join(&entry)))));
         }
     }

@@ -187,7 +187,8 @@ fn changed_in(
     bytes_max: usize,
 ) -> Result<(Vec<Found>, Option<Bytes>)> {
     let (mut found, mut bytes, mut last) = (Vec::new(), 0, Bytes::new());
-    for (keys, entry) in entries.enumerate() {
+    let mut keys = 0;
+    for entry in entries {
         let (key, entry) = entry?;
         let exceeds =
             |factor: usize| keys > 0 && (keys >= factor * SLICE_KEYS || bytes >= factor * bytes_max);
@@ -201,6 +202,7 @@ fn changed_in(
                 _ => return Ok((found, Some(Bytes::copy_from_slice(&key)))),
             }
         }
+        keys += entry.meta.deleted_keys().unwrap_or(1);
         last = key.clone();
         if positions.get(&key).is_some_and(|position| entry.meta.position() > position) {
             bytes += ROW_BYTES + key.len() + entry.meta.value_len as usize;

@@ -4,6 +4,7 @@ use super::counts::RecentCounts;
 use super::share::{Holding, Share};
 use super::store::{StoreIndex, Whole};
 use crate::error::{EngineError, Result};
+use crate::tree::deleted::marker_entry;
 use crate::tree::entry::{APPLIED_KEY, Counts, Entry, LOST_KEY, SHARE_KEY, SYSTEM_PREFIX, USER_PREFIX};
 use crate::tree::entry::{decode_applied, decode_live, encode_applied, live_key};
 use crate::tree::ledger::{Counted, KeyChange, Ledger, LiveBytes};
@@ -489,6 +490,11 @@ impl Range {
     /// Whose it is.
     pub fn group(&self) -> GroupId {
         self.content.group
+    }
+
+    /// Makes a range of user keys return [markers](crate::tree::deleted) too.
+    pub fn with_markers(self) -> Range {
+        Range { pairs: self.pairs.with_markers(marker_entry()), ..self }
     }
 
     /// The next pair whose value is wanted.

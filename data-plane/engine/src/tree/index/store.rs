@@ -279,6 +279,21 @@ impl StoreIndex {
         })
     }
 
+    /// How many deleted keys reads for clients have skipped.
+    pub fn skipped_keys(&self) -> u64 {
+        self.index.skipped_keys()
+    }
+
+    /// Returns true if they have skipped enough of them in one range to compact it.
+    pub fn has_skipped_range(&self) -> bool {
+        self.index.has_skipped_range()
+    }
+
+    /// One step of compacting that range.
+    pub fn compact_skipped(&self) -> Result<bool> {
+        Self::unless_out_of_descriptors(self.index.compact_skipped())
+    }
+
     /// From now on tables may be written in the compressed format.
     pub fn enable_compression(&self) {
         self.index.enable_compression();

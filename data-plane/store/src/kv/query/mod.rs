@@ -191,8 +191,15 @@ impl Query {
         }
         let _turn = self.store.scan_turn(outlet, self.deadline).await?;
         let until = halfway(self.deadline).min(Instant::now() + TURN_MAX).into_std();
-        let mut read =
-            Read { bounds: self.bounds, freshness: self.freshness, now_ms, until, held, paid_bytes };
+        let mut read = Read {
+            bounds: self.bounds,
+            freshness: self.freshness,
+            now_ms,
+            until,
+            held,
+            paid_bytes,
+            deleted_keys: 0,
+        };
         let (parts, plans) = (std::mem::take(&mut self.parts), self.plans.clone());
         let done = tokio::task::spawn_blocking(move || (read.all(&plans, &parts), read.held, parts)).await;
         // The thread panicked: a read changes nothing, so it costs this answer and no replica.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use std::time::Instant;
 use undb_engine::shard::{ShardError, Sight};
 use undb_engine::tree::entry::Entry;
-use undb_engine::tree::{Caching, Entries, Found, TreeReader};
+use undb_engine::tree::{Caching, DELETED_KEY_BYTES, DELETED_KEYS_MAX, Entries, Found, TreeReader};
 use undb_proto::v1;
 use undb_rows::{Ask, Bounds, Evaluation, Outcome, Plan, Record, Records, pack};
 use undb_types::{KeyRange, Partitioning, hash_key_start};
@@ -24,6 +24,8 @@ pub struct Read {
     pub held: Permit,
     /// What that was before anything was read.
     pub paid_bytes: u64,
+    /// The deleted keys that it has skipped.
+    pub deleted_keys: usize,
 }
 
 #[derive(Default)]
@@ -60,12 +62,30 @@ impl Read {
         (!is_stuck).then_some(Reading { parts, examined: evaluation.spent().examined as u64 })
     }
 
+    fn must_stop(&self) -> bool {
+        self.deleted_keys >= DELETED_KEYS_MAX || Instant::now() >= self.until
+    }
+
+    /// Passes on a marker of deleted keys only as a place to stop. Clients have budgets for examined records, which must not
+    /// depend on compaction.
+    fn next_of(&mut self, entries: &mut Entries) -> Result<Option<Found>, ShardError> {
+        for found in entries {
+            let found = found?;
+            let deleted = found.1.meta.deleted_keys();
+            self.deleted_keys += deleted.unwrap_or(0);
+            if deleted.is_none() || self.must_stop() {
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
+    }
+
     fn part(&mut self, evaluation: &mut Evaluation<'_>, part: &Part) -> Result<PartRows, Trouble> {
         if evaluation.has_stopped() {
             return Ok(PartRows::default());
         }
         let (before, now_ms, mut keys) = (evaluation.spent().examined_bytes, self.now_ms, Vec::new());
-        let partitioning = part.replica.partitioning;
+        let (partitioning, deleted_before) = (part.replica.partitioning, self.deleted_keys);
         let is_narrow = part.ranges.iter().all(|range| is_of_one_hash_key(partitioning, range));
         let run = |reader: &dyn TreeReader, sight: &mut Sight| {
             let mut records = ShardRecords {
@@ -85,7 +105,9 @@ impl Read {
             Ok((_, true)) if self.freshness == Freshness::Now => Err(Trouble::NeedsTick),
             Ok((outcomes, _)) => Ok(PartRows {
                 ranges: outcomes.into_iter().map(to_wire).collect(),
-                examined_bytes: (evaluation.spent().examined_bytes - before) as u64,
+                examined_bytes: (evaluation.spent().examined_bytes - before
+                    + (self.deleted_keys - deleted_before) * DELETED_KEY_BYTES)
+                    as u64,
             }),
         }
     }
@@ -124,7 +146,7 @@ impl Records for ShardRecords<'_> {
     fn next(&mut self) -> Result<Option<Record<Entry>>, ShardError> {
         let found = match &mut self.cursor {
             Cursor::Point(found) => found.take(),
-            Cursor::Range(entries) => entries.next().transpose()?,
+            Cursor::Range(entries) => self.read.next_of(entries)?,
         };
         Ok(found.map(|(key, entry)| Record {
             sort_at: hash_key_start(self.partitioning, &key).map(<[u8]>::len),
@@ -151,7 +173,7 @@ impl Records for ShardRecords<'_> {
     }
 
     fn is_late(&self) -> bool {
-        Instant::now() >= self.read.until
+        self.read.must_stop()
     }
 }
 
