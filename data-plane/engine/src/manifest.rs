@@ -203,6 +203,22 @@ mod tests {
     use super::*;
     use undb_vfs::{OsFs, write_file_twice};
 
+    #[test]
+    fn the_manifest_of_two_terabytes_is_a_hundredth_of_a_data_file() {
+        let bytes = crate::EngineOptions::default().data_file_bytes;
+        let group = |n: u64| GroupId { shard: ShardId(90_000 + n), replica: ReplicaId(900_000 + n) };
+        let tree =
+            |n: u64| TreeRecord { kind: EngineKind::Separated, threshold: 1024, generation: 50_000 + n };
+        let file = DataRecord { bytes, record_bytes: bytes, created_ms: 1_800_000_000_000, class: 2 };
+        let manifest = Manifest {
+            trees: (0..5500).map(|n| (group(n), tree(n))).collect(),
+            data: (0..32_000).map(|n| (1_000_000 + n, file)).collect(),
+            ..Manifest::default()
+        };
+        let len = manifest.encode().len() as u64;
+        assert!(len < bytes / 100, "{len} bytes");
+    }
+
     fn manifest() -> Manifest {
         let group = GroupId { shard: ShardId(300), replica: ReplicaId(7) };
         let tree = TreeRecord { kind: EngineKind::Separated, threshold: 1024, generation: 9 };

@@ -12,6 +12,8 @@ use undb_types::GroupId;
 
 /// Files of values that are surveyed in a second while there is nothing to do and the log does not grow.
 const IDLE_FILES_PER_S: u64 = 2000;
+/// Files of values that are surveyed for each new log segment while there is nothing to do.
+const FILES_PER_SEGMENT: u64 = 2000;
 /// The longest pause between such steps, in seconds.
 const IDLE_SECONDS_MAX: u64 = 30;
 /// Between compression steps that find nothing to do.
@@ -23,10 +25,17 @@ fn idle_pause(files: u64, is_disk_tight: bool) -> Duration {
     Duration::from_secs(if is_disk_tight { 1 } else { (files / IDLE_FILES_PER_S).clamp(1, IDLE_SECONDS_MAX) })
 }
 
+/// The number of new log segments that end this pause early, so that a segment costs the same in a store of any size.
+fn segments_per_step(files: u64, is_space_short: bool) -> u64 {
+    if is_space_short { 1 } else { (files / FILES_PER_SEGMENT).max(1) }
+}
+
 impl Store {
     pub(crate) async fn collect(self: Arc<Self>) {
         let pause = Duration::from_millis(self.config.engine.maintain_ms);
         let mut compress_at = Instant::now() + COMPRESS_EVERY;
+        // With tiers the log may have a small disk, however many files the store has.
+        let has_tiers = self.config.storage.tiers().next().is_some();
         while !self.lifecycle.closing.is_cancelled() {
             let (segments, began) = (self.log.counters().segments, Instant::now());
             let report = self.on_thread(Store::collect_step).await;
@@ -37,8 +46,13 @@ impl Store {
                 compress_at = self.compress().await;
                 continue;
             }
-            let rests = || began.elapsed() < idle_pause(report.files, self.intake.disk.is_tight());
-            while self.log.counters().segments == segments && rests() {
+            let rests = || {
+                let (is_tight, new_segments) =
+                    (self.intake.disk.is_tight(), self.log.counters().segments - segments);
+                new_segments < segments_per_step(report.files, is_tight || has_tiers)
+                    && began.elapsed() < idle_pause(report.files, is_tight)
+            };
+            while rests() {
                 tokio::select! {
                     () = tokio::time::sleep(pause) => {}
                     () = self.lifecycle.closing.cancelled() => return,
@@ -142,5 +156,13 @@ mod tests {
         let seconds = |files| idle_pause(files, false).as_secs();
         assert_eq!([0, 3000, 32_000, 1_000_000].map(seconds), [1, 1, 16, 30]);
         assert_eq!(idle_pause(32_000, true).as_secs(), 1);
+    }
+
+    #[test]
+    fn a_new_segment_costs_no_more_surveyed_files_in_a_larger_store() {
+        for files in [10, 3999, 32_000, 1_000_000] {
+            assert!(files / segments_per_step(files, false) < 2 * FILES_PER_SEGMENT, "{files} files");
+            assert_eq!(segments_per_step(files, true), 1);
+        }
     }
 }
