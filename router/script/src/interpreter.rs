@@ -1,8 +1,8 @@
 //! One Lua state with its sandbox and its compiled scripts. It runs one script at a time.
 
-use crate::native::{Call, Natives, forget_raised, is_out_of_memory, root_cause, type_name};
+use crate::native::{Call, Natives, forget_raised, ran_out_of_memory, root_cause, type_name};
 use crate::pool::{Bridge, Input};
-use crate::state::State;
+use crate::state::{State, configure_collector};
 use crate::{Error, Limits, Reply, SOURCE_BYTES_MAX, Script, convert, library};
 use mlua::chunk::ChunkMode;
 use mlua::{
@@ -43,6 +43,10 @@ impl Interpreter {
         library::install(natives, &host)?;
         natives.add(&host, "check", |call| call.state.check(call.lua))?;
         natives.add(&host, "error_value", |call| visible_error(call, ""))?;
+        natives.add(&host, "stop_for_memory", |call| Err::<(), _>(call.state.stop_for_memory()))?;
+        natives.add(&host, "ran_out_of_memory", |call| {
+            Ok(call.value(1).as_thread().is_some_and(ran_out_of_memory))
+        })?;
         natives.add(&host, "record_failure", record_failure)?;
         natives.add(&host, "loadstring", loadstring)?;
         let sandbox = lua.load(include_str!("sandbox.lua")).set_name(SANDBOX_NAME);
@@ -52,6 +56,7 @@ impl Interpreter {
         let hooked = state.clone();
         let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK);
         lua.set_global_hook(triggers, move |lua, _| hooked.check(lua).map(|()| VmState::Continue))?;
+        configure_collector(&lua, false);
         lua.set_memory_limit(state.limits.memory_bytes)?;
         Ok(Self { compiled: lua.create_table()?, lua, state, run, reset })
     }
@@ -116,14 +121,11 @@ impl Interpreter {
         if succeeded {
             return convert::from_lua(&self.lua, &self.state, result);
         }
-        // Lua does not call the error handler when memory runs out.
-        if is_out_of_memory(&result) {
-            return Err(self.state.stop_for_memory());
-        }
         Ok(Reply::Error(match self.state.failure.take() {
             Some((message, Some(position))) => format!("{message} script: {}, on {position}.", script.sha1()),
             Some((message, None)) => message,
-            None => format!("ERR Error running script {}, error in error handling", script.sha1()),
+            // Lua does not call the error handler when memory runs out.
+            None => return Err(self.state.stop_for_memory()),
         }))
     }
 }
@@ -172,6 +174,7 @@ fn record_failure(call: &Call) -> mlua::Result<()> {
     if call.state.is_stopped() {
         return Ok(());
     }
+    call.state.failure.replace(Some(("ERR Error running script, error in error handling".into(), None)));
     let position = (1..=FRAMES_MAX).find_map(|level| {
         call.lua.inspect_stack(level, |frame| {
             let source = frame.source().source.filter(|source| source != SANDBOX_NAME)?;

@@ -5,7 +5,7 @@
 //! No script code runs in between, so one slot is enough.
 
 use crate::state::State;
-use mlua::{Function, IntoLuaMulti, Lua, LuaString, MultiValue, Table, Value};
+use mlua::{Function, IntoLuaMulti, Lua, LuaString, MultiValue, Table, Thread, Value};
 use std::fmt::Display;
 use std::rc::Rc;
 
@@ -100,8 +100,13 @@ impl Call<'_> {
     /// Appends to a string that is being built, which could otherwise grow past the interpreter's memory limit.
     pub fn append(&self, out: &mut Vec<u8>, bytes: &[u8]) -> mlua::Result<()> {
         self.hold(out.len() + bytes.len());
-        if self.state.buffer_bytes.get() + self.lua.used_memory() > self.state.limits.memory_bytes {
-            return Err(self.state.stop_for_memory());
+        let is_over_limit =
+            || self.state.buffer_bytes.get() + self.lua.used_memory() > self.state.limits.memory_bytes;
+        if is_over_limit() {
+            self.lua.gc_collect()?;
+            if is_over_limit() {
+                return Err(self.state.stop_for_memory());
+            }
         }
         out.extend_from_slice(bytes);
         self.spend(1 + bytes.len() / 64)
@@ -142,7 +147,6 @@ impl Call<'_> {
     pub fn error_value(&self, caught: Value) -> mlua::Result<Value> {
         self.state.check(self.lua)?;
         let error = match caught {
-            text if is_out_of_memory(&text) => return Err(self.state.stop_for_memory()),
             Value::Error(error) => error,
             value => return Ok(value),
         };
@@ -168,9 +172,11 @@ pub fn forget_raised(lua: &Lua) -> mlua::Result<()> {
     lua.unset_named_registry_value(RAISED_SLOT)
 }
 
-/// Lua reports a failed allocation only by this text, before which `coroutine.wrap` puts a position.
-pub fn is_out_of_memory(error: &Value) -> bool {
-    error.as_string().is_some_and(|text| text.as_bytes().ends_with(b"not enough memory"))
+/// Returns true if a failed allocation has ended this coroutine.
+#[expect(unsafe_code, reason = "mlua does not tell which kind of error ended a coroutine")]
+pub fn ran_out_of_memory(coroutine: &Thread) -> bool {
+    // SAFETY: the handle keeps the coroutine alive, and lua_status only reads one of its fields.
+    unsafe { mlua::ffi::lua_status(coroutine.state()) == mlua::ffi::LUA_ERRMEM }
 }
 
 pub fn root_cause(mut error: &mlua::Error) -> &mlua::Error {

@@ -9,6 +9,7 @@ local error, getmetatable, next, pairs, pcall, rawget, rawset = error, getmetata
 local collectgarbage, select, setmetatable, tonumber, tostring = collectgarbage, select, setmetatable, tonumber, tostring
 local type, unpack, xpcall = type, unpack, xpcall
 local check, error_value = host.check, host.error_value
+local ran_out_of_memory, stop_for_memory = host.ran_out_of_memory, host.stop_for_memory
 
 local READ_ONLY = "Attempt to modify a readonly table"
 -- No real array is longer within the memory limit, but `#` can report a billion for a sparse table.
@@ -29,38 +30,81 @@ end
 
 -- Errors. `error_value` raises again if the script has been stopped, so no loop around pcall can keep it running.
 
+-- Lua calls no error handler when an allocation fails. The handlers here put each error into a table, so an error that arrives
+-- without one means that the script is out of memory.
+local function box(caught) return { caught } end
+
+local function unbox(boxed)
+  if type(boxed) ~= "table" then stop_for_memory() end
+  return error_value(boxed[1])
+end
+
+local function identity(value) return value end
+
+-- xpcall passes no arguments in Lua 5.1. Calling the result of `identity` keeps this function's names out of error messages.
+local function protect(body, ...)
+  local count = select("#", ...)
+  if count == 0 then return xpcall(body, box) end
+  local arguments = { ... }
+  return xpcall(function() return identity(body)(unpack(arguments, 1, count)) end, box)
+end
+
 local function after_pcall(succeeded, ...)
   if succeeded then return true, ... end
-  local caught = error_value((...))
+  local caught = unbox((...))
   -- Redis gives the text of a command's error to pcall.
   if type(caught) == "table" and type(rawget(caught, "err")) == "string" then caught = rawget(caught, "err") end
   return false, caught
 end
 
-local function after_catch(succeeded, ...)
+local function after_xpcall(succeeded, ...)
   if succeeded then return true, ... end
-  return false, error_value((...))
+  return false, unbox((...))
 end
 
 function globals.pcall(...)
-  return after_pcall(pcall(...))
+  if select("#", ...) == 0 then pcall() end
+  return after_pcall(protect(...))
 end
 
 -- Lua disables the hook while it handles an error from the hook, so the script's handler must not run then.
 function globals.xpcall(body, handler)
   local function guarded(caught)
     local converted, value = pcall(error_value, caught)
-    if converted then return (handler(value)) end
+    if not converted then return end
+    local handled, result = protect(handler, value)
+    if handled then return { result } end
+    if type(result) == "table" then return { "error in error handling" } end
   end
-  return after_catch(xpcall(body, guarded))
+  return after_xpcall(xpcall(body, guarded))
 end
 
 -- Each coroutine counts its instructions from zero, so a tree of short ones would never reach the hook.
 do
   local create, resume, wrap = coroutine.create, coroutine.resume, coroutine.wrap
+
+  local function after_resume(thread, succeeded, ...)
+    if succeeded then return true, ... end
+    if ran_out_of_memory(thread) then stop_for_memory() end
+    return false, error_value((...))
+  end
+
+  local function after_wrapped(thread, succeeded, ...)
+    if succeeded then return ... end
+    if ran_out_of_memory(thread) then stop_for_memory() end
+    -- Level 2 is the tail call, and level 3 is the script.
+    error((...), 3)
+  end
+
   function coroutine.create(body) check() return create(body) end
-  function coroutine.wrap(body) check() return wrap(body) end
-  function coroutine.resume(...) return after_catch(resume(...)) end
+  function coroutine.resume(thread, ...) return after_resume(thread, resume(thread, ...)) end
+
+  function coroutine.wrap(body)
+    check()
+    if type(body) ~= "function" then wrap(body) end
+    local thread = create(body)
+    return function(...) return after_wrapped(thread, resume(thread, ...)) end
+  end
 end
 
 -- Functions that ignore metatables.

@@ -7,6 +7,7 @@ use crate::pool::Bridge;
 use crate::{Error, Limits, Reply};
 use bytes::Bytes;
 use mlua::Lua;
+use mlua::state::{GcIncParams, GcMode};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,6 +16,17 @@ use std::time::Instant;
 
 /// The number of small steps that a library function takes between two checks of the limits.
 const STEPS_PER_CHECK: usize = 4096;
+/// A collection begins when memory has grown to this percentage of what the last one left.
+const GC_PAUSE: i32 = 150;
+/// The same for a script that uses more than half of its limit.
+const GC_PAUSE_NEAR_LIMIT: i32 = 105;
+
+/// Makes each collection run to its end at once. Lua 5.1 otherwise does a fixed amount of work for an allocation of any size, and
+/// none when an allocation fails, so large temporary strings would reach the limit as garbage.
+pub fn configure_collector(lua: &Lua, is_near_limit: bool) {
+    let pause = if is_near_limit { GC_PAUSE_NEAR_LIMIT } else { GC_PAUSE };
+    lua.gc_set_mode(GcMode::Incremental(GcIncParams::default().pause(pause).step_multiplier(0)));
+}
 
 pub struct State {
     pub limits: Limits,
@@ -31,6 +43,8 @@ pub struct State {
     /// Moves back by the time that each command takes.
     compute_deadline: Cell<Instant>,
     steps: Cell<usize>,
+    /// The collector runs with `GC_PAUSE_NEAR_LIMIT`.
+    is_near_limit: Cell<bool>,
     pool_memory: Arc<AtomicUsize>,
     /// This interpreter's part of `pool_memory`.
     counted_memory: Cell<usize>,
@@ -49,6 +63,7 @@ impl State {
             stopped: RefCell::default(),
             compute_deadline: Cell::new(Instant::now()),
             steps: Cell::default(),
+            is_near_limit: Cell::default(),
             pool_memory,
             counted_memory: Cell::default(),
         }
@@ -94,10 +109,23 @@ impl State {
         if Instant::now() > self.compute_deadline.get() {
             return Err(self.stop(Error::ComputeTime(self.limits.compute_time)));
         }
+        self.pace_collector(lua)?;
         // Scripts within their fair share continue, so that large scripts cannot make small ones fail.
         let (own, pool_max) = (lua.used_memory() + self.buffer_bytes.get(), self.limits.pool_memory_bytes);
         if self.count_memory(own) > pool_max && own > pool_max / self.limits.threads {
             return Err(self.stop(Error::Busy));
+        }
+        Ok(())
+    }
+
+    /// Collects more often near the memory limit. The two thresholds differ, so that the pace does not change at every check.
+    fn pace_collector(&self, lua: &Lua) -> mlua::Result<()> {
+        let threshold = self.limits.memory_bytes / if self.is_near_limit.get() { 4 } else { 2 };
+        let is_near_limit = lua.used_memory() > threshold;
+        if self.is_near_limit.replace(is_near_limit) != is_near_limit {
+            configure_collector(lua, is_near_limit);
+            // A new pause takes effect only at the end of a collection.
+            lua.gc_collect()?;
         }
         Ok(())
     }

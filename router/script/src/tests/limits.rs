@@ -125,6 +125,44 @@ async fn large_allocations_stop() {
 }
 
 #[tokio::test]
+async fn garbage_does_not_count_towards_the_memory_limit() {
+    let pool = pool(Limits { memory_bytes: 8 << 20, ..untimed() });
+    let temporaries = "local s = ('x'):rep(1000):rep(100) for i = 1, 150 do local temporary = s .. i end";
+    for source in [
+        "local s = ('x'):rep(1000):rep(500) for _ = 1, 50 do s = s .. 'x' end".to_owned(),
+        format!("local t = {{}} for i = 1, 1e4 do t[i] = {{}} end {temporaries}"),
+        // Three quarters of the limit are in use.
+        format!("local t = {{}} for i = 1, 60 do t[i] = ('y'):rep(1000):rep(100) .. i end {temporaries}"),
+    ] {
+        assert_eq!(eval(&pool, &source).await, Ok(Reply::Null), "{source}");
+    }
+}
+
+#[tokio::test]
+async fn the_text_of_an_error_never_stops_a_script() {
+    let pool = pool(untimed());
+    let raise = "local function raise() error('not enough memory', 0) end";
+    for (source, expected) in [
+        ("return {pcall(error, 'worker has not enough memory')}", r#"[_, "worker has not enough memory"]"#),
+        ("return {pcall(raise)}", r#"[_, "not enough memory"]"#),
+        ("return {xpcall(raise, function(e) return e end)}", r#"[_, "not enough memory"]"#),
+        ("return {xpcall(raise, raise)}", r#"[_, "error in error handling"]"#),
+        ("return {coroutine.resume(coroutine.create(raise))}", r#"[_, "not enough memory"]"#),
+        (
+            "return {pcall(function() coroutine.wrap(raise)() end)}",
+            r#"[_, "user_script:1: not enough memory"]"#,
+        ),
+        ("raise()", "-ERR not enough memory script: SHA, on @user_script:1."),
+        // Passing on the arguments of pcall leaves no trace.
+        ("return {pcall(nil, 1)}", r#"[_, "attempt to call a nil value"]"#),
+        ("return {pcall(function(e) error(e, 2) end, 'x')}", r#"[_, "x"]"#),
+        ("return {pcall(select, '#', nil, nil)}", "[:1, :2]"),
+    ] {
+        assert_eq!(shown(&pool, &format!("{raise} {source}")).await, expected, "{source}");
+    }
+}
+
+#[tokio::test]
 async fn scripts_share_the_memory_of_the_pool() {
     let pool = Pool::new(Limits { pool_memory_bytes: 7 << 20, threads: 4, ..untimed() });
     let large = "local t = {} for i = 1, 2e5 do t[i] = i end redis.call('ping') return 1";
