@@ -2,7 +2,7 @@
 
 use crate::limits::share;
 use crate::support::caller::{mutation, put};
-use crate::support::{Cluster, START_MS};
+use crate::support::{Cluster, PATIENCE, START_MS};
 use undb_proto::v1::kv_request::Op;
 use undb_proto::v1::kv_response::Result as Answer;
 use undb_proto::v1::{self, ErrorCode};
@@ -104,7 +104,7 @@ async fn scans_and_queries_pay_for_the_deleted_keys_that_they_skip() {
         share(&cluster, v1::ShardShare { quota, leader, ..Default::default() }).await;
         let read = || match is_query {
             true => Op::Query(all(&cluster, Plan::default())),
-            false => Op::Scan(v1::ScanRequest::default()),
+            false => Op::Scan(v1::ScanRequest { range: Some(Default::default()), ..Default::default() }),
         };
         match caller.attempt(store, caller.header(store), read()).await.expect("an answer") {
             Ok(Answer::Query(answer)) => assert_eq!(answer.examined, 1),
@@ -114,4 +114,39 @@ async fn scans_and_queries_pay_for_the_deleted_keys_that_they_skip() {
         let refused = ask(&cluster, all(&cluster, Plan::default())).await;
         assert_eq!(refused, Ok(vec![Err(ErrorCode::QuotaExceeded)]));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_query_stops_after_many_deleted_keys_until_the_store_has_compacted_them() {
+    let cluster = Cluster::start(1).await;
+    let (caller, store) = (cluster.caller(), cluster.nodes[0].store_id);
+    let delete = |key: String| mutation(&key, v1::mutation::Op::Delete(Default::default()));
+    for batch in 0..66 {
+        let keys = || (0..1000).map(|n| format!("k{batch:02}{n:03}"));
+        caller.write(keys().map(|key| put(&key, "")).collect(), None).await.expect("written");
+        caller.write(keys().map(delete).collect(), None).await.expect("deleted");
+    }
+    caller.put("live", "v").await.expect("written");
+    // The number of rows, and where to continue.
+    let read = async |start| {
+        let range = v1::QueryRange { start, ..Default::default() };
+        let op = Op::Query(query(&cluster, Plan::default(), vec![range]));
+        let answer = caller.attempt(store, caller.header(store), op).await.expect("an answer");
+        let Ok(Answer::Query(mut answer)) = answer else { panic!("{answer:?}") };
+        let found = answer.parts.remove(0).ranges.remove(0);
+        (unpack(&found.rows).expect("rows").len(), found.next)
+    };
+    let (mut rows, mut next) = read(Default::default()).await;
+    assert!(rows == 0 && !next.is_empty(), "{rows} rows");
+    while !next.is_empty() {
+        let (more, after) = read(next).await;
+        (rows, next) = (rows + more, after);
+    }
+    assert_eq!(rows, 1);
+    let compacted = async {
+        while read(Default::default()).await.0 == 0 {
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, compacted).await.expect("one request reaches the live key");
 }
