@@ -49,10 +49,15 @@ impl Memory {
         record.filter(|r| r.expire_at_ms == 0 || r.expire_at_ms > now).cloned()
     }
 
-    fn apply(&self, batch: Batch) -> Result<WriteOutcome, Failure> {
+    fn count_write(&self) -> Result<(), Failure> {
         if let Some(left) = &mut *self.writes_left.lock() {
             *left = left.checked_sub(1).ok_or(Failure::INTERRUPTED)?;
         }
+        Ok(())
+    }
+
+    fn apply(&self, batch: Batch) -> Result<WriteOutcome, Failure> {
+        self.count_write()?;
         let mutations = batch.encode_large(Partitioning::Range)?;
         let mut state = self.records.lock();
         let mut seen = std::collections::HashSet::new();
@@ -186,6 +191,9 @@ impl Keyspace for Memory {
     }
 
     fn drop_fields(&self, hash: Bytes, prefix: Bytes) -> Answer<'_, ()> {
+        if let Err(failure) = self.count_write() {
+            return Box::pin(ready(Err(failure)));
+        }
         for found in self.in_prefix(&hash, &prefix) {
             self.records.lock().1.remove(&encoded(&found.key));
         }

@@ -19,7 +19,7 @@ mod transaction;
 use crate::Failure;
 use crate::bus::{Bus, Subscriber};
 use crate::clients::ClientRecord;
-use crate::command::{Command, Context, Run, command, get_each};
+use crate::command::{Command, Context, Flag, Run, command, get_each};
 use crate::cursors::Cursors;
 use crate::keyspace::Keyspace;
 use crate::multi::Multi;
@@ -41,8 +41,6 @@ use tokio_util::sync::CancellationToken;
 use undb_runtime::trace::Span;
 use undb_sdk::{Consistency, SiteSession};
 
-/// They read once, so they may be stale. What reads a hash and then its fields could get them from different times.
-const STALE_READS: [&str; 9] = ["get", "mget", "exists", "strlen", "getrange", "ttl", "pttl", "type", "hlen"];
 /// Of READONLY without a bound.
 const STALENESS: Duration = Duration::from_secs(1);
 
@@ -242,7 +240,7 @@ impl Session {
         if !command.arity_fits(args.len()) {
             return self.refuse(wrong_arity(command.name));
         }
-        if !self.authenticated && !["auth", "hello", "quit", "reset"].contains(&command.name) {
+        if !self.authenticated && !command.has(Flag::NoAuth) {
             return self.refuse(Reply::error("NOAUTH Authentication required."));
         }
         if let Some(refusal) = self.refuse_while_subscribed(command.name) {
@@ -250,8 +248,7 @@ impl Session {
         }
         self.shared.statistics.count_call(command.name);
         self.record.details.lock().last_command = Some((command.name, Instant::now()));
-        let is_queued = self.multi.is_some()
-            && !["exec", "discard", "multi", "watch", "quit", "reset"].contains(&command.name);
+        let is_queued = self.multi.is_some() && !command.has(Flag::NotQueued);
         let step = match command.run {
             _ if is_queued => Step::Answer(self.queue(command, args)),
             Run::Session => self.session_command(command.name, &args),
@@ -321,7 +318,7 @@ impl Session {
     }
 
     fn table_command(&mut self, command: &'static Command, args: Args) -> Step {
-        let stale = self.stale.filter(|_| STALE_READS.contains(&command.name));
+        let stale = self.stale.filter(|_| command.has(Flag::Stale));
         let answer = self.with_table(command.name, move |cx| {
             command.call(cx.reading(stale).at_primary_if(command.depends_on_reads()), args)
         });

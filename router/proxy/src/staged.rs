@@ -16,8 +16,10 @@
 //! A list of the table's keys has no such record, so the commit cannot tell whether a key was created since. A transaction that
 //! lists keys therefore must not create one: two of them could each rely on the absence of the other's key.
 //!
-//! There is one exception to the invariant: see `Staged::stop_checking_probed_keys`.
+//! For a record that was only probed, the batch may name its existence instead of its version, because no reply depends on
+//! more: see `Staged::probe`.
 
+mod dropped;
 mod pages;
 
 #[cfg(test)]
@@ -27,11 +29,10 @@ pub use pages::{PageSource, is_refusal};
 use crate::Failure;
 use crate::bus::Topic;
 use crate::collection::len_of;
-use crate::command::{ANSWER_BYTES_MAX, top};
+use crate::command::{ANSWER_BYTES_MAX, Hash, KIND_HASH, top};
 use crate::keyspace::{Answer, Fields, Found, Keyspace, Scope, Walk, Walked};
 use crate::semantics::{changed, holds};
 use bytes::Bytes;
-use futures::StreamExt;
 use pages::PageChanges;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,10 +49,6 @@ pub type Watched = BTreeMap<Key, u64>;
 
 /// Versions of records that exist only here; stores count from below.
 const OWN_VERSIONS: u64 = 1 << 63;
-/// A transaction that has probed at most this many keys always checks them, because a reply of DEL can decide who owns a key.
-const CHECKED_PROBES_MAX: usize = 100;
-/// How many deleted hashes have their fields removed concurrently after a commit.
-const DROPS_AT_ONCE: usize = 32;
 
 /// How a commit ended without an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,8 +91,8 @@ struct State {
     prefetched: BTreeMap<Key, (Option<Record>, bool)>,
     /// Prefixes of sort keys under which the table is known to have nothing.
     empty: BTreeSet<(Bytes, Bytes)>,
-    /// Keys that DEL, KEYS or SCAN have looked at, and that no other command has used.
-    probed: BTreeSet<Key>,
+    /// The running work depends only on whether its records exist.
+    is_probing: bool,
     /// At how many different moments the table may have been read.
     moments: usize,
     /// Counts the changes that were staged.
@@ -103,7 +100,7 @@ struct State {
     pages: PageChanges,
     effects: Effects,
     message_bytes: usize,
-    /// Prefixes of one hash key's sort keys that are removed after the commit.
+    /// Prefixes of one hash key's sort keys that are removed with the commit.
     dropped: Vec<(Bytes, Bytes)>,
     bytes_read: usize,
     /// Of the values that the batch would hold.
@@ -112,7 +109,7 @@ struct State {
     /// What was read does not belong to one moment.
     is_torn: bool,
     watch_lost: bool,
-    are_probes_unchecked: bool,
+    is_relaxed: bool,
     has_listed_keys: bool,
     has_created_key: bool,
     /// Of the table. Commands turn it into an answer of their own, but the whole has failed.
@@ -123,7 +120,21 @@ struct Staging {
     /// As it was found first. A value that comes later belongs to the same version, or all of it runs again.
     found: Option<Record>,
     has_value: bool,
+    /// No command has used more than its existence.
+    is_probed: bool,
     written: Option<Written>,
+}
+
+/// Ends a probe, also one that is cancelled.
+struct Probe<'a> {
+    state: &'a Mutex<State>,
+    was_probing: bool,
+}
+
+impl Drop for Probe<'_> {
+    fn drop(&mut self) {
+        self.state.lock().is_probing = self.was_probing;
+    }
 }
 
 #[derive(Clone)]
@@ -140,8 +151,12 @@ impl State {
         before.is_some_and(|(hash, prefix)| *hash == key.hash && key.sort.starts_with(prefix))
     }
 
-    /// Returns true if every record that is put is a collection that has become shorter.
+    /// Returns true if every record that is put is a collection or hash that has become shorter.
     fn is_shrinking(&self) -> bool {
+        let len_of = |record: &Record| match record.kind {
+            KIND_HASH => Hash::decode(&record.value).ok().map(|hash| hash.len),
+            _ => len_of(record),
+        };
         let is_shorter = |staging: &Staging| match (
             &staging.found,
             staging.written.as_ref().and_then(|w| w.record.as_ref()),
@@ -158,6 +173,13 @@ impl State {
 impl Staging {
     fn now(&self) -> Option<&Record> {
         self.written.as_ref().map_or(self.found.as_ref(), |written| written.record.as_ref())
+    }
+
+    /// Returns true if the current value is the one in the table, and has not been read.
+    fn lacks_value(&self) -> bool {
+        !self.has_value
+            && self.now().is_some()
+            && self.written.as_ref().is_none_or(|written| written.only_expiry)
     }
 
     fn bytes_written(&self) -> usize {
@@ -225,23 +247,29 @@ impl Staged {
         self.state.lock().empty.insert((key.clone(), prefix));
     }
 
-    /// Runs work whose result depends only on whether these keys exist.
-    pub async fn probe<T>(&self, keys: &[Bytes], work: impl Future<Output = T>) -> T {
-        let unused: Vec<Key> = {
-            let state = self.state.lock();
-            let is_unused = |key: &Key| !state.records.contains_key(key) || state.probed.contains(key);
-            keys.iter().map(top).filter(is_unused).collect()
-        };
-        let result = work.await;
-        self.state.lock().probed.extend(unused);
-        result
+    /// Runs work whose result depends only on whether the records that it uses exist. Unless other work uses such a field of
+    /// a hash too, the commit succeeds even if the field has been overwritten. For keys, see `relax_probed_keys`.
+    pub async fn probe<T>(&self, work: impl Future<Output = T>) -> T {
+        let was_probing = std::mem::replace(&mut self.state.lock().is_probing, true);
+        let _probe = Probe { state: &self.state, was_probing };
+        work.await
     }
 
-    /// Lets the commit succeed even if probed keys have changed, provided that there are many. Thousands of keys of a cache are
-    /// never all unchanged for long enough. They are still deleted atomically, but the replies describe an earlier moment.
-    pub fn stop_checking_probed_keys(&self) {
-        let mut state = self.state.lock();
-        state.are_probes_unchecked = state.probed.len() > CHECKED_PROBES_MAX;
+    /// Lets the commit succeed even if probed keys have been overwritten, which thousands of keys of a cache always are. This
+    /// is not the default, because a hash that is created in between would leave its fields behind when it is deleted.
+    pub fn relax_probed_keys(&self) {
+        self.state.lock().is_relaxed = true;
+    }
+
+    /// Returns true after `relax_probed_keys`.
+    pub fn is_relaxed(&self) -> bool {
+        self.state.lock().is_relaxed
+    }
+
+    /// Returns the expiry that the transaction gives a key, if its end depends on the time of the commit or on the table.
+    pub fn undecided_expiry(&self, key: &Bytes) -> Option<Expiry> {
+        let expiry = self.state.lock().records.get(&top(key))?.written.as_ref()?.expiry;
+        matches!(expiry, Expiry::Never | Expiry::After(_)).then_some(expiry)
     }
 
     /// Adds a key to the effects.
@@ -314,12 +342,13 @@ impl Staged {
         let (mut missing, mut known) = (Vec::new(), Vec::new());
         {
             let mut state = self.state.lock();
-            let lacks_value =
-                |s: &Staging| values && !s.has_value && s.written.is_none() && s.found.is_some();
+            let is_probing = state.is_probing;
             for key in keys {
-                state.probed.remove(&key);
-                if !state.records.get(&key).is_none_or(lacks_value) {
-                    continue;
+                if let Some(known) = state.records.get_mut(&key) {
+                    known.is_probed &= is_probing;
+                    if !values || !known.lacks_value() {
+                        continue;
+                    }
                 }
                 match state.prefetched.remove(&key) {
                     Some((record, has_value)) if has_value || !values || record.is_none() => {
@@ -362,16 +391,24 @@ impl Staged {
             return Err(failure);
         }
         state.watch_lost |= self.watched.get(&key).is_some_and(|seen| *seen != version(record.as_ref()));
-        let State { records, is_torn, .. } = &mut *state;
+        let State { records, is_torn, is_probing, .. } = &mut *state;
         match records.get_mut(&key) {
             None => {
-                records.insert(key, Staging { found: record, has_value, written: None });
+                records
+                    .insert(key, Staging { found: record, has_value, is_probed: *is_probing, written: None });
             }
             Some(known) if version(known.found.as_ref()) != version(record.as_ref()) => *is_torn = true,
-            Some(known) if has_value && !known.has_value => {
-                (known.found, known.has_value) = (record, true);
+            Some(known) => {
+                known.is_probed &= *is_probing;
+                if has_value && !known.has_value {
+                    if let (Some(Written { record: Some(own), only_expiry: true, .. }), Some(found)) =
+                        (&mut known.written, &record)
+                    {
+                        own.value = found.value.clone();
+                    }
+                    (known.found, known.has_value) = (record, true);
+                }
             }
-            Some(_) => {}
         }
         Ok(())
     }
@@ -381,7 +418,8 @@ impl Staged {
         for mutation in batch {
             let key = mutation.key().clone();
             let mutation = mutation.encode(Partitioning::Range)?;
-            let blind = matches!(&mutation.op, Some(Op::Put(_) | Op::Delete(_) | Op::Check(_)));
+            let blind =
+                matches!(&mutation.op, Some(Op::Put(_) | Op::Delete(_) | Op::Check(_) | Op::SetExpiry(_)));
             let by_value = matches!(&mutation.condition, Some(v1::Condition { want: Some(Want::Value(_)) }));
             needed[usize::from(!blind || by_value || mutation.return_previous)].push(key.clone());
             ops.push((key, mutation));
@@ -445,7 +483,8 @@ impl Staged {
 
     /// Sends it all.
     pub async fn commit(&self) -> Result<Committed, Failure> {
-        let (batch, dropped, bytes, is_shrinking) = {
+        let dropped = self.stage_dropped_fields().await?;
+        let (batch, bytes, is_shrinking) = {
             let state = self.state.lock();
             if let Some(failure) = state.failure.clone() {
                 return Err(failure);
@@ -468,34 +507,30 @@ impl Staged {
             let unread = self.watched.iter().filter(|(key, _)| !state.records.contains_key(key));
             let unread = unread.map(|(key, version)| Mutation::check(key, expect(*version)));
             let mutation = |(key, staging): (&Key, &Staging)| {
-                if state.are_probes_unchecked && state.probed.contains(key) && !self.watched.contains_key(key)
-                {
-                    return staging.written.as_ref().map(|_| Mutation::delete(key));
-                }
-                Some(staging.mutation(key))
+                let may_differ = staging.is_probed && (state.is_relaxed || !key.sort.is_empty());
+                let expected = match &staging.found {
+                    Some(_) if may_differ && !self.watched.contains_key(key) => Expect::Present,
+                    found => expect(version(found.as_ref())),
+                };
+                staging.mutation(key, expected)
             };
-            let batch: Vec<Mutation> = state.records.iter().filter_map(mutation).chain(unread).collect();
+            let batch: Vec<Mutation> = state.records.iter().map(mutation).chain(unread).collect();
             if batch.is_empty() {
                 return Ok(Committed::Done);
             }
             let key_bytes: usize =
                 batch.iter().map(|mutation| mutation.key().hash.len() + mutation.key().sort.len()).sum();
-            (batch, state.dropped.clone(), state.bytes_written + key_bytes, state.is_shrinking())
+            (batch, state.bytes_written + key_bytes, state.is_shrinking())
         };
         let keys: Vec<Key> = batch.iter().map(|mutation| mutation.key().clone()).collect();
+        self.register_dropped(&dropped).await;
         if let WriteOutcome::ConditionFailed { index, .. } =
             self.write_with_pages(batch, bytes, is_shrinking).await?
         {
             let watched = keys.get(index).is_some_and(|key| self.watched.contains_key(key));
             return Ok(if watched { Committed::Lost } else { Committed::Again });
         }
-        let drop_fields = |(hash, prefix)| async move {
-            // What stays is never seen again, and goes before the next hash is made under the key.
-            if let Err(failure) = self.table.drop_fields(hash, prefix).await {
-                tracing::debug!(reason = %failure.0, "fields of a dropped hash are left to be swept");
-            }
-        };
-        futures::stream::iter(dropped).for_each_concurrent(DROPS_AT_ONCE, drop_fields).await;
+        self.remove_dropped(dropped).await;
         Ok(Committed::Done)
     }
 
@@ -543,8 +578,7 @@ impl Staging {
     }
 
     /// What the batch says of this record.
-    fn mutation(&self, key: &Key) -> Mutation {
-        let unchanged = expect(version(self.found.as_ref()));
+    fn mutation(&self, key: &Key, unchanged: Expect) -> Mutation {
         let mutation = match &self.written {
             None => return Mutation::check(key, unchanged),
             Some(Written { record: None, .. }) if self.found.is_none() => {

@@ -9,19 +9,16 @@
 //! waits for all before it: else what was copied could be lost, and the original be gone.
 
 use crate::Failure;
-use crate::command::{Command, Context, Job, Mode, parse_integer, plain_put, same_slot, top};
+use crate::command::{
+    Command, Context, Flag, Job, Mode, Outcome, Work, parse_integer, plain_put, same_slot, top,
+};
 use crate::resp::{Args, Reply};
-use crate::staged::{Committed, PageSource};
 use bytes::Bytes;
 use futures::future::join_all;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use undb_sdk::{ErrorCode, Key, Mutation};
 use undb_types::BATCH_LEN_MAX;
-
-/// The commands on collections that have a small reply.
-const ADDING: [&str; 7] = ["lpush", "rpush", "sadd", "zadd", "zincrby", "xadd", "pfadd"];
-const REMOVING: [&str; 7] = ["lrem", "ltrim", "srem", "zrem", "zremrangebyscore", "xack", "xdel"];
 
 /// A write that may share a request with its neighbours.
 #[derive(Clone)]
@@ -34,8 +31,7 @@ impl Write {
     /// Gives the words back where the answer could be large, for many of those are not collected, and where they are more
     /// than a batch takes.
     pub fn new(command: &'static Command, args: Args) -> Result<Self, Args> {
-        let changes_collection = || ADDING.contains(&command.name) || REMOVING.contains(&command.name);
-        let is_small = (matches!(command.mode, Mode::Sets | Mode::Changes) || changes_collection())
+        let is_small = (matches!(command.mode, Mode::Sets | Mode::Changes) || command.has(Flag::Pipelined))
             && args.len() <= BATCH_LEN_MAX;
         let gets = command.name == "set" && args[3..].iter().any(|word| word.eq_ignore_ascii_case(b"GET"));
         if is_small && !gets { Ok(Self { command, args }) } else { Err(args) }
@@ -57,11 +53,8 @@ impl Write {
     /// True when something may be gone once it is done. What vanishes later does not count: by then its pipeline has
     /// ended.
     fn removes(&self) -> bool {
-        match self.command.name {
-            "del" | "unlink" | "hdel" | "expireat" | "pexpireat" => true,
-            "expire" | "pexpire" => parse_integer(&self.args[2]).is_none_or(|time| time <= 0),
-            name => REMOVING.contains(&name),
-        }
+        self.command.has(Flag::Removes)
+            || (self.command.has(Flag::SetsTtl) && parse_integer(&self.args[2]).is_none_or(|time| time <= 0))
     }
 
     async fn run(&self, cx: &Context) -> Reply {
@@ -159,7 +152,7 @@ async fn in_order(cx: &Context, writes: &[&Write]) -> Vec<Reply> {
 /// those need the primary.
 fn for_one_site<'a>(writes: &'a [&'a Write], now_ms: u64) -> &'a [&'a Write] {
     let is_put = |write: &Write| write.plain_put(now_ms).is_some();
-    let deletes = |write: &Write| matches!(write.name(), "del" | "unlink");
+    let deletes = |write: &Write| write.command.mode == Mode::Sets && write.removes();
     writes.chunk_by(|a, b| is_put(a) == is_put(b) && !deletes(a) && !deletes(b)).next().unwrap_or_default()
 }
 
@@ -178,46 +171,38 @@ async fn stage(cx: &Context, writes: &[&Write]) -> Result<Option<Vec<Reply>>, Fa
     if writes.iter().flat_map(|write| write.keys()).count() > BATCH_LEN_MAX {
         return Ok(None);
     }
-    let cx = cx.clone().at_primary_if(true);
-    if writes.iter().any(|write| write.command.mode == Mode::Atomic)
-        && same_slot(writes.iter().flat_map(|write| write.keys()))
-    {
-        return in_lane(cx, writes).await;
+    // Writes of one hash tag share their commit with those of other clients, with which they would otherwise conflict.
+    let is_in_lane = writes.iter().any(|write| write.command.mode == Mode::Atomic)
+        && same_slot(writes.iter().flat_map(|write| write.keys()));
+    let keys: Vec<(Bytes, bool)> =
+        writes.iter().flat_map(|write| write.command.keys_to_read(&write.args)).collect();
+    let writes: Arc<[Write]> = writes.iter().map(|write| (*write).clone()).collect();
+    let work: Work = Box::new(move |cx| Box::pin(run_each(cx, writes.clone(), !is_in_lane)));
+    let outcome = if is_in_lane {
+        Some(Job::new(cx.clone(), keys, work).run().await)
+    } else {
+        cx.give_way(&keys.into_iter().map(|(key, _)| key).collect::<Vec<_>>()).await;
+        Job::new(cx.clone(), Vec::new(), work).try_once().await
+    };
+    match outcome.transpose()? {
+        None => Ok(None),
+        Some(Reply::Array(replies)) => Ok(Some(replies)),
+        Some(_) => Err(Failure::INTERRUPTED),
     }
-    let staged = cx.begin(Arc::default(), PageSource::new(&cx));
-    let (outside, cx) = (&cx, cx.inside(&staged));
-    for values in [false, true] {
-        // Together, or each command would read for itself.
-        let reads = writes.iter().filter(|write| (write.command.mode != Mode::Sets) == values);
-        let keys: Vec<Key> = reads.flat_map(|write| write.keys()).map(top).collect();
-        cx.keys.get(keys, values).await?;
-    }
-    let mut replies = Vec::with_capacity(writes.len());
-    for write in writes {
-        replies.push(write.run(&cx).await);
-    }
-    if staged.is_torn() {
-        return Ok(None);
-    }
-    Ok((outside.commit(&staged).await? == Committed::Done).then_some(replies))
 }
 
-/// Writes of one hash tag share their commit with those of other clients, with which they would otherwise conflict.
-async fn in_lane(cx: Context, writes: &[&Write]) -> Result<Option<Vec<Reply>>, Failure> {
-    let keys = writes.iter().flat_map(|write| write.command.keys_to_read(&write.args)).collect();
-    let writes: Arc<[Write]> = writes.iter().map(|write| (*write).clone()).collect();
-    let work = move |cx: Context| {
-        let writes = writes.clone();
-        Box::pin(async move {
-            let mut replies = Vec::with_capacity(writes.len());
-            for write in writes.iter() {
-                replies.push(write.run(&cx).await);
-            }
-            Ok(Reply::Array(replies))
-        }) as _
-    };
-    match Job::new(cx, keys, Box::new(work)).run().await? {
-        Reply::Array(replies) => Ok(Some(replies)),
-        _ => Err(Failure::INTERRUPTED),
+/// Runs inside a transaction. With `reads_first`, all keys are read at once, which is faster than a job's prefetch of many.
+async fn run_each(cx: Context, writes: Arc<[Write]>, reads_first: bool) -> Outcome {
+    if reads_first {
+        for values in [false, true] {
+            let reads = writes.iter().filter(|write| (write.command.mode != Mode::Sets) == values);
+            let keys: Vec<Key> = reads.flat_map(|write| write.keys()).map(top).collect();
+            cx.keys.get(keys, values).await?;
+        }
     }
+    let mut replies = Vec::with_capacity(writes.len());
+    for write in writes.iter() {
+        replies.push(write.run(&cx).await);
+    }
+    Ok(Reply::Array(replies))
 }

@@ -1,6 +1,6 @@
-//! Removes the pages of collections that were deleted, replaced or have expired.
+//! Removes the pages of collections that were deleted, replaced or have expired, and the fields of deleted hashes.
 //!
-//! Before a generation gets its first page, it is entered in a registry in the same table:
+//! Before a generation gets its first page, or a large hash is deleted, it is entered in a registry in the same table:
 //!
 //! ```text
 //! (FF "undb:paged", generation u64)    kind 8: time of registration u64 | the collection's key
@@ -11,7 +11,7 @@
 use super::head::{is_collection, summary};
 use super::{KIND_REGISTRY, PageId};
 use crate::Failure;
-use crate::command::top;
+use crate::command::{Hash, KIND_HASH, top};
 use crate::keyspace::{Fields, Found, Keyspace};
 use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
@@ -30,9 +30,18 @@ const IDLE_INTERVALS: u32 = 10;
 const GRACE_MS: u64 = 5 * 60 * 1000;
 const ENTRIES_AT_ONCE: usize = 256;
 
+fn entry_key(generation: u64) -> Key {
+    Key::new(REGISTRY, Bytes::copy_from_slice(&generation.to_be_bytes()))
+}
+
+/// Returns the deletion of a generation's entry.
+pub fn unregister(generation: u64) -> Mutation {
+    Mutation::delete(entry_key(generation))
+}
+
 /// Returns the registry's entry for a generation.
 pub fn register(key: &Bytes, generation: u64, now_ms: u64) -> Mutation {
-    let at = Key::new(REGISTRY, Bytes::copy_from_slice(&generation.to_be_bytes()));
+    let at = entry_key(generation);
     let value = Bytes::from([&now_ms.to_be_bytes()[..], key].concat());
     Mutation::put_with(at, value, PutOptions::new().kind(KIND_REGISTRY).expiry(Expiry::Forever))
 }
@@ -143,12 +152,12 @@ async fn remove_unused(keys: &dyn Keyspace, entries: &[Found]) -> Result<usize, 
         }
         // IMPORTANT: the top record is read again after a page has been seen. A restore loads one shard at a time, so a
         // collection can arrive with all its pages long after its entry.
-        if has_pages(keys, &key, generation).await? {
+        if let Some(prefix) = stored_parts(keys, &key, generation).await? {
             let found = keys.get(vec![top(&key)], false).await?.pop().flatten();
             if is_in_use(keys, &key, generation, found).await? {
                 continue;
             }
-            keys.drop_fields(key, PageId::prefix(generation)).await?;
+            keys.drop_fields(key, prefix).await?;
         }
         keys.write(Batch::new().and(Mutation::delete(entry))).await?;
         removed += 1;
@@ -163,16 +172,29 @@ async fn is_in_use(
     generation: u64,
     found: Option<Record>,
 ) -> Result<bool, Failure> {
-    // The key may hold a large string by now, so only a collection's value is read.
-    if !found.as_ref().is_some_and(is_collection) {
+    // The key may hold a large string by now, whose value is not read.
+    let has_parts = |record: &Record| is_collection(record) || record.kind == KIND_HASH;
+    if !found.as_ref().is_some_and(has_parts) {
         return Ok(false);
     }
-    let found = keys.get(vec![top(key)], true).await?.pop().flatten().filter(is_collection);
-    // A top record of a later format is assumed to use the pages.
-    Ok(found.is_some_and(|record| summary(&record).is_none_or(|(current, _)| current == generation)))
+    let Some(record) = keys.get(vec![top(key)], true).await?.pop().flatten().filter(has_parts) else {
+        return Ok(false);
+    };
+    let current = match record.kind {
+        KIND_HASH => Hash::decode(&record.value).ok().map(|hash| hash.generation),
+        _ => summary(&record).map(|(current, _)| current),
+    };
+    // A top record of a later format is assumed to use the generation.
+    Ok(current.is_none_or(|current| current == generation))
 }
 
-async fn has_pages(keys: &dyn Keyspace, key: &Bytes, generation: u64) -> Result<bool, Failure> {
-    let asked = Fields { hash: key.clone(), prefix: PageId::prefix(generation), from: None, values: false };
-    Ok(!keys.fields(asked, 1).await?.0.is_empty())
+/// Returns what the sort keys of the generation's pages or fields begin with, if it has any.
+async fn stored_parts(keys: &dyn Keyspace, key: &Bytes, generation: u64) -> Result<Option<Bytes>, Failure> {
+    for prefix in [PageId::prefix(generation), Hash { generation, len: 0 }.prefix()] {
+        let asked = Fields { hash: key.clone(), prefix: prefix.clone(), from: None, values: false };
+        if !keys.fields(asked, 1).await?.0.is_empty() {
+            return Ok(Some(prefix));
+        }
+    }
+    Ok(None)
 }

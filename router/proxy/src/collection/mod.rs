@@ -27,7 +27,7 @@ mod tests;
 mod tree;
 
 pub use cache::{PageCache, PageId};
-pub use collector::{Collector, REGISTRY, register};
+pub use collector::{Collector, REGISTRY, register, unregister};
 pub use head::{copy, estimate_bytes, is_collection, len_of};
 pub use list::{End, List};
 pub use scanned::ScannedCollection;

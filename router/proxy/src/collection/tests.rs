@@ -1,7 +1,9 @@
 //! Collections over a table in memory: against models, with concurrent clients, and with a crash at every write.
 
+mod busy;
 mod commits;
 mod errors;
+mod large;
 mod limits;
 mod races;
 mod sort;

@@ -24,7 +24,7 @@ pub fn commands() -> Vec<Command> {
     super::table::command_list! {
         "bitcount" -2 (1,1,1) Reads bitcount; "bitpos" -3 (1,1,1) Reads bitpos;
         "bitop" -4 (2,-1,1) Atomic bitop;
-        "bitfield" -2 (1,1,1) Writes field::bitfield; "bitfield_ro" -2 (1,1,1) Reads field::bitfield_ro;
+        "bitfield" -2 (1,1,1) Updates field::bitfield; "bitfield_ro" -2 (1,1,1) Reads field::bitfield_ro;
     }
 }
 

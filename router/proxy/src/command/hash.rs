@@ -1,31 +1,34 @@
 //! Commands on hashes.
 //!
-//! A write names the meta record's version, so that no other change of the hash's shape can come
-//! between; a write that depends on a field's value names that field's version too.
+//! Every write runs in a transaction that reads the meta record, so no field can come or go in between. A write that does not
+//! depend on the values of its fields only probes them, and so does not conflict with a client that overwrites them.
 
 use super::args::{integer, is, parse_integer};
 use super::model::{
-    Hash, Item, KIND_FIELD, KIND_HASH, VIEWS_MAX, any_field, back_off, field_name, generation_prefix,
-    same_expiry, top,
+    Hash, Item, KIND_FIELD, KIND_HASH, any_field, field_name, generation_prefix, same_expiry, top,
 };
 use super::number::{add_float, check_increment};
-use super::{ANSWER_BYTES_MAX, Context, FIELDS_MAX, Outcome};
+use super::{ANSWER_BYTES_MAX, Contender, Context, FIELDS_MAX, Outcome};
 use crate::Failure;
 use crate::keyspace::{Fields, Found};
+use crate::layout::placed;
 use crate::resp::Reply;
 use bytes::Bytes;
 use rand::seq::{IndexedRandom, SliceRandom};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use undb_sdk::{Batch, Expect, Expiry, Key, Mutation, PutOptions, Record, WriteOutcome};
-use undb_types::BATCH_BYTES_MAX;
+use undb_sdk::{Batch, Expiry, Key, Mutation, Partitioning, PutOptions, Record};
+use undb_types::{BATCH_BYTES_MAX, BATCH_LEN_MAX, LARGE_BATCH_LEN_MAX};
 
 const PAGE: usize = 1000;
 /// From this size on, writers check whether the expiry is being changed. It is well below `FIELDS_MAX`, because a hash can
 /// shrink during the change.
 const LARGE_HASH_FIELDS: u64 = 256;
-/// Of the words of one write, the key counted with each field. Some bytes are twice in what is sent.
-pub const PART_BYTES_MAX: usize = BATCH_BYTES_MAX / 2;
+/// The most fields that one commit changes. It leaves room for the other records that the commit checks.
+pub const PART_LEN_MAX: usize = LARGE_BATCH_LEN_MAX - BATCH_LEN_MAX;
+/// The most bytes of keys, names and values in those fields.
+pub const PART_BYTES_MAX: usize = BATCH_BYTES_MAX - (1 << 20);
 /// Of HRANDFIELD, which may be asked for one field again and again.
 const RANDOM_MAX: u64 = 1_000_000;
 
@@ -33,50 +36,56 @@ const RANDOM_MAX: u64 = 1_000_000;
 struct Change {
     fields: Vec<(Bytes, Option<Bytes>)>,
     answer: Reply,
-    // The new values depend on the old ones, so those must be unchanged.
-    on_values: bool,
 }
 
-/// Reads the named fields, of which there are at most `FIELDS_MAX`, lets `decide` choose, and writes; again until
-/// nobody came between. `values`: read them too; those of many fields may be more than a store reads at a time.
+/// Reads the named fields in a transaction, and writes what `decide` chooses. Without `values`, the choice may depend only
+/// on which fields exist.
 async fn change(
     cx: &Context,
     key: &Bytes,
     names: &[Bytes],
     values: bool,
-    mut decide: impl FnMut(&[Option<Record>]) -> Result<Change, Failure>,
+    decide: impl Fn(&[Option<Record>]) -> Result<Change, Failure> + Send + Sync + 'static,
 ) -> Outcome {
-    let _turn = cx.turn(key).await;
-    for attempt in 0..cx.attempts {
-        let item = cx.item(key).await?;
-        let old = item.hash()?;
-        let hash = match old {
-            Some(hash) => hash,
-            None => match fresh(cx, key).await? {
-                Some(hash) => hash,
-                None => continue,
-            },
-        };
-        let records = match old {
-            Some(_) => cx.keys.get(names.iter().map(|name| hash.field(key, name)).collect(), values).await?,
-            None => vec![None; names.len()],
-        };
-        let change = decide(&records)?;
-        if change.fields.is_empty() {
-            return Ok(change.answer);
+    let asked = Arc::new((key.clone(), names.to_vec(), decide));
+    let work = move |cx: Context| {
+        let asked = asked.clone();
+        async move {
+            let (key, names, decide) = &*asked;
+            let item = cx.item(key).await?;
+            let changed = apply(&cx, key, &item, names, values, decide);
+            if values { changed.await } else { cx.transaction()?.probe(changed).await }
         }
-        let expiry = match &item {
-            Item::Hash(_, record) => field_expiry(cx, key, hash, record).await?,
-            // Both by the table's default, which the store knows.
-            _ => Expiry::Never,
-        };
-        let batch = batch(key, &item, hash, names, &records, &change, expiry);
-        if let WriteOutcome::Applied(_) = cx.keys.write(batch).await? {
-            return Ok(change.answer);
+    };
+    cx.job(key, work).with_fields(names, values).run_on_key().await
+}
+
+async fn apply(
+    cx: &Context,
+    key: &Bytes,
+    item: &Item,
+    names: &[Bytes],
+    values: bool,
+    decide: &(impl Fn(&[Option<Record>]) -> Result<Change, Failure> + Sync),
+) -> Outcome {
+    let mut records = Vec::with_capacity(names.len());
+    if let Some(hash) = item.hash()? {
+        for part in names.chunks(PAGE) {
+            records
+                .extend(cx.keys.get(part.iter().map(|name| hash.field(key, name)).collect(), values).await?);
         }
-        back_off(attempt).await;
     }
-    Err(Failure::CONTENDED)
+    records.resize(names.len(), None);
+    let change = decide(&records)?;
+    if !change.fields.is_empty() {
+        let (hash, expiry) = match item {
+            Item::Hash(hash, record) => (*hash, field_expiry(cx, key, *hash, record).await?),
+            // The hash and its fields get the table's default expiry, which the store knows.
+            _ => (fresh(cx, key).await?.ok_or(Failure::CONTENDED)?, Expiry::Never),
+        };
+        cx.keys.write(batch(key, hash, names, &records, &change, expiry)).await?;
+    }
+    Ok(change.answer)
 }
 
 /// A new hash; what an interrupted drop left under the key is removed first. `None`: somebody else made
@@ -108,6 +117,10 @@ pub async fn fresh(cx: &Context, key: &Bytes) -> Result<Option<Hash>, Failure> {
 /// Fields normally expire with their hash. While the expiry of a large hash is being changed, its first field has no expiry,
 /// and other fields must not get the old expiry either.
 pub async fn field_expiry(cx: &Context, key: &Bytes, hash: Hash, top: &Record) -> Result<Expiry, Failure> {
+    // Only the store can tell when a relative or default expiry of this transaction ends.
+    if let Some(expiry) = cx.staged.as_ref().and_then(|staged| staged.undecided_expiry(key)) {
+        return Ok(expiry);
+    }
     let is_changing = top.expire_at_ms != 0
         && hash.len >= LARGE_HASH_FIELDS
         && first_field(cx, key, hash).await?.is_some_and(|first| first.record.expire_at_ms == 0);
@@ -122,7 +135,6 @@ pub async fn first_field(cx: &Context, key: &Bytes, hash: Hash) -> Result<Option
 
 fn batch(
     key: &Bytes,
-    item: &Item,
     hash: Hash,
     names: &[Bytes],
     records: &[Option<Record>],
@@ -132,11 +144,11 @@ fn batch(
     let before: BTreeMap<&Bytes, &Option<Record>> = names.iter().zip(records).collect();
     let last: BTreeMap<&Bytes, &Option<Bytes>> = change.fields.iter().map(|(n, v)| (n, v)).collect();
     let mut len = hash.len;
-    let mut fields = Vec::new();
+    let mut batch = Batch::new();
     for (name, value) in last {
         let old = before.get(name).copied().and_then(Option::as_ref);
         let at = hash.field(key, name);
-        let mutation = match value {
+        batch.push(match value {
             Some(value) => {
                 len += u64::from(old.is_none());
                 Mutation::put_with(at, value.clone(), PutOptions::new().kind(KIND_FIELD).expiry(expiry))
@@ -145,31 +157,16 @@ fn batch(
                 len = len.saturating_sub(u64::from(old.is_some()));
                 Mutation::delete(at)
             }
-        };
-        fields.push(match old {
-            _ if !change.on_values => mutation,
-            Some(record) => mutation.when(Expect::Version(record.version)),
-            None => mutation.when(Expect::Absent),
         });
     }
-    let mut batch = Batch::new().and(meta(key, item, hash, len));
-    fields.into_iter().for_each(|mutation| batch.push(mutation));
-    batch
-}
-
-/// The meta record's part of a write: unchanged where no field came or went, gone with the last one.
-fn meta(key: &Bytes, item: &Item, hash: Hash, len: u64) -> Mutation {
-    let top = top(key);
-    let unchanged = item.unchanged();
-    if matches!(item, Item::Hash(..)) && len == hash.len {
-        return Mutation::check(top, unchanged);
-    }
+    // The meta record changes only if the number of fields does, and goes with the last field.
     if len == 0 {
-        return Mutation::delete(top).when(unchanged);
+        batch.push(Mutation::delete(top(key)));
+    } else if len != hash.len {
+        let options = PutOptions::new().kind(KIND_HASH).expiry(Expiry::Keep);
+        batch.push(Mutation::put_with(top(key), Hash { len, ..hash }.encode(), options));
     }
-    let expiry = if matches!(item, Item::Hash(..)) { Expiry::Keep } else { Expiry::Never };
-    let value = Hash { len, ..hash }.encode();
-    Mutation::put_with(top, value, PutOptions::new().kind(KIND_HASH).expiry(expiry)).when(unchanged)
+    batch
 }
 
 fn pairs(args: &[Bytes], name: &str) -> Result<Vec<(Bytes, Option<Bytes>)>, Failure> {
@@ -179,36 +176,47 @@ fn pairs(args: &[Bytes], name: &str) -> Result<Vec<(Bytes, Option<Bytes>)>, Fail
     Ok(args[2..].chunks_exact(2).map(|pair| (pair[0].clone(), Some(pair[1].clone()))).collect())
 }
 
-/// Sets fields, and removes those without a value; how many have come or gone. Many need several writes.
+/// Sets fields, removes those without a value, and returns how many have come or gone. More than one commit holds are
+/// changed in parts.
 async fn change_fields(cx: &Context, key: &Bytes, fields: &[(Bytes, Option<Bytes>)]) -> Result<i64, Failure> {
     let (mut rest, mut all_changed) = (fields, 0);
     while !rest.is_empty() {
-        let (part, behind) = rest.split_at(part_len(key, rest));
+        let len =
+            part_len(cx, key, rest, |(name, value)| name.len() + value.as_ref().map_or(0, Bytes::len)).await;
+        let part = rest[..len].to_vec();
         let names: Vec<Bytes> = part.iter().map(|(name, _)| name.clone()).collect();
-        let mut changed = 0;
-        change(cx, key, &names, false, |records| {
+        let changed = change(cx, key, &names, false, move |records| {
             let met = || part.iter().zip(records);
             let differing = met().filter(|((_, value), record)| value.is_some() != record.is_some());
             // One that is named twice comes or goes once.
-            changed = differing.map(|((name, _), _)| name).collect::<BTreeSet<_>>().len() as i64;
+            let changed = differing.map(|((name, _), _)| name).collect::<BTreeSet<_>>().len() as i64;
             let wanted = met().filter(|((_, value), record)| value.is_some() || record.is_some());
-            let fields = wanted.map(|(field, _)| field.clone()).collect();
-            Ok(Change { fields, answer: Reply::OK, on_values: false })
-        })
-        .await?;
-        (rest, all_changed) = (behind, all_changed + changed);
+            Ok(Change {
+                fields: wanted.map(|(field, _)| field.clone()).collect(),
+                answer: Reply::Int(changed),
+            })
+        });
+        let Reply::Int(changed) = changed.await? else { return Err(Failure::INTERRUPTED) };
+        (rest, all_changed) = (&rest[len..], all_changed + changed);
     }
     Ok(all_changed)
 }
 
-/// How many of the fields one write takes.
-fn part_len(key: &Bytes, fields: &[(Bytes, Option<Bytes>)]) -> usize {
+/// Returns how many of the fields one commit takes. `size` returns the bytes of a field's name and value.
+pub async fn part_len<T>(cx: &Context, key: &Bytes, fields: &[T], size: fn(&T) -> usize) -> usize {
+    if fields.len() <= 1 {
+        return fields.len();
+    }
+    let empty_field = placed(Hash { generation: 0, len: 0 }.field(key, b""));
+    let key_bytes = undb_types::encode_key(Partitioning::Hash, &empty_field.hash, &empty_field.sort).len();
+    let len_max =
+        if fields.len() > FIELDS_MAX && cx.takes_large_batches().await { PART_LEN_MAX } else { FIELDS_MAX };
     let mut bytes = 0;
-    let fits = |(name, value): &&(Bytes, Option<Bytes>)| {
-        bytes += key.len() + name.len() + value.as_ref().map_or(0, Bytes::len);
+    let fits = |field: &&T| {
+        bytes += key_bytes + size(field);
         bytes <= PART_BYTES_MAX
     };
-    fields.iter().take(FIELDS_MAX).take_while(fits).count().max(1)
+    fields.iter().take(len_max).take_while(fits).count().max(1)
 }
 
 /// HSET key field value [field value ...]
@@ -224,11 +232,11 @@ pub async fn hmset(cx: Context, args: Vec<Bytes>) -> Outcome {
 
 /// HSETNX key field value
 pub async fn hsetnx(cx: Context, args: Vec<Bytes>) -> Outcome {
-    let (name, value) = (&args[2], &args[3]);
-    change(&cx, &args[1], &args[2..3], false, |records| {
+    let (name, value) = (args[2].clone(), args[3].clone());
+    change(&cx, &args[1], &args[2..3], false, move |records| {
         let absent = records.iter().all(Option::is_none);
         let fields = if absent { vec![(name.clone(), Some(value.clone()))] } else { Vec::new() };
-        Ok(Change { fields, answer: Reply::flag(absent), on_values: true })
+        Ok(Change { fields, answer: Reply::flag(absent) })
     })
     .await
 }
@@ -241,15 +249,15 @@ pub async fn hdel(cx: Context, args: Vec<Bytes>) -> Outcome {
 
 /// HINCRBY key field amount
 pub async fn hincrby(cx: Context, args: Vec<Bytes>) -> Outcome {
-    let by = integer(&args[3])?;
-    change(&cx, &args[1], &args[2..3], true, |records| {
+    let (name, by) = (args[2].clone(), integer(&args[3])?);
+    change(&cx, &args[1], &args[2..3], true, move |records| {
         let old = match records.iter().flatten().next() {
             None => 0,
             Some(r) => parse_integer(&r.value).ok_or(Failure::new("ERR hash value is not an integer"))?,
         };
         let sum = old.checked_add(by).ok_or(Failure::OVERFLOW)?;
-        let fields = vec![(args[2].clone(), Some(Bytes::from(sum.to_string())))];
-        Ok(Change { fields, answer: Reply::Int(sum), on_values: true })
+        let fields = vec![(name.clone(), Some(Bytes::from(sum.to_string())))];
+        Ok(Change { fields, answer: Reply::Int(sum) })
     })
     .await
 }
@@ -257,11 +265,12 @@ pub async fn hincrby(cx: Context, args: Vec<Bytes>) -> Outcome {
 /// HINCRBYFLOAT key field amount
 pub async fn hincrbyfloat(cx: Context, args: Vec<Bytes>) -> Outcome {
     check_increment(&args[3])?;
-    change(&cx, &args[1], &args[2..3], true, |records| {
+    let (name, by) = (args[2].clone(), args[3].clone());
+    change(&cx, &args[1], &args[2..3], true, move |records| {
         let old = records.iter().flatten().next().map(|r| r.value.clone());
-        let text = add_float(old, &args[3], Failure::new("ERR hash value is not a float"))?;
-        let fields = vec![(args[2].clone(), Some(text.clone()))];
-        Ok(Change { fields, answer: Reply::Bulk(text), on_values: true })
+        let text = add_float(old, &by, Failure::new("ERR hash value is not a float"))?;
+        let fields = vec![(name.clone(), Some(text.clone()))];
+        Ok(Change { fields, answer: Reply::Bulk(text) })
     })
     .await
 }
@@ -273,7 +282,8 @@ async fn read(
     names: &[Bytes],
     values: bool,
 ) -> Result<Vec<Option<Record>>, Failure> {
-    for attempt in 0..cx.attempts {
+    let mut contender = Contender::reader();
+    loop {
         let item = cx.item(key).await?;
         let Some(hash) = item.hash()? else { return Ok(vec![None; names.len()]) };
         // IMPORTANT: the hash's own record is read behind the fields. If it is still the same hash, they were its
@@ -289,9 +299,8 @@ async fn read(
         if is_unchanged || Item::from_record(last).is_ok_and(|item| item.is_generation(hash)) {
             return Ok(found);
         }
-        back_off(attempt).await;
+        contender.lost(cx, std::slice::from_ref(key)).await?;
     }
-    Err(Failure::CONTENDED)
 }
 
 /// HGET key field
@@ -323,10 +332,10 @@ pub async fn hlen(cx: Context, args: Vec<Bytes>) -> Outcome {
     Ok(Reply::Int(cx.item(&args[1]).await?.hash()?.map_or(0, |hash| hash.len as i64)))
 }
 
-/// All fields, in the order of their names and as they were at one moment. Where others change them all the time,
-/// those of several pages are at last taken as they come.
+/// All fields, in the order of their names and as they were at one moment.
 async fn all(cx: &Context, key: &Bytes, values: bool) -> Result<Vec<(Bytes, Bytes)>, Failure> {
-    for attempt in 0..cx.attempts {
+    let mut contender = Contender::reader();
+    loop {
         let Some(hash) = cx.item(key).await?.hash()? else { return Ok(Vec::new()) };
         let seen = look(cx, key, hash, values).await?;
         if seen.pages == 1 && seen.fields.len() as u64 == hash.len {
@@ -336,12 +345,11 @@ async fn all(cx: &Context, key: &Bytes, values: bool) -> Result<Vec<(Bytes, Byte
         // nothing has changed up to a second look, all was there when the first one ended.
         let again = look(cx, key, hash, false).await?;
         let is_same = (again.fields.len(), again.versions) == (seen.fields.len(), seen.versions);
-        if (is_same || attempt >= VIEWS_MAX) && cx.item(key).await?.is_generation(hash) {
+        if is_same && cx.item(key).await?.is_generation(hash) {
             return Ok(seen.fields);
         }
-        back_off(attempt).await;
+        contender.lost(cx, std::slice::from_ref(key)).await?;
     }
-    Err(Failure::CONTENDED)
 }
 
 /// The fields of a hash, page by page.

@@ -1,8 +1,8 @@
 //! What each command takes and how it differs from redis-server's. docs/reference/redis-commands.md is made
 //! from this; a test keeps the two alike: `UPDATE=1 cargo test -p undb-proxy docs` writes its tables anew.
 
-use super::hash::PART_BYTES_MAX;
-use super::{ANSWER_BYTES_MAX, FIELDS_MAX, commands};
+use super::hash::{PART_BYTES_MAX, PART_LEN_MAX};
+use super::{ANSWER_BYTES_MAX, commands};
 use crate::staged::PAGES_BYTES_MAX;
 use undb_types::{BATCH_BYTES_MAX, LARGE_BATCH_LEN_MAX, VALUE_BYTES_MAX};
 
@@ -29,7 +29,7 @@ const GROUPS: &[Group] = &[
             ("getdel", "key", ""),
             ("getex", "key [EX s|PX ms|EXAT s|PXAT ms|PERSIST]", ""),
             ("mget", "key ...", "A snapshot only if all keys have the same hash tag."),
-            ("mset", "key value ...", "Atomic only for up to 1,000 keys and 8 MiB with one hash tag."),
+            ("mset", "key value ...", "Atomic only for up to 50,000 keys and 8 MiB with one hash tag."),
             ("msetnx", "key value ...", ONE_SHARD),
             ("append", "key value", ""),
             ("strlen", "key", ""),
@@ -112,7 +112,7 @@ const GROUPS: &[Group] = &[
     (
         "Hashes",
         &[
-            ("hset", "key field value ...", "Not atomic above 900 fields or 4 MiB."),
+            ("hset", "key field value ...", "Not atomic above 49,000 fields or 7 MiB."),
             ("hmset", "key field value ...", "See `HSET`."),
             ("hsetnx", "key field value", ""),
             ("hget", "key field", ""),
@@ -452,7 +452,7 @@ fn tables() -> String {
         ("Value in a hash, including its key and field name", mib(BATCH_BYTES_MAX)),
         (
             "Fields changed atomically by one command (more are changed in parts)",
-            format!("{FIELDS_MAX}, with {} in total", mib(PART_BYTES_MAX)),
+            format!("{PART_LEN_MAX}, with {} in total, and 900 below cluster level 3", mib(PART_BYTES_MAX)),
         ),
         ("One reply (request more data in parts)", mib(ANSWER_BYTES_MAX)),
         (

@@ -1,35 +1,35 @@
 //! Runs commands as optimistic transactions, several of them in one commit if they wait for the same keys.
 //!
-//! Jobs of one table, user and hash tag share a *lane*, and so do all jobs whose keys have different tags. While one group of a
-//! lane commits, the next jobs queue up. They then run one after the other in a single transaction, so a hot key costs one
-//! replicated write for many commands. Lanes only save conflicts: each commit is conditional on what it has read.
+//! Jobs of one table and user that are likely to conflict share a *lane*. While one group of a lane commits, the next jobs
+//! queue up. They then run one after the other in a single transaction, so a hot key costs one replicated write for many
+//! commands. Lanes only save conflicts: each commit is conditional on what it has read. `contender` handles those that remain.
 
-use super::model::{back_off, top};
+mod merge;
+
+use super::contender::{Contender, PATIENCE};
+use super::model::{Item, top};
 use super::transaction::{require_one_shard, same_slot};
-use super::{ATTEMPTS_MAX, Collections, Context, Outcome};
+use super::{Collections, Context, Outcome};
 use crate::Failure;
 use crate::keyspace::Scope;
 use crate::layout::slot;
 use crate::resp::Reply;
-use crate::staged::{Committed, PageSource, Watched, is_refusal};
+use crate::staged::{Committed, PageSource, Staged, Watched, is_refusal};
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use undb_sdk::SiteSession;
 
 const GROUP_LEN_MAX: usize = 128;
-/// A job that keeps losing conflicts, or has waited in its lane for this long, fails without effect.
-const PATIENCE: Duration = Duration::from_secs(15);
-/// A job that runs by itself may lose this many conflicts however long its attempts take.
-const CONFLICTS_MIN: u32 = 8;
-/// After this many conflicts, a job that deletes or lists many keys no longer requires them to be unchanged.
-const CONFLICTS_BEFORE_UNCHECKED: u32 = 2;
+/// After this many conflicts a group leaves the mixed lane, where it would hold up jobs on unrelated keys.
+const CONFLICTS_IN_MIXED_LANE: u32 = 2;
+/// After this many conflicts, a commit checks only the existence of the keys that were probed.
+const CONFLICTS_BEFORE_RELAXING: u32 = 2;
 
 /// Does the work of a job inside a transaction. It may be called again, so it must have no other effect.
 pub type Work = Box<dyn Fn(Context) -> BoxFuture<'static, Outcome> + Send + Sync>;
@@ -39,14 +39,30 @@ pub struct Job {
     cx: Context,
     /// The keys that it names, each with whether it probably needs the value.
     keys: Vec<(Bytes, bool)>,
+    /// The fields of its first key that it reads if the key is a hash, each with whether it needs the value.
+    fields: Vec<(Bytes, bool)>,
+    /// What it adds, if it is an increment.
+    amount: i64,
     work: Work,
     created: Instant,
     /// The session of its connection, for when it runs in the task of a group.
     sites: SiteSession,
 }
 
-/// A table and user, and a hash tag. Jobs with several tags, or without keys, have no tag.
-type Lane = (Scope, Option<Bytes>);
+/// Which jobs of a table and user share a lane.
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum Route {
+    /// Transactions on one hash tag, or on one string or hash.
+    Named(Bytes),
+    /// Transactions with several tags, or without keys.
+    Mixed,
+    /// Plain puts of one key.
+    Puts(Bytes),
+    /// Increments of one key, and whether they are negative.
+    Increments(Bytes, bool),
+}
+
+type Lane = (Scope, Route);
 type Waiting = (Job, oneshot::Sender<Outcome>);
 
 /// The lanes in which a group is running, each with the jobs that wait.
@@ -59,6 +75,8 @@ impl Job {
         Self {
             cx: cx.at_primary_if(true),
             keys,
+            fields: Vec::new(),
+            amount: 0,
             work,
             created: Instant::now(),
             sites: SiteSession::current(),
@@ -69,13 +87,54 @@ impl Job {
         self.keys.iter().map(|(key, _)| key.clone()).collect()
     }
 
-    /// Runs the job in its lane.
+    /// Names fields of a hash, so that a group can read those of all its jobs at once.
+    pub fn with_fields(self, names: &[Bytes], values: bool) -> Self {
+        Self { fields: names.iter().map(|name| (name.clone(), values)).collect(), ..self }
+    }
+
+    /// Returns a copy of the first key that does not keep the connection's input in memory.
+    fn first_key(&self) -> Bytes {
+        self.keys.first().map(|(key, _)| Bytes::copy_from_slice(key)).unwrap_or_default()
+    }
+
+    /// Runs the job in the lane of its hash tag.
     pub async fn run(self) -> Outcome {
         let names = self.names();
         require_one_shard(&self.cx, &names).await?;
-        let tag =
-            names.first().filter(|_| same_slot(&names)).map(|first| Bytes::copy_from_slice(slot(first)));
-        let (collections, lane) = (self.cx.collections.clone(), (self.cx.keys.scope(), tag));
+        match names.first().filter(|_| same_slot(&names)) {
+            Some(first) => self.run_in(Route::Named(Bytes::copy_from_slice(slot(first)))).await,
+            None => {
+                // It must not wait inside the lane that unrelated jobs share.
+                self.cx.give_way(&names).await;
+                self.run_in(Route::Mixed).await
+            }
+        }
+    }
+
+    /// Runs a job on one string or hash in the lane of that key, or inside its context's transaction if there is one.
+    pub async fn run_on_key(self) -> Outcome {
+        if self.cx.is_staged() {
+            return (self.work)(self.cx.clone()).await;
+        }
+        let route = Route::Named(self.first_key());
+        self.run_in(route).await
+    }
+
+    /// Runs a job that overwrites its key without reading it. Its work runs outside a transaction, or not at all if a later
+    /// put of the key has arrived.
+    pub async fn run_as_put(self) -> Outcome {
+        let route = Route::Puts(self.first_key());
+        self.run_in(route).await
+    }
+
+    /// Has the store add to the job's key. The job's work does the same in a transaction, for a value with a content type.
+    pub async fn run_as_increment(self, amount: i64) -> Outcome {
+        let route = Route::Increments(self.first_key(), amount < 0);
+        Self { amount, ..self }.run_in(route).await
+    }
+
+    async fn run_in(self, route: Route) -> Outcome {
+        let (collections, lane) = (self.cx.collections.clone(), (self.cx.keys.scope(), route));
         let queued = match collections.lanes.0.lock().entry(lane.clone()) {
             Entry::Occupied(mut waiting) => {
                 let (sender, receiver) = oneshot::channel();
@@ -90,8 +149,13 @@ impl Job {
         match queued {
             Ok(receiver) => receiver.await.unwrap_or(Err(Failure::INTERRUPTED)),
             Err(job) => {
-                let _occupied = Occupied { collections, lane };
-                only(run_all(&[job], &Arc::default(), true).await)
+                let (occupied, jobs) = (Occupied { collections, lane }, [job]);
+                let outcome = occupied.run(&jobs).await.pop();
+                drop(occupied);
+                match outcome {
+                    Some(outcome) => outcome,
+                    None => only(write_all(&jobs, u32::MAX).await),
+                }
             }
         }
     }
@@ -99,14 +163,24 @@ impl Job {
     /// Runs a job that only reads, without waiting for others.
     pub async fn read(self) -> Outcome {
         require_one_shard(&self.cx, &self.names()).await?;
-        only(run_all(&[self], &Arc::default(), false).await)
+        only(run_all(&[self], &Arc::default(), Contender::reader, u32::MAX).await)
+    }
+
+    /// Makes one attempt that does not hold the table's splits. Returns `None` if it has lost a conflict.
+    pub async fn try_once(self) -> Option<Outcome> {
+        let source = PageSource::new(&self.cx);
+        match attempt(&[self], &Arc::default(), &source, 0, Splits::Allowed).await {
+            Attempt::Answered(outcomes) => Some(only(outcomes)),
+            Attempt::Conflict(_) | Attempt::Fewer(_) => None,
+        }
     }
 
     /// Runs the job unless a watched record has changed, in which case the reply is a null array.
     pub async fn run_watching(self, watched: Watched) -> Outcome {
         let names: Vec<Bytes> = watched.keys().map(|key| key.hash.clone()).chain(self.names()).collect();
         require_one_shard(&self.cx, &names).await?;
-        only(run_all(&[self], &Arc::new(watched), true).await)
+        self.cx.give_way(&names).await;
+        only(run_all(&[self], &Arc::new(watched), Contender::writer, u32::MAX).await)
     }
 }
 
@@ -120,6 +194,18 @@ struct Occupied {
     lane: Lane,
 }
 
+impl Occupied {
+    /// Runs a group of the lane. The jobs that get no outcome must continue outside the lane.
+    async fn run(&self, jobs: &[Job]) -> Vec<Outcome> {
+        match &self.lane.1 {
+            Route::Named(_) => write_all(jobs, u32::MAX).await,
+            Route::Mixed => write_all(jobs, CONFLICTS_IN_MIXED_LANE).await,
+            Route::Puts(_) => merge::puts(jobs).await,
+            Route::Increments(key, _) => merge::increments(key, jobs).await,
+        }
+    }
+}
+
 impl Drop for Occupied {
     fn drop(&mut self) {
         let mut lanes = self.collections.lanes.0.lock();
@@ -128,19 +214,51 @@ impl Drop for Occupied {
             lanes.remove(&self.lane);
             return;
         };
-        let (jobs, senders): (Vec<Job>, Vec<_>) = waiting.drain(..waiting.len().min(GROUP_LEN_MAX)).unzip();
+        let len = match self.lane.1 {
+            Route::Named(_) | Route::Mixed => waiting.len().min(GROUP_LEN_MAX),
+            Route::Puts(_) | Route::Increments(..) => waiting.len(),
+        };
+        let (jobs, senders): (Vec<Job>, Vec<_>) = waiting.drain(..len).unzip();
         drop(lanes);
         let occupied = Self { collections: self.collections.clone(), lane: self.lane.clone() };
         // Detached: the group belongs to several connections, which wait for it, and none of them may cancel it.
         runtime.spawn(async move {
             let sites = SiteSession::union(jobs.iter().map(|job| &job.sites));
-            let outcomes = sites.scope(run_all(&jobs, &Arc::default(), true)).await;
-            for (outcome, sender) in outcomes.into_iter().zip(senders) {
-                let _has_left = sender.send(outcome);
-            }
+            let outcomes = sites.clone().scope(occupied.run(&jobs)).await;
+            let left = jobs.into_iter().skip(outcomes.len());
+            let mut senders = senders.into_iter();
+            answer(outcomes, &mut senders);
             drop(occupied);
+            sites.scope(run_apart(left.zip(senders).collect())).await;
         });
     }
+}
+
+fn answer(outcomes: Vec<Outcome>, senders: impl IntoIterator<Item = oneshot::Sender<Outcome>>) {
+    for (outcome, sender) in outcomes.into_iter().zip(senders) {
+        let _has_left = sender.send(outcome);
+    }
+}
+
+/// Runs jobs that have left the mixed lane. Only those with the same keys stay together.
+async fn run_apart(left: Vec<Waiting>) {
+    let mut groups: HashMap<Vec<Bytes>, Vec<Waiting>> = HashMap::new();
+    for (job, sender) in left {
+        groups.entry(job.names()).or_default().push((job, sender));
+    }
+    let mut runs = Vec::with_capacity(groups.len());
+    for group in groups.into_values() {
+        let (jobs, senders): (Vec<Job>, Vec<_>) = group.into_iter().unzip();
+        runs.push(async move { answer(write_all(&jobs, u32::MAX).await, senders) });
+    }
+    join_all(runs).await;
+}
+
+/// Whether a commit on several hash tags holds the table's automatic splits.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Splits {
+    Held,
+    Allowed,
 }
 
 /// How one transaction over some jobs has ended.
@@ -152,54 +270,86 @@ enum Attempt {
     Fewer(usize),
 }
 
-/// Runs jobs in their order, in as few transactions as possible, and returns an outcome for each.
-async fn run_all(jobs: &[Job], watched: &Arc<Watched>, takes_turns: bool) -> Vec<Outcome> {
+/// Like `run_all` for jobs that write. It is boxed, so that a plain put does not carry a transaction's state around.
+fn write_all(jobs: &[Job], conflicts_max: u32) -> BoxFuture<'_, Vec<Outcome>> {
+    Box::pin(async move {
+        let names: Vec<Bytes> = jobs.iter().flat_map(Job::names).collect();
+        jobs[0].cx.give_way(&names).await;
+        run_all(jobs, &Arc::default(), Contender::writer, conflicts_max).await
+    })
+}
+
+/// Runs jobs in their order, in as few transactions as possible, and returns an outcome for each. If one transaction loses
+/// `conflicts_max` conflicts, its jobs and all later ones have no effect and no outcome.
+async fn run_all(
+    jobs: &[Job],
+    watched: &Arc<Watched>,
+    new_contender: fn() -> Contender,
+    conflicts_max: u32,
+) -> Vec<Outcome> {
     let mut outcomes = Vec::with_capacity(jobs.len());
     let Some(first) = jobs.first() else { return outcomes };
-    let mut source = PageSource::new(&first.cx);
-    let (mut at_once, mut conflicts, mut contended) = (jobs.len(), 0, first.names());
-    contended.truncate(1);
+    let (mut source, mut contender, mut at_once) = (PageSource::new(&first.cx), new_contender(), jobs.len());
     while let Some(next) = jobs.get(outcomes.len()) {
-        let is_late = next.created.elapsed() > PATIENCE;
-        let has_lost_often = conflicts >= CONFLICTS_MIN;
-        let attempt = if (is_late && (jobs.len() > 1 || has_lost_often))
-            || (conflicts >= ATTEMPTS_MAX && !takes_turns)
-        {
+        let attempt = if jobs.len() > 1 && next.created.elapsed() > PATIENCE {
             Attempt::Answered(vec![Err(Failure::CONTENDED)])
         } else {
             let group = &jobs[outcomes.len()..jobs.len().min(outcomes.len() + at_once)];
-            let _turns = first.cx.turns.take_all(if takes_turns { &contended } else { &[] }).await;
-            attempt(group, watched, &source, conflicts).await
+            attempt(group, watched, &source, contender.conflicts(), Splits::Held).await
         };
         match attempt {
             Attempt::Answered(answered) => {
-                (at_once, conflicts) = (2 * at_once.max(answered.len()).min(GROUP_LEN_MAX), 0);
+                (at_once, contender) = (2 * at_once.max(answered.len()).min(GROUP_LEN_MAX), new_contender());
                 outcomes.extend(answered);
                 if outcomes.len() < jobs.len() {
                     source = PageSource::new(&first.cx);
                 }
             }
             Attempt::Fewer(count) => at_once = count,
+            Attempt::Conflict(_) if contender.conflicts() + 1 >= conflicts_max => break,
             Attempt::Conflict(used) => {
                 // A shorter transaction is more likely to win against another proxy.
-                if conflicts > 0 {
+                if contender.conflicts() > 1 {
                     at_once = at_once.min(jobs.len()).div_ceil(2);
                 }
-                back_off(conflicts).await;
-                (conflicts, contended) = (conflicts + 1, used);
+                if let Err(failure) = contender.lost(&first.cx, &used).await {
+                    outcomes.push(Err(failure));
+                }
             }
         }
     }
     outcomes
 }
 
-async fn attempt(jobs: &[Job], watched: &Arc<Watched>, source: &Arc<PageSource>, conflicts: u32) -> Attempt {
-    let cx = &jobs[0].cx;
-    let staged = cx.begin(watched.clone(), source.clone());
+/// Reads in few requests what the jobs would otherwise read one after the other.
+async fn prefetch(jobs: &[Job], staged: &Arc<Staged>) {
     for values in [true, false] {
         let keys = jobs.iter().flat_map(|job| &job.keys).filter(|(_, needs_value)| *needs_value == values);
         staged.prefetch(keys.map(|(key, _)| top(key)).collect(), values).await;
     }
+    // Jobs that name fields run in the lane of their key, so they all have the same key.
+    let Some(job) = jobs.iter().find(|job| jobs.len() > 1 && !job.fields.is_empty()) else { return };
+    let key = job.first_key();
+    let Ok(Item::Hash(hash, _)) = job.cx.inside(staged).item(&key).await else { return };
+    for values in [true, false] {
+        let names = jobs.iter().flat_map(|job| &job.fields).filter(|(_, needs_value)| *needs_value == values);
+        staged.prefetch(names.map(|(name, _)| hash.field(&key, name)).collect(), values).await;
+    }
+}
+
+async fn attempt(
+    jobs: &[Job],
+    watched: &Arc<Watched>,
+    source: &Arc<PageSource>,
+    conflicts: u32,
+    splits: Splits,
+) -> Attempt {
+    let cx = &jobs[0].cx;
+    let staged = cx.begin(watched.clone(), source.clone());
+    if conflicts >= CONFLICTS_BEFORE_RELAXING {
+        staged.relax_probed_keys();
+    }
+    prefetch(jobs, &staged).await;
     let mut outcomes = Vec::with_capacity(jobs.len());
     for job in jobs {
         let before = staged.writes();
@@ -219,12 +369,11 @@ async fn attempt(jobs: &[Job], watched: &Arc<Watched>, source: &Arc<PageSource>,
             None => {}
         }
     }
-    if jobs.len() == 1 && conflicts >= CONFLICTS_BEFORE_UNCHECKED {
-        staged.stop_checking_probed_keys();
-    }
     let used = staged.hash_keys();
     let committed = async {
-        require_one_shard(cx, &used).await?;
+        if splits == Splits::Held {
+            require_one_shard(cx, &used).await?;
+        }
         cx.commit(&staged).await
     };
     match committed.await {
@@ -233,5 +382,15 @@ async fn attempt(jobs: &[Job], watched: &Arc<Watched>, source: &Arc<PageSource>,
         Ok(Committed::Again) => Attempt::Conflict(used),
         Err(failure) if jobs.len() > 1 && is_refusal(&failure) => Attempt::Fewer(jobs.len() / 2),
         Err(failure) => Attempt::Answered(vec![Err(failure); jobs.len()]),
+    }
+}
+
+impl Context {
+    /// Returns a job on one key whose work needs the key's value.
+    pub fn job<F>(&self, key: &Bytes, work: impl Fn(Context) -> F + Send + Sync + 'static) -> Job
+    where
+        F: Future<Output = Outcome> + Send + 'static,
+    {
+        Job::new(self.clone(), vec![(key.clone(), true)], Box::new(move |cx| Box::pin(work(cx))))
     }
 }

@@ -2,45 +2,82 @@
 
 use super::args::{self, Unit, expire_at, integer, is};
 use super::hash::{first_field, fresh};
-use super::model::{Item, KEYS_MAX, KIND_FIELD, KIND_HASH, any_field, back_off, same_expiry, top, type_name};
-use super::{Context, FIELDS_MAX, Outcome};
+use super::model::{Item, KEYS_MAX, KIND_FIELD, KIND_HASH, any_field, same_expiry, top, type_name};
+use super::{Contender, Context, FIELDS_MAX, Outcome};
 use crate::Failure;
 use crate::collection::KIND_STREAM;
 use crate::keyspace::{Fields, Found};
 use crate::resp::Reply;
 use bytes::Bytes;
+use futures::future::{join, join_all};
 use undb_sdk::{Batch, Expect, Expiry, Mutation, Record};
 
 /// DEL key [key ...], UNLINK the same
 pub async fn del(cx: Context, args: Vec<Bytes>) -> Outcome {
-    match &cx.staged {
-        Some(staged) => staged.probe(&args[1..], delete(&cx, &args[1..])).await,
-        None => delete(&cx, &args[1..]).await,
-    }
-}
-
-async fn delete(cx: &Context, keys: &[Bytes]) -> Outcome {
     let mut removed = 0;
-    for keys in keys.chunks(KEYS_MAX) {
-        let hashes = cx.hashes_at(keys).await?;
-        // A key that is named twice counts once: the second delete finds nothing.
-        let deletes = keys.iter().map(|key| Mutation::delete(top(key))).collect();
-        let outcomes = cx.keys.write_each(deletes).await?;
-        for (key, hash) in hashes {
-            cx.drop_generation(&key, hash).await;
+    for keys in args[1..].chunks(KEYS_MAX) {
+        // A transaction would move the deletion to the primary site of an active-active table.
+        if cx.is_staged() || cx.keys.at_primary().is_some() {
+            removed += delete_any(&cx, keys).await?;
+            continue;
         }
-        for (key, outcome) in keys.iter().zip(outcomes) {
-            if outcome.change().is_some_and(|change| change.existed) {
-                removed += 1;
-                cx.note_deleted(key);
-                if !cx.is_staged() {
-                    // A client that is blocked on a stream's consumer group must learn that the group is gone.
-                    cx.wake(key);
-                }
+        let (mut others, mut jobs) = (Vec::new(), Vec::new());
+        for (key, head) in keys.iter().zip(cx.heads(keys).await?) {
+            if head.is_none_or(|record| record.kind != KIND_HASH) {
+                others.push(key.clone());
+                continue;
             }
+            let name = key.clone();
+            let work = move |cx: Context| {
+                let keys = [name.clone()];
+                async move { delete_any(&cx, &keys).await.map(Reply::Int) }
+            };
+            jobs.push(cx.job(key, work).run_on_key());
+        }
+        let (deleted, hashes) = join(delete_tops(&cx, &others), join_all(jobs)).await;
+        removed += deleted?;
+        for reply in hashes {
+            removed += i64::from(reply? == Reply::Int(1));
         }
     }
     Ok(Reply::Int(removed))
+}
+
+/// Deletes keys together with the fields of those that are hashes, and returns how many existed.
+async fn delete_any(cx: &Context, keys: &[Bytes]) -> Result<i64, Failure> {
+    let delete = async {
+        let hashes = cx.hashes_at(keys).await?;
+        let removed = delete_tops(cx, keys).await?;
+        for (key, hash) in hashes {
+            cx.drop_generation(&key, hash).await;
+        }
+        Ok(removed)
+    };
+    match &cx.staged {
+        Some(staged) => staged.probe(delete).await,
+        None => delete.await,
+    }
+}
+
+async fn delete_tops(cx: &Context, keys: &[Bytes]) -> Result<i64, Failure> {
+    if keys.is_empty() {
+        return Ok(0);
+    }
+    cx.give_way(keys).await;
+    // A key that is named twice counts once: the second delete finds nothing.
+    let deletes = keys.iter().map(|key| Mutation::delete(top(key))).collect();
+    let mut removed = 0;
+    for (key, outcome) in keys.iter().zip(cx.keys.write_each(deletes).await?) {
+        if outcome.change().is_some_and(|change| change.existed) {
+            removed += 1;
+            cx.note_deleted(key);
+            if !cx.is_staged() {
+                // A client that is blocked on a stream's consumer group must learn that the group is gone.
+                cx.wake(key);
+            }
+        }
+    }
+    Ok(removed)
 }
 
 /// EXISTS key [key ...]
@@ -96,7 +133,7 @@ pub async fn pexpiretime(cx: Context, args: Vec<Bytes>) -> Outcome {
 
 /// PERSIST key
 pub async fn persist(cx: Context, args: Vec<Bytes>) -> Outcome {
-    change_expiry(cx, &args[1], Expiry::Forever, |record, _| record.expire_at_ms != 0).await
+    change_expiry(cx, &args[1], Expiry::Forever, false, |record, _| record.expire_at_ms != 0).await
 }
 
 /// EXPIRE key seconds [NX | XX | GT | LT]
@@ -121,7 +158,7 @@ pub async fn pexpireat(cx: Context, args: Vec<Bytes>) -> Outcome {
     set_expiry(cx, args, Unit::Millis, 0, "pexpireat").await
 }
 
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 struct Only {
     nx: bool,
     xx: bool,
@@ -155,7 +192,7 @@ async fn set_expiry(cx: Context, args: Vec<Bytes>, unit: Unit, base_ms: u64, nam
     let only = only(&args[3..])?;
     integer(&args[2])?;
     let new = args::expiry(expire_at(&args[2], unit, base_ms, name)?, base_ms);
-    change_expiry(cx, &args[1], new, move |record, now_ms| {
+    change_expiry(cx, &args[1], new, args.len() == 3, move |record, now_ms| {
         let old = record.expire_at_ms;
         let at = match new {
             Expiry::After(ttl) => now_ms.saturating_add(ttl.as_millis() as u64),
@@ -171,33 +208,89 @@ async fn set_expiry(cx: Context, args: Vec<Bytes>, unit: Unit, base_ms: u64, nam
     .await
 }
 
-/// Changes the expiry of what is there, if `wanted` says so of it at the time in ms since 1970.
+/// The reply of the transaction in `change_expiry` if the hash has too many fields for it. Nothing has changed.
+const IS_LARGE_HASH: Reply = Reply::Int(-1);
+/// Its reply if it has changed the expiry of whatever the key held at the commit.
+const HAS_IGNORED_VERSION: Reply = Reply::Int(-2);
+
+/// Changes the expiry of what is there, if `wanted` says so of it at the time in ms since 1970. `is_always_wanted` promises
+/// that it does.
 async fn change_expiry(
     cx: Context,
     key: &Bytes,
     expiry: Expiry,
+    is_always_wanted: bool,
+    wanted: impl Fn(&Record, u64) -> bool + Copy + Send + Sync + 'static,
+) -> Outcome {
+    let (is_alone, name) = (!cx.is_staged(), key.clone());
+    let work = move |cx: Context| {
+        let key = name.clone();
+        async move {
+            let staged = cx.transaction()?;
+            if is_alone && is_always_wanted && staged.is_relaxed() {
+                let is_done = staged.probe(async {
+                    match head(&cx, &key).await? {
+                        Some(record) if record.kind != KIND_HASH => {
+                            expire_top(&cx, &key, &record, expiry).await
+                        }
+                        _ => Ok(false),
+                    }
+                });
+                if is_done.await? {
+                    return Ok(HAS_IGNORED_VERSION);
+                }
+            }
+            let Some(record) = head(&cx, &key).await?.filter(|record| wanted(record, cx.now_ms())) else {
+                return Ok(Reply::Int(0));
+            };
+            let is_done = if record.kind != KIND_HASH {
+                expire_top(&cx, &key, &record, expiry).await?
+            } else if is_alone
+                && cx.item(&key).await?.hash()?.is_some_and(|hash| hash.len > FIELDS_MAX as u64)
+            {
+                return Ok(IS_LARGE_HASH);
+            } else {
+                staged.probe(expire_hash(&cx, &key, &record, expiry)).await?
+            };
+            is_done.then_some(Reply::Int(1)).ok_or(Failure::CONTENDED)
+        }
+    };
+    let reply = cx.job(key, work).run_on_key().await?;
+    if reply == IS_LARGE_HASH {
+        return expire_in_steps(&cx, key, expiry, wanted).await;
+    } else if reply == HAS_IGNORED_VERSION {
+        // Another proxy may have replaced the key by a hash just before the commit, and its fields must follow.
+        if let Some(now) = head(&cx, key).await?.filter(|record| record.kind == KIND_HASH) {
+            let is_same = |record: &Record, _: u64| record.expire_at_ms == now.expire_at_ms;
+            expire_in_steps(&cx, key, same_expiry(&now), is_same).await?;
+        }
+        return Ok(Reply::Int(1));
+    }
+    Ok(reply)
+}
+
+/// Changes the expiry of a hash outside a transaction, because its fields may need several commits.
+async fn expire_in_steps(
+    cx: &Context,
+    key: &Bytes,
+    expiry: Expiry,
     wanted: impl Fn(&Record, u64) -> bool,
 ) -> Outcome {
-    let _turn = cx.turn(key).await;
-    for attempt in 0..cx.attempts {
-        let head = head(&cx, key).await?;
-        let Some(record) = head.filter(|record| wanted(record, cx.now_ms())) else {
+    let keys = std::slice::from_ref(key);
+    let (_turn, mut contender) = (cx.take_turn(keys).await, Contender::within_turn());
+    loop {
+        let Some(record) = head(cx, key).await?.filter(|record| wanted(record, cx.now_ms())) else {
             return Ok(Reply::Int(0));
         };
         let is_done = match record.kind {
-            KIND_HASH => expire_hash(&cx, key, &record, expiry).await?,
-            _ => expire_top(&cx, key, &record, expiry).await?,
+            KIND_HASH => expire_hash(cx, key, &record, expiry).await?,
+            _ => expire_top(cx, key, &record, expiry).await?,
         };
         if is_done {
-            if record.kind == KIND_STREAM {
-                // An expiry in the past deletes the stream and its consumer groups.
-                cx.wake(key);
-            }
             return Ok(Reply::Int(1));
         }
-        back_off(attempt).await;
+        contender.lost(cx, keys).await?;
     }
-    Err(Failure::CONTENDED)
 }
 
 async fn head(cx: &Context, key: &Bytes) -> Result<Option<Record>, Failure> {
@@ -206,7 +299,12 @@ async fn head(cx: &Context, key: &Bytes) -> Result<Option<Record>, Failure> {
 
 async fn expire_top(cx: &Context, key: &Bytes, head: &Record, expiry: Expiry) -> Result<bool, Failure> {
     let mutation = Mutation::set_expiry(top(key), expiry).when(Expect::Version(head.version));
-    Ok(cx.keys.write(Batch::new().and(mutation)).await?.is_applied())
+    let is_applied = cx.keys.write(Batch::new().and(mutation)).await?.is_applied();
+    if is_applied && head.kind == KIND_STREAM {
+        // An expiry in the past deletes the stream and its consumer groups.
+        cx.wake(key);
+    }
+    Ok(is_applied)
 }
 
 /// Changes the expiry of a hash, and of its fields with it: one that vanished earlier would be missing, one that
@@ -276,7 +374,8 @@ async fn write_step(
     head: &Record,
     build: impl Fn(Expect, Found) -> Option<Batch>,
 ) -> Result<bool, Failure> {
-    for attempt in 0..cx.attempts {
+    let mut contender = Contender::within_turn();
+    loop {
         let Item::Hash(hash, now) = cx.item(key).await? else { return Ok(false) };
         let first = first_field(cx, key, hash).await?.filter(|_| now.expire_at_ms == head.expire_at_ms);
         let Some(batch) = first.and_then(|first| build(Expect::Version(now.version), first)) else {
@@ -285,9 +384,8 @@ async fn write_step(
         if cx.keys.write(batch).await?.is_applied() {
             return Ok(true);
         }
-        back_off(attempt).await;
+        contender.lost(cx, std::slice::from_ref(key)).await?;
     }
-    Err(Failure::CONTENDED)
 }
 
 /// As many fields as one write takes, and where to go on.
@@ -296,8 +394,7 @@ async fn fields(
     key: &Bytes,
     from: Option<Bytes>,
 ) -> Result<(Vec<Found>, Option<Bytes>), Failure> {
-    // A transaction needs the values of what it changes, and would ask for one after the other.
-    let asked = Fields { hash: key.clone(), prefix: any_field(), from, values: cx.is_staged() };
+    let asked = Fields { hash: key.clone(), prefix: any_field(), from, values: false };
     let (mut page, next) = cx.keys.fields(asked, FIELDS_MAX).await?;
     page.retain(|found| found.record.kind == KIND_FIELD);
     Ok((page, next))

@@ -118,7 +118,7 @@ async fn names(cx: &Context, pattern: Option<&Arc<Glob>>, page: Vec<Found>) -> R
     }
     let mut present = Vec::with_capacity(names.len());
     for part in names.chunks(KEYS_MAX) {
-        let heads = staged.probe(part, cx.heads(part)).await?;
+        let heads = staged.probe(cx.heads(part)).await?;
         present.extend(part.iter().zip(heads).filter_map(|(name, head)| head.map(|_| name.clone())));
     }
     Ok(present)

@@ -1,15 +1,14 @@
 //! The Redis commands: a table of them, and one module a group.
 //!
 //! A string is the record at (key, ""), kind 0. A hash is a meta record at (key, "") of kind 1 and its
-//! fields beside it, in the same shard; see `model`. Commands that read before they write do so
-//! optimistically: the write is conditional on the version that was read, and is repeated when lost.
-//!
-//! Lists, sets, sorted sets and streams are in `collection`. Their commands always run in a transaction; see `job`.
+//! fields beside it, in the same shard; see `model`. Lists, sets, sorted sets and streams are in `collection`.
+//! A command whose write depends on what it reads runs as an optimistic transaction; see `job`.
 
 mod absences;
 mod args;
 mod bits;
 mod blocking;
+mod contender;
 mod copy;
 mod dump;
 mod glob;
@@ -37,6 +36,7 @@ mod transaction;
 mod zset;
 
 pub use args::parse_integer;
+pub use contender::Contender;
 pub use dump::{Existing, restore_hash, restore_value};
 pub use job::{Job, Work};
 pub use key::{persist, pexpire};
@@ -45,7 +45,7 @@ pub use script::Scripts;
 pub use set::plain_put;
 pub use string::get_each;
 pub use subcommands::subcommand;
-pub use table::{Command, Mode, Run, command, commands};
+pub use table::{Command, Flag, Mode, Run, command, commands};
 pub use transaction::{Queued, RunTable, exec, same_slot, watch};
 
 use crate::bus::Bus;
@@ -57,10 +57,8 @@ use crate::server::Shared;
 use crate::staged::Staged;
 use crate::turns::Turns;
 use crate::{Cursors, Failure};
-use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use tokio::sync::MutexGuard;
 use tokio_util::sync::CancellationToken;
 
 /// What a command answers.
@@ -105,9 +103,6 @@ pub struct Context {
     pub own_ms: u64,
     /// What was read for the answer so far.
     pub unwritten: Arc<Unwritten>,
-    /// How often an optimistic write is tried before the client is told. Once inside a transaction, which is
-    /// tried again as a whole.
-    pub attempts: u32,
 }
 
 impl Context {
@@ -146,7 +141,6 @@ impl Context {
             met_hashes,
             own_ms,
             unwritten,
-            attempts: ATTEMPTS_MAX,
         }
     }
 
@@ -158,19 +152,11 @@ impl Context {
 
     /// True inside a transaction.
     pub fn is_staged(&self) -> bool {
-        self.attempts == 1
-    }
-
-    /// Waits for the turn to read a key and then write it. A transaction has its own, taken before it began.
-    pub async fn turn(&self, key: &Bytes) -> Option<MutexGuard<'_, ()>> {
-        if self.is_staged() { None } else { self.turns.take(key).await }
+        self.staged.is_some()
     }
 }
 
-/// Of a command by itself, and of a transaction.
-const ATTEMPTS_MAX: u32 = 64;
-
-/// Fields that one write of a hash changes; a batch holds 1,000 mutations.
+/// The fields in one step of work on a hash that exceeds a transaction. An ordinary batch holds 1,000 mutations.
 pub const FIELDS_MAX: usize = 900;
 
 /// What one answer, or one transaction's reads, may hold: more is asked for in parts.

@@ -14,17 +14,13 @@
 //!
 //! Source: Kvrocks' encoding of complex types (metadata with a version that its subkeys carry).
 
-use super::{ANSWER_BYTES_MAX, Context};
+use super::{ANSWER_BYTES_MAX, Contender, Context};
 use crate::Failure;
 use crate::collection::{KIND_STREAM, is_collection};
 use bytes::{BufMut, Bytes, BytesMut};
 use std::future::Future;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
-use undb_sdk::{
-    Batch, ErrorCode, Expect, Expiry, Key, Mutation, PutOptions, Record, SiteSession, VIEW_KEYS_MAX,
-    WriteOutcome,
-};
+use undb_sdk::{Batch, ErrorCode, Expiry, Key, Mutation, PutOptions, Record, SiteSession, VIEW_KEYS_MAX};
 use undb_types::redis_kind;
 
 /// Kind of a hash's meta record.
@@ -37,8 +33,6 @@ const FIELD: u8 = 1;
 const META_VERSION: u8 = 1;
 /// Read at a time, before it is known how large their values are, and so that others are served in between.
 pub const KEYS_MAX: usize = 256;
-/// How often records are read again that others change all the time.
-pub const VIEWS_MAX: u32 = 8;
 
 /// Returns true for a record that is no key of its own, such as a field of a hash or a page of a collection.
 pub fn is_field(record: &Record) -> bool {
@@ -158,11 +152,6 @@ impl Item {
         }
     }
 
-    /// What must still hold for a write that was decided on this.
-    pub fn unchanged(&self) -> Expect {
-        self.version().map_or(Expect::Absent, Expect::Version)
-    }
-
     /// Of the record; none where there is none.
     pub fn version(&self) -> Option<u64> {
         match self {
@@ -196,6 +185,11 @@ impl Item {
 }
 
 impl Context {
+    /// Returns true if the stores accept batches of more than 1,000 mutations, which came at the same level as collections.
+    pub async fn takes_large_batches(&self) -> bool {
+        self.whole.admit_collections().await.is_ok()
+    }
+
     /// What lies under a key, with its value.
     pub async fn item(&self, key: &Bytes) -> Result<Item, Failure> {
         let mut found = self.keys.get(vec![top(key)], true).await?;
@@ -252,6 +246,7 @@ impl Context {
         keys: &[Bytes],
         write: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
+        self.give_way(keys).await;
         let write = async {
             let written = write.await;
             // A key may have held a stream with blocked readers. Telling the other proxies would cost every SET a message, so
@@ -281,8 +276,7 @@ impl Context {
         Ok(written)
     }
 
-    /// Records of one hash tag with their values, as they were at one moment. Where others change them all the time,
-    /// those that need several requests are at last taken as they come.
+    /// Records of one hash tag with their values, as they were at one moment.
     pub async fn view(&self, keys: &[Key]) -> Result<Vec<Option<Record>>, Failure> {
         if keys.len() <= VIEW_KEYS_MAX {
             match self.keys.view(keys.to_vec()).await {
@@ -300,16 +294,17 @@ impl Context {
         let versions = |found: &[Option<Record>]| -> Vec<u64> {
             found.iter().map(|record| record.as_ref().map_or(0, |record| record.version)).collect()
         };
-        let mut found = self.records(keys, Key::clone, true).await?;
-        for attempt in 0..VIEWS_MAX {
+        let mut names: Vec<Bytes> = keys.iter().map(|key| key.hash.clone()).collect();
+        names.dedup();
+        let mut contender = Contender::reader();
+        loop {
+            let found = self.records(keys, Key::clone, true).await?;
             // Unchanged from the last read of the one round to the first of the next.
             if versions(&found) == versions(&self.records(keys, Key::clone, false).await?) {
-                break;
+                return Ok(found);
             }
-            back_off(attempt).await;
-            found = self.records(keys, Key::clone, true).await?;
+            contender.lost(self, &names).await?;
         }
-        Ok(found)
     }
 
     /// Records with their values, as many as one client may have in memory.
@@ -362,48 +357,28 @@ impl Context {
         }
     }
 
-    /// Reads, decides and writes until nobody else came between. `decide` gives what to write (nothing:
-    /// only the answer) and the answer.
+    /// Reads a key, and writes what `decide` returns beside the answer, if anything. It must run in a transaction.
     pub async fn update<T>(
         &self,
         key: &Bytes,
-        mut decide: impl FnMut(Item) -> Result<(Option<Mutation>, T), Failure>,
+        decide: impl FnOnce(Item) -> Result<(Option<Mutation>, T), Failure>,
     ) -> Result<T, Failure> {
-        let _turn = self.turn(key).await;
-        let mut item = self.item(key).await?;
-        for attempt in 0..self.attempts {
-            let dropped = item.clone();
-            let expect = item.unchanged();
-            let (mutation, answer) = decide(item)?;
-            let Some(mutation) = mutation else { return Ok(answer) };
-            if let WriteOutcome::Applied(changes) =
-                self.keys.write(Batch::new().and(mutation.when(expect))).await?
-            {
-                if changes.iter().any(|change| change.existed && change.version == 0) {
-                    self.note_deleted(key);
-                }
-                if let Item::Hash(hash, _) = dropped {
-                    self.drop_generation(key, hash).await;
-                }
-                return Ok(answer);
+        self.transaction()?;
+        let item = self.item(key).await?;
+        let replaced = item.hash().ok().flatten();
+        let (mutation, answer) = decide(item)?;
+        if let Some(mutation) = mutation {
+            self.keys.write(Batch::new().and(mutation)).await?;
+            if let Some(hash) = replaced {
+                self.drop_generation(key, hash).await;
             }
-            back_off(attempt).await;
-            item = self.item(key).await?;
         }
-        Err(Failure::CONTENDED)
+        Ok(answer)
     }
 }
 
 fn value_bytes(found: &[Option<Record>]) -> usize {
     found.iter().flatten().map(|record| record.value.len()).sum()
-}
-
-/// Waits a little, longer after each loss, so that many writers of one key let each other pass.
-pub async fn back_off(attempt: u32) {
-    if attempt > 1 {
-        let ceiling_us = 200u64 << attempt.min(8);
-        tokio::time::sleep(Duration::from_micros(rand::random_range(0..ceiling_us))).await;
-    }
 }
 
 /// The expiry of a record, for another that must vanish with it.

@@ -9,7 +9,7 @@ use crate::Failure;
 use crate::resp::Reply;
 use bytes::Bytes;
 use extended::Extended;
-use undb_sdk::{Batch, Expiry, Mutation, PutOptions, Record};
+use undb_sdk::{Expiry, Mutation, PutOptions, Record};
 
 /// INCR key
 pub async fn incr(cx: Context, args: Vec<Bytes>) -> Outcome {
@@ -33,17 +33,17 @@ pub async fn decrby(cx: Context, args: Vec<Bytes>) -> Outcome {
     add(cx, &args[1], by).await
 }
 
-/// One write, exactly once: the store adds.
+/// Outside a transaction the store adds, exactly once and without a read.
 async fn add(cx: Context, key: &Bytes, by: i64) -> Outcome {
-    match cx.keys.write(Batch::new().and(Mutation::increment(top(key), by))).await {
-        Ok(outcome) => Ok(Reply::Int(outcome.change().ok_or(Failure::CONTENDED)?.number)),
-        // The store adds to plain values only; one with a content type is a string here all the same.
-        Err(failure) if failure == Failure::WRONG_TYPE => add_to_typed(cx, key, by).await,
-        Err(failure) => Err(failure),
+    if cx.is_staged() {
+        return add_in_transaction(cx, key.clone(), by).await;
     }
+    let name = key.clone();
+    cx.job(key, move |cx| add_in_transaction(cx, name.clone(), by)).run_as_increment(by).await
 }
 
-async fn add_to_typed(cx: Context, key: &Bytes, by: i64) -> Outcome {
+async fn add_in_transaction(cx: Context, key: Bytes, by: i64) -> Outcome {
+    let key = &key;
     cx.update(key, |item| {
         let old = item.text()?;
         let number =

@@ -27,10 +27,12 @@ const EXISTS_NAMES_MAX: usize = 1000;
 
 pub fn commands() -> Vec<Command> {
     super::table::command_list! {
-        "eval" -3 (0,0,0) Atomic eval; "evalsha" -3 (0,0,0) Atomic evalsha;
-        "eval_ro" -3 (0,0,0) Snapshot eval_ro; "evalsha_ro" -3 (0,0,0) Snapshot evalsha_ro;
+        "eval" -3 (0,0,0) Atomic [CountSecond] eval; "evalsha" -3 (0,0,0) Atomic [CountSecond] evalsha;
+        "eval_ro" -3 (0,0,0) Snapshot [CountSecond] eval_ro;
+        "evalsha_ro" -3 (0,0,0) Snapshot [CountSecond] evalsha_ro;
         "script" -2 (0,0,0) Reads script;
-        "function" -2 (0,0,0) Reads function; "fcall" -3 (0,0,0) Reads function; "fcall_ro" -3 (0,0,0) Reads function;
+        "function" -2 (0,0,0) Reads function; "fcall" -3 (0,0,0) Reads function;
+        "fcall_ro" -3 (0,0,0) Reads function;
     }
 }
 

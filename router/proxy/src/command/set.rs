@@ -8,7 +8,7 @@ use crate::Failure;
 use crate::resp::Reply;
 use bytes::Bytes;
 use undb_sdk::{Batch, ErrorCode, Expect, Expiry, Mutation, PutOptions};
-use undb_types::BATCH_LEN_MAX;
+use undb_types::{BATCH_LEN_MAX, LARGE_BATCH_LEN_MAX};
 
 #[derive(Default)]
 struct Options {
@@ -93,6 +93,9 @@ pub async fn set(cx: Context, args: Vec<Bytes>) -> Outcome {
     if options.get {
         return set_get(cx, key, value, expiry, options.expect).await;
     }
+    if options.expect.is_none() && expiry != Expiry::Keep {
+        return put(cx, key, value, expiry).await;
+    }
     let mut put = PutOptions::new().expiry(expiry);
     put.expect = options.expect;
     let batch = Batch::new().and(Mutation::put_with(top(key), value.clone(), put));
@@ -100,19 +103,39 @@ pub async fn set(cx: Context, args: Vec<Bytes>) -> Outcome {
     Ok(if outcome.is_applied() { Reply::OK } else { Reply::Null })
 }
 
+/// Overwrites a key, in one write with the other puts that wait for it.
+async fn put(cx: Context, key: &Bytes, value: &Bytes, expiry: Expiry) -> Outcome {
+    let (name, value) = (key.clone(), value.clone());
+    let work = move |cx: Context| {
+        let (batch, keys) = (Batch::new().and(put_text(&name, value.clone(), expiry)), [name.clone()]);
+        async move { cx.overwrite(&keys, cx.keys.write(batch)).await.map(|_| Reply::OK) }
+    };
+    // A job would move the put to the primary site of an active-active table.
+    if cx.is_staged() || cx.keys.at_primary().is_some() {
+        return work(cx).await;
+    }
+    cx.job(key, work).run_as_put().await
+}
+
 async fn set_get(cx: Context, key: &Bytes, value: &Bytes, expiry: Expiry, expect: Option<Expect>) -> Outcome {
-    let cx = cx.at_primary_if(true);
-    cx.update(key, |item| {
-        let exists = !matches!(item, Item::Absent);
-        let old = Reply::maybe(item.text()?.map(|r| r.value));
-        let wanted = match expect {
-            Some(Expect::Absent) => !exists,
-            Some(_) => exists,
-            None => true,
-        };
-        Ok((wanted.then(|| put_text(key, value.clone(), expiry)), old))
-    })
-    .await
+    let (name, value) = (key.clone(), value.clone());
+    let work = move |cx: Context| {
+        let (key, value, expect) = (name.clone(), value.clone(), expect.clone());
+        async move {
+            cx.update(&key, |item| {
+                let exists = !matches!(item, Item::Absent);
+                let old = Reply::maybe(item.text()?.map(|r| r.value));
+                let wanted = match expect {
+                    Some(Expect::Absent) => !exists,
+                    Some(_) => exists,
+                    None => true,
+                };
+                Ok((wanted.then(|| put_text(&key, value, expiry)), old))
+            })
+            .await
+        }
+    };
+    cx.job(key, work).run_on_key().await
 }
 
 /// SETNX key value
@@ -133,9 +156,7 @@ pub async fn psetex(cx: Context, args: Vec<Bytes>) -> Outcome {
 
 async fn set_expiring(cx: Context, args: Vec<Bytes>, unit: Unit, name: &str) -> Outcome {
     let expiry = expire_in_future(&args[2], unit, cx.now_ms(), name)?;
-    let batch = Batch::new().and(put_text(&args[1], args[3].clone(), expiry));
-    cx.overwrite(&args[1..2], cx.keys.write(batch)).await?;
-    Ok(Reply::OK)
+    put(cx, &args[1], &args[3], expiry).await
 }
 
 /// GETSET key value
@@ -146,20 +167,24 @@ pub async fn getset(cx: Context, args: Vec<Bytes>) -> Outcome {
 /// MSET key value [key value ...]: atomic with one hash tag, else each key by itself.
 pub async fn mset(cx: Context, args: Vec<Bytes>) -> Outcome {
     let pairs: Vec<_> = pairs(&args, "mset")?.collect();
-    let is_together = pairs.len() <= BATCH_LEN_MAX && same_slot(pairs.iter().map(|(key, _)| *key));
+    let is_together = same_slot(pairs.iter().map(|(key, _)| *key))
+        && (pairs.len() <= BATCH_LEN_MAX
+            || (pairs.len() <= LARGE_BATCH_LEN_MAX && cx.takes_large_batches().await));
+    let keys =
+        |part: &[(&Bytes, &Bytes)]| -> Vec<Bytes> { part.iter().map(|(key, _)| (*key).clone()).collect() };
+    let puts = |part: &[(&Bytes, &Bytes)]| -> Vec<Mutation> {
+        part.iter().map(|(key, value)| put_text(key, (*value).clone(), Expiry::Never)).collect()
+    };
+    if is_together {
+        match cx.overwrite(&keys(&pairs), cx.keys.write(puts(&pairs).into_iter().collect())).await {
+            // Too much for one batch, or a table without hash tags: nothing was sent.
+            Err(Failure(_, ErrorCode::TooLarge | ErrorCode::InvalidArgument)) => {}
+            written => return written.map(|_| Reply::OK),
+        }
+    }
     // In parts, so that others are served in between.
     for part in pairs.chunks(BATCH_LEN_MAX) {
-        let keys: Vec<Bytes> = part.iter().map(|(key, _)| (*key).clone()).collect();
-        let put = |(key, value): &(&Bytes, &Bytes)| put_text(key, (*value).clone(), Expiry::Never);
-        let puts: Vec<Mutation> = part.iter().map(put).collect();
-        if is_together {
-            match cx.overwrite(&keys, cx.keys.write(puts.iter().cloned().collect())).await {
-                // Too much for one batch, or a table without hash tags: nothing was sent.
-                Err(Failure(_, ErrorCode::TooLarge | ErrorCode::InvalidArgument)) => {}
-                written => return written.map(|_| Reply::OK),
-            }
-        }
-        cx.overwrite(&keys, cx.keys.write_each(puts)).await?;
+        cx.overwrite(&keys(part), cx.keys.write_each(puts(part))).await?;
     }
     Ok(Reply::OK)
 }

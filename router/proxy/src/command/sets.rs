@@ -18,13 +18,13 @@ const ORDERED_LEN_MAX: usize = 512;
 
 pub fn commands() -> Vec<Command> {
     command_list! {
-        "sadd" -3 (1,1,1) Atomic sadd; "srem" -3 (1,1,1) Atomic srem;
+        "sadd" -3 (1,1,1) Atomic [Pipelined] sadd; "srem" -3 (1,1,1) Atomic [Pipelined Removes] srem;
         "spop" -2 (1,1,1) Atomic spop; "smove" 4 (1,2,1) Atomic smove;
         "scard" 2 (1,1,1) Snapshot scard; "smembers" 2 (1,1,1) Snapshot smembers;
         "sismember" 3 (1,1,1) Snapshot sismember; "smismember" -3 (1,1,1) Snapshot smismember;
         "srandmember" -2 (1,1,1) Snapshot srandmember; "sscan" -3 (1,1,1) Snapshot sscan;
         "sinter" -2 (1,-1,1) Snapshot combine; "sunion" -2 (1,-1,1) Snapshot combine;
-        "sdiff" -2 (1,-1,1) Snapshot combine; "sintercard" -3 (0,0,0) Snapshot sintercard;
+        "sdiff" -2 (1,-1,1) Snapshot combine; "sintercard" -3 (0,0,0) Snapshot [CountFirst] sintercard;
         "sinterstore" -3 (1,-1,1) Atomic store; "sunionstore" -3 (1,-1,1) Atomic store;
         "sdiffstore" -3 (1,-1,1) Atomic store;
     }

@@ -32,12 +32,49 @@ pub enum Mode {
     Sets,
     /// The same, but it needs the value that is there.
     Changes,
+    /// It rewrites one string, in a transaction.
+    Updates,
     /// It writes, and always runs in a transaction. If it fails, it has no effect.
     Atomic,
     /// It reads at one moment, and always runs in a transaction.
     Snapshot,
     /// It may wait for a key, and begins its own transactions.
     Blocks,
+}
+
+/// A property of a command, which follows its line in the table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Flag {
+    /// It may be sent before the client has authenticated.
+    NoAuth,
+    /// It runs at once inside MULTI.
+    NotQueued,
+    /// It reads once, so it may be stale. A read of a hash and then of its fields could get them from different times.
+    Stale,
+    /// It concerns a table as a whole.
+    WholeTable,
+    /// A transaction may call it although it concerns the whole table.
+    ListsKeys,
+    /// It writes without depending on what was there.
+    Blind,
+    /// It blocks, but changes nothing.
+    ReadOnly,
+    /// It needs the value of its key's top record, which its mode does not imply.
+    ReadsValue,
+    /// Its reply is small, so it may share a request with its neighbours in a pipeline, which its mode does not imply.
+    Pipelined,
+    /// Something may be gone once it is done.
+    Removes,
+    /// It removes its key unless its first argument after the key is positive.
+    SetsTtl,
+    /// Its first argument is the number of keys that follow.
+    CountFirst,
+    /// Its second argument is the number of keys that follow.
+    CountSecond,
+    /// Its keys follow the word STREAMS.
+    Streams,
+    /// It has a key after the word STORE.
+    Stores,
 }
 
 /// A command.
@@ -50,11 +87,18 @@ pub struct Command {
     pub keys: (i32, i32, i32),
     /// What it does with records.
     pub mode: Mode,
+    /// Its other properties.
+    pub flags: &'static [Flag],
     /// What runs.
     pub run: Run,
 }
 
 impl Command {
+    /// Returns true if the table gives it this flag.
+    pub fn has(&self, flag: Flag) -> bool {
+        self.flags.contains(&flag)
+    }
+
     /// True when so many words are right.
     pub fn arity_fits(&self, words: usize) -> bool {
         let words = words as i32;
@@ -63,22 +107,22 @@ impl Command {
 
     /// Returns true if what it writes depends on what it reads.
     pub fn depends_on_reads(&self) -> bool {
-        !matches!(self.mode, Mode::Reads | Mode::Sets) && self.name != "mset"
+        !matches!(self.mode, Mode::Reads | Mode::Sets) && !self.has(Flag::Blind)
     }
 
     /// True when it concerns a table as a whole.
     pub fn is_whole_table(&self) -> bool {
-        self.keys.0 == 0 && matches!(self.name, "scan" | "dbsize" | "keys" | "randomkey" | "flushdb")
+        self.has(Flag::WholeTable)
     }
 
     /// Returns true if a script or transaction cannot call it, because a commit cannot cover a whole table.
     pub fn is_refused_in_transactions(&self) -> bool {
-        self.is_whole_table() && !matches!(self.name, "scan" | "keys")
+        self.is_whole_table() && !self.has(Flag::ListsKeys)
     }
 
     /// True when it changes something.
     pub fn writes(&self) -> bool {
-        !matches!(self.mode, Mode::Reads | Mode::Snapshot) && self.name != "xread"
+        !matches!(self.mode, Mode::Reads | Mode::Snapshot) && !self.has(Flag::ReadOnly)
     }
 
     /// Returns true if it may wait for another client.
@@ -97,22 +141,18 @@ impl Command {
 
     /// Returns where the keys are whose place or number depends on the other arguments.
     fn movable_keys(&self, args: &[Bytes]) -> Option<Range<usize>> {
-        if !matches!(self.mode, Mode::Atomic | Mode::Snapshot | Mode::Blocks) {
-            return None;
-        }
-        let count_at = match self.name {
-            "lmpop" | "zmpop" | "sintercard" | "zunion" | "zinter" | "zdiff" | "zintercard" => 1,
-            "blmpop" | "bzmpop" | "zunionstore" | "zinterstore" | "zdiffstore" => 2,
-            "eval" | "evalsha" | "eval_ro" | "evalsha_ro" => 2,
-            "sort" => return super::sort::destination_at(args).map(|at| at..at + 1),
-            "xread" | "xreadgroup" => {
+        let count_at = match () {
+            () if self.has(Flag::CountFirst) => 1,
+            () if self.has(Flag::CountSecond) => 2,
+            () if self.has(Flag::Stores) => return super::sort::destination_at(args).map(|at| at..at + 1),
+            () if self.has(Flag::Streams) => {
                 let mut at = 1;
                 while !is(args.get(at)?, "STREAMS") {
                     at += if is(&args[at], "GROUP") { 3 } else { 1 };
                 }
                 return Some(at + 1..at + 1 + (args.len() - at - 1) / 2);
             }
-            _ => return None,
+            () => return None,
         };
         let count = usize::try_from(parse_integer(args.get(count_at)?)?).ok()?;
         Some(count_at + 1..(count_at + 1).checked_add(count)?)
@@ -120,9 +160,9 @@ impl Command {
 
     /// Returns its keys, each with whether a transaction should fetch the value in advance.
     pub fn keys_to_read(&self, args: &[Bytes]) -> Vec<(Bytes, bool)> {
-        let is_string_or_key =
-            matches!(self.mode, Mode::Reads | Mode::Sets | Mode::Writes) && !self.name.starts_with('h');
-        self.keys_of(args).map(|key| (key.clone(), !is_string_or_key || self.name == "get")).collect()
+        let needs_value =
+            !matches!(self.mode, Mode::Reads | Mode::Sets | Mode::Writes) || self.has(Flag::ReadsValue);
+        self.keys_of(args).map(|key| (key.clone(), needs_value)).collect()
     }
 
     /// Runs a command on the table, inside the context's transaction if it has one.
@@ -139,6 +179,10 @@ impl Command {
                 let job = Job::new(cx, keys, Box::new(move |cx| self.call(cx, args.clone())));
                 if self.writes() { Box::pin(job.run()) } else { Box::pin(job.read()) }
             }
+            (Mode::Updates, None) => {
+                let key = args[1].clone();
+                Box::pin(cx.job(&key, move |cx| run(cx, args.clone())).run_on_key())
+            }
             (Mode::Atomic | Mode::Blocks, Some(staged)) => Box::pin(async move {
                 let before = staged.writes();
                 // Half of a command must never be committed.
@@ -152,12 +196,13 @@ impl Command {
 }
 
 macro_rules! command_list {
-    ($($name:literal $arity:literal $keys:tt $mode:ident $($run:path)?;)*) => {
+    ($($name:literal $arity:literal $keys:tt $mode:ident $([$($flag:ident)*])? $($run:path)?;)*) => {
         vec![$($crate::command::Command {
             name: $name,
             arity: $arity,
             keys: $keys,
             mode: $crate::command::Mode::$mode,
+            flags: &[$($($crate::command::Flag::$flag),*)?],
             run: $crate::command::table::command_list!(@run $($run)?),
         }),*]
     };
@@ -171,57 +216,70 @@ pub fn commands() -> &'static [Command] {
     static COMMANDS: OnceLock<Vec<Command>> = OnceLock::new();
     COMMANDS.get_or_init(|| {
         let mut all = command_list! {
-            "auth" -2 (0,0,0) Reads; "client" -2 (0,0,0) Reads; "command" -1 (0,0,0) Reads;
-            "config" -2 (0,0,0) Reads; "echo" 2 (0,0,0) Reads; "hello" -1 (0,0,0) Reads;
-            "info" -1 (0,0,0) Reads; "ping" -1 (0,0,0) Reads; "quit" -1 (0,0,0) Reads;
-            "reset" 1 (0,0,0) Reads; "select" 2 (0,0,0) Reads;
+            "auth" -2 (0,0,0) Reads [NoAuth]; "client" -2 (0,0,0) Reads; "command" -1 (0,0,0) Reads;
+            "config" -2 (0,0,0) Reads; "echo" 2 (0,0,0) Reads; "hello" -1 (0,0,0) Reads [NoAuth];
+            "info" -1 (0,0,0) Reads; "ping" -1 (0,0,0) Reads; "quit" -1 (0,0,0) Reads [NoAuth NotQueued];
+            "reset" 1 (0,0,0) Reads [NoAuth NotQueued]; "select" 2 (0,0,0) Reads;
             "readonly" -1 (0,0,0) Reads; "readwrite" 1 (0,0,0) Reads;
             "acl" -2 (0,0,0) Reads;
             "time" 1 (0,0,0) Reads keyspace::time;
             "flushall" -1 (0,0,0) Writes;
 
-            "multi" 1 (0,0,0) Reads; "exec" 1 (0,0,0) Writes; "discard" 1 (0,0,0) Reads;
-            "watch" -2 (1,-1,1) Reads; "unwatch" 1 (0,0,0) Reads;
+            "multi" 1 (0,0,0) Reads [NotQueued]; "exec" 1 (0,0,0) Writes [NotQueued];
+            "discard" 1 (0,0,0) Reads [NotQueued];
+            "watch" -2 (1,-1,1) Reads [NotQueued]; "unwatch" 1 (0,0,0) Reads;
 
-            "get" 2 (1,1,1) Reads string::get; "mget" -2 (1,-1,1) Reads string::mget;
+            "get" 2 (1,1,1) Reads [Stale ReadsValue] string::get;
+            "mget" -2 (1,-1,1) Reads [Stale] string::mget;
             "set" -3 (1,1,1) Sets set::set; "setnx" 3 (1,1,1) Sets set::setnx;
             "setex" 4 (1,1,1) Sets set::setex; "psetex" 4 (1,1,1) Sets set::psetex;
-            "getset" 3 (1,1,1) Writes set::getset; "mset" -3 (1,-1,2) Writes set::mset;
+            "getset" 3 (1,1,1) Writes set::getset; "mset" -3 (1,-1,2) Writes [Blind] set::mset;
             "msetnx" -3 (1,-1,2) Writes set::msetnx;
-            "getdel" 2 (1,1,1) Writes string::getdel; "getex" -2 (1,1,1) Writes string::getex;
-            "append" 3 (1,1,1) Writes string::append; "strlen" 2 (1,1,1) Reads string::strlen;
-            "getrange" 4 (1,1,1) Reads string::getrange; "substr" 4 (1,1,1) Reads string::getrange;
-            "setrange" 4 (1,1,1) Writes string::setrange;
-            "getbit" 3 (1,1,1) Reads bits::getbit; "setbit" 4 (1,1,1) Writes bits::setbit;
+            "getdel" 2 (1,1,1) Updates string::getdel; "getex" -2 (1,1,1) Updates string::getex;
+            "append" 3 (1,1,1) Updates string::append; "strlen" 2 (1,1,1) Reads [Stale] string::strlen;
+            "getrange" 4 (1,1,1) Reads [Stale] string::getrange; "substr" 4 (1,1,1) Reads string::getrange;
+            "setrange" 4 (1,1,1) Updates string::setrange;
+            "getbit" 3 (1,1,1) Reads bits::getbit; "setbit" 4 (1,1,1) Updates bits::setbit;
             "incr" 2 (1,1,1) Changes number::incr; "decr" 2 (1,1,1) Changes number::decr;
             "incrby" 3 (1,1,1) Changes number::incrby; "decrby" 3 (1,1,1) Changes number::decrby;
-            "incrbyfloat" 3 (1,1,1) Writes number::incrbyfloat;
+            "incrbyfloat" 3 (1,1,1) Updates number::incrbyfloat;
 
-            "del" -2 (1,-1,1) Sets key::del; "unlink" -2 (1,-1,1) Sets key::del;
-            "exists" -2 (1,-1,1) Reads key::exists; "touch" -2 (1,-1,1) Reads key::exists;
-            "type" 2 (1,1,1) Reads key::kind; "object" -2 (2,2,1) Reads keyspace::object;
+            "del" -2 (1,-1,1) Sets [Removes] key::del; "unlink" -2 (1,-1,1) Sets [Removes] key::del;
+            "exists" -2 (1,-1,1) Reads [Stale] key::exists; "touch" -2 (1,-1,1) Reads key::exists;
+            "type" 2 (1,1,1) Reads [Stale] key::kind; "object" -2 (2,2,1) Reads keyspace::object;
             "memory" -2 (2,2,1) Reads keyspace::memory;
             "rename" 3 (1,2,1) Atomic copy::rename; "renamenx" 3 (1,2,1) Atomic copy::renamenx;
             "copy" -3 (1,2,1) Atomic copy::copy;
-            "sort" -2 (1,1,1) Atomic super::sort::sort; "sort_ro" -2 (1,1,1) Snapshot super::sort::sort;
-            "expire" -3 (1,1,1) Changes key::expire; "pexpire" -3 (1,1,1) Changes key::pexpire;
-            "expireat" -3 (1,1,1) Changes key::expireat; "pexpireat" -3 (1,1,1) Changes key::pexpireat;
-            "ttl" 2 (1,1,1) Reads key::ttl; "pttl" 2 (1,1,1) Reads key::pttl;
+            "sort" -2 (1,1,1) Atomic [Stores] super::sort::sort;
+            "sort_ro" -2 (1,1,1) Snapshot super::sort::sort;
+            "expire" -3 (1,1,1) Changes [SetsTtl] key::expire;
+            "pexpire" -3 (1,1,1) Changes [SetsTtl] key::pexpire;
+            "expireat" -3 (1,1,1) Changes [Removes] key::expireat;
+            "pexpireat" -3 (1,1,1) Changes [Removes] key::pexpireat;
+            "ttl" 2 (1,1,1) Reads [Stale] key::ttl; "pttl" 2 (1,1,1) Reads [Stale] key::pttl;
             "expiretime" 2 (1,1,1) Reads key::expiretime; "pexpiretime" 2 (1,1,1) Reads key::pexpiretime;
             "persist" 2 (1,1,1) Changes key::persist;
 
-            "scan" -2 (0,0,0) Reads keyspace::scan; "dbsize" 1 (0,0,0) Reads keyspace::dbsize;
-            "keys" 2 (0,0,0) Reads keyspace::keys_like; "randomkey" 1 (0,0,0) Reads keyspace::randomkey;
-            "flushdb" -1 (0,0,0) Writes keyspace::flushdb;
+            "scan" -2 (0,0,0) Reads [WholeTable ListsKeys] keyspace::scan;
+            "dbsize" 1 (0,0,0) Reads [WholeTable] keyspace::dbsize;
+            "keys" 2 (0,0,0) Reads [WholeTable ListsKeys] keyspace::keys_like;
+            "randomkey" 1 (0,0,0) Reads [WholeTable] keyspace::randomkey;
+            "flushdb" -1 (0,0,0) Writes [WholeTable] keyspace::flushdb;
 
             "hset" -4 (1,1,1) Changes hash::hset; "hmset" -4 (1,1,1) Changes hash::hmset;
-            "hsetnx" 4 (1,1,1) Changes hash::hsetnx; "hget" 3 (1,1,1) Reads hash::hget;
-            "hmget" -3 (1,1,1) Reads hash::hmget; "hgetall" 2 (1,1,1) Reads hash::hgetall;
-            "hdel" -3 (1,1,1) Changes hash::hdel; "hexists" 3 (1,1,1) Reads hash::hexists;
-            "hlen" 2 (1,1,1) Reads hash::hlen; "hstrlen" 3 (1,1,1) Reads hash::hstrlen;
-            "hincrby" 4 (1,1,1) Changes hash::hincrby; "hincrbyfloat" 4 (1,1,1) Writes hash::hincrbyfloat;
-            "hkeys" 2 (1,1,1) Reads hash::hkeys; "hvals" 2 (1,1,1) Reads hash::hvals;
-            "hscan" -3 (1,1,1) Reads keyspace::hscan; "hrandfield" -2 (1,1,1) Reads hash::hrandfield;
+            "hsetnx" 4 (1,1,1) Changes hash::hsetnx; "hget" 3 (1,1,1) Reads [ReadsValue] hash::hget;
+            "hmget" -3 (1,1,1) Reads [ReadsValue] hash::hmget;
+            "hgetall" 2 (1,1,1) Reads [ReadsValue] hash::hgetall;
+            "hdel" -3 (1,1,1) Changes [Removes] hash::hdel;
+            "hexists" 3 (1,1,1) Reads [ReadsValue] hash::hexists;
+            "hlen" 2 (1,1,1) Reads [Stale ReadsValue] hash::hlen;
+            "hstrlen" 3 (1,1,1) Reads [ReadsValue] hash::hstrlen;
+            "hincrby" 4 (1,1,1) Changes hash::hincrby;
+            "hincrbyfloat" 4 (1,1,1) Writes [ReadsValue] hash::hincrbyfloat;
+            "hkeys" 2 (1,1,1) Reads [ReadsValue] hash::hkeys;
+            "hvals" 2 (1,1,1) Reads [ReadsValue] hash::hvals;
+            "hscan" -3 (1,1,1) Reads [ReadsValue] keyspace::hscan;
+            "hrandfield" -2 (1,1,1) Reads [ReadsValue] hash::hrandfield;
         };
         let groups = [list::commands, sets::commands, zset::commands, stream::commands, bits::commands];
         let others = [hyperloglog::commands, dump::commands, script::commands, pubsub::commands];

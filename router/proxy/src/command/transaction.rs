@@ -66,7 +66,7 @@ impl Context {
 
     /// Returns the same context for commands inside a transaction.
     pub fn inside(&self, staged: &Arc<Staged>) -> Self {
-        Self { keys: staged.clone(), staged: Some(staged.clone()), attempts: 1, ..self.clone() }
+        Self { keys: staged.clone(), staged: Some(staged.clone()), ..self.clone() }
     }
 
     /// Returns the transaction in which the command runs.

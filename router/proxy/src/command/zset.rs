@@ -22,25 +22,34 @@ const ENDS: [&str; 2] = ["MIN", "MAX"];
 
 pub fn commands() -> Vec<Command> {
     command_list! {
-        "zadd" -4 (1,1,1) Atomic zadd; "zincrby" 4 (1,1,1) Atomic zincrby; "zrem" -3 (1,1,1) Atomic zrem;
-        "zcard" 2 (1,1,1) Snapshot zcard; "zscore" 3 (1,1,1) Snapshot zscore; "zmscore" -3 (1,1,1) Snapshot zmscore;
+        "zadd" -4 (1,1,1) Atomic [Pipelined] zadd; "zincrby" 4 (1,1,1) Atomic [Pipelined] zincrby;
+        "zrem" -3 (1,1,1) Atomic [Pipelined Removes] zrem;
+        "zcard" 2 (1,1,1) Snapshot zcard; "zscore" 3 (1,1,1) Snapshot zscore;
+        "zmscore" -3 (1,1,1) Snapshot zmscore;
         "zrank" 3 (1,1,1) Snapshot zrank; "zrevrank" 3 (1,1,1) Snapshot zrank;
         "zrandmember" -2 (1,1,1) Snapshot zrandmember; "zscan" -3 (1,1,1) Snapshot zscan;
-        "zpopmin" -2 (1,1,1) Atomic zpop; "zpopmax" -2 (1,1,1) Atomic zpop; "zmpop" -4 (0,0,0) Atomic zmpop;
-        "bzpopmin" -3 (1,-2,1) Blocks bzpop; "bzpopmax" -3 (1,-2,1) Blocks bzpop; "bzmpop" -5 (0,0,0) Blocks bzmpop;
+        "zpopmin" -2 (1,1,1) Atomic zpop; "zpopmax" -2 (1,1,1) Atomic zpop;
+        "zmpop" -4 (0,0,0) Atomic [CountFirst] zmpop;
+        "bzpopmin" -3 (1,-2,1) Blocks bzpop; "bzpopmax" -3 (1,-2,1) Blocks bzpop;
+        "bzmpop" -5 (0,0,0) Blocks [CountSecond] bzmpop;
 
         "zrange" -4 (1,1,1) Snapshot range::zrange; "zrevrange" -4 (1,1,1) Snapshot range::zrange;
-        "zrangebyscore" -4 (1,1,1) Snapshot range::zrange; "zrevrangebyscore" -4 (1,1,1) Snapshot range::zrange;
+        "zrangebyscore" -4 (1,1,1) Snapshot range::zrange;
+        "zrevrangebyscore" -4 (1,1,1) Snapshot range::zrange;
         "zrangebylex" -4 (1,1,1) Snapshot range::zrange; "zrevrangebylex" -4 (1,1,1) Snapshot range::zrange;
         "zrangestore" -5 (1,2,1) Atomic range::zrangestore;
         "zcount" 4 (1,1,1) Snapshot range::zcount; "zlexcount" 4 (1,1,1) Snapshot range::zcount;
-        "zremrangebyrank" 4 (1,1,1) Atomic range::zremrange; "zremrangebyscore" 4 (1,1,1) Atomic range::zremrange;
+        "zremrangebyrank" 4 (1,1,1) Atomic range::zremrange;
+        "zremrangebyscore" 4 (1,1,1) Atomic [Pipelined Removes] range::zremrange;
         "zremrangebylex" 4 (1,1,1) Atomic range::zremrange;
 
-        "zunion" -3 (0,0,0) Snapshot combine::combine; "zinter" -3 (0,0,0) Snapshot combine::combine;
-        "zdiff" -3 (0,0,0) Snapshot combine::combine; "zintercard" -3 (0,0,0) Snapshot combine::zintercard;
-        "zunionstore" -4 (1,1,1) Atomic combine::store; "zinterstore" -4 (1,1,1) Atomic combine::store;
-        "zdiffstore" -4 (1,1,1) Atomic combine::store;
+        "zunion" -3 (0,0,0) Snapshot [CountFirst] combine::combine;
+        "zinter" -3 (0,0,0) Snapshot [CountFirst] combine::combine;
+        "zdiff" -3 (0,0,0) Snapshot [CountFirst] combine::combine;
+        "zintercard" -3 (0,0,0) Snapshot [CountFirst] combine::zintercard;
+        "zunionstore" -4 (1,1,1) Atomic [CountSecond] combine::store;
+        "zinterstore" -4 (1,1,1) Atomic [CountSecond] combine::store;
+        "zdiffstore" -4 (1,1,1) Atomic [CountSecond] combine::store;
     }
 }
 

@@ -32,7 +32,7 @@ mod update;
 mod wanted;
 
 use crate::Failure;
-use crate::command::{Context, top};
+use crate::command::{Contender, Context, top};
 use crate::room::Incoming;
 use crate::server::Shared;
 use crate::users::Who;
@@ -295,7 +295,8 @@ fn not_as_wanted() -> Response {
 /// Makes a change if the record is as wanted. None: it is not, and nothing has changed.
 async fn change(cx: &Context, mutation: Mutation, wanted: &Wanted) -> Result<Option<Change>, Failure> {
     let mut expect = wanted.expectation();
-    for _ in 0..cx.attempts {
+    let mut contender = Contender::reader();
+    loop {
         let asked = match expect {
             Some(expect) => mutation.clone().when(expect),
             None => mutation.clone(),
@@ -311,8 +312,8 @@ async fn change(cx: &Context, mutation: Mutation, wanted: &Wanted) -> Result<Opt
         }
         // It is as wanted, which was more than the store can check: now it checks that nobody comes between.
         expect = Some(version.map_or(Expect::Absent, Expect::Version));
+        contender.lost(cx, std::slice::from_ref(&mutation.key().hash)).await?;
     }
-    Err(Failure::CONTENDED)
 }
 
 #[derive(Deserialize)]

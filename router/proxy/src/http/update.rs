@@ -3,9 +3,10 @@
 use super::batch::{idempotency_key, write};
 use super::key::{KeyEncoding, KeyPath, KeyQuery};
 use super::{Asked, Client, Refused, WriteQuery, absent, bad, open};
-use crate::command::{persist, pexpire, top};
+use crate::command::{Context, persist, pexpire, top};
 use crate::resp::Reply;
 use crate::server::Shared;
+use crate::users::Who;
 use axum::extract::{Extension, Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -61,6 +62,12 @@ pub(super) async fn increment(
     Ok(axum::Json(json!({"value": change.number, "version": change.version})).into_response())
 }
 
+/// A job may lead a commit that it shares with Redis commands, and must then wake the clients that are blocked on their keys.
+async fn open_for_jobs(shared: &Arc<Shared>, who: &Who, table: &str) -> Result<Context, Refused> {
+    let cx = open(shared, who, table).await?.at_primary_if(true);
+    Ok(Context { bus: Arc::new(shared.buses.of(table, who.clone(), Arc::default())), ..cx })
+}
+
 /// It runs as the Redis command does, so that the fields of a hash expire with it.
 pub(super) async fn set_ttl(
     State(shared): State<Arc<Shared>>,
@@ -74,7 +81,7 @@ pub(super) async fn set_ttl(
     let ttl = query
         .ttl()?
         .ok_or_else(|| bad("give ttl or ttl_ms; to remove the expiry, use DELETE on this path"))?;
-    let cx = open(&shared, &who, &table).await?.at_primary_if(true);
+    let cx = open_for_jobs(&shared, &who, &table).await?;
     let changed = pexpire(cx, vec!["pexpire".into(), key, ttl.as_millis().to_string().into()]).await?;
     Ok(if changed == Reply::Int(1) { StatusCode::NO_CONTENT.into_response() } else { absent() })
 }
@@ -88,7 +95,7 @@ pub(super) async fn remove_ttl(
 ) -> Result<Response, Refused> {
     refuse_conditions_and_body(&headers)?;
     let (table, key) = path.decode(query.key_encoding)?;
-    let cx = open(&shared, &who, &table).await?.at_primary_if(true);
+    let cx = open_for_jobs(&shared, &who, &table).await?;
     let changed = persist(cx.clone(), vec!["persist".into(), key.clone()]).await?;
     let exists = changed == Reply::Int(1) || cx.heads(&[key]).await?.iter().any(Option::is_some);
     Ok(if exists { StatusCode::NO_CONTENT.into_response() } else { absent() })

@@ -279,7 +279,7 @@ impl Staged {
 
     /// The registry is written with the proxy's own rights, so a user must first show that it may write the keys. It does so by
     /// deleting a page of each generation, which has none yet.
-    async fn check_may_register(&self, generations: &[(Bytes, u64)]) -> Result<(), Failure> {
+    pub(super) async fn check_may_register(&self, generations: &[(Bytes, u64)]) -> Result<(), Failure> {
         let is_confined = self.source.whole.as_ref().is_some_and(|whole| !Arc::ptr_eq(whole, &self.table));
         if generations.is_empty() || !is_confined {
             return Ok(());
@@ -290,7 +290,12 @@ impl Staged {
         self.table.write_each(generations.iter().map(delete).collect()).await.map(drop)
     }
 
-    async fn write_registry(&self, generations: &[(Bytes, u64)]) -> Result<(), Failure> {
+    /// Returns the table with the proxy's own rights.
+    pub(super) fn registry(&self) -> &Arc<dyn Keyspace> {
+        self.source.whole.as_ref().unwrap_or(&self.table)
+    }
+
+    pub(super) async fn write_registry(&self, generations: &[(Bytes, u64)]) -> Result<(), Failure> {
         if generations.is_empty() {
             return Ok(());
         }
@@ -298,7 +303,7 @@ impl Staged {
         let now_ms = self.table.now_ms().unwrap_or(self.own_ms);
         let entries =
             generations.iter().map(|(key, generation)| register(key, *generation, now_ms)).collect();
-        self.source.whole.as_ref().unwrap_or(&self.table).write_each(entries).await.map(drop)
+        self.registry().write_each(entries).await.map(drop)
     }
 
     /// Writes unconditional mutations, each with its size, in as few batches as the limits allow.

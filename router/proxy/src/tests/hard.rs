@@ -2,7 +2,7 @@
 
 use super::Client;
 use crate::command::{Context, command, top};
-use crate::resp::{Args, Reply};
+use crate::resp::Args;
 use bytes::Bytes;
 use std::sync::atomic::Ordering;
 use undb_sdk::{Batch, Mutation, PutOptions};
@@ -256,25 +256,6 @@ async fn a_string_over_a_hash_leaves_no_fields() {
 }
 
 #[tokio::test]
-async fn clients_of_one_proxy_take_turns_at_a_key() {
-    let client = Client::new(None);
-    for line in ["HSET h f{} v", "INCRBYFLOAT n 1", "EXPIRE n 100"] {
-        let runs = (0..40).map(|n| {
-            // Without turns, every other client would lose one of its two attempts and then the other.
-            let cx = Context { attempts: 2, ..Context::new(&client.shared, client.memory.clone()) };
-            let args = words(&line.replace("{}", &n.to_string()));
-            let crate::command::Run::Table(run) = command(&args[0]).expect("known").run else {
-                panic!("a table's")
-            };
-            run(cx, args)
-        });
-        for answer in futures::future::join_all(runs).await {
-            assert!(!matches!(answer, Err(_) | Ok(Reply::Null)), "{line}: {answer:?}");
-        }
-    }
-}
-
-#[tokio::test]
 async fn an_answer_is_bounded_while_it_is_built() {
     let mut client = Client::new(None);
     let large = "x".repeat(1 << 20);
@@ -334,8 +315,11 @@ async fn fields_that_are_written_during_an_interrupted_expire_live_as_long_as_th
         client.ask_long(&format!("HSET h{}", named(1900, |n| format!("f{n:04} v")))).await;
         client.expect(&[("EXPIRE h 40", ":1")]).await;
         // Another proxy does not share this proxy's locks. It advances by one write for each poll, and dies when it is dropped.
-        let other =
-            Context { turns: Default::default(), ..Context::new(&client.shared, client.memory.clone()) };
+        let other = Context {
+            turns: Default::default(),
+            collections: Default::default(),
+            ..Context::new(&client.shared, client.memory.clone())
+        };
         let mut expire = command(b"expire").expect("known").call(other, words("EXPIRE h 3600"));
         let mut is_complete = false;
         for step in 0..steps {

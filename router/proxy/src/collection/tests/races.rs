@@ -54,7 +54,7 @@ async fn a_blocked_client_that_leaves_while_its_job_waits_takes_nothing() {
     let interrupt = blocked.interrupt.clone();
     let leave = async {
         pause().await;
-        let _turn = client.shared.turns.take(b"q").await;
+        let _turn = context(&client).take_turn(&["q".into()]).await;
         call(Context { turns: Default::default(), ..context(&client) }, "RPUSH q job")
             .await
             .expect("a commit");
@@ -77,14 +77,32 @@ async fn run_beside_a_writer(key_count: usize, script: &str) -> (Result<Reply, F
 }
 
 #[tokio::test]
-async fn only_a_script_that_deletes_many_unread_keys_commits_while_they_keep_changing() {
+async fn only_a_script_that_deletes_unread_keys_commits_while_they_keep_changing() {
     let delete = "return redis.call('del', unpack(redis.call('keys', 'c:*')))";
     let read_and_delete = format!("redis.call('get', 'c:0') {delete}");
     for (key_count, script, must_wait) in
-        [(101, delete, false), (100, delete, true), (102, &read_and_delete, true)]
+        [(101, delete, false), (3, delete, false), (102, &read_and_delete, true)]
     {
         let (outcome, writes_left) = run_beside_a_writer(key_count, script).await;
         assert_eq!(outcome, Ok(Reply::Int(key_count as i64)), "{key_count} keys");
         assert_eq!(writes_left == 0, must_wait, "{key_count} keys");
+    }
+}
+
+#[tokio::test]
+async fn a_contended_script_does_not_count_a_key_that_another_client_has_deleted() {
+    let keys: String = (0..150).map(|n| format!(" c:{n}")).collect();
+    for reads_before in 0..6 {
+        let client = Client::new(None);
+        call(context(&client), &format!("MSET{}", keys.replace(' ', " v ").split_off(2) + " v"))
+            .await
+            .expect("a write");
+        let overwrite = |_| Batch::new().and(Mutation::put(Key::new("c:0", ""), "new"));
+        let delete = Batch::new().and(Mutation::delete(Key::new("c:1", "")));
+        *client.memory.others.lock() = (0..reads_before).map(overwrite).chain([delete]).collect();
+        let reply =
+            call(context(&client), &format!("EVAL return(redis.call('del',unpack(ARGV))) 0{keys}")).await;
+        let has_lost_one = client.memory.others.lock().is_empty();
+        assert_eq!(reply, Ok(Reply::Int(150 - i64::from(has_lost_one))), "after {reads_before} reads");
     }
 }

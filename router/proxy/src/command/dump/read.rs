@@ -3,8 +3,8 @@
 use super::encoded;
 use crate::Failure;
 use crate::collection::{KIND_LIST, KIND_SET, KIND_SORTED_SET, List, Set, SortedSet, Stream, StreamId};
-use crate::command::model::{Item, back_off};
-use crate::command::{Context, Job, Outcome, hash};
+use crate::command::model::Item;
+use crate::command::{Contender, Context, Outcome, hash};
 use crate::resp::Reply;
 use bytes::Bytes;
 use std::collections::HashMap;
@@ -12,7 +12,8 @@ use undb_rdb::{self as rdb, Value};
 
 /// Returns the payload of a key as it was at one moment, or null.
 pub async fn payload(cx: &Context, key: &Bytes) -> Outcome {
-    for attempt in 0..cx.attempts {
+    let mut contender = Contender::reader();
+    loop {
         let outcome = match cx.item(key).await? {
             Item::Absent => Ok(Reply::Null),
             Item::Text(record) => Ok(encoded(&Value::String(record.value))),
@@ -21,23 +22,18 @@ pub async fn payload(cx: &Context, key: &Bytes) -> Outcome {
                 collection_payload(cx.clone(), key.clone(), record.kind).await
             }
             Item::Collection(record) => {
-                let (keys, key, kind) = (vec![(key.clone(), true)], key.clone(), record.kind);
-                Job::new(
-                    cx.clone(),
-                    keys,
-                    Box::new(move |cx| Box::pin(collection_payload(cx, key.clone(), kind))),
-                )
-                .read()
-                .await
+                let name = key.clone();
+                cx.job(key, move |cx| collection_payload(cx, name.clone(), record.kind)).read().await
             }
         };
         match outcome {
             // The key has changed its type since it was first read.
-            Err(failure) if failure == Failure::WRONG_TYPE => back_off(attempt).await,
+            Err(failure) if failure == Failure::WRONG_TYPE => {
+                contender.lost(cx, std::slice::from_ref(key)).await?
+            }
             outcome => return outcome,
         }
     }
-    Err(Failure::CONTENDED)
 }
 
 async fn hash_payload(cx: &Context, key: &Bytes) -> Outcome {

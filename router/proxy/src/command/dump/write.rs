@@ -1,15 +1,13 @@
 //! Writes a whole key, for RESTORE and for `undb import`.
 //!
-//! One transaction replaces the key. A hash that exceeds one batch then grows part by part, as it would with HSET. Its fields
+//! One transaction replaces the key. A hash that exceeds one commit then grows part by part, as it would with HSET. Its fields
 //! cannot be written ahead of its top record, because any client may remove the fields of a generation that no record names.
 
 use crate::Failure;
 use crate::collection::{Group, GroupState, List, Pending, Set, SortedSet, Stream, StreamEntry, StreamId};
-use crate::command::hash::{PART_BYTES_MAX, field_expiry, fresh};
-use crate::command::model::{
-    Hash, Item, KIND_FIELD, KIND_HASH, any_field, back_off, put_text, same_expiry, top,
-};
-use crate::command::{Context, FIELDS_MAX, Job, Outcome};
+use crate::command::hash::{field_expiry, fresh, part_len};
+use crate::command::model::{Hash, Item, KIND_FIELD, KIND_HASH, any_field, put_text, top};
+use crate::command::{Contender, Context, FIELDS_MAX, Job, Outcome};
 use crate::keyspace::Fields;
 use crate::resp::Reply;
 use bytes::Bytes;
@@ -18,6 +16,14 @@ use undb_rdb::{self as rdb, Value};
 use undb_sdk::{Batch, ErrorCode, Expect, Expiry, Mutation, PutOptions};
 
 type Field = (Bytes, Bytes);
+
+/// What the transaction that replaces the key writes of a hash.
+#[derive(Clone, Copy)]
+struct FirstPart {
+    len: usize,
+    /// The generation that a copy should keep.
+    original: Option<u64>,
+}
 
 /// What happens if the key exists.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -70,28 +76,40 @@ async fn restore(
     existing: Existing,
     original: Option<u64>,
 ) -> Result<(), Failure> {
+    let first_len = match &*value {
+        Value::Hash(fields) => part_len(cx, key, fields, field_bytes).await,
+        _ => 0,
+    };
+    let first = FirstPart { len: first_len, original };
     let created = if cx.is_staged() {
-        create(cx.clone(), key.clone(), value.clone(), expiry, existing, original).await?
+        create(cx.clone(), key.clone(), value.clone(), expiry, existing, first).await?
     } else {
         let (keys, key, value) = (vec![(key.clone(), false)], key.clone(), value.clone());
         Job::new(
             cx.clone(),
             keys,
-            Box::new(move |cx| Box::pin(create(cx, key.clone(), value.clone(), expiry, existing, original))),
+            Box::new(move |cx| Box::pin(create(cx, key.clone(), value.clone(), expiry, existing, first))),
         )
         .run()
         .await?
     };
     let (Value::Hash(fields), Reply::Int(generation)) = (&*value, created) else { return Ok(()) };
     let hash = Hash { generation: generation as u64, len: 0 };
-    let grown = grow_hash(cx, key, hash, split_part(key, fields).1).await;
+    let grown = grow_hash(cx, key, hash, &fields[first.len..]).await;
     if let Err(failure) = &grown {
         if let Some(staged) = &cx.staged {
             staged.fail(failure.clone());
         } else if matches!(failure.1, ErrorCode::TooLarge | ErrorCode::InvalidArgument) {
             // The hash can never be completed, and a part of it must not pass for the whole.
-            cx.update(key, |item| Ok((item.is_generation(hash).then(|| Mutation::delete(top(key))), ())))
-                .await?;
+            let name = key.clone();
+            let discard = move |cx: Context| {
+                let key = name.clone();
+                async move {
+                    let delete = Mutation::delete(top(&key));
+                    cx.update(&key, |item| Ok((item.is_generation(hash).then_some(delete), Reply::OK))).await
+                }
+            };
+            cx.job(key, discard).run_on_key().await?;
         }
     }
     grown
@@ -104,15 +122,15 @@ async fn create(
     value: Arc<Value>,
     expiry: Expiry,
     existing: Existing,
-    original: Option<u64>,
+    first: FirstPart,
 ) -> Outcome {
     existing.check(&cx, &key).await?;
     let staged = cx.transaction()?;
     // Half of a key must never be committed.
-    replace(&cx, &key, &value, expiry, original).await.map_err(|failure| staged.fail(failure))
+    replace(&cx, &key, &value, expiry, first).await.map_err(|failure| staged.fail(failure))
 }
 
-async fn replace(cx: &Context, key: &Bytes, value: &Value, expiry: Expiry, original: Option<u64>) -> Outcome {
+async fn replace(cx: &Context, key: &Bytes, value: &Value, expiry: Expiry, first: FirstPart) -> Outcome {
     match value {
         Value::String(string) => {
             cx.remove(key).await?;
@@ -123,11 +141,11 @@ async fn replace(cx: &Context, key: &Bytes, value: &Value, expiry: Expiry, origi
             let is_absent = cx.heads(std::slice::from_ref(key)).await?.pop().flatten().is_none();
             cx.remove(key).await?;
             let mut hash = fresh(cx, key).await?.ok_or(Failure::CONTENDED)?;
-            if let Some(generation) = original.filter(|_| is_absent) {
+            if let Some(generation) = first.original.filter(|_| is_absent) {
                 hash.generation = generation;
                 cx.transaction()?.assume_empty(key, hash.prefix());
             }
-            let fields = split_part(key, fields).0.iter().collect();
+            let fields = fields[..first.len].iter().collect();
             cx.keys.write(add_fields(key, hash, fields, [expiry; 2], Expect::Absent)).await?;
             return Ok(Reply::Int(hash.generation as i64));
         }
@@ -158,14 +176,8 @@ async fn replace(cx: &Context, key: &Bytes, value: &Value, expiry: Expiry, origi
     Ok(Reply::OK)
 }
 
-/// Returns the fields that one batch takes, and the others.
-fn split_part<'a>(key: &Bytes, fields: &'a [Field]) -> (&'a [Field], &'a [Field]) {
-    let mut bytes = 0;
-    let fits = |(name, value): &&Field| {
-        bytes += key.len() + name.len() + value.len();
-        bytes <= PART_BYTES_MAX
-    };
-    fields.split_at(fields.iter().take(FIELDS_MAX).take_while(fits).count().max(1).min(fields.len()))
+fn field_bytes((name, value): &Field) -> usize {
+    name.len() + value.len()
 }
 
 /// Returns a batch that adds fields which the hash does not have.
@@ -189,25 +201,23 @@ fn add_fields(
 
 /// Adds the remaining fields to a new hash. What other clients do to the key meanwhile counts as having happened later.
 async fn grow_hash(cx: &Context, key: &Bytes, created: Hash, mut fields: &[Field]) -> Result<(), Failure> {
-    let mut conflicts = 0;
+    let mut contender = Contender::writer();
     while !fields.is_empty() {
         let (hash, record) = match cx.item(key).await? {
             Item::Hash(hash, record) if hash.generation == created.generation => (hash, record),
             _ => return Ok(()),
         };
-        let (part, rest) = split_part(key, fields);
+        let next = &fields[..fields.len().min(FIELDS_MAX)];
+        let (part, rest) = fields.split_at(part_len(cx, key, next, field_bytes).await);
         let found = cx.keys.get(part.iter().map(|(name, _)| hash.field(key, name)).collect(), false).await?;
         let absent =
             part.iter().zip(found).filter_map(|(field, found)| found.is_none().then_some(field)).collect();
-        let expiries = [same_expiry(&record), field_expiry(cx, key, hash, &record).await?];
+        let expiries = [Expiry::Keep, field_expiry(cx, key, hash, &record).await?];
         let batch = add_fields(key, hash, absent, expiries, Expect::Version(record.version));
         if cx.keys.write(batch).await?.is_applied() {
-            (fields, conflicts) = (rest, 0);
-        } else if conflicts < cx.attempts {
-            back_off(conflicts).await;
-            conflicts += 1;
+            (fields, contender) = (rest, Contender::writer());
         } else {
-            return Err(Failure::CONTENDED);
+            contender.lost(cx, std::slice::from_ref(key)).await?;
         }
     }
     Ok(())

@@ -1,0 +1,60 @@
+//! Merges the plain puts, or the increments, that have waited for one key into a single write.
+//!
+//! The write reads nothing and has no condition, so it cannot conflict with another proxy. The commands take effect at one
+//! moment in their order of arrival, and only the last value is stored, so no version ever has two values.
+
+use super::{Job, write_all};
+use crate::Failure;
+use crate::command::{Outcome, top};
+use crate::resp::Reply;
+use crate::staged::is_refusal;
+use bytes::Bytes;
+use undb_sdk::{Batch, Mutation};
+
+/// Writes the last value that the store accepts. The earlier ones count as overwritten.
+pub(super) async fn puts(jobs: &[Job]) -> Vec<Outcome> {
+    let mut outcomes = Vec::with_capacity(jobs.len());
+    for job in jobs.iter().rev() {
+        let outcome = (job.work)(job.cx.clone()).await;
+        if !outcome.as_ref().is_err_and(is_refusal) {
+            outcomes.resize(jobs.len(), outcome);
+            break;
+        }
+        outcomes.push(outcome);
+    }
+    outcomes.reverse();
+    outcomes
+}
+
+/// Adds amounts of one sign. If their sum is refused, each is added separately, so that only the right commands fail.
+pub(super) async fn increments(key: &Bytes, jobs: &[Job]) -> Vec<Outcome> {
+    match add_sum(key, jobs).await {
+        Ok(outcomes) => outcomes,
+        Err(failure) if jobs.len() > 1 && is_refusal(&failure) => {
+            let mut outcomes = Vec::with_capacity(jobs.len());
+            for job in jobs.chunks(1) {
+                outcomes.extend(add_sum(key, job).await.unwrap_or_else(|failure| vec![Err(failure)]));
+            }
+            outcomes
+        }
+        Err(failure) => vec![Err(failure); jobs.len()],
+    }
+}
+
+async fn add_sum(key: &Bytes, jobs: &[Job]) -> Result<Vec<Outcome>, Failure> {
+    let sum =
+        jobs.iter().try_fold(0, |sum: i64, job| sum.checked_add(job.amount)).ok_or(Failure::OVERFLOW)?;
+    let cx = &jobs[0].cx;
+    cx.give_way(std::slice::from_ref(key)).await;
+    let last = match cx.keys.write(Batch::new().and(Mutation::increment(top(key), sum))).await {
+        // The store adds only to plain values, but a value with a content type is a string too.
+        Err(failure) if failure == Failure::WRONG_TYPE => return Ok(write_all(jobs, u32::MAX).await),
+        outcome => outcome?.change().ok_or(Failure::INTERRUPTED)?.number,
+    };
+    let mut number = last.wrapping_sub(sum);
+    let reply = |job: &Job| {
+        number = number.wrapping_add(job.amount);
+        Ok(Reply::Int(number))
+    };
+    Ok(jobs.iter().map(reply).collect())
+}

@@ -1,0 +1,110 @@
+//! Removes the fields of the hashes that a transaction deletes or replaces, so that a crash leaves none behind for ever.
+//!
+//! Fields that fit into the transaction's batch are deleted by it. The others are deleted after the commit, and their
+//! generation is in the collector's registry until then.
+
+use super::Staged;
+use crate::Failure;
+use crate::collection::unregister;
+use crate::keyspace::Fields;
+use bytes::{Buf, Bytes};
+use futures::StreamExt;
+use futures::future::join_all;
+use undb_sdk::{Batch, Mutation};
+use undb_types::{BATCH_BYTES_MAX, BATCH_LEN_MAX};
+
+/// How many hashes are read or removed concurrently.
+const AT_ONCE: usize = 32;
+
+/// The key of a hash, and what the sort keys of one of its generations begin with.
+pub(super) type Dropped = (Bytes, Bytes);
+
+fn generation(prefix: &Bytes) -> Option<u64> {
+    prefix.get(1..)?.try_get_u64().ok()
+}
+
+impl Staged {
+    /// Stages the deletion of the dropped fields that fit into one ordinary batch, and returns the other generations.
+    pub(super) async fn stage_dropped_fields(&self) -> Result<Vec<Dropped>, Failure> {
+        let (dropped, mut bytes) = {
+            let state = self.state.lock();
+            let is_stored = |dropped: &&Dropped| !state.empty.contains(*dropped);
+            let mut dropped: Vec<Dropped> = state.dropped.iter().filter(is_stored).cloned().collect();
+            dropped.sort_unstable();
+            dropped.dedup();
+            // A relaxed commit would not notice a field that is added after the fields have been listed.
+            if dropped.is_empty() || state.is_relaxed || state.is_torn || state.failure.is_some() {
+                return Ok(dropped);
+            }
+            (dropped, state.bytes_written)
+        };
+        let mut later = Vec::new();
+        for part in dropped.chunks(AT_ONCE) {
+            let room = BATCH_LEN_MAX.saturating_sub(self.record_count());
+            if room == 0 || !later.is_empty() {
+                later.extend_from_slice(part);
+                continue;
+            }
+            let mut reads = Vec::with_capacity(part.len());
+            for (hash, prefix) in part {
+                let asked = Fields { hash: hash.clone(), prefix: prefix.clone(), from: None, values: false };
+                reads.push(self.table.fields(asked, room));
+            }
+            for (one, listed) in part.iter().zip(join_all(reads).await) {
+                let Ok((fields, None)) = listed else {
+                    later.push(one.clone());
+                    continue;
+                };
+                // A hash tag and zero bytes can each double a key.
+                bytes +=
+                    fields.iter().map(|field| 4 * field.key.hash.len() + field.key.sort.len()).sum::<usize>();
+                if self.record_count() + fields.len() > BATCH_LEN_MAX || bytes > BATCH_BYTES_MAX / 4 {
+                    later.push(one.clone());
+                    continue;
+                }
+                let delete = async {
+                    let mut batch = Batch::new();
+                    for field in fields {
+                        batch.push(Mutation::delete(&field.key));
+                        self.remember(field.key, Some(field.record), false)?;
+                    }
+                    self.stage(batch).await
+                };
+                self.probe(delete).await?;
+            }
+        }
+        Ok(later)
+    }
+
+    /// Enters generations in the registry. A failure is ignored, because a full table must still accept deletions.
+    pub(super) async fn register_dropped(&self, dropped: &[Dropped]) {
+        let generations: Vec<(Bytes, u64)> =
+            dropped.iter().filter_map(|(key, prefix)| Some((key.clone(), generation(prefix)?))).collect();
+        if generations.is_empty() {
+            return;
+        }
+        let registered = async {
+            self.registry().admit_collections().await?;
+            self.check_may_register(&generations).await?;
+            self.write_registry(&generations).await
+        };
+        if let Err(failure) = registered.await {
+            tracing::debug!(reason = %failure.0, "failed to tell the collector about the fields of a deleted hash");
+        }
+    }
+
+    /// Removes generations after the commit, and then their entries in the registry.
+    pub(super) async fn remove_dropped(&self, dropped: Vec<Dropped>) {
+        let remove = |(key, prefix): Dropped| async move {
+            let entry = generation(&prefix).map(unregister);
+            let removed = async {
+                self.table.drop_fields(key, prefix).await?;
+                self.registry().write_each(entry.into_iter().collect()).await
+            };
+            if let Err(failure) = removed.await {
+                tracing::debug!(reason = %failure.0, "the fields of a deleted hash are left to the collector");
+            }
+        };
+        futures::stream::iter(dropped).for_each_concurrent(AT_ONCE, remove).await;
+    }
+}
