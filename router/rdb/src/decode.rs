@@ -39,8 +39,10 @@ const STREAM_5: u8 = 27;
 /// Precedes the type of a key to which a module has attached metadata.
 const KEY_METADATA: u8 = 243;
 
-const REDIS_VERSION_MAX: u16 = 14;
+const REDIS_VERSION_MAX: u16 = 15;
 const VALKEY_VERSION: u16 = 80;
+/// The header of Valkey's files has three digits for the version.
+const VALKEY_VERSION_LIMIT: u16 = 1000;
 
 /// The value, or the reason why it was skipped. In both cases the input is positioned after it.
 pub type Decoded = Result<Value, Unsupported>;
@@ -58,6 +60,15 @@ impl Dialect {
         match version {
             1..=REDIS_VERSION_MAX => Ok(Self::Redis),
             VALKEY_VERSION => Ok(Self::Valkey),
+            _ => Err(Problem::Version(version)),
+        }
+    }
+
+    /// Accepts newer versions too. A payload is only a value, and servers give a new encoding a new type.
+    pub fn of_payload(version: u16) -> Result<Self, Problem> {
+        match version {
+            1..VALKEY_VERSION => Ok(Self::Redis),
+            VALKEY_VERSION..VALKEY_VERSION_LIMIT => Ok(Self::Valkey),
             _ => Err(Problem::Version(version)),
         }
     }

@@ -1,5 +1,6 @@
 //! Why input cannot be read.
 
+use bytes::Bytes;
 use std::io;
 
 /// A problem and its position.
@@ -8,6 +9,8 @@ use std::io;
 pub struct Error {
     /// The number of bytes that had been read when the problem was detected.
     pub offset: u64,
+    /// The key of a file whose value was being read.
+    pub key: Option<Bytes>,
     /// What is wrong.
     pub problem: Problem,
 }
@@ -22,7 +25,7 @@ pub enum Problem {
     #[error("this is not an RDB file, because it does not start with REDIS or VALKEY and a version")]
     NotRdb,
     /// The format is newer than this crate.
-    #[error("RDB version {0} is not supported; the supported versions are 1 to 14 (Redis) and 80 (Valkey)")]
+    #[error("RDB version {0} is not supported; the supported versions are 1 to 15 (Redis) and 80 (Valkey)")]
     Version(u16),
     /// The input ends too early.
     #[error("the data is truncated")]

@@ -21,6 +21,8 @@ const DATABASE: u8 = 254;
 const END: u8 = 255;
 
 const FIRST_VERSION_WITH_CHECKSUM: u16 = 5;
+/// A diskless synchronization ends with this many random hexadecimal digits, which `redis-cli --rdb -` passes on.
+const END_MARK_BYTES: usize = 40;
 
 /// A part of a file.
 #[derive(Clone, Debug, PartialEq)]
@@ -77,7 +79,8 @@ impl<R: BufRead> Reader<R> {
     /// Reads the header. A value that needs more than `value_bytes_max` of memory is an error.
     pub fn new(from: R, value_bytes_max: u64) -> Result<Self, Error> {
         let mut input = Input::new(from, value_bytes_max);
-        let version = version(&input.array()?).ok_or(Error { offset: 0, problem: Problem::NotRdb })?;
+        let version =
+            version(&input.array()?).ok_or(Error { offset: 0, key: None, problem: Problem::NotRdb })?;
         let dialect = Dialect::of(version).map_err(|problem| input.error(problem))?;
         Ok(Self { input, version, dialect, database: 0, has_ended: false })
     }
@@ -121,7 +124,9 @@ impl<R: BufRead> Reader<R> {
                 }
                 first => {
                     let kind = decode::value_type(input, first, self.dialect)?;
-                    let (key, value) = (input.string()?, decode::value(input, kind)?);
+                    let key = input.string()?;
+                    let value = decode::value(input, kind)
+                        .map_err(|error| Error { key: Some(key.clone()), ..error })?;
                     // Old versions of Redis could leave empty collections, which Redis also ignores.
                     if !value.as_ref().is_ok_and(Value::is_empty_collection) {
                         let database = self.database;
@@ -142,7 +147,14 @@ impl<R: BufRead> Reader<R> {
             }
         }
         // An append-only file starts with an RDB file. Ignoring its commands would silently lose the newest writes.
-        if !self.input.is_at_end()? {
+        let mut rest = Vec::new();
+        while rest.len() <= END_MARK_BYTES
+            && let Some(byte) = self.input.next_byte()?
+        {
+            rest.push(byte);
+        }
+        let is_end_mark = rest.len() == END_MARK_BYTES && rest.iter().all(u8::is_ascii_hexdigit);
+        if !rest.is_empty() && !is_end_mark {
             return Err(self
                 .input
                 .corrupt("more data follows the end of the snapshot, as in an append-only file"));

@@ -42,7 +42,7 @@ impl<R: Read> Input<R> {
     }
 
     pub fn error(&self, problem: Problem) -> Error {
-        Error { offset: self.offset, problem }
+        Error { offset: self.offset, key: None, problem }
     }
 
     pub fn corrupt(&self, what: &'static str) -> Error {
@@ -83,11 +83,11 @@ impl<R: Read> Input<R> {
         Ok(elements)
     }
 
-    /// Returns true if no byte is left. Otherwise it consumes one byte.
-    pub fn is_at_end(&mut self) -> Result<bool, Error> {
+    /// Reads a byte, or returns `None` at the end.
+    pub fn next_byte(&mut self) -> Result<Option<u8>, Error> {
         match self.byte() {
-            Ok(_) => Ok(false),
-            Err(Error { problem: Problem::Truncated, .. }) => Ok(true),
+            Ok(byte) => Ok(Some(byte)),
+            Err(Error { problem: Problem::Truncated, .. }) => Ok(None),
             Err(error) => Err(error),
         }
     }

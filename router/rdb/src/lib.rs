@@ -1,7 +1,8 @@
 //! The serialization format of Redis and Valkey: RDB files and the payloads of DUMP and RESTORE.
 //!
 //! [`Reader`] reads a file one key at a time. [`decode_payload`] and [`encode_payload`] convert a single value. All
-//! encodings of RDB versions 1 to 14 (Redis 2 to 8.8) and 80 (Valkey 9) are read, except the arrays of Redis 8.8.
+//! encodings of RDB versions 1 to 15 (Redis 2 to 8.10) and 80 (Valkey 9) are read, except the arrays of Redis 8.8 and
+//! the value types that version 15 adds. A payload of a newer version is read if its value type is known.
 //!
 //! **Invariants.** No input causes a panic. Memory is allocated only for bytes that have arrived, never for a length
 //! that the input merely claims, and one value never takes more than the caller's limit. A value that is returned

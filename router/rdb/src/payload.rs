@@ -14,13 +14,13 @@ const WRITTEN_VERSION: u16 = 10;
 /// [`Problem::Checksum`] and [`Problem::Version`] mean that the footer is wrong, and all other problems that the
 /// value is wrong.
 pub fn decode_payload(payload: &[u8], value_bytes_max: u64) -> Result<Value, Error> {
-    let in_footer = |problem| Error { offset: payload.len() as u64, problem };
+    let in_footer = |problem| Error { offset: payload.len() as u64, key: None, problem };
     let (body, version) = payload
         .split_last_chunk::<8>()
         .filter(|(covered, checksum)| CRC.checksum(covered) == u64::from_le_bytes(**checksum))
         .and_then(|(covered, _)| covered.split_last_chunk::<2>())
         .ok_or_else(|| in_footer(Problem::Checksum))?;
-    let dialect = Dialect::of(u16::from_le_bytes(*version)).map_err(in_footer)?;
+    let dialect = Dialect::of_payload(u16::from_le_bytes(*version)).map_err(in_footer)?;
     let mut input = Input::new(body, value_bytes_max);
     let first = input.byte()?;
     let kind = decode::value_type(&mut input, first, dialect)?;
@@ -28,7 +28,7 @@ pub fn decode_payload(payload: &[u8], value_bytes_max: u64) -> Result<Value, Err
     if value.is_empty_collection() {
         return Err(input.corrupt("a collection is empty"));
     }
-    if !input.is_at_end()? {
+    if input.next_byte()?.is_some() {
         return Err(input.corrupt("more data follows the value"));
     }
     Ok(value)

@@ -33,15 +33,13 @@ pub fn read(input: &mut Input<impl Read>, revision: u8) -> Result<Stream, Error>
         let node = Node(elements.into_iter()).entries(master);
         entries.extend(node.ok_or_else(|| input.corrupt("a node of a stream is malformed"))?);
     }
-    let len = input.length()?;
+    // Redis 7.0 could store a wrong length, and keeps it in every later snapshot. The nodes have checked their own counts.
+    let (_stored_len, len) = (input.length()?, entries.len() as u64);
     let mut stream = Stream { entries, last_id: id(input)?, entries_added: len, ..Stream::default() };
     if revision >= 2 {
         let _first_id = id(input)?;
         stream.max_deleted_id = id(input)?;
-        stream.entries_added = input.length()?;
-    }
-    if stream.entries.len() as u64 != len {
-        return Err(input.corrupt("the length of a stream differs from the number of its entries"));
+        stream.entries_added = input.length()?.max(len);
     }
     let is_ascending = stream.entries.is_sorted_by(|a, b| a.id < b.id);
     if !is_ascending || stream.entries.last().is_some_and(|last| last.id > stream.last_id) {

@@ -63,6 +63,29 @@ fn a_claimed_length_allocates_nothing() {
 }
 
 #[test]
+fn a_stream_with_a_wrong_stored_length_is_recounted() {
+    let Ok(undb_rdb::Value::Stream(mut stream)) = crate::keys(FILES[1].1)["stream"].value.clone() else {
+        panic!("no stream")
+    };
+    stream.groups.clear();
+    let stream = undb_rdb::Value::Stream(stream);
+    let payload = encode_payload(&stream);
+    // The length is followed by three IDs of two bytes, the entries added, the number of groups, and the footer.
+    let at = payload.len() - 10 - 2 - 6 - 1;
+    assert_eq!(payload[at], 2);
+    for wrong in [0, 4] {
+        let body = [&payload[..at], &[wrong], &payload[at + 1..payload.len() - 10]].concat();
+        assert_eq!(decode_payload(&sealed(&body), LIMIT).expect("recounted"), stream);
+    }
+}
+
+#[test]
+fn a_corrupt_value_of_a_file_names_its_key() {
+    let error = items(b"REDIS0004\x02\x03set\x02\x01a\x01a\xff").expect_err("a member occurs twice");
+    assert_eq!(error.key, Some("set".into()));
+}
+
+#[test]
 fn values_that_redis_never_holds_are_refused() {
     let duplicate_member = b"\x02\x02\x01a\x01a";
     let not_a_number = b"\x05\x01\x01a\0\0\0\0\0\0\xf8\x7f";

@@ -34,7 +34,11 @@ fn pairs(text: &str) -> Vec<(Bytes, Bytes)> {
 
 /// Appends the version of Redis 7.0 and a checksum to a type and a value.
 fn sealed(body: &[u8]) -> Vec<u8> {
-    let covered = [body, &[10, 0]].concat();
+    sealed_as(body, 10)
+}
+
+fn sealed_as(body: &[u8], version: u16) -> Vec<u8> {
+    let covered = [body, &version.to_le_bytes()].concat();
     let checksum = crc::Crc::<u64>::new(&crc::CRC_64_REDIS).checksum(&covered);
     [&covered[..], &checksum.to_le_bytes()].concat()
 }

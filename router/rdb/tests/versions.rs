@@ -1,8 +1,8 @@
 //! Files of other servers. Each file in `golden/` was written by the server in its name, after
 //! `redis-cli < golden/commands.txt`. A server ignores the commands that it does not know.
 
-use crate::{items, keys, pairs, words};
-use undb_rdb::{Item, Problem, StreamId, Unsupported, Value, has_signature};
+use crate::{LIMIT, items, keys, pairs, sealed_as, words};
+use undb_rdb::{Item, Problem, StreamId, Unsupported, Value, decode_payload, has_signature};
 
 pub const FILES: [(&str, &[u8]); 3] = [
     ("redis-6.2", include_bytes!("golden/redis-6.2.rdb")),
@@ -65,9 +65,32 @@ fn a_module_value_is_named_and_skipped() {
 }
 
 #[test]
+fn version_15_is_read_and_a_newer_payload_is_judged_by_its_type() {
+    let value = Value::String("v".into());
+    assert_eq!(keys(b"REDIS0015\0\x01k\x01v\xff\0\0\0\0\0\0\0\0")["k"].value, Ok(value.clone()));
+    for version in [15, 16, 79, 81] {
+        assert_eq!(decode_payload(&sealed_as(b"\0\x01v", version), LIMIT).expect("a string"), value);
+        let unknown = decode_payload(&sealed_as(b"\x1d\x01v", version), LIMIT).expect_err("refused");
+        assert!(matches!(unknown.problem, Problem::UnknownType(29)), "{unknown}");
+    }
+    let impossible = decode_payload(&sealed_as(b"\0\x01v", 0), LIMIT).expect_err("refused");
+    assert!(matches!(impossible.problem, Problem::Version(0)), "{impossible}");
+}
+
+#[test]
+fn only_the_end_mark_of_a_diskless_synchronization_may_follow_a_snapshot() {
+    let (file, mark) = (FILES[1].1, "0123456789abcdef".repeat(3));
+    let followed_by = |rest: &str| items(&[file, rest.as_bytes()].concat()).ok();
+    assert_eq!(followed_by(&mark[..40]), Some(items(file).expect("valid")));
+    for rest in [&mark[..39], &mark[..41], &"*1\r\n".repeat(10)] {
+        assert_eq!(followed_by(rest), None, "{rest}");
+    }
+}
+
+#[test]
 fn unknown_formats_are_refused() {
     let problem = |file: &[u8]| items(file).expect_err("refused").problem;
-    assert!(matches!(problem(b"REDIS0015\xff"), Problem::Version(15)));
+    assert!(matches!(problem(b"REDIS0016\xff"), Problem::Version(16)));
     assert!(matches!(problem(b"name,city\n"), Problem::NotRdb));
     assert!(matches!(problem(b"REDIS0014\x1c\x01k"), Problem::UnknownType(28)));
     assert!(matches!(problem(b"REDIS0004\xff*1\r\n"), Problem::Corrupt(_)));

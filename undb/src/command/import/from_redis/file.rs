@@ -1,6 +1,7 @@
 //! Reads the keys of an RDB file.
 
 use super::{Batch, Remainder, now_ms, value_bytes_max};
+use crate::bytes_text::escaped;
 use crate::command::import::reader::bytes::{Stream, is_stream, name, open_binary, read_failure};
 use crate::exit::{Exit, Failure, Outcome};
 use std::io::BufReader;
@@ -79,6 +80,10 @@ fn failure(path: &Path, error: undb_rdb::Error) -> Failure {
     let name = name(path);
     let (exit, advice) = match &error.problem {
         Problem::Io(cause) => return read_failure(&format!("{name}: at byte {}", error.offset), cause),
+        Problem::Corrupt(_) if error.key.is_some() => (
+            Exit::Invalid,
+            "take a new snapshot with `redis-cli --rdb FILE`, or import from the running server, which rejects only that key",
+        ),
         Problem::NotRdb | Problem::Truncated | Problem::Checksum | Problem::Corrupt(_) => {
             (Exit::Invalid, "take a new snapshot with `redis-cli --rdb FILE`")
         }
@@ -93,5 +98,6 @@ fn failure(path: &Path, error: undb_rdb::Error) -> Failure {
         }
         Problem::Version(_) => (Exit::Unsupported, "use a newer release of UNDB"),
     };
-    Failure::new(exit, format!("{name}: {error}; {advice}"))
+    let key = error.key.as_ref().map(|key| format!("key \"{:.200}\" ", escaped(key))).unwrap_or_default();
+    Failure::new(exit, format!("{name}: {key}{error}; {advice}"))
 }
