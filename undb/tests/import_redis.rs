@@ -3,9 +3,11 @@
 #[path = "../../router/rdb/tests/redis_server.rs"]
 mod redis_server;
 
-use crate::harness::Dev;
+use crate::harness::{Dev, until};
 use redis::Value;
 use redis_server::{RedisServer, call, content, keys_of_every_type, run};
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
 
 const EXPIRY_MS: i64 = 4_102_444_800_000;
 
@@ -113,4 +115,90 @@ fn a_replica_that_has_never_synchronized_is_refused() {
     let rejected = dir.path().join("rejected.jsonl").display().to_string();
     let refused = dev.run(&["import", "--rejected", &rejected, &format!("redis://127.0.0.1:{port}")]);
     assert!(refused.code == 3 && refused.says("has not finished synchronizing"), "{refused}");
+}
+
+/// Forwards connections to a port, one after the other, and closes the first one that sends DUMP. Returns its own address.
+fn forwarder_that_hangs_up_once(port: &str) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let (address, target) = (listener.local_addr().expect("bound").to_string(), format!("127.0.0.1:{port}"));
+    std::thread::spawn(move || {
+        let (mut has_hung_up, mut request) = (false, [0; 4096]);
+        for mut client in listener.incoming().map_while(Result::ok) {
+            let mut server = TcpStream::connect(&target).expect("the server");
+            let [mut from, mut to] = [&server, &client].map(|stream| stream.try_clone().expect("a handle"));
+            std::thread::spawn(move || std::io::copy(&mut from, &mut to));
+            while let Ok(len @ 1..) = client.read(&mut request) {
+                if !has_hung_up && request[..len].windows(4).any(|word| word == b"DUMP") {
+                    has_hung_up = true;
+                    break;
+                }
+                server.write_all(&request[..len]).expect("forwarded");
+            }
+            let _ = (client.shutdown(Shutdown::Both), server.shutdown(Shutdown::Both));
+        }
+    });
+    address
+}
+
+#[test]
+fn a_cluster_replica_a_lost_connection_and_a_pinned_certificate_do_not_stop_an_import() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    // Like those of `openssl req -x509`, these certificates are CAs without a host name.
+    for name in ["server", "other"] {
+        let (key, mut params) =
+            (rcgen::KeyPair::generate().expect("a key"), rcgen::CertificateParams::default());
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        std::fs::write(path(name), params.self_signed(&key).expect("a certificate").pem()).expect("written");
+        std::fs::write(path(&format!("{name}.key")), key.serialize_pem()).expect("written");
+    }
+    let [primary_port, primary_bus, port, bus, tls_port] =
+        [(); 5].map(|()| undb_runtime::listen::unused_address().expect("a port").port().to_string());
+    let node = |port: &str, bus: &str, more: &[&str]| {
+        let cluster = [
+            "--port",
+            port,
+            "--cluster-port",
+            bus,
+            "--cluster-enabled",
+            "yes",
+            "--repl-diskless-sync-delay",
+            "0",
+        ];
+        RedisServer::start(&[&cluster[..], more].concat())
+    };
+    let (cert, key) = (path("server"), path("server.key"));
+    let tls = [
+        "--tls-port",
+        &tls_port,
+        "--tls-cert-file",
+        &cert,
+        "--tls-key-file",
+        &key,
+        "--tls-auth-clients",
+        "no",
+    ];
+    let (Some(mut primary), Some(mut replica)) =
+        (node(&primary_port, &primary_bus, &[]), node(&port, &bus, &tls))
+    else {
+        return;
+    };
+    primary.run("CLUSTER ADDSLOTSRANGE 0 16383");
+    replica.run(&format!("CLUSTER MEET 127.0.0.1 {primary_port} {primary_bus}"));
+    let dev = Dev::start_at(&dir.path().join("data"), ["127.0.0.1:0"; 3], &["--stores", "1"]);
+    let id: String = redis::from_redis_value(primary.run("CLUSTER MYID")).expect("an id");
+    until("the replica knows its primary", || replica.call(&["CLUSTER", "REPLICATE", &id]) == Value::Okay);
+    until("the primary takes writes", || primary.call(&["SET", "a", "1"]) == Value::Okay);
+    replica.run("READONLY");
+    until("the replica has the key", || replica.call(&["EXISTS", "a"]) == Value::Int(1));
+
+    let rejected = path("rejected.jsonl");
+    let import = |args: &[&str]| dev.run(&[&["import", "--rejected", &rejected][..], args].concat());
+    let interrupted = import(&[&format!("redis://{}", forwarder_that_hangs_up_once(&port))]);
+    assert!(interrupted.code == 0 && interrupted.says("1 key imported"), "{interrupted}");
+    let url = format!("rediss://127.0.0.1:{tls_port}");
+    let pinned = import(&["--redis-ca-file", &cert, &url]);
+    assert!(pinned.code == 0 && pinned.says("1 key imported"), "{pinned}");
+    let refused = import(&["--redis-ca-file", &path("other"), &url]);
+    assert!(refused.code == 3 && refused.says("its certificate"), "{refused}");
 }

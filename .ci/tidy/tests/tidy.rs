@@ -73,7 +73,8 @@ fn libraries_stay_where_the_architecture_puts_them() {
         // Others take connections from the shell; the webhook has certificates of its own, and e2e plays strangers.
         // The HTTP client of object stores must be told its provider.
         ("rustls", &["undb-runtime", "undb-operator", "undb-backup"]),
-        ("tokio-rustls", &["undb-runtime", "undb-e2e"]),
+        // The import from Redis accepts a pinned certificate, which no role does.
+        ("tokio-rustls", &["undb-runtime", "undb-e2e", "undb"]),
         ("rcgen", &["undb-operator", "undb-e2e", "undb-test-support"]),
         ("aes", &["undb-vfs"]),
         ("ring", &["undb-vfs", "undb-backup", "undb-access", "undb-keys", "undb-link"]),

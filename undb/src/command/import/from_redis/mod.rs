@@ -7,8 +7,10 @@
 //! The proxy's own code writes the keys, so the layout of each type has one implementation. Writing a key replaces it
 //! as a whole, so an import is idempotent and needs no checkpoint. One input is finished before the next begins.
 
+mod connection;
 mod file;
 mod load;
+mod pinned;
 mod server;
 
 pub use load::is_transient;
@@ -21,8 +23,8 @@ use crate::bytes_text::{counted, span};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use bytes::Bytes;
+use connection::Endpoint;
 use load::Load;
-use server::Server;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -87,7 +89,7 @@ struct Remainder {
 enum Input {
     /// A path, and the length of its content if that is known.
     File(PathBuf, Option<u64>),
-    Server(Box<Server>),
+    Server(Box<Endpoint>),
 }
 
 /// Returns true if the inputs come from Redis, and refuses flags and inputs that do not go with them.
@@ -129,7 +131,10 @@ pub async fn run(args: &Args) -> Outcome {
     let mut inputs = Vec::new();
     for path in &args.file {
         inputs.push(if server::is_url(path) {
-            Input::Server(Box::new(Server::connect(path, &args.redis).await?))
+            let endpoint = Endpoint::parse(path, &args.redis)?;
+            // The connection is not kept, because the server could close it while earlier inputs are read.
+            endpoint.connect().await?;
+            Input::Server(Box::new(endpoint))
         } else {
             Input::File(path.clone(), file::verify(path.clone()).await?)
         });
@@ -191,7 +196,7 @@ async fn import(input: Input, name: &str, args: &Args, table: &Table, load: &mut
             Input::File(path, _) => {
                 file::read(path, args.redis.database.unwrap_or(0), table.clone(), sender).await
             }
-            Input::Server(server) => server.read(table, sender).await,
+            Input::Server(endpoint) => server::read(&endpoint, table, sender).await,
         })
     };
     // The keys before a failure of the reader are still written, whereas a failure to write stops the reader.
