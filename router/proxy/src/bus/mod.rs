@@ -45,6 +45,8 @@ use xxhash_rust::xxh3::xxh3_64;
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same for a request without which the command still works on this proxy.
 const OPTIONAL_CALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a write waits for the first connection to the relay.
+const CONNECT_WAIT: Duration = Duration::from_millis(100);
 /// The time that the proxy which issued a cursor gets to share it again with a new relay.
 const RESHARE_WAIT: Duration = Duration::from_millis(500);
 
@@ -191,6 +193,15 @@ impl Bus {
         self.who.may_open(self.table()).await?;
         let all = topic(TopicKind::Pattern, b"");
         Ok(self.link.call(Some(Kind::List(all)), CALL_TIMEOUT).await?.count)
+    }
+
+    /// Connects to the relay unless this proxy uses it already, so that the wake-up of the coming write leaves with its reply.
+    /// A late wake-up could otherwise arrive after the writer's next command has removed what it wrote.
+    pub async fn prepare_wake(&self) {
+        let is_running = self.link.state.lock().is_running();
+        if !is_running {
+            let _optional = self.link.call(None, CONNECT_WAIT).await;
+        }
     }
 
     /// Wakes the clients of all proxies that wait for this key. It never waits.

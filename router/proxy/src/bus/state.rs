@@ -76,6 +76,11 @@ impl State {
         !std::mem::replace(&mut self.is_running, true)
     }
 
+    /// Returns true while the link's task runs.
+    pub fn is_running(&self) -> bool {
+        self.is_running
+    }
+
     /// Does the periodic work. Returns false if the link's task must end.
     pub fn tick(&mut self, now: Instant) -> bool {
         self.waiters.tick();

@@ -142,6 +142,19 @@ async fn a_waiter_fires_for_its_own_key_on_another_proxy_and_does_not_poll() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_prepared_writer_sends_its_first_wake_up_at_once_and_for_its_key_alone() {
+    let relay = TestRelay::default();
+    let (first, second) = (relay.proxy(), relay.proxy());
+    let (writer, mut waiter) = (bus_of(&first, "t"), settled(&bus_of(&second, "t"), "jobs").await);
+    writer.prepare_wake().await;
+    // An unconnected writer would owe a wake-up for all keys.
+    writer.wake(&"other".into());
+    assert!(!fires(&mut waiter, PROMPT).await);
+    writer.wake(&"jobs".into());
+    assert!(fires(&mut waiter, PROMPT).await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_waiter_fires_whenever_a_wake_up_may_have_been_lost() {
     let relay = TestRelay::default();
     let (first, second) = (relay.proxy(), relay.proxy());
