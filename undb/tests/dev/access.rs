@@ -129,6 +129,36 @@ fn a_users_backup_of_all_pushes_out_none_that_has_more_and_slips_are_named() {
     cluster.denied(&ann, &["access", "whoami"]);
 }
 
+#[test]
+fn only_a_user_who_may_write_holds_splits_and_the_audit_log_names_it() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let cluster = Cluster::start(dir.path());
+    let manifest = "{apiVersion: undb.io/v1alpha1, kind: Tenant, metadata: {name: t}, spec: {tables: [default]}}\n---\n\
+        {apiVersion: undb.io/v1alpha1, kind: AccessPolicy, metadata: {name: p}, spec: {tenant: t, subjects: [{user: ann}], \
+        rules: [{tables: [default], prefixes: [r/], role: read}, {tables: [default], prefixes: [w/], role: write}]}}";
+    let manifest = put(dir.path(), "tenant.yaml", manifest);
+    until("the level allows tenants", || cluster.run(ADMIN, &["apply", "-f", &manifest]).code == 0);
+    cluster.good(ADMIN, &["access", "add-user", "ann", "--tenant", "t"]);
+    let token = cluster.good(ADMIN, &["access", "token", "ann"]);
+    let client = redis::Client::open(format!("redis://{}", cluster.dev.resp)).expect("a valid URL");
+    let mut ann = client.get_connection().expect("the proxy");
+    until("the proxy knows the user", || redis::cmd("AUTH").arg(token.trim()).exec(&mut ann).is_ok());
+    let mut run = |line: &str| {
+        let words: Vec<&str> = line.split(' ').collect();
+        redis::cmd(words[0]).arg(&words[1..]).exec(&mut ann).map_err(|error| error.code().map(str::to_owned))
+    };
+    assert_eq!(run("SADD w/a member"), Ok(()));
+    assert_eq!(run("SUNION r/a r/b"), Ok(()));
+    for line in ["RENAME other/a other/b", "MSETNX r/a 1 r/b 2", "SUNION other/a w/a", "RENAME w/a r/b"] {
+        assert_eq!(run(line), Err(Some("NOPERM".to_owned())), "{line}");
+    }
+    assert!(!cluster.good(ADMIN, &["access", "audit"]).contains("hold the"));
+    assert_eq!(run("SUNIONSTORE w/b w/a r/a"), Ok(()));
+    until("the hold is audited", || {
+        cluster.audited("ann", "hold the automatic splits of table default", "act") == 1
+    });
+}
+
 fn rights_on_keys(cluster: &Cluster<'_>, ann: &str) {
     assert!(cluster.good(ann, &["access", "whoami"]).starts_with("ann of tenant shop"));
     cluster.good(ann, &["access", "can-i", "write", "shop-carts", "ann/1"]);

@@ -7,6 +7,8 @@ use super::script::Command;
 const TIME_SLACK_MS: i64 = 5_000;
 /// Fields of XINFO whose values are times or describe the encoding.
 const UNSPECIFIED_FIELDS: [&str; 4] = ["radix-tree-keys", "radix-tree-nodes", "idle", "seen-time"];
+/// Fields of XINFO that Redis 7.0 miscounts after a trim. UNDB follows Redis 8.8, whose values the proxy's own tests check.
+const MISCOUNTED_FIELDS: [&str; 2] = ["entries-read", "lag"];
 /// A larger number in XINFO is a time in milliseconds since 1970.
 const TIMESTAMP_MIN: i64 = 1_000_000_000_000;
 
@@ -94,13 +96,15 @@ fn keep_shape(reply: &mut Reply) {
 }
 
 fn hide_unspecified_fields(reply: &mut Reply) {
-    let mut is_unspecified = false;
+    let (mut is_unspecified, mut is_miscounted) = (false, false);
     for item in reply.items_mut() {
         match item {
+            _ if is_miscounted => *item = Reply::Nothing,
             Reply::Int(number) if is_unspecified || *number > TIMESTAMP_MIN => *number = 0,
             _ => hide_unspecified_fields(item),
         }
         is_unspecified = UNSPECIFIED_FIELDS.iter().any(|field| item.bytes() == Some(field.as_bytes()));
+        is_miscounted = MISCOUNTED_FIELDS.iter().any(|field| item.bytes() == Some(field.as_bytes()));
     }
 }
 
