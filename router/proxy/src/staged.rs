@@ -261,11 +261,6 @@ impl Staged {
         self.state.lock().is_relaxed = true;
     }
 
-    /// Returns true after `relax_probed_keys`.
-    pub fn is_relaxed(&self) -> bool {
-        self.state.lock().is_relaxed
-    }
-
     /// Returns the expiry that the transaction gives a key, if its end depends on the time of the commit or on the table.
     pub fn undecided_expiry(&self, key: &Bytes) -> Option<Expiry> {
         let expiry = self.state.lock().records.get(&top(key))?.written.as_ref()?.expiry;

@@ -133,7 +133,7 @@ pub async fn pexpiretime(cx: Context, args: Vec<Bytes>) -> Outcome {
 
 /// PERSIST key
 pub async fn persist(cx: Context, args: Vec<Bytes>) -> Outcome {
-    change_expiry(cx, &args[1], Expiry::Forever, false, |record, _| record.expire_at_ms != 0).await
+    change_expiry(cx, &args[1], Expiry::Forever, |record, _| record.expire_at_ms != 0).await
 }
 
 /// EXPIRE key seconds [NX | XX | GT | LT]
@@ -192,7 +192,7 @@ async fn set_expiry(cx: Context, args: Vec<Bytes>, unit: Unit, base_ms: u64, nam
     let only = only(&args[3..])?;
     integer(&args[2])?;
     let new = args::expiry(expire_at(&args[2], unit, base_ms, name)?, base_ms);
-    change_expiry(cx, &args[1], new, args.len() == 3, move |record, now_ms| {
+    change_expiry(cx, &args[1], new, move |record, now_ms| {
         let old = record.expire_at_ms;
         let at = match new {
             Expiry::After(ttl) => now_ms.saturating_add(ttl.as_millis() as u64),
@@ -210,16 +210,15 @@ async fn set_expiry(cx: Context, args: Vec<Bytes>, unit: Unit, base_ms: u64, nam
 
 /// The reply of the transaction in `change_expiry` if the hash has too many fields for it. Nothing has changed.
 const IS_LARGE_HASH: Reply = Reply::Int(-1);
-/// Its reply if it has changed the expiry of whatever the key held at the commit.
-const HAS_IGNORED_VERSION: Reply = Reply::Int(-2);
 
-/// Changes the expiry of what is there, if `wanted` says so of it at the time in ms since 1970. `is_always_wanted` promises
-/// that it does.
+/// Changes the expiry of what is there, if `wanted` says so of it at the time in ms since 1970.
+///
+/// The write always names the version that was read. Otherwise it could reach a hash that has just replaced the key, whose
+/// fields would then expire before it does.
 async fn change_expiry(
     cx: Context,
     key: &Bytes,
     expiry: Expiry,
-    is_always_wanted: bool,
     wanted: impl Fn(&Record, u64) -> bool + Copy + Send + Sync + 'static,
 ) -> Outcome {
     let (is_alone, name) = (!cx.is_staged(), key.clone());
@@ -227,19 +226,6 @@ async fn change_expiry(
         let key = name.clone();
         async move {
             let staged = cx.transaction()?;
-            if is_alone && is_always_wanted && staged.is_relaxed() {
-                let is_done = staged.probe(async {
-                    match head(&cx, &key).await? {
-                        Some(record) if record.kind != KIND_HASH => {
-                            expire_top(&cx, &key, &record, expiry).await
-                        }
-                        _ => Ok(false),
-                    }
-                });
-                if is_done.await? {
-                    return Ok(HAS_IGNORED_VERSION);
-                }
-            }
             let Some(record) = head(&cx, &key).await?.filter(|record| wanted(record, cx.now_ms())) else {
                 return Ok(Reply::Int(0));
             };
@@ -258,13 +244,6 @@ async fn change_expiry(
     let reply = cx.job(key, work).run_on_key().await?;
     if reply == IS_LARGE_HASH {
         return expire_in_steps(&cx, key, expiry, wanted).await;
-    } else if reply == HAS_IGNORED_VERSION {
-        // Another proxy may have replaced the key by a hash just before the commit, and its fields must follow.
-        if let Some(now) = head(&cx, key).await?.filter(|record| record.kind == KIND_HASH) {
-            let is_same = |record: &Record, _: u64| record.expire_at_ms == now.expire_at_ms;
-            expire_in_steps(&cx, key, same_expiry(&now), is_same).await?;
-        }
-        return Ok(Reply::Int(1));
     }
     Ok(reply)
 }

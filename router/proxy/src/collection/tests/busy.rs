@@ -115,16 +115,6 @@ async fn steady_writers_do_not_starve_a_transaction_of_their_proxy() {
 }
 
 #[tokio::test]
-async fn an_expiry_without_flags_is_set_while_another_proxy_keeps_overwriting_the_key() {
-    let mut client = Client::new(None);
-    client.ask("SET k v").await;
-    let overwrite = |_| Batch::new().and(Mutation::put(Key::new("k", ""), "new"));
-    *client.memory.others.lock() = (0..100).map(overwrite).collect();
-    assert_eq!(client.ask("PEXPIRE k 5000").await, ":1");
-    assert!(client.memory.others.lock().len() > 90);
-}
-
-#[tokio::test]
 async fn a_hash_that_replaces_a_busy_string_during_an_expire_keeps_its_fields() {
     for reads_before in 0..5 {
         let mut client = Client::new(None);
