@@ -92,11 +92,11 @@ pub(crate) fn now(watch: &Receiver<Metrics>, pulse: &Pulse) -> GroupStatus {
     let memory = pulse.memory();
     status.is_asleep = memory.is_asleep();
     let Some(view) = leading else { return status };
+    let now = Deadline::now();
     let younger = |age: Option<Duration>, vouched: Option<Deadline>| {
-        age.into_iter().chain(vouched.map(|at| at.elapsed())).min()
+        age.into_iter().chain(vouched.map(|at| now.saturating_duration_since(at))).min()
     };
     // openraft does not see the answers to heartbeats in lists.
-    let now = Deadline::now();
     let heard = memory.quorum_vouched_until(&view, now).max(memory.quorum_acked(view.id, view.configs, now));
     status.quorum_age = younger(status.quorum_age, heard);
     for peer in &mut status.peers {
@@ -114,10 +114,13 @@ impl GroupStatus {
     pub(crate) fn of(metrics: &Metrics) -> Self {
         let stored = &metrics.membership_config;
         let membership = stored.membership();
-        let voter_ids: BTreeSet<u64> = membership.voter_ids().collect();
-        let (voters, learners) =
-            membership.nodes().map(|(id, m)| (*id, m.clone())).partition(|(id, _)| voter_ids.contains(id));
         let configs = membership.get_joint_config().clone();
+        let (mut voters, mut learners) = (BTreeMap::new(), BTreeMap::new());
+        for (id, member) in membership.nodes() {
+            let is_voter = configs.iter().any(|config| config.contains(id));
+            let members = if is_voter { &mut voters } else { &mut learners };
+            members.insert(*id, member.clone());
+        }
         let is_leader = metrics.state == ServerState::Leader;
         Self {
             replica: metrics.id,

@@ -1,7 +1,9 @@
 //! Counts and times of the request path; registered once, so that a request pays for no look-up.
 
 use crate::request_window::RequestWindow;
+use foldhash::HashMap;
 use metrics::{Counter, Histogram, counter, histogram};
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -47,6 +49,8 @@ pub struct Meters {
     /// Falls when requests become slow.
     copy_rate: Arc<CopyRate>,
     seconds: [Histogram; 4],
+    /// Each counter is registered on its first use, so that unused error codes have no series.
+    refusals: Mutex<HashMap<(&'static str, ErrorCode), Counter>>,
     /// The requests of the last minute, by table.
     pub window: RequestWindow,
     /// Commands that share a log entry.
@@ -77,6 +81,7 @@ impl Meters {
             seconds: Kind::ALL.map(
                 |kind| histogram!("undb_store_request_seconds", "store" => store(), "op" => kind.name()),
             ),
+            refusals: Mutex::default(),
             window: RequestWindow::new(Instant::now()),
             entry_commands: histogram!("undb_store_entry_commands", "store" => store()),
             commit_seconds: histogram!("undb_store_commit_seconds", "store" => store()),
@@ -102,9 +107,15 @@ impl Meters {
 
     /// A request was refused.
     pub fn refused(&self, kind: Kind, code: ErrorCode) {
-        let labels =
-            [("store", self.label.clone()), ("op", kind.name().into()), ("code", code.as_str_name().into())];
-        counter!("undb_store_refused_requests_total", &labels).increment(1);
+        let register = || {
+            let labels = [
+                ("store", self.label.clone()),
+                ("op", kind.name().into()),
+                ("code", code.as_str_name().into()),
+            ];
+            counter!("undb_store_refused_requests_total", &labels)
+        };
+        self.refusals.lock().entry((kind.name(), code)).or_insert_with(register).increment(1);
     }
 
     /// Gets, scans and queries answered.

@@ -35,9 +35,8 @@ impl Notes {
 impl Changed {
     /// The shards whose replica may have changed since the last call; in the first, all that are here.
     pub fn take(&self) -> BTreeSet<u64> {
-        let mut shards = std::mem::take(&mut *self.noted.lock());
-        shards.extend(self.groups.take().into_iter().map(|group| group.shard.0));
-        shards
+        let noted = std::mem::take(&mut *self.noted.lock());
+        noted.into_iter().chain(self.groups.take().into_iter().map(|group| group.shard.0)).collect()
     }
 }
 

@@ -10,9 +10,10 @@ use crate::error::StoreError;
 use crate::replica::machine::panic_message;
 use crate::replica::{Open, Replica};
 use crate::store::{Store, log_is_empty, may_pass};
+use foldhash::HashMap;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -43,7 +44,7 @@ impl Store {
         let interval = Duration::from_millis(self.config.engine.maintain_ms);
         let (changed, mut agenda, mut waves) = (self.changed(), Agenda::default(), Waves::default());
         // Whether one was due again while it was looked at.
-        let (mut tending, mut busy) = (FuturesUnordered::new(), HashMap::<u64, bool>::new());
+        let (mut tending, mut busy) = (FuturesUnordered::new(), HashMap::<u64, bool>::default());
         let mut rest = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         loop {
             tokio::select! {

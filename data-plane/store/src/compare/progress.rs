@@ -8,6 +8,7 @@ use crate::background::changed::Changed;
 use crate::directory::sealed;
 use crate::error::StoreError;
 use crate::store::Store;
+use foldhash::HashMap;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,7 +32,7 @@ pub(super) struct Known {
     /// Those that are compared from here: when that was done last, and the shard.
     led: BTreeSet<(u64, u64)>,
     /// The bytes to compare of each shard in `led`, and their sum.
-    bytes: BTreeMap<u64, u64>,
+    bytes: HashMap<u64, u64>,
     led_bytes: u64,
 }
 
@@ -57,7 +58,7 @@ impl Known {
             self.led_bytes -= self.bytes.remove(&shard).unwrap_or(0);
             if let Some(open) = store.serving(shard) {
                 let progress = open.machine.witness.progress(store.clock.now_ms());
-                if leads_others(&open.group.status()) {
+                if open.group.leads() && leads_others(&open.group.status()) {
                     self.led.insert((progress.ended_ms, shard));
                     let bytes = pace::compared_bytes(open.machine.shard().stats());
                     self.bytes.insert(shard, bytes);

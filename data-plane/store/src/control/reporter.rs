@@ -5,6 +5,7 @@
 
 use crate::background::changed::Changed;
 use crate::store::Store;
+use foldhash::HashMap;
 use std::collections::{BTreeMap, BTreeSet};
 use undb_proto::v1;
 use undb_types::partition_of;
@@ -25,7 +26,7 @@ pub struct Reporter {
     /// The control partitions of other workers, and the shards here that are in them.
     left_out: (u64, BTreeSet<u64>),
     /// Live bytes and load by shard, as last said, and their sums.
-    said: BTreeMap<u64, (u64, u64)>,
+    said: HashMap<u64, (u64, u64)>,
     live_bytes_sum: u64,
     load_sum: u64,
 }
@@ -61,7 +62,7 @@ impl Reporter {
             pairs: None,
             stores_revision: (0, 0),
             left_out: Default::default(),
-            said: BTreeMap::new(),
+            said: HashMap::default(),
             load_sum: 0,
             live_bytes_sum: 0,
         }
@@ -86,7 +87,7 @@ impl Reporter {
             shards.extend(store.shards.replicas.read().keys());
             self.pairs = None;
         }
-        let (mut replicas, mut gone_shard_ids) = (Vec::new(), Vec::new());
+        let (mut replicas, mut gone_shard_ids) = (Vec::with_capacity(shards.len()), Vec::new());
         for shard in shards {
             let (live_bytes, load) = self.said.remove(&shard).unwrap_or_default();
             self.live_bytes_sum -= live_bytes;

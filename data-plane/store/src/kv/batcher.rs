@@ -151,7 +151,9 @@ impl<T> Batcher<T> {
 
     /// The next entry; none when nothing waits. Its commands are all hot or all cold, as far as `is_cold` says.
     pub fn next(&mut self, is_cold: impl Fn(&Command) -> Option<bool>) -> Option<Batch<T>> {
-        let mut batch = Batch { commands: Vec::new(), tokens: Vec::new(), bytes: 0 };
+        let (is_alone, count) = (self.queue.len() == 1, self.queue.len().min(self.bounds.commands));
+        let mut batch =
+            Batch { commands: Vec::with_capacity(count), tokens: Vec::with_capacity(count), bytes: 0 };
         let mut seen = Footprint::default();
         let mut left = VecDeque::new();
         let (mut full, mut are_cold) = (false, None);
@@ -164,7 +166,8 @@ impl<T> Batcher<T> {
                 break;
             }
             // What is left behind is seen too, or a later command would overtake it on its key.
-            let is_free = seen.add(&waiting.command, batch.commands.is_empty() && left.is_empty());
+            let is_free =
+                is_alone || seen.add(&waiting.command, batch.commands.is_empty() && left.is_empty());
             let differs = is_free
                 && is_cold(&waiting.command).is_some_and(|cold| *are_cold.get_or_insert(cold) != cold);
             self.has_other_half |= differs;

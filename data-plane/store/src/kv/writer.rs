@@ -159,10 +159,10 @@ impl Drop for InFlight {
         let mut state = self.inner.state.lock();
         state.in_flight -= 1;
         state.small_in_flight -= usize::from(self.is_small);
-        let left: Vec<_> =
-            self.requests.iter().flatten().filter_map(|request| state.joined.remove(request)).collect();
+        let joined = self.requests.iter().flatten().filter_map(|request| state.joined.remove(request));
+        let left: Vec<Ticket> = joined.flatten().collect();
         drop(state);
-        for ticket in left.into_iter().flatten() {
+        for ticket in left {
             (ticket.answer)(Err(ambiguous("the outcome of the previous attempt is unknown")));
         }
     }
@@ -314,9 +314,7 @@ impl Writer {
             let over = joined.flat_map(|tickets| tickets.extract_if(.., |ticket| ticket.deadline <= now));
             (waiting, over.collect::<Vec<_>>())
         };
-        waiting
-            .into_iter()
-            .for_each(|t| (t.answer)(Err(late("the deadline passed before the write was proposed"))));
+        waiting.into_iter().for_each(|t| (t.answer)(Err(not_proposed_in_time())));
         joined.into_iter().for_each(|t| {
             (t.answer)(Err(late("the write was not committed in time, but may still be committed")))
         });
@@ -373,7 +371,7 @@ impl Inner {
             .then(|| disk_full(whose))
     }
 
-    async fn send(&self, batch: Batch<Ticket>, place: &InFlight, driver_wait: Duration) {
+    async fn send(&self, mut batch: Batch<Ticket>, place: &InFlight, driver_wait: Duration) {
         let until = batch.tokens.iter().map(|t| t.deadline).max().unwrap_or_else(Instant::now);
         // An entry of deletes is not slowed. What comes meanwhile makes the next entries larger.
         if batch.tokens.iter().any(|ticket| ticket.grows) {
@@ -393,25 +391,15 @@ impl Inner {
             return;
         };
         let began = Instant::now();
-        let count = batch.tokens.len();
-        let too_late = || Err(late("the deadline passed before the write was proposed"));
-        let mut answers: Vec<Option<Answer>> = vec![None; count];
-        let (mut commands, mut proposed, mut tickets) = (Vec::new(), Vec::new(), Vec::new());
+        let expired = answer_expired(&mut batch, began);
+        let Batch { commands, tokens: mut tickets, .. } = batch;
+        tickets.iter().for_each(|ticket| ticket.span.phase("commit"));
+        let (count, mut answers) = (commands.len(), Vec::new());
         let mut held = self.budget.nothing();
-        for (i, (command, ticket)) in batch.commands.into_iter().zip(batch.tokens).enumerate() {
-            if ticket.deadline <= began {
-                (ticket.answer)(too_late());
-                continue;
-            }
-            ticket.span.phase("commit");
-            commands.push(command);
-            proposed.push(i);
-            tickets.push((i, ticket));
-        }
         if !commands.is_empty() {
-            self.meters.entry_commands.record(commands.len() as f64);
+            self.meters.entry_commands.record(count as f64);
             let default_ttl_ms = self.options.lock().ttl_ms_or(self.first_ttl_ms);
-            let now_ms = tickets.iter().map(|(_, ticket)| ticket.after_ms).fold(self.host.now_ms(), u64::max);
+            let now_ms = tickets.iter().map(|ticket| ticket.after_ms).fold(self.host.now_ms(), u64::max);
             let header = EntryHeader { now_ms, default_ttl_ms };
             let payload = encode(header, &commands);
             drop(commands);
@@ -422,18 +410,18 @@ impl Inner {
             self.meters.commit_seconds.record((now - began).as_secs_f64());
             if outcome.is_ok() {
                 let (shard_id, latency) = (self.group.id().shard.0, driver_wait + (now - began));
-                self.admission
-                    .completed(CompletedEntry { shard_id, writes: proposed.len() as u32, latency }, now);
+                self.admission.completed(CompletedEntry { shard_id, writes: count as u32, latency }, now);
             }
-            for (i, answer) in proposed.iter().zip(self.answers(outcome, proposed.len())) {
-                answers[*i] = Some(answer);
-            }
+            answers = self.answers(outcome, count);
         }
         for (i, ticket) in place.joined() {
-            (ticket.answer)(answers[i].clone().unwrap_or_else(too_late));
+            (ticket.answer)(match expired.binary_search(&i) {
+                Ok(_) => Err(not_proposed_in_time()),
+                Err(expired_before) => answers[i - expired_before].clone(),
+            });
         }
-        for (i, ticket) in tickets {
-            (ticket.answer)(answers[i].take().unwrap_or_else(too_late));
+        for (ticket, answer) in tickets.into_iter().zip(answers) {
+            (ticket.answer)(answer);
         }
     }
 
@@ -443,7 +431,7 @@ impl Inner {
         payload: Bytes,
         until: Instant,
         turn: Turn,
-        tickets: &mut Vec<(usize, Ticket)>,
+        tickets: &mut Vec<Ticket>,
     ) -> Result<(undb_types::LogId, Bytes), RaftError> {
         let (began, bytes) = (Instant::now(), payload.len() as u64);
         let proposing = self.group.propose(payload);
@@ -451,7 +439,7 @@ impl Inner {
         if let Ok(outcome) = tokio::time::timeout_at(until, &mut proposing).await {
             return outcome;
         }
-        for (_, ticket) in tickets.drain(..) {
+        for ticket in tickets.drain(..) {
             (ticket.answer)(Err(late("the write was not committed in time, but may still be committed")));
         }
         // The requests gave their memory back with their answers, but the entry is still there.
@@ -490,6 +478,21 @@ const SMALL_BYTES: usize = 32 << 10;
 const THROTTLED_MAX: Duration = Duration::from_secs(1);
 /// After a refusal for want of time: about what a large entry takes.
 const LARGE_RETRY_MS: u32 = 500;
+
+/// Answers and removes the commands whose deadline has passed. Returns their former positions, in ascending order.
+fn answer_expired(batch: &mut Batch<Ticket>, now: Instant) -> Vec<usize> {
+    let expired = (0..batch.tokens.len()).filter(|i| batch.tokens[*i].deadline <= now).collect();
+    let mut tickets = batch.tokens.iter();
+    batch.commands.retain(|_| tickets.next().is_some_and(|ticket| ticket.deadline > now));
+    for ticket in batch.tokens.extract_if(.., |ticket| ticket.deadline <= now) {
+        (ticket.answer)(Err(not_proposed_in_time()));
+    }
+    expired
+}
+
+fn not_proposed_in_time() -> v1::Error {
+    late("the deadline passed before the write was proposed")
+}
 
 fn late(why: &str) -> v1::Error {
     wire_error(ErrorCode::DeadlineExceeded, why)
