@@ -53,25 +53,30 @@ pub struct Record {
 
 /// Decodes the record that `bytes` begin with.
 pub fn decode_record(bytes: &Bytes) -> Result<Record> {
-    let record = split_record(bytes)?;
-    if crc32c::crc32c(&bytes[4..record.len]).to_le_bytes() != bytes[..4] {
+    let (key_len, value_len) = verified_lengths(bytes)?;
+    let (value_at, len) = (RECORD_HEADER_LEN + key_len, record_len(key_len, value_len));
+    Ok(Record { key: bytes.slice(RECORD_HEADER_LEN..value_at), value: bytes.slice(value_at..len), len })
+}
+
+/// Returns the lengths of the key and the value of the record that `bytes` begin with, if its checksum matches.
+pub(crate) fn verified_lengths(bytes: &[u8]) -> Result<(usize, usize)> {
+    let (key_len, value_len) = lengths(bytes)?;
+    if crc32c::crc32c(&bytes[4..record_len(key_len, value_len)]).to_le_bytes() != bytes[..4] {
         return Err(EngineError::corrupt("value record", "checksum differs"));
     }
-    Ok(record)
+    Ok((key_len, value_len))
 }
 
 /// The same without a look at its checksum.
-pub(crate) fn split_record(bytes: &Bytes) -> Result<Record> {
+pub(crate) fn lengths(bytes: &[u8]) -> Result<(usize, usize)> {
     let short = || EngineError::corrupt("value record", format!("truncated at {} bytes", bytes.len()));
     let word = |at: usize| -> Result<u32> {
         let b: [u8; 4] = bytes.get(at..at + 4).and_then(|b| b.try_into().ok()).ok_or_else(short)?;
         Ok(u32::from_le_bytes(b))
     };
     let (key_len, value_len) = (word(4)? as usize, word(8)? as usize);
-    let len = record_len(key_len, value_len);
-    bytes.get(..len).ok_or_else(short)?;
-    let value_at = RECORD_HEADER_LEN + key_len;
-    Ok(Record { key: bytes.slice(RECORD_HEADER_LEN..value_at), value: bytes.slice(value_at..len), len })
+    bytes.get(..record_len(key_len, value_len)).ok_or_else(short)?;
+    Ok((key_len, value_len))
 }
 
 #[cfg(test)]

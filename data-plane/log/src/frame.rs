@@ -12,6 +12,11 @@ use crate::format::{
     CLASS_MIXED, EntryMeta, FRAME_HEADER_LEN, FrameHeader, Record, RunStart, put_entry, put_run_start, salt,
 };
 
+/// A new frame has room for this many entries, so that most frames never grow their buffers.
+const ENTRIES_RESERVED: usize = 16;
+/// The directory bytes reserved for each of those entries.
+const DIRECTORY_BYTES_RESERVED: usize = 64;
+
 /// Where a frame goes and what it is called.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Place {
@@ -52,12 +57,12 @@ impl FrameBuilder {
         let frame = Frame {
             place,
             header: [0; FRAME_HEADER_LEN],
-            body: Vec::new(),
-            directory: Vec::new(),
-            groups: Vec::new(),
+            body: Vec::with_capacity(ENTRIES_RESERVED),
+            directory: Vec::with_capacity(ENTRIES_RESERVED * DIRECTORY_BYTES_RESERVED),
+            groups: Vec::with_capacity(ENTRIES_RESERVED),
             payload_bytes: 0,
         };
-        FrameBuilder { frame, dones: Vec::new() }
+        FrameBuilder { frame, dones: Vec::with_capacity(ENTRIES_RESERVED) }
     }
 
     /// Length of the frame if it were finished now.

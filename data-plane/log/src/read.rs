@@ -51,7 +51,7 @@ impl Log {
     pub fn read(&self, id: GroupId, range: Range<u64>, bytes_max: usize) -> Result<Vec<Entry>, LogError> {
         let (wanted, pinned) = {
             let mut state = self.shared().state.lock();
-            let wanted = choose(&state, id, range, bytes_max);
+            let wanted: Vec<Wanted> = choose(&state, id, range, bytes_max).collect();
             let mut pinned: Vec<u64> =
                 wanted.iter().filter(|w| w.payload.is_none()).map(|w| w.at.segment).collect();
             pinned.dedup();
@@ -71,22 +71,23 @@ impl Log {
     /// The same without touching a file, for threads that must not wait for one: `None` if a payload is not
     /// in memory.
     pub fn read_cached(&self, id: GroupId, range: Range<u64>, bytes_max: usize) -> Option<Vec<Entry>> {
-        let wanted = choose(&self.shared().state.lock(), id, range, bytes_max);
-        let entry = |wanted: Wanted| {
-            Some(Entry { id: wanted.at.log_id(wanted.index), kind: wanted.at.kind, payload: wanted.payload? })
-        };
-        wanted.into_iter().map(entry).collect()
+        let state = self.shared().state.lock();
+        let mut entries = Vec::new();
+        for Wanted { index, at, payload } in choose(&state, id, range, bytes_max) {
+            entries.push(Entry { id: at.log_id(index), kind: at.kind, payload: payload? });
+        }
+        Some(entries)
     }
 
     /// What [`Log::read`] would give now, for those who make room for it first. No file is touched.
     pub fn heads(&self, id: GroupId, range: Range<u64>, bytes_max: usize) -> Vec<EntryHead> {
-        let wanted = choose(&self.shared().state.lock(), id, range, bytes_max);
+        let state = self.shared().state.lock();
         let head = |Wanted { index, at, .. }| EntryHead {
             id: at.log_id(index),
             kind: at.kind,
             len: at.len as usize,
         };
-        wanted.into_iter().map(head).collect()
+        choose(&state, id, range, bytes_max).map(head).collect()
     }
 
     /// Reads the payloads that are not in memory; neighbours with one read.
@@ -317,19 +318,20 @@ impl Log {
     }
 }
 
-fn choose(state: &State, id: GroupId, range: Range<u64>, bytes_max: usize) -> Vec<Wanted> {
-    let Some(group) = state.groups.get(&id) else { return Vec::new() };
-    let mut wanted: Vec<Wanted> = Vec::new();
-    let mut bytes = 0usize;
-    for index in range.start.max(group.first)..range.end.min(group.end()) {
-        let Some(at) = group.get(index) else { break };
+fn choose(state: &State, id: GroupId, range: Range<u64>, bytes_max: usize) -> impl Iterator<Item = Wanted> {
+    let group = state.groups.get(&id);
+    let indexes = group.map_or(0..0, |group| range.start.max(group.first)..range.end.min(group.end()));
+    let (first, mut bytes) = (indexes.start, 0usize);
+    indexes.map_while(move |index| {
+        let group = group?;
+        let at = *group.get(index)?;
         bytes = bytes.saturating_add(at.len as usize);
-        if bytes > bytes_max && !wanted.is_empty() {
-            break;
-        }
-        wanted.push(Wanted { index, at: *at, payload: group.cached(index).cloned() });
-    }
-    wanted
+        (bytes <= bytes_max || index == first).then(|| Wanted {
+            index,
+            at,
+            payload: group.cached(index).cloned(),
+        })
+    })
 }
 
 fn pin(state: &mut State, segment: u64) -> bool {

@@ -13,10 +13,11 @@
 
 mod cold;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use foldhash::{HashMap, HashSet};
 use undb_types::{GroupId, LogId};
 
 use crate::active::{Active, Begin};
@@ -152,8 +153,8 @@ impl State {
             cache_bytes_max: options.cache_bytes,
             cold_bytes_min: options.cold_bytes_min,
             now_ms: options.now_ms,
-            groups: HashMap::new(),
-            dropped: HashSet::new(),
+            groups: HashMap::default(),
+            dropped: HashSet::default(),
             segments: BTreeMap::new(),
             active: Active::new(before),
             cold: None,

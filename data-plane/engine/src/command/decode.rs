@@ -3,9 +3,10 @@
 use super::encode::{FORMAT_VERSION, HAS_CONDITION, HAS_REQUEST, IS_LOCAL, RETURN_PREVIOUS};
 use super::wire::{FormatError, Reader};
 use super::{Action, Command, Condition, EntryHeader, Expiry, Foreign, Mutation, NewExpiry, Op, RequestId};
-use crate::record::{Record, decode_record, split_record};
+use crate::record::{RECORD_HEADER_LEN, lengths, verified_lengths};
 use crate::tree::Presence;
 use bytes::Bytes;
+use smallvec::SmallVec;
 use undb_types::Replication;
 
 const WHAT: &str = "command entry";
@@ -27,25 +28,34 @@ pub struct DecodedCommand {
     /// The command.
     pub command: Command,
     /// For each mutation, where in the payload its value record begins; none unless it is a put.
-    pub records: Vec<Option<u32>>,
+    pub records: SmallVec<[Option<u32>; 2]>,
 }
 
 /// Gives the key and the length of each value in a payload to `visit`, as far as it is a list of commands. Values are not read,
 /// so their checksums are not verified.
 pub(crate) fn puts(payload: &Bytes, mut visit: impl FnMut(&[u8], usize)) {
-    let Ok(decoder) = Decoder::new(payload) else { return };
-    let (mut decoder, mut done) = (Decoder { record: split_record, ..decoder }, None);
-    while let Ok(Some(next)) = decoder.next_command(done.take()) {
-        let Action::Write(mutations) = &done.insert(next).command.action else { continue };
-        for Mutation { key, op, .. } in mutations {
-            if let Some(value) = op.value() {
-                visit(key, value.len());
-            }
-        }
-    }
+    let _malformed = visit_puts(payload, &mut visit);
 }
 
-type ReadRecord = fn(&Bytes) -> crate::error::Result<Record>;
+/// Runs for every appended entry, so it builds no commands.
+fn visit_puts(payload: &Bytes, visit: &mut impl FnMut(&[u8], usize)) -> Result<(), FormatError> {
+    let Decoder { mut reader, left, .. } = Decoder::new(payload)?;
+    for _ in 0..left {
+        read_request(&mut reader)?;
+        read_action(&mut reader, |reader, count| {
+            for _ in 0..count {
+                let (Mutation { key, op, .. }, _) = read_mutation(reader, lengths)?;
+                if let Some(value) = op.value() {
+                    visit(&key, value.len());
+                }
+            }
+            Ok(Vec::new())
+        })?;
+    }
+    Ok(())
+}
+
+type ReadRecord = fn(&[u8]) -> crate::error::Result<(usize, usize)>;
 
 /// Reads a payload; values share its memory.
 pub fn decode(payload: &Bytes) -> Result<Decoded, FormatError> {
@@ -60,7 +70,6 @@ pub fn decode(payload: &Bytes) -> Result<Decoded, FormatError> {
 /// Reads a payload command by command.
 pub(crate) struct Decoder<'a> {
     reader: Reader<'a>,
-    record: ReadRecord,
     pub header: EntryHeader,
     /// Commands that were not read yet.
     pub left: usize,
@@ -72,7 +81,7 @@ impl<'a> Decoder<'a> {
         reader.version(FORMAT_VERSION)?;
         let header = EntryHeader { now_ms: reader.u64()?, default_ttl_ms: reader.u64()? };
         let left = reader.count("command count", COMMAND_BYTES_MIN)?;
-        Ok(Decoder { reader, record: decode_record, header, left })
+        Ok(Decoder { reader, header, left })
     }
 
     /// The next command, in the memory of one that is done with. Only when there is none is the payload known to be whole.
@@ -84,22 +93,41 @@ impl<'a> Decoder<'a> {
             return self.reader.end().map(|()| None);
         }
         self.left -= 1;
-        read_command(&mut self.reader, self.record, done).map(Some)
+        read_command(&mut self.reader, done).map(Some)
+    }
+}
+
+fn read_request(reader: &mut Reader<'_>) -> Result<Option<RequestId>, FormatError> {
+    match reader.u8()? {
+        0 => Ok(None),
+        HAS_REQUEST => {
+            Ok(Some(RequestId { client: reader.u64()?, seq: reader.u64()?, first_attempt_ms: reader.u64()? }))
+        }
+        other => Err(reader.bad("command flags", other.into(), 1)),
+    }
+}
+
+/// For a write, `read_mutations` is called with the number of mutations that it must read.
+fn read_action(
+    reader: &mut Reader<'_>,
+    read_mutations: impl FnOnce(&mut Reader<'_>, usize) -> Result<Vec<Mutation>, FormatError>,
+) -> Result<Action, FormatError> {
+    match reader.u8()? {
+        1 => {
+            let count = reader.count("mutation count", MUTATION_BYTES_MIN)?;
+            read_mutations(reader, count).map(Action::Write)
+        }
+        2 => Ok(Action::Tick),
+        3 => Ok(Action::Sweep { limit: reader.u32()? }),
+        other => Err(reader.bad("action", other.into(), 1)),
     }
 }
 
 fn read_command(
     reader: &mut Reader<'_>,
-    read: ReadRecord,
     done: Option<DecodedCommand>,
 ) -> Result<DecodedCommand, FormatError> {
-    let request = match reader.u8()? {
-        0 => None,
-        HAS_REQUEST => {
-            Some(RequestId { client: reader.u64()?, seq: reader.u64()?, first_attempt_ms: reader.u64()? })
-        }
-        other => return Err(reader.bad("command flags", other.into(), 1)),
-    };
+    let request = read_request(reader)?;
     let (mut mutations, mut records) = match done {
         Some(DecodedCommand { command: Command { action: Action::Write(mutations), .. }, records }) => {
             (mutations, records)
@@ -108,22 +136,16 @@ fn read_command(
     };
     mutations.clear();
     records.clear();
-    let action = match reader.u8()? {
-        1 => {
-            let count = reader.count("mutation count", MUTATION_BYTES_MIN)?;
-            mutations.reserve_exact(count);
-            records.reserve_exact(count);
-            for _ in 0..count {
-                let (mutation, record) = read_mutation(reader, read)?;
-                mutations.push(mutation);
-                records.push(record);
-            }
-            Action::Write(mutations)
+    let action = read_action(reader, |reader, count| {
+        mutations.reserve_exact(count);
+        records.reserve_exact(count);
+        for _ in 0..count {
+            let (mutation, record) = read_mutation(reader, verified_lengths)?;
+            mutations.push(mutation);
+            records.push(record);
         }
-        2 => Action::Tick,
-        3 => Action::Sweep { limit: reader.u32()? },
-        other => return Err(reader.bad("action", other.into(), 1)),
-    };
+        Ok(mutations)
+    })?;
     Ok(DecodedCommand { command: Command { request, action }, records })
 }
 
@@ -219,7 +241,7 @@ fn read_expiry(reader: &mut Reader<'_>) -> Result<Expiry, FormatError> {
 
 fn read_record(reader: &mut Reader<'_>, read: ReadRecord) -> Result<(Bytes, Bytes), FormatError> {
     let at = reader.at();
-    let record = read(&reader.rest()).map_err(|_| reader.bad_record(at))?;
-    reader.take(record.len)?;
-    Ok((record.key, record.value))
+    let (key_len, value_len) = read(reader.unread()).map_err(|_| reader.bad_record(at))?;
+    reader.array::<RECORD_HEADER_LEN>()?;
+    Ok((reader.take(key_len)?, reader.take(value_len)?))
 }

@@ -82,6 +82,11 @@ impl<'a> Reader<'a> {
         self.all.slice(self.at..)
     }
 
+    /// The same bytes, borrowed.
+    pub(crate) fn unread(&self) -> &'a [u8] {
+        &self.all[self.at..]
+    }
+
     pub(crate) fn version(&mut self, known: u8) -> Result<(), FormatError> {
         match self.u8()? {
             found if found > known => Err(FormatError::Version { what: self.what, found, known }),
@@ -90,7 +95,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], FormatError> {
+    pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], FormatError> {
         let rest = self.all.get(self.at..).unwrap_or_default();
         let Some((head, _)) = rest.split_first_chunk::<N>() else {
             return Err(FormatError::Short { what: self.what, at: self.all.len() });

@@ -4,6 +4,7 @@ use crate::error::EngineError;
 use crate::tree::{Old, RecordMeta, RowOrder, Tree};
 use bytes::Bytes;
 use foldhash::{HashMap, HashMapExt};
+use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use undb_log::LogOffset;
 
@@ -47,14 +48,14 @@ pub(super) struct Overlay {
     /// Of the slots behind the first `SEARCHED_LEN_MAX`.
     ids: HashMap<Bytes, SlotId>,
     /// What the command that runs has replaced.
-    replaced: Vec<(SlotId, Option<Current>)>,
+    replaced: SmallVec<[(SlotId, Option<Current>); 1]>,
 }
 
 impl Overlay {
     /// With room for so many keys.
     pub(super) fn with_capacity(keys: usize) -> Overlay {
         let ids = HashMap::with_capacity(keys.saturating_sub(SEARCHED_LEN_MAX));
-        Overlay { slots: Vec::with_capacity(keys), ids, replaced: Vec::new() }
+        Overlay { slots: Vec::with_capacity(keys), ids, replaced: SmallVec::new() }
     }
 
     /// The slot of a key.

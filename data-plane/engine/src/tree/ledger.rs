@@ -8,7 +8,8 @@ use super::{Origin, RecordMeta, SegmentRef, TREE_KEY_BYTES_MAX, TreeOp};
 use crate::error::{EngineError, Result};
 use crate::record::record_len;
 use bytes::Bytes;
-use std::collections::{BTreeMap, HashMap, btree_map};
+use smallvec::SmallVec;
+use std::collections::{BTreeMap, HashMap};
 use undb_log::LogOffset;
 
 /// What becomes of one key.
@@ -103,8 +104,8 @@ pub struct Ledger {
 pub struct Counted {
     /// Keys and bytes.
     pub counts: Counts,
-    /// For the files that the changes touch.
-    pub live: BTreeMap<SegmentRef, LiveChange>,
+    /// For the files that the changes touch, in the order of the files. One put touches at most two.
+    pub live: SmallVec<[(SegmentRef, LiveChange); 2]>,
 }
 
 /// How the live bytes of a tree in one file change.
@@ -141,7 +142,7 @@ impl Counted {
         changes: impl IntoIterator<Item = &'a KeyChange>,
         live_in: impl Fn(SegmentRef) -> Result<u64>,
     ) -> Result<Counted> {
-        let mut counted = Counted { counts, live: BTreeMap::new() };
+        let mut counted = Counted { counts, live: SmallVec::new() };
         for KeyChange { key, old, new } in changes {
             if let Some(old) = old {
                 counted.counts.remove(key, old)?;
@@ -169,14 +170,15 @@ impl Counted {
         file: SegmentRef,
         live_in: impl Fn(SegmentRef) -> Result<u64>,
     ) -> Result<&mut u64> {
-        let change = match self.live.entry(file) {
-            btree_map::Entry::Occupied(entry) => entry.into_mut(),
-            btree_map::Entry::Vacant(entry) => {
+        let at = match self.live.binary_search_by_key(&file, |(file, _)| *file) {
+            Ok(at) => at,
+            Err(at) => {
                 let before = live_in(file)?;
-                entry.insert(LiveChange { before, after: before })
+                self.live.insert(at, (file, LiveChange { before, after: before }));
+                at
             }
         };
-        Ok(&mut change.after)
+        Ok(&mut self.live[at].1.after)
     }
 }
 

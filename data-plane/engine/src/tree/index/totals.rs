@@ -15,8 +15,9 @@ use super::counts::NewestFiles;
 use super::totals_file::Checkpoint;
 use crate::tree::SegmentRef;
 use crate::tree::ledger::{Counted, LiveBytes, LiveChange, set_live};
+use foldhash::HashMap;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// The totals of a store. Leaf lock.
 #[derive(Debug, Default)]
@@ -38,7 +39,7 @@ struct State {
 struct Sums {
     live: LiveBytes,
     /// The bytes of keys and values of each member, by its generation.
-    members: BTreeMap<u64, u64>,
+    members: HashMap<u64, u64>,
     user_bytes: u64,
     is_inexact: bool,
 }
@@ -76,9 +77,14 @@ impl Sums {
     }
 
     fn change(&mut self, file: SegmentRef, LiveChange { before, after }: LiveChange) {
-        match self.live.get(&file).copied().unwrap_or(0).checked_sub(before) {
-            Some(others) => set_live(&mut self.live, file, others + after),
-            None => self.is_inexact = true,
+        let live = self.live.get_mut(&file);
+        let Some(others) = live.as_deref().copied().unwrap_or(0).checked_sub(before) else {
+            self.is_inexact = true;
+            return;
+        };
+        match live {
+            Some(live) if others + after > 0 => *live = others + after,
+            _ => set_live(&mut self.live, file, others + after),
         }
     }
 }
@@ -91,7 +97,7 @@ impl State {
     fn checkpoint(&self, pairs_above: u64) -> Option<Checkpoint> {
         let Sums { live, members, is_inexact, .. } = &self.sums;
         (!is_inexact && live.len() as u64 * members.len() as u64 > pairs_above).then(|| Checkpoint {
-            generations: members.keys().copied().collect(),
+            generations: BTreeSet::from_iter(members.keys().copied()).into_iter().collect(),
             live: live.iter().map(|(file, bytes)| (*file, *bytes)).collect(),
         })
     }
