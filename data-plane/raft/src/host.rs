@@ -16,10 +16,11 @@ use crate::room::Room;
 use crate::state_machine::{Applying, Shared, StateMachine};
 use crate::storage::{GroupLog, Queue, blocking, durable};
 use crate::transport::{CopyRate, Network, Peers, Service, Turns, received_bytes_max};
+use foldhash::HashMap;
 use futures::future::BoxFuture;
 use openraft::EntryPayload;
 use parking_lot::{Mutex, RwLock};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -295,7 +296,7 @@ impl Host {
         let changing = tokio::sync::Mutex::default();
         let opened = Group::new(GroupInner {
             id: group,
-            driver: driver.clone(),
+            driver,
             log: options.log.clone(),
             doubt,
             generation,

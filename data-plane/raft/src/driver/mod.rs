@@ -3,9 +3,10 @@
 //! Each step of a write passes through several of openraft's tasks. On a general scheduler, with a thousand busy groups, a
 //! group's state has left the processor's cache before its next task runs. A driver is a single tokio task that polls these
 //! tasks itself. A task that another task wakes runs next, so a group's work finishes while its state is in the cache.
+//! All ready tasks of a group run together, so openraft handles a sync and the followers' answers in one pass.
 //!
 //! ```text
-//! wake-ups from sockets, the log's writer and timers ──► inbox ──► turn: a task, then every task that it wakes; repeat
+//! wake-ups from sockets, the log's writer and timers ──► inbox ──► turn: a group's tasks, then those that they wake; repeat
 //!                                                                   └──► deferred wake-ups: the log's writer, links, sessions
 //! ```
 //!
@@ -15,12 +16,13 @@
 //! also makes the entries larger.
 //!
 //! ## Invariants
-//! - Tasks that are spawned from outside a turn are first polled in the order in which they were spawned.
-//! - A turn never waits for more work. It runs the tasks that were ready at its start and then new work,
+//! - The tasks of a shard that are spawned from outside a turn are first polled in the order in which they were spawned.
+//! - A turn never waits for more work. It runs the shards that were ready at its start and then new work,
 //!   each within a time limit. It starts at least one task of each kind, so neither kind starves.
 //! - A panic ends only its own task.
 //! - If the tokio runtime shuts down, all tasks are dropped, as tokio's own tasks are.
 
+mod ready;
 mod turn;
 
 pub use turn::after_turn;
@@ -29,8 +31,9 @@ pub(crate) use turn::{cooperative, defer};
 use async_task::{FallibleTask, Runnable};
 use futures::FutureExt;
 use parking_lot::Mutex;
+use ready::{Ready, Tasks};
 use slab::Slab;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
@@ -42,6 +45,8 @@ use undb_types::ShardId;
 thread_local! {
     /// The driver that runs the tasks which openraft spawns on this thread.
     static CURRENT: RefCell<Option<Arc<Scheduler>>> = const { RefCell::new(None) };
+    /// The shard that those tasks belong to.
+    static SHARD: Cell<ShardId> = const { Cell::new(ShardId(0)) };
 }
 
 /// The drivers of one host.
@@ -55,16 +60,16 @@ impl Drivers {
     }
 
     /// Returns the driver of a shard's groups.
-    pub fn of(&self, shard: ShardId) -> &Driver {
+    pub fn of(&self, shard: ShardId) -> Driver {
         // The hash spreads the ids of one store's shards, which can be multiples of one number.
         let hash = shard.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
-        &self.0[hash as usize % self.0.len()]
+        self.0[hash as usize % self.0.len()].for_shard(shard)
     }
 }
 
-/// A handle of a driver. The driver ends when all handles are dropped and its last task has ended.
+/// A handle of a driver, for the tasks of one shard. The driver ends when all handles are dropped and its last task has ended.
 #[derive(Clone)]
-pub(crate) struct Driver(Arc<Handle>);
+pub(crate) struct Driver(Arc<Handle>, ShardId);
 
 struct Handle(Arc<Scheduler>);
 
@@ -89,8 +94,8 @@ struct Scheduler {
 #[derive(Default)]
 struct Inbox {
     /// The tasks that were spawned or woken outside a turn of this driver.
-    ready: VecDeque<Runnable>,
-    new_work: VecDeque<Runnable>,
+    ready: Ready,
+    new_work: VecDeque<(ShardId, Runnable)>,
     /// Set while the driver waits for work.
     driver: Option<Waker>,
     /// No handle is left.
@@ -136,21 +141,25 @@ impl Driver {
     fn start() -> Self {
         let scheduler = Arc::<Scheduler>::default();
         // Detached: it ends after its last handle and task.
-        tokio::spawn(Running { scheduler: scheduler.clone(), backlog: VecDeque::new() }.run());
-        Self(Arc::new(Handle(scheduler)))
+        tokio::spawn(Running { scheduler: scheduler.clone() }.run());
+        Self(Arc::new(Handle(scheduler)), ShardId(0))
+    }
+
+    fn for_shard(&self, shard: ShardId) -> Self {
+        Self(self.0.clone(), shard)
     }
 
     /// Runs a future as a task of this driver.
     pub fn spawn<F: Future<Output: Send> + Send + 'static>(&self, future: F) -> Task<F::Output> {
         // Detached: only if the caller detaches the returned task.
-        self.0.0.spawn(future)
+        self.0.0.spawn(self.1, future)
     }
 
     /// Runs a task that starts new work, after the work in progress.
     pub fn admit(&self, future: impl Future<Output = ()> + Send + 'static) {
-        let (runnable, task) = self.0.0.register(future);
+        let (runnable, task) = self.0.0.register(self.1, future);
         task.detach();
-        self.0.0.deliver(runnable, |inbox, runnable| inbox.new_work.push_back(runnable));
+        self.0.0.deliver(runnable, |inbox, runnable| inbox.new_work.push_back((self.1, runnable)));
     }
 
     /// Awaits a future in the caller's task. The tasks that openraft spawns from it run on this driver.
@@ -158,6 +167,7 @@ impl Driver {
         let mut future = pin!(future);
         poll_fn(|context| {
             let _entered = self.0.0.enter();
+            SHARD.set(self.1);
             future.as_mut().poll(context)
         })
         .await
@@ -170,17 +180,18 @@ pub(crate) fn spawn_on_current<F: Future<Output: Send> + Send + 'static>(
 ) -> Result<Task<F::Output>, F> {
     match CURRENT.with_borrow(Clone::clone) {
         // Detached: only if the caller detaches the returned task.
-        Some(scheduler) => Ok(scheduler.spawn(future)),
+        Some(scheduler) => Ok(scheduler.spawn(SHARD.get(), future)),
         None => Err(future),
     }
 }
 
-/// Restores the previous value of `CURRENT` when it is dropped.
-struct Entered(Option<Arc<Scheduler>>);
+/// Restores the previous values of `CURRENT` and `SHARD` when it is dropped.
+struct Entered(Option<Arc<Scheduler>>, ShardId);
 
 impl Drop for Entered {
     fn drop(&mut self) {
         CURRENT.set(self.0.take());
+        SHARD.set(self.1);
     }
 }
 
@@ -198,17 +209,22 @@ impl Drop for Registration {
 
 impl Scheduler {
     fn enter(self: &Arc<Self>) -> Entered {
-        Entered(CURRENT.replace(Some(self.clone())))
+        Entered(CURRENT.replace(Some(self.clone())), SHARD.get())
     }
 
-    fn spawn<F: Future<Output: Send> + Send + 'static>(self: &Arc<Self>, future: F) -> Task<F::Output> {
-        let (runnable, task) = self.register(future);
-        self.schedule(runnable);
+    fn spawn<F: Future<Output: Send> + Send + 'static>(
+        self: &Arc<Self>,
+        shard: ShardId,
+        future: F,
+    ) -> Task<F::Output> {
+        let (runnable, task) = self.register(shard, future);
+        self.schedule(shard, runnable);
         task
     }
 
     fn register<F: Future<Output: Send> + Send + 'static>(
         self: &Arc<Self>,
+        shard: ShardId,
         future: F,
     ) -> (Runnable, Task<F::Output>) {
         let key = self.tasks.lock().insert(None);
@@ -219,18 +235,22 @@ impl Scheduler {
             result.map_err(|_| JoinError::Panicked)
         });
         // Detached: the driver drops the tasks in `tasks` when it ends.
-        let (runnable, task) = async_task::spawn(future, move |runnable| scheduler.schedule(runnable));
+        let (runnable, task) = async_task::spawn(future, move |runnable| scheduler.schedule(shard, runnable));
         self.tasks.lock()[key] = Some(runnable.waker());
         (runnable, Task(task.fallible()))
     }
 
-    fn schedule(&self, runnable: Runnable) {
+    fn schedule(&self, shard: ShardId, runnable: Runnable) {
         if let Some(runnable) = turn::run_next(self, runnable) {
-            self.deliver(runnable, |inbox, runnable| inbox.ready.push_back(runnable));
+            self.deliver(runnable, |inbox, runnable| inbox.ready.push(shard, runnable));
         }
     }
 
-    fn next_new_work(&self) -> Option<Runnable> {
+    fn next_ready(&self) -> Option<(ShardId, Tasks)> {
+        self.inbox.lock().ready.pop()
+    }
+
+    fn next_new_work(&self) -> Option<(ShardId, Runnable)> {
         self.inbox.lock().new_work.pop_front()
     }
 
@@ -251,27 +271,24 @@ impl Scheduler {
 /// The state of the driver's tokio task.
 struct Running {
     scheduler: Arc<Scheduler>,
-    /// The tasks that are ready, in the order in which they will run.
-    backlog: VecDeque<Runnable>,
 }
 
 impl Running {
-    async fn run(mut self) {
+    async fn run(self) {
         while poll_fn(|context| self.poll_work(context)).await {
             // Tokio's budget would end a turn after a few groups. Each task has its own budget instead (`turn::cooperative`).
-            tokio::task::unconstrained(async { turn::run(&self.scheduler, &mut self.backlog) }).await;
-            let has_more = !self.backlog.is_empty() || self.scheduler.inbox.lock().has_work();
+            tokio::task::unconstrained(async { turn::run(&self.scheduler) }).await;
+            let has_more = self.scheduler.inbox.lock().has_work();
             if has_more {
                 tokio::task::yield_now().await;
             }
         }
     }
 
-    /// Moves the inbox to the backlog. Resolves to false when there will be no more work.
-    fn poll_work(&mut self, context: &Context<'_>) -> Poll<bool> {
+    /// Resolves to false when there will be no more work.
+    fn poll_work(&self, context: &Context<'_>) -> Poll<bool> {
         let mut inbox = self.scheduler.inbox.lock();
-        self.backlog.append(&mut inbox.ready);
-        if !self.backlog.is_empty() || inbox.has_work() {
+        if inbox.has_work() {
             return Poll::Ready(true);
         }
         inbox.driver = Some(context.waker().clone());
@@ -289,10 +306,8 @@ impl Drop for Running {
         wakers.into_iter().for_each(Waker::wake);
         let mut inbox = self.scheduler.inbox.lock();
         inbox.is_closed = true;
-        self.backlog.append(&mut inbox.ready);
-        let _new_work = std::mem::take(&mut inbox.new_work);
+        let _tasks = (std::mem::take(&mut inbox.ready), std::mem::take(&mut inbox.new_work));
         drop(inbox);
-        self.backlog.clear();
     }
 }
 

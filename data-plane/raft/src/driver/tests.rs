@@ -17,7 +17,7 @@ async fn a_woken_task_runs_before_the_tasks_of_other_groups() {
     driver.spawn(async {}).await.expect("the tasks above are waiting");
     for (group, sender) in senders.into_iter().enumerate() {
         let order = order.clone();
-        tasks.push(driver.spawn(async move {
+        tasks.push(driver.for_shard(ShardId(group as u64)).spawn(async move {
             sender.send(()).expect("the second task is waiting");
             order.lock().push((group, "first"));
         }));
@@ -25,6 +25,19 @@ async fn a_woken_task_runs_before_the_tasks_of_other_groups() {
     futures::future::try_join_all(tasks).await.expect("no task fails");
     let expected: Vec<_> = (0..3).flat_map(|group| [(group, "first"), (group, "second")]).collect();
     assert_eq!(*order.lock(), expected);
+}
+
+#[tokio::test]
+async fn the_ready_tasks_of_a_shard_run_together_and_keep_their_order_beyond_one_chain() {
+    let (driver, order) = (Driver::start(), Arc::new(Mutex::new(Vec::new())));
+    let tasks = (0..50).flat_map(|number| [(7, number), (3, number)]).map(|(shard, number)| {
+        let order = order.clone();
+        driver.for_shard(ShardId(shard)).spawn(async move { order.lock().push((shard, number)) })
+    });
+    futures::future::try_join_all(tasks.collect::<Vec<_>>()).await.expect("no task fails");
+    let chains = [(7, 0..32), (3, 0..32), (7, 32..50), (3, 32..50)];
+    let expected = chains.into_iter().flat_map(|(shard, numbers)| numbers.map(move |number| (shard, number)));
+    assert_eq!(*order.lock(), expected.collect::<Vec<_>>());
 }
 
 #[tokio::test]

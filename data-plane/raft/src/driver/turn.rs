@@ -1,6 +1,6 @@
 //! One turn of a driver, and the wake-ups that wait for its end.
 
-use super::Scheduler;
+use super::{SHARD, Scheduler};
 use async_task::Runnable;
 use futures::task::AtomicWaker;
 use std::cell::{Cell, RefCell};
@@ -8,8 +8,9 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Poll, Wake, Waker, ready};
 use std::time::{Duration, Instant};
+use undb_types::ShardId;
 
 /// A turn runs no further task from the backlog after this time. Turns grow with the backlog, so that a store that is short
 /// of CPU sends fewer and larger messages. With a short limit, their cost would add to the overload.
@@ -43,18 +44,22 @@ impl Turn {
 }
 
 /// Runs one turn. Tasks must not unwind.
-pub(super) fn run(scheduler: &Arc<Scheduler>, backlog: &mut VecDeque<Runnable>) {
+pub(super) fn run(scheduler: &Arc<Scheduler>) {
     let (began, _entered) = (Instant::now(), scheduler.enter());
     TURN.with_borrow_mut(|turn| turn.scheduler = Arc::as_ptr(scheduler));
-    for _ in 0..backlog.len() {
-        backlog.pop_front().into_iter().for_each(|first| run_chain(first, backlog));
+    let (mut backlog, mut have_chains_ended) = (scheduler.inbox.lock().ready.len(), true);
+    while backlog > 0
+        && let Some((shard, tasks)) = scheduler.next_ready()
+    {
+        have_chains_ended &= run_chain(scheduler, shard, tasks);
+        backlog -= 1;
         if began.elapsed() >= TURN_MAX {
             break;
         }
     }
-    let mut owed = if backlog.is_empty() { NEW_WORK_MIN } else { 1 };
-    while let Some(first) = scheduler.next_new_work() {
-        run_chain(first, backlog);
+    let mut owed = if backlog == 0 && have_chains_ended { NEW_WORK_MIN } else { 1 };
+    while let Some((shard, first)) = scheduler.next_new_work() {
+        run_chain(scheduler, shard, [first]);
         owed = owed.saturating_sub(1);
         if owed == 0 && began.elapsed() >= NEW_WORK_UNTIL {
             break;
@@ -68,14 +73,22 @@ pub(super) fn run(scheduler: &Arc<Scheduler>, backlog: &mut VecDeque<Runnable>) 
     deferred.into_iter().for_each(Waker::wake);
 }
 
-/// Runs a task, and then the tasks that it wakes.
-fn run_chain(first: Runnable, backlog: &mut VecDeque<Runnable>) {
-    let woken = std::iter::from_fn(|| TURN.with_borrow_mut(|turn| turn.next.pop_front()));
-    for runnable in std::iter::once(first).chain(woken).take(CHAIN_POLLS_MAX) {
+/// Runs tasks of a shard, and then the tasks that they wake. Returns false if some of them must wait for a later turn.
+fn run_chain(scheduler: &Scheduler, shard: ShardId, first: impl IntoIterator<Item = Runnable>) -> bool {
+    SHARD.set(shard);
+    TURN.with_borrow_mut(|turn| turn.next.extend(first));
+    for _ in 0..CHAIN_POLLS_MAX {
+        let Some(runnable) = TURN.with_borrow_mut(|turn| turn.next.pop_front()) else { return true };
         BUDGET_LEFT.set(Some(BUDGET));
         runnable.run();
     }
-    TURN.with_borrow_mut(|turn| backlog.append(&mut turn.next));
+    TURN.with_borrow_mut(|turn| {
+        let has_ended = turn.next.is_empty();
+        if !has_ended {
+            scheduler.inbox.lock().ready.put_back(shard, turn.next.drain(..));
+        }
+        has_ended
+    })
 }
 
 /// Adds a task to the current chain. Returns the task if this thread is not in a turn of its driver.
@@ -126,16 +139,20 @@ pub async fn after_turn<F: Future>(future: F) -> F::Output {
 
 /// Polls an operation that counts against the task's budget, so that a task that always has input still yields.
 pub(crate) fn cooperative<T>(mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> impl Future<Output = T> {
-    tokio::task::coop::cooperative(poll_fn(move |context| {
+    poll_fn(move |context| {
         let left = BUDGET_LEFT.get();
         if left == Some(0) {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
-        let polled = poll(context);
-        if polled.is_ready() {
-            BUDGET_LEFT.set(left.map(|left| left - 1));
-        }
-        polled
-    }))
+        // Outside a turn, the budget is tokio's.
+        let of_tokio = match left {
+            Some(_) => None,
+            None => Some(ready!(tokio::task::coop::poll_proceed(context))),
+        };
+        let output = ready!(poll(context));
+        BUDGET_LEFT.set(left.map(|left| left - 1));
+        of_tokio.inspect(|budget| budget.made_progress());
+        Poll::Ready(output)
+    })
 }

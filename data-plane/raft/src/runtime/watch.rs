@@ -28,6 +28,8 @@ pub struct Receiver<T> {
     seen: u64,
     /// Its name in `waiting`, once it has waited.
     id: Option<u64>,
+    /// The waker that it last left in `waiting`, and `wake_ups` at that time. The waker is still there while that count stays.
+    left: Option<(Waker, u64)>,
 }
 
 struct Channel<T> {
@@ -36,6 +38,8 @@ struct Channel<T> {
     senders: AtomicUsize,
     receivers: AtomicUsize,
     is_awaited: AtomicBool,
+    /// Counts how often `waiting` was emptied.
+    wake_ups: AtomicU64,
     // Leaf lock.
     waiting: Mutex<Waiting>,
 }
@@ -59,6 +63,7 @@ impl watch::Watch for Watch {
             senders: AtomicUsize::new(1),
             receivers: AtomicUsize::new(0),
             is_awaited: AtomicBool::new(false),
+            wake_ups: AtomicU64::new(0),
             waiting: Mutex::default(),
         }));
         let receiver = sender.subscribe();
@@ -68,12 +73,17 @@ impl watch::Watch for Watch {
 
 impl<T> Channel<T> {
     fn wake_all(&self) {
-        if !self.is_awaited.load(SeqCst) {
-            return;
+        if self.is_awaited.load(SeqCst) {
+            self.wake_waiting();
         }
+    }
+
+    #[inline(never)]
+    fn wake_waiting(&self) {
         // Outside of the lock: a waker may be the last owner of a task that has a receiver.
         let mut waiting = self.waiting.lock();
         self.is_awaited.store(false, SeqCst);
+        self.wake_ups.fetch_add(1, SeqCst);
         let wakers = std::mem::take(&mut waiting.wakers);
         drop(waiting);
         wakers.into_iter().for_each(|(_, waker)| waker.wake());
@@ -81,7 +91,7 @@ impl<T> Channel<T> {
 
     fn receiver(self: &Arc<Self>, seen: u64) -> Receiver<T> {
         self.receivers.fetch_add(1, Relaxed);
-        Receiver { channel: self.clone(), seen, id: None }
+        Receiver { channel: self.clone(), seen, id: None, left: None }
     }
 }
 
@@ -143,7 +153,17 @@ impl<T> Receiver<T> {
         if let Poll::Ready(changed) = self.look() {
             return Poll::Ready(changed);
         }
+        // openraft polls several channels whenever one of them has changed.
+        let is_waiting = self.left.as_ref().is_some_and(|(waker, wake_ups)| {
+            waker.will_wake(context.waker()) && *wake_ups == self.channel.wake_ups.load(SeqCst)
+        });
+        if is_waiting { Poll::Pending } else { self.join_waiting(context) }
+    }
+
+    #[inline(never)]
+    fn join_waiting(&mut self, context: &Context<'_>) -> Poll<Result<(), RecvError>> {
         let mut waiting = self.channel.waiting.lock();
+        let wake_ups = self.channel.wake_ups.load(SeqCst);
         let id = *self.id.get_or_insert_with(|| {
             waiting.ids_given += 1;
             waiting.ids_given
@@ -154,6 +174,8 @@ impl<T> Receiver<T> {
         }
         self.channel.is_awaited.store(true, SeqCst);
         drop(waiting);
+        let kept = self.left.take().map(|(waker, _)| waker).filter(|waker| waker.will_wake(context.waker()));
+        self.left = Some((kept.unwrap_or_else(|| context.waker().clone()), wake_ups));
         self.look()
     }
 
@@ -170,9 +192,9 @@ impl<T> Receiver<T> {
 }
 
 impl<T: Send + Sync> WatchReceiver<Watch, T> for Receiver<T> {
-    async fn changed(&mut self) -> Result<(), RecvError> {
+    fn changed(&mut self) -> impl Future<Output = Result<(), RecvError>> + Send {
         // A loop around a channel that is closed, or always new, must not keep its thread.
-        crate::driver::cooperative(|context| self.poll_changed(context)).await
+        crate::driver::cooperative(|context| self.poll_changed(context))
     }
 
     fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
@@ -200,5 +222,36 @@ impl<T> Drop for Receiver<T> {
         let at = waiting.wakers.iter().position(|(known, _)| *known == id);
         let _waker = at.map(|at| waiting.wakers.remove(at));
         drop(waiting);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::task::Wake;
+
+    #[derive(Default)]
+    struct Count(AtomicUsize);
+
+    impl Wake for Count {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, SeqCst);
+        }
+    }
+
+    #[test]
+    fn the_latest_waker_hears_of_a_change_after_repeated_polls_and_a_late_wake_up() {
+        let (sender, mut receiver) = <Watch as watch::Watch>::channel(0);
+        let counts = [(); 2].map(|()| Arc::<Count>::default());
+        let wakers = counts.clone().map(Waker::from);
+        let mut is_pending =
+            |at: usize| receiver.poll_changed(&mut Context::from_waker(&wakers[at])).is_pending();
+        assert!(is_pending(0) && is_pending(0) && is_pending(1));
+        // A sender can wake a receiver that has already seen its change.
+        sender.0.wake_all();
+        assert!(is_pending(1) && is_pending(1));
+        assert!(sender.send(1).is_ok());
+        assert_eq!(counts.map(|count| count.0.load(SeqCst)), [0, 2]);
+        assert!(!is_pending(1));
     }
 }
