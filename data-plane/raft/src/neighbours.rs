@@ -9,8 +9,8 @@
 //! - Whoever leads has heard from a quorum since its start: it was elected by answers, and each answer comes
 //!   with its sender's time.
 
+use foldhash::HashMap;
 use parking_lot::Mutex;
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use undb_proto::v1::StoreNews;
 use undb_runtime::Clock;

@@ -246,7 +246,7 @@ impl RaftLogReader<Kinds> for GroupLog {
             let piece = self.read_hollow(next, end, usize::MAX).await?;
             let Some(last) = piece.last() else { break };
             next = last.log_id.index + 1;
-            entries.extend(piece);
+            if entries.is_empty() { entries = piece } else { entries.extend(piece) }
         }
         Ok(entries)
     }

@@ -5,7 +5,8 @@
 
 use super::Pulse;
 use crate::config::Timing;
-use std::collections::{BTreeMap, HashMap};
+use foldhash::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Wake;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! The groups of a host that are awake, and who wants to know.
 
 use super::Pulse;
+use foldhash::HashSet;
 use parking_lot::Mutex;
-use std::collections::HashSet;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Weak};
 use tokio::sync::Notify;

@@ -12,12 +12,12 @@ use crate::host::Inner;
 use crate::kinds::{LeaderId, Metrics, Vote};
 use crate::runtime::Receiver;
 use crate::transport::Traffic;
+use foldhash::HashMap;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
-use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
@@ -209,7 +209,8 @@ fn others(metrics: &Metrics) -> impl Iterator<Item = (&u64, &Member)> {
 
 /// True when no other replica votes.
 pub(crate) fn is_alone(metrics: &Metrics) -> bool {
-    metrics.membership_config.membership().voter_ids().eq([metrics.id])
+    let mut voters = metrics.membership_config.membership().get_joint_config().iter().flatten();
+    voters.next() == Some(&metrics.id) && voters.all(|voter| *voter == metrics.id)
 }
 
 /// The vote in the metrics is the one on the disk, which may be older than their term and leader.
@@ -241,10 +242,11 @@ pub(crate) fn leading<'a>(metrics: &'a Metrics, pairs: &Pairs) -> Option<Leading
 pub(crate) fn following(metrics: &Metrics, pairs: &Pairs) -> Following {
     // One whose removal is not committed may be needed to commit it.
     let configs = [&metrics.membership_config, &metrics.committed_membership_config];
+    let mut voters = configs.iter().flat_map(|config| config.membership().get_joint_config());
     Following {
         vote: vote(metrics),
         leader: leader(metrics).map(|leader| peer(leader, metrics, pairs)),
-        is_voter: configs.iter().any(|config| config.membership().voter_ids().any(|id| id == metrics.id)),
+        is_voter: voters.any(|voters| voters.contains(&metrics.id)),
         is_alone: is_alone(metrics),
     }
 }

@@ -4,6 +4,7 @@ use super::promise::Promise;
 use super::stalls::Stalls;
 use crate::config::Timing;
 use crate::kinds::LeaderId;
+use smallvec::SmallVec;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -293,9 +294,9 @@ impl Memory {
     ) -> Option<Instant> {
         let time = |replica: &u64| if *replica == self.replica { Some(now) } else { time(*replica) };
         let of_half = |voters: &BTreeSet<u64>| {
-            let is_reached =
-                |at: &Instant| voters.iter().filter(|v| time(v) >= Some(*at)).count() > voters.len() / 2;
-            voters.iter().filter_map(time).filter(is_reached).max()
+            let mut times: SmallVec<[Instant; 5]> = voters.iter().filter_map(time).collect();
+            times.sort_unstable();
+            times.iter().rev().nth(voters.len() / 2).copied()
         };
         configs.iter().map(of_half).min().flatten()
     }
