@@ -19,8 +19,6 @@ const FIRST_ID: i64 = 1 << 52;
 const ID_BLOCK_LEN: i64 = 4096;
 /// More than are given while a backup is taken.
 const SKIPPED_IDS_LEN: i64 = 1 << 32;
-/// A hash table that has nothing in so many shards is taken for empty.
-const EMPTY_PAGES_MAX: usize = 256;
 
 /// What all handles of a table in one process share.
 #[derive(Default)]
@@ -83,14 +81,7 @@ impl GraphTable {
 
     async fn is_empty(&self) -> Result<bool> {
         let mut scan = self.table.scan(ScanOptions::all().keys_only().page_len(1)).map_err(from_sdk)?;
-        for _ in 0..EMPTY_PAGES_MAX {
-            match scan.next_page().await.map_err(from_sdk)? {
-                Some(page) if page.is_empty() => {}
-                Some(_) => return Ok(false),
-                None => break,
-            }
-        }
-        Ok(true)
+        Ok(scan.next().await.map_err(from_sdk)?.is_none())
     }
 
     /// The last one that this process has seen; an empty table is made a graph.
