@@ -97,12 +97,14 @@ impl Keyspace for Table {
             if !fields.values {
                 options = options.keys_only();
             }
-            let mut scan = self.scan(options)?;
+            let (mut scan, mut has_skipped_page) = (self.scan(options)?, false);
             while let Some(page) = scan.next_page().await? {
                 if let Some((last, _)) = page.last() {
-                    let next = scan.cursor().map(|_| behind(&last.sort));
+                    // Callers assume that a single page without a continuation was read at one moment.
+                    let next = (has_skipped_page || scan.cursor().is_some()).then(|| behind(&last.sort));
                     return Ok((found(page), next));
                 }
+                has_skipped_page = true;
             }
             Ok((Vec::new(), None))
         })
