@@ -171,7 +171,9 @@ spec:
                           description: Creates a TableMigration.
                           properties:
                             bytesPerSecond:
-                              description: The average copy rate, summed over all replicas.
+                              description: >-
+                                The limit on the average copy rate, summed over all replicas. With 0, only the
+                                stores limit it.
                               format: int64
                               minimum: 0
                               type: integer
@@ -230,8 +232,8 @@ spec:
                       type: integer
                     durationSeconds:
                       description: >-
-                        The estimated time from the first copy to the last, including hours outside the
-                        window.
+                        The estimated time from the first copy to the last at the lowest copy rate,
+                        including hours outside the window.
                       format: int64
                       minimum: 0
                       type: integer

@@ -173,7 +173,9 @@ spec:
                           description: Creates a TableMigration.
                           properties:
                             bytesPerSecond:
-                              description: The average copy rate, summed over all replicas.
+                              description: >-
+                                The limit on the average copy rate, summed over all replicas. With 0, only the
+                                stores limit it.
                               format: int64
                               minimum: 0
                               type: integer
@@ -232,8 +234,8 @@ spec:
                       type: integer
                     durationSeconds:
                       description: >-
-                        The estimated time from the first copy to the last, including hours outside the
-                        window.
+                        The estimated time from the first copy to the last at the lowest copy rate,
+                        including hours outside the window.
                       format: int64
                       minimum: 0
                       type: integer
