@@ -414,6 +414,12 @@ impl Store {
             let joining = open.joining.lock().await;
             self.purge_loads(&open).await?;
             self.shorten_log_for_copy(&open).await;
+            // A flush can take seconds. This order must not undo a change that was made meanwhile.
+            let is_outdated = request.expected.is_some() && open.machine.conf() != conf;
+            if is_outdated && !is_reached(&open.group.status(), &voters, &learners) {
+                let error = wire_error(ErrorCode::EpochNotMatch, "the members have changed meanwhile");
+                return Err(v1::Error { shards: vec![replica.shard()], ..error });
+            }
             Some(joining)
         } else {
             None
