@@ -25,6 +25,8 @@ pub struct Memory {
     pub keys_max: AtomicUsize,
     /// A split has parted all keys: each is read by itself.
     pub is_split: AtomicBool,
+    /// The table has reached its quota of bytes.
+    pub is_full: AtomicBool,
     /// Writes of this key never end, as when its store pauses.
     pub stuck: Mutex<Option<Bytes>>,
     /// How many more writes succeed, as if the proxy then crashed. `None` means all.
@@ -59,6 +61,10 @@ impl Memory {
     fn apply(&self, batch: Batch) -> Result<WriteOutcome, Failure> {
         self.count_write()?;
         let mutations = batch.encode_large(Partitioning::Range)?;
+        let grows = |op: &Op| matches!(op, Op::Increment(_)) || matches!(op, Op::Put(put) if !put.overdraws);
+        if self.is_full.load(Ordering::Relaxed) && mutations.iter().filter_map(|m| m.op.as_ref()).any(grows) {
+            return Err(Failure("TABLE_FULL the table is full".into(), undb_sdk::ErrorCode::TableFull));
+        }
         let mut state = self.records.lock();
         let mut seen = std::collections::HashSet::new();
         assert!(mutations.iter().all(|m| seen.insert(m.key.clone())), "a batch names a key once");

@@ -23,6 +23,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+use undb_runtime::trace::{self, TraceContext, with_trace_context};
 use undb_sdk::SiteSession;
 
 const GROUP_LEN_MAX: usize = 128;
@@ -47,6 +48,8 @@ pub struct Job {
     created: Instant,
     /// The session of its connection, for when it runs in the task of a group.
     sites: SiteSession,
+    /// The trace of its command. A group's requests appear in the first trace among its jobs.
+    trace: Option<TraceContext>,
 }
 
 /// Which jobs of a table and user share a lane.
@@ -80,6 +83,7 @@ impl Job {
             work,
             created: Instant::now(),
             sites: SiteSession::current(),
+            trace: trace::current(),
         }
     }
 
@@ -224,7 +228,8 @@ impl Drop for Occupied {
         // Detached: the group belongs to several connections, which wait for it, and none of them may cancel it.
         runtime.spawn(async move {
             let sites = SiteSession::union(jobs.iter().map(|job| &job.sites));
-            let outcomes = sites.clone().scope(occupied.run(&jobs)).await;
+            let traced = jobs.iter().find_map(|job| job.trace);
+            let outcomes = with_trace_context(traced, sites.clone().scope(occupied.run(&jobs))).await;
             let left = jobs.into_iter().skip(outcomes.len());
             let mut senders = senders.into_iter();
             answer(outcomes, &mut senders);

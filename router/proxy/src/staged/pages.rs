@@ -31,8 +31,13 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Returns true if a write that fails in this way has certainly not been applied.
 pub fn is_refusal(failure: &Failure) -> bool {
-    use ErrorCode::{DiskFull, InvalidArgument, PermissionDenied, QuotaExceeded, TooLarge, WrongKind};
-    matches!(failure.1, InvalidArgument | TooLarge | PermissionDenied | WrongKind | QuotaExceeded | DiskFull)
+    use ErrorCode::{
+        DiskFull, InvalidArgument, PermissionDenied, QuotaExceeded, TableFull, TooLarge, WrongKind,
+    };
+    matches!(
+        failure.1,
+        InvalidArgument | TooLarge | PermissionDenied | WrongKind | QuotaExceeded | DiskFull | TableFull
+    )
 }
 
 /// Where pages come from. All attempts of a transaction share it, so a large read needs fewer pages with each attempt.

@@ -101,6 +101,33 @@ async fn merged_increments_fail_only_where_they_would_alone() {
 }
 
 #[tokio::test]
+async fn a_full_table_accepts_deletions_that_share_a_group_with_refused_writes() {
+    let mut client = Client::new(None);
+    let cx = proxy(&client);
+    client.ask("HSET k a 1 b 2").await;
+    client.memory.is_full.store(true, Relaxed);
+    let lines = ["HSET k x 1", "HSET k y 1", "HDEL k a", "HSET k z 1"];
+    let replies = join_all(lines.map(|line| call(cx.clone(), line))).await;
+    let codes: Vec<_> = replies.into_iter().map(|reply| reply.map_err(|failure| failure.1)).collect();
+    let full = || Err(undb_sdk::ErrorCode::TableFull);
+    assert_eq!(codes, [full(), full(), Ok(Reply::Int(1)), full()]);
+    assert_eq!(client.ask("HLEN k").await, ":1");
+}
+
+#[tokio::test]
+async fn a_full_table_refuses_merged_writes_in_one_request() {
+    for line in ["SET k v", "INCR k"] {
+        let client = Client::new(None);
+        let cx = proxy(&client);
+        client.memory.is_full.store(true, Relaxed);
+        *client.memory.writes_left.lock() = Some(10);
+        let replies = join_all([line; 6].map(|line| call(cx.clone(), line))).await;
+        assert!(replies.iter().all(Result::is_err), "{line}: {replies:?}");
+        assert_eq!(*client.memory.writes_left.lock(), Some(8), "{line}: the first command, then all others");
+    }
+}
+
+#[tokio::test]
 async fn steady_writers_do_not_starve_a_transaction_of_their_proxy() {
     for line in ["INCR k", "SET k v", "MSET k v", "HSET k f v", "SET k v KEEPTTL"] {
         for keys in [&["k"][..], &["k", "second"]] {

@@ -7,16 +7,21 @@ use super::{Job, write_all};
 use crate::Failure;
 use crate::command::{Outcome, top};
 use crate::resp::Reply;
-use crate::staged::is_refusal;
 use bytes::Bytes;
-use undb_sdk::{Batch, Mutation};
+use undb_sdk::{Batch, ErrorCode, Mutation};
+
+/// Returns true if the write was not applied, and another value or amount may be accepted. A quota or a full disk would
+/// refuse every command of the group, and each attempt could wait for the quota until its deadline.
+fn refuses_value(failure: &Failure) -> bool {
+    matches!(failure.1, ErrorCode::InvalidArgument | ErrorCode::TooLarge)
+}
 
 /// Writes the last value that the store accepts. The earlier ones count as overwritten.
 pub(super) async fn puts(jobs: &[Job]) -> Vec<Outcome> {
     let mut outcomes = Vec::with_capacity(jobs.len());
     for job in jobs.iter().rev() {
         let outcome = (job.work)(job.cx.clone()).await;
-        if !outcome.as_ref().is_err_and(is_refusal) {
+        if !outcome.as_ref().is_err_and(refuses_value) {
             outcomes.resize(jobs.len(), outcome);
             break;
         }
@@ -30,7 +35,7 @@ pub(super) async fn puts(jobs: &[Job]) -> Vec<Outcome> {
 pub(super) async fn increments(key: &Bytes, jobs: &[Job]) -> Vec<Outcome> {
     match add_sum(key, jobs).await {
         Ok(outcomes) => outcomes,
-        Err(failure) if jobs.len() > 1 && is_refusal(&failure) => {
+        Err(failure) if jobs.len() > 1 && refuses_value(&failure) => {
             let mut outcomes = Vec::with_capacity(jobs.len());
             for job in jobs.chunks(1) {
                 outcomes.extend(add_sum(key, job).await.unwrap_or_else(|failure| vec![Err(failure)]));
