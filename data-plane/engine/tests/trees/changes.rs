@@ -377,6 +377,23 @@ fn a_bulk_load_ends_the_feed_and_is_scanned_in_slices_of_whole_hash_keys() -> Re
 }
 
 #[test]
+fn a_catch_up_reports_the_unchanged_keys_that_it_skipped() -> Result<(), Failed> {
+    let world = World::new();
+    let replica = tracked(&world, 1, 0)?;
+    for key in ["a", "b", "c"] {
+        write(&replica, 0, Mutation::put(key, "old"))?;
+    }
+    let start = clock(&replica);
+    write(&replica, 0, Mutation::put("b", "new"))?;
+    let mut feed = replica.shard.feed(Positions::new(KeyRange::all(), start))?;
+    assert_eq!(replica.shard.catch_up(&mut feed, Partitioning::Range, 1 << 20)?.len(), 1);
+    assert_eq!(feed.skipped_bytes(), 2 * 32);
+    assert!(replica.shard.catch_up(&mut feed, Partitioning::Range, 1 << 20)?.is_empty());
+    assert_eq!(feed.skipped_bytes(), 0);
+    Ok(())
+}
+
+#[test]
 fn a_busy_shard_leaves_a_quiet_one_its_history_until_that_is_old() -> Result<(), Failed> {
     let (world, budget) = (World::new(), budget(20_000));
     let [busy, quiet] = [open(&world, 1, Separated, &budget)?, open(&world, 2, Separated, &budget)?];

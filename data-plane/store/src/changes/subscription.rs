@@ -147,6 +147,9 @@ impl<'a> Subscription<'a> {
             Ok((feed, rows))
         };
         let (feed, rows) = store.read_on_thread(&self.replica, &self.open, scan).await?;
+        if self.caller.pass.is_some() {
+            store.charge_page(&self.replica, &self.open, feed.skipped_bytes());
+        }
         self.send(v1::ChangesResponse { coalesced: !rows.is_empty(), ..self.response(&feed, rows) }, turn);
         Ok(feed)
     }

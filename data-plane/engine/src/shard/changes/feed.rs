@@ -6,7 +6,7 @@
 use super::Tracking;
 use super::history::{Recorded, Ring};
 use crate::shard::{Result, Shard, ShardError};
-use crate::tree::{Caching, Entries, Found, Row};
+use crate::tree::{Caching, DELETED_KEY_BYTES, Entries, Found, Row};
 use bytes::Bytes;
 use std::task::{Context, Poll};
 use undb_types::{KeyRange, LinkRole, Partitioning, Positions, hash_key_start};
@@ -27,6 +27,8 @@ pub struct Feed {
     followed: u64,
     /// Where the next slice begins. Slices go round the range, so that no key waits for ever.
     scan_from: Bytes,
+    /// The keys that the last slice examined but did not return.
+    skipped_keys: usize,
 }
 
 /// The result of one look at the history.
@@ -46,6 +48,11 @@ impl Feed {
     /// Returns the reader's positions after all rows that it has been given.
     pub fn positions(&self) -> &Positions {
         &self.positions
+    }
+
+    /// Returns what the keys that the last [`Shard::catch_up`] skipped count for in a quota.
+    pub fn skipped_bytes(&self) -> usize {
+        self.skipped_keys * DELETED_KEY_BYTES
     }
 
     /// Returns the next run of neighbouring keys that are behind.
@@ -101,7 +108,7 @@ impl Shard {
         if positions.spans().any(|(_, position)| position > tracking.clock) {
             return Err(ShardError::CursorExpired { floor: tracking.floor });
         }
-        Ok(Feed { positions, generation, followed: 0, scan_from: Bytes::new() })
+        Ok(Feed { positions, generation, followed: 0, scan_from: Bytes::new(), skipped_keys: 0 })
     }
 
     /// Returns about `bytes_max` of the changes that the history has for a feed. It never blocks.
@@ -152,6 +159,7 @@ impl Shard {
         partitioning: Partitioning,
         bytes_max: usize,
     ) -> Result<Vec<Row>> {
+        feed.skipped_keys = 0;
         // No entry is applied under this lock, so the view, the clock and the floor belong to the same moment.
         let inner = self.inner.lock();
         let ring = self.history.lock();
@@ -168,7 +176,8 @@ impl Shard {
         let entries = reader.range(&slice)?;
         drop(inner);
 
-        let (found, next) = changed_in(entries, &feed.positions, partitioning, bytes_max)?;
+        let (found, next, examined) = changed_in(entries, &feed.positions, partitioning, bytes_max)?;
+        feed.skipped_keys = examined - found.len();
         let values = reader.values(&found, Caching::Pass)?;
         slice.end = next.unwrap_or(slice.end);
         feed.positions.set(&slice, tracking.clock);
@@ -179,13 +188,14 @@ impl Shard {
     }
 }
 
-/// Returns the records of one slice that are newer than the reader's positions, and the key at which the next slice begins.
+/// Returns the records of one slice that are newer than the reader's positions, the key at which the next slice begins, and the
+/// number of keys that were examined.
 fn changed_in(
     entries: Entries,
     positions: &Positions,
     partitioning: Partitioning,
     bytes_max: usize,
-) -> Result<(Vec<Found>, Option<Bytes>)> {
+) -> Result<(Vec<Found>, Option<Bytes>, usize)> {
     let (mut found, mut bytes, mut last) = (Vec::new(), 0, Bytes::new());
     let mut keys = 0;
     for entry in entries {
@@ -196,10 +206,10 @@ fn changed_in(
             match hash_key_start(partitioning, &key) {
                 // The cut is before all sort keys, so that later records of this hash key stay in one span.
                 Some(start) if !last.starts_with(start) => {
-                    return Ok((found, Some(Bytes::copy_from_slice(start))));
+                    return Ok((found, Some(Bytes::copy_from_slice(start)), keys));
                 }
                 Some(_) if !exceeds(SLICE_STRETCH) => {}
-                _ => return Ok((found, Some(Bytes::copy_from_slice(&key)))),
+                _ => return Ok((found, Some(Bytes::copy_from_slice(&key)), keys)),
             }
         }
         keys += entry.meta.deleted_keys().unwrap_or(1);
@@ -209,5 +219,5 @@ fn changed_in(
             found.push((key, entry));
         }
     }
-    Ok((found, None))
+    Ok((found, None, keys))
 }
