@@ -22,6 +22,8 @@ const STALLED: Duration = Duration::from_secs(60);
 const LOOKS_EVERY: Duration = Duration::from_secs(15);
 /// Short, since a client fills the window of a session in milliseconds.
 const DEAF_AFTER: Duration = Duration::from_millis(100);
+/// The memory that the unread requests of a session can take: its window, and the bookkeeping of tiny HTTP/2 frames.
+const UNREAD_BYTES_MAX: usize = STREAM_WINDOW_BYTES as usize + (8 << 20);
 
 /// What all sessions of a connection share.
 pub struct Connection {
@@ -77,7 +79,7 @@ pub async fn pushed_out(room: &Halves, flow: &Weak<Flow>, bytes: usize) {
     let (mut ticket, mut behind, mut before) = (None, 0, owed());
     while tokio::time::timeout(DEAF_AFTER, room.hold(&mut ticket, bytes + behind)).await.is_err() {
         let now = owed();
-        behind = if now.is_some() && now == before { STREAM_WINDOW_BYTES as usize } else { 0 };
+        behind = if now.is_some() && now == before { UNREAD_BYTES_MAX } else { 0 };
         before = now;
     }
     metrics::counter!("undb_rpc_messages_refused_total", "reason" => "pushed_out").increment(1);
