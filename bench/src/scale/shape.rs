@@ -7,7 +7,7 @@ use super::{Builds, MIB, require_disk, shell_word};
 use crate::shards::cluster::{Cluster, Stores, open_tables};
 use crate::shards::cpu::Meter;
 use crate::shards::runner::LATE_COMMITS_AFTER;
-use crate::shards::{VALUE_BYTES, say};
+use crate::shards::say;
 use crate::{Result, size};
 use futures::{StreamExt, TryStreamExt, future, stream};
 use std::cell::Cell;
@@ -20,6 +20,11 @@ use undb_sdk::{Key, Table};
 const BASE_MEMORY_BYTES: u64 = 512 << 20;
 const REPLICA_MEMORY_BYTES: u64 = 512 << 10;
 const TABLE_SHARDS_MAX: u32 = 1000;
+/// Each segment begins with a checkpoint of about 27 bytes for each shard. If that is more than a third of the segment, garbage
+/// collection merges the segments, and the store never gets enough files.
+const SEGMENT_BYTES_PER_SHARD_MIN: u64 = 88;
+/// A start reads the retained log. Its default size would be thousands of small segments, instead of 32 large ones.
+const RETAINED_BYTES: u64 = 256 << 20;
 const IN_FLIGHT: usize = 256;
 const FILES_POLL_INTERVAL: Duration = Duration::from_millis(500);
 const STILL_PATIENCE: Duration = Duration::from_secs(60);
@@ -27,11 +32,11 @@ const STILL_PATIENCE: Duration = Duration::from_secs(60);
 const EXAMPLES: &str = "\
 Examples:
   cargo run --release -p undb-bench -- shape
-  cargo run --release -p undb-bench -- shape --segment 256KiB --load-seconds 1700    four times the pairs
+  cargo run --release -p undb-bench -- shape --value 4KiB --load-seconds 1700    four times the pairs
   cargo run --release -p undb-bench -- shape --shards 100 --files 300
 
-The shards take turns to get one value of 1 KiB, until the log has --files segments. Nearly every value then makes its
-own pair of a shard and a file that holds data of that shard, so --segment sets the number of pairs. The store is killed
+The shards take turns to get one value, until the log has --files segments. Nearly every value then makes its
+own pair of a shard and a file that holds data of that shard, so --segment and --value set their number. The store is killed
 at the end of the load. After its restart, every record is verified and the idle store is measured. Memory is the peak
 resident size, without the page cache. The memory limit needs root and writable cgroups.";
 
@@ -46,8 +51,11 @@ pub struct Args {
     #[arg(long, default_value_t = 32_000, value_parser = clap::value_parser!(u64).range(1..))]
     files: u64,
     /// Size of a log segment
-    #[arg(long, default_value = "64KiB", value_parser = size::parse, value_name = "SIZE")]
+    #[arg(long, default_value = "512KiB", value_parser = size::parse, value_name = "SIZE")]
     segment: u64,
+    /// Size of a value
+    #[arg(long, default_value = "16KiB", value_parser = size::parse, value_name = "SIZE")]
+    value: u64,
     /// End the load after this long, even if there are fewer files
     #[arg(long, default_value_t = 900, value_name = "SECONDS")]
     load_seconds: u64,
@@ -68,6 +76,15 @@ type ShardKey = (Table, String);
 
 /// Measures and prints the table, after an error with the figures so far.
 pub async fn run(args: Args, dir: &Path) -> Result<()> {
+    let segment_min = u64::from(args.shards) * SEGMENT_BYTES_PER_SHARD_MIN;
+    if args.segment < segment_min {
+        return Err(
+            format!("--segment must be at least {segment_min} bytes for {} shards", args.shards).into()
+        );
+    }
+    if !(1..=args.segment).contains(&args.value) {
+        return Err("--value must be at least one byte, and at most --segment".into());
+    }
     let programs = args.builds.find()?;
     require_disk(dir, args.files.saturating_mul(args.segment).saturating_mul(2), "--files or --segment")?;
     let (mut runs, mut result) = (Vec::new(), Ok(()));
@@ -85,7 +102,7 @@ async fn measure(args: &Args, program: &str, dir: &Path, figures: &mut Figures) 
     let group = limit_memory(args, figures);
     let prelude =
         group.as_ref().map(|group| format!("echo $$ >{}", shell_word(&group.path().join("cgroup.procs"))));
-    let settings = format!("[log]\nsegment_bytes = {}\n", args.segment);
+    let settings = format!("[log]\nsegment_bytes = {}\nretained_bytes = {RETAINED_BYTES}\n", args.segment);
     let mut cluster =
         Cluster::start_with(program, dir, Stores { count: 1, settings: &settings, prelude }).await?;
     let limit = args.limit;
@@ -102,8 +119,8 @@ async fn measure(args: &Args, program: &str, dir: &Path, figures: &mut Figures) 
     figures.add("shards", shards.len() as f64, 0);
     figures.add("peak MiB with empty shards", take_peak_mib(&cluster)?, 0);
 
-    let expected = args.files.saturating_mul(args.segment) / VALUE_BYTES as u64;
-    let mut records = Records::new(expected, VALUE_BYTES..=VALUE_BYTES);
+    let expected = args.files.saturating_mul(args.segment) / args.value;
+    let mut records = Records::new(expected, args.value as usize..=args.value as usize);
     let started = Instant::now();
     records.count = limit.run(&cluster, "load", fill(args, &cluster, &shards, &records)).await?;
     figures.add("load: seconds", started.elapsed().as_secs_f64(), 0);
