@@ -53,6 +53,14 @@ pub enum Feature {
     StagedValues,
     /// A table move copies all replicas of a shard at once. An older control process would promote them without a comparison.
     WholeShardMoves,
+    /// Writes that are refused if the record has one of certain kinds. An older store would ignore the guard.
+    KindGuards,
+    /// Several writes of one key in one commit.
+    SharedCommits,
+    /// Redis hashes whose fields never expire, and whose generation is in the collector's registry.
+    LargeHashes,
+    /// Redis strings that are stored in pages.
+    PagedStrings,
 }
 
 impl Feature {
@@ -80,6 +88,10 @@ impl Feature {
             Self::WatchByName => 4,
             Self::StagedValues => 4,
             Self::WholeShardMoves => 4,
+            Self::KindGuards => 4,
+            Self::SharedCommits => 4,
+            Self::LargeHashes => 4,
+            Self::PagedStrings => 4,
         }
     }
 

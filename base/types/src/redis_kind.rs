@@ -1,7 +1,7 @@
 //! The record kinds in which proxies store Redis data types, for the tools that show or copy records.
 //!
-//! A key's *top record* has the kind of its type. The top record of a large list, set, sorted set or stream refers to
-//! immutable *pages* under the same hash key. A tombstone keeps the kind of its record.
+//! A key's *top record* has the kind of its type. The top record of a large list, set, sorted set, stream or paged string
+//! refers to immutable *pages* under the same hash key. A tombstone keeps the kind of its record.
 
 /// The top record of a hash.
 pub const HASH: u32 = 1;
@@ -11,8 +11,10 @@ pub const FIELD: u32 = 2;
 pub const PAGE: u32 = 7;
 /// What proxies need to remove the pages of deleted collections.
 pub const BOOKKEEPING: u32 = 8;
+/// The top record of a string that is stored in pages.
+pub const PAGED_STRING: u32 = 9;
 
-/// Returns the name of the type whose top record has this kind, or `None` for a string or a part of a collection.
+/// Returns the name of the type whose top record has this kind, or `None` for a string of one record or a part of a value.
 pub fn type_name(kind: u32) -> Option<&'static str> {
     match kind {
         1 => Some("hash"),
@@ -20,13 +22,14 @@ pub fn type_name(kind: u32) -> Option<&'static str> {
         4 => Some("set"),
         5 => Some("zset"),
         6 => Some("stream"),
+        PAGED_STRING => Some("string"),
         _ => None,
     }
 }
 
 /// Returns true for the top record of a type that can have pages.
 pub fn has_pages(kind: u32) -> bool {
-    (3..=6).contains(&kind)
+    (3..=6).contains(&kind) || kind == PAGED_STRING
 }
 
 /// Returns true for a record that means nothing to users.
@@ -44,8 +47,8 @@ pub const GENERATION: std::ops::Range<usize> = 1..9;
 
 /// Returns what follows the key of a top record in the keys of its fields or pages, or `None` for a value of one record.
 pub fn parts_prefix(kind: u32, value: &[u8]) -> Option<Vec<u8>> {
-    let marker = if kind == HASH { 1 } else { has_pages(kind).then_some(3)? };
-    Some([&[marker], value.get(GENERATION).filter(|_| value[0] == 1)?].concat())
+    let (marker, versions) = if kind == HASH { (1, 1..=2) } else { has_pages(kind).then_some((3, 1..=1))? };
+    Some([&[marker], value.get(GENERATION).filter(|_| versions.contains(&value[0]))?].concat())
 }
 
 /// Returns the sort key of a hash's top record, given that of one of its fields.
