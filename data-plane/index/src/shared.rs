@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use undb_vfs::{File, Fs, OpenHow};
@@ -17,8 +18,23 @@ pub(crate) type CacheId = u64;
 /// Beside its bytes: the cache's own record of it, and the allocator's.
 const BLOCK_OVERHEAD_BYTES: u64 = 128;
 
-/// Whole filters take up to this part of the block cache's size, on top of it.
-const FILTERS_SHARE: u64 = 16;
+/// The whole filters of small tables take up to this part of the block cache's size, on top of it.
+const SMALL_FILTERS_SHARE: u64 = 16;
+/// The whole filters of large tables take up to this part of the block cache. They replace the filter blocks that it would hold.
+const LARGE_FILTERS_SHARE: u64 = 2;
+
+/// Which memory a table's whole filter uses. Large tables live long, so they must not use up that of small ones.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TableSize {
+    Small,
+    Large,
+}
+
+/// The configured size of the block cache, and the bytes of whole filters by `TableSize`.
+struct Memory {
+    cache_bytes: u64,
+    filter_bytes: [u64; 2],
+}
 
 #[derive(Clone)]
 struct BlockWeight;
@@ -37,7 +53,8 @@ struct Caches {
     /// Blocks of every kind by their table and place, decompressed.
     blocks: Cache<(CacheId, u64), Bytes, BlockWeight>,
     files: Cache<CacheId, Arc<dyn File>>,
-    filter_bytes: AtomicU64,
+    // Only the cache's own locks are taken under it.
+    memory: Mutex<Memory>,
     next_id: AtomicU64,
     written_bytes: AtomicU64,
 }
@@ -50,7 +67,7 @@ impl IndexShared {
         IndexShared(Arc::new(Caches {
             blocks: Cache::with_weighter(blocks, block_cache_bytes, BlockWeight),
             files: Cache::new(files_max.max(1)),
-            filter_bytes: AtomicU64::new(0),
+            memory: Mutex::new(Memory { cache_bytes: block_cache_bytes, filter_bytes: [0; 2] }),
             next_id: AtomicU64::new(0),
             written_bytes: AtomicU64::new(0),
         }))
@@ -58,7 +75,17 @@ impl IndexShared {
 
     /// The block cache has so many bytes from now on.
     pub fn set_block_cache_bytes(&self, bytes: u64) {
-        self.0.blocks.set_capacity(bytes);
+        let mut memory = self.0.memory.lock();
+        memory.cache_bytes = bytes;
+        self.fit_blocks(&memory);
+    }
+
+    /// Gives blocks what the filters of large tables leave. After the cache has shrunk, those can exceed their share until their
+    /// tables are merged.
+    fn fit_blocks(&self, memory: &Memory) {
+        let filter_bytes = memory.filter_bytes[TableSize::Large as usize];
+        let taken = filter_bytes.min(memory.cache_bytes / LARGE_FILTERS_SHARE);
+        self.0.blocks.set_capacity(memory.cache_bytes - taken);
     }
 
     /// Bytes of all table files that flushes and compactions wrote since the process started.
@@ -72,14 +99,22 @@ impl IndexShared {
     }
 
     /// False: there is no room for another whole filter.
-    pub(crate) fn take_filter_bytes(&self, bytes: usize) -> bool {
-        let bytes_max = self.0.blocks.capacity() / FILTERS_SHARE;
-        let more = |used: u64| Some(used + bytes as u64).filter(|used| *used <= bytes_max);
-        self.0.filter_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
+    pub(crate) fn take_filter_bytes(&self, size: TableSize, bytes: usize) -> bool {
+        let mut memory = self.0.memory.lock();
+        let share = if size == TableSize::Small { SMALL_FILTERS_SHARE } else { LARGE_FILTERS_SHARE };
+        let used = memory.filter_bytes[size as usize] + bytes as u64;
+        if used > memory.cache_bytes / share {
+            return false;
+        }
+        memory.filter_bytes[size as usize] = used;
+        self.fit_blocks(&memory);
+        true
     }
 
-    pub(crate) fn return_filter_bytes(&self, bytes: usize) {
-        self.0.filter_bytes.fetch_sub(bytes as u64, Ordering::Relaxed);
+    pub(crate) fn return_filter_bytes(&self, size: TableSize, bytes: usize) {
+        let mut memory = self.0.memory.lock();
+        memory.filter_bytes[size as usize] -= bytes as u64;
+        self.fit_blocks(&memory);
     }
 
     pub(crate) fn wrote(&self, bytes: u64) {
@@ -149,4 +184,24 @@ impl Home {
 /// The number in the name of a table's file.
 pub(crate) fn table_id(name: &str) -> Option<u64> {
     name.strip_suffix(TABLE_ENDING)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_filters_of_large_tables_take_up_to_half_of_the_cache_and_leave_room_for_those_of_small_ones() {
+        let shared = IndexShared::new(1600, 8);
+        let capacity = || shared.0.blocks.capacity();
+        assert!(shared.take_filter_bytes(TableSize::Large, 800));
+        assert!(!shared.take_filter_bytes(TableSize::Large, 1));
+        assert!(shared.take_filter_bytes(TableSize::Small, 100));
+        assert!(!shared.take_filter_bytes(TableSize::Small, 1));
+        assert_eq!(capacity(), 800);
+        shared.set_block_cache_bytes(800);
+        assert_eq!(capacity(), 400);
+        shared.return_filter_bytes(TableSize::Large, 800);
+        assert_eq!(capacity(), 800);
+    }
 }

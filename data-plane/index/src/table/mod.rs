@@ -25,7 +25,7 @@ use crate::coding::checksum;
 use crate::compression::{Dictionary, decompress, file_compresses};
 use crate::error::{IndexError, Result};
 use crate::filter;
-use crate::shared::{CacheId, Home};
+use crate::shared::{CacheId, Home, TableSize};
 
 pub(crate) use compressor::Compress;
 use compressor::LARGE_ENTRY_BYTES;
@@ -53,6 +53,8 @@ pub(crate) struct Table {
     /// Of all its keys; empty: it has none. Most runs are one small, young table, and most look-ups pass them all by: with this
     /// for one line of memory, in place of a search in the root and one in the block cache. Not on the disk.
     whole_filter: Vec<u8>,
+    /// Which memory `whole_filter` uses.
+    size: TableSize,
     cache_id: CacheId,
     home: Arc<Home>,
     /// Why none of it can be read, if so.
@@ -87,6 +89,7 @@ impl Table {
             properties,
             root: OnceLock::new(),
             whole_filter: Vec::new(),
+            size: TableSize::Small,
             cache_id,
             home: Arc::clone(home),
             loss: None,
@@ -117,11 +120,11 @@ impl Table {
     }
 
     /// With a filter of all its keys in memory, if there is room for that.
-    fn with_whole_filter(mut self, hashes: &[u64]) -> Table {
+    fn with_whole_filter(mut self, size: TableSize, hashes: &[u64]) -> Table {
         let mut filter = Vec::new();
         filter::build(hashes, &mut filter);
-        if self.home.shared.take_filter_bytes(filter.len()) {
-            self.whole_filter = filter;
+        if self.home.shared.take_filter_bytes(size, filter.len()) {
+            (self.whole_filter, self.size) = (filter, size);
         }
         self
     }
@@ -314,7 +317,7 @@ impl Drop for Table {
     /// A deleted file takes space for as long as it is open, whoever deleted it: this index, or the owner of its directory.
     fn drop(&mut self) {
         self.home.close(self.cache_id);
-        self.home.shared.return_filter_bytes(self.whole_filter.len());
+        self.home.shared.return_filter_bytes(self.size, self.whole_filter.len());
     }
 }
 

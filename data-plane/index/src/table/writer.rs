@@ -13,7 +13,7 @@ use crate::coding::{checksum, common};
 use crate::deletes::RangeDeletes;
 use crate::error::{IndexError, Result};
 use crate::filter;
-use crate::shared::Home;
+use crate::shared::{Home, TableSize};
 
 /// Bytes that are given to the file at once.
 const WRITE_BYTES: usize = 256 << 10;
@@ -24,7 +24,9 @@ const FILTER_KEYS: usize = 3_200;
 /// A block of the upper index ends at this size: that of a full table is one, unless its keys are long.
 const UPPER_BYTES: usize = 16 << 10;
 
-/// A table with more keys or bytes lives long, and gets no whole filter.
+/// A table with more keys gets no whole filter, because their hashes are in memory until it is finished.
+const WHOLE_FILTER_KEYS_MAX: usize = 1 << 20;
+/// A table with more keys or bytes lives long, and is `TableSize::Large`.
 const SMALL_KEYS: usize = 128 << 10;
 const SMALL_BYTES: u64 = 8 << 20;
 
@@ -46,7 +48,7 @@ pub(crate) struct TableWriter {
     saved_bytes: u64,
     /// Of the keys since the last filter.
     hashes: Vec<u64>,
-    /// Of those before; none: the table is not small.
+    /// Of those before; none: the table gets no whole filter.
     all_hashes: Option<Vec<u64>>,
     /// The lowest first. The key of an entry is not below the keys of what it points at, and below those that follow.
     index: Vec<BlockBuilder>,
@@ -165,7 +167,7 @@ impl TableWriter {
     fn end_part(&mut self) -> Result<()> {
         let hashes = std::mem::take(&mut self.hashes);
         let filter = put_block(&mut self.buffer, self.id, self.written, |out| filter::build(&hashes, out));
-        self.all_hashes.take_if(|all| all.len() + hashes.len() > SMALL_KEYS || self.written > SMALL_BYTES);
+        self.all_hashes.take_if(|all| all.len() + hashes.len() > WHOLE_FILTER_KEYS_MAX);
         if let Some(all) = &mut self.all_hashes {
             all.extend(&hashes);
         }
@@ -235,11 +237,14 @@ impl TableWriter {
         self.home.shared.wrote(self.written);
         let table = Table::new(&self.home, self.id, self.written, self.properties);
         let Some(hashes) = self.all_hashes else { return Ok(table) };
+        if hashes.len() > SMALL_KEYS || self.written > SMALL_BYTES {
+            return Ok(table.with_whole_filter(TableSize::Large, &hashes));
+        }
         // Small tables have the hot keys. A device has written this one past the page cache, and would fetch it block by block.
         if let Ok(file) = self.home.file(self.id, table.cache_id) {
             file.advise(0..self.written, Advice::WillNeed);
         }
-        Ok(table.with_whole_filter(&hashes))
+        Ok(table.with_whole_filter(TableSize::Small, &hashes))
     }
 
     /// Ends what is open of the index, from below; the highest block is the root.
