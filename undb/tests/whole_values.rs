@@ -15,6 +15,7 @@ fn commands_change_exactly_what_the_user_names() {
     filters_compare_names(&dev);
     a_prefix_watch_resumes(&dev, dir.path());
     a_hash_changes_as_a_whole(&dev);
+    a_paged_string_is_read_as_a_whole(&dev);
     a_flag_is_no_value(&dev);
     an_import_replaces_whole_values(&dev, dir.path());
 }
@@ -137,8 +138,10 @@ fn a_hash_changes_as_a_whole(dev: &Dev) {
             kv(dev, &format!("ttl {key} {change}"));
             let expiries: Vec<_> =
                 records(dev, key).iter().map(|record| record["expire_at_ms"].as_u64()).collect();
+            // Only the fields of a small hash carry its expiry.
+            let of_fields = expiries[0].filter(|_| count <= 64);
             assert!(
-                expiries[0].is_some() == expires && expiries == vec![expiries[0]; count + 1],
+                expiries[0].is_some() == expires && expiries[1..] == vec![of_fields; count],
                 "{key} {change}"
             );
         }
@@ -162,6 +165,13 @@ fn a_hash_changes_as_a_whole(dev: &Dev) {
             redis(dev, &format!("del {key}"));
         }
     }
+}
+
+fn a_paged_string_is_read_as_a_whole(dev: &Dev) {
+    redis(dev, "setrange paged 40000 end");
+    assert_eq!(records(dev, "paged")[0]["kind"], 9);
+    assert_eq!(kv(dev, "get paged"), "\0".repeat(40_000) + "end");
+    redis(dev, "del paged");
 }
 
 fn a_flag_is_no_value(dev: &Dev) {

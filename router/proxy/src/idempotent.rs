@@ -10,6 +10,7 @@
 //! again for a different write does not drop that write. Proxies of different versions must derive the same id.
 
 use crate::Failure;
+use crate::records::{ReplacedHashes, guarded};
 use crate::server::Shared;
 use crate::users::Who;
 use prost::Message;
@@ -63,9 +64,47 @@ pub async fn write(
     if may_hold && relies_on_one_shard(table, &mutations) {
         who.hold_splits(table).await?;
     }
-    let batch: Batch = mutations.into_iter().collect();
-    let Some(key) = key else { return Ok(table.write(batch).await?) };
-    let id = request_id(who.user.as_ref().map_or("", |user| &user.name), &key, &batch)?;
+    let once = match &key {
+        Some(key) => {
+            let user = who.user.as_ref().map_or("", |user| &user.name);
+            Some((key, request_id(user, key, &mutations.iter().cloned().collect())?))
+        }
+        None => None,
+    };
+    let is_refused = |written: &Result<WriteOutcome, WriteError>, code: ErrorCode| match written {
+        Err(WriteError::Failed(error, _)) => error.code() == code,
+        _ => false,
+    };
+    let mut written = None;
+    if let Some(batch) = guarded(shared, table, &mutations).await {
+        // A store refuses a guard that it does not support before it remembers the request.
+        written = Some(send(shared, table, batch, once).await)
+            .filter(|sent| !is_refused(sent, ErrorCode::NotSupported));
+    }
+    let written = match written {
+        Some(written) => written,
+        None => send(shared, table, mutations.iter().cloned().collect(), once).await,
+    };
+    if !is_refused(&written, ErrorCode::WrongKind) {
+        return written;
+    }
+    let Some(replaced) = Box::pin(ReplacedHashes::register(shared, table, &mutations)).await? else {
+        return written;
+    };
+    // The shard remembers the refusal under the first id, so every retry arrives here, and uses the same second id.
+    let once = once.map(|(key, id)| (key, RequestId { seq: id.seq ^ 1, ..id }));
+    let written = Box::pin(send(shared, table, mutations.into_iter().collect(), once)).await;
+    Box::pin(replaced.remove_fields()).await;
+    written
+}
+
+async fn send(
+    shared: &Shared,
+    table: &Table,
+    batch: Batch,
+    once: Option<(&IdempotencyKey, RequestId)>,
+) -> Result<WriteOutcome, WriteError> {
+    let Some((key, id)) = once else { return Ok(table.write(batch).await?) };
     let written = match shared.now_ms(table).saturating_sub(key.created_ms) {
         0..=AGE_MS_MAX => table.write_once(batch, id, key.link_term).await,
         age_ms => {

@@ -16,11 +16,12 @@ use crate::tables::Tables;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use undb_rdb::Value;
 use undb_runtime::TokenCheck;
 use undb_sdk::{ErrorCode, Expiry, Mutation, PutOptions, Table};
+use undb_types::BATCH_LEN_MAX;
 
 /// How many keys of one call are written concurrently, apart from strings, which share their requests.
 const CONCURRENT_KEYS_MAX: usize = 64;
@@ -80,8 +81,6 @@ impl Importer {
         let open: crate::server::Opener = Box::new(move |_| Box::pin(std::future::ready(Ok(opened.clone()))));
         let mut shared = Shared::new(TokenCheck::new(None), Tables::new(&[]), 0, Room::new(u64::MAX), open);
         shared.collections = collections();
-        // A string may replace a hash of an earlier import, whose fields must then be removed.
-        shared.met_hashes.store(true, Ordering::Relaxed);
         Self { shared: Arc::new(shared), keys }
     }
 
@@ -120,20 +119,18 @@ impl Importer {
     }
 
     async fn write_strings(&self, keys: &[ImportedKey]) -> Result<(), Failure> {
-        let (mut names, mut puts) = (Vec::new(), Vec::new());
+        // A batch names a key once.
+        let mut puts = HashMap::new();
         for key in keys {
             if let Value::String(string) = &*key.value {
-                names.push(key.key.clone());
-                puts.push(Mutation::put_with(
-                    top(&key.key),
-                    string.clone(),
-                    PutOptions::new().expiry(key.expiry()),
-                ));
+                let options = PutOptions::new().expiry(key.expiry());
+                puts.insert(key.key.clone(), Mutation::put_with(top(&key.key), string.clone(), options));
             }
         }
-        if puts.is_empty() {
-            return Ok(());
+        let (cx, puts) = (self.context(), puts.into_values().collect::<Vec<Mutation>>());
+        for part in puts.chunks(BATCH_LEN_MAX) {
+            cx.overwrite_each(part.to_vec()).await?;
         }
-        self.context().overwrite(&names, self.keys.write_each(puts)).await.map(drop)
+        Ok(())
     }
 }

@@ -41,6 +41,7 @@ mod logins;
 #[cfg(test)]
 mod memory;
 mod multi;
+mod records;
 mod resp;
 mod room;
 mod sdk_keyspace;

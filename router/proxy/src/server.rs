@@ -18,7 +18,7 @@ use crate::turns::Turns;
 use crate::users::{Users, Who};
 use futures::future::BoxFuture;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use undb_runtime::listen::{self, Listener};
 use undb_runtime::{Clock, Shutdown, Tasks, TokenCheck};
@@ -63,8 +63,6 @@ pub struct Shared {
     pub run_id: String,
     /// Clients that change the same key.
     pub turns: Arc<Turns>,
-    /// A hash was read or made here.
-    pub met_hashes: Arc<AtomicBool>,
     /// Time.
     pub clock: Clock,
     /// When this process began.
@@ -102,7 +100,6 @@ impl Shared {
             key_counts: KeyCounts::default(),
             run_id: format!("{:032x}{:08x}", rand::random::<u128>(), rand::random::<u32>()),
             turns: Arc::default(),
-            met_hashes: Arc::default(),
             started_ms: clock.now_ms(),
             clock,
             connections_max,

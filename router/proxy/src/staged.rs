@@ -29,7 +29,7 @@ pub use pages::{PageSource, is_refusal};
 use crate::Failure;
 use crate::bus::Topic;
 use crate::collection::len_of;
-use crate::command::{ANSWER_BYTES_MAX, Hash, KIND_HASH, top};
+use crate::command::{ANSWER_BYTES_MAX, Hash, KIND_HASH, top, unless_hash};
 use crate::keyspace::{Answer, Fields, Found, Keyspace, Scope, Walk, Walked};
 use crate::semantics::{changed, holds};
 use bytes::Bytes;
@@ -112,6 +112,8 @@ struct State {
     is_relaxed: bool,
     has_listed_keys: bool,
     has_created_key: bool,
+    /// The keys of the batch that was committed, and what it did to each.
+    committed: (Vec<Key>, Vec<Change>),
     /// Of the table. Commands turn it into an answer of their own, but the whole has failed.
     failure: Option<Failure>,
 }
@@ -151,22 +153,24 @@ impl State {
         before.is_some_and(|(hash, prefix)| *hash == key.hash && key.sort.starts_with(prefix))
     }
 
-    /// Returns true if every record that is put is a collection or hash that has become shorter.
+    /// Returns true if every record that is put is a collection or hash that has become shorter, or a hash that has only
+    /// changed its format.
     fn is_shrinking(&self) -> bool {
-        let len_of = |record: &Record| match record.kind {
-            KIND_HASH => Hash::decode(&record.value).ok().map(|hash| hash.len),
-            _ => len_of(record),
+        let has_shrunk = |old: &Record, new: &Record| match (old.kind, new.kind) {
+            (KIND_HASH, KIND_HASH) => match (Hash::decode(&old.value), Hash::decode(&new.value)) {
+                (Ok(old), Ok(new)) => {
+                    new.len < old.len || (new == Hash { format: new.format, ..old } && new != old)
+                }
+                _ => false,
+            },
+            _ => len_of(old).zip(len_of(new)).is_some_and(|(old, new)| new < old),
         };
-        let is_shorter = |staging: &Staging| match (
-            &staging.found,
-            staging.written.as_ref().and_then(|w| w.record.as_ref()),
-        ) {
-            (_, None) => true,
-            (found, Some(written)) => {
-                found.as_ref().and_then(len_of).zip(len_of(written)).is_some_and(|(old, new)| new < old)
+        self.records.values().all(|staging| match &staging.written {
+            Some(Written { record: Some(new), only_expiry: false, .. }) => {
+                staging.found.as_ref().is_some_and(|old| has_shrunk(old, new))
             }
-        };
-        self.records.values().all(is_shorter)
+            _ => true,
+        })
     }
 }
 
@@ -255,8 +259,8 @@ impl Staged {
         work.await
     }
 
-    /// Lets the commit succeed even if probed keys have been overwritten, which thousands of keys of a cache always are. This
-    /// is not the default, because a hash that is created in between would leave its fields behind when it is deleted.
+    /// Lets the commit succeed even if probed keys have been overwritten, which thousands of keys of a cache always are. Hashes
+    /// must still be unchanged. Below cluster level 4, a hash that is created in between leaves its fields behind.
     pub fn relax_probed_keys(&self) {
         self.state.lock().is_relaxed = true;
     }
@@ -479,6 +483,8 @@ impl Staged {
     /// Sends it all.
     pub async fn commit(&self) -> Result<Committed, Failure> {
         let dropped = self.stage_dropped_fields().await?;
+        let is_relaxed = self.state.lock().is_relaxed;
+        let is_guarded = is_relaxed && self.allows_guards().await;
         let (batch, bytes, is_shrinking) = {
             let state = self.state.lock();
             if let Some(failure) = state.failure.clone() {
@@ -502,12 +508,18 @@ impl Staged {
             let unread = self.watched.iter().filter(|(key, _)| !state.records.contains_key(key));
             let unread = unread.map(|(key, version)| Mutation::check(key, expect(*version)));
             let mutation = |(key, staging): (&Key, &Staging)| {
-                let may_differ = staging.is_probed && (state.is_relaxed || !key.sort.is_empty());
-                let expected = match &staging.found {
-                    Some(_) if may_differ && !self.watched.contains_key(key) => Expect::Present,
-                    found => expect(version(found.as_ref())),
+                let may_differ = |found: &Record| {
+                    staging.is_probed
+                        && !self.watched.contains_key(key)
+                        && (!key.sort.is_empty() || (is_relaxed && found.kind != KIND_HASH))
                 };
-                staging.mutation(key, expected)
+                match &staging.found {
+                    Some(found) if may_differ(found) => {
+                        let mutation = staging.mutation(key, Expect::Present);
+                        if is_guarded { unless_hash(mutation) } else { mutation }
+                    }
+                    found => staging.mutation(key, expect(version(found.as_ref()))),
+                }
             };
             let batch: Vec<Mutation> = state.records.iter().map(mutation).chain(unread).collect();
             if batch.is_empty() {
@@ -519,14 +531,30 @@ impl Staged {
         };
         let keys: Vec<Key> = batch.iter().map(|mutation| mutation.key().clone()).collect();
         self.register_dropped(&dropped).await;
-        if let WriteOutcome::ConditionFailed { index, .. } =
-            self.write_with_pages(batch, bytes, is_shrinking).await?
-        {
-            let watched = keys.get(index).is_some_and(|key| self.watched.contains_key(key));
-            return Ok(if watched { Committed::Lost } else { Committed::Again });
+        match self.write_with_pages(batch, bytes, is_shrinking).await {
+            Ok(WriteOutcome::Applied(changes)) => self.state.lock().committed = (keys, changes),
+            Ok(WriteOutcome::ConditionFailed { index, .. }) => {
+                let watched = keys.get(index).is_some_and(|key| self.watched.contains_key(key));
+                return Ok(if watched { Committed::Lost } else { Committed::Again });
+            }
+            Err(Failure(_, ErrorCode::WrongKind)) if is_guarded => return Ok(Committed::Again),
+            Err(Failure(_, ErrorCode::NotSupported)) if is_guarded => {
+                self.note_guards_refused();
+                return Ok(Committed::Again);
+            }
+            Err(failure) => return Err(failure),
         }
         self.remove_dropped(dropped).await;
         Ok(Committed::Done)
+    }
+
+    /// Returns the version that the commit has given the top record of a key, or 0 if there is none.
+    pub fn committed_version(&self, key: &Bytes) -> u64 {
+        let state = self.state.lock();
+        let (keys, changes) = &state.committed;
+        // The records of the batch are sorted, and only the checks of watched keys follow them.
+        let index = keys[..keys.len().min(state.records.len())].binary_search(&top(key));
+        index.ok().and_then(|index| changes.get(index)).map_or(0, |change| change.version)
     }
 
     /// The written records among the fields asked for, and the prefixes that are gone.

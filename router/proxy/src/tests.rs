@@ -495,9 +495,9 @@ async fn a_transaction_holds_no_more_than_it_may() {
     }
     client.expect(&[("EXEC", "-ERR a transaction reads at most 64 MiB; request less data at a time")]).await;
 
-    client.ask("MULTI").await;
+    client.expect(&[("SETRANGE {k}long 8000000 x", ":8000001"), ("MULTI", "+OK")]).await;
     for i in 0..3 {
-        client.expect(&[(&format!("SETRANGE {{k}}{i} 8000000 x"), "+QUEUED")]).await;
+        client.expect(&[(&format!("BITOP OR {{k}}{i} {{k}}long"), "+QUEUED")]).await;
     }
     client.expect(&[("EXEC", "-ERR a transaction writes at most 16 MiB"), ("EXISTS {k}0", ":0")]).await;
 

@@ -156,14 +156,15 @@ fn for_one_site<'a>(writes: &'a [&'a Write], now_ms: u64) -> &'a [&'a Write] {
     writes.chunk_by(|a, b| is_put(a) == is_put(b) && !deletes(a) && !deletes(b)).next().unwrap_or_default()
 }
 
-/// Plain SETs need not know what was there.
+/// Plain SETs need not know what was there. `None` means that one of them has met a hash, and nothing has happened.
 async fn put(cx: &Context, puts: Vec<Mutation>) -> Result<Option<Vec<Reply>>, Failure> {
     let replies = vec![Reply::OK; puts.len()];
     // A batch names a key once: of several values of one moment the last one stays.
     let last: HashMap<Bytes, Mutation> = puts.into_iter().map(|put| (put.key().hash.clone(), put)).collect();
-    let keys: Vec<Bytes> = last.keys().cloned().collect();
-    cx.overwrite(&keys, cx.keys.write(last.into_values().collect())).await?;
-    Ok(Some(replies))
+    match cx.overwrite(last.into_values().collect()).await {
+        Err(Failure(_, ErrorCode::WrongKind)) => Ok(None),
+        written => written.map(|_| Some(replies)),
+    }
 }
 
 /// As a transaction that nobody asked for. `None`: somebody came between, or they have too many keys.
@@ -181,7 +182,6 @@ async fn stage(cx: &Context, writes: &[&Write]) -> Result<Option<Vec<Reply>>, Fa
     let outcome = if is_in_lane {
         Some(Job::new(cx.clone(), keys, work).run().await)
     } else {
-        cx.give_way(&keys.into_iter().map(|(key, _)| key).collect::<Vec<_>>()).await;
         Job::new(cx.clone(), Vec::new(), work).try_once().await
     };
     match outcome.transpose()? {

@@ -1,6 +1,7 @@
-//! Removes the pages of collections that were deleted, replaced or have expired, and the fields of deleted hashes.
+//! Removes the pages of collections that were deleted, replaced or have expired, and the fields of such hashes.
 //!
-//! Before a generation gets its first page, or a large hash is deleted, it is entered in a registry in the same table:
+//! Before a collection gets its first page, or a hash becomes large, its generation is entered in a registry in the same table.
+//! So is that of any other hash which is deleted without its fields:
 //!
 //! ```text
 //! (FF "undb:paged", generation u64)    kind 8: time of registration u64 | the collection's key
@@ -19,7 +20,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use undb_runtime::Shutdown;
-use undb_sdk::{Batch, Expiry, Key, Mutation, PutOptions, Record};
+use undb_sdk::{Batch, Expect, Expiry, Key, Mutation, PutOptions, Record};
 
 /// The hash key of the registry.
 pub const REGISTRY: Bytes = Bytes::from_static(b"\xffundb:paged");
@@ -141,12 +142,15 @@ async fn remove_unused(keys: &dyn Keyspace, entries: &[Found]) -> Result<usize, 
     let due = |entry: &Found| {
         let (generation, mut key) = (entry.key.sort.clone().try_get_u64().ok()?, entry.record.value.clone());
         let is_old = now_ms.saturating_sub(key.try_get_u64().ok()?) > GRACE_MS;
-        (is_old && entry.record.kind == KIND_REGISTRY).then(|| (entry.key.clone(), generation, key))
+        (is_old && entry.record.kind == KIND_REGISTRY).then(|| {
+            // An entry that has been renewed since it was read must stay.
+            (Mutation::delete(&entry.key).when(Expect::Version(entry.record.version)), generation, key)
+        })
     };
-    let due: Vec<(Key, u64, Bytes)> = entries.iter().filter_map(due).collect();
+    let due: Vec<(Mutation, u64, Bytes)> = entries.iter().filter_map(due).collect();
     let tops = keys.get(due.iter().map(|(_, _, key)| top(key)).collect(), false).await?;
     let mut removed = 0;
-    for ((entry, generation, key), found) in due.into_iter().zip(tops) {
+    for ((delete_entry, generation, key), found) in due.into_iter().zip(tops) {
         if is_in_use(keys, &key, generation, found).await? {
             continue;
         }
@@ -159,7 +163,7 @@ async fn remove_unused(keys: &dyn Keyspace, entries: &[Found]) -> Result<usize, 
             }
             keys.drop_fields(key, prefix).await?;
         }
-        keys.write(Batch::new().and(Mutation::delete(entry))).await?;
+        keys.write(Batch::new().and(delete_entry)).await?;
         removed += 1;
     }
     Ok(removed)
@@ -190,7 +194,7 @@ async fn is_in_use(
 
 /// Returns what the sort keys of the generation's pages or fields begin with, if it has any.
 async fn stored_parts(keys: &dyn Keyspace, key: &Bytes, generation: u64) -> Result<Option<Bytes>, Failure> {
-    for prefix in [PageId::prefix(generation), Hash { generation, len: 0 }.prefix()] {
+    for prefix in [PageId::prefix(generation), Hash::empty(generation).prefix()] {
         let asked = Fields { hash: key.clone(), prefix: prefix.clone(), from: None, values: false };
         if !keys.fields(asked, 1).await?.0.is_empty() {
             return Ok(Some(prefix));

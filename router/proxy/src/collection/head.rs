@@ -3,12 +3,12 @@
 //! ```text
 //! 01 | generation u64 | length u64 | registered u8 | header | root...
 //! ```
-//! The header and each root are a varint length followed by bytes. Only a stream has a header. `registered` is 1 once the
-//! generation is in the collector's registry.
+//! The header and each root are a varint length followed by bytes. Only a stream and a string have a header. `registered` is 1
+//! once the generation is in the collector's registry.
 
 use super::node::{Node, PAGE_BYTES, put_sized, take_sized};
 use super::tree::{Home, Tree};
-use super::{KIND_LIST, KIND_SET, KIND_STREAM};
+use super::{KIND_LIST, KIND_PAGED_STRING, KIND_SET, KIND_STREAM};
 use crate::Failure;
 use crate::command::{Context, top};
 use bytes::{Buf, BufMut, Bytes};
@@ -16,9 +16,9 @@ use undb_sdk::{Batch, Expiry, Mutation, PutOptions, Record};
 
 pub(super) const VERSION: u8 = 1;
 
-/// Returns true for the top record of a list, set, sorted set or stream.
+/// Returns true for the top record of a list, set, sorted set, stream or paged string.
 pub fn is_collection(record: &Record) -> bool {
-    (KIND_LIST..=KIND_STREAM).contains(&record.kind)
+    undb_types::redis_kind::has_pages(record.kind)
 }
 
 /// Returns the generation and the length that a top record states.
@@ -50,7 +50,7 @@ pub fn estimate_bytes(record: &Record) -> u64 {
 /// Replaces whatever `to` holds by a copy of the collection of this kind at `from`. It reads and writes every page.
 pub async fn copy(cx: &Context, kind: u32, from: &Bytes, to: &Bytes) -> Result<(), Failure> {
     match kind {
-        KIND_LIST | KIND_SET => copy_trees::<1>(cx, kind, from, to).await,
+        KIND_LIST | KIND_SET | KIND_PAGED_STRING => copy_trees::<1>(cx, kind, from, to).await,
         _ => copy_trees::<2>(cx, kind, from, to).await,
     }
 }
@@ -113,11 +113,16 @@ impl Head {
         decode().map(Some).ok_or(Failure::CORRUPT_COLLECTION)
     }
 
+    /// Makes a new head take the place of the key's string, if there is one, and keep its expiry.
+    pub fn in_place(self) -> Self {
+        Self { is_new: false, ..self }
+    }
+
     pub fn key(&self) -> &Bytes {
         &self.home.key
     }
 
-    /// Stages the collection, whose length is that of its first tree. Only a stream continues to exist when it is empty.
+    /// Stages the collection, whose length is that of its first tree. Only a stream or a string can be empty.
     pub async fn save<const N: usize>(mut self, cx: &Context, trees: [Tree; N]) -> Result<(), Failure> {
         let Home { staged, key, generation } = &self.home;
         let (len, mut roots) = (trees[0].len(), Vec::new());
@@ -134,7 +139,7 @@ impl Head {
             // Clients block only on keys that do not exist, or on streams.
             cx.wake(key);
         }
-        let mutation = if len == 0 && self.kind != KIND_STREAM {
+        let mutation = if len == 0 && !matches!(self.kind, KIND_STREAM | KIND_PAGED_STRING) {
             Mutation::delete(top(key))
         } else {
             let mut value = Vec::with_capacity(roots.len() + self.header.len() + 20);

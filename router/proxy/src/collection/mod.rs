@@ -1,7 +1,7 @@
-//! Lists, sets, sorted sets and streams, as B+trees that count their entries.
+//! Lists, sets, sorted sets, streams and paged strings, as B+trees that count their entries.
 //!
 //! ```text
-//! top record  (key, "")                              kind 3 to 6: see `head`; it holds the roots of the trees
+//! top record  (key, "")                              kind 3 to 6 and 9: see `head`; it holds the roots of the trees
 //! page        (key, 03 | generation u64 | id u64)    kind 7: one node of a tree; see `node`
 //! ```
 //! A small collection is its top record alone. A page never changes: a write adds new pages, removes those that they replace,
@@ -22,6 +22,7 @@ mod scanned;
 mod set;
 mod sorted_set;
 mod stream;
+mod string;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -34,6 +35,7 @@ pub use scanned::ScannedCollection;
 pub use set::Set;
 pub use sorted_set::{Scored, SortedSet};
 pub use stream::{Group, GroupState, Pending, Stream, StreamEntry, StreamId};
+pub use string::{CHUNK_BYTES, PagedString};
 
 /// The kind of a list's top record.
 pub const KIND_LIST: u32 = 3;
@@ -47,3 +49,5 @@ pub const KIND_STREAM: u32 = 6;
 pub const KIND_PAGE: u32 = 7;
 /// The kind of an entry in the collector's registry.
 pub const KIND_REGISTRY: u32 = 8;
+/// The kind of a paged string's top record.
+pub const KIND_PAGED_STRING: u32 = undb_types::redis_kind::PAGED_STRING;

@@ -3,16 +3,18 @@
 mod busy;
 mod commits;
 mod errors;
+mod hashes;
 mod large;
 mod limits;
 mod races;
 mod sort;
+mod strings;
 
 use super::collector::collect;
 use super::{End, List, SortedSet};
 use crate::Failure;
 use crate::command::{Context, Job, command};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Keyspace, Walk};
 use crate::resp::Reply;
 use crate::tests::Client;
 use bytes::Bytes;
@@ -28,6 +30,22 @@ const KEY: Bytes = Bytes::from_static(b"k");
 /// Returns the context of a proxy with an empty cache.
 fn context(client: &Client) -> Context {
     Context { collections: Default::default(), ..Context::new(&client.shared, client.memory.clone()) }
+}
+
+/// Returns the context of another proxy, which believes that the cluster is at level 3.
+fn context_at_level_3(client: &Client) -> Context {
+    let cx = context(client);
+    cx.collections.level.hold_at_level_3();
+    cx
+}
+
+/// Runs a command, and returns how many of the table's records it has written, and the bytes of their values.
+async fn cost(client: &Client, line: &str) -> (usize, usize) {
+    let before = client.memory.writes();
+    call(context(client), line).await.expect("a write");
+    let (mut records, _) = client.memory.walk(Walk::keys(None), usize::MAX).await.expect("a table in memory");
+    records.retain(|found| found.record.version > before);
+    (records.len(), records.iter().map(|found| found.record.value.len()).sum())
 }
 
 /// Runs a command line of any length.

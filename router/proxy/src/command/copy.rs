@@ -1,8 +1,8 @@
 //! RENAME and COPY. They run in a transaction, so both keys change at one moment.
 
 use super::args::{integer, is};
-use super::hash::{fields_of, fresh};
-use super::model::{Hash, Item, KIND_FIELD, KIND_HASH, same_expiry, top};
+use super::hash::{fields_of, new_hash};
+use super::model::{Hash, Item, same_expiry, top};
 use super::{Context, Outcome};
 use crate::Failure;
 use crate::resp::Reply;
@@ -94,12 +94,10 @@ async fn put(cx: &Context, from: &Bytes, to: &Bytes, item: &Item) -> Result<(), 
             batch.push(Mutation::put_with(top(to), record.value.clone(), options));
         }
         Item::Hash(hash, record) => {
-            let made = fresh(cx, to).await?.ok_or(Failure::CONTENDED)?;
-            let options = PutOptions::new().kind(KIND_HASH).expiry(same_expiry(record));
-            batch.push(Mutation::put_with(top(to), Hash { len: hash.len, ..made }.encode(), options));
+            let (made, expiry) = (new_hash(cx, to, hash.len).await?, same_expiry(record));
+            batch.push(Hash { len: hash.len, ..made }.put(to, expiry));
             for (name, value) in fields_of(cx, from, *hash, true).await? {
-                let options = PutOptions::new().kind(KIND_FIELD).expiry(same_expiry(record));
-                batch.push(Mutation::put_with(made.field(to, &name), value, options));
+                batch.push(made.put_field(to, &name, value, made.field_expiry(expiry)));
             }
         }
         Item::Collection(record) => {

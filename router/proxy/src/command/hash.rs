@@ -3,28 +3,29 @@
 //! Every write runs in a transaction that reads the meta record, so no field can come or go in between. A write that does not
 //! depend on the values of its fields only probes them, and so does not conflict with a client that overwrites them.
 
+pub mod expiry;
+pub mod rewrite;
+
 use super::args::{integer, is, parse_integer};
-use super::model::{
-    Hash, Item, KIND_FIELD, KIND_HASH, any_field, field_name, generation_prefix, same_expiry, top,
-};
+use super::model::{FIRST_GENERATION_WRITTEN_AHEAD, Hash, HashFormat, Item, KIND_FIELD};
+use super::model::{any_field, field_name, generation_in, top};
 use super::number::{add_float, check_increment};
 use super::{ANSWER_BYTES_MAX, Contender, Context, FIELDS_MAX, Outcome};
 use crate::Failure;
-use crate::keyspace::{Fields, Found};
+use crate::keyspace::Fields;
 use crate::layout::placed;
 use crate::resp::Reply;
 use bytes::Bytes;
+use expiry::field_expiry;
 use rand::seq::{IndexedRandom, SliceRandom};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use undb_sdk::{Batch, Expiry, Key, Mutation, Partitioning, PutOptions, Record};
+use undb_sdk::{Batch, Expiry, Key, Mutation, Partitioning, Record};
 use undb_types::{BATCH_BYTES_MAX, BATCH_LEN_MAX, LARGE_BATCH_LEN_MAX};
 
 const PAGE: usize = 1000;
-/// From this size on, writers check whether the expiry is being changed. It is well below `FIELDS_MAX`, because a hash can
-/// shrink during the change.
-const LARGE_HASH_FIELDS: u64 = 256;
+/// A larger hash is entered in the collector's registry, so that its fields need no expiry.
+pub const SMALL_LEN_MAX: u64 = 64;
 /// The most fields that one commit changes. It leaves room for the other records that the commit checks.
 pub const PART_LEN_MAX: usize = LARGE_BATCH_LEN_MAX - BATCH_LEN_MAX;
 /// The most bytes of keys, names and values in those fields.
@@ -77,15 +78,52 @@ async fn apply(
     }
     records.resize(names.len(), None);
     let change = decide(&records)?;
-    if !change.fields.is_empty() {
-        let (hash, expiry) = match item {
-            Item::Hash(hash, record) => (*hash, field_expiry(cx, key, *hash, record).await?),
-            // The hash and its fields get the table's default expiry, which the store knows.
-            _ => (fresh(cx, key).await?.ok_or(Failure::CONTENDED)?, Expiry::Never),
-        };
-        cx.keys.write(batch(key, hash, names, &records, &change, expiry)).await?;
+    if change.fields.is_empty() {
+        return Ok(change.answer);
     }
+    let existed: BTreeSet<&Bytes> =
+        names.iter().zip(&records).filter_map(|(name, record)| record.as_ref().map(|_| name)).collect();
+    let last: BTreeMap<Bytes, Option<Bytes>> = change.fields.into_iter().collect();
+    let old_len = item.hash()?.map_or(0, |hash| hash.len);
+    let len = last.iter().fold(old_len, |len, (name, value)| {
+        (len + u64::from(value.is_some())).saturating_sub(existed.contains(name).into())
+    });
+    let (hash, expiry) = match item {
+        Item::Hash(hash, record) => {
+            let hash = expiry::convert_if_grown(cx, key, *hash, record, len).await?;
+            (hash, field_expiry(cx, key, hash, record).await?)
+        }
+        _ => {
+            let hash = new_hash(cx, key, len).await?;
+            // The hash gets the table's default expiry, which the store knows.
+            (hash, hash.field_expiry(Expiry::Never))
+        }
+    };
+    let mut batch = Batch::new();
+    for (name, value) in last {
+        batch.push(match value {
+            Some(value) => hash.put_field(key, &name, value, expiry),
+            None => Mutation::delete(hash.field(key, &name)),
+        });
+    }
+    // The meta record changes only if the number of fields does, and goes with the last field.
+    if len == 0 {
+        batch.push(Mutation::delete(top(key)));
+    } else if len != old_len {
+        batch.push(Hash { len, ..hash }.put(key, Expiry::Keep));
+    }
+    cx.keys.write(batch).await?;
     Ok(change.answer)
+}
+
+/// Returns an empty hash in the right format for `len` fields. The key must not exist in the context's transaction.
+pub async fn new_hash(cx: &Context, key: &Bytes, len: u64) -> Result<Hash, Failure> {
+    let hash = fresh(cx, key).await?.ok_or(Failure::CONTENDED)?;
+    if len <= SMALL_LEN_MAX || !cx.allows_large_hashes().await {
+        return Ok(hash);
+    }
+    cx.transaction()?.register(key, hash.generation);
+    Ok(Hash { format: HashFormat::Registered, ..hash })
 }
 
 /// A new hash; what an interrupted drop left under the key is removed first. `None`: somebody else made
@@ -94,13 +132,15 @@ async fn apply(
 /// IMPORTANT: a generation is seen among the fields before the meta record is read. It is never used
 /// again, so if the meta record does not name it then, it is dead for ever. The other way round, fields
 /// of a hash made in between would be lost.
-pub async fn fresh(cx: &Context, key: &Bytes) -> Result<Option<Hash>, Failure> {
-    cx.met_hashes.store(true, Ordering::Relaxed);
+async fn fresh(cx: &Context, key: &Bytes) -> Result<Option<Hash>, Failure> {
     loop {
         let any = Fields { hash: key.clone(), prefix: any_field(), from: None, values: false };
         let (left, _) = cx.keys.fields(any, 1).await?;
         // A record of another kind is none of ours: somebody uses the table through the SDK too.
-        let Some(found) = left.first().filter(|found| found.record.kind == KIND_FIELD) else {
+        let field = left.first().filter(|found| found.record.kind == KIND_FIELD);
+        let generation = field.and_then(|field| generation_in(&field.key.sort));
+        let Some(unused) = generation.filter(|generation| *generation < FIRST_GENERATION_WRITTEN_AHEAD)
+        else {
             let hash = Hash::fresh();
             cx.staged.iter().for_each(|staged| staged.assume_empty(key, hash.prefix()));
             return Ok(Some(hash));
@@ -108,65 +148,8 @@ pub async fn fresh(cx: &Context, key: &Bytes) -> Result<Option<Hash>, Failure> {
         if !matches!(cx.item(key).await?, Item::Absent) {
             return Ok(None);
         }
-        cx.keys.drop_fields(key.clone(), generation_prefix(&found.key.sort)).await?;
+        cx.keys.drop_fields(key.clone(), Hash::empty(unused).prefix()).await?;
     }
-}
-
-/// Returns the expiry for a field that is written now. The write must be conditional on the version of `top`.
-///
-/// Fields normally expire with their hash. While the expiry of a large hash is being changed, its first field has no expiry,
-/// and other fields must not get the old expiry either.
-pub async fn field_expiry(cx: &Context, key: &Bytes, hash: Hash, top: &Record) -> Result<Expiry, Failure> {
-    // Only the store can tell when a relative or default expiry of this transaction ends.
-    if let Some(expiry) = cx.staged.as_ref().and_then(|staged| staged.undecided_expiry(key)) {
-        return Ok(expiry);
-    }
-    let is_changing = top.expire_at_ms != 0
-        && hash.len >= LARGE_HASH_FIELDS
-        && first_field(cx, key, hash).await?.is_some_and(|first| first.record.expire_at_ms == 0);
-    Ok(if is_changing { Expiry::Forever } else { same_expiry(top) })
-}
-
-/// Returns the first field of a hash without its value.
-pub async fn first_field(cx: &Context, key: &Bytes, hash: Hash) -> Result<Option<Found>, Failure> {
-    let asked = Fields { hash: key.clone(), prefix: hash.prefix(), from: None, values: false };
-    Ok(cx.keys.fields(asked, 1).await?.0.into_iter().next())
-}
-
-fn batch(
-    key: &Bytes,
-    hash: Hash,
-    names: &[Bytes],
-    records: &[Option<Record>],
-    change: &Change,
-    expiry: Expiry,
-) -> Batch {
-    let before: BTreeMap<&Bytes, &Option<Record>> = names.iter().zip(records).collect();
-    let last: BTreeMap<&Bytes, &Option<Bytes>> = change.fields.iter().map(|(n, v)| (n, v)).collect();
-    let mut len = hash.len;
-    let mut batch = Batch::new();
-    for (name, value) in last {
-        let old = before.get(name).copied().and_then(Option::as_ref);
-        let at = hash.field(key, name);
-        batch.push(match value {
-            Some(value) => {
-                len += u64::from(old.is_none());
-                Mutation::put_with(at, value.clone(), PutOptions::new().kind(KIND_FIELD).expiry(expiry))
-            }
-            None => {
-                len = len.saturating_sub(u64::from(old.is_some()));
-                Mutation::delete(at)
-            }
-        });
-    }
-    // The meta record changes only if the number of fields does, and goes with the last field.
-    if len == 0 {
-        batch.push(Mutation::delete(top(key)));
-    } else if len != hash.len {
-        let options = PutOptions::new().kind(KIND_HASH).expiry(Expiry::Keep);
-        batch.push(Mutation::put_with(top(key), Hash { len, ..hash }.encode(), options));
-    }
-    batch
 }
 
 fn pairs(args: &[Bytes], name: &str) -> Result<Vec<(Bytes, Option<Bytes>)>, Failure> {
@@ -176,13 +159,19 @@ fn pairs(args: &[Bytes], name: &str) -> Result<Vec<(Bytes, Option<Bytes>)>, Fail
     Ok(args[2..].chunks_exact(2).map(|pair| (pair[0].clone(), Some(pair[1].clone()))).collect())
 }
 
-/// Sets fields, removes those without a value, and returns how many have come or gone. More than one commit holds are
-/// changed in parts.
+/// Sets fields, removes those without a value, and returns how many have come or gone. If one commit cannot hold them,
+/// and `rewrite` cannot replace the hash, they are changed in parts.
 async fn change_fields(cx: &Context, key: &Bytes, fields: &[(Bytes, Option<Bytes>)]) -> Result<i64, Failure> {
     let (mut rest, mut all_changed) = (fields, 0);
     while !rest.is_empty() {
         let len =
             part_len(cx, key, rest, |(name, value)| name.len() + value.as_ref().map_or(0, Bytes::len)).await;
+        if len < rest.len()
+            && rest.len() == fields.len()
+            && let Some(changed) = Box::pin(rewrite::change_fields(cx, key, fields)).await?
+        {
+            return Ok(changed);
+        }
         let part = rest[..len].to_vec();
         let names: Vec<Bytes> = part.iter().map(|(name, _)| name.clone()).collect();
         let changed = change(cx, key, &names, false, move |records| {
@@ -207,7 +196,7 @@ pub async fn part_len<T>(cx: &Context, key: &Bytes, fields: &[T], size: fn(&T) -
     if fields.len() <= 1 {
         return fields.len();
     }
-    let empty_field = placed(Hash { generation: 0, len: 0 }.field(key, b""));
+    let empty_field = placed(Hash::empty(0).field(key, b""));
     let key_bytes = undb_types::encode_key(Partitioning::Hash, &empty_field.hash, &empty_field.sort).len();
     let len_max =
         if fields.len() > FIELDS_MAX && cx.takes_large_batches().await { PART_LEN_MAX } else { FIELDS_MAX };

@@ -1,7 +1,9 @@
 //! What each command takes and how it differs from redis-server's. docs/reference/redis-commands.md is made
 //! from this; a test keeps the two alike: `UPDATE=1 cargo test -p undb-proxy docs` writes its tables anew.
 
+use super::hash::rewrite::COPIED_BYTES_MAX;
 use super::hash::{PART_BYTES_MAX, PART_LEN_MAX};
+use super::text::{READ_BYTES_MAX, STRING_BYTES_MAX};
 use super::{ANSWER_BYTES_MAX, commands};
 use crate::staged::PAGES_BYTES_MAX;
 use undb_types::{BATCH_BYTES_MAX, LARGE_BATCH_LEN_MAX, VALUE_BYTES_MAX};
@@ -35,9 +37,13 @@ const GROUPS: &[Group] = &[
             ("strlen", "key", ""),
             ("getrange", "key start end", ""),
             ("substr", "key start end", ""),
-            ("setrange", "key offset value", ""),
+            (
+                "setrange",
+                "key offset value",
+                "A string above 32 KiB is then stored in pages, which a direct SDK read does not assemble.",
+            ),
             ("getbit", "key offset", ""),
-            ("setbit", "key offset 0|1", ""),
+            ("setbit", "key offset 0|1", "See `SETRANGE`."),
             ("incr", "key", ""),
             ("decr", "key", ""),
             ("incrby", "key amount", ""),
@@ -78,8 +84,8 @@ const GROUPS: &[Group] = &[
             (
                 "restore",
                 "key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds|FREQ frequency]",
-                "IDLETIME and FREQ have no effect. The decoded value can take at most 128 MiB. A large hash is written in \
-                 parts, as by HSET. Module values and TTLs of hash fields are rejected.",
+                "IDLETIME and FREQ have no effect. The decoded value can take at most 128 MiB. Module values \
+                 and TTLs of hash fields are rejected.",
             ),
             (
                 "restore-asking",
@@ -112,7 +118,11 @@ const GROUPS: &[Group] = &[
     (
         "Hashes",
         &[
-            ("hset", "key field value ...", "Not atomic above 49,000 fields or 7 MiB."),
+            (
+                "hset",
+                "key field value ...",
+                "Not atomic if both the command and the existing hash are very large: see the limits.",
+            ),
             ("hmset", "key field value ...", "See `HSET`."),
             ("hsetnx", "key field value", ""),
             ("hget", "key field", ""),
@@ -279,7 +289,11 @@ const GROUPS: &[Group] = &[
             ("exists", "key ...", "Not atomic across keys."),
             ("touch", "key ...", "See `EXISTS`."),
             ("type", "key", ""),
-            ("expire", "key seconds [NX|XX|GT|LT]", "On a hash, the time grows with the number of fields."),
+            (
+                "expire",
+                "key seconds [NX|XX|GT|LT]",
+                "The first call on a large hash from before cluster level 4 rewrites its fields.",
+            ),
             ("pexpire", "key ms [NX|XX|GT|LT]", "See `EXPIRE`."),
             ("expireat", "key seconds [NX|XX|GT|LT]", "See `EXPIRE`."),
             ("pexpireat", "key ms [NX|XX|GT|LT]", "See `EXPIRE`."),
@@ -449,10 +463,26 @@ fn tables() -> String {
             "65,500 bytes".to_owned(),
         ),
         ("Value", mib(VALUE_BYTES_MAX)),
+        (
+            "String that `SETBIT`, `BITFIELD`, `SETRANGE`, `BITOP` or `RESTORE` makes",
+            format!("{}, and {} below cluster level 4", mib(STRING_BYTES_MAX), mib(VALUE_BYTES_MAX)),
+        ),
+        (
+            "Part of a string that one command reads, not counting runs of zeros for `BITCOUNT` and `BITPOS`",
+            mib(READ_BYTES_MAX),
+        ),
         ("Value in a hash, including its key and field name", mib(BATCH_BYTES_MAX)),
         (
-            "Fields changed atomically by one command (more are changed in parts)",
+            "Fields that one command changes in place",
             format!("{PART_LEN_MAX}, with {} in total, and 900 below cluster level 3", mib(PART_BYTES_MAX)),
+        ),
+        (
+            "Existing hash that a larger command copies in order to stay atomic (a larger hash, or any below cluster level 4, is changed in parts)",
+            format!(
+                "{PART_LEN_MAX} fields, {} of keys and names, and {} of values",
+                mib(PART_BYTES_MAX),
+                mib(COPIED_BYTES_MAX)
+            ),
         ),
         ("One reply (request more data in parts)", mib(ANSWER_BYTES_MAX)),
         (

@@ -2,7 +2,6 @@
 
 mod sketch;
 
-use super::model::top;
 use super::number::rewrite;
 use super::{Command, Context, Outcome};
 use crate::Failure;
@@ -47,10 +46,8 @@ async fn pfmerge(cx: Context, args: Vec<Bytes>) -> Outcome {
 
 async fn union(cx: &Context, keys: &[Bytes]) -> Result<Sketch, Failure> {
     let mut union = Sketch::empty();
-    for record in cx.records(keys, top, true).await? {
-        if let Some(record) = cx.item_of(record)?.text()? {
-            union.merge(&Sketch::decode(&record.value)?);
-        }
+    for record in cx.texts(keys).await?.into_iter().flatten() {
+        union.merge(&Sketch::decode(&record.value)?);
     }
     Ok(union)
 }

@@ -1,40 +1,42 @@
 //! Commands on keys of any type.
 
 use super::args::{self, Unit, expire_at, integer, is};
-use super::hash::{first_field, fresh};
-use super::model::{Item, KEYS_MAX, KIND_FIELD, KIND_HASH, any_field, same_expiry, top, type_name};
-use super::{Contender, Context, FIELDS_MAX, Outcome};
+use super::hash::expiry::{convert_in_steps, expire_hash, expire_in_steps};
+use super::model::{KEYS_MAX, KIND_HASH, top, type_name};
+use super::{Contender, Context, Outcome};
 use crate::Failure;
 use crate::collection::KIND_STREAM;
-use crate::keyspace::{Fields, Found};
 use crate::resp::Reply;
 use bytes::Bytes;
 use futures::future::{join, join_all};
-use undb_sdk::{Batch, Expect, Expiry, Mutation, Record};
+use undb_sdk::{Batch, Expiry, Mutation, Record};
 
 /// DEL key [key ...], UNLINK the same
 pub async fn del(cx: Context, args: Vec<Bytes>) -> Outcome {
     let mut removed = 0;
     for keys in args[1..].chunks(KEYS_MAX) {
-        // A transaction would move the deletion to the primary site of an active-active table.
-        if cx.is_staged() || cx.keys.at_primary().is_some() {
-            removed += delete_any(&cx, keys).await?;
+        let mut keys = keys.to_vec();
+        keys.sort_unstable();
+        keys.dedup();
+        if let Some(staged) = &cx.staged {
+            removed += staged.probe(delete(&cx, keys)).await?;
             continue;
         }
-        let (mut others, mut jobs) = (Vec::new(), Vec::new());
-        for (key, head) in keys.iter().zip(cx.heads(keys).await?) {
+        // This read saves each hash a write that the store would refuse.
+        let (heads, mut others, mut jobs) = (cx.heads(&keys).await?, Vec::new(), Vec::new());
+        for (key, head) in keys.into_iter().zip(heads) {
             if head.is_none_or(|record| record.kind != KIND_HASH) {
-                others.push(key.clone());
+                others.push(key);
                 continue;
             }
             let name = key.clone();
             let work = move |cx: Context| {
-                let keys = [name.clone()];
-                async move { delete_any(&cx, &keys).await.map(Reply::Int) }
+                let keys = vec![name.clone()];
+                async move { delete(&cx, keys).await.map(Reply::Int) }
             };
-            jobs.push(cx.job(key, work).run_on_key());
+            jobs.push(cx.job(&key, work).run_on_key());
         }
-        let (deleted, hashes) = join(delete_tops(&cx, &others), join_all(jobs)).await;
+        let (deleted, hashes) = join(delete(&cx, others), join_all(jobs)).await;
         removed += deleted?;
         for reply in hashes {
             removed += i64::from(reply? == Reply::Int(1));
@@ -43,41 +45,16 @@ pub async fn del(cx: Context, args: Vec<Bytes>) -> Outcome {
     Ok(Reply::Int(removed))
 }
 
-/// Deletes keys together with the fields of those that are hashes, and returns how many existed.
-async fn delete_any(cx: &Context, keys: &[Bytes]) -> Result<i64, Failure> {
-    let delete = async {
-        let hashes = cx.hashes_at(keys).await?;
-        let removed = delete_tops(cx, keys).await?;
-        for (key, hash) in hashes {
-            cx.drop_generation(&key, hash).await;
-        }
-        Ok(removed)
-    };
-    match &cx.staged {
-        Some(staged) => staged.probe(delete).await,
-        None => delete.await,
-    }
-}
-
-async fn delete_tops(cx: &Context, keys: &[Bytes]) -> Result<i64, Failure> {
-    if keys.is_empty() {
-        return Ok(0);
-    }
-    cx.give_way(keys).await;
-    // A key that is named twice counts once: the second delete finds nothing.
+/// Deletes distinct keys, and returns how many existed.
+async fn delete(cx: &Context, keys: Vec<Bytes>) -> Result<i64, Failure> {
     let deletes = keys.iter().map(|key| Mutation::delete(top(key))).collect();
-    let mut removed = 0;
-    for (key, outcome) in keys.iter().zip(cx.keys.write_each(deletes).await?) {
-        if outcome.change().is_some_and(|change| change.existed) {
-            removed += 1;
-            cx.note_deleted(key);
-            if !cx.is_staged() {
-                // A client that is blocked on a stream's consumer group must learn that the group is gone.
-                cx.wake(key);
-            }
-        }
+    let existed = cx.overwrite_each(deletes).await?;
+    for key in existed.iter().filter(|_| !cx.is_staged()) {
+        cx.note_deleted(key);
+        // A client that is blocked on a stream's consumer group must learn that the group is gone.
+        cx.wake(key);
     }
-    Ok(removed)
+    Ok(existed.len() as i64)
 }
 
 /// EXISTS key [key ...]
@@ -208,8 +185,8 @@ async fn set_expiry(cx: Context, args: Vec<Bytes>, unit: Unit, base_ms: u64, nam
     .await
 }
 
-/// The reply of the transaction in `change_expiry` if the hash has too many fields for it. Nothing has changed.
-const IS_LARGE_HASH: Reply = Reply::Int(-1);
+/// The reply of the transaction in `change_expiry` if a hash has too many expiring fields for it. Nothing has changed.
+const NEEDS_STEPS: Reply = Reply::Int(-1);
 
 /// Changes the expiry of what is there, if `wanted` says so of it at the time in ms since 1970.
 ///
@@ -221,165 +198,39 @@ async fn change_expiry(
     expiry: Expiry,
     wanted: impl Fn(&Record, u64) -> bool + Copy + Send + Sync + 'static,
 ) -> Outcome {
-    let (is_alone, name) = (!cx.is_staged(), key.clone());
-    let work = move |cx: Context| {
-        let key = name.clone();
-        async move {
-            let staged = cx.transaction()?;
-            let Some(record) = head(&cx, &key).await?.filter(|record| wanted(record, cx.now_ms())) else {
-                return Ok(Reply::Int(0));
-            };
-            let is_done = if record.kind != KIND_HASH {
-                expire_top(&cx, &key, &record, expiry).await?
-            } else if is_alone
-                && cx.item(&key).await?.hash()?.is_some_and(|hash| hash.len > FIELDS_MAX as u64)
-            {
-                return Ok(IS_LARGE_HASH);
-            } else {
-                staged.probe(expire_hash(&cx, &key, &record, expiry)).await?
-            };
-            is_done.then_some(Reply::Int(1)).ok_or(Failure::CONTENDED)
-        }
-    };
-    let reply = cx.job(key, work).run_on_key().await?;
-    if reply == IS_LARGE_HASH {
-        return expire_in_steps(&cx, key, expiry, wanted).await;
-    }
-    Ok(reply)
-}
-
-/// Changes the expiry of a hash outside a transaction, because its fields may need several commits.
-async fn expire_in_steps(
-    cx: &Context,
-    key: &Bytes,
-    expiry: Expiry,
-    wanted: impl Fn(&Record, u64) -> bool,
-) -> Outcome {
-    let keys = std::slice::from_ref(key);
-    let (_turn, mut contender) = (cx.take_turn(keys).await, Contender::within_turn());
+    let (is_alone, mut contender) = (!cx.is_staged(), Contender::within_turn());
     loop {
-        let Some(record) = head(cx, key).await?.filter(|record| wanted(record, cx.now_ms())) else {
-            return Ok(Reply::Int(0));
-        };
-        let is_done = match record.kind {
-            KIND_HASH => expire_hash(cx, key, &record, expiry).await?,
-            _ => expire_top(cx, key, &record, expiry).await?,
-        };
-        if is_done {
+        let name = key.clone();
+        let work = move |cx: Context| stage_expiry(cx, name.clone(), expiry, wanted, is_alone);
+        let reply = cx.job(key, work).run_on_key().await?;
+        if reply != NEEDS_STEPS {
+            return Ok(reply);
+        } else if cx.allows_large_hashes().await {
+            Box::pin(convert_in_steps(&cx, key)).await?;
+        } else if Box::pin(expire_in_steps(&cx, key, expiry, wanted)).await? {
             return Ok(Reply::Int(1));
         }
-        contender.lost(cx, keys).await?;
+        contender.lost(&cx, std::slice::from_ref(key)).await?;
     }
 }
 
-async fn head(cx: &Context, key: &Bytes) -> Result<Option<Record>, Failure> {
-    Ok(cx.heads(std::slice::from_ref(key)).await?.pop().flatten())
-}
-
-async fn expire_top(cx: &Context, key: &Bytes, head: &Record, expiry: Expiry) -> Result<bool, Failure> {
-    let mutation = Mutation::set_expiry(top(key), expiry).when(Expect::Version(head.version));
-    let is_applied = cx.keys.write(Batch::new().and(mutation)).await?.is_applied();
-    if is_applied && head.kind == KIND_STREAM {
+async fn stage_expiry(
+    cx: Context,
+    key: Bytes,
+    expiry: Expiry,
+    wanted: impl Fn(&Record, u64) -> bool,
+    is_alone: bool,
+) -> Outcome {
+    let head = cx.heads(std::slice::from_ref(&key)).await?.pop().flatten();
+    let Some(head) = head.filter(|record| wanted(record, cx.now_ms())) else { return Ok(Reply::Int(0)) };
+    if head.kind == KIND_HASH {
+        let is_staged = expire_hash(&cx, &key, expiry, is_alone).await?;
+        return Ok(if is_staged { Reply::Int(1) } else { NEEDS_STEPS });
+    }
+    cx.keys.write(Batch::new().and(Mutation::set_expiry(top(&key), expiry))).await?;
+    if head.kind == KIND_STREAM {
         // An expiry in the past deletes the stream and its consumer groups.
-        cx.wake(key);
+        cx.wake(&key);
     }
-    Ok(is_applied)
-}
-
-/// Changes the expiry of a hash, and of its fields with it: one that vanished earlier would be missing, one that
-/// vanished later would stay for ever. False: somebody came between.
-async fn expire_hash(cx: &Context, key: &Bytes, head: &Record, expiry: Expiry) -> Result<bool, Failure> {
-    let (page, next) = fields(cx, key, None).await?;
-    if next.is_none() {
-        let own = Mutation::set_expiry(top(key), expiry).when(Expect::Version(head.version));
-        return Ok(cx.keys.write(with_fields(own, &page, expiry)).await?.is_applied());
-    }
-    // Too many for one write. IMPORTANT: they live for ever until the hash has its new expiry, and so do the fields that are
-    // written meanwhile (see `field_expiry`). If this ends half-way, fields are left behind, and none is missing.
-    if head.expire_at_ms != 0 && !spread(cx, key, head, Expiry::Forever).await? {
-        return Ok(false);
-    }
-    let change_top = |unchanged, first: Found| {
-        let is_prepared = head.expire_at_ms == 0 || first.record.expire_at_ms == 0;
-        is_prepared.then(|| Batch::new().and(Mutation::set_expiry(top(key), expiry).when(unchanged)))
-    };
-    if !write_step(cx, key, head, change_top).await? {
-        return Ok(false);
-    }
-    match self::head(cx, key).await? {
-        // A client that changes the expiry again takes over this work.
-        Some(now) => drop(spread(cx, key, &now, same_expiry(&now)).await?),
-        None => drop(fresh(cx, key).await?),
-    }
-    Ok(true)
-}
-
-/// Gives all fields an expiry while the hash keeps its own. Returns false if another client has begun to change it.
-async fn spread(cx: &Context, key: &Bytes, head: &Record, expiry: Expiry) -> Result<bool, Failure> {
-    let differs = |found: &Found| same_expiry(&found.record) != expiry;
-    // The first field tells writers which expiry to use, and the new version of the hash makes them read it again.
-    let (page, _) = fields(cx, key, None).await?;
-    let announce = |unchanged, first: Found| {
-        let mut page: Vec<_> =
-            page.iter().filter(|found| differs(found) && found.key != first.key).cloned().collect();
-        page.push(first);
-        Some(with_fields(Mutation::set_expiry(top(key), same_expiry(head)).when(unchanged), &page, expiry))
-    };
-    if !write_step(cx, key, head, announce).await? {
-        return Ok(false);
-    }
-    let mut from = None;
-    loop {
-        let (mut page, next) = fields(cx, key, from).await?;
-        page.retain(differs);
-        let change_page = |unchanged, first: Found| {
-            (!differs(&first)).then(|| with_fields(Mutation::check(top(key), unchanged), &page, expiry))
-        };
-        if !page.is_empty() && !write_step(cx, key, head, change_page).await? {
-            return Ok(false);
-        }
-        if next.is_none() {
-            return Ok(true);
-        }
-        from = next;
-    }
-}
-
-/// Writes the batch that `build` makes from the hash's current version and first field. Returns false if it makes none, or if
-/// the hash no longer has the expiry of `head`.
-async fn write_step(
-    cx: &Context,
-    key: &Bytes,
-    head: &Record,
-    build: impl Fn(Expect, Found) -> Option<Batch>,
-) -> Result<bool, Failure> {
-    let mut contender = Contender::within_turn();
-    loop {
-        let Item::Hash(hash, now) = cx.item(key).await? else { return Ok(false) };
-        let first = first_field(cx, key, hash).await?.filter(|_| now.expire_at_ms == head.expire_at_ms);
-        let Some(batch) = first.and_then(|first| build(Expect::Version(now.version), first)) else {
-            return Ok(false);
-        };
-        if cx.keys.write(batch).await?.is_applied() {
-            return Ok(true);
-        }
-        contender.lost(cx, std::slice::from_ref(key)).await?;
-    }
-}
-
-/// As many fields as one write takes, and where to go on.
-async fn fields(
-    cx: &Context,
-    key: &Bytes,
-    from: Option<Bytes>,
-) -> Result<(Vec<Found>, Option<Bytes>), Failure> {
-    let asked = Fields { hash: key.clone(), prefix: any_field(), from, values: false };
-    let (mut page, next) = cx.keys.fields(asked, FIELDS_MAX).await?;
-    page.retain(|found| found.record.kind == KIND_FIELD);
-    Ok((page, next))
-}
-
-fn with_fields(own: Mutation, page: &[Found], expiry: Expiry) -> Batch {
-    let fields = page.iter().map(|found| Mutation::set_expiry(&found.key, expiry));
-    std::iter::once(own).chain(fields).collect()
+    Ok(Reply::Int(1))
 }

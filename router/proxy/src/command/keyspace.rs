@@ -244,6 +244,7 @@ pub async fn object(cx: Context, args: Vec<Bytes>) -> Outcome {
     match cx.item(&args[2]).await? {
         Item::Absent => Ok(Reply::Null),
         Item::Hash(..) => Ok(Reply::text("hashtable")),
+        item if item.is_paged_string() => Ok(Reply::text("raw")),
         Item::Collection(record) => Ok(Reply::text(match record.kind {
             KIND_LIST => "quicklist",
             KIND_SET => "hashtable",

@@ -19,9 +19,11 @@ mod hyperloglog;
 mod job;
 mod key;
 mod keyspace;
+mod level;
 mod list;
 mod model;
 mod number;
+mod overwrite;
 mod positions;
 mod pubsub;
 mod script;
@@ -32,6 +34,7 @@ mod stream;
 mod string;
 mod subcommands;
 mod table;
+mod text;
 mod transaction;
 mod zset;
 
@@ -40,12 +43,18 @@ pub use contender::Contender;
 pub use dump::{Existing, restore_hash, restore_value};
 pub use job::{Job, Work};
 pub use key::{persist, pexpire};
-pub use model::{FIRST_TYPED_KIND, Hash, KIND_HASH, any_field, is_field, is_text, top, type_name};
+pub use level::LevelCache;
+#[cfg(test)]
+pub use model::HashFormat;
+pub use model::{FIRST_GENERATION_WRITTEN_AHEAD, FIRST_TYPED_KIND, Hash, KIND_HASH};
+pub use model::{any_field, generation_in, is_field, is_paged_string, is_text, top, type_name};
+pub use overwrite::unless_hash;
 pub use script::Scripts;
 pub use set::plain_put;
 pub use string::get_each;
 pub use subcommands::subcommand;
 pub use table::{Command, Flag, Mode, Run, command, commands};
+pub use text::whole;
 pub use transaction::{Queued, RunTable, exec, same_slot, watch};
 
 use crate::bus::Bus;
@@ -58,7 +67,6 @@ use crate::staged::Staged;
 use crate::turns::Turns;
 use crate::{Cursors, Failure};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use tokio_util::sync::CancellationToken;
 
 /// What a command answers.
@@ -71,6 +79,8 @@ pub struct Collections {
     pub pages: Arc<PageCache>,
     /// True in `undb import`, whose transactions may write collections of any size.
     pub is_import: bool,
+    /// Which formats may be written.
+    pub level: Arc<LevelCache>,
     lanes: job::Lanes,
     blocked: blocking::Blocked,
     absences: absences::Absences,
@@ -97,8 +107,6 @@ pub struct Context {
     pub cursors: Arc<Cursors>,
     /// Clients that change the same key.
     pub turns: Arc<Turns>,
-    /// This proxy has met a hash: only then do writes of strings look whether they replace one.
-    pub met_hashes: Arc<AtomicBool>,
     /// The clock of this machine when the command began, in ms since 1970; see `now_ms`.
     pub own_ms: u64,
     /// What was read for the answer so far.
@@ -125,7 +133,6 @@ impl Context {
     /// For one command on a table.
     pub fn new(shared: &Shared, keys: Arc<dyn Keyspace>) -> Self {
         let (cursors, turns) = (shared.cursors.clone(), shared.turns.clone());
-        let met_hashes = shared.met_hashes.clone();
         let unwritten = Arc::new(shared.room.unwritten(0));
         let own_ms = shared.clock.now_ms();
         Self {
@@ -138,7 +145,6 @@ impl Context {
             keys,
             cursors,
             turns,
-            met_hashes,
             own_ms,
             unwritten,
         }

@@ -4,23 +4,19 @@
 //! string   (key, "")                       kind 0: the value
 //! typed    (key, "")                       kind 16...: the value, with a content type that HTTP gave it
 //! hash     (key, "")                       kind 1: 01 | generation u64 BE | fields u64 BE
+//! large    (key, "")                       kind 1: 02 | generation u64 BE | fields u64 BE | converting u8
 //! field    (key, 01 | generation | field)  kind 2: the value
 //! ```
-//! A new hash gets a new generation, so dropping one is one write however many fields it has; fields of
-//! generations that no meta record names are garbage, removed after the drop and, should that have
-//! been cut short, before the next hash is made under the key.
-//!
-//! Fields expire when their hash does: the meta record and all of them have the same expiry.
+//! A new hash gets a new generation, so dropping one is one write however many fields it has. Fields of a generation that no
+//! meta record names are garbage. `HashFormat` says how they are removed when the hash expires.
 //!
 //! Source: Kvrocks' encoding of complex types (metadata with a version that its subkeys carry).
 
 use super::{ANSWER_BYTES_MAX, Contender, Context};
 use crate::Failure;
-use crate::collection::{KIND_STREAM, is_collection};
-use bytes::{BufMut, Bytes, BytesMut};
-use std::future::Future;
-use std::sync::atomic::Ordering;
-use undb_sdk::{Batch, ErrorCode, Expiry, Key, Mutation, PutOptions, Record, SiteSession, VIEW_KEYS_MAX};
+use crate::collection::{KIND_PAGED_STRING, KIND_STREAM, is_collection};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use undb_sdk::{Batch, ErrorCode, Expiry, Key, Mutation, PutOptions, Record, VIEW_KEYS_MAX};
 use undb_types::redis_kind;
 
 /// Kind of a hash's meta record.
@@ -30,7 +26,9 @@ pub const KIND_FIELD: u32 = 2;
 /// From here on kinds are strings with a content type, written over HTTP; those between belong to `collection`.
 pub const FIRST_TYPED_KIND: u32 = 16;
 const FIELD: u8 = 1;
-const META_VERSION: u8 = 1;
+/// Generations from this one on have fields that are written before their meta record, so only the collector may take those
+/// fields for garbage.
+pub const FIRST_GENERATION_WRITTEN_AHEAD: u64 = 0xffff << 48;
 /// Read at a time, before it is known how large their values are, and so that others are served in between.
 pub const KEYS_MAX: usize = 256;
 
@@ -44,6 +42,11 @@ pub fn is_text(record: &Record) -> bool {
     record.kind == 0 || record.kind >= FIRST_TYPED_KIND
 }
 
+/// Returns true for the top record of a string that is stored in pages.
+pub fn is_paged_string(record: &Record) -> bool {
+    record.kind == KIND_PAGED_STRING
+}
+
 /// What TYPE says.
 pub fn type_name(record: &Record) -> &'static str {
     redis_kind::type_name(record.kind).unwrap_or("string")
@@ -54,6 +57,17 @@ pub fn top(key: &Bytes) -> Key {
     Key::new(key.clone(), Bytes::new())
 }
 
+/// How the fields of a hash are removed when it expires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HashFormat {
+    /// Each field has the expiry of the hash. Small hashes, and all hashes below cluster level 4, have this format.
+    ExpiringFields,
+    /// The hash is becoming `Registered`. Its older fields may still have its expiry, which must therefore not change yet.
+    Converting,
+    /// The fields never expire, and the generation is in the collector's registry.
+    Registered,
+}
+
 /// What the meta record of a hash says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hash {
@@ -61,33 +75,56 @@ pub struct Hash {
     pub generation: u64,
     /// How many fields.
     pub len: u64,
+    /// How its fields expire.
+    pub format: HashFormat,
 }
 
 impl Hash {
+    /// Returns an empty hash of a generation.
+    pub fn empty(generation: u64) -> Self {
+        Self { generation, len: 0, format: HashFormat::ExpiringFields }
+    }
+
     /// One that was never used under any key.
     pub fn fresh() -> Self {
-        Self { generation: rand::random(), len: 0 }
+        Self::empty(rand::random_range(0..FIRST_GENERATION_WRITTEN_AHEAD))
+    }
+
+    /// Returns the expiry for the fields that are written while the hash has this one.
+    pub fn field_expiry(self, of_hash: Expiry) -> Expiry {
+        if self.format == HashFormat::ExpiringFields { of_hash } else { Expiry::Forever }
     }
 
     /// The meta record's value.
     pub fn encode(self) -> Bytes {
-        let mut out = BytesMut::with_capacity(17);
-        out.put_u8(META_VERSION);
-        out.put_u64(self.generation);
-        out.put_u64(self.len);
-        out.freeze()
+        let (version, end): (u8, &[u8]) = match self.format {
+            HashFormat::ExpiringFields => (1, &[]),
+            HashFormat::Converting => (2, &[1]),
+            HashFormat::Registered => (2, &[0]),
+        };
+        [&[version][..], &self.generation.to_be_bytes(), &self.len.to_be_bytes(), end].concat().into()
     }
 
     /// From a record of kind 1.
     pub fn decode(value: &[u8]) -> Result<Self, Failure> {
-        match value {
-            [META_VERSION, rest @ ..] if rest.len() == 16 => {
-                let (generation, len) = rest.split_at(8);
-                let number = |b: &[u8]| b.iter().fold(0, |n, b| n << 8 | u64::from(*b));
-                Ok(Self { generation: number(generation), len: number(len) })
-            }
-            _ => Err(Failure::new("ERR the hash was written by a newer version of the proxy")),
-        }
+        let format = match (value.first(), value.get(17..)) {
+            (Some(1), Some([])) => HashFormat::ExpiringFields,
+            (Some(2), Some([1])) => HashFormat::Converting,
+            (Some(2), Some([0])) => HashFormat::Registered,
+            _ => return Err(Failure::new("ERR the hash was written by a newer version of the proxy")),
+        };
+        let mut numbers = &value[1..];
+        Ok(Self { generation: numbers.get_u64(), len: numbers.get_u64(), format })
+    }
+
+    /// Returns the put of its meta record.
+    pub fn put(self, key: &Bytes, expiry: Expiry) -> Mutation {
+        Mutation::put_with(top(key), self.encode(), PutOptions::new().kind(KIND_HASH).expiry(expiry))
+    }
+
+    /// Returns the put of a field.
+    pub fn put_field(self, key: &Bytes, name: &[u8], value: Bytes, expiry: Expiry) -> Mutation {
+        Mutation::put_with(self.field(key, name), value, PutOptions::new().kind(KIND_FIELD).expiry(expiry))
     }
 
     /// What the sort keys of its fields begin with.
@@ -111,9 +148,9 @@ pub fn any_field() -> Bytes {
     Bytes::from_static(&[FIELD])
 }
 
-/// What the sort keys of all fields beside this one begin with.
-pub fn generation_prefix(sort: &Bytes) -> Bytes {
-    sort.slice(..sort.len().min(9))
+/// Returns the generation in the sort key of a field or a page.
+pub fn generation_in(sort: &[u8]) -> Option<u64> {
+    sort.get(1..)?.try_get_u64().ok()
 }
 
 /// The field's name in a field's sort key.
@@ -135,7 +172,7 @@ pub enum Item {
     Text(Record),
     /// A hash.
     Hash(Hash, Record),
-    /// A list, set, sorted set or stream.
+    /// A list, set, sorted set, stream or paged string.
     Collection(Record),
 }
 
@@ -165,7 +202,12 @@ impl Item {
         matches!(self, Item::Hash(now, _) if now.generation == hash.generation)
     }
 
-    /// The string, or none; a hash is the wrong type.
+    /// Returns true for a string that is stored in pages.
+    pub fn is_paged_string(&self) -> bool {
+        matches!(self, Item::Collection(record) if is_paged_string(record))
+    }
+
+    /// Returns the string of one record, if the key exists. For a string that may be paged, use `Context::text`.
     pub fn text(self) -> Result<Option<Record>, Failure> {
         match self {
             Item::Absent => Ok(None),
@@ -193,16 +235,7 @@ impl Context {
     /// What lies under a key, with its value.
     pub async fn item(&self, key: &Bytes) -> Result<Item, Failure> {
         let mut found = self.keys.get(vec![top(key)], true).await?;
-        self.item_of(found.pop().flatten())
-    }
-
-    /// Interprets the top record of a key.
-    pub fn item_of(&self, record: Option<Record>) -> Result<Item, Failure> {
-        let item = Item::from_record(record)?;
-        if matches!(item, Item::Hash(..)) {
-            self.met_hashes.store(true, Ordering::Relaxed);
-        }
-        Ok(item)
+        Item::from_record(found.pop().flatten())
     }
 
     /// The top records without their values; of at most `KEYS_MAX` keys, for all are asked for at once.
@@ -217,8 +250,7 @@ impl Context {
 
     /// Deletes a key of any type.
     pub async fn remove(&self, key: &Bytes) -> Result<(), Failure> {
-        let delete = self.keys.write(Batch::new().and(Mutation::delete(top(key))));
-        self.overwrite(std::slice::from_ref(key), delete).await.map(drop)
+        self.overwrite(vec![Mutation::delete(top(key))]).await.map(drop)
     }
 
     /// The hashes among some keys. Reads no values of strings. The keys are about to be replaced or deleted, so clients that are
@@ -238,42 +270,6 @@ impl Context {
             }
         }
         Ok(hashes)
-    }
-
-    /// Runs a write of strings that looks at nothing, and removes the fields of hashes that they replace.
-    pub async fn overwrite<T>(
-        &self,
-        keys: &[Bytes],
-        write: impl Future<Output = Result<T, Failure>>,
-    ) -> Result<T, Failure> {
-        self.give_way(keys).await;
-        let write = async {
-            let written = write.await;
-            // A key may have held a stream with blocked readers. Telling the other proxies would cost every SET a message, so
-            // their readers find out at their periodic check.
-            if !self.is_staged() {
-                self.bus.wake_locally(keys);
-            }
-            written
-        };
-        // Caches without a hash pay nothing. What another proxy made is removed at last when it expires, or when the
-        // next hash is made under its key.
-        if !self.is_staged() && !self.met_hashes.load(Ordering::Relaxed) {
-            return write.await;
-        }
-        let (hashes, written) = if self.is_staged() {
-            (self.hashes_at(keys).await, write.await)
-        } else {
-            // Side by side, for this is the way of most writes. The read is faster, as a rule; what it misses is
-            // removed before the next hash is made under the key.
-            // The read belongs to no session, so that a plain write never waits for the primary site.
-            futures::future::join(SiteSession::union([]).scope(self.hashes_at(keys)), write).await
-        };
-        let written = written?;
-        for (key, hash) in hashes.unwrap_or_default() {
-            self.drop_generation(&key, hash).await;
-        }
-        Ok(written)
     }
 
     /// Records of one hash tag with their values, as they were at one moment.
@@ -336,7 +332,7 @@ impl Context {
     }
 
     /// So much was read for the answer.
-    fn count(&self, bytes: usize) -> Result<(), Failure> {
+    pub(super) fn count(&self, bytes: usize) -> Result<(), Failure> {
         if bytes > ANSWER_BYTES_MAX {
             return Err(Failure::too_much("one command"));
         }
@@ -358,13 +354,17 @@ impl Context {
     }
 
     /// Reads a key, and writes what `decide` returns beside the answer, if anything. It must run in a transaction.
+    /// A paged string is read as a whole.
     pub async fn update<T>(
         &self,
         key: &Bytes,
         decide: impl FnOnce(Item) -> Result<(Option<Mutation>, T), Failure>,
     ) -> Result<T, Failure> {
         self.transaction()?;
-        let item = self.item(key).await?;
+        let mut item = self.item(key).await?;
+        if item.is_paged_string() {
+            item = self.text(key).await?.map_or(Item::Absent, Item::Text);
+        }
         let replaced = item.hash().ok().flatten();
         let (mutation, answer) = decide(item)?;
         if let Some(mutation) = mutation {

@@ -98,8 +98,7 @@ pub async fn set(cx: Context, args: Vec<Bytes>) -> Outcome {
     }
     let mut put = PutOptions::new().expiry(expiry);
     put.expect = options.expect;
-    let batch = Batch::new().and(Mutation::put_with(top(key), value.clone(), put));
-    let outcome = cx.overwrite(std::slice::from_ref(key), cx.keys.write(batch)).await?;
+    let outcome = cx.overwrite(vec![Mutation::put_with(top(key), value.clone(), put)]).await?;
     Ok(if outcome.is_applied() { Reply::OK } else { Reply::Null })
 }
 
@@ -107,8 +106,8 @@ pub async fn set(cx: Context, args: Vec<Bytes>) -> Outcome {
 async fn put(cx: Context, key: &Bytes, value: &Bytes, expiry: Expiry) -> Outcome {
     let (name, value) = (key.clone(), value.clone());
     let work = move |cx: Context| {
-        let (batch, keys) = (Batch::new().and(put_text(&name, value.clone(), expiry)), [name.clone()]);
-        async move { cx.overwrite(&keys, cx.keys.write(batch)).await.map(|_| Reply::OK) }
+        let put = put_text(&name, value.clone(), expiry);
+        async move { cx.overwrite(vec![put]).await.map(|_| Reply::OK) }
     };
     // A job would move the put to the primary site of an active-active table.
     if cx.is_staged() || cx.keys.at_primary().is_some() {
@@ -170,13 +169,11 @@ pub async fn mset(cx: Context, args: Vec<Bytes>) -> Outcome {
     let is_together = same_slot(pairs.iter().map(|(key, _)| *key))
         && (pairs.len() <= BATCH_LEN_MAX
             || (pairs.len() <= LARGE_BATCH_LEN_MAX && cx.takes_large_batches().await));
-    let keys =
-        |part: &[(&Bytes, &Bytes)]| -> Vec<Bytes> { part.iter().map(|(key, _)| (*key).clone()).collect() };
     let puts = |part: &[(&Bytes, &Bytes)]| -> Vec<Mutation> {
         part.iter().map(|(key, value)| put_text(key, (*value).clone(), Expiry::Never)).collect()
     };
     if is_together {
-        match cx.overwrite(&keys(&pairs), cx.keys.write(puts(&pairs).into_iter().collect())).await {
+        match cx.overwrite(puts(&pairs)).await {
             // Too much for one batch, or a table without hash tags: nothing was sent.
             Err(Failure(_, ErrorCode::TooLarge | ErrorCode::InvalidArgument)) => {}
             written => return written.map(|_| Reply::OK),
@@ -184,7 +181,7 @@ pub async fn mset(cx: Context, args: Vec<Bytes>) -> Outcome {
     }
     // In parts, so that others are served in between.
     for part in pairs.chunks(BATCH_LEN_MAX) {
-        cx.overwrite(&keys(part), cx.keys.write_each(puts(part))).await?;
+        cx.overwrite_each(puts(part)).await?;
     }
     Ok(Reply::OK)
 }

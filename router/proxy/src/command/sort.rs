@@ -156,7 +156,7 @@ async fn look_up(cx: &Context, elements: &[Bytes], pattern: &Bytes) -> Result<Ve
         Some(arrow) if arrow + 2 < rest.len() => (&rest[..arrow], Some(&rest[arrow + 2..])),
         _ => (rest, None),
     };
-    let (staged, mut values) = (cx.transaction()?, Vec::with_capacity(elements.len()));
+    let (staged, mut values, mut string_bytes) = (cx.transaction()?, Vec::with_capacity(elements.len()), 0);
     for part in elements.chunks(KEYS_MAX) {
         if staged.record_count() > LARGE_BATCH_LEN_MAX {
             let message =
@@ -168,12 +168,15 @@ async fn look_up(cx: &Context, elements: &[Bytes], pattern: &Bytes) -> Result<Ve
         let keys: Vec<Bytes> = part.iter().map(|element| [prefix, element, suffix].concat().into()).collect();
         let records = cx.keys.get(keys.iter().map(top).collect(), true).await?;
         let Some(field) = field else {
+            let records = cx.with_whole_strings(&keys, records).await?;
+            string_bytes += records.iter().flatten().map(|record| record.value.len()).sum::<usize>();
+            cx.count(string_bytes)?;
             values.extend(records.into_iter().map(|record| record.filter(is_text).map(|text| text.value)));
             continue;
         };
         let mut fields = Vec::with_capacity(keys.len());
         for (key, record) in keys.iter().zip(records) {
-            fields.push(match cx.item_of(record)? {
+            fields.push(match Item::from_record(record)? {
                 Item::Hash(hash, _) => Some(hash.field(key, field)),
                 _ => None,
             });

@@ -1,40 +1,68 @@
 //! Commands on strings.
 
 use super::args::{expire_in_future, integer, is};
-use super::model::{is_text, top};
+use super::model::{Item, is_paged_string, is_text, top};
 use super::number::rewrite;
 use super::set::expiry_word;
+use super::text::{READ_BYTES_MAX, STRING_BYTES_MAX, StringEditor, check_len};
 use super::transaction::same_slot;
 use super::{Context, Outcome};
 use crate::Failure;
 use crate::resp::Reply;
 use bytes::{Bytes, BytesMut};
-use undb_sdk::{Expiry, Mutation, Record};
-use undb_types::VALUE_BYTES_MAX;
+use std::ops::Range;
+use undb_sdk::{Consistency, Expiry, Mutation, Record};
 
 /// GET key
 pub async fn get(cx: Context, args: Vec<Bytes>) -> Outcome {
-    Ok(Reply::maybe(cx.item(&args[1]).await?.text()?.map(|r| r.value)))
+    Ok(Reply::maybe(cx.text(&args[1]).await?.map(|r| r.value)))
 }
 
 /// Runs the GETs that follow one another in a pipeline. Each has its own reply or error.
 pub async fn get_each(cx: Context, keys: Vec<Bytes>) -> Vec<Reply> {
     let found = cx.keys.get_each(keys.iter().map(top).collect()).await;
-    let reply = |record| -> Outcome { Ok(Reply::maybe(cx.item_of(record)?.text()?.map(|r| r.value))) };
-    found
-        .into_iter()
-        .map(|found| found.and_then(reply).unwrap_or_else(|failure| Reply::Error(failure.0)))
-        .collect()
+    let (mut replies, mut paged_bytes) = (Vec::with_capacity(keys.len()), 0);
+    for (key, found) in keys.iter().zip(found) {
+        let text = match found.and_then(Item::from_record) {
+            Ok(item) if item.is_paged_string() => Box::pin(cx.text(key)).await.and_then(|text| {
+                let bytes = paged_bytes + text.as_ref().map_or(0, |text| text.value.len());
+                cx.unwritten.grow_to(bytes)?;
+                paged_bytes = bytes;
+                Ok(text)
+            }),
+            item => item.and_then(Item::text),
+        };
+        replies.push(
+            text.map_or_else(|failure| Reply::Error(failure.0), |text| Reply::maybe(text.map(|r| r.value))),
+        );
+    }
+    replies
 }
 
 /// MGET key [key ...]
 pub async fn mget(cx: Context, args: Vec<Bytes>) -> Outcome {
     let keys = &args[1..];
-    let found = if keys.len() > 1 && same_slot(keys) {
-        cx.view(&keys.iter().map(top).collect::<Vec<_>>()).await?
-    } else {
-        cx.records(keys, top, true).await?
+    if keys.len() == 1 || !same_slot(keys) {
+        return values(&cx, keys, cx.records(keys, top, true).await?).await;
+    }
+    let tops: Vec<_> = keys.iter().map(top).collect();
+    let found = cx.view(&tops).await?;
+    let needs_transaction = !cx.is_staged()
+        && found.iter().flatten().any(is_paged_string)
+        && cx.keys.shards(&tops).windows(2).all(|pair| pair[0] == pair[1]);
+    if !needs_transaction {
+        return values(&cx, keys, found).await;
+    }
+    let names = keys.to_vec();
+    let work = move |cx: Context| {
+        let keys = names.clone();
+        async move { values(&cx, &keys, cx.records(&keys, top, true).await?).await }
     };
+    Box::pin(cx.reading(Some(Consistency::Linearizable)).job(&keys[0], work).read()).await
+}
+
+async fn values(cx: &Context, keys: &[Bytes], found: Vec<Option<Record>>) -> Outcome {
+    let found = cx.with_whole_strings(keys, found).await?;
     // As in Redis, what is no string is none.
     let value = |record: Option<Record>| record.filter(is_text).map(|record| record.value);
     Ok(Reply::Array(found.into_iter().map(|record| Reply::maybe(value(record))).collect()))
@@ -42,10 +70,16 @@ pub async fn mget(cx: Context, args: Vec<Bytes>) -> Outcome {
 
 /// STRLEN key
 pub async fn strlen(cx: Context, args: Vec<Bytes>) -> Outcome {
-    let head = cx.heads(&args[1..2]).await?.pop().flatten();
-    match head {
+    Ok(Reply::Int(len_of(&cx, &args[1]).await? as i64))
+}
+
+async fn len_of(cx: &Context, key: &Bytes) -> Result<usize, Failure> {
+    match cx.heads(std::slice::from_ref(key)).await?.pop().flatten() {
+        Some(record) if is_paged_string(&record) => {
+            Ok(cx.excerpt(key, &|_| Vec::new()).await?.map_or(0, |text| text.len))
+        }
         Some(record) if !is_text(&record) => Err(Failure::WRONG_TYPE),
-        head => Ok(Reply::Int(head.map_or(0, |r| i64::from(r.value_len)))),
+        head => Ok(head.map_or(0, |record| record.value_len as usize)),
     }
 }
 
@@ -89,6 +123,9 @@ pub async fn getex(cx: Context, args: Vec<Bytes>) -> Outcome {
 /// APPEND key value
 pub async fn append(cx: Context, args: Vec<Bytes>) -> Outcome {
     let (key, tail) = (&args[1], &args[2]);
+    if cx.item(key).await?.is_paged_string() {
+        return overwrite_range(&cx, key, len_of(&cx, key).await?, tail).await;
+    }
     cx.update(key, |item| {
         let record = item.text()?;
         let old = record.as_ref().map(|r| r.value.clone()).unwrap_or_default();
@@ -104,19 +141,21 @@ pub async fn append(cx: Context, args: Vec<Bytes>) -> Outcome {
 /// GETRANGE key start end
 pub async fn getrange(cx: Context, args: Vec<Bytes>) -> Outcome {
     let (start, end) = (integer(&args[2])?, integer(&args[3])?);
-    let value = cx.item(&args[1]).await?.text()?.map(|r| r.value).unwrap_or_default();
-    Ok(Reply::Bulk(cut(&value, start, end)))
+    let wanted =
+        |len| Vec::from_iter(Some(cut(len, start, end)).filter(|range| range.len() <= READ_BYTES_MAX));
+    let text = cx.excerpt(&args[1], &wanted).await?.unwrap_or_default();
+    Ok(Reply::Bulk(text.bytes(cut(text.len, start, end))?))
 }
 
 /// Both ends inclusive; negative ones count from the end.
-fn cut(value: &Bytes, start: i64, end: i64) -> Bytes {
-    let len = value.len() as i64;
+fn cut(len: usize, start: i64, end: i64) -> Range<usize> {
+    let len = len as i64;
     if len == 0 || (start < 0 && end < 0 && start > end) {
-        return Bytes::new();
+        return 0..0;
     }
     let absolute = |at: i64| if at < 0 { (len + at).max(0) } else { at };
     let (start, end) = (absolute(start), absolute(end).min(len - 1));
-    if start > end { Bytes::new() } else { value.slice(start as usize..=end as usize) }
+    if start > end { 0..0 } else { start as usize..end as usize + 1 }
 }
 
 /// SETRANGE key offset value
@@ -124,20 +163,18 @@ pub async fn setrange(cx: Context, args: Vec<Bytes>) -> Outcome {
     let (key, patch) = (&args[1], &args[3]);
     let offset =
         usize::try_from(integer(&args[2])?).map_err(|_| Failure::new("ERR offset is out of range"))?;
-    if offset.saturating_add(patch.len()) > VALUE_BYTES_MAX && !patch.is_empty() {
-        return Err(Failure::new("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));
+    if patch.is_empty() {
+        return Ok(Reply::Int(len_of(&cx, key).await? as i64));
     }
-    cx.update(key, |item| {
-        let record = item.text()?;
-        let old = record.as_ref().map(|r| r.value.clone()).unwrap_or_default();
-        if patch.is_empty() {
-            return Ok((None, Reply::Int(old.len() as i64)));
-        }
-        let mut value = BytesMut::from(&old[..]);
-        value.resize(old.len().max(offset + patch.len()), 0);
-        value[offset..offset + patch.len()].copy_from_slice(patch);
-        let len = value.len() as i64;
-        Ok((Some(rewrite(key, record.as_ref(), value.freeze())), Reply::Int(len)))
-    })
-    .await
+    overwrite_range(&cx, key, offset, patch).await
+}
+
+async fn overwrite_range(cx: &Context, key: &Bytes, offset: usize, patch: &[u8]) -> Outcome {
+    let range = offset..offset.saturating_add(patch.len());
+    check_len(range.end, STRING_BYTES_MAX)?;
+    let mut editor = StringEditor::open(cx, key, vec![range.clone()], range.end).await?;
+    editor.write(offset, patch);
+    let len = editor.text.len;
+    editor.save(cx).await?;
+    Ok(Reply::Int(len as i64))
 }

@@ -2,6 +2,7 @@
 
 use super::{Caller, Responses, Result, invalid, wire};
 use crate::command::ANSWER_BYTES_MAX;
+use crate::records::{needs_pages, read_paged_string};
 use futures::{StreamExt, TryStreamExt};
 use prost::Message;
 use std::sync::Arc;
@@ -42,7 +43,15 @@ pub(super) async fn record(
     no_value: bool,
 ) -> Result<Option<Record>> {
     caller.who.allow(table.name(), Verb::Read, |pass| pass.allows_hash_key(Verb::Read, &key.hash)).await?;
-    Ok(if no_value { table.meta(key).await? } else { table.get(key).await? })
+    if no_value {
+        return Ok(table.meta(key).await?);
+    }
+    match table.get(&key).await? {
+        Some(record) if needs_pages(&key, &record) => {
+            Ok(Box::pin(read_paged_string(&caller.shared, table, &key)).await?)
+        }
+        found => Ok(found),
+    }
 }
 
 pub(super) async fn get(caller: &Caller, request: gw::GetRequest) -> Result<gw::GetResponse> {
@@ -75,7 +84,7 @@ pub(super) async fn multi_get(caller: &Caller, request: gw::MultiGetRequest) -> 
             true => table.meta_many(part).await.map(|records| (records, false)),
             false => table.view_many(part).await,
         };
-        let (records, is_view) = match read {
+        let (mut records, is_view) = match read {
             // A store limits the bytes that one request reads.
             Err(error) if error.code() == ErrorCode::TooLarge && at_once > 1 => {
                 at_once /= 4;
@@ -85,6 +94,13 @@ pub(super) async fn multi_get(caller: &Caller, request: gw::MultiGetRequest) -> 
         };
         snapshot = is_view && results.is_empty();
         bytes += records.iter().flatten().map(|record| record.value.len()).sum::<usize>();
+        for (key, record) in keys[results.len()..].iter().zip(&mut records) {
+            if bytes <= ANSWER_BYTES_MAX && record.as_ref().is_some_and(|record| needs_pages(key, record)) {
+                *record = Box::pin(read_paged_string(&caller.shared, &table, key)).await?;
+                bytes += record.as_ref().map_or(0, |record| record.value.len());
+                snapshot = false;
+            }
+        }
         if bytes > ANSWER_BYTES_MAX {
             return Err(Error::TooLarge {
                 what: "bytes in the values of a multi-get",

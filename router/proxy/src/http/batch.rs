@@ -4,7 +4,7 @@ use super::body::received;
 use super::key::text_or_base64;
 use super::update::refuse_conditions;
 use super::{Asked, Client, NoQuery, Refused, bad, problem};
-use crate::command::{Context, is_text, top};
+use crate::command::{Context, is_paged_string, is_text, top};
 use crate::idempotent::{self, WriteError};
 use crate::room::Incoming;
 use crate::server::Shared;
@@ -169,7 +169,7 @@ pub(super) async fn batch(
 async fn refuse_redis_types(cx: &Context, ops: &[Op], mutations: &[Mutation]) -> Result<(), Failure> {
     let changed = ops.iter().zip(mutations).filter(|(op, _)| !matches!(op, Op::Check | Op::Increment));
     let keys: Vec<Bytes> = changed.map(|(_, mutation)| mutation.key().hash.clone()).collect();
-    match cx.heads(&keys).await?.iter().flatten().all(is_text) {
+    match cx.heads(&keys).await?.iter().flatten().all(|record| is_text(record) || is_paged_string(record)) {
         true => Ok(()),
         false => Err(Failure::WRONG_TYPE),
     }

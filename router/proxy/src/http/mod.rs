@@ -53,8 +53,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use undb_runtime::listen::http::{OTHER_HOST, is_for_this_machine};
 use undb_runtime::listen::{Peer, Standing};
-use undb_sdk::{Batch, Change, ErrorCode, Expect, Kind, Mutation, PutOptions, WriteOutcome};
-use undb_types::VALUE_BYTES_MAX;
+use undb_sdk::{Change, ErrorCode, Expect, Kind, Mutation, PutOptions, WriteOutcome};
+use undb_types::{Feature, VALUE_BYTES_MAX};
 use wanted::Wanted;
 
 const OPENAPI: &str = include_str!("openapi.json");
@@ -209,7 +209,8 @@ struct NoQuery {}
 type Client = Asked<Extension<Who>>;
 
 async fn open(shared: &Arc<Shared>, who: &Who, table: &str) -> Result<Context, Refused> {
-    Ok(Context::new(shared, who.confine(table, shared.open_served(who, table).await?)))
+    let whole = shared.open_served(who, table).await?;
+    Ok(Context { keys: who.confine(table, whole.clone()), ..Context::new(shared, whole) })
 }
 
 /// For a read; `stale_ms` is its parameter.
@@ -261,7 +262,7 @@ async fn read(
     }
     let wanted = Wanted::from(&headers)?;
     let cx = open_reading(&shared, &who, &table, query.stale_ms).await?;
-    let record = cx.item(&key).await?.text()?;
+    let record = cx.text(&key).await?;
     let version = record.as_ref().map(|record| record.version);
     if !wanted.has_match(version) {
         return Ok(not_as_wanted());
@@ -295,13 +296,13 @@ fn not_as_wanted() -> Response {
 /// Makes a change if the record is as wanted. None: it is not, and nothing has changed.
 async fn change(cx: &Context, mutation: Mutation, wanted: &Wanted) -> Result<Option<Change>, Failure> {
     let mut expect = wanted.expectation();
-    let mut contender = Contender::reader();
+    let mut contender = Contender::writer();
     loop {
         let asked = match expect {
             Some(expect) => mutation.clone().when(expect),
             None => mutation.clone(),
         };
-        let version = match cx.keys.write(Batch::new().and(asked)).await? {
+        let version = match contender.context(cx).overwrite(vec![asked]).await? {
             WriteOutcome::Applied(changes) => {
                 return Ok(Some(changes.into_iter().next().unwrap_or_default()));
             }
@@ -395,8 +396,7 @@ async fn write(
     let mut incoming = Incoming::new(&shared.room);
     let value = received(body, &mut incoming).await?;
     let put = Mutation::put_with(top(&key), value, options);
-    // A Redis hash may have been there.
-    let written = cx.overwrite(std::slice::from_ref(&key), change(&cx, put, &wanted)).await?;
+    let written = change(&cx, put, &wanted).await?;
     let Some(Change { version, .. }) = written else { return Ok(not_as_wanted()) };
     let described = [(header::ETAG.as_str(), etag(version)), ("x-undb-version", version.to_string())];
     Ok((StatusCode::NO_CONTENT, described).into_response())
@@ -412,7 +412,7 @@ async fn remove(
     let (table, key) = path.decode(query.key_encoding)?;
     let wanted = Wanted::from(&headers)?;
     let cx = open(&shared, &who, &table).await?;
-    let hash = cx.hash_at(&key).await?;
+    let hash = if cx.allows(Feature::KindGuards).await { None } else { cx.hash_at(&key).await? };
     let Some(change) = change(&cx, Mutation::delete(top(&key)), &wanted).await? else {
         return Ok(not_as_wanted());
     };

@@ -3,16 +3,17 @@
 use super::{ImportError, Importer};
 use crate::Failure;
 use crate::collection::{PageId, REGISTRY, ScannedCollection};
-use crate::command::{self, Context, Hash, Job, KIND_HASH, Work, any_field, restore_hash};
+use crate::command::{self, Context, FIRST_GENERATION_WRITTEN_AHEAD, Hash, Job, KIND_HASH, Work};
+use crate::command::{any_field, generation_in, restore_hash};
 use crate::keyspace::Fields;
 use crate::layout::{Tagged, named, placed};
 use crate::resp::Reply;
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
-use undb_sdk::{Key, PutOptions};
+use undb_sdk::{Key, PutOptions, Record};
 use undb_types::redis_kind;
 
 /// A record that is no key of its own.
@@ -45,11 +46,7 @@ impl RedisPart {
     }
 }
 
-fn generation_in(sort: &[u8]) -> Option<u64> {
-    sort.get(1..)?.try_get_u64().ok()
-}
-
-/// Returns true for the top record of a hash, list, set, sorted set or stream.
+/// Returns true for the top record of a hash, list, set, sorted set, stream or paged string.
 pub fn is_redis_top(stored: &Key, kind: u32, value: &Bytes) -> bool {
     let is_valid = match kind {
         KIND_HASH => Hash::decode(value).is_ok(),
@@ -89,6 +86,14 @@ impl Importer {
         })
     }
 
+    /// Reads a Redis string, which may be stored in pages, as if it were one record.
+    pub fn read_string<'a>(&'a self, top: &'a Key) -> BoxFuture<'a, Result<Option<Record>, ImportError>> {
+        Box::pin(async move {
+            let (cx, name) = self.locate(top).ok_or(Failure::WRONG_TYPE)?;
+            Ok(cx.text(&name).await?)
+        })
+    }
+
     /// Removes the fields that remain after the top record of a hash has been deleted or overwritten.
     pub fn remove_unused_fields<'a>(&'a self, top: &'a Key) -> BoxFuture<'a, Result<(), ImportError>> {
         Box::pin(async move {
@@ -102,14 +107,16 @@ impl Importer {
                     .0
                     .pop()
                     .filter(|found| found.record.kind == redis_kind::FIELD);
-                let Some(generation) = field.and_then(|field| generation_in(&field.key.sort)) else {
+                let generation = field.and_then(|field| generation_in(&field.key.sort));
+                let Some(generation) = generation.filter(|found| *found < FIRST_GENERATION_WRITTEN_AHEAD)
+                else {
                     return Ok(());
                 };
                 // The top record is read after the field, so a hash that was created meanwhile keeps its fields.
                 if cx.hash_at(&name).await?.is_some_and(|hash| hash.generation == generation) {
                     return Ok(());
                 }
-                cx.keys.drop_fields(name.clone(), Hash { generation, len: 0 }.prefix()).await?;
+                cx.keys.drop_fields(name.clone(), Hash::empty(generation).prefix()).await?;
             }
         })
     }
@@ -142,7 +149,7 @@ impl Importer {
                 if fields.is_empty() || fields.len() as u64 != hash.len {
                     return Err(incomplete().into());
                 }
-                return Ok(restore_hash(&cx, &name, hash.generation, fields, options.expiry).await?);
+                return Ok(restore_hash(&cx, &name, hash, fields, options.expiry).await?);
             }
             let collection =
                 Arc::new(ScannedCollection::assemble(&name, head, parts).ok_or_else(incomplete)?);

@@ -6,8 +6,9 @@
 use super::Staged;
 use crate::Failure;
 use crate::collection::unregister;
+use crate::command::generation_in;
 use crate::keyspace::Fields;
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::join_all;
 use undb_sdk::{Batch, Mutation};
@@ -19,10 +20,6 @@ const AT_ONCE: usize = 32;
 /// The key of a hash, and what the sort keys of one of its generations begin with.
 pub(super) type Dropped = (Bytes, Bytes);
 
-fn generation(prefix: &Bytes) -> Option<u64> {
-    prefix.get(1..)?.try_get_u64().ok()
-}
-
 impl Staged {
     /// Stages the deletion of the dropped fields that fit into one ordinary batch, and returns the other generations.
     pub(super) async fn stage_dropped_fields(&self) -> Result<Vec<Dropped>, Failure> {
@@ -32,8 +29,7 @@ impl Staged {
             let mut dropped: Vec<Dropped> = state.dropped.iter().filter(is_stored).cloned().collect();
             dropped.sort_unstable();
             dropped.dedup();
-            // A relaxed commit would not notice a field that is added after the fields have been listed.
-            if dropped.is_empty() || state.is_relaxed || state.is_torn || state.failure.is_some() {
+            if dropped.is_empty() || state.is_torn || state.failure.is_some() {
                 return Ok(dropped);
             }
             (dropped, state.bytes_written)
@@ -76,17 +72,17 @@ impl Staged {
         Ok(later)
     }
 
-    /// Enters generations in the registry. A failure is ignored, because a full table must still accept deletions.
+    /// Enters generations in the registry. A failure is ignored, because a deletion must not depend on the registry's shard.
     pub(super) async fn register_dropped(&self, dropped: &[Dropped]) {
         let generations: Vec<(Bytes, u64)> =
-            dropped.iter().filter_map(|(key, prefix)| Some((key.clone(), generation(prefix)?))).collect();
+            dropped.iter().filter_map(|(key, prefix)| Some((key.clone(), generation_in(prefix)?))).collect();
         if generations.is_empty() {
             return;
         }
         let registered = async {
             self.registry().admit_collections().await?;
             self.check_may_register(&generations).await?;
-            self.write_registry(&generations).await
+            self.write_registry(&generations, true).await
         };
         if let Err(failure) = registered.await {
             tracing::debug!(reason = %failure.0, "failed to tell the collector about the fields of a deleted hash");
@@ -96,7 +92,7 @@ impl Staged {
     /// Removes generations after the commit, and then their entries in the registry.
     pub(super) async fn remove_dropped(&self, dropped: Vec<Dropped>) {
         let remove = |(key, prefix): Dropped| async move {
-            let entry = generation(&prefix).map(unregister);
+            let entry = generation_in(&prefix).map(unregister);
             let removed = async {
                 self.table.drop_fields(key, prefix).await?;
                 self.registry().write_each(entry.into_iter().collect()).await

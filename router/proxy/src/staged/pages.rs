@@ -7,7 +7,7 @@
 use super::{Staged, version};
 use crate::Failure;
 use crate::collection::{KIND_PAGE, PageCache, PageId, register};
-use crate::command::{Context, top};
+use crate::command::{Context, LevelCache, top};
 use crate::keyspace::Keyspace;
 use crate::room::Unwritten;
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 use undb_sdk::{Batch, ErrorCode, Expect, Expiry, Key, Mutation, PutOptions, WriteOutcome};
-use undb_types::{BATCH_BYTES_MAX, BATCH_LEN_MAX, LARGE_BATCH_LEN_MAX};
+use undb_types::{BATCH_BYTES_MAX, BATCH_LEN_MAX, Feature, LARGE_BATCH_LEN_MAX};
 
 /// The most bytes of pages that one transaction reads, and the most that it writes.
 pub const BYTES_MAX: usize = 128 << 20;
@@ -52,6 +52,7 @@ pub struct PageSource {
     unwritten: Option<Arc<Unwritten>>,
     /// Lifts the limits on the size and the duration of a write.
     is_import: bool,
+    level: Arc<LevelCache>,
 }
 
 impl PageSource {
@@ -63,6 +64,7 @@ impl PageSource {
             fetched: Mutex::default(),
             unwritten: Some(cx.unwritten.clone()),
             is_import: cx.collections.is_import,
+            level: cx.collections.level.clone(),
         })
     }
 
@@ -79,6 +81,8 @@ pub(super) struct PageChanges {
     added_bytes: usize,
     removed: Vec<(PageId, Bytes)>,
     registered: Vec<(Bytes, u64)>,
+    /// Puts of other records that are committed like pages, each with the size of its value.
+    unreferenced: Vec<(Mutation, usize)>,
 }
 
 impl Staged {
@@ -189,6 +193,19 @@ impl Staged {
         self.state.lock().pages.registered.push((key.clone(), generation));
     }
 
+    /// Adds records that only the commit makes visible, each with the size of its value. Their generation must be registered.
+    pub fn add_unreferenced(&self, puts: impl Iterator<Item = (Mutation, usize)>) {
+        self.state.lock().pages.unreferenced.extend(puts);
+    }
+
+    pub(super) async fn allows_guards(&self) -> bool {
+        self.source.level.allows(&**self.registry(), Feature::KindGuards).await
+    }
+
+    pub(super) fn note_guards_refused(&self) {
+        self.source.level.note_refusal(Feature::KindGuards);
+    }
+
     /// Writes the transaction's batch, of about `bytes`, together with its pages. The index of a failed condition is one of `records`.
     pub(super) async fn write_with_pages(
         &self,
@@ -215,12 +232,17 @@ impl Staged {
             );
             (may_overdraw(put), key.len() + page.len() + MUTATION_BYTES)
         };
-        let delete = |key: Key| (Mutation::delete(&key), key.hash.len() + MUTATION_BYTES);
-        let puts: Vec<_> = changes.added.iter().map(put).collect();
+        let delete = |key: Key| (Mutation::delete(&key), key.hash.len() + key.sort.len() + MUTATION_BYTES);
+        let mut puts: Vec<_> = changes.added.iter().map(put).collect();
+        for (put, bytes) in &changes.unreferenced {
+            // A hash tag and zero bytes can each double a key.
+            let key_bytes = 4 * put.key().hash.len() + put.key().sort.len();
+            puts.push((may_overdraw(put.clone()), key_bytes + bytes + MUTATION_BYTES));
+        }
         let mut deletes: Vec<_> = changes.removed.iter().map(|(id, key)| delete(id.key(key))).collect();
 
         self.check_may_register(&changes.registered).await?;
-        self.write_registry(&changes.registered).await?;
+        self.write_registry(&changes.registered, is_shrinking).await?;
         let is_together = records.len() + puts.len() + deletes.len() <= BATCH_LEN_MAX
             && bytes + puts.iter().chain(&deletes).map(|(_, bytes)| bytes).sum::<usize>()
                 <= BATCH_BYTES_MAX / 2;
@@ -253,6 +275,7 @@ impl Staged {
                 .for_each(|(id, (key, page))| self.source.cache.insert(self.cached_as(key, *id), page));
         } else if !is_together {
             deletes = changes.added.iter().map(|(id, (key, _))| delete(id.key(key))).collect();
+            deletes.extend(changes.unreferenced.iter().map(|(put, _)| delete(put.key().clone())));
         }
         if let Err(failure) = self.write_in_parts(deletes).await {
             tracing::debug!(reason = %failure.0, "unused pages remain until their collection is deleted");
@@ -271,7 +294,7 @@ impl Staged {
         while puts.len() > 0 && registered_at.elapsed() <= COMMIT_TIME_MAX {
             if self.source.is_import && registered_at.elapsed() > RENEWAL_INTERVAL {
                 let renewed_at = Instant::now();
-                self.write_registry(generations).await?;
+                self.write_registry(generations, false).await?;
                 // A renewal that comes too late may follow the removal of the first pages.
                 if registered_at.elapsed() <= COMMIT_TIME_MAX {
                     *registered_at = renewed_at;
@@ -300,14 +323,21 @@ impl Staged {
         self.source.whole.as_ref().unwrap_or(&self.table)
     }
 
-    pub(super) async fn write_registry(&self, generations: &[(Bytes, u64)]) -> Result<(), Failure> {
+    pub(super) async fn write_registry(
+        &self,
+        generations: &[(Bytes, u64)],
+        overdraws: bool,
+    ) -> Result<(), Failure> {
         if generations.is_empty() {
             return Ok(());
         }
         // The transaction's own time stands still, however long the transaction takes.
         let now_ms = self.table.now_ms().unwrap_or(self.own_ms);
-        let entries =
-            generations.iter().map(|(key, generation)| register(key, *generation, now_ms)).collect();
+        let entry = |(key, generation): &(Bytes, u64)| {
+            let put = register(key, *generation, now_ms);
+            if overdraws { put.overdrawing() } else { put }
+        };
+        let entries = generations.iter().map(entry).collect();
         self.registry().write_each(entries).await.map(drop)
     }
 

@@ -100,6 +100,45 @@ fn bit_operations_agree_with_redis() {
 }
 
 #[test]
+fn paged_strings_agree_with_redis() {
+    let Some(mut pair) = Pair::start() else { return };
+    let mut random = StdRng::seed_from_u64(3);
+    let key = "{t}a|{t}b";
+    let byte = "0|1|998|999|1000|4001|32767|32768|39999|40000|52000";
+    let index = format!("{byte}|-1|-2|-1001|-45000|-90000");
+    let bit = "0|7990|7999|8000|262143|262144|319995|320000|416001|500000";
+    let templates = [
+        format!("SETBIT {key} {bit} 0|1|1"),
+        format!("SETRANGE {key} {byte} x|xyz|\0\0\0|{}|{}", "\u{7f}".repeat(7000), "\0".repeat(2500)),
+        format!("BITFIELD {key} SET|INCRBY i64|u8|u13 {bit} -1|0|77 GET u63 {bit}"),
+        format!("BITFIELD_RO {key} GET i64|u5 {bit}"),
+        format!("GETBIT {key} {bit}"),
+        format!("GETRANGE {key} {index} {index}"),
+        format!("BITCOUNT {key} {index} {index} BIT|BYTE"),
+        format!("BITPOS {key} 0|1 {index} {index}|"),
+        format!("BITOP AND|OR|XOR {key} {key} {key}"),
+        format!("BITOP NOT {key} {key}"),
+        format!("APPEND|GETSET|SETNX {key} tail"),
+        format!("GET|GETEX|STRLEN|TYPE|BITCOUNT|INCR|PFCOUNT|LLEN|HLEN|SORT|PEXPIRETIME|GETDEL {key}"),
+        format!("PEXPIREAT {key} 4102444800000"),
+        format!("MGET {key} {{t}}none|other {key}"),
+        "RENAME|RENAMENX|COPY {t}a {t}b".to_owned(),
+    ];
+    for round in 0..600 {
+        let template = if round % 3 == 0 {
+            &templates[round % 2]
+        } else {
+            templates.choose(&mut random).expect("not empty")
+        };
+        pair.same_lines(&choose(template, &mut random));
+    }
+    pair.same_lines("SETBIT {t}a 500000 1\nGET {t}a\nGET {t}b");
+    let payload = bulk(pair.call(&["DUMP", "{t}a"]));
+    pair.same(&[&b"RESTORE"[..], b"back", b"0", &payload]);
+    assert_eq!(pair.same(&["GET", "back"]), pair.same(&["GET", "{t}a"]));
+}
+
+#[test]
 fn hyperloglogs_have_the_bytes_and_the_estimates_of_redis() {
     let Some(mut pair) = Pair::start() else { return };
     pair.same_lines(

@@ -6,6 +6,8 @@ use crate::connect::OnTable;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use std::ffi::OsString;
+use undb_proxy::{Importer, is_redis_top};
+use undb_types::redis_kind;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -37,12 +39,16 @@ pub struct Args {
 pub async fn run(args: Args) -> Outcome {
     let key = args.flags.key(args.key)?;
     let table = args.on.open().await?.reading(args.stale_ms.unwrap_or_default());
-    let record = table.get(io::stored(&table, &key).await?).await?.ok_or_else(|| io::absent(&key))?;
+    let stored = io::stored(&table, &key).await?;
+    let mut record = table.get(&stored).await?.ok_or_else(|| io::absent(&key))?;
+    if record.kind == redis_kind::PAGED_STRING && is_redis_top(&stored, record.kind, &record.value) {
+        record = Importer::new(table).read_string(&stored).await?.ok_or_else(|| io::absent(&key))?;
+    }
     if args.json {
         output::line(io::record_json(&key, &record, true).to_string())?;
     } else if args.flags.base64 {
         output::line(bytes_text::to_base64(&record.value))?;
-    } else if let Some(name) = undb_types::redis_kind::type_name(record.kind) {
+    } else if let Some(name) = redis_kind::type_name(record.kind) {
         let how = match name {
             "hash" => "`redis-cli hgetall`, or list its records with `undb kv scan --key`",
             "list" => "`redis-cli lrange KEY 0 -1`",

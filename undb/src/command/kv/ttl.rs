@@ -41,7 +41,7 @@ pub async fn run(args: Args) -> Outcome {
     let table = args.on.open().await?;
     if args.set.is_some() || args.persist {
         let stored = redis::writable(&table, &key).await?;
-        // Each field of a hash has an expiry of its own. The other types have one only in their top record.
+        // The fields of a hash can have its expiry too. The other types have one only in their top record.
         let is_hash = undb_proxy::client_key(stored.clone()).sort.is_empty()
             && redis::kind(&table, &stored).await?.and_then(undb_types::redis_kind::type_name)
                 == Some("hash");

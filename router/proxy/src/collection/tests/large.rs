@@ -15,7 +15,16 @@ async fn a_large_command_of_any_type_that_stops_at_any_write_leaves_a_whole_valu
     let long = |n: usize| format!("{n:0>3000}");
     let hash = format!("HSET k{}", words(1100, |n| format!("f{n} old")));
     let keys = words(1100, |n| format!("{{k}}{n}"));
+    let huge = words(9, |n| format!("f{n} {}", "x".repeat(1 << 20)));
+    let bitmap = format!("SET k {}", "x".repeat(100_000));
     let cases = [
+        ("DEL k".to_owned(), format!("HSET k{huge}"), "HGETALL k".to_owned()),
+        ("HSET k f0 old other old".to_owned(), format!("HSET k{huge}"), "HGETALL k".to_owned()),
+        ("HSET k f v".to_owned(), hash.clone(), "HGETALL k".to_owned()),
+        ("HSET k f v".to_owned(), "SET k v".to_owned(), "DUMP k".to_owned()),
+        (hash.clone(), "SET k v".to_owned(), "DUMP k".to_owned()),
+        (bitmap.clone(), "SETBIT k 9000000 1".to_owned(), "GET k".to_owned()),
+        (bitmap, format!("SETRANGE k 50000 {}", "y".repeat(5 << 20)), "GET k".to_owned()),
         (hash.clone(), "DEL k".to_owned(), "HGETALL k".to_owned()),
         (
             hash.clone(),

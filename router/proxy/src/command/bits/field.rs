@@ -1,13 +1,13 @@
 //! BITFIELD and BITFIELD_RO, which treat a string as integers of any width at any bit offset.
 
-use super::{READ_BYTES_MAX, checked_offset};
+use super::{bytes_of, checked_offset};
 use crate::Failure;
 use crate::command::args::{integer, parse_integer};
-use crate::command::number::rewrite;
+use crate::command::text::StringEditor;
 use crate::command::{Context, Outcome};
 use crate::resp::Reply;
 use bytes::Bytes;
-use undb_types::VALUE_BYTES_MAX;
+use std::ops::Range;
 
 /// An integer within a string. Its most significant bit comes first.
 #[derive(Clone, Copy)]
@@ -35,16 +35,19 @@ enum Action {
 pub async fn bitfield(cx: Context, args: Vec<Bytes>) -> Outcome {
     let (key, operations) = (&args[1], parse(&args[2..])?);
     let Some(len) = written_len(&operations) else { return read(&cx, key, &operations).await };
-    cx.update(key, |item| {
-        let old = item.text()?;
-        let mut value = old.as_ref().map(|old| old.value.to_vec()).unwrap_or_default();
-        // As in Redis, the string grows even if every write fails with an overflow.
-        value.resize(value.len().max(len), 0);
-        let replies = operations.iter().map(|(field, action)| field.run(&mut value, *action)).collect();
-        let is_changed = old.as_ref().is_none_or(|old| old.value != value);
-        Ok((is_changed.then(|| rewrite(key, old.as_ref(), value)), Reply::Array(replies)))
-    })
-    .await
+    // As in Redis, the string grows even if every write fails with an overflow.
+    let mut editor = StringEditor::open(&cx, key, ranges(&operations), len).await?;
+    let mut replies = Vec::with_capacity(operations.len());
+    for (field, action) in operations {
+        let old = editor.text.bytes(field.bytes())?;
+        let mut new = old.to_vec();
+        replies.push(field.within_bytes().run(&mut new, action));
+        if old != new {
+            editor.write(field.bytes().start, &new);
+        }
+    }
+    editor.save(&cx).await?;
+    Ok(Reply::Array(replies))
 }
 
 /// BITFIELD_RO key [GET type offset] ...
@@ -57,14 +60,20 @@ pub async fn bitfield_ro(cx: Context, args: Vec<Bytes>) -> Outcome {
 }
 
 async fn read(cx: &Context, key: &Bytes, operations: &[(Field, Action)]) -> Outcome {
-    let value = cx.item(key).await?.text()?.map(|record| record.value).unwrap_or_default();
-    Ok(Reply::Array(operations.iter().map(|(field, _)| Reply::Int(field.get(&value))).collect()))
+    let text = cx.excerpt(key, &|_| ranges(operations)).await?.unwrap_or_default();
+    let get =
+        |(field, _): &(Field, Action)| Ok(Reply::Int(field.within_bytes().get(&text.bytes(field.bytes())?)));
+    Ok(Reply::Array(operations.iter().map(get).collect::<Result<_, Failure>>()?))
+}
+
+fn ranges(operations: &[(Field, Action)]) -> Vec<Range<usize>> {
+    operations.iter().map(|(field, _)| field.bytes()).collect()
 }
 
 /// Returns the length that the string needs for the writes, or `None` if there are only reads.
 fn written_len(operations: &[(Field, Action)]) -> Option<usize> {
     let writes = operations.iter().filter(|(_, action)| !matches!(action, Action::Get));
-    writes.map(|(field, _)| (field.offset + field.width).div_ceil(8)).max()
+    writes.map(|(field, _)| field.bytes().end).max()
 }
 
 fn parse(mut words: &[Bytes]) -> Result<Vec<(Field, Action)>, Failure> {
@@ -72,12 +81,12 @@ fn parse(mut words: &[Bytes]) -> Result<Vec<(Field, Action)>, Failure> {
     while let Some((name, rest)) = words.split_first() {
         words = match (&name.to_ascii_uppercase()[..], rest) {
             (b"GET", [kind, offset, rest @ ..]) => {
-                operations.push((Field::parse(kind, offset, READ_BYTES_MAX)?, Action::Get));
+                operations.push((Field::parse(kind, offset)?, Action::Get));
                 rest
             }
             (name @ (b"SET" | b"INCRBY"), [kind, offset, number, rest @ ..]) => {
                 let action = if name == b"SET" { Action::Set } else { Action::Increment };
-                let field = Field::parse(kind, offset, VALUE_BYTES_MAX)?;
+                let field = Field::parse(kind, offset)?;
                 operations.push((field, action(integer(number)?, overflow)));
                 rest
             }
@@ -98,7 +107,7 @@ fn parse(mut words: &[Bytes]) -> Result<Vec<(Field, Action)>, Failure> {
 
 impl Field {
     /// Parses a type such as `u8`, and an offset in bits or, after `#`, in multiples of the width.
-    fn parse(kind: &[u8], offset: &[u8], bytes_max: usize) -> Result<Self, Failure> {
+    fn parse(kind: &[u8], offset: &[u8]) -> Result<Self, Failure> {
         let (is_signed, width) = match (kind.first(), kind.get(1..).and_then(parse_integer)) {
             (Some(b'i'), Some(width @ 1..=64)) => (true, width),
             (Some(b'u'), Some(width @ 1..=63)) => (false, width),
@@ -113,7 +122,16 @@ impl Field {
             None => parse_integer(offset),
         };
         let width = width as usize;
-        Ok(Self { is_signed, width, offset: checked_offset(offset, width, bytes_max)? })
+        Ok(Self { is_signed, width, offset: checked_offset(offset, width)? })
+    }
+
+    fn bytes(self) -> Range<usize> {
+        bytes_of(&(self.offset..self.offset + self.width))
+    }
+
+    /// Returns the same field in a string that consists only of its `bytes`.
+    fn within_bytes(self) -> Self {
+        Self { offset: self.offset % 8, ..self }
     }
 
     /// Runs one operation on a string that is long enough for it.

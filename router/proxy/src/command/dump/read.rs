@@ -17,6 +17,10 @@ pub async fn payload(cx: &Context, key: &Bytes) -> Outcome {
         let outcome = match cx.item(key).await? {
             Item::Absent => Ok(Reply::Null),
             Item::Text(record) => Ok(encoded(&Value::String(record.value))),
+            item if item.is_paged_string() => cx
+                .text(key)
+                .await
+                .map(|text| text.map_or(Reply::Null, |text| encoded(&Value::String(text.value)))),
             Item::Hash(..) => hash_payload(cx, key).await,
             Item::Collection(record) if cx.is_staged() => {
                 collection_payload(cx.clone(), key.clone(), record.kind).await

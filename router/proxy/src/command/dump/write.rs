@@ -1,19 +1,20 @@
 //! Writes a whole key, for RESTORE and for `undb import`.
 //!
-//! One transaction replaces the key. A hash that exceeds one commit then grows part by part, as it would with HSET. Its fields
-//! cannot be written ahead of its top record, because any client may remove the fields of a generation that no record names.
+//! One transaction replaces the key. Only below cluster level 4 does a hash that exceeds one commit then grow part by part.
 
 use crate::Failure;
 use crate::collection::{Group, GroupState, List, Pending, Set, SortedSet, Stream, StreamEntry, StreamId};
-use crate::command::hash::{field_expiry, fresh, part_len};
-use crate::command::model::{Hash, Item, KIND_FIELD, KIND_HASH, any_field, put_text, top};
+use crate::command::hash::expiry::field_expiry;
+use crate::command::hash::{new_hash, part_len, rewrite};
+use crate::command::model::{Hash, HashFormat, Item, any_field, top};
 use crate::command::{Contender, Context, FIELDS_MAX, Job, Outcome};
 use crate::keyspace::Fields;
 use crate::resp::Reply;
 use bytes::Bytes;
 use std::sync::Arc;
 use undb_rdb::{self as rdb, Value};
-use undb_sdk::{Batch, ErrorCode, Expect, Expiry, Mutation, PutOptions};
+use undb_sdk::{Batch, ErrorCode, Expect, Expiry, Mutation};
+use undb_types::VALUE_BYTES_MAX;
 
 type Field = (Bytes, Bytes);
 
@@ -54,17 +55,19 @@ pub async fn restore_value(
     restore(cx, key, value, expiry, existing, None).await
 }
 
-/// Replaces a key by a copy of a hash. The copy keeps the `original` generation if the table has no trace of the key, so that a
-/// copy of a table has the same records. Otherwise another client could be removing the fields of that generation.
+/// Replaces a key by a copy of a hash. A small copy keeps the generation of the `original` if the table has no trace of the key,
+/// so that a copy of a table has the same records. Otherwise another client could be removing the fields of that generation.
 pub async fn restore_hash(
     cx: &Context,
     key: &Bytes,
-    original: u64,
+    original: Hash,
     fields: Vec<Field>,
     expiry: Expiry,
 ) -> Result<(), Failure> {
     let any = Fields { hash: key.clone(), prefix: any_field(), from: None, values: false };
-    let original = cx.keys.fields(any, 1).await?.0.is_empty().then_some(original);
+    let keeps_generation =
+        original.format == HashFormat::ExpiringFields && cx.keys.fields(any, 1).await?.0.is_empty();
+    let original = keeps_generation.then_some(original.generation);
     restore(cx, key, Arc::new(Value::Hash(fields)), expiry, Existing::Replace, original).await
 }
 
@@ -80,6 +83,23 @@ async fn restore(
         Value::Hash(fields) => part_len(cx, key, fields, field_bytes).await,
         _ => 0,
     };
+    if matches!(&*value, Value::Hash(fields) if first_len < fields.len())
+        && !cx.is_staged()
+        && cx.allows_large_hashes().await
+    {
+        let name = key.clone();
+        let work = move |cx: Context| {
+            let (key, value) = (name.clone(), value.clone());
+            async move {
+                existing.check(&cx, &key).await?;
+                if let Value::Hash(fields) = &*value {
+                    rewrite::replace(&cx, &key, fields, expiry).await?;
+                }
+                Ok(Reply::OK)
+            }
+        };
+        return cx.job(key, work).run_alone().await.map(drop);
+    }
     let first = FirstPart { len: first_len, original };
     let created = if cx.is_staged() {
         create(cx.clone(), key.clone(), value.clone(), expiry, existing, first).await?
@@ -94,7 +114,7 @@ async fn restore(
         .await?
     };
     let (Value::Hash(fields), Reply::Int(generation)) = (&*value, created) else { return Ok(()) };
-    let hash = Hash { generation: generation as u64, len: 0 };
+    let hash = Hash::empty(generation as u64);
     let grown = grow_hash(cx, key, hash, &fields[first.len..]).await;
     if let Err(failure) = &grown {
         if let Some(staged) = &cx.staged {
@@ -133,20 +153,23 @@ async fn create(
 async fn replace(cx: &Context, key: &Bytes, value: &Value, expiry: Expiry, first: FirstPart) -> Outcome {
     match value {
         Value::String(string) => {
-            cx.remove(key).await?;
-            cx.keys.write(Batch::new().and(put_text(key, string.clone(), expiry))).await?;
+            cx.put_string(key, string.clone(), expiry, VALUE_BYTES_MAX).await?;
             return Ok(Reply::OK);
         }
         Value::Hash(fields) => {
             let is_absent = cx.heads(std::slice::from_ref(key)).await?.pop().flatten().is_none();
             cx.remove(key).await?;
-            let mut hash = fresh(cx, key).await?.ok_or(Failure::CONTENDED)?;
-            if let Some(generation) = first.original.filter(|_| is_absent) {
+            let mut hash = new_hash(cx, key, fields.len() as u64).await?;
+            if let Some(generation) =
+                first.original.filter(|_| is_absent && hash.format == HashFormat::ExpiringFields)
+            {
                 hash.generation = generation;
                 cx.transaction()?.assume_empty(key, hash.prefix());
             }
             let fields = fields[..first.len].iter().collect();
-            cx.keys.write(add_fields(key, hash, fields, [expiry; 2], Expect::Absent)).await?;
+            cx.keys
+                .write(add_fields(key, hash, fields, [expiry, hash.field_expiry(expiry)], Expect::Absent))
+                .await?;
             return Ok(Reply::Int(hash.generation as i64));
         }
         Value::List(elements) => {
@@ -188,13 +211,10 @@ fn add_fields(
     [of_hash, of_fields]: [Expiry; 2],
     unchanged: Expect,
 ) -> Batch {
-    let options =
-        |kind| PutOptions::new().kind(kind).expiry(if kind == KIND_HASH { of_hash } else { of_fields });
     let grown = Hash { len: hash.len + fields.len() as u64, ..hash };
-    let mut batch =
-        Batch::new().and(Mutation::put_with(top(key), grown.encode(), options(KIND_HASH)).when(unchanged));
+    let mut batch = Batch::new().and(grown.put(key, of_hash).when(unchanged));
     for (name, value) in fields {
-        batch.push(Mutation::put_with(hash.field(key, name), value.clone(), options(KIND_FIELD)));
+        batch.push(hash.put_field(key, name, value.clone(), of_fields));
     }
     batch
 }
@@ -214,7 +234,8 @@ async fn grow_hash(cx: &Context, key: &Bytes, created: Hash, mut fields: &[Field
             part.iter().zip(found).filter_map(|(field, found)| found.is_none().then_some(field)).collect();
         let expiries = [Expiry::Keep, field_expiry(cx, key, hash, &record).await?];
         let batch = add_fields(key, hash, absent, expiries, Expect::Version(record.version));
-        if cx.keys.write(batch).await?.is_applied() {
+        let is_applied = contender.context(cx).keys.write(batch).await?.is_applied();
+        if is_applied {
             (fields, contender) = (rest, Contender::writer());
         } else {
             contender.lost(cx, std::slice::from_ref(key)).await?;

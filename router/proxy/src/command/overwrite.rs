@@ -1,0 +1,158 @@
+//! Puts and deletes that do not read their keys first, and yet leave no field of a hash behind.
+//!
+//! The store refuses such a write if a key holds a hash. The write is then repeated as a transaction, which removes the fields in
+//! the same commit or enters them in the collector's registry. The other types need nothing, because their pages are registered.
+
+use super::model::KIND_HASH;
+use super::{Context, Job, Work, same_slot};
+use crate::Failure;
+use crate::resp::Reply;
+use bytes::Bytes;
+use futures::future::{BoxFuture, join, join_all};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use undb_sdk::{ErrorCode, Key, Mutation, SiteSession, WriteOutcome};
+use undb_types::Feature;
+
+/// Makes a batch fail with `Failure::WRONG_TYPE` if the mutation's key holds a hash. It needs `Feature::KindGuards`.
+pub fn unless_hash(mutation: Mutation) -> Mutation {
+    mutation.unless_kinds(1 << KIND_HASH)
+}
+
+fn names(mutations: &[Mutation]) -> Vec<Bytes> {
+    mutations.iter().map(|mutation| mutation.key().hash.clone()).collect()
+}
+
+impl Context {
+    /// Atomically replaces or deletes distinct keys of one shard, whatever they hold. Outside a transaction, keys without a
+    /// common hash tag are refused with `Failure::WRONG_TYPE` if one holds a hash and another client changes one of them.
+    /// The caller must then write fewer at a time.
+    pub async fn overwrite(&self, mutations: Vec<Mutation>) -> Result<WriteOutcome, Failure> {
+        let keys = names(&mutations);
+        if self.is_staged() {
+            return Box::pin(self.stage_overwrite(&keys, mutations)).await;
+        }
+        let written = if self.allows(Feature::KindGuards).await {
+            match self.keys.write(mutations.iter().cloned().map(unless_hash).collect()).await {
+                Err(Failure(_, ErrorCode::WrongKind)) => {
+                    Box::pin(self.overwrite_hashes(&keys, mutations)).await
+                }
+                Err(Failure(_, ErrorCode::NotSupported)) => {
+                    self.collections.level.note_refusal(Feature::KindGuards);
+                    Box::pin(self.overwrite_unguarded(&keys, mutations)).await
+                }
+                written => written,
+            }
+        } else {
+            Box::pin(self.overwrite_unguarded(&keys, mutations)).await
+        };
+        // A key may have held a stream with blocked readers. Telling the other proxies would cost every SET a message, so
+        // their readers find out at their periodic check.
+        self.bus.wake_locally(&keys);
+        written
+    }
+
+    /// Like `overwrite` for unconditional writes in any shards, which are not atomic together. Returns the keys that existed.
+    pub fn overwrite_each(&self, mutations: Vec<Mutation>) -> BoxFuture<'_, Result<Vec<Bytes>, Failure>> {
+        Box::pin(async move {
+            if mutations.is_empty() {
+                return Ok(Vec::new());
+            }
+            let keys: Vec<Key> = mutations.iter().map(Mutation::key).cloned().collect();
+            let mut groups = self.keys.shards(&keys);
+            let is_one_shard = groups.iter().all(|shard| *shard == groups[0]);
+            // For a user, even an attempt that spans shards checks the rights to all keys before any is written.
+            if is_one_shard || self.is_staged() || self.keys.scope().1 != 0 {
+                match self.overwrite(mutations.clone()).await {
+                    Ok(WriteOutcome::Applied(changes)) => {
+                        let existing = keys.into_iter().zip(changes).filter(|(_, change)| change.existed);
+                        return Ok(existing.map(|(key, _)| key.hash).collect());
+                    }
+                    Ok(WriteOutcome::ConditionFailed { .. }) => return Err(Failure::CONTENDED),
+                    Err(failure) if keys.len() == 1 || self.is_staged() => return Err(failure),
+                    Err(Failure(_, ErrorCode::WrongKind)) => groups = (0..keys.len()).collect(),
+                    Err(Failure(_, ErrorCode::InvalidArgument | ErrorCode::TooLarge)) if is_one_shard => {
+                        groups = (0..keys.len()).map(|index| 2 * index / keys.len()).collect();
+                    }
+                    Err(Failure(_, ErrorCode::InvalidArgument | ErrorCode::TooLarge)) => {}
+                    Err(failure) => return Err(failure),
+                }
+            }
+            let mut parts = BTreeMap::<usize, Vec<Mutation>>::new();
+            for (group, mutation) in groups.into_iter().zip(mutations) {
+                parts.entry(group).or_default().push(mutation);
+            }
+            let writes: Vec<_> = parts.into_values().map(|part| self.overwrite_each(part)).collect();
+            Ok(join_all(writes).await.into_iter().collect::<Result<Vec<_>, _>>()?.concat())
+        })
+    }
+
+    async fn stage_overwrite(
+        &self,
+        keys: &[Bytes],
+        mutations: Vec<Mutation>,
+    ) -> Result<WriteOutcome, Failure> {
+        let hashes = self.hashes_at(keys).await?;
+        let outcome = self.keys.write(mutations.into_iter().collect()).await?;
+        for (key, hash) in hashes {
+            self.drop_generation(&key, hash).await;
+        }
+        Ok(outcome)
+    }
+
+    /// Repeats a write that has met a hash. The user's right to write has been checked, and no right to read is needed.
+    async fn overwrite_hashes(
+        &self,
+        keys: &[Bytes],
+        mutations: Vec<Mutation>,
+    ) -> Result<WriteOutcome, Failure> {
+        let last_attempt = Arc::new(Mutex::new(None));
+        let attempt = last_attempt.clone();
+        let work: Work = Box::new(move |cx| {
+            let (mutations, attempt) = (mutations.clone(), attempt.clone());
+            Box::pin(async move {
+                let outcome = cx.stage_overwrite(&names(&mutations), mutations).await?;
+                *attempt.lock() = Some((cx.transaction()?, outcome));
+                Ok(Reply::OK)
+            })
+        });
+        let cx = Context { keys: self.whole.clone(), ..self.clone() };
+        let job = Job::new(cx, keys.iter().map(|key| (key.clone(), false)).collect(), work);
+        // Keys that merely happen to share a shard must not hold the table's splits.
+        match same_slot(keys) {
+            true => job.run_alone().await?,
+            false => job.try_once().await.ok_or(Failure::WRONG_TYPE)??,
+        };
+        let (staged, mut outcome) = last_attempt.lock().take().ok_or(Failure::INTERRUPTED)?;
+        if let WriteOutcome::Applied(changes) = &mut outcome {
+            for (change, key) in changes.iter_mut().zip(keys) {
+                change.version = staged.committed_version(key);
+            }
+        }
+        Ok(outcome)
+    }
+
+    /// Below cluster level 4, a concurrent read looks for hashes. What it misses is removed when the key next holds a hash.
+    async fn overwrite_unguarded(
+        &self,
+        keys: &[Bytes],
+        mutations: Vec<Mutation>,
+    ) -> Result<WriteOutcome, Failure> {
+        // The read belongs to no session, so that a plain write never waits for the primary site.
+        let read = SiteSession::union([]).scope(self.hashes_at(keys));
+        let (hashes, written) = join(read, self.keys.write(mutations.into_iter().collect())).await;
+        let written = written?;
+        for (key, hash) in hashes.unwrap_or_default() {
+            self.drop_generation(&key, hash).await;
+        }
+        Ok(written)
+    }
+}
+
+impl Job {
+    /// Runs the job in a transaction that no other job shares.
+    pub async fn run_alone(self) -> super::Outcome {
+        self.run_watching(BTreeMap::new()).await
+    }
+}

@@ -1,0 +1,97 @@
+//! Redis values for the gateway and for HTTP batches, which address records as they are stored.
+
+use crate::Failure;
+use crate::collection::register;
+use crate::command::{Context, Hash, KIND_HASH, is_paged_string, unless_hash, whole};
+use crate::import::is_redis_top;
+use crate::keyspace::Keyspace;
+use crate::layout::{Tagged, named, placed};
+use crate::server::Shared;
+use bytes::Bytes;
+use std::sync::Arc;
+use undb_proto::v1::mutation::Op;
+use undb_sdk::{Batch, Error, Key, Mutation, Partitioning, Record, Table};
+use undb_types::{Feature, VALUE_BYTES_MAX, redis_kind};
+
+/// Returns the name of a stored top record, and a context in which that name leads to the record. It must run no jobs.
+fn locate(shared: &Shared, table: &Table, top: &Key) -> (Context, Bytes) {
+    let (name, table) = (named(top.clone()), Arc::new(table.clone()) as Arc<dyn Keyspace>);
+    let keys = if placed(name.clone()) == *top { Arc::new(Tagged(table)) } else { table };
+    (Context::new(shared, keys), name.hash)
+}
+
+/// Returns true if a record, which must have its value, is the top record of a paged string.
+pub fn needs_pages(key: &Key, record: &Record) -> bool {
+    is_paged_string(record) && is_redis_top(key, record.kind, &record.value)
+}
+
+/// Reads a paged string as if it were one record, and so refuses one that no record could hold.
+pub async fn read_paged_string(shared: &Shared, table: &Table, top: &Key) -> Result<Option<Record>, Failure> {
+    let (cx, name) = locate(shared, table, top);
+    let Some(text) = cx.excerpt(&name, &|len| whole(len, VALUE_BYTES_MAX)).await? else { return Ok(None) };
+    if text.len > VALUE_BYTES_MAX {
+        return Err(Error::TooLarge { what: "bytes of a value", size: text.len, max: VALUE_BYTES_MAX }.into());
+    }
+    text.into_record().map(Some)
+}
+
+/// Returns true if a mutation would leave the fields of a hash behind.
+fn may_replace_hash(mutation: &Mutation) -> bool {
+    named(mutation.key().clone()).sort.is_empty()
+        && mutation.clone().encode(Partitioning::Range).is_ok_and(|encoded| match encoded.op {
+            Some(Op::Put(put)) => put.kind != KIND_HASH,
+            op => matches!(op, Some(Op::Delete(_))),
+        })
+}
+
+/// Returns a batch that the store refuses if it would replace or delete a hash, or `None` if it needs no guard or can have none.
+pub async fn guarded(shared: &Shared, table: &Table, mutations: &[Mutation]) -> Option<Batch> {
+    let replaces: Vec<bool> = mutations.iter().map(may_replace_hash).collect();
+    if !replaces.contains(&true) || !shared.collections.level.allows(table, Feature::KindGuards).await {
+        return None;
+    }
+    let guard = |(one, replaces): (Mutation, bool)| match replaces {
+        true => unless_hash(one),
+        // The store adds none of its own guards to a batch that has one. It does when the batch is repeated without any.
+        false => one.unless_kinds((1 << KIND_HASH) | (1 << redis_kind::FIELD) | (1 << redis_kind::PAGE)),
+    };
+    Some(mutations.iter().cloned().zip(replaces).map(guard).collect())
+}
+
+/// The hashes that a batch is about to replace or delete.
+pub struct ReplacedHashes(Vec<(Context, Bytes, Hash)>);
+
+impl ReplacedHashes {
+    /// Enters the hashes in the collector's registry. Returns `None` if the batch has no mutation that `guarded` guards.
+    pub async fn register(
+        shared: &Shared,
+        table: &Table,
+        mutations: &[Mutation],
+    ) -> Result<Option<Self>, Error> {
+        let keys: Vec<Key> =
+            mutations.iter().filter(|one| may_replace_hash(one)).map(Mutation::key).cloned().collect();
+        if keys.is_empty() {
+            return Ok(None);
+        }
+        let (heads, mut hashes) = (table.meta_many(keys.clone()).await?, Vec::new());
+        for (key, head) in keys.into_iter().zip(heads) {
+            if head.is_some_and(|head| head.kind == KIND_HASH)
+                && let Some(record) = table.get(&key).await?
+                && let Ok(hash) = Hash::decode(&record.value)
+            {
+                let (cx, name) = locate(shared, table, &key);
+                let entry = register(&name, hash.generation, shared.now_ms(table)).overdrawing();
+                table.write(Batch::new().and(entry)).await?;
+                hashes.push((cx, name, hash));
+            }
+        }
+        Ok(Some(Self(hashes)))
+    }
+
+    /// Removes the fields of the hashes that are gone, so that they need not wait for the collector.
+    pub async fn remove_fields(self) {
+        for (cx, name, hash) in self.0 {
+            cx.drop_generation(&name, hash).await;
+        }
+    }
+}
