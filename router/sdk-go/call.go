@@ -42,6 +42,8 @@ type call struct {
 	bytes   int
 	id      *pb.RequestId
 	isStale bool
+	// omitsVersions lets an increment share its commit with others of its key.
+	omitsVersions bool
 
 	round, timeouts int
 	asked           []uint64
@@ -89,6 +91,7 @@ func (c *call) run(ctx context.Context) (served, error) {
 		request.Header = &pb.Header{
 			ClusterId: found.clusterID, Incarnation: max(found.incarnation, routes.Version.Incarnation),
 			TableId: routes.TableID, ShardId: shard.ID, Epoch: shard.Epoch, StoreId: store, RequestId: c.id,
+			OmitsVersions: c.omitsVersions,
 		}
 		address := routes.Stores[store].GetAddress()
 		response, failed := c.attempt(ctx, request, address, shown, now)

@@ -15,6 +15,8 @@ type Table struct {
 	consistency pb.Consistency
 	stalenessMs uint32
 	sites       pb.SiteRule
+	// omitsVersions is set for a write whose caller does not get a version.
+	omitsVersions bool
 }
 
 // Name returns the table's name.
@@ -36,12 +38,12 @@ func (t *Table) AnyStaleness() *Table {
 
 // AtPrimary returns the table with all calls served by its primary site. It matters only for an active-active table.
 func (t *Table) AtPrimary() *Table {
-	return &Table{t.live, t.consistency, t.stalenessMs, pb.SiteRule_SITE_RULE_PRIMARY}
+	return &Table{t.live, t.consistency, t.stalenessMs, pb.SiteRule_SITE_RULE_PRIMARY, false}
 }
 
 // AtThisSite returns the table with all calls served by the client's own site. A standby then answers reads too.
 func (t *Table) AtThisSite() *Table {
-	return &Table{t.live, t.consistency, t.stalenessMs, pb.SiteRule_SITE_RULE_ANY}
+	return &Table{t.live, t.consistency, t.stalenessMs, pb.SiteRule_SITE_RULE_ANY, false}
 }
 
 func (t *Table) hashed() bool { return t.live.route.Load().Hashed }
@@ -127,7 +129,9 @@ func (t *Table) Delete(ctx context.Context, key Key, options ...Option) (Result,
 
 // Increment adds to a value that is a decimal integer, exactly once, and returns the sum.
 func (t *Table) Increment(ctx context.Context, key Key, by int64, options ...Option) (int64, error) {
-	result, err := t.writeOne(ctx, Increment(key, by, options...))
+	counting := *t
+	counting.omitsVersions = true
+	result, err := counting.writeOne(ctx, Increment(key, by, options...))
 	return result.Number, err
 }
 

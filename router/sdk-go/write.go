@@ -65,6 +65,7 @@ func (t *Table) writeEncoded(ctx context.Context, batch []encodedMutation) ([]Re
 		shard := live.route.Load().Locate(batch[0].encoded).ID
 		id, window := live.requestIDs.take(shard, live.client.clock.nowMs())
 		c := call{live: live, started: time.Now(), deadline: deadline, key: batch[0].encoded, build: build, bytes: bytes, id: id}
+		c.omitsVersions = t.omitsVersions
 		result, err := c.run(ctx)
 		live.requestIDs.finish(id, window)
 		if err == nil {

@@ -566,7 +566,7 @@ fn random_mutation(rng: &mut StdRng, now_ms: u64, version: u64) -> Mutation {
         3 => Some(Condition::Value(value)),
         _ => None,
     };
-    Mutation { key: key.into(), condition, return_previous: rng.random_bool(0.2), is_local: false, op }
+    Mutation { condition, return_previous: rng.random_bool(0.2), ..Mutation::new(key, op) }
 }
 
 fn random_command(rng: &mut StdRng, now_ms: u64, version: u64, seq: &mut u64) -> Command {

@@ -150,6 +150,18 @@ fn every_put_says_where_its_value_record_lies() {
 }
 
 #[test]
+fn kind_guards_keep_their_format() {
+    let guarded = |mutation| Mutation { unless_kinds: 0x0186, ..mutation };
+    let command = Command::write(vec![
+        guarded(Mutation::new("a", Op::Delete)),
+        guarded(Mutation::new("b", Op::SetExpiry(NewExpiry::Never)).when(Condition::Version(7))),
+    ]);
+    let header = EntryHeader { now_ms: 1, default_ttl_ms: 0 };
+    let payload = golden("commands-guarded.hex", &encode(header, std::slice::from_ref(&command)));
+    assert_eq!(decode(&payload).expect("a valid entry").commands[0].command, command);
+}
+
+#[test]
 fn a_newer_version_is_refused_with_both_versions() {
     let mut payload = encode(HEADER, &every_command()).to_vec();
     payload[0] = FORMAT_VERSION + 1;
@@ -212,15 +224,15 @@ fn any_mutation() -> impl Strategy<Value = Mutation> {
         any::<u64>().prop_map(Condition::Version),
         any_bytes().prop_map(Condition::Value),
     ];
-    (any_bytes(), prop::option::of(condition), any::<bool>(), op).prop_map(
-        |(key, condition, return_previous, op)| Mutation {
+    (any_bytes(), prop::option::of(condition), any::<bool>(), prop_oneof![Just(0), any::<u16>()], op)
+        .prop_map(|(key, condition, return_previous, unless_kinds, op)| Mutation {
             key,
             condition,
             return_previous,
             is_local: false,
+            unless_kinds,
             op,
-        },
-    )
+        })
 }
 
 fn any_command() -> impl Strategy<Value = Command> {

@@ -21,9 +21,12 @@ pub enum Kind {
     Write,
     /// Plans over many ranges.
     Query,
+    /// A request for a turn, or its renewal or release.
+    Turn,
 }
 
 impl Kind {
+    /// The kinds whose latency is recorded.
     const ALL: [Kind; 4] = [Kind::Get, Kind::Scan, Kind::Write, Kind::Query];
 
     /// The name in metrics and spans.
@@ -33,6 +36,7 @@ impl Kind {
             Kind::Scan => "scan",
             Kind::Write => "write",
             Kind::Query => "query",
+            Kind::Turn => "turn",
         }
     }
 }
@@ -65,6 +69,12 @@ pub struct Meters {
     pub followed_changes: Counter,
     /// Changes sent to readers from scans.
     pub scanned_changes: Counter,
+    /// How long turns waited until they were granted.
+    pub turn_wait_seconds: Histogram,
+    /// How long writes waited for turns.
+    pub held_write_seconds: Histogram,
+    /// Turns that ended because their time was over or their session had closed.
+    pub expired_turns: Counter,
 }
 
 impl Meters {
@@ -89,19 +99,26 @@ impl Meters {
             throttled: counter!("undb_store_gc_refused_writes_total", "store" => store()),
             followed_changes: counter!("undb_store_sent_changes_total", "store" => store(), "source" => "memory"),
             scanned_changes: counter!("undb_store_sent_changes_total", "store" => store(), "source" => "scan"),
+            turn_wait_seconds: histogram!("undb_store_turn_wait_seconds", "store" => store()),
+            held_write_seconds: histogram!("undb_store_held_write_seconds", "store" => store()),
+            expired_turns: counter!("undb_store_expired_turns_total", "store" => store()),
         }
     }
 
     /// A request was answered with what it asked for.
     pub fn served(&self, kind: Kind, took: Duration) {
-        let count = if kind == Kind::Write { &self.writes } else { &self.reads };
+        let count = match kind {
+            Kind::Turn => return,
+            Kind::Write => &self.writes,
+            Kind::Get | Kind::Scan | Kind::Query => &self.reads,
+        };
         count.fetch_add(1, Ordering::Relaxed);
         self.seconds[kind as usize].record(took.as_secs_f64());
         match kind {
             Kind::Get => self.copy_rate.note(Foreground::Read, took),
             Kind::Write => self.copy_rate.note(Foreground::Write, took),
             // Their latency depends mostly on how much they ask for.
-            Kind::Scan | Kind::Query => {}
+            Kind::Scan | Kind::Query | Kind::Turn => {}
         }
     }
 

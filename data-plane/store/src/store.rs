@@ -225,6 +225,7 @@ impl Store {
             writer: Writer::new(group.clone(), parts, descriptor.ttl_ms, machine.options.clone()),
             barrier: BarrierGate::new(group.clone(), kind, self.lifecycle.tasks.clone()),
             stale: Default::default(),
+            turns: Default::default(),
             group,
             machine,
         })

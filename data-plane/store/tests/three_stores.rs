@@ -1,5 +1,9 @@
 //! One shard on three stores over real gRPC: what a client may rely on.
 
+#[path = "three_stores/contention.rs"]
+mod contention;
+#[path = "three_stores/kind_guards.rs"]
+mod kind_guards;
 #[path = "three_stores/rules.rs"]
 mod rules;
 

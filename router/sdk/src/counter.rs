@@ -39,7 +39,7 @@ impl Counter {
             let increment = Mutation::increment(self.key(site), by);
             // The route may not show a new link yet, and only the primary may write the record that all sites would choose then.
             let increment = if site == 0 { increment } else { increment.locally() };
-            match table.write(Batch::new().and(increment)).await {
+            match table.omitting_versions().write(Batch::new().and(increment)).await {
                 Ok(_) => return Ok(()),
                 Err(error) => self.table.await_primary(error, &mut rule, deadline).await?,
             }

@@ -48,6 +48,7 @@ use crate::route::{LiveRoute, RouteTable, ShardRoute, pick};
 use crate::session::{Session, op_bytes};
 use crate::stale::pick_near;
 use crate::table::{ValueWanted, get_op};
+use crate::turn::ends_turn;
 use crate::{Consistency, Error, Result, Table};
 
 /// From here on a value that is sent in vain costs more than one more question.
@@ -419,10 +420,15 @@ impl Call<'_> {
         span.text("db.collection.name", &self.route.name);
         span.number("undb.shard.id", shard.id);
         span.number("undb.store.id", store);
+        let turn = self.table.turn.as_ref();
         // The deadline is set when it goes.
         let header = v1::Header {
             traceparent,
             restore_fence: self.table.restore_fence,
+            turn: turn.map_or(0, |turn| turn.id),
+            ends_turn: turn.is_some()
+                && matches!(&op, kv_request::Op::Write(write) if ends_turn(&write.mutations)),
+            omits_versions: self.table.omits_versions,
             after_ms: (self.table.is_causal && routes.link.site != 0)
                 .then(|| self.core.time.latest_change_ms(routes.table_id)),
             tenant: self.core.options.tenant.clone(),

@@ -105,6 +105,7 @@ mod splits;
 mod stale;
 mod table;
 mod time;
+mod turn;
 mod window;
 
 pub use admin::{Admin, ApplyOutcome};
@@ -134,6 +135,8 @@ pub use request_id::LANE_AHEAD_MAX;
 pub use scan::{Scan, ScanOptions, Span};
 pub use stale::Consistency;
 pub use table::{IncrementOptions, Table, Ttl};
+#[doc(hidden)] // For proxies.
+pub use turn::{Turn, TurnMode};
 pub use undb_proto::v1::ErrorCode;
 #[doc(hidden)] // For restores.
 pub use undb_proto::v1::RestoreMark;

@@ -201,12 +201,13 @@ pub struct Mutation {
     pub(crate) expect: Option<Expect>,
     pub(crate) return_previous: bool,
     pub(crate) is_local: bool,
+    pub(crate) unless_kinds: u16,
     pub(crate) op: v1::mutation::Op,
 }
 
 impl Mutation {
     fn new(key: impl Into<Key>, op: v1::mutation::Op) -> Self {
-        Self { key: key.into(), expect: None, return_previous: false, is_local: false, op }
+        Self { key: key.into(), expect: None, return_previous: false, is_local: false, unless_kinds: 0, op }
     }
 
     /// Write a value.
@@ -268,6 +269,13 @@ impl Mutation {
         self
     }
 
+    /// Makes the whole batch fail with `WRONG_KIND` if the live record has one of these kinds. Bit k stands for the kind k, from
+    /// 1 to 15. The guard is evaluated before any condition. A cluster below level 4 refuses it, and so does a gateway.
+    pub fn unless_kinds(mut self, kinds: u16) -> Self {
+        self.unless_kinds = kinds;
+        self
+    }
+
     /// Answer with the record that was there before.
     pub fn return_previous(mut self) -> Self {
         self.return_previous = true;
@@ -316,6 +324,7 @@ impl Mutation {
             condition: self.expect.map(Into::into),
             return_previous: self.return_previous,
             is_local: self.is_local,
+            unless_kinds: self.unless_kinds.into(),
             op: Some(self.op),
         })
     }

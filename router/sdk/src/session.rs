@@ -309,6 +309,12 @@ impl Session {
             let left = deadline.saturating_duration_since(now).as_millis();
             header.deadline_ms = u32::try_from(left).unwrap_or(u32::MAX).max(1);
         }
+        // An older store would ignore the guards of an ordinary write.
+        if let Some(v1::kv_request::Op::Write(write)) = &mut request.op
+            && write.mutations.iter().any(|mutation| mutation.unless_kinds != 0)
+        {
+            request.op = Some(v1::kv_request::Op::GuardedWrite(std::mem::take(write)));
+        }
         let (id, (waiter, answer)) = (self.next_id.fetch_add(1, Ordering::Relaxed), oneshot::channel());
         request.id = id;
         // Before the request is sent, because its answer may come at once.
@@ -506,7 +512,10 @@ fn request_bytes(request: &v1::KvRequest) -> usize {
 /// What counts of a request's size: keys and values.
 pub(crate) fn op_bytes(op: &v1::kv_request::Op) -> usize {
     match op {
-        v1::kv_request::Op::Write(write) => write.mutations.iter().map(crate::op::mutation_bytes).sum(),
+        v1::kv_request::Op::Turn(turn) => turn.prefixes.iter().map(Bytes::len).sum(),
+        v1::kv_request::Op::Write(write) | v1::kv_request::Op::GuardedWrite(write) => {
+            write.mutations.iter().map(crate::op::mutation_bytes).sum()
+        }
         v1::kv_request::Op::Get(get) => get.keys.iter().map(|k| k.len()).sum(),
         v1::kv_request::Op::Scan(_)
         | v1::kv_request::Op::ChangeBounds(_)

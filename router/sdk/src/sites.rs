@@ -96,7 +96,10 @@ pub(crate) fn stamp(rule: SiteRule, op: &mut kv_request::Op) {
         kv_request::Op::Scan(scan) => scan.set_sites(rule),
         kv_request::Op::Query(query) => query.set_sites(rule),
         kv_request::Op::SiteWrites(asked) => asked.set_sites(rule),
-        kv_request::Op::Write(_) | kv_request::Op::ChangeBounds(_) => {}
+        kv_request::Op::Write(_)
+        | kv_request::Op::GuardedWrite(_)
+        | kv_request::Op::Turn(_)
+        | kv_request::Op::ChangeBounds(_) => {}
     }
 }
 
@@ -149,7 +152,11 @@ impl Table {
             .filter(|(link, _)| link.is_named_primary() && link.site != own.site && link.term >= own.term)
             .filter(|(link, _)| !stays || link.access.is_primary());
         let (_, primary) = primaries.max_by_key(|(link, _)| link.term)?;
-        Some(if self.is_causal { Arc::new(primary.in_causal_order()) } else { primary })
+        if !self.is_causal && !self.omits_versions && self.turn.is_none() {
+            return Some(primary);
+        }
+        let (is_causal, omits_versions, turn) = (self.is_causal, self.omits_versions, self.turn.clone());
+        Some(Arc::new(Self { is_causal, omits_versions, turn, ..Self::clone(&primary) }))
     }
 
     /// Waits briefly for the routes of the other sites, because this site may not have heard of a failover yet.

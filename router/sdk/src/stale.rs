@@ -31,7 +31,11 @@ impl Consistency {
             kv_request::Op::Get(get) => (get.consistency, get.staleness_ms) = said,
             kv_request::Op::Scan(scan) => (scan.consistency, scan.staleness_ms) = said,
             kv_request::Op::Query(query) => (query.consistency, query.staleness_ms) = said,
-            kv_request::Op::Write(_) | kv_request::Op::ChangeBounds(_) | kv_request::Op::SiteWrites(_) => {}
+            kv_request::Op::Write(_)
+            | kv_request::Op::GuardedWrite(_)
+            | kv_request::Op::Turn(_)
+            | kv_request::Op::ChangeBounds(_)
+            | kv_request::Op::SiteWrites(_) => {}
         }
     }
 }

@@ -12,6 +12,7 @@ use crate::invoke::{Anchor, Call, Unanswered};
 use crate::op::Change;
 use crate::own_writes::{OwnWrites, Touched, explained};
 use crate::route::LiveRoute;
+use crate::turn::TurnState;
 use crate::{
     Batch, Consistency, Error, Expect, Expiry, Key, Mutation, PutOptions, Record, Result, Scan, ScanOptions,
     Span, WriteOutcome,
@@ -28,6 +29,9 @@ pub struct Table {
     pub(crate) sites: v1::SiteRule,
     pub(crate) restore_fence: u64,
     pub(crate) is_causal: bool,
+    pub(crate) omits_versions: bool,
+    /// The turn that its writes carry.
+    pub(crate) turn: Option<Arc<TurnState>>,
 }
 
 /// How long a record still lives.
@@ -58,6 +62,8 @@ impl Table {
             consistency: Consistency::default(),
             restore_fence: 0,
             is_causal: false,
+            omits_versions: false,
+            turn: None,
             sites: v1::SiteRule::Writable,
         }
     }
@@ -66,6 +72,13 @@ impl Table {
     /// one in [`crate::Options::zone`] first. One may find something older than the one before it did, within its bound.
     pub fn reading(&self, consistency: Consistency) -> Self {
         Self { consistency, ..self.clone() }
+    }
+
+    /// Returns the same table for a caller that does not need the versions of its writes, which may then be 0. Increments of
+    /// one key can then share a commit.
+    #[doc(hidden)] // For gateways.
+    pub fn omitting_versions(&self) -> Self {
+        Self { omits_versions: true, ..self.clone() }
     }
 
     /// Its name.
@@ -175,7 +188,7 @@ impl Table {
         options: IncrementOptions,
     ) -> Result<i64> {
         let mutation = Mutation::increment_from(key, by, options.initial, options.ttl);
-        Ok(applied(self.write(Batch::new().and(mutation)).await?)?.number)
+        Ok(applied(self.omitting_versions().write(Batch::new().and(mutation)).await?)?.number)
     }
 
     /// Lets the record vanish after `ttl`. False: there is none.
@@ -295,6 +308,9 @@ impl Table {
         let outcome = match call.run(&Anchor::At(first.key.clone()), &op).await? {
             (kv_response::Result::Write(write), _) => {
                 own.inspect(|own| own.record(self, &Touched::by(mutations), write.position));
+                if let Some(turn) = &self.turn {
+                    turn.note_answered(mutations);
+                }
                 WriteOutcome::from_wire(write, mutations.len())
             }
             _ => None,

@@ -5,7 +5,7 @@ use crate::cluster::{Cluster, World, shard};
 use std::time::{Duration, Instant};
 use undb_proto::v1::{self, route_update::Update};
 use undb_sdk::probe::{Doubt, Outline};
-use undb_sdk::{Client, ErrorCode};
+use undb_sdk::{Batch, Client, ErrorCode, Mutation, TurnMode};
 
 async fn until(cluster: &Cluster, is_so: impl Fn(&World) -> bool) {
     while !is_so(&cluster.world.lock()) {
@@ -15,6 +15,19 @@ async fn until(cluster: &Cluster, is_so: impl Fn(&World) -> bool) {
 
 fn asked(world: &World, store: u64) -> u64 {
     world.requests.iter().filter(|asked| **asked == store).count() as u64
+}
+
+#[tokio::test]
+async fn an_older_store_grants_no_turn_and_refuses_a_kind_guard_instead_of_ignoring_it() {
+    let cluster = Cluster::start(vec![shard(1, "", "", 1)]).await;
+    let table = cluster.client().await.table("default").await.expect("exists");
+    table.put("k", "v").await.expect("written");
+    cluster.world.lock().requests.clear();
+    assert!(table.take_turn(&["k".into()], TurnMode::Exclusive).await.expect("an answer").is_none());
+    let refusal =
+        table.write(Batch::new().and(Mutation::delete("k").unless_kinds(2))).await.expect_err("refused");
+    assert_eq!((refusal.code(), cluster.world.lock().requests.len()), (ErrorCode::NotSupported, 2));
+    assert!(table.get("k").await.expect("read").is_some());
 }
 
 /// Scenario 2, tikv/tikv#4125.

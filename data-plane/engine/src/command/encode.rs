@@ -4,7 +4,8 @@
 //! payload   version u8 = 1 | now_ms u64 | default_ttl_ms u64 | command count u32 | commands
 //! command   flags u8 (1: has request id) | [client u64 | seq u64 | first_attempt_ms u64]
 //!           | action u8 | 1 write: mutation count u32, mutations | 2 tick | 3 sweep: limit u32
-//! mutation  op u8 | flags u8 (1: return previous, 2: has condition, 4: is local)
+//! mutation  op u8 | flags u8 (1: return previous, 2: has condition, 4: is local, 8: has kind guard)
+//!           | [unless_kinds u16]
 //!           | [condition u8: 1 absent | 2 present | 3 version u64 | 4 value bytes]
 //!           | 1 put: expiry u8 [u64] | kind u32 | value record
 //!           | 2 delete: key | 3 increment: key, by i64, initial i64, ttl_ms u64
@@ -15,7 +16,7 @@
 //! ```
 //! Little-endian. The value record is `record.rs`'s, so that an index pointer into the log verifies
 //! by itself. Only linked shards write the operations 7 and 8 and the flag 4. The operation 8 has a key and an
-//! encoded `MarkUpdate`.
+//! encoded `MarkUpdate`. The flag 8 is written only from level 4 on.
 
 use super::wire::put_bytes;
 use super::{Action, Command, Condition, EntryHeader, Expiry, Mutation, NewExpiry, Op};
@@ -29,6 +30,7 @@ pub(super) const HAS_REQUEST: u8 = 1;
 pub(super) const RETURN_PREVIOUS: u8 = 1;
 pub(super) const HAS_CONDITION: u8 = 2;
 pub(super) const IS_LOCAL: u8 = 4;
+pub(super) const HAS_KIND_GUARD: u8 = 8;
 
 /// The payload of a log entry that carries these commands.
 pub fn encode(header: EntryHeader, commands: &[Command]) -> Bytes {
@@ -62,7 +64,8 @@ pub fn encoded_len(command: &Command) -> usize {
             Op::Mark(update) => update.encode().len(),
             _ => 0,
         };
-        MUTATION + m.key.len() + condition + body
+        let guard = if m.unless_kinds != 0 { size_of::<u16>() } else { 0 };
+        MUTATION + m.key.len() + guard + condition + body
     });
     COMMAND + bytes.sum::<usize>()
 }
@@ -103,7 +106,11 @@ fn put_mutation(out: &mut Vec<u8>, header: EntryHeader, mutation: &Mutation) {
     });
     let previous = if mutation.return_previous { RETURN_PREVIOUS } else { 0 };
     let condition = if mutation.condition.is_some() { HAS_CONDITION } else { 0 };
-    out.put_u8(previous | condition | if mutation.is_local { IS_LOCAL } else { 0 });
+    let guard = if mutation.unless_kinds != 0 { HAS_KIND_GUARD } else { 0 };
+    out.put_u8(previous | condition | guard | if mutation.is_local { IS_LOCAL } else { 0 });
+    if mutation.unless_kinds != 0 {
+        out.put_u16_le(mutation.unless_kinds);
+    }
     if let Some(condition) = &mutation.condition {
         put_condition(out, condition);
     }

@@ -93,6 +93,8 @@ pub struct Mutation {
     pub return_previous: bool,
     /// In an active-active table, it runs at any site even if it depends on the current record.
     pub is_local: bool,
+    /// Bit k stands for the record kind k. The command is rejected if the live record has such a kind. It needs level 4.
+    pub unless_kinds: u16,
     /// The change.
     pub op: Op,
 }
@@ -224,7 +226,14 @@ impl Command {
 impl Mutation {
     /// An unconditional change.
     pub fn new(key: impl Into<Bytes>, op: Op) -> Self {
-        Self { key: key.into(), condition: None, return_previous: false, is_local: false, op }
+        Self {
+            key: key.into(),
+            condition: None,
+            return_previous: false,
+            is_local: false,
+            unless_kinds: 0,
+            op,
+        }
     }
 
     /// A plain put.

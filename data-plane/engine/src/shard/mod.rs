@@ -24,7 +24,7 @@
 //! - All writes of one entry share its version, version_base + raft index, or its stamp if the shard is tracked.
 //!   Records from other sites keep their own.
 //!   Two commands on one key in it would get the right values, but nobody could tell their versions apart: the store
-//!   never puts them there.
+//!   puts them there only if they are increments whose callers learn no version.
 //! - What a replica is told by others about its entry (`verdicts.rs`) is what they found when they applied the same one.
 //! - An entry that fails, or that was only tried and would have had to wait, has changed nothing.
 //! - An entry that was applied changes nothing, a gap is an error, and one that does not decode is fatal to

@@ -154,6 +154,7 @@ impl Run<'_> {
     fn try_write(&mut self, mutations: &[Mutation], records: &[Option<u32>]) -> Result<Outcome, Stop> {
         check_shape(mutations)?;
         self.check_site(mutations)?;
+        self.check_kinds(mutations)?;
         // All conditions speak of the state before the command.
         for (i, mutation) in mutations.iter().enumerate() {
             let Some(condition) = &mutation.condition else { continue };
@@ -182,6 +183,21 @@ impl Run<'_> {
             self.mark(update, &results);
         }
         Ok(Outcome::Applied { results })
+    }
+
+    /// Rejects a command if one of its kind guards matches the live record.
+    fn check_kinds(&mut self, mutations: &[Mutation]) -> Result<(), Stop> {
+        for mutation in mutations.iter().filter(|mutation| mutation.unless_kinds != 0) {
+            let slot = self.overlay.load(self.tree, &mutation.key)?;
+            let kind = self.overlay.live(slot, self.state.now_ms).map_or(0, |current| current.meta.kind);
+            if (1..u16::BITS).contains(&kind) && mutation.unless_kinds & (1 << kind) != 0 {
+                let message = format!(
+                    "the record has kind {kind} and belongs to a Redis value, which this write would damage; use a Redis client"
+                );
+                return reject(RejectCode::WrongKind, message);
+            }
+        }
+        Ok(())
     }
 
     fn holds(&mut self, slot: SlotId, condition: &Condition) -> Result<bool, Stop> {

@@ -33,14 +33,22 @@ impl Level {
         if len <= BATCH_LEN_MAX || self.allows(Feature::LargeBatches) {
             return Ok(());
         }
-        let (cluster, kept) = (self.cluster.load(Ordering::Relaxed), self.kept());
         let what = format!("a batch or transaction of more than {BATCH_LEN_MAX} records");
+        self.admit(Feature::LargeBatches, &what, ErrorCode::TooLarge)
+    }
+
+    /// Refuses a request that needs a feature. `code` is the error if the cluster's level is known to be too low.
+    pub fn admit(&self, feature: Feature, what: &str, code: ErrorCode) -> Result<(), v1::Error> {
+        if self.allows(feature) {
+            return Ok(());
+        }
+        let (cluster, kept) = (self.cluster.load(Ordering::Relaxed), self.kept());
         // A store that has just started, or has just heard of the new level, will allow it after its next heartbeat.
-        if cluster.max(kept) >= Feature::LargeBatches.level() {
+        if cluster.max(kept) >= feature.level() {
             let message = format!("{what} must wait until this store has learned the cluster's level");
             return Err(wire_error(ErrorCode::Unavailable, message));
         }
-        Err(wire_error(ErrorCode::TooLarge, Feature::LargeBatches.refusal(&what, cluster.max(kept))))
+        Err(wire_error(code, feature.refusal(what, cluster.max(kept))))
     }
 
     /// Builds below it do not open this directory.

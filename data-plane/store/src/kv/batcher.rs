@@ -2,15 +2,15 @@
 //!
 //! ## Invariants
 //! - No two commands of one entry touch the same key: all mutations of an entry get one version, and a version
-//!   is a compare-and-set token.
+//!   is a compare-and-set token. The exception is increments whose callers learn no version. Only their last sum is stored.
 //! - A write waits once, however often it is asked for: a further attempt takes the place of the one that waits.
 //! - Commands that touch the same key enter entries in the order in which they arrived.
 //! - A command that touches a range is alone.
 //! - An entry stays within the bounds unless its only command is larger.
 
-use foldhash::HashSet;
+use foldhash::{HashMap, HashSet};
 use std::collections::VecDeque;
-use undb_engine::command::{Action, Command, Op, encoded_len};
+use undb_engine::command::{Action, Command, Mutation, Op, encoded_len};
 
 /// Bounds of one entry.
 #[derive(Clone, Copy, Debug)]
@@ -33,6 +33,7 @@ pub struct Batcher<T> {
     bytes: usize,
     /// The last entry left out commands only for their temperature. They have waited long enough.
     pub has_other_half: bool,
+    omits_versions: fn(&T) -> bool,
 }
 
 /// What became of a command that was pushed.
@@ -86,7 +87,19 @@ fn weight(command: &Command) -> usize {
 impl<T> Batcher<T> {
     /// Nothing waits.
     pub fn new(bounds: Bounds) -> Self {
-        Self { bounds, queue: VecDeque::new(), requests: HashSet::default(), bytes: 0, has_other_half: false }
+        Self {
+            bounds,
+            queue: VecDeque::new(),
+            requests: HashSet::default(),
+            bytes: 0,
+            has_other_half: false,
+            omits_versions: |_| false,
+        }
+    }
+
+    /// Lets the increments of one key share an entry if their tokens say that their callers learn no version.
+    pub fn sharing(self, omits_versions: fn(&T) -> bool) -> Self {
+        Self { omits_versions, ..self }
     }
 
     /// About the size of all that waits.
@@ -166,8 +179,9 @@ impl<T> Batcher<T> {
                 break;
             }
             // What is left behind is seen too, or a later command would overtake it on its key.
+            let is_first = batch.commands.is_empty() && left.is_empty();
             let is_free =
-                is_alone || seen.add(&waiting.command, batch.commands.is_empty() && left.is_empty());
+                is_alone || seen.add(&waiting.command, is_first, (self.omits_versions)(&waiting.token));
             let differs = is_free
                 && is_cold(&waiting.command).is_some_and(|cold| *are_cold.get_or_insert(cold) != cold);
             self.has_other_half |= differs;
@@ -192,13 +206,14 @@ impl<T> Batcher<T> {
 
 #[derive(Default)]
 struct Footprint {
-    keys: HashSet<bytes::Bytes>,
+    /// A key maps to true while only increments that can share an entry have touched it.
+    keys: HashMap<bytes::Bytes, bool>,
     everything: bool,
 }
 
 impl Footprint {
     /// Adds what a command touches; false when some of it was there before.
-    fn add(&mut self, command: &Command, first: bool) -> bool {
+    fn add(&mut self, command: &Command, first: bool, omits_versions: bool) -> bool {
         let Action::Write(mutations) = &command.action else {
             return true;
         };
@@ -206,9 +221,15 @@ impl Footprint {
             self.everything = true;
             return first;
         }
+        if let [Mutation { key, op: Op::Increment { .. }, condition: None, return_previous: false, .. }] =
+            &mutations[..]
+            && omits_versions
+        {
+            return *self.keys.entry(key.clone()).or_insert(true);
+        }
         // All are looked for first: a command may name a key twice.
-        let free = !mutations.iter().any(|m| self.keys.contains(&m.key));
-        self.keys.extend(mutations.iter().map(|m| m.key.clone()));
+        let free = !mutations.iter().any(|m| self.keys.contains_key(&m.key));
+        self.keys.extend(mutations.iter().map(|m| (m.key.clone(), false)));
         free
     }
 }
@@ -217,7 +238,7 @@ impl Footprint {
 mod tests {
     use super::*;
     use proptest::prelude::*;
-    use undb_engine::command::{Mutation, RequestId};
+    use undb_engine::command::{Condition, RequestId};
 
     fn bounds() -> Bounds {
         Bounds { commands: 4, bytes: 1000, queue: 100 }
@@ -247,6 +268,32 @@ mod tests {
     fn commands_of_one_key_enter_different_entries_in_their_order() {
         let commands = vec![put("a", 1), put("a", 2), put("b", 1), put("a", 3)];
         assert_eq!(batches(commands), vec![vec![0, 2], vec![1], vec![3]]);
+    }
+
+    #[test]
+    fn only_plain_increments_whose_callers_learn_no_version_share_an_entry() {
+        let add = || Mutation::new("n", Op::Increment { by: 1, initial: 0, ttl_ms: 0 });
+        let others = [
+            (vec![add()], false),
+            (vec![add().when(Condition::Present)], true),
+            (vec![add().with_previous()], true),
+            (vec![add(), Mutation::put("m", "1")], true),
+            (vec![Mutation::put("n", "1")], true),
+        ];
+        for other in others {
+            let bounds = Bounds { bytes: 1 << 20, ..bounds() };
+            let mut batcher = Batcher::new(bounds).sharing(|token: &(usize, bool)| token.1);
+            let sum = || (vec![add()], true);
+            for (i, (mutations, omits_versions)) in
+                [sum(), sum(), other, sum(), sum()].into_iter().enumerate()
+            {
+                batcher.push(Command::write(mutations), (i, omits_versions));
+            }
+            let numbers = |batch: Batch<(usize, bool)>| batch.tokens.iter().map(|token| token.0).collect();
+            let entries: Vec<Vec<usize>> =
+                std::iter::from_fn(|| batcher.next(|_| None).map(numbers)).collect();
+            assert_eq!(entries, [vec![0, 1], vec![2], vec![3, 4]]);
+        }
     }
 
     #[test]

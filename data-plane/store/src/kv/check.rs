@@ -7,7 +7,7 @@
 use crate::kv::wire::intercepted;
 use undb_proto::v1::{ErrorCode, Header, Rule};
 use undb_proto::{v1, wire_error};
-use undb_types::{BATCH_LEN_MAX, KeyRange};
+use undb_types::{BATCH_LEN_MAX, KeyRange, LARGE_BATCH_LEN_MAX};
 
 /// Most bytes of all records in the answer to one get.
 pub const GET_BYTES_MAX: usize = 32 << 20;
@@ -39,7 +39,8 @@ pub fn fits(op: &v1::kv_request::Op, range: &KeyRange) -> bool {
     match op {
         v1::kv_request::Op::Get(get) => get.keys.iter().all(|key| range.contains(key)),
         v1::kv_request::Op::Scan(scan) => range.covers(&scan.range.clone().unwrap_or_default().into()),
-        v1::kv_request::Op::Write(write) => {
+        v1::kv_request::Op::Turn(turn) => turn.prefixes.iter().all(|prefix| range.contains(prefix)),
+        v1::kv_request::Op::Write(write) | v1::kv_request::Op::GuardedWrite(write) => {
             write.mutations.iter().all(|mutation| range.contains(&mutation.key))
         }
         v1::kv_request::Op::Query(_) => range.covers(&KeyRange::all()),
@@ -61,7 +62,16 @@ pub fn check_op(op: &v1::kv_request::Op) -> Result<(), v1::Error> {
         v1::kv_request::Op::Write(write) if write.mutations.is_empty() => {
             return Err(wire_error(ErrorCode::InvalidArgument, "a write needs at least one mutation"));
         }
+        v1::kv_request::Op::Turn(turn) if turn.id == 0 => {
+            return Err(wire_error(ErrorCode::InvalidArgument, "a turn needs a random id other than 0"));
+        }
+        v1::kv_request::Op::Turn(turn) if turn.prefixes.len() > LARGE_BATCH_LEN_MAX => {
+            let message = format!("a turn covers at most {LARGE_BATCH_LEN_MAX} prefixes");
+            return Err(wire_error(ErrorCode::TooLarge, message));
+        }
         v1::kv_request::Op::Write(_)
+        | v1::kv_request::Op::GuardedWrite(_)
+        | v1::kv_request::Op::Turn(_)
         | v1::kv_request::Op::ChangeBounds(_)
         | v1::kv_request::Op::SiteWrites(_) => return Ok(()),
     };

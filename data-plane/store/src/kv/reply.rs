@@ -39,6 +39,7 @@ pub fn count_by_table(answers: &[Outgoing], window: &RequestWindow) {
     for Outgoing { response, table_id, took, .. } in answers {
         match &response.result {
             Some(Answer::Error(error)) => recorder.refused(*table_id, error.code()),
+            Some(Answer::Turn(_)) => {}
             result => recorder.served(*table_id, matches!(result, Some(Answer::Write(_))), *took),
         }
     }

@@ -85,7 +85,13 @@ impl Store {
                 let mut ranges = query.parts.iter().flat_map(|part| &part.ranges);
                 (Verb::Read, pass.allows_all(Verb::Read) || ranges.all(|range| may_query(pass, range)))
             }
-            Op::Write(write) => (Verb::Write, write.mutations.iter().all(|one| may_mutate(pass, one))),
+            Op::Write(write) | Op::GuardedWrite(write) => {
+                (Verb::Write, write.mutations.iter().all(|one| may_mutate(pass, one)))
+            }
+            Op::Turn(turn) => {
+                let verb = if turn.is_shared { Verb::Read } else { Verb::Write };
+                (verb, turn.prefixes.iter().all(|prefix| pass.allows(verb, prefix)))
+            }
         };
         if is_allowed { Ok(()) } else { Err(self.deny(pass, caller.from, verb)) }
     }

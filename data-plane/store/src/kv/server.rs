@@ -17,6 +17,7 @@ use tonic::codegen::{Service, http};
 use tonic::server::NamedService;
 use undb_engine::tree::TREE_KEY_BYTES_MAX;
 use undb_guard::Caller;
+use undb_proto::v1::kv_request::Op;
 use undb_proto::v1::{KvRequest, KvRequests, Mutation, QueryPart, QueryRange, kv_server};
 use undb_runtime::listen::Peer;
 use undb_runtime::rpc::{Halves, framing};
@@ -90,7 +91,14 @@ fn decode(message: Bytes) -> Result<(KvRequests, usize), Status> {
         )));
     }
     let bytes = bytes + message.len();
-    Ok((KvRequests::decode(message).map_err(|e| Status::invalid_argument(e.to_string()))?, bytes))
+    let mut decoded = KvRequests::decode(message).map_err(|e| Status::invalid_argument(e.to_string()))?;
+    for request in &mut decoded.requests {
+        // Only older builds treat the two operations differently.
+        if let Some(Op::GuardedWrite(write)) = &mut request.op {
+            request.op = Some(Op::Write(std::mem::take(write)));
+        }
+    }
+    Ok((decoded, bytes))
 }
 
 /// What the requests, mutations and keys of an encoded `KvRequests` take once decoded, without what they point at.
@@ -98,11 +106,13 @@ fn parts_bytes(message: &[u8]) -> usize {
     const GET: u64 = 3;
     const WRITE: u64 = 5;
     const QUERY: u64 = 170;
+    const TURN: u64 = 173;
+    const GUARDED_WRITE: u64 = 174;
     let part = |(_, part)| size_of::<QueryPart>() + Fields(part).count() * size_of::<QueryRange>();
     let inside = |(tag, op)| match tag {
         QUERY => Fields(op).filter(|(tag, _)| *tag == 2).map(part).sum(),
-        GET => Fields(op).count() * size_of::<Bytes>(),
-        WRITE => Fields(op).count() * size_of::<Mutation>(),
+        GET | TURN => Fields(op).count() * size_of::<Bytes>(),
+        WRITE | GUARDED_WRITE => Fields(op).count() * size_of::<Mutation>(),
         _ => 0,
     };
     Fields(message)

@@ -15,7 +15,7 @@ use super::query::{query_cost, serve_query};
 use super::read::{Reads, serve_scan};
 use super::reply::{Answers, Outlet, Reply, count_by_table, pack, queue};
 use super::seats::CallerLimits;
-use super::write;
+use super::{turns, write};
 use crate::kv::budget::{Budget, Permit};
 use crate::kv::check::{check_op, fits};
 use crate::kv::rights::Shown;
@@ -237,7 +237,7 @@ impl Session {
             let cost = cost(&request);
             // Of a read the answer counts, and that from now on: thousands may be on their way.
             let (budget, answer) = match &request.op {
-                Some(Op::Write(_)) => (&self.write_memory, 1),
+                Some(Op::Write(_) | Op::Turn(_)) => (&self.write_memory, 1),
                 _ => (&self.outlet.answers, cost),
             };
             while !self.outlet.answers.has_room(answer) {
@@ -251,7 +251,7 @@ impl Session {
             }
             let mut permit = budget.take(cost);
             // A write is in memory while it waits, and each of many sessions may have one.
-            let in_memory = if matches!(request.op, Some(Op::Write(_))) { cost } else { 0 };
+            let in_memory = if matches!(request.op, Some(Op::Write(_) | Op::Turn(_))) { cost } else { 0 };
             if permit.is_none()
                 && cost >= WAITS_BYTES
                 && let Some(_waiting) = self.store.intake.waiting.take(in_memory)
@@ -266,6 +266,7 @@ impl Session {
                 Some(Op::Write(_)) => Kind::Write,
                 Some(Op::Scan(_)) => Kind::Scan,
                 Some(Op::Query(_)) => Kind::Query,
+                Some(Op::Turn(_)) => Kind::Turn,
                 _ => Kind::Get,
             };
             let reply = Reply {
@@ -350,8 +351,10 @@ impl Session {
         if let Err(error) = super::restore_fence::check_request(&open, header.restore_fence, &op) {
             return reply.send(Err(error));
         }
-        if let Err(error) =
-            reply.tally.insert(self.store.tally(&target.replica, &open, &op)).admit(&open, &op)
+        // A turn is no load on the shard, and costs no quota.
+        if !matches!(op, Op::Turn(_))
+            && let Err(error) =
+                reply.tally.insert(self.store.tally(&target.replica, &open, &op)).admit(&open, &op)
         {
             return reply.send(Err(error));
         }
@@ -388,7 +391,8 @@ impl Session {
                 ErrorCode::NotSupported,
                 "a query cannot be addressed to a single replica",
             ))),
-            Op::Write(write) => {
+            Op::Turn(turn) => turns::serve(&self.store, target, &open, turn, deadline, reply),
+            Op::Write(write) | Op::GuardedWrite(write) => {
                 write::submit(&self.store, target, &open, write, &header, deadline, reply);
                 // To pump a writer twice costs less than to look for it among a thousand.
                 if !begun.written.last().is_some_and(|last| Arc::ptr_eq(last, &open)) {
@@ -408,9 +412,10 @@ fn begin_span(kind: Kind, header: Option<&v1::Header>) -> Span {
     span
 }
 
-/// Admission control bounds the other writes. A range is deleted by a task that it does not count.
+/// Admission control bounds the other writes. A range is deleted by a task that it does not count. A waiting turn must not
+/// keep the session from reading the commit for which it waits.
 fn needs_slot(request: &KvRequest) -> bool {
-    let Some(Op::Write(write)) = &request.op else { return true };
+    let Some(Op::Write(write)) = &request.op else { return !matches!(request.op, Some(Op::Turn(_))) };
     matches!(write.mutations[..], [v1::Mutation { op: Some(v1::mutation::Op::DeleteRange(_)), .. }])
 }
 
@@ -420,7 +425,10 @@ fn cost(request: &KvRequest) -> u64 {
         Some(Op::Get(get)) => get.keys.len().min(BATCH_LEN_MAX) as u64 * GET_COST_BYTES,
         Some(Op::Scan(scan)) if scan.max_bytes == 0 => 1 << 20,
         Some(Op::Scan(scan)) => u64::from(scan.max_bytes.min(8 << 20)),
-        Some(Op::Write(write)) => WRITE_COST_BYTES + write.mutations.iter().map(mutation_bytes).sum::<u64>(),
+        Some(Op::Turn(turn)) => turn.prefixes.iter().map(|prefix| 64 + prefix.len() as u64).sum(),
+        Some(Op::Write(write) | Op::GuardedWrite(write)) => {
+            WRITE_COST_BYTES + write.mutations.iter().map(mutation_bytes).sum::<u64>()
+        }
         Some(Op::SiteWrites(asked)) => asked.keys.iter().map(|key| GET_COST_BYTES + key.len() as u64).sum(),
         Some(Op::Query(query)) => query_cost(query),
         Some(Op::ChangeBounds(asked)) => asked.keys.iter().map(|key| key.len() as u64).sum(),

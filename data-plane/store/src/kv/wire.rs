@@ -90,9 +90,9 @@ fn delete_range(mut mutations: Vec<Mutation>, at: usize, range: &KeyRange) -> Re
     if mutations.len() != 1 {
         return Err(invalid("delete_range must be alone in its request"));
     }
-    let Mutation { key, condition, op, .. } = mutations.swap_remove(at);
-    if condition.is_some() {
-        return Err(invalid("delete_range takes no condition"));
+    let Mutation { key, condition, unless_kinds, op, .. } = mutations.swap_remove(at);
+    if condition.is_some() || unless_kinds != 0 {
+        return Err(invalid("delete_range takes no condition and no kind guard"));
     }
     let Op::DeleteRange { end } = op else { return Err(invalid("delete_range expected")) };
     let asked = KeyRange { start: key, end };
@@ -127,7 +127,16 @@ fn mutation_from_wire(m: v1::Mutation, range: &KeyRange) -> Result<Mutation, v1:
             replicate_from_wire(replicate, range)?
         }
     };
-    Ok(Mutation { key: m.key, condition, return_previous: m.return_previous, is_local: m.is_local, op })
+    let unless_kinds = u16::try_from(m.unless_kinds).ok().filter(|kinds| kinds & 1 == 0);
+    let unless_kinds = unless_kinds.ok_or_else(|| invalid("unless_kinds can name only the kinds 1 to 15"))?;
+    Ok(Mutation {
+        key: m.key,
+        condition,
+        return_previous: m.return_previous,
+        is_local: m.is_local,
+        unless_kinds,
+        op,
+    })
 }
 
 fn condition_from_wire(condition: v1::Condition) -> Result<Condition, v1::Error> {
@@ -346,7 +355,7 @@ mod tests {
     fn mutation(key: &'static [u8], op: v1::mutation::Op) -> v1::Mutation {
         let is_range = matches!(op, v1::mutation::Op::DeleteRange(_));
         let key = if is_range { key.into() } else { encode_key(Partitioning::Range, key, b"") };
-        v1::Mutation { key, condition: None, return_previous: false, is_local: false, op: Some(op) }
+        v1::Mutation { key, op: Some(op), ..Default::default() }
     }
 
     fn code(result: Result<Write, v1::Error>) -> ErrorCode {

@@ -1,21 +1,72 @@
 //! Writes: checked, then queued for an entry; a delete-range is a loop of entries.
 
+use super::kind_guards;
 use super::message::Target;
 use super::reply::Reply;
 use super::site::{check_marks, confine_to_links};
 use super::site_writes::with_position;
+use super::turns::{self, UnansweredWrite};
 use crate::kv::wire::{Write, outcome_to_wire, write_from_wire};
 use crate::kv::writer::{Ticket, Writer, grows};
 use crate::replica::Open;
 use crate::store::Store;
 use bytes::Bytes;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use tokio::time::Instant;
 use undb_engine::command::{Command, Mutation, Op, Outcome};
 use undb_proto::v1::ErrorCode;
 use undb_proto::{v1, wire_error};
 use v1::kv_response::Result as Answer;
+
+/// A client's write that is valid, and may still have to wait for a turn.
+pub(super) struct CheckedWrite {
+    pub command: Command,
+    pub reply: Reply,
+    pub deadline: Instant,
+    /// The turn that its sender holds, or 0.
+    pub turn: u64,
+    ends_turn: bool,
+    omits_versions: bool,
+    overdraws_from: Option<u64>,
+    /// Set if the response carries a position of the change stream.
+    linked: Option<Weak<Open>>,
+}
+
+impl CheckedWrite {
+    /// Hands the write to the shard's writer. It counts for admission control from `since` on.
+    pub fn queue(self, open: &Open, mut unanswered: UnansweredWrite, since: Instant) {
+        let Self { command, reply, deadline, turn, ends_turn, omits_versions, overdraws_from, linked } = self;
+        let (grows, span) = (grows(&command), reply.span.clone());
+        let after_ms = reply.order.as_ref().map_or(0, |order| order.after_ms);
+        // Writes that wait for a quorum would use up the limit, and the store would refuse those of healthy shards.
+        let has_quorum = !open.lacks_quorum.load(Ordering::Relaxed);
+        let counted = has_quorum.then(|| reply.outlet.writes.count(since));
+        let answer = Box::new(move |outcome: Result<Outcome, v1::Error>| {
+            if ends_turn && outcome.is_ok() {
+                unanswered.end_turn(turn);
+            }
+            // Before the reply, so that the client's next turn does not wait for this one.
+            drop(unanswered);
+            reply.send(outcome.and_then(outcome_to_wire).and_then(|mut response| {
+                if omits_versions && response.applied {
+                    response.results.iter_mut().for_each(|result| result.version = 0);
+                }
+                respond(linked.as_ref(), response)
+            }));
+        });
+        let ticket =
+            Ticket { answer, deadline, counted, grows, overdraws_from, after_ms, omits_versions, span };
+        open.writer.submit(command, ticket);
+    }
+}
+
+fn respond(linked: Option<&Weak<Open>>, response: v1::WriteResponse) -> Result<Answer, v1::Error> {
+    match linked {
+        Some(open) => with_position(open, response).map(Answer::Write),
+        None => Ok(Answer::Write(response)),
+    }
+}
 
 /// Queues a write; the caller pumps the writer.
 pub fn submit(
@@ -32,36 +83,38 @@ pub fn submit(
     super::restore_fence::mark_own_write(&mut request, header.restore_fence);
     let id = header.request_id;
     let linked = store.reports_positions(open).then(|| Arc::downgrade(open));
-    let respond = move |response| match &linked {
-        Some(open) => with_position(open, response).map(Answer::Write),
-        None => Ok(Answer::Write(response)),
-    };
+    let partitioning = target.replica.partitioning;
     match confined
         .and_then(|()| store.admit_forwarded(open, &mut request))
         .and_then(|()| check_marks(store, &request))
         .and_then(|()| store.home.level.admit_batch(request.mutations.len()))
-        .and_then(|()| write_from_wire(request, id, &target.shape.range, target.replica.partitioning))
+        .and_then(|()| write_from_wire(request, id, &target.shape.range, partitioning))
     {
         Err(error) => reply.send(Err(error)),
-        Ok(Write::One(command)) => {
-            let (grows, span) = (grows(&command), reply.span.clone());
-            let after_ms = reply.order.as_ref().map_or(0, |order| order.after_ms);
-            span.phase("queue");
-            // Writes that wait for a quorum would use up the limit, and the store would refuse those of healthy shards.
-            let has_quorum = !open.lacks_quorum.load(Ordering::Relaxed);
-            let counted = has_quorum.then(|| reply.outlet.writes.count(reply.began));
-            let answer = Box::new(move |outcome: Result<Outcome, v1::Error>| {
-                reply.send(outcome.and_then(outcome_to_wire).and_then(respond));
-            });
-            let ticket = Ticket { answer, deadline, counted, grows, overdraws_from, after_ms, span };
-            open.writer.submit(command, ticket);
+        Ok(Write::One(mut command)) => {
+            if let Err(error) = kind_guards::apply(&store.home.level, &mut command, partitioning) {
+                return reply.send(Err(error));
+            }
+            reply.span.phase("queue");
+            let v1::Header { turn, ends_turn, omits_versions, .. } = *header;
+            let write = CheckedWrite {
+                command,
+                reply,
+                deadline,
+                turn,
+                ends_turn,
+                omits_versions,
+                overdraws_from,
+                linked,
+            };
+            turns::admit(open, write);
         }
         // A range may have any size, an entry may not.
         Ok(Write::DeleteRange { start, end }) => {
             let writer = open.writer.clone();
             store.lifecycle.tasks.spawn("kv delete range", async move {
                 let removed = delete_range(&writer, start, end, deadline).await;
-                reply.send(removed.and_then(respond));
+                reply.send(removed.and_then(|response| respond(linked.as_ref(), response)));
             });
         }
     }

@@ -55,6 +55,8 @@ pub struct Ticket {
     pub overdraws_from: Option<u64>,
     /// The time of its entry must not be earlier than this.
     pub after_ms: u64,
+    /// The caller learns no version, so an increment may share its entry with others of its key.
+    pub omits_versions: bool,
     /// The span of the request, which is told when the command is proposed.
     pub span: Span,
 }
@@ -172,7 +174,7 @@ impl Writer {
     /// Nothing waits. `first_ttl_ms` is the table's default until `options` say another.
     pub fn new(group: Group, parts: WriterParts, first_ttl_ms: u64, options: AppliedOptions) -> Self {
         let state = State {
-            batcher: Batcher::new(parts.bounds),
+            batcher: Batcher::new(parts.bounds).sharing(|ticket: &Ticket| ticket.omits_versions),
             is_scheduled: false,
             in_flight: 0,
             small_in_flight: 0,
@@ -298,6 +300,7 @@ impl Writer {
                 grows: false,
                 overdraws_from: None,
                 after_ms: 0,
+                omits_versions: false,
                 span: Span::default(),
             },
         );

@@ -199,6 +199,9 @@ fn each_key(op: &Op, mut visit: impl FnMut(&[u8], usize)) {
         }
         Op::SiteWrites(asked) => asked.range.iter().for_each(|range| visit(&range.start, 0)),
         Op::ChangeBounds(asked) => asked.range.iter().for_each(|range| visit(&range.start, 0)),
-        Op::Write(write) => write.mutations.iter().for_each(|m| visit(&m.key, value_len(m))),
+        Op::Write(write) | Op::GuardedWrite(write) => {
+            write.mutations.iter().for_each(|m| visit(&m.key, value_len(m)))
+        }
+        Op::Turn(_) => {}
     }
 }

@@ -86,6 +86,8 @@ pub struct Open {
     pub machine: Arc<ShardMachine>,
     /// The write path.
     pub writer: Writer,
+    /// The turns at its keys, and the writes that wait for them.
+    pub turns: crate::kv::turns::Turns,
     /// The read path.
     pub barrier: BarrierGate,
     /// That of reads that allow staleness.

@@ -23,6 +23,7 @@ fn submit(writer: &Writer, command: Command) -> oneshot::Receiver<Answer> {
         Ticket {
             overdraws_from: None,
             after_ms: 0,
+            omits_versions: false,
             counted: None,
             answer: Box::new(|answer| drop(sender.send(answer))),
             deadline,

@@ -138,6 +138,9 @@ async fn no_request_shows_or_touches_a_key_outside_the_prefixes() {
             ranges.iter().map(range).collect(),
         ))
     };
+    let turn = |id, key: &'static str, is_shared| {
+        Op::Turn(v1::TurnRequest { id, prefixes: vec![key.into()], is_shared, releases: false })
+    };
     let peek = mutation("secret", v1::mutation::Op::Check(v1::Empty {}));
     for (op, wanted) in [
         (write(vec![put("cart:1", "v")]), Ok(())),
@@ -153,6 +156,10 @@ async fn no_request_shows_or_touches_a_key_outside_the_prefixes() {
         (query(&[("price:", "price;", false), ("cart:1", "", true)]), Ok(())),
         (query(&[("price:", "price;", false), ("secret", "", true)]), DENIED),
         (query(&[("cart:1", "", false)]), DENIED),
+        (turn(1, "cart:9", false), Ok(())),
+        (turn(2, "price:9", true), Ok(())),
+        (turn(3, "price:9", false), DENIED),
+        (turn(4, "secret", true), DENIED),
     ] {
         assert_eq!(session.ask(op.clone()).await, wanted, "{op:?}");
     }

@@ -227,12 +227,16 @@ impl Caller {
     }
 }
 
-/// Tests name keys by words; on the wire they are encoded, as the SDK does it.
+/// Tests name keys by words; on the wire they are encoded, as the SDK does it. A sort key follows the character `|`.
 pub fn encoded(mut op: Op) -> Op {
-    let encode = |key: &mut Bytes| *key = encode_key(Partitioning::Range, key, b"");
+    let encode = |key: &mut Bytes| {
+        let (hash, sort) = key.split_at(key.iter().position(|byte| *byte == b'|').unwrap_or(key.len()));
+        *key = encode_key(Partitioning::Range, hash, sort.get(1..).unwrap_or_default());
+    };
     match &mut op {
         Op::Get(get) => get.keys.iter_mut().for_each(encode),
-        Op::Write(write) => {
+        Op::Turn(turn) => turn.prefixes.iter_mut().for_each(encode),
+        Op::Write(write) | Op::GuardedWrite(write) => {
             let is_range = |m: &v1::Mutation| matches!(m.op, Some(v1::mutation::Op::DeleteRange(_)));
             write.mutations.iter_mut().filter(|m| !is_range(m)).for_each(|m| encode(&mut m.key));
         }
@@ -256,11 +260,5 @@ pub fn put(key: &str, value: impl Into<Bytes>) -> v1::Mutation {
 }
 
 pub fn mutation(key: &str, op: v1::mutation::Op) -> v1::Mutation {
-    v1::Mutation {
-        is_local: false,
-        key: Bytes::copy_from_slice(key.as_bytes()),
-        condition: None,
-        return_previous: false,
-        op: Some(op),
-    }
+    v1::Mutation { key: Bytes::copy_from_slice(key.as_bytes()), op: Some(op), ..Default::default() }
 }

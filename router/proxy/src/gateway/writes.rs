@@ -33,6 +33,7 @@ pub(super) async fn batch(caller: &Caller, request: gw::BatchRequest) -> Result<
     };
     let batch = request.mutations.into_iter().enumerate().map(convert).collect::<Result<Batch>>()?;
     let table = wire::at_site(caller.open(&request.table).await?, request.site)?;
+    let table = if request.omit_versions { table.omitting_versions() } else { table };
     caller.hold(bytes)?;
     let mut incoming = Incoming::new(&caller.shared.room);
     incoming.grow_to(bytes).await;

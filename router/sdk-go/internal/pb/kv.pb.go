@@ -121,6 +121,55 @@ func (SiteRule) EnumDescriptor() ([]byte, []int) {
 	return file_undb_v1_kv_proto_rawDescGZIP(), []int{1}
 }
 
+type TurnResponse_State int32
+
+const (
+	TurnResponse_NONE    TurnResponse_State = 0 // The turn has ended, or the leader grants none now. Continue without it.
+	TurnResponse_WAITING TurnResponse_State = 1 // Ask again at once, or the place in the queue is lost.
+	TurnResponse_HELD    TurnResponse_State = 2
+)
+
+// Enum value maps for TurnResponse_State.
+var (
+	TurnResponse_State_name = map[int32]string{
+		0: "NONE",
+		1: "WAITING",
+		2: "HELD",
+	}
+	TurnResponse_State_value = map[string]int32{
+		"NONE":    0,
+		"WAITING": 1,
+		"HELD":    2,
+	}
+)
+
+func (x TurnResponse_State) Enum() *TurnResponse_State {
+	p := new(TurnResponse_State)
+	*p = x
+	return p
+}
+
+func (x TurnResponse_State) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (TurnResponse_State) Descriptor() protoreflect.EnumDescriptor {
+	return file_undb_v1_kv_proto_enumTypes[2].Descriptor()
+}
+
+func (TurnResponse_State) Type() protoreflect.EnumType {
+	return &file_undb_v1_kv_proto_enumTypes[2]
+}
+
+func (x TurnResponse_State) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use TurnResponse_State.Descriptor instead.
+func (TurnResponse_State) EnumDescriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{18, 0}
+}
+
 type SiteRecord_Presence int32
 
 const (
@@ -154,11 +203,11 @@ func (x SiteRecord_Presence) String() string {
 }
 
 func (SiteRecord_Presence) Descriptor() protoreflect.EnumDescriptor {
-	return file_undb_v1_kv_proto_enumTypes[2].Descriptor()
+	return file_undb_v1_kv_proto_enumTypes[3].Descriptor()
 }
 
 func (SiteRecord_Presence) Type() protoreflect.EnumType {
-	return &file_undb_v1_kv_proto_enumTypes[2]
+	return &file_undb_v1_kv_proto_enumTypes[3]
 }
 
 func (x SiteRecord_Presence) Number() protoreflect.EnumNumber {
@@ -167,7 +216,7 @@ func (x SiteRecord_Presence) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SiteRecord_Presence.Descriptor instead.
 func (SiteRecord_Presence) EnumDescriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{26, 0}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{28, 0}
 }
 
 type KvRequests struct {
@@ -341,7 +390,13 @@ type Header struct {
 	RestoreFence uint64 `protobuf:"varint,130,opt,name=restore_fence,json=restoreFence,proto3" json:"restore_fence,omitempty"`
 	// Keeps the requests to a linked table in causal order. A write gets a version from this time or later, and every response
 	// has a `clock`. It is ignored for a user, and by older builds.
-	AfterMs       *uint64 `protobuf:"varint,131,opt,name=after_ms,json=afterMs,proto3,oneof" json:"after_ms,omitempty"`
+	AfterMs *uint64 `protobuf:"varint,131,opt,name=after_ms,json=afterMs,proto3,oneof" json:"after_ms,omitempty"`
+	// The turn that the sender of this write holds, or 0. The write waits for no turn. It is an ordinary write if the turn has ended.
+	Turn     uint64 `protobuf:"fixed64,132,opt,name=turn,proto3" json:"turn,omitempty"`
+	EndsTurn bool   `protobuf:"varint,133,opt,name=ends_turn,json=endsTurn,proto3" json:"ends_turn,omitempty"` // The turn ends once this write has been applied, or has failed its condition.
+	// The results of this write have the version 0. A single unconditional increment may then share its log entry with other such
+	// increments of its key. Older builds ignore this.
+	OmitsVersions bool `protobuf:"varint,134,opt,name=omits_versions,json=omitsVersions,proto3" json:"omits_versions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -467,6 +522,27 @@ func (x *Header) GetAfterMs() uint64 {
 	return 0
 }
 
+func (x *Header) GetTurn() uint64 {
+	if x != nil {
+		return x.Turn
+	}
+	return 0
+}
+
+func (x *Header) GetEndsTurn() bool {
+	if x != nil {
+		return x.EndsTurn
+	}
+	return false
+}
+
+func (x *Header) GetOmitsVersions() bool {
+	if x != nil {
+		return x.OmitsVersions
+	}
+	return false
+}
+
 type KvRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Id     uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -479,6 +555,8 @@ type KvRequest struct {
 	//	*KvRequest_Query
 	//	*KvRequest_ChangeBounds
 	//	*KvRequest_SiteWrites
+	//	*KvRequest_Turn
+	//	*KvRequest_GuardedWrite
 	Op            isKvRequest_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -589,6 +667,24 @@ func (x *KvRequest) GetSiteWrites() *SiteWritesRequest {
 	return nil
 }
 
+func (x *KvRequest) GetTurn() *TurnRequest {
+	if x != nil {
+		if x, ok := x.Op.(*KvRequest_Turn); ok {
+			return x.Turn
+		}
+	}
+	return nil
+}
+
+func (x *KvRequest) GetGuardedWrite() *WriteRequest {
+	if x != nil {
+		if x, ok := x.Op.(*KvRequest_GuardedWrite); ok {
+			return x.GuardedWrite
+		}
+	}
+	return nil
+}
+
 type isKvRequest_Op interface {
 	isKvRequest_Op()
 }
@@ -617,6 +713,15 @@ type KvRequest_SiteWrites struct {
 	SiteWrites *SiteWritesRequest `protobuf:"bytes,172,opt,name=site_writes,json=siteWrites,proto3,oneof"` // Before level 4, the answer is NOT_SUPPORTED.
 }
 
+type KvRequest_Turn struct {
+	Turn *TurnRequest `protobuf:"bytes,173,opt,name=turn,proto3,oneof"` // Older builds answer NOT_SUPPORTED.
+}
+
+type KvRequest_GuardedWrite struct {
+	// The same as `write`. A write with `unless_kinds` is sent here, so that an older build refuses it instead of ignoring the guard.
+	GuardedWrite *WriteRequest `protobuf:"bytes,174,opt,name=guarded_write,json=guardedWrite,proto3,oneof"`
+}
+
 func (*KvRequest_Get) isKvRequest_Op() {}
 
 func (*KvRequest_Scan) isKvRequest_Op() {}
@@ -628,6 +733,10 @@ func (*KvRequest_Query) isKvRequest_Op() {}
 func (*KvRequest_ChangeBounds) isKvRequest_Op() {}
 
 func (*KvRequest_SiteWrites) isKvRequest_Op() {}
+
+func (*KvRequest_Turn) isKvRequest_Op() {}
+
+func (*KvRequest_GuardedWrite) isKvRequest_Op() {}
 
 type KvResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -641,6 +750,7 @@ type KvResponse struct {
 	//	*KvResponse_Query
 	//	*KvResponse_ChangeBounds
 	//	*KvResponse_SiteWrites
+	//	*KvResponse_Turn
 	Result isKvResponse_Result `protobuf_oneof:"result"`
 	// What a majority of the stores takes for the time, in ms since 1970, when this is sent: records expire by it. Only
 	// leaders know it; 0: not said.
@@ -757,6 +867,15 @@ func (x *KvResponse) GetSiteWrites() *SiteWritesResponse {
 	return nil
 }
 
+func (x *KvResponse) GetTurn() *TurnResponse {
+	if x != nil {
+		if x, ok := x.Result.(*KvResponse_Turn); ok {
+			return x.Turn
+		}
+	}
+	return nil
+}
+
 func (x *KvResponse) GetNowMs() uint64 {
 	if x != nil {
 		return x.NowMs
@@ -803,6 +922,10 @@ type KvResponse_SiteWrites struct {
 	SiteWrites *SiteWritesResponse `protobuf:"bytes,172,opt,name=site_writes,json=siteWrites,proto3,oneof"`
 }
 
+type KvResponse_Turn struct {
+	Turn *TurnResponse `protobuf:"bytes,173,opt,name=turn,proto3,oneof"`
+}
+
 func (*KvResponse_Error) isKvResponse_Result() {}
 
 func (*KvResponse_Get) isKvResponse_Result() {}
@@ -816,6 +939,8 @@ func (*KvResponse_Query) isKvResponse_Result() {}
 func (*KvResponse_ChangeBounds) isKvResponse_Result() {}
 
 func (*KvResponse_SiteWrites) isKvResponse_Result() {}
+
+func (*KvResponse_Turn) isKvResponse_Result() {}
 
 // The request has read and written no change from after this time.
 type TableClock struct {
@@ -1628,6 +1753,135 @@ func (x *SiteWritesResponse) GetNext() []byte {
 	return nil
 }
 
+// Asks a shard's leader for a turn, during which other writes to some keys wait (docs/internals/turns.md).
+type TurnRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`                            // Random and not 0. A request with a known id keeps its place in the queue, or renews the turn.
+	Prefixes      [][]byte               `protobuf:"bytes,2,rep,name=prefixes,proto3" json:"prefixes,omitempty"`                  // Encoded keys. The turn covers every key that begins with one of them. A renewal needs none.
+	IsShared      bool                   `protobuf:"varint,3,opt,name=is_shared,json=isShared,proto3" json:"is_shared,omitempty"` // It needs only the right to read, and does not exclude other shared turns.
+	Releases      bool                   `protobuf:"varint,4,opt,name=releases,proto3" json:"releases,omitempty"`                 // Ends the turn, or withdraws the request for it.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TurnRequest) Reset() {
+	*x = TurnRequest{}
+	mi := &file_undb_v1_kv_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TurnRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TurnRequest) ProtoMessage() {}
+
+func (x *TurnRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TurnRequest.ProtoReflect.Descriptor instead.
+func (*TurnRequest) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *TurnRequest) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *TurnRequest) GetPrefixes() [][]byte {
+	if x != nil {
+		return x.Prefixes
+	}
+	return nil
+}
+
+func (x *TurnRequest) GetIsShared() bool {
+	if x != nil {
+		return x.IsShared
+	}
+	return false
+}
+
+func (x *TurnRequest) GetReleases() bool {
+	if x != nil {
+		return x.Releases
+	}
+	return false
+}
+
+type TurnResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	State         TurnResponse_State     `protobuf:"varint,1,opt,name=state,proto3,enum=undb.v1.TurnResponse_State" json:"state,omitempty"`
+	WasContended  bool                   `protobuf:"varint,2,opt,name=was_contended,json=wasContended,proto3" json:"was_contended,omitempty"` // The leader knew of another turn or write on its keys when it arrived.
+	LeaseMs       uint32                 `protobuf:"varint,3,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`                // A held turn ends unless it is renewed within this time.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TurnResponse) Reset() {
+	*x = TurnResponse{}
+	mi := &file_undb_v1_kv_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TurnResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TurnResponse) ProtoMessage() {}
+
+func (x *TurnResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TurnResponse.ProtoReflect.Descriptor instead.
+func (*TurnResponse) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *TurnResponse) GetState() TurnResponse_State {
+	if x != nil {
+		return x.State
+	}
+	return TurnResponse_NONE
+}
+
+func (x *TurnResponse) GetWasContended() bool {
+	if x != nil {
+		return x.WasContended
+	}
+	return false
+}
+
+func (x *TurnResponse) GetLeaseMs() uint32 {
+	if x != nil {
+		return x.LeaseMs
+	}
+	return 0
+}
+
 // Push-down (docs/develop/pushdown.md): plans run over many ranges of many shards of one table. The header names no shard.
 // At most 4,096 parts, and 16,384 ranges in all.
 type QueryRequest struct {
@@ -1647,7 +1901,7 @@ type QueryRequest struct {
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_undb_v1_kv_proto_msgTypes[17]
+	mi := &file_undb_v1_kv_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1659,7 +1913,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[17]
+	mi := &file_undb_v1_kv_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1672,7 +1926,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{17}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *QueryRequest) GetPlans() []byte {
@@ -1742,7 +1996,7 @@ type QueryPart struct {
 
 func (x *QueryPart) Reset() {
 	*x = QueryPart{}
-	mi := &file_undb_v1_kv_proto_msgTypes[18]
+	mi := &file_undb_v1_kv_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1754,7 +2008,7 @@ func (x *QueryPart) String() string {
 func (*QueryPart) ProtoMessage() {}
 
 func (x *QueryPart) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[18]
+	mi := &file_undb_v1_kv_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1767,7 +2021,7 @@ func (x *QueryPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryPart.ProtoReflect.Descriptor instead.
 func (*QueryPart) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{18}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *QueryPart) GetShardId() uint64 {
@@ -1805,7 +2059,7 @@ type QueryRange struct {
 
 func (x *QueryRange) Reset() {
 	*x = QueryRange{}
-	mi := &file_undb_v1_kv_proto_msgTypes[19]
+	mi := &file_undb_v1_kv_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1817,7 +2071,7 @@ func (x *QueryRange) String() string {
 func (*QueryRange) ProtoMessage() {}
 
 func (x *QueryRange) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[19]
+	mi := &file_undb_v1_kv_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1830,7 +2084,7 @@ func (x *QueryRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRange.ProtoReflect.Descriptor instead.
 func (*QueryRange) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{19}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *QueryRange) GetStart() []byte {
@@ -1886,7 +2140,7 @@ type QueryResponse struct {
 
 func (x *QueryResponse) Reset() {
 	*x = QueryResponse{}
-	mi := &file_undb_v1_kv_proto_msgTypes[20]
+	mi := &file_undb_v1_kv_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1898,7 +2152,7 @@ func (x *QueryResponse) String() string {
 func (*QueryResponse) ProtoMessage() {}
 
 func (x *QueryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[20]
+	mi := &file_undb_v1_kv_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1911,7 +2165,7 @@ func (x *QueryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryResponse.ProtoReflect.Descriptor instead.
 func (*QueryResponse) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{20}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *QueryResponse) GetParts() []*QueryPartAnswer {
@@ -1939,7 +2193,7 @@ type QueryPartAnswer struct {
 
 func (x *QueryPartAnswer) Reset() {
 	*x = QueryPartAnswer{}
-	mi := &file_undb_v1_kv_proto_msgTypes[21]
+	mi := &file_undb_v1_kv_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1951,7 +2205,7 @@ func (x *QueryPartAnswer) String() string {
 func (*QueryPartAnswer) ProtoMessage() {}
 
 func (x *QueryPartAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[21]
+	mi := &file_undb_v1_kv_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1964,7 +2218,7 @@ func (x *QueryPartAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryPartAnswer.ProtoReflect.Descriptor instead.
 func (*QueryPartAnswer) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{21}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *QueryPartAnswer) GetError() *Error {
@@ -1994,7 +2248,7 @@ type QueryRows struct {
 
 func (x *QueryRows) Reset() {
 	*x = QueryRows{}
-	mi := &file_undb_v1_kv_proto_msgTypes[22]
+	mi := &file_undb_v1_kv_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2006,7 +2260,7 @@ func (x *QueryRows) String() string {
 func (*QueryRows) ProtoMessage() {}
 
 func (x *QueryRows) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[22]
+	mi := &file_undb_v1_kv_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2019,7 +2273,7 @@ func (x *QueryRows) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRows.ProtoReflect.Descriptor instead.
 func (*QueryRows) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{22}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *QueryRows) GetRows() []byte {
@@ -2068,7 +2322,7 @@ type WriteRequest struct {
 
 func (x *WriteRequest) Reset() {
 	*x = WriteRequest{}
-	mi := &file_undb_v1_kv_proto_msgTypes[23]
+	mi := &file_undb_v1_kv_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2080,7 +2334,7 @@ func (x *WriteRequest) String() string {
 func (*WriteRequest) ProtoMessage() {}
 
 func (x *WriteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[23]
+	mi := &file_undb_v1_kv_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2093,7 +2347,7 @@ func (x *WriteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteRequest.ProtoReflect.Descriptor instead.
 func (*WriteRequest) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{23}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *WriteRequest) GetMutations() []*Mutation {
@@ -2117,15 +2371,18 @@ type Mutation struct {
 	//	*Mutation_DeleteRange
 	//	*Mutation_Check
 	//	*Mutation_Replicate
-	Op            isMutation_Op `protobuf_oneof:"op"`
-	IsLocal       bool          `protobuf:"varint,10,opt,name=is_local,json=isLocal,proto3" json:"is_local,omitempty"` // In an active-active table, it runs at this site even if it depends on the current record.
+	Op      isMutation_Op `protobuf_oneof:"op"`
+	IsLocal bool          `protobuf:"varint,10,opt,name=is_local,json=isLocal,proto3" json:"is_local,omitempty"` // In an active-active table, it runs at this site even if it depends on the current record.
+	// Bit k stands for the record kind k, from 1 to 15. If the live record has such a kind, the write fails with WRONG_KIND before any
+	// condition is evaluated. It needs level 4, and `guarded_write`.
+	UnlessKinds   uint32 `protobuf:"varint,12,opt,name=unless_kinds,json=unlessKinds,proto3" json:"unless_kinds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Mutation) Reset() {
 	*x = Mutation{}
-	mi := &file_undb_v1_kv_proto_msgTypes[24]
+	mi := &file_undb_v1_kv_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2137,7 +2394,7 @@ func (x *Mutation) String() string {
 func (*Mutation) ProtoMessage() {}
 
 func (x *Mutation) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[24]
+	mi := &file_undb_v1_kv_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2150,7 +2407,7 @@ func (x *Mutation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mutation.ProtoReflect.Descriptor instead.
 func (*Mutation) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{24}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Mutation) GetKey() []byte {
@@ -2251,6 +2508,13 @@ func (x *Mutation) GetIsLocal() bool {
 	return false
 }
 
+func (x *Mutation) GetUnlessKinds() uint32 {
+	if x != nil {
+		return x.UnlessKinds
+	}
+	return 0
+}
+
 type isMutation_Op interface {
 	isMutation_Op()
 }
@@ -2313,7 +2577,7 @@ type Replicate struct {
 
 func (x *Replicate) Reset() {
 	*x = Replicate{}
-	mi := &file_undb_v1_kv_proto_msgTypes[25]
+	mi := &file_undb_v1_kv_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2325,7 +2589,7 @@ func (x *Replicate) String() string {
 func (*Replicate) ProtoMessage() {}
 
 func (x *Replicate) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[25]
+	mi := &file_undb_v1_kv_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2338,7 +2602,7 @@ func (x *Replicate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Replicate.ProtoReflect.Descriptor instead.
 func (*Replicate) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{25}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Replicate) GetRecord() *SiteRecord {
@@ -2393,7 +2657,7 @@ type SiteRecord struct {
 
 func (x *SiteRecord) Reset() {
 	*x = SiteRecord{}
-	mi := &file_undb_v1_kv_proto_msgTypes[26]
+	mi := &file_undb_v1_kv_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2405,7 +2669,7 @@ func (x *SiteRecord) String() string {
 func (*SiteRecord) ProtoMessage() {}
 
 func (x *SiteRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[26]
+	mi := &file_undb_v1_kv_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2418,7 +2682,7 @@ func (x *SiteRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteRecord.ProtoReflect.Descriptor instead.
 func (*SiteRecord) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{26}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SiteRecord) GetKey() []byte {
@@ -2492,7 +2756,7 @@ type Condition struct {
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_undb_v1_kv_proto_msgTypes[27]
+	mi := &file_undb_v1_kv_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2504,7 +2768,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[27]
+	mi := &file_undb_v1_kv_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2517,7 +2781,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{27}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Condition) GetWant() isCondition_Want {
@@ -2607,7 +2871,7 @@ type Put struct {
 
 func (x *Put) Reset() {
 	*x = Put{}
-	mi := &file_undb_v1_kv_proto_msgTypes[28]
+	mi := &file_undb_v1_kv_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2619,7 +2883,7 @@ func (x *Put) String() string {
 func (*Put) ProtoMessage() {}
 
 func (x *Put) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[28]
+	mi := &file_undb_v1_kv_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2632,7 +2896,7 @@ func (x *Put) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Put.ProtoReflect.Descriptor instead.
 func (*Put) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{28}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Put) GetValue() []byte {
@@ -2692,7 +2956,7 @@ type Delete struct {
 
 func (x *Delete) Reset() {
 	*x = Delete{}
-	mi := &file_undb_v1_kv_proto_msgTypes[29]
+	mi := &file_undb_v1_kv_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2704,7 +2968,7 @@ func (x *Delete) String() string {
 func (*Delete) ProtoMessage() {}
 
 func (x *Delete) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[29]
+	mi := &file_undb_v1_kv_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2717,7 +2981,7 @@ func (x *Delete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delete.ProtoReflect.Descriptor instead.
 func (*Delete) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{29}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{31}
 }
 
 // The value is an i64 in decimal; an absent record counts as `initial`.
@@ -2732,7 +2996,7 @@ type Increment struct {
 
 func (x *Increment) Reset() {
 	*x = Increment{}
-	mi := &file_undb_v1_kv_proto_msgTypes[30]
+	mi := &file_undb_v1_kv_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2744,7 +3008,7 @@ func (x *Increment) String() string {
 func (*Increment) ProtoMessage() {}
 
 func (x *Increment) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[30]
+	mi := &file_undb_v1_kv_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2757,7 +3021,7 @@ func (x *Increment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Increment.ProtoReflect.Descriptor instead.
 func (*Increment) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{30}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Increment) GetBy() int64 {
@@ -2792,7 +3056,7 @@ type SetExpiry struct {
 
 func (x *SetExpiry) Reset() {
 	*x = SetExpiry{}
-	mi := &file_undb_v1_kv_proto_msgTypes[31]
+	mi := &file_undb_v1_kv_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2804,7 +3068,7 @@ func (x *SetExpiry) String() string {
 func (*SetExpiry) ProtoMessage() {}
 
 func (x *SetExpiry) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[31]
+	mi := &file_undb_v1_kv_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2817,7 +3081,7 @@ func (x *SetExpiry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetExpiry.ProtoReflect.Descriptor instead.
 func (*SetExpiry) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{31}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *SetExpiry) GetTtlMs() uint64 {
@@ -2845,7 +3109,7 @@ type DeleteRange struct {
 
 func (x *DeleteRange) Reset() {
 	*x = DeleteRange{}
-	mi := &file_undb_v1_kv_proto_msgTypes[32]
+	mi := &file_undb_v1_kv_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2857,7 +3121,7 @@ func (x *DeleteRange) String() string {
 func (*DeleteRange) ProtoMessage() {}
 
 func (x *DeleteRange) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[32]
+	mi := &file_undb_v1_kv_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2870,7 +3134,7 @@ func (x *DeleteRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRange.ProtoReflect.Descriptor instead.
 func (*DeleteRange) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{32}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DeleteRange) GetEnd() []byte {
@@ -2894,7 +3158,7 @@ type WriteResponse struct {
 
 func (x *WriteResponse) Reset() {
 	*x = WriteResponse{}
-	mi := &file_undb_v1_kv_proto_msgTypes[33]
+	mi := &file_undb_v1_kv_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2906,7 +3170,7 @@ func (x *WriteResponse) String() string {
 func (*WriteResponse) ProtoMessage() {}
 
 func (x *WriteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[33]
+	mi := &file_undb_v1_kv_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2919,7 +3183,7 @@ func (x *WriteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteResponse.ProtoReflect.Descriptor instead.
 func (*WriteResponse) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{33}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *WriteResponse) GetApplied() bool {
@@ -2962,7 +3226,7 @@ type MutationResult struct {
 
 func (x *MutationResult) Reset() {
 	*x = MutationResult{}
-	mi := &file_undb_v1_kv_proto_msgTypes[34]
+	mi := &file_undb_v1_kv_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2974,7 +3238,7 @@ func (x *MutationResult) String() string {
 func (*MutationResult) ProtoMessage() {}
 
 func (x *MutationResult) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[34]
+	mi := &file_undb_v1_kv_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2987,7 +3251,7 @@ func (x *MutationResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MutationResult.ProtoReflect.Descriptor instead.
 func (*MutationResult) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{34}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *MutationResult) GetVersion() uint64 {
@@ -3031,7 +3295,7 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\tRequestId\x12\x16\n" +
 	"\x06client\x18\x01 \x01(\x04R\x06client\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12(\n" +
-	"\x10first_attempt_ms\x18\x03 \x01(\x04R\x0efirstAttemptMs\"\xba\x03\n" +
+	"\x10first_attempt_ms\x18\x03 \x01(\x04R\x0efirstAttemptMs\"\x95\x04\n" +
 	"\x06Header\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12 \n" +
@@ -3049,8 +3313,11 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	" \x01(\tR\vtraceparent\x12\x16\n" +
 	"\x06ticket\x18n \x01(\fR\x06ticket\x12$\n" +
 	"\rrestore_fence\x18\x82\x01 \x01(\x04R\frestoreFence\x12\x1f\n" +
-	"\bafter_ms\x18\x83\x01 \x01(\x04H\x00R\aafterMs\x88\x01\x01B\v\n" +
-	"\t_after_ms\"\x84\x03\n" +
+	"\bafter_ms\x18\x83\x01 \x01(\x04H\x00R\aafterMs\x88\x01\x01\x12\x13\n" +
+	"\x04turn\x18\x84\x01 \x01(\x06R\x04turn\x12\x1c\n" +
+	"\tends_turn\x18\x85\x01 \x01(\bR\bendsTurn\x12&\n" +
+	"\x0eomits_versions\x18\x86\x01 \x01(\bR\romitsVersionsB\v\n" +
+	"\t_after_ms\"\xf0\x03\n" +
 	"\tKvRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12'\n" +
 	"\x06header\x18\x02 \x01(\v2\x0f.undb.v1.HeaderR\x06header\x12'\n" +
@@ -3060,8 +3327,10 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\x05query\x18\xaa\x01 \x01(\v2\x15.undb.v1.QueryRequestH\x00R\x05query\x12D\n" +
 	"\rchange_bounds\x18\xab\x01 \x01(\v2\x1c.undb.v1.ChangeBoundsRequestH\x00R\fchangeBounds\x12>\n" +
 	"\vsite_writes\x18\xac\x01 \x01(\v2\x1a.undb.v1.SiteWritesRequestH\x00R\n" +
-	"siteWritesB\x04\n" +
-	"\x02op\"\xc8\x03\n" +
+	"siteWrites\x12+\n" +
+	"\x04turn\x18\xad\x01 \x01(\v2\x14.undb.v1.TurnRequestH\x00R\x04turn\x12=\n" +
+	"\rguarded_write\x18\xae\x01 \x01(\v2\x15.undb.v1.WriteRequestH\x00R\fguardedWriteB\x04\n" +
+	"\x02op\"\xf6\x03\n" +
 	"\n" +
 	"KvResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12&\n" +
@@ -3072,7 +3341,8 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\x05query\x18\xaa\x01 \x01(\v2\x16.undb.v1.QueryResponseH\x00R\x05query\x12=\n" +
 	"\rchange_bounds\x18\xab\x01 \x01(\v2\x15.undb.v1.ChangeBoundsH\x00R\fchangeBounds\x12?\n" +
 	"\vsite_writes\x18\xac\x01 \x01(\v2\x1b.undb.v1.SiteWritesResponseH\x00R\n" +
-	"siteWrites\x12\x15\n" +
+	"siteWrites\x12,\n" +
+	"\x04turn\x18\xad\x01 \x01(\v2\x15.undb.v1.TurnResponseH\x00R\x04turn\x12\x15\n" +
 	"\x06now_ms\x18\x06 \x01(\x04R\x05nowMs\x12)\n" +
 	"\x05clock\x18\a \x01(\v2\x13.undb.v1.TableClockR\x05clockB\b\n" +
 	"\x06result\"@\n" +
@@ -3148,7 +3418,20 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\fnext_version\x18\x03 \x01(\x04R\vnextVersion\x12\x12\n" +
 	"\x04term\x18\x04 \x01(\x04R\x04term\x12-\n" +
 	"\arecords\x18\x05 \x03(\v2\x13.undb.v1.SiteRecordR\arecords\x12\x12\n" +
-	"\x04next\x18\x06 \x01(\fR\x04next\"\xad\x02\n" +
+	"\x04next\x18\x06 \x01(\fR\x04next\"r\n" +
+	"\vTurnRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x1a\n" +
+	"\bprefixes\x18\x02 \x03(\fR\bprefixes\x12\x1b\n" +
+	"\tis_shared\x18\x03 \x01(\bR\bisShared\x12\x1a\n" +
+	"\breleases\x18\x04 \x01(\bR\breleases\"\xab\x01\n" +
+	"\fTurnResponse\x121\n" +
+	"\x05state\x18\x01 \x01(\x0e2\x1b.undb.v1.TurnResponse.StateR\x05state\x12#\n" +
+	"\rwas_contended\x18\x02 \x01(\bR\fwasContended\x12\x19\n" +
+	"\blease_ms\x18\x03 \x01(\rR\aleaseMs\"(\n" +
+	"\x05State\x12\b\n" +
+	"\x04NONE\x10\x00\x12\v\n" +
+	"\aWAITING\x10\x01\x12\b\n" +
+	"\x04HELD\x10\x02\"\xad\x02\n" +
 	"\fQueryRequest\x12\x14\n" +
 	"\x05plans\x18\x01 \x01(\fR\x05plans\x12(\n" +
 	"\x05parts\x18\x02 \x03(\v2\x12.undb.v1.QueryPartR\x05parts\x126\n" +
@@ -3186,7 +3469,7 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\amisfits\x18\x04 \x01(\rR\amisfits\x12!\n" +
 	"\ffirst_misfit\x18\x05 \x01(\fR\vfirstMisfit\"?\n" +
 	"\fWriteRequest\x12/\n" +
-	"\tmutations\x18\x01 \x03(\v2\x11.undb.v1.MutationR\tmutations\"\xe5\x03\n" +
+	"\tmutations\x18\x01 \x03(\v2\x11.undb.v1.MutationR\tmutations\"\x88\x04\n" +
 	"\bMutation\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x120\n" +
 	"\tcondition\x18\x02 \x01(\v2\x12.undb.v1.ConditionR\tcondition\x12'\n" +
@@ -3200,7 +3483,8 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\x05check\x18\t \x01(\v2\x0e.undb.v1.EmptyH\x00R\x05check\x122\n" +
 	"\treplicate\x18\v \x01(\v2\x12.undb.v1.ReplicateH\x00R\treplicate\x12\x19\n" +
 	"\bis_local\x18\n" +
-	" \x01(\bR\aisLocalB\x04\n" +
+	" \x01(\bR\aisLocal\x12!\n" +
+	"\funless_kinds\x18\f \x01(\rR\vunlessKindsB\x04\n" +
 	"\x02op\"\x9d\x01\n" +
 	"\tReplicate\x12+\n" +
 	"\x06record\x18\x01 \x01(\v2\x13.undb.v1.SiteRecordR\x06record\x12\x14\n" +
@@ -3285,116 +3569,123 @@ func file_undb_v1_kv_proto_rawDescGZIP() []byte {
 	return file_undb_v1_kv_proto_rawDescData
 }
 
-var file_undb_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_undb_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
+var file_undb_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_undb_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_undb_v1_kv_proto_goTypes = []any{
 	(Consistency)(0),            // 0: undb.v1.Consistency
 	(SiteRule)(0),               // 1: undb.v1.SiteRule
-	(SiteRecord_Presence)(0),    // 2: undb.v1.SiteRecord.Presence
-	(*KvRequests)(nil),          // 3: undb.v1.KvRequests
-	(*KvResponses)(nil),         // 4: undb.v1.KvResponses
-	(*RequestId)(nil),           // 5: undb.v1.RequestId
-	(*Header)(nil),              // 6: undb.v1.Header
-	(*KvRequest)(nil),           // 7: undb.v1.KvRequest
-	(*KvResponse)(nil),          // 8: undb.v1.KvResponse
-	(*TableClock)(nil),          // 9: undb.v1.TableClock
-	(*GetRequest)(nil),          // 10: undb.v1.GetRequest
-	(*GetResponse)(nil),         // 11: undb.v1.GetResponse
-	(*MaybeRecord)(nil),         // 12: undb.v1.MaybeRecord
-	(*Record)(nil),              // 13: undb.v1.Record
-	(*ScanRequest)(nil),         // 14: undb.v1.ScanRequest
-	(*ScanResponse)(nil),        // 15: undb.v1.ScanResponse
-	(*ChangeBoundsRequest)(nil), // 16: undb.v1.ChangeBoundsRequest
-	(*ChangeBounds)(nil),        // 17: undb.v1.ChangeBounds
-	(*SiteWritesRequest)(nil),   // 18: undb.v1.SiteWritesRequest
-	(*SiteWritesResponse)(nil),  // 19: undb.v1.SiteWritesResponse
-	(*QueryRequest)(nil),        // 20: undb.v1.QueryRequest
-	(*QueryPart)(nil),           // 21: undb.v1.QueryPart
-	(*QueryRange)(nil),          // 22: undb.v1.QueryRange
-	(*QueryResponse)(nil),       // 23: undb.v1.QueryResponse
-	(*QueryPartAnswer)(nil),     // 24: undb.v1.QueryPartAnswer
-	(*QueryRows)(nil),           // 25: undb.v1.QueryRows
-	(*WriteRequest)(nil),        // 26: undb.v1.WriteRequest
-	(*Mutation)(nil),            // 27: undb.v1.Mutation
-	(*Replicate)(nil),           // 28: undb.v1.Replicate
-	(*SiteRecord)(nil),          // 29: undb.v1.SiteRecord
-	(*Condition)(nil),           // 30: undb.v1.Condition
-	(*Put)(nil),                 // 31: undb.v1.Put
-	(*Delete)(nil),              // 32: undb.v1.Delete
-	(*Increment)(nil),           // 33: undb.v1.Increment
-	(*SetExpiry)(nil),           // 34: undb.v1.SetExpiry
-	(*DeleteRange)(nil),         // 35: undb.v1.DeleteRange
-	(*WriteResponse)(nil),       // 36: undb.v1.WriteResponse
-	(*MutationResult)(nil),      // 37: undb.v1.MutationResult
-	(*Epoch)(nil),               // 38: undb.v1.Epoch
-	(*Error)(nil),               // 39: undb.v1.Error
-	(*KeyRange)(nil),            // 40: undb.v1.KeyRange
-	(*LinkRole)(nil),            // 41: undb.v1.LinkRole
-	(*Empty)(nil),               // 42: undb.v1.Empty
+	(TurnResponse_State)(0),     // 2: undb.v1.TurnResponse.State
+	(SiteRecord_Presence)(0),    // 3: undb.v1.SiteRecord.Presence
+	(*KvRequests)(nil),          // 4: undb.v1.KvRequests
+	(*KvResponses)(nil),         // 5: undb.v1.KvResponses
+	(*RequestId)(nil),           // 6: undb.v1.RequestId
+	(*Header)(nil),              // 7: undb.v1.Header
+	(*KvRequest)(nil),           // 8: undb.v1.KvRequest
+	(*KvResponse)(nil),          // 9: undb.v1.KvResponse
+	(*TableClock)(nil),          // 10: undb.v1.TableClock
+	(*GetRequest)(nil),          // 11: undb.v1.GetRequest
+	(*GetResponse)(nil),         // 12: undb.v1.GetResponse
+	(*MaybeRecord)(nil),         // 13: undb.v1.MaybeRecord
+	(*Record)(nil),              // 14: undb.v1.Record
+	(*ScanRequest)(nil),         // 15: undb.v1.ScanRequest
+	(*ScanResponse)(nil),        // 16: undb.v1.ScanResponse
+	(*ChangeBoundsRequest)(nil), // 17: undb.v1.ChangeBoundsRequest
+	(*ChangeBounds)(nil),        // 18: undb.v1.ChangeBounds
+	(*SiteWritesRequest)(nil),   // 19: undb.v1.SiteWritesRequest
+	(*SiteWritesResponse)(nil),  // 20: undb.v1.SiteWritesResponse
+	(*TurnRequest)(nil),         // 21: undb.v1.TurnRequest
+	(*TurnResponse)(nil),        // 22: undb.v1.TurnResponse
+	(*QueryRequest)(nil),        // 23: undb.v1.QueryRequest
+	(*QueryPart)(nil),           // 24: undb.v1.QueryPart
+	(*QueryRange)(nil),          // 25: undb.v1.QueryRange
+	(*QueryResponse)(nil),       // 26: undb.v1.QueryResponse
+	(*QueryPartAnswer)(nil),     // 27: undb.v1.QueryPartAnswer
+	(*QueryRows)(nil),           // 28: undb.v1.QueryRows
+	(*WriteRequest)(nil),        // 29: undb.v1.WriteRequest
+	(*Mutation)(nil),            // 30: undb.v1.Mutation
+	(*Replicate)(nil),           // 31: undb.v1.Replicate
+	(*SiteRecord)(nil),          // 32: undb.v1.SiteRecord
+	(*Condition)(nil),           // 33: undb.v1.Condition
+	(*Put)(nil),                 // 34: undb.v1.Put
+	(*Delete)(nil),              // 35: undb.v1.Delete
+	(*Increment)(nil),           // 36: undb.v1.Increment
+	(*SetExpiry)(nil),           // 37: undb.v1.SetExpiry
+	(*DeleteRange)(nil),         // 38: undb.v1.DeleteRange
+	(*WriteResponse)(nil),       // 39: undb.v1.WriteResponse
+	(*MutationResult)(nil),      // 40: undb.v1.MutationResult
+	(*Epoch)(nil),               // 41: undb.v1.Epoch
+	(*Error)(nil),               // 42: undb.v1.Error
+	(*KeyRange)(nil),            // 43: undb.v1.KeyRange
+	(*LinkRole)(nil),            // 44: undb.v1.LinkRole
+	(*Empty)(nil),               // 45: undb.v1.Empty
 }
 var file_undb_v1_kv_proto_depIdxs = []int32{
-	7,  // 0: undb.v1.KvRequests.requests:type_name -> undb.v1.KvRequest
-	8,  // 1: undb.v1.KvResponses.responses:type_name -> undb.v1.KvResponse
-	38, // 2: undb.v1.Header.epoch:type_name -> undb.v1.Epoch
-	5,  // 3: undb.v1.Header.request_id:type_name -> undb.v1.RequestId
-	6,  // 4: undb.v1.KvRequest.header:type_name -> undb.v1.Header
-	10, // 5: undb.v1.KvRequest.get:type_name -> undb.v1.GetRequest
-	14, // 6: undb.v1.KvRequest.scan:type_name -> undb.v1.ScanRequest
-	26, // 7: undb.v1.KvRequest.write:type_name -> undb.v1.WriteRequest
-	20, // 8: undb.v1.KvRequest.query:type_name -> undb.v1.QueryRequest
-	16, // 9: undb.v1.KvRequest.change_bounds:type_name -> undb.v1.ChangeBoundsRequest
-	18, // 10: undb.v1.KvRequest.site_writes:type_name -> undb.v1.SiteWritesRequest
-	39, // 11: undb.v1.KvResponse.error:type_name -> undb.v1.Error
-	11, // 12: undb.v1.KvResponse.get:type_name -> undb.v1.GetResponse
-	15, // 13: undb.v1.KvResponse.scan:type_name -> undb.v1.ScanResponse
-	36, // 14: undb.v1.KvResponse.write:type_name -> undb.v1.WriteResponse
-	23, // 15: undb.v1.KvResponse.query:type_name -> undb.v1.QueryResponse
-	17, // 16: undb.v1.KvResponse.change_bounds:type_name -> undb.v1.ChangeBounds
-	19, // 17: undb.v1.KvResponse.site_writes:type_name -> undb.v1.SiteWritesResponse
-	9,  // 18: undb.v1.KvResponse.clock:type_name -> undb.v1.TableClock
-	0,  // 19: undb.v1.GetRequest.consistency:type_name -> undb.v1.Consistency
-	1,  // 20: undb.v1.GetRequest.sites:type_name -> undb.v1.SiteRule
-	12, // 21: undb.v1.GetResponse.records:type_name -> undb.v1.MaybeRecord
-	13, // 22: undb.v1.MaybeRecord.record:type_name -> undb.v1.Record
-	40, // 23: undb.v1.ScanRequest.range:type_name -> undb.v1.KeyRange
-	0,  // 24: undb.v1.ScanRequest.consistency:type_name -> undb.v1.Consistency
-	1,  // 25: undb.v1.ScanRequest.sites:type_name -> undb.v1.SiteRule
-	13, // 26: undb.v1.ScanResponse.records:type_name -> undb.v1.Record
-	40, // 27: undb.v1.ChangeBoundsRequest.range:type_name -> undb.v1.KeyRange
-	41, // 28: undb.v1.ChangeBounds.link:type_name -> undb.v1.LinkRole
-	40, // 29: undb.v1.SiteWritesRequest.range:type_name -> undb.v1.KeyRange
-	1,  // 30: undb.v1.SiteWritesRequest.sites:type_name -> undb.v1.SiteRule
-	29, // 31: undb.v1.SiteWritesResponse.records:type_name -> undb.v1.SiteRecord
-	21, // 32: undb.v1.QueryRequest.parts:type_name -> undb.v1.QueryPart
-	0,  // 33: undb.v1.QueryRequest.consistency:type_name -> undb.v1.Consistency
-	1,  // 34: undb.v1.QueryRequest.sites:type_name -> undb.v1.SiteRule
-	38, // 35: undb.v1.QueryPart.epoch:type_name -> undb.v1.Epoch
-	22, // 36: undb.v1.QueryPart.ranges:type_name -> undb.v1.QueryRange
-	24, // 37: undb.v1.QueryResponse.parts:type_name -> undb.v1.QueryPartAnswer
-	39, // 38: undb.v1.QueryPartAnswer.error:type_name -> undb.v1.Error
-	25, // 39: undb.v1.QueryPartAnswer.ranges:type_name -> undb.v1.QueryRows
-	27, // 40: undb.v1.WriteRequest.mutations:type_name -> undb.v1.Mutation
-	30, // 41: undb.v1.Mutation.condition:type_name -> undb.v1.Condition
-	31, // 42: undb.v1.Mutation.put:type_name -> undb.v1.Put
-	32, // 43: undb.v1.Mutation.delete:type_name -> undb.v1.Delete
-	33, // 44: undb.v1.Mutation.increment:type_name -> undb.v1.Increment
-	34, // 45: undb.v1.Mutation.set_expiry:type_name -> undb.v1.SetExpiry
-	35, // 46: undb.v1.Mutation.delete_range:type_name -> undb.v1.DeleteRange
-	42, // 47: undb.v1.Mutation.check:type_name -> undb.v1.Empty
-	28, // 48: undb.v1.Mutation.replicate:type_name -> undb.v1.Replicate
-	29, // 49: undb.v1.Replicate.record:type_name -> undb.v1.SiteRecord
-	2,  // 50: undb.v1.SiteRecord.presence:type_name -> undb.v1.SiteRecord.Presence
-	42, // 51: undb.v1.Condition.absent:type_name -> undb.v1.Empty
-	42, // 52: undb.v1.Condition.present:type_name -> undb.v1.Empty
-	37, // 53: undb.v1.WriteResponse.results:type_name -> undb.v1.MutationResult
-	13, // 54: undb.v1.MutationResult.previous:type_name -> undb.v1.Record
-	3,  // 55: undb.v1.Kv.Session:input_type -> undb.v1.KvRequests
-	4,  // 56: undb.v1.Kv.Session:output_type -> undb.v1.KvResponses
-	56, // [56:57] is the sub-list for method output_type
-	55, // [55:56] is the sub-list for method input_type
-	55, // [55:55] is the sub-list for extension type_name
-	55, // [55:55] is the sub-list for extension extendee
-	0,  // [0:55] is the sub-list for field type_name
+	8,  // 0: undb.v1.KvRequests.requests:type_name -> undb.v1.KvRequest
+	9,  // 1: undb.v1.KvResponses.responses:type_name -> undb.v1.KvResponse
+	41, // 2: undb.v1.Header.epoch:type_name -> undb.v1.Epoch
+	6,  // 3: undb.v1.Header.request_id:type_name -> undb.v1.RequestId
+	7,  // 4: undb.v1.KvRequest.header:type_name -> undb.v1.Header
+	11, // 5: undb.v1.KvRequest.get:type_name -> undb.v1.GetRequest
+	15, // 6: undb.v1.KvRequest.scan:type_name -> undb.v1.ScanRequest
+	29, // 7: undb.v1.KvRequest.write:type_name -> undb.v1.WriteRequest
+	23, // 8: undb.v1.KvRequest.query:type_name -> undb.v1.QueryRequest
+	17, // 9: undb.v1.KvRequest.change_bounds:type_name -> undb.v1.ChangeBoundsRequest
+	19, // 10: undb.v1.KvRequest.site_writes:type_name -> undb.v1.SiteWritesRequest
+	21, // 11: undb.v1.KvRequest.turn:type_name -> undb.v1.TurnRequest
+	29, // 12: undb.v1.KvRequest.guarded_write:type_name -> undb.v1.WriteRequest
+	42, // 13: undb.v1.KvResponse.error:type_name -> undb.v1.Error
+	12, // 14: undb.v1.KvResponse.get:type_name -> undb.v1.GetResponse
+	16, // 15: undb.v1.KvResponse.scan:type_name -> undb.v1.ScanResponse
+	39, // 16: undb.v1.KvResponse.write:type_name -> undb.v1.WriteResponse
+	26, // 17: undb.v1.KvResponse.query:type_name -> undb.v1.QueryResponse
+	18, // 18: undb.v1.KvResponse.change_bounds:type_name -> undb.v1.ChangeBounds
+	20, // 19: undb.v1.KvResponse.site_writes:type_name -> undb.v1.SiteWritesResponse
+	22, // 20: undb.v1.KvResponse.turn:type_name -> undb.v1.TurnResponse
+	10, // 21: undb.v1.KvResponse.clock:type_name -> undb.v1.TableClock
+	0,  // 22: undb.v1.GetRequest.consistency:type_name -> undb.v1.Consistency
+	1,  // 23: undb.v1.GetRequest.sites:type_name -> undb.v1.SiteRule
+	13, // 24: undb.v1.GetResponse.records:type_name -> undb.v1.MaybeRecord
+	14, // 25: undb.v1.MaybeRecord.record:type_name -> undb.v1.Record
+	43, // 26: undb.v1.ScanRequest.range:type_name -> undb.v1.KeyRange
+	0,  // 27: undb.v1.ScanRequest.consistency:type_name -> undb.v1.Consistency
+	1,  // 28: undb.v1.ScanRequest.sites:type_name -> undb.v1.SiteRule
+	14, // 29: undb.v1.ScanResponse.records:type_name -> undb.v1.Record
+	43, // 30: undb.v1.ChangeBoundsRequest.range:type_name -> undb.v1.KeyRange
+	44, // 31: undb.v1.ChangeBounds.link:type_name -> undb.v1.LinkRole
+	43, // 32: undb.v1.SiteWritesRequest.range:type_name -> undb.v1.KeyRange
+	1,  // 33: undb.v1.SiteWritesRequest.sites:type_name -> undb.v1.SiteRule
+	32, // 34: undb.v1.SiteWritesResponse.records:type_name -> undb.v1.SiteRecord
+	2,  // 35: undb.v1.TurnResponse.state:type_name -> undb.v1.TurnResponse.State
+	24, // 36: undb.v1.QueryRequest.parts:type_name -> undb.v1.QueryPart
+	0,  // 37: undb.v1.QueryRequest.consistency:type_name -> undb.v1.Consistency
+	1,  // 38: undb.v1.QueryRequest.sites:type_name -> undb.v1.SiteRule
+	41, // 39: undb.v1.QueryPart.epoch:type_name -> undb.v1.Epoch
+	25, // 40: undb.v1.QueryPart.ranges:type_name -> undb.v1.QueryRange
+	27, // 41: undb.v1.QueryResponse.parts:type_name -> undb.v1.QueryPartAnswer
+	42, // 42: undb.v1.QueryPartAnswer.error:type_name -> undb.v1.Error
+	28, // 43: undb.v1.QueryPartAnswer.ranges:type_name -> undb.v1.QueryRows
+	30, // 44: undb.v1.WriteRequest.mutations:type_name -> undb.v1.Mutation
+	33, // 45: undb.v1.Mutation.condition:type_name -> undb.v1.Condition
+	34, // 46: undb.v1.Mutation.put:type_name -> undb.v1.Put
+	35, // 47: undb.v1.Mutation.delete:type_name -> undb.v1.Delete
+	36, // 48: undb.v1.Mutation.increment:type_name -> undb.v1.Increment
+	37, // 49: undb.v1.Mutation.set_expiry:type_name -> undb.v1.SetExpiry
+	38, // 50: undb.v1.Mutation.delete_range:type_name -> undb.v1.DeleteRange
+	45, // 51: undb.v1.Mutation.check:type_name -> undb.v1.Empty
+	31, // 52: undb.v1.Mutation.replicate:type_name -> undb.v1.Replicate
+	32, // 53: undb.v1.Replicate.record:type_name -> undb.v1.SiteRecord
+	3,  // 54: undb.v1.SiteRecord.presence:type_name -> undb.v1.SiteRecord.Presence
+	45, // 55: undb.v1.Condition.absent:type_name -> undb.v1.Empty
+	45, // 56: undb.v1.Condition.present:type_name -> undb.v1.Empty
+	40, // 57: undb.v1.WriteResponse.results:type_name -> undb.v1.MutationResult
+	14, // 58: undb.v1.MutationResult.previous:type_name -> undb.v1.Record
+	4,  // 59: undb.v1.Kv.Session:input_type -> undb.v1.KvRequests
+	5,  // 60: undb.v1.Kv.Session:output_type -> undb.v1.KvResponses
+	60, // [60:61] is the sub-list for method output_type
+	59, // [59:60] is the sub-list for method input_type
+	59, // [59:59] is the sub-list for extension type_name
+	59, // [59:59] is the sub-list for extension extendee
+	0,  // [0:59] is the sub-list for field type_name
 }
 
 func init() { file_undb_v1_kv_proto_init() }
@@ -3411,6 +3702,8 @@ func file_undb_v1_kv_proto_init() {
 		(*KvRequest_Query)(nil),
 		(*KvRequest_ChangeBounds)(nil),
 		(*KvRequest_SiteWrites)(nil),
+		(*KvRequest_Turn)(nil),
+		(*KvRequest_GuardedWrite)(nil),
 	}
 	file_undb_v1_kv_proto_msgTypes[5].OneofWrappers = []any{
 		(*KvResponse_Error)(nil),
@@ -3420,11 +3713,12 @@ func file_undb_v1_kv_proto_init() {
 		(*KvResponse_Query)(nil),
 		(*KvResponse_ChangeBounds)(nil),
 		(*KvResponse_SiteWrites)(nil),
+		(*KvResponse_Turn)(nil),
 	}
 	file_undb_v1_kv_proto_msgTypes[9].OneofWrappers = []any{}
 	file_undb_v1_kv_proto_msgTypes[15].OneofWrappers = []any{}
-	file_undb_v1_kv_proto_msgTypes[19].OneofWrappers = []any{}
-	file_undb_v1_kv_proto_msgTypes[24].OneofWrappers = []any{
+	file_undb_v1_kv_proto_msgTypes[21].OneofWrappers = []any{}
+	file_undb_v1_kv_proto_msgTypes[26].OneofWrappers = []any{
 		(*Mutation_Put)(nil),
 		(*Mutation_Delete)(nil),
 		(*Mutation_Increment)(nil),
@@ -3433,20 +3727,20 @@ func file_undb_v1_kv_proto_init() {
 		(*Mutation_Check)(nil),
 		(*Mutation_Replicate)(nil),
 	}
-	file_undb_v1_kv_proto_msgTypes[27].OneofWrappers = []any{
+	file_undb_v1_kv_proto_msgTypes[29].OneofWrappers = []any{
 		(*Condition_Absent)(nil),
 		(*Condition_Present)(nil),
 		(*Condition_Version)(nil),
 		(*Condition_Value)(nil),
 	}
-	file_undb_v1_kv_proto_msgTypes[34].OneofWrappers = []any{}
+	file_undb_v1_kv_proto_msgTypes[36].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_undb_v1_kv_proto_rawDesc), len(file_undb_v1_kv_proto_rawDesc)),
-			NumEnums:      3,
-			NumMessages:   35,
+			NumEnums:      4,
+			NumMessages:   37,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

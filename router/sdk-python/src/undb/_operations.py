@@ -112,12 +112,13 @@ class BaseTable(Generic[ClientT]):
                 records.append(to_record(key, found.record) if found.HasField("record") else None)
         return records
 
-    def _batch(self, mutations: Iterable[Mutation]) -> Operation[list[Result]]:
+    def _batch(self, mutations: Iterable[Mutation], *, omit_versions: bool = False) -> Operation[list[Result]]:
         batch = list(mutations)
         errors.check_size("mutations of a batch", len(batch), _BATCH_LEN_MAX)
         if not batch:
             return []
         request = pb.BatchRequest(table=self.name, mutations=[one.message for one in batch], site=self._options.site)
+        request.omit_versions = omit_versions
         response = yield from write(self._gateways, self._timeout, self._keys, request)
         if response.applied:
             return [_to_result(one.key, sent) for one, sent in zip(batch, response.results, strict=True)]
@@ -129,6 +130,10 @@ class BaseTable(Generic[ClientT]):
 
     def _write(self, mutation: Mutation) -> Operation[Result]:
         return (yield from self._batch([mutation]))[0]
+
+    def _increment(self, mutation: Mutation) -> Operation[int]:
+        # Without its version, an increment can share a commit with others of its key.
+        return (yield from self._batch([mutation], omit_versions=True))[0].number
 
     def _write_in_order(
         self, mutations: list[tuple[int, Mutation]], outcomes: dict[int, Result | errors.UndbError]

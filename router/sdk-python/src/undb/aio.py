@@ -144,7 +144,7 @@ class Table(BaseTable[Client]):
 
     async def increment(self, key: KeyLike, by: int = 1, **options: Unpack[IncrementOptions]) -> int:
         """Adds to a value that is a decimal integer, and returns the sum."""
-        return (await self._client._run(self._write(Increment(key, by, **options)))).number
+        return await self._client._run(self._increment(Increment(key, by, **options)))
 
     async def expire(self, key: KeyLike, when: Duration | datetime, **options: Unpack[WriteOptions]) -> bool:
         """Makes a record expire after a duration, or at a time. Returns False if there is no record."""

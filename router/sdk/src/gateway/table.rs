@@ -221,6 +221,7 @@ impl<'a> GatewayTable<'a> {
                 mutations: batch.into_iter().map(wire::mutation_to_wire).collect::<Result<_>>()?,
                 site: wire::site_to_wire(self.table).into(),
                 idempotency_key: None,
+                omit_versions: self.table.omits_versions,
             };
             let response = self.send_write(&request).await.map_err(|error| self.failed(error))?;
             self.gateway.time.observe(response.now_ms);

@@ -103,6 +103,9 @@ pub fn span_from_wire(span: Option<gw::Span>) -> Span {
 }
 
 pub fn mutation_to_wire(mutation: Mutation) -> Result<gw::Mutation> {
+    if mutation.unless_kinds != 0 {
+        return Err(Error::invalid("a gateway does not offer kind guards; connect to the cluster directly"));
+    }
     let timed = |ttl_ms, at_ms| match (ttl_ms, at_ms) {
         (0, 0) => None,
         (0, at_ms) => Some(expiry::Expiry::ExpireAtMs(at_ms)),

@@ -318,7 +318,11 @@ impl World {
                 kv_response::Result::Get(v1::GetResponse { records })
             }
             // As a store of an older build.
-            kv_request::Op::Query(_) | kv_request::Op::ChangeBounds(_) | kv_request::Op::SiteWrites(_) => {
+            kv_request::Op::Query(_)
+            | kv_request::Op::Turn(_)
+            | kv_request::Op::GuardedWrite(_)
+            | kv_request::Op::ChangeBounds(_)
+            | kv_request::Op::SiteWrites(_) => {
                 kv_response::Result::Error(wire_error(ErrorCode::NotSupported, ""))
             }
             kv_request::Op::Scan(scan) => kv_response::Result::Scan(self.scan(scan)),

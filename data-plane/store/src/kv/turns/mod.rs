@@ -1,0 +1,228 @@
+//! Turns at a shard's leader: while a client holds a turn at some keys, other clients' writes to them wait
+//! (docs/internals/turns.md). `queue.rs` decides the order, and this file carries out its decisions.
+//!
+//! ## Invariants
+//! - Turns only provide fairness. They are kept in memory and can end at any time, so a holder's commit is still conditional.
+//! - A write waits here before it reaches the writer. It keeps its request memory, but does not count for admission control,
+//!   and a refusal certainly means that this attempt was not proposed.
+//! - Replicated records, range deletes and the store's own commands never wait.
+
+mod prefixes;
+mod queue;
+
+use super::batcher::request_of;
+use super::budget::Permit;
+use super::message::Target;
+use super::reply::{Outlet, Reply};
+use super::wire::raft_error;
+use super::write::CheckedWrite;
+use super::writer::busy;
+use crate::meters::Meters;
+use crate::replica::{Open, Replica};
+use crate::store::Store;
+use parking_lot::Mutex;
+use prefixes::Prefixes;
+use queue::{Changes, Event, LEASE, Status, TurnQueue, TurnRequest, WriteRequest};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::Instant;
+use undb_engine::command::{Action, Op};
+use undb_proto::v1::{self, ErrorCode, turn_response};
+use undb_proto::wire_error;
+
+/// How often deadlines, sessions and the leadership are checked while a shard has turns.
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The turns of one replica. Nothing is sent or submitted under its lock.
+#[derive(Default)]
+pub struct Turns(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    queue: TurnQueue<Box<CheckedWrite>, Reply, Holder>,
+    /// Set while the task of `watch` runs.
+    watched_with: Option<Arc<Meters>>,
+}
+
+struct Holder {
+    session: Weak<Outlet>,
+    _memory: Permit,
+}
+
+impl Holder {
+    fn is_gone(&self) -> bool {
+        self.session.upgrade().is_none_or(|outlet| outlet.queue.is_closed())
+    }
+}
+
+/// Makes later turns wait for a write until it is dropped.
+pub(super) struct UnansweredWrite {
+    open: Weak<Open>,
+    /// Its number in the queue, unless it is only counted.
+    number: Option<u64>,
+    ended_turn: Option<u64>,
+}
+
+impl UnansweredWrite {
+    /// Ends a turn together with the write.
+    pub fn end_turn(&mut self, id: u64) {
+        self.ended_turn = Some(id);
+    }
+}
+
+impl Drop for UnansweredWrite {
+    fn drop(&mut self) {
+        let Some(open) = self.open.upgrade() else { return };
+        change(&open, |State { queue, .. }| {
+            match self.number {
+                Some(number) => queue.finish(number, Instant::now()),
+                None => queue.finish_untracked(Instant::now),
+            }
+            if let Some(id) = self.ended_turn {
+                queue.release(id, Instant::now());
+            }
+        });
+    }
+}
+
+/// A client that gets no answer within its deadline must assume that its write may have been applied. So a request waits
+/// for only half of its time.
+fn answer_by(reply: &Reply, deadline: Instant) -> Instant {
+    reply.began + (deadline - reply.began) / 2
+}
+
+/// Hands a write to the writer, at once or after the earlier turns at its keys.
+pub(super) fn admit(open: &Arc<Open>, write: CheckedWrite) {
+    if open.turns.0.lock().queue.admit_untracked() {
+        let since = write.reply.began;
+        return write.queue(
+            open,
+            UnansweredWrite { open: Arc::downgrade(open), number: None, ended_turn: None },
+            since,
+        );
+    }
+    let keys = match &write.command.action {
+        Action::Write(mutations) => {
+            let waiting =
+                mutations.iter().filter(|one| !matches!(one.op, Op::Check | Op::Replicate(_) | Op::Mark(_)));
+            waiting.map(|mutation| mutation.key.clone()).collect()
+        }
+        Action::Tick | Action::Sweep { .. } => Vec::new(),
+    };
+    let (id, answer_by) = (request_of(&write.command), answer_by(&write.reply, write.deadline));
+    let request = WriteRequest { keys, id, turn: write.turn, answer_by };
+    change(open, |state| state.queue.write(request, Box::new(write), Instant::now()));
+}
+
+/// Serves a request that takes, renews or releases a turn.
+pub(super) fn serve(
+    store: &Store,
+    target: &Target,
+    open: &Arc<Open>,
+    asked: v1::TurnRequest,
+    deadline: Instant,
+    mut reply: Reply,
+) {
+    let Some(term) = open.group.leader_term() else {
+        return reply.send(Err(raft_error(open.group.not_leader())));
+    };
+    if asked.releases {
+        change(open, |state| state.queue.release(asked.id, Instant::now()));
+        return answer(reply, Status::None);
+    }
+    let request = TurnRequest {
+        id: asked.id,
+        prefixes: Prefixes::new(asked.prefixes),
+        is_shared: asked.is_shared,
+        session: Arc::as_ptr(&reply.outlet).addr(),
+        answer_by: answer_by(&reply, deadline),
+    };
+    let memory = std::mem::replace(&mut reply.bytes, reply.outlet.answers.nothing());
+    let holder = Holder { session: Arc::downgrade(&reply.outlet), _memory: memory };
+    let was_watched = change(open, |state| {
+        state.queue.ask(request, holder, reply, Instant::now());
+        state.watched_with.replace(store.meters.clone()).is_some()
+    });
+    if !was_watched {
+        let watching = watch(target.replica.clone(), open.clone(), term, target.shape.version);
+        let (open, closing) = (open.clone(), store.lifecycle.closing.clone());
+        store.lifecycle.tasks.spawn("kv turns", async move {
+            if closing.run_until_cancelled(watching).await.is_none() {
+                change(&open, |state| state.queue.clear(Instant::now()));
+            }
+        });
+    }
+}
+
+/// Enforces the times of a shard's queue until it is idle. A change of leader, a split and a merge end all turns.
+async fn watch(replica: Arc<Replica>, open: Arc<Open>, term: u64, version: u64) {
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let is_current = replica.serving().is_ok_and(|serving| Arc::ptr_eq(&serving, &open))
+            && open.group.leader_term() == Some(term)
+            && replica.shape().version == version;
+        change(&open, |state| match is_current {
+            true => state.queue.expire(Instant::now(), Holder::is_gone),
+            false => state.queue.clear(Instant::now()),
+        });
+        let mut state = open.turns.0.lock();
+        if state.queue.is_idle() {
+            state.watched_with = None;
+            return;
+        }
+    }
+}
+
+/// Changes the queue, and then carries out its decisions.
+fn change<T>(open: &Arc<Open>, change: impl FnOnce(&mut State) -> T) -> T {
+    let mut state = open.turns.0.lock();
+    let result = change(&mut state);
+    let Changes { events, grants, expired_turns } = std::mem::take(&mut state.queue.changes);
+    if let Some(meters) = &state.watched_with {
+        grants.iter().for_each(|waited| meters.turn_wait_seconds.record(waited.as_secs_f64()));
+        meters.expired_turns.increment(expired_turns);
+    }
+    drop(state);
+    let mut has_released = false;
+    for event in events {
+        match event {
+            Event::Pass { write, number, waited } => {
+                let mut since = write.reply.began;
+                if let Some(waited) = waited {
+                    write.reply.outlet.meters.held_write_seconds.record(waited.as_secs_f64());
+                    (since, has_released) = (Instant::now(), true);
+                }
+                let unanswered =
+                    UnansweredWrite { open: Arc::downgrade(open), number: Some(number), ended_turn: None };
+                write.queue(open, unanswered, since);
+            }
+            Event::Refuse(mut write) => {
+                // A split would not help, so this is no sign of an overloaded shard.
+                write.reply.tally = None;
+                write.reply.send(Err(busy("another client has a turn at the keys of this write", 1)));
+            }
+            Event::Supersede(write) => {
+                write
+                    .reply
+                    .send(Err(wire_error(ErrorCode::DeadlineExceeded, "superseded by a later attempt")));
+            }
+            Event::Answer(reply, status) => answer(reply, status),
+        }
+    }
+    // The session of a write that has not waited pumps the writer after its last request.
+    if has_released {
+        open.writer.pump();
+    }
+    result
+}
+
+fn answer(reply: Reply, status: Status) {
+    let (state, was_contended) = match status {
+        Status::None => (turn_response::State::None, false),
+        Status::Waiting => (turn_response::State::Waiting, true),
+        Status::Held { was_contended } => (turn_response::State::Held, was_contended),
+    };
+    let response =
+        v1::TurnResponse { state: state.into(), was_contended, lease_ms: LEASE.as_millis() as u32 };
+    reply.send(Ok(v1::kv_response::Result::Turn(response)));
+}

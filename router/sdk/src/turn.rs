@@ -1,0 +1,156 @@
+//! Turns at a shard's leader, with which a client that has lost a conflict gets ahead of other writers
+//! (docs/internals/turns.md). A turn can end at any time, so the holder's commit must still be conditional.
+
+use crate::invoke::{Anchor, Unanswered};
+use crate::route::ShardRoute;
+use crate::table::unfit;
+use crate::{Key, Result, Table};
+use bytes::Bytes;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use undb_proto::v1::{self, kv_request, kv_response, turn_response::State};
+
+/// A renewal or a release that takes longer is useless, because the turn has expired by then.
+const UPKEEP_TIMEOUT: Duration = Duration::from_secs(1);
+const RENEWAL_INTERVAL_MIN: Duration = Duration::from_millis(10);
+
+/// What the holder of a turn wants to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TurnMode {
+    /// It reads, concurrently with other readers. A leader grants such turns for at most half of its time.
+    Shared,
+    /// It reads and then writes.
+    Exclusive,
+}
+
+/// A turn that was granted. It is renewed until it is dropped, or until the leader's limit.
+#[derive(Debug)]
+pub struct Turn {
+    table: Table,
+    was_contended: bool,
+    _release: oneshot::Sender<()>,
+}
+
+impl Turn {
+    /// Returns the table for the holder's writes. Its first conditional write ends the turn. A write through another
+    /// handle waits for the turn.
+    pub fn table(&self) -> &Table {
+        &self.table
+    }
+
+    /// Returns true if others were using the keys when the turn was requested.
+    pub fn was_contended(&self) -> bool {
+        self.was_contended
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct TurnState {
+    pub id: u64,
+    has_ended: AtomicBool,
+}
+
+impl TurnState {
+    /// Records that the leader has answered a write of the holder.
+    pub fn note_answered(&self, mutations: &[v1::Mutation]) {
+        self.has_ended.fetch_or(ends_turn(mutations), Relaxed);
+    }
+}
+
+pub(crate) fn ends_turn(mutations: &[v1::Mutation]) -> bool {
+    mutations.iter().any(|mutation| mutation.condition.is_some())
+}
+
+impl Table {
+    /// Waits for a turn at the records that have the hash key of one of `keys`, and a sort key that begins with its sort key.
+    /// The turn covers only the shard of the first key. Returns `None` if the leader grants none, as in older releases.
+    #[doc(hidden)] // For proxies.
+    pub async fn take_turn(&self, keys: &[Key], mode: TurnMode) -> Result<Option<Turn>> {
+        let partitioning = self.partitioning();
+        let prefixes = keys.iter().map(|key| key.encode(partitioning)).collect::<Result<Vec<Bytes>>>()?;
+        let Some(first) = prefixes.first().cloned() else { return Ok(None) };
+        let state =
+            Arc::new(TurnState { id: rand::random_range(1..=u64::MAX), has_ended: AtomicBool::new(false) });
+        let holder = Holder { table: self.clone(), anchor: Anchor::At(first), state: state.clone() };
+        let ((granted, grant), (release, released)) = (oneshot::channel(), oneshot::channel::<()>());
+        // Detached: it ends soon after `release` is dropped, and must outlive its caller to tell the leader.
+        tokio::spawn(async move {
+            tokio::select! {
+                () = holder.hold(prefixes, mode, granted) => {}
+                _ = released => holder.release().await,
+            }
+        });
+        let table = Self { turn: Some(state), ..self.clone() };
+        let was_contended = grant.await.unwrap_or(Ok(None))?;
+        Ok(was_contended.map(|was_contended| Turn { table, was_contended, _release: release }))
+    }
+}
+
+struct Holder {
+    table: Table,
+    anchor: Anchor,
+    state: Arc<TurnState>,
+}
+
+impl Holder {
+    /// Waits for the turn, reports whether it was contended, and renews it until it has ended.
+    async fn hold(
+        &self,
+        prefixes: Vec<Bytes>,
+        mode: TurnMode,
+        granted: oneshot::Sender<Result<Option<bool>>>,
+    ) {
+        let deadline = Instant::now() + self.table.core.options.timeouts.write;
+        let request = v1::TurnRequest { prefixes, is_shared: mode == TurnMode::Shared, ..self.request() };
+        let answer = loop {
+            match self.send(&request, deadline.saturating_duration_since(Instant::now())).await {
+                Ok(response) if response.state() == State::Waiting => {}
+                Ok(response) => break Ok(Some(response).filter(|response| response.state() == State::Held)),
+                Err(error) if error.code() == v1::ErrorCode::NotSupported => break Ok(None),
+                Err(error) => break Err(error),
+            }
+        };
+        let lease_ms = answer.as_ref().ok().and_then(|held| held.as_ref().map(|held| held.lease_ms));
+        let _has_left = granted.send(answer.map(|held| held.map(|held| held.was_contended)));
+        let Some(lease_ms) = lease_ms else { return };
+        loop {
+            tokio::time::sleep((Duration::from_millis(lease_ms.into()) / 4).max(RENEWAL_INTERVAL_MIN)).await;
+            if self.state.has_ended.load(Relaxed) {
+                return;
+            }
+            if self
+                .send(&self.request(), UPKEEP_TIMEOUT)
+                .await
+                .is_ok_and(|renewed| renewed.state() != State::Held)
+            {
+                return;
+            }
+        }
+    }
+
+    async fn release(&self) {
+        if !self.state.has_ended.load(Relaxed) {
+            let _expires_anyway =
+                self.send(&v1::TurnRequest { releases: true, ..self.request() }, UPKEEP_TIMEOUT).await;
+        }
+    }
+
+    fn request(&self) -> v1::TurnRequest {
+        v1::TurnRequest { id: self.state.id, ..Default::default() }
+    }
+
+    async fn send(&self, request: &v1::TurnRequest, timeout: Duration) -> Result<v1::TurnResponse> {
+        let op = |shard: &ShardRoute| {
+            let mut request = request.clone();
+            request.prefixes.retain(|prefix| shard.range.contains(prefix));
+            Some(kv_request::Op::Turn(request))
+        };
+        match self.table.call("turn", timeout).run(&self.anchor, &op).await.map_err(Unanswered::into_error)? {
+            (kv_response::Result::Turn(response), _) => Ok(response),
+            _ => Err(unfit()),
+        }
+    }
+}
