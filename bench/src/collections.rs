@@ -3,6 +3,7 @@
 //! The two servers and the commands take turns within each round, so that a drift in the machine's speed affects all alike.
 
 use crate::Result;
+use crate::redis_load::{Turn, command, connect, connect_all, fill};
 use crate::servers::peers::Redis;
 use crate::servers::program::Program;
 use crate::shards::cluster::{Cluster, DEFAULT_SETTINGS};
@@ -12,15 +13,11 @@ use rand::{Rng, SeedableRng};
 use redis::aio::MultiplexedConnection;
 use std::path::Path;
 use std::time::{Duration, Instant};
-use tokio::task::JoinSet;
 
 const MANY_KEYS: u64 = 10_000;
 const SMALL_LEN: u64 = 1000;
-/// Members that one command adds while a collection is filled.
-const FILL_BATCH: u64 = 1000;
-const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// In these templates, `KEY` is the key, `N` is a random number, and `MEMBER` is the member with that number.
+/// These are templates for [`command`].
 const WRITES: [&str; 4] = ["SET KEY MEMBER", "LPUSH KEY MEMBER", "SADD KEY MEMBER", "ZADD KEY N MEMBER"];
 
 /// A type of collection. Its commands run in order with the same number, and together they keep its length.
@@ -134,24 +131,17 @@ async fn rates(args: &Args, ports: [u16; 2]) -> Result<()> {
 
 /// Returns the commands per second of one turn. Every command writes a new member.
 async fn rate(args: &Args, port: u16, template: &'static str, keys: u64) -> Result<f64> {
-    let mut connections = Vec::new();
-    for _ in 0..args.clients {
-        connections.push(connect(port).await?);
+    let write = move |mut connection: MultiplexedConnection, _: usize, _: u64| {
+        let key = format!("{}:{keys}:{}", name(template), rand::random_range(0..keys));
+        let write = command(template, &key, rand::random_range(0..1_000_000_000_000));
+        async move { write.exec_async(&mut connection).await }
+    };
+    let connections = connect_all(&[port], args.clients).await?;
+    let turn = Turn::run(connections, Duration::from_secs(args.seconds), write).await;
+    match &turn.last_error {
+        Some(error) => Err(format!("{template}: {error}").into()),
+        None => Ok(turn.rate()),
     }
-    let (began, duration, mut clients) = (Instant::now(), Duration::from_secs(args.seconds), JoinSet::new());
-    for mut connection in connections {
-        clients.spawn(async move {
-            let (mut rng, mut done) = (SmallRng::from_os_rng(), 0_u64);
-            while began.elapsed() < duration {
-                let key = format!("{}:{keys}:{}", name(template), rng.random_range(0..keys));
-                let write = command(template, &key, rng.random_range(0..1_000_000_000_000));
-                write.exec_async(&mut connection).await.map_err(|error| format!("{template}: {error}"))?;
-                done += 1;
-            }
-            Result::<u64>::Ok(done)
-        });
-    }
-    Ok(clients.join_all().await.into_iter().sum::<Result<u64>>()? as f64 / began.elapsed().as_secs_f64())
 }
 
 async fn latencies(args: &Args, ports: [u16; 2]) -> Result<()> {
@@ -197,13 +187,7 @@ struct Collection {
 impl Collection {
     async fn fill(kind: &Kind, port: u16, key: String, len: u64) -> Result<Self> {
         let mut connection = connect(port).await?;
-        for first in (0..len).step_by(FILL_BATCH as usize) {
-            let mut add = command(kind.fill.0, &key, 0);
-            for number in first..len.min(first + FILL_BATCH) {
-                append(&mut add, kind.fill.1, &key, number);
-            }
-            add.exec_async(&mut connection).await.map_err(|error| format!("filling {key}: {error}"))?;
-        }
+        fill(&mut connection, kind.fill, &key, len).await?;
         Ok(Self { connection, key, len, latencies_ms: vec![Vec::new(); kind.commands.len()] })
     }
 
@@ -222,31 +206,6 @@ impl Collection {
     }
 }
 
-async fn connect(port: u16) -> Result<MultiplexedConnection> {
-    let config = redis::AsyncConnectionConfig::new()
-        .set_connection_timeout(Some(REPLY_TIMEOUT))
-        .set_response_timeout(Some(REPLY_TIMEOUT));
-    let client = redis::Client::open(format!("redis://127.0.0.1:{port}"))?;
-    Ok(client.get_multiplexed_async_connection_with_config(&config).await?)
-}
-
 fn name(template: &str) -> &str {
     template.split(' ').next().unwrap_or(template)
-}
-
-fn command(template: &str, key: &str, number: u64) -> redis::Cmd {
-    let mut command = redis::Cmd::new();
-    append(&mut command, template, key, number);
-    command
-}
-
-fn append(command: &mut redis::Cmd, template: &str, key: &str, number: u64) {
-    for word in template.split(' ') {
-        match word {
-            "KEY" => command.arg(key),
-            "N" => command.arg(number),
-            "MEMBER" => command.arg(format!("member:{number:013}")),
-            _ => command.arg(word),
-        };
-    }
 }

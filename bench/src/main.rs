@@ -6,7 +6,9 @@ mod console;
 mod control;
 mod engines;
 mod forecast;
+mod hot_keys;
 mod planner;
+mod redis_load;
 mod scale;
 mod servers;
 mod shards;
@@ -39,6 +41,7 @@ enum Command {
     Engines(engines::Args),
     Forecast(forecast::Args),
     Growth(scale::growth::Args),
+    HotKeys(hot_keys::Args),
     Instructions(scale::instructions::Args),
     Motion(scale::motion::Args),
     Planner(planner::Args),
@@ -66,6 +69,7 @@ fn main() -> ExitCode {
         Command::Engines(args) => until_interrupted(engines::run(args)),
         Command::Forecast(args) => forecast::run(&args),
         Command::Growth(args) => in_directory(async |dir| scale::growth::run(args, dir).await),
+        Command::HotKeys(args) => in_directory(async |dir| hot_keys::run(args, dir).await),
         Command::Instructions(args) => in_directory(async |dir| scale::instructions::run(args, dir).await),
         Command::Motion(args) => in_directory(async |dir| scale::motion::run(args, dir).await),
         Command::Planner(args) => planner::run(&args),
