@@ -5,7 +5,7 @@ use clap::{Parser, Subcommand, ValueEnum};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use undb_e2e::case::tenants::loud::{self, LoudArgs};
-use undb_e2e::case::{Case, Failure, Run, chaos};
+use undb_e2e::case::{Case, Failure, Options, Run};
 use undb_e2e::load::{self, LoadArgs, StopArgs};
 use undb_e2e::tool::{self, CompareArgs, GatewayGetArgs, PlaceArgs, SpreadArgs};
 
@@ -34,7 +34,7 @@ struct Args {
     #[arg(long)]
     list: bool,
     #[command(flatten)]
-    chaos: chaos::Options,
+    options: Options,
 }
 
 /// What cases start somewhere else
@@ -111,7 +111,7 @@ async fn main() -> ExitCode {
         println!("{name}: seed {seed}, {} s", args.seconds);
         // Ctrl-C drops the case, and its processes with it.
         let result = tokio::select! {
-            result = case.run(Run { seed, ..run }, &args.chaos) => result,
+            result = case.run(Run { seed, ..run }, &args.options) => result,
             _ = tokio::signal::ctrl_c() => return ExitCode::from(130),
         };
         let (word, text) = match result {

@@ -25,8 +25,10 @@ pub mod memory;
 pub mod monitoring;
 pub mod moving;
 pub mod recover;
+pub mod redis_busy;
 pub mod redis_diff;
 pub mod redis_jobs;
+mod redis_parts;
 pub mod redis_suite;
 pub mod sdks;
 pub mod sites;
@@ -49,6 +51,16 @@ pub struct Run {
     pub seed: u64,
     /// Of the table of kill9, frozen and memory-shards.
     pub shards: u32,
+}
+
+/// The flags that only one case takes.
+#[derive(Debug, clap::Args)]
+#[group(skip)]
+pub struct Options {
+    #[command(flatten)]
+    chaos: chaos::Options,
+    #[command(flatten)]
+    redis_busy: redis_busy::Options,
 }
 
 /// How a case ended without a figure.
@@ -114,6 +126,8 @@ pub enum Case {
     Access,
     /// Moves each process's clock a year forward and back. Checks that nothing expires early and no process is stopped
     Clocks,
+    /// Runs transactions, scripts and large commands through two proxies while other clients write the same keys. Checks that nobody starves, no write is lost, and the cost follows the change
+    RedisBusy,
     /// Sends random commands to redis-server and to the proxy, and compares the replies
     RedisDiff,
     /// Runs 10,000 jobs each with Celery and BullMQ (fewer if --seconds is below 60) through two proxies, while stores and a proxy are killed. Checks that no acknowledged job is lost. Needs pip and npm
@@ -206,9 +220,9 @@ impl Case {
     }
 
     /// Runs it; the answer is its last line.
-    pub async fn run(self, run: Run, options: &chaos::Options) -> Result<String, Failure> {
+    pub async fn run(self, run: Run, options: &Options) -> Result<String, Failure> {
         match self {
-            Case::Chaos => chaos::run(run, options).await,
+            Case::Chaos => chaos::run(run, &options.chaos).await,
             Case::Kill9 => kill9::run(run).await,
             Case::Frozen => frozen::run(run).await,
             Case::Import => import::run(run).await,
@@ -228,6 +242,7 @@ impl Case {
             Case::ColdClients => cold_clients::run(run).await,
             Case::Access => access::run(run).await,
             Case::Clocks => clocks::run(run).await,
+            Case::RedisBusy => redis_busy::run(&options.redis_busy).await,
             Case::RedisDiff => redis_diff::run(run).await,
             Case::RedisJobs => redis_jobs::run(run).await,
             Case::RedisSuite => redis_suite::run(run).await,

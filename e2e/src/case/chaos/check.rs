@@ -126,7 +126,7 @@ pub async fn watch_processes(world: &World) -> Failure {
     }
 }
 
-fn no_panics(site: &Site) -> Result {
+pub fn no_panics(site: &Site) -> Result {
     site.addresses.keys().try_for_each(|name| {
         let path = site.dir.join(format!("{name}.log"));
         let log = std::fs::read(&path).map_err(HarnessError::io("reading a log"))?;

@@ -1,16 +1,17 @@
 //! One test that combines the features: a seed chooses the sites, workloads, operations and faults (docs/internals/testing.md).
 //!
 //! ```text
-//! plan.rs       what a seed chooses; no I/O
-//! site.rs       the processes and the command line of one site
-//! wan.rs        the network between the sites
-//! world.rs      all sites, their tables and links
-//! workload/     the clients, and the model of what each value held at which time
-//! mirror.rs     a copy of the table that a change stream maintains
-//! operation/    what an administrator does, and what each operation promises
-//! fault.rs      what goes wrong meanwhile
-//! check.rs      the comparisons of the product with the model
-//! journal.rs    what happened when, and which operations and faults overlapped
+//! plan.rs            what a seed chooses; no I/O
+//! site.rs            the processes and the command line of one site
+//! wan.rs             the network between the sites
+//! world.rs           all sites, their tables and links
+//! workload/          the clients, and the model of what each value held at which time
+//! mirror.rs          a copy of the table that a change stream maintains
+//! operation/         what an administrator does, and what each operation promises
+//! fault.rs           what goes wrong meanwhile
+//! large_commands.rs  the last step, which kills a proxy during large Redis commands
+//! check.rs           the comparisons of the product with the model
+//! journal.rs         what happened when, and which operations and faults overlapped
 //! ```
 //! A run is a series of rounds. Each round runs one operation under load and faults, waits until the product reports health, and
 //! then checks every value and every copy. Unavailability is retried, but a wrong result is never read again.
@@ -20,6 +21,7 @@
 mod check;
 mod fault;
 mod journal;
+mod large_commands;
 mod mirror;
 mod operation;
 mod plan;
@@ -60,6 +62,9 @@ pub struct Options {
     /// Like --upgrade-from, with the latest release, which is built from the repository's history
     #[arg(long, conflicts_with = "upgrade_from")]
     upgrade: bool,
+    /// Kill the proxy during commands on values of 10 MB, and wait until the collector has freed them. Adds about 15 minutes
+    #[arg(long)]
+    full_size: bool,
     /// Print what the seed chooses, without running it
     #[arg(long)]
     plan: bool,
@@ -93,9 +98,11 @@ pub async fn run(run: Run, options: &Options) -> Result<String> {
 
 async fn rounds(world: &World, rounds_min: usize, duration: Duration) -> Result<String> {
     let (began, mut count) = (Instant::now(), 0);
+    let has_large_commands = world.plan.has_large_commands();
+    let reserved = if has_large_commands { large_commands::TYPICAL_DURATION } else { Duration::ZERO };
     world.load.await_progress().await?;
     check::everything(world).boxed_local().await?;
-    while count < rounds_min || began.elapsed() < duration {
+    while count < rounds_min || began.elapsed() + reserved < duration {
         let round = world.plan.round(count);
         if world.plan.has_overload(count) {
             fault::overload(world).boxed_local().await?;
@@ -105,6 +112,11 @@ async fn rounds(world: &World, rounds_min: usize, duration: Duration) -> Result<
         play(world, &round).await?;
         world.load.await_progress().await?;
         check::everything(world).boxed_local().await?;
+    }
+    if has_large_commands {
+        world.journal.note(large_commands::NAME);
+        large_commands::run(world, world.plan.options.full_size).boxed_local().await?;
+        world.sites.iter().try_for_each(check::no_panics)?;
     }
     world.journal.note(format_args!("acknowledged writes: {:?}", world.load.progress()));
     Ok(format!(

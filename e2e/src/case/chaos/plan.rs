@@ -1,7 +1,7 @@
 //! What a seed chooses. `--without` filters the choices after they are made, so that it changes no other choice.
 
-use super::Options;
 use super::workload::WORKLOADS;
+use super::{Options, large_commands};
 use clap::ValueEnum;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -116,7 +116,7 @@ pub fn names() -> Vec<&'static str> {
     WORKLOADS
         .iter()
         .map(|workload| workload.name)
-        .chain([MIRROR, REPLAY, SMALL_CATCH_UP, OVERLOAD])
+        .chain([MIRROR, REPLAY, SMALL_CATCH_UP, OVERLOAD, large_commands::NAME])
         .chain(choices)
         .collect()
 }
@@ -180,6 +180,12 @@ impl Plan {
 
     pub fn has_overload(&self, round: usize) -> bool {
         self.allows(OVERLOAD) && rng_for(self.seed, &format!("{OVERLOAD} {round}")).random_bool(0.3)
+    }
+
+    /// The proxies of the latest release leak records, so every site must have been upgraded.
+    pub fn has_large_commands(&self) -> bool {
+        self.allows(large_commands::NAME)
+            && (self.options.upgrade_from.is_none() || self.allows(&name(&Operation::Upgrade)))
     }
 
     pub fn allows(&self, name: &str) -> bool {
@@ -324,7 +330,7 @@ mod tests {
 
     #[test]
     fn thirty_seeds_make_every_choice() {
-        let mut seen = BTreeSet::from([REPLAY.to_owned()]);
+        let mut seen = BTreeSet::from([REPLAY, large_commands::NAME].map(String::from));
         for seed in 0..30 {
             let upgrade_from = (seed == 0).then(Default::default);
             let plan = Plan::new(seed, Options { upgrade_from, ..Options::default() });

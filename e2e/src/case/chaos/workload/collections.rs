@@ -12,6 +12,8 @@ const ELEMENT_BYTES: usize = 200;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     String,
+    /// A string that grows by `SETRANGE`, which stores it in pages once it exceeds 32 KiB.
+    PagedString,
     Hash,
     List,
     Set,
@@ -42,7 +44,7 @@ pub fn subjects(kind: Kind) -> Vec<Subject> {
             ..Subject::new(&key.clone(), 1000, Timeline::new(Collection { key, kind, len }))
         }
     };
-    vec![subject("small", 4), subject("large", 100)]
+    vec![subject("small", 4), subject("large", if kind == Kind::PagedString { 200 } else { 100 })]
 }
 
 pub fn element(id: u64) -> String {
@@ -60,6 +62,11 @@ impl Collection {
         let pairs: Vec<_> = ids.zip(&elements).collect();
         match self.kind {
             Kind::String => client.redis(cmd("APPEND").arg(key).arg(elements.concat())).await,
+            Kind::PagedString => {
+                const EXTEND: &str =
+                    "redis.call('SETRANGE', KEYS[1], redis.call('STRLEN', KEYS[1]), ARGV[1])";
+                client.redis(cmd("EVAL").arg(EXTEND).arg(1).arg(key).arg(elements.concat())).await
+            }
             Kind::Hash => client.redis(cmd("HSET").arg(key).arg(&pairs)).await,
             Kind::List => client.redis(cmd("RPUSH").arg(key).arg(&elements)).await,
             Kind::Set => client.redis(cmd("SADD").arg(key).arg(&elements)).await,
@@ -80,7 +87,7 @@ impl Collection {
         let (len, pairs): (usize, Vec<(u64, String)>) = match self.kind {
             Kind::List => return client.transaction(both.llen(key).lrange(key, 0, -1)).await,
             Kind::Set => return client.transaction(both.scard(key).smembers(key)).await,
-            Kind::String => {
+            Kind::String | Kind::PagedString => {
                 let (len, bytes): (usize, Vec<u8>) = client.transaction(both.strlen(key).get(key)).await?;
                 let elements = bytes.chunks(ELEMENT_BYTES).map(|chunk| String::from_utf8_lossy(chunk).into());
                 return Ok((len / ELEMENT_BYTES, elements.collect()));
@@ -128,7 +135,7 @@ impl Value for Collection {
         }
         match (rng.random_range(0..40), self.kind) {
             (0, _) => Write::Delete,
-            (1..20, _) | (_, Kind::String) => Write::Add { first, count: 1 },
+            (1..20, _) | (_, Kind::String | Kind::PagedString) => Write::Add { first, count: 1 },
             (20..30, Kind::List | Kind::SortedSet) | (_, Kind::Stream) => Write::PopFirst,
             _ => Write::Remove(likely[rng.random_range(0..likely.len())]),
         }

@@ -43,6 +43,7 @@ pub const WORKLOADS: &[Workload] = &[
     Workload { name: "ttls", share: 0.6, subjects: records::leases },
     Workload { name: "batches", share: 0.5, subjects: records::batches },
     Workload { name: "strings", share: 0.5, subjects: |_| collections::subjects(Kind::String) },
+    Workload { name: "paged-strings", share: 0.5, subjects: |_| collections::subjects(Kind::PagedString) },
     Workload { name: "hashes", share: 0.5, subjects: |_| collections::subjects(Kind::Hash) },
     Workload { name: "lists", share: 0.5, subjects: |_| collections::subjects(Kind::List) },
     Workload { name: "sets", share: 0.5, subjects: |_| collections::subjects(Kind::Set) },
