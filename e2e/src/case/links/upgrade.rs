@@ -42,6 +42,12 @@ async fn upgrade_in_order(pair: &mut SitePair, [first, second]: [usize; 2]) -> R
     west.pause(PAUSED).await?;
     write(east, PAUSED).await?;
 
+    // The other site's proxy goes first, because it must read the formats of the new level.
+    let proxy = pair.clusters[second].process("proxy")?;
+    proxy.stop().await?;
+    proxy.start_as(&binary()?, Env::new())?;
+    proxy.wait_ready().await?;
+
     upgrade(pair, first).await?;
     exercise(&pair.sites).await?;
     let lost = lose_a_write(pair, MIXED).await?;

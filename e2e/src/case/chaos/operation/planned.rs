@@ -119,22 +119,30 @@ pub async fn verify(world: &World, site: usize) -> Result {
 }
 
 /// Restarts one process after the other with the new binary.
-pub async fn upgrade(world: &World, site: usize) -> Result {
-    let (site, program) = (&world.sites[site], binary()?);
+pub async fn upgrade(world: &World, number: usize) -> Result {
+    let (site, program) = (&world.sites[number], binary()?);
+    // The proxies of the other sites go first, because they must read the formats of this site's new level.
+    for other in world.others(number) {
+        upgrade_process(&world.sites[other], "proxy").await?;
+    }
     for name in ["meta", "control", "router", "access", "store", "link", "proxy", "graph"]
         .map(|role| site.processes(role))
         .concat()
     {
-        let ready = async || {
-            let process = site.process(&name).await;
-            if process.is_ready().await { Ok(process) } else { Err("it is not ready") }
-        };
-        let mut process = eventually(&format!("{name} before its upgrade"), &ready).await?;
-        process.stop().await?;
-        process.start_as(&program, Env::new())?;
-        drop(process);
-        drop(eventually(&format!("{name} after its upgrade"), &ready).await?);
+        upgrade_process(site, &name).await?;
     }
     site.program.replace(program);
     Ok(())
+}
+
+async fn upgrade_process(site: &Site, name: &str) -> Result {
+    let ready = async || {
+        let process = site.process(name).await;
+        if process.is_ready().await { Ok(process) } else { Err("it is not ready") }
+    };
+    let mut process = eventually(&format!("{name} before its upgrade"), &ready).await?;
+    process.stop().await?;
+    process.start_as(&binary()?, Env::new())?;
+    drop(process);
+    eventually(&format!("{name} after its upgrade"), &ready).await.map(drop)
 }
