@@ -88,6 +88,30 @@ fn prefix(prefix: &'static str) -> Option<gw::Span> {
     Some(gw::Span { span: Some(span::Span::Prefix(prefix.into())) })
 }
 
+async fn assert_redis_values_are_whole(cluster: &Cluster, stub: &mut Stub) {
+    let resp = |words: &[&str]| {
+        let flags = ["resp", "--proxy", &cluster.dev.resp, "--token-file", &cluster.token_file];
+        until("the proxy answers", || cluster.dev.run(&[&flags[..], words].concat()).code == 0);
+    };
+    resp(&["setrange", "paged", "40000", "z"]);
+    let get = gw::GetRequest { table: "default".into(), key: "paged".into(), ..Default::default() };
+    let record = stub.get(get).await.expect("read").into_inner().record.expect("a record");
+    assert_eq!((record.kind, record.value.len(), record.value.last()), (0, 40_001, Some(&b'z')));
+
+    resp(&["hset", "hash", "field", "secret"]);
+    let key =
+        gw::IdempotencyKey { id: "put".into(), created_ms: Clock::real().now_ms(), ..Default::default() };
+    let put = gw::PutRequest {
+        table: "default".into(),
+        key: "hash".into(),
+        idempotency_key: Some(key),
+        ..Default::default()
+    };
+    let first = stub.put(put.clone()).await.expect("written").into_inner();
+    assert_eq!(stub.put(put).await.expect("repeated").into_inner(), first);
+    assert_eq!(cluster.run(&["kv", "scan", "--json", "--key", "hash"], "").lines().count(), 1);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_repeated_write_is_applied_once_even_after_a_crash() {
     let dir = tempfile::tempdir().expect("temp dir");
@@ -123,6 +147,7 @@ async fn a_repeated_write_is_applied_once_even_after_a_crash() {
         assert!(next.created_ms.abs_diff(Clock::real().now_ms()) < 60_000, "{next:?}");
     }
     assert_eq!(sum(&mut stub, increment("default", "n", "order-2", Clock::real().now_ms())).await, 12);
+    assert_redis_values_are_whole(&cluster, &mut stub).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -327,6 +327,26 @@ async fn redis_collections_are_named_by_a_scan_and_refused_as_values() {
 }
 
 #[tokio::test]
+async fn a_paged_string_is_one_value_and_a_replaced_hash_leaves_no_fields() {
+    let mut redis = crate::tests::Client::new(None);
+    let api = Api(router(redis.shared.clone(), Router::new()));
+    for (method, records) in [("PUT", 1), ("DELETE", 0)] {
+        for command in ["del k", "hset k f secret"] {
+            redis.ask(command).await;
+        }
+        let written = api.ask(&format!("{method} {K}"), &[("if-match", "*")], "").await;
+        assert_eq!((written.status, redis.memory.len()), (204, records), "{method}");
+        assert_eq!(written.header("etag"), api.ask(&format!("GET {K}"), &[], "").await.header("etag"));
+    }
+    api.ask(&format!("PUT {K}"), &[("content-type", "application/json")], "a").await;
+    assert_eq!(redis.ask("setrange k 40000 z").await, ":40001");
+    let read = api.ask(&format!("GET {K}"), &[], "").await;
+    assert_eq!(read.header("content-type"), "application/json");
+    assert!(read.body == [&b"a"[..], &[0; 39_999], b"z"].concat());
+    assert_eq!(scan_all(&api, "limit=2").await.0, ["k=string"]);
+}
+
+#[tokio::test]
 async fn a_value_comes_back_with_its_type_and_a_scan_shows_it_as_it_is() {
     let api = Api::new();
     api.ask(&format!("PUT {K}"), &[("content-type", "application/json")], "{\"a\": 1}").await;

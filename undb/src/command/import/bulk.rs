@@ -21,7 +21,7 @@ use undb_sdk::{
     Batch, BulkRecord, ErrorCode, Expiry, Key, Kind, Loader, Mutation, Partitioning, PutOptions, Table,
 };
 use undb_spec::TableSpec;
-use undb_types::{BATCH_LEN_MAX, decode_key};
+use undb_types::{BATCH_LEN_MAX, decode_key, redis_kind};
 
 const SORT_MEMORY_BYTES: usize = 128 << 20;
 /// Between the clock of a shard and the time that routers say.
@@ -103,9 +103,14 @@ impl Bulk {
         let shard_starts = table.shard_ranges().into_iter().map(|range| range.start).collect();
         let mut sorter = Sorter::new(self.dir.clone(), SORT_MEMORY_BYTES, shard_starts);
         let (keys, mut batches) = (table.partitioning(), source.batches());
+        let may_have_ttl = self.spec.as_ref().is_none_or(|spec| spec.ttl_seconds != 0);
+        let mut expiring_fields = None;
         while let Some(batch) = batches.recv().await {
             let mut batch = batch?;
-            for row in batch.rows {
+            for mut row in batch.rows {
+                if may_have_ttl {
+                    spare_field(&mut row, &mut expiring_fields);
+                }
                 match record(row, keys) {
                     Ok(record) => sorter.add(&record).map_err(|e| self.failed(&e))?,
                     Err(rejected) => batch.rejected.push(rejected),
@@ -335,6 +340,24 @@ fn has_others(shard: u64) -> Stop {
 /// The end of the year 9999. A load gives its TTL to every record without an expiry, so this stands for none.
 const DISTANT_EXPIRY_MS: u64 = 253_402_300_799_000;
 
+/// Keeps the table's TTL from a field of a Redis hash, because the TTL of a large hash can later be extended without its fields.
+/// `expiring_fields` is the hash key and sort prefix of the last hash whose header says that its fields expire with it.
+fn spare_field(row: &mut Row, expiring_fields: &mut Option<(Bytes, Vec<u8>)>) {
+    let (key, kind) = (&row.key, row.options.kind);
+    if kind == redis_kind::HASH {
+        let prefix = redis_kind::parts_prefix(kind, &row.value).filter(|_| row.value[0] == 1);
+        *expiring_fields = prefix.map(|prefix| (key.hash.clone(), [&key.sort[..], &prefix].concat()));
+    } else if kind == redis_kind::FIELD
+        && row.options.expiry == Expiry::Never
+        && redis_kind::top_of_field(&key.sort).is_some()
+        && !expiring_fields
+            .as_ref()
+            .is_some_and(|(hash, prefix)| *hash == key.hash && key.sort.starts_with(prefix))
+    {
+        row.options.expiry = Expiry::Forever;
+    }
+}
+
 fn record(row: Row, partitioning: Partitioning) -> Result<BulkRecord, Rejected> {
     let rejected = |reason: String| Rejected { line: row.line, reason, row: row.value.to_vec() };
     let key = row.key.encode(partitioning).map_err(|error| rejected(error.to_string()))?;
@@ -345,4 +368,26 @@ fn record(row: Row, partitioning: Partitioning) -> Result<BulkRecord, Rejected> 
         _ => 0,
     };
     Ok(BulkRecord { key, value: row.value, kind: row.options.kind, expire_at_ms })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_fields_of_a_small_hash_get_the_tables_ttl() {
+        let row = |sort: &[u8], value: &[u8], kind| Row {
+            line: 1,
+            key: Key::new("h", sort.to_vec()),
+            value: value.to_vec().into(),
+            options: PutOptions::new().kind(kind),
+        };
+        for (version, expiry) in [(1, Expiry::Never), (2, Expiry::Forever)] {
+            let (mut expiring_fields, mut field) = (None, row(b"\x01generatif", b"v", redis_kind::FIELD));
+            let header = [&[version][..], b"generati", &[0; 9]].concat();
+            spare_field(&mut row(b"", &header, redis_kind::HASH), &mut expiring_fields);
+            spare_field(&mut field, &mut expiring_fields);
+            assert_eq!(field.options.expiry, expiry);
+        }
+    }
 }
