@@ -4,7 +4,7 @@ use crate::Failure;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use std::sync::Arc;
-use undb_sdk::{Batch, Consistency, Key, Mutation, Record, WriteOutcome};
+use undb_sdk::{Batch, Consistency, Key, Mutation, Record, TurnMode, WriteOutcome};
 use undb_types::Feature;
 
 /// A record met by a walk over the keys.
@@ -63,6 +63,16 @@ pub struct Fields {
 /// Identifies a table and a user within this process. The user is 0 for a client with the proxy's own rights.
 pub type Scope = (usize, usize);
 
+/// A turn at the leader of some keys. Other writes to them wait until it is dropped, or until its first conditional write.
+pub struct Turn {
+    /// The table for the holder's writes. A write through any other handle waits for the turn.
+    pub keys: Arc<dyn Keyspace>,
+    /// Others were using the keys when it was requested.
+    pub was_contended: bool,
+    /// Ends the turn when it is dropped.
+    pub _guard: Box<dyn Send + Sync>,
+}
+
 /// A table as the commands see it. Every call is linearizable by itself.
 pub trait Keyspace: Send + Sync + 'static {
     /// What time it is for the stores, in ms since 1970: records expire by it. None: they have not said it, or never do.
@@ -104,6 +114,11 @@ pub trait Keyspace: Send + Sync + 'static {
     /// Stops the automatic splits of the table, because a client relies on these keys being in one shard.
     fn hold_splits(&self, _keys: Vec<Key>) -> Answer<'_, ()> {
         Box::pin(std::future::ready(Ok(())))
+    }
+
+    /// Waits for a turn at the records that begin with these keys. Returns `None` if the caller must continue without one.
+    fn take_turn(self: Arc<Self>, _keys: Vec<Key>, _mode: TurnMode) -> BoxFuture<'static, Option<Turn>> {
+        Box::pin(std::future::ready(None))
     }
 
     /// Fails if the cluster may still be rolled back to a build without lists, sets, sorted sets and streams.

@@ -9,11 +9,11 @@
 //! that were made before this have every key in the first form, and keep it.
 
 use crate::Failure;
-use crate::keyspace::{Answer, Fields, Found, Keyspace, Scope, Walk, Walked};
+use crate::keyspace::{Answer, Fields, Found, Keyspace, Scope, Turn, Walk, Walked};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::sync::Arc;
-use undb_sdk::{Batch, Key, Mutation, Partitioning, Record, WriteOutcome};
+use undb_sdk::{Batch, Key, Mutation, Partitioning, Record, TurnMode, WriteOutcome};
 use undb_types::{decode_key, encode_key};
 
 const TAGGED: u8 = 2;
@@ -84,6 +84,13 @@ impl Keyspace for Tagged {
 
     fn hold_splits(&self, keys: Vec<Key>) -> Answer<'_, ()> {
         self.0.hold_splits(keys.into_iter().map(placed).collect())
+    }
+
+    fn take_turn(self: Arc<Self>, keys: Vec<Key>, mode: TurnMode) -> BoxFuture<'static, Option<Turn>> {
+        Box::pin(async move {
+            let turn = self.0.clone().take_turn(keys.into_iter().map(placed).collect(), mode).await?;
+            Some(Turn { keys: Arc::new(Tagged(turn.keys)), ..turn })
+        })
     }
 
     fn shards(&self, keys: &[Key]) -> Vec<usize> {

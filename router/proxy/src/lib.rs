@@ -55,7 +55,6 @@ mod statistics;
 mod tables;
 #[cfg(test)]
 mod tests;
-mod turns;
 mod users;
 mod writes;
 

@@ -1,15 +1,19 @@
 //! A table in memory, for tests of the commands: one shard whose semantics are those of kv.proto.
 
+mod turns;
+
 use crate::Failure;
-use crate::keyspace::{Answer, Fields, Found, Keyspace, Walk, Walked};
+use crate::keyspace::{Answer, Fields, Found, Keyspace, Turn, Walk, Walked};
 use crate::semantics::{changed, holds};
 use bytes::Bytes;
-use futures::future::ready;
+use futures::future::{BoxFuture, ready};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use turns::Writer;
 use undb_proto::v1::mutation::Op;
-use undb_sdk::{Batch, Change, Key, Mutation, Partitioning, Record, WriteOutcome};
+use undb_sdk::{Batch, Change, Key, Mutation, Partitioning, Record, TurnMode, WriteOutcome};
 use undb_types::{decode_key, encode_key};
 
 #[derive(Default)]
@@ -31,6 +35,11 @@ pub struct Memory {
     pub stuck: Mutex<Option<Bytes>>,
     /// How many more writes succeed, as if the proxy then crashed. `None` means all.
     pub writes_left: Mutex<Option<usize>>,
+    /// It grants no turns, like a store of an older release.
+    pub lacks_turns: AtomicBool,
+    /// How many turns it has granted.
+    pub granted_turns: AtomicUsize,
+    turns: turns::Locks,
 }
 
 /// Keys that begin so lie in another shard.
@@ -68,6 +77,12 @@ impl Memory {
         let mut state = self.records.lock();
         let mut seen = std::collections::HashSet::new();
         assert!(mutations.iter().all(|m| seen.insert(m.key.clone())), "a batch names a key once");
+        for m in &mutations {
+            let kind = self.live(state.1.get(&m.key)).map_or(0, |record| record.kind);
+            if (1..16).contains(&kind) && m.unless_kinds & (1 << kind) != 0 {
+                return Err(Failure::WRONG_TYPE);
+            }
+        }
         for (index, m) in mutations.iter().enumerate() {
             let current = self.live(state.1.get(&m.key));
             if !holds(m.condition.as_ref(), current.as_ref()) {
@@ -99,6 +114,33 @@ impl Memory {
             };
         }
         Ok(WriteOutcome::Applied(changes))
+    }
+
+    async fn write_as(&self, batch: Batch, writer: Writer) -> Result<WriteOutcome, Failure> {
+        let keys: Vec<Bytes> =
+            batch.clone().into_iter().map(|mutation| mutation.key().hash.clone()).collect();
+        if keys.iter().any(|key| key.starts_with(FAR)) && !keys.iter().all(|key| key.starts_with(FAR)) {
+            return Err(Failure::new("ERR the keys of a batch must be in one shard"));
+        }
+        let is_stuck = self.stuck.lock().as_ref().is_some_and(|stuck| keys.contains(stuck));
+        if is_stuck {
+            return std::future::pending().await;
+        }
+        // Others come between a read and the write that follows.
+        tokio::task::yield_now().await;
+        let _admitted = self.turns.admit(keys, writer).await;
+        self.apply(batch)
+    }
+
+    async fn write_each_as(
+        &self,
+        mutations: Vec<Mutation>,
+        writer: Writer,
+    ) -> Result<Vec<WriteOutcome>, Failure> {
+        self.keys_max.fetch_max(mutations.len(), Ordering::Relaxed);
+        let keys = mutations.iter().map(|mutation| mutation.key().hash.clone()).collect();
+        let _admitted = self.turns.admit(keys, writer).await;
+        mutations.into_iter().map(|m| self.apply(Batch::new().and(m))).collect()
     }
 
     fn in_prefix(&self, hash: &Bytes, prefix: &[u8]) -> Vec<Found> {
@@ -167,24 +209,15 @@ impl Keyspace for Memory {
     }
 
     fn write(&self, batch: Batch) -> Answer<'_, WriteOutcome> {
-        let keys: Vec<Bytes> =
-            batch.clone().into_iter().map(|mutation| mutation.key().hash.clone()).collect();
-        if keys.iter().any(|key| key.starts_with(FAR)) && !keys.iter().all(|key| key.starts_with(FAR)) {
-            return Box::pin(ready(Err(Failure::new("ERR the keys of a batch must be in one shard"))));
-        }
-        if self.stuck.lock().as_ref().is_some_and(|stuck| keys.contains(stuck)) {
-            return Box::pin(std::future::pending());
-        }
-        Box::pin(async move {
-            // Others come between a read and the write that follows.
-            tokio::task::yield_now().await;
-            self.apply(batch)
-        })
+        Box::pin(self.write_as(batch, Writer::Other))
     }
 
     fn write_each(&self, mutations: Vec<Mutation>) -> Answer<'_, Vec<WriteOutcome>> {
-        self.keys_max.fetch_max(mutations.len(), Ordering::Relaxed);
-        Box::pin(async move { mutations.into_iter().map(|m| self.apply(Batch::new().and(m))).collect() })
+        Box::pin(self.write_each_as(mutations, Writer::Other))
+    }
+
+    fn take_turn(self: Arc<Self>, keys: Vec<Key>, _mode: TurnMode) -> BoxFuture<'static, Option<Turn>> {
+        Box::pin(turns::take(self, keys))
     }
 
     fn fields(&self, fields: Fields, limit: usize) -> Answer<'_, Walked> {

@@ -2,12 +2,12 @@
 
 use crate::Failure;
 use crate::command::is_field;
-use crate::keyspace::{Answer, Fields, Found, Keyspace, Scope, Walk, Walked, behind};
+use crate::keyspace::{Answer, Fields, Found, Keyspace, Scope, Turn, Walk, Walked, behind};
 use crate::layout::{named, placed};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::sync::Arc;
-use undb_sdk::{Batch, Consistency, Key, Mutation, Record, ScanOptions, Span, Table, WriteOutcome};
+use undb_sdk::{Batch, Consistency, Key, Mutation, Record, ScanOptions, Span, Table, TurnMode, WriteOutcome};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 fn found(page: Vec<(Key, Record)>) -> Vec<Found> {
@@ -46,6 +46,15 @@ impl Keyspace for Table {
 
     fn hold_splits(&self, _keys: Vec<Key>) -> Answer<'_, ()> {
         Box::pin(async move { Ok(Table::hold_splits(self).await?) })
+    }
+
+    fn take_turn(self: Arc<Self>, keys: Vec<Key>, mode: TurnMode) -> BoxFuture<'static, Option<Turn>> {
+        Box::pin(async move {
+            // If the shard has a lasting problem, the attempt that follows reports it.
+            let turn = Table::take_turn(&self, &keys, mode).await.ok()??;
+            let (keys, was_contended) = (Arc::new(turn.table().clone()), turn.was_contended());
+            Some(Turn { keys, was_contended, _guard: Box::new(turn) })
+        })
     }
 
     fn shards(&self, keys: &[Key]) -> Vec<usize> {

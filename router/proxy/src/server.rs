@@ -14,7 +14,6 @@ use crate::room::Room;
 use crate::session::Session;
 use crate::statistics::Statistics;
 use crate::tables::Tables;
-use crate::turns::Turns;
 use crate::users::{Users, Who};
 use futures::future::BoxFuture;
 use std::net::IpAddr;
@@ -61,8 +60,6 @@ pub struct Shared {
     pub key_counts: KeyCounts,
     /// Identifies this run of the proxy, in 40 hexadecimal digits.
     pub run_id: String,
-    /// Clients that change the same key.
-    pub turns: Arc<Turns>,
     /// Time.
     pub clock: Clock,
     /// When this process began.
@@ -99,7 +96,6 @@ impl Shared {
             statistics: Statistics::default(),
             key_counts: KeyCounts::default(),
             run_id: format!("{:032x}{:08x}", rand::random::<u128>(), rand::random::<u32>()),
-            turns: Arc::default(),
             started_ms: clock.now_ms(),
             clock,
             connections_max,

@@ -9,6 +9,7 @@ mod limits;
 mod races;
 mod sort;
 mod strings;
+mod turns;
 
 use super::collector::collect;
 use super::{End, List, SortedSet};

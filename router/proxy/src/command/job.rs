@@ -1,34 +1,31 @@
 //! Runs commands as optimistic transactions, several of them in one commit if they wait for the same keys.
 //!
-//! Jobs of one table and user that are likely to conflict share a *lane*. While one group of a lane commits, the next jobs
+//! Jobs of one table and user that are likely to conflict share a *lane* (`lane.rs`). While one group of a lane commits, the next jobs
 //! queue up. They then run one after the other in a single transaction, so a hot key costs one replicated write for many
 //! commands. Lanes only save conflicts: each commit is conditional on what it has read. `contender` handles those that remain.
 
+mod lane;
 mod merge;
+
+pub use lane::Lanes;
 
 use super::contender::{Contender, PATIENCE};
 use super::model::{Item, top};
 use super::transaction::{require_one_shard, same_slot};
-use super::{Collections, Context, Outcome};
+use super::{Context, Outcome};
 use crate::Failure;
-use crate::keyspace::Scope;
 use crate::layout::slot;
 use crate::resp::Reply;
 use crate::staged::{Committed, PageSource, Staged, Watched, is_refusal};
 use bytes::Bytes;
-use futures::future::{BoxFuture, join_all};
-use parking_lot::Mutex;
-use std::collections::hash_map::Entry;
-use std::collections::{HashMap, VecDeque};
+use futures::future::BoxFuture;
+use lane::Route;
 use std::sync::Arc;
-use tokio::sync::oneshot;
 use tokio::time::Instant;
-use undb_runtime::trace::{self, TraceContext, with_trace_context};
+use undb_runtime::trace::{self, TraceContext};
 use undb_sdk::SiteSession;
 
 const GROUP_LEN_MAX: usize = 128;
-/// After this many conflicts a group leaves the mixed lane, where it would hold up jobs on unrelated keys.
-const CONFLICTS_IN_MIXED_LANE: u32 = 2;
 /// After this many conflicts, a commit checks only the existence of the keys that were probed.
 const CONFLICTS_BEFORE_RELAXING: u32 = 2;
 
@@ -51,26 +48,6 @@ pub struct Job {
     /// The trace of its command. A group's requests appear in the first trace among its jobs.
     trace: Option<TraceContext>,
 }
-
-/// Which jobs of a table and user share a lane.
-#[derive(Clone, PartialEq, Eq, Hash)]
-enum Route {
-    /// Transactions on one hash tag, or on one string or hash.
-    Named(Bytes),
-    /// Transactions with several tags, or without keys.
-    Mixed,
-    /// Plain puts of one key.
-    Puts(Bytes),
-    /// Increments of one key, and whether they are negative.
-    Increments(Bytes, bool),
-}
-
-type Lane = (Scope, Route);
-type Waiting = (Job, oneshot::Sender<Outcome>);
-
-/// The lanes in which a group is running, each with the jobs that wait.
-#[derive(Default)]
-pub struct Lanes(Mutex<HashMap<Lane, VecDeque<Waiting>>>);
 
 impl Job {
     /// Creates a job. In an active-active table it runs at the primary site.
@@ -107,11 +84,7 @@ impl Job {
         require_one_shard(&self.cx, &names).await?;
         match names.first().filter(|_| same_slot(&names)) {
             Some(first) => self.run_in(Route::Named(Bytes::copy_from_slice(slot(first)))).await,
-            None => {
-                // It must not wait inside the lane that unrelated jobs share.
-                self.cx.give_way(&names).await;
-                self.run_in(Route::Mixed).await
-            }
+            None => self.run_in(Route::Mixed).await,
         }
     }
 
@@ -137,43 +110,16 @@ impl Job {
         Self { amount, ..self }.run_in(route).await
     }
 
-    async fn run_in(self, route: Route) -> Outcome {
-        let (collections, lane) = (self.cx.collections.clone(), (self.cx.keys.scope(), route));
-        let queued = match collections.lanes.0.lock().entry(lane.clone()) {
-            Entry::Occupied(mut waiting) => {
-                let (sender, receiver) = oneshot::channel();
-                waiting.get_mut().push_back((self, sender));
-                Ok(receiver)
-            }
-            Entry::Vacant(free) => {
-                free.insert(VecDeque::new());
-                Err(self)
-            }
-        };
-        match queued {
-            Ok(receiver) => receiver.await.unwrap_or(Err(Failure::INTERRUPTED)),
-            Err(job) => {
-                let (occupied, jobs) = (Occupied { collections, lane }, [job]);
-                let outcome = occupied.run(&jobs).await.pop();
-                drop(occupied);
-                match outcome {
-                    Some(outcome) => outcome,
-                    None => only(write_all(&jobs, u32::MAX).await),
-                }
-            }
-        }
-    }
-
     /// Runs a job that only reads, without waiting for others.
     pub async fn read(self) -> Outcome {
         require_one_shard(&self.cx, &self.names()).await?;
-        only(run_all(&[self], &Arc::default(), Contender::reader, u32::MAX).await)
+        only(run_all(&[self], &Arc::default(), &mut Contender::reader(), u32::MAX).await)
     }
 
     /// Makes one attempt that does not hold the table's splits. Returns `None` if it has lost a conflict.
     pub async fn try_once(self) -> Option<Outcome> {
         let source = PageSource::new(&self.cx);
-        match attempt(&[self], &Arc::default(), &source, 0, Splits::Allowed).await {
+        match attempt(&[self], &Arc::default(), &source, &Contender::writer(), Splits::Allowed).await {
             Attempt::Answered(outcomes) => Some(only(outcomes)),
             Attempt::Conflict(_) | Attempt::Fewer(_) => None,
         }
@@ -183,80 +129,12 @@ impl Job {
     pub async fn run_watching(self, watched: Watched) -> Outcome {
         let names: Vec<Bytes> = watched.keys().map(|key| key.hash.clone()).chain(self.names()).collect();
         require_one_shard(&self.cx, &names).await?;
-        self.cx.give_way(&names).await;
-        only(run_all(&[self], &Arc::new(watched), Contender::writer, u32::MAX).await)
+        only(run_all(&[self], &Arc::new(watched), &mut Contender::writer(), u32::MAX).await)
     }
 }
 
 fn only(mut outcomes: Vec<Outcome>) -> Outcome {
     outcomes.pop().unwrap_or(Err(Failure::INTERRUPTED))
-}
-
-/// Starts the next group of a lane when it is dropped, or frees the lane.
-struct Occupied {
-    collections: Arc<Collections>,
-    lane: Lane,
-}
-
-impl Occupied {
-    /// Runs a group of the lane. The jobs that get no outcome must continue outside the lane.
-    async fn run(&self, jobs: &[Job]) -> Vec<Outcome> {
-        match &self.lane.1 {
-            Route::Named(_) => write_all(jobs, u32::MAX).await,
-            Route::Mixed => write_all(jobs, CONFLICTS_IN_MIXED_LANE).await,
-            Route::Puts(_) => merge::puts(jobs).await,
-            Route::Increments(key, _) => merge::increments(key, jobs).await,
-        }
-    }
-}
-
-impl Drop for Occupied {
-    fn drop(&mut self) {
-        let mut lanes = self.collections.lanes.0.lock();
-        let waiting = lanes.get_mut(&self.lane).filter(|waiting| !waiting.is_empty());
-        let (Some(waiting), Ok(runtime)) = (waiting, tokio::runtime::Handle::try_current()) else {
-            lanes.remove(&self.lane);
-            return;
-        };
-        let len = match self.lane.1 {
-            Route::Named(_) | Route::Mixed => waiting.len().min(GROUP_LEN_MAX),
-            Route::Puts(_) | Route::Increments(..) => waiting.len(),
-        };
-        let (jobs, senders): (Vec<Job>, Vec<_>) = waiting.drain(..len).unzip();
-        drop(lanes);
-        let occupied = Self { collections: self.collections.clone(), lane: self.lane.clone() };
-        // Detached: the group belongs to several connections, which wait for it, and none of them may cancel it.
-        runtime.spawn(async move {
-            let sites = SiteSession::union(jobs.iter().map(|job| &job.sites));
-            let traced = jobs.iter().find_map(|job| job.trace);
-            let outcomes = with_trace_context(traced, sites.clone().scope(occupied.run(&jobs))).await;
-            let left = jobs.into_iter().skip(outcomes.len());
-            let mut senders = senders.into_iter();
-            answer(outcomes, &mut senders);
-            drop(occupied);
-            sites.scope(run_apart(left.zip(senders).collect())).await;
-        });
-    }
-}
-
-fn answer(outcomes: Vec<Outcome>, senders: impl IntoIterator<Item = oneshot::Sender<Outcome>>) {
-    for (outcome, sender) in outcomes.into_iter().zip(senders) {
-        let _has_left = sender.send(outcome);
-    }
-}
-
-/// Runs jobs that have left the mixed lane. Only those with the same keys stay together.
-async fn run_apart(left: Vec<Waiting>) {
-    let mut groups: HashMap<Vec<Bytes>, Vec<Waiting>> = HashMap::new();
-    for (job, sender) in left {
-        groups.entry(job.names()).or_default().push((job, sender));
-    }
-    let mut runs = Vec::with_capacity(groups.len());
-    for group in groups.into_values() {
-        let (jobs, senders): (Vec<Job>, Vec<_>) = group.into_iter().unzip();
-        runs.push(async move { answer(write_all(&jobs, u32::MAX).await, senders) });
-    }
-    join_all(runs).await;
 }
 
 /// Whether a commit on several hash tags holds the table's automatic splits.
@@ -276,12 +154,8 @@ enum Attempt {
 }
 
 /// Like `run_all` for jobs that write. It is boxed, so that a plain put does not carry a transaction's state around.
-fn write_all(jobs: &[Job], conflicts_max: u32) -> BoxFuture<'_, Vec<Outcome>> {
-    Box::pin(async move {
-        let names: Vec<Bytes> = jobs.iter().flat_map(Job::names).collect();
-        jobs[0].cx.give_way(&names).await;
-        run_all(jobs, &Arc::default(), Contender::writer, conflicts_max).await
-    })
+fn write_all(jobs: &[Job]) -> BoxFuture<'_, Vec<Outcome>> {
+    Box::pin(async move { run_all(jobs, &Arc::default(), &mut Contender::writer(), u32::MAX).await })
 }
 
 /// Runs jobs in their order, in as few transactions as possible, and returns an outcome for each. If one transaction loses
@@ -289,22 +163,23 @@ fn write_all(jobs: &[Job], conflicts_max: u32) -> BoxFuture<'_, Vec<Outcome>> {
 async fn run_all(
     jobs: &[Job],
     watched: &Arc<Watched>,
-    new_contender: fn() -> Contender,
+    contender: &mut Contender,
     conflicts_max: u32,
 ) -> Vec<Outcome> {
     let mut outcomes = Vec::with_capacity(jobs.len());
     let Some(first) = jobs.first() else { return outcomes };
-    let (mut source, mut contender, mut at_once) = (PageSource::new(&first.cx), new_contender(), jobs.len());
+    let (mut source, mut at_once) = (PageSource::new(&first.cx), jobs.len());
     while let Some(next) = jobs.get(outcomes.len()) {
         let attempt = if jobs.len() > 1 && next.created.elapsed() > PATIENCE {
             Attempt::Answered(vec![Err(Failure::CONTENDED)])
         } else {
             let group = &jobs[outcomes.len()..jobs.len().min(outcomes.len() + at_once)];
-            attempt(group, watched, &source, contender.conflicts(), Splits::Held).await
+            attempt(group, watched, &source, contender, Splits::Held).await
         };
         match attempt {
             Attempt::Answered(answered) => {
-                (at_once, contender) = (2 * at_once.max(answered.len()).min(GROUP_LEN_MAX), new_contender());
+                at_once = 2 * at_once.max(answered.len()).min(GROUP_LEN_MAX);
+                contender.restart();
                 outcomes.extend(answered);
                 if outcomes.len() < jobs.len() {
                     source = PageSource::new(&first.cx);
@@ -313,10 +188,6 @@ async fn run_all(
             Attempt::Fewer(count) => at_once = count,
             Attempt::Conflict(_) if contender.conflicts() + 1 >= conflicts_max => break,
             Attempt::Conflict(used) => {
-                // A shorter transaction is more likely to win against another proxy.
-                if contender.conflicts() > 1 {
-                    at_once = at_once.min(jobs.len()).div_ceil(2);
-                }
                 if let Err(failure) = contender.lost(&first.cx, &used).await {
                     outcomes.push(Err(failure));
                 }
@@ -346,12 +217,12 @@ async fn attempt(
     jobs: &[Job],
     watched: &Arc<Watched>,
     source: &Arc<PageSource>,
-    conflicts: u32,
+    contender: &Contender,
     splits: Splits,
 ) -> Attempt {
-    let cx = &jobs[0].cx;
+    let cx = &*contender.context(&jobs[0].cx);
     let staged = cx.begin(watched.clone(), source.clone());
-    if conflicts >= CONFLICTS_BEFORE_RELAXING {
+    if contender.conflicts() >= CONFLICTS_BEFORE_RELAXING {
         staged.relax_probed_keys();
     }
     prefetch(jobs, &staged).await;

@@ -198,7 +198,7 @@ async fn change_expiry(
     expiry: Expiry,
     wanted: impl Fn(&Record, u64) -> bool + Copy + Send + Sync + 'static,
 ) -> Outcome {
-    let (is_alone, mut contender) = (!cx.is_staged(), Contender::within_turn());
+    let (is_alone, mut contender) = (!cx.is_staged(), Contender::without_turn());
     loop {
         let name = key.clone();
         let work = move |cx: Context| stage_expiry(cx, name.clone(), expiry, wanted, is_alone);

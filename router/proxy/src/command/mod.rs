@@ -64,7 +64,6 @@ use crate::resp::Reply;
 use crate::room::Unwritten;
 use crate::server::Shared;
 use crate::staged::Staged;
-use crate::turns::Turns;
 use crate::{Cursors, Failure};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
@@ -105,8 +104,6 @@ pub struct Context {
     pub interrupt: CancellationToken,
     /// Positions of SCANs under way.
     pub cursors: Arc<Cursors>,
-    /// Clients that change the same key.
-    pub turns: Arc<Turns>,
     /// The clock of this machine when the command began, in ms since 1970; see `now_ms`.
     pub own_ms: u64,
     /// What was read for the answer so far.
@@ -132,7 +129,6 @@ impl Context {
 
     /// For one command on a table.
     pub fn new(shared: &Shared, keys: Arc<dyn Keyspace>) -> Self {
-        let (cursors, turns) = (shared.cursors.clone(), shared.turns.clone());
         let unwritten = Arc::new(shared.room.unwritten(0));
         let own_ms = shared.clock.now_ms();
         Self {
@@ -143,8 +139,7 @@ impl Context {
             scripts: shared.scripts.clone(),
             interrupt: CancellationToken::new(),
             keys,
-            cursors,
-            turns,
+            cursors: shared.cursors.clone(),
             own_ms,
             unwritten,
         }

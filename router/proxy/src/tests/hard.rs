@@ -317,9 +317,10 @@ async fn below_level_4_fields_that_are_written_during_an_interrupted_expire_live
         client.shared.collections.level.hold_at_level_3();
         client.ask_long(&format!("HSET h{}", named(1900, |n| format!("f{n:04} v")))).await;
         client.expect(&[("EXPIRE h 40", ":1")]).await;
-        // Another proxy does not share this proxy's locks. It advances by one write for each poll, and dies when it is dropped.
+        // Writes come between all steps only if there are no turns.
+        client.memory.lacks_turns.store(true, Ordering::Relaxed);
+        // Another proxy advances by one write for each poll, and dies when it is dropped.
         let other = Context {
-            turns: Default::default(),
             collections: Default::default(),
             ..Context::new(&client.shared, client.memory.clone())
         };

@@ -2,13 +2,13 @@
 
 use super::{User, Who};
 use crate::Failure;
-use crate::keyspace::{Answer, Fields, Keyspace, Scope, Walk, Walked};
+use crate::keyspace::{Answer, Fields, Keyspace, Scope, Turn, Walk, Walked};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use std::net::IpAddr;
 use std::sync::Arc;
 use undb_access::{Pass, Verb};
-use undb_sdk::{Batch, Consistency, Key, Mutation, Record, WriteOutcome};
+use undb_sdk::{Batch, Consistency, Key, Mutation, Record, TurnMode, WriteOutcome};
 
 #[derive(Clone)]
 pub struct Guarded {
@@ -69,6 +69,19 @@ impl Keyspace for Guarded {
                 self.hold_splits_as_user().await?;
             }
             Ok(())
+        })
+    }
+
+    /// The turn leaves out the keys that the user cannot use. It is shared, and so limited by the leader, unless the user may
+    /// write all the others.
+    fn take_turn(self: Arc<Self>, mut keys: Vec<Key>, mode: TurnMode) -> BoxFuture<'static, Option<Turn>> {
+        Box::pin(async move {
+            let pass = self.user.pass(&self.table).await.ok()?;
+            let may_write = |key: &Key| pass.allows_hash_key(Verb::Write, &key.hash);
+            keys.retain(|key| may_write(key) || pass.allows_hash_key(Verb::Read, &key.hash));
+            let mode = if keys.iter().all(may_write) { mode } else { TurnMode::Shared };
+            let turn = self.keys.clone().take_turn(keys, mode).await?;
+            Some(Turn { keys: Arc::new(Self { keys: turn.keys, ..Self::clone(&self) }), ..turn })
         })
     }
 

@@ -15,13 +15,8 @@ use std::time::Duration;
 use tokio::task::{JoinSet, yield_now};
 use undb_sdk::{Batch, Key, Mutation, PutOptions};
 
-/// Returns the context of a proxy that shares only the table with others.
-fn proxy(client: &Client) -> Context {
-    Context { turns: Default::default(), ..context(client) }
-}
-
 /// Starts eight clients that repeat a command until the result is dropped.
-fn keep_writing(cx: &Context, line: &'static str) -> JoinSet<()> {
+pub(super) fn keep_writing(cx: &Context, line: &'static str) -> JoinSet<()> {
     let write = |_| {
         let cx = cx.clone();
         async move {
@@ -34,7 +29,7 @@ fn keep_writing(cx: &Context, line: &'static str) -> JoinSet<()> {
 }
 
 /// Returns a slow job that reads and then deletes its keys, and counts its attempts.
-fn drain(cx: &Context, keys: &[&'static str], attempts: &Arc<AtomicU32>) -> Job {
+pub(super) fn drain(cx: &Context, keys: &[&'static str], attempts: &Arc<AtomicU32>) -> Job {
     let (names, attempts) = (keys.join(" "), attempts.clone());
     let work = move |cx: Context| {
         let names = names.clone();
@@ -62,7 +57,7 @@ async fn writes_that_arrive_together_share_commits() {
         ("APPEND k x", "STRLEN k", ":64"),
     ] {
         let mut client = Client::new(None);
-        let cx = proxy(&client);
+        let cx = context(&client);
         let lines: Vec<String> = (0..64).map(|n| line.replace("{}", &n.to_string())).collect();
         let replies = join_all(lines.iter().map(|line| call(cx.clone(), line))).await;
         assert!(replies.iter().all(Result::is_ok), "{line}: {replies:?}");
@@ -87,7 +82,7 @@ async fn an_uncontended_put_or_increment_reads_nothing() {
 #[tokio::test]
 async fn merged_increments_fail_only_where_they_would_alone() {
     let mut client = Client::new(None);
-    let cx = proxy(&client);
+    let cx = context(&client);
     client.ask(&format!("SET k {}", i64::MAX - 3)).await;
     let replies =
         join_all(["INCR k", "INCR k", "INCRBY k 5", "INCR k"].map(|line| call(cx.clone(), line))).await;
@@ -103,7 +98,7 @@ async fn merged_increments_fail_only_where_they_would_alone() {
 #[tokio::test]
 async fn a_full_table_accepts_deletions_that_share_a_group_with_refused_writes() {
     let mut client = Client::new(None);
-    let cx = proxy(&client);
+    let cx = context(&client);
     client.ask("HSET k a 1 b 2").await;
     client.memory.is_full.store(true, Relaxed);
     let lines = ["HSET k x 1", "HSET k y 1", "HDEL k a", "HSET k z 1"];
@@ -118,7 +113,7 @@ async fn a_full_table_accepts_deletions_that_share_a_group_with_refused_writes()
 async fn a_full_table_refuses_merged_writes_in_one_request() {
     for line in ["SET k v", "INCR k"] {
         let client = Client::new(None);
-        let cx = proxy(&client);
+        let cx = context(&client);
         client.memory.is_full.store(true, Relaxed);
         *client.memory.writes_left.lock() = Some(10);
         let replies = join_all([line; 6].map(|line| call(cx.clone(), line))).await;
@@ -132,7 +127,7 @@ async fn steady_writers_do_not_starve_a_transaction_of_their_proxy() {
     for line in ["INCR k", "SET k v", "MSET k v", "HSET k f v", "SET k v KEEPTTL"] {
         for keys in [&["k"][..], &["k", "second"]] {
             let client = Client::new(None);
-            let (cx, attempts) = (proxy(&client), Arc::default());
+            let (cx, attempts) = (context(&client), Arc::default());
             call(cx.clone(), line).await.expect("a write");
             let _writers = keep_writing(&cx, line);
             assert_eq!(drain(&cx, keys, &attempts).run().await, Ok(Reply::Int(1)), "{line}");
@@ -165,8 +160,9 @@ async fn a_hash_that_replaces_a_busy_string_during_an_expire_keeps_its_fields() 
 #[tokio::test]
 async fn a_transaction_that_keeps_losing_does_not_stall_unrelated_transactions() {
     let client = Client::new(None);
-    let (cx, attempts) = (proxy(&client), Arc::new(AtomicU32::new(0)));
-    let _writers = keep_writing(&proxy(&client), "INCR k");
+    client.memory.lacks_turns.store(true, Relaxed);
+    let (cx, attempts) = (context(&client), Arc::new(AtomicU32::new(0)));
+    let _writers = keep_writing(&context(&client), "INCR k");
     // The first bystander occupies the lane, so that the loser and the second one form a group.
     let first = drain(&cx, &["a", "b"], &Arc::default()).run();
     let loser = drain(&cx, &["k", "other"], &attempts).run();

@@ -1,7 +1,7 @@
 //! The expiry of large hashes, their conversion, and the removal of their fields.
 
 use super::{KEY, call, collect_everything, context, context_at_level_3, cost};
-use crate::command::{Context, Existing, Hash, HashFormat, command, restore_value};
+use crate::command::{Existing, Hash, HashFormat, command, restore_value};
 use crate::keyspace::Keyspace;
 use crate::resp::Reply;
 use crate::tests::Client;
@@ -91,7 +91,9 @@ async fn a_conversion_keeps_the_fields_that_other_proxies_write_between_its_step
     for line in [hset("k", 2800), "EXPIRE k 40".to_owned()] {
         call(context_at_level_3(&client), &line).await.expect("a write");
     }
-    let converter = Context { turns: Default::default(), ..context(&client) };
+    // Writes come between all steps only if there are no turns.
+    client.memory.lacks_turns.store(true, Relaxed);
+    let converter = context(&client);
     let (mut expire, mut added) = (Box::pin(call(converter, "EXPIRE k 100")), 0);
     for step in 0.. {
         if let std::task::Poll::Ready(reply) = futures::poll!(&mut expire) {
@@ -184,7 +186,7 @@ async fn a_write_that_exceeds_a_commit_is_not_disturbed_by_other_clients() {
     ] {
         let mut client = Client::new(None);
         client.ask(prepare).await;
-        let mut write = Box::pin(call(Context { turns: Default::default(), ..context(&client) }, &huge));
+        let mut write = Box::pin(call(context(&client), &huge));
         while client.memory.len() < 6 {
             assert!(futures::poll!(&mut write).is_pending());
         }

@@ -2,7 +2,6 @@
 
 use super::{KEY, call, collect_everything, context, push};
 use crate::Failure;
-use crate::command::Context;
 use crate::keyspace::{Keyspace, Walk};
 use crate::resp::Reply;
 use crate::tests::Client;
@@ -51,15 +50,21 @@ async fn a_reader_of_a_group_is_unblocked_at_once_by_whatever_removes_its_stream
 async fn a_blocked_client_that_leaves_while_its_job_waits_takes_nothing() {
     let mut client = Client::new(None);
     let (blocked, pause) = (context(&client), || tokio::time::sleep(Duration::from_millis(1)));
-    let interrupt = blocked.interrupt.clone();
+    let (interrupt, same_proxy) = (blocked.interrupt.clone(), blocked.clone());
     let leave = async {
         pause().await;
-        let _turn = context(&client).take_turn(&["q".into()]).await;
-        call(Context { turns: Default::default(), ..context(&client) }, "RPUSH q job")
-            .await
-            .expect("a commit");
-        pause().await;
-        interrupt.cancel();
+        // This job keeps the key's lane busy while the element arrives and the client leaves.
+        let work = move |_| {
+            let interrupt = interrupt.clone();
+            async move {
+                pause().await;
+                interrupt.cancel();
+                Ok(Reply::OK)
+            }
+        };
+        let busy = same_proxy.job(&"q".into(), work).run();
+        let (busy, pushed) = tokio::join!(biased; busy, call(context(&client), "RPUSH q job"));
+        assert_eq!((busy, pushed), (Ok(Reply::OK), Ok(Reply::Int(1))));
     };
     assert_eq!(tokio::join!(call(blocked, "BLPOP q 0"), leave).0, Ok(Reply::NullArray));
     assert_eq!(client.ask("LLEN q").await, ":1");

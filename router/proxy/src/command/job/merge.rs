@@ -50,10 +50,9 @@ async fn add_sum(key: &Bytes, jobs: &[Job]) -> Result<Vec<Outcome>, Failure> {
     let sum =
         jobs.iter().try_fold(0, |sum: i64, job| sum.checked_add(job.amount)).ok_or(Failure::OVERFLOW)?;
     let cx = &jobs[0].cx;
-    cx.give_way(std::slice::from_ref(key)).await;
     let last = match cx.keys.write(Batch::new().and(Mutation::increment(top(key), sum))).await {
         // The store adds only to plain values, but a value with a content type is a string too.
-        Err(failure) if failure == Failure::WRONG_TYPE => return Ok(write_all(jobs, u32::MAX).await),
+        Err(failure) if failure == Failure::WRONG_TYPE => return Ok(write_all(jobs).await),
         outcome => outcome?.change().ok_or(Failure::INTERRUPTED)?.number,
     };
     let mut number = last.wrapping_sub(sum);

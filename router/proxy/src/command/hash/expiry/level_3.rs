@@ -39,7 +39,6 @@ pub async fn expire_in_steps(
     expiry: Expiry,
     wanted: impl Fn(&Record, u64) -> bool,
 ) -> Result<bool, Failure> {
-    let _turn = cx.take_turn(std::slice::from_ref(key)).await;
     let Item::Hash(_, head) = cx.item(key).await? else { return Ok(false) };
     if !wanted(&head, cx.now_ms())
         || (head.expire_at_ms != 0 && !spread(cx, key, &head, Expiry::Forever).await?)
@@ -100,7 +99,7 @@ async fn write_step(
     head: &Record,
     build: impl Fn(Expect, Found) -> Option<Batch>,
 ) -> Result<bool, Failure> {
-    let mut contender = Contender::within_turn();
+    let mut contender = Contender::writer();
     loop {
         let Item::Hash(hash, now) = cx.item(key).await? else { return Ok(false) };
         let is_same = now.expire_at_ms == head.expire_at_ms && hash.format == HashFormat::ExpiringFields;
@@ -108,7 +107,7 @@ async fn write_step(
         let Some(batch) = first.and_then(|first| build(Expect::Version(now.version), first)) else {
             return Ok(false);
         };
-        if cx.keys.write(batch).await?.is_applied() {
+        if contender.context(cx).keys.write(batch).await?.is_applied() {
             return Ok(true);
         }
         contender.lost(cx, std::slice::from_ref(key)).await?;

@@ -1,0 +1,71 @@
+//! Busy keys that are written through several proxies.
+
+use super::busy::{drain, keep_writing};
+use super::{call, context};
+use crate::resp::Reply;
+use crate::tests::Client;
+use futures::future::join_all;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+#[tokio::test]
+async fn steady_writers_of_another_proxy_do_not_starve_a_transaction() {
+    for line in ["INCR k", "SET k v", "HSET k f v", "RPUSH k v"] {
+        for keys in [&["k"][..], &["k", "second"]] {
+            let (client, attempts) = (Client::new(None), Arc::default());
+            call(context(&client), line).await.expect("a write");
+            let _writers = keep_writing(&context(&client), line);
+            assert_eq!(drain(&context(&client), keys, &attempts).run().await, Ok(Reply::Int(1)), "{line}");
+            assert!(attempts.load(Relaxed) <= 2, "{line}: {attempts:?} attempts");
+        }
+    }
+}
+
+#[tokio::test]
+async fn two_proxies_alternate_on_a_busy_key_with_whole_groups_and_stop_taking_turns_afterwards() {
+    const ROUNDS: usize = 60;
+    let client = Client::new(None);
+    let proxies = [context(&client), context(&client)];
+    // Every request counts, also one whose condition fails.
+    *client.memory.writes_left.lock() = Some(4 * ROUNDS);
+    let repeat = async |number: usize| {
+        for _ in 0..ROUNDS {
+            call(proxies[number % 2].clone(), "HINCRBY k f 1").await.expect("a commit");
+        }
+    };
+    join_all((0..64).map(&repeat)).await;
+    let requests = 4 * ROUNDS - client.memory.writes_left.lock().take().expect("it was set");
+    assert!(requests <= 2 * ROUNDS * 5 / 4, "{requests} write requests");
+    assert!(requests as u64 - client.memory.writes() <= 12, "lost commits among {requests}");
+    assert_eq!(call(context(&client), "HINCRBY k f 0").await, Ok(Reply::Int(64 * ROUNDS as i64)));
+
+    for _ in 0..2 {
+        client.memory.granted_turns.store(0, Relaxed);
+        repeat(0).await;
+    }
+    assert_eq!(client.memory.granted_turns.load(Relaxed), 0);
+}
+
+#[tokio::test]
+async fn commands_that_meet_only_clients_of_their_own_lane_take_no_turn() {
+    let client = Client::new(None);
+    let cx = context(&client);
+    for line in ["HINCRBY h f 1", "RPUSH l v", "INCR n", "SET s v"] {
+        assert!(join_all([line; 16].map(|line| call(cx.clone(), line))).await.iter().all(Result::is_ok));
+    }
+    assert_eq!(client.memory.granted_turns.load(Relaxed), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transaction_that_waits_for_a_turn_does_not_stall_later_ones_on_other_keys() {
+    let client = Client::new(None);
+    let cx = context(&client);
+    call(cx.clone(), "SET k v").await.expect("a write");
+    let turn = cx.keys.clone().take_turn(vec!["k".into()], undb_sdk::TurnMode::Exclusive).await;
+    tokio::select! {
+        biased;
+        outcome = drain(&cx, &["k", "other"], &Arc::default()).run() => panic!("it has not waited: {outcome:?}"),
+        outcome = drain(&cx, &["a", "b"], &Arc::default()).run() => assert_eq!(outcome, Ok(Reply::Int(0))),
+    }
+    drop(turn);
+}

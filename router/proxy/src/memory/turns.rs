@@ -1,0 +1,137 @@
+//! The turns of a table in memory. They cover whole hash keys, and each key is a fair lock that writes share.
+
+use super::Memory;
+use crate::keyspace::{Answer, Fields, Keyspace, Scope, Turn, Walk, Walked};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
+use tokio::time::timeout;
+use undb_sdk::{Batch, Key, Mutation, Partitioning, Record, WriteOutcome};
+
+/// Nobody waits longer, as if the turn of a holder that has stopped had expired.
+const LEASE: Duration = Duration::from_secs(1);
+
+/// Whether a write carries a turn.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Writer {
+    Holder,
+    Other,
+}
+
+#[derive(Default)]
+pub struct Locks(Mutex<HashMap<Bytes, Weak<RwLock<()>>>>);
+
+type Held = Mutex<Vec<OwnedRwLockWriteGuard<()>>>;
+
+impl Locks {
+    /// Waits for the earlier turns at some keys. Later turns wait until the result is dropped.
+    pub async fn admit(&self, mut keys: Vec<Bytes>, writer: Writer) -> Vec<OwnedRwLockReadGuard<()>> {
+        keys.sort_unstable();
+        keys.dedup();
+        let mut guards = Vec::new();
+        for key in keys {
+            let lock = self.0.lock().get(&key).and_then(Weak::upgrade);
+            if let Some(lock) = lock.filter(|_| writer == Writer::Other) {
+                guards.extend(timeout(LEASE, lock.read_owned()).await);
+            }
+        }
+        guards
+    }
+
+    fn get_or_create(&self, key: Bytes) -> Arc<RwLock<()>> {
+        let mut locks = self.0.lock();
+        let lock = locks.get(&key).and_then(Weak::upgrade).unwrap_or_default();
+        locks.insert(key, Arc::downgrade(&lock));
+        lock
+    }
+}
+
+pub async fn take(memory: Arc<Memory>, keys: Vec<Key>) -> Option<Turn> {
+    if memory.lacks_turns.load(Relaxed) {
+        return None;
+    }
+    let keys: BTreeSet<Bytes> = keys.into_iter().map(|key| key.hash).collect();
+    let (mut guards, mut was_contended) = (Vec::new(), false);
+    for key in keys {
+        let lock = memory.turns.get_or_create(key);
+        was_contended |= Arc::strong_count(&lock) > 1;
+        guards.push(timeout(LEASE, lock.write_owned()).await.ok()?);
+    }
+    memory.granted_turns.fetch_add(1, Relaxed);
+    let held = Arc::new(Mutex::new(guards));
+    let keys = Arc::new(InTurn { memory, held: Arc::downgrade(&held) });
+    Some(Turn { keys, was_contended, _guard: Box::new(held) })
+}
+
+struct InTurn {
+    memory: Arc<Memory>,
+    held: Weak<Held>,
+}
+
+impl InTurn {
+    fn writer(&self) -> Writer {
+        if self.held.upgrade().is_some_and(|held| !held.lock().is_empty()) {
+            Writer::Holder
+        } else {
+            Writer::Other
+        }
+    }
+}
+
+impl Keyspace for InTurn {
+    fn now_ms(&self) -> Option<u64> {
+        self.memory.now_ms()
+    }
+
+    fn scope(&self) -> Scope {
+        self.memory.scope()
+    }
+
+    fn shards(&self, keys: &[Key]) -> Vec<usize> {
+        self.memory.shards(keys)
+    }
+
+    fn get(&self, keys: Vec<Key>, values: bool) -> Answer<'_, Vec<Option<Record>>> {
+        self.memory.get(keys, values)
+    }
+
+    fn view(&self, keys: Vec<Key>) -> Answer<'_, (Vec<Option<Record>>, bool)> {
+        self.memory.view(keys)
+    }
+
+    fn write(&self, batch: Batch) -> Answer<'_, WriteOutcome> {
+        Box::pin(async move {
+            let is_commit =
+                batch.clone().encode_large(Partitioning::Range)?.iter().any(|one| one.condition.is_some());
+            let outcome = self.memory.write_as(batch, self.writer()).await;
+            if let Some(held) = self.held.upgrade().filter(|_| is_commit) {
+                held.lock().clear();
+            }
+            outcome
+        })
+    }
+
+    fn write_each(&self, mutations: Vec<Mutation>) -> Answer<'_, Vec<WriteOutcome>> {
+        Box::pin(self.memory.write_each_as(mutations, self.writer()))
+    }
+
+    fn fields(&self, fields: Fields, limit: usize) -> Answer<'_, Walked> {
+        self.memory.fields(fields, limit)
+    }
+
+    fn drop_fields(&self, hash: Bytes, prefix: Bytes) -> Answer<'_, ()> {
+        self.memory.drop_fields(hash, prefix)
+    }
+
+    fn walk(&self, walk: Walk, limit: usize) -> Answer<'_, Walked> {
+        self.memory.walk(walk, limit)
+    }
+
+    fn clear(&self) -> Answer<'_, ()> {
+        self.memory.clear()
+    }
+}
