@@ -390,7 +390,8 @@ impl Call<'_> {
         let turn = session.turn(bytes, left()).await?;
         let whole = attempt_timeout(self.core.options.timeouts.attempt, bytes, timeouts);
         let mut permit = None;
-        if turn.is_none() && matches!(op, kv_request::Op::Write(_)) {
+        // The holder of a turn at the leader bypasses the window, which may be full of writes that wait for that turn.
+        if turn.is_none() && self.table.turn.is_none() && matches!(op, kv_request::Op::Write(_)) {
             // A write that is sent with less time than this would probably end as ambiguous.
             let needed = whole.min(self.deadline.saturating_duration_since(self.started) / 2);
             permit = Some(session.admit_write(self.started, self.deadline - needed).await?);

@@ -306,7 +306,11 @@ impl Table {
         (call.deadline, call.request_id, call.repeatable, call.sites) =
             (deadline, Some(id), false, v1::SiteRule::Any);
         let outcome = match call.run(&Anchor::At(first.key.clone()), &op).await? {
-            (kv_response::Result::Write(write), _) => {
+            (kv_response::Result::Write(mut write), _) => {
+                // An older store answers the retry of a shared increment with the version of a later sum.
+                if self.omits_versions && write.applied {
+                    write.results.iter_mut().for_each(|result| result.version = 0);
+                }
                 own.inspect(|own| own.record(self, &Touched::by(mutations), write.position));
                 if let Some(turn) = &self.turn {
                     turn.note_answered(mutations);

@@ -86,9 +86,9 @@ impl Drop for UnansweredWrite {
 }
 
 /// A client that gets no answer within its deadline must assume that its write may have been applied. So a request waits
-/// for only half of its time.
+/// for only half of its time, including the delay until the next check.
 fn answer_by(reply: &Reply, deadline: Instant) -> Instant {
-    reply.began + (deadline - reply.began) / 2
+    reply.began + ((deadline - reply.began) / 2).saturating_sub(CHECK_INTERVAL)
 }
 
 /// Hands a write to the writer, at once or after the earlier turns at its keys.

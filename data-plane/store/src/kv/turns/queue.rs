@@ -188,7 +188,8 @@ impl<W, R, H> TurnQueue<W, R, H> {
                 self.changes.events.push(Event::Supersede(superseded));
             }
             (entry.keys, entry.until) = (keys, answer_by);
-            return self.pass_if_due(number, now);
+            self.pass_if_due(number, now);
+            return self.refuse_if_late(number, now);
         }
         self.last_number += 1;
         let (number, mut blockers) = (self.last_number, 0);
@@ -212,6 +213,7 @@ impl<W, R, H> TurnQueue<W, R, H> {
         let entry =
             Write { keys, id, stage, arrived: now, until: answer_by, blockers, followers: Vec::new() };
         self.writes.insert(number, entry);
+        self.refuse_if_late(number, now);
     }
 
     /// Records that a write of `Event::Pass` has been answered.

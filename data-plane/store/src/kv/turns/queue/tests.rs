@@ -122,6 +122,23 @@ fn a_refused_write_and_a_waiting_turn_keep_their_places_until_they_lapse() {
 }
 
 #[test]
+fn a_write_without_time_to_wait_is_refused_at_once_and_keeps_its_place() {
+    let mut shard = Shard::new();
+    let hurry = |shard: &mut Shard| {
+        let request = WriteRequest { keys: keys("a"), id: Some((1, 2)), turn: 0, answer_by: shard.now };
+        shard.queue.write(request, 2, shard.now);
+        shard.events()
+    };
+    shard.ask(1, "a");
+    assert_eq!(hurry(&mut shard), ["refuse 2"]);
+    shard.ask(3, "a");
+    assert_eq!(hurry(&mut shard), ["refuse 2"]);
+    assert_eq!(shard.release(1), NOTHING);
+    assert_eq!(hurry(&mut shard), ["pass 2"]);
+    assert_eq!(shard.finish(2), ["held 3"]);
+}
+
+#[test]
 fn a_turn_ends_without_renewal_with_its_session_and_at_the_limit() {
     let mut shard = Shard::new();
     shard.ask(1, "a");
