@@ -80,7 +80,7 @@ impl ReplacedHashes {
                 && let Ok(hash) = Hash::decode(&record.value)
             {
                 let (cx, name) = locate(shared, table, &key);
-                let entry = register(&name, hash.generation, shared.now_ms(table)).overdrawing();
+                let entry = register(&name, hash.generation, KIND_HASH, shared.now_ms(table)).overdrawing();
                 table.write(Batch::new().and(entry)).await?;
                 hashes.push((cx, name, hash));
             }

@@ -6,11 +6,13 @@
 //! ```text
 //! (FF "undb:paged", generation u64)    kind 8: time of registration u64 | the collection's key
 //! ```
+//! The time of a hash or a paged string has the bit `LEVEL_4_ENTRY`.
+//!
 //! Every proxy walks the registries of its tables. If a key's top record does not name an entry's generation, it never will
 //! again, because generations are not reused. The pages are removed first and the entry last, so a crash loses no work.
 
 use super::head::{is_collection, summary};
-use super::{KIND_REGISTRY, PageId};
+use super::{KIND_LIST, KIND_REGISTRY, KIND_STREAM, PageId};
 use crate::Failure;
 use crate::command::{Hash, KIND_HASH, top};
 use crate::keyspace::{Fields, Found, Keyspace};
@@ -30,6 +32,9 @@ const IDLE_INTERVALS: u32 = 10;
 /// A younger entry may belong to a transaction that has yet to commit. It is far longer than `COMMIT_TIME_MAX`.
 const GRACE_MS: u64 = 5 * 60 * 1000;
 const ENTRIES_AT_ONCE: usize = 256;
+/// IMPORTANT: a proxy of level 3 takes every key that is no list, set, sorted set or stream for deleted, and would remove the
+/// pages of a live string. This bit puts the time of registration in the future, so such a proxy skips the entry.
+const LEVEL_4_ENTRY: u64 = 1 << 63;
 
 fn entry_key(generation: u64) -> Key {
     Key::new(REGISTRY, Bytes::copy_from_slice(&generation.to_be_bytes()))
@@ -40,10 +45,11 @@ pub fn unregister(generation: u64) -> Mutation {
     Mutation::delete(entry_key(generation))
 }
 
-/// Returns the registry's entry for a generation.
-pub fn register(key: &Bytes, generation: u64, now_ms: u64) -> Mutation {
+/// Returns the registry's entry for a generation of a value whose top record has this kind.
+pub fn register(key: &Bytes, generation: u64, kind: u32, now_ms: u64) -> Mutation {
+    let time = if (KIND_LIST..=KIND_STREAM).contains(&kind) { now_ms } else { now_ms | LEVEL_4_ENTRY };
     let at = entry_key(generation);
-    let value = Bytes::from([&now_ms.to_be_bytes()[..], key].concat());
+    let value = Bytes::from([&time.to_be_bytes()[..], key].concat());
     Mutation::put_with(at, value, PutOptions::new().kind(KIND_REGISTRY).expiry(Expiry::Forever))
 }
 
@@ -141,7 +147,7 @@ async fn remove_unused(keys: &dyn Keyspace, entries: &[Found]) -> Result<usize, 
     let now_ms = keys.now_ms().unwrap_or(0);
     let due = |entry: &Found| {
         let (generation, mut key) = (entry.key.sort.clone().try_get_u64().ok()?, entry.record.value.clone());
-        let is_old = now_ms.saturating_sub(key.try_get_u64().ok()?) > GRACE_MS;
+        let is_old = now_ms.saturating_sub(key.try_get_u64().ok()? & !LEVEL_4_ENTRY) > GRACE_MS;
         (is_old && entry.record.kind == KIND_REGISTRY).then(|| {
             // An entry that has been renewed since it was read must stay.
             (Mutation::delete(&entry.key).when(Expect::Version(entry.record.version)), generation, key)

@@ -130,7 +130,7 @@ impl Head {
             let (root, has_pages) = tree.save().await?;
             put_sized(&mut roots, &root);
             if has_pages && !std::mem::replace(&mut self.is_registered, true) {
-                staged.register(key, *generation);
+                staged.register(key, *generation, self.kind);
             }
         }
         if self.is_new {

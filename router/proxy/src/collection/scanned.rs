@@ -70,7 +70,7 @@ impl ScannedCollection {
         head[REGISTERED] = has_pages.into();
         if has_pages {
             staged.replace_pages(key, generation, self.pages.clone(), Vec::new())?;
-            staged.register(key, generation);
+            staged.register(key, generation, options.kind);
         }
         cx.remove(key).await?;
         cx.keys.write(Batch::new().and(Mutation::put_with(top(key), Bytes::from(head), options))).await?;

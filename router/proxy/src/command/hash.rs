@@ -7,7 +7,7 @@ pub mod expiry;
 pub mod rewrite;
 
 use super::args::{integer, is, parse_integer};
-use super::model::{FIRST_GENERATION_WRITTEN_AHEAD, Hash, HashFormat, Item, KIND_FIELD};
+use super::model::{FIRST_GENERATION_WRITTEN_AHEAD, Hash, HashFormat, Item, KIND_FIELD, KIND_HASH};
 use super::model::{any_field, field_name, generation_in, top};
 use super::number::{add_float, check_increment};
 use super::{ANSWER_BYTES_MAX, Contender, Context, FIELDS_MAX, Outcome};
@@ -122,7 +122,7 @@ pub async fn new_hash(cx: &Context, key: &Bytes, len: u64) -> Result<Hash, Failu
     if len <= SMALL_LEN_MAX || !cx.allows_large_hashes().await {
         return Ok(hash);
     }
-    cx.transaction()?.register(key, hash.generation);
+    cx.transaction()?.register(key, hash.generation, KIND_HASH);
     Ok(Hash { format: HashFormat::Registered, ..hash })
 }
 

@@ -4,9 +4,10 @@
 //! generation is in the collector's registry until then.
 
 use super::Staged;
+use super::pages::Registration;
 use crate::Failure;
 use crate::collection::unregister;
-use crate::command::generation_in;
+use crate::command::{KIND_HASH, generation_in};
 use crate::keyspace::Fields;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -74,8 +75,10 @@ impl Staged {
 
     /// Enters generations in the registry. A failure is ignored, because a deletion must not depend on the registry's shard.
     pub(super) async fn register_dropped(&self, dropped: &[Dropped]) {
-        let generations: Vec<(Bytes, u64)> =
-            dropped.iter().filter_map(|(key, prefix)| Some((key.clone(), generation_in(prefix)?))).collect();
+        let generations: Vec<Registration> = dropped
+            .iter()
+            .filter_map(|(key, prefix)| Some((key.clone(), generation_in(prefix)?, KIND_HASH)))
+            .collect();
         if generations.is_empty() {
             return;
         }

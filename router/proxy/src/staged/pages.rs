@@ -74,13 +74,16 @@ impl PageSource {
     }
 }
 
+/// The key of a value, its generation, and the kind of its top record.
+pub(super) type Registration = (Bytes, u64, u32);
+
 /// What a transaction does to pages. Each comes with the key of its collection.
 #[derive(Default)]
 pub(super) struct PageChanges {
     added: HashMap<PageId, (Bytes, Bytes)>,
     added_bytes: usize,
     removed: Vec<(PageId, Bytes)>,
-    registered: Vec<(Bytes, u64)>,
+    registered: Vec<Registration>,
     /// Puts of other records that are committed like pages, each with the size of its value.
     unreferenced: Vec<(Mutation, usize)>,
 }
@@ -189,8 +192,8 @@ impl Staged {
     }
 
     /// Enters a generation in the collector's registry before the commit.
-    pub fn register(&self, key: &Bytes, generation: u64) {
-        self.state.lock().pages.registered.push((key.clone(), generation));
+    pub fn register(&self, key: &Bytes, generation: u64, kind: u32) {
+        self.state.lock().pages.registered.push((key.clone(), generation, kind));
     }
 
     /// Adds records that only the commit makes visible, each with the size of its value. Their generation must be registered.
@@ -287,7 +290,7 @@ impl Staged {
     async fn write_ahead(
         &self,
         puts: Vec<(Mutation, usize)>,
-        generations: &[(Bytes, u64)],
+        generations: &[Registration],
         registered_at: &mut Instant,
     ) -> Result<(), Failure> {
         let mut puts = puts.into_iter();
@@ -307,12 +310,12 @@ impl Staged {
 
     /// The registry is written with the proxy's own rights, so a user must first show that it may write the keys. It does so by
     /// deleting a page of each generation, which has none yet.
-    pub(super) async fn check_may_register(&self, generations: &[(Bytes, u64)]) -> Result<(), Failure> {
+    pub(super) async fn check_may_register(&self, generations: &[Registration]) -> Result<(), Failure> {
         let is_confined = self.source.whole.as_ref().is_some_and(|whole| !Arc::ptr_eq(whole, &self.table));
         if generations.is_empty() || !is_confined {
             return Ok(());
         }
-        let delete = |(key, generation): &(Bytes, u64)| {
+        let delete = |(key, generation, _): &Registration| {
             Mutation::delete(PageId { generation: *generation, number: 0 }.key(key))
         };
         self.table.write_each(generations.iter().map(delete).collect()).await.map(drop)
@@ -325,7 +328,7 @@ impl Staged {
 
     pub(super) async fn write_registry(
         &self,
-        generations: &[(Bytes, u64)],
+        generations: &[Registration],
         overdraws: bool,
     ) -> Result<(), Failure> {
         if generations.is_empty() {
@@ -333,8 +336,8 @@ impl Staged {
         }
         // The transaction's own time stands still, however long the transaction takes.
         let now_ms = self.table.now_ms().unwrap_or(self.own_ms);
-        let entry = |(key, generation): &(Bytes, u64)| {
-            let put = register(key, *generation, now_ms);
+        let entry = |(key, generation, kind): &Registration| {
+            let put = register(key, *generation, *kind, now_ms);
             if overdraws { put.overdrawing() } else { put }
         };
         let entries = generations.iter().map(entry).collect();

@@ -4,7 +4,8 @@ use super::{call, collect_everything, context};
 use crate::keyspace::{Keyspace, Walk};
 use crate::resp::Reply;
 use crate::tests::Client;
-use undb_sdk::{Batch, Mutation, PutOptions};
+use std::sync::atomic::Ordering::Relaxed;
+use undb_sdk::{Batch, Expect, Expiry, Mutation, PutOptions};
 
 fn words(count: usize, word: impl Fn(usize) -> String) -> String {
     (0..count).map(|n| format!(" {}", word(n))).collect()
@@ -106,4 +107,44 @@ async fn a_small_hash_is_deleted_with_its_fields_in_one_write() {
     assert_eq!((client.memory.writes(), client.memory.len()), (2, 0));
     client.ask("HSET h f v").await;
     assert_eq!(client.ask("DEL h h missing").await, ":1");
+}
+
+#[tokio::test]
+async fn the_collector_of_level_3_skips_only_the_entries_of_types_that_it_does_not_know() {
+    for (line, is_skipped) in [
+        (format!("SETRANGE k 0 {}", "x".repeat(40_000)), true),
+        (format!("HSET k{}", words(100, |n| format!("f{n} v"))), true),
+        (format!("RPUSH k{}", words(100, |n| format!("{n:0>1000}"))), false),
+    ] {
+        let client = Client::new(None);
+        call(context(&client), &line).await.expect("a write");
+        let (records, _) = client.memory.walk(Walk::keys(None), usize::MAX).await.expect("a table in memory");
+        let entry = records.iter().find(|found| found.record.kind == 8).expect("a registry entry");
+        let entry = client.memory.get(vec![entry.key.clone()], true).await.expect("a read").pop().flatten();
+        let registered_ms =
+            u64::from_be_bytes(entry.expect("an entry").value[..8].try_into().expect("a time"));
+        // That collector looks only at the entries that were registered in the past.
+        assert_eq!(registered_ms > client.memory.now_ms.load(Relaxed) + 3_600_000, is_skipped);
+    }
+}
+
+#[tokio::test]
+async fn a_large_hash_outlives_the_expiry_that_a_proxy_of_level_3_gave_its_fields() {
+    for len in [100, 1000] {
+        let mut client = Client::new(None);
+        let line = format!("HSET k{}", words(len, |n| format!("f{n} v")));
+        call(context(&client), &line).await.expect("a write");
+        let (records, _) = client.memory.walk(Walk::keys(None), usize::MAX).await.expect("a table in memory");
+        let expiry = Expiry::AtMs(client.memory.now_ms.load(Relaxed) + 10_000);
+        for part in records.chunks(600) {
+            let changes = part.iter().filter(|found| found.record.kind <= 2).map(|found| {
+                Mutation::set_expiry(&found.key, expiry).when(Expect::Version(found.record.version))
+            });
+            assert!(client.memory.write(changes.collect()).await.expect("a table in memory").is_applied());
+        }
+        assert_eq!([client.ask("HSET k a v").await, client.ask("EXPIRE k 100").await], [":1", ":1"]);
+        client.memory.now_ms.fetch_add(99_000, Relaxed);
+        let names = call(context(&client), "HKEYS k").await;
+        assert!(matches!(names, Ok(Reply::Array(names)) if names.len() == len + 1));
+    }
 }

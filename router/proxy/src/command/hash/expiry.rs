@@ -15,7 +15,7 @@ pub use level_3::expire_in_steps;
 
 use super::{SMALL_LEN_MAX, names_of, part_len};
 use crate::Failure;
-use crate::command::model::{Hash, HashFormat, Item, same_expiry, top};
+use crate::command::model::{Hash, HashFormat, Item, KIND_HASH, same_expiry, top};
 use crate::command::{Context, FIELDS_MAX, unless_hash};
 use crate::keyspace::{Fields, Found};
 use crate::resp::Reply;
@@ -42,13 +42,27 @@ fn may_expire(cx: &Context, key: &Bytes, top: &Record) -> bool {
     top.expire_at_ms != 0 || undecided_expiry(cx, key).is_some()
 }
 
+/// Returns true if a proxy of level 3, whose EXPIRE does not read the format, has given the fields of a registered hash an
+/// expiry. They would vanish too early once the hash gets a later one. Only the first fields are checked.
+async fn has_expiring_fields(cx: &Context, key: &Bytes, hash: Hash, top: &Record) -> Result<bool, Failure> {
+    if top.expire_at_ms == 0 {
+        return Ok(false);
+    }
+    // The read is outside the transaction, so that it does not conflict with the writers of these fields.
+    let keys = cx.whole.at_primary().unwrap_or_else(|| cx.whole.clone());
+    let asked = Fields { hash: key.clone(), prefix: hash.prefix(), from: None, values: false };
+    let (first, _) = keys.fields(asked, SMALL_LEN_MAX as usize).await?;
+    Ok(first.iter().any(|field| field.record.expire_at_ms != 0))
+}
+
 /// Stages a new expiry of a hash. Returns false, and stages nothing, if the command `is_alone` and would change many fields.
 pub async fn expire_hash(cx: &Context, key: &Bytes, expiry: Expiry, is_alone: bool) -> Result<bool, Failure> {
     let Item::Hash(hash, record) = cx.item(key).await? else { return Err(Failure::CONTENDED) };
     let is_long = is_alone && hash.len > FIELDS_MAX as u64;
     let converts = match hash.format {
         HashFormat::ExpiringFields => hash.len > SMALL_LEN_MAX && cx.allows_large_hashes().await,
-        format => format == HashFormat::Converting,
+        HashFormat::Converting => true,
+        HashFormat::Registered => has_expiring_fields(cx, key, hash, &record).await?,
     };
     if converts {
         if is_long && may_expire(cx, key, &record) {
@@ -101,7 +115,7 @@ async fn convert(cx: &Context, key: &Bytes, hash: Hash, top: &Record) -> Result<
 
 async fn stage_format(cx: &Context, key: &Bytes, hash: Hash, format: HashFormat) -> Result<Hash, Failure> {
     if hash.format == HashFormat::ExpiringFields {
-        cx.transaction()?.register(key, hash.generation);
+        cx.transaction()?.register(key, hash.generation, KIND_HASH);
     }
     let hash = Hash { format, ..hash };
     cx.keys.write(Batch::new().and(hash.put(key, Expiry::Keep))).await?;
@@ -110,8 +124,11 @@ async fn stage_format(cx: &Context, key: &Bytes, hash: Hash, format: HashFormat)
 
 /// Converts the hash under a key in several commits, unless another client replaces it meanwhile.
 pub async fn convert_in_steps(cx: &Context, key: &Bytes) -> Result<(), Failure> {
-    let Item::Hash(hash, _) = cx.item(key).await? else { return Ok(()) };
-    if !advance(cx, key, hash, HashFormat::ExpiringFields, HashFormat::Converting).await? {
+    let Item::Hash(hash, record) = cx.item(key).await? else { return Ok(()) };
+    let converts_again =
+        hash.format == HashFormat::Registered && has_expiring_fields(cx, key, hash, &record).await?;
+    let format = if converts_again { HashFormat::Registered } else { HashFormat::ExpiringFields };
+    if !advance(cx, key, hash, format, HashFormat::Converting).await? {
         return Ok(());
     }
     let (cx, mut from) = (&cx.clone().at_primary_if(true), None);

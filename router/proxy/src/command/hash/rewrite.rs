@@ -5,7 +5,7 @@
 
 use super::{PART_LEN_MAX, fields_of, part_len};
 use crate::Failure;
-use crate::command::model::{FIRST_GENERATION_WRITTEN_AHEAD, Hash, HashFormat, top};
+use crate::command::model::{FIRST_GENERATION_WRITTEN_AHEAD, Hash, HashFormat, KIND_HASH, top};
 use crate::command::{ANSWER_BYTES_MAX, Context, FIELDS_MAX};
 use crate::keyspace::{Fields, Found};
 use crate::resp::Reply;
@@ -88,7 +88,7 @@ pub async fn replace(
     let generation = rand::random_range(FIRST_GENERATION_WRITTEN_AHEAD..=u64::MAX);
     let hash = Hash { generation, len: fields.len() as u64, format: HashFormat::Registered };
     let staged = cx.transaction()?;
-    staged.register(key, generation);
+    staged.register(key, generation, KIND_HASH);
     staged.add_unreferenced(
         fields
             .iter()
