@@ -5,7 +5,7 @@ use crate::cluster::{Cluster, World, shard};
 use std::time::{Duration, Instant};
 use undb_proto::v1::{self, route_update::Update};
 use undb_sdk::probe::{Doubt, Outline};
-use undb_sdk::{Batch, Client, ErrorCode, Mutation, TurnMode};
+use undb_sdk::{Batch, Client, ErrorCode, Expect, Mutation, TurnMode};
 
 async fn until(cluster: &Cluster, is_so: impl Fn(&World) -> bool) {
     while !is_so(&cluster.world.lock()) {
@@ -28,6 +28,29 @@ async fn an_older_store_grants_no_turn_and_refuses_a_kind_guard_instead_of_ignor
         table.write(Batch::new().and(Mutation::delete("k").unless_kinds(2))).await.expect_err("refused");
     assert_eq!((refusal.code(), cluster.world.lock().requests.len()), (ErrorCode::NotSupported, 2));
     assert!(table.get("k").await.expect("read").is_some());
+}
+
+#[tokio::test]
+async fn a_turn_is_renewed_until_its_commit_and_released_only_without_one() {
+    let cluster = Cluster::start(vec![shard(1, "", "", 1)]).await;
+    let table = cluster.client().await.table("default").await.expect("exists");
+    let has = |world: &World, entry| world.turn_log.as_ref().is_some_and(|log| log.contains(&entry));
+    cluster.world.lock().turn_log = Some(Vec::new());
+    for commits in [true, false] {
+        let turn =
+            table.take_turn(&["k".into()], TurnMode::Exclusive).await.expect("an answer").expect("a turn");
+        assert!(turn.was_contended());
+        until(&cluster, |world| has(world, "renew")).await;
+        if commits {
+            table.put("other", "v").await.expect("written");
+            turn.table().put("page", "v").await.expect("written");
+            turn.table().compare_and_set("k", Expect::Absent, "v").await.expect("written");
+        }
+    }
+    until(&cluster, |world| has(world, "release")).await;
+    let mut log = cluster.world.lock().turn_log.take().expect("it was set");
+    log.retain(|entry| *entry != "renew");
+    assert_eq!(log, ["wait", "grant", "write", "commit", "grant", "release"]);
 }
 
 /// Scenario 2, tikv/tikv#4125.

@@ -58,6 +58,8 @@ pub struct World {
     /// What the router says; `None`: the same as `shards`.
     pub stale_route: Option<Vec<v1::Shard>>,
     pub applies: u64,
+    /// Leaders grant a turn at the second request, and note here what they are asked. `None` means that they know no turns.
+    pub turn_log: Option<Vec<&'static str>>,
     pub requests: Vec<u64>,
     /// Stores that were sent a large value, and how long the client said it would wait.
     pub large: Vec<(u64, u32)>,
@@ -122,6 +124,7 @@ impl Cluster {
             route_version: 1,
             stale_route: None,
             applies: 0,
+            turn_log: None,
             requests: Vec::new(),
             large: Vec::new(),
             resolves: 0,
@@ -311,6 +314,24 @@ impl World {
     }
 
     fn run(&mut self, header: &v1::Header, op: kv_request::Op) -> kv_response::Result {
+        match (&mut self.turn_log, &op) {
+            (Some(log), kv_request::Op::Turn(turn)) => {
+                use v1::turn_response::State;
+                let (entry, state) = match turn {
+                    _ if turn.releases => ("release", State::None),
+                    _ if turn.prefixes.is_empty() => ("renew", State::Held),
+                    _ if log.contains(&"wait") => ("grant", State::Held),
+                    _ => ("wait", State::Waiting),
+                };
+                log.push(entry);
+                let response = v1::TurnResponse { state: state.into(), was_contended: true, lease_ms: 40 };
+                return kv_response::Result::Turn(response);
+            }
+            (Some(log), kv_request::Op::Write(_)) if header.turn != 0 => {
+                log.push(if header.ends_turn { "commit" } else { "write" });
+            }
+            _ => {}
+        }
         match op {
             kv_request::Op::Get(get) => {
                 let record = |k: &Bytes| v1::MaybeRecord { record: self.records.get(k).cloned() };
