@@ -1,3 +1,5 @@
+//! Tests of the order of turns and writes, and of their time limits.
+
 use super::*;
 use proptest::prelude::*;
 
