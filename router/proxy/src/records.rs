@@ -2,16 +2,21 @@
 
 use crate::Failure;
 use crate::collection::register;
-use crate::command::{Context, Hash, KIND_HASH, is_paged_string, unless_hash, whole};
+use crate::command::{Context, FIRST_GENERATION_WRITTEN_AHEAD, Hash, KIND_HASH};
+use crate::command::{any_field, generation_in, is_paged_string, unless_hash, whole};
 use crate::import::is_redis_top;
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Fields, Keyspace};
 use crate::layout::{Tagged, named, placed};
 use crate::server::Shared;
 use bytes::Bytes;
+use futures::future::join_all;
 use std::sync::Arc;
 use undb_proto::v1::mutation::Op;
 use undb_sdk::{Batch, Error, Key, Mutation, Partitioning, Record, Table};
 use undb_types::{Feature, VALUE_BYTES_MAX, redis_kind};
+
+/// How many keys are searched for unused fields concurrently.
+const AT_ONCE: usize = 32;
 
 /// Returns the name of a stored top record, and a context in which that name leads to the record. It must run no jobs.
 fn locate(shared: &Shared, table: &Table, top: &Key) -> (Context, Bytes) {
@@ -58,8 +63,8 @@ pub async fn guarded(shared: &Shared, table: &Table, mutations: &[Mutation]) -> 
     Some(mutations.iter().cloned().zip(replaces).map(guard).collect())
 }
 
-/// The hashes that a batch is about to replace or delete.
-pub struct ReplacedHashes(Vec<(Context, Bytes, Hash)>);
+/// The keys that a batch is about to replace or delete, each with the hash that it held.
+pub struct ReplacedHashes(Vec<(Context, Bytes, Option<Hash>)>);
 
 impl ReplacedHashes {
     /// Enters the hashes in the collector's registry. Returns `None` if the batch has no mutation that `guarded` guards.
@@ -75,23 +80,69 @@ impl ReplacedHashes {
         }
         let (heads, mut hashes) = (table.meta_many(keys.clone()).await?, Vec::new());
         for (key, head) in keys.into_iter().zip(heads) {
+            let ((cx, name), mut held) = (locate(shared, table, &key), None);
             if head.is_some_and(|head| head.kind == KIND_HASH)
                 && let Some(record) = table.get(&key).await?
                 && let Ok(hash) = Hash::decode(&record.value)
             {
-                let (cx, name) = locate(shared, table, &key);
                 let entry = register(&name, hash.generation, KIND_HASH, shared.now_ms(table)).overdrawing();
                 table.write(Batch::new().and(entry)).await?;
-                hashes.push((cx, name, hash));
+                held = Some(hash);
             }
+            hashes.push((cx, name, held));
         }
         Ok(Some(Self(hashes)))
     }
 
     /// Removes the fields of the hashes that are gone, so that they need not wait for the collector.
     pub async fn remove_fields(self) {
-        for (cx, name, hash) in self.0 {
-            cx.drop_generation(&name, hash).await;
+        for part in self.0.chunks(AT_ONCE) {
+            let mut removals = Vec::with_capacity(part.len());
+            for (cx, name, held) in part {
+                removals.push(remove_unused_fields(cx, name, *held));
+            }
+            join_all(removals).await;
         }
+    }
+}
+
+/// Removes the fields of the hash that a key `held`, and of any hash that was created after it and replaced without being
+/// registered. Each generation is seen before `drop_generation` reads the top record, so a live hash keeps its fields.
+async fn remove_unused_fields(cx: &Context, name: &Bytes, held: Option<Hash>) {
+    if let Some(hash) = held {
+        cx.drop_generation(name, hash).await;
+    }
+    let mut from = None;
+    loop {
+        let asked = Fields { hash: name.clone(), prefix: any_field(), from, values: false };
+        let Ok((found, _)) = cx.keys.fields(asked, 1).await else { return };
+        let field = found.first().filter(|found| found.record.kind == redis_kind::FIELD);
+        let generation = field.and_then(|field| generation_in(&field.key.sort));
+        let Some(generation) = generation.filter(|generation| *generation < FIRST_GENERATION_WRITTEN_AHEAD)
+        else {
+            return;
+        };
+        cx.drop_generation(name, Hash::empty(generation)).await;
+        from = Some(Hash::empty(generation + 1).prefix());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::Client;
+    use undb_sdk::Expiry;
+
+    #[tokio::test]
+    async fn unregistered_fields_are_removed_unless_they_are_live_or_written_ahead() {
+        let (mut client, key) = (Client::new(None), Bytes::from_static(b"k"));
+        client.ask("HSET k f v").await;
+        for generation in [0, FIRST_GENERATION_WRITTEN_AHEAD - 1, FIRST_GENERATION_WRITTEN_AHEAD] {
+            let put = Hash::empty(generation).put_field(&key, b"f", "old".into(), Expiry::Forever);
+            client.memory.write(Batch::new().and(put)).await.expect("a table in memory");
+        }
+        remove_unused_fields(&Context::new(&client.shared, client.memory.clone()), &key, None).await;
+        assert_eq!(client.memory.len(), 3);
+        assert_eq!(client.ask("HGET k f").await, "$1 v");
     }
 }
