@@ -93,6 +93,11 @@ pub trait Keyspace: Send + Sync + 'static {
         None
     }
 
+    /// Returns the same handle, with its turn, but without a user's restrictions. Returns `None` if it has no restrictions.
+    fn unconfined(&self) -> Option<Arc<dyn Keyspace>> {
+        None
+    }
+
     /// The table of the cluster behind it, without any check of a user's rights.
     fn table(&self) -> Option<undb_sdk::Table> {
         None

@@ -70,6 +70,10 @@ impl Keyspace for Tagged {
         Some(Arc::new(Tagged(self.0.reading(consistency)?)))
     }
 
+    fn unconfined(&self) -> Option<Arc<dyn Keyspace>> {
+        Some(Arc::new(Self(self.0.unconfined()?)))
+    }
+
     fn untagged(&self) -> Option<Arc<dyn Keyspace>> {
         Some(self.0.clone())
     }

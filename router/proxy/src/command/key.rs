@@ -2,7 +2,7 @@
 
 use super::args::{self, Unit, expire_at, integer, is};
 use super::hash::expiry::{convert_in_steps, expire_hash, expire_in_steps};
-use super::model::{KEYS_MAX, KIND_HASH, top, type_name};
+use super::model::{HashFormat, KEYS_MAX, KIND_HASH, top, type_name};
 use super::{Contender, Context, Outcome};
 use crate::Failure;
 use crate::collection::KIND_STREAM;
@@ -205,7 +205,11 @@ async fn change_expiry(
         let reply = cx.job(key, work).run_on_key().await?;
         if reply != NEEDS_STEPS {
             return Ok(reply);
-        } else if cx.allows_large_hashes().await {
+        }
+        // The cached level may be older than a hash that another proxy has begun to convert.
+        if cx.allows_large_hashes().await
+            || cx.hash_at(key).await?.is_some_and(|hash| hash.format != HashFormat::ExpiringFields)
+        {
             Box::pin(convert_in_steps(&cx, key)).await?;
         } else if Box::pin(expire_in_steps(&cx, key, expiry, wanted)).await? {
             return Ok(Reply::Int(1));

@@ -117,7 +117,8 @@ impl Context {
                 Ok(Reply::OK)
             })
         });
-        let cx = Context { keys: self.whole.clone(), ..self.clone() };
+        let cx =
+            Context { keys: self.keys.unconfined().unwrap_or_else(|| self.keys.clone()), ..self.clone() };
         let job = Job::new(cx, keys.iter().map(|key| (key.clone(), false)).collect(), work);
         // Keys that merely happen to share a shard must not hold the table's splits.
         match same_slot(keys) {

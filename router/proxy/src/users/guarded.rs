@@ -56,6 +56,10 @@ impl Keyspace for Guarded {
         Some(Arc::new(Self { keys: self.keys.reading(consistency)?, ..self.clone() }))
     }
 
+    fn unconfined(&self) -> Option<Arc<dyn Keyspace>> {
+        Some(self.keys.clone())
+    }
+
     fn scope(&self) -> Scope {
         (self.keys.scope().0, Arc::as_ptr(&self.user).addr())
     }

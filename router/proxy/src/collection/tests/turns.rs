@@ -1,12 +1,14 @@
 //! Busy keys that are written through several proxies.
 
 use super::busy::{drain, keep_writing};
-use super::{call, context};
+use super::{KEY, call, context, context_at_level_3};
+use crate::command::{Contender, HashFormat, top};
 use crate::resp::Reply;
 use crate::tests::Client;
 use futures::future::join_all;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use undb_sdk::Mutation;
 
 #[tokio::test]
 async fn steady_writers_of_another_proxy_do_not_starve_a_transaction() {
@@ -68,4 +70,31 @@ async fn a_transaction_that_waits_for_a_turn_does_not_stall_later_ones_on_other_
         outcome = drain(&cx, &["a", "b"], &Arc::default()).run() => assert_eq!(outcome, Ok(Reply::Int(0))),
     }
     drop(turn);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_over_a_hash_does_not_wait_for_its_own_turn() {
+    let (mut client, mut contender) = (Client::new(None), Contender::writer());
+    client.ask("HSET k f v").await;
+    let (cx, began) = (context(&client), tokio::time::Instant::now());
+    contender.take_turn(&cx, &[KEY]).await;
+    let written = contender.context(&cx).overwrite(vec![Mutation::put(top(&KEY), "v")]).await;
+    assert!(written.expect("a write").is_applied());
+    assert_eq!((client.memory.granted_turns.load(Relaxed), began.elapsed().as_millis()), (1, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_proxy_with_an_outdated_level_continues_the_conversion_of_a_hash() {
+    let mut client = Client::new(None);
+    let hset = (0..1000).fold("HSET k".to_owned(), |line, n| line + &format!(" f{n} v"));
+    for line in [hset.as_str(), "EXPIRE k 40"] {
+        call(context_at_level_3(&client), line).await.expect("a write");
+    }
+    *client.memory.writes_left.lock() = Some(2);
+    assert!(call(context(&client), "EXPIRE k 100").await.is_err());
+    *client.memory.writes_left.lock() = None;
+    let hash = context(&client).hash_at(&KEY).await.expect("a read").expect("a hash");
+    assert_eq!(hash.format, HashFormat::Converting);
+    assert_eq!(call(context_at_level_3(&client), "EXPIRE k 100").await, Ok(Reply::Int(1)));
+    assert_eq!(client.ask("TTL k").await, ":100");
 }
