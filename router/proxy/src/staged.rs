@@ -24,7 +24,7 @@ mod pages;
 
 #[cfg(test)]
 pub use pages::BYTES_MAX as PAGES_BYTES_MAX;
-pub use pages::{PageSource, is_refusal};
+pub use pages::{COMMIT_TIME_MAX, PageSource, RENEWAL_INTERVAL, is_refusal};
 
 use crate::Failure;
 use crate::bus::Topic;

@@ -8,6 +8,7 @@ mod large;
 mod limits;
 mod races;
 mod sort;
+mod streamed;
 mod strings;
 mod turns;
 

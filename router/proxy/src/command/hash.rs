@@ -5,6 +5,7 @@
 
 pub mod expiry;
 pub mod rewrite;
+mod streamed;
 
 use super::args::{integer, is, parse_integer};
 use super::model::{FIRST_GENERATION_WRITTEN_AHEAD, Hash, HashFormat, Item, KIND_FIELD, KIND_HASH};
@@ -106,10 +107,10 @@ async fn apply(
             None => Mutation::delete(hash.field(key, &name)),
         });
     }
-    // The meta record changes only if the number of fields does, and goes with the last field.
+    // The meta record changes only if the number of fields does or the hash is being copied, and goes with the last field.
     if len == 0 {
         batch.push(Mutation::delete(top(key)));
-    } else if len != old_len {
+    } else if len != old_len || hash.format == HashFormat::Copying {
         batch.push(Hash { len, ..hash }.put(key, Expiry::Keep));
     }
     cx.keys.write(batch).await?;

@@ -1,7 +1,6 @@
 //! What each command takes and how it differs from redis-server's. docs/reference/redis-commands.md is made
 //! from this; a test keeps the two alike: `UPDATE=1 cargo test -p undb-proxy docs` writes its tables anew.
 
-use super::hash::rewrite::COPIED_BYTES_MAX;
 use super::hash::{PART_BYTES_MAX, PART_LEN_MAX};
 use super::text::{READ_BYTES_MAX, STRING_BYTES_MAX};
 use super::{ANSWER_BYTES_MAX, commands};
@@ -475,14 +474,6 @@ fn tables() -> String {
         (
             "Fields that one command changes in place",
             format!("{PART_LEN_MAX}, with {} in total, and 900 below cluster level 3", mib(PART_BYTES_MAX)),
-        ),
-        (
-            "Existing hash that a larger command copies in order to stay atomic (a larger hash, or any below cluster level 4, is changed in parts)",
-            format!(
-                "{PART_LEN_MAX} fields, {} of keys and names, and {} of values",
-                mib(PART_BYTES_MAX),
-                mib(COPIED_BYTES_MAX)
-            ),
         ),
         ("One reply (request more data in parts)", mib(ANSWER_BYTES_MAX)),
         (

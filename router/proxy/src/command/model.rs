@@ -4,7 +4,7 @@
 //! string   (key, "")                       kind 0: the value
 //! typed    (key, "")                       kind 16...: the value, with a content type that HTTP gave it
 //! hash     (key, "")                       kind 1: 01 | generation u64 BE | fields u64 BE
-//! large    (key, "")                       kind 1: 02 | generation u64 BE | fields u64 BE | converting u8
+//! large    (key, "")                       kind 1: 02 | generation u64 BE | fields u64 BE | state u8 (0 registered, 1 converting, 2 copying)
 //! field    (key, 01 | generation | field)  kind 2: the value
 //! ```
 //! A new hash gets a new generation, so dropping one is one write however many fields it has. Fields of a generation that no
@@ -66,6 +66,8 @@ pub enum HashFormat {
     Converting,
     /// The fields never expire, and the generation is in the collector's registry.
     Registered,
+    /// Like `Registered`, but every write of a field also rewrites the meta record, so that a copier notices it.
+    Copying,
 }
 
 /// What the meta record of a hash says.
@@ -101,6 +103,7 @@ impl Hash {
             HashFormat::ExpiringFields => (1, &[]),
             HashFormat::Converting => (2, &[1]),
             HashFormat::Registered => (2, &[0]),
+            HashFormat::Copying => (2, &[2]),
         };
         [&[version][..], &self.generation.to_be_bytes(), &self.len.to_be_bytes(), end].concat().into()
     }
@@ -111,6 +114,7 @@ impl Hash {
             (Some(1), Some([])) => HashFormat::ExpiringFields,
             (Some(2), Some([1])) => HashFormat::Converting,
             (Some(2), Some([0])) => HashFormat::Registered,
+            (Some(2), Some([2])) => HashFormat::Copying,
             _ => return Err(Failure::new("ERR the hash was written by a newer version of the proxy")),
         };
         let mut numbers = &value[1..];

@@ -25,9 +25,9 @@ const READ_AT_ONCE: usize = 512;
 /// What a mutation counts for in addition to its key and value.
 const MUTATION_BYTES: usize = 64;
 /// A commit that takes longer gives up, because the collector might otherwise remove its new pages.
-const COMMIT_TIME_MAX: Duration = Duration::from_secs(120);
-/// An import renews its registry entries this often, and `COMMIT_TIME_MAX` counts from the last renewal.
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
+pub const COMMIT_TIME_MAX: Duration = Duration::from_secs(120);
+/// An import or a streamed copy renews its registry entries this often, and `COMMIT_TIME_MAX` counts from the last renewal.
+pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Returns true if a write that fails in this way has certainly not been applied.
 pub fn is_refusal(failure: &Failure) -> bool {

@@ -203,7 +203,8 @@ async fn a_write_that_exceeds_a_commit_is_not_disturbed_by_other_clients() {
 /// These are the bytes of format level 4, which every later version must read.
 #[tokio::test]
 async fn hashes_of_level_4_can_be_read() {
-    for (last, format) in [(0, HashFormat::Registered), (1, HashFormat::Converting)] {
+    for (last, format) in [(0, HashFormat::Registered), (1, HashFormat::Converting), (2, HashFormat::Copying)]
+    {
         let mut client = Client::new(None);
         let header = [&b"\x02\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0\x01"[..], &[last]].concat();
         let prefix = undb_types::redis_kind::parts_prefix(1, &header).expect("a prefix");

@@ -62,7 +62,7 @@ pub async fn expire_hash(cx: &Context, key: &Bytes, expiry: Expiry, is_alone: bo
     let converts = match hash.format {
         HashFormat::ExpiringFields => hash.len > SMALL_LEN_MAX && cx.allows_large_hashes().await,
         HashFormat::Converting => true,
-        HashFormat::Registered => has_expiring_fields(cx, key, hash, &record).await?,
+        HashFormat::Registered | HashFormat::Copying => has_expiring_fields(cx, key, hash, &record).await?,
     };
     if converts {
         if is_long && may_expire(cx, key, &record) {
@@ -125,9 +125,9 @@ async fn stage_format(cx: &Context, key: &Bytes, hash: Hash, format: HashFormat)
 /// Converts the hash under a key in several commits, unless another client replaces it meanwhile.
 pub async fn convert_in_steps(cx: &Context, key: &Bytes) -> Result<(), Failure> {
     let Item::Hash(hash, record) = cx.item(key).await? else { return Ok(()) };
-    let converts_again =
-        hash.format == HashFormat::Registered && has_expiring_fields(cx, key, hash, &record).await?;
-    let format = if converts_again { HashFormat::Registered } else { HashFormat::ExpiringFields };
+    let converts_again = matches!(hash.format, HashFormat::Registered | HashFormat::Copying)
+        && has_expiring_fields(cx, key, hash, &record).await?;
+    let format = if converts_again { hash.format } else { HashFormat::ExpiringFields };
     if !advance(cx, key, hash, format, HashFormat::Converting).await? {
         return Ok(());
     }

@@ -3,10 +3,11 @@
 //! All fields of the hash are written under a new, registered generation, where nobody sees them. The commit then switches the
 //! meta record to it, on the condition that no old field has changed. After a crash, the collector removes the unused generation.
 
-use super::{PART_LEN_MAX, fields_of, part_len};
+use super::expiry::convert_in_steps;
+use super::{PART_LEN_MAX, fields_of, part_len, streamed};
 use crate::Failure;
 use crate::command::model::{FIRST_GENERATION_WRITTEN_AHEAD, Hash, HashFormat, KIND_HASH, top};
-use crate::command::{ANSWER_BYTES_MAX, Context, FIELDS_MAX};
+use crate::command::{ANSWER_BYTES_MAX, Contender, Context, FIELDS_MAX};
 use crate::keyspace::{Fields, Found};
 use crate::resp::Reply;
 use bytes::Bytes;
@@ -14,18 +15,26 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use undb_sdk::{Expiry, Mutation};
 
-/// The most bytes of values in a hash that is copied for one command.
-pub const COPIED_BYTES_MAX: usize = ANSWER_BYTES_MAX / 2;
+/// The most bytes of values in a hash that is copied in memory. `streamed` copies the larger ones.
+const COPIED_BYTES_MAX: usize = ANSWER_BYTES_MAX / 2;
 
 /// Sets fields and removes those without a value, and returns how many have come or gone. Returns `None`, and changes nothing,
-/// inside a transaction, below cluster level 4, or if the hash is too large to be copied.
+/// inside a transaction or below cluster level 4.
 pub(super) async fn change_fields(
     cx: &Context,
     key: &Bytes,
     changes: &[(Bytes, Option<Bytes>)],
 ) -> Result<Option<i64>, Failure> {
-    if cx.is_staged() || !cx.allows_large_hashes().await || !can_be_copied(cx, key).await? {
+    if cx.is_staged() || !cx.allows_large_hashes().await {
         return Ok(None);
+    }
+    let mut contender = Contender::without_turn();
+    while !can_be_copied(cx, key).await? {
+        convert_in_steps(cx, key).await?;
+        if let Some(changed) = streamed::change_fields(cx, key, changes).await? {
+            return Ok(Some(changed));
+        }
+        contender.lost(cx, std::slice::from_ref(key)).await?;
     }
     let (name, changes) = (key.clone(), Arc::new(changes.to_vec()));
     let work = move |cx: Context| {
