@@ -156,8 +156,8 @@ impl From<undb_sdk::Error> for Failure {
     }
 }
 
-impl From<undb_proxy::ImportError> for Failure {
-    fn from(error: undb_proxy::ImportError) -> Self {
+impl From<undb_redis::ImportError> for Failure {
+    fn from(error: undb_redis::ImportError) -> Self {
         Self::new(exit_of(error.code), error.message)
     }
 }

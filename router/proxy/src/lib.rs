@@ -19,38 +19,24 @@
 //! together. What a client can make the proxy hold or compute is bounded, before the token much more so. A user's
 //! commands reach a table only through `users`.
 //!
-//! **Where to start**: `command/table.rs`, then `command/model.rs`. A new command is a line in the one, a
-//! function beside its likes, and a line in `command/help.rs`, from which docs/reference/redis-commands.md is made.
+//! **Where to start**: `session.rs`. The commands and the data model are in `undb-redis`, whose modules this crate imports under
+//! their own names. Their tests need a session, so they are in `tests` here.
 
-mod bus;
 mod clients;
-mod collection;
-mod command;
 mod config;
 mod connection;
-mod cursors;
-mod error;
 mod gateway;
 mod http;
 mod idempotent;
-mod import;
 mod key_counts;
-mod keyspace;
-mod layout;
 mod logins;
 #[cfg(test)]
 mod memory;
 mod multi;
 mod records;
-mod resp;
-mod room;
-mod sdk_keyspace;
 mod seat;
-mod selection;
-mod semantics;
 mod server;
 mod session;
-mod staged;
 mod statistics;
 mod tables;
 #[cfg(test)]
@@ -59,17 +45,17 @@ mod users;
 mod writes;
 
 pub use config::Config;
-use cursors::Cursors;
-use error::Failure;
 use futures::future::BoxFuture;
-pub use import::{ImportError, ImportedKey, Importer, RedisPart, StoredValue, is_redis_top};
-pub use layout::{named as client_key, placed as stored_key};
-pub use selection::{Selection, SelectionScan, SelectionWatch, WatchStart};
 pub use tables::ALL as ALL_TABLES;
 pub use undb_front::{OtherSite, StartError};
 
 use std::sync::Arc;
 use tokio::net::TcpListener;
+#[cfg(test)]
+use undb_redis::semantics;
+use undb_redis::{
+    Failure, bus, collection, command, cursors, import, keyspace, layout, resp, room, selection, staged,
+};
 use undb_runtime::admin::{self, Readiness};
 use undb_runtime::listen::{self, Listener, Speaks};
 use undb_runtime::{Role, Shutdown, TaskFailure, Tasks, Tls, TokenCheck, Tokens, rpc};

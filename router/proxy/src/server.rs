@@ -1,12 +1,11 @@
 //! Accepts Redis connections.
 
 use crate::Failure;
-use crate::bus::{Bus, Buses, Connector};
+use crate::bus::{Buses, Connector};
 use crate::clients::Clients;
 use crate::collection::Collector;
-use crate::command::Scripts;
+use crate::command::Resources;
 use crate::connection::Connection;
-use crate::cursors::Cursors;
 use crate::key_counts::KeyCounts;
 use crate::keyspace::Keyspace;
 use crate::logins::Logins;
@@ -20,7 +19,7 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use undb_runtime::listen::{self, Listener};
-use undb_runtime::{Clock, Shutdown, Tasks, TokenCheck};
+use undb_runtime::{Shutdown, Tasks, TokenCheck};
 use undb_sdk::ErrorCode;
 use undb_sdk::groups::{DEFAULT_GROUP, Door, Host};
 
@@ -40,18 +39,10 @@ pub struct Shared {
     pub tables: Tables,
     /// Wrong tokens.
     pub logins: Arc<Logins>,
-    /// SCANs under way.
-    pub cursors: Arc<Cursors>,
     /// The links to the relays of tables.
     pub buses: Buses,
-    /// A relay within this process, for commands that do not come from a Redis connection.
-    pub bus: Arc<Bus>,
-    /// The Lua scripts that clients have loaded.
-    pub scripts: Arc<Scripts>,
     /// Removes the pages of deleted collections.
     pub collector: Arc<Collector>,
-    /// What transactions share.
-    pub collections: Arc<crate::command::Collections>,
     /// The Redis connections.
     pub clients: Clients,
     /// The counters of INFO.
@@ -60,48 +51,48 @@ pub struct Shared {
     pub key_counts: KeyCounts,
     /// Identifies this run of the proxy, in 40 hexadecimal digits.
     pub run_id: String,
-    /// Time.
-    pub clock: Clock,
     /// When this process began.
     pub started_ms: u64,
     /// Most connections at one time.
     pub connections_max: usize,
-    /// What is held for clients.
-    pub room: Arc<Room>,
     /// Which tenants are served, and how much of all this each may take.
     pub door: Arc<Door>,
     /// The places for change streams over HTTP and gRPC.
     change_streams: Arc<tokio::sync::Semaphore>,
+    resources: Resources,
     open: Opener,
     connections: AtomicUsize,
     next_id: AtomicU64,
 }
 
+impl std::ops::Deref for Shared {
+    type Target = Resources;
+
+    fn deref(&self) -> &Resources {
+        &self.resources
+    }
+}
+
 impl Shared {
     /// For tables that `open` finds.
     pub fn new(token: TokenCheck, tables: Tables, connections_max: usize, room: Room, open: Opener) -> Self {
-        let clock = Clock::real();
+        let resources = Resources::new(room);
         Self {
             token,
             users: OnceLock::new(),
             tables,
             logins: Arc::default(),
-            cursors: Arc::default(),
             buses: Buses::new(Connector::in_process()),
-            bus: Arc::default(),
-            scripts: Arc::default(),
             collector: Arc::default(),
-            collections: Arc::default(),
             clients: Clients::default(),
             statistics: Statistics::default(),
             key_counts: KeyCounts::default(),
             run_id: format!("{:032x}{:08x}", rand::random::<u128>(), rand::random::<u32>()),
-            started_ms: clock.now_ms(),
-            clock,
+            started_ms: resources.clock.now_ms(),
             connections_max,
-            room: Arc::new(room),
             door: Door::new(Host::Proxy(DEFAULT_GROUP.into())),
             change_streams: Arc::new(tokio::sync::Semaphore::new(CHANGE_STREAMS_MAX)),
+            resources,
             open,
             connections: AtomicUsize::new(0),
             next_id: AtomicU64::new(1),
@@ -125,7 +116,7 @@ impl Shared {
 
     /// A table, as far as it is this client's.
     pub async fn open_for(&self, who: &Who, name: &str) -> Result<Arc<dyn Keyspace>, Failure> {
-        Ok(who.confine(name, self.open_whole(who, name).await?))
+        Ok(crate::users::confine(who, name, self.open_whole(who, name).await?))
     }
 
     /// A table on which the client has some right; no command gets it before [`Who::confine`].

@@ -19,7 +19,7 @@ mod transaction;
 use crate::Failure;
 use crate::bus::{Bus, Subscriber};
 use crate::clients::ClientRecord;
-use crate::command::{Command, Context, Flag, Run, command, get_each};
+use crate::command::{Command, Context, Flag, Run, command, get_each, help_reply, unknown_subcommand};
 use crate::cursors::Cursors;
 use crate::keyspace::Keyspace;
 use crate::multi::Multi;
@@ -299,7 +299,7 @@ impl Session {
                 Some(table) => table,
                 None => shared.open_whole(&who, bus.table()).await?,
             };
-            let keys = who.confine(bus.table(), whole.clone());
+            let keys = crate::users::confine(&who, bus.table(), whole.clone());
             let cx = Context { cursors, bus, whole, ..Context::new(&shared, keys) };
             let started = Instant::now();
             let span = Span::request("redis", name, None);
@@ -520,19 +520,6 @@ fn unknown(args: &[Bytes]) -> Reply {
     Reply::error(format!("ERR unknown command '{}', with args beginning with: {shown}", cut(&args[0])))
 }
 
-/// Returns the error for a subcommand that does not exist, or that has the wrong arguments.
-pub fn unknown_subcommand(command: &str, word: &[u8]) -> Reply {
-    let word = String::from_utf8_lossy(&word[..word.len().min(128)]).into_owned();
-    Reply::error(format!("ERR unknown subcommand '{word}'. Try {command} HELP."))
-}
-
 fn wrong_arity(name: &str) -> Reply {
     Reply::error(format!("ERR wrong number of arguments for '{name}' command"))
-}
-
-/// Returns the reply to `command HELP`, which lists the supported forms.
-pub fn help_reply(command: &str, forms: &[&str]) -> Reply {
-    let title = format!("{command} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
-    let forms = forms.iter().chain(&["HELP"]).map(|form| (*form).to_owned());
-    Reply::Array(std::iter::once(title).chain(forms).map(Reply::Status).collect())
 }

@@ -13,9 +13,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use undb_runtime::TokenCheck;
 
+mod collection;
 mod hard;
 mod queues;
 mod reference;
+mod scripts;
+mod staged;
 
 pub struct Client {
     pub session: Session,

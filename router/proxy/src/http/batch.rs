@@ -144,7 +144,8 @@ pub(super) async fn batch(
     };
     let mutations = mutations.into_iter().enumerate().map(convert).collect::<Result<Vec<_>, _>>()?;
     let table = keys.sdk_table()?;
-    refuse_redis_types(&Context::new(&shared, who.confine(&name, keys)), &ops, &mutations).await?;
+    refuse_redis_types(&Context::new(&shared, crate::users::confine(&who, &name, keys)), &ops, &mutations)
+        .await?;
     match write(&shared, &who, &table, mutations, key).await? {
         WriteOutcome::Applied(changes) => {
             let results = changes.into_iter().zip(ops).map(|(change, op)| {

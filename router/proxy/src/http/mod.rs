@@ -210,7 +210,7 @@ type Client = Asked<Extension<Who>>;
 
 async fn open(shared: &Arc<Shared>, who: &Who, table: &str) -> Result<Context, Refused> {
     let whole = shared.open_served(who, table).await?;
-    Ok(Context { keys: who.confine(table, whole.clone()), ..Context::new(shared, whole) })
+    Ok(Context { keys: crate::users::confine(who, table, whole.clone()), ..Context::new(shared, whole) })
 }
 
 /// For a read; `stale_ms` is its parameter.

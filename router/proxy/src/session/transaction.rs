@@ -104,9 +104,9 @@ impl Session {
                 match queued.and_then(|()| multi.take()) {
                     Err(reply) => reply,
                     Ok(queued) => {
-                        let (queued, shared) = (Arc::new(queued), self.shared.clone());
+                        let (queued, room) = (Arc::new(queued), self.shared.room.clone());
                         let answer = self.with_table("exec", move |cx| {
-                            Box::pin(exec(cx.at_primary_if(true), queued, watched, shared))
+                            Box::pin(exec(cx.at_primary_if(true), queued, watched, room))
                         });
                         let future =
                             async move { answer.await.unwrap_or_else(|failure| Reply::Error(failure.0)) };

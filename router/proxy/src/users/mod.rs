@@ -6,66 +6,20 @@
 mod bearer;
 mod guarded;
 
-use crate::Failure;
 use crate::keyspace::Keyspace;
 use crate::layout::Tagged;
 use guarded::Guarded;
-use std::net::IpAddr;
 use std::sync::Arc;
-use undb_access::{Pass, Verb};
 pub use undb_front::{User, Users};
+pub use undb_redis::who::Who;
 
-/// Who a client is.
-#[derive(Clone, Default)]
-pub struct Who {
-    /// None: it has the proxy's token, or none is asked for.
-    pub user: Option<Arc<User>>,
-    /// For the audit log.
-    pub from: Option<IpAddr>,
-}
-
-impl Who {
-    /// None: it is no user.
-    pub fn tenant(&self) -> Option<&str> {
-        self.user.as_ref().map(|user| user.tenant.as_str())
-    }
-
-    /// Refuses a user without any right on the table.
-    pub async fn may_open(&self, table: &str) -> Result<(), Failure> {
-        let Some(user) = &self.user else { return Ok(()) };
-        if table.is_empty() {
-            return Err(Failure::new("ERR the table name must not be empty"));
-        }
-        Ok(user.pass(table).await.map(drop)?)
-    }
-
-    /// Refuses a user who may not read every hash key that begins so.
-    pub async fn may_read_all(&self, table: &str, prefix: &[u8]) -> Result<(), Failure> {
-        self.allow(table, Verb::Read, |pass| pass.allows_hash_key(Verb::Read, prefix)).await
-    }
-
-    /// Refuses a user unless `opens` accepts its current rights on the table.
-    pub async fn allow(&self, table: &str, verb: Verb, opens: impl Fn(&Pass) -> bool) -> Result<(), Failure> {
-        let Some(user) = &self.user else { return Ok(()) };
-        Ok(user.allow(table, self.from, verb, opens).await?)
-    }
-
-    /// Holds the table's automatic splits, under this client's name in the audit log. The caller has checked its rights.
-    pub async fn hold_splits(&self, table: &undb_sdk::Table) -> undb_sdk::Result<()> {
-        match &self.user {
-            Some(user) => table.hold_splits_for(&user.tenant, &user.name, self.from).await,
-            None => table.hold_splits().await,
-        }
-    }
-
-    /// The table as far as it is this client's.
-    pub fn confine(&self, table: &str, keys: Arc<dyn Keyspace>) -> Arc<dyn Keyspace> {
-        let Some(user) = self.user.clone() else { return keys };
-        let guarded = |keys| Arc::new(Guarded { keys, user, table: table.to_owned(), from: self.from });
-        // Below the tags: it is the hash key in the table that a ticket opens, here as at the stores.
-        match keys.untagged() {
-            Some(plain) => Arc::new(Tagged(guarded(plain))),
-            None => guarded(keys),
-        }
+/// The table as far as it is this client's.
+pub fn confine(who: &Who, table: &str, keys: Arc<dyn Keyspace>) -> Arc<dyn Keyspace> {
+    let Some(user) = who.user.clone() else { return keys };
+    let guarded = |keys| Arc::new(Guarded { keys, user, table: table.to_owned(), from: who.from });
+    // Below the tags: it is the hash key in the table that a ticket opens, here as at the stores.
+    match keys.untagged() {
+        Some(plain) => Arc::new(Tagged(guarded(plain))),
+        None => guarded(keys),
     }
 }

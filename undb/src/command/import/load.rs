@@ -16,7 +16,7 @@ use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
-use undb_proxy::Importer;
+use undb_redis::Importer;
 use undb_runtime::{Backoff, Shutdown};
 use undb_sdk::{ErrorCode, Key, Kind, Table};
 

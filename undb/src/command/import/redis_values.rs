@@ -8,7 +8,7 @@ use crate::exit::Outcome;
 use futures::{StreamExt, TryStreamExt};
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
-use undb_proxy::{Importer, RedisPart, client_key, is_redis_top};
+use undb_redis::{Importer, RedisPart, client_key, is_redis_top};
 use undb_runtime::Backoff;
 use undb_sdk::{ErrorCode, Expiry, Key, Record, Table};
 use undb_types::redis_kind;

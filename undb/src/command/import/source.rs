@@ -182,7 +182,7 @@ impl Source {
         let place = || format!("{}:{line}", self.reader.text().name());
         let row = row.map(|mut row| {
             if self.plan.uses_hash_tags {
-                row.key = undb_proxy::stored_key(row.key);
+                row.key = undb_redis::stored_key(row.key);
                 if !row.key.sort.is_empty() {
                     self.findings.tagged.add(place);
                 }

@@ -7,7 +7,7 @@ use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use std::ffi::OsString;
 use std::path::PathBuf;
-use undb_proxy::Importer;
+use undb_redis::Importer;
 use undb_sdk::{Expect, Expiry, PutOptions};
 
 const EXAMPLES: &str = "\

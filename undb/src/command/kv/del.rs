@@ -8,7 +8,7 @@ use crate::output;
 use bytes::Bytes;
 use futures::StreamExt;
 use std::ffi::OsString;
-use undb_proxy::{Importer, RedisPart, Selection};
+use undb_redis::{Importer, RedisPart, Selection};
 use undb_sdk::{Batch, Key, Kind, Mutation, Span, Table};
 
 const BATCH_LEN: u32 = 1000;

@@ -6,7 +6,7 @@ use crate::connect::OnTable;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use std::ffi::OsString;
-use undb_proxy::{Importer, is_redis_top};
+use undb_redis::{Importer, is_redis_top};
 use undb_types::redis_kind;
 
 const EXAMPLES: &str = "\

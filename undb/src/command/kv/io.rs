@@ -92,7 +92,7 @@ impl KeyFlags {
 /// Proxies and `undb import` store a key with a Redis hash tag under that tag, and the SDK stores it literally. Whichever
 /// record exists is used, so that a write never creates a second one. A new record is literal.
 pub async fn stored(table: &Table, key: &Key) -> Outcome<Key> {
-    let tagged = undb_proxy::stored_key(key.clone());
+    let tagged = undb_redis::stored_key(key.clone());
     if !table.hash_tags() || !key.sort.is_empty() || tagged == *key {
         return Ok(key.clone());
     }

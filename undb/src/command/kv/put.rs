@@ -8,7 +8,7 @@ use crate::output;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
-use undb_proxy::Importer;
+use undb_redis::Importer;
 use undb_sdk::{Expect, Expiry, PutOptions};
 
 const EXAMPLES: &str = "\

@@ -3,7 +3,7 @@
 use super::io;
 use crate::exit::{Failure, Outcome};
 use crate::output;
-use undb_proxy::{Importer, RedisPart, SelectionScan};
+use undb_redis::{Importer, RedisPart, SelectionScan};
 use undb_sdk::{ErrorCode, Key, Record, Table};
 use undb_types::redis_kind::{BOOKKEEPING, FIELD, PAGE};
 
@@ -37,7 +37,7 @@ pub async fn remove_unused_fields(importer: &Importer, stored: &Key) {
     match importer.remove_unused_fields(stored).await {
         Err(error) if error.code != ErrorCode::PermissionDenied => output::note(format_args!(
             "warning: if `{}` was a Redis hash, its fields may still take up space: {error}",
-            io::shown(&undb_proxy::client_key(stored.clone()))
+            io::shown(&undb_redis::client_key(stored.clone()))
         )),
         _ => {}
     }

@@ -9,7 +9,7 @@ use crate::output;
 use bytes::Bytes;
 use std::ffi::OsString;
 use std::io::Write;
-use undb_proxy::Selection;
+use undb_redis::Selection;
 use undb_sdk::{Key, Record, Span};
 use undb_types::redis_kind;
 

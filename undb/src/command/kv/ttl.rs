@@ -7,7 +7,7 @@ use crate::exit::{Exit, Outcome};
 use crate::output;
 use std::ffi::OsString;
 use std::time::Duration;
-use undb_proxy::Importer;
+use undb_redis::Importer;
 use undb_runtime::Clock;
 use undb_sdk::Ttl;
 
@@ -42,7 +42,7 @@ pub async fn run(args: Args) -> Outcome {
     if args.set.is_some() || args.persist {
         let stored = redis::writable(&table, &key).await?;
         // The fields of a hash can have its expiry too. The other types have one only in their top record.
-        let is_hash = undb_proxy::client_key(stored.clone()).sort.is_empty()
+        let is_hash = undb_redis::client_key(stored.clone()).sort.is_empty()
             && redis::kind(&table, &stored).await?.and_then(undb_types::redis_kind::type_name)
                 == Some("hash");
         let exists = match args.set {

@@ -10,7 +10,7 @@ use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use undb_proxy::{Selection, SelectionWatch, WatchStart};
+use undb_redis::{Selection, SelectionWatch, WatchStart};
 use undb_runtime::Shutdown;
 use undb_sdk::{ChangeBatch, ChangeEvent, ChangeKind, ChangesFrom, ErrorCode, Span};
 use undb_types::redis_kind;
@@ -191,7 +191,7 @@ impl Printer<'_> {
             return object.to_string();
         }
         let text = |bytes: &[u8]| if self.args.base64 { to_base64(bytes) } else { escaped(bytes) };
-        let key = &if self.args.base64 { key.clone() } else { undb_proxy::client_key(key.clone()) };
+        let key = &if self.args.base64 { key.clone() } else { undb_redis::client_key(key.clone()) };
         let mut columns = vec![event.kind.name().to_owned(), text(&key.hash)];
         let (sort, value) = match self.args.base64 {
             true => (&key.sort[..], record.value[..].into()),

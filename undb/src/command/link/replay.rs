@@ -9,7 +9,7 @@ use futures::future::try_join_all;
 use std::collections::HashSet;
 use std::path::PathBuf;
 use undb_link::SeenVersions;
-use undb_proxy::{Importer, StoredValue};
+use undb_redis::{Importer, StoredValue};
 use undb_sdk::{ErrorCode, Key, Table};
 
 const VALUES_AT_ONCE: usize = 64;
@@ -145,7 +145,7 @@ pub async fn run(args: Args) -> Outcome {
 }
 
 fn shown(key: &Key) -> String {
-    let Key { hash, sort } = undb_proxy::client_key(key.clone());
+    let Key { hash, sort } = undb_redis::client_key(key.clone());
     if sort.is_empty() { escaped(&hash) } else { format!("{}\t{}", escaped(&hash), escaped(&sort)) }
 }
 

@@ -14,7 +14,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use undb_link::{Replaced, SeenVersions};
 use undb_proto::v1::SiteRecord;
-use undb_proxy::StoredValue;
+use undb_redis::StoredValue;
 use undb_sdk::{Key, Record};
 use undb_types::stamp_time_ms;
 

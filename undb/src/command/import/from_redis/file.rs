@@ -7,8 +7,8 @@ use crate::exit::{Exit, Failure, Outcome};
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use tokio::sync::mpsc::Sender;
-use undb_proxy::ImportedKey;
 use undb_rdb::{Entry, Item, Problem, Reader};
+use undb_redis::ImportedKey;
 use undb_sdk::Table;
 
 /// Limits the output for a file with many function libraries.

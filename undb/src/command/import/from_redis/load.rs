@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::Receiver;
 use tokio_util::sync::CancellationToken;
-use undb_proxy::{ImportError, Importer};
+use undb_redis::{ImportError, Importer};
 use undb_runtime::Backoff;
 use undb_sdk::{ErrorCode, Kind, Table};
 

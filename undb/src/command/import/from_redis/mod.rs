@@ -1,7 +1,7 @@
 //! Imports the keys of Redis, from RDB files or from running servers.
 //!
 //! ```text
-//! file (a thread) or server (SCAN, DUMP, PTTL) --batches, bounded--> load --> undb_proxy::Importer
+//! file (a thread) or server (SCAN, DUMP, PTTL) --batches, bounded--> load --> undb_redis::Importer
 //!                                                                      `-> rejected keys
 //! ```
 //! The proxy's own code writes the keys, so the layout of each type has one implementation. Writing a key replaces it
@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
-use undb_proxy::ImportedKey;
+use undb_redis::ImportedKey;
 use undb_sdk::Table;
 
 /// A batch is sent when it has this many keys, or stands for this many bytes of the input.

@@ -10,8 +10,8 @@ use redis::Value;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use tokio::sync::mpsc::Sender;
-use undb_proxy::ImportedKey;
 use undb_rdb::decode_payload;
+use undb_redis::ImportedKey;
 use undb_sdk::Table;
 
 const SCAN_KEYS: usize = 1000;

@@ -1,7 +1,5 @@
 //! Scripts through a session on a table in memory. The interpreter's own behaviour is tested in `undb-script`.
 
-use super::Scripts;
-use crate::bus::Bus;
 use crate::session::Session;
 use crate::tests::Client;
 use std::time::Duration;
@@ -136,16 +134,6 @@ async fn each_table_has_its_own_scripts_also_inside_multi() {
         (&evalsha, NO_SCRIPT),
     ];
     expect(&mut Client::new(None), &steps).await;
-}
-
-#[tokio::test]
-async fn another_proxy_finds_a_loaded_script() {
-    let (bus, first, second) = (Bus::default(), Scripts::default(), Scripts::default());
-    let script = first.load(&bus, b"return 1").await.expect("compiles");
-    let found = second.find(&bus, script.sha1().as_bytes()).await.expect("shared");
-    assert_eq!(found.source(), script.source());
-    first.flush(&bus).await;
-    assert!(Scripts::default().find(&bus, script.sha1().as_bytes()).await.is_none());
 }
 
 #[tokio::test]

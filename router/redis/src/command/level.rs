@@ -49,8 +49,8 @@ impl LevelCache {
         *self.last.lock() = Some(Answer { level: feature.level(), is_reached: false, valid_until });
     }
 
-    /// Pretends that the cluster has not reached level 4.
-    #[cfg(test)]
+    /// Pretends that the cluster has not reached level 4. Only tests call this.
+    #[doc(hidden)]
     pub fn hold_at_level_3(&self) {
         let valid_until = Instant::now() + Duration::from_secs(86_400);
         *self.last.lock() = Some(Answer { level: 4, is_reached: false, valid_until });

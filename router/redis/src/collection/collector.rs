@@ -119,14 +119,16 @@ impl Collector {
     }
 }
 
-pub(super) enum Progress {
+/// How far `collect` has come.
+pub enum Progress {
+    /// The registry has no entry.
     Empty,
     /// Where to continue, or `None` for the beginning.
     Reached(Option<Bytes>),
 }
 
 /// Looks at the next part of a registry, and continues for as long as it finds much to remove.
-pub(super) async fn collect(keys: &dyn Keyspace, mut from: Option<Bytes>) -> Result<Progress, Failure> {
+pub async fn collect(keys: &dyn Keyspace, mut from: Option<Bytes>) -> Result<Progress, Failure> {
     loop {
         let is_beginning = from.is_none();
         let asked = Fields { hash: REGISTRY, prefix: Bytes::new(), from, values: true };

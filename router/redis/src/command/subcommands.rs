@@ -2,6 +2,7 @@
 
 use super::args::{is, shown};
 use crate::Failure;
+use crate::resp::Reply;
 use bytes::Bytes;
 
 /// A name, and the least and the most words of the whole command.
@@ -68,4 +69,17 @@ pub fn subcommand(args: &[Bytes]) -> Result<&'static str, Failure> {
             )))
         }
     }
+}
+
+/// Returns the error for a subcommand that does not exist, or that has the wrong arguments.
+pub fn unknown_subcommand(command: &str, word: &[u8]) -> Reply {
+    let word = String::from_utf8_lossy(&word[..word.len().min(128)]).into_owned();
+    Reply::error(format!("ERR unknown subcommand '{word}'. Try {command} HELP."))
+}
+
+/// Returns the reply to `command HELP`, which lists the supported forms.
+pub fn help_reply(command: &str, forms: &[&str]) -> Reply {
+    let title = format!("{command} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
+    let forms = forms.iter().chain(&["HELP"]).map(|form| (*form).to_owned());
+    Reply::Array(std::iter::once(title).chain(forms).map(Reply::Status).collect())
 }

@@ -4,10 +4,10 @@
 use super::args::is;
 use super::glob::Glob;
 use super::{Command, Context, Outcome};
+use super::{help_reply, unknown_subcommand};
 use crate::Failure;
 use crate::bus::{TopicKind, topic};
 use crate::resp::Reply;
-use crate::session::{help_reply, unknown_subcommand};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use undb_access::Verb;

@@ -155,3 +155,18 @@ impl RunningScripts {
         self.kill.send(()).is_ok()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn another_proxy_finds_a_loaded_script() {
+        let (bus, first, second) = (Bus::default(), Scripts::default(), Scripts::default());
+        let script = first.load(&bus, b"return 1").await.expect("compiles");
+        let found = second.find(&bus, script.sha1().as_bytes()).await.expect("shared");
+        assert_eq!(found.source(), script.source());
+        first.flush(&bus).await;
+        assert!(Scripts::default().find(&bus, script.sha1().as_bytes()).await.is_none());
+    }
+}

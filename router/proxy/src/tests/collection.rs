@@ -12,9 +12,8 @@ mod streamed;
 mod strings;
 mod turns;
 
-use super::collector::collect;
-use super::{End, List, SortedSet};
 use crate::Failure;
+use crate::collection::{End, List, SortedSet, collect};
 use crate::command::{Context, Job, command};
 use crate::keyspace::{Keyspace, Walk};
 use crate::resp::Reply;

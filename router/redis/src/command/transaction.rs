@@ -7,7 +7,7 @@ use crate::Failure;
 use crate::bus::Topic;
 use crate::layout::slot;
 use crate::resp::Reply;
-use crate::server::Shared;
+use crate::room::Room;
 use crate::staged::{Committed, PageSource, Staged, Watched};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
@@ -119,12 +119,7 @@ impl Context {
 }
 
 /// EXEC: the answers of all commands, or nothing where something watched has changed.
-pub async fn exec(
-    cx: Context,
-    queued: Arc<Vec<Queued>>,
-    mut watched: Watched,
-    shared: Arc<Shared>,
-) -> Outcome {
+pub async fn exec(cx: Context, queued: Arc<Vec<Queued>>, mut watched: Watched, room: Arc<Room>) -> Outcome {
     if !cx.collections.absences.resolve(cx.keys.scope().0, &mut watched) {
         return Ok(Reply::NullArray);
     }
@@ -134,7 +129,7 @@ pub async fn exec(
     });
     let keys = keys.collect();
     let work = move |cx: Context| -> BoxFuture<'static, Outcome> {
-        let (queued, shared) = (queued.clone(), shared.clone());
+        let (queued, room) = (queued.clone(), room.clone());
         Box::pin(async move {
             let (mut answers, mut bytes) = (Vec::with_capacity(queued.len()), 0);
             for command in queued.iter() {
@@ -150,7 +145,7 @@ pub async fn exec(
                 bytes += answer.bytes();
                 let fits = match bytes > ANSWER_BYTES_MAX {
                     true => Err(Failure::too_much("a transaction")),
-                    false => shared.room.check(bytes),
+                    false => room.check(bytes),
                 };
                 if let Err(failure) = fits {
                     return Err(cx.transaction()?.fail(failure));

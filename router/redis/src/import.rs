@@ -7,19 +7,16 @@ pub use stored::{RedisPart, is_redis_top};
 pub use swap::StoredValue;
 
 use crate::Failure;
-use crate::command::{Collections, Context, Existing, restore_value, top};
+use crate::command::{Collections, Context, Existing, Resources, restore_value, top};
 use crate::keyspace::Keyspace;
 use crate::layout::Tagged;
 use crate::room::Room;
-use crate::server::Shared;
-use crate::tables::Tables;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use std::collections::HashMap;
 use std::sync::Arc;
 use undb_rdb::Value;
-use undb_runtime::TokenCheck;
 use undb_sdk::{ErrorCode, Expiry, Mutation, PutOptions, Table};
 use undb_types::BATCH_LEN_MAX;
 
@@ -50,7 +47,7 @@ pub struct ImportError {
 /// Writes keys to one table, as `RESTORE ... REPLACE` does.
 #[derive(Clone)]
 pub struct Importer {
-    shared: Arc<Shared>,
+    shared: Arc<Resources>,
     keys: Arc<dyn Keyspace>,
 }
 
@@ -77,10 +74,7 @@ impl Importer {
     pub fn new(table: Table) -> Self {
         let keys: Arc<dyn Keyspace> =
             if table.hash_tags() { Arc::new(Tagged(Arc::new(table))) } else { Arc::new(table) };
-        let opened = keys.clone();
-        let open: crate::server::Opener = Box::new(move |_| Box::pin(std::future::ready(Ok(opened.clone()))));
-        let mut shared = Shared::new(TokenCheck::new(None), Tables::new(&[]), 0, Room::new(u64::MAX), open);
-        shared.collections = collections();
+        let shared = Resources { collections: collections(), ..Resources::new(Room::new(u64::MAX)) };
         Self { shared: Arc::new(shared), keys }
     }
 

@@ -44,7 +44,6 @@ pub use dump::{Existing, restore_hash, restore_value};
 pub use job::{Job, Work};
 pub use key::{persist, pexpire};
 pub use level::LevelCache;
-#[cfg(test)]
 pub use model::HashFormat;
 pub use model::{FIRST_GENERATION_WRITTEN_AHEAD, FIRST_TYPED_KIND, Hash, KIND_HASH};
 pub use model::{any_field, generation_in, is_field, is_paged_string, is_text, top, type_name};
@@ -52,7 +51,7 @@ pub use overwrite::unless_hash;
 pub use script::Scripts;
 pub use set::plain_put;
 pub use string::get_each;
-pub use subcommands::subcommand;
+pub use subcommands::{help_reply, subcommand, unknown_subcommand};
 pub use table::{Command, Flag, Mode, Run, command, commands};
 pub use text::whole;
 pub use transaction::{Queued, RunTable, exec, same_slot, watch};
@@ -61,12 +60,12 @@ use crate::bus::Bus;
 use crate::collection::PageCache;
 use crate::keyspace::Keyspace;
 use crate::resp::Reply;
-use crate::room::Unwritten;
-use crate::server::Shared;
+use crate::room::{Room, Unwritten};
 use crate::staged::Staged;
 use crate::{Cursors, Failure};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
+use undb_runtime::Clock;
 
 /// What a command answers.
 pub type Outcome = Result<Reply, Failure>;
@@ -83,6 +82,36 @@ pub struct Collections {
     lanes: job::Lanes,
     blocked: blocking::Blocked,
     absences: absences::Absences,
+}
+
+/// What all commands of one process share.
+pub struct Resources {
+    /// The positions of SCANs in progress.
+    pub cursors: Arc<Cursors>,
+    /// A relay within this process, for commands that do not come from a Redis connection.
+    pub bus: Arc<Bus>,
+    /// The Lua scripts that clients have loaded.
+    pub scripts: Arc<Scripts>,
+    /// What transactions share.
+    pub collections: Arc<Collections>,
+    /// The clock of this machine.
+    pub clock: Clock,
+    /// The memory that is held for clients.
+    pub room: Arc<Room>,
+}
+
+impl Resources {
+    /// Creates resources whose commands take their memory from `room`.
+    pub fn new(room: Room) -> Self {
+        Self {
+            cursors: Arc::default(),
+            bus: Arc::default(),
+            scripts: Arc::default(),
+            collections: Arc::default(),
+            clock: Clock::real(),
+            room: Arc::new(room),
+        }
+    }
 }
 
 /// What a command runs with.
@@ -128,7 +157,7 @@ impl Context {
     }
 
     /// For one command on a table.
-    pub fn new(shared: &Shared, keys: Arc<dyn Keyspace>) -> Self {
+    pub fn new(shared: &Resources, keys: Arc<dyn Keyspace>) -> Self {
         let unwritten = Arc::new(shared.room.unwritten(0));
         let own_ms = shared.clock.now_ms();
         Self {

@@ -6,16 +6,14 @@
 mod cache;
 mod calls;
 mod clock;
-#[cfg(test)]
-mod tests;
 
 pub use cache::Scripts;
 
 use super::args::{integer, is};
 use super::{Command, Context, Outcome};
+use super::{help_reply, unknown_subcommand};
 use crate::Failure;
 use crate::resp::Reply;
-use crate::session::{help_reply, unknown_subcommand};
 use bytes::Bytes;
 use std::sync::Arc;
 use undb_access::Verb;

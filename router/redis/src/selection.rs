@@ -24,7 +24,7 @@ pub struct Selection {
 }
 
 /// What a prefix says about the tags of the names that begin with it.
-pub(crate) struct TagPrefix {
+pub struct TagPrefix {
     pub bytes: Bytes,
     /// The prefix contains the whole tag.
     pub is_whole: bool,

@@ -25,7 +25,7 @@ pub use undb_relay::v1::{Topic, TopicKind};
 
 use crate::Failure;
 use crate::layout::slot;
-use crate::users::Who;
+use crate::who::Who;
 use bytes::Bytes;
 use link::Link;
 use parking_lot::Mutex;

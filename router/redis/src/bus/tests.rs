@@ -3,7 +3,7 @@
 use super::connect::{Connector, interrupted, join};
 use super::{Bus, Buses, Subscriber, TopicKind, Waiter, topic};
 use crate::room::Room;
-use crate::users::Who;
+use crate::who::Who;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! What each command takes and how it differs from redis-server's. docs/reference/redis-commands.md is made
-//! from this; a test keeps the two alike: `UPDATE=1 cargo test -p undb-proxy docs` writes its tables anew.
+//! from this; a test keeps the two alike: `UPDATE=1 cargo test -p undb-redis docs` writes its tables anew.
 
 use super::hash::{PART_BYTES_MAX, PART_LEN_MAX};
 use super::text::{READ_BYTES_MAX, STRING_BYTES_MAX};
@@ -544,7 +544,7 @@ fn docs_name_every_command() {
 
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/redis-commands.md");
     let text = std::fs::read_to_string(path).expect("docs/reference/redis-commands.md");
-    let mark = "<!-- made from router/proxy/src/command/help.rs -->\n";
+    let mark = "<!-- made from router/redis/src/command/help.rs -->\n";
     let (head, _) = text.split_once(mark).expect("the mark");
     let want = format!("{head}{mark}\n{}", tables());
     if std::env::var_os("UPDATE").is_some() {

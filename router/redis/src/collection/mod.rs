@@ -23,12 +23,10 @@ mod set;
 mod sorted_set;
 mod stream;
 mod string;
-#[cfg(test)]
-mod tests;
 mod tree;
 
 pub use cache::{PageCache, PageId};
-pub use collector::{Collector, REGISTRY, register, unregister};
+pub use collector::{Collector, Progress, REGISTRY, collect, register, unregister};
 pub use head::{copy, estimate_bytes, is_collection, len_of};
 pub use list::{End, List};
 pub use scanned::ScannedCollection;
@@ -36,6 +34,8 @@ pub use set::Set;
 pub use sorted_set::{Scored, SortedSet};
 pub use stream::{Group, GroupState, Pending, Stream, StreamEntry, StreamId};
 pub use string::{CHUNK_BYTES, PagedString};
+
+use undb_types::redis_kind;
 
 /// The kind of a list's top record.
 pub const KIND_LIST: u32 = 3;
@@ -46,8 +46,19 @@ pub const KIND_SORTED_SET: u32 = 5;
 /// The kind of a stream's top record.
 pub const KIND_STREAM: u32 = 6;
 /// The kind of a page.
-pub const KIND_PAGE: u32 = 7;
+pub const KIND_PAGE: u32 = redis_kind::PAGE;
 /// The kind of an entry in the collector's registry.
-pub const KIND_REGISTRY: u32 = 8;
+pub const KIND_REGISTRY: u32 = redis_kind::BOOKKEEPING;
 /// The kind of a paged string's top record.
-pub const KIND_PAGED_STRING: u32 = undb_types::redis_kind::PAGED_STRING;
+pub const KIND_PAGED_STRING: u32 = redis_kind::PAGED_STRING;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_kinds_are_those_that_other_crates_know() {
+        let names = [KIND_LIST, KIND_SET, KIND_SORTED_SET, KIND_STREAM].map(redis_kind::type_name);
+        assert_eq!(names, ["list", "set", "zset", "stream"].map(Some));
+    }
+}

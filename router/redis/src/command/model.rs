@@ -20,9 +20,9 @@ use undb_sdk::{Batch, ErrorCode, Expiry, Key, Mutation, PutOptions, Record, VIEW
 use undb_types::redis_kind;
 
 /// Kind of a hash's meta record.
-pub const KIND_HASH: u32 = 1;
+pub const KIND_HASH: u32 = redis_kind::HASH;
 /// Kind of a field.
-pub const KIND_FIELD: u32 = 2;
+pub const KIND_FIELD: u32 = redis_kind::FIELD;
 /// From here on kinds are strings with a content type, written over HTTP; those between belong to `collection`.
 pub const FIRST_TYPED_KIND: u32 = 16;
 const FIELD: u8 = 1;
