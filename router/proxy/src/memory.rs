@@ -25,6 +25,8 @@ pub struct Memory {
     pub default_ttl_ms: AtomicU64,
     /// What others write, one batch after each read.
     pub others: Mutex<VecDeque<Batch>>,
+    /// How many calls of `get` it has answered.
+    pub gets: AtomicUsize,
     /// Most keys of one call.
     pub keys_max: AtomicUsize,
     /// A split has parted all keys: each is read by itself.
@@ -186,6 +188,7 @@ impl Keyspace for Memory {
     }
 
     fn get(&self, keys: Vec<Key>, values: bool) -> Answer<'_, Vec<Option<Record>>> {
+        self.gets.fetch_add(1, Ordering::Relaxed);
         self.keys_max.fetch_max(keys.len(), Ordering::Relaxed);
         let state = self.records.lock();
         let found = keys.iter().map(|key| self.live(state.1.get(&encoded(key)))).map(|r| shown(r?, values));

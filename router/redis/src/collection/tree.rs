@@ -17,6 +17,7 @@ use std::sync::Arc;
 const ENTRY_BYTES: usize = 32;
 /// Corrupt pages that refer to one page many times could make a walk endless.
 const STEPS_MAX: u64 = 10_000_000;
+const SMALL_PAGE_LEN_MIN: u64 = 8;
 
 /// Where the pages of a collection are.
 #[derive(Clone)]
@@ -41,6 +42,8 @@ struct Pages {
 struct Walk<'a> {
     loaded: &'a HashMap<u64, Node>,
     missing: Vec<u64>,
+    /// The parent of the first missing page.
+    parent: Option<&'a Branch>,
     steps: u64,
     bytes: usize,
     is_corrupt: bool,
@@ -73,6 +76,14 @@ fn by_child<'a, T>(branch: &Branch, items: &'a [T], key: fn(&T) -> &[u8]) -> Vec
     groups
 }
 
+/// Returns the stored children of a branch, except those with so few entries that they may hold a large value.
+fn small_pages(branch: &Branch) -> impl Iterator<Item = u64> {
+    branch.children.iter().filter_map(|child| match child.link {
+        Link::Stored(number) if child.len >= SMALL_PAGE_LEN_MIN => Some(number),
+        _ => None,
+    })
+}
+
 impl<'a> Walk<'a> {
     fn child(&mut self, branch: &'a Branch, index: usize) -> Option<&'a Node> {
         let child = &branch.children[index];
@@ -80,6 +91,7 @@ impl<'a> Walk<'a> {
             Link::Changed(node) => Some(&**node),
             Link::Stored(number) => self.loaded.get(number).or_else(|| {
                 self.missing.push(*number);
+                self.parent.get_or_insert(branch);
                 None
             }),
         }?;
@@ -274,9 +286,12 @@ impl Tree {
     /// Repeats a walk until it has found all its pages in memory.
     async fn read<T>(&mut self, visit: impl for<'a> Fn(&mut Walk<'a>, &'a Node) -> T) -> Result<T, Failure> {
         loop {
-            let mut missing = {
+            let Home { staged, key, generation } = &self.pages.home;
+            let id = |number: u64| PageId { generation: *generation, number };
+            let (missing, ids, ahead) = {
                 let loaded = &self.pages.loaded;
-                let mut walk = Walk { loaded, missing: Vec::new(), steps: 0, bytes: 0, is_corrupt: false };
+                let mut walk =
+                    Walk { loaded, missing: Vec::new(), parent: None, steps: 0, bytes: 0, is_corrupt: false };
                 let found = visit(&mut walk, &self.root);
                 if walk.is_corrupt {
                     return Err(Failure::CORRUPT_COLLECTION);
@@ -285,13 +300,16 @@ impl Tree {
                 } else if walk.missing.is_empty() {
                     return Ok(found);
                 }
-                walk.missing
+                walk.missing.sort_unstable();
+                walk.missing.dedup();
+                let ids: Vec<PageId> = walk.missing.iter().copied().map(id).collect();
+                let siblings = walk.parent.into_iter().flat_map(small_pages).map(id);
+                let ahead = staged.plan_read_ahead(key, &ids, siblings);
+                (walk.missing, ids, ahead)
             };
-            missing.sort_unstable();
-            missing.dedup();
-            let Home { staged, key, generation } = &self.pages.home;
-            let ids: Vec<PageId> =
-                missing.iter().map(|&number| PageId { generation: *generation, number }).collect();
+            if !ahead.is_empty() {
+                let _fails_again_if_needed = staged.read_pages(key, &ahead).await;
+            }
             for (number, page) in missing.into_iter().zip(staged.read_pages(key, &ids).await?) {
                 self.pages.loaded.insert(number, Node::decode(&page).ok_or(Failure::CORRUPT_COLLECTION)?);
             }

@@ -28,6 +28,8 @@ use undb_sdk::SiteSession;
 const GROUP_LEN_MAX: usize = 128;
 /// After this many conflicts, a commit checks only the existence of the keys that were probed.
 const CONFLICTS_BEFORE_RELAXING: u32 = 2;
+/// A change of a score replaces up to three leaves. A group reads such pages at once, because its jobs run one after the other.
+const READ_AHEAD_PAGES_PER_JOB: usize = 4;
 
 /// Does the work of a job inside a transaction. It may be called again, so it must have no other effect.
 pub type Work = Box<dyn Fn(Context) -> BoxFuture<'static, Outcome> + Send + Sync>;
@@ -225,6 +227,7 @@ async fn attempt(
     if contender.conflicts() >= CONFLICTS_BEFORE_RELAXING {
         staged.relax_probed_keys();
     }
+    staged.allow_read_ahead((jobs.len() - 1) * READ_AHEAD_PAGES_PER_JOB);
     prefetch(jobs, &staged).await;
     let mut outcomes = Vec::with_capacity(jobs.len());
     for job in jobs {

@@ -86,6 +86,8 @@ pub(super) struct PageChanges {
     registered: Vec<Registration>,
     /// Puts of other records that are committed like pages, each with the size of its value.
     unreferenced: Vec<(Mutation, usize)>,
+    /// How many more pages it may read before they are needed.
+    read_ahead_left: usize,
 }
 
 impl Staged {
@@ -94,6 +96,34 @@ impl Staged {
     fn cached_as(&self, key: &Bytes, id: PageId) -> PageId {
         static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
         PageId { generation: HASHER.hash_one((self.table.scope().0, key, id.generation)), ..id }
+    }
+
+    /// Lets the transaction read this many pages that its later commands may need.
+    pub fn allow_read_ahead(&self, pages: usize) {
+        self.state.lock().pages.read_ahead_left = pages;
+    }
+
+    /// If one of the `needed` pages is not in memory, returns those of the `nearby` ones that are not either, unless they are too
+    /// many. After another proxy's commit, they are the pages that it has changed.
+    pub fn plan_read_ahead(
+        &self,
+        key: &Bytes,
+        needed: &[PageId],
+        nearby: impl Iterator<Item = PageId>,
+    ) -> Vec<PageId> {
+        let PageChanges { added, read_ahead_left, .. } = &mut self.state.lock().pages;
+        let is_lacking =
+            |id: &PageId| !added.contains_key(id) && self.source.get(self.cached_as(key, *id)).is_none();
+        if *read_ahead_left == 0 || !needed.iter().any(is_lacking) {
+            return Vec::new();
+        }
+        let mut lacking: Vec<PageId> = nearby.filter(is_lacking).take(*read_ahead_left + 1).collect();
+        let left = read_ahead_left.checked_sub(lacking.len());
+        if left.is_none() {
+            lacking.clear();
+        }
+        *read_ahead_left = left.unwrap_or(0);
+        lacking
     }
 
     /// Returns pages of a collection whose top record this transaction has read.

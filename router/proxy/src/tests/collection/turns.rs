@@ -98,3 +98,20 @@ async fn a_proxy_with_an_outdated_level_continues_the_conversion_of_a_hash() {
     assert_eq!(call(context_at_level_3(&client), "EXPIRE k 100").await, Ok(Reply::Int(1)));
     assert_eq!(client.ask("TTL k").await, ":100");
 }
+
+#[tokio::test]
+async fn a_group_reads_the_pages_that_another_proxy_has_changed_in_few_requests() {
+    let client = Client::new(None);
+    let proxies = [context(&client), context(&client)];
+    let zadd = (0..5000).fold("ZADD k".to_owned(), |line, n| line + &format!(" {n} m{n}"));
+    call(proxies[0].clone(), &zadd).await.expect("a write");
+    let lines: Vec<String> = (0..32).map(|n| format!("ZINCRBY k 100 m{}", n * 150)).collect();
+    for round in 1..=4 {
+        client.memory.gets.store(0, Relaxed);
+        let outcomes = join_all(lines.iter().map(|line| call(proxies[round % 2].clone(), line))).await;
+        assert!(outcomes.iter().all(Result::is_ok));
+        let gets = client.memory.gets.load(Relaxed);
+        assert!(gets <= 12, "{gets} reads in round {round}");
+    }
+    assert_eq!(call(context(&client), "ZRANK k m0").await, Ok(Reply::Int(397)));
+}
