@@ -10,6 +10,7 @@
 
 use foldhash::{HashMap, HashSet};
 use std::collections::VecDeque;
+use std::hash::BuildHasher;
 use undb_engine::command::{Action, Command, Mutation, Op, encoded_len};
 
 /// Bounds of one entry.
@@ -34,6 +35,8 @@ pub struct Batcher<T> {
     /// The last entry left out commands only for their temperature. They have waited long enough.
     pub has_other_half: bool,
     omits_versions: fn(&T) -> bool,
+    /// The `key_hash` of the last entry's command, if it had only one.
+    last_key: Option<u64>,
 }
 
 /// What became of a command that was pushed.
@@ -76,6 +79,13 @@ pub fn request_of(command: &Command) -> Option<(u64, u64)> {
     command.request.map(|request| (request.client, request.seq))
 }
 
+/// Returns a hash of the key of a command with one mutation. The key itself would keep its request in memory.
+fn key_hash(command: &Command) -> Option<u64> {
+    let Action::Write(mutations) = &command.action else { return None };
+    let [only] = &mutations[..] else { return None };
+    Some(foldhash::fast::FixedState::default().hash_one(&only.key))
+}
+
 fn weight(command: &Command) -> usize {
     let previous = match &command.action {
         Action::Write(mutations) => mutations.iter().filter(|m| m.return_previous).count(),
@@ -94,6 +104,7 @@ impl<T> Batcher<T> {
             bytes: 0,
             has_other_half: false,
             omits_versions: |_| false,
+            last_key: None,
         }
     }
 
@@ -110,6 +121,13 @@ impl<T> Batcher<T> {
     /// Returns true if no command waits.
     pub fn is_empty(&self) -> bool {
         self.queue.is_empty()
+    }
+
+    /// Returns true if the next command repeats the only key of the last entry. Such commands need an entry each, so nothing is
+    /// gained by collecting them.
+    pub fn repeats_last_key(&self) -> bool {
+        let next = self.queue.front().filter(|next| !(self.omits_versions)(&next.token));
+        self.last_key.is_some() && next.is_some_and(|next| key_hash(&next.command) == self.last_key)
     }
 
     /// True when an attempt of this request waits.
@@ -200,6 +218,7 @@ impl<T> Batcher<T> {
             self.queue.push_front(waiting);
         }
         self.bytes -= batch.bytes;
+        self.last_key = batch.commands.first().filter(|_| batch.commands.len() == 1).and_then(key_hash);
         (!batch.commands.is_empty()).then_some(batch)
     }
 }
@@ -268,6 +287,24 @@ mod tests {
     fn commands_of_one_key_enter_different_entries_in_their_order() {
         let commands = vec![put("a", 1), put("a", 2), put("b", 1), put("a", 3)];
         assert_eq!(batches(commands), vec![vec![0, 2], vec![1], vec![3]]);
+    }
+
+    #[test]
+    fn only_a_command_that_cannot_share_an_entry_with_its_like_repeats_the_last_key() {
+        let repeats = |last: &[&str], next: &str, omits_versions: bool| {
+            let mut batcher = Batcher::new(bounds()).sharing(|token: &bool| *token);
+            for key in last {
+                batcher.push(put(key, 1), false);
+            }
+            batcher.next(|_| None);
+            batcher.push(put(next, 1), omits_versions);
+            batcher.repeats_last_key()
+        };
+        assert!(repeats(&["a"], "a", false));
+        assert!(!repeats(&["a"], "b", false));
+        assert!(!repeats(&["a", "b"], "a", false));
+        assert!(!repeats(&["a"], "a", true));
+        assert!(!repeats(&[], "a", false));
     }
 
     #[test]

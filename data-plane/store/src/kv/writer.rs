@@ -336,8 +336,10 @@ impl Inner {
     /// An entry costs three replicas many times what a command in it does. So while a small one is being synced, the next
     /// collects what comes, until it is worth its own way. Nothing waits for a timer.
     fn has_entry_due(&self, state: &State) -> bool {
-        let collects =
-            state.small_in_flight > 0 && state.batcher.bytes() < SMALL_BYTES && !state.batcher.has_other_half;
+        let collects = state.small_in_flight > 0
+            && state.batcher.bytes() < SMALL_BYTES
+            && !state.batcher.has_other_half
+            && !state.batcher.repeats_last_key();
         !collects && state.in_flight < self.in_flight_max && !state.batcher.is_empty()
     }
 

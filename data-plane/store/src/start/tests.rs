@@ -143,10 +143,11 @@ async fn writes_that_wait_for_a_quorum_are_not_part_of_the_stores_backlog() {
     let admission = cluster.nodes[leader].running.as_ref().expect("it is up").store.intake.admission.clone();
     // One entry is in flight when the quorum is lost, and later writes wait behind it.
     let writing = async {
-        loop {
+        for number in 0..u64::MAX {
             assert!(began.elapsed() < PATIENCE, "waiting writes are always counted");
             let header = v1::Header { deadline_ms: 300, ..caller.header(store_id) };
-            let write = v1::WriteRequest { mutations: vec![support::caller::put("key", "v")] };
+            let write =
+                v1::WriteRequest { mutations: vec![support::caller::put(&format!("key{number}"), "v")] };
             let mut attempt = Box::pin(caller.attempt(store_id, header, v1::kv_request::Op::Write(write)));
             if tokio::time::timeout(Duration::from_millis(200), &mut attempt).await.is_err() {
                 if admission.backlog() == 0 {
