@@ -12,7 +12,7 @@ type Group = (&'static str, &'static [(&'static str, &'static str, &'static str)
 
 const WALKS: &str = "Reads every key in the table.";
 const ONE_TAG: &str =
-    "Both keys must be in one shard. It copies the value. A hash can have at most 24,000 fields.";
+    "Both keys must be in one shard. It copies the value. A hash can have at most 24,000 fields and 8 MiB.";
 const ONE_SHARD: &str = "All keys must be in one shard.";
 const SCANS: &str = "The cursor never expires.";
 const CHOOSES: &str = "A negative count is at most 1,000,000.";
@@ -59,7 +59,7 @@ const GROUPS: &[Group] = &[
             (
                 "bitfield",
                 "key [GET type offset|SET type offset value|INCRBY type offset amount|OVERFLOW WRAP|SAT|FAIL] ...",
-                "A change rewrites the whole string.",
+                "Below cluster level 4, a change rewrites the whole string.",
             ),
             ("bitfield_ro", "key [GET type offset] ...", ""),
         ],
@@ -120,7 +120,7 @@ const GROUPS: &[Group] = &[
             (
                 "hset",
                 "key field value ...",
-                "Not atomic if both the command and the existing hash are very large: see the limits.",
+                "Below cluster level 4, a command that exceeds one commit is not atomic: see the limits.",
             ),
             ("hmset", "key field value ...", "See `HSET`."),
             ("hsetnx", "key field value", ""),
@@ -463,7 +463,7 @@ fn tables() -> String {
         ),
         ("Value", mib(VALUE_BYTES_MAX)),
         (
-            "String that `SETBIT`, `BITFIELD`, `SETRANGE`, `BITOP` or `RESTORE` makes",
+            "String that `SETBIT`, `BITFIELD`, `SETRANGE` or `RESTORE` makes",
             format!("{}, and {} below cluster level 4", mib(STRING_BYTES_MAX), mib(VALUE_BYTES_MAX)),
         ),
         (

@@ -59,7 +59,7 @@ impl Excerpt {
         if range.len() > READ_BYTES_MAX {
             let max = READ_BYTES_MAX >> 20;
             return Err(Failure::new(format!(
-                "ERR one command reads at most {max} MiB of a string; use GETRANGE"
+                "ERR one command reads at most {max} MiB of a string; read a longer one in parts with GETRANGE"
             )));
         }
         if let Some((_, whole)) =

@@ -41,7 +41,10 @@ async fn a_sparse_string_can_be_as_long_as_in_redis() {
         ("BITCOUNT k", ":1"),
         ("BITPOS k 1", ":4294967295"),
         ("GETRANGE k -2 -1", "$2 \0\u{1}"),
-        ("GET k", "-ERR one command reads at most 60 MiB of a string; use GETRANGE"),
+        (
+            "GET k",
+            "-ERR one command reads at most 60 MiB of a string; read a longer one in parts with GETRANGE",
+        ),
         ("APPEND k x", "-ERR string exceeds maximum allowed size (proto-max-bulk-len)"),
         ("SETBIT k 4294967296 1", "-ERR bit offset is not an integer or out of range"),
     ] {
