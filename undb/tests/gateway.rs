@@ -1,6 +1,6 @@
 //! The gRPC gateway as a generated client sees it. `e2e/run sdks` tests the SDKs that are built on it.
 
-use crate::harness::{Dev, until};
+use crate::harness::{Dev, undb, until};
 use bytes::Bytes;
 use std::path::Path;
 use std::time::Duration;
@@ -91,7 +91,7 @@ fn prefix(prefix: &'static str) -> Option<gw::Span> {
 async fn assert_redis_values_are_whole(cluster: &Cluster, stub: &mut Stub) {
     let resp = |words: &[&str]| {
         let flags = ["resp", "--proxy", &cluster.dev.resp, "--token-file", &cluster.token_file];
-        until("the proxy answers", || cluster.dev.run(&[&flags[..], words].concat()).code == 0);
+        until("the proxy answers", || undb(&[&flags[..], words].concat()).code == 0);
     };
     resp(&["setrange", "paged", "40000", "z"]);
     let get = gw::GetRequest { table: "default".into(), key: "paged".into(), ..Default::default() };

@@ -5,10 +5,13 @@ use futures::future::try_join_all;
 use redis::FromRedisValue;
 use serde_json::Value;
 use std::cell::Cell;
+use std::time::Duration;
 use undb_sdk::{Client, Options, Table};
 
 const TABLE: &str = "default";
 const SECOND_PROXY: &str = "proxy-2";
+/// A process serves the same page of metrics for a second.
+const METRICS_CACHED_FOR: Duration = Duration::from_millis(1100);
 
 /// Three stores and two proxies, with a table of one shard.
 pub struct Stage<'a> {
@@ -84,6 +87,7 @@ pub struct Meter<'a> {
 impl Meter<'_> {
     /// Returns how much the counter has grown since the meter was started.
     pub async fn growth(&self) -> Result<u64> {
+        tokio::time::sleep(METRICS_CACHED_FOR).await;
         let now = self.store.counter(self.name).await;
         Ok(now.ok_or_else(|| self.store.failed(&format!("does not report {}", self.name)))? - self.start)
     }
