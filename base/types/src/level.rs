@@ -55,8 +55,6 @@ pub enum Feature {
     WholeShardMoves,
     /// Writes that are refused if the record has one of certain kinds. An older store would ignore the guard.
     KindGuards,
-    /// Several writes of one key in one commit.
-    SharedCommits,
     /// Redis hashes whose fields never expire, and whose generation is in the collector's registry.
     LargeHashes,
     /// Redis strings that are stored in pages.
@@ -89,7 +87,6 @@ impl Feature {
             Self::StagedValues => 4,
             Self::WholeShardMoves => 4,
             Self::KindGuards => 4,
-            Self::SharedCommits => 4,
             Self::LargeHashes => 4,
             Self::PagedStrings => 4,
         }
