@@ -356,7 +356,7 @@ fn assemble(
                 disk,
                 engine.clone(),
             )),
-            level: crate::control::level::Level::new(directory.identity.level),
+            level: crate::control::level::Level::new(&directory.identity),
             authority: Mutex::new(directory.authority()?),
             admitting: Mutex::default(),
             directory: Mutex::new(Some(directory)),

@@ -236,7 +236,7 @@ fn a_rotation_writes_the_identity_alone_and_an_old_copy_of_that_opens_no_newer_f
     write_file_atomic(&*open().fs, &dir.join("log/old"), b"old").expect("written");
     let before = files(&dir);
     put_keys(&dir, &(new.clone() + &old));
-    open().keep_level(1).expect("written");
+    open().keep_level(1, 1).expect("written");
     let changed: Vec<String> = files(&dir)
         .into_iter()
         .filter(|(name, bytes)| before.get(name) != Some(bytes))

@@ -1,5 +1,6 @@
 //! The level of the cluster, as this store has heard it (docs/operate/upgrade.md).
 
+use crate::directory::Identity;
 use crate::store::Store;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -10,19 +11,23 @@ use undb_types::{BATCH_LEN_MAX, Feature, LEVEL};
 /// What this store may write, and which builds may open its directory.
 #[derive(Debug)]
 pub struct Level {
-    /// 0 from the start until control has answered.
+    /// The highest level that control has reported. The directory records it, so that a store that restarts while the
+    /// control plane is down still serves every feature.
     cluster: AtomicU32,
     kept: AtomicU32,
+    /// The value of `cluster` that the directory records.
+    saved: AtomicU32,
 }
 
 impl Level {
-    /// `kept`: as the directory says.
-    pub fn new(kept: u32) -> Self {
-        Self { cluster: AtomicU32::new(0), kept: AtomicU32::new(kept) }
+    /// Starts with the levels that the directory records.
+    pub fn new(identity: &Identity) -> Self {
+        let reached = identity.reached_level;
+        Self { cluster: reached.into(), kept: identity.level.into(), saved: reached.into() }
     }
 
-    /// True when every store can read what the feature writes into a log or a snapshot. False from a start until control
-    /// has answered. An order of control needs no such check: it knows the level a heartbeat earlier.
+    /// True when every store can read what the feature writes into a log or a snapshot. An order of control needs no
+    /// such check: it knows the level a heartbeat earlier.
     pub fn allows(&self, feature: Feature) -> bool {
         // A store that was away while the level rose may hear of it before it can write it down.
         self.cluster.load(Ordering::Relaxed).min(self.kept()) >= feature.level()
@@ -43,7 +48,7 @@ impl Level {
             return Ok(());
         }
         let (cluster, kept) = (self.cluster.load(Ordering::Relaxed), self.kept());
-        // A store that has just started, or has just heard of the new level, will allow it after its next heartbeat.
+        // A store that has just heard of the new level will allow it after its next heartbeat.
         if cluster.max(kept) >= feature.level() {
             let message = format!("{what} must wait until this store has learned the cluster's level");
             return Err(wire_error(ErrorCode::Unavailable, message));
@@ -60,14 +65,20 @@ impl Level {
 impl Store {
     /// From the answer to a heartbeat. What cannot be written down now is with the next one.
     pub(crate) async fn learn_level(self: &Arc<Self>, answer: &v1::HeartbeatResponse) {
-        let coming = answer.level_coming.min(LEVEL);
-        if coming > self.home.level.kept() {
+        let level = &self.home.level;
+        let saved = level.saved.load(Ordering::Relaxed);
+        let coming = answer.level_coming.min(LEVEL).max(level.kept());
+        let reached = answer.level.min(coming).max(saved);
+        if coming > level.kept() || reached > saved {
             let store = self.clone();
             let marked = tokio::task::spawn_blocking(move || {
-                store.home.directory.lock().as_mut().map(|directory| directory.keep_level(coming))
+                store.home.directory.lock().as_mut().map(|directory| directory.keep_level(coming, reached))
             });
             match marked.await {
-                Ok(Some(Ok(()))) => self.home.level.kept.store(coming, Ordering::Relaxed),
+                Ok(Some(Ok(()))) => {
+                    level.kept.store(coming, Ordering::Relaxed);
+                    level.saved.store(reached, Ordering::Relaxed);
+                }
                 Ok(Some(Err(error))) => tracing::warn!(%error, "failed to save the cluster level"),
                 Ok(None) | Err(_) => {}
             }
@@ -86,13 +97,13 @@ impl Store {
 mod tests {
     use super::*;
 
+    fn level(reached_level: u32, level: u32) -> Level {
+        Level::new(&Identity { level, reached_level, ..Identity::generate() })
+    }
+
     #[test]
     fn a_large_batch_needs_a_level_that_is_known() {
-        let code = |cluster: u32, kept, len| {
-            Level { cluster: cluster.into(), ..Level::new(kept) }
-                .admit_batch(len)
-                .map_err(|error| error.code())
-        };
+        let code = |cluster, kept, len| level(cluster, kept).admit_batch(len).map_err(|error| error.code());
         assert_eq!(code(0, 0, BATCH_LEN_MAX), Ok(()));
         assert_eq!(code(2, 2, BATCH_LEN_MAX + 1), Err(ErrorCode::TooLarge));
         assert_eq!(code(0, 3, BATCH_LEN_MAX + 1), Err(ErrorCode::Unavailable));
@@ -102,7 +113,7 @@ mod tests {
 
     #[test]
     fn nothing_new_is_written_to_a_directory_that_older_builds_still_open() {
-        let allows = |kept| Level { cluster: LEVEL.into(), ..Level::new(kept) }.allows(Feature::ColdSegments);
+        let allows = |kept| level(LEVEL, kept).allows(Feature::ColdSegments);
         assert_eq!([1, LEVEL].map(allows), [false, true]);
     }
 }

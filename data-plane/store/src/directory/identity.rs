@@ -42,6 +42,9 @@ pub struct Identity {
     /// What its cluster may have written to it (`undb_types::LEVEL`). Older builds do not open it.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub level: u32,
+    /// The level that the cluster is known to have reached. It lags behind `level` while the cluster's level rises.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub reached_level: u32,
     /// The keys of its other files; none: they are plain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<Encryption>,
@@ -63,6 +66,7 @@ impl Identity {
             address,
             tiers: None,
             level: 0,
+            reached_level: 0,
             encryption: None,
         }
     }

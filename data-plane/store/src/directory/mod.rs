@@ -138,10 +138,11 @@ impl Directory {
         self.identity.write(&*self.below, &self.path)
     }
 
-    /// From now on builds below this level do not open it.
-    pub fn keep_level(&mut self, level: u32) -> Result<(), StoreError> {
+    /// From now on builds below this level do not open it. `reached` is the level that the cluster already has.
+    pub fn keep_level(&mut self, level: u32, reached: u32) -> Result<(), StoreError> {
         self.identity.format_version = self.identity.format_version.max(identity::FORMAT_WITH_LEVEL);
         self.identity.level = level;
+        self.identity.reached_level = reached;
         self.identity.write(&*self.below, &self.path)
     }
 
@@ -286,8 +287,8 @@ mod tests {
     fn a_directory_of_a_higher_level_is_not_opened() {
         let dir = tempfile::tempdir().expect("tempdir");
         let open = || Directory::open(fs(), dir.path());
-        open().expect("new directory").keep_level(undb_types::LEVEL).expect("written");
-        open().expect("of this level").keep_level(undb_types::LEVEL + 1).expect("written");
+        open().expect("new directory").keep_level(undb_types::LEVEL, 0).expect("written");
+        open().expect("of this level").keep_level(undb_types::LEVEL + 1, 0).expect("written");
         let error = open().err().expect("refused").to_string();
         assert!(error.contains("start the version that the cluster runs"), "{error}");
     }

@@ -66,3 +66,18 @@ async fn a_guard_stops_its_whole_batch_and_plain_writes_cannot_damage_a_redis_va
         assert_eq!(write(&caller, harmless.clone()).await, Ok(true), "{harmless:?}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_store_that_restarts_without_the_control_plane_still_knows_the_level() {
+    let mut cluster = Cluster::start(1).await;
+    let guarded = || vec![v1::Mutation { unless_kinds: 1 << 1, ..put("key", "v") }];
+    assert_eq!(write(&cluster.caller(), guarded()).await, Ok(true));
+
+    cluster.control.state.lock().is_away = true;
+    cluster.down(0).await;
+    cluster.up(0).await.expect("started");
+    let caller = cluster.caller();
+    assert_eq!(write(&caller, guarded()).await, Ok(true));
+    let large = (0..=undb_types::BATCH_LEN_MAX).map(|i| put(&format!("key{i}"), "v")).collect();
+    assert_eq!(write(&caller, large).await, Ok(true));
+}
