@@ -59,6 +59,8 @@ pub enum Feature {
     LargeHashes,
     /// Redis strings that are stored in pages.
     PagedStrings,
+    /// Transactions across shards: their log commands, locks and commit records.
+    Transactions,
 }
 
 impl Feature {
@@ -89,6 +91,7 @@ impl Feature {
             Self::KindGuards => 4,
             Self::LargeHashes => 4,
             Self::PagedStrings => 4,
+            Self::Transactions => 4,
         }
     }
 

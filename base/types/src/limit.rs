@@ -10,6 +10,12 @@ pub const BATCH_LEN_MAX: usize = 1000;
 pub const LARGE_BATCH_LEN_MAX: usize = 50_000;
 /// Most bytes of keys and values in one atomic batch that has more than one mutation.
 pub const BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// The most parts of one transaction. A part is at most one large batch for one shard.
+pub const TRANSACTION_PARTS_MAX: usize = 256;
+/// The most bytes of keys and values in the mutations and checks of one transaction.
+pub const TRANSACTION_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// The most records that one transaction writes or checks. A check counts as its records, and at least as one.
+pub const TRANSACTION_RECORDS_MAX: usize = 250_000;
 /// Most bytes of a shard that is merged into its left neighbour: all of it goes into one log entry.
 pub const MERGE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
