@@ -7,6 +7,14 @@
 pub const HASH: u32 = 1;
 /// A field of a hash.
 pub const FIELD: u32 = 2;
+/// The top record of a list.
+pub const LIST: u32 = 3;
+/// The top record of a set.
+pub const SET: u32 = 4;
+/// The top record of a sorted set.
+pub const SORTED_SET: u32 = 5;
+/// The top record of a stream.
+pub const STREAM: u32 = 6;
 /// A page of a large collection.
 pub const PAGE: u32 = 7;
 /// What proxies need to remove the pages of deleted collections.
@@ -14,14 +22,19 @@ pub const BOOKKEEPING: u32 = 8;
 /// The top record of a string that is stored in pages.
 pub const PAGED_STRING: u32 = 9;
 
+/// The kinds of the parts of a value, as the mask of a kind guard.
+pub const PARTS_MASK: u16 = (1 << FIELD) | (1 << PAGE);
+/// The kinds that the stores protect from plain writes, as the mask of a kind guard.
+pub const PROTECTED_MASK: u16 = PARTS_MASK | (1 << HASH);
+
 /// Returns the name of the type whose top record has this kind, or `None` for a string of one record or a part of a value.
 pub fn type_name(kind: u32) -> Option<&'static str> {
     match kind {
-        1 => Some("hash"),
-        3 => Some("list"),
-        4 => Some("set"),
-        5 => Some("zset"),
-        6 => Some("stream"),
+        HASH => Some("hash"),
+        LIST => Some("list"),
+        SET => Some("set"),
+        SORTED_SET => Some("zset"),
+        STREAM => Some("stream"),
         PAGED_STRING => Some("string"),
         _ => None,
     }
@@ -29,7 +42,7 @@ pub fn type_name(kind: u32) -> Option<&'static str> {
 
 /// Returns true for the top record of a type that can have pages.
 pub fn has_pages(kind: u32) -> bool {
-    (3..=6).contains(&kind) || kind == PAGED_STRING
+    matches!(kind, LIST | SET | SORTED_SET | STREAM | PAGED_STRING)
 }
 
 /// Returns true for a record that means nothing to users.
