@@ -122,6 +122,10 @@ pub struct Report {
     pub gone: Vec<String>,
     /// The backup is good, and the policy could not be carried out.
     pub prune_error: Option<String>,
+    /// The time at which all tables are one consistent cut, in milliseconds since 1970.
+    pub cut_ms: Option<u64>,
+    /// Why the tables are not one consistent cut.
+    pub no_cut: Option<String>,
 }
 
 impl Report {
@@ -129,10 +133,13 @@ impl Report {
     pub fn into_json(mut self) -> String {
         self.lacking.truncate(10);
         self.gone.truncate(50);
-        for text in [&mut self.error, &mut self.prune_error].into_iter().flatten() {
+        for (text, bytes_max) in
+            [(&mut self.error, 800), (&mut self.prune_error, 600), (&mut self.no_cut, 250)]
+        {
+            let Some(text) = text else { continue };
             // Quotes take two bytes in JSON, control characters six.
             *text = text.replace(char::is_control, " ").replace(['"', '\\'], "'");
-            text.truncate(text.floor_char_boundary(800));
+            text.truncate(text.floor_char_boundary(bytes_max));
         }
         serde_json::to_string(&self).unwrap_or_default()
     }
@@ -157,7 +164,9 @@ mod tests {
             lacking_count: n,
             lacking: vec!["t".repeat(63); 10_000],
             gone: vec!["20270131-235959-0a1b2c3d".into(); 1000],
-            prune_error: text,
+            prune_error: text.clone(),
+            cut_ms: Some(n),
+            no_cut: text,
         };
         let json = report.into_json();
         assert!(json.len() <= REPORT_BYTES_MAX, "{}", json.len());

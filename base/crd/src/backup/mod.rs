@@ -309,4 +309,11 @@ pub struct RunStatus {
     /// Throughput in human-readable form.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub speed: Option<String>,
+    /// Whether all tables are one consistent cut, which has each transaction completely or not at all. If this is
+    /// false, `message` says why.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub consistent: Option<bool>,
+    /// The time of the consistent cut.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub consistent_at: Option<Time>,
 }
