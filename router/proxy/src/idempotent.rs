@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! client   xxh3_64(user | 00 | id)
-//! seq      sequence: 32 bits | xxh3_64 of the mutations: its low 32 bits
+//! seq      sequence: 32 bits | xxh3_64 of the mutations, and of a commit's checks: its low 32 bits
 //! ```
 //! The user is part of it, so that nobody gets another user's result. The mutations are part of it, so that a key that is used
 //! again for a different write does not drop that write. Proxies of different versions must derive the same id.
@@ -65,10 +65,7 @@ pub async fn write(
         who.hold_splits(table).await?;
     }
     let once = match &key {
-        Some(key) => {
-            let user = who.user.as_ref().map_or("", |user| &user.name);
-            Some((key, request_id(user, key, &mutations.iter().cloned().collect())?))
-        }
+        Some(key) => Some((key, id_of(who, key, digest(mutations.iter().cloned().collect())?)?)),
         None => None,
     };
     let is_refused = |written: &Result<WriteOutcome, WriteError>, code: ErrorCode| match written {
@@ -105,8 +102,18 @@ async fn send(
     once: Option<(&IdempotencyKey, RequestId)>,
 ) -> Result<WriteOutcome, WriteError> {
     let Some((key, id)) = once else { return Ok(table.write(batch).await?) };
+    with_key(shared, table, key, table.write_once(batch, id, key.link_term)).await
+}
+
+/// Runs a write unless its key is too old.
+pub async fn with_key<T>(
+    shared: &Shared,
+    table: &Table,
+    key: &IdempotencyKey,
+    write: impl Future<Output = Result<T, OnceError>>,
+) -> Result<T, WriteError> {
     let written = match shared.now_ms(table).saturating_sub(key.created_ms) {
-        0..=AGE_MS_MAX => table.write_once(batch, id, key.link_term).await,
+        0..=AGE_MS_MAX => write.await,
         age_ms => {
             let message = format!(
                 "the idempotency key is {} s old, but is valid for {} s; its creation time must be in milliseconds since 1970",
@@ -128,7 +135,20 @@ async fn send(
     })
 }
 
-fn request_id(user: &str, key: &IdempotencyKey, batch: &Batch) -> Result<RequestId, Error> {
+fn digest(batch: Batch) -> Result<u64, Error> {
+    let mut contents = Xxh3Default::new();
+    for mutation in batch.encode(Partitioning::Range)? {
+        contents.update(&mutation.encode_length_delimited_to_vec());
+    }
+    Ok(contents.digest())
+}
+
+/// Returns the request id of a client's write whose contents have the hash `contents`.
+pub fn id_of(who: &Who, key: &IdempotencyKey, contents: u64) -> Result<RequestId, Error> {
+    request_id(who.user.as_ref().map_or("", |user| &user.name), key, contents)
+}
+
+fn request_id(user: &str, key: &IdempotencyKey, contents: u64) -> Result<RequestId, Error> {
     let invalid = |message: &str| Error::InvalidArgument { message: message.into() };
     if !(1..=ID_BYTES_MAX).contains(&key.id.len()) {
         return Err(invalid(
@@ -140,14 +160,10 @@ fn request_id(user: &str, key: &IdempotencyKey, batch: &Batch) -> Result<Request
             "an idempotency key needs the time of the write's first attempt, in milliseconds since 1970",
         ));
     }
-    let mut contents = Xxh3Default::new();
-    for mutation in batch.clone().encode(Partitioning::Range)? {
-        contents.update(&mutation.encode_length_delimited_to_vec());
-    }
     Ok(RequestId {
         // The client 0 is not deduplicated.
         client: xxh3_64(format!("{user}\0{}", key.id).as_bytes()).max(1),
-        seq: u64::from(key.sequence) << 32 | u64::from(contents.digest() as u32),
+        seq: u64::from(key.sequence) << 32 | u64::from(contents as u32),
         first_attempt_ms: key.created_ms,
     })
 }
@@ -158,8 +174,8 @@ mod tests {
 
     fn id(user: &str, id: &str, sequence: u32, by: i64) -> (u64, u64) {
         let key = IdempotencyKey { id: id.into(), created_ms: 1, sequence, link_term: None };
-        let id = request_id(user, &key, &Batch::new().and(Mutation::increment("visits", by)))
-            .expect("a valid key");
+        let contents = digest(Batch::new().and(Mutation::increment("visits", by))).expect("a valid batch");
+        let id = request_id(user, &key, contents).expect("a valid key");
         (id.client, id.seq)
     }
 

@@ -23,6 +23,7 @@
 //! their own names. Their tests need a session, so they are in `tests` here.
 
 mod clients;
+mod commit;
 mod config;
 mod connection;
 mod gateway;

@@ -1,4 +1,4 @@
-//! Redis values for the gateway and for HTTP batches, which address records as they are stored.
+//! Redis values for the gateway and for HTTP batches and commits, which address records as they are stored.
 
 use crate::Failure;
 use crate::collection::register;
@@ -10,9 +10,10 @@ use crate::layout::{Tagged, named, placed};
 use crate::server::Shared;
 use bytes::Bytes;
 use futures::future::join_all;
+use std::collections::HashSet;
 use std::sync::Arc;
 use undb_proto::v1::mutation::Op;
-use undb_sdk::{Batch, Error, Key, Mutation, Partitioning, Record, Table};
+use undb_sdk::{Batch, Error, ErrorCode, Key, Mutation, Partitioning, Record, Table};
 use undb_types::{Feature, VALUE_BYTES_MAX, redis_kind};
 
 /// How many keys are searched for unused fields concurrently.
@@ -61,6 +62,49 @@ pub async fn guarded(shared: &Shared, table: &Table, mutations: &[Mutation]) -> 
         false => one.unless_kinds((1 << KIND_HASH) | (1 << redis_kind::FIELD) | (1 << redis_kind::PAGE)),
     };
     Some(mutations.iter().cloned().zip(replaces).map(guard).collect())
+}
+
+/// Returns the kinds of records that a mutation would damage, as the mask of a kind guard.
+fn damaged_kinds(mutation: &Mutation, is_hash_registered: bool) -> u16 {
+    let hash = if may_replace_hash(mutation) && !is_hash_registered { 1 << KIND_HASH } else { 0 };
+    match mutation.clone().encode(Partitioning::Range).ok().and_then(|encoded| encoded.op) {
+        Some(Op::Put(put)) if !redis_kind::is_composite(put.kind) => hash | redis_kind::PARTS_MASK,
+        Some(Op::SetExpiry(_)) => redis_kind::PROTECTED_MASK,
+        _ => hash,
+    }
+}
+
+/// Registers the hashes that the mutations of a commit replace, and guards the mutations against all other damage. If a key
+/// becomes a hash after this call, the commit fails with WRONG_KIND.
+pub async fn guard_commit(
+    shared: &Shared,
+    table: &Table,
+    mutations: &mut Vec<Mutation>,
+) -> Result<Option<ReplacedHashes>, Error> {
+    let table = table.at_primary();
+    let keys: Vec<Key> =
+        mutations.iter().filter(|one| may_replace_hash(one)).map(Mutation::key).cloned().collect();
+    let heads = if keys.is_empty() { Vec::new() } else { table.meta_many(keys.clone()).await? };
+    let mut hashes = HashSet::new();
+    for (key, head) in keys.into_iter().zip(heads) {
+        if head.is_some_and(|head| head.kind == KIND_HASH) {
+            hashes.insert(key);
+        }
+    }
+    let replacing: Vec<Mutation> =
+        mutations.iter().filter(|one| hashes.contains(one.key())).cloned().collect();
+    if !replacing.is_empty() {
+        // The stores would refuse the commit only after the registry has been written.
+        let allowed = table.require_level(Feature::Transactions, "a transaction").await;
+        allowed
+            .map_err(|error| Error::Rejected { code: ErrorCode::NotSupported, message: error.to_string() })?;
+    }
+    let replaced = ReplacedHashes::register(shared, &table, &replacing).await?;
+    for mutation in std::mem::take(mutations) {
+        let kinds = damaged_kinds(&mutation, hashes.contains(mutation.key()));
+        mutations.push(mutation.unless_kinds(kinds));
+    }
+    Ok(replaced)
 }
 
 /// The keys that a batch is about to replace or delete, each with the hash that it held.
@@ -132,6 +176,23 @@ mod tests {
     use super::*;
     use crate::tests::Client;
     use undb_sdk::Expiry;
+
+    #[test]
+    fn a_commit_replaces_only_a_registered_hash_and_never_changes_its_parts() {
+        use redis_kind::{PARTS_MASK, PROTECTED_MASK};
+        let field = Key::new("k", "\u{1}field");
+        for (mutation, unregistered, registered) in [
+            (Mutation::put("k", "v"), PROTECTED_MASK, PARTS_MASK),
+            (Mutation::put(placed(Key::from("a{b}")), "v"), PROTECTED_MASK, PARTS_MASK),
+            (Mutation::delete("k"), 1 << KIND_HASH, 0),
+            (Mutation::set_expiry("k", Expiry::Forever), PROTECTED_MASK, PROTECTED_MASK),
+            (Mutation::put(field, "v"), PARTS_MASK, PARTS_MASK),
+            (Mutation::check("k", undb_sdk::Expect::Present), 0, 0),
+        ] {
+            let found = (damaged_kinds(&mutation, false), damaged_kinds(&mutation, true));
+            assert_eq!(found, (unregistered, registered), "{mutation:?}");
+        }
+    }
 
     #[tokio::test]
     async fn unregistered_fields_are_removed_unless_they_are_live_or_written_ahead() {

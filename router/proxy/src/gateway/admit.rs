@@ -1,6 +1,6 @@
 //! What surrounds each call of the gateway. A caller is authenticated before its request is read.
 
-use super::{Caller, Service};
+use super::{COMMIT_BYTES_MAX, Caller, Service};
 use crate::server::Shared;
 use futures::future::BoxFuture;
 use http_body_util::BodyExt;
@@ -18,7 +18,7 @@ use undb_runtime::trace::{Span, TraceContext};
 use undb_sdk::ErrorCode;
 
 /// The values of the metrics' label `method`.
-const METHODS: [&str; 12] = [
+const METHODS: [&str; 13] = [
     "Get",
     "Batch",
     "Put",
@@ -31,6 +31,7 @@ const METHODS: [&str; 12] = [
     "StreamGets",
     "DeleteRange",
     "Watch",
+    "Commit",
 ];
 
 #[derive(Clone)]
@@ -58,6 +59,9 @@ impl tonic::codegen::Service<Request<Body>> for Admitted {
             let (began, (mut head, body)) = (Instant::now(), request.into_parts());
             let named = head.uri.path().rsplit('/').next();
             let method = METHODS.into_iter().find(|method| Some(*method) == named).unwrap_or("other");
+            if method == "Commit" {
+                gateway = gateway.max_decoding_message_size(COMMIT_BYTES_MAX);
+            }
             let response = match Caller::admit(shared, &head).await {
                 Err(error) => Status::from(error).into_http(),
                 Ok(caller) => {

@@ -1,6 +1,6 @@
 //! The stream of gets. Each get runs by itself, so an unavailable shard delays only its own keys.
 
-use super::{CallError, Caller, Responses, Result, reads, wire};
+use super::{CallError, Caller, Responses, Result, invalid, reads, wire};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -93,6 +93,9 @@ async fn admit(
     let size = request.gets.len();
     if size > STREAM_GETS_MAX {
         return Err(Error::TooLarge { what: "gets in one message", size, max: STREAM_GETS_MAX }.into());
+    }
+    if request.options.is_some_and(|options| options.with_checks) {
+        return Err(invalid("with_checks: StreamGets returns no checks; use Get or MultiGet"));
     }
     caller.charge(size).await?;
     metrics::counter!("undb_gateway_streamed_gets_total").increment(size as u64);

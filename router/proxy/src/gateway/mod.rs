@@ -5,7 +5,7 @@
 //! caller.rs   what a caller may open, read, write and hold in memory
 //! reads.rs    gets and scans
 //! gets.rs     the stream of gets
-//! writes.rs   writes
+//! writes.rs   writes and commits
 //! watch.rs    change streams
 //! ```
 
@@ -17,6 +17,7 @@ mod watch;
 mod writes;
 
 use crate::Failure;
+use crate::idempotent::WriteError;
 use crate::server::Shared;
 use caller::Caller;
 use futures::stream::BoxStream;
@@ -29,10 +30,12 @@ use undb_gateway::v1::gateway_server::{Gateway, GatewayServer, SERVICE_NAME};
 use undb_gateway::v1::{self as gw, mutation::Operation};
 use undb_runtime::{RuntimeError, Shutdown, Tls, rpc};
 use undb_sdk::{Error, Kind, gateway_wire as wire};
-use undb_types::VALUE_BYTES_MAX;
+use undb_types::{TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX};
 
 /// Enough for the largest value, and a condition on one as large.
 const REQUEST_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX + (1 << 20);
+/// Enough for the largest transaction's mutations, and as many bytes of checks.
+const COMMIT_BYTES_MAX: usize = 2 * TRANSACTION_BYTES_MAX;
 
 /// Serves the gateway until the shutdown. The health and reflection services need no token.
 pub async fn serve(
@@ -95,6 +98,17 @@ impl From<Failure> for CallError {
             Kind::Redirect | Kind::Retry | Kind::Unknown => Error::Unavailable { code, message },
         }
         .into()
+    }
+}
+
+impl From<WriteError> for CallError {
+    fn from(failure: WriteError) -> Self {
+        match failure {
+            WriteError::Denied(failure) => failure.into(),
+            WriteError::Failed(error, next_key) => {
+                Self(Box::new(gw::Error { next_key, ..*wire::error_to_wire(&error) }))
+            }
+        }
     }
 }
 
@@ -200,6 +214,11 @@ impl Gateway for Service {
     async fn batch(&self, request: Request<gw::BatchRequest>) -> Reply<gw::BatchResponse> {
         let (caller, request) = parts(request)?;
         Ok(Response::new(writes::batch(&caller, request).await?))
+    }
+
+    async fn commit(&self, request: Request<gw::CommitRequest>) -> Reply<gw::CommitResponse> {
+        let (caller, request) = parts(request)?;
+        Ok(Response::new(writes::commit(&caller, request).await?))
     }
 
     async fn delete_range(&self, request: Request<gw::DeleteRangeRequest>) -> Reply<gw::DeleteRangeResponse> {

@@ -3,11 +3,13 @@
 use super::{Caller, Responses, Result, invalid, wire};
 use crate::command::ANSWER_BYTES_MAX;
 use crate::records::{needs_pages, read_paged_string};
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use prost::Message;
 use std::sync::Arc;
 use undb_access::Verb;
 use undb_gateway::{MULTI_GET_KEYS_MAX, v1 as gw};
+use undb_sdk::gateway_wire::CheckToken;
 use undb_sdk::{Error, ErrorCode, Key, Partitioning, Record, ScanOptions, Span, Table};
 use undb_types::KeyRange;
 
@@ -56,10 +58,31 @@ pub(super) async fn record(
 
 pub(super) async fn get(caller: &Caller, request: gw::GetRequest) -> Result<gw::GetResponse> {
     let options = request.options.unwrap_or_default();
+    if options.with_checks {
+        let keys = vec![gw::Key { key: request.key, sort_key: request.sort_key }];
+        let request = gw::MultiGetRequest { table: request.table, keys, options: Some(options) };
+        return Ok(Box::pin(multi_get(caller, request)).await?.results.pop().unwrap_or_default());
+    }
     let table = wire::reading(caller.open(&request.table).await?, options)?;
     let record = record(caller, &table, Key::new(request.key, request.sort_key), options.no_value).await?;
     caller.may_send(record.as_ref().map_or(0, |record| record.value.len()))?;
-    Ok(gw::GetResponse { record: record.map(wire::record_to_wire) })
+    Ok(gw::GetResponse { record: record.map(wire::record_to_wire), check: Bytes::new() })
+}
+
+/// Reads records, and appends their checks to `tokens`.
+async fn get_checked(
+    table: &Table,
+    keys: &[Key],
+    no_value: bool,
+    tokens: &mut Vec<Bytes>,
+) -> undb_sdk::Result<Vec<Option<Record>>> {
+    let mut records = Vec::with_capacity(keys.len());
+    let found = if no_value { table.meta_checked(keys).await? } else { table.get_checked(keys).await? };
+    for (record, check) in found {
+        tokens.push(CheckToken::encode(table, Some(&check)));
+        records.push(record);
+    }
+    Ok(records)
 }
 
 pub(super) async fn multi_get(caller: &Caller, request: gw::MultiGetRequest) -> Result<gw::MultiGetResponse> {
@@ -79,8 +102,11 @@ pub(super) async fn multi_get(caller: &Caller, request: gw::MultiGetRequest) -> 
     let (mut results, mut snapshot) = (Vec::with_capacity(size), true);
     let (counted, mut bytes, mut at_once) = (caller.shared.room.unwritten(0), 0, KEYS_AT_ONCE);
     while results.len() < size {
-        let part = keys[results.len()..].iter().take(at_once);
+        let (part, mut tokens) = (&keys[results.len()..size.min(results.len() + at_once)], Vec::new());
         let read = match options.no_value {
+            no_value if options.with_checks => {
+                get_checked(&table, part, no_value, &mut tokens).await.map(|records| (records, false))
+            }
             true => table.meta_many(part).await.map(|records| (records, false)),
             false => table.view_many(part).await,
         };
@@ -94,6 +120,8 @@ pub(super) async fn multi_get(caller: &Caller, request: gw::MultiGetRequest) -> 
         };
         snapshot = is_view && results.is_empty();
         bytes += records.iter().flatten().map(|record| record.value.len()).sum::<usize>();
+        bytes += tokens.iter().map(Bytes::len).sum::<usize>();
+        // Every change of a paged string rewrites its top record, so its check fails if this later read finds another value.
         for (key, record) in keys[results.len()..].iter().zip(&mut records) {
             if bytes <= ANSWER_BYTES_MAX && record.as_ref().is_some_and(|record| needs_pages(key, record)) {
                 *record = Box::pin(read_paged_string(&caller.shared, &table, key)).await?;
@@ -111,9 +139,12 @@ pub(super) async fn multi_get(caller: &Caller, request: gw::MultiGetRequest) -> 
         }
         counted.grow_to(bytes)?;
         caller.hold(bytes)?;
-        results.extend(
-            records.into_iter().map(|record| gw::GetResponse { record: record.map(wire::record_to_wire) }),
-        );
+        tokens.resize(records.len(), Bytes::new());
+        let result = |(record, check): (Option<Record>, Bytes)| gw::GetResponse {
+            record: record.map(wire::record_to_wire),
+            check,
+        };
+        results.extend(records.into_iter().zip(tokens).map(result));
     }
     Ok(gw::MultiGetResponse { results, snapshot })
 }
@@ -155,11 +186,18 @@ impl Pages {
     async fn next(mut self) -> Result<(gw::ScanResponse, Option<Self>)> {
         self.caller.allow_range(self.table.name(), Verb::Read, &self.range).await?;
         let mut scan = self.table.scan(self.options())?;
-        let mut records = Vec::new();
-        while records.is_empty()
-            && let Some(page) = scan.next_page().await?
-        {
-            records = page;
+        let (mut records, mut check) = (Vec::new(), Bytes::new());
+        if self.request.options.is_some_and(|options| options.with_checks) {
+            // An empty page is sent too, because its check covers a gap.
+            let (page, page_check) = scan.next_page_checked().await?.unzip();
+            (records, check) =
+                (page.unwrap_or_default(), CheckToken::encode(&self.table, page_check.as_ref()));
+        } else {
+            while records.is_empty()
+                && let Some(page) = scan.next_page().await?
+            {
+                records = page;
+            }
         }
         let entry = |(key, record): (Key, Record)| gw::scan_response::Entry {
             key: key.hash,
@@ -171,6 +209,7 @@ impl Pages {
         let page = gw::ScanResponse {
             entries: records.into_iter().map(entry).collect(),
             cursor: self.request.cursor.clone(),
+            check,
         };
         self.caller.may_send(page.encoded_len())?;
         let has_more = self.request.limit > 0 && !page.cursor.is_empty();

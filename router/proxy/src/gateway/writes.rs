@@ -1,6 +1,7 @@
 //! The gateway's writes.
 
-use super::{CallError, Caller, Result, invalid, wire};
+use super::{Caller, Result, invalid, wire};
+use crate::commit::Committer;
 use crate::idempotent;
 use crate::room::Incoming;
 use prost::Message;
@@ -37,15 +38,31 @@ pub(super) async fn batch(caller: &Caller, request: gw::BatchRequest) -> Result<
     caller.hold(bytes)?;
     let mut incoming = Incoming::new(&caller.shared.room);
     incoming.grow_to(bytes).await;
-    let written =
-        idempotent::write(&caller.shared, &caller.who, &table, batch, request.idempotency_key).await;
-    let outcome = written.map_err(|failure| match failure {
-        idempotent::WriteError::Denied(failure) => failure.into(),
-        idempotent::WriteError::Failed(error, next_key) => {
-            CallError(Box::new(gw::Error { next_key, ..*wire::error_to_wire(&error) }))
-        }
-    })?;
+    let outcome =
+        idempotent::write(&caller.shared, &caller.who, &table, batch, request.idempotency_key).await?;
     Ok(gw::BatchResponse { now_ms: caller.shared.now_ms(&table), ..wire::outcome_to_wire(outcome) })
+}
+
+pub(super) async fn commit(caller: &Caller, request: gw::CommitRequest) -> Result<gw::CommitResponse> {
+    let mut committer =
+        Committer::new(&caller.shared, &caller.who, request.checks.len() + request.writes.len())?;
+    let bytes = request.encoded_len();
+    caller.hold(bytes)?;
+    let mut incoming = Incoming::new(&caller.shared.room);
+    incoming.grow_to(bytes).await;
+    for (index, token) in request.checks.iter().enumerate() {
+        committer.add_check(index, token).await?;
+    }
+    for (index, write) in request.writes.into_iter().enumerate() {
+        if write.table.is_empty() {
+            return Err(invalid(format!("writes[{index}]: the name of the table is missing")));
+        }
+        let mutation = wire::mutation_from_wire(write.mutation.unwrap_or_default())
+            .map_err(|error| invalid(format!("writes[{index}]: {error}")))?;
+        committer.add_write(&write.table, |_| mutation).await?;
+    }
+    let outcome = committer.run(request.idempotency_key, request.return_results, request.began_ms).await?;
+    Ok(gw::CommitResponse { now_ms: committer.now_ms(), ..wire::commit_outcome_to_wire(outcome) })
 }
 
 pub(super) async fn delete_range(

@@ -3,7 +3,7 @@
 use super::body::received;
 use super::key::text_or_base64;
 use super::update::refuse_conditions;
-use super::{Asked, Client, NoQuery, Refused, bad, problem};
+use super::{Asked, Client, NoQuery, Refused, bad, content_type, problem};
 use crate::command::{Context, is_paged_string, is_text, top};
 use crate::idempotent::{self, WriteError};
 use crate::room::Incoming;
@@ -16,11 +16,12 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use undb_gateway::v1::IdempotencyKey;
-use undb_sdk::{Error, ErrorCode, Expect, Expiry, Mutation, PutOptions, Table, WriteOutcome};
+use undb_sdk::{Change, Error, ErrorCode, Expect, Expiry, Mutation, PutOptions, Record, Table, WriteOutcome};
 use undb_types::BATCH_LEN_MAX;
 
 const KEY_HEADER: &str = "idempotency-key";
@@ -34,7 +35,7 @@ struct BatchBody {
 
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Op {
+pub(super) enum Op {
     Put,
     Delete,
     Increment,
@@ -46,12 +47,15 @@ enum Op {
 /// A mutation as JSON has it.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Written {
-    op: Op,
+pub(super) struct Written {
+    /// Only a commit has it.
+    pub table: Option<String>,
+    pub op: Op,
     key: Option<String>,
     key_base64: Option<String>,
     value: Option<String>,
     value_base64: Option<String>,
+    content_type: Option<String>,
     by: Option<i64>,
     initial: Option<i64>,
     ttl_ms: Option<u64>,
@@ -62,7 +66,7 @@ struct Written {
 }
 
 impl Written {
-    fn into_mutation(self) -> Result<Mutation, String> {
+    pub fn into_mutation(self) -> Result<Mutation, String> {
         let key = top(&text_or_base64("key", self.key, self.key_base64)?.ok_or("give key or key_base64")?);
         let value = text_or_base64("value", self.value, self.value_base64)?;
         let conditions = [
@@ -78,6 +82,8 @@ impl Written {
                 ttl == Some(Duration::ZERO),
                 "ttl_ms must be above 0; omit it for a record that does not expire",
             ),
+            (self.table.is_some(), "a batch has the table of its path; for several tables, use /v1/commit"),
+            (self.content_type.is_some() && self.op != Op::Put, "only a put takes a content_type"),
             (value.is_some() && self.op != Op::Put, "only a put takes a value"),
             (
                 self.by.or(self.initial).is_some() && self.op != Op::Increment,
@@ -93,7 +99,8 @@ impl Written {
         }
         let mutation = match self.op {
             Op::Put => {
-                let options = PutOptions::new().expiry(ttl.map(Expiry::After).unwrap_or_default());
+                let kind = self.content_type.as_deref().map_or(0, content_type::kind_of_type);
+                let options = PutOptions::new().kind(kind).expiry(ttl.map(Expiry::After).unwrap_or_default());
                 Mutation::put_with(key, value.ok_or("a put needs value or value_base64")?, options)
             }
             Op::Delete => Mutation::delete(key),
@@ -122,14 +129,7 @@ pub(super) async fn batch(
     let (key, keys) = (idempotency_key(&headers)?, shared.open_served(&who, &name).await?);
     let mut incoming = Incoming::new(&shared.room);
     let body = received(body, &mut incoming).await?;
-    let BatchBody { mutations } = serde_json::from_slice(
-        body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body),
-    )
-    .map_err(|error| {
-        bad(&format!(
-            r#"the body must be JSON such as {{"mutations": [{{"op": "delete", "key": "a"}}]}}: {error}"#
-        ))
-    })?;
+    let BatchBody { mutations } = parse_json(&body, r#"{"mutations": [{"op": "delete", "key": "a"}]}"#)?;
     if mutations.len() > BATCH_LEN_MAX {
         return Err(Failure::from(Error::TooLarge {
             what: "mutations of a batch",
@@ -148,22 +148,39 @@ pub(super) async fn batch(
         .await?;
     match write(&shared, &who, &table, mutations, key).await? {
         WriteOutcome::Applied(changes) => {
-            let results = changes.into_iter().zip(ops).map(|(change, op)| {
-                let mut result = json!({"version": change.version, "existed": change.existed});
-                if op == Op::Increment {
-                    result["value"] = change.number.into();
-                }
-                result
-            });
-            Ok(axum::Json(json!({"results": results.collect::<Vec<Value>>()})).into_response())
+            Ok(axum::Json(json!({"results": results_in_json(changes, ops)})).into_response())
         }
-        WriteOutcome::ConditionFailed { index, current } => {
-            let message = format!("the condition of mutations[{index}] does not hold; nothing was changed");
-            let version = current.map_or(0, |record| record.version);
-            let failed = json!({"code": "CONFLICT", "message": message, "failed_index": index, "current_version": version});
-            Ok((StatusCode::PRECONDITION_FAILED, axum::Json(failed)).into_response())
-        }
+        WriteOutcome::ConditionFailed { index, current } => Ok(failed_condition(index, current)),
     }
+}
+
+pub(super) fn parse_json<T: DeserializeOwned>(body: &[u8], example: &str) -> Result<T, Refused> {
+    serde_json::from_slice(body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body))
+        .map_err(|error| bad(&format!("the body must be JSON such as {example}: {error}")))
+}
+
+pub(super) fn results_in_json(changes: Vec<Change>, ops: Vec<Op>) -> Value {
+    let results = changes.into_iter().zip(ops).map(|(change, op)| {
+        let mut result = json!({"version": change.version, "existed": change.existed});
+        if op == Op::Increment {
+            result["value"] = change.number.into();
+        }
+        result
+    });
+    results.collect()
+}
+
+pub(super) fn failed_condition(index: usize, current: Option<Record>) -> Response {
+    let message = format!("the condition of mutations[{index}] does not hold; nothing was changed");
+    let version = current.map_or(0, |record| record.version);
+    let failed =
+        json!({"code": "CONFLICT", "message": message, "failed_index": index, "current_version": version});
+    (StatusCode::PRECONDITION_FAILED, axum::Json(failed)).into_response()
+}
+
+/// Returns the mutation of a Redis key with the key under which the table stores it.
+pub(super) fn stored(table: &Table, mutation: Mutation) -> Mutation {
+    if table.hash_tags() { mutation.map_key(layout::placed) } else { mutation }
 }
 
 /// A batch changes only a key's own record, and would leave the other records of a Redis collection behind.
@@ -198,32 +215,32 @@ pub(super) async fn write(
     mutations: Vec<Mutation>,
     key: Option<IdempotencyKey>,
 ) -> Result<WriteOutcome, Refused> {
-    let placed =
-        |mutation: Mutation| if table.hash_tags() { mutation.map_key(layout::placed) } else { mutation };
-    let mutations: Vec<Mutation> = mutations.into_iter().map(placed).collect();
+    let mutations: Vec<Mutation> = mutations.into_iter().map(|mutation| stored(table, mutation)).collect();
     if !mutations.iter().all(|mutation| table.same_shard(mutations[0].key(), mutation.key())) {
         let checked =
             mutations.iter().try_for_each(|mutation| mutation.key().encode(table.partitioning()).map(drop));
         checked.map_err(Failure::from)?;
         return Err(bad(
-            "the keys of a batch must be in one shard; keys with the same hash tag always are, as in {user:1}:name and {user:1}:age",
+            "the keys of a batch must be in one shard; keys with the same hash tag always are, as in {user:1}:name and {user:1}:age; for other keys, use /v1/commit",
         ));
     }
-    idempotent::write(shared, who, table, mutations.into_iter().collect(), key).await.map_err(|failed| {
-        match failed {
-            WriteError::Denied(failure) => failure.into(),
-            WriteError::Failed(error, Some(_)) => {
-                let message =
-                    format!("{error}; this attempt changed nothing, and only a new {KEY_HEADER} can succeed");
-                Refused(Box::new(problem(StatusCode::CONFLICT, ErrorCode::TooOld.as_str_name(), &message)))
-            }
-            // For Redis, these two are invalid arguments.
-            WriteError::Failed(error, None)
-                if matches!(error.code(), ErrorCode::NotAnInteger | ErrorCode::Overflow) =>
-            {
-                Failure(format!("ERR {error}").into(), error.code()).into()
-            }
-            WriteError::Failed(error, None) => Failure::from(error).into(),
+    idempotent::write(shared, who, table, mutations.into_iter().collect(), key).await.map_err(refusal)
+}
+
+pub(super) fn refusal(failed: WriteError) -> Refused {
+    match failed {
+        WriteError::Denied(failure) => failure.into(),
+        WriteError::Failed(error, Some(_)) => {
+            let message =
+                format!("{error}; this attempt changed nothing, and only a new {KEY_HEADER} can succeed");
+            Refused(Box::new(problem(StatusCode::CONFLICT, ErrorCode::TooOld.as_str_name(), &message)))
         }
-    })
+        // For Redis, these two are invalid arguments.
+        WriteError::Failed(error, None)
+            if matches!(error.code(), ErrorCode::NotAnInteger | ErrorCode::Overflow) =>
+        {
+            Failure(format!("ERR {error}").into(), error.code()).into()
+        }
+        WriteError::Failed(error, None) => Failure::from(error).into(),
+    }
 }

@@ -80,7 +80,11 @@ pub fn kind(headers: &HeaderMap) -> Option<u32> {
 }
 
 fn type_kind(headers: &HeaderMap) -> u32 {
-    let sent = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or(BYTES);
+    kind_of_type(headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or(BYTES))
+}
+
+/// Returns the kind for a content type, without a content encoding.
+pub fn kind_of_type(sent: &str) -> u32 {
     let sent = sent.to_ascii_lowercase();
     let mut parts = sent.split(';').map(str::trim);
     let (name, parameter) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());

@@ -55,7 +55,7 @@ impl KeyPath {
 }
 
 /// Accepts the standard and the URL-safe alphabet, with or without padding.
-fn from_base64(what: &str, text: &[u8]) -> Result<Bytes, String> {
+pub(super) fn from_base64(what: &str, text: &[u8]) -> Result<Bytes, String> {
     let standard = |byte: &u8| match byte {
         b'-' => b'+',
         b'_' => b'/',

@@ -8,6 +8,7 @@
 //! POST   /v1/tables/{table}/increment/{key}?by=1
 //! PUT    /v1/tables/{table}/ttl/{key}?ttl=1h    DELETE removes the expiry
 //! POST   /v1/tables/{table}/batch               the body is JSON
+//! POST   /v1/commit                             a transaction in JSON, with the checks of reads that had check=true
 //! GET    /v1/tables/{table}/scan?prefix=P&limit=N&values=true&encoding=text&cursor=C
 //! GET    /v1/tables/{table}/changes?prefix=P&from=now&cursor=C&follow=false
 //! ```
@@ -20,6 +21,8 @@
 mod batch;
 mod body;
 mod changes;
+mod checked;
+mod commit;
 mod content_type;
 mod key;
 mod scan;
@@ -53,7 +56,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use undb_runtime::listen::http::{OTHER_HOST, is_for_this_machine};
 use undb_runtime::listen::{Peer, Standing};
-use undb_sdk::{Change, ErrorCode, Expect, Kind, Mutation, PutOptions, WriteOutcome};
+use undb_sdk::{Change, ErrorCode, Expect, Kind, Mutation, PutOptions, Record, WriteOutcome};
 use undb_types::{Feature, VALUE_BYTES_MAX};
 use wanted::Wanted;
 
@@ -61,7 +64,7 @@ const OPENAPI: &str = include_str!("openapi.json");
 
 /// What an address that is not served is told.
 const SERVED: &str = "this proxy serves GET, PUT and DELETE on /v1/tables/TABLE/kv/KEY, POST on \
-                      /v1/tables/TABLE/increment/KEY and /v1/tables/TABLE/batch, PUT and DELETE on \
+                      /v1/tables/TABLE/increment/KEY, /v1/tables/TABLE/batch and /v1/commit, PUT and DELETE on \
                       /v1/tables/TABLE/ttl/KEY, and GET on \
                       /v1/tables/TABLE/scan, /v1/tables/TABLE/changes, /v1/tables, /v1/openapi.json, /healthz, \
                       /readyz and /metrics";
@@ -74,6 +77,7 @@ pub fn router(shared: Arc<Shared>, pages: Router) -> Router {
         .route("/v1/tables/{table}/increment/{*key}", post(update::increment))
         .route("/v1/tables/{table}/ttl/{*key}", put(update::set_ttl).delete(update::remove_ttl))
         .route("/v1/tables/{table}/batch", post(batch::batch))
+        .route("/v1/commit", post(commit::commit))
         .route(
             "/v1/tables/{table}/scan",
             get(scan).layer(Extension(Arc::<tagged_keys::LargeTables>::default())),
@@ -245,6 +249,7 @@ fn etag(version: u64) -> String {
 struct ReadQuery {
     stale_ms: Option<String>,
     key_encoding: Option<KeyEncoding>,
+    check: Option<bool>,
     /// Refused, because ignoring it would return another record.
     sort_key: Option<String>,
 }
@@ -261,8 +266,17 @@ async fn read(
         return Err(bad("HTTP cannot address a record by its sort key; use an SDK or the gRPC gateway"));
     }
     let wanted = Wanted::from(&headers)?;
+    let wants_check = checked::wants_checks(query.check, query.stale_ms.as_deref())?;
     let cx = open_reading(&shared, &who, &table, query.stale_ms).await?;
-    let record = cx.text(&key).await?;
+    let (record, check) = match wants_check {
+        true => Box::pin(checked::text(&cx, &who, &key)).await?,
+        false => (cx.text(&key).await?, None),
+    };
+    Ok((check.map(|token| [(checked::CHECK_HEADER, token)]), respond_with(&cx, record, &wanted)?)
+        .into_response())
+}
+
+fn respond_with(cx: &Context, record: Option<Record>, wanted: &Wanted) -> Result<Response, Refused> {
     let version = record.as_ref().map(|record| record.version);
     if !wanted.has_match(version) {
         return Ok(not_as_wanted());

@@ -1,6 +1,7 @@
 //! Pages of a table's records, in JSON.
 
 use super::body::sent;
+use super::checked::{ScanReader, wants_checks};
 use super::tagged_keys::{LargeTables, Search};
 use super::{Asked, Client, Refused, bad, content_type, open_reading};
 use crate::keyspace::{Found, Walk};
@@ -59,6 +60,7 @@ pub struct ScanQuery {
     tagged: TaggedKeys,
     cursor: Option<String>,
     stale_ms: Option<String>,
+    check: Option<bool>,
 }
 
 /// A page of a table's records.
@@ -69,7 +71,9 @@ pub async fn scan(
     Asked(Path(table)): Asked<Path<String>>,
     Asked(Query(query)): Asked<Query<ScanQuery>>,
 ) -> Result<Response, Refused> {
+    let with_checks = wants_checks(query.check, query.stale_ms.as_deref())?;
     let cx = open_reading(&shared, &who, &table, query.stale_ms).await?;
+    let mut reader = ScanReader::new(&cx, with_checks)?;
     let tagged_cursor = query.cursor.as_deref().and_then(|cursor| cursor.strip_prefix(TAGGED_CURSOR));
     let is_searching = tagged_cursor.is_some();
     let cursor =
@@ -90,11 +94,11 @@ pub async fn scan(
         }
         let skips_parts = query.encoding == Encoding::Text;
         let walk = Walk { from: from.take(), prefix: prefix.clone(), values, skips_parts };
-        let (found, next) = cx.keys.walk(walk, limit).await?;
+        let (found, next) = reader.walk_named(walk, limit).await?;
         (page, cursor) = (found, next.map(|next| URL_SAFE_NO_PAD.encode(next)));
     }
     let search = Search::of(&prefix).filter(|_| cursor.is_none() && query.tagged != TaggedKeys::None);
-    if let Some((search, stored)) = search.zip(cx.keys.untagged())
+    if let Some(search) = search.filter(|_| reader.has_tags())
         && may_read(&who, &table, &search.tag).await?
     {
         let is_bounded = query.tagged == TaggedKeys::Auto;
@@ -103,7 +107,7 @@ pub async fn scan(
         } else {
             // A page that is already full gets one more record, so that a scan without tagged keys needs no further page.
             let matches =
-                search.page(&*stored, from, limit.saturating_sub(page.len()).max(1), values).await?;
+                search.page(&mut reader, from, limit.saturating_sub(page.len()).max(1), values).await?;
             is_incomplete = is_bounded && matches.is_cut_short;
             if is_incomplete && search.reads_whole_table() {
                 large_tables.insert(&table);
@@ -112,6 +116,9 @@ pub async fn scan(
             let next = matches.next.filter(|_| !is_incomplete);
             cursor = next.map(|next| format!("{TAGGED_CURSOR}{}", URL_SAFE_NO_PAD.encode(next)));
         }
+    }
+    if is_incomplete && with_checks {
+        return Err(bad(INCOMPLETE));
     }
     page.retain(|found| !redis_kind::is_internal(found.record.kind));
     let mut records: Vec<Value> = match query.encoding {
@@ -125,6 +132,9 @@ pub async fn scan(
     let mut page = json!({"encoding": encoding, "records": records, "cursor": cursor});
     if is_incomplete {
         page["warning"] = INCOMPLETE.into();
+    }
+    if with_checks {
+        page["checks"] = reader.checks.into();
     }
     let described = [(header::CONTENT_TYPE, "application/json")];
     Ok((described, sent(page.to_string().into(), &cx.unwritten)?).into_response())

@@ -11,6 +11,7 @@
 //! One request reads a bounded number of keys. Unless the client has asked for all tagged keys, the scan then ends with a
 //! warning, and scans of that table skip the search for a while.
 
+use super::checked::ScanReader;
 use crate::Failure;
 use crate::keyspace::{Fields, Found, Keyspace, Walk};
 use crate::layout::{named, placed};
@@ -81,17 +82,17 @@ impl Search {
         self.tag.is_empty()
     }
 
-    /// Returns up to `limit` keys under their Redis names. `stored` is the table below its hash tags.
+    /// Returns up to `limit` keys under their Redis names.
     pub async fn page(
         &self,
-        stored: &dyn Keyspace,
+        reader: &mut ScanReader,
         from: Option<Bytes>,
         limit: usize,
         values: bool,
     ) -> Result<Matches, Failure> {
         let mut matches = match self.is_whole_tag {
-            true => self.within_tag(stored, from, limit, values).await?,
-            false => self.among_tags(stored, from, limit.min(MATCHES_MAX), values).await?,
+            true => self.within_tag(reader, from, limit, values).await?,
+            false => self.among_tags(reader, from, limit.min(MATCHES_MAX), values).await?,
         };
         matches.found =
             matches.found.into_iter().map(|found| Found { key: named(found.key), ..found }).collect();
@@ -107,7 +108,7 @@ impl Search {
 
     async fn within_tag(
         &self,
-        stored: &dyn Keyspace,
+        reader: &mut ScanReader,
         from: Option<Bytes>,
         limit: usize,
         values: bool,
@@ -121,14 +122,14 @@ impl Search {
             prefix,
             values,
         };
-        let (mut found, next) = stored.fields(fields, limit).await?;
+        let (mut found, next) = reader.fields(fields, limit).await?;
         found.retain(|found| self.is_match(found));
         Ok(Matches { found, next, is_cut_short: false })
     }
 
     async fn among_tags(
         &self,
-        stored: &dyn Keyspace,
+        reader: &mut ScanReader,
         from: Option<Bytes>,
         limit: usize,
         values: bool,
@@ -138,7 +139,7 @@ impl Search {
         let (mut keys, mut reads) = (0, 0);
         loop {
             let walk = Walk { from: matches.next.take(), prefix: self.tag.clone(), ..Walk::default() };
-            let (page, next) = stored.walk(walk, READ_LEN).await?;
+            let (page, next) = reader.walk(walk, READ_LEN).await?;
             (keys, reads, matches.next) = (keys + page.len(), reads + 1, next);
             matches.found.extend(page.into_iter().filter(|found| self.is_match(found)));
             if matches.found.len() >= limit || matches.next.is_none() {
@@ -151,7 +152,8 @@ impl Search {
         }
         matches.cut_at(limit);
         if values {
-            matches.read_values(stored).await?;
+            // The checks of the ranges cover these later reads too.
+            matches.read_values(&*reader.stored).await?;
         }
         Ok(matches)
     }

@@ -403,7 +403,7 @@ async fn the_openapi_file_says_what_is_served() {
     let api = Api::new();
     let file = api.ask("GET /v1/openapi.json", &[], "").await.json();
     let paths = file["paths"].as_object().expect("paths");
-    assert_eq!(paths.len(), 8);
+    assert_eq!(paths.len(), 9);
     for (path, item) in paths {
         let path = path.replace("{table}", "default").replace("{key}", "k");
         let documented: Vec<&str> = ["get", "put", "post", "delete", "patch"]
@@ -431,5 +431,40 @@ async fn the_openapi_file_says_what_is_served() {
             let served: Vec<&str> = message.split('`').skip(3).step_by(2).collect();
             assert_eq!((refused.status, served), (400, named), "{method} {path}: {message}");
         }
+    }
+}
+
+#[tokio::test]
+async fn a_malformed_transaction_is_refused_with_the_place_of_its_mistake() {
+    let api = Api::new();
+    let delete = |table: &str| {
+        format!(r#"{{"checks": [], "mutations": [{{{table}"op": "delete", "key": "a", "by": 1}}]}}"#)
+    };
+    for (line, body, expected) in [
+        ("POST /v1/commit", r#"{"mutations": []}"#, "missing field `checks`"),
+        ("POST /v1/commit", r#"{"checks": ["?"]}"#, "checks[0]: the check is not valid base64"),
+        (
+            "POST /v1/commit",
+            r#"{"checks": ["AQIDBAUGBwgJCgsM"]}"#,
+            "checks[0]: the check is truncated or damaged",
+        ),
+        ("POST /v1/commit", r#"{"checks": [""]}"#, "checks[0]: the check is truncated or damaged"),
+        ("POST /v1/commit", &delete(""), "mutations[0]: give table"),
+        ("POST /v1/commit", &delete(r#""table": "default", "#), "mutations[0]: only an increment"),
+        (
+            "POST /v1/tables/default/batch",
+            r#"{"mutations": [{"table": "t", "op": "delete", "key": "a"}]}"#,
+            "use /v1/commit",
+        ),
+        ("GET /v1/tables/default/kv/k?check=true&stale_ms=any", "", "a stale read has no checks"),
+        ("GET /v1/tables/default/scan?check=true&stale_ms=5", "", "a stale read has no checks"),
+    ] {
+        let answer = api.ask(line, &[], body).await;
+        let message = answer.json()["message"].to_string();
+        assert!(
+            answer.status == 400 && message.contains(expected),
+            "{line} {body}: {} {message}",
+            answer.status
+        );
     }
 }

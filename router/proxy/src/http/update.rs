@@ -29,7 +29,9 @@ pub(super) struct IncrementQuery {
 /// A condition that is overlooked would change what happens.
 pub(super) fn refuse_conditions(headers: &HeaderMap) -> Result<(), Refused> {
     match headers.contains_key(header::IF_MATCH) || headers.contains_key(header::IF_NONE_MATCH) {
-        true => Err(bad("this path does not take if-match or if-none-match; put the condition into a batch")),
+        true => Err(bad(
+            "this path does not take if-match or if-none-match; put the condition into a mutation of a batch or commit",
+        )),
         false => Ok(()),
     }
 }
