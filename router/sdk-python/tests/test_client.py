@@ -161,7 +161,7 @@ def test_a_mistake_is_refused_before_anything_is_sent(mistake, error):
         mistake()
 
 
-@pytest.mark.parametrize("name", ["Client", "Table", "Watcher"])
+@pytest.mark.parametrize("name", ["Client", "Table", "Transaction", "Watcher"])
 def test_both_apis_have_the_same_methods(name):
     def methods(api):
         public = inspect.getmembers(getattr(api, name), inspect.isfunction)

@@ -8,11 +8,12 @@ b'hello'
 """
 
 from undb import aio
-from undb._client import Client, Table, Watcher
+from undb._client import Client, Table, Transaction, Watcher
 from undb._errors import (
     AmbiguousError,
     ClosedError,
     ConditionFailedError,
+    ConflictError,
     CursorExpiredError,
     FullError,
     IntegerOverflowError,
@@ -39,6 +40,7 @@ __all__ = [
     "Client",
     "ClosedError",
     "ConditionFailedError",
+    "ConflictError",
     "CursorExpiredError",
     "Delete",
     "Event",
@@ -65,6 +67,7 @@ __all__ = [
     "Table",
     "TableNotFoundError",
     "TooLargeError",
+    "Transaction",
     "UnauthenticatedError",
     "UnavailableError",
     "UndbError",

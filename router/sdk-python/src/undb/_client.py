@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import inspect
 import threading
 import time
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from datetime import datetime
-from typing import Any, Self, TypeVar, Unpack, cast
+from typing import Any, Self, TypeAlias, TypeVar, Unpack, cast
 
 import grpc
 
@@ -29,9 +30,11 @@ from undb._mutations import (
 )
 from undb._operations import CONCURRENT_WRITES_MAX, BaseTable, BaseWatcher, ScanOptions, all_results, by_key
 from undb._retry import Call, CallError, Operation
+from undb._transaction import Attempts, BaseTransaction
 from undb._types import Data, Event, KeyLike, Page, Record, Result, Span
 
 T = TypeVar("T")
+TransactionFunction: TypeAlias = Callable[["Transaction"], T]
 
 
 class Client:
@@ -65,6 +68,27 @@ class Client:
         if name not in self._tables:
             self._tables.setdefault(name, Table(self, self._gateways, name))
         return self._tables[name]
+
+    def transact(self, function: TransactionFunction[T], *, retry_for: float | None = None) -> T:
+        """Runs `function` as one strictly serializable transaction over any tables, and returns its result.
+
+        After a conflict it runs again, so it must have no other effects. After `retry_for` seconds, or the client's
+        timeout, no further attempt begins and a `ConflictError` is raised. An exception cancels all writes.
+        """
+        attempts = Attempts(self._gateways, retry_for)
+        while True:
+            transaction = Transaction(self, attempts)
+            try:
+                result = function(transaction)
+                if inspect.iscoroutine(result):
+                    result.close()
+                    raise TypeError("an async function needs undb.aio.Client")
+                if self._run(transaction._commit()):
+                    return result
+            except Exception as error:
+                if self._run(transaction._must_report(error)):
+                    raise
+            self._run(attempts.pause())
 
     def _run(self, operation: Operation[T]) -> T:
         with closing(operation):
@@ -215,6 +239,24 @@ class Table(BaseTable[Client]):
         watcher = Watcher(self, span, from_start, since, cursor)
         self._client._run(watcher._open())
         return watcher
+
+
+class Transaction(BaseTransaction[Client]):
+    """What the function of `Client.transact` reads and writes through. Its reads see its own writes."""
+
+    def get(self, table: Table, key: KeyLike) -> Record | None:
+        """Returns a record, or None. The transaction commits only if that is still so."""
+        return self.get_many(table, [key])[0]
+
+    def get_many(self, table: Table, keys: Iterable[KeyLike]) -> list[Record | None]:
+        """Is like `get` for several keys, and returns their records in their order."""
+        return self._client._run(self._get_many(table, keys))
+
+    def scan(self, table: Table, span: Span | None = None, *, limit: int, reverse: bool = False) -> list[Record]:
+        """Returns the first `limit` records of a span. The transaction commits only if none of them has changed, and
+        no record has been added among them.
+        """
+        return self._client._run(self._scan(table, span, limit, reverse))
 
 
 class Watcher(BaseWatcher[Client]):

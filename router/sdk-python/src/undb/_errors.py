@@ -34,6 +34,10 @@ class QuotaExceededError(UnavailableError):
     """The seconds until the quota allows it."""
 
 
+class ConflictError(UnavailableError):
+    """Other writes kept changing what a transaction had read, until its timeout. It has changed nothing."""
+
+
 class ConditionFailedError(UndbError):
     """A condition did not hold."""
 
@@ -99,7 +103,7 @@ class FullError(UndbError):
 
 
 class ClosedError(UndbError):
-    """The client or watcher was closed."""
+    """The client or watcher was closed, or the transaction has ended."""
 
 
 _BY_CODE: dict[str, type[UndbError]] = {

@@ -29,13 +29,17 @@ class WriteOptions(TypedDict, total=False):
     """In an active-active table, runs at the proxy's site even if it depends on the current record."""
 
 
-class PutOptions(WriteOptions, total=False):
-    """The keywords of a put. Without one for the expiry, the table's default TTL applies."""
+class PutExpiry(TypedDict, total=False):
+    """The keywords for the expiry of a put. Without one, the table's default TTL applies."""
 
     ttl: Duration | None
     expire_at: datetime | None
     keep_ttl: bool
     no_expiry: bool
+
+
+class PutOptions(WriteOptions, PutExpiry, total=False):
+    """The keywords of a put."""
 
 
 class IncrementOptions(WriteOptions, total=False):
@@ -97,7 +101,7 @@ def _condition(options: WriteOptions) -> pb.Condition | None:
 
 
 class Mutation:
-    """One change of one record, for `Table.batch` and `Table.write_many`."""
+    """One change of one record, for `Table.batch`, `Table.write_many` and `Transaction.write`."""
 
     def __init__(
         self, key: KeyLike, options: WriteOptions, allowed: frozenset[str] = WriteOptions.__optional_keys__

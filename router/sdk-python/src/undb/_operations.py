@@ -102,15 +102,24 @@ class BaseTable(Generic[ClientT]):
     def _get_many(self, keys: Iterable[KeyLike]) -> Operation[list[Record | None]]:
         if isinstance(keys, str | bytes | Key):
             raise TypeError("get_many takes a list of keys, not a single key")
-        wanted, records = [to_key(key) for key in keys], list[Record | None]()
-        for start in range(0, len(wanted), _MULTI_GET_KEYS_MAX):
-            part = wanted[start : start + _MULTI_GET_KEYS_MAX]
+        wanted = [to_key(key) for key in keys]
+        results = zip(wanted, (yield from self._get_results(wanted, self._options)), strict=True)
+        return [to_record(key, found.record) if found.HasField("record") else None for key, found in results]
+
+    def _get_results(self, keys: list[Key], options: pb.ReadOptions) -> Operation[list[pb.GetResponse]]:
+        results: list[pb.GetResponse] = []
+        for start in range(0, len(keys), _MULTI_GET_KEYS_MAX):
+            part = keys[start : start + _MULTI_GET_KEYS_MAX]
             messages = [pb.Key(key=key.hash, sort_key=key.sort) for key in part]
-            request = pb.MultiGetRequest(table=self.name, keys=messages, options=self._options)
+            request = pb.MultiGetRequest(table=self.name, keys=messages, options=options)
             response = yield from repeatable(self._gateways, self._timeout, "MultiGet", request)
-            for key, found in zip(part, response.results, strict=True):
-                records.append(to_record(key, found.record) if found.HasField("record") else None)
-        return records
+            results += response.results
+        return results
+
+    def _is_ordered(self) -> Operation[bool]:
+        request = pb.DescribeRequest(table=self.name)
+        described: pb.DescribeResponse = yield from repeatable(self._gateways, self._timeout, "Describe", request)
+        return described.ordered
 
     def _batch(self, mutations: Iterable[Mutation], *, omit_versions: bool = False) -> Operation[list[Result]]:
         batch = list(mutations)
@@ -119,7 +128,7 @@ class BaseTable(Generic[ClientT]):
             return []
         request = pb.BatchRequest(table=self.name, mutations=[one.message for one in batch], site=self._options.site)
         request.omit_versions = omit_versions
-        response = yield from write(self._gateways, self._timeout, self._keys, request)
+        response: pb.BatchResponse = yield from write(self._gateways, self._timeout, self._keys, self.name, request)
         if response.applied:
             return [_to_result(one.key, sent) for one, sent in zip(batch, response.results, strict=True)]
         index = response.failed_index

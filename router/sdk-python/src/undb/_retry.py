@@ -81,14 +81,15 @@ class CallError(Exception):
             return cls.lost(f"the gateway at {address}: {details}")
         if code == "NOT_SUPPORTED":
             details = f"{address} is not a gateway; use the `grpc` address of a proxy, which `undb dev` prints"
+            details += ", or upgrade the proxy if it is too old for this call"
         return cls(pb.Error(code=code, kind=pb.Error.KIND_REJECTED, message=details))
 
 
 class Retries:
     """The state of one call across its attempts."""
 
-    def __init__(self, gateways: Gateways, timeout: float) -> None:
-        self._gateways, self._timeout = gateways, timeout
+    def __init__(self, gateways: Gateways, timeout: float, settling_codes: frozenset[str] = _SETTLING_CODES) -> None:
+        self._gateways, self._timeout, self._settling_codes = gateways, timeout, settling_codes
         self._deadline = time.monotonic() + timeout
         self._round = 0
         self.may_be_applied = False
@@ -124,7 +125,7 @@ class Retries:
 
     def final(self, error: errors.UndbError) -> errors.UndbError:
         """A refusal of one attempt says nothing about an earlier one that got no answer."""
-        if self.may_be_applied and error.code not in _SETTLING_CODES:
+        if self.may_be_applied and error.code not in self._settling_codes:
             return errors.AmbiguousError("AMBIGUOUS", f"the write may have been applied: {error.message}")
         return error
 
@@ -157,6 +158,13 @@ class IdempotencyKeys:
         self._pid = os.getpid()
         self.link_term: int | None = None
 
+    def describe(self, gateways: Gateways, timeout: float, table: str) -> Operation[None]:
+        """Learns the cluster's time and the table's link term, before the first write."""
+        if self.link_term is None:
+            described = yield from repeatable(gateways, timeout, "Describe", pb.DescribeRequest(table=table))
+            gateways.observe_time(described.now_ms)
+            self.link_term = described.link_term
+
     @contextmanager
     def take(self, created_ms: int) -> Iterator[pb.IdempotencyKey]:
         with self._lock:
@@ -179,20 +187,18 @@ class IdempotencyKeys:
 
 
 def write(
-    gateways: Gateways, timeout: float, keys: IdempotencyKeys, request: pb.BatchRequest
-) -> Operation[pb.BatchResponse]:
+    gateways: Gateways, timeout: float, keys: IdempotencyKeys, table: str, request: pb.BatchRequest | pb.CommitRequest
+) -> Operation[Any]:
     """Sends a write. It keeps its idempotency key once any attempt may have been applied."""
-    retries = Retries(gateways, timeout)
-    if keys.link_term is None:
-        described = yield from repeatable(gateways, timeout, "Describe", pb.DescribeRequest(table=request.table))
-        gateways.observe_time(described.now_ms)
-        keys.link_term = described.link_term
+    # Any shard of a commit can refuse it without knowing of earlier attempts.
+    retries = Retries(gateways, timeout, _SETTLING_CODES if isinstance(request, pb.BatchRequest) else frozenset())
+    yield from keys.describe(gateways, timeout, table)
     created_ms, too_old = gateways.now_ms(), 0
     while True:
         with keys.take(created_ms) as key:
             request.idempotency_key.CopyFrom(key)
             outcome = yield from _write_with_key(gateways, retries, request)
-        if isinstance(outcome, pb.BatchResponse):
+        if not isinstance(outcome, pb.Error):
             gateways.observe_time(outcome.now_ms)
             return outcome
         created_ms, keys.link_term = outcome.next_key.created_ms, outcome.next_key.link_term
@@ -204,9 +210,10 @@ def write(
 
 
 def _write_with_key(
-    gateways: Gateways, retries: Retries, request: pb.BatchRequest
-) -> Operation[pb.BatchResponse | pb.Error]:
+    gateways: Gateways, retries: Retries, request: pb.BatchRequest | pb.CommitRequest
+) -> Operation[pb.BatchResponse | pb.CommitResponse | pb.Error]:
     """Returns the response, or the error that asks for a new key."""
+    method = "Batch" if isinstance(request, pb.BatchRequest) else "Commit"
     while True:
         endpoint, is_sent = gateways.current, False
         try:
@@ -214,7 +221,7 @@ def _write_with_key(
             if not endpoint.has_answered:
                 yield from retries.attempt(endpoint, "Describe", pb.DescribeRequest())
             is_sent = True
-            response: pb.BatchResponse = yield from retries.attempt(endpoint, "Batch", request)
+            response: pb.BatchResponse | pb.CommitResponse = yield from retries.attempt(endpoint, method, request)
             return response
         except CallError as failure:
             if failure.error.HasField("next_key"):

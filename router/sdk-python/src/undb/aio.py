@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import closing
 from datetime import datetime
-from typing import Any, Self, TypeVar, Unpack, cast
+from typing import Any, Self, TypeAlias, TypeVar, Unpack, cast
 
 import grpc
 
@@ -30,11 +30,13 @@ from undb._mutations import (
 )
 from undb._operations import CONCURRENT_WRITES_MAX, BaseTable, BaseWatcher, ScanOptions, all_results, by_key
 from undb._retry import Call, CallError, Operation
+from undb._transaction import Attempts, BaseTransaction
 from undb._types import Data, Event, KeyLike, Page, Record, Result, Span
 
 T = TypeVar("T")
+TransactionFunction: TypeAlias = Callable[["Transaction"], Awaitable[T]]
 
-__all__ = ["Client", "Table", "Watcher"]
+__all__ = ["Client", "Table", "Transaction", "Watcher"]
 
 
 def _is_cancelled() -> bool:
@@ -71,6 +73,24 @@ class Client:
         if name not in self._tables:
             self._tables.setdefault(name, Table(self, self._gateways, name))
         return self._tables[name]
+
+    async def transact(self, function: TransactionFunction[T], *, retry_for: float | None = None) -> T:
+        """Runs `function` as one strictly serializable transaction over any tables, and returns its result.
+
+        After a conflict it runs again, so it must have no other effects. After `retry_for` seconds, or the client's
+        timeout, no further attempt begins and a `ConflictError` is raised. An exception cancels all writes.
+        """
+        attempts = Attempts(self._gateways, retry_for)
+        while True:
+            transaction = Transaction(self, attempts)
+            try:
+                result = await function(transaction)
+                if await self._run(transaction._commit()):
+                    return result
+            except Exception as error:
+                if await self._run(transaction._must_report(error)):
+                    raise
+            await self._run(attempts.pause())
 
     async def _run(self, operation: Operation[T]) -> T:
         with closing(operation):
@@ -207,6 +227,24 @@ class Table(BaseTable[Client]):
         watcher = Watcher(self, span, from_start, since, cursor)
         await self._client._run(watcher._open())
         return watcher
+
+
+class Transaction(BaseTransaction[Client]):
+    """What the function of `Client.transact` reads and writes through. Its reads see its own writes."""
+
+    async def get(self, table: Table, key: KeyLike) -> Record | None:
+        """Returns a record, or None. The transaction commits only if that is still so."""
+        return (await self.get_many(table, [key]))[0]
+
+    async def get_many(self, table: Table, keys: Iterable[KeyLike]) -> list[Record | None]:
+        """Is like `get` for several keys, and returns their records in their order."""
+        return await self._client._run(self._get_many(table, keys))
+
+    async def scan(self, table: Table, span: Span | None = None, *, limit: int, reverse: bool = False) -> list[Record]:
+        """Returns the first `limit` records of a span. The transaction commits only if none of them has changed, and
+        no record has been added among them.
+        """
+        return await self._client._run(self._scan(table, span, limit, reverse))
 
 
 class Watcher(BaseWatcher[Client]):

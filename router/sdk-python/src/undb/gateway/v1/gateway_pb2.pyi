@@ -38,16 +38,18 @@ class Record(_message.Message):
     def __init__(self, value: _Optional[bytes] = ..., version: _Optional[int] = ..., expire_at_ms: _Optional[int] = ..., kind: _Optional[int] = ..., value_len: _Optional[int] = ...) -> None: ...
 
 class ReadOptions(_message.Message):
-    __slots__ = ("no_value", "max_staleness_ms", "any_staleness", "site")
+    __slots__ = ("no_value", "max_staleness_ms", "any_staleness", "site", "with_checks")
     NO_VALUE_FIELD_NUMBER: _ClassVar[int]
     MAX_STALENESS_MS_FIELD_NUMBER: _ClassVar[int]
     ANY_STALENESS_FIELD_NUMBER: _ClassVar[int]
     SITE_FIELD_NUMBER: _ClassVar[int]
+    WITH_CHECKS_FIELD_NUMBER: _ClassVar[int]
     no_value: bool
     max_staleness_ms: int
     any_staleness: bool
     site: Site
-    def __init__(self, no_value: bool = ..., max_staleness_ms: _Optional[int] = ..., any_staleness: bool = ..., site: _Optional[_Union[Site, str]] = ...) -> None: ...
+    with_checks: bool
+    def __init__(self, no_value: bool = ..., max_staleness_ms: _Optional[int] = ..., any_staleness: bool = ..., site: _Optional[_Union[Site, str]] = ..., with_checks: bool = ...) -> None: ...
 
 class IdempotencyKey(_message.Message):
     __slots__ = ("id", "created_ms", "sequence", "link_term")
@@ -192,10 +194,12 @@ class GetRequest(_message.Message):
     def __init__(self, table: _Optional[str] = ..., key: _Optional[bytes] = ..., sort_key: _Optional[bytes] = ..., options: _Optional[_Union[ReadOptions, _Mapping]] = ...) -> None: ...
 
 class GetResponse(_message.Message):
-    __slots__ = ("record",)
+    __slots__ = ("record", "check")
     RECORD_FIELD_NUMBER: _ClassVar[int]
+    CHECK_FIELD_NUMBER: _ClassVar[int]
     record: Record
-    def __init__(self, record: _Optional[_Union[Record, _Mapping]] = ...) -> None: ...
+    check: bytes
+    def __init__(self, record: _Optional[_Union[Record, _Mapping]] = ..., check: _Optional[bytes] = ...) -> None: ...
 
 class MultiGetRequest(_message.Message):
     __slots__ = ("table", "keys", "options")
@@ -421,6 +425,53 @@ class BatchResponse(_message.Message):
     now_ms: int
     def __init__(self, applied: bool = ..., results: _Optional[_Iterable[_Union[MutationResult, _Mapping]]] = ..., failed_index: _Optional[int] = ..., current: _Optional[_Union[Record, _Mapping]] = ..., now_ms: _Optional[int] = ...) -> None: ...
 
+class CommitRequest(_message.Message):
+    __slots__ = ("checks", "writes", "idempotency_key", "return_results", "began_ms")
+    class Write(_message.Message):
+        __slots__ = ("table", "mutation")
+        TABLE_FIELD_NUMBER: _ClassVar[int]
+        MUTATION_FIELD_NUMBER: _ClassVar[int]
+        table: str
+        mutation: Mutation
+        def __init__(self, table: _Optional[str] = ..., mutation: _Optional[_Union[Mutation, _Mapping]] = ...) -> None: ...
+    CHECKS_FIELD_NUMBER: _ClassVar[int]
+    WRITES_FIELD_NUMBER: _ClassVar[int]
+    IDEMPOTENCY_KEY_FIELD_NUMBER: _ClassVar[int]
+    RETURN_RESULTS_FIELD_NUMBER: _ClassVar[int]
+    BEGAN_MS_FIELD_NUMBER: _ClassVar[int]
+    checks: _containers.RepeatedScalarFieldContainer[bytes]
+    writes: _containers.RepeatedCompositeFieldContainer[CommitRequest.Write]
+    idempotency_key: IdempotencyKey
+    return_results: bool
+    began_ms: int
+    def __init__(self, checks: _Optional[_Iterable[bytes]] = ..., writes: _Optional[_Iterable[_Union[CommitRequest.Write, _Mapping]]] = ..., idempotency_key: _Optional[_Union[IdempotencyKey, _Mapping]] = ..., return_results: bool = ..., began_ms: _Optional[int] = ...) -> None: ...
+
+class CommitResponse(_message.Message):
+    __slots__ = ("outcome", "version", "results", "failed_index", "current", "now_ms")
+    class Outcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        OUTCOME_UNSPECIFIED: _ClassVar[CommitResponse.Outcome]
+        OUTCOME_COMMITTED: _ClassVar[CommitResponse.Outcome]
+        OUTCOME_CONFLICT: _ClassVar[CommitResponse.Outcome]
+        OUTCOME_CONDITION_FAILED: _ClassVar[CommitResponse.Outcome]
+    OUTCOME_UNSPECIFIED: CommitResponse.Outcome
+    OUTCOME_COMMITTED: CommitResponse.Outcome
+    OUTCOME_CONFLICT: CommitResponse.Outcome
+    OUTCOME_CONDITION_FAILED: CommitResponse.Outcome
+    OUTCOME_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    RESULTS_FIELD_NUMBER: _ClassVar[int]
+    FAILED_INDEX_FIELD_NUMBER: _ClassVar[int]
+    CURRENT_FIELD_NUMBER: _ClassVar[int]
+    NOW_MS_FIELD_NUMBER: _ClassVar[int]
+    outcome: CommitResponse.Outcome
+    version: int
+    results: _containers.RepeatedCompositeFieldContainer[MutationResult]
+    failed_index: int
+    current: Record
+    now_ms: int
+    def __init__(self, outcome: _Optional[_Union[CommitResponse.Outcome, str]] = ..., version: _Optional[int] = ..., results: _Optional[_Iterable[_Union[MutationResult, _Mapping]]] = ..., failed_index: _Optional[int] = ..., current: _Optional[_Union[Record, _Mapping]] = ..., now_ms: _Optional[int] = ...) -> None: ...
+
 class DeleteRangeRequest(_message.Message):
     __slots__ = ("table", "span", "site")
     TABLE_FIELD_NUMBER: _ClassVar[int]
@@ -458,7 +509,7 @@ class ScanRequest(_message.Message):
     def __init__(self, table: _Optional[str] = ..., span: _Optional[_Union[Span, _Mapping]] = ..., options: _Optional[_Union[ReadOptions, _Mapping]] = ..., reverse: bool = ..., limit: _Optional[int] = ..., page_size: _Optional[int] = ..., page_bytes: _Optional[int] = ..., cursor: _Optional[bytes] = ...) -> None: ...
 
 class ScanResponse(_message.Message):
-    __slots__ = ("entries", "cursor")
+    __slots__ = ("entries", "cursor", "check")
     class Entry(_message.Message):
         __slots__ = ("key", "sort_key", "record")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -470,9 +521,11 @@ class ScanResponse(_message.Message):
         def __init__(self, key: _Optional[bytes] = ..., sort_key: _Optional[bytes] = ..., record: _Optional[_Union[Record, _Mapping]] = ...) -> None: ...
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     CURSOR_FIELD_NUMBER: _ClassVar[int]
+    CHECK_FIELD_NUMBER: _ClassVar[int]
     entries: _containers.RepeatedCompositeFieldContainer[ScanResponse.Entry]
     cursor: bytes
-    def __init__(self, entries: _Optional[_Iterable[_Union[ScanResponse.Entry, _Mapping]]] = ..., cursor: _Optional[bytes] = ...) -> None: ...
+    check: bytes
+    def __init__(self, entries: _Optional[_Iterable[_Union[ScanResponse.Entry, _Mapping]]] = ..., cursor: _Optional[bytes] = ..., check: _Optional[bytes] = ...) -> None: ...
 
 class WatchRequest(_message.Message):
     __slots__ = ("table", "span", "from_start", "from_ms", "cursor")

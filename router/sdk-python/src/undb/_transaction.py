@@ -1,0 +1,251 @@
+"""Transactions without I/O, shared by the synchronous and the asyncio client.
+
+Reads collect checks, and writes are buffered. One `Commit` call sends both.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import random
+import re
+import time
+from collections.abc import Iterable
+from typing import Generic, Unpack
+
+from undb import _errors as errors
+from undb._gateways import Gateways, check_timeout
+from undb._mutations import Check, Delete, Mutation, Put, PutExpiry
+from undb._operations import BaseTable, ClientT
+from undb._retry import Operation, repeatable, write
+from undb._types import Data, Key, KeyLike, Record, Span, span_message, to_datetime, to_key, to_record
+from undb.gateway.v1 import gateway_pb2 as pb
+
+_PAGE_SIZE_MAX = 1000
+_INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
+_BACKOFF_FIRST = 0.002
+_BACKOFF_MAX = 0.1
+# These errors do not come from inconsistent reads, and after an ambiguous write the function must not run again.
+_FINAL_ERRORS = (errors.AmbiguousError, errors.ClosedError, errors.UnavailableError)
+_REFUSALS_OF_DATA = (errors.IntegerOverflowError, errors.NotAnIntegerError, errors.WrongKindError)
+
+
+class Attempts:
+    """The state of one `transact` call across its attempts."""
+
+    def __init__(self, gateways: Gateways, timeout: float | None) -> None:
+        self.gateways, self._began, self._began_ms = gateways, time.monotonic(), 0
+        self._timeout = gateways.timeout if timeout is None else check_timeout(timeout)
+        self._deadline = self._began + self._timeout
+        self._conflicts = 0
+
+    def began_ms(self) -> int:
+        """Returns when the first attempt began, in the cluster's time. The older of two transactions has priority."""
+        self._began_ms = self._began_ms or self.gateways.now_ms() - int((time.monotonic() - self._began) * 1000)
+        return self._began_ms
+
+    def pause(self) -> Operation[None]:
+        """Waits after a conflict, or raises a `ConflictError` if no time is left."""
+        pause = min(_BACKOFF_FIRST * 2 ** min(self._conflicts, 8), _BACKOFF_MAX) * random.random()
+        self._conflicts += 1
+        if time.monotonic() + pause >= self._deadline:
+            raise errors.ConflictError(
+                "DEADLINE_EXCEEDED",
+                f"the transaction conflicted with other writes {self._conflicts} times within {self._timeout:g} s, and "
+                "changed nothing; read fewer busy keys, write them without reading, or raise retry_for",
+            )
+        yield pause
+
+
+class BaseTransaction(Generic[ClientT]):
+    """One attempt of a transaction."""
+
+    def __init__(self, client: ClientT, attempts: Attempts) -> None:
+        self._client, self._attempts, self._gateways = client, attempts, attempts.gateways
+        self._tables: dict[str, BaseTable[ClientT]] = {}
+        self._checks: list[bytes] = []
+        self._stored: dict[tuple[str, Key], Record | None] = {}
+        self._writes: dict[str, dict[Key, list[pb.Mutation]]] = {}
+        self._has_ended = self._is_sent = False
+
+    def put(self, table: BaseTable[ClientT], key: KeyLike, value: Data, **expiry: Unpack[PutExpiry]) -> None:
+        """Writes a value when the transaction commits."""
+        self.write(table, Put(key, value, **expiry))
+
+    def delete(self, table: BaseTable[ClientT], key: KeyLike) -> None:
+        """Removes a record when the transaction commits."""
+        self.write(table, Delete(key))
+
+    def write(self, table: BaseTable[ClientT], mutation: Mutation) -> None:
+        """Applies a mutation when the transaction commits. It causes no conflict unless its key is also read."""
+        message = mutation.message
+        if isinstance(mutation, Check) or message.HasField("condition") or message.return_previous:
+            raise errors.invalid("a write in a transaction takes no condition or return_previous; read the key instead")
+        self._use(table)
+        self._writes.setdefault(table.name, {}).setdefault(mutation.key, []).append(message)
+
+    def _use(self, table: BaseTable[ClientT]) -> None:
+        if self._has_ended:
+            raise errors.closed("transaction")
+        if not isinstance(table, BaseTable) or table._client is not self._client:
+            raise errors.invalid("a transaction takes tables of its own client, as client.table(name) returns them")
+        self._tables.setdefault(table.name, table)
+
+    def _note(self, check: bytes) -> None:
+        if not check:
+            message = "this proxy is too old for transactions; finish the upgrade of the cluster"
+            raise errors.NotSupportedError("NOT_SUPPORTED", message)
+        self._checks.append(check)
+
+    def _get_many(self, table: BaseTable[ClientT], keys: Iterable[KeyLike]) -> Operation[list[Record | None]]:
+        if isinstance(keys, str | bytes | Key):
+            raise TypeError("get_many takes a list of keys, not a single key")
+        self._use(table)
+        wanted, writes = [to_key(key) for key in keys], self._writes.setdefault(table.name, {})
+        unread = [
+            key
+            for key in dict.fromkeys(wanted)
+            if (table.name, key) not in self._stored and not any(map(_replaces, writes.get(key, ())))
+        ]
+        results = yield from table._get_results(unread, pb.ReadOptions(with_checks=True))
+        for key, result in zip(unread, results, strict=True):
+            self._note(result.check)
+            self._stored.setdefault(
+                (table.name, key), to_record(key, result.record) if result.HasField("record") else None
+            )
+        now_ms = self._gateways.now_ms()
+        return [_after(key, self._stored.get((table.name, key)), writes.get(key, []), now_ms) for key in wanted]
+
+    def _scan(self, table: BaseTable[ClientT], span: Span | None, limit: int, reverse: bool) -> Operation[list[Record]]:
+        self._use(table)
+        if limit < 1:
+            raise errors.invalid("limit must be at least 1")
+        message = span_message(Span.all() if span is None else span)
+        written = {key for key in self._writes.get(table.name, ()) if _contains(message, key)}
+        request = pb.ScanRequest(
+            table=table.name, span=message, options=pb.ReadOptions(with_checks=True), reverse=reverse
+        )
+        records: list[Record] = []
+        while len(records) < limit:
+            request.limit = request.page_size = min(limit - len(records) + len(written), _PAGE_SIZE_MAX)
+            page, stream = yield from repeatable(self._gateways, table._timeout, "Scan", request, is_stream=True)
+            stream.cancel()
+            self._note(page.check)
+            found = (to_record(Key(entry.key, entry.sort_key), entry.record) for entry in page.entries)
+            records += (record for record in found if record.key not in written)
+            request.cursor = page.cursor
+            if not page.cursor:
+                break
+        if written:
+            records += filter(None, (yield from self._get_many(table, sorted(written))))
+            # Only the gateway knows the order of a whole hash table, so there the transaction's own records stay last.
+            if message.WhichOneof("span") != "prefix" or message.prefix or (yield from table._is_ordered()):
+                records.sort(key=lambda record: record.key, reverse=reverse)
+        return records[:limit]
+
+    def _commit(self) -> Operation[bool]:
+        """Returns False after a conflict."""
+        self._has_ended = True
+        writes = [
+            pb.CommitRequest.Write(table=name, mutation=mutation)
+            for name, by_key in self._writes.items()
+            for mutations in by_key.values()
+            for mutation in mutations
+        ]
+        if not writes:
+            return (yield from self._validate())
+        table = self._tables[writes[0].table]
+        # This tells the client the cluster's time, which the age needs.
+        yield from table._keys.describe(self._gateways, table._timeout, table.name)
+        request = pb.CommitRequest(checks=self._checks, writes=writes, began_ms=self._attempts.began_ms())
+        self._is_sent = True
+        return _is_committed((yield from write(self._gateways, table._timeout, table._keys, table.name, request)))
+
+    def _validate(self) -> Operation[bool]:
+        """Returns True if all reads are consistent with one moment, as a single read always is."""
+        if len(self._checks) < 2:
+            return True
+        request = pb.CommitRequest(checks=self._checks)
+        return _is_committed((yield from repeatable(self._gateways, self._gateways.timeout, "Commit", request)))
+
+    def _must_report(self, error: Exception) -> Operation[bool]:
+        """Returns False if inconsistent reads may have caused an error, so that the function must run again."""
+        self._has_ended = True
+        # Any other failure of a commit may have interrupted one that is in doubt.
+        if self._is_sent and not isinstance(error, _REFUSALS_OF_DATA):
+            return True
+        return _is_final(error) or (yield from self._validate())
+
+
+def _is_final(error: BaseException) -> bool:
+    if isinstance(error, BaseExceptionGroup):
+        return any(map(_is_final, error.exceptions))
+    return isinstance(error, _FINAL_ERRORS)
+
+
+def _is_committed(response: pb.CommitResponse) -> bool:
+    if response.outcome not in (pb.CommitResponse.OUTCOME_COMMITTED, pb.CommitResponse.OUTCOME_CONFLICT):
+        raise errors.AmbiguousError("AMBIGUOUS", "the gateway sent an unknown outcome of a commit; upgrade the client")
+    return response.outcome == pb.CommitResponse.OUTCOME_COMMITTED
+
+
+def _contains(span: pb.Span, key: Key) -> bool:
+    match span.WhichOneof("span"):
+        case "between":
+            start, end = span.between.start, span.between.end
+            is_before_end = not span.between.HasField("end") or key < (end.key, end.sort_key)
+            return key >= (start.key, start.sort_key) and is_before_end
+        case "within":
+            return key.hash == span.within.key and key.sort.startswith(span.within.sort_key_prefix)
+        case "sort_between":
+            sorts = span.sort_between
+            is_before_end = not sorts.HasField("end") or key.sort < sorts.end
+            return key.hash == sorts.key and key.sort >= sorts.start and is_before_end
+        case _:
+            return key.hash.startswith(span.prefix)
+
+
+def _replaces(mutation: pb.Mutation) -> bool:
+    """Returns True if the result of a mutation does not depend on the record before it."""
+    return mutation.HasField("delete") or (mutation.HasField("put") and not mutation.put.expiry.keep)
+
+
+def _after(key: Key, record: Record | None, mutations: list[pb.Mutation], now_ms: int) -> Record | None:
+    """Returns a record as some mutations will leave it. Its version is 0, because only the commit assigns one."""
+    replaced = max((index for index, mutation in enumerate(mutations) if _replaces(mutation)), default=0)
+    for mutation in mutations[replaced:]:
+        match mutation.WhichOneof("operation"):
+            case "put":
+                value = mutation.put.value
+                record = _expiring(Record(key, value, 0, None, 0, len(value)), mutation.put.expiry, record, now_ms)
+            case "increment":
+                add = mutation.increment
+                value = b"%d" % _sum(add.initial if record is None else _number(record), add.by)
+                expiry = pb.Expiry(ttl_ms=add.ttl_ms) if record is None else pb.Expiry(keep=True)
+                record = _expiring(Record(key, value, 0, None, 0, len(value)), expiry, record, now_ms)
+            case "set_expiry" if record is not None:
+                record = _expiring(record, mutation.set_expiry, record, now_ms)
+            case _:
+                record = None
+    return record
+
+
+def _expiring(record: Record, expiry: pb.Expiry, before: Record | None, now_ms: int) -> Record | None:
+    if 0 < expiry.expire_at_ms <= now_ms:
+        return None
+    at_ms = now_ms + expiry.ttl_ms if expiry.ttl_ms else expiry.expire_at_ms
+    expires_at = before.expires_at if before and expiry.keep else to_datetime(at_ms) if at_ms else None
+    return dataclasses.replace(record, version=0, expires_at=expires_at)
+
+
+def _number(record: Record) -> int:
+    if record.kind != 0:
+        raise errors.WrongKindError("WRONG_KIND", "the transaction increments a record that is not a plain value")
+    if not _INTEGER.fullmatch(record.value) or not -(2**63) <= int(record.value) < 2**63:
+        raise errors.NotAnIntegerError("NOT_AN_INTEGER", "the transaction increments a value that is not an integer")
+    return int(record.value)
+
+
+def _sum(number: int, by: int) -> int:
+    if not -(2**63) <= number + by < 2**63:
+        raise errors.IntegerOverflowError("OVERFLOW", "the sum of an increment does not fit into 64 bits")
+    return number + by
