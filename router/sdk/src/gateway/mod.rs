@@ -1,11 +1,13 @@
 //! A client that sends all calls through the gRPC gateway of a proxy (docs/reference/protocol.md).
 //!
 //! ```text
-//! mod.rs     the endpoints, and the retry loop
-//! table.rs   the calls on a table
-//! gets.rs    the stream that carries single gets
-//! watch.rs   a change stream that resumes from its cursor
-//! wire.rs    conversions between the SDK's types and the gateway's messages, in both directions
+//! mod.rs           the endpoints, and the retry loop
+//! table.rs         the calls on a table
+//! gets.rs          the stream that carries single gets
+//! transactions.rs  reads with checks, and commits
+//! check_token.rs   the tokens that carry checks
+//! watch.rs         a change stream that resumes from its cursor
+//! wire.rs          conversions between the SDK's types and the gateway's messages, in both directions
 //! ```
 //!
 //! ## Invariants
@@ -13,8 +15,10 @@
 //! - A write goes only to an endpoint that has answered since its last failure. A proxy that is down therefore does not make
 //!   the outcome ambiguous.
 
+mod check_token;
 mod gets;
 mod table;
+mod transactions;
 mod watch;
 pub mod wire;
 
@@ -73,11 +77,19 @@ impl From<Status> for Failure {
             (None, Code::OutOfRange) => rejected(ErrorCode::TooLarge, status.message()),
             (None, Code::Unimplemented) => rejected(
                 ErrorCode::NotSupported,
-                "that address is not a gateway; use the `grpc` address of a proxy, which `undb dev` prints",
+                "that address is not a gateway; use the `grpc` address of a proxy, which `undb dev` prints, \
+                 or upgrade the proxy if it is too old for this call",
             ),
             (None, _) => Self::Lost { sent: true, reason: status.message().to_owned() },
         }
     }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WriteKind {
+    Batch,
+    /// Any of its shards can refuse it without knowing of earlier attempts, so no refusal settles their outcome.
+    Commit,
 }
 
 /// The state of one call across its attempts.
@@ -86,7 +98,8 @@ struct Retries<'a> {
     started: Instant,
     deadline: Instant,
     round: u32,
-    is_write: bool,
+    /// It is `None` for a call that is safe to repeat.
+    write: Option<WriteKind>,
     may_be_applied: bool,
 }
 
@@ -146,7 +159,7 @@ impl Gateway {
             started,
             deadline: started + timeout,
             round: 0,
-            is_write: false,
+            write: None,
             may_be_applied: false,
         }
     }
@@ -183,7 +196,7 @@ impl<'a> Retries<'a> {
         let endpoint = &endpoints[turn % endpoints.len()];
         let late = |sent| Failure::Lost { sent, reason: "no answer in time".into() };
         let result = async {
-            if self.is_write && !endpoint.has_answered.load(Ordering::Relaxed) {
+            if self.write.is_some() && !endpoint.has_answered.load(Ordering::Relaxed) {
                 let probe = timeout_at(self.deadline, Box::pin(endpoint.describe("")))
                     .await
                     .map_err(|_| late(false))?;
@@ -220,7 +233,7 @@ impl<'a> Retries<'a> {
             Failure::Refused(error) => {
                 (wire::error_from_wire(&error), Duration::from_millis(error.retry_after_ms.into()))
             }
-            Failure::Lost { sent: true, reason } if self.is_write => {
+            Failure::Lost { sent: true, reason } if self.write.is_some() => {
                 (Error::Ambiguous { reason }, Duration::ZERO)
             }
             Failure::Lost { reason, .. } => {
@@ -247,7 +260,9 @@ impl<'a> Retries<'a> {
 
     fn end(&self, error: Error) -> Error {
         // NOT_PRIMARY settles nothing here, because another proxy may have sent the write to another site.
-        let is_settled = settles_doubt(error.code()) && error.code() != ErrorCode::NotPrimary;
+        let is_settled = self.write != Some(WriteKind::Commit)
+            && settles_doubt(error.code())
+            && error.code() != ErrorCode::NotPrimary;
         match self.may_be_applied && !error.is_ambiguous() && !is_settled {
             true => Error::Ambiguous { reason: format!("an earlier attempt got no answer; then: {error}") },
             false => error,

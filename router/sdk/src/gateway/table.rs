@@ -1,6 +1,6 @@
 //! The calls on a table that a gateway serves.
 
-use super::{Endpoint, Failure, Gateway, invalid_response, traced, wire};
+use super::{Endpoint, Failure, Gateway, WriteKind, invalid_response, traced, wire};
 use crate::route::{LiveRoute, RouteTable};
 use crate::table::{DELETE_RANGE_TIMEOUT, ValueWanted};
 use crate::{Batch, Error, ErrorCode, Key, Mutation, Record, Result, ScanOptions, Span, Table, WriteOutcome};
@@ -33,7 +33,7 @@ pub(crate) struct Described {
 
 #[derive(Clone, Copy)]
 pub(crate) struct GatewayTable<'a> {
-    table: &'a Table,
+    pub(super) table: &'a Table,
     pub(super) gateway: &'a Gateway,
     described: &'a Described,
 }
@@ -95,7 +95,7 @@ impl<'a> GatewayTable<'a> {
         self.table.name().to_owned()
     }
 
-    fn options(self, wanted: ValueWanted) -> gw::ReadOptions {
+    pub(super) fn options(self, wanted: ValueWanted) -> gw::ReadOptions {
         wire::read_options_to_wire(self.table, matches!(wanted, ValueWanted::No))
     }
 
@@ -152,53 +152,66 @@ impl<'a> GatewayTable<'a> {
         wanted: ValueWanted,
     ) -> BoxFuture<'a, Result<(Vec<Option<Record>>, bool)>> {
         Box::pin(async move {
-            let (mut records, mut is_snapshot) =
-                (Vec::with_capacity(keys.len()), keys.len() <= MULTI_GET_KEYS_MAX);
-            for part in keys.chunks(MULTI_GET_KEYS_MAX) {
-                let get = move |endpoint: &'a Endpoint| async move {
-                    let keys = part.iter().map(wire::key_to_wire).collect();
-                    let request =
-                        gw::MultiGetRequest { table: self.name(), keys, options: Some(self.options(wanted)) };
-                    Ok(endpoint.stub.clone().multi_get(traced(request)).await?.into_inner())
-                };
-                let response = self.read(get).await?;
-                if response.results.len() != part.len() {
-                    return Err(invalid_response());
-                }
-                is_snapshot &= response.snapshot;
-                records.extend(
-                    response.results.into_iter().map(|result| result.record.map(wire::record_from_wire)),
-                );
-            }
-            Ok((records, is_snapshot))
+            let (results, is_snapshot) = self.get_results(&keys, self.options(wanted)).await?;
+            let records = results.into_iter().map(|result| result.record.map(wire::record_from_wire));
+            Ok((records.collect(), is_snapshot))
         })
+    }
+
+    pub(super) async fn get_results(
+        self,
+        keys: &[Key],
+        options: gw::ReadOptions,
+    ) -> Result<(Vec<gw::GetResponse>, bool)> {
+        let (mut results, mut is_snapshot) =
+            (Vec::with_capacity(keys.len()), keys.len() <= MULTI_GET_KEYS_MAX);
+        for part in keys.chunks(MULTI_GET_KEYS_MAX) {
+            let get = move |endpoint: &'a Endpoint| async move {
+                let keys = part.iter().map(wire::key_to_wire).collect();
+                let request = gw::MultiGetRequest { table: self.name(), keys, options: Some(options) };
+                Ok(endpoint.stub.clone().multi_get(traced(request)).await?.into_inner())
+            };
+            let response = self.read(get).await?;
+            if response.results.len() != part.len() {
+                return Err(invalid_response());
+            }
+            is_snapshot &= response.snapshot;
+            results.extend(response.results);
+        }
+        Ok((results, is_snapshot))
     }
 
     /// Returns the page at `cursor`, and the cursor after it, which is empty at the end of the span.
     pub fn scan_page(self, options: &'a ScanOptions, cursor: Bytes) -> BoxFuture<'a, Result<Page>> {
-        Box::pin(async move {
-            let request = &gw::ScanRequest {
-                table: self.name(),
-                span: Some(wire::span_to_wire(&options.span)),
-                options: Some(wire::read_options_to_wire(self.table, options.keys_only)),
-                reverse: options.reverse,
-                limit: options.page_len.into(),
-                page_size: options.page_len,
-                page_bytes: options.page_bytes,
-                cursor,
-            };
-            let scan = move |endpoint: &'a Endpoint| async move {
-                Ok(endpoint.stub.clone().scan(traced(request.clone())).await?.into_inner().message().await?)
-            };
-            let page = self.read(scan).await?.ok_or_else(invalid_response)?;
-            let entries = page.entries.into_iter().map(|entry| {
-                (
-                    Key::new(entry.key, entry.sort_key),
-                    wire::record_from_wire(entry.record.unwrap_or_default()),
-                )
-            });
-            Ok((entries.collect(), page.cursor))
-        })
+        let read = wire::read_options_to_wire(self.table, options.keys_only);
+        Box::pin(async move { Ok(self.read_page(options, read, cursor).await?.0) })
+    }
+
+    /// Returns a page, and its check if `read` asks for one.
+    pub(super) async fn read_page(
+        self,
+        options: &ScanOptions,
+        read: gw::ReadOptions,
+        cursor: Bytes,
+    ) -> Result<(Page, Bytes)> {
+        let request = &gw::ScanRequest {
+            table: self.name(),
+            span: Some(wire::span_to_wire(&options.span)),
+            options: Some(read),
+            reverse: options.reverse,
+            limit: options.page_len.into(),
+            page_size: options.page_len,
+            page_bytes: options.page_bytes,
+            cursor,
+        };
+        let scan = move |endpoint: &'a Endpoint| async move {
+            Ok(endpoint.stub.clone().scan(traced(request.clone())).await?.into_inner().message().await?)
+        };
+        let page = self.read(scan).await?.ok_or_else(invalid_response)?;
+        let entries = page.entries.into_iter().map(|entry| {
+            (Key::new(entry.key, entry.sort_key), wire::record_from_wire(entry.record.unwrap_or_default()))
+        });
+        Ok(((entries.collect(), page.cursor), page.check))
     }
 
     pub fn delete_range(self, span: &'a Span) -> BoxFuture<'a, Result<u64>> {
@@ -216,14 +229,19 @@ impl<'a> GatewayTable<'a> {
             if batch.clone().encode(self.table.partitioning())?.is_empty() {
                 return Ok(WriteOutcome::Applied(Vec::new()));
             }
-            let request = gw::BatchRequest {
+            let request = &gw::BatchRequest {
                 table: self.name(),
                 mutations: batch.into_iter().map(wire::mutation_to_wire).collect::<Result<_>>()?,
                 site: wire::site_to_wire(self.table).into(),
                 idempotency_key: None,
                 omit_versions: self.table.omits_versions,
             };
-            let response = self.send_write(&request).await.map_err(|error| self.failed(error))?;
+            let send = move |endpoint: &'a Endpoint, idempotency_key: Option<gw::IdempotencyKey>| async move {
+                let request = gw::BatchRequest { idempotency_key, ..request.clone() };
+                Ok(endpoint.stub.clone().batch(traced(request)).await?.into_inner())
+            };
+            let response: gw::BatchResponse =
+                self.send_once(WriteKind::Batch, send).await.map_err(|error| self.failed(error))?;
             self.gateway.time.observe(response.now_ms);
             if response.applied && response.results.len() != request.mutations.len() {
                 return Err(Error::Ambiguous { reason: invalid_response().to_string() });
@@ -232,9 +250,17 @@ impl<'a> GatewayTable<'a> {
         })
     }
 
-    async fn send_write(self, request: &gw::BatchRequest) -> Result<gw::BatchResponse> {
+    /// Repeats a write under one idempotency key until it has an outcome.
+    pub(super) async fn send_once<T, F>(
+        self,
+        kind: WriteKind,
+        attempt: impl Fn(&'a Endpoint, Option<gw::IdempotencyKey>) -> F,
+    ) -> Result<T>
+    where
+        F: Future<Output = Result<T, Failure>>,
+    {
         let mut retries = self.gateway.retries(self.table.core.options.timeouts.write);
-        retries.is_write = true;
+        retries.write = Some(kind);
         let (mut created_ms, mut too_old) = (self.gateway.time.stamp_ms(), 0);
         loop {
             let ticket = self.table.route.request_ids.take(ShardId(0), self.gateway.time.stamp_ms());
@@ -245,10 +271,7 @@ impl<'a> GatewayTable<'a> {
                 sequence: ticket.id.seq as u32,
                 link_term: Some(self.described.link_term.load(Ordering::Relaxed)),
             };
-            let send = move |endpoint: &'a Endpoint| async move {
-                let request = gw::BatchRequest { idempotency_key: Some(key.clone()), ..request.clone() };
-                Ok(endpoint.stub.clone().batch(traced(request)).await?.into_inner())
-            };
+            let send = |endpoint: &'a Endpoint| attempt(endpoint, Some(key.clone()));
             let (next, refusal) = loop {
                 match retries.attempt(send).await {
                     Ok(response) => return Ok(response),

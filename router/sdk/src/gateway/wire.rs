@@ -1,13 +1,16 @@
 //! Conversions between the SDK's types and the gateway's messages. The client uses one direction and the proxy the other.
 
+pub use super::check_token::CheckToken;
+
 use crate::{
-    Change, ChangeEvent, ChangeKind, Consistency, Error, ErrorCode, Expect, Expiry, Key, Kind, Mutation,
-    PutOptions, Record, Result, Span, Table, WriteOutcome,
+    Change, ChangeEvent, ChangeKind, CommitOutcome, Consistency, Error, ErrorCode, Expect, Expiry, Key, Kind,
+    Mutation, PutOptions, Record, Result, Span, Table, WriteOutcome,
 };
 use prost::Message;
 use std::time::Duration;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
+use undb_gateway::v1::commit_response::Outcome;
 use undb_gateway::v1::watch_response::event::Type;
 use undb_gateway::v1::{self as gw, condition, expiry, mutation::Operation, read_options::Staleness, span};
 use undb_gateway::{ERROR_CODE_TRAILER, ERROR_TRAILER};
@@ -63,7 +66,7 @@ pub fn read_options_to_wire(table: &Table, no_value: bool) -> gw::ReadOptions {
         }
         Consistency::Any => Some(Staleness::AnyStaleness(true)),
     };
-    gw::ReadOptions { no_value, staleness, site: site_to_wire(table).into() }
+    gw::ReadOptions { no_value, staleness, site: site_to_wire(table).into(), with_checks: false }
 }
 
 /// Returns the table with the consistency and site of a read.
@@ -73,6 +76,9 @@ pub fn reading(table: Table, options: gw::ReadOptions) -> Result<Table> {
         Some(Staleness::AnyStaleness(true)) => Consistency::Any,
         Some(Staleness::MaxStalenessMs(ms)) => Consistency::BoundedStale(Duration::from_millis(ms.into())),
     };
+    if options.with_checks && consistency != Consistency::Linearizable {
+        return Err(Error::invalid("with_checks: a stale read has no checks; remove the staleness"));
+    }
     at_site(Table { consistency, ..table }, options.site)
 }
 
@@ -174,9 +180,11 @@ pub fn mutation_from_wire(mutation: gw::Mutation) -> Result<Mutation> {
             }
             expiry => Mutation::set_expiry(key, expiry),
         },
-        Some(Operation::Check(_)) => {
-            Mutation::check(key, expect.clone().ok_or_else(|| Error::invalid("a check needs a condition"))?)
+        Some(Operation::Check(_)) if expect.is_none() && !mutation.return_previous => {
+            return Err(Error::invalid("a check needs a condition"));
         }
+        // The request's condition replaces this one below.
+        Some(Operation::Check(_)) => Mutation::check(key, Expect::Present),
         None => {
             return Err(Error::invalid(
                 "a mutation needs one of put, delete, increment, set_expiry and check",
@@ -210,17 +218,19 @@ fn expiry_from_wire(expiry: gw::Expiry) -> Result<Expiry> {
     }
 }
 
+fn change_to_wire(Change { version, existed, previous, number }: Change) -> gw::MutationResult {
+    gw::MutationResult { version, existed, number, previous: previous.map(record_to_wire) }
+}
+
+fn change_from_wire(gw::MutationResult { version, existed, number, previous }: gw::MutationResult) -> Change {
+    Change { version, existed, number, previous: previous.map(record_from_wire) }
+}
+
 pub fn outcome_to_wire(outcome: WriteOutcome) -> gw::BatchResponse {
-    let result = |Change { version, existed, previous, number }| gw::MutationResult {
-        version,
-        existed,
-        number,
-        previous: previous.map(record_to_wire),
-    };
     match outcome {
         WriteOutcome::Applied(changes) => gw::BatchResponse {
             applied: true,
-            results: changes.into_iter().map(result).collect(),
+            results: changes.into_iter().map(change_to_wire).collect(),
             ..Default::default()
         },
         WriteOutcome::ConditionFailed { index, current } => gw::BatchResponse {
@@ -232,18 +242,48 @@ pub fn outcome_to_wire(outcome: WriteOutcome) -> gw::BatchResponse {
 }
 
 pub fn outcome_from_wire(response: gw::BatchResponse) -> WriteOutcome {
-    let change = |gw::MutationResult { version, existed, number, previous }| Change {
-        version,
-        existed,
-        number,
-        previous: previous.map(record_from_wire),
-    };
     match response.applied {
-        true => WriteOutcome::Applied(response.results.into_iter().map(change).collect()),
+        true => WriteOutcome::Applied(response.results.into_iter().map(change_from_wire).collect()),
         false => WriteOutcome::ConditionFailed {
             index: response.failed_index as usize,
             current: response.current.map(record_from_wire),
         },
+    }
+}
+
+pub fn commit_outcome_to_wire(outcome: CommitOutcome) -> gw::CommitResponse {
+    match outcome {
+        CommitOutcome::Committed { version, changes } => gw::CommitResponse {
+            outcome: Outcome::Committed.into(),
+            version,
+            results: changes.into_iter().map(change_to_wire).collect(),
+            ..Default::default()
+        },
+        CommitOutcome::Conflict => {
+            gw::CommitResponse { outcome: Outcome::Conflict.into(), ..Default::default() }
+        }
+        CommitOutcome::ConditionFailed { index, current } => gw::CommitResponse {
+            outcome: Outcome::ConditionFailed.into(),
+            failed_index: index as u32,
+            current: current.map(record_to_wire),
+            ..Default::default()
+        },
+    }
+}
+
+/// Returns `None` for an outcome that this build does not know.
+pub fn commit_outcome_from_wire(response: gw::CommitResponse) -> Option<CommitOutcome> {
+    match response.outcome() {
+        Outcome::Committed => Some(CommitOutcome::Committed {
+            version: response.version,
+            changes: response.results.into_iter().map(change_from_wire).collect(),
+        }),
+        Outcome::Conflict => Some(CommitOutcome::Conflict),
+        Outcome::ConditionFailed => Some(CommitOutcome::ConditionFailed {
+            index: response.failed_index as usize,
+            current: response.current.map(record_from_wire),
+        }),
+        Outcome::Unspecified => None,
     }
 }
 
@@ -278,7 +318,13 @@ pub fn event_from_wire(event: gw::watch_response::Event) -> Result<ChangeEvent> 
         }
     };
     let record = record_from_wire(event.record.unwrap_or_default());
-    Ok(ChangeEvent { kind, key: Key::new(event.key, event.sort_key), record, position: event.position })
+    Ok(ChangeEvent {
+        kind,
+        key: Key::new(event.key, event.sort_key),
+        record,
+        position: event.position,
+        is_transactional: false,
+    })
 }
 
 pub fn error_to_wire(error: &Error) -> Box<gw::Error> {
