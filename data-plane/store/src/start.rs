@@ -418,6 +418,7 @@ fn look_after(store: &Arc<Store>, control: Arc<Control>, identity: Identity, end
         ("collect", store.clone().collect().boxed()),
         ("compare", store.clone().compare().boxed()),
         ("slow disk", store.clone().shed_leaders_while_slow().boxed()),
+        ("backup leases", store.clone().expire_backup_leases().boxed()),
         ("trash", store.clone().empty_trash().boxed()),
         ("stop", store.clone().stop_in_order(ended).boxed()),
     ];

@@ -222,6 +222,7 @@ impl Store {
         Ok(Open {
             joining: Default::default(),
             lacks_quorum: Default::default(),
+            lease_holders: Default::default(),
             writer: Writer::new(group.clone(), parts, descriptor.ttl_ms, machine.options.clone()),
             barrier: BarrierGate::new(group.clone(), kind, self.lifecycle.tasks.clone()),
             stale: Default::default(),

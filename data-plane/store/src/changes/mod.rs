@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! mod.rs           what all readers of a store share, and the bounds of a shard's stream
+//! lease.rs         makes a shard record its changes while a backup needs them
 //! server.rs        the service `Changes`: one call for each reader
 //! stream.rs        the flow control of each stream in a shared call
 //! subscription.rs  one reader's subscription to one shard
@@ -10,14 +11,17 @@
 //! - Readers together hold at most a quarter of the memory for requests, so they cannot block writes.
 //! - A reader that does not take its messages holds no view of the data, and soon loses its connection.
 
+mod lease;
 mod server;
 mod stream;
 mod subscription;
 
+pub use lease::LeaseHolders;
 pub use server::ChangesServer;
 
 use crate::kv::budget::{Budget, Permit};
 use crate::kv::wire::raft_error;
+use crate::replica::options::is_leased;
 use crate::replica::{Open, Replica};
 use crate::store::Store;
 use std::sync::Arc;
@@ -91,6 +95,7 @@ impl Store {
         } else {
             pass_barrier(open, deadline).await?;
         }
+        self.serve_backup_lease(open, asked.backup_lease, asked.ends_backup_lease, deadline).await?;
         let machine = open.machine.clone();
         let marks = asked.wants_marks.then(|| machine.shard().link_marks(&range)).transpose();
         let marks = marks.map_err(|error| self.shard_failed(replica, error))?.unwrap_or_default();
@@ -103,7 +108,8 @@ impl Store {
             marks,
             versions,
             discarded: tracking.discarded,
-            is_tracked: tracking.is_on(),
+            is_tracked: tracking.is_on() && !is_leased(&tracking),
+            is_leased: is_leased(&tracking),
             floor: tracking.floor,
             clock: tracking.clock,
             is_full: self.readers.places.available_permits() == 0,
@@ -131,7 +137,7 @@ impl Store {
 
 /// Works as a read barrier, and also moves the clock of a tracked shard to the present.
 pub(crate) async fn advance_clock(open: &Open, deadline: Instant) -> Outcome {
-    match open.machine.shard().tracking() {
+    match open.machine.shard().tracking().filter(|tracking| !is_leased(tracking)) {
         Some(_) => open.writer.write(Command::tick(), deadline).await.map(drop),
         None => pass_barrier(open, deadline).await,
     }

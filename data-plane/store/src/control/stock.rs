@@ -1,6 +1,7 @@
 //! The `Inventory` service: all that this store knows of the cluster, for whoever rebuilds metadata that is lost.
 
 use crate::replica::Replica;
+use crate::replica::options::is_leased;
 use crate::store::Store;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -59,6 +60,7 @@ fn stocked(replica: &Replica) -> v1::StockedReplica {
     report.options_revision = applied.revision;
     report.options = replica.serving().ok().and_then(|open| applied.reported(open.machine.shard()));
     let tracking = replica.serving().ok().and_then(|open| open.machine.shard().tracking());
+    let tracking = tracking.filter(|tracking| !is_leased(tracking));
     let made = replica.descriptor.lock().clone();
     let partitioning = if made.hash { v1::Partitioning::Hash } else { v1::Partitioning::Range };
     let options = v1::TableOptions {

@@ -12,7 +12,7 @@ use crate::compare::{Question, Witness};
 use crate::kv::restore_fence::has_other_write;
 use crate::replica::chunk::{Envelope, decode_prologue, encode_prologue};
 use crate::replica::mend::is_unreadable;
-use crate::replica::options::{AppliedOptions, Options, tracking_of_entry};
+use crate::replica::options::{AppliedOptions, Options, is_lease_entry, tracking_of_entry};
 use crate::reshape::{self, is_reshape};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -183,7 +183,7 @@ impl ShardMachine {
                 let before = options;
                 options = Options::of_entry(&payload).into_iter().fold(options, Options::newest);
                 let envelope = Envelope::decode(self.shard.applied().membership).map_err(io::Error::other)?;
-                match options == before {
+                match options == before && !is_lease_entry(&payload) {
                     true => Payload::Blank,
                     false => Payload::Options(
                         Envelope { options, ..envelope }.encode(),

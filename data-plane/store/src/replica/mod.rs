@@ -96,6 +96,8 @@ pub struct Open {
     pub joining: tokio::sync::Mutex<()>,
     /// This replica leads, but has not heard a quorum lately. The maintenance loop sets it.
     pub lacks_quorum: AtomicBool,
+    /// The backups for which the shard records its changes. The lock is held while the lease starts or ends.
+    pub lease_holders: tokio::sync::Mutex<crate::changes::LeaseHolders>,
 }
 
 impl Replica {

@@ -5,6 +5,7 @@
 //! entry     0x81 | revision u64 LE | ttl_ms u64 LE           lists of commands begin with their version, which is lower
 //!           of a tracked table also: | change_retention_ms u64 LE | now_ms u64 LE | the role of its link (`LinkRole`)
 //! fenced    0x82 | revision u64 LE | ttl_ms u64 LE | restore_fence u64 LE | the same for a tracked table
+//! lease     either of these with the shard's present options | change_retention_ms u64 LE | now_ms u64 LE       level 4
 //! ```
 //! So a replica that was away has them before it can lead. Until the first such entry, those in its descriptor hold.
 //!
@@ -17,12 +18,14 @@ use crate::store::Store;
 use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
 use std::sync::Arc;
-use undb_engine::shard::TrackingOrder;
+use undb_engine::shard::{Tracking, TrackingOrder};
 use undb_proto::v1;
 use undb_types::LinkRole;
 
 const MARK: u8 = 0x81;
 const FENCED_MARK: u8 = 0x82;
+/// The retention under a backup lease (`changes/lease.rs`). No table has it, because a spec gives whole seconds.
+const LEASE_RETENTION_MS: u64 = 24 * 3600 * 1000 + 1;
 
 /// As of one change of the table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -62,6 +65,12 @@ impl Options {
         out.into()
     }
 
+    /// Returns the entry that starts or ends the recording of changes under a backup lease.
+    pub fn lease_entry(&self, is_leased: bool, now_ms: u64) -> Bytes {
+        let retention_ms = if is_leased { LEASE_RETENTION_MS } else { 0 };
+        [&self.entry()[..], &retention_ms.to_le_bytes(), &now_ms.to_le_bytes()].concat().into()
+    }
+
     /// None: it is another kind of entry. What a newer build adds behind is passed over.
     pub fn of_entry(payload: &Bytes) -> Option<Self> {
         let mark = payload.first().filter(|mark| [MARK, FENCED_MARK].contains(mark))?;
@@ -71,7 +80,7 @@ impl Options {
     /// Returns the options for a report. Read `self` before the call, so that the shard's state is at least as new.
     pub fn reported(&self, shard: &undb_engine::shard::Shard) -> Option<v1::ReportedOptions> {
         (self.revision > 0).then(|| {
-            let tracking = shard.tracking().unwrap_or_default();
+            let tracking = shard.tracking().filter(|tracking| !is_leased(tracking)).unwrap_or_default();
             let link = (tracking.link != LinkRole::default()).then(|| tracking.link.into());
             v1::ReportedOptions {
                 ttl_ms: self.ttl_ms,
@@ -91,6 +100,16 @@ impl Options {
     pub fn ttl_ms_or(&self, first_ms: u64) -> u64 {
         if self.revision == 0 { first_ms } else { self.ttl_ms }
     }
+}
+
+/// Returns true if a shard records its changes only for a backup.
+pub fn is_leased(tracking: &Tracking) -> bool {
+    tracking.retention_ms == LEASE_RETENTION_MS
+}
+
+/// Returns true for an entry of [`Options::lease_entry`], which takes effect although its revision is not new.
+pub fn is_lease_entry(payload: &Bytes) -> bool {
+    Options::of_entry(payload).is_some_and(|options| payload.len() == options.lease_entry(false, 0).len())
 }
 
 /// Appends the order to record changes to an entry of options. Other tables keep the shorter entry.
@@ -148,6 +167,19 @@ mod tests {
         let order = TrackingOrder { retention_ms: 6, now_ms: 7, revision: 3, ..Default::default() };
         let entry = with_tracking(options.entry(), order);
         assert_eq!((Options::of_entry(&entry), tracking_of_entry(&entry)), (Some(options), order));
+    }
+
+    #[test]
+    fn a_lease_entry_is_the_golden_one_and_differs_from_every_order_of_control() {
+        let options = Options { revision: 3, ttl_ms: 4, restore_fence: 0 };
+        let golden = b"\x81\x03\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x01\x5c\x26\x05\0\0\0\0\x07\0\0\0\0\0\0\0";
+        assert_eq!(&options.lease_entry(true, 7)[..], golden);
+        for (is_leased, retention_ms) in [(true, LEASE_RETENTION_MS), (false, 0)] {
+            let order = TrackingOrder { retention_ms, now_ms: 7, revision: 3, ..Default::default() };
+            let entry = options.lease_entry(is_leased, 7);
+            assert!(is_lease_entry(&entry) && tracking_of_entry(&entry) == order);
+            assert!(!is_lease_entry(&with_tracking(options.entry(), order)));
+        }
     }
 
     #[test]
