@@ -32,6 +32,12 @@ pub struct Export {
     pub is_encrypted: bool,
     /// The records include every change up to this position of the change stream. It is 0 if the shard records no changes.
     pub position: u64,
+    /// The shard records its changes only for a backup.
+    #[doc(hidden)]
+    pub is_leased: bool,
+    /// Transactions were unfinished, so the records may lack writes that had committed.
+    #[doc(hidden)]
+    pub has_locks: bool,
     partitioning: Partitioning,
     store: u64,
     /// None: it has ended well.
@@ -118,6 +124,8 @@ impl Table {
             moment_ms: begun.moment_ms,
             is_encrypted: begun.is_encrypted,
             position: begun.position,
+            is_leased: begun.is_leased,
+            has_locks: begun.has_locks,
             partitioning: routes.partitioning,
             store,
             steps: Some(steps),

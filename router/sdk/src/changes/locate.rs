@@ -38,12 +38,14 @@ impl Table {
         &self,
         wanted: &KeyRange,
         is_opening: bool,
+        accepts_lease: bool,
         deadline: Instant,
     ) -> Result<Located> {
         loop {
             let began = Instant::now();
-            let located = self.ask_for_bounds(wanted, is_opening).await?;
-            if located.bounds.is_tracked {
+            let request = v1::ChangeBoundsRequest { is_opening, ..Default::default() };
+            let located = self.ask_for_bounds(wanted, request).await?;
+            if located.bounds.is_tracked || (accepts_lease && located.bounds.is_leased) {
                 return Ok(located);
             }
             if !self.route.current().is_tracked {
@@ -75,21 +77,23 @@ impl Table {
             let routes = self.route.current();
             let shards = routes.shards();
             let sample = shards.iter().step_by(shards.len().div_ceil(SAMPLE_SHARDS).max(1));
-            let asked: Vec<_> = sample.map(|shard| self.ask_for_bounds(&shard.range, false)).collect();
+            let asked: Vec<_> =
+                sample.map(|shard| self.ask_for_bounds(&shard.range, Default::default())).collect();
             let sampled = try_join_all(asked).await?;
             let records: u64 = sampled.iter().map(|shard| shard.bounds.keys).sum();
             Ok(records.saturating_mul(shards.len() as u64) / sampled.len().max(1) as u64)
         })
     }
 
-    async fn ask_for_bounds(&self, wanted: &KeyRange, is_opening: bool) -> Result<Located> {
+    /// Sends a request, with its range filled in, to the shard of `wanted.start`.
+    pub(super) async fn ask_for_bounds(
+        &self,
+        wanted: &KeyRange,
+        request: v1::ChangeBoundsRequest,
+    ) -> Result<Located> {
         let op = |shard: &ShardRoute| {
             let range = Some(wanted.intersect(&shard.range).into());
-            Some(kv_request::Op::ChangeBounds(v1::ChangeBoundsRequest {
-                range,
-                is_opening,
-                ..Default::default()
-            }))
+            Some(kv_request::Op::ChangeBounds(v1::ChangeBoundsRequest { range, ..request.clone() }))
         };
         let (table, anchor) =
             (self.at_this_site().reading(Consistency::Linearizable), Anchor::At(wanted.start.clone()));

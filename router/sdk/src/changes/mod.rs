@@ -4,12 +4,14 @@
 //! mod.rs      the public types, and opening a stream
 //! calls.rs    the calls to the stores, which the streams of a client share
 //! cursor.rs   the cursor, its text form, and where a stream starts
+//! cut.rs      what a backup needs for a consistent cut
 //! locate.rs   finds a shard's leader and the bounds of its stream
 //! reader.rs   keeps one subscription for each part of the key range
 //! ```
 
 mod calls;
 mod cursor;
+mod cut;
 mod locate;
 mod reader;
 
@@ -65,6 +67,9 @@ pub struct ChangeEvent {
     pub record: Record,
     /// Grows with every change of this key. The changes of one atomic write share it.
     pub position: u64,
+    /// A transaction made the change, and the record's version is its commit stamp. A gateway does not report this.
+    #[doc(hidden)]
+    pub is_transactional: bool,
 }
 
 impl ChangeEvent {
@@ -164,7 +169,7 @@ impl Table {
             }
             start(&mut cursor.positions, &shard, &from)?;
         }
-        Ok(ChangeStream { source: Source::Stores(Box::new(Reader::new(self.clone(), cursor))) })
+        Ok(ChangeStream { source: Source::Stores(Box::new(Reader::new(self.clone(), cursor, false))) })
     }
 
     /// Returns the state of the change stream of each shard of a range. `advances` first moves their clocks to the present.
@@ -201,7 +206,7 @@ impl Table {
         let deadline = Instant::now() + self.core.options.timeouts.read;
         let (mut rest, mut shards) = (Some(part), Vec::new());
         while let Some(wanted) = rest {
-            let shard = self.locate_changes(&wanted, is_opening, deadline).await?;
+            let shard = self.locate_changes(&wanted, is_opening, false, deadline).await?;
             rest = shard.rest_of(&wanted);
             shards.push(shard);
         }

@@ -48,6 +48,8 @@ type Received = (u64, Result<v1::ChangesResponse, (tokio::task::Id, Error)>);
 pub(super) struct Reader {
     table: Table,
     cursor: ChangeCursor,
+    /// The reader also reads shards that record their changes only for a backup.
+    accepts_lease: bool,
     /// The number of parts at each watermark.
     watermarks: BTreeMap<u64, usize>,
     locating: JoinSet<(Part, Result<Located>)>,
@@ -62,12 +64,13 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    pub fn new(table: Table, cursor: ChangeCursor) -> Self {
+    pub fn new(table: Table, cursor: ChangeCursor, accepts_lease: bool) -> Self {
         let ranges = table.known_parts(&cursor.positions.range());
         let (sender, received) = mpsc::channel(RESPONSES_QUEUED_MAX);
         let mut reader = Self {
             table,
             cursor,
+            accepts_lease,
             watermarks: BTreeMap::from([(0, ranges.len())]),
             locating: JoinSet::new(),
             locating_turns: Arc::new(Semaphore::new(LOCATING_MAX)),
@@ -139,13 +142,14 @@ impl Reader {
     }
 
     fn locate(&mut self, part: Part) {
-        let (table, turns) = (self.table.clone(), self.locating_turns.clone());
+        let (table, turns, accepts_lease) =
+            (self.table.clone(), self.locating_turns.clone(), self.accepts_lease);
         let pause =
             if part.failures == 0 { Duration::ZERO } else { backoff(2 * part.failures, rand::random()) };
         self.locating.spawn(async move {
             tokio::time::sleep(pause).await;
             let _turn = turns.acquire().await;
-            let located = table.locate_changes(&part.range, false, Instant::now()).await;
+            let located = table.locate_changes(&part.range, false, accepts_lease, Instant::now()).await;
             (part, located)
         });
     }
@@ -273,5 +277,11 @@ fn decode(partitioning: Partitioning, event: v1::ChangeEvent) -> Result<Option<C
     };
     let record = event.record.ok_or_else(unfit)?;
     let Ok((hash, sort)) = decode_key(partitioning, &record.key) else { return Ok(None) };
-    Ok(Some(ChangeEvent { kind, key: Key { hash, sort }, record: record.into(), position: event.position }))
+    Ok(Some(ChangeEvent {
+        kind,
+        key: Key { hash, sort },
+        record: record.into(),
+        position: event.position,
+        is_transactional: event.is_transactional,
+    }))
 }

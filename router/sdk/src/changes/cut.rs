@@ -1,0 +1,71 @@
+//! The calls with which a backup reaches a consistent cut (docs/internals/consistent-cuts.md).
+
+use super::locate::{LOCATING_MAX, Located};
+use super::reader::Reader;
+use super::{ChangeCursor, ChangeStream, Source};
+use crate::{Error, ErrorCode, Result, Table};
+use futures::{StreamExt, TryStreamExt, stream};
+use undb_proto::v1::ChangeBoundsRequest;
+use undb_types::{KeyRange, Positions};
+
+impl Table {
+    /// Starts or renews a lease, under which every shard records its changes. Stores below level 4 ignore it.
+    #[doc(hidden)]
+    pub async fn renew_backup_lease(&self, backup_lease: u64) -> Result<()> {
+        self.ask_every_shard(ChangeBoundsRequest { backup_lease, ..Default::default() }).await.map(drop)
+    }
+
+    /// Ends a lease before it expires.
+    #[doc(hidden)]
+    pub async fn end_backup_lease(&self, backup_lease: u64) -> Result<()> {
+        let request = ChangeBoundsRequest { backup_lease, ends_backup_lease: true, ..Default::default() };
+        self.ask_every_shard(request).await.map(drop)
+    }
+
+    /// Reads the changes after some positions, which may have been recorded under a lease. The stream reports any failure.
+    #[doc(hidden)]
+    pub fn changes_after(&self, table_id: u64, positions: Positions) -> ChangeStream {
+        let cluster_id = self.core.discovery.load().cluster_id.clone();
+        let reader = Reader::new(self.clone(), ChangeCursor { cluster_id, table_id, positions }, true);
+        ChangeStream { source: Source::Stores(Box::new(reader)) }
+    }
+
+    /// Makes every shard give later writes a higher stamp, and waits for the transactions that may have a lower one.
+    ///
+    /// A stream that has reached the returned positions has returned every change with a lower commit stamp, or a later
+    /// change of the same key. Below level 4, the error has the code `NotSupported`.
+    #[doc(hidden)]
+    pub async fn close_cut(&self, stamp: u64) -> Result<Positions> {
+        let mut positions = Positions::new(KeyRange::all(), 0);
+        let request = ChangeBoundsRequest { close_cut: stamp, ..Default::default() };
+        for Located { range, header, bounds, .. } in self.ask_every_shard(request).await? {
+            if bounds.closed_cut != stamp {
+                let message = "a consistent cut needs cluster level 4; finish the upgrade".into();
+                return Err(Error::Rejected { code: ErrorCode::NotSupported, message });
+            }
+            if !bounds.is_tracked && !bounds.is_leased {
+                let message = format!("shard {} no longer records its changes", header.shard_id);
+                return Err(Error::Rejected { code: ErrorCode::CursorExpired, message });
+            }
+            positions.set(&range, bounds.changed);
+        }
+        Ok(positions)
+    }
+
+    async fn ask_every_shard(&self, request: ChangeBoundsRequest) -> Result<Vec<Located>> {
+        let parts = self.known_parts(&KeyRange::all());
+        let asked: Vec<_> = parts.into_iter().map(|part| self.ask_shards_of(part, request.clone())).collect();
+        stream::iter(asked).buffer_unordered(LOCATING_MAX).try_concat().await
+    }
+
+    /// Asks one shard, or several if it has been split.
+    async fn ask_shards_of(&self, part: KeyRange, request: ChangeBoundsRequest) -> Result<Vec<Located>> {
+        let (mut rest, mut shards) = (Some(part), Vec::new());
+        while let Some(wanted) = rest {
+            let shard = self.ask_for_bounds(&wanted, request.clone()).await?;
+            rest = shard.rest_of(&wanted);
+            shards.push(shard);
+        }
+        Ok(shards)
+    }
+}
