@@ -25,6 +25,7 @@
 //!
 //! An id from a clock that is far ahead is refused in the same way. With the refusal comes the time, so the next id is right.
 
+mod commit;
 mod each;
 mod query;
 mod user;
@@ -391,7 +392,7 @@ impl Call<'_> {
         let whole = attempt_timeout(self.core.options.timeouts.attempt, bytes, timeouts);
         let mut permit = None;
         // The holder of a turn at the leader bypasses the window, which may be full of writes that wait for that turn.
-        if turn.is_none() && self.table.turn.is_none() && matches!(op, kv_request::Op::Write(_)) {
+        if turn.is_none() && self.table.turn.is_none() && is_write(&op) {
             // A write that is sent with less time than this would probably end as ambiguous.
             let needed = whole.min(self.deadline.saturating_duration_since(self.started) / 2);
             permit = Some(session.admit_write(self.started, self.deadline - needed).await?);
@@ -434,7 +435,7 @@ impl Call<'_> {
                 .then(|| self.core.time.latest_change_ms(routes.table_id)),
             tenant: self.core.options.tenant.clone(),
             ticket: issued.map(|issued| issued.signed.clone()).unwrap_or_default(),
-            request_id: self.request_id.filter(|_| matches!(op, kv_request::Op::Write(_))),
+            request_id: self.request_id.filter(|_| is_write(&op)),
             ..discovery.header(routes.table_id, shard.id, shard.epoch.into(), store)
         };
         (v1::KvRequest { id: 0, header: Some(header), op: Some(op) }, span)
@@ -477,6 +478,10 @@ impl Call<'_> {
         }
         error
     }
+}
+
+fn is_write(op: &kv_request::Op) -> bool {
+    matches!(op, kv_request::Op::Write(_) | kv_request::Op::Commit(_))
 }
 
 /// Records the result of an attempt in its span and in its store's circuit breaker.

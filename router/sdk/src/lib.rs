@@ -18,7 +18,7 @@
 //! newer writes are outstanding beside the oldest, so what a shard remembers always has what may still be asked about.
 //!
 //! **Not atomic**: `put_many` and `mutate_many` across requests; `delete_range` as a whole; a
-//! scan across pages. A [`Batch`] is, within a shard. A write whose future is dropped may still be applied.
+//! scan across pages. A [`Batch`] is, within a shard, and [`Client::transact`] is across shards and tables. A write whose future is dropped may still be applied.
 //! `delete_range` carries no request id: repeating it is harmless, but its count may be low.
 //!
 //! **Quotas.** A call waits as long as a store tells it to, if that ends before its deadline; else it ends at once with
@@ -69,6 +69,10 @@ struct Manual;
 #[doc = include_str!("../../../docs/develop/change-streams.md")]
 struct ChangeStreamsManual;
 
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/develop/transactions.md")]
+struct TransactionsManual;
+
 mod admin;
 mod bulk;
 mod changes;
@@ -105,6 +109,7 @@ mod splits;
 mod stale;
 mod table;
 mod time;
+mod transaction;
 mod turn;
 mod window;
 
@@ -135,6 +140,7 @@ pub use request_id::LANE_AHEAD_MAX;
 pub use scan::{Scan, ScanOptions, Span};
 pub use stale::Consistency;
 pub use table::{IncrementOptions, Table, Ttl};
+pub use transaction::{Check, Commit, CommitOutcome, Transaction};
 #[doc(hidden)] // For proxies.
 pub use turn::{Turn, TurnMode};
 pub use undb_proto::v1::ErrorCode;

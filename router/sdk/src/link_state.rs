@@ -120,7 +120,7 @@ impl Table {
                     .collect(),
                 wants_marks: keys.is_empty(),
                 range: Some(range.into()),
-                is_opening: false,
+                ..Default::default()
             }))
         };
         let (table, anchor) =

@@ -18,7 +18,7 @@ use crate::{Batch, Error, Key, Mutation, PutOptions, Record, Result, Table, Writ
 pub const VIEW_KEYS_MAX: usize = 128;
 /// Of one request that carries several independent puts; far below the limit, so that log entries stay small.
 const PUT_BYTES_MAX: usize = 1 << 20;
-const SPLIT_ROUNDS_MAX: usize = 16;
+pub(crate) const SPLIT_ROUNDS_MAX: usize = 16;
 
 impl Table {
     /// The records at `keys`, in their order.
@@ -69,7 +69,7 @@ impl Table {
         self.read_many(keys, ValueWanted::Yes).await
     }
 
-    async fn read_many<K: Into<Key>>(
+    pub(crate) async fn read_many<K: Into<Key>>(
         &self,
         keys: impl IntoIterator<Item = K>,
         wanted: ValueWanted,
@@ -142,7 +142,7 @@ impl Table {
     }
 
     /// Indexes of `left`, grouped by the shard of their key, at most `len_max` in a group.
-    fn by_shard(&self, keys: &[Bytes], left: &[usize], len_max: usize) -> Vec<Vec<usize>> {
+    pub(crate) fn by_shard(&self, keys: &[Bytes], left: &[usize], len_max: usize) -> Vec<Vec<usize>> {
         let routes = self.serving_routes();
         let mut shards: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
         for &index in left {
@@ -290,7 +290,7 @@ fn spread(
     }
 }
 
-fn splitting() -> Error {
+pub(crate) fn splitting() -> Error {
     Error::Unavailable {
         code: crate::ErrorCode::Splitting,
         message: "the table's shards keep changing; try again".into(),

@@ -25,7 +25,14 @@ impl From<Error> for OnceError {
     }
 }
 
-fn needs_new_id(error: Error) -> OnceError {
+impl OnceError {
+    pub(crate) fn too_old(error: Error, forgotten_ms: u64) -> Self {
+        let error = Error::Rejected { code: ErrorCode::TooOld, message: cause(error) };
+        Self { error, next_id_ms: Some(forgotten_ms.saturating_add(FORGETS_MS)) }
+    }
+}
+
+pub(crate) fn needs_new_id(error: Error) -> OnceError {
     OnceError { error, next_id_ms: Some(0) }
 }
 
@@ -56,28 +63,14 @@ impl Table {
                 own.bring_to_primary(&Touched::by(&mutations)).await?;
             }
             let table = other.as_deref().unwrap_or(self);
-            let link = table.route.current().link;
-            if link_term.is_some_and(|term| term != link.term) {
-                let message =
-                    "the table's primary site has changed since this idempotency key was created".into();
-                return Err(needs_new_id(Error::Rejected { code: ErrorCode::TooOld, message }));
-            }
-            let is_local = sites == SiteRule::Any || (sites == SiteRule::Writable && link.access.is_active());
-            let is_served =
-                link.site == 0 || is_local || (link.is_named_primary() && link.access.is_primary());
             let code = ErrorCode::NotPrimary;
-            let refusal = match is_served {
-                false if link.is_named_primary() => Error::Unavailable { code, message: link.refusal() },
-                false => Error::Rejected { code, message: link.refusal() },
-                true => match table.write_with_id(&mutations, id, deadline, own.as_ref()).await {
+            let refusal = match table.refusal_of_given_id(link_term, sites)? {
+                Some(refusal) => refusal,
+                None => match table.write_with_id(&mutations, id, deadline, own.as_ref()).await {
                     Ok(outcome) => return Ok(outcome),
                     Err(Unanswered::Regroup) => return Err(spans_shards().into()),
                     Err(Unanswered::WrongTime { error, forgotten_ms }) => {
-                        let error = Error::Rejected { code: ErrorCode::TooOld, message: cause(error) };
-                        return Err(OnceError {
-                            error,
-                            next_id_ms: Some(forgotten_ms.saturating_add(FORGETS_MS)),
-                        });
+                        return Err(OnceError::too_old(error, forgotten_ms));
                     }
                     // The shard remembers its refusal, and would repeat it after it has become the primary.
                     Err(Unanswered::Error(error)) if error.code() == code && error.kind() == Kind::Retry => {
@@ -95,9 +88,31 @@ impl Table {
             }
         }
     }
+
+    /// Returns why this handle's site must not be sent a given request id, if that is so.
+    pub(crate) fn refusal_of_given_id(
+        &self,
+        link_term: Option<u64>,
+        sites: SiteRule,
+    ) -> Result<Option<Error>, OnceError> {
+        let link = self.route.current().link;
+        if link_term.is_some_and(|term| term != link.term) {
+            let message =
+                "the table's primary site has changed since this idempotency key was created".into();
+            return Err(needs_new_id(Error::Rejected { code: ErrorCode::TooOld, message }));
+        }
+        let is_local = sites == SiteRule::Any || (sites == SiteRule::Writable && link.access.is_active());
+        let is_served = link.site == 0 || is_local || (link.is_named_primary() && link.access.is_primary());
+        let code = ErrorCode::NotPrimary;
+        Ok(match is_served {
+            false if link.is_named_primary() => Some(Error::Unavailable { code, message: link.refusal() }),
+            false => Some(Error::Rejected { code, message: link.refusal() }),
+            true => None,
+        })
+    }
 }
 
-fn cause(error: Error) -> String {
+pub(crate) fn cause(error: Error) -> String {
     match error {
         Error::Ambiguous { reason } => reason,
         other => other.to_string(),

@@ -263,6 +263,12 @@ impl Mutation {
         Self::new(key, v1::mutation::Op::Check(v1::Empty {})).when(expect)
     }
 
+    /// Changes nothing, and returns the record in [`Change::previous`].
+    #[doc(hidden)] // For proxies.
+    pub fn read(key: impl Into<Key>) -> Self {
+        Self::new(key, v1::mutation::Op::Check(v1::Empty {})).return_previous()
+    }
+
     /// Only if this holds; else nothing of the batch is applied.
     pub fn when(mut self, expect: Expect) -> Self {
         self.expect = Some(expect);
@@ -335,7 +341,8 @@ fn ttl_ms(ttl: Duration) -> u64 {
     u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1)
 }
 
-/// Mutations that happen together or not at all. They must share a shard, which one hash key ensures.
+/// Mutations that happen together or not at all. For [`Table::write`](crate::Table::write) they must share a shard, which
+/// one hash key ensures. [`Table::write_atomic`](crate::Table::write_atomic) takes any keys.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     pub(crate) mutations: Vec<Mutation>,
@@ -416,7 +423,7 @@ pub(crate) fn mutation_bytes(mutation: &v1::Mutation) -> usize {
     mutation.key.len() + value
 }
 
-fn check_max(what: &'static str, size: usize, max: usize) -> Result<()> {
+pub(crate) fn check_max(what: &'static str, size: usize, max: usize) -> Result<()> {
     if size > max { Err(Error::TooLarge { what, size, max }) } else { Ok(()) }
 }
 

@@ -9,7 +9,7 @@ use undb_types::{KeyRange, Partitioning, decode_key, encode_key, key_prefix, pre
 use crate::invoke::{Anchor, Unanswered};
 use crate::own_writes::{Touched, explained};
 use crate::table::{smaller_end, unfit};
-use crate::{Error, ErrorCode, Key, Record, Result, Table};
+use crate::{Check, Error, ErrorCode, Key, Record, Result, Table};
 
 /// A stretch of a table's keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -123,9 +123,9 @@ impl ScanOptions {
 #[derive(Clone, Debug)]
 pub struct Scan {
     table: Table,
-    options: ScanOptions,
+    pub(crate) options: ScanOptions,
     /// What is left; `None`: nothing.
-    left: Option<KeyRange>,
+    pub(crate) left: Option<KeyRange>,
     /// The range comes from the span of `options`, so that a gateway can serve it.
     is_of_span: bool,
     buffer: VecDeque<(Key, Record)>,
@@ -161,6 +161,36 @@ impl Scan {
             self.left = after(&left, &KeyRange::all(), &next, self.options.reverse);
             return Ok(Some(records));
         }
+        let (page, left) = self.read_page(&self.table, &left, false).await?;
+        self.left = left;
+        Ok(Some(keyed(self.table.partitioning(), page.records)))
+    }
+
+    /// Like [`Scan::next_page`], with a check of all keys that the page has passed, even if it has no records. The read is
+    /// linearizable and at the primary site, whatever the table's handle says.
+    pub async fn next_page_checked(&mut self) -> Result<Option<(Vec<(Key, Record)>, Check)>> {
+        let Some(left) = self.left.clone() else { return Ok(None) };
+        let table = self.table.for_transaction();
+        if let Some(gateway) = table.through_gateway().filter(|_| self.is_of_span) {
+            let cursor = self.cursor().unwrap_or_default();
+            let (records, next, check) = gateway.scan_page_checked(&self.options, cursor).await?;
+            self.left = after(&left, &KeyRange::all(), &next, self.options.reverse);
+            return Ok(Some((records, check)));
+        }
+        let (table_id, link_term) = (table.id(), table.link_term());
+        let (page, left) = self.read_page(&table, &left, true).await?;
+        let check = Check::new(table_id, link_term, page.check.ok_or_else(Check::unsupported)?);
+        self.left = left;
+        Ok(Some((keyed(table.partitioning(), page.records), check)))
+    }
+
+    /// Reads the first page of `left` from a store, and also returns what is left after it.
+    async fn read_page(
+        &self,
+        table: &Table,
+        left: &KeyRange,
+        wants_check: bool,
+    ) -> Result<(v1::ScanResponse, Option<KeyRange>)> {
         let anchor = match self.options.reverse {
             false => Anchor::At(left.start.clone()),
             true => Anchor::Before(left.end.clone()),
@@ -168,10 +198,10 @@ impl Scan {
         // The site is chosen for the keys of one local shard, so the page must not go beyond them.
         let mut window = KeyRange::all();
         let touched = || {
-            window = anchor.locate(&self.table.route.current()).range.clone();
+            window = anchor.locate(&table.route.current()).range.clone();
             vec![Touched::Range(left.intersect(&window))]
         };
-        let redirect = self.table.redirect_read(touched).await?;
+        let redirect = table.redirect_read(touched).await?;
         let op = |shard: &crate::route::ShardRoute| {
             let range = left.intersect(&shard.range).intersect(&window);
             Some(kv_request::Op::Scan(v1::ScanRequest {
@@ -180,15 +210,16 @@ impl Scan {
                 limit: self.options.page_len,
                 max_bytes: self.options.page_bytes,
                 keys_only: self.options.keys_only,
+                wants_check,
                 ..Default::default()
             }))
         };
-        let answer = redirect.as_ref().unwrap_or(&self.table).read("scan").run(&anchor, &op).await;
+        let answer = redirect.as_ref().unwrap_or(table).read("scan").run(&anchor, &op).await;
         let answer = explained(&redirect, answer.map_err(Unanswered::into_error))?;
         let (kv_response::Result::Scan(page), shard) = answer else { return Err(unfit()) };
         // By the shard that answered: after a split it is not the one that was asked first.
-        self.left = after(&left, &shard.range.intersect(&window), &page.next, self.options.reverse);
-        Ok(Some(keyed(self.table.partitioning(), page.records)))
+        let left = after(left, &shard.range.intersect(&window), &page.next, self.options.reverse);
+        Ok((page, left))
     }
 
     /// The next record.

@@ -519,7 +519,10 @@ pub(crate) fn op_bytes(op: &v1::kv_request::Op) -> usize {
         v1::kv_request::Op::Get(get) => get.keys.iter().map(|k| k.len()).sum(),
         v1::kv_request::Op::Scan(_)
         | v1::kv_request::Op::ChangeBounds(_)
+        | v1::kv_request::Op::Step(_)
         | v1::kv_request::Op::SiteWrites(_) => 0,
+        v1::kv_request::Op::Commit(commit) => prost::Message::encoded_len(commit),
+        v1::kv_request::Op::Validate(validate) => prost::Message::encoded_len(validate),
         v1::kv_request::Op::Query(query) => prost::Message::encoded_len(query),
     }
 }

@@ -99,6 +99,9 @@ pub(crate) fn stamp(rule: SiteRule, op: &mut kv_request::Op) {
         kv_request::Op::Write(_)
         | kv_request::Op::GuardedWrite(_)
         | kv_request::Op::Turn(_)
+        | kv_request::Op::Commit(_)
+        | kv_request::Op::Validate(_)
+        | kv_request::Op::Step(_)
         | kv_request::Op::ChangeBounds(_) => {}
     }
 }

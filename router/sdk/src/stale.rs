@@ -34,6 +34,9 @@ impl Consistency {
             kv_request::Op::Write(_)
             | kv_request::Op::GuardedWrite(_)
             | kv_request::Op::Turn(_)
+            | kv_request::Op::Commit(_)
+            | kv_request::Op::Validate(_)
+            | kv_request::Op::Step(_)
             | kv_request::Op::ChangeBounds(_)
             | kv_request::Op::SiteWrites(_) => {}
         }

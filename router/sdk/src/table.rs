@@ -401,7 +401,7 @@ impl Table {
 }
 
 /// New ids for a write whose first attempt is refused as too old, before giving up.
-const REQUEST_IDS_MAX: u32 = 3;
+pub(crate) const REQUEST_IDS_MAX: u32 = 3;
 /// While a refusal comes back and a new id goes out, the shard forgets more.
 pub(crate) const FORGETS_MS: u64 = 100;
 /// A range can be long; a shard of it may take a while.

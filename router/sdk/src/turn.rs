@@ -6,16 +6,20 @@ use crate::route::ShardRoute;
 use crate::table::unfit;
 use crate::{Key, Result, Table};
 use bytes::Bytes;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use undb_proto::v1::{self, kv_request, kv_response, turn_response::State};
+use undb_types::TRANSACTION_PARTS_MAX;
 
 /// A renewal or a release that takes longer is useless, because the turn has expired by then.
 const UPKEEP_TIMEOUT: Duration = Duration::from_secs(1);
 const RENEWAL_INTERVAL_MIN: Duration = Duration::from_millis(10);
+/// A leader grants no turn on more prefixes.
+const PREFIXES_MAX: usize = 50_000;
 
 /// What the holder of a turn wants to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +35,8 @@ pub enum TurnMode {
 pub struct Turn {
     table: Table,
     was_contended: bool,
-    _release: oneshot::Sender<()>,
+    /// One for each shard that has granted it.
+    releases: Vec<oneshot::Sender<()>>,
 }
 
 impl Turn {
@@ -50,13 +55,15 @@ impl Turn {
 #[derive(Debug)]
 pub(crate) struct TurnState {
     pub id: u64,
+    /// A write ends it only in its own shard, so all shards are told when it is dropped.
+    spans_shards: bool,
     has_ended: AtomicBool,
 }
 
 impl TurnState {
     /// Records that the leader has answered a write of the holder.
     pub fn note_answered(&self, mutations: &[v1::Mutation]) {
-        self.has_ended.fetch_or(ends_turn(mutations), Relaxed);
+        self.has_ended.fetch_or(ends_turn(mutations) && !self.spans_shards, Relaxed);
     }
 }
 
@@ -66,26 +73,53 @@ pub(crate) fn ends_turn(mutations: &[v1::Mutation]) -> bool {
 
 impl Table {
     /// Waits for a turn at the records that have the hash key of one of `keys`, and a sort key that begins with its sort key.
-    /// The turn covers only the shard of the first key. Returns `None` if the leader grants none, as in older releases.
+    /// Returns `None` if no leader grants one, as in older releases.
     #[doc(hidden)] // For proxies.
     pub async fn take_turn(&self, keys: &[Key], mode: TurnMode) -> Result<Option<Turn>> {
         let partitioning = self.partitioning();
-        let prefixes = keys.iter().map(|key| key.encode(partitioning)).collect::<Result<Vec<Bytes>>>()?;
-        let Some(first) = prefixes.first().cloned() else { return Ok(None) };
-        let state =
-            Arc::new(TurnState { id: rand::random_range(1..=u64::MAX), has_ended: AtomicBool::new(false) });
-        let holder = Holder { table: self.clone(), anchor: Anchor::At(first), state: state.clone() };
-        let ((granted, grant), (release, released)) = (oneshot::channel(), oneshot::channel::<()>());
-        // Detached: it ends soon after `release` is dropped, and must outlive its caller to tell the leader.
-        tokio::spawn(async move {
-            tokio::select! {
-                () = holder.hold(prefixes, mode, granted) => {}
-                _ = released => holder.release().await,
+        let prefixes = keys.iter().map(|key| Ok((key.encode(partitioning)?, mode))).collect::<Result<_>>()?;
+        self.take_turn_at(prefixes).await
+    }
+
+    /// Like [`Table::take_turn`], for prefixes of encoded keys. A shard's turn is exclusive if that of any of its prefixes is.
+    /// All clients ask the shards in key order, so they cannot deadlock.
+    pub(crate) async fn take_turn_at(&self, prefixes: Vec<(Bytes, TurnMode)>) -> Result<Option<Turn>> {
+        let routes = self.serving_routes();
+        let mut shards: BTreeMap<Bytes, (Vec<Bytes>, TurnMode)> = BTreeMap::new();
+        for (prefix, mode) in prefixes {
+            let of_shard =
+                shards.entry(routes.locate(&prefix).range.start.clone()).or_insert((Vec::new(), mode));
+            if of_shard.0.len() < PREFIXES_MAX {
+                of_shard.0.push(prefix);
             }
+            if mode == TurnMode::Exclusive {
+                of_shard.1 = mode;
+            }
+        }
+        let state = Arc::new(TurnState {
+            id: rand::random_range(1..=u64::MAX),
+            spans_shards: shards.len() > 1,
+            has_ended: AtomicBool::new(false),
         });
-        let table = Self { turn: Some(state), ..self.clone() };
-        let was_contended = grant.await.unwrap_or(Ok(None))?;
-        Ok(was_contended.map(|was_contended| Turn { table, was_contended, _release: release }))
+        let table = Self { turn: Some(state.clone()), ..self.clone() };
+        let mut turn = Turn { table, was_contended: false, releases: Vec::new() };
+        for (prefixes, mode) in shards.into_values().take(TRANSACTION_PARTS_MAX) {
+            let holder =
+                Holder { table: self.clone(), anchor: Anchor::At(prefixes[0].clone()), state: state.clone() };
+            let ((granted, grant), (release, released)) = (oneshot::channel(), oneshot::channel::<()>());
+            // Detached: it ends soon after `release` is dropped, and must outlive its caller to tell the leader.
+            tokio::spawn(async move {
+                tokio::select! {
+                    () = holder.hold(prefixes, mode, granted) => {}
+                    _ = released => holder.release().await,
+                }
+            });
+            if let Some(was_contended) = grant.await.unwrap_or(Ok(None))? {
+                turn.was_contended |= was_contended;
+                turn.releases.push(release);
+            }
+        }
+        Ok((!turn.releases.is_empty()).then_some(turn))
     }
 }
 

@@ -5,3 +5,4 @@ mod cluster;
 mod admin;
 mod faults;
 mod scenarios;
+mod transactions;

@@ -62,6 +62,13 @@ impl Touched {
         keys.iter().cloned().map(Self::Key).collect()
     }
 
+    pub fn checked(check: &v1::Check) -> Self {
+        match check.is_point {
+            true => Self::Key(check.start.clone()),
+            false => Self::Range(KeyRange { start: check.start.clone(), end: check.end.clone() }),
+        }
+    }
+
     pub fn by(mutations: &[v1::Mutation]) -> Vec<Self> {
         mutations.iter().map(|mutation| Self::Key(mutation.key.clone())).collect()
     }
@@ -247,10 +254,20 @@ impl OwnWrites<'_> {
 
     /// Remembers a write that `site` has answered with this position.
     pub fn record(&self, site: &Table, touched: &[Touched], position: u64) {
-        if position == 0 {
+        let mark = WriteMark { position, time_ms: site.core.time.stamp_ms(), is_commit: false };
+        self.remember(site, touched, mark);
+    }
+
+    /// Remembers a transaction that `site` has committed with this version.
+    pub fn record_commit(&self, site: &Table, touched: &[Touched], version: u64) {
+        let mark = WriteMark { position: version, time_ms: site.core.time.stamp_ms(), is_commit: true };
+        self.remember(site, touched, mark);
+    }
+
+    fn remember(&self, site: &Table, touched: &[Touched], mark: WriteMark) {
+        if mark.position == 0 {
             return;
         }
-        let mark = WriteMark { position, time_ms: site.core.time.stamp_ms() };
         let site = if Arc::ptr_eq(&site.core, &self.table.core) { Site::Local } else { Site::Primary };
         let key = |touched: &Touched| match touched {
             Touched::Key(key) if site == Site::Local => Some(key.clone()),

@@ -13,12 +13,18 @@ pub(super) struct WriteMark {
     pub position: u64,
     /// The site's time after the write was acknowledged. Unlike positions, it also advances in idle shards.
     pub time_ms: u64,
+    /// The write is a transaction. Shards apply it at positions after `position`, so only the time shows that it has arrived.
+    pub is_commit: bool,
 }
 
 impl WriteMark {
     /// Returns a mark that is reached only when both marks are.
     pub fn join(self, other: Self) -> Self {
-        Self { position: self.position.max(other.position), time_ms: self.time_ms.max(other.time_ms) }
+        Self {
+            position: self.position.max(other.position),
+            time_ms: self.time_ms.max(other.time_ms),
+            is_commit: self.is_commit || other.is_commit,
+        }
     }
 }
 
@@ -73,7 +79,7 @@ impl RecentWrites {
 
     /// Moves all marks to `time_ms`, because their positions belong to a site that is no longer the primary.
     pub fn postpone(&mut self, time_ms: u64) {
-        let mark = WriteMark { position: undb_types::first_stamp_at(time_ms), time_ms };
+        let mark = WriteMark { position: undb_types::first_stamp_at(time_ms), time_ms, is_commit: false };
         self.keys.values_mut().chain(&mut self.any_key).for_each(|known| *known = known.join(mark));
     }
 }
@@ -83,7 +89,7 @@ mod tests {
     use super::*;
 
     fn mark(n: u64) -> WriteMark {
-        WriteMark { position: n, time_ms: n / 7 }
+        WriteMark { position: n, time_ms: n / 7, is_commit: false }
     }
 
     #[test]

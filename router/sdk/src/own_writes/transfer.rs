@@ -62,7 +62,8 @@ impl OwnWrites<'_> {
                 .watermarks
                 .with(self.link.term, from, |known| known.set(&shard, answer.received_ms));
             let is_source = receiver == Site::Primary && site_of(answer.term) == source;
-            if answer.received_position < mark.position && answer.received_ms <= mark.time_ms && !is_source {
+            let has_position = answer.received_position >= mark.position && !mark.is_commit;
+            if !has_position && answer.received_ms <= mark.time_ms && !is_source {
                 return Ok(Some(answer.received_position));
             }
             if shard.covers(&rest) {

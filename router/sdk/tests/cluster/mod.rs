@@ -1,6 +1,8 @@
 //! Three stores and a router in this process, over real loopback gRPC. The stores share one map and one
 //! table of request ids, as replicas of one group do; whoever is `leader` answers. Faults are injected.
 
+mod transactions;
+
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
@@ -60,6 +62,7 @@ pub struct World {
     pub applies: u64,
     /// Leaders grant a turn at the second request, and note here what they are asked. `None` means that they know no turns.
     pub turn_log: Option<Vec<&'static str>>,
+    pub transactions: transactions::Transactions,
     pub requests: Vec<u64>,
     /// Stores that were sent a large value, and how long the client said it would wait.
     pub large: Vec<(u64, u32)>,
@@ -125,6 +128,7 @@ impl Cluster {
             stale_route: None,
             applies: 0,
             turn_log: None,
+            transactions: Default::default(),
             requests: Vec::new(),
             large: Vec::new(),
             resolves: 0,
@@ -336,11 +340,16 @@ impl World {
             kv_request::Op::Get(get) => {
                 let record = |k: &Bytes| v1::MaybeRecord { record: self.records.get(k).cloned() };
                 let records = get.keys.iter().map(record).collect();
-                kv_response::Result::Get(v1::GetResponse { records })
+                let checked = get.keys.iter().filter(|_| get.wants_checks && !self.transactions.is_too_old);
+                let checks = checked.map(|key| self.check_of_key(key)).collect();
+                kv_response::Result::Get(v1::GetResponse { records, checks })
             }
+            kv_request::Op::Validate(validate) => kv_response::Result::Validate(self.validate(&validate)),
+            kv_request::Op::Commit(commit) => self.commit(header, commit),
             // As a store of an older build.
             kv_request::Op::Query(_)
             | kv_request::Op::Turn(_)
+            | kv_request::Op::Step(_)
             | kv_request::Op::GuardedWrite(_)
             | kv_request::Op::ChangeBounds(_)
             | kv_request::Op::SiteWrites(_) => {
@@ -385,7 +394,13 @@ impl World {
             (true, false) => inside[limit].0.clone(),
             (true, true) => inside[limit - 1].0.clone(),
         };
-        v1::ScanResponse { records, next }
+        let passed = match (more, scan.reverse) {
+            (false, _) => range,
+            (true, false) => undb_types::KeyRange { end: next.clone(), ..range },
+            (true, true) => undb_types::KeyRange { start: next.clone(), ..range },
+        };
+        let check = (scan.wants_check && !self.transactions.is_too_old).then(|| self.check_of_range(&passed));
+        v1::ScanResponse { records, next, check }
     }
 
     fn write(&mut self, write: v1::WriteRequest) -> v1::WriteResponse {
