@@ -44,6 +44,10 @@ type call struct {
 	isStale bool
 	// omitsVersions lets an increment share its commit with others of its key.
 	omitsVersions bool
+	// isCommit is set for a transaction, whose refusal can come from a shard that does not know the request id.
+	isCommit bool
+	// The holder of a turn bypasses the store's window, which may be full of writes that wait for that turn.
+	holdsTurn bool
 
 	round, timeouts int
 	asked           []uint64
@@ -87,12 +91,7 @@ func (c *call) run(ctx context.Context) (served, error) {
 			c.nextRound(ctx, 0, leaderlessPauseMax)
 			continue
 		}
-		found := client.discovery.Load()
-		request.Header = &pb.Header{
-			ClusterId: found.clusterID, Incarnation: max(found.incarnation, routes.Version.Incarnation),
-			TableId: routes.TableID, ShardId: shard.ID, Epoch: shard.Epoch, StoreId: store, RequestId: c.id,
-			OmitsVersions: c.omitsVersions,
-		}
+		request.Header = c.header(routes, shard, store)
 		address := routes.Stores[store].GetAddress()
 		response, failed := c.attempt(ctx, request, address, shown, now)
 		if failed == nil {
@@ -105,6 +104,15 @@ func (c *call) run(ctx context.Context) (served, error) {
 		if err := c.recover(ctx, failed, shard, store, shown); err != nil {
 			return served{}, err
 		}
+	}
+}
+
+func (c *call) header(routes *route.Route, shard *route.Shard, store uint64) *pb.Header {
+	found := c.live.client.discovery.Load()
+	return &pb.Header{
+		ClusterId: found.clusterID, Incarnation: max(found.incarnation, routes.Version.Incarnation),
+		TableId: routes.TableID, ShardId: shard.ID, Epoch: shard.Epoch, StoreId: store, RequestId: c.id,
+		OmitsVersions: c.omitsVersions,
 	}
 }
 
@@ -177,7 +185,7 @@ func (c *call) attempt(ctx context.Context, request *pb.KvRequest, address strin
 	}
 	session := c.live.client.session(request.GetHeader().GetStoreId(), address)
 	timeout := attemptTimeout(c.bytes, c.timeouts)
-	if request.GetWrite() != nil && c.bytes <= smallBytesMax {
+	if (request.GetWrite() != nil || c.isCommit) && !c.holdsTurn && c.bytes <= smallBytesMax {
 		return session.write(ctx, request, shown, c.bytes, c.started, now, c.deadline, timeout)
 	}
 	return session.call(ctx, request, shown, c.bytes, now, c.deadline, timeout)
@@ -266,7 +274,7 @@ func (c *call) pause(ctx context.Context, duration time.Duration) {
 // unless the shard has looked up the request id before it refused.
 func (c *call) stop(err error) error {
 	settling := []pb.ErrorCode{pb.ErrorCode_WRONG_KIND, pb.ErrorCode_NOT_AN_INTEGER, pb.ErrorCode_OVERFLOW, pb.ErrorCode_NOT_PRIMARY}
-	if !c.mayBeApplied || errors.Is(err, ErrAmbiguous) || slices.Contains(settling, codeOf(err)) {
+	if !c.mayBeApplied || errors.Is(err, ErrAmbiguous) || (!c.isCommit && slices.Contains(settling, codeOf(err))) {
 		return err
 	}
 	ambiguous := newError(pb.ErrorCode_AMBIGUOUS, "the write may have been applied: an attempt got no answer; then: %v", err)

@@ -23,16 +23,29 @@ type scripted struct {
 	mu      sync.Mutex
 	script  []pb.ErrorCode
 	ids     []*pb.RequestId
+	// shards and handle replace the one shard and the script. If handle returns nil, the stream ends.
+	shards []*pb.Shard
+	handle func(*pb.KvRequest) *pb.KvResponse
 }
 
 const hangUp = -1
 
 func scriptedTable(t *testing.T, script ...pb.ErrorCode) (*Table, *scripted) {
+	s := &scripted{script: script, shards: []*pb.Shard{scriptedShard(1, "", "", 0)}}
+	return s.open(t), s
+}
+
+func scriptedShard(id uint64, start, end string, version uint64) *pb.Shard {
+	bounds := &pb.KeyRange{Start: []byte(start), End: []byte(end)}
+	return &pb.Shard{ShardId: id, Range: bounds, Epoch: &pb.Epoch{Version: version}, Replicas: []*pb.Replica{{ReplicaId: 1, StoreId: 1}}}
+}
+
+func (s *scripted) open(t *testing.T) *Table {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &scripted{address: listener.Addr().String(), script: script}
+	s.address = listener.Addr().String()
 	server := grpc.NewServer(grpc.UnknownServiceHandler(s.serve))
 	go func() { _ = server.Serve(listener) }()
 	t.Cleanup(server.Stop)
@@ -45,7 +58,7 @@ func scriptedTable(t *testing.T, script ...pb.ErrorCode) (*Table, *scripted) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return table, s
+	return table
 }
 
 func (s *scripted) serve(_ any, stream grpc.ServerStream) error {
@@ -53,15 +66,18 @@ func (s *scripted) serve(_ any, stream grpc.ServerStream) error {
 	case "/undb.v1.Access/Discover":
 		return stream.SendMsg(&pb.DiscoverResponse{ClusterId: "c", Routers: []string{s.address}})
 	case "/undb.v1.Router/Resolve":
-		shard := &pb.Shard{ShardId: 1, Replicas: []*pb.Replica{{ReplicaId: 1, StoreId: 1}}}
 		stores := []*pb.RouteStore{{StoreId: 1, Address: s.address}}
-		route := &pb.TableRoute{Partitioning: pb.Partitioning_PARTITIONING_RANGE, Shards: []*pb.RouteShard{{Shard: shard}}, Stores: stores}
+		route := &pb.TableRoute{Partitioning: pb.Partitioning_PARTITIONING_RANGE, Stores: stores}
+		for _, shard := range s.shards {
+			route.Shards = append(route.Shards, &pb.RouteShard{Shard: shard})
+		}
 		return stream.SendMsg(&pb.ResolveResponse{Route: route})
 	case "/undb.v1.Kv/Session":
 		for err := stream.SendHeader(nil); err == nil; {
 			message := &pb.KvRequests{}
-			if err = stream.RecvMsg(message); err == nil {
-				err = s.answer(stream, message.GetRequests()[0])
+			err = stream.RecvMsg(message)
+			for i := 0; err == nil && i < len(message.GetRequests()); i++ {
+				err = s.answer(stream, message.GetRequests()[i])
 			}
 		}
 	}
@@ -71,6 +87,14 @@ func (s *scripted) serve(_ any, stream grpc.ServerStream) error {
 func (s *scripted) answer(stream grpc.ServerStream, request *pb.KvRequest) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.handle != nil {
+		response := s.handle(request)
+		if response == nil {
+			return errors.New("hung up")
+		}
+		response.Id = request.GetId()
+		return stream.SendMsg(&pb.KvResponses{Responses: []*pb.KvResponse{response}})
+	}
 	if s.ids = append(s.ids, request.GetHeader().GetRequestId()); len(s.ids) > len(s.script) {
 		return nil
 	}

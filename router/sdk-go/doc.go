@@ -7,7 +7,8 @@
 //	table, err := client.Table(ctx, "default")
 //	_, err = table.Put(ctx, undb.K("greeting"), []byte("hello"))
 //
-// Create one Client per process. Clients and tables are safe for concurrent use.
+// Create one Client per process. Clients and tables are safe for concurrent use. [Client.Transact] reads and writes keys of any
+// shards and tables atomically.
 //
 // # Errors
 //

@@ -11,8 +11,9 @@ import (
 )
 
 var (
-	ctx   = context.Background()
-	table *undb.Table
+	ctx    = context.Background()
+	client *undb.Client
+	table  *undb.Table
 )
 
 func Example() {
@@ -93,4 +94,15 @@ func ExampleTable_Watch() {
 		}
 		fmt.Println(event.Type, event.Key.Hash, string(event.Value))
 	}
+}
+
+func ExampleClient_Transact() {
+	err := client.Transact(ctx, func(tx *undb.Tx) error {
+		order, err := tx.Get(ctx, table, undb.K("open:17"))
+		if err != nil {
+			return err
+		}
+		return tx.Write(table, undb.Delete(order.Key), undb.Put(undb.K("shipped:17"), order.Value), undb.Increment(undb.K("shipments"), 1))
+	})
+	fmt.Println(err)
 }

@@ -21,46 +21,67 @@ const (
 
 // GetMany returns the records of keys in their order, with nil for a key that has none. It reads the shards concurrently.
 func (t *Table) GetMany(ctx context.Context, keys ...Key) ([]*Record, error) {
-	encoded, routes := make([]string, len(keys)), t.serving(t.sites, t.consistency).route.Load()
-	byShard := map[uint64][]int{}
+	encoded, err := t.encodeKeys(keys)
+	if err != nil {
+		return nil, err
+	}
+	records := make([]*Record, len(keys))
+	err = t.readByShard(encoded, groupGetsMax, func(group []int) error {
+		found, err := t.getEncoded(ctx, pick(encoded, group), false, false)
+		for n, one := range found.GetRecords() {
+			records[group[n]] = optionalRecord(keys[group[n]], one.GetRecord())
+		}
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return records, nil
+}
+
+func (t *Table) encodeKeys(keys []Key) (encoded []string, err error) {
+	encoded, hashed := make([]string, len(keys)), t.hashed()
 	for i, key := range keys {
-		var err error
-		if encoded[i], err = key.encode(routes.Hashed); err != nil {
+		if encoded[i], err = key.encode(hashed); err != nil {
 			return nil, err
 		}
-		shard := routes.Locate(encoded[i]).ID
+	}
+	return encoded, nil
+}
+
+// readByShard calls read concurrently with the indexes of at most lenMax keys of one shard, until every key has been read.
+func (t *Table) readByShard(encoded []string, lenMax int, read func(group []int) error) error {
+	routes, byShard := t.serving(t.sites, t.consistency).route.Load(), map[uint64][]int{}
+	for i, key := range encoded {
+		shard := routes.Locate(key).ID
 		byShard[shard] = append(byShard[shard], i)
 	}
 	var groups [][]int
 	for _, indexes := range byShard {
-		groups = slices.AppendSeq(groups, slices.Chunk(indexes, groupGetsMax))
+		groups = slices.AppendSeq(groups, slices.Chunk(indexes, lenMax))
 	}
-	records := make([]*Record, len(keys))
-	var read func(group []int) error
-	read = func(group []int) error {
-		found, err := t.getEncoded(ctx, pick(encoded, group), false)
+	var readOrHalve func(group []int) error
+	readOrHalve = func(group []int) error {
+		err := read(group)
 		// The shard has split, or the values exceed what a store reads for one request.
 		if len(group) > 1 && (errors.Is(err, errRegroup) || errors.Is(err, ErrTooLarge)) {
 			low, high := halves(group, func(i int) string { return encoded[i] })
-			return cmp.Or(read(low), read(high))
-		}
-		for n, one := range found {
-			records[group[n]] = optionalRecord(keys[group[n]], one.GetRecord())
+			return cmp.Or(readOrHalve(low), readOrHalve(high))
 		}
 		return err
 	}
 	var failed atomic.Pointer[error]
 	concurrently(groups, func(group []int) {
 		if failed.Load() == nil {
-			if err := read(group); err != nil {
+			if err := readOrHalve(group); err != nil {
 				failed.CompareAndSwap(nil, &err)
 			}
 		}
 	})
 	if err := failed.Load(); err != nil {
-		return nil, *err
+		return *err
 	}
-	return records, nil
+	return nil
 }
 
 // Outcome is the result of one mutation of [Table.WriteMany].

@@ -113,16 +113,17 @@ func (t *Table) lockOwnWrites() *ownWrites {
 // rememberWrite records a write that a site has answered. That includes a write whose condition has failed, so that the next read
 // is not older than the record that the condition saw.
 func (t *Table) rememberWrite(site *liveRoute, f *footprint, result served) {
-	response := result.response.GetWrite()
+	response, committed := result.response.GetWrite(), result.response.GetCommit()
+	position := max(response.GetPosition(), committed.GetVersion())
 	// Only the shards of an active-active table report a position, and only from cluster level 4 on.
-	if f == nil || response.GetPosition() == 0 || len(t.live.client.sites) == 0 {
+	if f == nil || position == 0 || len(t.live.client.sites) == 0 {
 		return
 	}
 	link := site.route.Load().Link
 	if link.GetSite() == 0 || (site == t.live && claimsPrimary(link) && t.primary() == t.live) {
 		return
 	}
-	mark := writeMark{response.GetPosition(), max(result.response.GetNowMs(), site.client.clock.nowMs())}
+	mark := writeMark{position, max(result.response.GetNowMs(), site.client.clock.nowMs()), committed != nil}
 	w := t.lockOwnWrites()
 	defer w.mu.Unlock()
 	recent := &w.recent[fromLocal]
@@ -278,7 +279,8 @@ func (t *Table) hasArrived(ctx context.Context, from origin, write rangeWrite, t
 			}
 			shard = asked
 			w.learnWatermark(from, shard, progress.GetReceivedMs(), term, len(routes.Shards))
-			if progress.GetReceivedPosition() < write.mark.position && progress.GetReceivedMs() <= write.mark.timeMs {
+			hasPosition := progress.GetReceivedPosition() >= write.mark.position && !write.mark.isCommit
+			if !hasPosition && progress.GetReceivedMs() <= write.mark.timeMs {
 				return false, nil
 			}
 		}

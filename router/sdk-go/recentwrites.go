@@ -19,14 +19,16 @@ type writeMark struct {
 	position uint64
 	// timeMs is the site's time after the write. Unlike a position, it also advances in idle shards.
 	timeMs uint64
+	// isCommit is set for a transaction. Shards apply it at later positions, so only the time shows that it has arrived.
+	isCommit bool
 }
 
 // markAt returns a mark that covers the writes of every shard up to a time.
-func markAt(timeMs uint64) writeMark { return writeMark{timeMs << positionTimeShift, timeMs} }
+func markAt(timeMs uint64) writeMark { return writeMark{timeMs << positionTimeShift, timeMs, false} }
 
 // join returns a mark that covers both marks.
 func (m writeMark) join(other writeMark) writeMark {
-	return writeMark{max(m.position, other.position), max(m.timeMs, other.timeMs)}
+	return writeMark{max(m.position, other.position), max(m.timeMs, other.timeMs), m.isCommit || other.isCommit}
 }
 
 // keyWrite is the latest write to one key.

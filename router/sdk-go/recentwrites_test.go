@@ -13,7 +13,7 @@ func TestRecentWritesAreBoundedAndStayCovered(t *testing.T) {
 	const count = 50_000
 	var recent recentWrites
 	key := func(n uint64) string { return fmt.Sprintf("%0500d", n*7919%count) }
-	mark := func(n uint64) writeMark { return writeMark{n + 1, n / 7} }
+	mark := func(n uint64) writeMark { return writeMark{n + 1, n / 7, false} }
 	for n := range uint64(count) {
 		recent.addKey(key(n), keyWrite{mark: mark(n)})
 		if len(recent.keys)*(recentEntryBytes+500) > recentBytesMax || len(recent.ranges) > recentRangesMax {

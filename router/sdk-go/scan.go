@@ -53,7 +53,7 @@ func (t *Table) ScanPages(ctx context.Context, options ScanOptions) iter.Seq2[Pa
 		left, err := options.remaining(t.hashed())
 		for err == nil && !left.Empty() {
 			var page Page
-			if page, err = t.scanPage(ctx, &options, left); err != nil {
+			if page, _, err = t.scanPage(ctx, &options, left, false); err != nil {
 				break
 			}
 			if (len(page.Records) > 0 || page.Cursor == nil) && (!yield(page, nil) || page.Cursor == nil) {
@@ -85,10 +85,10 @@ func (o *ScanOptions) from(left keys.Range, cursor []byte) keys.Range {
 	return keys.Range{Start: string(cursor), End: left.End}
 }
 
-func (t *Table) scanPage(ctx context.Context, options *ScanOptions, left keys.Range) (Page, error) {
+func (t *Table) scanPage(ctx context.Context, options *ScanOptions, left keys.Range, wantsCheck bool) (Page, *pb.Check, error) {
 	scan := &pb.ScanRequest{
 		Reverse: options.Reverse, KeysOnly: options.KeysOnly, Limit: uint32(min(max(options.PageSize, 0), 10_000)),
-		Consistency: t.consistency, StalenessMs: t.stalenessMs, Sites: t.sites,
+		Consistency: t.consistency, StalenessMs: t.stalenessMs, Sites: t.sites, WantsCheck: wantsCheck,
 	}
 	read := call{key: left.Start, before: options.Reverse, build: func(shard *route.Shard, request *pb.KvRequest) bool {
 		scan.Range, request.Op = rangeToWire(left.Intersect(shard.Range)), &pb.KvRequest_Scan{Scan: scan}
@@ -99,11 +99,11 @@ func (t *Table) scanPage(ctx context.Context, options *ScanOptions, left keys.Ra
 	}
 	result, err := t.repeatable(ctx, read, &footprint{span: left}, &scan.Sites)
 	if err != nil {
-		return Page{}, err
+		return Page{}, nil, err
 	}
 	sent := result.response.GetScan()
 	if sent == nil {
-		return Page{}, invalidResponse()
+		return Page{}, nil, invalidResponse()
 	}
 	page, hashed := Page{Records: make([]Record, 0, len(sent.GetRecords()))}, t.hashed()
 	for _, one := range sent.GetRecords() {
@@ -119,5 +119,5 @@ func (t *Table) scanPage(ctx context.Context, options *ScanOptions, left keys.Ra
 	if next := []byte(cmp.Or(string(sent.GetNext()), boundary)); len(next) > 0 && !options.from(left, next).Empty() {
 		page.Cursor = next
 	}
-	return page, nil
+	return page, sent.GetCheck(), nil
 }

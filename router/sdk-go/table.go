@@ -59,19 +59,20 @@ func (t *Table) get(ctx context.Context, key Key, noValue bool) (Record, error) 
 	if err != nil {
 		return Record{}, err
 	}
-	found, err := t.getEncoded(ctx, []string{encoded}, noValue)
+	found, err := t.getEncoded(ctx, []string{encoded}, noValue, false)
 	if err != nil {
 		return Record{}, err
 	}
-	if found[0].GetRecord() == nil {
+	if found.GetRecords()[0].GetRecord() == nil {
 		return Record{}, ErrNotFound
 	}
-	return recordOf(key, found[0].GetRecord()), nil
+	return recordOf(key, found.GetRecords()[0].GetRecord()), nil
 }
 
 // getEncoded reads keys of one shard.
-func (t *Table) getEncoded(ctx context.Context, encoded []string, noValue bool) ([]*pb.MaybeRecord, error) {
+func (t *Table) getEncoded(ctx context.Context, encoded []string, noValue, wantsChecks bool) (*pb.GetResponse, error) {
 	get := &pb.GetRequest{Keys: make([][]byte, len(encoded)), NoValue: noValue, Consistency: t.consistency, StalenessMs: t.stalenessMs, Sites: t.sites}
+	get.WantsChecks = wantsChecks
 	read := call{key: encoded[0]}
 	for i, key := range encoded {
 		get.Keys[i], read.bytes = []byte(key), read.bytes+len(key)
@@ -86,8 +87,8 @@ func (t *Table) getEncoded(ctx context.Context, encoded []string, noValue bool) 
 		return true
 	}
 	result, err := t.repeatable(ctx, read, &footprint{keys: encoded}, &get.Sites)
-	found := result.response.GetGet().GetRecords()
-	if err == nil && len(found) != len(encoded) {
+	found := result.response.GetGet()
+	if err == nil && len(found.GetRecords()) != len(encoded) {
 		return nil, invalidResponse()
 	}
 	return found, err

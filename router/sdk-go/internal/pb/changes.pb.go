@@ -265,12 +265,14 @@ func (x *ChangesResponse) GetCredit() uint32 {
 }
 
 type ChangeEvent struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Kind          ChangeEvent_Kind       `protobuf:"varint,1,opt,name=kind,proto3,enum=undb.v1.ChangeEvent_Kind" json:"kind,omitempty"`
-	Record        *Record                `protobuf:"bytes,2,opt,name=record,proto3" json:"record,omitempty"`
-	Position      uint64                 `protobuf:"varint,3,opt,name=position,proto3" json:"position,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Kind     ChangeEvent_Kind       `protobuf:"varint,1,opt,name=kind,proto3,enum=undb.v1.ChangeEvent_Kind" json:"kind,omitempty"`
+	Record   *Record                `protobuf:"bytes,2,opt,name=record,proto3" json:"record,omitempty"`
+	Position uint64                 `protobuf:"varint,3,opt,name=position,proto3" json:"position,omitempty"`
+	// A transaction over several shards made this change. The record's version is then its commit stamp, which can be below `position`.
+	IsTransactional bool `protobuf:"varint,4,opt,name=is_transactional,json=isTransactional,proto3" json:"is_transactional,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ChangeEvent) Reset() {
@@ -322,6 +324,13 @@ func (x *ChangeEvent) GetPosition() uint64 {
 		return x.Position
 	}
 	return 0
+}
+
+func (x *ChangeEvent) GetIsTransactional() bool {
+	if x != nil {
+		return x.IsTransactional
+	}
+	return false
 }
 
 // A position for each key of a range. A span ends where the next begins.
@@ -511,11 +520,12 @@ const file_undb_v1_changes_proto_rawDesc = "" +
 	"\vresolved_ms\x18\x06 \x01(\x04R\n" +
 	"resolvedMs\x12\x1b\n" +
 	"\tstream_id\x18\x14 \x01(\x04R\bstreamId\x12\x16\n" +
-	"\x06credit\x18\x15 \x01(\rR\x06credit\"\xe4\x01\n" +
+	"\x06credit\x18\x15 \x01(\rR\x06credit\"\x8f\x02\n" +
 	"\vChangeEvent\x12-\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x19.undb.v1.ChangeEvent.KindR\x04kind\x12'\n" +
 	"\x06record\x18\x02 \x01(\v2\x0f.undb.v1.RecordR\x06record\x12\x1a\n" +
-	"\bposition\x18\x03 \x01(\x04R\bposition\"a\n" +
+	"\bposition\x18\x03 \x01(\x04R\bposition\x12)\n" +
+	"\x10is_transactional\x18\x04 \x01(\bR\x0fisTransactional\"a\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\f\n" +
 	"\bKIND_PUT\x10\x01\x12\x0f\n" +

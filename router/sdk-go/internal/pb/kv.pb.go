@@ -219,6 +219,112 @@ func (SiteRecord_Presence) EnumDescriptor() ([]byte, []int) {
 	return file_undb_v1_kv_proto_rawDescGZIP(), []int{28, 0}
 }
 
+type ValidateResponse_Verdict int32
+
+const (
+	ValidateResponse_UNKNOWN   ValidateResponse_Verdict = 0 // The checks hold now, but a record may have come and gone since they were read. A commit decides.
+	ValidateResponse_UNCHANGED ValidateResponse_Verdict = 1 // They have held at every moment since they were read.
+	ValidateResponse_CHANGED   ValidateResponse_Verdict = 2
+)
+
+// Enum value maps for ValidateResponse_Verdict.
+var (
+	ValidateResponse_Verdict_name = map[int32]string{
+		0: "UNKNOWN",
+		1: "UNCHANGED",
+		2: "CHANGED",
+	}
+	ValidateResponse_Verdict_value = map[string]int32{
+		"UNKNOWN":   0,
+		"UNCHANGED": 1,
+		"CHANGED":   2,
+	}
+)
+
+func (x ValidateResponse_Verdict) Enum() *ValidateResponse_Verdict {
+	p := new(ValidateResponse_Verdict)
+	*p = x
+	return p
+}
+
+func (x ValidateResponse_Verdict) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ValidateResponse_Verdict) Descriptor() protoreflect.EnumDescriptor {
+	return file_undb_v1_kv_proto_enumTypes[4].Descriptor()
+}
+
+func (ValidateResponse_Verdict) Type() protoreflect.EnumType {
+	return &file_undb_v1_kv_proto_enumTypes[4]
+}
+
+func (x ValidateResponse_Verdict) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ValidateResponse_Verdict.Descriptor instead.
+func (ValidateResponse_Verdict) EnumDescriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{39, 0}
+}
+
+type CommitResponse_Outcome int32
+
+const (
+	CommitResponse_OUTCOME_UNSPECIFIED CommitResponse_Outcome = 0
+	CommitResponse_COMMITTED           CommitResponse_Outcome = 1
+	CommitResponse_CONFLICT            CommitResponse_Outcome = 2 // A check does not hold. No attempt with this request id has committed, or ever will.
+	CommitResponse_CONDITION_FAILED    CommitResponse_Outcome = 3 // The same for the condition of a mutation.
+	// This attempt did nothing, because another shard than the home answered `part_error`. The client handles that error as for a
+	// write to the shard of `part`, and retries with the same request id. An earlier attempt whose outcome is unknown stays unknown.
+	CommitResponse_PART_FAILED CommitResponse_Outcome = 4
+)
+
+// Enum value maps for CommitResponse_Outcome.
+var (
+	CommitResponse_Outcome_name = map[int32]string{
+		0: "OUTCOME_UNSPECIFIED",
+		1: "COMMITTED",
+		2: "CONFLICT",
+		3: "CONDITION_FAILED",
+		4: "PART_FAILED",
+	}
+	CommitResponse_Outcome_value = map[string]int32{
+		"OUTCOME_UNSPECIFIED": 0,
+		"COMMITTED":           1,
+		"CONFLICT":            2,
+		"CONDITION_FAILED":    3,
+		"PART_FAILED":         4,
+	}
+)
+
+func (x CommitResponse_Outcome) Enum() *CommitResponse_Outcome {
+	p := new(CommitResponse_Outcome)
+	*p = x
+	return p
+}
+
+func (x CommitResponse_Outcome) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (CommitResponse_Outcome) Descriptor() protoreflect.EnumDescriptor {
+	return file_undb_v1_kv_proto_enumTypes[5].Descriptor()
+}
+
+func (CommitResponse_Outcome) Type() protoreflect.EnumType {
+	return &file_undb_v1_kv_proto_enumTypes[5]
+}
+
+func (x CommitResponse_Outcome) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use CommitResponse_Outcome.Descriptor instead.
+func (CommitResponse_Outcome) EnumDescriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{43, 0}
+}
+
 type KvRequests struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Requests      []*KvRequest           `protobuf:"bytes,1,rep,name=requests,proto3" json:"requests,omitempty"`
@@ -557,6 +663,9 @@ type KvRequest struct {
 	//	*KvRequest_SiteWrites
 	//	*KvRequest_Turn
 	//	*KvRequest_GuardedWrite
+	//	*KvRequest_Commit
+	//	*KvRequest_Validate
+	//	*KvRequest_Step
 	Op            isKvRequest_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -685,6 +794,33 @@ func (x *KvRequest) GetGuardedWrite() *WriteRequest {
 	return nil
 }
 
+func (x *KvRequest) GetCommit() *CommitRequest {
+	if x != nil {
+		if x, ok := x.Op.(*KvRequest_Commit); ok {
+			return x.Commit
+		}
+	}
+	return nil
+}
+
+func (x *KvRequest) GetValidate() *ValidateRequest {
+	if x != nil {
+		if x, ok := x.Op.(*KvRequest_Validate); ok {
+			return x.Validate
+		}
+	}
+	return nil
+}
+
+func (x *KvRequest) GetStep() *StepRequest {
+	if x != nil {
+		if x, ok := x.Op.(*KvRequest_Step); ok {
+			return x.Step
+		}
+	}
+	return nil
+}
+
 type isKvRequest_Op interface {
 	isKvRequest_Op()
 }
@@ -722,6 +858,18 @@ type KvRequest_GuardedWrite struct {
 	GuardedWrite *WriteRequest `protobuf:"bytes,174,opt,name=guarded_write,json=guardedWrite,proto3,oneof"`
 }
 
+type KvRequest_Commit struct {
+	Commit *CommitRequest `protobuf:"bytes,175,opt,name=commit,proto3,oneof"` // Before level 4, the answer is NOT_SUPPORTED.
+}
+
+type KvRequest_Validate struct {
+	Validate *ValidateRequest `protobuf:"bytes,176,opt,name=validate,proto3,oneof"` // Older builds answer NOT_SUPPORTED.
+}
+
+type KvRequest_Step struct {
+	Step *StepRequest `protobuf:"bytes,177,opt,name=step,proto3,oneof"` // Between stores. It needs a token of the cluster.
+}
+
 func (*KvRequest_Get) isKvRequest_Op() {}
 
 func (*KvRequest_Scan) isKvRequest_Op() {}
@@ -738,6 +886,12 @@ func (*KvRequest_Turn) isKvRequest_Op() {}
 
 func (*KvRequest_GuardedWrite) isKvRequest_Op() {}
 
+func (*KvRequest_Commit) isKvRequest_Op() {}
+
+func (*KvRequest_Validate) isKvRequest_Op() {}
+
+func (*KvRequest_Step) isKvRequest_Op() {}
+
 type KvResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -751,6 +905,9 @@ type KvResponse struct {
 	//	*KvResponse_ChangeBounds
 	//	*KvResponse_SiteWrites
 	//	*KvResponse_Turn
+	//	*KvResponse_Commit
+	//	*KvResponse_Validate
+	//	*KvResponse_Step
 	Result isKvResponse_Result `protobuf_oneof:"result"`
 	// What a majority of the stores takes for the time, in ms since 1970, when this is sent: records expire by it. Only
 	// leaders know it; 0: not said.
@@ -876,6 +1033,33 @@ func (x *KvResponse) GetTurn() *TurnResponse {
 	return nil
 }
 
+func (x *KvResponse) GetCommit() *CommitResponse {
+	if x != nil {
+		if x, ok := x.Result.(*KvResponse_Commit); ok {
+			return x.Commit
+		}
+	}
+	return nil
+}
+
+func (x *KvResponse) GetValidate() *ValidateResponse {
+	if x != nil {
+		if x, ok := x.Result.(*KvResponse_Validate); ok {
+			return x.Validate
+		}
+	}
+	return nil
+}
+
+func (x *KvResponse) GetStep() *StepResponse {
+	if x != nil {
+		if x, ok := x.Result.(*KvResponse_Step); ok {
+			return x.Step
+		}
+	}
+	return nil
+}
+
 func (x *KvResponse) GetNowMs() uint64 {
 	if x != nil {
 		return x.NowMs
@@ -926,6 +1110,18 @@ type KvResponse_Turn struct {
 	Turn *TurnResponse `protobuf:"bytes,173,opt,name=turn,proto3,oneof"`
 }
 
+type KvResponse_Commit struct {
+	Commit *CommitResponse `protobuf:"bytes,175,opt,name=commit,proto3,oneof"`
+}
+
+type KvResponse_Validate struct {
+	Validate *ValidateResponse `protobuf:"bytes,176,opt,name=validate,proto3,oneof"`
+}
+
+type KvResponse_Step struct {
+	Step *StepResponse `protobuf:"bytes,177,opt,name=step,proto3,oneof"`
+}
+
 func (*KvResponse_Error) isKvResponse_Result() {}
 
 func (*KvResponse_Get) isKvResponse_Result() {}
@@ -941,6 +1137,12 @@ func (*KvResponse_ChangeBounds) isKvResponse_Result() {}
 func (*KvResponse_SiteWrites) isKvResponse_Result() {}
 
 func (*KvResponse_Turn) isKvResponse_Result() {}
+
+func (*KvResponse_Commit) isKvResponse_Result() {}
+
+func (*KvResponse_Validate) isKvResponse_Result() {}
+
+func (*KvResponse_Step) isKvResponse_Result() {}
 
 // The request has read and written no change from after this time.
 type TableClock struct {
@@ -1003,7 +1205,8 @@ type GetRequest struct {
 	NoValue       bool                   `protobuf:"varint,3,opt,name=no_value,json=noValue,proto3" json:"no_value,omitempty"` // existence, version, length and expiry only
 	StalenessMs   uint32                 `protobuf:"varint,90,opt,name=staleness_ms,json=stalenessMs,proto3" json:"staleness_ms,omitempty"`
 	Sites         SiteRule               `protobuf:"varint,4,opt,name=sites,proto3,enum=undb.v1.SiteRule" json:"sites,omitempty"`
-	IsProbe       bool                   `protobuf:"varint,110,opt,name=is_probe,json=isProbe,proto3" json:"is_probe,omitempty"` // only whether this store answers for the keys: a user needs no right on them, and gets no records
+	WantsChecks   bool                   `protobuf:"varint,5,opt,name=wants_checks,json=wantsChecks,proto3" json:"wants_checks,omitempty"` // The response has a Check for each key. It needs the consistency LINEARIZABLE.
+	IsProbe       bool                   `protobuf:"varint,110,opt,name=is_probe,json=isProbe,proto3" json:"is_probe,omitempty"`           // only whether this store answers for the keys: a user needs no right on them, and gets no records
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1073,6 +1276,13 @@ func (x *GetRequest) GetSites() SiteRule {
 	return SiteRule_SITE_RULE_WRITABLE
 }
 
+func (x *GetRequest) GetWantsChecks() bool {
+	if x != nil {
+		return x.WantsChecks
+	}
+	return false
+}
+
 func (x *GetRequest) GetIsProbe() bool {
 	if x != nil {
 		return x.IsProbe
@@ -1083,6 +1293,7 @@ func (x *GetRequest) GetIsProbe() bool {
 type GetResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Records       []*MaybeRecord         `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
+	Checks        []*Check               `protobuf:"bytes,2,rep,name=checks,proto3" json:"checks,omitempty"` // In the order of the keys, and without `start`. Older builds send none.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1120,6 +1331,13 @@ func (*GetResponse) Descriptor() ([]byte, []int) {
 func (x *GetResponse) GetRecords() []*MaybeRecord {
 	if x != nil {
 		return x.Records
+	}
+	return nil
+}
+
+func (x *GetResponse) GetChecks() []*Check {
+	if x != nil {
+		return x.Checks
 	}
 	return nil
 }
@@ -1261,6 +1479,7 @@ type ScanRequest struct {
 	KeysOnly      bool                   `protobuf:"varint,5,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
 	Consistency   Consistency            `protobuf:"varint,6,opt,name=consistency,proto3,enum=undb.v1.Consistency" json:"consistency,omitempty"`
 	Sites         SiteRule               `protobuf:"varint,7,opt,name=sites,proto3,enum=undb.v1.SiteRule" json:"sites,omitempty"`
+	WantsCheck    bool                   `protobuf:"varint,8,opt,name=wants_check,json=wantsCheck,proto3" json:"wants_check,omitempty"` // The response has a Check. It needs the consistency LINEARIZABLE.
 	StalenessMs   uint32                 `protobuf:"varint,90,opt,name=staleness_ms,json=stalenessMs,proto3" json:"staleness_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1345,6 +1564,13 @@ func (x *ScanRequest) GetSites() SiteRule {
 	return SiteRule_SITE_RULE_WRITABLE
 }
 
+func (x *ScanRequest) GetWantsCheck() bool {
+	if x != nil {
+		return x.WantsCheck
+	}
+	return false
+}
+
 func (x *ScanRequest) GetStalenessMs() uint32 {
 	if x != nil {
 		return x.StalenessMs
@@ -1357,6 +1583,7 @@ type ScanResponse struct {
 	Records []*Record              `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
 	// Go on here (forward: inclusive start; reverse: exclusive end). Empty: the range is exhausted.
 	Next          []byte `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
+	Check         *Check `protobuf:"bytes,3,opt,name=check,proto3" json:"check,omitempty"` // It covers the keys that this page has passed. Older builds send none.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1405,15 +1632,29 @@ func (x *ScanResponse) GetNext() []byte {
 	return nil
 }
 
+func (x *ScanResponse) GetCheck() *Check {
+	if x != nil {
+		return x.Check
+	}
+	return nil
+}
+
 // Asks a shard's leader which positions its change stream has (changes.proto).
 type ChangeBoundsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Range         *KeyRange              `protobuf:"bytes,1,opt,name=range,proto3" json:"range,omitempty"`
-	IsOpening     bool                   `protobuf:"varint,2,opt,name=is_opening,json=isOpening,proto3" json:"is_opening,omitempty"` // The leader first commits an empty entry, so that `clock` is the present.
-	WantsMarks    bool                   `protobuf:"varint,3,opt,name=wants_marks,json=wantsMarks,proto3" json:"wants_marks,omitempty"`
-	Keys          [][]byte               `protobuf:"bytes,4,rep,name=keys,proto3" json:"keys,omitempty"` // At most 1,000 encoded keys of the range, whose versions are wanted.
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Range      *KeyRange              `protobuf:"bytes,1,opt,name=range,proto3" json:"range,omitempty"`
+	IsOpening  bool                   `protobuf:"varint,2,opt,name=is_opening,json=isOpening,proto3" json:"is_opening,omitempty"` // The leader first commits an empty entry, so that `clock` is the present.
+	WantsMarks bool                   `protobuf:"varint,3,opt,name=wants_marks,json=wantsMarks,proto3" json:"wants_marks,omitempty"`
+	Keys       [][]byte               `protobuf:"bytes,4,rep,name=keys,proto3" json:"keys,omitempty"` // At most 1,000 encoded keys of the range, whose versions are wanted.
+	// Closes a consistent cut at this stamp, unless it is 0. The leader commits an entry with a higher stamp, and waits until no lock
+	// has a lower receipt. It answers SERVER_BUSY if that takes too long. It needs a token of the cluster, and level 4.
+	CloseCut uint64 `protobuf:"varint,5,opt,name=close_cut,json=closeCut,proto3" json:"close_cut,omitempty"`
+	// Starts or renews the lease with this id, unless it is 0. While a shard has a lease, it records its changes even if its table
+	// does not (docs/internals/consistent-cuts.md). It needs the same rights as `close_cut`. Below level 4 it is ignored.
+	BackupLease     uint64 `protobuf:"varint,6,opt,name=backup_lease,json=backupLease,proto3" json:"backup_lease,omitempty"`
+	EndsBackupLease bool   `protobuf:"varint,7,opt,name=ends_backup_lease,json=endsBackupLease,proto3" json:"ends_backup_lease,omitempty"` // Ends that lease instead.
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ChangeBoundsRequest) Reset() {
@@ -1474,18 +1715,43 @@ func (x *ChangeBoundsRequest) GetKeys() [][]byte {
 	return nil
 }
 
+func (x *ChangeBoundsRequest) GetCloseCut() uint64 {
+	if x != nil {
+		return x.CloseCut
+	}
+	return 0
+}
+
+func (x *ChangeBoundsRequest) GetBackupLease() uint64 {
+	if x != nil {
+		return x.BackupLease
+	}
+	return 0
+}
+
+func (x *ChangeBoundsRequest) GetEndsBackupLease() bool {
+	if x != nil {
+		return x.EndsBackupLease
+	}
+	return false
+}
+
 type ChangeBounds struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	IsTracked     bool                   `protobuf:"varint,1,opt,name=is_tracked,json=isTracked,proto3" json:"is_tracked,omitempty"`
-	Floor         uint64                 `protobuf:"varint,2,opt,name=floor,proto3" json:"floor,omitempty"`                 // The lowest position from which a reader can resume.
-	Clock         uint64                 `protobuf:"varint,3,opt,name=clock,proto3" json:"clock,omitempty"`                 // The position of the latest entry.
-	IsFull        bool                   `protobuf:"varint,4,opt,name=is_full,json=isFull,proto3" json:"is_full,omitempty"` // The store accepts no further reader.
-	Link          *LinkRole              `protobuf:"bytes,5,opt,name=link,proto3" json:"link,omitempty"`
-	Changed       uint64                 `protobuf:"varint,6,opt,name=changed,proto3" json:"changed,omitempty"`          // No record has changed after this position.
-	Keys          uint64                 `protobuf:"varint,7,opt,name=keys,proto3" json:"keys,omitempty"`                // Records and tombstones of the whole shard. It is 0 for a user.
-	Marks         []byte                 `protobuf:"bytes,8,opt,name=marks,proto3" json:"marks,omitempty"`               // The encoded undb_types::LinkMarks, if they were wanted. They are empty for a user.
-	Versions      []uint64               `protobuf:"varint,9,rep,packed,name=versions,proto3" json:"versions,omitempty"` // For each key, the version of its record or tombstone, or 0. Builds below level 4 send none.
-	Discarded     uint64                 `protobuf:"varint,10,opt,name=discarded,proto3" json:"discarded,omitempty"`     // The highest version of any tombstone that has been removed.
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	IsTracked bool                   `protobuf:"varint,1,opt,name=is_tracked,json=isTracked,proto3" json:"is_tracked,omitempty"`
+	Floor     uint64                 `protobuf:"varint,2,opt,name=floor,proto3" json:"floor,omitempty"`                 // The lowest position from which a reader can resume.
+	Clock     uint64                 `protobuf:"varint,3,opt,name=clock,proto3" json:"clock,omitempty"`                 // The position of the latest entry.
+	IsFull    bool                   `protobuf:"varint,4,opt,name=is_full,json=isFull,proto3" json:"is_full,omitempty"` // The store accepts no further reader.
+	Link      *LinkRole              `protobuf:"bytes,5,opt,name=link,proto3" json:"link,omitempty"`
+	Changed   uint64                 `protobuf:"varint,6,opt,name=changed,proto3" json:"changed,omitempty"`          // No record has changed after this position.
+	Keys      uint64                 `protobuf:"varint,7,opt,name=keys,proto3" json:"keys,omitempty"`                // Records and tombstones of the whole shard. It is 0 for a user.
+	Marks     []byte                 `protobuf:"bytes,8,opt,name=marks,proto3" json:"marks,omitempty"`               // The encoded undb_types::LinkMarks, if they were wanted. They are empty for a user.
+	Versions  []uint64               `protobuf:"varint,9,rep,packed,name=versions,proto3" json:"versions,omitempty"` // For each key, the version of its record or tombstone, or 0. Builds below level 4 send none.
+	Discarded uint64                 `protobuf:"varint,10,opt,name=discarded,proto3" json:"discarded,omitempty"`     // The highest version of any tombstone that has been removed.
+	// Repeats `close_cut`. Every change that has, or will have, a lower commit stamp has a position of at most `clock`.
+	// Builds below level 4 send 0.
+	ClosedCut     uint64 `protobuf:"varint,11,opt,name=closed_cut,json=closedCut,proto3" json:"closed_cut,omitempty"`
+	IsLeased      bool   `protobuf:"varint,12,opt,name=is_leased,json=isLeased,proto3" json:"is_leased,omitempty"` // The shard records its changes only for a backup. `is_tracked` is then false.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1588,6 +1854,20 @@ func (x *ChangeBounds) GetDiscarded() uint64 {
 		return x.Discarded
 	}
 	return 0
+}
+
+func (x *ChangeBounds) GetClosedCut() uint64 {
+	if x != nil {
+		return x.ClosedCut
+	}
+	return 0
+}
+
+func (x *ChangeBounds) GetIsLeased() bool {
+	if x != nil {
+		return x.IsLeased
+	}
+	return false
 }
 
 // Lets a client keep the order of its own writes in an active-active table (docs/internals/read-your-writes.md).
@@ -3282,6 +3562,654 @@ func (x *MutationResult) GetNumber() int64 {
 	return 0
 }
 
+// What a transaction has read in one key or range of one shard (docs/internals/transactions.md). Positions only grow, so any
+// difference in the live records changes `count` or `position`.
+type Check struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Start    []byte                 `protobuf:"bytes,1,opt,name=start,proto3" json:"start,omitempty"`
+	End      []byte                 `protobuf:"bytes,2,opt,name=end,proto3" json:"end,omitempty"`                         // Exclusive. An empty end has no upper bound.
+	IsPoint  bool                   `protobuf:"varint,3,opt,name=is_point,json=isPoint,proto3" json:"is_point,omitempty"` // It covers only the key `start`.
+	Count    uint64                 `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`                    // The number of live records.
+	Position uint64                 `protobuf:"varint,5,opt,name=position,proto3" json:"position,omitempty"`              // Their highest position, or 0.
+	// The shard that was read, and a log index that it had applied before the read. Only ValidateRequest uses them.
+	ShardId       uint64 `protobuf:"varint,6,opt,name=shard_id,json=shardId,proto3" json:"shard_id,omitempty"`
+	Index         uint64 `protobuf:"varint,7,opt,name=index,proto3" json:"index,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Check) Reset() {
+	*x = Check{}
+	mi := &file_undb_v1_kv_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Check) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Check) ProtoMessage() {}
+
+func (x *Check) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Check.ProtoReflect.Descriptor instead.
+func (*Check) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *Check) GetStart() []byte {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+func (x *Check) GetEnd() []byte {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+func (x *Check) GetIsPoint() bool {
+	if x != nil {
+		return x.IsPoint
+	}
+	return false
+}
+
+func (x *Check) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *Check) GetPosition() uint64 {
+	if x != nil {
+		return x.Position
+	}
+	return 0
+}
+
+func (x *Check) GetShardId() uint64 {
+	if x != nil {
+		return x.ShardId
+	}
+	return 0
+}
+
+func (x *Check) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+// Repeats checks of the header's shard without a log entry. It is a linearizable read, and needs the right to read.
+type ValidateRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Checks        []*Check               `protobuf:"bytes,1,rep,name=checks,proto3" json:"checks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ValidateRequest) Reset() {
+	*x = ValidateRequest{}
+	mi := &file_undb_v1_kv_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ValidateRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ValidateRequest) ProtoMessage() {}
+
+func (x *ValidateRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ValidateRequest.ProtoReflect.Descriptor instead.
+func (*ValidateRequest) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *ValidateRequest) GetChecks() []*Check {
+	if x != nil {
+		return x.Checks
+	}
+	return nil
+}
+
+type ValidateResponse struct {
+	state         protoimpl.MessageState   `protogen:"open.v1"`
+	Verdict       ValidateResponse_Verdict `protobuf:"varint,1,opt,name=verdict,proto3,enum=undb.v1.ValidateResponse_Verdict" json:"verdict,omitempty"`
+	Changed       uint32                   `protobuf:"varint,2,opt,name=changed,proto3" json:"changed,omitempty"` // With CHANGED, the index of a check that does not hold.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ValidateResponse) Reset() {
+	*x = ValidateResponse{}
+	mi := &file_undb_v1_kv_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ValidateResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ValidateResponse) ProtoMessage() {}
+
+func (x *ValidateResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ValidateResponse.ProtoReflect.Descriptor instead.
+func (*ValidateResponse) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *ValidateResponse) GetVerdict() ValidateResponse_Verdict {
+	if x != nil {
+		return x.Verdict
+	}
+	return ValidateResponse_UNKNOWN
+}
+
+func (x *ValidateResponse) GetChanged() uint32 {
+	if x != nil {
+		return x.Changed
+	}
+	return 0
+}
+
+// Commits a transaction over any shards and tables, exactly once for each `Header.request_id`.
+//
+// Its anchor is the smallest pair of table id and key that it writes, or else that it checks. The request goes to the leader of
+// the anchor's shard, which is the transaction's home. A retry may divide the transaction into other parts.
+// A transaction has at most 256 parts, 32 MiB of mutations, and 250,000 records that it writes or checks.
+type CommitRequest struct {
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Parts        []*TransactionPart     `protobuf:"bytes,1,rep,name=parts,proto3" json:"parts,omitempty"` // The first one has the anchor. A shard can have several, if they write different keys.
+	WantsResults bool                   `protobuf:"varint,2,opt,name=wants_results,json=wantsResults,proto3" json:"wants_results,omitempty"`
+	// When the client first tried this work, in ms since 1970. The older of two transactions waits for a lock, and the younger yields.
+	BeganMs       uint64 `protobuf:"varint,3,opt,name=began_ms,json=beganMs,proto3" json:"began_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CommitRequest) Reset() {
+	*x = CommitRequest{}
+	mi := &file_undb_v1_kv_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CommitRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CommitRequest) ProtoMessage() {}
+
+func (x *CommitRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CommitRequest.ProtoReflect.Descriptor instead.
+func (*CommitRequest) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *CommitRequest) GetParts() []*TransactionPart {
+	if x != nil {
+		return x.Parts
+	}
+	return nil
+}
+
+func (x *CommitRequest) GetWantsResults() bool {
+	if x != nil {
+		return x.WantsResults
+	}
+	return false
+}
+
+func (x *CommitRequest) GetBeganMs() uint64 {
+	if x != nil {
+		return x.BeganMs
+	}
+	return 0
+}
+
+// At most one large batch of a transaction, for one shard.
+type TransactionPart struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Shard *ShardAddress          `protobuf:"bytes,1,opt,name=shard,proto3" json:"shard,omitempty"`
+	// A check belongs to the shard that has its `start`. It fails if that shard does not have all its keys.
+	Checks []*Check `protobuf:"bytes,2,rep,name=checks,proto3" json:"checks,omitempty"`
+	// All mutations of one key are in one part, in their order. Conditions refer to the state before the transaction.
+	// DeleteRange and Replicate are not allowed.
+	Mutations     []*Mutation `protobuf:"bytes,3,rep,name=mutations,proto3" json:"mutations,omitempty"`
+	Indexes       []uint32    `protobuf:"varint,4,rep,packed,name=indexes,proto3" json:"indexes,omitempty"` // The index of each mutation in the whole transaction, which is the same in every retry.
+	Ticket        []byte      `protobuf:"bytes,5,opt,name=ticket,proto3" json:"ticket,omitempty"`           // A user's SignedTicket. The first part of each table has it.
+	Turn          uint64      `protobuf:"fixed64,6,opt,name=turn,proto3" json:"turn,omitempty"`             // The turn that the client holds in this shard, or 0. The part ends it.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TransactionPart) Reset() {
+	*x = TransactionPart{}
+	mi := &file_undb_v1_kv_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TransactionPart) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TransactionPart) ProtoMessage() {}
+
+func (x *TransactionPart) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TransactionPart.ProtoReflect.Descriptor instead.
+func (*TransactionPart) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *TransactionPart) GetShard() *ShardAddress {
+	if x != nil {
+		return x.Shard
+	}
+	return nil
+}
+
+func (x *TransactionPart) GetChecks() []*Check {
+	if x != nil {
+		return x.Checks
+	}
+	return nil
+}
+
+func (x *TransactionPart) GetMutations() []*Mutation {
+	if x != nil {
+		return x.Mutations
+	}
+	return nil
+}
+
+func (x *TransactionPart) GetIndexes() []uint32 {
+	if x != nil {
+		return x.Indexes
+	}
+	return nil
+}
+
+func (x *TransactionPart) GetTicket() []byte {
+	if x != nil {
+		return x.Ticket
+	}
+	return nil
+}
+
+func (x *TransactionPart) GetTurn() uint64 {
+	if x != nil {
+		return x.Turn
+	}
+	return 0
+}
+
+// Where a client believes a shard to be.
+type ShardAddress struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	TableId       uint64                 `protobuf:"varint,1,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
+	ShardId       uint64                 `protobuf:"varint,2,opt,name=shard_id,json=shardId,proto3" json:"shard_id,omitempty"`
+	Epoch         *Epoch                 `protobuf:"bytes,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	StoreIds      []uint64               `protobuf:"varint,4,rep,packed,name=store_ids,json=storeIds,proto3" json:"store_ids,omitempty"` // The stores of its voters, with the presumed leader first.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShardAddress) Reset() {
+	*x = ShardAddress{}
+	mi := &file_undb_v1_kv_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShardAddress) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShardAddress) ProtoMessage() {}
+
+func (x *ShardAddress) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShardAddress.ProtoReflect.Descriptor instead.
+func (*ShardAddress) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *ShardAddress) GetTableId() uint64 {
+	if x != nil {
+		return x.TableId
+	}
+	return 0
+}
+
+func (x *ShardAddress) GetShardId() uint64 {
+	if x != nil {
+		return x.ShardId
+	}
+	return 0
+}
+
+func (x *ShardAddress) GetEpoch() *Epoch {
+	if x != nil {
+		return x.Epoch
+	}
+	return nil
+}
+
+func (x *ShardAddress) GetStoreIds() []uint64 {
+	if x != nil {
+		return x.StoreIds
+	}
+	return nil
+}
+
+// An error in place of this response concerns the home or the whole transaction, and means what it means for a write.
+type CommitResponse struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Outcome CommitResponse_Outcome `protobuf:"varint,1,opt,name=outcome,proto3,enum=undb.v1.CommitResponse_Outcome" json:"outcome,omitempty"`
+	Version uint64                 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"` // With COMMITTED, the version of every record that the transaction wrote.
+	// With COMMITTED and `wants_results`, one result for each mutation, by index. With CONDITION_FAILED, one result whose `previous`
+	// is the record that failed the condition.
+	Results       []*MutationResult `protobuf:"bytes,3,rep,name=results,proto3" json:"results,omitempty"`
+	Failed        uint32            `protobuf:"varint,4,opt,name=failed,proto3" json:"failed,omitempty"` // With CONDITION_FAILED, the index of such a mutation.
+	Part          uint32            `protobuf:"varint,5,opt,name=part,proto3" json:"part,omitempty"`
+	PartError     *Error            `protobuf:"bytes,6,opt,name=part_error,json=partError,proto3" json:"part_error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CommitResponse) Reset() {
+	*x = CommitResponse{}
+	mi := &file_undb_v1_kv_proto_msgTypes[43]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CommitResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CommitResponse) ProtoMessage() {}
+
+func (x *CommitResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[43]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CommitResponse.ProtoReflect.Descriptor instead.
+func (*CommitResponse) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{43}
+}
+
+func (x *CommitResponse) GetOutcome() CommitResponse_Outcome {
+	if x != nil {
+		return x.Outcome
+	}
+	return CommitResponse_OUTCOME_UNSPECIFIED
+}
+
+func (x *CommitResponse) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *CommitResponse) GetResults() []*MutationResult {
+	if x != nil {
+		return x.Results
+	}
+	return nil
+}
+
+func (x *CommitResponse) GetFailed() uint32 {
+	if x != nil {
+		return x.Failed
+	}
+	return 0
+}
+
+func (x *CommitResponse) GetPart() uint32 {
+	if x != nil {
+		return x.Part
+	}
+	return 0
+}
+
+func (x *CommitResponse) GetPartError() *Error {
+	if x != nil {
+		return x.PartError
+	}
+	return nil
+}
+
+// One step of a transaction, which a store sends to the leader of the shard that has `key` (docs/internals/transactions.md).
+// Only Prepare needs the header's epoch to match.
+type StepRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Command       []byte                 `protobuf:"bytes,2,opt,name=command,proto3" json:"command,omitempty"`                             // Prepare, Finish or Ask, encoded as an entry of the shard's log. A Prepare lacks its checks and mutations.
+	Parts         []*TransactionPart     `protobuf:"bytes,3,rep,name=parts,proto3" json:"parts,omitempty"`                                 // The checks and mutations of a Prepare, without tickets.
+	SpansTables   bool                   `protobuf:"varint,4,opt,name=spans_tables,json=spansTables,proto3" json:"spans_tables,omitempty"` // The transaction of a Prepare has parts in several tables.
+	BeganMs       uint64                 `protobuf:"varint,5,opt,name=began_ms,json=beganMs,proto3" json:"began_ms,omitempty"`             // As in CommitRequest.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StepRequest) Reset() {
+	*x = StepRequest{}
+	mi := &file_undb_v1_kv_proto_msgTypes[44]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StepRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StepRequest) ProtoMessage() {}
+
+func (x *StepRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[44]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StepRequest.ProtoReflect.Descriptor instead.
+func (*StepRequest) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{44}
+}
+
+func (x *StepRequest) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *StepRequest) GetCommand() []byte {
+	if x != nil {
+		return x.Command
+	}
+	return nil
+}
+
+func (x *StepRequest) GetParts() []*TransactionPart {
+	if x != nil {
+		return x.Parts
+	}
+	return nil
+}
+
+func (x *StepRequest) GetSpansTables() bool {
+	if x != nil {
+		return x.SpansTables
+	}
+	return false
+}
+
+func (x *StepRequest) GetBeganMs() uint64 {
+	if x != nil {
+		return x.BeganMs
+	}
+	return 0
+}
+
+type StepResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Outcome       []byte                 `protobuf:"bytes,1,opt,name=outcome,proto3" json:"outcome,omitempty"`                       // Encoded as the outcomes of an entry.
+	IsPending     bool                   `protobuf:"varint,2,opt,name=is_pending,json=isPending,proto3" json:"is_pending,omitempty"` // Instead of an outcome, for Ask: the leader is still working on the attempt.
+	MustYield     bool                   `protobuf:"varint,3,opt,name=must_yield,json=mustYield,proto3" json:"must_yield,omitempty"` // Instead of an outcome, for Prepare: the attempt must release its locks, and begin again.
+	ClockMs       uint64                 `protobuf:"varint,4,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`       // As in TableClock.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StepResponse) Reset() {
+	*x = StepResponse{}
+	mi := &file_undb_v1_kv_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StepResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StepResponse) ProtoMessage() {}
+
+func (x *StepResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StepResponse.ProtoReflect.Descriptor instead.
+func (*StepResponse) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *StepResponse) GetOutcome() []byte {
+	if x != nil {
+		return x.Outcome
+	}
+	return nil
+}
+
+func (x *StepResponse) GetIsPending() bool {
+	if x != nil {
+		return x.IsPending
+	}
+	return false
+}
+
+func (x *StepResponse) GetMustYield() bool {
+	if x != nil {
+		return x.MustYield
+	}
+	return false
+}
+
+func (x *StepResponse) GetClockMs() uint64 {
+	if x != nil {
+		return x.ClockMs
+	}
+	return 0
+}
+
 var File_undb_v1_kv_proto protoreflect.FileDescriptor
 
 const file_undb_v1_kv_proto_rawDesc = "" +
@@ -3317,7 +4245,7 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\x04turn\x18\x84\x01 \x01(\x06R\x04turn\x12\x1c\n" +
 	"\tends_turn\x18\x85\x01 \x01(\bR\bendsTurn\x12&\n" +
 	"\x0eomits_versions\x18\x86\x01 \x01(\bR\romitsVersionsB\v\n" +
-	"\t_after_ms\"\xf0\x03\n" +
+	"\t_after_ms\"\x89\x05\n" +
 	"\tKvRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12'\n" +
 	"\x06header\x18\x02 \x01(\v2\x0f.undb.v1.HeaderR\x06header\x12'\n" +
@@ -3329,8 +4257,11 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\vsite_writes\x18\xac\x01 \x01(\v2\x1a.undb.v1.SiteWritesRequestH\x00R\n" +
 	"siteWrites\x12+\n" +
 	"\x04turn\x18\xad\x01 \x01(\v2\x14.undb.v1.TurnRequestH\x00R\x04turn\x12=\n" +
-	"\rguarded_write\x18\xae\x01 \x01(\v2\x15.undb.v1.WriteRequestH\x00R\fguardedWriteB\x04\n" +
-	"\x02op\"\xf6\x03\n" +
+	"\rguarded_write\x18\xae\x01 \x01(\v2\x15.undb.v1.WriteRequestH\x00R\fguardedWrite\x121\n" +
+	"\x06commit\x18\xaf\x01 \x01(\v2\x16.undb.v1.CommitRequestH\x00R\x06commit\x127\n" +
+	"\bvalidate\x18\xb0\x01 \x01(\v2\x18.undb.v1.ValidateRequestH\x00R\bvalidate\x12+\n" +
+	"\x04step\x18\xb1\x01 \x01(\v2\x14.undb.v1.StepRequestH\x00R\x04stepB\x04\n" +
+	"\x02op\"\x92\x05\n" +
 	"\n" +
 	"KvResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12&\n" +
@@ -3342,24 +4273,29 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\rchange_bounds\x18\xab\x01 \x01(\v2\x15.undb.v1.ChangeBoundsH\x00R\fchangeBounds\x12?\n" +
 	"\vsite_writes\x18\xac\x01 \x01(\v2\x1b.undb.v1.SiteWritesResponseH\x00R\n" +
 	"siteWrites\x12,\n" +
-	"\x04turn\x18\xad\x01 \x01(\v2\x15.undb.v1.TurnResponseH\x00R\x04turn\x12\x15\n" +
+	"\x04turn\x18\xad\x01 \x01(\v2\x15.undb.v1.TurnResponseH\x00R\x04turn\x122\n" +
+	"\x06commit\x18\xaf\x01 \x01(\v2\x17.undb.v1.CommitResponseH\x00R\x06commit\x128\n" +
+	"\bvalidate\x18\xb0\x01 \x01(\v2\x19.undb.v1.ValidateResponseH\x00R\bvalidate\x12,\n" +
+	"\x04step\x18\xb1\x01 \x01(\v2\x15.undb.v1.StepResponseH\x00R\x04step\x12\x15\n" +
 	"\x06now_ms\x18\x06 \x01(\x04R\x05nowMs\x12)\n" +
 	"\x05clock\x18\a \x01(\v2\x13.undb.v1.TableClockR\x05clockB\b\n" +
 	"\x06result\"@\n" +
 	"\n" +
 	"TableClock\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12\x17\n" +
-	"\atime_ms\x18\x02 \x01(\x04R\x06timeMs\"\xda\x01\n" +
+	"\atime_ms\x18\x02 \x01(\x04R\x06timeMs\"\xfd\x01\n" +
 	"\n" +
 	"GetRequest\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x126\n" +
 	"\vconsistency\x18\x02 \x01(\x0e2\x14.undb.v1.ConsistencyR\vconsistency\x12\x19\n" +
 	"\bno_value\x18\x03 \x01(\bR\anoValue\x12!\n" +
 	"\fstaleness_ms\x18Z \x01(\rR\vstalenessMs\x12'\n" +
-	"\x05sites\x18\x04 \x01(\x0e2\x11.undb.v1.SiteRuleR\x05sites\x12\x19\n" +
-	"\bis_probe\x18n \x01(\bR\aisProbe\"=\n" +
+	"\x05sites\x18\x04 \x01(\x0e2\x11.undb.v1.SiteRuleR\x05sites\x12!\n" +
+	"\fwants_checks\x18\x05 \x01(\bR\vwantsChecks\x12\x19\n" +
+	"\bis_probe\x18n \x01(\bR\aisProbe\"e\n" +
 	"\vGetResponse\x12.\n" +
-	"\arecords\x18\x01 \x03(\v2\x14.undb.v1.MaybeRecordR\arecords\"F\n" +
+	"\arecords\x18\x01 \x03(\v2\x14.undb.v1.MaybeRecordR\arecords\x12&\n" +
+	"\x06checks\x18\x02 \x03(\v2\x0e.undb.v1.CheckR\x06checks\"F\n" +
 	"\vMaybeRecord\x12,\n" +
 	"\x06record\x18\x01 \x01(\v2\x0f.undb.v1.RecordH\x00R\x06record\x88\x01\x01B\t\n" +
 	"\a_record\"\x9d\x01\n" +
@@ -3370,7 +4306,7 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\fexpire_at_ms\x18\x04 \x01(\x04R\n" +
 	"expireAtMs\x12\x12\n" +
 	"\x04kind\x18\x05 \x01(\rR\x04kind\x12\x1b\n" +
-	"\tvalue_len\x18\x06 \x01(\rR\bvalueLen\"\xa4\x02\n" +
+	"\tvalue_len\x18\x06 \x01(\rR\bvalueLen\"\xc5\x02\n" +
 	"\vScanRequest\x12'\n" +
 	"\x05range\x18\x01 \x01(\v2\x11.undb.v1.KeyRangeR\x05range\x12\x18\n" +
 	"\areverse\x18\x02 \x01(\bR\areverse\x12\x14\n" +
@@ -3378,18 +4314,24 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\tmax_bytes\x18\x04 \x01(\rR\bmaxBytes\x12\x1b\n" +
 	"\tkeys_only\x18\x05 \x01(\bR\bkeysOnly\x126\n" +
 	"\vconsistency\x18\x06 \x01(\x0e2\x14.undb.v1.ConsistencyR\vconsistency\x12'\n" +
-	"\x05sites\x18\a \x01(\x0e2\x11.undb.v1.SiteRuleR\x05sites\x12!\n" +
-	"\fstaleness_ms\x18Z \x01(\rR\vstalenessMs\"M\n" +
+	"\x05sites\x18\a \x01(\x0e2\x11.undb.v1.SiteRuleR\x05sites\x12\x1f\n" +
+	"\vwants_check\x18\b \x01(\bR\n" +
+	"wantsCheck\x12!\n" +
+	"\fstaleness_ms\x18Z \x01(\rR\vstalenessMs\"s\n" +
 	"\fScanResponse\x12)\n" +
 	"\arecords\x18\x01 \x03(\v2\x0f.undb.v1.RecordR\arecords\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\fR\x04next\"\x92\x01\n" +
+	"\x04next\x18\x02 \x01(\fR\x04next\x12$\n" +
+	"\x05check\x18\x03 \x01(\v2\x0e.undb.v1.CheckR\x05check\"\xfe\x01\n" +
 	"\x13ChangeBoundsRequest\x12'\n" +
 	"\x05range\x18\x01 \x01(\v2\x11.undb.v1.KeyRangeR\x05range\x12\x1d\n" +
 	"\n" +
 	"is_opening\x18\x02 \x01(\bR\tisOpening\x12\x1f\n" +
 	"\vwants_marks\x18\x03 \x01(\bR\n" +
 	"wantsMarks\x12\x12\n" +
-	"\x04keys\x18\x04 \x03(\fR\x04keys\"\x97\x02\n" +
+	"\x04keys\x18\x04 \x03(\fR\x04keys\x12\x1b\n" +
+	"\tclose_cut\x18\x05 \x01(\x04R\bcloseCut\x12!\n" +
+	"\fbackup_lease\x18\x06 \x01(\x04R\vbackupLease\x12*\n" +
+	"\x11ends_backup_lease\x18\a \x01(\bR\x0fendsBackupLease\"\xd3\x02\n" +
 	"\fChangeBounds\x12\x1d\n" +
 	"\n" +
 	"is_tracked\x18\x01 \x01(\bR\tisTracked\x12\x14\n" +
@@ -3402,7 +4344,10 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\x05marks\x18\b \x01(\fR\x05marks\x12\x1a\n" +
 	"\bversions\x18\t \x03(\x04R\bversions\x12\x1c\n" +
 	"\tdiscarded\x18\n" +
-	" \x01(\x04R\tdiscarded\"\xd6\x01\n" +
+	" \x01(\x04R\tdiscarded\x12\x1d\n" +
+	"\n" +
+	"closed_cut\x18\v \x01(\x04R\tclosedCut\x12\x1b\n" +
+	"\tis_leased\x18\f \x01(\bR\bisLeased\"\xd6\x01\n" +
 	"\x11SiteWritesRequest\x12'\n" +
 	"\x05range\x18\x01 \x01(\v2\x11.undb.v1.KeyRangeR\x05range\x12'\n" +
 	"\x05sites\x18\x02 \x01(\x0e2\x11.undb.v1.SiteRuleR\x05sites\x12\x1f\n" +
@@ -3544,7 +4489,67 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\aexisted\x18\x02 \x01(\bR\aexisted\x120\n" +
 	"\bprevious\x18\x03 \x01(\v2\x0f.undb.v1.RecordH\x00R\bprevious\x88\x01\x01\x12\x16\n" +
 	"\x06number\x18\x04 \x01(\x12R\x06numberB\v\n" +
-	"\t_previous*;\n" +
+	"\t_previous\"\xad\x01\n" +
+	"\x05Check\x12\x14\n" +
+	"\x05start\x18\x01 \x01(\fR\x05start\x12\x10\n" +
+	"\x03end\x18\x02 \x01(\fR\x03end\x12\x19\n" +
+	"\bis_point\x18\x03 \x01(\bR\aisPoint\x12\x14\n" +
+	"\x05count\x18\x04 \x01(\x04R\x05count\x12\x1a\n" +
+	"\bposition\x18\x05 \x01(\x04R\bposition\x12\x19\n" +
+	"\bshard_id\x18\x06 \x01(\x04R\ashardId\x12\x14\n" +
+	"\x05index\x18\a \x01(\x04R\x05index\"9\n" +
+	"\x0fValidateRequest\x12&\n" +
+	"\x06checks\x18\x01 \x03(\v2\x0e.undb.v1.CheckR\x06checks\"\x9d\x01\n" +
+	"\x10ValidateResponse\x12;\n" +
+	"\averdict\x18\x01 \x01(\x0e2!.undb.v1.ValidateResponse.VerdictR\averdict\x12\x18\n" +
+	"\achanged\x18\x02 \x01(\rR\achanged\"2\n" +
+	"\aVerdict\x12\v\n" +
+	"\aUNKNOWN\x10\x00\x12\r\n" +
+	"\tUNCHANGED\x10\x01\x12\v\n" +
+	"\aCHANGED\x10\x02\"\x7f\n" +
+	"\rCommitRequest\x12.\n" +
+	"\x05parts\x18\x01 \x03(\v2\x18.undb.v1.TransactionPartR\x05parts\x12#\n" +
+	"\rwants_results\x18\x02 \x01(\bR\fwantsResults\x12\x19\n" +
+	"\bbegan_ms\x18\x03 \x01(\x04R\abeganMs\"\xdd\x01\n" +
+	"\x0fTransactionPart\x12+\n" +
+	"\x05shard\x18\x01 \x01(\v2\x15.undb.v1.ShardAddressR\x05shard\x12&\n" +
+	"\x06checks\x18\x02 \x03(\v2\x0e.undb.v1.CheckR\x06checks\x12/\n" +
+	"\tmutations\x18\x03 \x03(\v2\x11.undb.v1.MutationR\tmutations\x12\x18\n" +
+	"\aindexes\x18\x04 \x03(\rR\aindexes\x12\x16\n" +
+	"\x06ticket\x18\x05 \x01(\fR\x06ticket\x12\x12\n" +
+	"\x04turn\x18\x06 \x01(\x06R\x04turn\"\x87\x01\n" +
+	"\fShardAddress\x12\x19\n" +
+	"\btable_id\x18\x01 \x01(\x04R\atableId\x12\x19\n" +
+	"\bshard_id\x18\x02 \x01(\x04R\ashardId\x12$\n" +
+	"\x05epoch\x18\x03 \x01(\v2\x0e.undb.v1.EpochR\x05epoch\x12\x1b\n" +
+	"\tstore_ids\x18\x04 \x03(\x04R\bstoreIds\"\xdb\x02\n" +
+	"\x0eCommitResponse\x129\n" +
+	"\aoutcome\x18\x01 \x01(\x0e2\x1f.undb.v1.CommitResponse.OutcomeR\aoutcome\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\x121\n" +
+	"\aresults\x18\x03 \x03(\v2\x17.undb.v1.MutationResultR\aresults\x12\x16\n" +
+	"\x06failed\x18\x04 \x01(\rR\x06failed\x12\x12\n" +
+	"\x04part\x18\x05 \x01(\rR\x04part\x12-\n" +
+	"\n" +
+	"part_error\x18\x06 \x01(\v2\x0e.undb.v1.ErrorR\tpartError\"f\n" +
+	"\aOutcome\x12\x17\n" +
+	"\x13OUTCOME_UNSPECIFIED\x10\x00\x12\r\n" +
+	"\tCOMMITTED\x10\x01\x12\f\n" +
+	"\bCONFLICT\x10\x02\x12\x14\n" +
+	"\x10CONDITION_FAILED\x10\x03\x12\x0f\n" +
+	"\vPART_FAILED\x10\x04\"\xa7\x01\n" +
+	"\vStepRequest\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
+	"\acommand\x18\x02 \x01(\fR\acommand\x12.\n" +
+	"\x05parts\x18\x03 \x03(\v2\x18.undb.v1.TransactionPartR\x05parts\x12!\n" +
+	"\fspans_tables\x18\x04 \x01(\bR\vspansTables\x12\x19\n" +
+	"\bbegan_ms\x18\x05 \x01(\x04R\abeganMs\"\x81\x01\n" +
+	"\fStepResponse\x12\x18\n" +
+	"\aoutcome\x18\x01 \x01(\fR\aoutcome\x12\x1d\n" +
+	"\n" +
+	"is_pending\x18\x02 \x01(\bR\tisPending\x12\x1d\n" +
+	"\n" +
+	"must_yield\x18\x03 \x01(\bR\tmustYield\x12\x19\n" +
+	"\bclock_ms\x18\x04 \x01(\x04R\aclockMs*;\n" +
 	"\vConsistency\x12\x10\n" +
 	"\fLINEARIZABLE\x10\x00\x12\x11\n" +
 	"\rBOUNDED_STALE\x10\x01\x12\a\n" +
@@ -3569,123 +4574,153 @@ func file_undb_v1_kv_proto_rawDescGZIP() []byte {
 	return file_undb_v1_kv_proto_rawDescData
 }
 
-var file_undb_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_undb_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
+var file_undb_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
+var file_undb_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 46)
 var file_undb_v1_kv_proto_goTypes = []any{
-	(Consistency)(0),            // 0: undb.v1.Consistency
-	(SiteRule)(0),               // 1: undb.v1.SiteRule
-	(TurnResponse_State)(0),     // 2: undb.v1.TurnResponse.State
-	(SiteRecord_Presence)(0),    // 3: undb.v1.SiteRecord.Presence
-	(*KvRequests)(nil),          // 4: undb.v1.KvRequests
-	(*KvResponses)(nil),         // 5: undb.v1.KvResponses
-	(*RequestId)(nil),           // 6: undb.v1.RequestId
-	(*Header)(nil),              // 7: undb.v1.Header
-	(*KvRequest)(nil),           // 8: undb.v1.KvRequest
-	(*KvResponse)(nil),          // 9: undb.v1.KvResponse
-	(*TableClock)(nil),          // 10: undb.v1.TableClock
-	(*GetRequest)(nil),          // 11: undb.v1.GetRequest
-	(*GetResponse)(nil),         // 12: undb.v1.GetResponse
-	(*MaybeRecord)(nil),         // 13: undb.v1.MaybeRecord
-	(*Record)(nil),              // 14: undb.v1.Record
-	(*ScanRequest)(nil),         // 15: undb.v1.ScanRequest
-	(*ScanResponse)(nil),        // 16: undb.v1.ScanResponse
-	(*ChangeBoundsRequest)(nil), // 17: undb.v1.ChangeBoundsRequest
-	(*ChangeBounds)(nil),        // 18: undb.v1.ChangeBounds
-	(*SiteWritesRequest)(nil),   // 19: undb.v1.SiteWritesRequest
-	(*SiteWritesResponse)(nil),  // 20: undb.v1.SiteWritesResponse
-	(*TurnRequest)(nil),         // 21: undb.v1.TurnRequest
-	(*TurnResponse)(nil),        // 22: undb.v1.TurnResponse
-	(*QueryRequest)(nil),        // 23: undb.v1.QueryRequest
-	(*QueryPart)(nil),           // 24: undb.v1.QueryPart
-	(*QueryRange)(nil),          // 25: undb.v1.QueryRange
-	(*QueryResponse)(nil),       // 26: undb.v1.QueryResponse
-	(*QueryPartAnswer)(nil),     // 27: undb.v1.QueryPartAnswer
-	(*QueryRows)(nil),           // 28: undb.v1.QueryRows
-	(*WriteRequest)(nil),        // 29: undb.v1.WriteRequest
-	(*Mutation)(nil),            // 30: undb.v1.Mutation
-	(*Replicate)(nil),           // 31: undb.v1.Replicate
-	(*SiteRecord)(nil),          // 32: undb.v1.SiteRecord
-	(*Condition)(nil),           // 33: undb.v1.Condition
-	(*Put)(nil),                 // 34: undb.v1.Put
-	(*Delete)(nil),              // 35: undb.v1.Delete
-	(*Increment)(nil),           // 36: undb.v1.Increment
-	(*SetExpiry)(nil),           // 37: undb.v1.SetExpiry
-	(*DeleteRange)(nil),         // 38: undb.v1.DeleteRange
-	(*WriteResponse)(nil),       // 39: undb.v1.WriteResponse
-	(*MutationResult)(nil),      // 40: undb.v1.MutationResult
-	(*Epoch)(nil),               // 41: undb.v1.Epoch
-	(*Error)(nil),               // 42: undb.v1.Error
-	(*KeyRange)(nil),            // 43: undb.v1.KeyRange
-	(*LinkRole)(nil),            // 44: undb.v1.LinkRole
-	(*Empty)(nil),               // 45: undb.v1.Empty
+	(Consistency)(0),              // 0: undb.v1.Consistency
+	(SiteRule)(0),                 // 1: undb.v1.SiteRule
+	(TurnResponse_State)(0),       // 2: undb.v1.TurnResponse.State
+	(SiteRecord_Presence)(0),      // 3: undb.v1.SiteRecord.Presence
+	(ValidateResponse_Verdict)(0), // 4: undb.v1.ValidateResponse.Verdict
+	(CommitResponse_Outcome)(0),   // 5: undb.v1.CommitResponse.Outcome
+	(*KvRequests)(nil),            // 6: undb.v1.KvRequests
+	(*KvResponses)(nil),           // 7: undb.v1.KvResponses
+	(*RequestId)(nil),             // 8: undb.v1.RequestId
+	(*Header)(nil),                // 9: undb.v1.Header
+	(*KvRequest)(nil),             // 10: undb.v1.KvRequest
+	(*KvResponse)(nil),            // 11: undb.v1.KvResponse
+	(*TableClock)(nil),            // 12: undb.v1.TableClock
+	(*GetRequest)(nil),            // 13: undb.v1.GetRequest
+	(*GetResponse)(nil),           // 14: undb.v1.GetResponse
+	(*MaybeRecord)(nil),           // 15: undb.v1.MaybeRecord
+	(*Record)(nil),                // 16: undb.v1.Record
+	(*ScanRequest)(nil),           // 17: undb.v1.ScanRequest
+	(*ScanResponse)(nil),          // 18: undb.v1.ScanResponse
+	(*ChangeBoundsRequest)(nil),   // 19: undb.v1.ChangeBoundsRequest
+	(*ChangeBounds)(nil),          // 20: undb.v1.ChangeBounds
+	(*SiteWritesRequest)(nil),     // 21: undb.v1.SiteWritesRequest
+	(*SiteWritesResponse)(nil),    // 22: undb.v1.SiteWritesResponse
+	(*TurnRequest)(nil),           // 23: undb.v1.TurnRequest
+	(*TurnResponse)(nil),          // 24: undb.v1.TurnResponse
+	(*QueryRequest)(nil),          // 25: undb.v1.QueryRequest
+	(*QueryPart)(nil),             // 26: undb.v1.QueryPart
+	(*QueryRange)(nil),            // 27: undb.v1.QueryRange
+	(*QueryResponse)(nil),         // 28: undb.v1.QueryResponse
+	(*QueryPartAnswer)(nil),       // 29: undb.v1.QueryPartAnswer
+	(*QueryRows)(nil),             // 30: undb.v1.QueryRows
+	(*WriteRequest)(nil),          // 31: undb.v1.WriteRequest
+	(*Mutation)(nil),              // 32: undb.v1.Mutation
+	(*Replicate)(nil),             // 33: undb.v1.Replicate
+	(*SiteRecord)(nil),            // 34: undb.v1.SiteRecord
+	(*Condition)(nil),             // 35: undb.v1.Condition
+	(*Put)(nil),                   // 36: undb.v1.Put
+	(*Delete)(nil),                // 37: undb.v1.Delete
+	(*Increment)(nil),             // 38: undb.v1.Increment
+	(*SetExpiry)(nil),             // 39: undb.v1.SetExpiry
+	(*DeleteRange)(nil),           // 40: undb.v1.DeleteRange
+	(*WriteResponse)(nil),         // 41: undb.v1.WriteResponse
+	(*MutationResult)(nil),        // 42: undb.v1.MutationResult
+	(*Check)(nil),                 // 43: undb.v1.Check
+	(*ValidateRequest)(nil),       // 44: undb.v1.ValidateRequest
+	(*ValidateResponse)(nil),      // 45: undb.v1.ValidateResponse
+	(*CommitRequest)(nil),         // 46: undb.v1.CommitRequest
+	(*TransactionPart)(nil),       // 47: undb.v1.TransactionPart
+	(*ShardAddress)(nil),          // 48: undb.v1.ShardAddress
+	(*CommitResponse)(nil),        // 49: undb.v1.CommitResponse
+	(*StepRequest)(nil),           // 50: undb.v1.StepRequest
+	(*StepResponse)(nil),          // 51: undb.v1.StepResponse
+	(*Epoch)(nil),                 // 52: undb.v1.Epoch
+	(*Error)(nil),                 // 53: undb.v1.Error
+	(*KeyRange)(nil),              // 54: undb.v1.KeyRange
+	(*LinkRole)(nil),              // 55: undb.v1.LinkRole
+	(*Empty)(nil),                 // 56: undb.v1.Empty
 }
 var file_undb_v1_kv_proto_depIdxs = []int32{
-	8,  // 0: undb.v1.KvRequests.requests:type_name -> undb.v1.KvRequest
-	9,  // 1: undb.v1.KvResponses.responses:type_name -> undb.v1.KvResponse
-	41, // 2: undb.v1.Header.epoch:type_name -> undb.v1.Epoch
-	6,  // 3: undb.v1.Header.request_id:type_name -> undb.v1.RequestId
-	7,  // 4: undb.v1.KvRequest.header:type_name -> undb.v1.Header
-	11, // 5: undb.v1.KvRequest.get:type_name -> undb.v1.GetRequest
-	15, // 6: undb.v1.KvRequest.scan:type_name -> undb.v1.ScanRequest
-	29, // 7: undb.v1.KvRequest.write:type_name -> undb.v1.WriteRequest
-	23, // 8: undb.v1.KvRequest.query:type_name -> undb.v1.QueryRequest
-	17, // 9: undb.v1.KvRequest.change_bounds:type_name -> undb.v1.ChangeBoundsRequest
-	19, // 10: undb.v1.KvRequest.site_writes:type_name -> undb.v1.SiteWritesRequest
-	21, // 11: undb.v1.KvRequest.turn:type_name -> undb.v1.TurnRequest
-	29, // 12: undb.v1.KvRequest.guarded_write:type_name -> undb.v1.WriteRequest
-	42, // 13: undb.v1.KvResponse.error:type_name -> undb.v1.Error
-	12, // 14: undb.v1.KvResponse.get:type_name -> undb.v1.GetResponse
-	16, // 15: undb.v1.KvResponse.scan:type_name -> undb.v1.ScanResponse
-	39, // 16: undb.v1.KvResponse.write:type_name -> undb.v1.WriteResponse
-	26, // 17: undb.v1.KvResponse.query:type_name -> undb.v1.QueryResponse
-	18, // 18: undb.v1.KvResponse.change_bounds:type_name -> undb.v1.ChangeBounds
-	20, // 19: undb.v1.KvResponse.site_writes:type_name -> undb.v1.SiteWritesResponse
-	22, // 20: undb.v1.KvResponse.turn:type_name -> undb.v1.TurnResponse
-	10, // 21: undb.v1.KvResponse.clock:type_name -> undb.v1.TableClock
-	0,  // 22: undb.v1.GetRequest.consistency:type_name -> undb.v1.Consistency
-	1,  // 23: undb.v1.GetRequest.sites:type_name -> undb.v1.SiteRule
-	13, // 24: undb.v1.GetResponse.records:type_name -> undb.v1.MaybeRecord
-	14, // 25: undb.v1.MaybeRecord.record:type_name -> undb.v1.Record
-	43, // 26: undb.v1.ScanRequest.range:type_name -> undb.v1.KeyRange
-	0,  // 27: undb.v1.ScanRequest.consistency:type_name -> undb.v1.Consistency
-	1,  // 28: undb.v1.ScanRequest.sites:type_name -> undb.v1.SiteRule
-	14, // 29: undb.v1.ScanResponse.records:type_name -> undb.v1.Record
-	43, // 30: undb.v1.ChangeBoundsRequest.range:type_name -> undb.v1.KeyRange
-	44, // 31: undb.v1.ChangeBounds.link:type_name -> undb.v1.LinkRole
-	43, // 32: undb.v1.SiteWritesRequest.range:type_name -> undb.v1.KeyRange
-	1,  // 33: undb.v1.SiteWritesRequest.sites:type_name -> undb.v1.SiteRule
-	32, // 34: undb.v1.SiteWritesResponse.records:type_name -> undb.v1.SiteRecord
-	2,  // 35: undb.v1.TurnResponse.state:type_name -> undb.v1.TurnResponse.State
-	24, // 36: undb.v1.QueryRequest.parts:type_name -> undb.v1.QueryPart
-	0,  // 37: undb.v1.QueryRequest.consistency:type_name -> undb.v1.Consistency
-	1,  // 38: undb.v1.QueryRequest.sites:type_name -> undb.v1.SiteRule
-	41, // 39: undb.v1.QueryPart.epoch:type_name -> undb.v1.Epoch
-	25, // 40: undb.v1.QueryPart.ranges:type_name -> undb.v1.QueryRange
-	27, // 41: undb.v1.QueryResponse.parts:type_name -> undb.v1.QueryPartAnswer
-	42, // 42: undb.v1.QueryPartAnswer.error:type_name -> undb.v1.Error
-	28, // 43: undb.v1.QueryPartAnswer.ranges:type_name -> undb.v1.QueryRows
-	30, // 44: undb.v1.WriteRequest.mutations:type_name -> undb.v1.Mutation
-	33, // 45: undb.v1.Mutation.condition:type_name -> undb.v1.Condition
-	34, // 46: undb.v1.Mutation.put:type_name -> undb.v1.Put
-	35, // 47: undb.v1.Mutation.delete:type_name -> undb.v1.Delete
-	36, // 48: undb.v1.Mutation.increment:type_name -> undb.v1.Increment
-	37, // 49: undb.v1.Mutation.set_expiry:type_name -> undb.v1.SetExpiry
-	38, // 50: undb.v1.Mutation.delete_range:type_name -> undb.v1.DeleteRange
-	45, // 51: undb.v1.Mutation.check:type_name -> undb.v1.Empty
-	31, // 52: undb.v1.Mutation.replicate:type_name -> undb.v1.Replicate
-	32, // 53: undb.v1.Replicate.record:type_name -> undb.v1.SiteRecord
-	3,  // 54: undb.v1.SiteRecord.presence:type_name -> undb.v1.SiteRecord.Presence
-	45, // 55: undb.v1.Condition.absent:type_name -> undb.v1.Empty
-	45, // 56: undb.v1.Condition.present:type_name -> undb.v1.Empty
-	40, // 57: undb.v1.WriteResponse.results:type_name -> undb.v1.MutationResult
-	14, // 58: undb.v1.MutationResult.previous:type_name -> undb.v1.Record
-	4,  // 59: undb.v1.Kv.Session:input_type -> undb.v1.KvRequests
-	5,  // 60: undb.v1.Kv.Session:output_type -> undb.v1.KvResponses
-	60, // [60:61] is the sub-list for method output_type
-	59, // [59:60] is the sub-list for method input_type
-	59, // [59:59] is the sub-list for extension type_name
-	59, // [59:59] is the sub-list for extension extendee
-	0,  // [0:59] is the sub-list for field type_name
+	10, // 0: undb.v1.KvRequests.requests:type_name -> undb.v1.KvRequest
+	11, // 1: undb.v1.KvResponses.responses:type_name -> undb.v1.KvResponse
+	52, // 2: undb.v1.Header.epoch:type_name -> undb.v1.Epoch
+	8,  // 3: undb.v1.Header.request_id:type_name -> undb.v1.RequestId
+	9,  // 4: undb.v1.KvRequest.header:type_name -> undb.v1.Header
+	13, // 5: undb.v1.KvRequest.get:type_name -> undb.v1.GetRequest
+	17, // 6: undb.v1.KvRequest.scan:type_name -> undb.v1.ScanRequest
+	31, // 7: undb.v1.KvRequest.write:type_name -> undb.v1.WriteRequest
+	25, // 8: undb.v1.KvRequest.query:type_name -> undb.v1.QueryRequest
+	19, // 9: undb.v1.KvRequest.change_bounds:type_name -> undb.v1.ChangeBoundsRequest
+	21, // 10: undb.v1.KvRequest.site_writes:type_name -> undb.v1.SiteWritesRequest
+	23, // 11: undb.v1.KvRequest.turn:type_name -> undb.v1.TurnRequest
+	31, // 12: undb.v1.KvRequest.guarded_write:type_name -> undb.v1.WriteRequest
+	46, // 13: undb.v1.KvRequest.commit:type_name -> undb.v1.CommitRequest
+	44, // 14: undb.v1.KvRequest.validate:type_name -> undb.v1.ValidateRequest
+	50, // 15: undb.v1.KvRequest.step:type_name -> undb.v1.StepRequest
+	53, // 16: undb.v1.KvResponse.error:type_name -> undb.v1.Error
+	14, // 17: undb.v1.KvResponse.get:type_name -> undb.v1.GetResponse
+	18, // 18: undb.v1.KvResponse.scan:type_name -> undb.v1.ScanResponse
+	41, // 19: undb.v1.KvResponse.write:type_name -> undb.v1.WriteResponse
+	28, // 20: undb.v1.KvResponse.query:type_name -> undb.v1.QueryResponse
+	20, // 21: undb.v1.KvResponse.change_bounds:type_name -> undb.v1.ChangeBounds
+	22, // 22: undb.v1.KvResponse.site_writes:type_name -> undb.v1.SiteWritesResponse
+	24, // 23: undb.v1.KvResponse.turn:type_name -> undb.v1.TurnResponse
+	49, // 24: undb.v1.KvResponse.commit:type_name -> undb.v1.CommitResponse
+	45, // 25: undb.v1.KvResponse.validate:type_name -> undb.v1.ValidateResponse
+	51, // 26: undb.v1.KvResponse.step:type_name -> undb.v1.StepResponse
+	12, // 27: undb.v1.KvResponse.clock:type_name -> undb.v1.TableClock
+	0,  // 28: undb.v1.GetRequest.consistency:type_name -> undb.v1.Consistency
+	1,  // 29: undb.v1.GetRequest.sites:type_name -> undb.v1.SiteRule
+	15, // 30: undb.v1.GetResponse.records:type_name -> undb.v1.MaybeRecord
+	43, // 31: undb.v1.GetResponse.checks:type_name -> undb.v1.Check
+	16, // 32: undb.v1.MaybeRecord.record:type_name -> undb.v1.Record
+	54, // 33: undb.v1.ScanRequest.range:type_name -> undb.v1.KeyRange
+	0,  // 34: undb.v1.ScanRequest.consistency:type_name -> undb.v1.Consistency
+	1,  // 35: undb.v1.ScanRequest.sites:type_name -> undb.v1.SiteRule
+	16, // 36: undb.v1.ScanResponse.records:type_name -> undb.v1.Record
+	43, // 37: undb.v1.ScanResponse.check:type_name -> undb.v1.Check
+	54, // 38: undb.v1.ChangeBoundsRequest.range:type_name -> undb.v1.KeyRange
+	55, // 39: undb.v1.ChangeBounds.link:type_name -> undb.v1.LinkRole
+	54, // 40: undb.v1.SiteWritesRequest.range:type_name -> undb.v1.KeyRange
+	1,  // 41: undb.v1.SiteWritesRequest.sites:type_name -> undb.v1.SiteRule
+	34, // 42: undb.v1.SiteWritesResponse.records:type_name -> undb.v1.SiteRecord
+	2,  // 43: undb.v1.TurnResponse.state:type_name -> undb.v1.TurnResponse.State
+	26, // 44: undb.v1.QueryRequest.parts:type_name -> undb.v1.QueryPart
+	0,  // 45: undb.v1.QueryRequest.consistency:type_name -> undb.v1.Consistency
+	1,  // 46: undb.v1.QueryRequest.sites:type_name -> undb.v1.SiteRule
+	52, // 47: undb.v1.QueryPart.epoch:type_name -> undb.v1.Epoch
+	27, // 48: undb.v1.QueryPart.ranges:type_name -> undb.v1.QueryRange
+	29, // 49: undb.v1.QueryResponse.parts:type_name -> undb.v1.QueryPartAnswer
+	53, // 50: undb.v1.QueryPartAnswer.error:type_name -> undb.v1.Error
+	30, // 51: undb.v1.QueryPartAnswer.ranges:type_name -> undb.v1.QueryRows
+	32, // 52: undb.v1.WriteRequest.mutations:type_name -> undb.v1.Mutation
+	35, // 53: undb.v1.Mutation.condition:type_name -> undb.v1.Condition
+	36, // 54: undb.v1.Mutation.put:type_name -> undb.v1.Put
+	37, // 55: undb.v1.Mutation.delete:type_name -> undb.v1.Delete
+	38, // 56: undb.v1.Mutation.increment:type_name -> undb.v1.Increment
+	39, // 57: undb.v1.Mutation.set_expiry:type_name -> undb.v1.SetExpiry
+	40, // 58: undb.v1.Mutation.delete_range:type_name -> undb.v1.DeleteRange
+	56, // 59: undb.v1.Mutation.check:type_name -> undb.v1.Empty
+	33, // 60: undb.v1.Mutation.replicate:type_name -> undb.v1.Replicate
+	34, // 61: undb.v1.Replicate.record:type_name -> undb.v1.SiteRecord
+	3,  // 62: undb.v1.SiteRecord.presence:type_name -> undb.v1.SiteRecord.Presence
+	56, // 63: undb.v1.Condition.absent:type_name -> undb.v1.Empty
+	56, // 64: undb.v1.Condition.present:type_name -> undb.v1.Empty
+	42, // 65: undb.v1.WriteResponse.results:type_name -> undb.v1.MutationResult
+	16, // 66: undb.v1.MutationResult.previous:type_name -> undb.v1.Record
+	43, // 67: undb.v1.ValidateRequest.checks:type_name -> undb.v1.Check
+	4,  // 68: undb.v1.ValidateResponse.verdict:type_name -> undb.v1.ValidateResponse.Verdict
+	47, // 69: undb.v1.CommitRequest.parts:type_name -> undb.v1.TransactionPart
+	48, // 70: undb.v1.TransactionPart.shard:type_name -> undb.v1.ShardAddress
+	43, // 71: undb.v1.TransactionPart.checks:type_name -> undb.v1.Check
+	32, // 72: undb.v1.TransactionPart.mutations:type_name -> undb.v1.Mutation
+	52, // 73: undb.v1.ShardAddress.epoch:type_name -> undb.v1.Epoch
+	5,  // 74: undb.v1.CommitResponse.outcome:type_name -> undb.v1.CommitResponse.Outcome
+	42, // 75: undb.v1.CommitResponse.results:type_name -> undb.v1.MutationResult
+	53, // 76: undb.v1.CommitResponse.part_error:type_name -> undb.v1.Error
+	47, // 77: undb.v1.StepRequest.parts:type_name -> undb.v1.TransactionPart
+	6,  // 78: undb.v1.Kv.Session:input_type -> undb.v1.KvRequests
+	7,  // 79: undb.v1.Kv.Session:output_type -> undb.v1.KvResponses
+	79, // [79:80] is the sub-list for method output_type
+	78, // [78:79] is the sub-list for method input_type
+	78, // [78:78] is the sub-list for extension type_name
+	78, // [78:78] is the sub-list for extension extendee
+	0,  // [0:78] is the sub-list for field type_name
 }
 
 func init() { file_undb_v1_kv_proto_init() }
@@ -3704,6 +4739,9 @@ func file_undb_v1_kv_proto_init() {
 		(*KvRequest_SiteWrites)(nil),
 		(*KvRequest_Turn)(nil),
 		(*KvRequest_GuardedWrite)(nil),
+		(*KvRequest_Commit)(nil),
+		(*KvRequest_Validate)(nil),
+		(*KvRequest_Step)(nil),
 	}
 	file_undb_v1_kv_proto_msgTypes[5].OneofWrappers = []any{
 		(*KvResponse_Error)(nil),
@@ -3714,6 +4752,9 @@ func file_undb_v1_kv_proto_init() {
 		(*KvResponse_ChangeBounds)(nil),
 		(*KvResponse_SiteWrites)(nil),
 		(*KvResponse_Turn)(nil),
+		(*KvResponse_Commit)(nil),
+		(*KvResponse_Validate)(nil),
+		(*KvResponse_Step)(nil),
 	}
 	file_undb_v1_kv_proto_msgTypes[9].OneofWrappers = []any{}
 	file_undb_v1_kv_proto_msgTypes[15].OneofWrappers = []any{}
@@ -3739,8 +4780,8 @@ func file_undb_v1_kv_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_undb_v1_kv_proto_rawDesc), len(file_undb_v1_kv_proto_rawDesc)),
-			NumEnums:      4,
-			NumMessages:   37,
+			NumEnums:      6,
+			NumMessages:   46,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -70,6 +70,20 @@ func (s *Shard) LeaderStore() uint64 {
 	return 0
 }
 
+// Voters returns the stores of the voters, with the leader first.
+func (s *Shard) Voters() (stores []uint64) {
+	leader := s.LeaderStore()
+	if leader != 0 {
+		stores = append(stores, leader)
+	}
+	for _, replica := range s.replicas {
+		if replica.GetRole() != pb.Role_ROLE_LEARNER && replica.GetStoreId() != leader {
+			stores = append(stores, replica.GetStoreId())
+		}
+	}
+	return stores
+}
+
 // AnyVoter returns the store of a random voter that is usable, or 0 if there is none.
 func (s *Shard) AnyVoter(usable func(store uint64) bool) uint64 {
 	first := int(rand.Uint32() >> 8)
