@@ -119,6 +119,36 @@ class Adapter:
         shown = [record(event.record) | {"type": event.type, "coalesced": event.coalesced} for event in events]
         return {"events": shown, "cursor": watcher.cursor, "watermark_ms": ms(watcher.watermark)}
 
+    async def transact(self, table, r):
+        response = {"runs": 0}
+
+        def start(tx, step):
+            used = self.client.table(step.get("table", r["table"]))
+            match step["op"]:
+                case "get_many":
+                    return tx.get_many(used, map(key, step["keys"]))
+                case "scan":
+                    return tx.scan(used, span(step), limit=step["limit"], reverse=step.get("reverse", False))
+            for m in step["mutations"]:
+                tx.write(used, mutation(m))
+            return None
+
+        def conclude(results):
+            response["runs"] += 1
+            response["reads"] = [list(map(record, found)) for found in results if found is not None]
+            return table.batch(map(mutation, r["intruder"])) if response["runs"] == 1 and "intruder" in r else None
+
+        def work(tx):
+            conclude([start(tx, step) for step in r["steps"]])
+
+        async def work_async(tx):
+            results = [await read if (read := start(tx, step)) else None for step in r["steps"]]
+            if intrusion := conclude(results):
+                await intrusion
+
+        await self.call(self.client.transact, work_async if self.is_async else work)
+        return response
+
     async def run(self, r):
         table = self.client.table(r["table"])
         if "stale_ms" in r:
@@ -140,6 +170,8 @@ class Adapter:
                 return {"deleted": await self.call(table.delete_range, span(r))}
             case "scan":
                 return await self.scan(table, r)
+            case "transact":
+                return await self.transact(table, r)
             case "watch":
                 start = {
                     "from_start": r.get("from_start", False),

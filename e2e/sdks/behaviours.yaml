@@ -6,6 +6,9 @@
 #
 # Each behaviour starts with an empty table, `hashed` (four shards) or `ordered` (split at f, m and t). With `as: user`, the client
 # may write keys that begin with "own", and read those that begin with "shared".
+#
+# `transact` runs its `steps` in one transaction, and returns the number of `runs` and the records of each read in the last one. The
+# `intruder` is a batch that is written outside the transaction, at the end of its first run.
 
 - name: a value is read back until it is deleted
   table: hashed
@@ -58,6 +61,59 @@
     - {op: write, mutations: [{op: put, key: a, value: x}, {op: put, key: z, value: x}], expect: {error: INVALID_ARGUMENT}}
     - {op: scan, expect: {records: [{value: Ada}, {value: "2"}]}}
     - {op: write, mutations: [], expect: {results: []}}
+
+- name: a transaction spans shards and tables, and reads its own writes
+  table: ordered
+  steps:
+    - {op: write_many, mutations: [{op: put, key: a, value: "10"}, {op: put, key: g, value: gone}, {op: put, key: p, value: kept}]}
+    - op: transact
+      steps:
+        - {op: write, mutations: [{op: increment, key: a, by: -3}, {op: delete, key: g}, {op: put, key: z, value: "3"}]}
+        - {op: write, table: default, mutations: [{op: put, key: transacted, value: x}]}
+        - {op: get_many, keys: [a, g, z]}
+        - {op: scan, limit: 10}
+        - {op: scan, reverse: true, limit: 2}
+      expect:
+        runs: 1
+        reads: [[{value: "7", version: 0}, null, {value: "3"}], [{value: "7"}, {value: kept}, {value: "3"}], [{value: "3"}, {value: kept}]]
+    - {op: get, key: a, expect: {record: {value: "7", version: =v}}}
+    - {op: get_many, keys: [g, z], expect: {records: [null, {value: "3", version: $v}]}}
+    - {op: get, table: default, key: transacted, expect: {record: {value: x}}}
+
+- name: a transaction runs again exactly if something that it read has changed
+  table: ordered
+  steps:
+    - {op: write_many, mutations: [{op: put, key: g, value: "1"}, {op: put, key: u, value: "2"}]}
+    - op: transact
+      steps: [{op: get_many, keys: [u]}, {op: write, mutations: [{op: increment, key: a, by: 1}]}]
+      intruder: [{op: put, key: u, value: "3"}]
+      expect: {runs: 2, reads: [[{value: "3"}]]}
+    - op: transact
+      steps: [{op: scan, span: {prefix: p}, limit: 5}, {op: write, mutations: [{op: increment, key: a, by: 1}]}]
+      intruder: [{op: put, key: phantom, value: "4"}]
+      expect: {runs: 2, reads: [[{value: "4"}]]}
+    - op: transact
+      steps: [{op: scan, span: {between: [f, z]}, limit: 1}, {op: write, mutations: [{op: increment, key: a, by: 1}, {op: increment, key: u, by: 1}]}]
+      intruder: [{op: put, key: u, value: "5"}]
+      expect: {runs: 1, reads: [[{value: "1"}]]}
+    - op: transact
+      steps: [{op: get_many, keys: [b, a, u]}]
+      intruder: [{op: put, key: b, value: late}]
+      expect: {runs: 2, reads: [[{value: late}, {value: "3"}, {value: "6"}]]}
+
+- name: a transaction that fails writes nothing
+  table: ordered
+  steps:
+    - {op: write, mutations: [{op: put, key: shared1, value: text}]}
+    - op: transact
+      steps: [{op: write, mutations: [{op: put, key: a, value: x}, {op: increment, key: shared1, by: 1}]}]
+      expect: {error: NOT_AN_INTEGER}
+    - op: transact
+      steps: [{op: write, mutations: [{op: put, key: a, value: x}]}, {op: write, mutations: [{op: put, key: z, value: x, if_exists: false}]}]
+      expect: {error: INVALID_ARGUMENT}
+    - {as: user, op: transact, steps: [{op: write, mutations: [{op: put, key: own1, value: x}, {op: put, key: z, value: x}]}], expect: {error: PERMISSION_DENIED}}
+    - {as: user, op: transact, steps: [{op: get_many, keys: [shared1]}, {op: write, mutations: [{op: put, key: own2, value: copy}]}], expect: {runs: 1}}
+    - {op: scan, expect: {records: [{value: copy}, {value: text}]}}
 
 - name: an increment is exact over all 64 bits
   table: hashed

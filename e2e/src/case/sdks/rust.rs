@@ -6,11 +6,12 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::OnceCell;
 use undb_sdk::{
     Change, ChangeStream, ChangesFrom, Client, Consistency, Error, Expect, Expiry, Key, Kind, Mutation,
-    Options, PutOptions, Record, Result, ScanOptions, Span, Table, TlsFiles, WriteOutcome,
+    Options, PutOptions, Record, Result, ScanOptions, Span, Table, TlsFiles, Transaction, WriteOutcome,
 };
 
 pub(super) struct RustAdapter {
@@ -80,6 +81,7 @@ impl RustAdapter {
             }
             "delete_range" => json!({"deleted": table.delete_range(span(request)).await?}),
             "scan" => scan(&table, request).await?,
+            "transact" => transact(client, &table, request).await?,
             "watch" => self.watch(&table, request).await?,
             _ => self.next(request).await?,
         })
@@ -119,7 +121,45 @@ impl RustAdapter {
     }
 }
 
-async fn scan(table: &Table, request: &Value) -> Result<Value> {
+async fn transact(client: &Client, table: &Table, request: &Value) -> Result<Value> {
+    let runs = &AtomicU64::new(0);
+    let work = |tx: Transaction| async move {
+        let mut reads = Vec::new();
+        for step in request["steps"].as_array().map_or(&[][..], Vec::as_slice) {
+            let used = client.table(step["table"].as_str().unwrap_or(table.name())).await?;
+            reads.extend(run_step(&tx, &used, step).await?);
+        }
+        let run = runs.fetch_add(1, Ordering::Relaxed) + 1;
+        if run == 1 {
+            let intruder = each(&request["intruder"], mutation).into_iter().collect();
+            table.write(intruder).await?;
+        }
+        Ok(json!({"runs": run, "reads": reads}))
+    };
+    client.transact(work).await
+}
+
+/// Returns the records that the step has read, or `None` for a write.
+async fn run_step(tx: &Transaction, table: &Table, step: &Value) -> Result<Option<Vec<Value>>> {
+    Ok(match step["op"].as_str().unwrap_or_default() {
+        "get_many" => {
+            let keys = each(&step["keys"], key);
+            let records = tx.get_many(table, keys.clone()).await?;
+            Some(keys.iter().zip(records).map(|(key, record)| show_record(key, record)).collect())
+        }
+        "scan" => {
+            let records =
+                tx.scan(table, scan_options(step), step["limit"].as_u64().unwrap_or(0) as usize).await?;
+            Some(records.into_iter().map(|(key, record)| show_record(&key, Some(record))).collect())
+        }
+        _ => {
+            each(&step["mutations"], mutation).into_iter().try_for_each(|write| tx.write(table, write))?;
+            None
+        }
+    })
+}
+
+fn scan_options(request: &Value) -> ScanOptions {
     let mut options =
         ScanOptions::over(span(request)).page_len(request["page_size"].as_u64().unwrap_or(1000) as u32);
     if request["reverse"] == true {
@@ -131,8 +171,12 @@ async fn scan(table: &Table, request: &Value) -> Result<Value> {
     if request["cursor"].is_string() {
         options = options.resume(data(&request["cursor"]));
     }
+    options
+}
+
+async fn scan(table: &Table, request: &Value) -> Result<Value> {
     let (mut scan, mut records, mut pages) =
-        (table.scan(options)?, Vec::new(), request["pages"].as_u64().unwrap_or(u64::MAX));
+        (table.scan(scan_options(request))?, Vec::new(), request["pages"].as_u64().unwrap_or(u64::MAX));
     while pages > 0
         && let Some(page) = scan.next_page().await?
     {

@@ -40,6 +40,9 @@ type request struct {
 	Key             key
 	Keys            []key
 	Mutations       []mutation
+	Intruder        []mutation
+	Steps           []request
+	Limit           int
 	Span            span
 	Cursor          data
 	Meta, Reverse   bool

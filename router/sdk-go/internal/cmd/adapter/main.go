@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -93,6 +94,8 @@ func (a *adapter) run(ctx context.Context, r *request) (object, error) {
 		return object{"deleted": deleted}, err
 	case "scan":
 		return scan(ctx, table, r)
+	case "transact":
+		return transact(ctx, client, table, r)
 	case "watch":
 		return a.watch(ctx, table, r)
 	case "next":
@@ -128,6 +131,45 @@ func scan(ctx context.Context, table *undb.Table, r *request) (object, error) {
 	}
 	response["records"] = records
 	return response, nil
+}
+
+func transact(ctx context.Context, client *undb.Client, table *undb.Table, r *request) (object, error) {
+	var reads [][]object
+	runs := 0
+	err := client.Transact(ctx, func(tx *undb.Tx) (err error) {
+		reads = [][]object{}
+		for _, step := range r.Steps {
+			used, err := client.Table(ctx, cmp.Or(step.Table, r.Table))
+			if err != nil {
+				return err
+			}
+			found, err := runStep(ctx, tx, used, &step)
+			if err != nil {
+				return err
+			}
+			if found != nil {
+				reads = append(reads, found)
+			}
+		}
+		if runs++; runs == 1 {
+			_, err = table.Write(ctx, each(r.Intruder, mutation.build)...)
+		}
+		return err
+	})
+	return object{"runs": runs, "reads": reads}, err
+}
+
+// runStep returns the records that the step has read, or nil for a write.
+func runStep(ctx context.Context, tx *undb.Tx, table *undb.Table, step *request) ([]object, error) {
+	switch step.Op {
+	case "get_many":
+		records, err := tx.GetMany(ctx, table, each(step.Keys, func(k key) undb.Key { return undb.Key(k) })...)
+		return each(records, showRecord), err
+	case "scan":
+		records, err := tx.Scan(ctx, table, undb.ScanOptions{Span: step.Span.build(), Reverse: step.Reverse}, step.Limit)
+		return each(records, func(record undb.Record) object { return showRecord(&record) }), err
+	}
+	return nil, tx.Write(table, each(step.Mutations, mutation.build)...)
 }
 
 func (a *adapter) watch(ctx context.Context, table *undb.Table, r *request) (object, error) {
