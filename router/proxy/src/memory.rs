@@ -1,20 +1,24 @@
-//! A table in memory, for tests of the commands: one shard whose semantics are those of kv.proto.
+//! A table in memory, for tests of the commands: three shards whose semantics are those of kv.proto.
 
 mod turns;
 
+pub use turns::at_level_3;
+
 use crate::Failure;
-use crate::keyspace::{Answer, Fields, Found, Keyspace, Turn, Walk, Walked};
+use crate::keyspace::{Answer, CheckedKeys, Fields, Found, Keyspace, Turn, Walk, Walked};
 use crate::semantics::{changed, holds};
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use turns::Writer;
-use undb_proto::v1::mutation::Op;
-use undb_sdk::{Batch, Change, Key, Mutation, Partitioning, Record, TurnMode, WriteOutcome};
-use undb_types::{decode_key, encode_key};
+use undb_proto::v1::{self, mutation::Op};
+use undb_sdk::{
+    Batch, Change, Check, ErrorCode, Key, Mutation, Partitioning, Record, TurnMode, WriteOutcome,
+};
+use undb_types::{Feature, TRANSACTION_BYTES_MAX, TRANSACTION_RECORDS_MAX, decode_key, encode_key};
 
 #[derive(Default)]
 pub struct Memory {
@@ -41,11 +45,41 @@ pub struct Memory {
     pub lacks_turns: AtomicBool,
     /// How many turns it has granted.
     pub granted_turns: AtomicUsize,
+    /// The cluster is at level 3, and says so.
+    pub is_at_level_3: AtomicBool,
+    /// It refuses transactions, although the proxy cannot tell from the level.
+    pub refuses_transactions: AtomicBool,
+    /// How often the table's splits were held.
+    pub holds: AtomicUsize,
+    /// How many pages of `fields` it has returned.
+    pub scans: AtomicUsize,
+    /// Reads of this key fail, as when its shard is unavailable.
+    pub unavailable: Mutex<Option<Bytes>>,
     turns: turns::Locks,
 }
 
-/// Keys that begin so lie in another shard.
-const FAR: &[u8] = b"far:";
+/// Keys that begin with one of these are in a shard of their own.
+const FAR: [&[u8]; 2] = [b"far:", b"remote:"];
+
+fn shard_of(hash: &[u8]) -> usize {
+    FAR.iter().position(|prefix| hash.starts_with(prefix)).map_or(0, |index| index + 1)
+}
+
+fn spans_shards<'a>(mut hashes: impl Iterator<Item = &'a Bytes>) -> bool {
+    let first = hashes.next().map(|hash| shard_of(hash));
+    hashes.any(|hash| Some(shard_of(hash)) != first)
+}
+
+fn encode_transaction(batch: Batch) -> Result<Vec<v1::Mutation>, Failure> {
+    let encoded = batch.into_iter().map(|mutation| mutation.encode(Partitioning::Range));
+    let mutations = encoded.collect::<Result<Vec<_>, _>>()?;
+    let value_len = |one: &v1::Mutation| if let Some(Op::Put(put)) = &one.op { put.value.len() } else { 0 };
+    let bytes: usize = mutations.iter().map(|one| one.key.len() + value_len(one)).sum();
+    if mutations.len() > TRANSACTION_RECORDS_MAX || bytes > TRANSACTION_BYTES_MAX {
+        return Err(Failure("ERR the transaction is too large".into(), ErrorCode::TooLarge));
+    }
+    Ok(mutations)
+}
 
 fn encoded(key: &Key) -> Bytes {
     encode_key(Partitioning::Range, &key.hash, &key.sort)
@@ -70,11 +104,14 @@ impl Memory {
     }
 
     fn apply(&self, batch: Batch) -> Result<WriteOutcome, Failure> {
+        self.apply_encoded(batch.encode_large(Partitioning::Range)?)
+    }
+
+    fn apply_encoded(&self, mutations: Vec<v1::Mutation>) -> Result<WriteOutcome, Failure> {
         self.count_write()?;
-        let mutations = batch.encode_large(Partitioning::Range)?;
         let grows = |op: &Op| matches!(op, Op::Increment(_)) || matches!(op, Op::Put(put) if !put.overdraws);
         if self.is_full.load(Ordering::Relaxed) && mutations.iter().filter_map(|m| m.op.as_ref()).any(grows) {
-            return Err(Failure("TABLE_FULL the table is full".into(), undb_sdk::ErrorCode::TableFull));
+            return Err(Failure("TABLE_FULL the table is full".into(), ErrorCode::TableFull));
         }
         let mut state = self.records.lock();
         let mut seen = std::collections::HashSet::new();
@@ -118,11 +155,37 @@ impl Memory {
         Ok(WriteOutcome::Applied(changes))
     }
 
-    async fn write_as(&self, batch: Batch, writer: Writer) -> Result<WriteOutcome, Failure> {
+    fn admit_transaction(&self) -> Result<(), Failure> {
+        if self.is_at_level_3.load(Ordering::Relaxed) || self.refuses_transactions.load(Ordering::Relaxed) {
+            return Err(Failure("NOT_SUPPORTED transactions need level 4".into(), ErrorCode::NotSupported));
+        }
+        Ok(())
+    }
+
+    /// Returns the keys of a range, whose end may be empty, and its check.
+    fn read_range(&self, start: Bytes, end: Bytes) -> (Vec<Key>, v1::Check) {
+        let state = self.records.lock();
+        let inside = state.1.range(start.clone()..).take_while(|(key, _)| end.is_empty() || **key < end);
+        let (keys, versions): (Vec<Key>, Vec<u64>) =
+            inside.filter_map(|(key, record)| Some((decoded(key), self.live(Some(record))?.version))).unzip();
+        let (count, position) = (keys.len() as u64, versions.into_iter().max().unwrap_or(0));
+        (keys, v1::Check { start, end, count, position, ..Default::default() })
+    }
+
+    /// With `checks`, the write is a transaction.
+    async fn write_as(
+        &self,
+        batch: Batch,
+        checks: Option<Vec<Check>>,
+        writer: Writer,
+    ) -> Result<WriteOutcome, Failure> {
         let keys: Vec<Bytes> =
             batch.clone().into_iter().map(|mutation| mutation.key().hash.clone()).collect();
-        if keys.iter().any(|key| key.starts_with(FAR)) && !keys.iter().all(|key| key.starts_with(FAR)) {
-            return Err(Failure::new("ERR the keys of a batch must be in one shard"));
+        if spans_shards(keys.iter()) {
+            if checks.is_none() {
+                return Err(Failure::new("ERR the keys of a batch must be in one shard"));
+            }
+            self.admit_transaction()?;
         }
         let is_stuck = self.stuck.lock().as_ref().is_some_and(|stuck| keys.contains(stuck));
         if is_stuck {
@@ -131,7 +194,14 @@ impl Memory {
         // Others come between a read and the write that follows.
         tokio::task::yield_now().await;
         let _admitted = self.turns.admit(keys, writer).await;
-        self.apply(batch)
+        let Some(checks) = checks else { return self.apply(batch) };
+        self.keys_max.fetch_max(batch.len(), Ordering::Relaxed);
+        let has_changed =
+            |check: &v1::Check| self.read_range(check.start.clone(), check.end.clone()).1 != *check;
+        if checks.iter().map(Check::wire).any(has_changed) {
+            return Ok(WriteOutcome::ConditionFailed { index: batch.len(), current: None });
+        }
+        self.apply_encoded(encode_transaction(batch)?)
     }
 
     async fn write_each_as(
@@ -184,10 +254,24 @@ impl Keyspace for Memory {
     }
 
     fn shards(&self, keys: &[Key]) -> Vec<usize> {
-        keys.iter().map(|key| usize::from(key.hash.starts_with(FAR))).collect()
+        // Like the SDK's table, it numbers only the shards of these keys.
+        let shards: BTreeSet<usize> = keys.iter().map(|key| shard_of(&key.hash)).collect();
+        keys.iter().map(|key| shards.range(..shard_of(&key.hash)).count()).collect()
+    }
+
+    fn has_feature(&self, feature: Feature) -> BoxFuture<'_, bool> {
+        Box::pin(ready(feature.level() <= 3 || !self.is_at_level_3.load(Ordering::Relaxed)))
+    }
+
+    fn hold_splits(&self, _keys: Vec<Key>) -> Answer<'_, ()> {
+        self.holds.fetch_add(1, Ordering::Relaxed);
+        Box::pin(ready(Ok(())))
     }
 
     fn get(&self, keys: Vec<Key>, values: bool) -> Answer<'_, Vec<Option<Record>>> {
+        if self.unavailable.lock().as_ref().is_some_and(|lost| keys.iter().any(|key| key.hash == *lost)) {
+            return Box::pin(ready(Err(Failure("UNAVAILABLE no leader".into(), ErrorCode::Unavailable))));
+        }
         self.gets.fetch_add(1, Ordering::Relaxed);
         self.keys_max.fetch_max(keys.len(), Ordering::Relaxed);
         let state = self.records.lock();
@@ -200,7 +284,7 @@ impl Keyspace for Memory {
 
     fn view(&self, keys: Vec<Key>) -> Answer<'_, (Vec<Option<Record>>, bool)> {
         Box::pin(async move {
-            if !self.is_split.load(Ordering::Relaxed) {
+            if !self.is_split.load(Ordering::Relaxed) && !spans_shards(keys.iter().map(|key| &key.hash)) {
                 return Ok((self.get(keys, true).await?, true));
             }
             let mut found = Vec::new();
@@ -212,7 +296,26 @@ impl Keyspace for Memory {
     }
 
     fn write(&self, batch: Batch) -> Answer<'_, WriteOutcome> {
-        Box::pin(self.write_as(batch, Writer::Other))
+        Box::pin(self.write_as(batch, None, Writer::Other))
+    }
+
+    fn get_atomic(&self, keys: Vec<Key>, values: bool) -> Answer<'_, Vec<Option<Record>>> {
+        Box::pin(async move {
+            if spans_shards(keys.iter().map(|key| &key.hash)) {
+                self.admit_transaction()?;
+            }
+            self.get(keys, values).await
+        })
+    }
+
+    fn write_atomic(&self, batch: Batch, checks: Vec<Check>) -> Answer<'_, WriteOutcome> {
+        Box::pin(self.write_as(batch, Some(checks), Writer::Other))
+    }
+
+    fn walk_checked(&self, from: Option<Bytes>, until: Option<Bytes>) -> Answer<'_, CheckedKeys> {
+        let (keys, check) = self.read_range(from.unwrap_or_default(), until.unwrap_or_default());
+        self.let_others_write();
+        Box::pin(ready(Ok((keys, vec![Check::from_wire(0, check)]))))
     }
 
     fn write_each(&self, mutations: Vec<Mutation>) -> Answer<'_, Vec<WriteOutcome>> {
@@ -224,6 +327,7 @@ impl Keyspace for Memory {
     }
 
     fn fields(&self, fields: Fields, limit: usize) -> Answer<'_, Walked> {
+        self.scans.fetch_add(1, Ordering::Relaxed);
         let mut found = self.in_prefix(&fields.hash, &fields.prefix);
         found.retain(|f| fields.from.as_ref().is_none_or(|from| f.key.sort >= *from));
         let next = found.get(limit).map(|found| found.key.sort.clone());

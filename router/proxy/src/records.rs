@@ -2,10 +2,10 @@
 
 use crate::Failure;
 use crate::collection::register;
-use crate::command::{Context, FIRST_GENERATION_WRITTEN_AHEAD, Hash, KIND_HASH};
-use crate::command::{any_field, generation_in, is_paged_string, unless_hash, whole};
+use crate::command::{Context, Hash, KIND_HASH};
+use crate::command::{is_paged_string, unless_hash, whole};
 use crate::import::is_redis_top;
-use crate::keyspace::{Fields, Keyspace};
+use crate::keyspace::Keyspace;
 use crate::layout::{Tagged, named, placed};
 use crate::server::Shared;
 use bytes::Bytes;
@@ -59,7 +59,7 @@ pub async fn guarded(shared: &Shared, table: &Table, mutations: &[Mutation]) -> 
     let guard = |(one, replaces): (Mutation, bool)| match replaces {
         true => unless_hash(one),
         // The store adds none of its own guards to a batch that has one. It does when the batch is repeated without any.
-        false => one.unless_kinds((1 << KIND_HASH) | (1 << redis_kind::FIELD) | (1 << redis_kind::PAGE)),
+        false => one.unless_kinds(redis_kind::PROTECTED_MASK),
     };
     Some(mutations.iter().cloned().zip(replaces).map(guard).collect())
 }
@@ -151,29 +151,20 @@ impl ReplacedHashes {
 }
 
 /// Removes the fields of the hash that a key `held`, and of any hash that was created after it and replaced without being
-/// registered. Each generation is seen before `drop_generation` reads the top record, so a live hash keeps its fields.
+/// registered.
 async fn remove_unused_fields(cx: &Context, name: &Bytes, held: Option<Hash>) {
     if let Some(hash) = held {
         cx.drop_generation(name, hash).await;
     }
-    let mut from = None;
-    loop {
-        let asked = Fields { hash: name.clone(), prefix: any_field(), from, values: false };
-        let Ok((found, _)) = cx.keys.fields(asked, 1).await else { return };
-        let field = found.first().filter(|found| found.record.kind == redis_kind::FIELD);
-        let generation = field.and_then(|field| generation_in(&field.key.sort));
-        let Some(generation) = generation.filter(|generation| *generation < FIRST_GENERATION_WRITTEN_AHEAD)
-        else {
-            return;
-        };
-        cx.drop_generation(name, Hash::empty(generation)).await;
-        from = Some(Hash::empty(generation + 1).prefix());
+    if let Err(failure) = cx.drop_unused_fields(name).await {
+        tracing::debug!(reason = %failure.0, "the fields of a replaced hash are left to the collector");
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command::FIRST_GENERATION_WRITTEN_AHEAD;
     use crate::tests::Client;
     use undb_sdk::Expiry;
 

@@ -406,6 +406,7 @@ async fn a_transaction_happens_as_a_whole_and_its_commands_see_one_another() {
 #[tokio::test]
 async fn a_refused_transaction_runs_nothing() {
     let mut client = Client::new(None);
+    client.memory.is_at_level_3.store(true, Ordering::Relaxed);
     client
         .expect(&[
             ("SET n 10", "+OK"),
@@ -484,7 +485,7 @@ async fn what_is_watched_in_one_table_does_not_guard_a_write_of_another() {
             client.expect(&[("SELECT 0", "+OK"), ("WATCH k", "+OK"), ("SELECT 2", "+OK")]).await;
         }
         let refused = client.ask(line).await;
-        assert!(refused.starts_with("-CROSSSLOT keys of the table \"default\" are watched"), "{refused}");
+        assert!(refused.starts_with("-ERR keys of the table \"default\" are watched"), "{refused}");
     }
     client.expect(&[("GET k", "$-1"), ("SELECT default", "+OK"), ("MULTI", "+OK"), ("EXEC", "*0")]).await;
 }
@@ -577,7 +578,7 @@ async fn keys_are_renamed_and_copied_with_all_that_they_have() {
             ("HGETALL {a}h", "*0"),
         ])
         .await;
-    assert!(client.ask("RENAME {a}2 far:2").await.starts_with("-CROSSSLOT "));
+    client.expect(&[("RENAME {a}2 far:2", "+OK"), ("HGET far:2 g", "$1 2"), ("TTL far:2", ":50")]).await;
     assert_eq!(client.memory.len(), 6, "two hashes of two fields, and nothing of what was replaced");
 }
 

@@ -115,7 +115,7 @@ async fn side_by_side(cx: &Context, writes: &[Placed<'_>]) -> Vec<Reply> {
 async fn in_order(cx: &Context, writes: &[&Write]) -> Vec<Reply> {
     let mut answers = Vec::with_capacity(writes.len());
     let mut at_once = writes.len();
-    let is_secondary = cx.whole.table().is_some_and(|table| table.is_at_secondary_site());
+    let is_secondary = cx.is_at_secondary_site();
     while answers.len() < writes.len() {
         let next = &writes[answers.len()..];
         let next = &next[..next.len().min(at_once)];
@@ -124,7 +124,7 @@ async fn in_order(cx: &Context, writes: &[&Write]) -> Vec<Reply> {
         let done = match next {
             [one] => Ok(Some(vec![one.run(cx).await])),
             _ => match next.iter().map(|write| write.plain_put(now_ms)).collect() {
-                Some(puts) => put(cx, puts).await,
+                Some(puts) => put(cx, puts).await.map(Some),
                 None => stage(cx, next).await,
             },
         };
@@ -156,15 +156,12 @@ fn for_one_site<'a>(writes: &'a [&'a Write], now_ms: u64) -> &'a [&'a Write] {
     writes.chunk_by(|a, b| is_put(a) == is_put(b) && !deletes(a) && !deletes(b)).next().unwrap_or_default()
 }
 
-/// Plain SETs need not know what was there. `None` means that one of them has met a hash, and nothing has happened.
-async fn put(cx: &Context, puts: Vec<Mutation>) -> Result<Option<Vec<Reply>>, Failure> {
+/// Plain SETs need not know what was there.
+async fn put(cx: &Context, puts: Vec<Mutation>) -> Result<Vec<Reply>, Failure> {
     let replies = vec![Reply::OK; puts.len()];
     // A batch names a key once: of several values of one moment the last one stays.
     let last: HashMap<Bytes, Mutation> = puts.into_iter().map(|put| (put.key().hash.clone(), put)).collect();
-    match cx.overwrite(last.into_values().collect()).await {
-        Err(Failure(_, ErrorCode::WrongKind)) => Ok(None),
-        written => written.map(|_| Some(replies)),
-    }
+    cx.overwrite(last.into_values().collect()).await.map(|_| replies)
 }
 
 /// As a transaction that nobody asked for. `None`: somebody came between, or they have too many keys.

@@ -48,15 +48,18 @@ impl Failure {
         Cow::Borrowed("ERR this command affects the whole table and is not possible inside MULTI"),
         INVALID,
     );
-    /// Only keys of one shard can be changed together.
+    /// Below cluster level 4, only keys of one shard can be changed together.
     pub const CROSS_SLOT: Failure = Failure(
         Cow::Borrowed(
-            "CROSSSLOT Keys in request don't hash to the same slot: they are in different shards; give them the same hash tag, \
-             as in {user:1}:name and {user:1}:age, or use a table with one shard; a pipeline without MULTI accepts any keys",
+            "CROSSSLOT Keys in request don't hash to the same slot: they are in different shards, which needs cluster \
+             level 4; finish the upgrade, or give them the same hash tag, as in {user:1}:name and {user:1}:age",
         ),
         INVALID,
     );
 
+    /// SCRIPT KILL has ended the script.
+    pub const SCRIPT_KILLED: Failure =
+        Failure(Cow::Borrowed("ERR Script killed by user with SCRIPT KILL..."), INVALID);
     /// A collection's records do not fit together.
     pub const CORRUPT_COLLECTION: Failure = Failure(
         Cow::Borrowed(

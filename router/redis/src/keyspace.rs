@@ -4,7 +4,7 @@ use crate::Failure;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use std::sync::Arc;
-use undb_sdk::{Batch, Consistency, Key, Mutation, Record, TurnMode, WriteOutcome};
+use undb_sdk::{Batch, Check, Consistency, Key, Mutation, Record, TurnMode, WriteOutcome};
 use undb_types::Feature;
 
 /// A record met by a walk over the keys.
@@ -18,6 +18,9 @@ pub struct Found {
 
 /// A page of records, and where to go on; none: the end.
 pub type Walked = (Vec<Found>, Option<Bytes>);
+
+/// The keys of a range, and the checks that cover the range.
+pub type CheckedKeys = (Vec<Key>, Vec<Check>);
 
 /// What a call answers, later.
 pub type Answer<'a, T> = BoxFuture<'a, Result<T, Failure>>;
@@ -116,7 +119,15 @@ pub trait Keyspace: Send + Sync + 'static {
         (std::ptr::from_ref(self).addr(), 0)
     }
 
-    /// Stops the automatic splits of the table, because a client relies on these keys being in one shard.
+    /// Returns false if the cluster's level is known to be too low for a feature.
+    fn has_feature(&self, feature: Feature) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let Some(table) = self.table() else { return true };
+            table.require_level(feature, "the format").await.is_ok()
+        })
+    }
+
+    /// Stops the automatic splits of the table, because below cluster level 4 a client relies on these keys being in one shard.
     fn hold_splits(&self, _keys: Vec<Key>) -> Answer<'_, ()> {
         Box::pin(std::future::ready(Ok(())))
     }
@@ -152,6 +163,13 @@ pub trait Keyspace: Send + Sync + 'static {
     /// All mutations or none; their keys share a shard.
     fn write(&self, batch: Batch) -> Answer<'_, WriteOutcome>;
 
+    /// Returns records of any shards as they were at one moment. It needs `Feature::Transactions`.
+    fn get_atomic(&self, keys: Vec<Key>, values: bool) -> Answer<'_, Vec<Option<Record>>>;
+
+    /// Like `write` for any shards. It needs `Feature::Transactions`. A check that fails is reported as a failed condition whose
+    /// index is the length of the batch.
+    fn write_atomic(&self, batch: Batch, checks: Vec<Check>) -> Answer<'_, WriteOutcome>;
+
     /// Each mutation by itself; plain puts of one shard travel, and happen, together.
     fn write_each(&self, mutations: Vec<Mutation>) -> Answer<'_, Vec<WriteOutcome>>;
 
@@ -164,6 +182,9 @@ pub trait Keyspace: Send + Sync + 'static {
 
     /// About `limit` records in the table's order, and where to go on; none: the end.
     fn walk(&self, walk: Walk, limit: usize) -> Answer<'_, Walked>;
+
+    /// Returns all keys between two positions of a walk, and checks that fail once a record there has changed.
+    fn walk_checked(&self, from: Option<Bytes>, until: Option<Bytes>) -> Answer<'_, CheckedKeys>;
 
     /// Removes everything. Not atomic.
     fn clear(&self) -> Answer<'_, ()>;

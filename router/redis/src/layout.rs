@@ -9,12 +9,12 @@
 //! that were made before this have every key in the first form, and keep it.
 
 use crate::Failure;
-use crate::keyspace::{Answer, Fields, Found, Keyspace, Scope, Turn, Walk, Walked};
+use crate::keyspace::{Answer, CheckedKeys, Fields, Found, Keyspace, Scope, Turn, Walk, Walked};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::sync::Arc;
-use undb_sdk::{Batch, Key, Mutation, Partitioning, Record, TurnMode, WriteOutcome};
-use undb_types::{decode_key, encode_key};
+use undb_sdk::{Batch, Check, Key, Mutation, Partitioning, Record, TurnMode, WriteOutcome};
+use undb_types::{Feature, decode_key, encode_key};
 
 const TAGGED: u8 = 2;
 
@@ -86,6 +86,10 @@ impl Keyspace for Tagged {
         self.0.scope()
     }
 
+    fn has_feature(&self, feature: Feature) -> BoxFuture<'_, bool> {
+        self.0.has_feature(feature)
+    }
+
     fn hold_splits(&self, keys: Vec<Key>) -> Answer<'_, ()> {
         self.0.hold_splits(keys.into_iter().map(placed).collect())
     }
@@ -117,6 +121,14 @@ impl Keyspace for Tagged {
         self.0.write(batch.into_iter().map(|mutation| mutation.map_key(placed)).collect())
     }
 
+    fn get_atomic(&self, keys: Vec<Key>, values: bool) -> Answer<'_, Vec<Option<Record>>> {
+        self.0.get_atomic(keys.into_iter().map(placed).collect(), values)
+    }
+
+    fn write_atomic(&self, batch: Batch, checks: Vec<Check>) -> Answer<'_, WriteOutcome> {
+        self.0.write_atomic(batch.into_iter().map(|mutation| mutation.map_key(placed)).collect(), checks)
+    }
+
     fn write_each(&self, mutations: Vec<Mutation>) -> Answer<'_, Vec<WriteOutcome>> {
         self.0.write_each(mutations.into_iter().map(|mutation| mutation.map_key(placed)).collect())
     }
@@ -144,6 +156,13 @@ impl Keyspace for Tagged {
             // A tag may begin so where the name does not.
             let named = all_named(page).into_iter().filter(|found| found.key.hash.starts_with(&prefix));
             Ok((named.collect(), next))
+        })
+    }
+
+    fn walk_checked(&self, from: Option<Bytes>, until: Option<Bytes>) -> Answer<'_, CheckedKeys> {
+        Box::pin(async move {
+            let (keys, checks) = self.0.walk_checked(from, until).await?;
+            Ok((keys.into_iter().map(named).collect(), checks))
         })
     }
 

@@ -2,13 +2,17 @@
 
 use crate::Failure;
 use crate::command::is_field;
-use crate::keyspace::{Answer, Fields, Found, Keyspace, Scope, Turn, Walk, Walked, behind};
+use crate::keyspace::{Answer, CheckedKeys, Fields, Found, Keyspace, Scope, Turn, Walk, Walked, behind};
 use crate::layout::{named, placed};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::sync::Arc;
-use undb_sdk::{Batch, Consistency, Key, Mutation, Record, ScanOptions, Span, Table, TurnMode, WriteOutcome};
+use undb_sdk::{Batch, Check, Commit, CommitOutcome, Consistency, Error, Key, Mutation, Record};
+use undb_sdk::{ScanOptions, Span, Table, TurnMode, WriteOutcome};
+use undb_types::TRANSACTION_RECORDS_MAX;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+const CHECKED_PAGE_LEN: u32 = 1000;
 
 fn found(page: Vec<(Key, Record)>) -> Vec<Found> {
     page.into_iter().map(|(key, record)| Found { key, record }).collect()
@@ -91,6 +95,28 @@ impl Keyspace for Table {
         Box::pin(async move { Ok(self.write_large(batch).await?) })
     }
 
+    fn get_atomic(&self, keys: Vec<Key>, values: bool) -> Answer<'_, Vec<Option<Record>>> {
+        Box::pin(async move { Ok(Table::get_atomic(self, keys, values).await?) })
+    }
+
+    fn write_atomic(&self, batch: Batch, checks: Vec<Check>) -> Answer<'_, WriteOutcome> {
+        if checks.is_empty() {
+            return Box::pin(async move { Ok(Table::write_atomic(self, batch).await?) });
+        }
+        Box::pin(async move {
+            let (mut commit, len) = (Commit::new().with_results(), batch.len());
+            commit = checks.into_iter().fold(commit, |commit, check| commit.check(self, check));
+            commit = batch.into_iter().fold(commit, |commit, mutation| commit.write(self, mutation));
+            Ok(match commit.run().await? {
+                CommitOutcome::Committed { changes, .. } => WriteOutcome::Applied(changes),
+                CommitOutcome::ConditionFailed { index, current } => {
+                    WriteOutcome::ConditionFailed { index, current }
+                }
+                CommitOutcome::Conflict => WriteOutcome::ConditionFailed { index: len, current: None },
+            })
+        })
+    }
+
     fn write_each(&self, mutations: Vec<Mutation>) -> Answer<'_, Vec<WriteOutcome>> {
         Box::pin(async move {
             let outcomes = self.mutate_many(mutations).await;
@@ -145,6 +171,33 @@ impl Keyspace for Table {
                 *next = undb_types::prefix_end(&parts.encode(self.partitioning())?).max(next.clone());
             }
             Ok((found(page), next))
+        })
+    }
+
+    fn walk_checked(&self, from: Option<Bytes>, until: Option<Bytes>) -> Answer<'_, CheckedKeys> {
+        Box::pin(async move {
+            let options = ScanOptions::all().keys_only().page_len(CHECKED_PAGE_LEN);
+            let mut scan = self.scan(from.into_iter().fold(options, ScanOptions::resume))?;
+            let is_inside = |position: Bytes| until.as_ref().is_none_or(|until| position < *until);
+            let (mut keys, mut checks) = (Vec::new(), Vec::new());
+            while let Some((page, check)) = scan.next_page_checked().await? {
+                checks.push(check);
+                for (key, _) in page {
+                    if is_inside(key.encode(self.partitioning())?) {
+                        keys.push(key);
+                    }
+                }
+                if keys.len() > TRANSACTION_RECORDS_MAX {
+                    let what = "records that a transaction lists before it creates a key";
+                    return Err(
+                        Error::TooLarge { what, size: keys.len(), max: TRANSACTION_RECORDS_MAX }.into()
+                    );
+                }
+                if !scan.cursor().is_some_and(is_inside) {
+                    break;
+                }
+            }
+            Ok((keys, checks))
         })
     }
 

@@ -1,5 +1,5 @@
 //! Several commands as one write: they run against the table as they found it, what they write stays
-//! here, and all of it is sent as one batch at the end.
+//! here, and all of it is sent as one batch at the end. From cluster level 4 on, the batch may span shards.
 //!
 //! ```text
 //! read   own write, else what was read before, else the table: remembered with its version
@@ -13,24 +13,27 @@
 //! Fields of a hash need no lock on their range: one that comes or goes changes the hash's meta record,
 //! which every command on the hash reads.
 //!
-//! A list of the table's keys has no such record, so the commit cannot tell whether a key was created since. A transaction that
-//! lists keys therefore must not create one: two of them could each rely on the absence of the other's key.
+//! A list of the table's keys has no such record: see `listings`.
 //!
 //! For a record that was only probed, the batch may name its existence instead of its version, because no reply depends on
 //! more: see `Staged::probe`.
 
 mod dropped;
+mod listings;
 mod pages;
+mod registration;
+mod validation;
 
 #[cfg(test)]
 pub use pages::BYTES_MAX as PAGES_BYTES_MAX;
-pub use pages::{COMMIT_TIME_MAX, PageSource, RENEWAL_INTERVAL, is_refusal};
+pub use pages::{PageSource, is_refusal};
+pub use registration::Registration;
 
 use crate::Failure;
 use crate::bus::Topic;
 use crate::collection::len_of;
-use crate::command::{ANSWER_BYTES_MAX, Hash, KIND_HASH, top, unless_hash};
-use crate::keyspace::{Answer, Fields, Found, Keyspace, Scope, Walk, Walked};
+use crate::command::{ANSWER_BYTES_MAX, Hash, KIND_HASH, same_slot, top, unless_hash};
+use crate::keyspace::{Answer, CheckedKeys, Fields, Found, Keyspace, Scope, Walk, Walked};
 use crate::semantics::{changed, holds};
 use bytes::Bytes;
 use pages::PageChanges;
@@ -39,10 +42,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use undb_proto::v1::{self, condition::Want, mutation::Op};
 use undb_sdk::{
-    Batch, Change, ErrorCode, Expect, Expiry, Key, Mutation, Partitioning, PutOptions, Record, VIEW_KEYS_MAX,
-    WriteOutcome,
+    Batch, Change, Check, ErrorCode, Expect, Expiry, Key, Mutation, Partitioning, PutOptions, Record,
+    VIEW_KEYS_MAX, WriteOutcome,
 };
-use undb_types::{LARGE_BATCH_LEN_MAX, VALUE_BYTES_MAX, prefix_end};
+use undb_types::{Feature, LARGE_BATCH_LEN_MAX, VALUE_BYTES_MAX, prefix_end};
 
 /// What must not have changed, by the versions of its records; 0: there was none.
 pub type Watched = BTreeMap<Key, u64>;
@@ -110,7 +113,7 @@ struct State {
     is_torn: bool,
     watch_lost: bool,
     is_relaxed: bool,
-    has_listed_keys: bool,
+    listings: Vec<listings::Listing>,
     has_created_key: bool,
     /// The keys of the batch that was committed, and what it did to each.
     committed: (Vec<Key>, Vec<Change>),
@@ -249,6 +252,11 @@ impl Staged {
     /// Saves the reads of a new hash's fields, whose generation nobody else can have used.
     pub fn assume_empty(&self, key: &Bytes, prefix: Bytes) {
         self.state.lock().empty.insert((key.clone(), prefix));
+    }
+
+    /// Saves the read of a record that the caller has just read, with its value.
+    pub fn assume_read(&self, key: Key, record: Record) {
+        self.state.lock().prefetched.insert(key, (Some(record), true));
     }
 
     /// Runs work whose result depends only on whether the records that it uses exist. Unless other work uses such a field of
@@ -480,11 +488,38 @@ impl Staged {
         Ok(WriteOutcome::Applied(changes))
     }
 
+    /// Returns the condition that a record must meet at the commit.
+    fn expected(&self, state: &State, key: &Key, staging: &Staging) -> Expect {
+        let may_differ = |found: &Record| {
+            staging.is_probed
+                && !self.watched.contains_key(key)
+                && (!key.sort.is_empty() || (state.is_relaxed && found.kind != KIND_HASH))
+        };
+        match &staging.found {
+            Some(found) if may_differ(found) => Expect::Present,
+            found => expect(version(found.as_ref())),
+        }
+    }
+
+    /// Returns true if the stores take transactions across shards, and kind guards.
+    async fn is_at_level_4(&self) -> bool {
+        self.source.level.allows(&**self.registry(), Feature::Transactions).await
+    }
+
+    /// Returns a number for the shard of each key.
+    fn shards_of(&self, keys: &[Key]) -> Vec<usize> {
+        if same_slot(keys.iter().map(|key| &key.hash)) {
+            vec![0; keys.len()]
+        } else {
+            self.table.shards(keys)
+        }
+    }
+
     /// Sends it all.
     pub async fn commit(&self) -> Result<Committed, Failure> {
         let dropped = self.stage_dropped_fields().await?;
-        let is_relaxed = self.state.lock().is_relaxed;
-        let is_guarded = is_relaxed && self.allows_guards().await;
+        let is_at_level_4 = self.is_at_level_4().await;
+        let is_guarded = is_at_level_4 && self.state.lock().is_relaxed;
         let (batch, bytes, is_shrinking) = {
             let state = self.state.lock();
             if let Some(failure) = state.failure.clone() {
@@ -496,9 +531,10 @@ impl Staged {
             if state.is_torn {
                 return Ok(Committed::Again);
             }
-            if state.has_listed_keys && state.has_created_key {
+            if state.has_created_key && !state.listings.is_empty() && !is_at_level_4 {
                 return Err(Failure::new(
-                    "ERR a script or transaction that calls KEYS or SCAN cannot create a key; list the keys in a separate command",
+                    "ERR a script or transaction that calls KEYS or SCAN cannot create a key below cluster level 4; list the \
+                     keys in a separate command",
                 ));
             }
             let is_read_only = state.records.values().all(|staging| staging.written.is_none());
@@ -508,18 +544,10 @@ impl Staged {
             let unread = self.watched.iter().filter(|(key, _)| !state.records.contains_key(key));
             let unread = unread.map(|(key, version)| Mutation::check(key, expect(*version)));
             let mutation = |(key, staging): (&Key, &Staging)| {
-                let may_differ = |found: &Record| {
-                    staging.is_probed
-                        && !self.watched.contains_key(key)
-                        && (!key.sort.is_empty() || (is_relaxed && found.kind != KIND_HASH))
-                };
-                match &staging.found {
-                    Some(found) if may_differ(found) => {
-                        let mutation = staging.mutation(key, Expect::Present);
-                        if is_guarded { unless_hash(mutation) } else { mutation }
-                    }
-                    found => staging.mutation(key, expect(version(found.as_ref()))),
-                }
+                let expected = self.expected(&state, key, staging);
+                let is_guarded = is_guarded && expected == Expect::Present;
+                let mutation = staging.mutation(key, expected);
+                if is_guarded { unless_hash(mutation) } else { mutation }
             };
             let batch: Vec<Mutation> = state.records.iter().map(mutation).chain(unread).collect();
             if batch.is_empty() {
@@ -530,18 +558,27 @@ impl Staged {
             (batch, state.bytes_written + key_bytes, state.is_shrinking())
         };
         let keys: Vec<Key> = batch.iter().map(|mutation| mutation.key().clone()).collect();
+        // Reads are cheaper than locks in several shards.
+        if is_at_level_4
+            && dropped.is_empty()
+            && batch.iter().all(Mutation::is_check)
+            && !self.must_check_listings()
+            && self.shards_of(&keys).contains(&1)
+        {
+            return Box::pin(self.validate()).await;
+        }
         self.register_dropped(&dropped).await;
-        match self.write_with_pages(batch, bytes, is_shrinking).await {
+        let written = self.write_with_pages(batch, bytes, is_shrinking, is_at_level_4).await;
+        let Some(written) = self.source.level.unless_refused(Feature::Transactions, written) else {
+            return Ok(Committed::Again);
+        };
+        match written {
             Ok(WriteOutcome::Applied(changes)) => self.state.lock().committed = (keys, changes),
             Ok(WriteOutcome::ConditionFailed { index, .. }) => {
                 let watched = keys.get(index).is_some_and(|key| self.watched.contains_key(key));
                 return Ok(if watched { Committed::Lost } else { Committed::Again });
             }
             Err(Failure(_, ErrorCode::WrongKind)) if is_guarded => return Ok(Committed::Again),
-            Err(Failure(_, ErrorCode::NotSupported)) if is_guarded => {
-                self.note_guards_refused();
-                return Ok(Committed::Again);
-            }
             Err(failure) => return Err(failure),
         }
         self.remove_dropped(dropped).await;
@@ -649,6 +686,15 @@ impl Keyspace for Staged {
         Box::pin(self.stage(batch))
     }
 
+    fn get_atomic(&self, keys: Vec<Key>, values: bool) -> Answer<'_, Vec<Option<Record>>> {
+        self.get(keys, values)
+    }
+
+    /// A transaction gives out no checks, so it gets none.
+    fn write_atomic(&self, batch: Batch, _checks: Vec<Check>) -> Answer<'_, WriteOutcome> {
+        self.write(batch)
+    }
+
     fn write_each(&self, mutations: Vec<Mutation>) -> Answer<'_, Vec<WriteOutcome>> {
         Box::pin(async move {
             let mut outcomes = Vec::with_capacity(mutations.len());
@@ -710,10 +756,13 @@ impl Keyspace for Staged {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    /// Returns the table's records without the transaction's own writes. The caller must read those that it uses.
+    /// Its pages include keys that the transaction has deleted. The caller must read those that it uses.
     fn walk(&self, walk: Walk, limit: usize) -> Answer<'_, Walked> {
-        self.state.lock().has_listed_keys = true;
-        Box::pin(async move { self.noted(self.table.walk(walk, limit).await) })
+        Box::pin(self.list(walk, limit))
+    }
+
+    fn walk_checked(&self, _from: Option<Bytes>, _until: Option<Bytes>) -> Answer<'_, CheckedKeys> {
+        Box::pin(std::future::ready(Err(Failure::NOT_IN_MULTI)))
     }
 
     fn clear(&self) -> Answer<'_, ()> {

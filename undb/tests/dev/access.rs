@@ -3,6 +3,8 @@
 
 use crate::harness::{Dev, Ran, undb, until};
 use serde_json::Value;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::path::Path;
 
 const ADMIN: &str = "token-of-admins";
@@ -130,7 +132,7 @@ fn a_users_backup_of_all_pushes_out_none_that_has_more_and_slips_are_named() {
 }
 
 #[test]
-fn only_a_user_who_may_write_holds_splits_and_the_audit_log_names_it() {
+fn only_an_allowed_batch_holds_splits_and_the_audit_log_names_it() {
     let dir = tempfile::tempdir().expect("temp dir");
     let cluster = Cluster::start(dir.path());
     let manifest = "{apiVersion: undb.io/v1alpha1, kind: Tenant, metadata: {name: t}, spec: {tables: [default]}}\n---\n\
@@ -152,8 +154,25 @@ fn only_a_user_who_may_write_holds_splits_and_the_audit_log_names_it() {
     for line in ["RENAME other/a other/b", "MSETNX r/a 1 r/b 2", "SUNION other/a w/a", "RENAME w/a r/b"] {
         assert_eq!(run(line), Err(Some("NOPERM".to_owned())), "{line}");
     }
-    assert!(!cluster.good(ADMIN, &["access", "audit"]).contains("hold the"));
     assert_eq!(run("SUNIONSTORE w/b w/a r/a"), Ok(()));
+    let batch = |keys: [&str; 2]| {
+        let mutations = keys.map(|key| serde_json::json!({"op": "put", "key": key, "value": "v"}));
+        let body = serde_json::json!({"mutations": mutations}).to_string();
+        let request = format!(
+            "POST /v1/tables/default/batch HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {}\r\nconnection: close\r\n\
+             content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
+            token.trim(),
+            body.len()
+        );
+        let (mut stream, mut response) =
+            (TcpStream::connect(&cluster.dev.http).expect("the proxy"), String::new());
+        stream.write_all(request.as_bytes()).expect("sent");
+        stream.read_to_string(&mut response).expect("a response");
+        response
+    };
+    assert!(batch(["w/c", "r/c"]).starts_with("HTTP/1.1 403"));
+    assert!(!cluster.good(ADMIN, &["access", "audit"]).contains("hold the"));
+    assert!(batch(["w/c", "w/d"]).starts_with("HTTP/1.1 200"));
     until("the hold is audited", || {
         cluster.audited("ann", "hold the automatic splits of table default", "act") == 1
     });

@@ -241,7 +241,7 @@ async fn without_a_token_an_unused_connection_is_a_client() {
 async fn large_answers_are_refused_while_clients_leave_much_unread() {
     let (mut connection, mut client) = sent("");
     // The value must be one record.
-    client.shared.collections.level.hold_at_level_3();
+    client.memory.is_at_level_3.store(true, Ordering::Relaxed);
     assert_eq!(client.ask("SETRANGE k 2000000 x").await, ":2000001");
     client.shared.room.hold(Held { commands: 0, kept: 255 << 20 }, Held::default());
     connection.input.extend_from_slice(b"GET k\r\nSTRLEN k\r\nGETDEL k\r\n");

@@ -1,8 +1,9 @@
 //! The turns of a table in memory. They cover whole hash keys, and each key is a fair lock that writes share.
 
 use super::Memory;
-use crate::keyspace::{Answer, Fields, Keyspace, Scope, Turn, Walk, Walked};
+use crate::keyspace::{Answer, CheckedKeys, Fields, Keyspace, Scope, Turn, Walk, Walked};
 use bytes::Bytes;
+use futures::future::{BoxFuture, ready};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,7 +11,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 use tokio::time::timeout;
-use undb_sdk::{Batch, Key, Mutation, Partitioning, Record, WriteOutcome};
+use undb_sdk::{Batch, Check, Key, Mutation, Partitioning, Record, TurnMode, WriteOutcome};
+use undb_types::Feature;
 
 /// Nobody waits longer, as if the turn of a holder that has stopped had expired.
 const LEASE: Duration = Duration::from_secs(1);
@@ -63,16 +65,36 @@ pub async fn take(memory: Arc<Memory>, keys: Vec<Key>) -> Option<Turn> {
     }
     memory.granted_turns.fetch_add(1, Relaxed);
     let held = Arc::new(Mutex::new(guards));
-    let keys = Arc::new(InTurn { memory, held: Arc::downgrade(&held) });
+    let keys = Arc::new(Handle { memory, held: Arc::downgrade(&held), is_at_level_3: false });
     Some(Turn { keys, was_contended, _guard: Box::new(held) })
 }
 
-struct InTurn {
-    memory: Arc<Memory>,
-    held: Weak<Held>,
+/// Returns the table for a proxy that has not yet learnt that the cluster has left level 3.
+pub fn at_level_3(memory: Arc<Memory>) -> Arc<dyn Keyspace> {
+    Arc::new(Handle { memory, held: Weak::new(), is_at_level_3: true })
 }
 
-impl InTurn {
+/// The table as one client sees it.
+struct Handle {
+    memory: Arc<Memory>,
+    /// Its turn.
+    held: Weak<Held>,
+    is_at_level_3: bool,
+}
+
+impl Handle {
+    fn write_with(&self, batch: Batch, checks: Option<Vec<Check>>) -> Answer<'_, WriteOutcome> {
+        Box::pin(async move {
+            let mut encoded = batch.clone().into_iter().flat_map(|one| one.encode(Partitioning::Range));
+            let is_commit = encoded.any(|one| one.condition.is_some());
+            let outcome = self.memory.write_as(batch, checks, self.writer()).await;
+            if let Some(held) = self.held.upgrade().filter(|_| is_commit) {
+                held.lock().clear();
+            }
+            outcome
+        })
+    }
+
     fn writer(&self) -> Writer {
         if self.held.upgrade().is_some_and(|held| !held.lock().is_empty()) {
             Writer::Holder
@@ -82,7 +104,7 @@ impl InTurn {
     }
 }
 
-impl Keyspace for InTurn {
+impl Keyspace for Handle {
     fn now_ms(&self) -> Option<u64> {
         self.memory.now_ms()
     }
@@ -103,16 +125,32 @@ impl Keyspace for InTurn {
         self.memory.view(keys)
     }
 
+    fn has_feature(&self, feature: Feature) -> BoxFuture<'_, bool> {
+        if self.is_at_level_3 {
+            Box::pin(ready(feature.level() <= 3))
+        } else {
+            self.memory.has_feature(feature)
+        }
+    }
+
+    fn take_turn(self: Arc<Self>, keys: Vec<Key>, mode: TurnMode) -> BoxFuture<'static, Option<Turn>> {
+        self.memory.clone().take_turn(keys, mode)
+    }
+
     fn write(&self, batch: Batch) -> Answer<'_, WriteOutcome> {
-        Box::pin(async move {
-            let is_commit =
-                batch.clone().encode_large(Partitioning::Range)?.iter().any(|one| one.condition.is_some());
-            let outcome = self.memory.write_as(batch, self.writer()).await;
-            if let Some(held) = self.held.upgrade().filter(|_| is_commit) {
-                held.lock().clear();
-            }
-            outcome
-        })
+        self.write_with(batch, None)
+    }
+
+    fn get_atomic(&self, keys: Vec<Key>, values: bool) -> Answer<'_, Vec<Option<Record>>> {
+        self.memory.get_atomic(keys, values)
+    }
+
+    fn write_atomic(&self, batch: Batch, checks: Vec<Check>) -> Answer<'_, WriteOutcome> {
+        self.write_with(batch, Some(checks))
+    }
+
+    fn walk_checked(&self, from: Option<Bytes>, until: Option<Bytes>) -> Answer<'_, CheckedKeys> {
+        self.memory.walk_checked(from, until)
     }
 
     fn write_each(&self, mutations: Vec<Mutation>) -> Answer<'_, Vec<WriteOutcome>> {

@@ -85,7 +85,7 @@ impl Session {
             return Ok(());
         }
         Err(Failure::new(format!(
-            "CROSSSLOT keys of the table {watched:?} are watched, but {selected:?} is selected: a \
+            "ERR keys of the table {watched:?} are watched, but {selected:?} is selected: a \
              transaction must use one table; UNWATCH first, or SELECT the watched table"
         )))
     }

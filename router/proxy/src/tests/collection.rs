@@ -7,6 +7,7 @@ mod hashes;
 mod large;
 mod limits;
 mod races;
+mod shards;
 mod sort;
 mod streamed;
 mod strings;
@@ -16,6 +17,7 @@ use crate::Failure;
 use crate::collection::{End, List, SortedSet, collect};
 use crate::command::{Context, Job, command};
 use crate::keyspace::{Keyspace, Walk};
+use crate::memory::at_level_3;
 use crate::resp::Reply;
 use crate::tests::Client;
 use bytes::Bytes;
@@ -35,9 +37,10 @@ fn context(client: &Client) -> Context {
 
 /// Returns the context of another proxy, which believes that the cluster is at level 3.
 fn context_at_level_3(client: &Client) -> Context {
-    let cx = context(client);
-    cx.collections.level.hold_at_level_3();
-    cx
+    Context {
+        collections: Default::default(),
+        ..Context::new(&client.shared, at_level_3(client.memory.clone()))
+    }
 }
 
 /// Runs a command, and returns how many of the table's records it has written, and the bytes of their values.
@@ -261,10 +264,12 @@ async fn a_range_by_member_allows_scores_in_the_order_of_the_members() {
 }
 
 #[tokio::test]
-async fn keys_without_a_common_tag_must_share_a_shard() {
+async fn below_level_4_keys_without_a_common_tag_must_share_a_shard() {
     let mut client = Client::new(None);
+    client.memory.is_at_level_3.store(true, Relaxed);
     assert_eq!(client.ask("SADD a 1").await, ":1");
     assert_eq!(client.ask("SMOVE a b 1").await, ":1");
+    assert_ne!(client.memory.holds.load(Relaxed), 0);
     assert!(client.ask("SMOVE b far:c 1").await.starts_with("-CROSSSLOT"));
     assert_eq!(client.ask("SMEMBERS b").await, "*1 $1 1");
 }

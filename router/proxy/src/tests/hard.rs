@@ -228,7 +228,7 @@ async fn what_is_persisted_or_prolonged_outlives_the_tables_default_expiry() {
 #[tokio::test]
 async fn below_level_4_a_hash_that_expires_leaves_no_fields() {
     let mut client = Client::new(None);
-    client.shared.collections.level.hold_at_level_3();
+    client.memory.is_at_level_3.store(true, Ordering::Relaxed);
     client.expect(&[("HSET h f 1 g 2", ":2"), ("EXPIRE h 100", ":1"), ("HSET h i 3", ":1")]).await;
     client.expect(&[("HSET gone f 1", ":1"), ("EXPIRE gone -1", ":1")]).await;
     assert_eq!(client.memory.live_len(), 4);
@@ -273,8 +273,9 @@ async fn an_answer_is_bounded_while_it_is_built() {
 }
 
 #[tokio::test]
-async fn a_command_on_many_keys_works_in_parts() {
+async fn below_level_4_a_command_on_many_keys_works_in_parts() {
     let mut client = Client::new(None);
+    client.memory.is_at_level_3.store(true, Ordering::Relaxed);
     client.ask_long(&format!("MSET{}", named(5000, |n| format!("{n} v")))).await;
     assert!(client.memory.keys_max.swap(0, Ordering::Relaxed) <= 1000);
     let keys = named(5000, |n| n.to_string());
@@ -287,7 +288,7 @@ async fn a_command_on_many_keys_works_in_parts() {
 #[tokio::test]
 async fn a_command_on_many_fields_works_in_parts() {
     let mut client = Client::new(None);
-    client.shared.collections.level.hold_at_level_3();
+    client.memory.is_at_level_3.store(true, Ordering::Relaxed);
     let pairs = named(2000, |n| format!("f{n} v"));
     assert_eq!(client.ask_long(&format!("HSET h{pairs} f0 last")).await, ":2000");
     client.expect(&[("HLEN h", ":2000"), ("HGET h f0", "$4 last")]).await;
@@ -314,7 +315,7 @@ async fn time_is_that_of_the_stores() {
 async fn below_level_4_fields_that_are_written_during_an_interrupted_expire_live_as_long_as_their_hash() {
     for steps in 1.. {
         let mut client = Client::new(None);
-        client.shared.collections.level.hold_at_level_3();
+        client.memory.is_at_level_3.store(true, Ordering::Relaxed);
         client.ask_long(&format!("HSET h{}", named(1900, |n| format!("f{n:04} v")))).await;
         client.expect(&[("EXPIRE h 40", ":1")]).await;
         // Writes come between all steps only if there are no turns.
@@ -324,7 +325,6 @@ async fn below_level_4_fields_that_are_written_during_an_interrupted_expire_live
             collections: Default::default(),
             ..Context::new(&client.shared, client.memory.clone())
         };
-        other.collections.level.hold_at_level_3();
         let mut expire = command(b"expire").expect("known").call(other, words("EXPIRE h 3600"));
         let mut is_complete = false;
         for step in 0..steps {

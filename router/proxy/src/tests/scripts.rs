@@ -42,7 +42,7 @@ async fn a_script_reads_its_own_writes_and_gets_the_types_of_its_protocol() {
 }
 
 #[tokio::test]
-async fn a_script_or_transaction_that_lists_keys_can_change_and_delete_but_not_create_them() {
+async fn below_level_4_a_transaction_that_lists_keys_can_change_and_delete_but_not_create_them() {
     const REFUSAL: &str = "-ERR a script or transaction that calls KEYS or SCAN cannot create a key";
     let steps = [
         ("MSET a:1 v a:2 v b:1 v", "+OK"),
@@ -56,7 +56,9 @@ async fn a_script_or_transaction_that_lists_keys_can_change_and_delete_but_not_c
         ("SCAN 0", "+QUEUED"),
         ("EXEC", "*2 :2 *2 $1 0 *1 $3 b:1"),
     ];
-    expect(&mut Client::new(None), &steps).await;
+    let mut client = Client::new(None);
+    client.memory.is_at_level_3.store(true, std::sync::atomic::Ordering::Relaxed);
+    expect(&mut client, &steps).await;
 }
 
 #[tokio::test]

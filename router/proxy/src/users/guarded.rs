@@ -2,13 +2,13 @@
 
 use super::{User, Who};
 use crate::Failure;
-use crate::keyspace::{Answer, Fields, Keyspace, Scope, Turn, Walk, Walked};
+use crate::keyspace::{Answer, CheckedKeys, Fields, Keyspace, Scope, Turn, Walk, Walked};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use std::net::IpAddr;
 use std::sync::Arc;
 use undb_access::{Pass, Verb};
-use undb_sdk::{Batch, Consistency, Key, Mutation, Record, TurnMode, WriteOutcome};
+use undb_sdk::{Batch, Check, Consistency, Key, Mutation, Record, TurnMode, WriteOutcome};
 
 #[derive(Clone)]
 pub struct Guarded {
@@ -23,6 +23,20 @@ impl Guarded {
     async fn allow<T: Sync>(&self, verb: Verb, all: &[T], hash_key: fn(&T) -> &Bytes) -> Result<(), Failure> {
         let opens = |pass: &Pass| all.iter().all(|one| pass.allows_hash_key(verb, hash_key(one)));
         Ok(self.user.allow(&self.table, self.from, verb, opens).await?)
+    }
+
+    /// Returns the mutations of a batch if the user may apply all of them.
+    async fn allow_batch(&self, batch: Batch) -> Result<Vec<Mutation>, Failure> {
+        let mutations: Vec<Mutation> = batch.into_iter().collect();
+        // MULTI, WATCH and COPY make sure by a condition that what they have read is still so.
+        let opens = |pass: &Pass| {
+            mutations.iter().all(|one| {
+                let verb = if one.is_check() { Verb::Read } else { Verb::Write };
+                pass.allows_hash_key(verb, of_mutation(one))
+            })
+        };
+        self.user.allow(&self.table, self.from, Verb::Write, opens).await?;
+        Ok(mutations)
     }
 
     async fn hold_splits_as_user(&self) -> Result<(), Failure> {
@@ -121,15 +135,8 @@ impl Keyspace for Guarded {
 
     fn write(&self, batch: Batch) -> Answer<'_, WriteOutcome> {
         Box::pin(async move {
-            let mutations: Vec<Mutation> = batch.into_iter().collect();
-            // MULTI, WATCH and COPY make sure by a condition that what they have read is still so.
-            let opens = |pass: &Pass| {
-                mutations.iter().all(|one| {
-                    let verb = if one.is_check() { Verb::Read } else { Verb::Write };
-                    pass.allows_hash_key(verb, of_mutation(one))
-                })
-            };
-            self.user.allow(&self.table, self.from, Verb::Write, opens).await?;
+            let mutations = self.allow_batch(batch).await?;
+            // Only below cluster level 4 does a transaction commit through this call.
             if mutations.iter().any(Mutation::is_check) && !mutations.iter().all(Mutation::is_check) {
                 let pass = self.user.pass(&self.table).await?;
                 // A key that the user cannot write differs from the keys that this batch writes.
@@ -138,6 +145,20 @@ impl Keyspace for Guarded {
                 }
             }
             self.keys.write(mutations.into_iter().collect()).await
+        })
+    }
+
+    fn get_atomic(&self, keys: Vec<Key>, values: bool) -> Answer<'_, Vec<Option<Record>>> {
+        Box::pin(async move {
+            self.allow(Verb::Read, &keys, of_key).await?;
+            self.keys.get_atomic(keys, values).await
+        })
+    }
+
+    fn write_atomic(&self, batch: Batch, checks: Vec<Check>) -> Answer<'_, WriteOutcome> {
+        Box::pin(async move {
+            let mutations = self.allow_batch(batch).await?;
+            self.keys.write_atomic(mutations.into_iter().collect(), checks).await
         })
     }
 
@@ -169,6 +190,16 @@ impl Keyspace for Guarded {
             let (mut page, next) = self.keys.walk(walk, limit).await?;
             page.retain(|found| pass.allows_hash_key(Verb::Read, &found.key.hash));
             Ok((page, next))
+        })
+    }
+
+    /// The checks also cover the keys of others, but they never leave the proxy.
+    fn walk_checked(&self, from: Option<Bytes>, until: Option<Bytes>) -> Answer<'_, CheckedKeys> {
+        Box::pin(async move {
+            let pass = self.user.pass(&self.table).await?;
+            let (mut keys, checks) = self.keys.walk_checked(from, until).await?;
+            keys.retain(|key| pass.allows_hash_key(Verb::Read, &key.hash));
+            Ok((keys, checks))
         })
     }
 

@@ -38,13 +38,13 @@ pub use string::{CHUNK_BYTES, PagedString};
 use undb_types::redis_kind;
 
 /// The kind of a list's top record.
-pub const KIND_LIST: u32 = 3;
+pub const KIND_LIST: u32 = redis_kind::LIST;
 /// The kind of a set's top record.
-pub const KIND_SET: u32 = 4;
+pub const KIND_SET: u32 = redis_kind::SET;
 /// The kind of a sorted set's top record.
-pub const KIND_SORTED_SET: u32 = 5;
+pub const KIND_SORTED_SET: u32 = redis_kind::SORTED_SET;
 /// The kind of a stream's top record.
-pub const KIND_STREAM: u32 = 6;
+pub const KIND_STREAM: u32 = redis_kind::STREAM;
 /// The kind of a page.
 pub const KIND_PAGE: u32 = redis_kind::PAGE;
 /// The kind of an entry in the collector's registry.

@@ -1,7 +1,7 @@
 //! Notices when a watched key that did not exist is created and deleted again, which leaves no trace in the stores.
 //!
 //! It sees only deletions through this proxy. Missing one is safe for isolation, because the key is absent again, as the client
-//! has seen it.
+//! has seen it. `Table::unchanged` cannot replace it: that call cannot tell this key's deletion from that of another key.
 
 use crate::staged::Watched;
 use bytes::Bytes;

@@ -5,11 +5,13 @@
 
 pub mod expiry;
 pub mod rewrite;
+mod shrunk;
 mod streamed;
 
+pub use shrunk::ShrunkHashes;
+
 use super::args::{integer, is, parse_integer};
-use super::model::{FIRST_GENERATION_WRITTEN_AHEAD, Hash, HashFormat, Item, KIND_FIELD, KIND_HASH};
-use super::model::{any_field, field_name, generation_in, top};
+use super::model::{Hash, HashFormat, Item, KIND_HASH, field_name, top};
 use super::number::{add_float, check_increment};
 use super::{ANSWER_BYTES_MAX, Contender, Context, FIELDS_MAX, Outcome};
 use crate::Failure;
@@ -119,38 +121,14 @@ async fn apply(
 
 /// Returns an empty hash in the right format for `len` fields. The key must not exist in the context's transaction.
 pub async fn new_hash(cx: &Context, key: &Bytes, len: u64) -> Result<Hash, Failure> {
-    let hash = fresh(cx, key).await?.ok_or(Failure::CONTENDED)?;
+    cx.drop_unused_fields(key).await?;
+    let (hash, staged) = (Hash::fresh(), cx.transaction()?);
+    staged.assume_empty(key, hash.prefix());
     if len <= SMALL_LEN_MAX || !cx.allows_large_hashes().await {
         return Ok(hash);
     }
-    cx.transaction()?.register(key, hash.generation, KIND_HASH);
+    staged.register(key, hash.generation, KIND_HASH);
     Ok(Hash { format: HashFormat::Registered, ..hash })
-}
-
-/// A new hash; what an interrupted drop left under the key is removed first. `None`: somebody else made
-/// one in the meantime.
-///
-/// IMPORTANT: a generation is seen among the fields before the meta record is read. It is never used
-/// again, so if the meta record does not name it then, it is dead for ever. The other way round, fields
-/// of a hash made in between would be lost.
-async fn fresh(cx: &Context, key: &Bytes) -> Result<Option<Hash>, Failure> {
-    loop {
-        let any = Fields { hash: key.clone(), prefix: any_field(), from: None, values: false };
-        let (left, _) = cx.keys.fields(any, 1).await?;
-        // A record of another kind is none of ours: somebody uses the table through the SDK too.
-        let field = left.first().filter(|found| found.record.kind == KIND_FIELD);
-        let generation = field.and_then(|field| generation_in(&field.key.sort));
-        let Some(unused) = generation.filter(|generation| *generation < FIRST_GENERATION_WRITTEN_AHEAD)
-        else {
-            let hash = Hash::fresh();
-            cx.staged.iter().for_each(|staged| staged.assume_empty(key, hash.prefix()));
-            return Ok(Some(hash));
-        };
-        if !matches!(cx.item(key).await?, Item::Absent) {
-            return Ok(None);
-        }
-        cx.keys.drop_fields(key.clone(), Hash::empty(unused).prefix()).await?;
-    }
 }
 
 fn pairs(args: &[Bytes], name: &str) -> Result<Vec<(Bytes, Option<Bytes>)>, Failure> {
@@ -161,7 +139,7 @@ fn pairs(args: &[Bytes], name: &str) -> Result<Vec<(Bytes, Option<Bytes>)>, Fail
 }
 
 /// Sets fields, removes those without a value, and returns how many have come or gone. If one commit cannot hold them,
-/// and `rewrite` cannot replace the hash, they are changed in parts.
+/// and `streamed` cannot replace the hash, they are changed in parts.
 async fn change_fields(cx: &Context, key: &Bytes, fields: &[(Bytes, Option<Bytes>)]) -> Result<i64, Failure> {
     let (mut rest, mut all_changed) = (fields, 0);
     while !rest.is_empty() {
@@ -169,7 +147,7 @@ async fn change_fields(cx: &Context, key: &Bytes, fields: &[(Bytes, Option<Bytes
             part_len(cx, key, rest, |(name, value)| name.len() + value.as_ref().map_or(0, Bytes::len)).await;
         if len < rest.len()
             && rest.len() == fields.len()
-            && let Some(changed) = Box::pin(rewrite::change_fields(cx, key, fields)).await?
+            && let Some(changed) = Box::pin(streamed::change_fields(cx, key, fields)).await?
         {
             return Ok(changed);
         }
@@ -326,8 +304,13 @@ pub async fn hlen(cx: Context, args: Vec<Bytes>) -> Outcome {
 async fn all(cx: &Context, key: &Bytes, values: bool) -> Result<Vec<(Bytes, Bytes)>, Failure> {
     let mut contender = Contender::reader();
     loop {
-        let Some(hash) = cx.item(key).await?.hash()? else { return Ok(Vec::new()) };
+        let item = cx.item(key).await?;
+        let Some(hash) = item.hash()? else { return Ok(Vec::new()) };
+        if let Some(fields) = shrunk::read(cx, key, &item, values).await? {
+            return Ok(fields);
+        }
         let seen = look(cx, key, hash, values).await?;
+        shrunk::remember(cx, hash, &seen.fields);
         if seen.pages == 1 && seen.fields.len() as u64 == hash.len {
             return Ok(seen.fields);
         }

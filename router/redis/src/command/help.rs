@@ -6,14 +6,13 @@ use super::text::{READ_BYTES_MAX, STRING_BYTES_MAX};
 use super::{ANSWER_BYTES_MAX, commands};
 use crate::staged::PAGES_BYTES_MAX;
 use undb_types::{BATCH_BYTES_MAX, LARGE_BATCH_LEN_MAX, VALUE_BYTES_MAX};
+use undb_types::{TRANSACTION_BYTES_MAX, TRANSACTION_PARTS_MAX, TRANSACTION_RECORDS_MAX};
 
 /// A group of commands: name, words, and what differs; empty: nothing.
 type Group = (&'static str, &'static [(&'static str, &'static str, &'static str)]);
 
 const WALKS: &str = "Reads every key in the table.";
-const ONE_TAG: &str =
-    "Both keys must be in one shard. It copies the value. A hash can have at most 24,000 fields and 8 MiB.";
-const ONE_SHARD: &str = "All keys must be in one shard.";
+const COPIES: &str = "It copies the value. A hash can have at most 24,000 fields and 16 MiB.";
 const SCANS: &str = "The cursor never expires.";
 const CHOOSES: &str = "A negative count is at most 1,000,000.";
 
@@ -29,9 +28,9 @@ const GROUPS: &[Group] = &[
             ("getset", "key value", ""),
             ("getdel", "key", ""),
             ("getex", "key [EX s|PX ms|EXAT s|PXAT ms|PERSIST]", ""),
-            ("mget", "key ...", "A snapshot only if all keys have the same hash tag."),
-            ("mset", "key value ...", "Atomic only for up to 50,000 keys and 8 MiB with one hash tag."),
-            ("msetnx", "key value ...", ONE_SHARD),
+            ("mget", "key ...", "Past the limits below, it reads its keys in parts."),
+            ("mset", "key value ...", "Past the limits below, it writes its keys in parts."),
+            ("msetnx", "key value ...", ""),
             ("append", "key value", ""),
             ("strlen", "key", ""),
             ("getrange", "key start end", ""),
@@ -55,7 +54,7 @@ const GROUPS: &[Group] = &[
         &[
             ("bitcount", "key [start end [BYTE|BIT]]", ""),
             ("bitpos", "key 0|1 [start [end [BYTE|BIT]]]", ""),
-            ("bitop", "AND|OR|XOR|NOT destination key ...", "All keys must be in one shard."),
+            ("bitop", "AND|OR|XOR|NOT destination key ...", ""),
             (
                 "bitfield",
                 "key [GET type offset|SET type offset value|INCRBY type offset amount|OVERFLOW WRAP|SAT|FAIL] ...",
@@ -68,12 +67,8 @@ const GROUPS: &[Group] = &[
         "HyperLogLog",
         &[
             ("pfadd", "key [element ...]", ""),
-            (
-                "pfcount",
-                "key ...",
-                "All keys must be in one shard. The estimate is not cached in the string.",
-            ),
-            ("pfmerge", "destination [key ...]", "All keys must be in one shard."),
+            ("pfcount", "key ...", "The estimate is not cached in the string."),
+            ("pfmerge", "destination [key ...]", ""),
         ],
     ),
     (
@@ -148,7 +143,7 @@ const GROUPS: &[Group] = &[
             ("rpushx", "key element ...", ""),
             ("lpop", "key [count]", ""),
             ("rpop", "key [count]", ""),
-            ("lmpop", "numkeys key ... LEFT|RIGHT [COUNT n]", ONE_SHARD),
+            ("lmpop", "numkeys key ... LEFT|RIGHT [COUNT n]", ""),
             ("llen", "key", ""),
             ("lrange", "key start stop", ""),
             ("lindex", "key index", ""),
@@ -157,13 +152,13 @@ const GROUPS: &[Group] = &[
             ("linsert", "key BEFORE|AFTER pivot element", ""),
             ("lrem", "key count element", ""),
             ("ltrim", "key start stop", ""),
-            ("lmove", "source destination LEFT|RIGHT LEFT|RIGHT", ONE_SHARD),
-            ("rpoplpush", "source destination", ONE_SHARD),
-            ("blpop", "key ... timeout", ONE_SHARD),
-            ("brpop", "key ... timeout", ONE_SHARD),
-            ("blmpop", "timeout numkeys key ... LEFT|RIGHT [COUNT n]", ONE_SHARD),
-            ("blmove", "source destination LEFT|RIGHT LEFT|RIGHT timeout", ONE_SHARD),
-            ("brpoplpush", "source destination timeout", ONE_SHARD),
+            ("lmove", "source destination LEFT|RIGHT LEFT|RIGHT", ""),
+            ("rpoplpush", "source destination", ""),
+            ("blpop", "key ... timeout", ""),
+            ("brpop", "key ... timeout", ""),
+            ("blmpop", "timeout numkeys key ... LEFT|RIGHT [COUNT n]", ""),
+            ("blmove", "source destination LEFT|RIGHT LEFT|RIGHT timeout", ""),
+            ("brpoplpush", "source destination timeout", ""),
         ],
     ),
     (
@@ -172,20 +167,20 @@ const GROUPS: &[Group] = &[
             ("sadd", "key member ...", ""),
             ("srem", "key member ...", ""),
             ("spop", "key [count]", ""),
-            ("smove", "source destination member", ONE_SHARD),
+            ("smove", "source destination member", ""),
             ("scard", "key", ""),
             ("smembers", "key", ""),
             ("sismember", "key member", ""),
             ("smismember", "key member ...", ""),
             ("srandmember", "key [count]", CHOOSES),
             ("sscan", "key cursor [MATCH pattern] [COUNT n]", SCANS),
-            ("sinter", "key ...", ONE_SHARD),
-            ("sunion", "key ...", ONE_SHARD),
-            ("sdiff", "key ...", ONE_SHARD),
-            ("sintercard", "numkeys key ... [LIMIT n]", ONE_SHARD),
-            ("sinterstore", "destination key ...", ONE_SHARD),
-            ("sunionstore", "destination key ...", ONE_SHARD),
-            ("sdiffstore", "destination key ...", ONE_SHARD),
+            ("sinter", "key ...", ""),
+            ("sunion", "key ...", ""),
+            ("sdiff", "key ...", ""),
+            ("sintercard", "numkeys key ... [LIMIT n]", ""),
+            ("sinterstore", "destination key ...", ""),
+            ("sunionstore", "destination key ...", ""),
+            ("sdiffstore", "destination key ...", ""),
         ],
     ),
     (
@@ -203,49 +198,29 @@ const GROUPS: &[Group] = &[
             ("zscan", "key cursor [MATCH pattern] [COUNT n]", SCANS),
             ("zpopmin", "key [count]", ""),
             ("zpopmax", "key [count]", ""),
-            ("zmpop", "numkeys key ... MIN|MAX [COUNT n]", ONE_SHARD),
-            ("bzpopmin", "key ... timeout", ONE_SHARD),
-            ("bzpopmax", "key ... timeout", ONE_SHARD),
-            ("bzmpop", "timeout numkeys key ... MIN|MAX [COUNT n]", ONE_SHARD),
+            ("zmpop", "numkeys key ... MIN|MAX [COUNT n]", ""),
+            ("bzpopmin", "key ... timeout", ""),
+            ("bzpopmax", "key ... timeout", ""),
+            ("bzmpop", "timeout numkeys key ... MIN|MAX [COUNT n]", ""),
             ("zrange", "key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset n] [WITHSCORES]", ""),
             ("zrevrange", "key start stop [WITHSCORES]", ""),
             ("zrangebyscore", "key min max [WITHSCORES] [LIMIT offset n]", ""),
             ("zrevrangebyscore", "key max min [WITHSCORES] [LIMIT offset n]", ""),
             ("zrangebylex", "key min max [LIMIT offset n]", ""),
             ("zrevrangebylex", "key max min [LIMIT offset n]", ""),
-            (
-                "zrangestore",
-                "destination source start stop [BYSCORE|BYLEX] [REV] [LIMIT offset n]",
-                ONE_SHARD,
-            ),
+            ("zrangestore", "destination source start stop [BYSCORE|BYLEX] [REV] [LIMIT offset n]", ""),
             ("zcount", "key min max", ""),
             ("zlexcount", "key min max", ""),
             ("zremrangebyrank", "key start stop", ""),
             ("zremrangebyscore", "key min max", ""),
             ("zremrangebylex", "key min max", ""),
-            (
-                "zunion",
-                "numkeys key ... [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
-                ONE_SHARD,
-            ),
-            (
-                "zinter",
-                "numkeys key ... [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
-                ONE_SHARD,
-            ),
-            ("zdiff", "numkeys key ... [WITHSCORES]", ONE_SHARD),
-            ("zintercard", "numkeys key ... [LIMIT n]", ONE_SHARD),
-            (
-                "zunionstore",
-                "destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX]",
-                ONE_SHARD,
-            ),
-            (
-                "zinterstore",
-                "destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX]",
-                ONE_SHARD,
-            ),
-            ("zdiffstore", "destination numkeys key ...", ONE_SHARD),
+            ("zunion", "numkeys key ... [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]", ""),
+            ("zinter", "numkeys key ... [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]", ""),
+            ("zdiff", "numkeys key ... [WITHSCORES]", ""),
+            ("zintercard", "numkeys key ... [LIMIT n]", ""),
+            ("zunionstore", "destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX]", ""),
+            ("zinterstore", "destination numkeys key ... [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX]", ""),
+            ("zdiffstore", "destination numkeys key ...", ""),
         ],
     ),
     (
@@ -262,7 +237,7 @@ const GROUPS: &[Group] = &[
             ("xlen", "key", ""),
             ("xrange", "key start end [COUNT n]", ""),
             ("xrevrange", "key end start [COUNT n]", ""),
-            ("xread", "[COUNT n] [BLOCK ms] STREAMS key ... id ...", ONE_SHARD),
+            ("xread", "[COUNT n] [BLOCK ms] STREAMS key ... id ...", ""),
             (
                 "xreadgroup",
                 "GROUP group consumer [COUNT n] [BLOCK ms] [NOACK] STREAMS key ... id ...",
@@ -283,9 +258,9 @@ const GROUPS: &[Group] = &[
     (
         "Keys",
         &[
-            ("del", "key ...", "Not atomic across keys."),
+            ("del", "key ...", "See `MSET`."),
             ("unlink", "key ...", "See `DEL`."),
-            ("exists", "key ...", "Not atomic across keys."),
+            ("exists", "key ...", "See `MGET`."),
             ("touch", "key ...", "See `EXISTS`."),
             ("type", "key", ""),
             (
@@ -301,12 +276,12 @@ const GROUPS: &[Group] = &[
             ("expiretime", "key", ""),
             ("pexpiretime", "key", ""),
             ("persist", "key", "See `EXPIRE`."),
-            ("rename", "key newkey", ONE_TAG),
-            ("renamenx", "key newkey", ONE_TAG),
+            ("rename", "key newkey", COPIES),
+            ("renamenx", "key newkey", COPIES),
             (
                 "sort",
                 "key [BY pattern] [LIMIT offset n] [GET pattern ...] [ASC|DESC] [ALPHA] [STORE destination]",
-                "All keys, including those of the patterns, must be in one shard. `ALPHA` compares bytes.",
+                "`ALPHA` compares bytes.",
             ),
             (
                 "sort_ro",
@@ -341,13 +316,13 @@ const GROUPS: &[Group] = &[
     (
         "Transactions",
         &[
-            ("multi", "", ONE_SHARD),
+            ("multi", "", ""),
             ("exec", "", ""),
             ("discard", "", ""),
             (
                 "watch",
                 "key ...",
-                "Keys need the transaction's shard and table. \
+                "The keys must be in the transaction's table. \
                  A key that was created and deleted again through another proxy counts as unchanged.",
             ),
             ("unwatch", "", ""),
@@ -470,7 +445,14 @@ fn tables() -> String {
             "Part of a string that one command reads, not counting runs of zeros for `BITCOUNT` and `BITPOS`",
             mib(READ_BYTES_MAX),
         ),
-        ("Value in a hash, including its key and field name", mib(BATCH_BYTES_MAX)),
+        (
+            "Value in a hash",
+            format!(
+                "Just under {}, and {} with its key and field name below cluster level 4",
+                mib(VALUE_BYTES_MAX),
+                mib(BATCH_BYTES_MAX)
+            ),
+        ),
         (
             "Fields that one command changes in place",
             format!("{PART_LEN_MAX}, with {} in total, and 900 below cluster level 3", mib(PART_BYTES_MAX)),
@@ -480,7 +462,22 @@ fn tables() -> String {
             "Records that a transaction or script watches, reads and writes, counting each key and each field of a hash",
             format!("{LARGE_BATCH_LEN_MAX}, and 1000 below cluster level 3"),
         ),
-        ("Strings and fields written by a transaction or `MSETNX` with several values", mib(BATCH_BYTES_MAX)),
+        (
+            "Strings and fields written by a transaction or script",
+            format!("{}, and {} below cluster level 4", mib(VALUE_BYTES_MAX), mib(BATCH_BYTES_MAX)),
+        ),
+        (
+            "Keys of `MSETNX`, and of an atomic `MSET`, `DEL`, `MGET` or `EXISTS`",
+            format!(
+                "{TRANSACTION_RECORDS_MAX} in {TRANSACTION_PARTS_MAX} shards, with {} written. If `MSET` or `DEL` meets a \
+                 hash, the limits of a script apply",
+                mib(TRANSACTION_BYTES_MAX)
+            ),
+        ),
+        (
+            "Shards of a transaction or script",
+            format!("{TRANSACTION_PARTS_MAX}, and 1 below cluster level 4"),
+        ),
         (
             "Lists, sets, sorted sets and streams read by one command or transaction, or written by it",
             mib(PAGES_BYTES_MAX),

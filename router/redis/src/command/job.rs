@@ -11,7 +11,7 @@ pub use lane::Lanes;
 
 use super::contender::{Contender, PATIENCE};
 use super::model::{Item, top};
-use super::transaction::{require_one_shard, same_slot};
+use super::transaction::{require_one_shard_below_level_4, same_slot};
 use super::{Context, Outcome};
 use crate::Failure;
 use crate::layout::slot;
@@ -83,7 +83,7 @@ impl Job {
     /// Runs the job in the lane of its hash tag.
     pub async fn run(self) -> Outcome {
         let names = self.names();
-        require_one_shard(&self.cx, &names).await?;
+        require_one_shard_below_level_4(&self.cx, &names).await?;
         match names.first().filter(|_| same_slot(&names)) {
             Some(first) => self.run_in(Route::Named(Bytes::copy_from_slice(slot(first)))).await,
             None => self.run_in(Route::Mixed).await,
@@ -114,7 +114,7 @@ impl Job {
 
     /// Runs a job that only reads, without waiting for others.
     pub async fn read(self) -> Outcome {
-        require_one_shard(&self.cx, &self.names()).await?;
+        require_one_shard_below_level_4(&self.cx, &self.names()).await?;
         only(run_all(&[self], &Arc::default(), &mut Contender::reader(), u32::MAX).await)
     }
 
@@ -122,7 +122,7 @@ impl Job {
     pub async fn try_once(self) -> Option<Outcome> {
         let source = PageSource::new(&self.cx);
         match attempt(&[self], &Arc::default(), &source, &Contender::writer(), Splits::Allowed).await {
-            Attempt::Answered(outcomes) => Some(only(outcomes)),
+            Attempt::Answered(outcomes) | Attempt::Unreadable(outcomes) => Some(only(outcomes)),
             Attempt::Conflict(_) | Attempt::Fewer(_) => None,
         }
     }
@@ -130,7 +130,7 @@ impl Job {
     /// Runs the job unless a watched record has changed, in which case the reply is a null array.
     pub async fn run_watching(self, watched: Watched) -> Outcome {
         let names: Vec<Bytes> = watched.keys().map(|key| key.hash.clone()).chain(self.names()).collect();
-        require_one_shard(&self.cx, &names).await?;
+        require_one_shard_below_level_4(&self.cx, &names).await?;
         only(run_all(&[self], &Arc::new(watched), &mut Contender::writer(), u32::MAX).await)
     }
 }
@@ -139,7 +139,7 @@ fn only(mut outcomes: Vec<Outcome>) -> Outcome {
     outcomes.pop().unwrap_or(Err(Failure::INTERRUPTED))
 }
 
-/// Whether a commit on several hash tags holds the table's automatic splits.
+/// Whether, below cluster level 4, a commit on several hash tags holds the table's automatic splits.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Splits {
     Held,
@@ -149,6 +149,8 @@ enum Splits {
 /// How one transaction over some jobs has ended.
 enum Attempt {
     Answered(Vec<Outcome>),
+    /// Nothing has happened, because the keys of one job could not be read. Each job has that failure.
+    Unreadable(Vec<Outcome>),
     /// Nothing has happened, because another write came between. These are the keys that the jobs used.
     Conflict(Vec<Bytes>),
     /// Nothing has happened. The next attempt should take this many jobs.
@@ -161,7 +163,7 @@ fn write_all(jobs: &[Job]) -> BoxFuture<'_, Vec<Outcome>> {
 }
 
 /// Runs jobs in their order, in as few transactions as possible, and returns an outcome for each. If one transaction loses
-/// `conflicts_max` conflicts, its jobs and all later ones have no effect and no outcome.
+/// `conflicts_max` conflicts, or a group with such a limit meets an unavailable shard, its jobs and all later ones have no effect and no outcome.
 async fn run_all(
     jobs: &[Job],
     watched: &Arc<Watched>,
@@ -179,7 +181,8 @@ async fn run_all(
             attempt(group, watched, &source, contender, Splits::Held).await
         };
         match attempt {
-            Attempt::Answered(answered) => {
+            Attempt::Unreadable(failed) if failed.len() > 1 && conflicts_max != u32::MAX => break,
+            Attempt::Answered(answered) | Attempt::Unreadable(answered) => {
                 at_once = 2 * at_once.max(answered.len()).min(GROUP_LEN_MAX);
                 contender.restart();
                 outcomes.extend(answered);
@@ -241,17 +244,27 @@ async fn attempt(
         match staged.failure() {
             _ if staged.is_torn() => return Attempt::Conflict(staged.hash_keys()),
             Some(failure) if !is_refusal(&failure) => {
-                return Attempt::Answered(vec![Err(failure); jobs.len()]);
+                return Attempt::Unreadable(vec![Err(failure); jobs.len()]);
             }
             Some(_) if outcomes.len() > 1 => return Attempt::Fewer(outcomes.len() - 1),
-            Some(failure) => return Attempt::Answered(vec![Err(failure)]),
+            Some(failure) => {
+                // Reads of different moments may have caused a failure that no state of the table would cause.
+                if failure != Failure::SCRIPT_KILLED && Box::pin(staged.is_outdated()).await {
+                    return Attempt::Conflict(staged.hash_keys());
+                }
+                return Attempt::Answered(vec![Err(failure)]);
+            }
             None => {}
         }
+    }
+    // Otherwise any write to the table could make the other jobs lose.
+    if jobs.len() > 1 && staged.must_check_listings() {
+        return Attempt::Fewer(jobs.len() / 2);
     }
     let used = staged.hash_keys();
     let committed = async {
         if splits == Splits::Held {
-            require_one_shard(cx, &used).await?;
+            require_one_shard_below_level_4(cx, &used).await?;
         }
         cx.commit(&staged).await
     };

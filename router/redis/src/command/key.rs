@@ -13,11 +13,16 @@ use undb_sdk::{Batch, Expiry, Mutation, Record};
 
 /// DEL key [key ...], UNLINK the same
 pub async fn del(cx: Context, args: Vec<Bytes>) -> Outcome {
+    if args.len() > 2 && !cx.is_staged() && cx.spans_shards().await {
+        let keys = distinct(&args[1..]);
+        if let Some(changes) = cx.overwrite_together(&keys, &|| deletes(&keys)).await? {
+            let existed = keys.into_iter().zip(changes).filter(|(_, change)| change.existed);
+            return Ok(Reply::Int(announce(&cx, existed.map(|(key, _)| key).collect())));
+        }
+    }
     let mut removed = 0;
     for keys in args[1..].chunks(KEYS_MAX) {
-        let mut keys = keys.to_vec();
-        keys.sort_unstable();
-        keys.dedup();
+        let keys = distinct(keys);
         if let Some(staged) = &cx.staged {
             removed += staged.probe(delete(&cx, keys)).await?;
             continue;
@@ -45,20 +50,37 @@ pub async fn del(cx: Context, args: Vec<Bytes>) -> Outcome {
     Ok(Reply::Int(removed))
 }
 
+fn distinct(keys: &[Bytes]) -> Vec<Bytes> {
+    let mut keys = keys.to_vec();
+    keys.sort_unstable();
+    keys.dedup();
+    keys
+}
+
+fn deletes(keys: &[Bytes]) -> Vec<Mutation> {
+    keys.iter().map(|key| Mutation::delete(top(key))).collect()
+}
+
 /// Deletes distinct keys, and returns how many existed.
 async fn delete(cx: &Context, keys: Vec<Bytes>) -> Result<i64, Failure> {
-    let deletes = keys.iter().map(|key| Mutation::delete(top(key))).collect();
-    let existed = cx.overwrite_each(deletes).await?;
+    Ok(announce(cx, cx.overwrite_each(deletes(&keys)).await?))
+}
+
+/// Tells other clients which keys were deleted, and returns their number.
+fn announce(cx: &Context, existed: Vec<Bytes>) -> i64 {
     for key in existed.iter().filter(|_| !cx.is_staged()) {
         cx.note_deleted(key);
         // A client that is blocked on a stream's consumer group must learn that the group is gone.
         cx.wake(key);
     }
-    Ok(existed.len() as i64)
+    existed.len() as i64
 }
 
 /// EXISTS key [key ...]
 pub async fn exists(cx: Context, args: Vec<Bytes>) -> Outcome {
+    if let Some(heads) = cx.snapshot(&args[1..], false).await? {
+        return Ok(Reply::Int(heads.iter().flatten().count() as i64));
+    }
     let mut count = 0;
     for keys in args[1..].chunks(KEYS_MAX) {
         count += cx.heads(keys).await?.iter().flatten().count();

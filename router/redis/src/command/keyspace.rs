@@ -6,7 +6,7 @@ use super::model::{Item, KEYS_MAX, KIND_HASH, field_name, field_part, top, type_
 use super::{ANSWER_BYTES_MAX, Context, Outcome};
 use crate::Failure;
 use crate::collection::{KIND_LIST, KIND_SET, KIND_SORTED_SET, estimate_bytes, is_collection};
-use crate::keyspace::{Fields, Found, Walk};
+use crate::keyspace::{Fields, Found, Walk, Walked};
 use crate::resp::Reply;
 use bytes::Bytes;
 use futures::future::OptionFuture;
@@ -100,6 +100,14 @@ async fn next_cursor(cx: &Context, position: Option<Bytes>) -> u64 {
     OptionFuture::from(position.map(|position| cx.cursors.put(position))).await.unwrap_or(0)
 }
 
+/// Reads the next page of a walk over the keys.
+async fn walk(cx: &Context, from: Option<Bytes>, limit: usize) -> Result<Walked, Failure> {
+    let is_first_page = from.is_none();
+    let (page, next) = cx.keys.walk(Walk::tops(from), limit).await?;
+    cx.register_orphans(&page, is_first_page);
+    Ok((page, next))
+}
+
 /// The keys of a page: a hash's fields are none.
 fn keys(page: Vec<Found>) -> impl Iterator<Item = Found> {
     page.into_iter().filter(|found| found.key.sort.is_empty())
@@ -130,7 +138,7 @@ pub async fn scan(cx: Context, args: Vec<Bytes>) -> Outcome {
     let words = ScanOptions::parse(&args[2..], true)?;
     let (mut page, mut next) = (Vec::new(), cx.cursors.take(cursor).await?);
     for _ in 0..SCAN_PAGES_MAX {
-        let (records, after) = cx.keys.walk(Walk::tops(next), words.count).await?;
+        let (records, after) = walk(&cx, next, words.count).await?;
         let has_parts = records.iter().any(|found| !found.key.sort.is_empty());
         page.extend(keys(records));
         next = after;
@@ -171,7 +179,7 @@ pub async fn keys_like(cx: Context, args: Vec<Bytes>) -> Outcome {
     let pattern = Arc::new(Glob::new(&args[1])?);
     let (mut from, mut bytes, mut found) = (None, 0, Vec::new());
     loop {
-        let (page, next) = cx.keys.walk(Walk::tops(from), SCAN_COUNT_MAX).await?;
+        let (page, next) = walk(&cx, from, SCAN_COUNT_MAX).await?;
         let page = keys(page).collect();
         for name in names(&cx, Some(&pattern), page).await? {
             bytes += name.len() + size_of::<Reply>();
@@ -191,7 +199,7 @@ pub async fn keys_like(cx: Context, args: Vec<Bytes>) -> Outcome {
 pub async fn dbsize(cx: Context, _args: Vec<Bytes>) -> Outcome {
     let (mut from, mut count) = (None, 0);
     loop {
-        let (page, next) = cx.keys.walk(Walk::tops(from), SCAN_COUNT_MAX).await?;
+        let (page, next) = walk(&cx, from, SCAN_COUNT_MAX).await?;
         count += keys(page).count() as i64;
         if next.is_none() {
             return Ok(Reply::Int(count));

@@ -1,6 +1,7 @@
 //! Decides which formats a command may write, at almost no cost to the command.
 
 use super::Context;
+use crate::Failure;
 use crate::collection::unregister;
 use crate::keyspace::Keyspace;
 use parking_lot::Mutex;
@@ -35,25 +36,24 @@ impl LevelCache {
             }
             last.valid_until = valid_until;
         }
-        let is_reached = match keys.table() {
-            Some(table) => Box::pin(table.require_level(feature, "the format")).await.is_ok(),
-            None => true,
-        };
+        let is_reached = keys.has_feature(feature).await;
         *self.last.lock() = Some(Answer { level, is_reached, valid_until });
         is_reached
     }
 
-    /// Records that a store has refused a feature, because it does not know the cluster's level yet, or the answer was a guess.
-    pub fn note_refusal(&self, feature: Feature) {
+    /// Returns the result of a request that needs a feature, or `None` if a store has refused the feature and done nothing. Such a
+    /// store does not know the cluster's level yet, or the level was a guess. The feature is then left alone for a second.
+    pub fn unless_refused<T>(
+        &self,
+        feature: Feature,
+        result: Result<T, Failure>,
+    ) -> Option<Result<T, Failure>> {
+        if !matches!(result, Err(Failure(_, ErrorCode::NotSupported))) {
+            return Some(result);
+        }
         let valid_until = Instant::now() + REFRESH_INTERVAL;
         *self.last.lock() = Some(Answer { level: feature.level(), is_reached: false, valid_until });
-    }
-
-    /// Pretends that the cluster has not reached level 4. Only tests call this.
-    #[doc(hidden)]
-    pub fn hold_at_level_3(&self) {
-        let valid_until = Instant::now() + Duration::from_secs(86_400);
-        *self.last.lock() = Some(Answer { level: 4, is_reached: false, valid_until });
+        None
     }
 }
 
@@ -61,6 +61,17 @@ impl Context {
     /// Returns false if the cluster's level is known to be too low for a feature.
     pub async fn allows(&self, feature: Feature) -> bool {
         self.collections.level.allows(&*self.whole, feature).await
+    }
+
+    /// Returns true if a command that could also run in parts should be atomic across shards. At a secondary site of an
+    /// active-active table it runs in parts, because a transaction would make it depend on the primary site.
+    pub async fn spans_shards(&self) -> bool {
+        self.allows(Feature::Transactions).await && !self.is_at_secondary_site()
+    }
+
+    /// Returns true if this site takes plain writes, and leaves all others to the primary.
+    pub fn is_at_secondary_site(&self) -> bool {
+        self.whole.table().is_some_and(|table| table.is_at_secondary_site())
     }
 
     /// Returns true if a hash may be entered in the collector's registry. A proxy always has the right to write there, but the

@@ -23,12 +23,14 @@ mod level;
 mod list;
 mod model;
 mod number;
+mod orphans;
 mod overwrite;
 mod positions;
 mod pubsub;
 mod script;
 mod set;
 mod sets;
+mod snapshot;
 mod sort;
 mod stream;
 mod string;
@@ -82,6 +84,9 @@ pub struct Collections {
     lanes: job::Lanes,
     blocked: blocking::Blocked,
     absences: absences::Absences,
+    shrunk_hashes: hash::ShrunkHashes,
+    /// Held while fields without a header are entered in the collector's registry.
+    registering_orphans: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// What all commands of one process share.
@@ -137,15 +142,16 @@ pub struct Context {
     pub own_ms: u64,
     /// What was read for the answer so far.
     pub unwritten: Arc<Unwritten>,
+    /// The client has allowed stale reads.
+    pub is_stale: bool,
 }
 
 impl Context {
     /// The same with reads of this consistency; none: as they are.
     pub fn reading(self, consistency: Option<undb_sdk::Consistency>) -> Self {
-        match consistency.and_then(|consistency| self.keys.reading(consistency)) {
-            Some(keys) => Self { keys, ..self },
-            None => self,
-        }
+        let Some(consistency) = consistency else { return self };
+        let keys = self.keys.reading(consistency).unwrap_or_else(|| self.keys.clone());
+        Self { keys, is_stale: consistency != undb_sdk::Consistency::Linearizable, ..self }
     }
 
     /// In an active-active table, moves a command that writes what it has read to the primary site.
@@ -171,6 +177,7 @@ impl Context {
             cursors: shared.cursors.clone(),
             own_ms,
             unwritten,
+            is_stale: false,
         }
     }
 

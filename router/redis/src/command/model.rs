@@ -92,6 +92,12 @@ impl Hash {
         Self::empty(rand::random_range(0..FIRST_GENERATION_WRITTEN_AHEAD))
     }
 
+    /// Returns an empty, registered hash whose fields may be written before its meta record.
+    pub fn written_ahead() -> Self {
+        let generation = rand::random_range(FIRST_GENERATION_WRITTEN_AHEAD..=u64::MAX);
+        Self { generation, len: 0, format: HashFormat::Registered }
+    }
+
     /// Returns the expiry for the fields that are written while the hash has this one.
     pub fn field_expiry(self, of_hash: Expiry) -> Expiry {
         if self.format == HashFormat::ExpiringFields { of_hash } else { Expiry::Forever }
@@ -262,13 +268,20 @@ impl Context {
     pub async fn hashes_at(&self, keys: &[Bytes]) -> Result<Vec<(Bytes, Hash)>, Failure> {
         let mut hashes = Vec::new();
         for part in keys.chunks(KEYS_MAX) {
+            let mut names = Vec::new();
             for (key, head) in part.iter().zip(self.heads(part).await?) {
-                if self.staged.is_some() && head.as_ref().is_some_and(|record| record.kind == KIND_STREAM) {
-                    self.wake(key);
+                match head.map(|record| record.kind) {
+                    Some(KIND_STREAM) if self.is_staged() => self.wake(key),
+                    Some(KIND_HASH) => names.push(key),
+                    _ => {}
                 }
-                if head.is_some_and(|record| record.kind == KIND_HASH)
-                    && let Item::Hash(hash, _) = self.item(key).await?
-                {
+            }
+            if names.is_empty() {
+                continue;
+            }
+            let tops: Vec<Key> = names.iter().copied().map(top).collect();
+            for (key, record) in names.into_iter().zip(self.keys.get(tops, true).await?) {
+                if let Item::Hash(hash, _) = Item::from_record(record)? {
                     hashes.push((key.clone(), hash));
                 }
             }
@@ -276,7 +289,7 @@ impl Context {
         Ok(hashes)
     }
 
-    /// Records of one hash tag with their values, as they were at one moment.
+    /// Records with their values, as they were at one moment.
     pub async fn view(&self, keys: &[Key]) -> Result<Vec<Option<Record>>, Failure> {
         if keys.len() <= VIEW_KEYS_MAX {
             match self.keys.view(keys.to_vec()).await {
@@ -381,7 +394,8 @@ impl Context {
     }
 }
 
-fn value_bytes(found: &[Option<Record>]) -> usize {
+/// Returns the size of the values that were read.
+pub fn value_bytes(found: &[Option<Record>]) -> usize {
     found.iter().flatten().map(|record| record.value.len()).sum()
 }
 

@@ -4,15 +4,16 @@
 //! the same commit or enters them in the collector's registry. The other types need nothing, because their pages are registered.
 
 use super::model::KIND_HASH;
-use super::{Context, Job, Work, same_slot};
+use super::{Context, Job, Work};
 use crate::Failure;
+use crate::layout::placed;
 use crate::resp::Reply;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join, join_all};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use undb_sdk::{ErrorCode, Key, Mutation, SiteSession, WriteOutcome};
+use undb_sdk::{Change, ErrorCode, Key, Mutation, Partitioning, SiteSession, WriteOutcome};
 use undb_types::Feature;
 
 /// Makes a batch fail with `Failure::WRONG_TYPE` if the mutation's key holds a hash. It needs `Feature::KindGuards`.
@@ -20,37 +21,68 @@ pub fn unless_hash(mutation: Mutation) -> Mutation {
     mutation.unless_kinds(1 << KIND_HASH)
 }
 
+/// Returns one mutation for each key of a write. It is called again only if the write must be repeated, which saves a copy.
+pub type Mutations<'a> = &'a (dyn Fn() -> Vec<Mutation> + Sync);
+
 fn names(mutations: &[Mutation]) -> Vec<Bytes> {
     mutations.iter().map(|mutation| mutation.key().hash.clone()).collect()
 }
 
 impl Context {
-    /// Atomically replaces or deletes distinct keys of one shard, whatever they hold. Outside a transaction, keys without a
-    /// common hash tag are refused with `Failure::WRONG_TYPE` if one holds a hash and another client changes one of them.
-    /// The caller must then write fewer at a time.
+    /// Atomically replaces or deletes distinct keys, whatever they hold. They must be in one shard unless `spans_shards` is true.
     pub async fn overwrite(&self, mutations: Vec<Mutation>) -> Result<WriteOutcome, Failure> {
-        let keys = names(&mutations);
+        self.overwrite_keys(&names(&mutations), &|| mutations.clone()).await
+    }
+
+    /// Like `overwrite`, for a caller that has the keys.
+    pub async fn overwrite_keys(
+        &self,
+        keys: &[Bytes],
+        mutations: Mutations<'_>,
+    ) -> Result<WriteOutcome, Failure> {
         if self.is_staged() {
-            return Box::pin(self.stage_overwrite(&keys, mutations)).await;
+            return Box::pin(self.stage_overwrite(keys, mutations())).await;
         }
-        let written = if self.allows(Feature::KindGuards).await {
-            match self.keys.write(mutations.iter().cloned().map(unless_hash).collect()).await {
-                Err(Failure(_, ErrorCode::WrongKind)) => {
-                    Box::pin(self.overwrite_hashes(&keys, mutations)).await
-                }
-                Err(Failure(_, ErrorCode::NotSupported)) => {
-                    self.collections.level.note_refusal(Feature::KindGuards);
-                    Box::pin(self.overwrite_unguarded(&keys, mutations)).await
-                }
-                written => written,
+        let mut guarded = None;
+        if self.allows(Feature::KindGuards).await {
+            let batch = mutations().into_iter().map(unless_hash).collect();
+            let write = match keys.len() > 1 && !self.is_at_secondary_site() {
+                true => self.keys.write_atomic(batch, Vec::new()),
+                false => self.keys.write(batch),
+            };
+            guarded = self.collections.level.unless_refused(Feature::KindGuards, write.await);
+        }
+        let written = match guarded {
+            Some(Err(Failure(_, ErrorCode::WrongKind))) => {
+                Box::pin(self.overwrite_hashes(keys, mutations())).await
             }
-        } else {
-            Box::pin(self.overwrite_unguarded(&keys, mutations)).await
+            Some(written) => written,
+            None => Box::pin(self.overwrite_unguarded(keys, mutations())).await,
         };
         // A key may have held a stream with blocked readers. Telling the other proxies would cost every SET a message, so
         // their readers find out at their periodic check.
-        self.bus.wake_locally(&keys);
+        self.bus.wake_locally(keys);
         written
+    }
+
+    /// Like `overwrite_keys` for unconditional writes. Returns `None`, and changes nothing, if they are only possible in parts.
+    pub async fn overwrite_together(
+        &self,
+        keys: &[Bytes],
+        mutations: Mutations<'_>,
+    ) -> Result<Option<Vec<Change>>, Failure> {
+        match self.overwrite_keys(keys, mutations).await {
+            Ok(WriteOutcome::Applied(changes)) => Ok(Some(changes)),
+            Ok(WriteOutcome::ConditionFailed { .. }) => Err(Failure::CONTENDED),
+            Err(Failure(_, ErrorCode::TooLarge | ErrorCode::InvalidArgument)) => {
+                // A key or value that no part could hold must not leave the other parts written.
+                for mutation in mutations() {
+                    mutation.map_key(placed).encode(Partitioning::Hash)?;
+                }
+                Ok(None)
+            }
+            Err(failure) => Err(failure),
+        }
     }
 
     /// Like `overwrite` for unconditional writes in any shards, which are not atomic together. Returns the keys that existed.
@@ -71,7 +103,6 @@ impl Context {
                     }
                     Ok(WriteOutcome::ConditionFailed { .. }) => return Err(Failure::CONTENDED),
                     Err(failure) if keys.len() == 1 || self.is_staged() => return Err(failure),
-                    Err(Failure(_, ErrorCode::WrongKind)) => groups = (0..keys.len()).collect(),
                     Err(Failure(_, ErrorCode::InvalidArgument | ErrorCode::TooLarge)) if is_one_shard => {
                         groups = (0..keys.len()).map(|index| 2 * index / keys.len()).collect();
                     }
@@ -119,12 +150,7 @@ impl Context {
         });
         let cx =
             Context { keys: self.keys.unconfined().unwrap_or_else(|| self.keys.clone()), ..self.clone() };
-        let job = Job::new(cx, keys.iter().map(|key| (key.clone(), false)).collect(), work);
-        // Keys that merely happen to share a shard must not hold the table's splits.
-        match same_slot(keys) {
-            true => job.run_alone().await?,
-            false => job.try_once().await.ok_or(Failure::WRONG_TYPE)??,
-        };
+        Job::new(cx, keys.iter().map(|key| (key.clone(), false)).collect(), work).run_alone().await?;
         let (staged, mut outcome) = last_attempt.lock().take().ok_or(Failure::INTERRUPTED)?;
         if let WriteOutcome::Applied(changes) = &mut outcome {
             for (change, key) in changes.iter_mut().zip(keys) {

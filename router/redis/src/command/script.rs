@@ -112,9 +112,12 @@ async fn run(
             }
         }
     };
+    let staged = cx.transaction()?;
     tokio::select! {
         outcome = steps => outcome,
-        () = table.killed() => Err(Failure::new("ERR Script killed by user with SCRIPT KILL...")),
+        () = table.killed() => Err(Failure::SCRIPT_KILLED),
+        // Reads of different moments can keep a script in a loop that it would otherwise leave.
+        () = staged.until_outdated() => Err(Failure::CONTENDED),
     }
 }
 

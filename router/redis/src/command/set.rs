@@ -2,13 +2,13 @@
 
 use super::args::{Unit, expire_in_future, is};
 use super::model::{Item, put_text, top};
-use super::transaction::{require_one_shard, same_slot};
+use super::transaction::{require_one_shard_below_level_4, same_slot};
 use super::{Context, Outcome};
 use crate::Failure;
 use crate::resp::Reply;
 use bytes::Bytes;
-use undb_sdk::{Batch, ErrorCode, Expect, Expiry, Mutation, PutOptions};
-use undb_types::{BATCH_LEN_MAX, LARGE_BATCH_LEN_MAX};
+use undb_sdk::{Batch, Expect, Expiry, Mutation, PutOptions};
+use undb_types::{BATCH_LEN_MAX, Feature, LARGE_BATCH_LEN_MAX};
 
 #[derive(Default)]
 struct Options {
@@ -106,8 +106,11 @@ pub async fn set(cx: Context, args: Vec<Bytes>) -> Outcome {
 async fn put(cx: Context, key: &Bytes, value: &Bytes, expiry: Expiry) -> Outcome {
     let (name, value) = (key.clone(), value.clone());
     let work = move |cx: Context| {
-        let put = put_text(&name, value.clone(), expiry);
-        async move { cx.overwrite(vec![put]).await.map(|_| Reply::OK) }
+        let (key, value) = (name.clone(), value.clone());
+        async move {
+            let put = || vec![put_text(&key, value.clone(), expiry)];
+            cx.overwrite_keys(std::slice::from_ref(&key), &put).await.map(|_| Reply::OK)
+        }
     };
     // A job would move the put to the primary site of an active-active table.
     if cx.is_staged() || cx.keys.at_primary().is_some() {
@@ -163,21 +166,19 @@ pub async fn getset(cx: Context, args: Vec<Bytes>) -> Outcome {
     set_get(cx, &args[1], &args[2], Expiry::Never, None).await
 }
 
-/// MSET key value [key value ...]: atomic with one hash tag, else each key by itself.
+/// MSET key value [key value ...]: atomic within the limits of a transaction. Below cluster level 4, that needs one hash tag.
 pub async fn mset(cx: Context, args: Vec<Bytes>) -> Outcome {
     let pairs: Vec<_> = pairs(&args, "mset")?.collect();
-    let is_together = same_slot(pairs.iter().map(|(key, _)| *key))
-        && (pairs.len() <= BATCH_LEN_MAX
-            || (pairs.len() <= LARGE_BATCH_LEN_MAX && cx.takes_large_batches().await));
+    let keys: Vec<Bytes> = pairs.iter().map(|(key, _)| (*key).clone()).collect();
+    let is_together = cx.spans_shards().await
+        || same_slot(&keys)
+            && (keys.len() <= BATCH_LEN_MAX
+                || (keys.len() <= LARGE_BATCH_LEN_MAX && cx.takes_large_batches().await));
     let puts = |part: &[(&Bytes, &Bytes)]| -> Vec<Mutation> {
         part.iter().map(|(key, value)| put_text(key, (*value).clone(), Expiry::Never)).collect()
     };
-    if is_together {
-        match cx.overwrite(puts(&pairs)).await {
-            // Too much for one batch, or a table without hash tags: nothing was sent.
-            Err(Failure(_, ErrorCode::TooLarge | ErrorCode::InvalidArgument)) => {}
-            written => return written.map(|_| Reply::OK),
-        }
+    if is_together && cx.overwrite_together(&keys, &|| puts(&pairs)).await?.is_some() {
+        return Ok(Reply::OK);
     }
     // In parts, so that others are served in between.
     for part in pairs.chunks(BATCH_LEN_MAX) {
@@ -186,13 +187,20 @@ pub async fn mset(cx: Context, args: Vec<Bytes>) -> Outcome {
     Ok(Reply::OK)
 }
 
-/// MSETNX key value [key value ...]: all keys must lie in one shard.
+/// MSETNX key value [key value ...]
 pub async fn msetnx(cx: Context, args: Vec<Bytes>) -> Outcome {
     let batch = pairs(&args, "msetnx")?
         .map(|(key, value)| Mutation::put_with(top(key), value.clone(), PutOptions::new().if_absent()));
-    let batch = batch.collect();
+    let batch: Batch = batch.collect();
     if !cx.is_staged() {
-        require_one_shard(&cx, &args[1..].iter().step_by(2).cloned().collect::<Vec<_>>()).await?;
+        if cx.allows(Feature::Transactions).await {
+            let written = cx.keys.write_atomic(batch.clone(), Vec::new()).await;
+            if let Some(written) = cx.collections.level.unless_refused(Feature::Transactions, written) {
+                return Ok(Reply::flag(written?.is_applied()));
+            }
+        }
+        require_one_shard_below_level_4(&cx, &args[1..].iter().step_by(2).cloned().collect::<Vec<_>>())
+            .await?;
     }
     Ok(Reply::flag(cx.keys.write(batch).await?.is_applied()))
 }

@@ -12,6 +12,7 @@ use crate::resp::Reply;
 use bytes::{Bytes, BytesMut};
 use std::ops::Range;
 use undb_sdk::{Consistency, Expiry, Mutation, Record};
+use undb_types::LARGE_BATCH_LEN_MAX;
 
 /// GET key
 pub async fn get(cx: Context, args: Vec<Bytes>) -> Outcome {
@@ -24,12 +25,14 @@ pub async fn get_each(cx: Context, keys: Vec<Bytes>) -> Vec<Reply> {
     let (mut replies, mut paged_bytes) = (Vec::with_capacity(keys.len()), 0);
     for (key, found) in keys.iter().zip(found) {
         let text = match found.and_then(Item::from_record) {
-            Ok(item) if item.is_paged_string() => Box::pin(cx.text(key)).await.and_then(|text| {
-                let bytes = paged_bytes + text.as_ref().map_or(0, |text| text.value.len());
-                cx.unwritten.grow_to(bytes)?;
-                paged_bytes = bytes;
-                Ok(text)
-            }),
+            Ok(Item::Collection(record)) if is_paged_string(&record) => {
+                Box::pin(cx.paged_text(key, record)).await.and_then(|text| {
+                    let bytes = paged_bytes + text.as_ref().map_or(0, |text| text.value.len());
+                    cx.unwritten.grow_to(bytes)?;
+                    paged_bytes = bytes;
+                    Ok(text)
+                })
+            }
             item => item.and_then(Item::text),
         };
         replies.push(
@@ -42,14 +45,18 @@ pub async fn get_each(cx: Context, keys: Vec<Bytes>) -> Vec<Reply> {
 /// MGET key [key ...]
 pub async fn mget(cx: Context, args: Vec<Bytes>) -> Outcome {
     let keys = &args[1..];
-    if keys.len() == 1 || !same_slot(keys) {
+    let tops = || keys.iter().map(top).collect::<Vec<_>>();
+    let found = if keys.len() > 1 && same_slot(keys) {
+        cx.view(&tops()).await?
+    } else if let Some(found) = cx.snapshot(keys, true).await? {
+        found
+    } else {
         return values(&cx, keys, cx.records(keys, top, true).await?).await;
-    }
-    let tops: Vec<_> = keys.iter().map(top).collect();
-    let found = cx.view(&tops).await?;
+    };
     let needs_transaction = !cx.is_staged()
+        && keys.len() <= LARGE_BATCH_LEN_MAX
         && found.iter().flatten().any(is_paged_string)
-        && cx.keys.shards(&tops).windows(2).all(|pair| pair[0] == pair[1]);
+        && (cx.spans_shards().await || cx.keys.shards(&tops()).windows(2).all(|pair| pair[0] == pair[1]));
     if !needs_transaction {
         return values(&cx, keys, found).await;
     }

@@ -118,19 +118,30 @@ async fn open(
 impl Context {
     /// Reads parts of a string as they were at one moment. Another type is an error.
     pub async fn excerpt(&self, key: &Bytes, wanted: Wanted<'_>) -> Result<Option<Excerpt>, Failure> {
-        let item = self.item(key).await?;
-        if item.is_paged_string() {
-            return Box::pin(self.paged_excerpt(key, wanted)).await;
+        match self.item(key).await? {
+            Item::Collection(record) if is_paged_string(&record) => {
+                Box::pin(self.paged_excerpt(key, record, wanted)).await
+            }
+            item => Ok(open(self, key, item, wanted).await?.map(|(excerpt, _)| excerpt)),
         }
-        Ok(open(self, key, item, wanted).await?.map(|(excerpt, _)| excerpt))
     }
 
-    async fn paged_excerpt(&self, key: &Bytes, wanted: Wanted<'_>) -> Result<Option<Excerpt>, Failure> {
+    /// `record` is the top record that this context has just read.
+    async fn paged_excerpt(
+        &self,
+        key: &Bytes,
+        record: Record,
+        wanted: Wanted<'_>,
+    ) -> Result<Option<Excerpt>, Failure> {
         // A stale read could get the top record and its pages from different times.
         let current = self.clone().reading(Some(Consistency::Linearizable));
         let (source, mut contender) = (PageSource::new(&current), Contender::reader());
+        let mut known = Some(record).filter(|_| !self.is_stale && !self.is_staged());
         loop {
             let staged = self.staged.clone().unwrap_or_else(|| current.begin(Arc::default(), source.clone()));
+            if let Some(record) = known.take() {
+                staged.assume_read(top(key), record);
+            }
             let cx = current.inside(&staged);
             let opened = open(&cx, key, cx.item(key).await?, wanted).await;
             // One top record and the immutable pages that it refers to need no commit.
@@ -143,12 +154,17 @@ impl Context {
 
     /// Reads a whole string as if it were one record. Another type is an error.
     pub async fn text(&self, key: &Bytes) -> Result<Option<Record>, Failure> {
-        let item = self.item(key).await?;
-        if item.is_paged_string() { Box::pin(self.paged_text(key)).await } else { item.text() }
+        match self.item(key).await? {
+            Item::Collection(record) if is_paged_string(&record) => {
+                Box::pin(self.paged_text(key, record)).await
+            }
+            item => item.text(),
+        }
     }
 
-    async fn paged_text(&self, key: &Bytes) -> Result<Option<Record>, Failure> {
-        let Some(excerpt) = self.paged_excerpt(key, &|len| whole(len, READ_BYTES_MAX)).await? else {
+    /// Reads the whole paged string whose top record this context has just read.
+    pub(super) async fn paged_text(&self, key: &Bytes, record: Record) -> Result<Option<Record>, Failure> {
+        let Some(excerpt) = self.paged_excerpt(key, record, &|len| whole(len, READ_BYTES_MAX)).await? else {
             return Ok(None);
         };
         self.unwritten.grow_to(excerpt.len.min(READ_BYTES_MAX))?;
@@ -163,8 +179,8 @@ impl Context {
     ) -> Result<Vec<Option<Record>>, Failure> {
         let mut bytes: usize = records.iter().flatten().map(|record| record.value.len()).sum();
         for (key, record) in keys.iter().zip(&mut records) {
-            if record.as_ref().is_some_and(is_paged_string) {
-                *record = match Box::pin(self.paged_text(key)).await {
+            if let Some(paged) = record.take_if(|record| is_paged_string(record)) {
+                *record = match Box::pin(self.paged_text(key, paged)).await {
                     // The key has got another type since it was read.
                     Err(failure) if failure == Failure::WRONG_TYPE => None,
                     text => text?,

@@ -1,4 +1,4 @@
-//! MULTI, EXEC and WATCH, and what all transactions need: one shard, a beginning and a commit.
+//! MULTI, EXEC and WATCH, and what all transactions need: a beginning and a commit.
 
 use super::hash::names_of;
 use super::job::Job;
@@ -12,7 +12,7 @@ use crate::staged::{Committed, PageSource, Staged, Watched};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use std::sync::Arc;
-use undb_types::{BATCH_LEN_MAX, LARGE_BATCH_LEN_MAX};
+use undb_types::{BATCH_LEN_MAX, Feature, LARGE_BATCH_LEN_MAX};
 
 /// What runs a command on a table.
 pub type RunTable = fn(Context, Vec<Bytes>) -> BoxFuture<'static, Outcome>;
@@ -43,9 +43,10 @@ pub fn check_key_count(keys: &[Bytes]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Fails unless the keys are in one shard. If only the table's present shape puts them there, its automatic splits are held.
-pub async fn require_one_shard(cx: &Context, keys: &[Bytes]) -> Result<(), Failure> {
-    if same_slot(keys) {
+/// Below cluster level 4, fails unless the keys are in one shard. If only the table's present shape puts them there, its automatic
+/// splits are held.
+pub async fn require_one_shard_below_level_4(cx: &Context, keys: &[Bytes]) -> Result<(), Failure> {
+    if same_slot(keys) || cx.allows(Feature::Transactions).await {
         return Ok(());
     }
     let tops: Vec<_> = keys.iter().map(super::top).collect();

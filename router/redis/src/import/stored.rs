@@ -3,9 +3,8 @@
 use super::{ImportError, Importer};
 use crate::Failure;
 use crate::collection::{PageId, REGISTRY, ScannedCollection};
-use crate::command::{self, Context, FIRST_GENERATION_WRITTEN_AHEAD, Hash, Job, KIND_HASH, Work};
+use crate::command::{self, Context, Hash, Job, KIND_HASH, Work};
 use crate::command::{any_field, generation_in, restore_hash};
-use crate::keyspace::Fields;
 use crate::layout::{Tagged, named, placed};
 use crate::resp::Reply;
 use bytes::Bytes;
@@ -98,26 +97,7 @@ impl Importer {
     pub fn remove_unused_fields<'a>(&'a self, top: &'a Key) -> BoxFuture<'a, Result<(), ImportError>> {
         Box::pin(async move {
             let Some((cx, name)) = self.locate(top) else { return Ok(()) };
-            loop {
-                let any = Fields { hash: name.clone(), prefix: any_field(), from: None, values: false };
-                let field = cx
-                    .keys
-                    .fields(any, 1)
-                    .await?
-                    .0
-                    .pop()
-                    .filter(|found| found.record.kind == redis_kind::FIELD);
-                let generation = field.and_then(|field| generation_in(&field.key.sort));
-                let Some(generation) = generation.filter(|found| *found < FIRST_GENERATION_WRITTEN_AHEAD)
-                else {
-                    return Ok(());
-                };
-                // The top record is read after the field, so a hash that was created meanwhile keeps its fields.
-                if cx.hash_at(&name).await?.is_some_and(|hash| hash.generation == generation) {
-                    return Ok(());
-                }
-                cx.keys.drop_fields(name.clone(), Hash::empty(generation).prefix()).await?;
-            }
+            Ok(cx.drop_unused_fields(&name).await?)
         })
     }
 

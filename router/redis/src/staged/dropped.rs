@@ -4,7 +4,7 @@
 //! generation is in the collector's registry until then.
 
 use super::Staged;
-use super::pages::Registration;
+use super::registration::{Generation, Registration};
 use crate::Failure;
 use crate::collection::unregister;
 use crate::command::{KIND_HASH, generation_in};
@@ -75,7 +75,7 @@ impl Staged {
 
     /// Enters generations in the registry. A failure is ignored, because a deletion must not depend on the registry's shard.
     pub(super) async fn register_dropped(&self, dropped: &[Dropped]) {
-        let generations: Vec<Registration> = dropped
+        let generations: Vec<Generation> = dropped
             .iter()
             .filter_map(|(key, prefix)| Some((key.clone(), generation_in(prefix)?, KIND_HASH)))
             .collect();
@@ -84,8 +84,7 @@ impl Staged {
         }
         let registered = async {
             self.registry().admit_collections().await?;
-            self.check_may_register(&generations).await?;
-            self.write_registry(&generations, true).await
+            Registration::new(&self.table, self.registry(), self.own_ms, generations, true).await
         };
         if let Err(failure) = registered.await {
             tracing::debug!(reason = %failure.0, "failed to tell the collector about the fields of a deleted hash");
@@ -97,6 +96,7 @@ impl Staged {
         let remove = |(key, prefix): Dropped| async move {
             let entry = generation_in(&prefix).map(unregister);
             let removed = async {
+                self.until_applied(vec![key.clone()]).await?;
                 self.table.drop_fields(key, prefix).await?;
                 self.registry().write_each(entry.into_iter().collect()).await
             };

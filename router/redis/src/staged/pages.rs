@@ -4,39 +4,43 @@
 //! pages are written before it and replaced ones are removed after it. A crash in between leaves only pages that nothing refers
 //! to, and they are removed with their collection.
 
+use super::registration::{Generation, Registration};
 use super::{Staged, version};
 use crate::Failure;
-use crate::collection::{KIND_PAGE, PageCache, PageId, register};
+use crate::collection::{KIND_PAGE, PageCache, PageId};
 use crate::command::{Context, LevelCache, top};
 use crate::keyspace::Keyspace;
 use crate::room::Unwritten;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, LazyLock};
-use std::time::{Duration, Instant};
-use undb_sdk::{Batch, ErrorCode, Expect, Expiry, Key, Mutation, PutOptions, WriteOutcome};
-use undb_types::{BATCH_BYTES_MAX, BATCH_LEN_MAX, Feature, LARGE_BATCH_LEN_MAX};
+use undb_sdk::{Batch, Check, ErrorCode, Expect, Expiry, Key, Mutation, PutOptions, WriteOutcome};
+use undb_types::{BATCH_BYTES_MAX, BATCH_LEN_MAX, LARGE_BATCH_LEN_MAX};
 
 /// The most bytes of pages that one transaction reads, and the most that it writes.
 pub const BYTES_MAX: usize = 128 << 20;
 const READ_AT_ONCE: usize = 512;
 /// What a mutation counts for in addition to its key and value.
 const MUTATION_BYTES: usize = 64;
-/// A commit that takes longer gives up, because the collector might otherwise remove its new pages.
-pub const COMMIT_TIME_MAX: Duration = Duration::from_secs(120);
-/// An import or a streamed copy renews its registry entries this often, and `COMMIT_TIME_MAX` counts from the last renewal.
-pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Returns true if a write that fails in this way has certainly not been applied.
 pub fn is_refusal(failure: &Failure) -> bool {
     use ErrorCode::{
-        DiskFull, InvalidArgument, PermissionDenied, QuotaExceeded, TableFull, TooLarge, WrongKind,
+        DiskFull, InvalidArgument, NotSupported, PermissionDenied, QuotaExceeded, TableFull, TooLarge,
+        WrongKind,
     };
     matches!(
         failure.1,
-        InvalidArgument | TooLarge | PermissionDenied | WrongKind | QuotaExceeded | DiskFull | TableFull
+        InvalidArgument
+            | TooLarge
+            | PermissionDenied
+            | WrongKind
+            | QuotaExceeded
+            | DiskFull
+            | TableFull
+            | NotSupported
     )
 }
 
@@ -50,9 +54,9 @@ pub struct PageSource {
     fetched: Mutex<(HashMap<PageId, Bytes>, usize)>,
     /// Counts the fetched pages against the memory that the proxy has for all its clients.
     unwritten: Option<Arc<Unwritten>>,
-    /// Lifts the limits on the size and the duration of a write.
+    /// Lifts the limit on the size of a write.
     is_import: bool,
-    level: Arc<LevelCache>,
+    pub(super) level: Arc<LevelCache>,
 }
 
 impl PageSource {
@@ -74,8 +78,8 @@ impl PageSource {
     }
 }
 
-/// The key of a value, its generation, and the kind of its top record.
-pub(super) type Registration = (Bytes, u64, u32);
+/// An unconditional mutation, and what it adds to the size of a batch.
+type SizedMutation = (Mutation, usize);
 
 /// What a transaction does to pages. Each comes with the key of its collection.
 #[derive(Default)]
@@ -83,7 +87,7 @@ pub(super) struct PageChanges {
     added: HashMap<PageId, (Bytes, Bytes)>,
     added_bytes: usize,
     removed: Vec<(PageId, Bytes)>,
-    registered: Vec<Registration>,
+    registered: Vec<Generation>,
     /// Puts of other records that are committed like pages, each with the size of its value.
     unreferenced: Vec<(Mutation, usize)>,
     /// How many more pages it may read before they are needed.
@@ -231,20 +235,13 @@ impl Staged {
         self.state.lock().pages.unreferenced.extend(puts);
     }
 
-    pub(super) async fn allows_guards(&self) -> bool {
-        self.source.level.allows(&**self.registry(), Feature::KindGuards).await
-    }
-
-    pub(super) fn note_guards_refused(&self) {
-        self.source.level.note_refusal(Feature::KindGuards);
-    }
-
     /// Writes the transaction's batch, of about `bytes`, together with its pages. The index of a failed condition is one of `records`.
     pub(super) async fn write_with_pages(
         &self,
         mut records: Vec<Mutation>,
         bytes: usize,
         is_shrinking: bool,
+        is_at_level_4: bool,
     ) -> Result<WriteOutcome, Failure> {
         if records.len() > LARGE_BATCH_LEN_MAX {
             let message = format!(
@@ -254,7 +251,7 @@ impl Staged {
             );
             return Err(Failure(message.into(), ErrorCode::TooLarge));
         }
-        let (mut began, changes) = (Instant::now(), std::mem::take(&mut self.state.lock().pages));
+        let changes = std::mem::take(&mut self.state.lock().pages);
         // A commit that only shortens collections may exceed a quota, so that a full table can be emptied.
         let may_overdraw = |mutation: Mutation| if is_shrinking { mutation.overdrawing() } else { mutation };
         let put = |(id, (key, page)): (&PageId, &(Bytes, Bytes))| {
@@ -274,30 +271,41 @@ impl Staged {
         }
         let mut deletes: Vec<_> = changes.removed.iter().map(|(id, key)| delete(id.key(key))).collect();
 
-        self.check_may_register(&changes.registered).await?;
-        self.write_registry(&changes.registered, is_shrinking).await?;
+        let generations = changes.registered.clone();
+        let mut registration =
+            Registration::new(&self.table, self.registry(), self.own_ms, generations, is_shrinking).await?;
         let is_together = records.len() + puts.len() + deletes.len() <= BATCH_LEN_MAX
             && bytes + puts.iter().chain(&deletes).map(|(_, bytes)| bytes).sum::<usize>()
                 <= BATCH_BYTES_MAX / 2;
-        let prepared = if is_together {
-            records
-                .extend(puts.into_iter().chain(std::mem::take(&mut deletes)).map(|(mutation, _)| mutation));
-            Ok(())
-        } else {
-            // FLUSHDB may remove the pages before the commit, which the condition on a key that was absent would not notice.
-            let first = puts.first().filter(|_| records.len() < LARGE_BATCH_LEN_MAX);
-            records.extend(first.map(|(put, _)| Mutation::check(put.key(), Expect::Present)));
-            self.write_ahead(puts, &changes.registered, &mut began).await
-        };
-        let outcome = match prepared {
-            Ok(()) if began.elapsed() > COMMIT_TIME_MAX => {
-                Err(Failure::new("ERR the write took too long and was not applied; write less at a time"))
+        let prepared = async {
+            if is_together {
+                records.extend(
+                    puts.into_iter().chain(std::mem::take(&mut deletes)).map(|(mutation, _)| mutation),
+                );
+            } else {
+                for puts in self.by_shard(puts) {
+                    // FLUSHDB may remove the pages before the commit, which the condition on a key that was absent would not notice.
+                    let first = puts.first().filter(|_| records.len() < LARGE_BATCH_LEN_MAX);
+                    records.extend(first.map(|(put, _)| Mutation::check(put.key(), Expect::Present)));
+                    for batch in batches(puts) {
+                        registration.renew().await?;
+                        self.send(batch, Vec::new(), is_at_level_4).await?;
+                    }
+                }
             }
-            Ok(()) => match self.table.write(records.into_iter().map(may_overdraw).collect()).await {
-                // The batch may have been applied, so its pages must stay.
-                Err(failure) if !is_refusal(&failure) => return Err(failure),
-                outcome => outcome,
-            },
+            let checks = self.listing_checks().await?;
+            registration.check_age().map(|()| checks)
+        };
+        let outcome = match prepared.await {
+            Ok(Some(checks)) => {
+                match self.send(records.into_iter().map(may_overdraw).collect(), checks, is_at_level_4).await
+                {
+                    // The batch may have been applied, so its pages must stay.
+                    Err(failure) if !is_refusal(&failure) => return Err(failure),
+                    outcome => outcome,
+                }
+            }
+            Ok(None) => Ok(WriteOutcome::ConditionFailed { index: records.len(), current: None }),
             Err(failure) => Err(failure),
         };
         if outcome.as_ref().is_ok_and(WriteOutcome::is_applied) {
@@ -310,45 +318,43 @@ impl Staged {
             deletes = changes.added.iter().map(|(id, (key, _))| delete(id.key(key))).collect();
             deletes.extend(changes.unreferenced.iter().map(|(put, _)| delete(put.key().clone())));
         }
-        if let Err(failure) = self.write_in_parts(deletes).await {
+        if let Err(failure) = self.remove_unused(deletes, is_at_level_4).await {
             tracing::debug!(reason = %failure.0, "unused pages remain until their collection is deleted");
         }
         outcome
     }
 
-    /// Writes new pages in their order before the commit. It stops early once `COMMIT_TIME_MAX` has passed since `registered_at`.
-    async fn write_ahead(
+    async fn send(
         &self,
-        puts: Vec<(Mutation, usize)>,
-        generations: &[Registration],
-        registered_at: &mut Instant,
-    ) -> Result<(), Failure> {
-        let mut puts = puts.into_iter();
-        while puts.len() > 0 && registered_at.elapsed() <= COMMIT_TIME_MAX {
-            if self.source.is_import && registered_at.elapsed() > RENEWAL_INTERVAL {
-                let renewed_at = Instant::now();
-                self.write_registry(generations, false).await?;
-                // A renewal that comes too late may follow the removal of the first pages.
-                if registered_at.elapsed() <= COMMIT_TIME_MAX {
-                    *registered_at = renewed_at;
-                }
+        batch: Batch,
+        checks: Vec<Check>,
+        is_at_level_4: bool,
+    ) -> Result<WriteOutcome, Failure> {
+        if is_at_level_4 {
+            self.table.write_atomic(batch, checks).await
+        } else {
+            self.table.write(batch).await
+        }
+    }
+
+    async fn remove_unused(&self, deletes: Vec<SizedMutation>, is_at_level_4: bool) -> Result<(), Failure> {
+        for deletes in self.by_shard(deletes) {
+            self.until_applied(deletes.iter().map(|(delete, _)| delete.key().hash.clone()).collect()).await?;
+            for batch in batches(deletes) {
+                self.send(batch, Vec::new(), is_at_level_4).await?;
             }
-            self.write_in_parts(puts.by_ref().take(BATCH_LEN_MAX).collect()).await?;
         }
         Ok(())
     }
 
-    /// The registry is written with the proxy's own rights, so a user must first show that it may write the keys. It does so by
-    /// deleting a page of each generation, which has none yet.
-    pub(super) async fn check_may_register(&self, generations: &[Registration]) -> Result<(), Failure> {
-        let is_confined = self.source.whole.as_ref().is_some_and(|whole| !Arc::ptr_eq(whole, &self.table));
-        if generations.is_empty() || !is_confined {
-            return Ok(());
-        }
-        let delete = |(key, generation, _): &Registration| {
-            Mutation::delete(PageId { generation: *generation, number: 0 }.key(key))
-        };
-        self.table.write_each(generations.iter().map(delete).collect()).await.map(drop)
+    /// Waits until the shards of some keys have applied the commit.
+    ///
+    /// IMPORTANT: a commit across shards is answered while its keys are still locked, and a read waits for the lock. If the old
+    /// pages or fields were removed before that, a backup or a link could get the old top record without them.
+    pub(super) async fn until_applied(&self, mut keys: Vec<Bytes>) -> Result<(), Failure> {
+        keys.sort_unstable();
+        keys.dedup();
+        self.table.get(keys.iter().map(top).collect(), false).await.map(drop)
     }
 
     /// Returns the table with the proxy's own rights.
@@ -356,37 +362,29 @@ impl Staged {
         self.source.whole.as_ref().unwrap_or(&self.table)
     }
 
-    pub(super) async fn write_registry(
-        &self,
-        generations: &[Registration],
-        overdraws: bool,
-    ) -> Result<(), Failure> {
-        if generations.is_empty() {
-            return Ok(());
+    /// Divides mutations by their shards, and keeps their order.
+    fn by_shard(&self, mutations: Vec<SizedMutation>) -> Vec<Vec<SizedMutation>> {
+        let keys: Vec<Key> = mutations.iter().map(|(mutation, _)| mutation.key().clone()).collect();
+        let mut shards = BTreeMap::<usize, Vec<SizedMutation>>::new();
+        for (shard, mutation) in self.shards_of(&keys).into_iter().zip(mutations) {
+            shards.entry(shard).or_default().push(mutation);
         }
-        // The transaction's own time stands still, however long the transaction takes.
-        let now_ms = self.table.now_ms().unwrap_or(self.own_ms);
-        let entry = |(key, generation, kind): &Registration| {
-            let put = register(key, *generation, *kind, now_ms);
-            if overdraws { put.overdrawing() } else { put }
-        };
-        let entries = generations.iter().map(entry).collect();
-        self.registry().write_each(entries).await.map(drop)
+        shards.into_values().collect()
     }
+}
 
-    /// Writes unconditional mutations, each with its size, in as few batches as the limits allow.
-    async fn write_in_parts(&self, mutations: Vec<(Mutation, usize)>) -> Result<(), Failure> {
-        let mut rest = mutations.into_iter().peekable();
-        while let Some((first, mut bytes)) = rest.next() {
-            let (mut batch, mut len) = (Batch::new().and(first), 1);
-            while let Some((next, size)) =
-                rest.next_if(|(_, size)| len < BATCH_LEN_MAX && bytes + size <= BATCH_BYTES_MAX / 4)
-            {
-                batch.push(next);
-                (len, bytes) = (len + 1, bytes + size);
-            }
-            self.table.write(batch).await?;
+/// Puts mutations of one shard into as few batches as the limits allow.
+fn batches(mutations: Vec<SizedMutation>) -> Vec<Batch> {
+    let (mut rest, mut batches) = (mutations.into_iter().peekable(), Vec::new());
+    while let Some((first, mut bytes)) = rest.next() {
+        let mut batch = Batch::new().and(first);
+        while let Some((next, size)) =
+            rest.next_if(|(_, size)| batch.len() < BATCH_LEN_MAX && bytes + size <= BATCH_BYTES_MAX / 4)
+        {
+            batch.push(next);
+            bytes += size;
         }
-        Ok(())
+        batches.push(batch);
     }
+    batches
 }

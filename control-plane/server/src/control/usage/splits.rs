@@ -26,11 +26,10 @@ impl BlockedSplits {
             ),
             _ => (
                 "Held",
-                "automatic splits are on hold, because an application uses transactions or multi-key commands \
-                 over keys without a common hash tag",
-                "Set spec.splitPolicy to Never to keep it so. To let the table grow, give such keys a common \
-                 {tag} and set spec.splitPolicy to Always, or split between unrelated keys with `undb split \
-                 shard ID --at KEY`",
+                "automatic splits are on hold, because an application has relied on keys without a common hash tag \
+                 being in one shard",
+                "Set spec.splitPolicy to Never to keep it so, or to Always to let the table grow. Redis commands and \
+                 transactions work across shards from cluster level 4 on, but a batch needs a common {tag}",
             ),
         };
         let overdue = match overdue_shards {

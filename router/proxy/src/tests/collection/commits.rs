@@ -42,8 +42,11 @@ async fn a_list_whose_new_pages_are_flushed_before_its_commit_is_written_again()
 
 #[tokio::test]
 async fn a_refused_commit_leaves_no_pages_in_a_live_collection() {
-    for (strings, string_bytes) in [(undb_types::LARGE_BATCH_LEN_MAX, 1), (2, 5 << 20)] {
+    for (strings, string_bytes, is_at_level_3) in
+        [(undb_types::LARGE_BATCH_LEN_MAX, 1, false), (2, 5 << 20, true)]
+    {
         let client = Client::new(None);
+        client.memory.is_at_level_3.store(is_at_level_3, std::sync::atomic::Ordering::Relaxed);
         push(&client, 10).await.expect("a commit");
         let before = client.memory.len();
         let refused = transact(&client, move |cx| {

@@ -221,3 +221,41 @@ async fn hashes_of_level_4_can_be_read() {
         assert_eq!(Hash { generation: 9, len: 1, format }.encode(), header);
     }
 }
+
+#[tokio::test]
+async fn a_hash_that_has_shrunk_is_scanned_only_when_its_names_have_changed() {
+    let mut client = Client::new(None);
+    let (pairs, names): (String, String) = (0..100).map(|n| (format!(" {n} v"), format!(" {n}"))).unzip();
+    for line in [format!("HSET k y 1 z 1{pairs}"), format!("HDEL k{names}")] {
+        client.ask(&line).await;
+    }
+    for (changes, fields, scans) in [
+        (&[][..], "*4 $1 y $1 1 $1 z $1 1", 1),
+        (&["HSET k z 2"], "*4 $1 y $1 1 $1 z $1 2", 0),
+        (&["HDEL k y", "HSET k x 3"], "*4 $1 x $1 3 $1 z $1 2", 1),
+        (&["HSET k y 4", "HDEL k y"], "*4 $1 x $1 3 $1 z $1 2", 0),
+        (&["HSET k y 4"], "*6 $1 x $1 3 $1 y $1 4 $1 z $1 2", 1),
+    ] {
+        for line in changes {
+            client.ask(line).await;
+        }
+        client.memory.scans.store(0, Relaxed);
+        assert_eq!(client.ask("HGETALL k").await, fields);
+        assert_eq!(client.memory.scans.load(Relaxed), scans, "{changes:?}");
+    }
+}
+
+#[tokio::test]
+async fn fields_whose_header_an_sdk_has_replaced_are_collected_after_a_walk() {
+    let mut client = Client::new(None);
+    for key in ["a", "b", "c", "d"] {
+        client.ask(&format!("HSET {key} f 1 g 2")).await;
+    }
+    let batch = [Mutation::delete("a"), Mutation::put("b", "v"), Mutation::delete("d")];
+    client.memory.write(batch.into_iter().collect()).await.expect("a table in memory");
+    assert_eq!(client.ask("KEYS *").await, "*2 $1 b $1 c");
+    tokio::task::yield_now().await;
+    assert_eq!(client.memory.len(), 10 + 3, "the walk only registers the fields");
+    collect_everything(&client).await;
+    assert_eq!((client.memory.len(), client.ask("HLEN c").await), (4, ":2".to_owned()));
+}

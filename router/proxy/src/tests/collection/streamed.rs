@@ -1,4 +1,4 @@
-//! Commands that exceed a commit, on hashes that are too large to be copied in memory.
+//! Commands that exceed a commit, and therefore copy their hash.
 
 use super::busy::keep_writing;
 use super::{KEY, call, collect_everything, context};
@@ -105,9 +105,89 @@ async fn a_full_table_accepts_a_removal_that_copies_the_hash() {
     let mut client = large_hash().await;
     client.ask("EXPIRE k 100000").await;
     client.memory.is_full.store(true, Relaxed);
-    for (names, removed, len) in [("b", 0, ":35"), ("a f0 f0", 2, ":33")] {
+    for (names, removed, len, format) in
+        [("b", 0, ":35", HashFormat::ExpiringFields), ("a f0 f0", 2, ":33", HashFormat::Registered)]
+    {
         assert_eq!(call(context(&client), &format!("HDEL k {names}{absent}")).await, Ok(Reply::Int(removed)));
         assert_eq!([client.ask("HLEN k").await, client.ask("TTL k").await], [len, ":100000"]);
-        assert_eq!(format_of(&client).await, HashFormat::Registered);
+        assert_eq!(format_of(&client).await, format);
     }
+}
+
+/// Returns a client whose hash has the field `a`, and 120 others whose names are more than one commit can check.
+async fn hash_with_long_names() -> (Client, Vec<String>) {
+    let client = Client::new(None);
+    let names: Vec<String> = (0..120).map(|n| format!("{n}{}", "n".repeat(63_000))).collect();
+    for part in names.chunks(40) {
+        call(context(&client), &format!("HSET k a 0 {} v", part.join(" v "))).await.expect("a write");
+    }
+    (client, names)
+}
+
+#[tokio::test]
+async fn a_marked_copy_catches_up_with_fields_that_come_change_and_go_at_any_step() {
+    for step in 0.. {
+        let (mut client, names) = hash_with_long_names().await;
+        client.memory.lacks_turns.store(true, Relaxed);
+        let mut write = Box::pin(hset(&client));
+        for _ in 0..step {
+            if futures::poll!(&mut write).is_ready() {
+                return assert!(step > 5);
+            }
+        }
+        for line in ["HSET k a 1 b 2".to_owned(), format!("HDEL k {}", names[0])] {
+            call(context(&client), &line).await.expect("a write");
+        }
+        assert_eq!(write.await, Ok(Reply::Int(9)));
+        client.expect(&[("HMGET k a b", "*2 $1 1 $1 2"), ("HLEN k", ":130")]).await;
+        assert_eq!(format_of(&client).await, HashFormat::Registered);
+        collect_everything(&client).await;
+        assert_eq!(client.memory.len(), 132, "step {step}: the fields, the header and its entry");
+    }
+}
+
+#[tokio::test]
+async fn a_marked_copy_that_stops_at_any_write_leaves_the_old_or_the_new_hash_and_no_garbage() {
+    for writes in 0.. {
+        let (mut client, _) = hash_with_long_names().await;
+        *client.memory.writes_left.lock() = Some(writes);
+        let len = if hset(&client).await.is_ok() { 130 } else { 121 };
+        let has_finished = client.memory.writes_left.lock().take() > Some(0);
+        assert_eq!(client.ask("HLEN k").await, format!(":{len}"));
+        collect_everything(&client).await;
+        assert_eq!(client.memory.len(), len + 2, "after {writes} writes");
+        if has_finished {
+            return assert_eq!(len, 130);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_copy_that_has_lost_writes_only_what_has_changed_during_its_turn() {
+    let mut client = large_hash().await;
+    let mut write = Box::pin(hset(&client));
+    while client.memory.len() < 2 * 36 {
+        assert!(futures::poll!(&mut write).is_pending());
+    }
+    client.ask("HSET k a 1").await;
+    while client.memory.granted_turns.load(Relaxed) == 0 {
+        assert!(futures::poll!(&mut write).is_pending());
+    }
+    let before = client.memory.writes();
+    assert_eq!(write.await, Ok(Reply::Int(5)));
+    assert_eq!(client.memory.writes() - before, 2, "the changed field, and the switch");
+    assert_eq!(client.ask("HGET k a").await, "$1 1");
+}
+
+#[tokio::test]
+async fn a_copy_writes_its_values_again_after_the_table_was_flushed() {
+    let mut client = large_hash().await;
+    let mut write = Box::pin(hset(&client));
+    while client.memory.len() < 55 {
+        assert!(futures::poll!(&mut write).is_pending());
+    }
+    client.ask("FLUSHDB").await;
+    assert_eq!(write.await, Ok(Reply::Int(9)));
+    let Ok(Reply::Array(names)) = call(context(&client), "HKEYS k").await else { panic!("no names") };
+    assert_eq!(names.len(), 9);
 }

@@ -105,3 +105,12 @@ async fn a_paged_string_of_level_4_can_be_read_and_keeps_its_content_type() {
     let text = context(&client).text(&KEY).await.expect("a read").expect("a string");
     assert_eq!((text.kind, text.value.len()), (17, 40_000));
 }
+
+#[tokio::test]
+async fn a_read_of_a_paged_string_fetches_its_top_record_once() {
+    let mut client = Client::new(None);
+    client.ask("SETBIT k 9000000 1").await;
+    client.memory.gets.store(0, std::sync::atomic::Ordering::Relaxed);
+    assert_eq!(client.ask("GETBIT k 9000000").await, ":1");
+    assert_eq!(client.memory.gets.load(std::sync::atomic::Ordering::Relaxed), 1);
+}

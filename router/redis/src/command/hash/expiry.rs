@@ -20,7 +20,8 @@ use crate::command::{Context, FIELDS_MAX, unless_hash};
 use crate::keyspace::{Fields, Found};
 use crate::resp::Reply;
 use bytes::Bytes;
-use undb_sdk::{Batch, ErrorCode, Expiry, Mutation, Record};
+use undb_sdk::{Batch, Expiry, Mutation, Record};
+use undb_types::Feature;
 
 /// Returns the expiry for a field that is written now. The write must be conditional on the version of `top`.
 pub async fn field_expiry(cx: &Context, key: &Bytes, hash: Hash, top: &Record) -> Result<Expiry, Failure> {
@@ -141,11 +142,10 @@ pub async fn convert_in_steps(cx: &Context, key: &Bytes) -> Result<(), Failure> 
             let persist = |field: Found| Mutation::set_expiry(field.key, Expiry::Forever);
             let batch: Vec<Mutation> = page.drain(..len).map(persist).collect();
             // Stores that know guards refuse this write of fields unless it has a guard of its own. The others refuse guards.
-            match cx.keys.write(batch.iter().cloned().map(unless_hash).collect()).await {
-                Err(Failure(_, ErrorCode::NotSupported)) => {
-                    cx.keys.write(batch.into_iter().collect()).await?
-                }
-                written => written?,
+            let guarded = cx.keys.write(batch.iter().cloned().map(unless_hash).collect()).await;
+            match cx.collections.level.unless_refused(Feature::KindGuards, guarded) {
+                Some(written) => written?,
+                None => cx.keys.write(batch.into_iter().collect()).await?,
             };
         }
         if next.is_none() {
@@ -156,7 +156,7 @@ pub async fn convert_in_steps(cx: &Context, key: &Bytes) -> Result<(), Failure> 
 }
 
 /// Commits the format `to` if the hash has the format `from`. Returns true if the hash then has the format `to`.
-async fn advance(
+pub(super) async fn advance(
     cx: &Context,
     key: &Bytes,
     hash: Hash,

@@ -1,170 +1,300 @@
-//! Changes more fields atomically than one commit holds, in a hash that is too large for a transaction to read.
+//! Changes more fields atomically than one commit holds, in a hash of any size.
 //!
-//! 1. Mark the hash as `Copying`. From then on, every write of a field changes the meta record's version.
-//! 2. Register a new generation, and write the resulting fields to it, a page at a time.
-//! 3. Switch the meta record to the new generation, on the condition that its version is unchanged. This also clears the mark.
+//! 1. Register a new generation, where nobody sees the fields, and write the new values to it.
+//! 2. Copy the other fields, a page at a time.
+//! 3. Switch the meta record to the copy, on the condition that neither it nor a field has changed since step 2 began.
+//!
+//! If the switch fails, step 2 is repeated with a turn, and copies only what has changed. Other writers thus wait for a scan of the
+//! names, and not for the copy. One commit cannot check the fields of a large hash, so such a hash is first marked as `Copying`.
+//! Every write of a field then changes the meta record's version, and the switch clears the mark.
 //!
 //! After a crash, the collector removes the unused generation. The mark stays, and costs each write of a field one more record.
 
-use super::{field_name, part_len};
+use super::expiry::{advance, convert_in_steps};
+use super::{PART_BYTES_MAX, PART_LEN_MAX, field_name, part_len};
 use crate::Failure;
-use crate::collection::register;
-use crate::command::model::{FIRST_GENERATION_WRITTEN_AHEAD, Hash, HashFormat, Item, KIND_HASH, top};
+use crate::command::model::{Hash, HashFormat, KIND_HASH, top};
 use crate::command::{Contender, Context, FIELDS_MAX};
-use crate::keyspace::Fields;
+use crate::keyspace::{Fields, Found};
 use crate::resp::Reply;
-use crate::staged::{COMMIT_TIME_MAX, RENEWAL_INTERVAL, Watched};
+use crate::staged::{Registration, Watched};
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use std::time::Instant;
-use undb_sdk::{Batch, Expect, Expiry, Mutation};
+use undb_sdk::{Batch, Change, Expiry, Key, Mutation, WriteOutcome};
 
-/// The new value of each field, or `None` to remove it.
-type Changes = BTreeMap<Bytes, Option<Bytes>>;
+/// The name of a field and its new value, or `None` to remove it.
+type Field = (Bytes, Option<Bytes>);
 
-/// Sets or removes fields, and returns how many have come or gone. Returns `None`, and changes no field, unless the key holds a
-/// registered hash.
+/// Sets or removes fields, and returns how many have come or gone. Returns `None`, and changes nothing, inside a transaction or
+/// below cluster level 4.
 pub(super) async fn change_fields(
     cx: &Context,
     key: &Bytes,
-    changes: &[(Bytes, Option<Bytes>)],
+    changes: &[Field],
 ) -> Result<Option<i64>, Failure> {
-    let changes: Changes = changes.iter().cloned().collect();
-    let (cx, mut contender) = (&cx.clone().at_primary_if(true), Contender::writer());
-    loop {
-        let in_turn = contender.context(cx).into_owned();
-        let Item::Hash(hash, record) = in_turn.item(key).await? else { return Ok(None) };
-        let version = match hash.format {
-            HashFormat::ExpiringFields | HashFormat::Converting => return Ok(None),
-            HashFormat::Copying => Some(record.version),
-            HashFormat::Registered => {
-                let mark = Hash { format: HashFormat::Copying, ..hash }.put(key, Expiry::Keep).overdrawing();
-                let marked = in_turn.keys.write(Batch::new().and(mark.when(Expect::Version(record.version))));
-                marked.await?.change().map(|change| change.version)
-            }
-        };
-        if let Some(version) = version
-            && let Some(changed) = HashCopy::new(&in_turn, key, hash, version, &changes).run().await?
-        {
-            return Ok(Some(changed));
-        }
-        contender.lost(cx, std::slice::from_ref(key)).await?;
+    if cx.is_staged() || !cx.allows_large_hashes().await {
+        return Ok(None);
     }
+    let cx = &cx.clone().at_primary_if(true);
+    cx.item(key).await?.hash()?;
+    let new = Hash::written_ahead();
+    let generations = vec![(key.clone(), new.generation, KIND_HASH)];
+    let mut copy = HashCopy {
+        key,
+        changes: changes.iter().cloned().collect(),
+        is_removal: changes.iter().all(|(_, value)| value.is_none()),
+        new,
+        registration: Registration::new(&cx.keys, &cx.whole, cx.own_ms, generations, true).await?,
+        witness: None,
+        progress: Progress::default(),
+        copied_len: 0,
+        is_switching: false,
+    };
+    let changed = copy.run(cx).await;
+    // After an error the switch may yet be applied, so only the collector may remove the copy.
+    if !copy.is_switching {
+        cx.drop_generation(key, new).await;
+    }
+    changed.map(Some)
 }
 
-/// One attempt to replace a marked hash by a changed copy.
+/// A changed copy of a hash.
 struct HashCopy<'a> {
-    cx: &'a Context,
     key: &'a Bytes,
-    changes: &'a Changes,
-    old: Hash,
-    /// The version of the marked meta record.
-    version: u64,
-    new: Hash,
+    changes: BTreeMap<Bytes, Option<Bytes>>,
     /// A command that only removes fields may exceed a quota, so that a full table can be emptied.
     is_removal: bool,
-    registered_at: Instant,
+    new: Hash,
+    registration: Registration,
+    /// The first new field and its version, once the new values are written. It shows whether FLUSHDB has removed them.
+    witness: Option<(Key, u64)>,
+    progress: Progress,
+    /// How many of the copy's fields come from the old hash. It is too high after FLUSHDB.
+    copied_len: u64,
+    is_switching: bool,
 }
 
-/// Fails if the collector might soon take the new generation for garbage.
-fn check_age(registered_at: Instant) -> Result<(), Failure> {
-    if registered_at.elapsed() > COMMIT_TIME_MAX {
-        return Err(Failure::new("ERR the write took too long and was not applied; write less at a time"));
-    }
-    Ok(())
+/// What the last pass over the old hash has copied.
+#[derive(Default)]
+struct Progress {
+    generation: u64,
+    /// The version of the meta record before the pass. The copy has every field whose version is not higher.
+    version: u64,
+    /// The versions of the fields that it saw, unless the hash is marked.
+    fields: Watched,
 }
 
-impl<'a> HashCopy<'a> {
-    fn new(cx: &'a Context, key: &'a Bytes, old: Hash, version: u64, changes: &'a Changes) -> Self {
-        let generation = rand::random_range(FIRST_GENERATION_WRITTEN_AHEAD..=u64::MAX);
-        let new = Hash { generation, len: 0, format: HashFormat::Registered };
-        let is_removal = changes.values().all(Option::is_none);
-        Self { cx, key, changes, old, version, new, is_removal, registered_at: Instant::now() }
-    }
+enum Attempt {
+    /// This many fields have come or gone.
+    Switched(i64),
+    Lost,
+    NeedsMark(Hash),
+}
 
-    /// Returns how many fields have come or gone, or `None` if another client has changed the hash.
-    async fn run(mut self) -> Result<Option<i64>, Failure> {
-        // The registry is written with the proxy's own rights, so a user must first show that it may write the key.
-        self.cx.keys.write_each(vec![Mutation::delete(self.new.field(self.key, b""))]).await?;
-        self.register().await?;
-        let is_switched = match self.fill().await {
-            // After an error the switch may yet be applied, so only the collector may remove the copy.
-            Ok(true) => Ok(self.switch().await?),
-            unfinished => unfinished,
-        };
-        self.cx.drop_generation(self.key, self.new).await;
-        Ok(is_switched?.then_some(self.new.len.abs_diff(self.old.len) as i64))
-    }
+fn is_marked(hash: Hash) -> bool {
+    hash.format == HashFormat::Copying
+}
 
-    async fn register(&mut self) -> Result<(), Failure> {
-        let began = Instant::now();
-        let entry = register(self.key, self.new.generation, KIND_HASH, self.cx.now_ms()).overdrawing();
-        self.cx.whole.write_each(vec![entry]).await?;
-        // A renewal that comes too late may follow the removal of the first fields.
-        check_age(std::mem::replace(&mut self.registered_at, began))
-    }
-
-    /// Writes all fields of the copy. Returns false as soon as another client has changed the hash.
-    async fn fill(&mut self) -> Result<bool, Failure> {
-        let (cx, changes, mut from) = (self.cx, self.changes, None);
+impl HashCopy<'_> {
+    async fn run(&mut self, cx: &Context) -> Result<i64, Failure> {
+        let (mut contender, mut marks) = (Contender::writer(), Contender::without_turn());
+        let keys = std::slice::from_ref(self.key);
         loop {
-            let asked = Fields { hash: self.key.clone(), prefix: self.old.prefix(), from, values: true };
-            let (page, next) = cx.keys.fields(asked, FIELDS_MAX).await?;
-            let mut kept: Vec<_> =
-                page.into_iter().map(|field| (field_name(&field.key.sort), field.record.value)).collect();
-            kept.retain(|(name, _)| !changes.contains_key(name));
-            self.write(&kept).await?;
-            let head = cx.heads(std::slice::from_ref(self.key)).await?.pop().flatten();
-            if head.is_none_or(|head| head.version != self.version) {
-                return Ok(false);
-            } else if next.is_none() {
-                break;
+            let in_turn = contender.context(cx).into_owned();
+            match self.attempt(&in_turn).await? {
+                Attempt::Switched(changed) => return Ok(changed),
+                Attempt::Lost => contender.lost(cx, keys).await?,
+                Attempt::NeedsMark(hash) => {
+                    // The following steps wait in the key's lane, behind commands that would wait for the turn.
+                    contender.restart();
+                    marks.lost(cx, keys).await?;
+                    convert_in_steps(cx, self.key).await?;
+                    advance(cx, self.key, hash, HashFormat::Registered, HashFormat::Copying).await?;
+                }
             }
-            from = next;
         }
-        let set: Vec<_> =
-            changes.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?))).collect();
-        self.write(&set).await?;
-        Ok(true)
     }
 
-    async fn write(&mut self, mut fields: &[(Bytes, Bytes)]) -> Result<(), Failure> {
-        while !fields.is_empty() {
-            if self.registered_at.elapsed() > RENEWAL_INTERVAL {
-                self.register().await?;
+    async fn attempt(&mut self, cx: &Context) -> Result<Attempt, Failure> {
+        self.write_new_values(cx).await?;
+        let item = cx.item(self.key).await?;
+        let (old, version) = (item.hash()?, item.version().unwrap_or(0));
+        let kept_len = match old {
+            Some(hash) => match self.catch_up(cx, hash, version).await? {
+                Some(kept_len) => kept_len,
+                None => return Ok(Attempt::NeedsMark(hash)),
+            },
+            None => {
+                self.progress = Progress::default();
+                0
             }
-            let next = &fields[..fields.len().min(FIELDS_MAX)];
-            let len = part_len(self.cx, self.key, next, |(name, value)| name.len() + value.len()).await;
-            let mut batch = Batch::new();
-            for (name, value) in &fields[..len] {
-                let put = self.new.put_field(self.key, name, value.clone(), Expiry::Forever);
-                batch.push(if self.is_removal { put.overdrawing() } else { put });
-            }
-            self.cx.keys.write(batch).await?;
-            self.new.len += len as u64;
-            fields = &fields[len..];
+        };
+        if self.copied_len > kept_len {
+            self.remove_deleted(cx, old).await?;
+        }
+        let len = kept_len + self.changes.values().flatten().count() as u64;
+        let mutation = match old {
+            Some(old) if self.is_removal && len == old.len => is_marked(old)
+                .then(|| Hash { format: HashFormat::Registered, ..old }.put(self.key, Expiry::Keep)),
+            _ if len == 0 => Some(Mutation::delete(top(self.key))),
+            _ => Some(Hash { len, ..self.new }.put(self.key, Expiry::Keep)),
+        };
+        Ok(match self.switch(cx, mutation, version).await? {
+            true => Attempt::Switched(len.abs_diff(old.map_or(0, |old| old.len)) as i64),
+            false => Attempt::Lost,
+        })
+    }
+
+    /// Writes the command's own values, unless the copy has them.
+    async fn write_new_values(&mut self, cx: &Context) -> Result<(), Failure> {
+        if let Some((witness, _)) = &self.witness
+            && cx.keys.get(vec![witness.clone()], false).await?.pop().flatten().is_some()
+        {
+            return Ok(());
+        }
+        let mut fields: Vec<Field> = self.changes.clone().into_iter().collect();
+        fields.retain(|(_, value)| value.is_some());
+        let changes = self.write(cx, &fields).await?;
+        if let (Some((name, _)), Some(change)) = (fields.first(), changes.first()) {
+            self.witness = Some((self.new.field(self.key, name), change.version));
+            self.progress = Progress::default();
         }
         Ok(())
     }
 
-    /// Commits the copy, and drops the old generation. Returns false if another client has changed the hash.
-    async fn switch(&self) -> Result<bool, Failure> {
-        let mutation = if self.new.len == 0 {
-            Mutation::delete(top(self.key))
-        } else if self.is_removal && self.new.len == self.old.len {
-            Hash { format: HashFormat::Registered, ..self.old }.put(self.key, Expiry::Keep)
-        } else {
-            self.new.put(self.key, Expiry::Keep)
-        };
-        let registered_at = self.registered_at;
+    /// Copies the fields that have changed since the last pass. Returns how many fields the command leaves alone, or `None` if
+    /// the hash needs the mark. `version` is that of the meta record.
+    async fn catch_up(&mut self, cx: &Context, old: Hash, version: u64) -> Result<Option<u64>, Failure> {
+        if !is_marked(old) && old.len > PART_LEN_MAX as u64 {
+            return Ok(None);
+        }
+        let this_pass = Progress { generation: old.generation, version, fields: Watched::new() };
+        let last = std::mem::replace(&mut self.progress, this_pass);
+        let since = if last.generation == old.generation { last.version } else { 0 };
+        let (mut from, mut kept_len, mut key_bytes, mut needs_mark) = (None, 0, 0, false);
+        loop {
+            self.registration.renew().await?;
+            let asked = Fields { hash: self.key.clone(), prefix: old.prefix(), from, values: since == 0 };
+            let (page, next) = cx.keys.fields(asked, FIELDS_MAX).await?;
+            let mut changed = Vec::new();
+            for field in page {
+                let (name, version) = (field_name(&field.key.sort), field.record.version);
+                if !is_marked(old) && !needs_mark {
+                    // A hash tag and zero bytes can each double a key.
+                    key_bytes += 4 * self.key.len() + field.key.sort.len();
+                    // The key is built again, because a slice would keep the page's values in memory.
+                    self.progress.fields.insert(old.field(self.key, &name), version);
+                    needs_mark = key_bytes > PART_BYTES_MAX || self.progress.fields.len() > PART_LEN_MAX;
+                }
+                if !self.changes.contains_key(&name) {
+                    kept_len += 1;
+                    if version > since && last.fields.get(&field.key) != Some(&version) {
+                        changed.push(field);
+                    }
+                }
+            }
+            self.copy(cx, &changed, since == 0).await?;
+            if next.is_none() {
+                return Ok((!needs_mark).then_some(kept_len));
+            }
+            from = next;
+        }
+    }
+
+    async fn copy(&mut self, cx: &Context, mut fields: &[Found], has_values: bool) -> Result<(), Failure> {
+        while !fields.is_empty() {
+            let size = |field: &Found| field.key.sort.len() + field.record.value_len as usize;
+            let (part, rest) = fields.split_at(part_len(cx, self.key, fields, size).await);
+            let keys: Vec<Key> = part.iter().map(|field| field.key.clone()).collect();
+            let records = match has_values {
+                true => part.iter().map(|field| Some(field.record.clone())).collect(),
+                false => cx.records(&keys, Key::clone, true).await?,
+            };
+            // If a field has been deleted meanwhile, the switch fails.
+            let puts: Vec<Field> = keys
+                .iter()
+                .zip(records)
+                .filter_map(|(key, record)| Some((field_name(&key.sort), Some(record?.value))))
+                .collect();
+            let changes = self.write(cx, &puts).await?;
+            self.copied_len += changes.iter().filter(|change| !change.existed).count() as u64;
+            fields = rest;
+        }
+        Ok(())
+    }
+
+    /// Removes the copied fields that the old hash no longer has.
+    async fn remove_deleted(&mut self, cx: &Context, old: Option<Hash>) -> Result<(), Failure> {
+        let mut from = None;
+        self.copied_len = 0;
+        loop {
+            let asked = Fields { hash: self.key.clone(), prefix: self.new.prefix(), from, values: false };
+            let (page, next) = cx.keys.fields(asked, FIELDS_MAX).await?;
+            let mut names: Vec<Bytes> = page.iter().map(|field| field_name(&field.key.sort)).collect();
+            names.retain(|name| !self.changes.contains_key(name));
+            let originals = match old {
+                Some(old) => {
+                    let keys: Vec<Key> = names.iter().map(|name| old.field(self.key, name)).collect();
+                    cx.records(&keys, Key::clone, false).await?
+                }
+                None => vec![None; names.len()],
+            };
+            self.copied_len += originals.iter().flatten().count() as u64;
+            let deleted = names.into_iter().zip(originals).filter(|(_, original)| original.is_none());
+            let deletes: Vec<Field> = deleted.map(|(name, _)| (name, None)).collect();
+            self.write(cx, &deletes).await?;
+            if next.is_none() {
+                return Ok(());
+            }
+            from = next;
+        }
+    }
+
+    /// Writes fields of the copy.
+    async fn write(&mut self, cx: &Context, mut fields: &[Field]) -> Result<Vec<Change>, Failure> {
+        let mut changes = Vec::with_capacity(fields.len());
+        while !fields.is_empty() {
+            self.registration.renew().await?;
+            let size = |(name, value): &Field| name.len() + value.as_ref().map_or(0, Bytes::len);
+            let len = part_len(cx, self.key, &fields[..fields.len().min(FIELDS_MAX)], size).await;
+            let mut batch = Batch::new();
+            for (name, value) in &fields[..len] {
+                let mutation = match value {
+                    Some(value) => self.new.put_field(self.key, name, value.clone(), Expiry::Forever),
+                    None => Mutation::delete(self.new.field(self.key, name)),
+                };
+                batch.push(if self.is_removal { mutation.overdrawing() } else { mutation });
+            }
+            if let WriteOutcome::Applied(written) = cx.keys.write(batch).await? {
+                changes.extend(written);
+            }
+            fields = &fields[len..];
+        }
+        Ok(changes)
+    }
+
+    /// Commits the meta record, and drops the old generation. Returns false if another client has changed the hash.
+    async fn switch(
+        &mut self,
+        cx: &Context,
+        mutation: Option<Mutation>,
+        version: u64,
+    ) -> Result<bool, Failure> {
+        self.registration.renew().await?;
+        let registration = self.registration.clone();
         let work = move |cx: Context| {
-            let mutation = mutation.clone();
+            let (is_in_time, mutations) = (registration.check_age(), Vec::from_iter(mutation.clone()));
             async move {
-                check_age(registered_at)?;
-                cx.overwrite(vec![mutation]).await.map(|_| Reply::OK)
+                is_in_time?;
+                cx.overwrite(mutations).await.map(|_| Reply::OK)
             }
         };
-        let watched = Watched::from([(top(self.key), self.version)]);
-        Ok(self.cx.job(self.key, work).run_watching(watched).await? == Reply::OK)
+        let mut watched = self.progress.fields.clone();
+        watched.extend(self.witness.clone());
+        watched.insert(top(self.key), version);
+        self.is_switching = true;
+        let reply = cx.job(self.key, work).run_watching(watched).await?;
+        self.is_switching = false;
+        Ok(reply == Reply::OK)
     }
 }

@@ -56,7 +56,7 @@ pub struct Flags {
     /// Private key of that client certificate (PEM)
     #[arg(long, value_name = "FILE", requires = "redis_cert_file")]
     redis_key_file: Option<PathBuf>,
-    /// Let a table with one shard split as it grows; afterwards, atomic operations on several keys need a hash tag
+    /// Below cluster level 4, let a table with one shard split; atomic operations on several keys then need a hash tag
     #[arg(long)]
     allow_splits: bool,
 }
@@ -139,7 +139,10 @@ pub async fn run(args: &Args) -> Outcome {
             Input::File(path.clone(), file::verify(path.clone()).await?)
         });
     }
-    if table.shard_count() == 1 && !args.redis.allow_splits {
+    if table.shard_count() == 1
+        && !args.redis.allow_splits
+        && table.require_level(undb_types::Feature::Transactions, "a transaction").await.is_err()
+    {
         // Otherwise the table could split before the application has run its first transaction.
         table.hold_splits().await?;
     }

@@ -4,7 +4,6 @@
 //! If the change ends half-way, fields may outlive the hash, but none is missing.
 
 use crate::Failure;
-use crate::command::hash::fresh;
 use crate::command::model::{Hash, HashFormat, Item, KIND_FIELD, any_field, same_expiry, top};
 use crate::command::{Contender, Context, FIELDS_MAX};
 use crate::keyspace::{Fields, Found};
@@ -55,7 +54,7 @@ pub async fn expire_in_steps(
     match cx.heads(std::slice::from_ref(key)).await?.pop().flatten() {
         // A client that changes the expiry again takes over this work.
         Some(now) => drop(spread(cx, key, &now, same_expiry(&now)).await?),
-        None => drop(fresh(cx, key).await?),
+        None => cx.drop_unused_fields(key).await?,
     }
     Ok(true)
 }

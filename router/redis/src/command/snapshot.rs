@@ -1,0 +1,41 @@
+//! Reads keys of any shards at one moment, for the commands that need no transaction: MGET and EXISTS.
+
+use super::Context;
+use super::model::{KEYS_MAX, top, value_bytes};
+use crate::Failure;
+use bytes::Bytes;
+use undb_sdk::{ErrorCode, Key, Record};
+use undb_types::{Feature, TRANSACTION_PARTS_MAX, TRANSACTION_RECORDS_MAX};
+
+impl Context {
+    /// Returns the top records of keys as they were at one moment, or `None` if the caller should read them in parts. Parts are
+    /// enough for one key, inside a transaction and for stale reads. They are the only way past the limits of a transaction.
+    pub async fn snapshot(
+        &self,
+        keys: &[Bytes],
+        values: bool,
+    ) -> Result<Option<Vec<Option<Record>>>, Failure> {
+        let is_needed = keys.len() > 1 && !self.is_staged() && !self.is_stale;
+        if !is_needed || keys.len() > TRANSACTION_RECORDS_MAX || !self.spans_shards().await {
+            return Ok(None);
+        }
+        let tops: Vec<Key> = keys.iter().map(top).collect();
+        if tops.len() > TRANSACTION_PARTS_MAX && self.keys.shards(&tops).contains(&TRANSACTION_PARTS_MAX) {
+            return Ok(None);
+        }
+        if values && tops.len() > KEYS_MAX {
+            // All values arrive at once, so their size must be known first.
+            let heads = self.records(&tops, Key::clone, false).await?;
+            self.count(heads.iter().flatten().map(|head| head.value_len as usize).sum())?;
+        }
+        let found = self.keys.get_atomic(tops.clone(), values).await;
+        match self.collections.level.unless_refused(Feature::Transactions, found) {
+            Some(Ok(found)) => self.count(value_bytes(&found)).map(|()| Some(found)),
+            Some(Err(Failure(_, ErrorCode::TooLarge))) if values => {
+                Box::pin(self.view(&tops)).await.map(Some)
+            }
+            None | Some(Err(Failure(_, ErrorCode::TooLarge))) => Ok(None),
+            Some(Err(failure)) => Err(failure),
+        }
+    }
+}
