@@ -202,6 +202,13 @@ def test_a_scan_returns_only_the_writes_within_its_span(gateway, client, span, e
     assert client.transact(work) == expected
 
 
+def test_reads_are_validated_unless_they_are_of_one_key(gateway, client):
+    table, gateway.records = client.table("t"), {}
+    client.transact(lambda tx: (tx.get(table, "a"), tx.get(table, "a")))
+    client.transact(lambda tx: tx.scan(table, limit=1))
+    assert [commit.checks for commit in gateway.commits] == [[b"page0"]]
+
+
 def test_a_mistake_commits_nothing(gateway, client):
     async def forgotten(tx):
         pass

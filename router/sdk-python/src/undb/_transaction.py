@@ -161,8 +161,8 @@ class BaseTransaction(Generic[ClientT]):
         return _is_committed((yield from write(self._gateways, table._timeout, table._keys, table.name, request)))
 
     def _validate(self) -> Operation[bool]:
-        """Returns True if all reads are consistent with one moment, as a single read always is."""
-        if len(self._checks) < 2:
+        """Returns True if all reads are consistent with one moment, as the read of a single key always is."""
+        if len(self._checks) < 2 and len(self._checks) == len(self._stored):
             return True
         request = pb.CommitRequest(checks=self._checks)
         return _is_committed((yield from repeatable(self._gateways, self._gateways.timeout, "Commit", request)))
