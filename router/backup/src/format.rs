@@ -17,8 +17,11 @@ use undb_types::KeyRange;
 
 /// The version of a file in the clear.
 pub const FORMAT_VERSION: u32 = 1;
-/// That of an encrypted one, and the newest that this build reads.
+/// That of an encrypted one.
 pub const ENCRYPTED_VERSION: u32 = 2;
+/// The version of a file of changes that has transactional writes, and the newest that this build reads. Older builds must
+/// refuse such a file, because they would restore parts of transactions. Version 3 is unused: one flipped bit turns 1 into 3.
+pub const TRANSACTIONS_VERSION: u32 = 4;
 /// No body is larger: what a damaged length may make a reader allocate.
 pub const BODY_BYTES_MAX: usize = 256 << 20;
 
@@ -150,6 +153,13 @@ pub struct TableDone {
     /// The lowest state of its parts. It is absent if no other site wrote to the table.
     #[prost(message, optional, tag = "9")]
     pub link_copy: Option<LinkCopy>,
+    /// The table has exactly the writes that were committed before this time. All tables of a backup that have such a time
+    /// have the same one. It is 0 if the table's shards are of different times.
+    #[prost(uint64, tag = "10")]
+    pub cut_ms: u64,
+    /// Why `cut_ms` is 0. It is empty in the backups of older releases.
+    #[prost(string, tag = "11")]
+    pub no_cut: String,
 }
 
 /// How much a complete copy of a linked table had received from other sites.
@@ -212,6 +222,12 @@ pub struct Part {
     /// The state of a linked table before the part was read.
     #[prost(message, optional, tag = "8")]
     pub link_copy: Option<LinkCopy>,
+    /// Like `position`, for a shard that recorded its changes only for backups.
+    #[prost(uint64, tag = "9")]
+    pub leased_position: u64,
+    /// No transaction was unfinished in the shard. Older releases never set this.
+    #[prost(bool, tag = "10")]
+    pub is_unlocked: bool,
 }
 
 /// The chunks of a part.
@@ -290,6 +306,8 @@ pub struct Body {
     pub bytes: Bytes,
     /// Their SHA-256. A weaker one would let a client choose values that a backup takes for others.
     pub sum: Bytes,
+    /// The format version of its file, before any encryption.
+    pub version: u32,
 }
 
 impl Body {
@@ -297,7 +315,7 @@ impl Body {
     pub fn new(bytes: impl Into<Bytes>) -> Body {
         let bytes = bytes.into();
         let sum = Bytes::copy_from_slice(ring::digest::digest(&ring::digest::SHA256, &bytes).as_ref());
-        Body { bytes, sum }
+        Body { bytes, sum, version: FORMAT_VERSION }
     }
 
     /// That of a message.
@@ -316,7 +334,7 @@ impl Body {
         }
         let packed = zstd::bulk::compress(&self.bytes, ZSTD_LEVEL);
         let packed = packed.map_err(|error| Error::Invalid(format!("zstd: {error}")))?;
-        let (version, len) = (FORMAT_VERSION.to_le_bytes(), (len as u32).to_le_bytes());
+        let (version, len) = (self.version.to_le_bytes(), (len as u32).to_le_bytes());
         Ok([&MAGIC[..], &version[..], &len[..], &self.sum[..], &packed[..]].concat())
     }
 
@@ -329,11 +347,12 @@ impl Body {
             return Err(damaged("does not have the header of a backup file"));
         }
         let (version, rest) = rest.split_first_chunk::<4>().ok_or_else(cut_off)?;
-        match u32::from_le_bytes(*version) {
-            FORMAT_VERSION => {}
-            0 => return Err(damaged("has no format version")),
+        let version = u32::from_le_bytes(*version);
+        match version {
+            FORMAT_VERSION | TRANSACTIONS_VERSION => {}
+            0 | 3 => return Err(damaged("has no format version")),
             ENCRYPTED_VERSION => return Err(damaged("is encrypted, but its backup is not")),
-            found => return Err(Error::Newer { path: path.into(), found, known: ENCRYPTED_VERSION }),
+            found => return Err(Error::Newer { path: path.into(), found, known: TRANSACTIONS_VERSION }),
         }
         let (len, rest) = rest.split_first_chunk::<4>().ok_or_else(cut_off)?;
         let (sum, packed) = rest.split_first_chunk::<SUM_BYTES>().ok_or_else(cut_off)?;
@@ -344,7 +363,7 @@ impl Body {
         if body.bytes.len() != len || body.sum[..] != sum[..] {
             return Err(damaged("does not match its checksum"));
         }
-        Ok(body)
+        Ok(Body { version, ..body })
     }
 
     /// The message that it is.

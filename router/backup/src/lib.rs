@@ -2,7 +2,8 @@
 //!
 //! - **What**: [`begin`] and [`finish`] one, [`list`] and [`verify()`] them, [`prune()`] and [`delete`], [`restore()`].
 //!   [`follow`] saves the changes between backups, so that a restore can go to any time (`changes/mod.rs`).
-//! - **What not**: it keeps nothing in the cluster except the mark and the fence of a table that is being restored.
+//! - **What not**: it keeps nothing in the cluster except the leases of a running backup, and the mark and the fence of a
+//!   table that is being restored.
 //! - **Picture**:
 //! ```text
 //! leader's view of a shard --> records --cut at keys--> chunks --> as in the backup before: named again
@@ -16,6 +17,7 @@
 //!   - A backup names every object that it needs, and needs no other backup. It is whole when it has `done`, and not before.
 //!   - Before that, each of these objects has been read back: also those that it shares.
 //!   - The parts of a table cover its keys exactly once. Each is what one shard had of them at one moment.
+//!   - A table is part of the backup's consistent cut, or the backup says why it is not (`take/cut.rs`).
 //!   - Nothing that was read is used before its checksum and its counts have been compared with what names it.
 //!   - A backup writes into its own folder only, and beside that names only what the backups in its head name. So an object that
 //!     nobody needs is never needed again, and pruning takes neither locks nor clocks (`prune.rs`).
@@ -25,6 +27,7 @@
 
 mod catalog;
 mod changes;
+mod consistency;
 mod prune;
 mod restore;
 mod take;
@@ -51,6 +54,7 @@ pub use catalog::{Backup, State, find_whole, list};
 pub use changes::{
     Restorable, TimeBasis, backup_for_time, follow, omitted_tables, restorable, time_text, verify_changes,
 };
+pub use consistency::Consistency;
 pub use error::Error;
 pub use pace::{Event, Pace};
 pub use pins::{pinned, unpin, update_pins};

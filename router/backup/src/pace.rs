@@ -91,6 +91,25 @@ impl<'a> Pacer<'a> {
         (self.pace.listener)(Event::Warned(words));
     }
 
+    /// What is damaged of earlier work is only not shared. A rotten version number looks like a newer one.
+    pub fn unless_damaged<T>(&self, read: Result<T>) -> Result<Option<T>> {
+        match read {
+            Err(what @ (Error::Damaged(_) | Error::Newer { .. })) => {
+                self.warn(format!(
+                    "{what}. These records are written again; `undb backup verify` shows which earlier \
+                     backups are corrupted"
+                ));
+                Ok(None)
+            }
+            other => other.map(Some),
+        }
+    }
+
+    /// Returns how long an unavailable shard is tried.
+    pub fn retry_for(&self) -> Duration {
+        self.pace.retry_for
+    }
+
     /// Asks the cluster until it answers, refuses, or has been tried for long enough. Object stores try again by themselves.
     pub async fn patiently<T, F: Future<Output = Result<T>>>(&self, attempt: impl Fn() -> F) -> Result<T> {
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));

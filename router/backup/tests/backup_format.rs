@@ -53,7 +53,7 @@ fn a_newer_format_is_refused_with_both_numbers() {
     let mut file = Body::new("x").seal().expect("small");
     file[8] = 7;
     let message = Body::unseal("ID/head", &file).expect_err("newer").to_string();
-    assert!(message.contains("ID/head has format version 7") && message.contains("up to 2"), "{message}");
+    assert!(message.contains("ID/head has format version 7") && message.contains("up to 4"), "{message}");
 }
 
 #[test]

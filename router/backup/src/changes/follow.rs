@@ -1,8 +1,9 @@
 //! Writes the change streams of tables to a backup location. The last segment of a table is its only state.
 
 use super::CLOCK_ERROR_MS;
+use super::cut::ClosedCut;
 use super::link::{CopyState, LinkSample};
-use super::segment::{Change, Name, Segment, Source};
+use super::segment::{Change, Closure, Name, Segment, Source};
 use super::tables::TableRecorder;
 use super::times::time_text;
 use crate::catalog::{self, State};
@@ -13,6 +14,7 @@ use futures::StreamExt;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{sleep, timeout};
@@ -24,6 +26,9 @@ const SEGMENT_BYTES: usize = 16 << 20;
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a save waits for the list of tables, and for the state of a link.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a save waits for its cut, and how much longer for each shard.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT_PER_SHARD: Duration = Duration::from_micros(100);
 const STALL_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Saves the changes of the named tables, or of all that record them, at least once in each `period`, until `stop` begins.
@@ -233,7 +238,17 @@ impl Follower<'_> {
                     time_text(to_ms)
                 ));
             }
+            let before = open.bytes;
+            if let Err(error) = open.close_cut().await {
+                break Err(error);
+            }
+            let closing_bytes = open.bytes - before;
             open.save(self, source).await?;
+            self.pacer.pass(closing_bytes as u64).await;
+        };
+        let ended = match ended {
+            Ok(()) => open.close_cut().await,
+            failed => failed,
         };
         // The last changes before a table was deleted are the ones that are needed most.
         if matches!(ended, Ok(()) | Err(Error::Cluster(_))) {
@@ -249,7 +264,10 @@ impl Open {
         let batch = self.stream.next().await?;
         let name = &mut self.segment.name;
         let newest_ms = batch.events.iter().map(|event| event.time_ms()).max();
-        if let Some(newest_ms) = newest_ms.filter(|newest_ms| batch.coalesced && *newest_ms > name.to_ms) {
+        let newest_ms = newest_ms.filter(|_| batch.coalesced);
+        self.segment.coalesced_ms =
+            self.segment.coalesced_ms.max(newest_ms.map_or(0, |newest_ms| newest_ms + 1));
+        if let Some(newest_ms) = newest_ms.filter(|newest_ms| *newest_ms > name.to_ms) {
             if name.gap_to_ms == 0 {
                 name.gap_from_ms = name.to_ms;
             }
@@ -270,6 +288,43 @@ impl Open {
             self.segment.changes.push(change);
         }
         Ok(())
+    }
+
+    /// Reads on until the segment has every change that was committed before its watermark. Only a failed stream is an error.
+    async fn close_cut(&mut self) -> Result<()> {
+        let Name { from_ms, to_ms, .. } = self.segment.name;
+        if to_ms == from_ms || !self.table.link_site().1 {
+            return Ok(());
+        }
+        let patience = CLOSE_TIMEOUT + CLOSE_TIMEOUT_PER_SHARD * self.table.shard_count() as u32;
+        let closure = timeout(patience, self.read_cut(to_ms)).await.unwrap_or(Ok(Closure::Pending))?;
+        self.segment.set_closure(closure);
+        // The watermark may have advanced meanwhile. The later times belong to the next segment.
+        self.segment.name.to_ms = to_ms;
+        Ok(())
+    }
+
+    async fn read_cut(&mut self, time_ms: u64) -> Result<Closure> {
+        let (mut closing, mut closed) =
+            (pin!(ClosedCut::close(self.table.clone(), time_ms)), None::<ClosedCut>);
+        while !closed.as_mut().is_some_and(|closed| closed.is_reached(&self.stream)) {
+            if self.bytes >= 2 * SEGMENT_BYTES {
+                return Ok(Closure::Pending);
+            }
+            tokio::select! {
+                outcome = &mut closing, if closed.is_none() => match outcome {
+                    Ok(cut) => closed = Some(cut),
+                    Err(Error::Cluster(error))
+                        if matches!(error.code(), ErrorCode::NotSupported | ErrorCode::PermissionDenied) =>
+                    {
+                        return Ok(Closure::Unsupported);
+                    }
+                    Err(_) => return Ok(Closure::Pending),
+                },
+                read = self.read() => read?,
+            }
+        }
+        Ok(Closure::Closed)
     }
 
     async fn copy_state(&self, client: &Client) -> CopyState {
@@ -322,7 +377,11 @@ impl Open {
         if self.segment.changes.is_empty() && name.to_ms == name.from_ms {
             return Ok(());
         }
-        let next = segment_at(&self.stream, name.sequence + 1, name.to_ms);
+        let mut next = segment_at(&self.stream, name.sequence + 1, name.to_ms);
+        next.name.to_ms = name.to_ms.max(self.stream.watermark_ms().unwrap_or(0));
+        if !self.table.link_site().1 {
+            self.segment.set_closure(Closure::Unsupported);
+        }
         self.segment.after = next.before.clone();
         let newest_change = self.segment.changes.iter().map(|change| stamp_time_ms(change.position));
         self.segment.name.last_ms =
@@ -334,16 +393,21 @@ impl Open {
     }
 }
 
-/// A local write has its position as its version, with this site's id in it. Records expire at every site by themselves.
+/// A local write has its position as its version, unless it is transactional, with this site's id in it. Records expire at every site by themselves.
 fn is_from_other_site(event: &ChangeEvent, site: u8) -> bool {
     let version = event.record.version;
     let has_other_id = site != 0 && ![0, site].contains(&site_of(version));
-    event.kind != ChangeKind::Expire && (event.position != version || has_other_id)
+    event.kind != ChangeKind::Expire && !event.is_transactional && (event.position != version || has_other_id)
 }
 
 fn segment_at(stream: &ChangeStream, sequence: u64, from_ms: u64) -> Segment {
     let name = Name { sequence, from_ms, to_ms: from_ms, ..Name::default() };
-    Segment { name, before: stream.cursor().to_string(), ..Segment::default() }
+    Segment {
+        name,
+        before: stream.cursor().to_string(),
+        closure: Closure::Pending.into(),
+        ..Segment::default()
+    }
 }
 
 fn last_position_ms(stream: &ChangeStream) -> u64 {

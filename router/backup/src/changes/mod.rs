@@ -6,6 +6,7 @@
 //! times.rs     which times can be restored, judged by the names of the segments
 //! link.rs      which of these times a linked table's copy covers
 //! tables.rs    which tables existed at a time
+//! cut.rs       reads the changes of several tables up to one consistent cut
 //! replay.rs    reads the changes between a backup and a time
 //! sorted.rs    sorts these changes by key, and merges them with the records of the backup
 //! ```
@@ -13,6 +14,7 @@
 //! - A segment holds the cursors before and after its changes. A restore checks that they connect, so a missing file is found.
 //! - Two followers of one table do no harm, because the change with the highest position wins. They need no lock.
 
+mod cut;
 mod follow;
 mod link;
 mod replay;
@@ -21,11 +23,14 @@ mod sorted;
 mod tables;
 mod times;
 
+pub(crate) use cut::{Exported, changes_to_cut};
 pub use follow::follow;
 pub use link::TimeBasis;
-pub(crate) use replay::replay;
+pub(crate) use replay::{OTHER_SITES, replay};
 pub(crate) use segment::FOLDER;
 pub(crate) use sorted::Sorted;
+#[cfg(test)]
+pub(crate) use sorted::sorted_of;
 pub(crate) use tables::dropped_tables;
 pub use tables::omitted_tables;
 pub use times::{Restorable, backup_for_time, restorable, time_text};

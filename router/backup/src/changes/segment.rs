@@ -9,7 +9,7 @@
 
 use super::link::LinkSample;
 use super::tables::{CREATED, DROPPED};
-use crate::format::{Body, Done, Head, TableDone};
+use crate::format::{Body, Done, Head, TRANSACTIONS_VERSION, TableDone};
 use crate::{Error, Place, Result};
 use bytes::Bytes;
 use futures::TryStreamExt;
@@ -62,6 +62,22 @@ pub(super) struct Segment {
     /// In the order of the stream.
     #[prost(message, repeated, tag = "4")]
     pub changes: Vec<Change>,
+    #[prost(enumeration = "Closure", tag = "5")]
+    pub closure: i32,
+    /// Every coalesced change of the segment was made before this time. It is 0 if there is none.
+    #[prost(uint64, tag = "6")]
+    pub coalesced_ms: u64,
+}
+
+/// Whether a segment ends at a consistent cut.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+pub(super) enum Closure {
+    /// The follower or the cluster cannot close a cut. Transactional changes may not be marked.
+    Unsupported = 0,
+    /// The follower could not close the cut in time. A later segment may close it.
+    Pending = 1,
+    /// The changes up to the cursor `after` include all that were committed before `to_ms`.
+    Closed = 2,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
@@ -87,6 +103,9 @@ pub(super) struct Change {
     pub kind: u32,
     #[prost(uint64, tag = "6")]
     pub expire_at_ms: u64,
+    /// The commit stamp of the transaction that made the change, or 0.
+    #[prost(uint64, tag = "7")]
+    pub commit_stamp: u64,
 }
 
 /// A segment as a listing shows it.
@@ -125,11 +144,17 @@ impl Change {
         Ok(Self {
             key: encode_key(partitioning, &event.key.hash, &event.key.sort),
             position: event.position,
+            commit_stamp: if event.is_transactional { event.record.version } else { 0 },
             effect: effect.into(),
             value: event.record.value,
             kind: event.record.kind,
             expire_at_ms: event.record.expire_at_ms,
         })
+    }
+
+    /// Returns true if the change belongs to the cut at a stamp. A transaction reaches its shards at different positions.
+    pub fn is_before(&self, stamp: u64) -> bool {
+        stamp > if self.commit_stamp == 0 { self.position } else { self.commit_stamp }
     }
 
     /// Applies another change of the same key. One that is not newer is a repeat.
@@ -181,19 +206,21 @@ impl Source {
     pub async fn write(&self, place: &Place, segment: &Segment) -> Result<()> {
         let Name { sequence, from_ms, to_ms, last_ms, gap_from_ms, gap_to_ms } = segment.name;
         let name = format!("{sequence:012}-{from_ms}-{to_ms}-{last_ms}-{gap_from_ms}-{gap_to_ms}");
-        place.write_alone(&self.folder().join(name), Body::of(segment)).await
+        let mut body = Body::of(segment);
+        if segment.changes.iter().any(|change| change.commit_stamp != 0) {
+            body.version = TRANSACTIONS_VERSION;
+        }
+        place.write_alone(&self.folder().join(name), body).await
     }
 }
 
 impl SegmentFile {
-    /// Returns the cursor before the changes, the changes, and the cursor after them.
-    pub async fn read(&self, place: &Place) -> Result<(ChangeCursor, Vec<Change>, ChangeCursor)> {
+    /// Returns the cursor before the segment, the segment, and the cursor after it.
+    pub async fn read(&self, place: &Place) -> Result<(ChangeCursor, Segment, ChangeCursor)> {
         let segment: Segment = place.read_alone(&self.path).await?;
         let is_known = segment.changes.iter().all(|change| Effect::try_from(change.effect).is_ok());
         match (segment.before.parse(), segment.after.parse()) {
-            (Ok(before), Ok(after)) if is_known && segment.name == self.name => {
-                Ok((before, segment.changes, after))
-            }
+            (Ok(before), Ok(after)) if is_known && segment.name == self.name => Ok((before, segment, after)),
             _ => Err(Error::Damaged(format!(
                 "{} does not contain the changes that its name describes",
                 self.path

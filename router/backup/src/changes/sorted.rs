@@ -124,6 +124,20 @@ impl Sorted {
         Ok(stream::try_unfold(merge, Merge::next_page))
     }
 
+    /// Returns true if any key of a range has changed.
+    pub fn touches(&self, range: &KeyRange) -> Result<bool> {
+        for extents in &self.runs {
+            let first = extents.get(extents.partition_point(|extent| extent.last_key < range.start));
+            let Some(first) = first else { continue };
+            if range.contains(&first.last_key)
+                || self.read(first)?.iter().any(|change| range.contains(&change.key))
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     fn read(&self, extent: &Extent) -> Result<Vec<Change>> {
         let mut data = vec![0; extent.len];
         self.file.iter().try_for_each(|file| file.read_exact_at(&mut data, extent.offset)).map_err(failed)?;
@@ -212,6 +226,24 @@ impl<S: Stream<Item = Result<Vec<BulkRecord>>>> Merge<'_, S> {
         }
         Ok((!records.is_empty()).then_some((records, self)))
     }
+}
+
+/// Sorts the new values of some keys, in several runs. `None` is a delete.
+#[cfg(test)]
+pub(crate) fn sorted_of(values: impl IntoIterator<Item = (Bytes, Option<Bytes>)>) -> Sorted {
+    let mut sorter = Sorter::new(2000);
+    for (position, (key, value)) in (1..).zip(values) {
+        let effect = if value.is_some() { Effect::Put } else { Effect::Remove };
+        let change = Change {
+            key,
+            position,
+            effect: effect.into(),
+            value: value.unwrap_or_default(),
+            ..Change::default()
+        };
+        sorter.add(change).expect("added");
+    }
+    sorter.finish().expect("sorted")
 }
 
 #[cfg(test)]

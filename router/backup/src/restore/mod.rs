@@ -21,7 +21,7 @@ use crate::pace::Pacer;
 use crate::pins::RestorePin;
 use crate::table_state::TableState;
 use crate::verify::verify_tables;
-use crate::{Error, Pace, Place, Result, read, update_pins};
+use crate::{Consistency, Error, Pace, Place, Result, read, update_pins};
 use fence::Fence;
 use fill::Filling;
 use futures::future::LocalBoxFuture;
@@ -67,6 +67,8 @@ pub struct Restored {
     pub tally: Tally,
     /// An earlier attempt finished the table. It was not read, and `tally` counts the records of the backup as found.
     pub was_finished: bool,
+    /// Whether the records that were restored are the state of one moment.
+    pub consistency: Consistency,
 }
 
 /// Ends well only when every record of these tables is in the cluster, or has expired. After an error the same call with `resumes`
@@ -153,6 +155,7 @@ struct Plan<'a> {
     /// None: it does not exist.
     found: Option<Found>,
     changes: Option<Sorted>,
+    consistency: Consistency,
 }
 
 /// A table that exists.
@@ -160,7 +163,7 @@ enum Found {
     /// It is empty, or its restore is unfinished.
     Fillable(Box<TableState>),
     /// It needs nothing, and its clients are not disturbed.
-    Complete(Restored),
+    Complete { shards: usize, tally: Tally, was_finished: bool },
 }
 
 impl Restoring<'_> {
@@ -185,7 +188,7 @@ impl Restoring<'_> {
             match &plan.found {
                 None => self.pacer.patiently(|| self.fence.create(&plan.object, false)).await?,
                 Some(Found::Fillable(seen)) => self.claim(seen).await?,
-                Some(Found::Complete(_)) => {}
+                Some(Found::Complete { .. }) => {}
             }
         }
         if let Some(pin) = pin {
@@ -223,11 +226,13 @@ impl Restoring<'_> {
             )));
         };
         let mut object = target::adapted(stored, self.wanted);
-        let changes = match self.wanted.time_ms {
+        let (changes, consistency) = match self.wanted.time_ms {
             Some(time_ms) => {
-                Some(replay(self.place, head, done, time_ms, self.wanted.basis, &self.pacer).await?)
+                let (changes, consistency) =
+                    replay(self.place, head, done, time_ms, self.wanted.basis, &self.pacer).await?;
+                (Some(changes), consistency)
             }
-            None => None,
+            None => (None, done.consistency()),
         };
         let Some((table, state)) = self.pacer.patiently(|| target::open(self.client, object.name())).await?
         else {
@@ -237,11 +242,11 @@ impl Restoring<'_> {
                 .await?;
             // What the cluster will refuse, it says now and not after hours of reading.
             self.pacer.patiently(|| self.fence.create(&object, true)).await?;
-            return Ok(Plan { done, object, found: None, changes });
+            return Ok(Plan { done, object, found: None, changes, consistency });
         };
         self.pacer.say(format!("table {} already exists; its spec stays unchanged", table.name()));
         let found = self.look_at(&table, state, &object, done, changes.as_ref()).await?;
-        Ok(Plan { done, object, found: Some(found), changes })
+        Ok(Plan { done, object, found: Some(found), changes, consistency })
     }
 
     /// Refuses a table that cannot take these records.
@@ -270,11 +275,11 @@ impl Restoring<'_> {
             Some(_) => drop(filling.compare().await?),
             None if state.restored_from() == Some(&self.source()) => {
                 let tally = Tally { found: done.size.records, ..Tally::default() };
-                return Ok(Found::Complete(Restored { was_finished: true, ..restored(table, tally) }));
+                return Ok(Found::Complete { shards: table.shard_count(), tally, was_finished: true });
             }
             None => {
                 if let Some(tally) = filling.check_empty_or_equal().await? {
-                    return Ok(Found::Complete(restored(table, tally)));
+                    return Ok(Found::Complete { shards: table.shard_count(), tally, was_finished: false });
                 }
             }
         }
@@ -304,7 +309,10 @@ impl Restoring<'_> {
         self.pacer.patiently(|| self.fence.raise(seen, false)).await
     }
 
-    async fn carry_out(&self, Plan { done, object, found, changes }: Plan<'_>) -> Result<Restored> {
+    async fn carry_out(
+        &self,
+        Plan { done, object, found, changes, consistency }: Plan<'_>,
+    ) -> Result<Restored> {
         let (name, changes) = (object.name(), changes.as_ref());
         let confirmed = || self.pacer.patiently(|| self.fence.confirmed(name));
         let found = match found {
@@ -322,7 +330,9 @@ impl Restoring<'_> {
         };
         let seen = match found {
             Found::Fillable(seen) => seen,
-            Found::Complete(restored) => return Ok(restored),
+            Found::Complete { shards, tally, was_finished } => {
+                return Ok(Restored { name: name.into(), shards, tally, was_finished, consistency });
+            }
         };
         let fenced = confirmed().await?;
         self.fence.check_held(&fenced)?;
@@ -342,7 +352,13 @@ impl Restoring<'_> {
         let source = self.source();
         self.pacer.patiently(|| self.fence.lift(&seen, &source)).await?;
         confirmed().await?;
-        Ok(restored(&table, tally))
+        Ok(Restored {
+            name: name.into(),
+            shards: table.shard_count(),
+            tally,
+            was_finished: false,
+            consistency,
+        })
     }
 
     /// Fills a fenced table. `seen` is its state before the fence.
@@ -368,8 +384,4 @@ impl Restoring<'_> {
         }
         filling.fill(left).await
     }
-}
-
-fn restored(table: &Table, tally: Tally) -> Restored {
-    Restored { name: table.name().into(), shards: table.shard_count(), tally, was_finished: false }
 }

@@ -1,9 +1,12 @@
-//! Takes a backup: its head, then each table range by range, then its end.
+//! Takes a backup: its head, then each table range by range, then the changes up to a consistent cut, then its end.
 //!
 //! Each part is written down when it is whole. So going on with a backup that was cut off is the same as taking one: read the keys
 //! that no part has yet, from the shards that have them now.
 
+mod chunks;
 mod complete;
+mod cut;
+mod lease;
 mod part;
 
 use crate::catalog::{self, READS_MAX, State};
@@ -15,11 +18,14 @@ use crate::pace::Pacer;
 use crate::place::{head_path, parts_path};
 use crate::table_state::TableState;
 use crate::{Error, Pace, Place, Result, cover, read};
+use chunks::ChunkWriter;
 use futures::future::LocalBoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
+use lease::Leases;
 use object_store::ObjectMeta;
 use part::Reading;
 use std::collections::BTreeMap;
+use std::time::Instant;
 use tokio::sync::Semaphore;
 use undb_runtime::Clock;
 use undb_sdk::{Client, ErrorCode, Partitioning, Table};
@@ -156,39 +162,36 @@ pub fn finish<'a>(
             )));
         }
         let pacer = Pacer::new(pace);
-        let taking =
-            &Taking { client, place, head: &head, table_turns: Semaphore::new(pacer.parallel), pacer };
-        let tables = stream::iter(head.tables.iter().enumerate())
-            .map(|(nth, table)| async move { taking.if_possible(table).await.map(|ended| (nth, ended)) });
-        let ended: BTreeMap<usize, Ended> = tables.buffer_unordered(TABLES_AT_ONCE).try_collect().await?;
-        let done = end_of(&head, ended.into_values().collect(), Clock::real().now_ms())?;
+        let (table_turns, leases) = (Semaphore::new(pacer.parallel), Leases::new(id));
+        let taking = Taking { client, place, head: &head, pacer, table_turns, leases };
+        let done = tokio::select! {
+            done = Box::pin(taking.all_tables()) => done?,
+            never = taking.leases.keep_renewing() => match never {},
+        };
         // IMPORTANT: the first end stays. A prune may have removed what only a second one names.
         place.write_done(&head, &done).await?;
+        // After a failure the leases stay until they expire, so that a resumed backup can still reach a cut.
+        taking.leases.end().await;
         // Somebody may have deleted it meanwhile.
         Ok(catalog::find_whole(place, id).await?.1)
     })
 }
 
 /// What has become of a table.
-enum Ended {
-    Taken(TableDone),
+enum Ended<'a> {
+    Taken(TableParts<'a>),
     Gone,
     Failed(undb_sdk::Error),
 }
 
-/// `ended` is in the order of the head. Where no table could be read the backup stays unfinished: an end would save nothing.
-fn end_of(head: &Head, ended: Vec<Ended>, ended_ms: u64) -> Result<Done> {
-    let has_any = ended.iter().any(|ended| matches!(ended, Ended::Taken(_)));
-    let mut done = Done { id: head.id.clone(), ended_ms, ..Done::default() };
-    for (TableHead { name, .. }, ended) in head.tables.iter().zip(ended) {
-        match ended {
-            Ended::Taken(table) => done.tables.push(table),
-            Ended::Gone => done.gone.push(name.clone()),
-            Ended::Failed(error) if !has_any => return Err(error.into()),
-            Ended::Failed(error) => done.lacking.push(Lacking { name: name.clone(), why: error.to_string() }),
-        }
-    }
-    Ok(done)
+/// A table that has been exported.
+struct TableParts<'a> {
+    wanted: &'a TableHead,
+    table: Table,
+    /// In key order.
+    parts: Vec<Part>,
+    /// The time of the cut that the parts have been brought to, or why there is none.
+    cut: Result<u64, String>,
 }
 
 /// For each table its index in the newest whole backup that has it, and that is encrypted if the new one will be.
@@ -228,11 +231,44 @@ struct Taking<'a> {
     pacer: Pacer<'a>,
     /// Few tables are read at once, so that the shards of each are read at nearly the same time.
     table_turns: Semaphore,
+    leases: Leases,
 }
 
 impl Taking<'_> {
+    /// Where no table could be read the backup stays unfinished: an end would save nothing.
+    async fn all_tables(&self) -> Result<Done> {
+        let began = Instant::now();
+        let tables = stream::iter(self.head.tables.iter().enumerate())
+            .map(|(nth, table)| async move { self.if_possible(table).await.map(|ended| (nth, ended)) });
+        let ended: BTreeMap<usize, Ended<'_>> = tables.buffer_unordered(TABLES_AT_ONCE).try_collect().await?;
+        let has_any = ended.values().any(|ended| matches!(ended, Ended::Taken(_)));
+        let (mut done, mut taken) = (Done { id: self.head.id.clone(), ..Done::default() }, Vec::new());
+        for (TableHead { name, .. }, ended) in self.head.tables.iter().zip(ended.into_values()) {
+            match ended {
+                Ended::Taken(table) => taken.push(table),
+                Ended::Gone => done.gone.push(name.clone()),
+                Ended::Failed(error) if !has_any => return Err(error.into()),
+                Ended::Failed(error) => {
+                    done.lacking.push(Lacking { name: name.clone(), why: error.to_string() })
+                }
+            }
+        }
+        Box::pin(self.cut(&mut taken, began.elapsed())).await?;
+        done.tables = stream::iter(taken)
+            .map(|table| self.write_index(table))
+            .buffered(READS_MAX)
+            .try_collect()
+            .await?;
+        done.ended_ms = Clock::real().now_ms();
+        Ok(done)
+    }
+
+    fn chunk_writer(&self) -> ChunkWriter<'_> {
+        ChunkWriter { place: self.place, head: self.head, pacer: &self.pacer }
+    }
+
     /// A backup of all goes on without a table that is deleted, or cannot be read.
-    async fn if_possible(&self, table: &TableHead) -> Result<Ended> {
+    async fn if_possible<'t>(&self, table: &'t TableHead) -> Result<Ended<'t>> {
         let error = match self.table(table).await {
             Err(Error::Cluster(error)) if self.head.is_of_all => error,
             other => return other.map(Ended::Taken),
@@ -280,6 +316,12 @@ impl Taking<'_> {
         pieces.map(Ok).try_for_each_concurrent(READS_MAX, probe).await?;
         let _turn = self.table_turns.acquire().await;
         let mut copy = link_copy().await?;
+        let is_single_view = self.head.tables.len() == 1
+            && table.shard_count() == 1
+            && (parts.is_empty() || cut::is_one_view(&parts));
+        if copy.is_none() && !is_single_view {
+            self.leases.start(table).await;
+        }
         for _ in 0..READINGS_MAX {
             parts.retain(|part| complete::is_unbroken(part.link_copy, copy));
             parts = self.add_missing(wanted, table, parts, copy).await?;
@@ -330,18 +372,25 @@ impl Taking<'_> {
         Ok(parts)
     }
 
-    async fn table(&self, wanted: &TableHead) -> Result<TableDone> {
+    async fn table<'t>(&self, wanted: &'t TableHead) -> Result<TableParts<'t>> {
         self.pacer.patiently(|| complete::refuse_restored(self.client, wanted)).await?;
         let table = self.pacer.patiently(|| self.open(wanted)).await?;
         let mut parts = Box::pin(self.complete_parts(wanted, &table)).await?;
-        let link_copy = parts.iter().filter_map(|part| part.link_copy).min_by_key(|copy| copy.watermark_ms);
         parts.sort_by(|a, b| a.start.cmp(&b.start));
         assert!(cover::is_exact(&parts), "the parts of table {}: {parts:?}", wanted.name);
-        let size: Size = parts.iter().map(|part| part.size).sum();
-        let changes_from_ms = stamp_time_ms(parts.iter().map(|part| part.position).min().unwrap_or(0));
-        if size.records == 0 && changes_from_ms > 0 && link_copy.is_none() {
+        if parts.iter().all(|part| part.size.records == 0 && part.position > 0 && part.link_copy.is_none()) {
             complete::refuse_awaiting_copy(self.client, &wanted.name).await?;
         }
+        Ok(TableParts { wanted, table, parts, cut: Err(String::new()) })
+    }
+
+    async fn write_index(
+        &self,
+        TableParts { wanted, table, parts, cut }: TableParts<'_>,
+    ) -> Result<TableDone> {
+        let link_copy = parts.iter().filter_map(|part| part.link_copy).min_by_key(|copy| copy.watermark_ms);
+        let size: Size = parts.iter().map(|part| part.size).sum();
+        let changes_from_ms = stamp_time_ms(parts.iter().map(|part| part.position).min().unwrap_or(0));
         let last_moment_ms =
             parts.iter().map(|part| part.moment_ms).max().filter(|_| changes_from_ms > 0).unwrap_or(0);
         let (index, bytes) = self.place.add(self.head, Body::of(&Index { parts })).await?;
@@ -362,13 +411,15 @@ impl Taking<'_> {
             splits_blocked,
             split_keys,
             link_copy,
+            cut_ms: *cut.as_ref().unwrap_or(&0),
+            no_cut: cut.err().unwrap_or_default(),
         })
     }
 
     /// By earlier calls. The keys of one that does not read back are taken again.
     async fn written_parts(&self, table: &TableHead) -> Result<Vec<Part>> {
         let look = |file: ObjectMeta| async move {
-            self.unless_damaged(self.written_part(&file).await).map(Option::flatten)
+            self.pacer.unless_damaged(self.written_part(&file).await).map(Option::flatten)
         };
         let files = self.place.files(&parts_path(&self.head.id, table.table_id));
         let parts: Vec<Option<Part>> = files.map_ok(look).try_buffered(READS_MAX).try_collect().await?;
@@ -394,20 +445,6 @@ impl Taking<'_> {
             self.pacer.say(format!("backup {} was deleted; nothing is shared with it", index.backup));
             return Ok(Vec::new());
         }
-        Ok(self.unless_damaged(self.place.object_as::<Index>(index).await)?.unwrap_or_default().parts)
-    }
-
-    /// What is damaged of earlier work is only not shared. A rotten version number looks like a newer one.
-    fn unless_damaged<T>(&self, read: Result<T>) -> Result<Option<T>> {
-        match read {
-            Err(what @ (Error::Damaged(_) | Error::Newer { .. })) => {
-                self.pacer.warn(format!(
-                    "{what}. These records are written again; `undb backup verify` shows which earlier \
-                     backups are corrupted"
-                ));
-                Ok(None)
-            }
-            other => other.map(Some),
-        }
+        Ok(self.pacer.unless_damaged(self.place.object_as::<Index>(index).await)?.unwrap_or_default().parts)
     }
 }

@@ -3,8 +3,7 @@
 use super::Taking;
 use crate::chunk::{Cut, Cutter, bytes_of};
 use crate::format::{Body, Chunk, LinkCopy, List, Part, Size, TableHead, hex};
-use crate::pace::{Pacer, on_thread};
-use crate::patch::Patch;
+use crate::pace::Pacer;
 use crate::place::parts_path;
 use crate::read::{self, CHUNKS_MAX};
 use crate::{Error, Result};
@@ -14,8 +13,6 @@ use std::time::{Duration, Instant};
 use undb_sdk::{BulkRecord, ErrorCode, Export, Table};
 use undb_types::KeyRange;
 
-/// A patch has all changes since its base, so it grows with each backup. Beyond this part of its chunk, that becomes the base.
-const PATCH_PART_MAX: usize = 4;
 /// How long one request waits in a store's queue of exports.
 const QUEUE_REQUEST_MS: u32 = 120_000;
 /// A store ends every view within eight hours, so a queue that has not moved for this long is a failure.
@@ -80,8 +77,15 @@ impl<'a> Reading<'a> {
         let Taking { place, head, pacer, .. } = self.taking;
         // Before the view, which should live no longer than it must.
         let earlier = read::chunks_in(place, self.parent, wanted).await;
-        let earlier = self.taking.unless_damaged(earlier)?.unwrap_or_default();
-        let export = self.taking.explained(self.wanted, self.export(wanted).await).await?;
+        let earlier = pacer.unless_damaged(earlier)?.unwrap_or_default();
+        let mut export = self.taking.explained(self.wanted, self.export(wanted).await).await?;
+        // A backup of a single shard needs no lease, unless that shard has been split or has unfinished transactions.
+        let needs_changes = self.link_copy.is_none() && (export.has_locks || export.range != KeyRange::all());
+        if needs_changes && !self.taking.leases.has(self.table) {
+            drop(export);
+            self.taking.leases.start(self.table).await;
+            export = self.taking.explained(self.wanted, self.export(wanted).await).await?;
+        }
         // After it: the name may have gone to a new table at any time before.
         if self.table.id() != self.wanted.table_id {
             return Err(Error::Cluster(undb_sdk::Error::TableNotFound { table: self.wanted.name.clone() }));
@@ -96,10 +100,12 @@ impl<'a> Reading<'a> {
             });
         }
         let (range, shard_id, moment_ms) = (export.range.clone(), export.shard_id, export.moment_ms);
-        let position = export.position;
+        let (position, leased_position) =
+            if export.is_leased { (0, export.position) } else { (export.position, 0) };
+        let (is_unlocked, writer) = (!export.has_locks, self.taking.chunk_writer());
         let source =
             Source { export, pacer, cutter: Cutter::new(head.chunk_bytes), page: Vec::new().into_iter() };
-        let written = stream::try_unfold(source, Source::next_cut).map_ok(|cut| self.write(cut, &earlier));
+        let written = stream::try_unfold(source, Source::next_cut).map_ok(|cut| writer.write(cut, &earlier));
         let chunks: Vec<Chunk> = written.try_buffered(CHUNKS_MAX).try_collect().await?;
         let size: Size = chunks.iter().map(|chunk| chunk.size).sum();
         let (list, bytes) = place.add(head, Body::of(&List { chunks })).await?;
@@ -113,52 +119,12 @@ impl<'a> Reading<'a> {
             list,
             position,
             link_copy: self.link_copy,
+            leased_position,
+            is_unlocked,
         };
         let body = Body::of(&part);
         place.write(head, &parts_path(&head.id, self.wanted.table_id).join(hex(&body.sum)), body).await?;
         Ok(part)
-    }
-
-    /// Which earlier chunk it is compared with decides only how much is written.
-    async fn write(&self, cut: Cut, earlier: &[Chunk]) -> Result<Chunk> {
-        let Cut { bytes, first_key, last_key, size } = cut;
-        let before = earlier.get(earlier.partition_point(|chunk| chunk.last_key < first_key));
-        let before = before.filter(|chunk| chunk.first_key <= last_key);
-        let body = on_thread(move || Body::new(bytes)).await;
-        let mut chunk = Chunk { first_key, last_key, size, sum: body.sum.clone(), ..Chunk::default() };
-        let Taking { place, head, .. } = self.taking;
-        if let Some(before) = before {
-            if before.sum == body.sum && self.is_good(before).await? {
-                return Ok(Chunk { base: before.base.clone(), patch: before.patch.clone(), ..chunk });
-            }
-            if let Some(patch) = self.patch(before, &body).await? {
-                let (link, bytes) = place.add(head, patch).await?;
-                chunk.size.written_bytes = bytes;
-                return Ok(Chunk { base: before.base.clone(), patch: Some(link), ..chunk });
-            }
-        }
-        (chunk.base, chunk.size.written_bytes) = place.add(head, body).await?;
-        Ok(chunk)
-    }
-
-    /// As a restore reads it. Else one rotten file would be in every backup from here on.
-    async fn is_good(&self, before: &Chunk) -> Result<bool> {
-        let records = read::records(self.taking.place, before.clone()).await;
-        Ok(self.taking.unless_damaged(records)?.is_some())
-    }
-
-    /// On the base of an earlier chunk; none: it is not worth it.
-    async fn patch(&self, before: &Chunk, body: &Body) -> Result<Option<Body>> {
-        let base = self.taking.place.object(&before.base).await;
-        let Some(base) = self.taking.unless_damaged(base)? else { return Ok(None) };
-        let bytes = body.bytes.clone();
-        let patch = on_thread(move || {
-            // Tried at once: a fault here would else show only when the records are needed.
-            let gives_chunk =
-                |patch: &Patch| patch.apply(&base.bytes).is_some_and(|chunk| chunk[..] == bytes[..]);
-            Patch::between(&base.bytes, &bytes).filter(gives_chunk).map(|patch| Body::of(&patch))
-        });
-        Ok(patch.await.filter(|patch| patch.bytes.len() * PATCH_PART_MAX <= body.bytes.len()))
     }
 }
 
