@@ -18,6 +18,7 @@ use crate::kv::check::{check_store, epoch_matches};
 use crate::kv::wire::row_to_wire;
 use crate::kv::writer::busy;
 use crate::replica::mend::is_unreadable;
+use crate::replica::options::is_leased;
 use crate::replica::{Open, Replica};
 use crate::store::Store;
 use futures::StreamExt;
@@ -44,7 +45,7 @@ use undb_proto::wire_error;
 use undb_raft::DiskRoom;
 use undb_runtime::listen::Peer;
 use undb_runtime::rpc::framing;
-use undb_types::{KEY_BYTES_MAX, KeyRange};
+use undb_types::{KEY_BYTES_MAX, KeyRange, stamp_time_ms};
 
 const READ: &str = "/undb.v1.Export/Read";
 /// Two keys and a header.
@@ -186,14 +187,22 @@ impl Call {
     ) -> Outcome<v1::ExportEnded> {
         let store = &self.store;
         let (since, first_room) = (Instant::now(), store.intake.disk.room());
-        let position = open.machine.shard().tracking().map_or(0, |tracking| tracking.clock);
+        let tracking = open.machine.shard().tracking().unwrap_or_default();
         let mut view = self.settled_view(replica, open, &range).await?;
         super::restore_fence::check(open, 0)?;
         // Whoever wonders why no space is freed finds here who holds it.
         let client = self.peer.as_ref().map(|peer| peer.address);
         tracing::info!(group = %replica.id, ?client, "an export begins; no file is deleted before it ends");
         let is_encrypted = store.config.encryption_key_file.is_some();
-        self.send(Step::Begun(v1::ExportBegun { moment_ms: view.moment_ms, is_encrypted, position }), None);
+        let begun = v1::ExportBegun {
+            // A transaction can carry the clock of a faster store here. The view must have no change that is later than its moment.
+            moment_ms: view.moment_ms.max(stamp_time_ms(open.machine.shard().latest_change())),
+            is_encrypted,
+            position: tracking.clock,
+            is_leased: is_leased(&tracking),
+            has_locks: view.has_locks,
+        };
+        self.send(Step::Begun(begun), None);
         let exported =
             metrics::counter!("undb_store_exported_bytes_total", "store" => store.names.label.clone());
         let (mut records, shard_bytes) = (0, open.machine.shard().stats().bytes);
