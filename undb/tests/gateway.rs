@@ -5,6 +5,8 @@ use bytes::Bytes;
 use std::path::Path;
 use std::time::Duration;
 use tonic::{Code, Response, Status};
+use undb_gateway::v1::commit_response::Outcome;
+use undb_gateway::v1::mutation::Operation;
 use undb_gateway::v1::{self as gw, gateway_client::GatewayClient, span};
 use undb_runtime::{Bearer, Clock, rpc};
 use undb_sdk::gateway_wire::error_in;
@@ -88,6 +90,136 @@ fn prefix(prefix: &'static str) -> Option<gw::Span> {
     Some(gw::Span { span: Some(span::Span::Prefix(prefix.into())) })
 }
 
+fn with_checks() -> Option<gw::ReadOptions> {
+    Some(gw::ReadOptions { with_checks: true, ..Default::default() })
+}
+
+async fn checked_get(stub: &mut Stub, table: &str, key: &'static str) -> (Option<Bytes>, Bytes) {
+    let get =
+        gw::GetRequest { table: table.into(), key: key.into(), options: with_checks(), ..Default::default() };
+    let response = stub.get(get).await.expect("read").into_inner();
+    (response.record.map(|record| record.value), response.check)
+}
+
+async fn scan_checks(stub: &mut Stub, table: &str, start: &'static str) -> Vec<Bytes> {
+    let scan = gw::ScanRequest {
+        table: table.into(),
+        span: prefix(start),
+        options: with_checks(),
+        ..Default::default()
+    };
+    let (mut pages, mut checks) = (stub.scan(scan).await.expect("a scan").into_inner(), Vec::new());
+    while let Some(page) = pages.message().await.expect("a page") {
+        checks.push(page.check);
+    }
+    checks
+}
+
+fn write(table: &str, key: &'static str, operation: Operation) -> gw::commit_request::Write {
+    let mutation = gw::Mutation { key: key.into(), operation: Some(operation), ..Default::default() };
+    gw::commit_request::Write { table: table.into(), mutation: Some(mutation) }
+}
+
+fn add(by: i64) -> Operation {
+    Operation::Increment(gw::mutation::Increment { by, ..Default::default() })
+}
+
+fn commit(checks: Vec<Bytes>, writes: Vec<gw::commit_request::Write>) -> gw::CommitRequest {
+    gw::CommitRequest { checks, writes, ..Default::default() }
+}
+
+async fn outcome(stub: &mut Stub, request: gw::CommitRequest) -> Outcome {
+    stub.commit(request).await.expect("an outcome").into_inner().outcome()
+}
+
+/// Commits a transfer over two shards of `bank` and the table `default`, and returns its request.
+async fn transfer(cluster: &Cluster, stub: &mut Stub) -> gw::CommitRequest {
+    cluster.apply("Table", "bank", "{partitioning: {type: range, splitKeys: [m]}, replication: {factor: 1}}");
+    let checks = vec![checked_get(stub, "bank", "ada").await.1, checked_get(stub, "bank", "zoe").await.1];
+    let writes = vec![
+        write("bank", "zoe", add(3)),
+        write("default", "transfers", add(1)),
+        write("bank", "ada", add(-3)),
+    ];
+    let key = gw::IdempotencyKey {
+        id: "transfer".into(),
+        created_ms: Clock::real().now_ms(),
+        ..Default::default()
+    };
+    let request =
+        gw::CommitRequest { idempotency_key: Some(key), return_results: true, ..commit(checks, writes) };
+    assert_transferred_once(stub, &request).await;
+    request
+}
+
+async fn assert_transferred_once(stub: &mut Stub, request: &gw::CommitRequest) {
+    let response = stub.commit(request.clone()).await.expect("an outcome").into_inner();
+    let numbers: Vec<i64> = response.results.iter().map(|result| result.number).collect();
+    assert_eq!((response.outcome(), numbers), (Outcome::Committed, vec![3, 1, -3]));
+    let without_key = gw::CommitRequest { idempotency_key: None, ..request.clone() };
+    assert_eq!(outcome(stub, without_key).await, Outcome::Conflict);
+    for (table, key, value) in [("bank", "ada", "-3"), ("bank", "zoe", "3"), ("default", "transfers", "1")] {
+        assert_eq!(checked_get(stub, table, key).await.0, Some(Bytes::from(value)), "{key}");
+    }
+}
+
+async fn assert_phantoms_conflict(stub: &mut Stub) {
+    for (start, pages, inserted) in [("seat/", 1, "seat/1"), ("", 2, "b"), ("", 2, "y")] {
+        let checks = scan_checks(stub, "bank", start).await;
+        assert_eq!(checks.len(), pages);
+        assert_eq!(outcome(stub, commit(checks.clone(), Vec::new())).await, Outcome::Committed);
+        let insert = commit(checks.clone(), vec![write("bank", inserted, add(1))]);
+        assert_eq!(outcome(stub, insert).await, Outcome::Committed);
+        let late = commit(checks.clone(), vec![write("default", "late", add(1))]);
+        assert_eq!(outcome(stub, late).await, Outcome::Conflict, "{inserted}");
+        assert_eq!(outcome(stub, commit(checks, Vec::new())).await, Outcome::Conflict);
+    }
+    assert_eq!(checked_get(stub, "default", "late").await.0, None);
+}
+
+async fn assert_bad_commits_change_nothing(stub: &mut Stub) {
+    let (value, check) = checked_get(stub, "default", "k").await;
+    let delete = || write("default", "k", Operation::Delete(Default::default()));
+    let large = Operation::Put(gw::mutation::Put { value: vec![0; 11 << 20].into(), ..Default::default() });
+    let too_large = ["k", "l", "m"].map(|key| write("default", key, large.clone())).into();
+    for (request, code, expected) in [
+        (
+            commit(vec![check.clone(), check.slice(..check.len() - 1)], vec![delete()]),
+            "INVALID_ARGUMENT",
+            "checks[1]: the check is truncated",
+        ),
+        (commit(vec![Bytes::new(); 250_000], vec![delete()]), "TOO_LARGE", "250000"),
+        (commit(Vec::new(), too_large), "TOO_LARGE", "33554432"),
+        (commit(Vec::new(), vec![delete(), Default::default()]), "INVALID_ARGUMENT", "writes[1]"),
+        (commit(Vec::new(), vec![delete(), write("missing", "k", add(1))]), "TABLE_NOT_FOUND", "missing"),
+    ] {
+        let (_, found, message) = refusal(stub.commit(request).await);
+        assert!(found == code && message.contains(expected), "{found}: {message}");
+    }
+    assert_eq!(checked_get(stub, "default", "k").await.0, value);
+}
+
+/// The checks of `all` are what a user could forge.
+async fn assert_a_commit_needs_every_right(ann: &mut Stub, all: &mut Stub) {
+    let own = || write(CARTS, "ann/total", add(1));
+    let mut previous = write(CARTS, "bob/n", Operation::Check(Default::default()));
+    previous.mutation.as_mut().expect("a mutation").return_previous = true;
+    for request in [
+        commit(vec![checked_get(all, CARTS, "bob/n").await.1], vec![own()]),
+        commit(vec![checked_get(all, CARTS, "bob/n").await.1], Vec::new()),
+        commit(vec![checked_get(all, "default", "ann/n").await.1], vec![own()]),
+        commit(scan_checks(all, CARTS, "an").await, vec![own()]),
+        commit(Vec::new(), vec![own(), write(CARTS, "bob/n", add(1))]),
+        commit(Vec::new(), vec![own(), write("default", "ann/n", add(1))]),
+        commit(Vec::new(), vec![own(), previous]),
+    ] {
+        assert_eq!(refusal(ann.commit(request.clone()).await).0, Code::PermissionDenied, "{request:?}");
+    }
+    let (total, check) = checked_get(ann, CARTS, "ann/total").await;
+    let checks = [vec![check], scan_checks(ann, CARTS, "ann/").await].concat();
+    assert_eq!((total, outcome(ann, commit(checks, vec![own()])).await), (None, Outcome::Committed));
+}
+
 async fn assert_redis_values_are_whole(cluster: &Cluster, stub: &mut Stub) {
     let resp = |words: &[&str]| {
         let flags = ["resp", "--proxy", &cluster.dev.resp, "--token-file", &cluster.token_file];
@@ -129,11 +261,15 @@ async fn a_repeated_write_is_applied_once_even_after_a_crash() {
         11,
         "another write is not dropped"
     );
+    let transferred = transfer(&cluster, &mut stub).await;
+    assert_transferred_once(&mut stub, &transferred).await;
 
     drop(cluster);
     cluster = Cluster::start(dir.path());
     stub = cluster.stub(Some(TOKEN));
     assert_eq!(sum(&mut stub, request.clone()).await, 1);
+    assert_transferred_once(&mut stub, &transferred).await;
+    assert_phantoms_conflict(&mut stub).await;
 
     let mut of_another_term = request.clone();
     of_another_term.idempotency_key.as_mut().expect("a key").link_term = Some(9);
@@ -211,6 +347,7 @@ async fn an_incomplete_request_is_refused_and_changes_nothing() {
         assert!(status == Code::InvalidArgument && message.contains(expected), "{status:?}: {message}");
     }
     assert_eq!(refusal(cluster.stub(None).put(put).await).0, Code::Unauthenticated);
+    assert_bad_commits_change_nothing(&mut stub).await;
 
     let gateway = Client::connect(Options::gateway([&cluster.gateway]).token(Some(TOKEN.into())))
         .await
@@ -297,6 +434,7 @@ async fn a_user_has_its_own_keys_limits_and_loses_its_streams_with_its_rights() 
         2,
         "nobody gets another user's result"
     );
+    assert_a_commit_needs_every_right(&mut ann, &mut all).await;
 
     let watch = gw::WatchRequest { table: CARTS.into(), span: prefix("ann/"), start: None };
     let mut events = ann.watch(watch).await.expect("a watch").into_inner();

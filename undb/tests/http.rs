@@ -1,15 +1,21 @@
-//! The HTTP writes that need a real shard: increments and batches, with their idempotency keys.
+//! The HTTP writes that need a real shard: increments, batches and transactions, with their idempotency keys.
 
 use crate::harness::Dev;
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-/// Sends a request such as `GET default/kv/k`, and returns the status, the head and the body.
+/// Sends a request such as `GET default/kv/k` or `POST /v1/commit`, and returns the status, the head and the body.
 fn send(dev: &Dev, line: &str, headers: &str, body: &str) -> (u16, String, Value) {
     let (method, path) = line.split_once(' ').expect("a method and a path");
+    let path = if path.starts_with('/') { path.to_owned() } else { format!("/v1/tables/{path}") };
     let mut stream = TcpStream::connect(&dev.http).expect("connected");
-    write!(stream, "{method} /v1/tables/{path} HTTP/1.1\r\nconnection: close\r\n{headers}content-length: {}\r\n\r\n{body}", body.len()).expect("sent");
+    write!(
+        stream,
+        "{method} {path} HTTP/1.1\r\nconnection: close\r\n{headers}content-length: {}\r\n\r\n{body}",
+        body.len()
+    )
+    .expect("sent");
     let mut response = String::new();
     stream.read_to_string(&mut response).expect("a response");
     let (head, body) = response.split_once("\r\n\r\n").expect("a head");
@@ -39,6 +45,9 @@ fn increments_batches_ttls_and_binary_keys() {
     batches(&dev);
     ttls(&dev);
     binary_keys(&dev);
+    transfers(&dev);
+    phantoms(&dev);
+    commits_of_redis_values(&dev);
 }
 
 fn increments(dev: &Dev) {
@@ -130,4 +139,89 @@ fn binary_keys(dev: &Dev) {
         batch(dev, "default", json!([{"op": "delete", "key_base64": "/wAv/g=="}])).1["results"][0]["existed"],
         true
     );
+}
+
+fn check_of(dev: &Dev, table: &str, key: &str) -> Value {
+    let (_, head, _) = send(dev, &format!("GET {table}/kv/{key}?check=true"), "", "");
+    head.lines().find_map(|line| line.strip_prefix("x-undb-check: ")).expect("a check").into()
+}
+
+fn commit(dev: &Dev, headers: &str, body: &Value) -> (u16, Value) {
+    let (status, _, body) = send(dev, "POST /v1/commit", headers, &body.to_string());
+    (status, body)
+}
+
+/// It uses the table `two`, which is split at `m`.
+fn transfers(dev: &Dev) {
+    assert_eq!(send(dev, "PUT two/kv/ada", "", "10").0, 204);
+    let transfer = json!({
+        "checks": [check_of(dev, "two", "ada"), check_of(dev, "two", "zoe%7Bz%7D")],
+        "mutations": [
+            {"table": "two", "op": "put", "key": "zoe{z}", "value": "3", "content_type": "application/json"},
+            {"table": "default", "op": "increment", "key": "transfers"},
+            {"table": "two", "op": "put", "key": "ada", "value": "7"},
+        ],
+        "return_results": true,
+    });
+    let once = format!(
+        "idempotency-key: transfer\r\nidempotency-created-ms: {}\r\n",
+        undb_runtime::Clock::real().now_ms()
+    );
+    let first = commit(dev, &once, &transfer);
+    assert_eq!((first.0, &first.1["results"][1]["value"]), (200, &json!(1)), "{first:?}");
+    assert_eq!(commit(dev, &once, &transfer), first, "a repetition is no conflict");
+    let (status, conflict) = commit(dev, "", &transfer);
+    assert_eq!((status, &conflict["code"]), (409, &json!("CONFLICT")));
+    let conditional = json!({"checks": [], "mutations": [
+        {"table": "two", "op": "delete", "key": "ada"},
+        {"table": "default", "op": "check", "key": "transfers", "if_value": "2"},
+    ]});
+    let (status, failed) = commit(dev, "", &conditional);
+    assert_eq!((status, &failed["failed_index"]), (412, &json!(1)));
+    let (_, head, zoe) = send(dev, "GET two/kv/zoe%7Bz%7D", "", "");
+    assert!(head.contains("content-type: application/json"), "{head}");
+    assert_eq!([ask(dev, "GET two/kv/ada").1, zoe, ask(dev, "GET default/kv/transfers").1], [7, 3, 1]);
+
+    let (status, foreign) = commit(dev, "", &json!({"checks": ["AQAAAAAAB2RlZmF1bHR5SBw7"]}));
+    assert!(status == 400 && foreign["message"].to_string().contains("another cluster"), "{foreign}");
+}
+
+fn phantoms(dev: &Dev) {
+    let checks_of = |query: &str| {
+        let (mut checks, mut cursor) = (Vec::new(), String::new());
+        loop {
+            let page = ask(dev, &format!("GET two/scan?check=true&{query}{cursor}")).1;
+            checks.extend(page["checks"].as_array().expect("checks").clone());
+            let Some(next) = page["cursor"].as_str() else { return checks };
+            cursor = format!("&cursor={next}");
+        }
+    };
+    for (query, inserted, status) in [
+        ("prefix=seat:&tagged=none", "other", 200),
+        ("prefix=seat:&tagged=none", "seat:1", 409),
+        ("prefix=seat:", "seat:%7Bb%7D", 409),
+        ("prefix=seat:%7Bc%7D", "seat:%7Bd%7D", 200),
+        ("prefix=seat:%7Bc%7D", "seat:%7Bc%7D:1", 409),
+    ] {
+        let booking = json!({"checks": checks_of(query), "mutations": [{"table": "default", "op": "increment", "key": "booked"}]});
+        assert_eq!(send(dev, &format!("PUT two/kv/{inserted}"), "", "taken").0, 204);
+        assert_eq!(commit(dev, "", &booking).0, status, "{query}, then {inserted}");
+    }
+    assert_eq!(ask(dev, "GET default/kv/booked").1, 2);
+}
+
+/// It uses the hash `h`, which has one field.
+fn commits_of_redis_values(dev: &Dev) {
+    let with = |mutation: Value| json!({"checks": [], "mutations": [{"table": "two", "op": "increment", "key": "edits"}, mutation]});
+    let records =
+        || ask(dev, "GET default/scan?prefix=h&tagged=none").1["records"].as_array().expect("records").len();
+    let expire = with(json!({"table": "default", "op": "expire", "key": "h", "ttl_ms": 1}));
+    assert_eq!((commit(dev, "", &expire).1["code"].take(), records()), (json!("WRONG_KIND"), 2));
+    let put = with(json!({"table": "default", "op": "put", "key": "h", "value": "plain"}));
+    let once = format!(
+        "idempotency-key: put\r\nidempotency-created-ms: {}\r\n",
+        undb_runtime::Clock::real().now_ms()
+    );
+    assert_eq!([(); 2].map(|()| commit(dev, &once, &put).0), [200; 2]);
+    assert_eq!((records(), ask(dev, "GET two/kv/edits").1), (1, json!(1)));
 }
