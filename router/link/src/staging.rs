@@ -136,7 +136,7 @@ impl Staging {
             return None;
         }
         let (len, mut reached) = (*len, reached.clone());
-        let is_ready = |record: &mut SiteRecord| record.position < cut && !must_wait(record);
+        let is_ready = |record: &mut SiteRecord| committed_at(record) < cut && !must_wait(record);
         let records: Vec<SiteRecord> = self.records.extract_if(..len, is_ready).collect();
         let waiting = &self.records[..len - records.len()];
         self.boundary = (!waiting.is_empty()).then(|| (waiting.len(), reached.clone()));
@@ -178,6 +178,11 @@ impl Drop for Staging {
         self.resize(0);
         self.budget.streams.fetch_sub(1, Relaxed);
     }
+}
+
+/// The parts of a transaction across shards have different positions, but one version, which precedes them.
+fn committed_at(record: &SiteRecord) -> u64 {
+    if record.version == 0 { record.position } else { record.position.min(record.version) }
 }
 
 fn size_of_all(records: &[SiteRecord]) -> u64 {
@@ -234,6 +239,17 @@ mod tests {
         assert_eq!(times(staging.take_complete(true, |_| false)), (vec![10, 20, 22], 29, 15));
         staging.push(Vec::new(), reached(30, 40), true, first_stamp_at(20));
         assert_eq!(times(staging.take_complete(true, |_| false)), (vec![30], 30, 40));
+    }
+
+    #[test]
+    fn a_cut_keeps_the_parts_of_a_transaction_together() {
+        let (mut staging, mut records) = (staging(1 << 20), at(&[10, 30, 40]));
+        // Its home has applied it at 10, and another shard at 30.
+        for (record, version_ms) in records.iter_mut().zip([10, 10, 40]) {
+            record.version = first_stamp_at(version_ms);
+        }
+        staging.push(records, reached(40, 20), true, 0);
+        assert_eq!(times(staging.take_complete(true, |_| false)), (vec![10, 30], 39, 0));
     }
 
     #[test]
