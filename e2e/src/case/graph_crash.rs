@@ -1,8 +1,7 @@
 //! Graph proxies are killed with -9 while clients commit rings of vertices through them.
 //!
 //! A ring is seen in three ways that different records stand for: its vertices, its edges outwards, and inwards. Through another
-//! proxy, every ring that was acknowledged is whole at once, and every other one is whole or absent once that proxy has swept.
-//! A run counts only if a kill has torn a ring.
+//! proxy, every ring that was acknowledged is whole at once, and every other one is whole or absent without any sweep.
 
 use super::{Failure, Run, ask_until, say};
 use crate::harness::{Cluster, HarnessError, Shape, hash_table};
@@ -18,8 +17,6 @@ const SHAPE: Shape = Shape { members: 1, stores: 3, tokens: None, descriptors: N
 const RING_LEN: i64 = 6;
 const WRITERS: usize = 12;
 const KILLS_MIN: usize = 2;
-/// Without a torn ring by then, the case is wrong.
-const KILLS_IN_VAIN_MAX: usize = 40;
 const PATIENCE: Duration = Duration::from_secs(120);
 const WRITE: &str = "CREATE (a:Ring {n: $n})-[:NEXT]->(:Ring {n: $n})-[:NEXT]->(:Ring {n: $n})-[:NEXT]->(:Ring {n: $n})\
     -[:NEXT]->(:Ring {n: $n})-[:NEXT]->(:Ring {n: $n})-[:NEXT]->(a)";
@@ -45,9 +42,8 @@ async fn play(cluster: &mut Cluster, run: Run) -> Result<String, Failure> {
     let victim = cluster.add_graph("graph-1", |_| {}).await?.bolt;
     let witness = client(&cluster.add_graph("graph-2", |_| {}).await?.bolt);
     let (began, mut random) = (Instant::now(), rand::rngs::StdRng::seed_from_u64(run.seed));
-    let (next, mut acknowledged, mut ever_torn, mut kills) =
-        (AtomicI64::new(0), BTreeSet::new(), BTreeSet::new(), 0);
-    while kills < KILLS_MIN || began.elapsed() < run.duration || ever_torn.is_empty() {
+    let (next, mut acknowledged, mut kills, mut whole_len) = (AtomicI64::new(0), BTreeSet::new(), 0, 0);
+    while kills < KILLS_MIN || began.elapsed() < run.duration {
         let after = random.random_range(WRITERS..2 * WRITERS);
         acknowledged.extend(write_until_killed(cluster, &victim, &next, after).await?);
         kills += 1;
@@ -55,28 +51,19 @@ async fn play(cluster: &mut Cluster, run: Run) -> Result<String, Failure> {
         if let Some(lost) = acknowledged.difference(&whole).next() {
             return Err(Failure::Found(format!("ring {lost} was acknowledged, and is not whole")));
         }
-        say(CASE, format_args!("kill {kills}: {} rings whole, {} torn", whole.len(), torn.len()));
-        ever_torn.extend(torn);
-        if ever_torn.is_empty() && kills >= KILLS_IN_VAIN_MAX {
-            return Err(Failure::Found(format!("{kills} kills have torn no ring, so nothing was shown")));
+        // A commit that the proxy had sent can arrive between two statements of a look. It is whole in the next look.
+        if !torn.is_empty() {
+            let (_, still_torn) = look(&witness).await.map_err(Failure::Found)?;
+            if let Some(ring) = torn.intersection(&still_torn).next() {
+                return Err(Failure::Found(format!("ring {ring} is torn")));
+            }
         }
-    }
-    let swept = Instant::now();
-    let whole = ask_until("the sweep", PATIENCE, Duration::from_secs(1), async || {
-        let (whole, torn) = look(&witness).await?;
-        if torn.is_empty() { Ok(whole) } else { Err(format!("the rings {torn:?} are torn")) }
-    })
-    .await?;
-    if let Some(lost) = acknowledged.difference(&whole).next() {
-        return Err(Failure::Found(format!("ring {lost} was acknowledged, and is gone after the sweep")));
+        whole_len = whole.len();
+        say(CASE, format_args!("kill {kills}: {whole_len} rings whole"));
     }
     Ok(format!(
-        "{kills} kills; {} transactions acknowledged, all whole; {} were seen torn, and {} of them whole {:.0} s after the last kill, \
-         the others absent",
-        acknowledged.len(),
-        ever_torn.len(),
-        ever_torn.intersection(&whole).count(),
-        swept.elapsed().as_secs_f64(),
+        "{kills} kills; {} transactions acknowledged, {whole_len} whole, and none torn",
+        acknowledged.len()
     ))
 }
 

@@ -7,6 +7,7 @@ mod records;
 mod repair;
 mod stall;
 mod stores;
+mod transactions;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,8 +24,17 @@ use undb_graph_model::{
 use super::world::{self, PATIENCE};
 use records::Records;
 
-/// Nobody is taken for dead, however slow the machine.
-const PATIENT: Settings = Settings { spread_edges: 100_000, replay_after: PATIENCE, commit_within: PATIENCE };
+/// Commits go through intents, as below level 4. Nobody is taken for dead, however slow the machine.
+const PATIENT: Settings =
+    Settings { spread_edges: 100_000, replay_after: PATIENCE, commit_within: PATIENCE, keeps_format: true };
+/// Commits go through the stores' transactions.
+const TRANSACTIONAL: Settings = Settings { keeps_format: false, ..PATIENT };
+
+/// Runs a test with each commit protocol, and gives it the name of a table.
+async fn with_both_protocols(name: &str, test: impl AsyncFn(&str, Settings)) {
+    let other = format!("{name}-intents");
+    tokio::join!(test(name, TRANSACTIONAL), test(&other, PATIENT));
+}
 
 fn fields(pairs: &[(&str, i64)]) -> Fields {
     pairs.iter().map(|(name, int)| ((*name).into(), Value::Int(*int))).collect()
@@ -100,7 +110,11 @@ async fn a_table_that_is_unfit_is_refused() {
 
 #[tokio::test]
 async fn what_can_never_be_applied_is_refused_whole() {
-    let graph = world::graph("writes-limits", PATIENT).await;
+    with_both_protocols("writes-limits", refuse_whole).await;
+}
+
+async fn refuse_whole(name: &str, settings: Settings) {
+    let graph = world::graph(name, settings).await;
     let large = |name: &str| Fields::from([(name.into(), Value::Bytes(vec![7u8; 3 << 20].into()))]);
     graph.put_all(&[Vertex { properties: large("a"), ..person(1, &[]) }], &[]).await.expect("it fits");
     let before = Records::whole(&graph).await;
@@ -125,8 +139,12 @@ async fn what_can_never_be_applied_is_refused_whole() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_writers_keep_each_others_properties_and_halves_agree() {
+    with_both_protocols("writes-concurrent", write_concurrently).await;
+}
+
+async fn write_concurrently(name: &str, settings: Settings) {
     const ROUNDS: i64 = 8;
-    let graph = world::graph("writes-concurrent", PATIENT).await;
+    let graph = world::graph(name, settings).await;
     graph
         .commit(&changes(&[(1, Do::Put(&[])), (2, Do::Put(&[]))], &[(1, 2, Do::Put(&[]))]))
         .await
@@ -134,7 +152,7 @@ async fn concurrent_writers_keep_each_others_properties_and_halves_agree() {
     let writers = (0..4).map(|writer: i64| {
         let graph = graph.clone();
         tokio::spawn(async move {
-            let graph = another(&graph, PATIENT).await;
+            let graph = another(&graph, settings).await;
             for round in 0..ROUNDS {
                 let name = format!("w{writer}r{round}");
                 let own = [(name.as_str(), 1)];
@@ -160,7 +178,11 @@ async fn concurrent_writers_keep_each_others_properties_and_halves_agree() {
 
 #[tokio::test]
 async fn an_index_follows_its_vertices_and_goes_without_a_trace() {
-    let graph = world::graph("writes-index", PATIENT).await;
+    with_both_protocols("writes-index", keep_an_index).await;
+}
+
+async fn keep_an_index(name: &str, settings: Settings) {
+    let graph = world::graph(name, settings).await;
     let persons: Vec<Vertex> = (0..30).map(|id| person(id, &[("age", id % 3)])).collect();
     graph.put_all(&persons, &[]).await.expect("put");
     let create =
@@ -184,8 +206,12 @@ async fn an_index_follows_its_vertices_and_goes_without_a_trace() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_supernode_spreads_while_no_reader_misses_or_doubles_an_edge() {
-    let settings = Settings { spread_edges: 20, ..PATIENT };
-    let graph = world::graph("writes-spread", settings).await;
+    with_both_protocols("writes-spread", spread_a_supernode).await;
+}
+
+async fn spread_a_supernode(name: &str, settings: Settings) {
+    let settings = Settings { spread_edges: 20, ..settings };
+    let graph = world::graph(name, settings).await;
     graph.put_all(&[person(0, &[])], &[]).await.expect("put");
     let (unaware, hub) = (another(&graph, settings).await, [VertexId::Int(0)]);
     let edges = |round| -> Vec<Edge> {

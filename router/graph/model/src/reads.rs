@@ -112,14 +112,13 @@ impl ReadSet {
         read.is_complete |= is_last_page;
     }
 
-    fn add_edges(&mut self, step: &Step, from: &[VertexId], edges: &[Vec<Edge>]) {
+    fn add_edges<'a>(&mut self, step: &Step, answers: impl Iterator<Item = (&'a VertexId, Digest)>) {
         let request = Request::of(step);
         let read = self.edges.entry(request.hash).or_insert_with(|| {
             self.bytes += request.bytes;
             EdgeRead { step: step.clone(), digests: BTreeMap::new() }
         });
-        for (id, edges) in from.iter().zip(edges) {
-            let digest = Digest::of_edges(edges);
+        for (id, digest) in answers {
             self.is_inconsistent |= !add_digest(&mut read.digests, id, digest, &mut self.bytes);
         }
     }
@@ -136,6 +135,26 @@ impl Recorder {
             for (element, version) in versions {
                 reads.bytes += 2 * ENTRY_BYTES;
                 reads.versions.entry(element).or_insert(version);
+            }
+        });
+    }
+
+    /// Adds the reads of a statement that were recorded separately, because the statement might have been repeated.
+    pub fn add_statement(&self, statement: ReadSet) {
+        self.record(|reads| {
+            if statement.is_too_large {
+                *reads = statement;
+                return;
+            }
+            reads.is_inconsistent |= statement.is_inconsistent;
+            for (hash, VertexRead { lookup, digests, is_complete }) in statement.vertices {
+                let earlier = reads.vertices.get(&hash).filter(|_| is_complete);
+                reads.is_inconsistent |= earlier.is_some_and(|read| digests.len() < read.digests.len());
+                let answers = digests.iter().map(|(id, digest)| (id, *digest));
+                reads.add_vertices(&lookup, Request { hash, ..Request::of(&lookup) }, answers, is_complete);
+            }
+            for EdgeRead { step, digests } in statement.edges.into_values() {
+                reads.add_edges(&step, digests.iter().map(|(id, digest)| (id, *digest)));
             }
         });
     }
@@ -205,7 +224,8 @@ impl Graph for Recording<'_> {
     async fn some_edges(&self, from: &[VertexId], step: &Step) -> Result<Answer<Vec<Vec<Edge>>>> {
         let answer = self.below.some_edges(from, step).await?;
         if answer.spent.is_none() {
-            self.recorder.record(|reads| reads.add_edges(step, from, &answer.found));
+            let answers = from.iter().zip(answer.found.iter().map(|edges| Digest::of_edges(edges)));
+            self.recorder.record(|reads| reads.add_edges(step, answers));
         }
         Ok(answer)
     }

@@ -19,6 +19,7 @@ mod retry;
 mod room;
 mod schema;
 mod service;
+mod snapshot;
 mod threads;
 mod work;
 

@@ -3,7 +3,7 @@
 //!
 //! Plain retries would starve, because the winner of a conflict begins its next transaction first. So the losers in one
 //! proxy queue for the vertices that they compete for, and a newcomer joins a queue that it finds instead of committing.
-//! Between proxies, a repeated transaction keeps its age, and the older commit goes first. Neither affects correctness.
+//! Between proxies, a repeated transaction takes a turn at the stores and keeps its age. None of this affects correctness.
 
 use crate::error::{Code, Failure, Result};
 use crate::work::Terms;
@@ -13,7 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::{Instant, sleep, timeout};
+use undb_graph::{GraphTable, TurnKeys};
 use undb_graph_model::{Changes, ReadSet, VertexChange, VertexId};
+use undb_sdk::Turn;
 
 const QUEUES_LEN: usize = 4096;
 /// A larger transaction does not queue, because it would hold up too many others.
@@ -31,6 +33,9 @@ pub struct Retries {
     /// The numbers of the queues that the last attempt needed.
     wanted: BTreeSet<usize>,
     held: Vec<(usize, OwnedMutexGuard<()>)>,
+    /// Where the last attempt would have needed a turn.
+    turn_keys: Option<(GraphTable, TurnKeys)>,
+    turn: Option<Turn>,
 }
 
 impl Default for ConflictQueues {
@@ -45,7 +50,22 @@ impl Retries {
         let began = Instant::now();
         let left = terms.deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(began));
         let (within, wanted) = (terms.budget.time.min(left), BTreeSet::new());
-        Self { began, within, attempt_began: began, is_repeated: false, wanted, held: Vec::new() }
+        Self {
+            began,
+            within,
+            attempt_began: began,
+            is_repeated: false,
+            wanted,
+            held: Vec::new(),
+            turn_keys: None,
+            turn: None,
+        }
+    }
+
+    /// Returns the turn that this attempt's commit must carry, and notes where the next attempt would need one.
+    pub fn pass_turn(&mut self, graph: &GraphTable, keys: TurnKeys) -> Option<Turn> {
+        self.turn_keys = Some((graph.clone(), keys));
+        self.turn.take()
     }
 
     /// Returns the seniority of the commit, or a conflict if a first attempt would overtake a queue.
@@ -81,13 +101,22 @@ impl Retries {
     }
 
     async fn wait(&mut self, queues: &ConflictQueues) {
-        if self.held.iter().map(|(number, _)| number).eq(&self.wanted) {
-            // The competitor is not in our queues. Its transactions take about as long as ours.
-            return sleep(self.attempt_began.elapsed().min(PAUSE_MAX).mul_f64(rand::random())).await;
+        // The holder of a turn must not wait in a queue, whose head may be waiting for that turn.
+        self.turn = None;
+        let was_queued = self.held.iter().map(|(number, _)| number).eq(&self.wanted);
+        if !was_queued {
+            self.held.clear();
+            for number in &self.wanted {
+                self.held.push((*number, queues.0[*number].clone().lock_owned().await));
+            }
         }
-        self.held.clear();
-        for number in &self.wanted {
-            self.held.push((*number, queues.0[*number].clone().lock_owned().await));
+        // The competitor is not in our queues. Its transactions take about as long as ours.
+        let pause = self.attempt_began.elapsed().min(PAUSE_MAX).mul_f64(rand::random());
+        if let Some((graph, keys)) = &self.turn_keys {
+            self.turn = graph.take_turn(keys).await;
+        }
+        if was_queued && self.turn.is_none() {
+            sleep(pause).await;
         }
     }
 }

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use undb_access::Verb;
 use undb_cypher::Statement;
 use undb_front::{Refusal, User, Users};
-use undb_graph::{Budget, GraphTable, Reader, Settings, Shared, SharedOptions};
+use undb_graph::{Budget, GraphTable, Reader, Settings, Shared, SharedOptions, TurnKeys};
 use undb_graph_model::{Changes, ReadSet};
 use undb_runtime::trace::{self, Span, with_trace_context};
 use undb_runtime::{Tasks, TokenCheck, Unlogged};
@@ -47,6 +47,12 @@ pub struct Caller {
     pub user: Option<Arc<User>>,
     pub from: Option<IpAddr>,
     pub seat: Option<Arc<Seat>>,
+}
+
+impl Caller {
+    pub fn reader(&self, opened: &Opened, budget: Budget) -> Reader {
+        opened.graph.reader_for(self.user.as_ref().map(|user| user.tenant.as_str()), budget)
+    }
 }
 
 /// A graph that a caller may read.
@@ -232,14 +238,22 @@ impl Service {
         budget: Budget,
         query: impl AsyncFnOnce(&Reader) -> Result<T> + Send + 'static,
     ) -> Result<T> {
+        self.read_with(caller, opened, Arc::new(caller.reader(opened, budget)), query).await
+    }
+
+    pub async fn read_with<T: Send + 'static>(
+        &self,
+        caller: &Caller,
+        opened: &Opened,
+        reader: Arc<Reader>,
+        query: impl AsyncFnOnce(&Reader) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
         struct Stopping(Arc<Reader>);
         impl Drop for Stopping {
             fn drop(&mut self) {
                 self.0.stop();
             }
         }
-        let tenant = caller.user.as_ref().map(|user| user.tenant.as_str());
-        let reader = Arc::new(opened.graph.reader_for(tenant, budget));
         let _stopping = Stopping(reader.clone());
         self.noting(&opened.name, self.apart(caller, async move || query(&reader).await).await)
     }
@@ -295,16 +309,19 @@ impl Service {
         if undb_graph::stores_temporal(&changes) {
             undb_graph::require_temporal_level(&self.client).await?;
         }
-        let seniority = match retries {
-            Some(retries) => retries.before_commit(&self.conflict_queues, &opened.name, &changes, &reads)?,
-            None => Duration::ZERO,
+        let (seniority, turn) = match retries {
+            Some(retries) => {
+                let turn = retries.pass_turn(&opened.graph, TurnKeys::of(&changes, &reads));
+                (retries.before_commit(&self.conflict_queues, &opened.name, &changes, &reads)?, turn)
+            }
+            None => (Duration::ZERO, None),
         };
         let ((answer, answered), graph) =
             (oneshot::channel(), opened.graph.clone().with_seniority(seniority));
         let context = trace::current();
         self.tasks.spawn("graph commit", async move {
             let _gone =
-                answer.send(with_trace_context(context, graph.commit_if_unchanged(&changes, &reads)).await);
+                answer.send(with_trace_context(context, graph.commit_in_turn(&changes, &reads, turn)).await);
             drop(held);
         });
         let cut = |_| {

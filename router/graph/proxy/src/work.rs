@@ -7,6 +7,7 @@ use crate::retry::Retries;
 use crate::room::{Buffer, Held};
 use crate::schema::{self, Definition, Report};
 use crate::service::{Caller, Opened, Service};
+use crate::snapshot::{IsSnapshot, SnapshotRead};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -24,13 +25,15 @@ pub struct Terms {
     pub deadline: Option<Instant>,
     pub takes_partial: bool,
     pub is_read_only: bool,
+    /// A read that is not confirmed to be of one moment fails, instead of returning a warning.
+    pub requires_snapshot: bool,
 }
 
 impl Terms {
     pub fn new(most: BudgetConfig) -> Self {
         let time = Duration::from_millis(most.time_ms);
         let budget = Budget { edges: most.edges, bytes: most.bytes, time, cache_age: Duration::ZERO };
-        Self { budget, deadline: None, takes_partial: false, is_read_only: false }
+        Self { budget, deadline: None, takes_partial: false, is_read_only: false, requires_snapshot: false }
     }
 
     /// One of the budgets, by the name that both protocols have for it; each at most once.
@@ -73,6 +76,7 @@ pub struct Summary {
     /// Those that are not 0, by Neo4j's names.
     pub counters: Vec<(&'static str, u64)>,
     pub partial: Option<Limit>,
+    pub is_snapshot: IsSnapshot,
     pub statistics: Statistics,
 }
 
@@ -88,6 +92,8 @@ pub struct Work {
     caller: Caller,
     changes: Arc<Transaction>,
     reads: Arc<Recorder>,
+    /// A statement had write clauses, so the commit validates the reads even if nothing was changed.
+    has_write_clauses: bool,
     held: Held,
 }
 
@@ -100,12 +106,22 @@ impl Work {
         is_auto_commit: bool,
     ) -> Self {
         let (caller, held) = (caller.clone(), service.share(caller));
-        Self { opened, terms, is_auto_commit, caller, changes: Arc::default(), reads: Arc::default(), held }
+        Self {
+            opened,
+            terms,
+            is_auto_commit,
+            caller,
+            changes: Arc::default(),
+            reads: Arc::default(),
+            has_write_clauses: false,
+            held,
+        }
     }
 
     /// Forgets the transaction's changes and reads.
     pub fn restart(&mut self, service: &Service) {
         (self.changes, self.reads, self.held) = (Arc::default(), Arc::default(), service.share(&self.caller));
+        self.has_write_clauses = false;
     }
 
     pub async fn run(
@@ -137,7 +153,7 @@ impl Work {
         parameters: Arc<Parameters>,
         render: Render,
     ) -> Result<(Summary, Buffer)> {
-        let (mut budget, changes, writes) = (self.terms.budget, self.changes.clone(), query.writes());
+        let (mut budget, writes) = (self.terms.budget, query.writes());
         if let Some(deadline) = self.terms.deadline {
             budget.time = budget.time.min(deadline.saturating_duration_since(Instant::now()));
         }
@@ -146,32 +162,42 @@ impl Work {
         }
         let takes_partial = self.terms.takes_partial && !writes;
         let may_write_later = !self.is_auto_commit && !self.terms.is_read_only;
-        let reads = (writes || may_write_later).then(|| self.reads.clone());
-        let mut out = self.buffer(service);
-        let run = async move |reader: &Reader| -> Result<(Summary, Buffer)> {
-            let recording = reads.as_ref().map(|reads| reads.over(reader));
-            let graph: &dyn Graph = match &recording {
-                Some(recording) => recording,
-                None => reader,
-            };
-            let Answer { columns, rows, counters, partial, .. } =
-                query.run(&changes.over(graph), &parameters).await?;
-            if let Some(limit) = partial.filter(|_| !takes_partial) {
-                return Err(Error::Spent(limit).into());
-            }
-            render(&rows, &mut out)?;
-            let effect = if writes { Effect::Writes } else { Effect::Reads };
-            let (counters, statistics) = (named(&counters), reader.statistics());
-            Ok((Summary { columns, effect, counters, partial, statistics }, out))
+        let execution = |reads| Execution {
+            query: query.clone(),
+            parameters: parameters.clone(),
+            changes: self.changes.clone(),
+            reads,
+            takes_partial,
+            render,
+            out: self.buffer(service),
         };
-        let ran = service.read(&self.caller, &self.opened, budget, run).await;
-        // A statement that saw half of a concurrent commit can find a node missing, or still connected.
-        if writes
-            && ran.as_ref().is_err_and(|failure| [Code::NO_ELEMENT, Code::VIOLATION].contains(&failure.code))
-        {
-            self.opened.graph.validate(&self.reads.take()).await?;
-        }
-        let (summary, out) = ran?;
+        let (summary, out) = if writes {
+            let execution = execution(Some(self.reads.clone()));
+            let run = async move |reader: &Reader| execution.run(reader).await;
+            let ran = service.read(&self.caller, &self.opened, budget, run).await;
+            // A statement that saw half of a concurrent commit can find a node missing, or still connected.
+            if ran.as_ref().is_err_and(|failure| [Code::NO_ELEMENT, Code::VIOLATION].contains(&failure.code))
+            {
+                self.opened.graph.validate(&self.reads.take()).await?;
+            }
+            ran?
+        } else {
+            let mut read = SnapshotRead::new(budget, self.terms.requires_snapshot);
+            loop {
+                let reads = may_write_later.then(Arc::<Recorder>::default);
+                let execution = execution(reads.clone());
+                let run = async move |reader: &Reader| execution.run(reader).await;
+                if let Some(((summary, out), is_snapshot)) =
+                    read.attempt(service, &self.caller, &self.opened, run).await?
+                {
+                    if let Some(reads) = reads {
+                        self.reads.add_statement(reads.take());
+                    }
+                    break (Summary { is_snapshot, ..summary }, out);
+                }
+            }
+        };
+        self.has_write_clauses |= writes;
         if may_write_later {
             self.record_versions().await?;
         }
@@ -232,7 +258,17 @@ impl Work {
         let mut out = self.buffer(service);
         render(&rows, &mut out)?;
         let counters = counter.into_iter().map(|name| (name, 1)).collect();
-        Ok((Summary { columns, effect, counters, partial: None, statistics: Statistics::default() }, out))
+        Ok((
+            Summary {
+                columns,
+                effect,
+                counters,
+                partial: None,
+                is_snapshot: None,
+                statistics: Statistics::default(),
+            },
+            out,
+        ))
     }
 
     fn buffer(&self, service: &Service) -> Buffer {
@@ -243,12 +279,42 @@ impl Work {
     pub async fn commit(&mut self, service: &Service, retries: Option<&mut Retries>) -> Result<()> {
         let (changes, reads) = (std::mem::take(&mut self.changes), self.reads.take());
         let held = std::mem::replace(&mut self.held, service.share(&self.caller));
-        if changes.is_empty() {
+        if !std::mem::take(&mut self.has_write_clauses) {
             return Ok(());
         }
         let changes =
             Arc::try_unwrap(changes).map_or_else(|shared| shared.changes(), Transaction::into_changes);
         service.commit(&self.caller, &self.opened, changes, reads, held, retries).await
+    }
+}
+
+/// One run of a query.
+struct Execution {
+    query: Query,
+    parameters: Arc<Parameters>,
+    changes: Arc<Transaction>,
+    reads: Option<Arc<Recorder>>,
+    takes_partial: bool,
+    render: Render,
+    out: Buffer,
+}
+
+impl Execution {
+    async fn run(mut self, reader: &Reader) -> Result<(Summary, Buffer)> {
+        let recording = self.reads.as_ref().map(|reads| reads.over(reader));
+        let graph: &dyn Graph = match &recording {
+            Some(recording) => recording,
+            None => reader,
+        };
+        let Answer { columns, rows, counters, partial, .. } =
+            self.query.run(&self.changes.over(graph), &self.parameters).await?;
+        if let Some(limit) = partial.filter(|_| !self.takes_partial) {
+            return Err(Error::Spent(limit).into());
+        }
+        (self.render)(&rows, &mut self.out)?;
+        let effect = if self.query.writes() { Effect::Writes } else { Effect::Reads };
+        let (counters, statistics) = (named(&counters), reader.statistics());
+        Ok((Summary { columns, effect, counters, partial, is_snapshot: None, statistics }, self.out))
     }
 }
 

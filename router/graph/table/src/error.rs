@@ -47,3 +47,7 @@ pub(crate) fn damaged(what: &str) -> Error {
          from a backup"
     ))
 }
+
+pub(crate) fn recreated() -> Error {
+    Error::Unavailable("the graph's table has been recreated; try again".into())
+}

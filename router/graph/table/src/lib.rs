@@ -4,9 +4,9 @@
 //! [`Reader`] for each query (`read/`). [`layout`] says which records a graph is made of.
 //!
 //! **What it never does.** Keeps anything outside the table that matters after a crash; starts a task; relies on a
-//! clock, or on a process coming back, to be right; isolates a transaction that only reads.
+//! clock, or on a process coming back, to be right; makes a reader wait for more than a store's short locks.
 //!
-//! **Invariants** (why they hold: `write/mod.rs`).
+//! **Invariants** (why they hold: docs/internals/graph-commits.md).
 //! - A commit is applied wholly or not at all, and wholly before it is acknowledged.
 //! - Each record takes the commits that touch it once each, in one order, which is the same for all records.
 //! - A commit succeeds only if its reads still give the same answers at its place in that order.
@@ -30,8 +30,8 @@ use undb_sdk::{Consistency, Table};
 
 pub use layout::{Index, IndexState};
 pub use level::{require_temporal_level, stores_temporal};
-pub use read::{Budget, Reader, Shared, SharedOptions, Statistics};
-pub use write::{CHANGES_LEN_MAX, Transport, check_edge, check_vertex};
+pub use read::{Budget, Isolation, Reader, Shared, SharedOptions, Statistics};
+pub use write::{CHANGES_LEN_MAX, Transport, TurnKeys, check_edge, check_vertex};
 
 /// How a process writes. Processes on one table need not agree.
 #[derive(Clone, Copy, Debug)]
@@ -42,6 +42,8 @@ pub struct Settings {
     pub replay_after: Duration,
     /// A commit that others keep from its elements for so long ends as `Busy`. Default 60 s.
     pub commit_within: Duration,
+    /// The process never raises the graph's format, as if the cluster were below level 4. It is for tests of that level.
+    pub keeps_format: bool,
 }
 
 impl Default for Settings {
@@ -50,6 +52,7 @@ impl Default for Settings {
             spread_edges: 100_000,
             replay_after: Duration::from_secs(10),
             commit_within: Duration::from_secs(60),
+            keeps_format: false,
         }
     }
 }
@@ -72,6 +75,8 @@ pub struct GraphTable {
     known: Arc<write::Known>,
     transport: Option<Arc<dyn Transport>>,
     seniority: Duration,
+    /// Collects the checks of all reads through this handle.
+    checks: Option<Arc<read::Checks>>,
 }
 
 impl GraphTable {
@@ -86,6 +91,7 @@ impl GraphTable {
                 known: Arc::default(),
                 transport: None,
                 seniority: Duration::ZERO,
+                checks: None,
             };
             graph.check_table().await?;
             Ok(graph)

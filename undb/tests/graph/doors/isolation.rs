@@ -103,6 +103,37 @@ fn an_http_write_checks_the_endpoints_of_its_edges_on_request() {
     assert_eq!(count_edges(), json!([[0]]));
     assert_eq!(write(json!({"edges": edges})).0, 200, "by default, an edge can precede its vertices");
     assert_eq!(count_edges(), json!([[1]]));
+    assert_eq!(cypher(TABLE, "MATCH (n) RETURN count(n)")["rows"], json!([[2]]), "the edge does not dangle");
+}
+
+#[test]
+fn a_read_sees_no_half_of_a_transfer_unless_it_says_so() {
+    const TABLE: &str = "doors-snapshots";
+    const SUM: &str = "MATCH (a:A) RETURN sum(a.n)";
+    make_table(TABLE);
+    cypher(TABLE, "UNWIND range(0, 7) AS id CREATE (:A {id: id, n: 10})");
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            for id in 0..7 {
+                let to = id + 1;
+                cypher(
+                    TABLE,
+                    &format!("MATCH (a:A {{id: {id}}}), (b:A {{id: {to}}}) SET a.n = a.n - 1, b.n = b.n + 1"),
+                );
+            }
+        });
+        while !writer.is_finished() {
+            let answer = cypher(TABLE, SUM);
+            assert!(answer["rows"] == json!([[80]]) || answer["snapshot"] == false, "{answer}");
+        }
+    });
+    for (what, body) in
+        [("cypher", json!({"query": SUM, "snapshot": true})), ("vertices", json!({"ids": [1]}))]
+    {
+        let (status, answer) =
+            post(&world::dev().graph_http, &format!("{TABLE}/{what}"), JSON, &body.to_string());
+        assert_eq!((status, &answer["snapshot"]), (200, &json!(true)), "{answer}");
+    }
 }
 
 fn refuses_all(bolt: &mut Bolt, cases: &[(&str, &str)]) {

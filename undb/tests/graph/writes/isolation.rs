@@ -11,7 +11,7 @@ use undb_graph_model::{Changes, Error, ReadSet, Recorder, Result, SchemaFault, T
 
 use super::records::Records;
 use super::stall::{self, Run};
-use super::{PATIENCE, PATIENT, world};
+use super::{PATIENCE, PATIENT, TRANSACTIONAL, world};
 
 /// A commit that is in the way is aborted at once.
 const HASTY: Settings = Settings { replay_after: Duration::ZERO, ..PATIENT };
@@ -146,7 +146,7 @@ const RACES: [Race; 11] = [
 ];
 
 /// Runs a statement without committing it.
-async fn run(graph: &GraphTable, text: &str) -> (Changes, ReadSet, Vec<Vec<Value>>) {
+pub async fn run(graph: &GraphTable, text: &str) -> (Changes, ReadSet, Vec<Vec<Value>>) {
     let Ok(Statement::Query(query)) = undb_cypher::prepare(text) else { panic!("not a query: {text}") };
     let reader = graph.reader(Budget { time: PATIENCE, ..Budget::default() });
     let (transaction, recorder) = (Transaction::default(), Recorder::default());
@@ -155,7 +155,7 @@ async fn run(graph: &GraphTable, text: &str) -> (Changes, ReadSet, Vec<Vec<Value
 }
 
 /// Runs and commits a statement, and repeats it after a transient error, as a client would.
-async fn execute(graph: &GraphTable, text: &str) -> Result<()> {
+pub async fn execute(graph: &GraphTable, text: &str) -> Result<()> {
     for _ in 0..5 {
         let (changes, reads, _) = run(graph, text).await;
         match graph.commit_if_unchanged(&changes, &reads).await {
@@ -172,7 +172,7 @@ async fn commit_stalling(graph: &GraphTable, writes: usize, text: &str) -> Run<R
         .await
 }
 
-async fn reset(graph: &GraphTable) {
+pub async fn reset(graph: &GraphTable) {
     for text in [CLEAR, TWO_NODES] {
         execute(graph, text).await.expect(text);
     }
@@ -239,6 +239,38 @@ async fn race_at_each_step(race: &Race) {
 #[tokio::test]
 async fn competing_commits_are_serializable_wherever_one_stops() {
     join_all(RACES.iter().map(race_at_each_step)).await;
+}
+
+/// The second transaction commits after the first has validated its reads, and before the stores have seen its checks.
+async fn race_through_the_stores(race: &Race) {
+    let table = world::table(&format!("store-race-{}", race.name), 2).await;
+    let spread_edges = if race.setup == Setup::Supernodes { 0 } else { PATIENT.spread_edges };
+    let graph = GraphTable::open(table, Settings { spread_edges, ..TRANSACTIONAL }).await.expect("empty");
+    if race.setup == Setup::Unique {
+        add_constraint(graph.clone()).await.expect("created");
+    }
+    reset(&graph).await;
+    if race.setup == Setup::Supernodes {
+        let crowd = "MATCH (a:N {id: 1}), (b:N {id: 2}) CREATE (a)-[:OTHER]->(b)";
+        execute(&graph, crowd).await.expect(crowd);
+    }
+    let Run::Stalled(first) = commit_stalling(&graph, 0, race.first).await else { panic!("{}", race.name) };
+    assert_eq!(execute(&graph, race.second).await, Ok(()), "{}", race.name);
+    let outcome = first.wake().await;
+    if race.name == "create-unique" {
+        assert!(is_violation(&outcome), "{outcome:?}");
+    } else {
+        assert!(matches!(outcome, Err(Error::Conflict(_))), "{}: {outcome:?}", race.name);
+        assert_eq!(execute(&graph, race.first).await, Ok(()), "{}", race.name);
+    }
+    assert_eq!(run(&graph, race.check).await.2, [[Value::Int(race.results[0])]], "{}", race.name);
+    let (vertices, edges) = Records::whole(&graph).await.content;
+    assert!(edges.keys().all(|id| vertices.contains_key(&id.from) && vertices.contains_key(&id.to)));
+}
+
+#[tokio::test]
+async fn competing_transactions_of_the_stores_are_serializable() {
+    join_all(RACES.iter().map(race_through_the_stores)).await;
 }
 
 #[tokio::test]

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use undb_graph::{GraphTable, Transport};
-use undb_sdk::{Batch, Table, WriteOutcome};
+use undb_sdk::{Batch, Commit, CommitOutcome, Table, WriteOutcome};
 
 pub enum Run<T> {
     Stalled(Stalled<T>),
@@ -27,16 +27,28 @@ struct Gate {
     woken: CancellationToken,
 }
 
-#[async_trait]
-impl Transport for Gate {
-    async fn write(&self, table: &Table, batch: Batch) -> undb_sdk::Result<WriteOutcome> {
+impl Gate {
+    async fn pass(&self) -> MutexGuard<'_, usize> {
         let mut left = self.writes_left.lock().await;
         if *left == 0 {
             self.reached.cancel();
             self.woken.cancelled().await;
         }
         *left = left.saturating_sub(1);
+        left
+    }
+}
+
+#[async_trait]
+impl Transport for Gate {
+    async fn write(&self, table: &Table, batch: Batch) -> undb_sdk::Result<WriteOutcome> {
+        let _passed = self.pass().await;
         table.write(batch).await
+    }
+
+    async fn commit(&self, commit: Commit) -> undb_sdk::Result<CommitOutcome> {
+        let _passed = self.pass().await;
+        commit.run().await
     }
 }
 

@@ -7,7 +7,7 @@ mod write;
 
 use crate::error::{Code, Failure, Result};
 use crate::retry::Retries;
-use crate::room::{Buffer, Seat};
+use crate::room::Seat;
 use crate::service::{Caller, Opened, Service, count, end_span};
 use crate::work::{Terms, Work};
 use asked::Asked;
@@ -103,7 +103,6 @@ async fn serve(service: &Service, request: Request) -> Result<Bytes> {
         terms.set(&name, value)?;
     }
     let opened = service.open(&caller, table).await?;
-    let out = Buffer::new(service.share(&caller), terms.budget.bytes);
     let operation = OPERATIONS.into_iter().find(|name| *name == what).unwrap_or("unknown");
     let traceparent = head.headers.get("traceparent").and_then(|value| value.to_str().ok());
     let span = Span::request("graph", operation, traceparent.and_then(TraceContext::parse));
@@ -111,10 +110,9 @@ async fn serve(service: &Service, request: Request) -> Result<Bytes> {
         "cypher" => span.scope(cypher(service, &caller, opened, asked, terms)).await,
         "write" => span.scope(write::write(service, &caller, &opened, asked, terms)).await,
         _ => {
-            let question =
-                reads::Question::parse(what, asked).inspect_err(|failure| span.fail(failure.code.name))?;
-            let run = async move |reader: &undb_graph::Reader| question.answer(reader, out).await;
-            span.scope(service.read(&caller, &opened, terms.budget, run)).await
+            let question = reads::Question::parse(what, asked, &mut terms)
+                .inspect_err(|failure| span.fail(failure.code.name))?;
+            span.scope(question.answer(service, &caller, &opened, terms)).await
         }
     };
     end_span(&span, &answered);
@@ -157,6 +155,7 @@ async fn cypher(
     let query: String = asked.need("query")?;
     let parameters = asked::parameters(asked.take("parameters")?.unwrap_or_default())?;
     terms.is_read_only = asked.take("read_only")?.unwrap_or_default();
+    terms.requires_snapshot = asked.take("snapshot")?.unwrap_or_default();
     terms.takes_partial = true;
     asked.finish()?;
     let (parameters, mut retries) = (Arc::new(parameters), Retries::new(&terms));
@@ -181,7 +180,7 @@ async fn run_and_commit(
         summary.counters.iter().map(|(name, count)| (name.replace('-', "_"), *count)).collect();
     shown::field("columns", &summary.columns, &mut out)?;
     shown::field("counters", &counters, &mut out)?;
-    let answer = shown::end(summary.partial, summary.statistics, out)?;
+    let answer = shown::end(summary.partial, summary.is_snapshot, summary.statistics, out)?;
     // Last: nothing may fail behind it.
     work.commit(service, Some(retries)).await?;
     Ok(answer)

@@ -4,11 +4,14 @@ use super::asked::{Asked, Object, wrong};
 use super::shown::{self, Show, Shown};
 use crate::error::Result;
 use crate::room::Buffer;
-use crate::work::count_partial;
+use crate::service::{Caller, Opened, Service};
+use crate::snapshot::SnapshotRead;
+use crate::work::{Terms, count_partial};
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::Value as Json;
-use undb_graph::Reader;
+use std::sync::Arc;
+use undb_graph::{Reader, Statistics};
 use undb_graph_model::{
     self as model, Answer, Direction, Graph, Hops, Limit, Properties, Search, Step, VertexId, Wanted,
 };
@@ -43,7 +46,7 @@ pub enum Question {
 }
 
 impl Question {
-    pub fn parse(what: &str, mut asked: Asked) -> Result<Self> {
+    pub fn parse(what: &str, mut asked: Asked, terms: &mut Terms) -> Result<Self> {
         let question = match what {
             "vertices" => Self::Vertices(
                 asked.ids("ids")?,
@@ -79,11 +82,32 @@ impl Question {
             }
             _ => return Err(super::no_such_path()),
         };
+        terms.requires_snapshot = asked.take("snapshot")?.unwrap_or_default();
         asked.finish().map(|()| question)
     }
 
-    pub async fn answer(self, graph: &Reader, mut out: Buffer) -> Result<Bytes> {
-        let partial = match &self {
+    pub async fn answer(
+        self,
+        service: &Service,
+        caller: &Caller,
+        opened: &Opened,
+        terms: Terms,
+    ) -> Result<Bytes> {
+        let (question, mut read) = (Arc::new(self), SnapshotRead::new(terms.budget, terms.requires_snapshot));
+        loop {
+            let (question, out) = (question.clone(), Buffer::new(service.share(caller), terms.budget.bytes));
+            let run = async move |reader: &Reader| question.run(reader, out).await;
+            if let Some(((partial, statistics, out), is_snapshot)) =
+                read.attempt(service, caller, opened, run).await?
+            {
+                count_partial(partial);
+                return shown::end(partial, is_snapshot, statistics, out);
+            }
+        }
+    }
+
+    async fn run(&self, graph: &Reader, mut out: Buffer) -> Result<(Option<Limit>, Statistics, Buffer)> {
+        let partial = match self {
             Self::Vertices(ids, properties) => {
                 show("vertices", graph.some_vertices(ids, properties).await?, &mut out)?
             }
@@ -111,8 +135,7 @@ impl Question {
                 show("edges", Answer { found: found.edges, spent }, &mut out)?
             }
         };
-        count_partial(partial);
-        shown::end(partial, graph.statistics(), out)
+        Ok((partial, graph.statistics(), out))
     }
 }
 

@@ -31,9 +31,8 @@ pub async fn write(
     service.allow(caller, &opened.name, Verb::Write).await?;
     let checks_endpoints: bool = asked.take("check_endpoints")?.unwrap_or_default();
     let (changes, mut retries) = (parse(asked)?, Retries::new(&terms));
-    let required = if checks_endpoints { other_endpoints(&changes) } else { Vec::new() };
     loop {
-        match attempt(service, caller, opened, changes.clone(), required.clone(), terms.budget, &mut retries)
+        match attempt(service, caller, opened, changes.clone(), checks_endpoints, terms.budget, &mut retries)
             .await
         {
             Err(failure) => retries.after(&service.conflict_queues, failure).await?,
@@ -49,41 +48,49 @@ fn other_endpoints(changes: &Changes) -> Vec<VertexId> {
     ends.into_iter().filter(|id| !changes.vertices.contains_key(*id)).cloned().collect()
 }
 
-/// Fails with a conflict if, in the meantime, a vertex that it deletes gets another edge or a `required` vertex is deleted.
+/// Fails with a conflict if, in the meantime, a vertex that it deletes gets another edge or an endpoint is deleted.
+/// A missing endpoint is an error with `checks_endpoints`. Otherwise it is created empty, so that no edge dangles.
 async fn attempt(
     service: &Service,
     caller: &Caller,
     opened: &Opened,
     mut changes: Changes,
-    required: Vec<VertexId>,
+    checks_endpoints: bool,
     budget: Budget,
     retries: &mut Retries,
 ) -> Result<Bytes> {
     let (mut reads, mut held) = (ReadSet::default(), service.share(caller));
     let deleted = changes.vertices.iter().filter(|(_, change)| **change == VertexChange::Delete);
     let deleted: Vec<VertexId> = deleted.map(|(id, _)| id.clone()).collect();
+    let (required, named) = (other_endpoints(&changes), changes.vertices.len());
     if !deleted.is_empty() || !required.is_empty() {
         let step = Step { direction: Direction::Both, ..Step::default() };
         let find = async move |reader: &Reader| -> Result<_> {
             let recorder = Recorder::default();
             let found = recorder.over(reader).vertices(&required, &Properties::None).await?;
-            if let Some(at) = found.iter().position(Option::is_none) {
+            let missing: Vec<VertexId> = required
+                .into_iter()
+                .zip(found)
+                .filter_map(|(id, found)| found.is_none().then_some(id))
+                .collect();
+            if let Some(id) = missing.first().filter(|_| checks_endpoints) {
                 return Err(Code::NO_ELEMENT.says(format!(
-                    "the vertex {} of an edge does not exist; nothing was written: write the vertex first, or in \
-                     the same request",
-                    required[at]
+                    "the vertex {id} of an edge does not exist; nothing was written: write the vertex first, or in \
+                     the same request"
                 )));
             }
             let edges = recorder.over(reader).edges(&deleted, &step).await?;
-            Ok((edges, recorder.take()))
+            Ok((missing, edges, recorder.take()))
         };
-        let (edges, recorded) =
+        let (missing, edges, recorded) =
             service.read(caller, opened, Budget { cache_age: Duration::ZERO, ..budget }, find).await?;
         reads = recorded;
+        let empty = VertexChange::Put { labels: Vec::new(), properties: Default::default(), is_new: false };
+        changes.vertices.extend(missing.into_iter().map(|id| (id, empty.clone())));
         changes.edges.extend(edges.into_iter().flatten().map(|edge| (edge.id, EdgeChange::Delete)));
     }
     held.set(changes.edges.len() * EDGE_BYTES)?;
-    let answer = json!({"vertices": changes.vertices.len(), "edges": changes.edges.len()});
+    let answer = json!({"vertices": named, "edges": changes.edges.len()});
     service.commit(caller, opened, changes, reads, held, Some(retries)).await?;
     Ok(format!("{answer}\n").into())
 }

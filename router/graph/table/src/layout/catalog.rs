@@ -12,6 +12,21 @@ const FORMAT: u8 = 1;
 /// Format 1 followed by the IDs of the unique indexes. It is written only while there is one, which keeps out the builds
 /// that would not enforce it.
 const FORMAT_UNIQUE: u8 = 2;
+/// Format 2 followed by whether all intents are settled. It keeps out the builds that would commit through intents.
+const FORMAT_TRANSACTIONS: u8 = 3;
+
+/// The kind of the record at [`lock_key`] once its commit is decided.
+pub(crate) const STAGED: u32 = 1;
+
+/// How the writers of a graph commit. It only advances.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    #[default]
+    Intents,
+    /// No further intent can commit, but earlier ones may be unfinished.
+    Settling,
+    Transactions,
+}
 
 /// Its record is what makes a table a graph.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -22,6 +37,8 @@ pub(crate) struct Catalog {
     pub indexes: Vec<Index>,
     /// So many records of [`spread_key`] there are, each with the home of a spread vertex.
     pub spread_len: u64,
+    #[serde(skip)]
+    pub protocol: Protocol,
 }
 
 /// Of a property of the vertices with a label.
@@ -50,7 +67,10 @@ pub enum IndexState {
 impl Catalog {
     pub fn encode(&self) -> Bytes {
         let unique: Vec<u32> = self.indexes.iter().filter(|it| it.is_unique).map(|it| it.id).collect();
-        let value = if unique.is_empty() {
+        let value = if self.protocol != Protocol::Intents {
+            let is_settled = self.protocol == Protocol::Transactions;
+            postcard::to_extend(&(self, unique, is_settled), [MAGIC, &[FORMAT_TRANSACTIONS][..]].concat())
+        } else if unique.is_empty() {
             postcard::to_extend(self, [MAGIC, &[FORMAT][..]].concat())
         } else {
             postcard::to_extend(&(self, unique), [MAGIC, &[FORMAT_UNIQUE][..]].concat())
@@ -58,17 +78,27 @@ impl Catalog {
         value.expect("a vector takes any length").into()
     }
 
+    fn with_unique(mut self, unique: &[u32]) -> Self {
+        self.indexes.iter_mut().for_each(|index| index.is_unique = unique.contains(&index.id));
+        self
+    }
+
     pub fn decode(value: &[u8]) -> Result<Self> {
         match value.strip_prefix(MAGIC) {
             Some([FORMAT, body @ ..]) => postcard::from_bytes(body).map_err(|_| damaged("a catalog")),
             Some([FORMAT_UNIQUE, body @ ..]) => {
-                let (mut catalog, unique): (Self, Vec<u32>) =
+                let (catalog, unique): (Self, Vec<u32>) =
                     postcard::from_bytes(body).map_err(|_| damaged("a catalog"))?;
-                catalog.indexes.iter_mut().for_each(|index| index.is_unique = unique.contains(&index.id));
-                Ok(catalog)
+                Ok(catalog.with_unique(&unique))
+            }
+            Some([FORMAT_TRANSACTIONS, body @ ..]) => {
+                let (catalog, unique, is_settled): (Self, Vec<u32>, bool) =
+                    postcard::from_bytes(body).map_err(|_| damaged("a catalog"))?;
+                let protocol = if is_settled { Protocol::Transactions } else { Protocol::Settling };
+                Ok(Self { protocol, ..catalog.with_unique(&unique) })
             }
             Some([format, ..]) => Err(Error::Invalid(format!(
-                "the graph has format {format}, but this build supports formats up to {FORMAT_UNIQUE}; use a \
+                "the graph has format {format}, but this build supports formats up to {FORMAT_TRANSACTIONS}; use a \
                  newer build"
             ))),
             _ => Err(Error::Invalid("the table holds data that is not a graph; name an empty table".into())),
@@ -105,4 +135,15 @@ pub(crate) fn backfill_key(index: &Index) -> Key {
 /// Is written and deleted in one batch, to see whether the table lets records expire.
 pub(crate) fn probe_key() -> Key {
     Key::new(HASH, vec![4])
+}
+
+/// The lock of the whole graph. Its value is its holder's random token, followed by the time of the decision once it is
+/// [`STAGED`]. Both are big-endian numbers of 8 bytes.
+pub(crate) fn lock_key() -> Key {
+    Key::new(HASH, vec![5])
+}
+
+/// One piece of the encoded `Intent` of a staged commit.
+pub(crate) fn staged_key(number: u8) -> Key {
+    Key::new(HASH, vec![6, number])
 }

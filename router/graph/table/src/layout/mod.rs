@@ -1,4 +1,4 @@
-//! The records of a graph, format 1. Pure. Ids, types and ranks are columns of `undb-rows`, properties its fields, so a
+//! The records of a graph. Pure. Ids, types and ranks are columns of `undb-rows`, properties its fields, so a
 //! store can decode them without knowing a graph.
 //!
 //! ```text
@@ -11,8 +11,9 @@
 //!                     CLAIM sort-key                 id of an intent   while a commit changes that record
 //! l BUCKET label      ENTRY ID                       -                 entries.rs
 //! x SLOT index        ENTRY digest ID                -
-//! t SLOT              id of an intent                what it writes    intent.rs, announcement.rs
+//! t SLOT              id of an intent                what it writes    intent.rs, announcement.rs (formats 1 and 2)
 //! g                   0, 1 number, 2, 3 index        catalog, spread vertices, last id, backfills: catalog.rs
+//! g                   5, 6 number                    the lock of the whole graph, and the pieces of a staged commit
 //! ```
 
 pub(crate) mod announcement;

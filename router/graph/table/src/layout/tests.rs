@@ -1,6 +1,8 @@
 //! The stored formats, byte by byte: these must never change.
 
-use super::catalog::{Catalog, backfill_key, catalog_key, ids_key, spread_key};
+use super::catalog::{
+    Catalog, Protocol, backfill_key, catalog_key, ids_key, lock_key, spread_key, staged_key,
+};
 use super::intent::{Effect, Intent, IntentId, Stale, Unit};
 use super::*;
 
@@ -59,22 +61,52 @@ fn entries_are_golden() {
 
 #[test]
 fn the_catalog_is_golden_and_a_newer_one_is_refused() {
-    let catalog = Catalog { graph: 300, last_index: 2, indexes: vec![index()], spread_len: 5 };
+    let catalog = Catalog {
+        graph: 300,
+        last_index: 2,
+        indexes: vec![index()],
+        spread_len: 5,
+        protocol: Protocol::Intents,
+    };
     assert_eq!(&catalog.encode()[..], b"undb-graph\x01\xac\x02\x02\x01\x02\x01n\x01L\x01p\x01\x05");
     assert_eq!(Catalog::decode(&catalog.encode()), Ok(catalog));
     let keys = [catalog_key(), spread_key(5), ids_key(), backfill_key(&index())].map(|key| both(&key));
     assert_eq!(keys, ["67 00", "67 010000000000000005", "67 02", "67 0300000002"]);
-    let refusal = Catalog::decode(b"undb-graph\x03").expect_err("newer").to_string();
-    assert!(refusal.contains("has format 3") && refusal.contains("formats up to 2"), "{refusal}");
+    let refusal = Catalog::decode(b"undb-graph\x04").expect_err("newer").to_string();
+    assert!(refusal.contains("has format 4") && refusal.contains("formats up to 3"), "{refusal}");
 }
 
 #[test]
 fn a_catalog_with_a_constraint_is_golden() {
     let indexes = vec![Index { is_unique: true, ..index() }, Index { id: 3, ..index() }];
-    let catalog = Catalog { graph: 300, last_index: 3, indexes, spread_len: 5 };
+    let catalog = Catalog { graph: 300, last_index: 3, indexes, spread_len: 5, protocol: Protocol::Intents };
     let golden = b"undb-graph\x02\xac\x02\x03\x02\x02\x01n\x01L\x01p\x01\x03\x01n\x01L\x01p\x01\x05\x01\x02";
     assert_eq!(&catalog.encode()[..], golden);
     assert_eq!(Catalog::decode(golden), Ok(catalog));
+}
+
+#[test]
+fn a_catalog_that_uses_transactions_is_golden() {
+    let indexes = vec![Index {
+        id: 2,
+        name: "n".into(),
+        label: "L".into(),
+        property: "p".into(),
+        state: IndexState::Ready,
+        is_unique: true,
+    }];
+    for (protocol, last) in [(Protocol::Settling, 0), (Protocol::Transactions, 1)] {
+        let catalog =
+            Catalog { graph: 300, last_index: 2, indexes: indexes.clone(), spread_len: 5, protocol };
+        let golden =
+            [&b"undb-graph\x03\xac\x02\x02\x01\x02\x01n\x01L\x01p\x01\x05\x01\x02"[..], &[last]].concat();
+        assert_eq!(catalog.encode(), golden);
+        assert_eq!(Catalog::decode(&golden), Ok(catalog));
+    }
+    assert_eq!(
+        [lock_key(), staged_key(1)].map(|key| (key.hash.to_vec(), key.sort.to_vec())),
+        [(vec![b'g'], vec![5]), (vec![b'g'], vec![6, 1])]
+    );
 }
 
 #[test]

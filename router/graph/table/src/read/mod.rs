@@ -10,11 +10,13 @@
 //! memory is free once its [`Reader`] is dropped too.
 
 mod cache;
+mod checks;
 mod edges;
 mod find;
 mod meter;
 mod pages;
 mod shared;
+mod snapshot;
 mod vertices;
 
 use async_trait::async_trait;
@@ -25,14 +27,19 @@ use undb_graph_model::{
 use crate::GraphTable;
 use meter::Meter;
 
+pub(crate) use checks::{CHECKED_RECORDS_MAX, Checks};
 pub(crate) use find::entry_spans;
 pub use meter::{Budget, Statistics};
 pub use shared::{Shared, SharedOptions};
+pub use snapshot::Isolation;
+pub(crate) use snapshot::Marks;
 
-/// A graph as one query sees it: each read shows the table as it is then, not as of one moment.
+/// A graph as one query sees it: each read shows the table as it is then, and [`Reader::isolation`] tells whether
+/// all of them were of one moment.
 pub struct Reader {
     graph: GraphTable,
     meter: Meter,
+    footprint: Option<snapshot::Footprint>,
 }
 
 impl GraphTable {
@@ -49,7 +56,7 @@ impl GraphTable {
 
     /// Like [`reader`](Self::reader), but a tenant's query takes its memory from that tenant's share.
     pub fn reader_for(&self, tenant: Option<&str>, budget: Budget) -> Reader {
-        Reader { graph: self.clone(), meter: Meter::new(budget, self.shared.memory(tenant)) }
+        Reader { graph: self.clone(), meter: Meter::new(budget, self.shared.memory(tenant)), footprint: None }
     }
 }
 

@@ -81,7 +81,10 @@ impl Reader {
         query.rows_max = Some(page.bytes / 2 / ROW_BYTES);
         query.bytes_max = Some(page.bytes / 4);
         query.until = Some(self.meter.until);
-        let answer = self.graph.table.query(query).await.map_err(from_sdk)?;
+        let answer = self.graph.query(query).await.map_err(from_sdk)?;
+        if let Some(footprint) = &self.footprint {
+            footprint.add(&self.graph.table, query);
+        }
         self.meter.count(|statistics| {
             statistics.requests += u64::from(answer.requests);
             statistics.rows_read += answer.examined;

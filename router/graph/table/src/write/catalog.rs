@@ -8,12 +8,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use undb_graph_model::{Error, Result};
-use undb_sdk::{Batch, Expect, Mutation, Partitioning, ScanOptions, WriteOutcome};
+use undb_sdk::{Batch, Expect, Key, Mutation, Partitioning, Record, ScanOptions, WriteOutcome};
 
 use super::requests::put;
 use crate::GraphTable;
-use crate::error::{damaged, from_sdk, unwritten};
-use crate::layout::catalog::{Catalog, catalog_key, ids_key, probe_key, spread_span};
+use crate::error::{damaged, from_sdk, recreated, unwritten};
+use crate::layout::catalog::{Catalog, Protocol, catalog_key, ids_key, probe_key, spread_span};
+use crate::read::Marks;
 
 const FIRST_ID: i64 = 1 << 52;
 const ID_BLOCK_LEN: i64 = 4096;
@@ -26,6 +27,9 @@ pub(crate) struct Known {
     view: Mutex<Option<Arc<View>>>,
     /// Of which graph, and those that are left.
     ids: Mutex<(u64, Range<i64>)>,
+    /// Held while this process finishes the staged commit of another.
+    pub(super) finishing: tokio::sync::Mutex<()>,
+    pub marks: Marks,
 }
 
 /// The catalog of one moment.
@@ -48,20 +52,25 @@ impl GraphTable {
         let outcome = self.write_batch(Batch::new().and(increment)).await.map_err(unwritten)?;
         let Some(change) = outcome.change() else {
             *self.known.view.lock() = None;
-            return Err(Error::Unavailable("the graph's table has been recreated; try again".into()));
+            return Err(recreated());
         };
         let first = change.number.saturating_sub(ID_BLOCK_LEN);
         *self.known.ids.lock() = (graph, first + 1..change.number);
         Ok(first)
     }
 
-    /// A fresh id was in use: a backup has had the last id as of an earlier moment than the vertices, or a process has
+    /// Fails if a fresh id is in use: a backup has had the last id as of an earlier moment than the vertices, or a process has
     /// brought ids from an earlier table of this name.
-    pub(super) async fn skip_ids(&self) -> Result<()> {
+    pub(super) async fn refuse_used_ids(&self, used: &[(Key, Record)]) -> Result<()> {
+        if used.is_empty() {
+            return Ok(());
+        }
         let increment = Mutation::increment(ids_key(), SKIPPED_IDS_LEN).when(Expect::Present);
-        self.write_batch(Batch::new().and(increment)).await?;
+        self.write_batch(Batch::new().and(increment)).await.map_err(unwritten)?;
         self.known.ids.lock().1 = 0..0;
-        Ok(())
+        Err(Error::Unavailable(
+            "a new id was in use, as can happen after a restore; nothing was written: try again".into(),
+        ))
     }
 
     /// Refuses a table that is neither a graph nor empty.
@@ -128,7 +137,7 @@ impl GraphTable {
     pub(super) fn view_now(&self) -> BoxFuture<'_, Result<Option<Arc<View>>>> {
         Box::pin(async move {
             let known = self.known.view.lock().clone();
-            let view = match (self.table.get(catalog_key()).await.map_err(from_sdk)?, known) {
+            let view = match (self.records_at(&[catalog_key()]).await?.pop().flatten(), known) {
                 (None, _) => None,
                 (Some(record), Some(known))
                     if record.version == known.version && record.value == known.value =>
@@ -141,7 +150,7 @@ impl GraphTable {
                     Some(Arc::new(View { catalog, version: record.version, spread, value: record.value }))
                 }
             };
-            // This may replace a newer one. No harm: nothing is committed by a view that was not read under its claims.
+            // This may replace a newer one. No harm: nothing is committed by a view that was not read under its checks or claims.
             self.known.view.lock().clone_from(&view);
             Ok(view)
         })
@@ -183,6 +192,11 @@ impl GraphTable {
 }
 
 impl Known {
+    /// Returns true if the last catalog that this process has seen says so.
+    pub fn uses_transactions(&self) -> bool {
+        self.view.lock().as_ref().is_some_and(|view| view.catalog.protocol == Protocol::Transactions)
+    }
+
     fn next_id(&self, graph: u64) -> Option<i64> {
         let mut ids = self.ids.lock();
         if ids.0 == graph { ids.1.next() } else { None }

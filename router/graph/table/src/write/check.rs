@@ -34,7 +34,10 @@ pub fn check_edge(edge: &Edge) -> Result<()> {
 }
 
 pub(super) fn changes(changes: &Changes) -> Result<()> {
-    let len = changes.vertices.len() + changes.edges.len();
+    // A request that fits the limit must not exceed it through the empty vertices that are created for its edges.
+    let is_empty = |change: &VertexChange| matches!(change, VertexChange::Put { labels, properties, is_new: false } if labels.is_empty() && properties.is_empty());
+    let empty = changes.vertices.values().filter(|change| is_empty(change)).count();
+    let len = changes.vertices.len() - empty.min(2 * changes.edges.len()) + changes.edges.len();
     if len > CHANGES_LEN_MAX {
         return Err(Error::Invalid(format!(
             "the transaction changes {len} vertices and edges, but the limit is {CHANGES_LEN_MAX}; split it \

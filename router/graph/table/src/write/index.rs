@@ -1,6 +1,9 @@
 //! Making and dropping indexes of properties, while others write.
 //!
-//! Once the catalog names an index, writers keep it. Those who have read the catalog before are of two kinds. One with an
+//! Once the catalog names an index, writers keep it. A transaction of the stores checks the catalog, so one that has read
+//! an earlier catalog has either committed or fails. A holder of the graph's lock is waited for.
+//!
+//! Below level 4, writers that have read an earlier catalog are of two kinds. One with an
 //! intent had it before it read, so settling all intents ends it. One that updates a vertex in place has read that
 //! vertex before the catalog, and the vertex has its label already: the backfill touches each before it reads it, and
 //! such a write has either happened by then or fails. So each value is seen by the backfill, or written by somebody who
@@ -8,6 +11,8 @@
 //!
 //! A unique index is checked for duplicates after its backfill. From then on every writer sees all entries, so no new
 //! duplicate can appear behind the check.
+
+use std::time::Instant;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -86,6 +91,12 @@ impl GraphTable {
                 None => Ok(false),
             }
         })
+    }
+
+    /// When this returns, each commit that had an intent or the graph's lock at the call is applied, or never will be.
+    async fn settle_all(&self) -> Result<()> {
+        self.settle_intents().await?;
+        self.outwait_lock(Instant::now()).await
     }
 
     async fn build(&self, index: &Index) -> Result<()> {

@@ -1,61 +1,47 @@
-//! Commits: all or nothing over many shards, of stores that offer only a conditional batch within one.
+//! Commits, indexes and supernodes.
 //!
-//! ```text
-//! 1 open     write the intent: which records it will claim
-//! 2 claim    beside each of them a claim with the intent's id, if there is none
-//! 3 resolve  read the catalog and what is updated; compute the records; write the index entries that they need;
-//!            then check unique values (`unique.rs`) and validate the transaction's reads (`validate.rs`)
-//! 4 COMMIT   replace the intent by one with these records, if it still has the version of step 1
-//! 5 apply    each record in one batch with the removal of its claim, if that claim is still there
-//! 6 tidy     remove the index entries that are stale now, then the intent
-//! ```
-//! Anybody may do 5 and 6 for a committed intent, and may abort an open one by giving it a new version (`settle.rs`).
-//!
-//! **All or nothing.** Nothing that a reader believes is written before 4, and whatever can be refused is refused before
-//! it. Step 4 and an abort are conditional on one version, so only one of them happens. The claims of an intent are
-//! removed without their effect only if it can no longer commit, and it is deleted only after its claims.
-//!
-//! **No replay, and no process that wakes up, undoes a later write.** A claim is written once, by its owner, before 4;
-//! another attempt has another id. Applying uses it up, so a record takes an intent's effect once, however many try and
-//! however late. A later commit needs the same claim, so it applies or aborts the earlier one there first. An owner that
-//! writes claims after it was aborted fails at 4. No clock has a part in this: time only says when to stop waiting.
-//!
-//! **One order.** At 4 a commit holds all its claims, and has held them since before it read. So commits that share a
-//! record are ordered by their step 4, everywhere alike: the halves of an edge end equal, and an update builds on the
-//! one before. Of two that wait for each other, the older aborts the younger.
-//!
-//! **No entry is missing.** Entries are written under the vertex's claim and before the vertex. A stale one is removed
-//! only in the version that it had under that claim; whoever needs it again writes it again. For backfills: `index.rs`.
-//!
-//! **Nothing piles up.** Claims and intent go with their commit, or with the sweep that finds the intent. Claims are left
-//! only by a request that arrives after its intent is gone, and whose sender has died or given it up; the next writer there
-//! removes them.
-//!
-//! An update of one vertex that changes no entry needs no intent (`in_place.rs`).
+//! A commit is one transaction of the stores (`transaction.rs`). One that is too large for that, or that keeps losing,
+//! locks the whole graph (`exclusive.rs`). Below cluster level 4, the stores have no transactions, and commits use the
+//! protocol in `intents/`. The reasons are in docs/internals/graph-commits.md.
 
 mod catalog;
 mod check;
-mod commit;
-mod in_place;
+mod exclusive;
 mod index;
+mod intents;
+mod repair;
 mod requests;
 mod resolve;
-mod settle;
 mod spread;
+mod transaction;
+mod turn;
 mod unique;
 mod validate;
 
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
 use futures::future::BoxFuture;
-use undb_graph_model::{Changes, Edge, EdgeChange, Error, ReadSet, Result, Vertex, VertexChange};
+use undb_graph_model::{Changes, Edge, EdgeChange, Error, ReadSet, Result, Vertex, VertexChange, VertexId};
+use undb_runtime::Backoff;
+use undb_sdk::Turn;
+use undb_types::TRANSACTION_PARTS_MAX;
 
 use crate::GraphTable;
+use crate::error::unwritten;
+use crate::layout;
+use crate::layout::intent::{Effect, Unit};
 
 pub(crate) use catalog::Known;
 pub use check::{CHANGES_LEN_MAX, check_edge, check_vertex};
 pub use requests::Transport;
+pub use turn::TurnKeys;
 
+const PAUSE_MIN: Duration = Duration::from_millis(3);
+const PAUSE_MAX: Duration = Duration::from_millis(300);
 /// Of one commit of [`GraphTable::put_all`]: enough to fill requests, and far from the limits.
 const PUTS_LEN_MAX: usize = 10_000;
+/// The same in a table that has more shards than one transaction may use.
+const WIDE_PUTS_LEN_MAX: usize = 32;
 const PUTS_BYTES_MAX: usize = 4 << 20;
 
 impl GraphTable {
@@ -71,17 +57,31 @@ impl GraphTable {
         changes: &'a Changes,
         reads: &'a ReadSet,
     ) -> BoxFuture<'a, Result<()>> {
+        self.commit_in_turn(changes, reads, None)
+    }
+
+    /// As [`GraphTable::commit_if_unchanged`], with a turn from [`GraphTable::take_turn`].
+    pub fn commit_in_turn<'a>(
+        &'a self,
+        changes: &'a Changes,
+        reads: &'a ReadSet,
+        turn: Option<Turn>,
+    ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             check::changes(changes)?;
-            check::reads(reads)?;
-            self.commit_checked(changes, reads).await
+            if !is_empty(changes) {
+                check::reads(reads)?;
+            }
+            self.commit_checked(changes, reads, turn).await
         })
     }
 
     /// Makes or replaces all of these, in as few commits as their size allows. Repeating it changes nothing more.
     pub fn put_all<'a>(&'a self, vertices: &'a [Vertex], edges: &'a [Edge]) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let mut puts = Puts::default();
+            let is_wide = self.table.shard_count() > TRANSACTION_PARTS_MAX && self.known.uses_transactions();
+            let mut puts =
+                Puts { len_max: if is_wide { WIDE_PUTS_LEN_MAX } else { PUTS_LEN_MAX }, ..Puts::default() };
             for vertex in vertices {
                 let (labels, properties) =
                     (vertex.labels.iter().cloned().collect(), vertex.properties.clone());
@@ -96,17 +96,28 @@ impl GraphTable {
             }
             let reads = ReadSet::default();
             for changes in &puts.full {
-                self.commit_checked(changes, &reads).await?;
+                self.commit_checked(changes, &reads, None).await?;
             }
-            self.commit_checked(&puts.last, &reads).await
+            self.commit_checked(&puts.last, &reads, None).await
         })
     }
 
-    async fn commit_checked(&self, changes: &Changes, reads: &ReadSet) -> Result<()> {
-        if changes.vertices.is_empty() && changes.edges.is_empty() {
+    /// Finishes or undoes the commits that are older than [`crate::Settings::replay_after`], and says how many. It also
+    /// raises the graph's format once the cluster's level allows that.
+    pub fn sweep(&self) -> BoxFuture<'_, Result<usize>> {
+        Box::pin(async move {
+            let intents = self.sweep_intents().await?;
+            let is_transactional = self.upgrade().await?;
+            Ok(intents + usize::from(is_transactional && self.sweep_lock().await?))
+        })
+    }
+
+    async fn commit_checked(&self, changes: &Changes, reads: &ReadSet, turn: Option<Turn>) -> Result<()> {
+        // Without changes, a commit only confirms that the reads were of one moment.
+        if is_empty(changes) && (reads.is_empty() || reads.is_too_large || !self.upgrade().await?) {
             return Ok(());
         }
-        let outcome = self.attempts(changes, reads).await;
+        let outcome = self.commit_by_protocol(changes, reads, turn).await;
         let result = match &outcome {
             Ok(()) => "ok",
             Err(Error::Ambiguous(_)) => "ambiguous",
@@ -122,11 +133,70 @@ impl GraphTable {
         }
         Ok(())
     }
+
+    async fn commit_by_protocol(
+        &self,
+        changes: &Changes,
+        reads: &ReadSet,
+        mut turn: Option<Turn>,
+    ) -> Result<()> {
+        let first = Instant::now();
+        loop {
+            let (view, turn) = (self.view_to_write().await.map_err(unwritten)?, turn.take());
+            if self.upgrade_from(view).await.map_err(unwritten)? {
+                return self.commit_in_store(changes, reads, turn).await;
+            }
+            drop(turn);
+            if self.commit_by_intent(changes, reads).await? {
+                return Ok(());
+            }
+            self.check_time(first)?;
+        }
+    }
+
+    /// To be called after the units were written, or may have been.
+    fn forget_cached(&self, units: &[Unit]) {
+        let changed = units.iter().filter(|unit| unit.effect != Effect::Nothing);
+        let ends: Vec<VertexId> = changed.filter_map(|unit| layout::vertex_of(&unit.hash).ok()).collect();
+        self.shared.forget(&ends);
+    }
+
+    /// The stores' time where it is known: all processes have about the same.
+    fn now_ms(&self) -> u64 {
+        let here = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        self.table.now_ms().unwrap_or_else(here)
+    }
+
+    fn check_time(&self, first: Instant) -> Result<()> {
+        let within = self.settings.commit_within;
+        if first.elapsed() > within {
+            return Err(Error::Busy(format!(
+                "other transactions have held vertices or edges of this transaction for {within:?}; nothing \
+                 was written: try again, with fewer concurrent writers of the same elements"
+            )));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the growing, jittered pauses of a commit that waits for another.
+fn pauses() -> Backoff {
+    Backoff::new(PAUSE_MIN, PAUSE_MAX)
+}
+
+fn is_empty(changes: &Changes) -> bool {
+    changes.vertices.is_empty() && changes.edges.is_empty()
+}
+
+fn only_deletes(changes: &Changes) -> bool {
+    changes.vertices.values().all(|change| matches!(change, VertexChange::Delete))
+        && changes.edges.values().all(|change| matches!(change, EdgeChange::Delete))
 }
 
 /// Puts, cut into commits.
 #[derive(Default)]
 struct Puts {
+    len_max: usize,
     full: Vec<Changes>,
     last: Changes,
     last_bytes: usize,
@@ -135,7 +205,7 @@ struct Puts {
 impl Puts {
     fn with_room(&mut self, bytes: usize) -> &mut Changes {
         let len = self.last.vertices.len() + self.last.edges.len();
-        if len == PUTS_LEN_MAX || self.last_bytes + bytes > PUTS_BYTES_MAX {
+        if len == self.len_max || self.last_bytes + bytes > PUTS_BYTES_MAX {
             self.full.push(std::mem::take(&mut self.last));
             self.last_bytes = 0;
         }

@@ -8,8 +8,8 @@ use tokio::sync::Semaphore;
 use undb_graph_model::{Error, Result};
 use undb_rows::Plan;
 use undb_sdk::{
-    Batch, Expect, Expiry, Key, Keys, Mutation, PutOptions, Query, QueryRange, Record, ScanOptions, Span,
-    Table, WriteOutcome,
+    Batch, Commit, CommitOutcome, Expect, Expiry, Key, Keys, Mutation, PutOptions, Query, QueryRange, Record,
+    ScanOptions, Span, Table, WriteOutcome,
 };
 use undb_types::BATCH_LEN_MAX;
 
@@ -33,16 +33,20 @@ const UNWEIGHED_LEN_MAX: usize = 4;
 #[async_trait]
 pub trait Transport: Send + Sync {
     async fn write(&self, table: &Table, batch: Batch) -> undb_sdk::Result<WriteOutcome>;
+
+    async fn commit(&self, commit: Commit) -> undb_sdk::Result<CommitOutcome> {
+        commit.run().await
+    }
 }
 
 /// Mutations of one hash key that go into the same batch.
 pub(super) struct Piece {
-    mutations: Vec<Mutation>,
+    pub mutations: Vec<Mutation>,
     value_bytes: usize,
 }
 
 /// The pieces of one batch, with their numbers.
-type Group = Vec<(usize, Piece)>;
+pub(super) type Group = Vec<(usize, Piece)>;
 
 /// What the requests of one [`GraphTable::write_pieces`] share.
 struct Sending {
@@ -75,22 +79,29 @@ impl Piece {
         Self { mutations: vec![mutation], value_bytes: 0 }
     }
 
-    /// The effect of a unit, behind the mutation whose condition allows it.
-    pub fn guarded(guard: Mutation, unit: &Unit) -> Self {
+    /// The effect of a unit, which may need no mutation.
+    pub fn of_effect(unit: &Unit) -> Self {
         let properties_key = || Key::new(unit.hash.clone(), &[PROPERTIES][..]);
         let (mutations, value_bytes) = match &unit.effect {
-            Effect::Nothing => (vec![guard], 0),
-            Effect::PutHalf(value) => (vec![guard, put(unit.key(), value.clone())], value.len()),
-            Effect::DeleteHalf => (vec![guard, Mutation::delete(unit.key())], 0),
+            Effect::Nothing => (Vec::new(), 0),
+            Effect::PutHalf(value) => (vec![put(unit.key(), value.clone())], value.len()),
+            Effect::DeleteHalf => (vec![Mutation::delete(unit.key())], 0),
             Effect::PutVertex { labels, properties } => (
-                vec![guard, put(unit.key(), labels.clone()), put(properties_key(), properties.clone())],
+                vec![put(unit.key(), labels.clone()), put(properties_key(), properties.clone())],
                 labels.len() + properties.len(),
             ),
             Effect::DeleteVertex => {
-                (vec![guard, Mutation::delete(unit.key()), Mutation::delete(properties_key())], 0)
+                (vec![Mutation::delete(unit.key()), Mutation::delete(properties_key())], 0)
             }
         };
         Self { mutations, value_bytes }
+    }
+
+    /// The effect of a unit, behind the mutation whose condition allows it.
+    pub fn guarded(guard: Mutation, unit: &Unit) -> Self {
+        let mut piece = Self::of_effect(unit);
+        piece.mutations.insert(0, guard);
+        piece
     }
 
     pub fn when(mut self, key: Key, expect: Expect) -> Self {
@@ -115,6 +126,13 @@ impl Piece {
 impl GraphTable {
     pub(super) async fn write_batch(&self, batch: Batch) -> Result<WriteOutcome> {
         self.send(batch).await.map_err(from_sdk)
+    }
+
+    pub(super) async fn send_commit(&self, commit: Commit) -> undb_sdk::Result<CommitOutcome> {
+        match &self.transport {
+            Some(transport) => transport.commit(commit).await,
+            None => commit.run().await,
+        }
     }
 
     async fn send(&self, batch: Batch) -> undb_sdk::Result<WriteOutcome> {
@@ -176,12 +194,12 @@ impl GraphTable {
 
     /// In the order of `keys`. The values must be small, or one of [`GraphTable::portions`].
     pub(super) async fn records_at(&self, keys: &[Key]) -> Result<Vec<Option<Record>>> {
-        in_turns(keys, |some| self.table.get_many(some)).await
+        in_turns(keys, |some| self.get_many(some, true)).await
     }
 
     /// The same without values.
     pub(super) async fn metas_at(&self, keys: &[Key]) -> Result<Vec<Option<Record>>> {
-        in_turns(keys, |some| self.table.meta_many(some)).await
+        in_turns(keys, |some| self.get_many(some, false)).await
     }
 
     /// The records among `keys` that are there, without their values.
@@ -259,14 +277,14 @@ impl KeyPages {
     }
 
     /// A page can be empty and still be followed by another.
-    pub async fn next(&mut self, table: &Table) -> Result<Option<Vec<Key>>> {
+    pub async fn next(&mut self, graph: &GraphTable) -> Result<Option<Vec<Key>>> {
         if self.left.is_empty() {
             return Ok(None);
         }
         let ranges = self.left.split_off(self.left.len().saturating_sub(KEYS_AT_ONCE));
         let rows_max = Some(KEYS_AT_ONCE as u64);
         let query = Query { plans: vec![Plan::default()], ranges, rows_max, ..Query::default() };
-        let (answer, mut keys) = (table.query(&query).await.map_err(from_sdk)?, Vec::new());
+        let (answer, mut keys) = (graph.query(&query).await.map_err(from_sdk)?, Vec::new());
         for (range, found) in query.ranges.into_iter().zip(answer.ranges) {
             keys.extend(found.rows.into_iter().map(|row| row.key));
             if found.next.is_some() {
@@ -304,7 +322,7 @@ pub(super) fn pick<T: Clone>(all: &[T], numbers: &[usize]) -> Vec<T> {
 
 /// The pieces with their numbers, in groups that fit a batch of one shard; none is empty. Shards take turns, so that all
 /// have work.
-fn groups(table: &Table, pieces: Vec<Piece>) -> Vec<Group> {
+pub(super) fn groups(table: &Table, pieces: Vec<Piece>) -> Vec<Group> {
     let partitioning = table.partitioning();
     let mut left: Vec<(usize, Piece)> = pieces.into_iter().enumerate().collect();
     left.sort_by_cached_key(|(_, piece)| piece.key().encode(partitioning).ok());

@@ -1,7 +1,7 @@
 //! Uniqueness checks: of the values that a commit writes, and of all vertices when a constraint is created.
 //!
-//! A constraint is a unique index. A commit writes its entries first, and then looks for other entries of the same
-//! value, so at least one of two concurrent writers sees the other. Entries can be outdated, so only the vertices
+//! A constraint is a unique index. A commit looks for other entries of each new value, and its checks cover those
+//! ranges, so at least one of two concurrent writers sees the other. Entries can be outdated, so only the vertices
 //! decide, and they are read as `validate.rs` reads them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -43,7 +43,7 @@ impl UniqueValue {
 }
 
 impl Validator<'_> {
-    /// The violation that the commit would cause, if there is one. The commit has written its entries.
+    /// The violation that the commit would cause, if there is one.
     pub async fn find_violation(
         &self,
         changes: &Changes,
@@ -56,7 +56,10 @@ impl Validator<'_> {
                 spans.extend(layout::value_spans(&new.index, &new.value));
             }
         }
-        let groups = self.graph.entry_groups(spans, usize::MAX).await?.unwrap_or_default();
+        let mut groups = self.graph.entry_groups(spans, usize::MAX).await?.unwrap_or_default();
+        for value in values {
+            groups.entry(value.group()).or_default().push(value.vertex.clone());
+        }
         let own: HashMap<(u32, &VertexId), &Value> =
             values.iter().map(|it| ((it.index.id, &it.vertex), &it.value)).collect();
         for new in values {
@@ -125,7 +128,7 @@ impl GraphTable {
     async fn check_group(&self, index: &Index, ids: &[VertexId]) -> Result<()> {
         let properties = Properties::Named(vec![index.property.clone()]);
         let lookup = Lookup { labels: vec![index.label.clone()], properties, ..Lookup::default() };
-        let validator = Validator::new(self, &[], self.new_intent_id(), Instant::now());
+        let validator = Validator::among_claims(self, &[], self.new_intent_id(), Instant::now());
         let mut seen: HashMap<Bytes, Vec<(VertexId, Value)>> = HashMap::new();
         for ids in ids.chunks(VERTICES_AT_ONCE) {
             for mut vertex in validator.settled_matches(&lookup, ids).await?.into_iter().flatten() {
@@ -154,7 +157,7 @@ impl GraphTable {
     /// Returns `None` if the spans have more than `len_max` entries.
     async fn entry_groups(&self, spans: Vec<Span>, len_max: usize) -> Result<Option<Groups>> {
         let (mut pages, mut groups, mut len) = (KeyPages::new(spans), Groups::new(), 0);
-        while let Some(entries) = pages.next(&self.table).await? {
+        while let Some(entries) = pages.next(self).await? {
             len += entries.len();
             if len > len_max {
                 return Ok(None);

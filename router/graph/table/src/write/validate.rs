@@ -1,41 +1,21 @@
-//! Validation of a commit's reads, as in the optimistic concurrency control of Silo (Tu et al., SOSP 2013).
+//! Validation of a commit's reads. Each read is repeated, and its answer is compared with the digest of the first answer.
 //!
-//! A commit validates once it holds all of its claims and has written its index entries. That moment is its place in
-//! the serial order. Each read is repeated in this order, which must not change:
-//!
-//! 1. List the vertices that the index entries name, if the read is a lookup.
-//! 2. Read the claims on those vertices, or in the range of the edges. Make each holder that could alter the answer
-//!    finish or abort.
-//! 3. Read the records, and compare the answer with the digest of the first answer.
-//!
-//! An earlier commit in the serial order had its entries and claims in place before step 1, and removes a claim only
-//! together with writing the record. Step 2 therefore sees its claim, or step 3 sees its record. A later commit sees
-//! our claims in the same way. A later commit can also finish before step 3. If it restores a value that an earlier
-//! commit changed, the digests match although they did not match at our place in the order. The manual states this limit.
-//!
-//! An older commit aborts a younger holder at once, and a younger commit waits, so validations cannot deadlock. A
-//! holder is ignored if the changes that its open intent announces leave the answer as it is. Without that, all
-//! writers that scan one label would have to take turns.
+//! The caller keeps the repeated answers current until its commit: through the checks of its [`GraphTable`], by holding
+//! the graph's lock, or through claims.
 
-use std::collections::{BTreeSet, HashMap};
-use std::sync::Arc;
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use futures::future::{BoxFuture, try_join_all, try_join3};
-use parking_lot::Mutex;
 use undb_graph_model::{
-    Digest, Direction, EdgeRead, ElementId, Error, Graph, Lookup, Properties, ReadSet, Result, Step, Vertex,
-    VertexChange, VertexId, VertexRead,
+    Digest, EdgeRead, ElementId, Error, Graph, Lookup, ReadSet, Result, Vertex, VertexId, VertexRead,
 };
-use undb_sdk::{Key, Span};
+use undb_sdk::Key;
 
-use super::commit::pauses;
+use super::intents::Holders;
 use super::requests::KeyPages;
-use super::resolve::vertex_after;
-use crate::error::from_sdk;
-use crate::layout::intent::{Effect, IntentId, Unit, claims_span};
-use crate::layout::{self, CLAIM, Index, Side, announcement};
+use crate::layout::intent::IntentId;
+use crate::layout::{self, Index, Side};
 use crate::read::entry_spans;
 use crate::{Budget, GraphTable, Reader};
 
@@ -46,23 +26,19 @@ pub(super) const VERTICES_AT_ONCE: usize = 2048;
 /// Validates for one attempt of a commit.
 pub(super) struct Validator<'a> {
     pub graph: &'a GraphTable,
-    /// The indexes of the catalog, as read under the claims.
+    /// The indexes of the catalog that the commit uses.
     indexes: &'a [Index],
-    id: IntentId,
-    /// When the first attempt began.
-    first: Instant,
-    /// Leaf lock.
-    holders: Mutex<HashMap<IntentId, Arc<Holder>>>,
-}
-
-/// Another commit that has a claim on something that we read.
-struct Holder {
-    first_seen: Instant,
-    /// A claimed vertex that is not listed here may change in any way.
-    announced: HashMap<VertexId, VertexChange>,
+    /// Only in a graph that may have claims.
+    holders: Option<Holders<'a>>,
 }
 
 impl GraphTable {
+    /// The transaction has already read the same data within its budgets. Each reader frees its memory when dropped.
+    pub(super) fn unlimited_reader(&self) -> Reader {
+        let time = self.settings.commit_within;
+        self.reader(Budget { edges: u64::MAX >> 1, bytes: u64::MAX >> 1, time, cache_age: Duration::ZERO })
+    }
+
     /// The current version of each element, or 0 if it does not exist. A commit compares [`ReadSet::versions`] with these.
     pub fn versions<'a>(&'a self, elements: &'a [ElementId]) -> BoxFuture<'a, Result<Vec<u64>>> {
         Box::pin(async move {
@@ -81,14 +57,18 @@ impl GraphTable {
     pub fn validate<'a>(&'a self, reads: &'a ReadSet) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let indexes = self.indexes().await?;
-            Validator::new(self, &indexes, self.new_intent_id(), Instant::now()).check(reads).await
+            Validator::among_claims(self, &indexes, self.new_intent_id(), Instant::now()).check(reads).await
         })
     }
 }
 
 impl<'a> Validator<'a> {
-    pub fn new(graph: &'a GraphTable, indexes: &'a [Index], id: IntentId, first: Instant) -> Self {
-        Self { graph, indexes, id, first, holders: Mutex::default() }
+    pub fn new(graph: &'a GraphTable, indexes: &'a [Index]) -> Self {
+        Self { graph, indexes, holders: None }
+    }
+
+    pub fn among_claims(graph: &'a GraphTable, indexes: &'a [Index], id: IntentId, first: Instant) -> Self {
+        Self { graph, indexes, holders: Some(Holders::new(graph, id, first)) }
     }
 
     pub fn check<'b>(&'b self, reads: &'b ReadSet) -> BoxFuture<'b, Result<()>> {
@@ -102,7 +82,6 @@ impl<'a> Validator<'a> {
         })
     }
 
-    /// The commit has claimed these elements, so their versions cannot change after this check.
     async fn check_versions(&self, reads: &ReadSet) -> Result<()> {
         let elements: Vec<ElementId> = reads.versions.keys().cloned().collect();
         let versions = self.graph.versions(&elements).await?;
@@ -131,7 +110,7 @@ impl<'a> Validator<'a> {
         let mut unlisted: BTreeSet<&VertexId> = read.digests.keys().collect();
         if read.is_complete {
             let mut pages = KeyPages::new(entry_spans(&read.lookup, self.indexes));
-            while let Some(entries) = pages.next(&self.graph.table).await? {
+            while let Some(entries) = pages.next(self.graph).await? {
                 let ids: Vec<VertexId> = entries.iter().map(layout::entry_vertex).collect::<Result<_>>()?;
                 self.compare_vertices(read, &ids).await?;
                 for id in &ids {
@@ -155,36 +134,18 @@ impl<'a> Validator<'a> {
         Ok(())
     }
 
-    /// Steps 2 and 3: what the lookup finds among `ids`, once no commit in progress can alter that.
+    /// What the lookup finds among `ids`, once no commit in progress can alter that.
     pub fn settled_matches<'b>(
         &'b self,
         lookup: &'b Lookup,
         ids: &'b [VertexId],
     ) -> BoxFuture<'b, Result<Vec<Option<Vertex>>>> {
         Box::pin(async move {
-            let units: Vec<Unit> =
-                ids.iter().map(|id| Unit::new(layout::labels_key(id), Effect::Nothing)).collect();
-            for (id, held) in self.graph.holders(&units).await? {
-                if id != self.id && self.may_alter(id, &held, lookup).await? {
-                    self.settle_holder(id, held).await?;
-                }
+            if let Some(holders) = &self.holders {
+                holders.settle_vertex_holders(lookup, ids).await?;
             }
-            self.reader().matches(lookup, ids).await
+            self.graph.unlimited_reader().matches(lookup, ids).await
         })
-    }
-
-    async fn may_alter(&self, holder: IntentId, held: &[Unit], lookup: &Lookup) -> Result<bool> {
-        let holder = self.holder(holder).await?;
-        let ids: Vec<VertexId> =
-            held.iter().map(|unit| layout::vertex_of(&unit.hash)).collect::<Result<_>>()?;
-        if !ids.iter().all(|id| holder.announced.contains_key(id)) {
-            return Ok(true);
-        }
-        let vertices = self.reader().vertices(&ids, &Properties::All).await?;
-        Ok(ids.iter().zip(vertices).any(|(id, before)| {
-            let after = vertex_after(id, &holder.announced[id], before.clone());
-            Digest::of_match(lookup, before) != Digest::of_match(lookup, after)
-        }))
     }
 
     async fn check_all_edges(&self, reads: &ReadSet) -> Result<()> {
@@ -202,8 +163,10 @@ impl<'a> Validator<'a> {
     async fn check_edges(&self, read: &EdgeRead) -> Result<()> {
         let all: Vec<VertexId> = read.digests.keys().cloned().collect();
         for from in all.chunks(VERTICES_AT_ONCE) {
-            self.settle_edge_holders(from, &read.step).await?;
-            let edges = self.reader().edges(from, &read.step).await?;
+            if let Some(holders) = &self.holders {
+                holders.settle_edge_holders(from, &read.step).await?;
+            }
+            let edges = self.graph.unlimited_reader().edges(from, &read.step).await?;
             for (id, edges) in from.iter().zip(edges) {
                 if Digest::of_edges(&edges) != read.digests[id] {
                     return Err(conflict(&format!("the relationships of node {id}")));
@@ -211,72 +174,6 @@ impl<'a> Validator<'a> {
             }
         }
         Ok(())
-    }
-
-    /// Step 2 for edges. The claim in a supernode's home can be removed before the edge is written to its part, so the
-    /// claims in the parts count too. A vertex has its marker before any writer claims one of its parts.
-    async fn settle_edge_holders(&self, from: &[VertexId], step: &Step) -> Result<()> {
-        let mut pages = KeyPages::new(Vec::new());
-        for id in from {
-            pages.add(edge_claim_spans(&layout::home(id), step));
-            pages.add(vec![layout::marker_span(id)]);
-        }
-        while let Some(keys) = pages.next(&self.graph.table).await? {
-            let mut units = Vec::new();
-            for key in keys {
-                if key.sort.first() == Some(&CLAIM) {
-                    units.push(Unit::of_claim(key));
-                    continue;
-                }
-                for part in layout::parts(&layout::vertex_of(&key.hash)?) {
-                    pages.add(edge_claim_spans(&part, step));
-                }
-            }
-            for (id, held) in self.graph.holders(&units).await? {
-                if id != self.id {
-                    self.settle_holder(id, held).await?;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns when the holder has written the `held` records, or never will.
-    async fn settle_holder(&self, id: IntentId, held: Vec<Unit>) -> Result<()> {
-        let (graph, mut backoff) = (self.graph, pauses());
-        while graph.is_open(id).await? {
-            if self.id < id || self.holder(id).await?.first_seen.elapsed() >= graph.settings.replay_after {
-                graph.abort(id).await?;
-                break;
-            }
-            graph.check_time(self.first)?;
-            tokio::time::sleep(backoff.next_delay()).await;
-        }
-        graph.take_over(id, held).await
-    }
-
-    async fn holder(&self, id: IntentId) -> Result<Arc<Holder>> {
-        let known = self.holders.lock().get(&id).cloned();
-        if let Some(holder) = known {
-            return Ok(holder);
-        }
-        let announced = match self.graph.table.get(id.key()).await.map_err(from_sdk)? {
-            Some(intent) => announcement::decode(&intent.value)?,
-            None => HashMap::new(),
-        };
-        let holder = Arc::new(Holder { first_seen: Instant::now(), announced });
-        Ok(self.holders.lock().entry(id).or_insert(holder).clone())
-    }
-
-    /// The transaction has already read the same data within its budgets. Each reader frees its memory when dropped.
-    fn reader(&self) -> Reader {
-        let time = self.graph.settings.commit_within;
-        self.graph.reader(Budget {
-            edges: u64::MAX >> 1,
-            bytes: u64::MAX >> 1,
-            time,
-            cache_age: Duration::ZERO,
-        })
     }
 }
 
@@ -306,24 +203,4 @@ fn places_of(element: &ElementId) -> Vec<Key> {
             vec![layout::in_part(&half), half]
         }
     }
-}
-
-/// The claims on the step's edges in one home or part of a vertex.
-fn edge_claim_spans(hash: &Bytes, step: &Step) -> Vec<Span> {
-    let sides: &[Side] = match step.direction {
-        Direction::Out => &[Side::Out],
-        Direction::In => &[Side::In],
-        Direction::Both => &[Side::Out, Side::In],
-    };
-    let mut types: Vec<Option<&str>> = step.types.iter().map(|name| Some(&**name)).collect();
-    if types.is_empty() {
-        types.push(None);
-    }
-    let mut spans = Vec::new();
-    for side in sides {
-        for edge_type in &types {
-            spans.push(claims_span(hash.clone(), &layout::edges_prefix(*side, *edge_type)));
-        }
-    }
-    spans
 }

@@ -9,14 +9,15 @@ use std::time::Instant;
 use undb_graph_model::{Changes, ReadSet, Result, VertexChange};
 use undb_sdk::{Expect, Mutation};
 
-use super::catalog::View;
-use super::requests::{Piece, put};
-use super::resolve::{self, Found};
-use super::validate::Validator;
 use crate::GraphTable;
 use crate::error::{from_sdk, unwritten};
 use crate::layout;
+use crate::layout::catalog::Protocol;
 use crate::layout::intent::{Effect, IntentId, Unit};
+use crate::write::catalog::View;
+use crate::write::requests::{Piece, put};
+use crate::write::resolve::{self, Found};
+use crate::write::validate::Validator;
 
 /// The new records of the vertex, and what they were computed from.
 struct Update<'a> {
@@ -27,7 +28,7 @@ struct Update<'a> {
 
 impl GraphTable {
     /// Returns false if the changes need the full protocol. Nothing was written then.
-    pub(super) async fn update_in_place(&self, changes: &Changes, reads: &ReadSet) -> Result<bool> {
+    pub(in crate::write) async fn update_in_place(&self, changes: &Changes, reads: &ReadSet) -> Result<bool> {
         let Some((id, VertexChange::Update { .. })) = changes.vertices.first_key_value() else {
             return Ok(false);
         };
@@ -39,6 +40,9 @@ impl GraphTable {
         let [Some(labels), Some(properties)] = &records[..] else { return Ok(false) };
         // IMPORTANT: the catalog is read after the vertex. A backfill that it does not show yet will touch the vertex.
         let Some(view) = self.view_now().await? else { return Ok(false) };
+        if view.catalog.protocol != Protocol::Intents {
+            return Ok(false);
+        }
         let values = keys.into_iter().zip([labels.value.clone(), properties.value.clone()]).collect();
         let resolved = resolve::resolve(changes, &view, &Found { values, ..Found::default() })?;
         if !resolved.new_entries.is_empty()
@@ -75,7 +79,7 @@ impl GraphTable {
 
     async fn validate_and_write(&self, id: IntentId, update: &Update<'_>, reads: &ReadSet) -> Result<bool> {
         let indexes = &update.view.catalog.indexes;
-        Validator::new(self, indexes, id, Instant::now()).check(reads).await.map_err(unwritten)?;
+        Validator::among_claims(self, indexes, id, Instant::now()).check(reads).await.map_err(unwritten)?;
         // Dropping an index aborts intents before it removes entries, but it cannot see this commit.
         if !indexes.is_empty() && self.indexes().await? != *indexes {
             return Ok(false);

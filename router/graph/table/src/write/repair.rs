@@ -8,15 +8,17 @@
 
 use futures::future::BoxFuture;
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::time::Instant;
 
 use bytes::Bytes;
 use undb_graph_model::{Changes, EdgeChange, EdgeId, Fields, Result, Vertex, VertexId};
-use undb_sdk::{Key, Record, ScanOptions};
+use undb_sdk::{Expect, Key, Mutation, Record, ScanOptions};
 
 use crate::error::from_sdk;
 use crate::layout::intent::{Effect, Stale, Unit};
 use crate::layout::{self, IN, LABELS, OUT, Side};
 use crate::write::catalog::View;
+use crate::write::requests::{Piece, pick};
 use crate::write::resolve;
 use crate::{GraphTable, Repaired};
 
@@ -79,11 +81,7 @@ impl GraphTable {
         Ok(count)
     }
 
-    pub(in crate::write) async fn remove_unfit_entries(
-        &self,
-        page: &[(Key, Record)],
-        view: &View,
-    ) -> Result<u64> {
+    pub(super) async fn remove_unfit_entries(&self, page: &[(Key, Record)], view: &View) -> Result<u64> {
         let (mut entries, mut ids) = (Vec::new(), BTreeSet::new());
         for (key, record) in page {
             if layout::is_ready_entry(key, &view.catalog.indexes) {
@@ -95,7 +93,8 @@ impl GraphTable {
                 ));
             }
         }
-        // IMPORTANT: claims before vertices. A commit writes entries before the vertex that they fit.
+        // IMPORTANT: the lock and claims before vertices. Their holders write entries before the vertex that they fit.
+        self.outwait_lock(Instant::now()).await?;
         let claims: Vec<Key> = ids.iter().map(claim_key).collect();
         for (claim, _) in self.metas_of(claims).await? {
             ids.remove(&layout::vertex_of(&claim.hash)?);
@@ -106,6 +105,26 @@ impl GraphTable {
         let count = stale.len() as u64;
         self.remove_stale(stale).await?;
         Ok(count)
+    }
+
+    pub(super) async fn remove_stale(&self, mut left: Vec<Stale>) -> Result<()> {
+        while !left.is_empty() {
+            let mut pieces = Vec::with_capacity(left.len());
+            for stale in &left {
+                pieces.push(Piece::of(Mutation::delete(stale.key()).when(Expect::Version(stale.version))));
+            }
+            let unwritten = self.write_pieces(pieces).await?;
+            let doubtful = pick(&left, &unwritten);
+            let keys: Vec<Key> = doubtful.iter().map(Stale::key).collect();
+            let records = self.metas_at(&keys).await?;
+            left.clear();
+            for (stale, record) in doubtful.into_iter().zip(records) {
+                if record.is_some_and(|record| record.version == stale.version) {
+                    left.push(stale);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Those that these vertices should have now.

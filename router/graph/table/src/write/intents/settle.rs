@@ -1,20 +1,16 @@
 //! What anybody may do with an intent, at any time and any number of times: abort it while it is open, and finish it once
 //! it is committed or aborted. An aborted one is finished like any other: its units have no effects.
 
-mod repair;
-
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, HashSet};
-use std::time::{SystemTime, UNIX_EPOCH};
 
-use undb_graph_model::{Result, VertexId};
+use undb_graph_model::Result;
 use undb_sdk::{Batch, Expect, Key, Mutation, Record};
 
-use super::requests::{Piece, pick, side_by_side, touch};
 use crate::GraphTable;
 use crate::error::from_sdk;
-use crate::layout;
-use crate::layout::intent::{COMMITTED, Effect, Intent, IntentId, Stale, Unit, intent_spans};
+use crate::layout::intent::{COMMITTED, Intent, IntentId, Unit, intent_spans};
+use crate::write::requests::{Piece, pick, side_by_side, touch};
 
 /// Each may take 15 MiB.
 const INTENTS_AT_ONCE: usize = 8;
@@ -26,7 +22,7 @@ const BYTES_PER_PATIENCE: u32 = 64 << 10;
 impl GraphTable {
     /// Finishes or undoes the commits that are older than [`crate::Settings::replay_after`], and says how many. One that
     /// cannot be finished now keeps no other from it, and gives the error.
-    pub fn sweep(&self) -> BoxFuture<'_, Result<usize>> {
+    pub(in crate::write) fn sweep_intents(&self) -> BoxFuture<'_, Result<usize>> {
         Box::pin(async move {
             let intents = self.intents().await?;
             let (now_ms, mut due) = (self.now_ms(), Vec::new());
@@ -46,7 +42,7 @@ impl GraphTable {
     }
 
     /// When this returns, each commit that had an intent at the call is wholly applied, or never will be.
-    pub(super) async fn settle_all(&self) -> Result<()> {
+    pub(in crate::write) async fn settle_intents(&self) -> Result<()> {
         let mut all = Vec::new();
         for (key, _) in self.intents().await? {
             all.push(self.settle(key));
@@ -73,7 +69,7 @@ impl GraphTable {
     }
 
     /// Afterwards the intent is committed, or never will be.
-    pub(super) async fn abort(&self, id: IntentId) -> Result<()> {
+    pub(in crate::write) async fn abort(&self, id: IntentId) -> Result<()> {
         // If the condition fails, it has been committed, or aborted by another: its owner's version is gone either way.
         if let Some(version) = self.open_version(id).await? {
             self.write_batch(Batch::new().and(touch(id.key()).when(Expect::Version(version)))).await?;
@@ -82,7 +78,7 @@ impl GraphTable {
     }
 
     /// True also for one that is aborted and not yet finished.
-    pub(super) async fn is_open(&self, id: IntentId) -> Result<bool> {
+    pub(in crate::write) async fn is_open(&self, id: IntentId) -> Result<bool> {
         Ok(self.open_version(id).await?.is_some())
     }
 
@@ -92,7 +88,7 @@ impl GraphTable {
     }
 
     /// Who has claims on which of these.
-    pub(super) async fn holders(&self, units: &[Unit]) -> Result<BTreeMap<IntentId, Vec<Unit>>> {
+    pub(in crate::write) async fn holders(&self, units: &[Unit]) -> Result<BTreeMap<IntentId, Vec<Unit>>> {
         let keys: Vec<Key> = units.iter().map(Unit::claim_key).collect();
         let claims = self.records_at(&keys).await?;
         let mut holders: BTreeMap<IntentId, Vec<Unit>> = BTreeMap::new();
@@ -105,7 +101,7 @@ impl GraphTable {
     }
 
     /// Gets an intent that is committed, aborted or gone off these records, and only these: others of its shards may be down.
-    pub(super) async fn take_over(&self, holder: IntentId, mut held: Vec<Unit>) -> Result<()> {
+    pub(in crate::write) async fn take_over(&self, holder: IntentId, mut held: Vec<Unit>) -> Result<()> {
         let record = self.table.get(holder.key()).await.map_err(from_sdk)?;
         if let Some(record) = record.filter(|record| record.kind == COMMITTED) {
             let keys: HashSet<Key> = held.iter().map(Unit::key).collect();
@@ -115,17 +111,15 @@ impl GraphTable {
         self.apply(holder, &held).await
     }
 
-    pub(super) async fn finish(&self, id: IntentId, intent: &Intent) -> Result<()> {
+    pub(in crate::write) async fn finish(&self, id: IntentId, intent: &Intent) -> Result<()> {
         self.apply(id, &intent.units).await?;
         self.tidy(id, intent).await
     }
 
     /// Uses up the claims that the intent still has on these.
-    pub(super) async fn apply(&self, id: IntentId, units: &[Unit]) -> Result<()> {
+    pub(in crate::write) async fn apply(&self, id: IntentId, units: &[Unit]) -> Result<()> {
         let outcome = self.use_claims(id, units).await;
-        let changed = units.iter().filter(|unit| unit.effect != Effect::Nothing);
-        let ends: Vec<VertexId> = changed.filter_map(|unit| layout::vertex_of(&unit.hash).ok()).collect();
-        self.shared.forget(&ends);
+        self.forget_cached(units);
         outcome
     }
 
@@ -145,35 +139,9 @@ impl GraphTable {
     }
 
     /// For an intent that has no claims left.
-    pub(super) async fn tidy(&self, id: IntentId, intent: &Intent) -> Result<()> {
+    pub(in crate::write) async fn tidy(&self, id: IntentId, intent: &Intent) -> Result<()> {
         self.remove_stale(intent.stale.clone()).await?;
         self.write_batch(Batch::new().and(Mutation::delete(id.key()))).await.map(drop)
-    }
-
-    async fn remove_stale(&self, mut left: Vec<Stale>) -> Result<()> {
-        while !left.is_empty() {
-            let mut pieces = Vec::with_capacity(left.len());
-            for stale in &left {
-                pieces.push(Piece::of(Mutation::delete(stale.key()).when(Expect::Version(stale.version))));
-            }
-            let unwritten = self.write_pieces(pieces).await?;
-            let doubtful = pick(&left, &unwritten);
-            let keys: Vec<Key> = doubtful.iter().map(Stale::key).collect();
-            let records = self.metas_at(&keys).await?;
-            left.clear();
-            for (stale, record) in doubtful.into_iter().zip(records) {
-                if record.is_some_and(|record| record.version == stale.version) {
-                    left.push(stale);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// The stores' time where it is known: all processes have about the same.
-    pub(super) fn now_ms(&self) -> u64 {
-        let here = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-        self.table.now_ms().unwrap_or_else(here)
     }
 }
 

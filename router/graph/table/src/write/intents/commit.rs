@@ -5,30 +5,24 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use undb_graph_model::{Changes, EdgeChange, Error, ReadSet, Result, VertexChange};
-use undb_runtime::Backoff;
+use undb_graph_model::{Changes, Error, ReadSet, Result};
 use undb_sdk::{Batch, Expect, Expiry, Key, Mutation, PutOptions};
 
-use super::catalog::View;
-use super::check;
-use super::requests::{Piece, pick, put};
-use super::resolve::{self, Found};
-use super::unique::UniqueValue;
-use super::validate::Validator;
 use crate::GraphTable;
-use crate::error::{cause, unwritten};
+use crate::error::{cause, recreated, unwritten};
 use crate::layout::announcement;
+use crate::layout::catalog::Protocol;
 use crate::layout::intent::{COMMITTED, Intent, IntentId, OPEN, Stale, Unit};
+use crate::write::catalog::View;
+use crate::write::check;
+use crate::write::requests::{Piece, pick, put};
+use crate::write::resolve;
+use crate::write::unique::UniqueValue;
+use crate::write::validate::Validator;
+use crate::write::{is_empty, only_deletes, pauses};
 
 /// For so long an older commit lets a younger one go on: most are done by then, and an abort wastes their work.
 const GRACE: Duration = Duration::from_millis(200);
-const PAUSE_MIN: Duration = Duration::from_millis(3);
-const PAUSE_MAX: Duration = Duration::from_millis(300);
-
-/// Returns the growing, jittered pauses of a commit that waits for another.
-pub(super) fn pauses() -> Backoff {
-    Backoff::new(PAUSE_MIN, PAUSE_MAX)
-}
 
 struct Attempt<'a> {
     changes: &'a Changes,
@@ -60,19 +54,22 @@ impl Attempt<'_> {
     }
 }
 
-fn only_deletes(changes: &Changes) -> bool {
-    changes.vertices.values().all(|change| matches!(change, VertexChange::Delete))
-        && changes.edges.values().all(|change| matches!(change, EdgeChange::Delete))
-}
-
 impl GraphTable {
-    pub(super) async fn attempts(&self, changes: &Changes, reads: &ReadSet) -> Result<()> {
-        if self.update_in_place(changes, reads).await? {
-            return Ok(());
+    /// Returns false, and has written nothing, if the graph no longer uses intents.
+    pub(in crate::write) async fn commit_by_intent(
+        &self,
+        changes: &Changes,
+        reads: &ReadSet,
+    ) -> Result<bool> {
+        if is_empty(changes) || self.update_in_place(changes, reads).await? {
+            return Ok(true);
         }
         let (first, first_ms, entries) = (Instant::now(), self.new_intent_id().first_ms, Mutex::default());
         loop {
             let view = self.view_to_write().await.map_err(unwritten)?;
+            if view.catalog.protocol != Protocol::Intents {
+                return Ok(false);
+            }
             let open = Intent { units: resolve::claims(changes, &view), stale: Vec::new() };
             let value = announcement::append(check::intent(&open)?, &changes.vertices)?;
             let id = IntentId { first_ms, ..self.new_intent_id() };
@@ -80,7 +77,7 @@ impl GraphTable {
             let attempt =
                 Attempt { changes, reads, id, view: &view, claims, only_deletes, first, entries: &entries };
             match self.decide(&attempt, value).await {
-                Ok(Some(intent)) => return self.carry_out(id, &intent).await,
+                Ok(Some(intent)) => return self.carry_out(id, &intent).await.map(|()| true),
                 Err(error @ Error::Ambiguous(_)) => return Err(error),
                 undone => {
                     if let Err(error) = self.finish(id, &open).await {
@@ -99,7 +96,7 @@ impl GraphTable {
         }
     }
 
-    pub(super) fn new_intent_id(&self) -> IntentId {
+    pub(in crate::write) fn new_intent_id(&self) -> IntentId {
         let now_ms = self.now_ms();
         IntentId {
             first_ms: now_ms.saturating_sub(self.seniority.as_millis() as u64),
@@ -201,7 +198,7 @@ impl GraphTable {
         }
     }
 
-    /// Step 3. `None`: a vertex has been spread, and other claims are needed.
+    /// Step 3. `None`: a vertex has been spread, and other claims are needed, or the format has been raised.
     async fn prepare(&self, attempt: &Attempt<'_>) -> Result<Option<Prepared>> {
         let changes = attempt.changes;
         // IMPORTANT: the catalog is read under the claims; `index.rs` and `spread.rs` build on that.
@@ -209,19 +206,17 @@ impl GraphTable {
         let taken = self.metas_of(resolve::fresh(changes, attempt.view));
         let (view, labels, taken) = futures::future::try_join3(self.view_now(), labels, taken).await?;
         let Some(view) = view.filter(|view| view.catalog.graph == attempt.view.catalog.graph) else {
-            return Err(Error::Unavailable("the graph's table has been recreated; try again".into()));
+            return Err(recreated());
         };
+        if view.catalog.protocol != Protocol::Intents {
+            return Ok(None);
+        }
         if view.spread.len() != attempt.view.spread.len() && resolve::claims(changes, &view) != attempt.claims
         {
             return Ok(None);
         }
-        if !taken.is_empty() {
-            self.skip_ids().await?;
-            return Err(Error::Unavailable(
-                "a new id was in use, as can happen after a restore; nothing was written: try again".into(),
-            ));
-        }
-        let found = self.read_claimed(changes, &view, labels).await?;
+        self.refuse_used_ids(&taken).await?;
+        let found = self.read_changed(changes, &view, labels).await?;
         let resolved = resolve::resolve(changes, &view, &found)?;
         assert_eq!(resolved.units.len(), attempt.claims.len(), "a unit for each claim");
         let mut intent = Intent { units: resolved.units, stale: Vec::new() };
@@ -245,27 +240,10 @@ impl GraphTable {
         view: &View,
         values: &[UniqueValue],
     ) -> Result<()> {
-        let validator = Validator::new(self, &view.catalog.indexes, attempt.id, attempt.first);
+        let validator = Validator::among_claims(self, &view.catalog.indexes, attempt.id, attempt.first);
         let violation = validator.find_violation(attempt.changes, attempt.reads, values).await?;
         validator.check(attempt.reads).await?;
         violation.map_or(Ok(()), Err)
-    }
-
-    async fn read_claimed(&self, changes: &Changes, view: &View, labels: Vec<(Key, Bytes)>) -> Result<Found> {
-        let mut found = Found { values: labels.into_iter().collect(), ..Found::default() };
-        for (key, _) in self.metas_of(resolve::homes_wanted(changes, view)).await? {
-            found.at_home.insert(key);
-        }
-        let mut bytes = 0;
-        for portion in self.portions(resolve::values_wanted(changes, view, &found)?).await? {
-            for (key, value) in self.values_of(portion).await? {
-                bytes += value.len();
-                found.values.insert(key, value);
-            }
-            // More may be read than written: of a vertex that is deleted or replaced, to find its entries.
-            check::intent_bytes(bytes / 8)?;
-        }
-        Ok(found)
     }
 
     /// Steps 5 and 6.
@@ -279,17 +257,6 @@ impl GraphTable {
         }
         if let Err(error) = self.tidy(id, intent).await {
             tracing::warn!(%error, "the intent of a commit is left to the sweeper");
-        }
-        Ok(())
-    }
-
-    pub(super) fn check_time(&self, first: Instant) -> Result<()> {
-        let within = self.settings.commit_within;
-        if first.elapsed() > within {
-            return Err(Error::Busy(format!(
-                "other transactions have held vertices or edges of this transaction for {within:?}; nothing \
-                 was written: try again, with fewer concurrent writers of the same elements"
-            )));
         }
         Ok(())
     }

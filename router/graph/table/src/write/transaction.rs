@@ -1,0 +1,197 @@
+//! A commit as one transaction of the stores.
+//!
+//! An attempt reads the catalog and the records that it changes, and repeats the transaction's reads (`validate.rs`).
+//! All these reads leave checks (`read/checks.rs`), and the stores apply the writes only if the checks still hold. So
+//! every answer that the transaction used is also the answer at the moment of its commit.
+//!
+//! A check is coarser than a digest: it also fails after a change to a property that the transaction did not use. A failed
+//! check therefore only starts another attempt, and the caller gets a conflict only if a digest differs.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::future::{join, try_join};
+use undb_graph_model::{Changes, Error, ReadSet, Result};
+use undb_sdk::{Check, Commit, ErrorCode, Key, Mutation, Turn};
+
+use super::catalog::View;
+use super::check;
+use super::requests::{Piece, put};
+use super::resolve::{self, Found, Resolved};
+use super::turn::TurnKeys;
+use super::validate::Validator;
+use crate::GraphTable;
+use crate::error::{from_sdk, recreated};
+use crate::layout::catalog::{Protocol, lock_key};
+use crate::read::{CHECKED_RECORDS_MAX, Checks};
+
+/// After this many conflicts, or after this time, a commit takes the graph's lock, under which it cannot lose.
+const CONFLICTS_MAX: u32 = 5;
+const OPTIMISTIC_FOR: Duration = Duration::from_secs(5);
+/// Together with the checks, this is well within a store's limit.
+const MUTATIONS_MAX: usize = 100_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Committed,
+    /// A check or a condition has failed.
+    Conflict,
+    /// Another commit holds the graph's lock.
+    Locked,
+    TooLarge,
+}
+
+/// What a commit would write.
+pub(super) struct Plan {
+    pub resolved: Resolved,
+    /// The constraint that it would violate. This counts only if the reads were of one moment.
+    pub violation: Option<Error>,
+}
+
+impl GraphTable {
+    pub(super) async fn commit_in_store(
+        &self,
+        changes: &Changes,
+        reads: &ReadSet,
+        mut turn: Option<Turn>,
+    ) -> Result<()> {
+        let (first, mut conflicts) = (Instant::now(), 0_u32);
+        let began_ms = self.now_ms().saturating_sub(self.seniority.as_millis() as u64);
+        let mut is_optimistic = read_len(reads) <= CHECKED_RECORDS_MAX;
+        while is_optimistic {
+            let outcome = self.attempt(changes, reads, turn.take(), began_ms).await?;
+            match outcome {
+                Outcome::Committed => return Ok(()),
+                Outcome::TooLarge => break,
+                Outcome::Conflict => conflicts += 1,
+                Outcome::Locked => {
+                    // The lock probably caused the last conflict. Counting it would drive all writers to the lock.
+                    conflicts = conflicts.saturating_sub(1);
+                    self.outwait_lock(first).await?;
+                }
+            }
+            metrics::counter!("undb_graph_commit_retries_total").increment(1);
+            is_optimistic = conflicts < CONFLICTS_MAX && (conflicts == 1 || first.elapsed() < OPTIMISTIC_FOR);
+            if is_optimistic && outcome == Outcome::Conflict {
+                self.check_time(first)?;
+                turn = self.take_turn(&TurnKeys::of(changes, reads)).await;
+            }
+        }
+        drop(turn);
+        self.commit_exclusively(changes, reads, first).await
+    }
+
+    async fn attempt(
+        &self,
+        changes: &Changes,
+        reads: &ReadSet,
+        turn: Option<Turn>,
+        began_ms: u64,
+    ) -> Result<Outcome> {
+        let checks = Arc::new(Checks::default());
+        let graph = self.checking(checks.clone());
+        let (view, lock) = try_join(graph.transactional_view(), graph.metas_of(vec![lock_key()])).await?;
+        if !lock.is_empty() {
+            return Ok(Outcome::Locked);
+        }
+        let Plan { resolved, violation } = graph.plan(changes, reads, &view).await?;
+        if checks.is_outdated() {
+            return Ok(Outcome::Conflict);
+        }
+        let Some(checks) = checks.take() else { return Ok(Outcome::TooLarge) };
+        let mut commit = self.commit_with(checks).began_ms(began_ms);
+        if let Some(turn) = &turn {
+            commit = commit.holding(turn);
+        }
+        let Some(violation) = violation else { return self.write_resolved(commit, &resolved).await };
+        match self.run_commit(commit).await? {
+            Outcome::Committed => Err(violation),
+            other => Ok(other),
+        }
+    }
+
+    pub(super) async fn transactional_view(&self) -> Result<Arc<View>> {
+        self.view_now()
+            .await?
+            .filter(|view| view.catalog.protocol == Protocol::Transactions)
+            .ok_or_else(recreated)
+    }
+
+    /// A conflict wins over other errors: a MERGE that lost a race must run again and match the winner's vertex.
+    pub(super) async fn plan(&self, changes: &Changes, reads: &ReadSet, view: &View) -> Result<Plan> {
+        let validator = Validator::new(self, &view.catalog.indexes);
+        let plan = async {
+            let labels = self.values_of(resolve::labels_wanted(changes));
+            let (labels, used) = try_join(labels, self.metas_of(resolve::fresh(changes, view))).await?;
+            self.refuse_used_ids(&used).await?;
+            let found = self.read_changed(changes, view, labels).await?;
+            let resolved = resolve::resolve(changes, view, &found)?;
+            let violation = validator.find_violation(changes, reads, &resolved.unique_values).await?;
+            Ok(Plan { resolved, violation })
+        };
+        let (validated, plan) = join(validator.check(reads), plan).await;
+        validated.and(plan)
+    }
+
+    /// Reads what else the changes need, given the labels of the changed vertices.
+    pub(super) async fn read_changed(
+        &self,
+        changes: &Changes,
+        view: &View,
+        labels: Vec<(Key, Bytes)>,
+    ) -> Result<Found> {
+        let mut found = Found { values: labels.into_iter().collect(), ..Found::default() };
+        for (key, _) in self.metas_of(resolve::homes_wanted(changes, view)).await? {
+            found.at_home.insert(key);
+        }
+        let mut bytes = 0;
+        for portion in self.portions(resolve::values_wanted(changes, view, &found)?).await? {
+            for (key, value) in self.values_of(portion).await? {
+                bytes += value.len();
+                found.values.insert(key, value);
+            }
+            // More may be read than written: of a vertex that is deleted or replaced, to find its entries.
+            check::intent_bytes(bytes / 8)?;
+        }
+        Ok(found)
+    }
+
+    pub(super) fn commit_with(&self, checks: Vec<Check>) -> Commit {
+        checks.into_iter().fold(Commit::new(), |commit, check| commit.check(&self.table, check))
+    }
+
+    /// Adds the records and index entries to the commit, and runs it.
+    pub(super) async fn write_resolved(&self, commit: Commit, resolved: &Resolved) -> Result<Outcome> {
+        let mutations = mutations(resolved);
+        if mutations.len() > MUTATIONS_MAX {
+            return Ok(Outcome::TooLarge);
+        }
+        let commit =
+            mutations.into_iter().fold(commit, |commit, mutation| commit.write(&self.table, mutation));
+        let outcome = self.run_commit(commit).await;
+        self.forget_cached(&resolved.units);
+        outcome
+    }
+
+    pub(super) async fn run_commit(&self, commit: Commit) -> Result<Outcome> {
+        match self.send_commit(commit).await {
+            Ok(outcome) if outcome.is_committed() => Ok(Outcome::Committed),
+            Ok(_) => Ok(Outcome::Conflict),
+            Err(error) if error.code() == ErrorCode::TooLarge => Ok(Outcome::TooLarge),
+            Err(error) => Err(from_sdk(error)),
+        }
+    }
+}
+
+/// A lower bound of the checks that the reads need.
+fn read_len(reads: &ReadSet) -> usize {
+    let vertices = reads.vertices.values().map(|read| read.digests.len());
+    vertices.chain(reads.edges.values().map(|read| read.digests.len())).max().unwrap_or(0)
+}
+
+fn mutations(resolved: &Resolved) -> Vec<Mutation> {
+    let records = resolved.units.iter().flat_map(|unit| Piece::of_effect(unit).mutations);
+    let new = resolved.new_entries.iter().map(|key| put(key.clone(), Bytes::new()));
+    records.chain(new).chain(resolved.stale_entries.iter().cloned().map(Mutation::delete)).collect()
+}

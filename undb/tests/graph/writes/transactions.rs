@@ -1,0 +1,169 @@
+//! Commits through the stores' transactions, staged commits, the upgrade from intents, and confirmed reads.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use undb_graph::{Budget, GraphTable, Isolation, Settings, Transport};
+use undb_graph_model::{Error, Graph, Properties, VertexId};
+use undb_sdk::{Batch, Commit, CommitOutcome, ErrorCode, Key, Table, WriteOutcome};
+
+use super::Do::{Delete, Put, Set};
+use super::isolation::{execute, reset, run};
+use super::records::{Records, after};
+use super::stall::{self, Run};
+use super::{PATIENCE, PATIENT, TRANSACTIONAL, another, changes, world};
+
+const HASTY: Settings = Settings { replay_after: Duration::ZERO, ..TRANSACTIONAL };
+
+/// Interferes with the transactions of one commit, by their numbers.
+#[derive(Default)]
+struct Interfering {
+    count: AtomicUsize,
+    /// Statements that are committed just before the first transaction.
+    meanwhile: Option<(GraphTable, &'static [&'static str])>,
+    /// This many transactions are refused as too large.
+    too_large: usize,
+    /// From this number on, no transaction is sent.
+    dies_at: Option<usize>,
+}
+
+#[async_trait]
+impl Transport for Interfering {
+    async fn write(&self, table: &Table, batch: Batch) -> undb_sdk::Result<WriteOutcome> {
+        table.write(batch).await
+    }
+
+    async fn commit(&self, commit: Commit) -> undb_sdk::Result<CommitOutcome> {
+        let number = self.count.fetch_add(1, SeqCst);
+        if number < self.too_large {
+            return Err(undb_sdk::Error::Rejected { code: ErrorCode::TooLarge, message: "a test".into() });
+        }
+        if self.dies_at.is_some_and(|first| number >= first) {
+            return Err(undb_sdk::Error::Ambiguous { reason: "a test".into() });
+        }
+        if let Some((graph, statements)) = self.meanwhile.clone().filter(|_| number == 0) {
+            // A query's future is not `Send`.
+            let runtime = tokio::runtime::Handle::current();
+            let others = tokio::task::spawn_blocking(move || {
+                statements.iter().for_each(|text| runtime.block_on(execute(&graph, text)).expect(text));
+            });
+            others.await.expect("no panic");
+        }
+        commit.run().await
+    }
+}
+
+/// Reads the vertices 1 and 2, and runs `between` in between.
+async fn read_two(graph: &GraphTable, with_checks: bool, between: impl AsyncFnOnce()) -> Isolation {
+    let reader = graph.reader(Budget { time: PATIENCE, ..Budget::default() }).confirmable(with_checks);
+    reader.vertices(&[VertexId::Int(1)], &Properties::All).await.expect("read");
+    between().await;
+    reader.vertices(&[VertexId::Int(2)], &Properties::All).await.expect("read");
+    reader.isolation().await.expect("answered")
+}
+
+/// The first reads after a write lack the marks to compare with.
+async fn is_readable(graph: &GraphTable) -> bool {
+    for with_checks in [false, true, true] {
+        if read_two(graph, with_checks, async || {}).await == Isolation::Snapshot {
+            return true;
+        }
+    }
+    false
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_after_validation_fails_the_checks_but_only_a_used_value_fails_the_commit() {
+    let graph = world::graph("transactions-checks", TRANSACTIONAL).await;
+    let cases: [(&[&str], bool, usize); 4] = [
+        (&[], true, 1),
+        (&["MATCH (b:N {id: 2}) SET b.unused = 1"], true, 2),
+        (&["MATCH (b:N {id: 2}) SET b.n = 0", "MATCH (b:N {id: 2}) SET b.n = 10"], true, 2),
+        (&["MATCH (b:N {id: 2}) SET b.n = 0"], false, 1),
+    ];
+    for (meanwhile, commits, transactions) in cases {
+        reset(&graph).await;
+        let (changes, reads, _) = run(&graph, "MATCH (a:N {id: 1}), (b:N {id: 2}) SET a.n = a.n + b.n").await;
+        let transport =
+            Arc::new(Interfering { meanwhile: Some((graph.clone(), meanwhile)), ..Interfering::default() });
+        let outcome = graph.clone().through(transport.clone()).commit_if_unchanged(&changes, &reads).await;
+        assert!(
+            matches!((&outcome, commits), (Ok(()), true) | (Err(Error::Conflict(_)), false)),
+            "{meanwhile:?}: {outcome:?}"
+        );
+        assert_eq!(transport.count.load(SeqCst), transactions, "{meanwhile:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_commit_beyond_the_stores_limits_is_all_or_nothing_wherever_it_stops() {
+    let graph = world::graph("transactions-staged", TRANSACTIONAL).await;
+    graph.create_index(None, "Person".into(), "age".into()).await.expect("made");
+    let hasty = another(&graph, HASTY).await;
+    let start = changes(&[(1, Put(&[("age", 1)])), (2, Delete), (3, Put(&[]))], &[(1, 2, Delete)]);
+    let large =
+        changes(&[(1, Set(&[("age", 2)])), (2, Put(&[("age", 3)])), (3, Delete)], &[(1, 2, Put(&[]))]);
+    // Transaction 0 has checks, 1 holds the lock, 2 is the commit point, and the others apply the writes.
+    for dies_at in 2.. {
+        graph.commit(&start).await.expect("committed");
+        let transport = Interfering { too_large: 2, dies_at: Some(dies_at), ..Interfering::default() };
+        let outcome = graph.clone().through(Arc::new(transport)).commit(&large).await;
+        assert!(matches!(outcome, Ok(()) | Err(Error::Ambiguous(_))), "{outcome:?}");
+        let is_unfinished = dies_at > 2 && outcome.is_err();
+        assert_eq!(is_readable(&graph).await, !is_unfinished, "{dies_at}");
+        assert_eq!(hasty.sweep().await, Ok(usize::from(is_unfinished)), "{dies_at}");
+        let records = Records::whole(&graph).await;
+        assert_eq!(records.content, if dies_at > 2 { after(&[&start, &large]) } else { after(&[&start]) });
+        if outcome.is_ok() {
+            assert!(dies_at > 3 && records.entries.len() == 6, "{dies_at}: {:?}", records.entries);
+            break;
+        }
+    }
+    let under_lock = Arc::new(Interfering { too_large: 1, ..Interfering::default() });
+    assert_eq!(graph.clone().through(under_lock).commit(&start).await, Ok(()));
+    assert_eq!(graph.table().get(Key::new(&b"g"[..], vec![5])).await.expect("read"), None);
+    assert_eq!(Records::whole(&graph).await.content, after(&[&start]));
+}
+
+#[tokio::test]
+async fn the_upgrade_settles_an_intent_at_any_step() {
+    let start = changes(&[(1, Put(&[("n", 1)])), (2, Put(&[("n", 2)]))], &[]);
+    let old = changes(&[(1, Set(&[("old", 1)])), (2, Delete), (3, Put(&[]))], &[(1, 3, Put(&[]))]);
+    let new = changes(&[(1, Set(&[("new", 1)]))], &[]);
+    let table = world::table("transactions-upgrade", 1).await;
+    for step in 0.. {
+        table.delete_range(undb_sdk::Span::All).await.expect("emptied");
+        let graph = GraphTable::open(table.clone(), PATIENT).await.expect("empty");
+        graph.commit(&start).await.expect("committed");
+        assert_eq!(read_two(&graph, false, async || {}).await, Isolation::Unsupported);
+        let write = old.clone();
+        let Run::Stalled(owner) =
+            stall::before(&graph, step, |graph| async move { graph.commit(&write).await }).await
+        else {
+            assert!(step >= 5, "{step} writes");
+            break;
+        };
+        assert_eq!(another(&graph, TRANSACTIONAL).await.commit(&new).await, Ok(()), "step {step}");
+        let catalog = table.get(Key::new(&b"g"[..], vec![0])).await.expect("read").expect("a catalog");
+        assert!(catalog.value.starts_with(b"undb-graph\x03"), "step {step}");
+        assert_eq!(owner.wake().await, Ok(()), "step {step}");
+        assert_eq!(Records::whole(&graph).await.content, after(&[&start, &old, &new]), "step {step}");
+    }
+}
+
+#[tokio::test]
+async fn a_read_around_a_commit_is_never_confirmed() {
+    let graph = world::graph("transactions-reads", TRANSACTIONAL).await;
+    let both = changes(&[(1, Put(&[])), (2, Put(&[]))], &[]);
+    graph.commit(&both).await.expect("committed");
+    for with_checks in [false, true] {
+        assert!(is_readable(&graph).await);
+        let transfer = async || graph.commit(&both).await.expect("committed");
+        assert_eq!(read_two(&graph, with_checks, transfer).await, Isolation::Unconfirmed);
+    }
+    let others: Vec<_> = (3..20).map(|id| (id, Put(&[]))).collect();
+    let aside = async || graph.commit(&changes(&others, &[])).await.expect("committed");
+    assert_eq!(read_two(&graph, true, aside).await, Isolation::Snapshot);
+}
