@@ -28,9 +28,15 @@ pub mod manifest;
 mod open_files;
 mod options;
 pub mod record;
+mod rules;
 pub mod shard;
 mod store_log;
+pub mod transaction;
 pub mod tree;
+
+// The unit tests share the in-memory tree of the integration tests, which names this crate.
+#[cfg(test)]
+extern crate self as undb_engine;
 
 pub use check::CheckReport;
 pub use engine::{Engine, EngineStats};

@@ -166,7 +166,7 @@ fn a_newer_version_is_refused_with_both_versions() {
     let mut payload = encode(HEADER, &every_command()).to_vec();
     payload[0] = FORMAT_VERSION + 1;
     let error = decode(&payload.into()).expect_err("newer");
-    assert!(matches!(error, FormatError::Version { found: 2, known: 1, .. }), "{error}");
+    assert!(matches!(error, FormatError::Version { found: 3, known: 2, .. }), "{error}");
 }
 
 #[test]

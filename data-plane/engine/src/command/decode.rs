@@ -1,6 +1,7 @@
 //! Bytes to commands, and where in the bytes each value record lies. The layout is in `encode.rs`.
 
 use super::encode::{FORMAT_VERSION, HAS_CONDITION, HAS_KIND_GUARD, HAS_REQUEST, IS_LOCAL, RETURN_PREVIOUS};
+use super::transaction_wire::read_transaction;
 use super::wire::{FormatError, Reader};
 use super::{Action, Command, Condition, EntryHeader, Expiry, Foreign, Mutation, NewExpiry, Op, RequestId};
 use crate::record::{RECORD_HEADER_LEN, lengths, verified_lengths};
@@ -107,18 +108,20 @@ fn read_request(reader: &mut Reader<'_>) -> Result<Option<RequestId>, FormatErro
     }
 }
 
-/// For a write, `read_mutations` is called with the number of mutations that it must read.
+/// For a write or a part of a transaction, `read_mutations` is called with the number of mutations that it must read.
 fn read_action(
     reader: &mut Reader<'_>,
     read_mutations: impl FnOnce(&mut Reader<'_>, usize) -> Result<Vec<Mutation>, FormatError>,
 ) -> Result<Action, FormatError> {
+    let read_counted = |reader: &mut Reader<'_>| {
+        let count = reader.count("mutation count", MUTATION_BYTES_MIN)?;
+        read_mutations(reader, count)
+    };
     match reader.u8()? {
-        1 => {
-            let count = reader.count("mutation count", MUTATION_BYTES_MIN)?;
-            read_mutations(reader, count).map(Action::Write)
-        }
+        1 => read_counted(reader).map(Action::Write),
         2 => Ok(Action::Tick),
         3 => Ok(Action::Sweep { limit: reader.u32()? }),
+        4 => Ok(Action::Transaction(Box::new(read_transaction(reader, read_counted)?))),
         other => Err(reader.bad("action", other.into(), 1)),
     }
 }

@@ -1,9 +1,10 @@
 //! Commands to bytes.
 //!
 //! ```text
-//! payload   version u8 = 1 | now_ms u64 | default_ttl_ms u64 | command count u32 | commands
+//! payload   version u8 | now_ms u64 | default_ttl_ms u64 | command count u32 | commands
 //! command   flags u8 (1: has request id) | [client u64 | seq u64 | first_attempt_ms u64]
 //!           | action u8 | 1 write: mutation count u32, mutations | 2 tick | 3 sweep: limit u32
+//!           | 4 transaction (`transaction_wire.rs`)
 //! mutation  op u8 | flags u8 (1: return previous, 2: has condition, 4: is local, 8: has kind guard)
 //!           | [unless_kinds u16]
 //!           | [condition u8: 1 absent | 2 present | 3 version u64 | 4 value bytes]
@@ -16,15 +17,18 @@
 //! ```
 //! Little-endian. The value record is `record.rs`'s, so that an index pointer into the log verifies
 //! by itself. Only linked shards write the operations 7 and 8 and the flag 4. The operation 8 has a key and an
-//! encoded `MarkUpdate`. The flag 8 is written only from level 4 on.
+//! encoded `MarkUpdate`. The flag 8 is written only from level 4 on. The version is 2 if a command is of a transaction, and
+//! otherwise 1.
 
+use super::transaction_wire::{put_transaction, transaction_len};
 use super::wire::put_bytes;
 use super::{Action, Command, Condition, EntryHeader, Expiry, Mutation, NewExpiry, Op};
 use crate::record::encode_record;
 use bytes::{BufMut, Bytes};
 
-/// The version of the command format that this build writes, and the newest that it reads.
-pub const FORMAT_VERSION: u8 = 1;
+/// The newest version of the command format. Only entries with a command of a transaction have it.
+pub const FORMAT_VERSION: u8 = 2;
+const PLAIN_FORMAT_VERSION: u8 = 1;
 
 pub(super) const HAS_REQUEST: u8 = 1;
 pub(super) const RETURN_PREVIOUS: u8 = 1;
@@ -36,7 +40,8 @@ pub(super) const HAS_KIND_GUARD: u8 = 8;
 pub fn encode(header: EntryHeader, commands: &[Command]) -> Bytes {
     let len = 21 + commands.iter().map(encoded_len).sum::<usize>();
     let mut out = Vec::with_capacity(len);
-    out.put_u8(FORMAT_VERSION);
+    let has_transaction = commands.iter().any(|command| matches!(command.action, Action::Transaction(_)));
+    out.put_u8(if has_transaction { FORMAT_VERSION } else { PLAIN_FORMAT_VERSION });
     out.put_u64_le(header.now_ms);
     out.put_u64_le(header.default_ttl_ms);
     out.put_u32_le(commands.len() as u32);
@@ -51,8 +56,9 @@ pub fn encoded_len(command: &Command) -> usize {
     const COMMAND: usize = 34;
     const MUTATION: usize = 48;
     const FOREIGN: usize = 24;
-    let Action::Write(mutations) = &command.action else { return COMMAND };
-    let bytes = mutations.iter().map(|m| {
+    let transaction =
+        if let Action::Transaction(command) = &command.action { transaction_len(command) } else { 0 };
+    let bytes = command.action.mutations().iter().map(|m| {
         let condition = match &m.condition {
             Some(Condition::Value(value)) => value.len(),
             _ => 0,
@@ -67,7 +73,7 @@ pub fn encoded_len(command: &Command) -> usize {
         let guard = if m.unless_kinds != 0 { size_of::<u16>() } else { 0 };
         MUTATION + m.key.len() + guard + condition + body
     });
-    COMMAND + bytes.sum::<usize>()
+    COMMAND + transaction + bytes.sum::<usize>()
 }
 
 fn put_command(out: &mut Vec<u8>, header: EntryHeader, command: &Command) {
@@ -81,15 +87,19 @@ fn put_command(out: &mut Vec<u8>, header: EntryHeader, command: &Command) {
         Action::Write(mutations) => {
             out.put_u8(1);
             out.put_u32_le(mutations.len() as u32);
-            for mutation in mutations {
-                put_mutation(out, header, mutation);
-            }
         }
         Action::Tick => out.put_u8(2),
         Action::Sweep { limit } => {
             out.put_u8(3);
             out.put_u32_le(*limit);
         }
+        Action::Transaction(command) => {
+            out.put_u8(4);
+            put_transaction(out, command);
+        }
+    }
+    for mutation in command.action.mutations() {
+        put_mutation(out, header, mutation);
     }
 }
 

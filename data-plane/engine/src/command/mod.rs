@@ -13,6 +13,8 @@
 mod decode;
 mod encode;
 mod outcome;
+mod transaction;
+mod transaction_wire;
 mod wire;
 
 use crate::tree::Presence;
@@ -28,6 +30,12 @@ pub use outcome::{
     encode_outcomes,
 };
 pub(crate) use outcome::{begin_outcomes, put_outcome, read_outcome};
+pub use transaction::{
+    Attempt, AttemptId, Check, Commit, Decide, IndexedResults, LockHolder, LockId, PENDING_VERSION, Part,
+    Participant, Prepare, TransactionCommand,
+};
+pub(crate) use transaction::{first_refusal, resolve_results};
+pub(crate) use transaction_wire::{put_attempt, put_participants, read_attempt, read_participants};
 pub use wire::FormatError;
 pub(crate) use wire::{Reader, put_bytes};
 
@@ -80,6 +88,19 @@ pub enum Action {
         /// Most records to remove.
         limit: u32,
     },
+    /// A step of a transaction. See [`TransactionCommand`] for what may share its entry.
+    Transaction(Box<TransactionCommand>),
+}
+
+impl Action {
+    /// Returns the mutations of a write, a Prepare or a Decide.
+    pub fn mutations(&self) -> &[Mutation] {
+        match self {
+            Action::Write(mutations) => mutations,
+            Action::Transaction(command) => command.part().map_or(&[], |part| &part.mutations),
+            Action::Tick | Action::Sweep { .. } => &[],
+        }
+    }
 }
 
 /// One change of one key (delete-range: of the keys from `key` on).

@@ -5,11 +5,17 @@
 //! outcome   1 applied: result count u32, results | 2 condition failed: failed u32, has u8 [record]
 //!           | 3 rejected: code u16, message | 4 too old: watermark_ms u64 | 5 forgotten | 6 done
 //!           | 7 swept: removed u32, more u8
+//!           | 8 locked: lock id, began_ms u64 | 9 prepared: receipt u64, indexed
+//!           | 10 committed: version u64, lacks_results u8, is_repeat u8, indexed
+//!           | 11 conflict | 12 attempt fenced | 13 decided: commit          (8 to 13 need level 4; see `transaction_wire.rs`)
+//! indexed   count u32 | (index u32, result)...
 //! result    version u64 | flags u8 (1: existed, 2: previous, 4: next) | number i64 | [record] | [next]
 //! record    version u64 | expire_at_ms u64 | kind u32 | value_len u32 | has u8 [value]
 //! ```
 
+use super::transaction_wire::{put_commit, put_lock_id, read_commit, read_lock_id};
 use super::wire::{FormatError, Reader, put_bytes};
+use super::{Commit, IndexedResults, LockHolder};
 use crate::tree::RecordMeta;
 use bytes::{BufMut, Bytes};
 
@@ -40,7 +46,7 @@ pub enum Outcome {
     },
     /// Nothing was done.
     ConditionFailed {
-        /// The first mutation whose condition did not hold.
+        /// The first mutation whose condition did not hold. In a transaction, this is its index in the whole transaction.
         failed: u32,
         /// The record that failed it; its value only where the mutation has `return_previous`.
         current: Option<Record>,
@@ -60,7 +66,7 @@ pub enum Outcome {
     },
     /// An earlier attempt was applied, but its answer was too large to keep.
     Forgotten,
-    /// A tick.
+    /// A tick, or a command of a transaction that has no other answer.
     Done,
     /// A sweep.
     Swept {
@@ -69,6 +75,45 @@ pub enum Outcome {
         /// More are expired already.
         more: bool,
     },
+    /// The command has met a lock and done nothing. Its request id is not remembered. Wait for `Shard::released`, and repeat it.
+    Locked(LockHolder),
+    /// A part is prepared and locked.
+    Prepared {
+        /// The stamp of the Prepare that took the locks.
+        receipt: u64,
+        /// One for each mutation if they were wanted, unless the Prepare is a repeated one.
+        results: IndexedResults,
+    },
+    /// The transaction has committed.
+    Committed {
+        /// The version of every record that it wrote.
+        version: u64,
+        /// If they were wanted, one for each mutation of the whole transaction, sorted by index.
+        results: IndexedResults,
+        /// Results were wanted, but some or all are missing because they were too large to be remembered.
+        lacks_results: bool,
+        /// An earlier attempt has committed it, and this attempt never commits.
+        is_repeat: bool,
+    },
+    /// A check does not hold, and nothing was done.
+    Conflict,
+    /// The attempt is at or below the fence, and never commits. Its request id is not remembered.
+    AttemptFenced,
+    /// The answer to Ask, which goes into a Finish as it is. `None` means that the part is aborted.
+    Decided(Option<Commit>),
+}
+
+impl Outcome {
+    /// Returns true for a refusal of a transaction that no retry can overcome. The home remembers only such refusals.
+    pub fn is_final_refusal(&self) -> bool {
+        use RejectCode::{Invalid, NotAnInteger, Overflow, TooLarge, WrongKind};
+        matches!(
+            self,
+            Outcome::Conflict
+                | Outcome::ConditionFailed { .. }
+                | Outcome::Rejected { code: NotAnInteger | Overflow | WrongKind | TooLarge | Invalid, .. }
+        )
+    }
 }
 
 /// Why a command was rejected.
@@ -200,7 +245,42 @@ pub(crate) fn put_outcome(out: &mut Vec<u8>, outcome: &Outcome) {
             out.put_u32_le(*removed);
             out.put_u8((*more).into());
         }
+        Outcome::Locked(holder) => {
+            out.put_u8(8);
+            put_lock_id(out, holder.lock);
+            out.put_u64_le(holder.began_ms);
+        }
+        Outcome::Prepared { receipt, results } => {
+            out.put_u8(9);
+            out.put_u64_le(*receipt);
+            put_indexed(out, results);
+        }
+        Outcome::Committed { version, results, lacks_results, is_repeat } => {
+            out.put_u8(10);
+            out.put_u64_le(*version);
+            out.put_slice(&[(*lacks_results).into(), (*is_repeat).into()]);
+            put_indexed(out, results);
+        }
+        Outcome::Conflict => out.put_u8(11),
+        Outcome::AttemptFenced => out.put_u8(12),
+        Outcome::Decided(commit) => {
+            out.put_u8(13);
+            put_commit(out, *commit);
+        }
     }
+}
+
+pub(super) fn put_indexed(out: &mut Vec<u8>, results: &IndexedResults) {
+    out.put_u32_le(results.len() as u32);
+    for (index, result) in results {
+        out.put_u32_le(*index);
+        put_result(out, result);
+    }
+}
+
+pub(super) fn read_indexed(reader: &mut Reader<'_>) -> Result<IndexedResults, FormatError> {
+    let count = reader.count("result count", 21)?;
+    (0..count).map(|_| Ok((reader.u32()?, read_result(reader)?))).collect()
 }
 
 fn put_result(out: &mut Vec<u8>, result: &MutationResult) {
@@ -250,6 +330,17 @@ pub(crate) fn read_outcome(reader: &mut Reader<'_>) -> Result<Outcome, FormatErr
         5 => Ok(Outcome::Forgotten),
         6 => Ok(Outcome::Done),
         7 => Ok(Outcome::Swept { removed: reader.u32()?, more: reader.flag("more flag")? }),
+        8 => Ok(Outcome::Locked(LockHolder { lock: read_lock_id(reader)?, began_ms: reader.u64()? })),
+        9 => Ok(Outcome::Prepared { receipt: reader.u64()?, results: read_indexed(reader)? }),
+        10 => Ok(Outcome::Committed {
+            version: reader.u64()?,
+            lacks_results: reader.flag("results flag")?,
+            is_repeat: reader.flag("repeat flag")?,
+            results: read_indexed(reader)?,
+        }),
+        11 => Ok(Outcome::Conflict),
+        12 => Ok(Outcome::AttemptFenced),
+        13 => Ok(Outcome::Decided(read_commit(reader)?)),
         other => Err(reader.bad("outcome", other.into(), 1)),
     }
 }

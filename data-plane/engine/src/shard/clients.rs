@@ -4,6 +4,8 @@
 //! 'r' | client u64 BE | slot u8  ->  version u8 = 1 | seq u64 | first_attempt_ms u64 | seen_ms u64
 //!                                    | ordinal u64 | floor_seq u64 | floor_ms u64 | outcome
 //! ```
+//! The version is 2 if the outcome is one that only transactions have.
+//!
 //! A client's last `WINDOW_LEN` writes lie in a ring of slots, so that remembering one is one overwrite. A
 //! write that fell out of the ring has a seq of at most `floor_seq` and a first attempt of at most
 //! `floor_ms`; so an unknown request is run unless both say that it may have been there. Then it is "too
@@ -26,7 +28,8 @@
 //! knows that nothing was run (`router/sdk/src/invoke.rs`).
 //!
 //! What runs is remembered whatever became of it, or a late duplicate of a write that was answered
-//! "condition failed" could still come true.
+//! "condition failed" could still come true. The exceptions are a command that has met a lock, and a transaction's refusal that a retry
+//! can overcome. A transaction bounds its own outcome (`transaction/apply.rs`), and is never remembered as "forgotten".
 //!
 //! An outcome that carries records is remembered up to 1 KiB, a larger one as "forgotten". One that has only numbers
 //! is always remembered: 17 bytes a mutation, about what the mutation itself took in the log. IMPORTANT: it is kept as
@@ -70,7 +73,8 @@ pub const REQUEST_ID_CACHE_BYTES_DEFAULT: u64 = 64 << 10;
 pub const CLIENT_BYTES: u64 = 256;
 
 pub(super) const PREFIX: &[u8] = b"r";
-const RECORD_FORMAT_VERSION: u8 = 1;
+const PLAIN_RECORD_FORMAT_VERSION: u8 = 1;
+const RECORD_FORMAT_VERSION: u8 = 2;
 /// Larger outcomes that carry records are remembered as `Forgotten`.
 pub(super) const OUTCOME_BYTES_MAX: usize = 1024;
 /// Clients forgotten per entry at most, so that no entry takes long.
@@ -435,7 +439,8 @@ fn read_stamp(tree: &dyn Tree, system: &SystemChanges, key: &RecordKey) -> Resul
 }
 
 fn put_record(out: &mut Vec<u8>, request: &RequestId, client: &Head, outcome: &Outcome) {
-    out.put_u8(RECORD_FORMAT_VERSION);
+    let is_of_transaction = matches!(outcome, Outcome::Committed { .. } | Outcome::Conflict);
+    out.put_u8(if is_of_transaction { RECORD_FORMAT_VERSION } else { PLAIN_RECORD_FORMAT_VERSION });
     let ordinal = client.ordinal;
     for field in
         [request.seq, request.first_attempt_ms, client.seen_ms, ordinal, client.floor_seq, client.floor_ms]
@@ -444,7 +449,7 @@ fn put_record(out: &mut Vec<u8>, request: &RequestId, client: &Head, outcome: &O
     }
     let head = out.len();
     crate::command::put_outcome(out, outcome);
-    if out.len() - head > OUTCOME_BYTES_MAX && !has_only_numbers(outcome) {
+    if out.len() - head > OUTCOME_BYTES_MAX && !has_only_numbers(outcome) && !is_of_transaction {
         out.truncate(head);
         crate::command::put_outcome(out, &Outcome::Forgotten);
     }

@@ -64,16 +64,20 @@ impl Run<'_> {
     /// Deletes a key for a client. While other sites write too, this leaves a tombstone even where it finds nothing, because
     /// an older write may be on its way. So does every shard with link marks, or a replay would bring back a lost write of the key.
     pub(super) fn delete(&mut self, slot: SlotId) {
-        // Only replicas of level 4 have marks, so older ones never apply the same entry differently.
-        let has_marks = !self.state.marks.is_empty();
-        let Some(tracking) =
-            self.state.tracking.filter(|tracking| has_marks || tracking.link.access.is_active())
-        else {
+        let Some(tracking) = self.state.tracking.filter(|_| self.marks_every_delete()) else {
             return self.remove(slot);
         };
         let record = self.overlay.slot(slot).current.as_ref().map(|current| current.meta).unwrap_or_default();
         let meta = tracking.tombstone(&record, false, self.version, self.state.now_ms);
         self.overlay.set(slot, Some(Current { meta, value: Value::New(Bytes::new(), None) }));
+    }
+
+    /// Returns true if a delete leaves a tombstone even where it finds nothing.
+    pub(super) fn marks_every_delete(&self) -> bool {
+        // Only replicas of level 4 have marks, so older ones never apply the same entry differently.
+        self.state
+            .tracking
+            .is_some_and(|tracking| !self.state.marks.is_empty() || tracking.link.access.is_active())
     }
 
     /// Updates a link mark, after the records of its command have been applied with these results.
@@ -110,6 +114,7 @@ impl Run<'_> {
             value_len: foreign.value.len() as u32,
             presence,
             later_position: if self.version > version { self.version } else { 0 },
+            is_transactional: false,
         };
         self.overlay.set(slot, Some(Current { meta, value: Value::New(foreign.value.clone(), at) }));
         Replicated::Applied

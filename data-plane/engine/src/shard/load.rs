@@ -26,7 +26,7 @@ pub struct Load {
 
 impl Shard {
     /// Applies such an entry, under the rules of [`Shard::apply`]. Rows come in key order, and get the entry's version. False:
-    /// nothing has changed, since the entry was applied before, the shard has records, or another site is its primary. Blocks.
+    /// nothing has changed, since the entry was applied before, the shard has records or locks, or another site is its primary. Blocks.
     pub fn load(
         &self,
         id: LogId,
@@ -34,7 +34,8 @@ impl Shard {
         rows: &mut dyn Iterator<Item = Result<(Bytes, Entry), EngineError>>,
     ) -> Result<bool> {
         let mut inner = self.inner.lock();
-        let may_load = inner.state.keys == 0 && self.link().access.is_primary();
+        let may_load =
+            inner.state.keys == 0 && self.link().access.is_primary() && self.locks.stats().locks == 0;
         let Some(applied) = self.position_before(&inner, id)?.filter(|_| may_load) else {
             return Ok(false);
         };
@@ -67,6 +68,7 @@ impl Shard {
         self.first_expiry.forget();
         installed?;
         inner.state = state;
+        self.removals.written(id.index, false);
         self.publish(&inner);
         self.history.reset(inner.state.tracking);
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);

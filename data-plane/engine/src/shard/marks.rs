@@ -42,11 +42,12 @@ impl StoredMarks {
         }
     }
 
-    /// Writes nothing if there are no marks, so that the older format stays in use.
-    pub fn put(&self, out: &mut Vec<u8>) {
-        if !self.is_empty() {
+    /// Writes the marks and then the fence of transactions. It writes nothing if there is neither, so that older formats stay in use.
+    pub fn put_with_fence(&self, out: &mut Vec<u8>, fence: Option<u64>) {
+        if !self.is_empty() || fence.is_some() {
             put_bytes(out, &self.0);
         }
+        out.extend(fence.iter().flat_map(|fence| fence.to_le_bytes()));
     }
 
     pub fn read_if(is_present: bool, reader: &mut Reader<'_>) -> Result<Self, FormatError> {

@@ -12,6 +12,7 @@
 //! feed -> the changes after a position                                                changes/
 //! writes from other sites, and what a site refuses                                    link.rs
 //! how much it holds of their changes                                                  marks.rs
+//! locks, commit records and checks                                                    transaction/
 //! ```
 //! ## Invariants
 //! - Every replica that applied the same entries holds the same records, request ids, expiry index and
@@ -22,7 +23,7 @@
 //!   is in the expiry index under it.
 //! - `ShardStats::{keys, bytes}` equal what the tree counts, tombstones and expired but unswept records included.
 //! - All writes of one entry share its version, version_base + raft index, or its stamp if the shard is tracked.
-//!   Records from other sites keep their own.
+//!   Records from other sites keep their own, and the commands of transactions take new stamps.
 //!   Two commands on one key in it would get the right values, but nobody could tell their versions apart: the store
 //!   puts them there only if they are increments whose callers learn no version.
 //! - What a replica is told by others about its entry (`verdicts.rs`) is what they found when they applied the same one.
@@ -46,11 +47,12 @@ mod shape;
 mod staged;
 mod state;
 mod sum;
+mod transaction;
 mod transfer;
 mod verdicts;
 mod view;
 
-use crate::command::{self, Action, Decoder, begin_outcomes};
+use crate::command::{self, Decoder, begin_outcomes};
 use crate::tree::{Applied, Tree, TreeBatch, TreeOp};
 use bytes::Bytes;
 use changes::History;
@@ -61,6 +63,7 @@ use run::Run;
 use state::State;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use transaction::{LockChanges, Locks, Removals};
 use undb_log::LogOffset;
 use undb_types::LogId;
 use verdicts::Verdicts;
@@ -73,12 +76,15 @@ pub use clients::{
 pub use error::ShardError;
 pub use load::Load;
 pub use read::{
-    Page, Reading, SCAN_BYTES_DEFAULT, SCAN_BYTES_MAX, SCAN_LIMIT_DEFAULT, SCAN_LIMIT_MAX, ScanRequest, Sight,
+    Caveats, Page, Reading, SCAN_BYTES_DEFAULT, SCAN_BYTES_MAX, SCAN_LIMIT_DEFAULT, SCAN_LIMIT_MAX,
+    ScanRequest, Sight,
 };
 pub use reshape::{Change, Reshape, check_export};
 pub use shape::Shape;
 pub use staged::{NewRow, RowStager, StagedRows};
 pub use sum::{SUM_FORMAT_VERSION, Slice, Sum};
+pub use transaction::{CheckBasis, LockInfo, LockWait, Resolved, TransactionStats, Validation, Validity};
+pub(crate) use transaction::{can_remember_results, remembered_refusal};
 pub use transfer::{SNAPSHOT_FORMAT_VERSION, ShardSnapshot};
 pub use view::View;
 
@@ -172,6 +178,8 @@ pub struct Shard {
     first_expiry: FirstExpiry,
     verdicts: Verdicts,
     history: History,
+    locks: Locks,
+    removals: Removals,
     /// As of the last apply or install. Leaf lock, held for a copy.
     stats: Mutex<ShardStats>,
     /// A copy of the link marks for readers. Its lock is a leaf lock.
@@ -182,6 +190,7 @@ struct Inner {
     state: State,
     shape: Option<Arc<Shape>>,
     clients: Clients,
+    lock_changes: LockChanges,
     /// Why the memory is not that of the tree: nothing more is applied.
     poisoned: Option<String>,
 }
@@ -201,7 +210,14 @@ impl Shard {
         let inner = Inner::load(tree.as_ref())?;
         let now_ms = AtomicU64::new(inner.state.now_ms);
         let stats = Mutex::new(inner.stats());
+        let locks = Locks::default();
+        if let Some(fence) = inner.state.fence {
+            locks.load(tree.as_ref())?;
+            locks.show_fence(fence);
+        }
         Ok(Shard {
+            locks,
+            removals: Removals::new(tree.applied().log_id.map_or(0, |id| id.index)),
             tree,
             options,
             now_ms,
@@ -246,7 +262,7 @@ impl Shard {
     pub fn prefetch(&self, payload: &Bytes) {
         let commands = command::decode(payload).map(|decoded| decoded.commands).unwrap_or_default();
         for decoded in commands {
-            let Action::Write(mutations) = decoded.command.action else { continue };
+            let mutations = decoded.command.action.mutations();
             for mutation in mutations.iter().filter(|mutation| !mutation.key.is_empty()) {
                 let _found = self.tree.meta(&mutation.key);
             }
@@ -282,6 +298,11 @@ impl Shard {
         if result.is_ok() {
             inner.clients.commit();
             self.publish(inner);
+        }
+        if !inner.lock_changes.is_empty() {
+            self.locks.end_entry(std::mem::take(&mut inner.lock_changes), result.is_ok());
+        }
+        if result.is_ok() {
             return result;
         }
         inner.state = before;
@@ -298,6 +319,7 @@ impl Shard {
         *self.stats.lock() = inner.stats();
         if inner.state.tracking.is_some() {
             self.marks.lock().clone_from(&inner.state.marks);
+            self.locks.show_fence(inner.state.fence.unwrap_or(0));
         }
     }
 
@@ -334,6 +356,9 @@ impl Shard {
                     state: &mut inner.state,
                     clients: &mut inner.clients,
                     shape: inner.shape.as_deref(),
+                    locks: &self.locks,
+                    lock_changes: &mut inner.lock_changes,
+                    index: entry.id.index,
                     version,
                     default_ttl_ms: decoder.header.default_ttl_ms,
                     sweep_ms: decoder.header.now_ms,
@@ -358,7 +383,9 @@ impl Shard {
         batch.applied = Applied { log_id: Some(entry.id), membership, state };
         let bytes: usize = batch.ops.iter().map(TreeOp::user_bytes).sum();
         let added_ms = expiry::first_added(&batch.system)?;
+        let is_noted = self.removals.note(entry.id.index, &batch, inner.state.now_ms);
         self.tree.write(batch)?;
+        self.removals.written(entry.id.index, is_noted);
         if let Some(tracking) = inner.state.tracking {
             self.history.applied(tracking, recorded);
         }
@@ -373,9 +400,9 @@ impl Shard {
         self.tree.applied()
     }
 
-    /// The last entry that survives a crash now.
+    /// The last entry that survives a crash now. The log must not be purged beyond what this has returned.
     pub fn durable(&self) -> Option<LogId> {
-        self.tree.durable()
+        self.locks.durable(self.tree.as_ref())
     }
 
     /// Makes what is applied durable.
@@ -423,7 +450,7 @@ impl Inner {
     fn load(tree: &dyn Tree) -> Result<Inner> {
         let (state, shape) = State::decode(&tree.applied().state)?;
         let clients = Clients::load(tree)?;
-        Ok(Inner { state, shape, clients, poisoned: None })
+        Ok(Inner { state, shape, clients, lock_changes: LockChanges::default(), poisoned: None })
     }
 
     fn stats(&self) -> ShardStats {

@@ -152,6 +152,15 @@ impl Overlay {
         Ok((keys, next))
     }
 
+    /// Returns the keys that the entry has changed so far, with what they hold now.
+    pub(super) fn changed(&self) -> BTreeMap<Bytes, Option<RecordMeta>> {
+        let change = |slot: &Slot| {
+            let meta = slot.current.as_ref().map(|current| current.meta);
+            (meta != slot.stored.meta()).then(|| (slot.key.clone(), meta))
+        };
+        self.slots.iter().filter_map(change).collect()
+    }
+
     /// Every key that the entry looked at, once.
     pub(super) fn into_slots(self) -> Vec<Slot> {
         self.slots

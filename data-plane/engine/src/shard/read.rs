@@ -3,9 +3,13 @@
 //! A reader's clock counts too: a record is gone at max(replicated time, reader's clock). Where only the
 //! clock says so, the answer has `needs_tick`: a leader must then commit a tick before it answers, or a
 //! later leader with a slower clock could show the record again.
+//!
+//! Every read also reports a lock that it must wait for, as of its view (`transaction/locks.rs`).
 
 use super::expiry::expired;
+use super::transaction::NotingReader;
 use super::{Result, Shape, Shard, expiry};
+use crate::command::LockHolder;
 use crate::tree::{
     DELETED_KEY_BYTES, DELETED_KEYS_MAX, Expected, RecordMeta, Row, RowOrder, Rows, TreeReader,
 };
@@ -31,6 +35,18 @@ pub struct Reading {
     pub rows: Vec<Option<Row>>,
     /// Commit a tick and read again before answering linearizably.
     pub needs_tick: bool,
+    /// A key had an exclusive lock, or an expired record had any lock. The rows are complete, but only a reader that accepts any
+    /// staleness may use them. Others wait for [`Shard::released`] and read again.
+    pub locked: Option<LockHolder>,
+}
+
+/// Why the result of [`Shard::read_many`] may have to be read again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Caveats {
+    /// Commit a tick and read again before answering linearizably.
+    pub needs_tick: bool,
+    /// As in a [`Reading`], for the keys that were looked up and the parts of ranges that were passed.
+    pub locked: Option<LockHolder>,
 }
 
 /// What to scan.
@@ -69,6 +85,19 @@ pub struct Page {
     pub skipped_bytes: usize,
     /// Commit a tick and read again before answering linearizably.
     pub needs_tick: bool,
+    /// As in a [`Reading`], for the keys that the page has passed.
+    pub locked: Option<LockHolder>,
+}
+
+impl Page {
+    /// Returns the keys that it has passed, including the gaps between its records.
+    pub fn passed(&self, request: &ScanRequest) -> KeyRange {
+        let mut range = request.range.clone();
+        if let Some(next) = &self.next {
+            *(if request.reverse { &mut range.start } else { &mut range.end }) = next.clone();
+        }
+        range
+    }
 }
 
 impl Shard {
@@ -86,10 +115,29 @@ impl Shard {
     ) -> Result<Reading> {
         let mut sight = Sight::new(self, now_ms);
         let mut reads = |meta: &RecordMeta| sight.sees(meta) && wants(u64::from(meta.value_len));
+        let (mut first, mut has_changed) = (None::<Vec<Option<Row>>>, false);
+        // `wants` is asked only once for each value. So a second view only confirms that the records are those of the first.
+        let open = || {
+            match &first {
+                None => first = Some(self.tree.get_all(keys, &mut reads)?),
+                Some(first) => {
+                    let meta = |row: &Option<Row>| row.as_ref().map(|row| row.meta);
+                    has_changed =
+                        !self.tree.get_all(keys, &mut |_| false)?.iter().map(meta).eq(first.iter().map(meta));
+                }
+            }
+            Ok(())
+        };
         let fits = |shape: &Shape| keys.iter().all(|key| shape.serves(key));
-        let rows = self.shape.read(fits, || Ok(self.tree.get_all(keys, &mut reads)?))?;
+        let ((), watch) = self.shape.read(fits, || self.locks.view(open))?;
+        let rows = first.unwrap_or_default();
+        let locked = watch.and_then(|watch| {
+            let expired = rows.iter().flatten().filter(|row| row.meta.has_expired(sight.now_ms));
+            let expired: Vec<_> = expired.map(|row| row.key.clone()).collect();
+            watch.blocker(keys, &[], &expired).or(has_changed.then(LockHolder::default))
+        });
         let rows = rows.into_iter().map(|row| row.filter(|row| sight.sees(&row.meta))).collect();
-        Ok(Reading { rows, needs_tick: sight.needs_tick })
+        Ok(Reading { rows, needs_tick: sight.needs_tick, locked })
     }
 
     /// The same for a thread that must not wait. None: something is not in memory; `wants` may have been called.
@@ -107,18 +155,23 @@ impl Shard {
         self.shape.read(|shape| shape.serves_all(&request.range), || self.page(request, now_ms))
     }
 
-    /// Many small reads as of `now_ms` on the reader's clock, all within a range that `fits`. With what they have found:
-    /// whether to commit a tick and read again before answering linearizably.
+    /// Many small reads as of `now_ms` on the reader's clock, all within a range that `fits`. Returns what they have found, and
+    /// whether it must be read again.
     pub fn read_many<T>(
         &self,
         now_ms: u64,
         fits: impl Fn(&KeyRange) -> bool,
         read: impl FnOnce(&dyn TreeReader, &mut Sight) -> Result<T>,
-    ) -> Result<(T, bool)> {
+    ) -> Result<(T, Caveats)> {
         let mut sight = Sight::new(self, now_ms);
         let fits = |shape: &Shape| !shape.is_frozen && fits(&shape.range);
-        let found = self.shape.read(fits, || read(&*self.tree.reader()?, &mut sight))?;
-        Ok((found, sight.needs_tick))
+        let (found, locked) = self.shape.read(fits, || {
+            let (reader, watch) = self.locks.view(|| Ok(self.tree.reader()?))?;
+            let Some(watch) = watch else { return Ok((read(&*reader, &mut sight)?, None)) };
+            let reader = NotingReader::new(&*reader, sight.now_ms);
+            Ok((read(&reader, &mut sight)?, reader.blocker(&watch)))
+        })?;
+        Ok((found, Caveats { needs_tick: sight.needs_tick, locked }))
     }
 
     fn page(&self, request: &ScanRequest, now_ms: u64) -> Result<Page> {
@@ -133,7 +186,9 @@ impl Shard {
         // One more row says where the next page begins.
         let expected = Some(Expected { rows: limit + 1, bytes: bytes_max });
         let order = RowOrder { reverse: request.reverse, keys_only: request.keys_only, expected };
-        for row in self.tree.scan_with_markers(&request.range, order)? {
+        let (rows, watch) = self.locks.view(|| Ok(self.tree.scan_with_markers(&request.range, order)?))?;
+        let mut expired = Vec::new();
+        for row in rows {
             let row = row?;
             // Even a full page goes on over deleted keys, so that it usually knows whether the range is exhausted.
             if let Some(keys) = row.meta.deleted_keys() {
@@ -164,10 +219,12 @@ impl Shard {
             } else {
                 skipped += 1;
                 skipped_bytes += row_bytes;
+                expired.extend((watch.is_some() && !row.meta.is_tombstone()).then_some(row.key));
             }
         }
         page.skipped_bytes = skipped_bytes + deleted * DELETED_KEY_BYTES;
         page.needs_tick = sight.needs_tick;
+        page.locked = watch.and_then(|watch| watch.blocker(&[], &[page.passed(request)], &expired));
         Ok(page)
     }
 

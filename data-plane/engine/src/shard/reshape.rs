@@ -8,6 +8,7 @@
 //! export   version u8 = 1 | now_ms u64 | forgotten_ms u64 | top u64 | rows (`transfer.rs`) | crc32c u32
 //!          version u8 = 2, of a tracked shard: with its tracking after `top`, and with extended rows
 //!          version u8 = 3: as version 2, with the link marks after the tracking
+//!          version u8 = 4: as version 3, with marks that may be empty, and the fence of transactions (u64) after them
 //! ```
 //! ## Invariants
 //! - Each says which version it is meant for, and is a blank entry to any other. So it may be proposed again and again.
@@ -15,6 +16,7 @@
 //!   base above all that the right shard gave out.
 //! - No write runs twice. An heir gets the request ids of its parent. A merge refuses those as too old that the right shard
 //!   may have run.
+//! - A split, a freeze and a merge are blank entries while the shard has locks or commit records. The fence is inherited.
 //! - A merge needs nothing of the right shard on this store: a replica that lags, or replays the log a year later, comes to
 //!   the same state as the others.
 
@@ -25,6 +27,7 @@ use super::transfer::{put_rows, read_rows};
 use super::{Inner, Result, Shape, Shard, ShardError, Tracking, clients};
 use crate::command::Reader;
 use crate::error::EngineError;
+use crate::rules::enforces;
 use crate::tree::{Applied, Item, Row, Split, TREE_KEY_BYTES_MAX, Tree, TreeBatch, system_records};
 use bytes::{BufMut, Bytes};
 use std::cell::Cell;
@@ -34,6 +37,7 @@ use undb_types::{KeyRange, LogId, VALUE_BYTES_MAX, merge_bytes};
 const EXPORT_FORMAT_VERSION: u8 = 1;
 const TRACKED_EXPORT_FORMAT_VERSION: u8 = 2;
 const MARKED_EXPORT_FORMAT_VERSION: u8 = 3;
+const FENCED_EXPORT_FORMAT_VERSION: u8 = 4;
 /// Of an export. Behind it there must be versions left for all entries to come.
 const TOP_MAX: u64 = u64::MAX / 2;
 /// A pass over the index takes about as long for an entry as for so many bytes of values in it.
@@ -84,6 +88,7 @@ struct Export {
     top: u64,
     tracking: Option<Tracking>,
     marks: StoredMarks,
+    fence: Option<u64>,
     rows: Vec<Row>,
 }
 
@@ -97,12 +102,19 @@ impl Shard {
     pub fn reshape(&self, id: LogId, reshape: &Reshape) -> Result<()> {
         let mut inner = self.inner.lock();
         let Some(applied) = self.position_before(&inner, id)? else { return Ok(()) };
-        self.reshape_at(&mut inner, Applied { log_id: Some(id), ..applied }, reshape)
+        let (applied, held) = (Applied { log_id: Some(id), ..applied }, self.locks.stats());
+        let must_wait = (held.locks > 0 && enforces("drain_locks"))
+            || (held.commit_records > 0 && enforces("drain_records"));
+        if must_wait && !matches!(reshape.change, Change::Settle) {
+            return Ok(self.tree.write(TreeBatch { applied, ..TreeBatch::default() })?);
+        }
+        self.reshape_at(&mut inner, applied, reshape)
     }
 
     /// Completes a forced recovery in one write: the shard continues at a later log position with new members, and goes
     /// from its shape `own` to `shape`. Records outside the new range are deleted. The cursors of readers expire,
-    /// because they may have seen changes that are now lost. Blocks.
+    /// because they may have seen changes that are now lost. Locks and commit records stay. The fence is raised, because the lost
+    /// entries may have aborted attempts. Blocks.
     pub fn recover(
         &self,
         id: LogId,
@@ -123,9 +135,10 @@ impl Shard {
             Change::Settle
         };
         let reshape = Reshape { from: own.version, to: shape.version, range: shape.range.clone(), change };
-        if let State { tracking: Some(tracking), marks, .. } = &mut inner.state {
+        if let State { tracking: Some(tracking), marks, fence, .. } = &mut inner.state {
             let kept = tracking.clock;
             tracking.restart(now_ms);
+            *fence = fence.map(|fence| tracking.clock.max(fence.saturating_add(1)));
             marks.change(|marks| marks.roll_back(&shape.range, kept, tracking.floor));
         }
         let applied = Applied { log_id: Some(id), membership, ..self.tree.applied() };
@@ -144,14 +157,13 @@ impl Shard {
             version_base: self.version_base(inner),
             is_frozen: matches!(reshape.change, Change::Freeze),
         };
-        let mut gap = None;
+        let (mut gap, index) = (None, applied.log_id.map_or(0, |id| id.index));
         let done = match &reshape.change {
             Change::Split { end, membership, heir } => {
                 let range = KeyRange { start: shape.range.end.clone(), end: end.clone() };
                 let heirs = Shape { range, ..shape };
                 // Nobody's entry: any leader's comes behind it.
-                let log_id =
-                    Some(LogId { term: 0, leader: 0, index: applied.log_id.map_or(0, |id| id.index) });
+                let log_id = Some(LogId { term: 0, leader: 0, index });
                 let first = Applied { log_id, membership: membership.clone(), state: Bytes::new() };
                 self.split(&inner.state, (applied, &shape), (first, &heirs), heir.as_deref())
             }
@@ -168,6 +180,7 @@ impl Shard {
         let done = done.and_then(|()| {
             let read = State::decode(&self.tree.applied().state);
             (inner.state, inner.shape) = read.inspect_err(|e| inner.poisoned = Some(e.to_string()))?;
+            self.removals.written(index, false);
             Ok(())
         });
         self.publish(inner);
@@ -195,6 +208,7 @@ impl Shard {
                 bytes,
                 timed_keys: timed_keys.get(),
                 marks: state.marks.within(leaving),
+                fence: state.fence.filter(|_| enforces("inherit_fence")),
                 ..*state
             };
             let left = State {
@@ -227,7 +241,10 @@ impl Shard {
         let role = |tracking: Option<Tracking>| tracking.unwrap_or_default().link;
         let own_role = role(state.tracking);
         state.now_ms = state.now_ms.max(right.now_ms);
-        state.forgotten_ms = state.forgotten_ms.max(right.forgotten_ms);
+        if enforces("merge_too_old") {
+            state.forgotten_ms = state.forgotten_ms.max(right.forgotten_ms);
+        }
+        state.fence = state.fence.max(right.fence.filter(|_| enforces("inherit_fence")));
         let index = applied.log_id.map_or(0, |id| id.index);
         let top = right.top.max(shape.version_base + index);
         state.tracking = Tracking::merged(state.tracking, right.tracking, top, state.now_ms);
@@ -267,6 +284,10 @@ impl Shard {
         if !is_frozen || merge_bytes(inner.state.keys, inner.state.bytes) > bytes_max {
             return Ok(None);
         }
+        // Only a forced recovery freezes such a shard.
+        if self.has_transactions() && enforces("drain_locks") && enforces("drain_records") {
+            return Ok(None);
+        }
         let unstamped = self.version_base(&inner) + self.tree.applied().log_id.map_or(0, |id| id.index);
         let export = Export {
             now_ms: inner.state.now_ms,
@@ -274,6 +295,7 @@ impl Shard {
             top: inner.state.tracking.map_or(unstamped, |tracking| tracking.clock),
             tracking: inner.state.tracking,
             marks: inner.state.marks.clone(),
+            fence: inner.state.fence,
             rows: self.tree.scan(&KeyRange::all(), false, false)?.collect::<Result<_, EngineError>>()?,
         };
         Ok(Some(export.encode()))
@@ -340,12 +362,13 @@ impl Export {
     fn encode(&self) -> Bytes {
         let mut out = vec![match self.tracking {
             None => EXPORT_FORMAT_VERSION,
+            Some(_) if self.fence.is_some() => FENCED_EXPORT_FORMAT_VERSION,
             Some(_) if self.marks.is_empty() => TRACKED_EXPORT_FORMAT_VERSION,
             Some(_) => MARKED_EXPORT_FORMAT_VERSION,
         }];
         [self.now_ms, self.forgotten_ms, self.top].into_iter().for_each(|number| out.put_u64_le(number));
         self.tracking.iter().for_each(|tracking| tracking.put(&mut out));
-        self.marks.put(&mut out);
+        self.marks.put_with_fence(&mut out, self.fence);
         put_rows(&mut out, &self.rows, self.tracking.is_some());
         out.put_u32_le(crc32c::crc32c(&out));
         out.into()
@@ -357,28 +380,29 @@ impl Export {
         let (body, _) = whole.ok_or_else(|| ShardError::Snapshot("an export's checksum differs".into()))?;
         let body = bytes.slice_ref(body);
         let mut reader = Reader::new("export of a shard", &body);
-        reader.version(MARKED_EXPORT_FORMAT_VERSION)?;
+        reader.version(FENCED_EXPORT_FORMAT_VERSION)?;
         let (now_ms, forgotten_ms, top) = (reader.u64()?, reader.u64()?, reader.u64()?);
         let is_tracked = body[0] >= TRACKED_EXPORT_FORMAT_VERSION;
         let tracking = is_tracked.then(|| Tracking::read(&mut reader)).transpose()?;
-        let marks = StoredMarks::read_if(body[0] == MARKED_EXPORT_FORMAT_VERSION, &mut reader)?;
+        let marks = StoredMarks::read_if(body[0] >= MARKED_EXPORT_FORMAT_VERSION, &mut reader)?;
+        let fence = (body[0] == FENCED_EXPORT_FORMAT_VERSION).then(|| reader.u64()).transpose()?;
         let row = |item| if let Item::Row(row) = item { Some(row) } else { None };
         let rows = read_rows(&reader.rest(), is_tracked)?.into_iter().filter_map(row).collect();
-        Ok(Export { now_ms, forgotten_ms, top, tracking, marks, rows })
+        Ok(Export { now_ms, forgotten_ms, top, tracking, marks, fence, rows })
     }
 }
 
 /// Refuses an export that no replica could apply, or whose keys are not in this range and in order. For whoever is about to
 /// put it into a log. Gives the latest time that it brings along.
 pub fn check_export(export: &Bytes, range: &KeyRange) -> Result<u64> {
-    let Export { rows, now_ms, forgotten_ms, top, tracking, .. } = Export::decode(export)?;
+    let Export { rows, now_ms, forgotten_ms, top, tracking, fence, .. } = Export::decode(export)?;
     let can_be_held = |row: &Row| {
         (1..=TREE_KEY_BYTES_MAX).contains(&row.key.len())
             && row.meta.value_len as usize <= VALUE_BYTES_MAX
             && row.meta.position() <= top
     };
     let has_later_stamp = tracking.is_some_and(|t| t.clock.max(t.floor).max(t.changed) > top);
-    if top > TOP_MAX || has_later_stamp || !rows.iter().all(can_be_held) {
+    if top.max(fence.unwrap_or(0)) > TOP_MAX || has_later_stamp || !rows.iter().all(can_be_held) {
         return Err(ShardError::Snapshot(
             "an export has a key, a value or a version that no shard can hold".into(),
         ));
@@ -402,6 +426,7 @@ mod tests {
                 &Export {
                     tracking: None,
                     marks: StoredMarks::default(),
+                    fence: None,
                     now_ms: 0,
                     forgotten_ms: 0,
                     top,

@@ -5,12 +5,14 @@ use super::clients::{CLOCK_AHEAD_MS_MAX, Clients, Seen, read_record, remembered_
 use super::expiry;
 use super::overlay::{Current, Overlay, SlotId, Value};
 use super::state::State;
+use super::transaction::{self, LockChanges, Locks};
 use super::{Result, Shape, ShardError, Tracking};
 use crate::command::{
-    Action, Condition, DecodedCommand, Decoder, Expiry, Mutation, MutationResult, NewExpiry, Op, Outcome,
-    REMOVE_LEN_MAX, Record, RejectCode, RequestId, put_outcome,
+    Action, Condition, DecodedCommand, Decoder, Expiry, LockHolder, Mutation, MutationResult, NewExpiry, Op,
+    Outcome, REMOVE_LEN_MAX, Record, RejectCode, RequestId, put_outcome,
 };
 use crate::error::EngineError;
+use crate::rules::enforces;
 use crate::tree::{RecordMeta, SystemChanges, TREE_KEY_BYTES_MAX, Tree, TreeBatch};
 use bytes::Bytes;
 use undb_log::LogOffset;
@@ -23,7 +25,11 @@ pub(super) struct Run<'a> {
     pub clients: &'a mut Clients,
     /// None: the first one, which only its store knows, and has checked.
     pub shape: Option<&'a Shape>,
-    /// Of every record that the entry writes.
+    pub locks: &'a Locks,
+    pub lock_changes: &'a mut LockChanges,
+    /// The entry's index in the log.
+    pub index: u64,
+    /// Of every record that the entry writes, until a command of a transaction takes a new stamp.
     pub version: u64,
     pub default_ttl_ms: u64,
     /// What has expired by then may be swept: the entry's own time, which may be behind the replicated one.
@@ -48,6 +54,7 @@ pub(super) struct Run<'a> {
 /// Why a mutation stops its command.
 pub(super) enum Stop {
     Reject(RejectCode, String),
+    Locked(LockHolder),
     Fail(ShardError),
 }
 
@@ -100,7 +107,7 @@ impl Run<'_> {
                     return Ok(clock_ahead(request, now_ms));
                 }
                 Seen::Never => {}
-                Seen::Before(key) => return self.remembered(&key),
+                Seen::Before(key) => return Ok(self.repeated(command, self.remembered(&key)?)),
                 Seen::TooOld { watermark_ms } => return Ok(Outcome::TooOld { watermark_ms }),
             }
         }
@@ -117,9 +124,21 @@ impl Run<'_> {
         let outcome = match &command.action {
             Action::Tick => Outcome::Done,
             Action::Sweep { limit } => self.sweep(*limit)?,
-            Action::Write(mutations) => self.write(mutations, records)?,
+            Action::Write(mutations) => self.atomically(|run| run.write(mutations, records))?,
+            Action::Transaction(step) => {
+                let outcome = self.atomically(|run| run.transaction(step, records))?;
+                if let Some(request) = &command.request
+                    && let Some(remembered) = transaction::remembered_outcome(&outcome)
+                {
+                    self.remember(request, &remembered)?;
+                }
+                return Ok(outcome);
+            }
         };
-        if let Some(request) = &command.request {
+        // IMPORTANT: a write that has met a lock is not remembered either. It comes again once the lock is gone.
+        if let Some(request) = &command.request
+            && (!matches!(outcome, Outcome::Locked(_)) || !enforces("locked_not_remembered"))
+        {
             // IMPORTANT: `answer_bytes_max` differs between replicas, what they remember must not. It is never less than
             // what is remembered at most, so an answer that lacks values is one that nobody remembers.
             let is_whole = self.answer_bytes <= self.answer_bytes_max;
@@ -136,8 +155,9 @@ impl Run<'_> {
         Ok(remembered_outcome(&read_record(self.tree, &self.system, key)?)?)
     }
 
-    fn write(&mut self, mutations: &[Mutation], records: &[Option<u32>]) -> Result<Outcome> {
-        match self.try_write(mutations, records) {
+    /// Runs a command, and takes its changes back if it stops.
+    fn atomically(&mut self, run: impl FnOnce(&mut Self) -> Result<Outcome, Stop>) -> Result<Outcome> {
+        match run(self) {
             Ok(outcome) => {
                 self.overlay.commit();
                 Ok(outcome)
@@ -147,13 +167,29 @@ impl Run<'_> {
                 self.answer_bytes = 0;
                 Ok(Outcome::Rejected { code, message })
             }
+            Err(Stop::Locked(holder)) => {
+                self.overlay.abort();
+                Ok(Outcome::Locked(holder))
+            }
             Err(Stop::Fail(e)) => Err(e),
         }
     }
 
-    fn try_write(&mut self, mutations: &[Mutation], records: &[Option<u32>]) -> Result<Outcome, Stop> {
+    fn write(&mut self, mutations: &[Mutation], records: &[Option<u32>]) -> Result<Outcome, Stop> {
         check_shape(mutations)?;
+        if enforces("writes_wait") {
+            self.respect_locks(mutations, None)?;
+        }
         self.check_site(mutations)?;
+        self.evaluate(mutations, records)
+    }
+
+    /// Tests the guards and conditions of mutations, and runs them on the overlay.
+    pub(super) fn evaluate(
+        &mut self,
+        mutations: &[Mutation],
+        records: &[Option<u32>],
+    ) -> Result<Outcome, Stop> {
         self.check_kinds(mutations)?;
         // All conditions speak of the state before the command.
         for (i, mutation) in mutations.iter().enumerate() {
@@ -369,7 +405,13 @@ impl Run<'_> {
             NewExpiry::AtMs(at_ms) => at_ms.max(1),
         };
         Current {
-            meta: RecordMeta { version: self.version, expire_at_ms, later_position: 0, ..current.meta },
+            meta: RecordMeta {
+                version: self.version,
+                expire_at_ms,
+                later_position: 0,
+                is_transactional: false,
+                ..current.meta
+            },
             ..current
         }
     }
@@ -388,6 +430,7 @@ impl Run<'_> {
             return Ok(MutationResult::default());
         }
         let (keys, next) = self.overlay.keys(self.tree, &range, REMOVE_LEN_MAX)?;
+        self.respect_locks_in(&KeyRange { end: next.clone().unwrap_or(range.end), ..range }, &keys)?;
         let mut result = MutationResult { next, ..Default::default() };
         for key in keys {
             let slot = self.overlay.load(self.tree, &key)?;
@@ -400,17 +443,15 @@ impl Run<'_> {
 
     fn sweep(&mut self, limit: u32) -> Result<Outcome> {
         let limit = (limit as usize).min(REMOVE_LEN_MAX);
-        let start = expiry::start_key(self.first_expiry_ms);
-        let page = self.tree.scan_system(expiry::PREFIX, Some(&start), limit + 1)?;
+        let (page, mut first_left_ms) = self.unlocked_expiries(limit + 1)?;
         let mut removed = 0;
         let mut more = false;
-        let mut first_left_ms = u64::MAX;
         for (i, (index_key, key)) in page.into_iter().enumerate() {
             let expire_at_ms = expiry::expire_at_ms(&index_key)?;
             let due = expiry::expired(expire_at_ms, self.sweep_ms);
             if !due || i == limit {
                 more = due;
-                first_left_ms = expire_at_ms;
+                first_left_ms = first_left_ms.min(expire_at_ms);
                 break;
             }
             let id = self.overlay.load(self.tree, &key)?;
@@ -432,6 +473,26 @@ impl Run<'_> {
         self.first_expiry_ms = self.first_expiry_ms.max(first_left_ms);
         Ok(Outcome::Swept { removed, more })
     }
+
+    /// Returns at least the first `limit` records of the expiry index, apart from those that are due but locked. Also returns the
+    /// earliest expiry of the latter, or `u64::MAX`.
+    fn unlocked_expiries(&self, limit: usize) -> Result<(Vec<(Bytes, Bytes)>, u64)> {
+        let (mut found, mut first_locked_ms) = (Vec::new(), u64::MAX);
+        let mut after = Some(expiry::start_key(self.first_expiry_ms));
+        while let Some(start) = after.filter(|_| found.len() < limit) {
+            let page = self.tree.scan_system(expiry::PREFIX, Some(&start), limit)?;
+            after = page.last().filter(|_| page.len() == limit).map(|(index_key, _)| index_key.clone());
+            for (index_key, key) in page {
+                let expire_at_ms = expiry::expire_at_ms(&index_key)?;
+                if expiry::expired(expire_at_ms, self.sweep_ms) && self.is_locked(&key) {
+                    first_locked_ms = first_locked_ms.min(expire_at_ms);
+                } else {
+                    found.push((index_key, key));
+                }
+            }
+        }
+        Ok((found, first_locked_ms))
+    }
 }
 
 fn clock_ahead(request: &RequestId, now_ms: u64) -> Outcome {
@@ -440,7 +501,7 @@ fn clock_ahead(request: &RequestId, now_ms: u64) -> Outcome {
     Outcome::Rejected { code: RejectCode::ClockAhead, message }
 }
 
-fn check_shape(mutations: &[Mutation]) -> Result<(), Stop> {
+pub(super) fn check_shape(mutations: &[Mutation]) -> Result<(), Stop> {
     // Stores of earlier levels never logged more than `BATCH_LEN_MAX`, so their logs apply as they did.
     if mutations.len() > LARGE_BATCH_LEN_MAX {
         return reject(

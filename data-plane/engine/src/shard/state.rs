@@ -5,6 +5,7 @@
 //! version u8 = 2 | the same | shape (`shape.rs`)
 //! version u8 = 3 | the same | tracking (`changes/tracking.rs`) | has_shape u8 | [shape]
 //! version u8 = 4 | as version 3, with the link marks (`marks.rs`) after the tracking
+//! version u8 = 5 | as version 4, with marks that may be empty, and fence u64 after them
 //! ```
 
 use super::marks::StoredMarks;
@@ -20,6 +21,8 @@ const SHAPED_FORMAT_VERSION: u8 = 2;
 const TRACKED_FORMAT_VERSION: u8 = 3;
 /// Only of shards that have link marks.
 const MARKED_FORMAT_VERSION: u8 = 4;
+/// Only of shards that have seen a transaction with several parts.
+const FENCED_FORMAT_VERSION: u8 = 5;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct State {
@@ -37,6 +40,9 @@ pub(super) struct State {
     pub tracking: Option<Tracking>,
     /// How much the shard holds of other sites' changes.
     pub marks: StoredMarks,
+    /// Attempts whose clock is at or below this never commit here. It is `None` until the shard sees a transaction with several
+    /// parts, and implies `tracking`.
+    pub fence: Option<u64>,
 }
 
 impl State {
@@ -48,8 +54,9 @@ impl State {
     pub(super) fn encode(&self, shape: Option<&Shape>) -> Bytes {
         let shape_len = shape.map_or(0, |s| 25 + s.range.start.len() + s.range.end.len());
         let mut out =
-            Vec::with_capacity(41 + self.tracking.map_or(0, |_| 71 + self.marks.bytes().len()) + shape_len);
+            Vec::with_capacity(41 + self.tracking.map_or(0, |_| 83 + self.marks.bytes().len()) + shape_len);
         out.put_u8(match (self.tracking, shape) {
+            (Some(_), _) if self.fence.is_some() => FENCED_FORMAT_VERSION,
             (Some(_), _) if !self.marks.is_empty() => MARKED_FORMAT_VERSION,
             (Some(_), _) => TRACKED_FORMAT_VERSION,
             (None, Some(_)) => SHAPED_FORMAT_VERSION,
@@ -60,7 +67,7 @@ impl State {
         }
         if let Some(tracking) = &self.tracking {
             tracking.put(&mut out);
-            self.marks.put(&mut out);
+            self.marks.put_with_fence(&mut out, self.fence);
             out.put_u8(shape.is_some().into());
         }
         shape.into_iter().for_each(|shape| shape.put(&mut out));
@@ -73,7 +80,7 @@ impl State {
             return Ok((State::default(), None));
         }
         let mut reader = Reader::new("shard state", bytes);
-        reader.version(MARKED_FORMAT_VERSION)?;
+        reader.version(FENCED_FORMAT_VERSION)?;
         let is_tracked = bytes[0] >= TRACKED_FORMAT_VERSION;
         let state = State {
             now_ms: reader.u64()?,
@@ -82,7 +89,8 @@ impl State {
             bytes: reader.u64()?,
             timed_keys: reader.u64()?,
             tracking: is_tracked.then(|| Tracking::read(&mut reader)).transpose()?,
-            marks: StoredMarks::read_if(bytes[0] == MARKED_FORMAT_VERSION, &mut reader)?,
+            marks: StoredMarks::read_if(bytes[0] >= MARKED_FORMAT_VERSION, &mut reader)?,
+            fence: (bytes[0] == FENCED_FORMAT_VERSION).then(|| reader.u64()).transpose()?,
         };
         let has_shape =
             if is_tracked { reader.flag("shape flag")? } else { bytes[0] == SHAPED_FORMAT_VERSION };

@@ -6,7 +6,8 @@
 //! 2 system count u32, (key, value)...        in key order, before the rows
 //! 3 rows   count u32, (key, version u64, expire_at_ms u64, kind u32, value)...   in key order
 //! 4 end    system records u64 | rows u64
-//! 5 rows of a tracked shard: as 3, with presence u8 and position u64 after each value
+//! 5 rows of a tracked shard: as 3, with presence u8 and position u64 after each value.
+//!          The presence has the bit 0x80 if a transaction with several parts has written the row.
 //! ```
 //! The end chunk makes a stream that was cut off a different one. A receiver switches to the new content
 //! only when all of it has arrived.
@@ -33,6 +34,7 @@ const SYSTEM: u8 = 2;
 const ROWS: u8 = 3;
 const END: u8 = 4;
 const EXTENDED_ROWS: u8 = 5;
+const IS_TRANSACTIONAL: u8 = 0x80;
 /// System records in a chunk; the largest have 17 KB, or two long keys.
 const SYSTEM_PAGE: usize = 128;
 
@@ -148,11 +150,19 @@ impl Shard {
             return Err(ShardError::Snapshot(message));
         }
         let applied = Applied { membership, ..head };
-        if State::decode(&applied.state)?.1 != inner.shape {
+        let (state, shape) = State::decode(&applied.state)?;
+        if shape != inner.shape {
             self.shape.begin_change();
+        }
+        let may_have_locks = state.fence.or(inner.state.fence).is_some();
+        if may_have_locks {
+            self.locks.begin_load();
         }
         let installed = self.tree.install(applied, &mut stream);
         self.first_expiry.forget();
+        if may_have_locks {
+            self.locks.load(self.tree.as_ref()).inspect_err(|e| inner.poisoned = Some(e.to_string()))?;
+        }
         installed.inspect_err(|_| self.shape.end_change(inner.shape.clone()))?;
         match Inner::load(self.tree.as_ref()) {
             Ok(loaded) => *inner = loaded,
@@ -161,6 +171,7 @@ impl Shard {
                 return Err(e);
             }
         }
+        self.removals.written(log_id.map_or(0, |id| id.index), false);
         self.publish(&inner);
         self.shape.end_change(inner.shape.clone());
         self.history.reset(inner.state.tracking);
@@ -318,7 +329,9 @@ pub(super) fn put_rows(out: &mut Vec<u8>, rows: &[Row], is_extended: bool) {
         out.put_u32_le(row.meta.kind);
         put_bytes(out, row.value.as_deref().unwrap_or_default());
         if is_extended {
-            out.put_u8(row.meta.presence as u8);
+            out.put_u8(
+                row.meta.presence as u8 | if row.meta.is_transactional { IS_TRANSACTIONAL } else { 0 },
+            );
             out.put_u64_le(row.meta.later_position);
         }
     }
@@ -333,7 +346,8 @@ pub(super) fn read_rows(body: &Bytes, is_extended: bool) -> Result<VecDeque<Item
         let (version, expire_at_ms, kind) = (reader.u64()?, reader.u64()?, reader.u32()?);
         let value = reader.bytes()?;
         let (code, later_position) = if is_extended { (reader.u8()?, reader.u64()?) } else { (0, 0) };
-        let presence = Presence::from_code(code).ok_or_else(|| reader.bad("presence", code.into(), 9))?;
+        let presence = Presence::from_code(code & !IS_TRANSACTIONAL)
+            .ok_or_else(|| reader.bad("presence", code.into(), 9))?;
         let meta = RecordMeta {
             version,
             expire_at_ms,
@@ -341,6 +355,7 @@ pub(super) fn read_rows(body: &Bytes, is_extended: bool) -> Result<VecDeque<Item
             value_len: value.len() as u32,
             presence,
             later_position,
+            is_transactional: code & IS_TRANSACTIONAL != 0,
         };
         items.push_back(Item::Row(Row { key, meta, value: Some(value) }));
     }

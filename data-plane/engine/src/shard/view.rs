@@ -16,6 +16,8 @@ pub struct View {
     pub moment_ms: u64,
     /// A link had written only a part of some changes that belong together.
     pub is_unsettled: bool,
+    /// A key of the range had an exclusive lock, so the view may lack a part of a committed transaction.
+    pub has_locks: bool,
     /// What a quota charges for the expired and deleted records that the last page has skipped.
     pub skipped_bytes: usize,
     rows: Rows<'static>,
@@ -29,8 +31,10 @@ impl Shard {
         let is_unsettled = inner.as_ref().is_some_and(|inner| inner.state.marks.get().is_unsettled());
         let order = RowOrder { reverse: false, keys_only: false, expected: None };
         let freeze = || Ok(self.tree.scan_with_markers(range, order)?);
-        let rows = self.shape.read(|shape| shape.serves_all(range), freeze)?;
-        Ok(View { moment_ms: now_ms.max(self.now_ms()), is_unsettled, skipped_bytes: 0, rows })
+        let (rows, watch) = self.shape.read(|shape| shape.serves_all(range), || self.locks.view(freeze))?;
+        let has_locks =
+            watch.is_some_and(|watch| watch.blocker(&[], std::slice::from_ref(range), &[]).is_some());
+        Ok(View { moment_ms: now_ms.max(self.now_ms()), is_unsettled, has_locks, skipped_bytes: 0, rows })
     }
 }
 

@@ -31,6 +31,7 @@ const MARKER: RecordMeta = RecordMeta {
     value_len: 0,
     presence: Presence::Deleted,
     later_position: 0,
+    is_transactional: false,
 };
 
 /// The index entry of a marker.

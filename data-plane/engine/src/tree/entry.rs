@@ -3,7 +3,8 @@
 //! ```text
 //! index key:   00 ..  the engine's records      01 ..  system records of the state machine      02 key
 //! entry:       kind u8 (1 inline, 2 pointer into the log, 3 pointer into a data file;
-//!                       in tracked shards plus 0x10 deleted or 0x20 expired, and 0x40 has a position)
+//!                       in tracked shards plus 0x10 deleted or 0x20 expired, and 0x40 has a position;
+//!                       plus 0x80 if a transaction with several parts has written it)
 //!              version, expire_at_ms, kind of value, value_len, [position]     varints (LEB128)
 //!              inline: the value          pointer: segment, offset, record_len varints
 //! 00 'A':      format u8 = 1 | has_log_id u8 [term, leader, index varints]
@@ -31,6 +32,7 @@ const IN_DATA: u8 = 3;
 const PRESENCE_SHIFT: u8 = 4;
 const PRESENCE_BITS: u8 = 3 << PRESENCE_SHIFT;
 const HAS_POSITION: u8 = 0x40;
+const IS_TRANSACTIONAL: u8 = 0x80;
 
 const APPLIED_FORMAT: u8 = 1;
 
@@ -158,7 +160,8 @@ impl Entry {
             Place::At(pointer) => origin_byte(pointer.segment.origin),
         };
         let position = if self.meta.later_position == 0 { 0 } else { HAS_POSITION };
-        out.push(place | ((self.meta.presence as u8) << PRESENCE_SHIFT) | position);
+        let mark = if self.meta.is_transactional { IS_TRANSACTIONAL } else { 0 };
+        out.push(place | ((self.meta.presence as u8) << PRESENCE_SHIFT) | position | mark);
         put_varint(out, self.meta.version);
         put_varint(out, self.meta.expire_at_ms);
         put_varint(out, self.meta.kind.into());
@@ -200,8 +203,9 @@ impl Entry {
             value_len: input.varint_u32()?,
             presence: Presence::from_code((kind & PRESENCE_BITS) >> PRESENCE_SHIFT).ok_or_else(unknown)?,
             later_position: if kind & HAS_POSITION == 0 { 0 } else { input.varint()? },
+            is_transactional: kind & IS_TRANSACTIONAL != 0,
         };
-        let origin = match kind & !(PRESENCE_BITS | HAS_POSITION) {
+        let origin = match kind & !(PRESENCE_BITS | HAS_POSITION | IS_TRANSACTIONAL) {
             INLINE => {
                 if input.0.len() != meta.value_len as usize {
                     return Err(EngineError::corrupt("index entry", "inline value of another length"));

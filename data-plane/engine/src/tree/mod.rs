@@ -111,12 +111,19 @@ pub struct RecordMeta {
     pub presence: Presence,
     /// Its position in the change stream if that is later than its version, and otherwise 0.
     pub later_position: u64,
+    /// A transaction with several parts has written or deleted it, and its version is that commit's stamp.
+    pub is_transactional: bool,
 }
 
 impl RecordMeta {
     /// Returns the stamp of the entry that last changed this key.
     pub fn position(&self) -> u64 {
         self.version.max(self.later_position)
+    }
+
+    /// Returns the stamp by which a cut selects this change: the version of a transaction's write, and otherwise the position.
+    pub fn commit_stamp(&self) -> u64 {
+        if self.is_transactional { self.version } else { self.position() }
     }
 
     /// Returns true for what a removed record leaves in a tracked shard. Its expiry is the end of its retention.
@@ -129,9 +136,14 @@ impl RecordMeta {
         !self.is_tombstone() && !(1..=now_ms).contains(&self.expire_at_ms)
     }
 
-    /// Returns true if it needs the formats that only tracked shards write.
+    /// Returns true for a record that has expired by `now_ms`, and has not been swept.
+    pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
+        !self.is_tombstone() && !self.is_live(now_ms)
+    }
+
+    /// Returns true if it needs the formats that only shards with stamps write.
     pub(crate) fn is_extended(&self) -> bool {
-        self.is_tombstone() || self.later_position != 0
+        self.is_tombstone() || self.later_position != 0 || self.is_transactional
     }
 }
 

@@ -53,6 +53,7 @@ impl Model {
         let before = self.rows.clone();
         let outcome = match &command.action {
             Action::Tick => Outcome::Done,
+            Action::Transaction(_) => unreachable!("this model has no transactions"),
             Action::Sweep { limit } => self.sweep(*limit as usize),
             Action::Write(mutations) => self.write(ttl_ms, version, mutations),
         };

@@ -25,5 +25,6 @@ mod shared;
 mod space;
 mod tide;
 mod totals;
+mod transactions;
 mod upkeep;
 mod world;

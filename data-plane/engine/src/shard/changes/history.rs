@@ -121,6 +121,11 @@ impl History {
         self.ring.lock()
     }
 
+    /// Returns the stamp of the last published entry, or 0 if the shard has no stamps.
+    pub fn clock(&self) -> u64 {
+        self.lock().clock()
+    }
+
     pub(super) fn may_be_linked(&self) -> bool {
         self.has_link.load(Acquire)
     }

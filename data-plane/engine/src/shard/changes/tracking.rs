@@ -1,4 +1,4 @@
-//! The replicated state of a shard that records its changes, or once did.
+//! The replicated state of a shard that records its changes, or once did, or has taken part in a transaction.
 //!
 //! ```text
 //! retention_ms u64 | clock u64 | floor u64 | changed u64 | discarded u64 | revision u64 | link (`LinkRole`)
@@ -108,7 +108,14 @@ impl Tracking {
             true => (Presence::Expired, record.version, stamp),
             false => (Presence::Deleted, stamp, 0),
         };
-        RecordMeta { version, expire_at_ms, kind: record.kind, value_len: 0, presence, later_position }
+        RecordMeta {
+            version,
+            expire_at_ms,
+            kind: record.kind,
+            presence,
+            later_position,
+            ..RecordMeta::default()
+        }
     }
 
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
