@@ -6,16 +6,20 @@
 use crate::command::Check;
 use crate::tree::{TreeBatch, TreeOp};
 use parking_lot::Mutex;
-use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::Ordering::{Release, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use undb_types::{Partitioning, hash_key_start, prefix_end};
 
 const BUCKETS: usize = 256;
+/// How often a reader yields to an entry that is being written. A write that waits for the disk must not stall the reader.
+const YIELDS_MAX: usize = 1000;
 
 /// Its lock is a leaf lock.
 pub(crate) struct Removals {
     /// The index of an entry that is in the tree.
     applied: AtomicU64,
+    /// The index of the last entry whose write has begun.
+    begun: AtomicU64,
     is_active: AtomicBool,
     table: Mutex<Option<Box<Table>>>,
 }
@@ -36,10 +40,16 @@ struct LastEntries {
 
 impl Removals {
     pub fn new(applied: u64) -> Self {
-        Self { applied: applied.into(), is_active: false.into(), table: Mutex::default() }
+        Self {
+            applied: applied.into(),
+            begun: applied.into(),
+            is_active: false.into(),
+            table: Mutex::default(),
+        }
     }
 
-    /// Keeps evidence from now on. Returns the index of an entry that every later view has.
+    /// Keeps evidence from now on. Returns the index of an entry that every later view has, and that no earlier view
+    /// was ahead of. It returns 0 if the write of an entry takes too long to tell.
     pub fn activate(&self) -> u64 {
         if !self.is_active.load(SeqCst) {
             self.table.lock().get_or_insert_with(|| {
@@ -52,11 +62,20 @@ impl Removals {
                 })
             });
         }
-        self.applied.load(SeqCst)
+        let begun = self.begun.load(SeqCst);
+        for _ in 0..YIELDS_MAX {
+            let applied = self.applied.load(SeqCst);
+            if applied >= begun {
+                return applied;
+            }
+            std::thread::yield_now();
+        }
+        0
     }
 
     /// Notes the changes of an entry before they are written. Returns false if no evidence is kept.
     pub fn note(&self, index: u64, batch: &TreeBatch, now_ms: u64) -> bool {
+        self.begun.store(index, Release);
         if !self.is_active.load(SeqCst) {
             return false;
         }

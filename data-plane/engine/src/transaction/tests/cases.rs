@@ -361,7 +361,9 @@ fn an_entry_that_fails_leaves_the_locks_and_records_as_they_were() {
         (group.shard().locks(), group.shard().commit_records(), group.row("y")),
         (before, Vec::new(), None)
     );
+    assert_eq!(group.check("y").index, 0, "the write of an entry has begun and not ended");
     group.run_all(&commands);
+    assert_eq!(group.check("x").index + 1, group.next_id().index);
     assert_eq!(group.value("x"), Some("1".into()));
     group.assert_replicas_agree();
 }
