@@ -245,7 +245,7 @@ fn an_import_replaces_whole_values(dev: &Dev, dir: &Path) {
     };
     for part in [&of_key("v:0")[..600], &of_key("v:0")[1..2], &of_key("v:2")[..3]] {
         let ran = import(&part.join("\n"));
-        assert_eq!(ran.code, 10, "{}", ran.stderr);
+        assert!(ran.code == 6 && ran.says("nothing was imported") && ran.says("Redis"), "{ran}");
     }
     assert!(state() == expected && fields() == expected_fields, "an incomplete value has changed its key");
 }

@@ -46,6 +46,8 @@ struct Loaded {
     words: String,
     /// Of the last row that the table has.
     last_key: Bytes,
+    /// The number of records that were written.
+    rows: u64,
 }
 
 impl Bulk {
@@ -60,17 +62,44 @@ impl Bulk {
         let sorter = self.sort(source, table, ledger, progress).await?;
         let added_bytes = sorter.added_bytes();
         let sorted = sorter.finish().map_err(|e| self.failed(&e))?;
+        self.check_shards(table, &sorted).await?;
         self.check_quota(&sorted, added_bytes)?;
         let mut cursor = sorted.cursor(b"").map_err(|e| self.failed(&e))?;
         let (mut lookahead, mut last_key) = (Lookahead::new(table.clone(), sorted), Bytes::new());
+        let mut rows = 0;
         loop {
             let Some(key) = cursor.peek().map(|(key, _)| key.clone()) else { return Ok(()) };
             let staged = lookahead.take(&key).await.map_err(|e| self.failed(&e))?;
-            let loaded = self.load_shard(table, (&last_key, &key), &mut cursor, staged, progress).await?;
+            let loaded = self.load_shard(table, (&last_key, &key), &mut cursor, staged, progress).await;
+            let loaded = loaded.map_err(|failure| after_loading(rows, failure))?;
+            rows += loaded.rows;
             if !self.quiet {
                 progress.say(&loaded.words);
             }
             last_key = loaded.last_key;
+        }
+    }
+
+    /// Refuses a shard with other records before any shard is loaded. A shard that an earlier run has loaded has its first row.
+    async fn check_shards(&self, table: &Table, sorted: &Sorted) -> Outcome<()> {
+        let mut start = Bytes::new();
+        loop {
+            let mut cursor = sorted.cursor(&start).map_err(|e| self.failed(&e))?;
+            let first = loop {
+                match cursor.read().map_err(|e| self.failed(&e))? {
+                    Some(record) if has_expired(table, &record) => {}
+                    Some(record) => break record,
+                    None => return Ok(()),
+                }
+            };
+            // The load itself retries a shard that is unavailable.
+            let Ok(foreign) = foreign_shard(table, &first.key).await else { return Ok(()) };
+            if let Some(shard) = foreign {
+                return Err(after_loading(0, not_empty(shard)));
+            }
+            let next = sorted.shard_of(&first.key).and_then(|shard| sorted.shard_starts().get(shard + 1));
+            let Some(next) = next else { return Ok(()) };
+            start = next.clone();
         }
     }
 
@@ -206,7 +235,7 @@ impl Bulk {
             return Err(error.into());
         }
         let last_key = last_key.unwrap_or(key_before);
-        Ok(Loaded { words: format!("shard {shard}: {} loaded", counted(rows, "record")), last_key })
+        Ok(Loaded { words: format!("shard {shard}: {} loaded", counted(rows, "record")), last_key, rows })
     }
 
     async fn compare(
@@ -249,7 +278,7 @@ impl Bulk {
                 ))));
             }
         }
-        Ok(Loaded { words: format!("shard {shard} is already loaded"), last_key })
+        Ok(Loaded { words: format!("shard {shard} is already loaded"), last_key, rows: 0 })
     }
 
     /// One batch after the other, so that after any interruption the shard again ends with a row, and has all before it.
@@ -280,7 +309,7 @@ impl Bulk {
             last_key = records.last().map_or(last_key, |record| record.key.clone());
         }
         let words = format!("shard {shard} was partly loaded: {rows} more written through its log");
-        Ok(Loaded { words, last_key })
+        Ok(Loaded { words, last_key, rows: rows as u64 })
     }
 
     /// What another client has written meanwhile stays, as it does against a load.
@@ -330,11 +359,38 @@ fn next_batch(table: &Table, loader: &Loader, sorted: &mut Cursor) -> Result<Vec
     Ok(records)
 }
 
+/// Returns the shard of a key if that shard has records, but not this key.
+async fn foreign_shard(table: &Table, key: &[u8]) -> Result<Option<u64>, Stop> {
+    let loader = table.loader(key).await?;
+    if loader.found().next().await?.is_none() {
+        return Ok(None);
+    }
+    let (hash, sort) = decode_key(table.partitioning(), key).map_err(std::io::Error::other)?;
+    Ok(table.meta(Key::new(hash, sort)).await?.is_none().then(|| loader.shard_id()))
+}
+
 fn has_others(shard: u64) -> Stop {
-    Stop::Final(Failure::invalid(format!(
-        "shard {shard} has other records, but --bulk requires empty shards; the shards before it in key \
-         order are loaded. Import without --bulk, or into a new table"
-    )))
+    Stop::Final(not_empty(shard))
+}
+
+fn not_empty(shard: u64) -> Failure {
+    Failure::invalid(format!(
+        "the table is not empty: shard {shard} has other records, but --bulk requires empty shards. Import without \
+         --bulk, or into a new table"
+    ))
+}
+
+/// Adds what this run has left in the table. A shard whose load has failed for a passing reason may be loaded all the same.
+fn after_loading(rows: u64, failure: Failure) -> Failure {
+    let state = match rows {
+        0 if failure.exit != Exit::Invalid => return failure,
+        0 => "this run loaded no shard".to_owned(),
+        _ => format!(
+            "the table keeps the {} that this run loaded into earlier shards",
+            counted(rows, "record")
+        ),
+    };
+    Failure::new(failure.exit, format!("{} ({state})", failure.message))
 }
 
 /// The end of the year 9999. A load gives its TTL to every record without an expiry, so this stands for none.

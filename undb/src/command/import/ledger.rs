@@ -7,7 +7,7 @@ use crate::exit::{Failure, Outcome};
 use crate::output;
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
-use std::io::{ErrorKind, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -34,6 +34,8 @@ pub struct Ledger {
     checkpoint_path: Option<PathBuf>,
     rejected_path: PathBuf,
     rejected: Option<File>,
+    /// The first rejected row of this run, as it is in the file.
+    first_rejected: Option<String>,
     print: Print,
     saved: Instant,
 }
@@ -55,6 +57,7 @@ impl Ledger {
             checkpoint_path,
             rejected_path,
             rejected: None,
+            first_rejected: None,
             print,
             saved: Instant::now(),
         };
@@ -65,6 +68,7 @@ impl Ledger {
     /// Returns to the first row.
     pub fn restart(&mut self) -> Outcome<()> {
         (self.state, self.next_seq, self.rejected) = (Checkpoint::default(), 0, None);
+        self.first_rejected = None;
         self.save(true)?;
         self.cut_rejected().map_err(|e| Failure::file(&self.rejected_path, &e))
     }
@@ -104,6 +108,7 @@ impl Ledger {
         let mut text = String::new();
         let name = (self.inputs.len() > 1).then(|| self.inputs[input].display().to_string());
         rows.iter().for_each(|row| text.push_str(&format!("{}\n", row.to_json(name.as_deref()))));
+        self.first_rejected.get_or_insert_with(|| rows[0].to_json(name.as_deref()));
         let mut file = match self.rejected.take() {
             Some(file) => file,
             None => OpenOptions::new().append(true).create(true).open(&self.rejected_path).map_err(failed)?,
@@ -159,6 +164,18 @@ impl Ledger {
         &self.rejected_path
     }
 
+    /// Returns the place and the reason of the first rejected row, which an earlier run may have met.
+    pub fn first_rejection(&self) -> Option<String> {
+        let is_stored = self.state.rejected > 0 && self.rejected_path.is_file();
+        let file = is_stored.then(|| File::open(&self.rejected_path).ok()).flatten();
+        let stored = file.and_then(|file| BufReader::new(file).lines().next()?.ok());
+        let row: serde_json::Value =
+            serde_json::from_str(stored.as_ref().or(self.first_rejected.as_ref())?).ok()?;
+        let only_input = || self.inputs.first().map(|path| super::reader::bytes::name(path));
+        let file = row["file"].as_str().map(str::to_owned).or_else(only_input)?;
+        Some(format!("{file}:{}: {}", row["line"], row["reason"].as_str()?))
+    }
+
     pub fn can_resume(&self) -> bool {
         self.checkpoint_path.is_some()
     }
@@ -192,6 +209,11 @@ mod tests {
         ledger.record(done(0, 0)).expect("record");
         assert_eq!((ledger.state().offset, ledger.state().rows, ledger.state().rejected), (300, 30, 1));
         assert_eq!(std::fs::read_to_string(at("r")).expect("file").lines().count(), 1);
+        let resumed =
+            Ledger::new(ledger.state().clone(), &[at("f")], None, at("r"), Print::default()).expect("new");
+        for ledger in [ledger, resumed] {
+            assert_eq!(ledger.first_rejection(), Some(format!("{}:1: r", at("f").display())));
+        }
     }
 
     #[test]

@@ -71,14 +71,15 @@ Examples:
   undb import redis://cache:6379/0                                 a running Redis or Valkey
   undb import graph --mapping social.yaml                          vertices and edges
 
---key and --sort-key take a column name, or a template with {column} placeholders. Without --value,
-a CSV row is stored as a JSON object. Compression, UTF-16 and the CSV delimiter are detected. A file
-that could be read in two ways is refused, and the error names the flag that settles it.
+--key and --sort-key take a column name, or a template with {column} placeholders. In JSON, a column
+can be a path such as Item.id.S. Without --value, a CSV row is stored as a JSON object.
+Compression, UTF-16 and the CSV delimiter are detected. A file that could be read in two ways is
+refused, and the error names the flag that settles it.
 Without --key, the input must come from Redis, or be the output of `undb kv scan --json`. Each
 record keeps its sort key, value, expiry time and kind (Redis type, HTTP content type), and gets a
 new version. In a table with ttlSeconds, records without an expiry time get the table's TTL.
 To resume an interrupted import, run the same command again. Rejected rows are written to
-FILE.rejected.jsonl with the reason, and the exit code is 10.";
+FILE.rejected.jsonl with the reason, and the exit code is 10, or 6 if every row is rejected.";
 
 /// Load CSV, JSON or Redis data into a table, or CSV files into a graph
 #[derive(Debug, clap::Args)]
@@ -100,6 +101,9 @@ pub struct Args {
     /// Value column [default: the whole row]
     #[arg(long, value_name = "COLUMN", requires = "key")]
     value: Option<String>,
+    /// Path of the array that has the rows, in JSON such as {"data": [...]}
+    #[arg(long, value_name = "PATH", requires = "key")]
+    rows: Option<String>,
     /// Input format [default: from the file extension, or else from the content]
     #[arg(long, value_enum)]
     format: Option<Format>,
@@ -196,6 +200,7 @@ pub async fn run(args: Args) -> Outcome {
         format: args.format,
         options: args.format_flags.options(),
         rows,
+        rows_path: args.rows.clone(),
         partitioning: table.partitioning(),
         uses_hash_tags,
     };
@@ -304,12 +309,19 @@ fn report(
     output::note(sentences.join("; "));
     ledger.done()?;
     if state.rejected > 0 {
-        return Err(Failure::new(
-            Exit::Partial,
-            format!("{} rejected; see {}", counted(state.rejected, "row"), ledger.rejected_path().display()),
-        ));
+        let (rows, path) = (counted(state.rejected, "row"), ledger.rejected_path().display());
+        return Err(rejection(&format!("{rows} rejected; see {path}"), ledger.first_rejection(), imported));
     }
     Ok(Exit::Ok)
+}
+
+/// Returns the failure of an import that has rejected rows. It is a partial success only if it has imported others.
+fn rejection(summary: &str, first: Option<String>, imported: u64) -> Failure {
+    let first = first.map(|first| format!("\n  {first:.600}")).unwrap_or_default();
+    match imported {
+        0 => Failure::invalid(format!("nothing was imported: {summary}{first}")),
+        _ => Failure::new(Exit::Partial, format!("{summary}{first}")),
+    }
 }
 
 /// `now`: of them, in this run, which read so many bytes.
@@ -365,6 +377,14 @@ fn rows_of(args: &Args) -> Outcome<Rows> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_import_that_rejects_every_row_is_no_partial_success() {
+        let failure =
+            |imported| rejection("2 rows rejected", Some("a.csv:2: the key is empty".into()), imported);
+        assert_eq!([failure(0).exit, failure(1).exit], [Exit::Invalid, Exit::Partial]);
+        assert_eq!(failure(1).message, "2 rows rejected\n  a.csv:2: the key is empty");
+    }
 
     #[test]
     fn rejected_rows_are_not_counted_as_imported() {

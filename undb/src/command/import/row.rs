@@ -157,7 +157,21 @@ impl Mapping {
 
     /// A JSON object.
     pub fn json_row(&self, line: u64, text: &[u8]) -> Result<Row, String> {
-        let fields = json::fields(text, &self.json_fields)?;
+        let mut fields = json::fields(text, &self.json_fields)?;
+        for (index, name) in self.columns.iter().enumerate() {
+            if name.contains('.') && fields[index].or(fields[self.columns.len() + index]).is_none() {
+                fields[index] = json::at_path(text, name)?;
+            }
+            let is_in_key = |piece: &Piece| matches!(piece, Piece::Column(column) if column == name);
+            if let Some(object) = fields[index].map(RawValue::get).filter(|json| json.starts_with('{'))
+                && self.key.pieces.iter().any(is_in_key)
+            {
+                let inner = object.split('"').nth(1).unwrap_or("FIELD");
+                return Err(format!(
+                    "field `{name}` is an object, which cannot be a key; name a field inside it, such as `{name}.{inner:.60}`"
+                ));
+            }
+        }
         let column = |index: usize| {
             json_column(&self.columns[index], fields[index], fields[self.columns.len() + index])
         };
@@ -284,9 +298,23 @@ mod tests {
         let nested = r#"{"z":123456789012345678901,"a":19.90}"#;
         for text in ["100000000000000000001", "1.10", "1e3", "1E+400", "-0", nested] {
             let line = format!(r#"{{"n": {text} , "other": 1e999}}"#);
-            let row = mapping("n", Some("n")).json_row(1, line.as_bytes()).expect("fits");
-            assert_eq!([&row.key.hash[..], &row.value[..]], [text.as_bytes(); 2]);
+            let row = mapping("other", Some("n")).json_row(1, line.as_bytes()).expect("fits");
+            assert_eq!(row.value, text.as_bytes());
+            let key = mapping("n", None).json_row(1, line.as_bytes()).map(|row| row.key.hash);
+            assert_eq!(key.ok(), (text != nested).then(|| Bytes::from(text)));
         }
+    }
+
+    #[test]
+    fn a_path_reaches_into_objects_and_arrays() {
+        let line = br#"{"Item":{"id":{"S":"a"},"x.y":[7,{"z":1.10}]},"a.b":"flat","a":{"b":"deep"},"_id":{"$oid":"65a"}}"#;
+        let key = |template: &str| mapping(template, None).json_row(1, line).map(|row| row.key.hash);
+        assert_eq!(key("Item.id.S"), Ok("a".into()));
+        assert_eq!(key("{_id.$oid}/{Item.x.y.0}/{Item.x.y.1.z}/{a.b}"), Ok("65a/7/1.10/flat".into()));
+        for missing in ["Item.id.N", "Item.id.S.more", "Item.x.y.2", "Item.", ".Item"] {
+            assert_eq!(key(missing), Err(format!("no field `{missing}`")));
+        }
+        assert!(key("user/{_id}").expect_err("an object").contains("such as `_id.$oid`"));
     }
 
     #[test]

@@ -26,6 +26,8 @@ pub struct Plan {
     pub format: Option<Format>,
     pub options: Options,
     pub rows: Rows,
+    /// The path of the array that has the rows of a JSON file.
+    pub rows_path: Option<String>,
     pub partitioning: Partitioning,
     /// Keys with a Redis hash tag are stored where proxies look for them.
     pub uses_hash_tags: bool,
@@ -225,8 +227,12 @@ impl Reader {
         let format = plan.format.or_else(|| Format::of_name(path));
         let is_csv = format.map_or(!is_json, |format| format == Format::Csv);
         let (Rows::Mapped(mapping), true) = (&plan.rows, is_csv) else {
-            return Ok(Self::Json(Objects::open(text, JSON_ROW_BYTES_MAX)?));
+            let objects = Objects::open(text, JSON_ROW_BYTES_MAX)?;
+            return Ok(Self::Json(objects.with_rows_at(plan.rows_path.clone())));
         };
+        if plan.rows_path.is_some() {
+            return Err(Failure::usage(format!("--rows applies only to JSON, but {} is CSV", text.name())));
+        }
         let opened = Sheet::open(text, &plan.options, &mapping.wanted()).and_then(|sheet| {
             let columns = mapping.csv_columns(&sheet).map_err(Failure::invalid)?;
             Ok(Self::Csv(Box::new(sheet), columns))

@@ -1,7 +1,7 @@
 //! Writes batches of Redis keys concurrently, retries while the cluster is busy, and records the rejected keys.
 
 use super::Batch;
-use crate::bytes_text::{counted, put_bytes};
+use crate::bytes_text::{counted, escaped, put_bytes};
 use crate::command::import::load::Writing;
 use crate::command::import::progress::Progress;
 use crate::command::import::window::{Met, SLOW, Window};
@@ -27,6 +27,7 @@ pub struct Load {
     /// The number of keys that are acknowledged.
     pub imported: u64,
     rejected: u64,
+    first_rejection: Option<String>,
     rejected_path: PathBuf,
     importer: Importer,
     writing: Writing,
@@ -55,7 +56,15 @@ impl Load {
                 if path.is_symlink() { std::fs::write(path, "") } else { std::fs::remove_file(path) };
             cleared.map_err(|error| Failure::file(path, &error))?;
         }
-        Ok(Self { imported: 0, rejected: 0, rejected_path, importer: Importer::new(table), writing, stop })
+        Ok(Self {
+            imported: 0,
+            rejected: 0,
+            first_rejection: None,
+            rejected_path,
+            importer: Importer::new(table),
+            writing,
+            stop,
+        })
     }
 
     /// Writes the batches of one input until the channel is closed.
@@ -94,13 +103,14 @@ impl Load {
         Ok(())
     }
 
-    /// Fails with the exit code of a partial success if a key was rejected.
+    /// Fails if a key was rejected.
     pub fn check_rejected(&self) -> Outcome<()> {
         if self.rejected == 0 {
             return Ok(());
         }
         let (keys, path) = (counted(self.rejected, "key"), self.rejected_path.display());
-        Err(Failure::new(Exit::Partial, format!("{keys} rejected; see {path}")))
+        let summary = format!("{keys} rejected; see {path}");
+        Err(crate::command::import::rejection(&summary, self.first_rejection.clone(), self.imported))
     }
 
     fn reject(&mut self, input: &str, keys: &[(Bytes, String)]) -> Outcome<()> {
@@ -109,6 +119,7 @@ impl Load {
         }
         let mut lines = String::new();
         for (key, reason) in keys {
+            self.first_rejection.get_or_insert_with(|| format!("key \"{:.200}\": {reason}", escaped(key)));
             let mut object = serde_json::Map::new();
             object.insert("input".into(), input.into());
             object.insert("reason".into(), reason.as_str().into());

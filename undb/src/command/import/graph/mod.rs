@@ -54,7 +54,7 @@ Example mapping, with paths relative to the mapping file (all fields: docs/devel
 Concurrency and batch size adapt to what the cluster can handle; the flags set upper bounds.
 
 To resume an interrupted import, run the same command again. Rejected rows are written to a file
-with their line number and the reason, and the exit code is 10.";
+with their line number and the reason, and the exit code is 10, or 6 if every row is rejected.";
 
 /// Load vertices and edges from CSV files into a graph
 #[derive(Debug, clap::Args)]
@@ -302,7 +302,8 @@ fn finish(ledgers: &[Ledger], totals: &Totals) -> Outcome {
         let files: Vec<_> =
             with_rejected.map(|ledger| ledger.rejected_path().display().to_string()).collect();
         let message = format!("{} rejected; see {}", counted(totals.rejected, "row"), files.join(", "));
-        return Err(Failure::new(Exit::Partial, message));
+        let first = ledgers.iter().find_map(Ledger::first_rejection);
+        return Err(super::rejection(&message, first, totals.vertices + totals.edges));
     }
     Ok(Exit::Ok)
 }

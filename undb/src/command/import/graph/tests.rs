@@ -33,7 +33,9 @@ fn import(mapping: &str, files: &[(&str, &[u8])]) -> Vec<String> {
 fn columns_of_one_name_are_given_by_number() {
     let mapping = "edges: [{file: e.csv, type: K, from: {column: 1}, to: {column: 2}}]";
     let ldbc = b"Person.id|Person.id|since\n1|2|2010\n2|3|2011\n";
-    assert_eq!(import(mapping, &[("e.csv", ldbc)]), ["Int(1)->Int(2)", "Int(2)->Int(3)"]);
+    let mut lines = import(mapping, &[("e.csv", ldbc)]);
+    assert!(lines.pop().is_some_and(|warning| warning.contains("was taken as the header")));
+    assert_eq!(lines, ["Int(1)->Int(2)", "Int(2)->Int(3)"]);
     let refusal = import(mapping, &[("e.csv", b"1,2\n2,3\n")]).remove(0);
     assert!(refusal.ends_with("use `header: true` or `header: false`"), "{refusal}");
 }

@@ -5,6 +5,7 @@ use super::text::{BYTE_ORDER_MARK, Line, Text};
 use crate::exit::Outcome;
 use serde::de::{Deserializer as _, Error as _, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
+use std::collections::VecDeque;
 
 /// A file that is read object by object.
 pub struct Objects {
@@ -16,6 +17,10 @@ pub struct Objects {
     bytes_max: usize,
     object: Vec<u8>,
     line: u64,
+    /// The path of the array that has the rows, if each object of the file wraps one.
+    rows_path: Option<String>,
+    /// The rows of that array that have not been returned.
+    rows: VecDeque<Vec<u8>>,
 }
 
 /// True if a text starts like an object or an array of objects.
@@ -41,7 +46,21 @@ impl Objects {
         if text.ahead()?.starts_with(BYTE_ORDER_MARK) {
             text.consume(BYTE_ORDER_MARK.len());
         }
-        Ok(Self { text, is_lines, array_line: None, bytes_max, object: Vec::new(), line: 0 })
+        Ok(Self {
+            text,
+            is_lines,
+            array_line: None,
+            bytes_max,
+            object: Vec::new(),
+            line: 0,
+            rows_path: None,
+            rows: VecDeque::new(),
+        })
+    }
+
+    /// Returns the items of the array at this path of each object, instead of the object.
+    pub fn with_rows_at(self, rows_path: Option<String>) -> Self {
+        Self { rows_path, ..self }
     }
 
     pub fn text(&self) -> &Text {
@@ -61,6 +80,25 @@ impl Objects {
 
     /// Moves to the next object. Returns false at the end of the file.
     pub fn advance(&mut self) -> Outcome<bool> {
+        let Some(path) = self.rows_path.clone() else { return self.advance_at_top() };
+        loop {
+            if let Some(row) = self.rows.pop_front() {
+                self.object = row;
+                return Ok(true);
+            }
+            if !self.advance_at_top()? {
+                return Ok(false);
+            }
+            let array = at_path(self.object(), &path).map_err(|why| self.text.invalid(self.line, why))?;
+            let items = array.and_then(|array| serde_json::from_str::<Vec<&RawValue>>(array.get()).ok());
+            let items = items.ok_or_else(|| {
+                self.text.invalid(self.line, format!("the object has no array at `{path}`; check --rows"))
+            })?;
+            self.rows = items.into_iter().map(|item| item.get().into()).collect();
+        }
+    }
+
+    fn advance_at_top(&mut self) -> Outcome<bool> {
         self.object.clear();
         if !self.is_lines {
             return Ok(self.find_object()? && self.read_object()?);
@@ -173,6 +211,30 @@ pub fn fields<'a>(object: &'a [u8], names: &[String]) -> Result<Vec<Option<&'a R
         };
         format!("not a JSON object: {} at column {}{hint}", cause(&error), error.column())
     })
+}
+
+/// Follows a path such as `Item.tags.0` through objects and arrays. A name that contains dots wins over a path.
+pub fn at_path<'a>(json: &'a [u8], path: &str) -> Result<Option<&'a RawValue>, String> {
+    let ends = path.match_indices('.').map(|(at, _)| at).chain([path.len()]);
+    let names: Vec<String> = ends.rev().map(|end| path[..end].to_owned()).collect();
+    let found = if json.starts_with(b"[") {
+        let items: Vec<&RawValue> = serde_json::from_slice(json).map_err(|error| cause(&error))?;
+        names.iter().map(|name| items.get(name.parse::<usize>().ok()?).copied()).collect()
+    } else {
+        fields(json, &names)?
+    };
+    for (name, value) in names.iter().zip(found) {
+        match (value, path.get(name.len() + 1..)) {
+            (Some(value), None) => return Ok(Some(value)),
+            (Some(value), Some(rest)) if value.get().starts_with(['{', '[']) => {
+                if let Some(inner) = at_path(value.get().as_bytes(), rest)? {
+                    return Ok(Some(inner));
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(None)
 }
 
 /// The library's message without its position, which is relative to the object.

@@ -50,6 +50,7 @@ pub struct Sheet {
 /// Each is reported once per file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Warning {
+    GuessedHeader,
     Delimiter,
     RepeatedHeader,
     MergedRows,
@@ -107,6 +108,15 @@ impl Sheet {
             true => (0..sheet.names.len()).collect(),
             false => wanted.columns.iter().filter_map(|name| sheet.column(name).ok()).collect(),
         };
+        if sheet.is_header_certain && sheet.options.header.is_none() && named.is_empty() {
+            let header = sheet.options.spell("--header", "header: true");
+            let none = sheet.options.spell("--no-header", "header: false");
+            let cause = format!(
+                "the first row, `{:.100}`, was taken as the header and not imported; use {none} if it is data, or else {header}",
+                escaped(sheet.row.raw())
+            );
+            sheet.warn(Warning::GuessedHeader, sheet.row.line(), &cause);
+        }
         if let Some(rival) = rival {
             let [chosen, rival] = [sheet.syntax.delimiter, rival].map(|delimiter| escaped(&[delimiter]));
             let option = sheet.options.spell("--delimiter", "delimiter");

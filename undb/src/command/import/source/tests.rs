@@ -28,6 +28,7 @@ fn plan(dir: &Path, files: &[(&str, &[u8])], flags: &str) -> Plan {
         format: args.format,
         options,
         rows,
+        rows_path: args.rows,
         partitioning: Partitioning::Range,
         uses_hash_tags: false,
     }
@@ -316,4 +317,25 @@ async fn an_import_resumes_at_any_batch_unless_an_earlier_row_has_changed() {
         let (_, start) = resume(plan_for(&csv, flags), Some(checkpoint.clone())).expect("opens");
         assert_eq!(start, Checkpoint::default());
     }
+}
+
+#[test]
+fn a_guessed_header_is_reported() {
+    let content = "alpha,NA\nbeta,2\ngamma,3\n";
+    let lines = import("a.csv", content, "--key 1 --value 2");
+    assert_eq!(lines[..2], ["beta=2", "gamma=3"]);
+    assert!(lines[2].starts_with("a.csv:1: the first row, `alpha,NA`, was taken as the header"), "{lines:?}");
+    assert_eq!(import("a.csv", content, "--key 1 --value 2 --header"), ["beta=2", "gamma=3"]);
+    assert_eq!(import("a.csv", content, "--key 1 --value 2 --no-header"), ["alpha=NA", "beta=2", "gamma=3"]);
+}
+
+#[test]
+fn rows_can_be_wrapped_in_an_object() {
+    let pages =
+        "{\"r\":{\"data\":[{\"id\":1},{\"id\":2}]}}\n{\"r\":{\"data\":[]}}\n{\"r\":{\"data\":[{\"id\":3}]}}";
+    let records = [1, 2, 3].map(|id| format!("{id}={{\"id\":{id}}}"));
+    assert_eq!(import("a.json", pages, "--key id --rows r.data"), records);
+    assert!(
+        import("a.json", pages, "--key id --rows r")[0].contains("a.json:1: the object has no array at `r`")
+    );
 }
