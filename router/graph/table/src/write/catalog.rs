@@ -59,6 +59,20 @@ impl GraphTable {
         Ok(first)
     }
 
+    /// Makes [`GraphTable::fresh_id`] skip the numbers up to `highest`, which an import brings from another graph. Other
+    /// processes keep the numbers that they have already taken.
+    pub async fn reserve_ids(&self, highest: i64) -> Result<()> {
+        let next = self.fresh_id().await?;
+        self.known.ids.lock().1 = 0..0;
+        if highest > next {
+            let increment = Mutation::increment(ids_key(), highest - next).when(Expect::Present);
+            if !self.write_batch(Batch::new().and(increment)).await.map_err(unwritten)?.is_applied() {
+                return Err(recreated());
+            }
+        }
+        Ok(())
+    }
+
     /// Fails if a fresh id is in use: a backup has had the last id as of an earlier moment than the vertices, or a process has
     /// brought ids from an earlier table of this name.
     pub(super) async fn refuse_used_ids(&self, used: &[(Key, Record)]) -> Result<()> {
