@@ -10,31 +10,50 @@ const NODE_BYTES_MAX: usize = 4096;
 
 /// Returns the type and the encoding of a value.
 pub fn value(value: &Value) -> Vec<u8> {
-    let mut out = Output(Vec::new());
+    let mut out = Output(vec![type_byte(value)]);
     match value {
-        Value::String(string) => out.raw(&[STRING]).string(string),
-        Value::List(elements) => out.raw(&[LIST]).sequence(elements, |out, element| out.string(element)),
-        Value::Set(members) => out.raw(&[SET]).sequence(members, |out, member| out.string(member)),
-        Value::SortedSet(members) => out
-            .raw(&[SORTED_SET])
-            .sequence(members, |out, (member, score)| out.string(member).raw(&score.to_le_bytes())),
-        Value::Hash(fields) => {
-            out.raw(&[HASH]).sequence(fields, |out, (field, value)| out.string(field).string(value))
-        }
-        Value::Stream(stream) => out.raw(&[STREAM_2]).stream(stream),
+        Value::String(string) => out.string(string),
+        _ => out.length(element_count(value)).elements(value),
     };
+    if let Value::Stream(stream) = value {
+        let first_id = stream.entries.first().map(|first| first.id).unwrap_or_default();
+        out.stream_state(stream, stream.entries.len() as u64, first_id);
+    }
     out.0
 }
 
-struct Output(Vec<u8>);
+pub fn type_byte(value: &Value) -> u8 {
+    match value {
+        Value::String(_) => STRING,
+        Value::List(_) => LIST,
+        Value::Set(_) => SET,
+        Value::SortedSet(_) => SORTED_SET,
+        Value::Hash(_) => HASH,
+        Value::Stream(_) => STREAM_2,
+    }
+}
+
+/// Returns the length that precedes the elements of a value. Those of a string are bytes, and those of a stream are nodes.
+pub fn element_count(value: &Value) -> u64 {
+    let count = match value {
+        Value::String(string) => string.len(),
+        Value::List(elements) | Value::Set(elements) => elements.len(),
+        Value::SortedSet(members) => members.len(),
+        Value::Hash(fields) => fields.len(),
+        Value::Stream(stream) => nodes(&stream.entries).len(),
+    };
+    count as u64
+}
+
+pub struct Output(pub Vec<u8>);
 
 impl Output {
-    fn raw(&mut self, bytes: &[u8]) -> &mut Self {
+    pub fn raw(&mut self, bytes: &[u8]) -> &mut Self {
         self.0.extend_from_slice(bytes);
         self
     }
 
-    fn length(&mut self, length: u64) -> &mut Self {
+    pub fn length(&mut self, length: u64) -> &mut Self {
         match length {
             0..0x40 => self.raw(&[length as u8]),
             0x40..0x4000 => self.raw(&(length as u16 | 0x4000).to_be_bytes()),
@@ -43,7 +62,7 @@ impl Output {
         }
     }
 
-    fn string(&mut self, string: &[u8]) -> &mut Self {
+    pub fn string(&mut self, string: &[u8]) -> &mut Self {
         match canonical_integer(string) {
             Some(n @ -0x80..0x80) => self.raw(&[0xc0, n as u8]),
             Some(n @ -0x8000..0x8000) => self.raw(&[0xc1]).raw(&(n as i16).to_le_bytes()),
@@ -64,12 +83,27 @@ impl Output {
         self.length(id.ms).length(id.seq)
     }
 
-    fn stream(&mut self, stream: &Stream) -> &mut Self {
-        let first_id = stream.entries.first().map(|first| first.id).unwrap_or_default();
-        self.sequence(&nodes(&stream.entries), |out, node| {
-            out.length(16).raw(&node[0].id.to_bytes()).string(&node_listpack(node))
-        });
-        self.length(stream.entries.len() as u64).id(stream.last_id).id(first_id).id(stream.max_deleted_id);
+    pub fn elements(&mut self, value: &Value) -> &mut Self {
+        match value {
+            Value::String(string) => self.raw(string),
+            Value::List(elements) | Value::Set(elements) => {
+                elements.iter().fold(self, |out, element| out.string(element))
+            }
+            Value::SortedSet(members) => {
+                members.iter().fold(self, |out, (member, score)| out.string(member).raw(&score.to_le_bytes()))
+            }
+            Value::Hash(fields) => {
+                fields.iter().fold(self, |out, (field, value)| out.string(field).string(value))
+            }
+            Value::Stream(stream) => nodes(&stream.entries).into_iter().fold(self, |out, node| {
+                out.length(16).raw(&node[0].id.to_bytes()).string(&node_listpack(node))
+            }),
+        }
+    }
+
+    /// Appends what follows the entries of a stream.
+    pub fn stream_state(&mut self, stream: &Stream, len: u64, first_id: StreamId) -> &mut Self {
+        self.length(len).id(stream.last_id).id(first_id).id(stream.max_deleted_id);
         self.length(stream.entries_added).sequence(&stream.groups, Self::group)
     }
 

@@ -15,10 +15,10 @@ const IDLE_TIME: u8 = 248;
 const FREQUENCY: u8 = 249;
 const AUXILIARY_FIELD: u8 = 250;
 const DATABASE_SIZES: u8 = 251;
-const EXPIRY_MS: u8 = 252;
+pub const EXPIRY_MS: u8 = 252;
 const EXPIRY_SECONDS: u8 = 253;
 const DATABASE: u8 = 254;
-const END: u8 = 255;
+pub const END: u8 = 255;
 
 const FIRST_VERSION_WITH_CHECKSUM: u16 = 5;
 /// A diskless synchronization ends with this many random hexadecimal digits, which `redis-cli --rdb -` passes on.

@@ -18,6 +18,7 @@ pub mod collection;
 pub mod command;
 pub mod cursors;
 mod error;
+pub mod export;
 pub mod import;
 pub mod keyspace;
 pub mod layout;

@@ -18,22 +18,26 @@ mod collector;
 mod head;
 mod list;
 mod node;
+mod rdb;
 mod scanned;
 mod set;
 mod sorted_set;
 mod stream;
 mod string;
 mod tree;
+mod walk;
 
 pub use cache::{PageCache, PageId};
 pub use collector::{Collector, Progress, REGISTRY, collect, register, unregister};
 pub use head::{copy, estimate_bytes, is_collection, len_of};
 pub use list::{End, List};
+pub(crate) use rdb::RdbPieces;
 pub use scanned::ScannedCollection;
 pub use set::Set;
 pub use sorted_set::{Scored, SortedSet};
 pub use stream::{Group, GroupState, Pending, Stream, StreamEntry, StreamId};
 pub use string::{CHUNK_BYTES, PagedString};
+pub(crate) use walk::{TreeEntry, Walk};
 
 use undb_types::redis_kind;
 

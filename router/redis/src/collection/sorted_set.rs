@@ -37,7 +37,7 @@ fn scored_key(member: &[u8], score: f64) -> Bytes {
     [&sortable(score).to_be_bytes()[..], member].concat().into()
 }
 
-fn scored(entries: Vec<Entry>) -> Vec<Scored> {
+pub(super) fn scored(entries: Vec<Entry>) -> Vec<Scored> {
     entries.iter().map(|(key, _)| (key.slice(key.len().min(8)..), score_in(key))).collect()
 }
 

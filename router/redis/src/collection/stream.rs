@@ -63,7 +63,7 @@ impl StreamId {
         self.number().to_be_bytes()
     }
 
-    fn at_end_of(key: &[u8]) -> Self {
+    pub(super) fn at_end_of(key: &[u8]) -> Self {
         Self::from_number(key.last_chunk().copied().map_or(0, u128::from_be_bytes))
     }
 }
@@ -169,21 +169,21 @@ fn pending_changes(group: &[u8], pending: &Pending) -> [Change; 2] {
     [(key, Some(value.into())), (owned, Some(Bytes::new()))]
 }
 
-fn group(mut value: &[u8]) -> Result<Group, Failure> {
+pub(super) fn group(mut value: &[u8]) -> Result<Group, Failure> {
     let (Ok(id), Ok(read)) = (value.try_get_u128(), value.try_get_u64()) else {
         return Err(Failure::CORRUPT_COLLECTION);
     };
     Ok(Group { last_id: StreamId::from_number(id), entries_read: (read != u64::MAX).then_some(read) })
 }
 
-fn pending(id: StreamId, mut value: Bytes) -> Result<Pending, Failure> {
+pub(super) fn pending(id: StreamId, mut value: Bytes) -> Result<Pending, Failure> {
     let (Ok(delivered_ms), Ok(deliveries)) = (value.try_get_u64(), value.try_get_u64()) else {
         return Err(Failure::CORRUPT_COLLECTION);
     };
     Ok(Pending { id, consumer: value, delivered_ms, deliveries })
 }
 
-fn seen_ms(mut value: &[u8]) -> Result<u64, Failure> {
+pub(super) fn seen_ms(mut value: &[u8]) -> Result<u64, Failure> {
     value.try_get_u64().map_err(|_| Failure::CORRUPT_COLLECTION)
 }
 
