@@ -2,7 +2,7 @@
 
 use crate::request_window::RequestWindow;
 use foldhash::HashMap;
-use metrics::{Counter, Histogram, counter, histogram};
+use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,6 +23,8 @@ pub enum Kind {
     Query,
     /// A request for a turn, or its renewal or release.
     Turn,
+    /// A step of a transaction, from another store.
+    Step,
 }
 
 impl Kind {
@@ -37,6 +39,7 @@ impl Kind {
             Kind::Write => "write",
             Kind::Query => "query",
             Kind::Turn => "turn",
+            Kind::Step => "step",
         }
     }
 }
@@ -75,6 +78,20 @@ pub struct Meters {
     pub held_write_seconds: Histogram,
     /// Turns that ended because their time was over or their session had closed.
     pub expired_turns: Counter,
+    pub transactions: TransactionMeters,
+}
+
+/// The metrics of transactions; docs/reference/metrics.md describes them.
+pub struct TransactionMeters {
+    /// Of transactions with one part, and with several.
+    pub commits: [Counter; 2],
+    pub conflicts: Counter,
+    pub restarts: Counter,
+    pub resolved_locks: Counter,
+    pub lock_wait_seconds: Histogram,
+    pub locks: Gauge,
+    pub commit_records: Gauge,
+    pub oldest_lock_seconds: Gauge,
 }
 
 impl Meters {
@@ -102,13 +119,24 @@ impl Meters {
             turn_wait_seconds: histogram!("undb_store_turn_wait_seconds", "store" => store()),
             held_write_seconds: histogram!("undb_store_held_write_seconds", "store" => store()),
             expired_turns: counter!("undb_store_expired_turns_total", "store" => store()),
+            transactions: TransactionMeters {
+                commits: ["one", "several"]
+                    .map(|parts| counter!("undb_store_transaction_commits_total", "store" => store(), "parts" => parts)),
+                conflicts: counter!("undb_store_transaction_conflicts_total", "store" => store()),
+                restarts: counter!("undb_store_transaction_restarts_total", "store" => store()),
+                resolved_locks: counter!("undb_store_resolved_locks_total", "store" => store()),
+                lock_wait_seconds: histogram!("undb_store_lock_wait_seconds", "store" => store()),
+                locks: gauge!("undb_store_locks", "store" => store()),
+                commit_records: gauge!("undb_store_commit_records", "store" => store()),
+                oldest_lock_seconds: gauge!("undb_store_oldest_lock_seconds", "store" => store()),
+            },
         }
     }
 
     /// A request was answered with what it asked for.
     pub fn served(&self, kind: Kind, took: Duration) {
         let count = match kind {
-            Kind::Turn => return,
+            Kind::Turn | Kind::Step => return,
             Kind::Write => &self.writes,
             Kind::Get | Kind::Scan | Kind::Query => &self.reads,
         };
@@ -118,7 +146,7 @@ impl Meters {
             Kind::Get => self.copy_rate.note(Foreground::Read, took),
             Kind::Write => self.copy_rate.note(Foreground::Write, took),
             // Their latency depends mostly on how much they ask for.
-            Kind::Scan | Kind::Query | Kind::Turn => {}
+            Kind::Scan | Kind::Query | Kind::Turn | Kind::Step => {}
         }
     }
 

@@ -361,6 +361,7 @@ fn assemble(
             admitting: Mutex::default(),
             directory: Mutex::new(Some(directory)),
         },
+        transactions: Default::default(),
         shards: Shards::default(),
         workers: Default::default(),
         lifecycle: Lifecycle::new(shutdown),
@@ -406,6 +407,7 @@ fn serve(store: &Arc<Store>, listener: TcpListener, tls: Option<Tls>, checks: Ch
 fn look_after(store: &Arc<Store>, control: Arc<Control>, identity: Identity, ended: Shutdown) {
     let loops: [(&str, BoxFuture<'static, ()>); _] = [
         ("heartbeats to workers", store.clone().beat_to_workers(control.clone(), ended.clone()).boxed()),
+        ("transactions", store.clone().resolve_transactions(control.clone()).boxed()),
         ("outvoted replicas", store.clone().stop_outvoted(control.clone()).boxed()),
         ("heartbeats", store.clone().heartbeats(control, identity, ended.clone()).boxed()),
         ("tend", store.clone().tend().boxed()),

@@ -7,6 +7,7 @@ use crate::directory::{Descriptor, ReplicaState};
 use crate::error::StoreError;
 use crate::kv::barrier::BarrierGate;
 use crate::kv::batcher::Bounds;
+use crate::kv::locks::LockQueue;
 use crate::kv::writer::{Writer, WriterParts};
 use crate::meters::Meters;
 use crate::parts::{Home, Intake, Lifecycle, Names, Shards};
@@ -47,6 +48,7 @@ pub struct Store {
     pub meters: Arc<Meters>,
     pub intake: Intake,
     pub readers: crate::changes::Readers,
+    pub transactions: crate::kv::transaction::Transactions,
     pub shards: Shards,
     pub lifecycle: Lifecycle,
 }
@@ -198,7 +200,10 @@ impl Store {
         let machine = Arc::new(machine.await.map_err(|e| e.to_string())??);
         let group = self.host.open(id, machine.clone()).await.map_err(|e| e.to_string())?;
         let limits = &self.config.limits;
+        let locks = LockQueue::new(machine.clone(), self.meters.clone(), self.lifecycle.closing.clone());
         let parts = WriterParts {
+            locks: locks.clone(),
+            tasks: self.lifecycle.tasks.clone(),
             log: self.log.clone(),
             engine: self.engine.clone(),
             host: self.host.clone(),
@@ -227,6 +232,8 @@ impl Store {
             barrier: BarrierGate::new(group.clone(), kind, self.lifecycle.tasks.clone()),
             stale: Default::default(),
             turns: Default::default(),
+            transactions: Default::default(),
+            locks,
             group,
             machine,
         })

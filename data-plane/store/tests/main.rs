@@ -15,3 +15,4 @@ mod recovery;
 mod reshape;
 mod three_stores;
 mod tiers;
+mod transactions;

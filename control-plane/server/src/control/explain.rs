@@ -104,11 +104,38 @@ fn explain_shard(view: &View<'_>, plan: &Plan, id: u64) -> Result<Vec<String>, v
 fn outside(view: &View<'_>, shards: &[&v1::Shard]) -> Vec<String> {
     let stores: BTreeSet<u64> = shards.iter().flat_map(|s| &s.replicas).map(|r| r.store_id).collect();
     let mut waits: Vec<String> = stores.into_iter().filter_map(|id| silence(view, id)).collect();
+    let has_silent_store = !waits.is_empty();
+    waits.extend(shards.iter().filter_map(|shard| unfinished_transactions(view, shard.shard_id)));
     let is_unled = |s: &&v1::Shard| !s.replicas.is_empty() && view.serving_leader(s.shard_id).is_none();
-    if waits.is_empty() && shards.iter().any(is_unled) {
+    if !has_silent_store && shards.iter().any(is_unled) {
         waits.push(format!("a leader election: {ELECTS}"));
     }
     waits
+}
+
+/// Describes the old locks or commit records that a shard's leader reports.
+fn unfinished_transactions(view: &View<'_>, shard_id: u64) -> Option<String> {
+    let report = view.leader(shard_id)?.report.locks?;
+    let home_table = view.state.table(report.home_table_id).map(|table| &table.name[..]);
+    Some(lock_line(shard_id, &report, home_table))
+}
+
+fn lock_line(shard_id: u64, report: &v1::LockReport, home_table: Option<&str>) -> String {
+    if report.locks == 0 {
+        return format!(
+            "shard {shard_id} has committed {} that other shards have not finished yet, so it cannot be \
+             split or merged; `undb status` shows the shards that are unavailable",
+            counted(report.records, "transaction")
+        );
+    }
+    let home = report.home_shard_id;
+    format!(
+        "shard {shard_id} holds {}, the oldest for {}. Its keys are unavailable until the transaction's \
+         home, shard {home} of {}, answers; see `undb explain shard {home}`",
+        counted(report.locks, "transaction lock"),
+        span(report.oldest_lock_ms),
+        home_table.map_or("a purged table".into(), |name| format!("table {name}")),
+    )
 }
 
 /// A store that may come back by itself; what is under a lease or given up has lines of its own.
@@ -284,6 +311,22 @@ mod tests {
         };
         assert_eq!(explained(&[]), ["next: nothing to do"]);
         assert_eq!(explained(&["shard 1: no other store"]), ["waits: shard 1: no other store"]);
+    }
+
+    #[test]
+    fn old_locks_are_explained_by_the_home_that_they_wait_for() {
+        let report = v1::LockReport {
+            locks: 2,
+            records: 1,
+            oldest_lock_ms: 29_000,
+            home_table_id: 3,
+            home_shard_id: 8,
+        };
+        let line = lock_line(5, &report, Some("accounts"));
+        assert!(line.starts_with("shard 5 holds 2 transaction locks, the oldest for 29 s"), "{line}");
+        assert!(line.contains("shard 8 of table accounts"), "{line}");
+        let line = lock_line(5, &v1::LockReport { locks: 0, ..report }, None);
+        assert!(line.starts_with("shard 5 has committed 1 transaction that"), "{line}");
     }
 
     #[test]

@@ -9,6 +9,7 @@ use undb_meta::IdMap;
 use undb_meta::plan::is_stale;
 use undb_proto::v1::{self, ErrorCode, StoreState};
 use undb_proto::wire_error;
+use undb_types::KeyRange;
 
 const EVENTS_QUEUED_MAX: usize = 16;
 /// Of one event.
@@ -78,6 +79,25 @@ impl Control {
             error: Some(error),
             ..Default::default()
         }
+    }
+
+    /// Returns the shard that has a key, or `None` if its table has been purged.
+    fn shard_of_key(&self, request: &v1::LocateKeyRequest) -> Result<Option<v1::Shard>, v1::Error> {
+        self.wrong_cluster(&request.cluster_id).map_or(Ok(()), Err)?;
+        self.owned().map_err(|(error, _)| error)?;
+        let state = self.0.meta.state();
+        if state.table(request.table_id).map_or(state.is_purged(request.shard_id), |table| table.purging) {
+            return Ok(None);
+        }
+        let has_key = |shard: &&v1::Shard| {
+            let range = KeyRange::from(shard.range.clone().unwrap_or_default());
+            shard.table_id == request.table_id && range.contains(&request.key)
+        };
+        let named = state.shard(request.shard_id).and_then(|record| record.shard.as_ref()).filter(has_key);
+        let any =
+            || state.table_shards(request.table_id).into_iter().flat_map(|one| &one.shard).find(has_key);
+        let unknown = || again("metadata does not know the shard that has this key");
+        named.or_else(any).cloned().map(Some).ok_or_else(unknown)
     }
 
     fn owner_address(&self) -> String {
@@ -221,6 +241,20 @@ impl v1::control_server::Control for Control {
     ) -> Result<Response<v1::CheckReplicaStopResponse>, Status> {
         let error = self.allow_replica_stop(request.into_inner()).await.err();
         Ok(Response::new(v1::CheckReplicaStopResponse { error, owner_address: self.owner_address() }))
+    }
+
+    async fn locate_key(
+        &self,
+        request: Request<v1::LocateKeyRequest>,
+    ) -> Result<Response<v1::LocateKeyResponse>, Status> {
+        Ok(Response::new(match self.shard_of_key(request.get_ref()) {
+            Ok(shard) => v1::LocateKeyResponse { is_purged: shard.is_none(), shard, ..Default::default() },
+            Err(error) => v1::LocateKeyResponse {
+                error: Some(error),
+                owner_address: self.owner_address(),
+                ..Default::default()
+            },
+        }))
     }
 
     type WatchLeadersStream = ReceiverStream<Result<v1::LeadersEvent, Status>>;

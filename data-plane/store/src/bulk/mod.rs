@@ -112,6 +112,7 @@ impl Store {
         let _no_new_member =
             open.joining.try_lock().map_err(|_| busy("the shard's members are changing", 200))?;
         open.barrier.pass().await.map_err(raft_error)?;
+        open.locks.await_none_below(u64::MAX, tokio::time::Instant::now() + PIN_WITHIN).await?;
         // IMPORTANT: the place first. What is looked at from here on is as of that entry, or the load's entry is blank.
         let status = open.group.status();
         let applied = status.applied.map(|id| id.index).filter(|index| Some(*index) == status.last_index);

@@ -27,17 +27,19 @@ use crate::store::Store;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
-use undb_engine::command::Command;
+use undb_engine::command::{Command, TransactionCommand};
 use undb_engine::shard::HistoryBudget;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
-use undb_types::{BATCH_LEN_MAX, KeyRange, LinkRole};
+use undb_types::{BATCH_LEN_MAX, Feature, KeyRange, LinkRole, stamp_time_ms};
 
 const READERS_MAX: usize = 128;
 const SCANS_MAX: usize = 2;
 /// The histories get this fraction of the memory limit, up to `HISTORY_BYTES_MAX`.
 const HISTORY_SHARE: u64 = 16;
 const HISTORY_BYTES_MAX: u64 = 256 << 20;
+/// A cut may be this far ahead of the store's time. A shard's clock never goes back.
+const CUT_AHEAD_MS_MAX: u64 = 60_000;
 
 type Outcome<T = ()> = Result<T, v1::Error>;
 
@@ -103,8 +105,17 @@ impl Store {
             true => Vec::new(),
             false => self.read_on_thread(replica, open, move || machine.shard().last_versions(&keys)).await?,
         };
-        let tracking = open.machine.shard().tracking().unwrap_or_default();
+        if asked.close_cut != 0 {
+            self.close_cut(replica, open, &range, asked.close_cut, deadline).await?;
+        }
+        let mut tracking = open.machine.shard().tracking().unwrap_or_default();
+        // A seal is complete only when the transactions that were prepared before it have finished.
+        if !tracking.link.access.is_primary() {
+            open.locks.await_none_below(u64::MAX, deadline).await?;
+            tracking = open.machine.shard().tracking().unwrap_or_default();
+        }
         Ok(v1::ChangeBounds {
+            closed_cut: asked.close_cut,
             marks,
             versions,
             discarded: tracking.discarded,
@@ -117,6 +128,29 @@ impl Store {
             changed: tracking.changed,
             keys: open.machine.shard().stats().keys,
         })
+    }
+
+    /// Raises the shard's clock above a cut, and waits for the transactions that may still commit below it.
+    async fn close_cut(
+        &self,
+        replica: &Replica,
+        open: &Open,
+        range: &KeyRange,
+        cut: u64,
+        deadline: Instant,
+    ) -> Outcome {
+        self.home.level.admit(Feature::Transactions, "a consistent cut", ErrorCode::NotSupported)?;
+        if open.machine.shard().resolved().position <= cut {
+            if stamp_time_ms(cut) > self.host.now_ms().saturating_add(CUT_AHEAD_MS_MAX) {
+                let message = "the cut is more than a minute ahead of this store's time; check the clocks";
+                return Err(wire_error(ErrorCode::InvalidArgument, message));
+            }
+            open.writer.write(TransactionCommand::RaiseClock { above: cut }.into(), deadline).await?;
+        }
+        open.locks.await_none_below(cut, deadline).await?;
+        // Keys that a split or a merge has taken meanwhile have another clock.
+        let shape = replica.shape();
+        if shape.is_frozen || !shape.range.covers(range) { Err(crate::kv::wire::reshaping()) } else { Ok(()) }
     }
 
     /// Drops old changes from memory, and returns the bytes to reserve for the histories. It blocks.

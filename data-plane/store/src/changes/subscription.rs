@@ -165,8 +165,11 @@ impl<'a> Subscription<'a> {
         self.watermark_taken = Instant::now();
         let (time_ms, deadline) = (self.call.store.host.now_ms(), self.watermark_taken + BARRIER_TIMEOUT);
         pass_barrier(&self.open, deadline).await?;
+        // IMPORTANT: the locks before the clock. A prepared transaction may have been acknowledged, and is not in the stream yet.
+        let locks = self.shard().locks();
+        let resolved_ms = locks.iter().map(|lock| lock.prepared_ms.saturating_sub(1)).fold(time_ms, u64::min);
         let Some(tracking) = self.shard().tracking() else { return Ok(()) };
-        self.watermark = Some(Watermark { time_ms, clock: tracking.clock });
+        self.watermark = Some(Watermark { time_ms: resolved_ms, clock: tracking.clock });
         if time_ms.saturating_sub(stamp_time_ms(tracking.clock)) > TICK_INTERVAL_MS {
             self.open.writer.write(Command::tick(), deadline).await?;
         }
@@ -211,5 +214,6 @@ fn event(mut row: Row) -> v1::ChangeEvent {
         row.meta.expire_at_ms = 0;
     }
     let (position, key) = (row.meta.position(), row.key.clone());
-    v1::ChangeEvent { kind: kind as i32, position, record: Some(row_to_wire(row, key)) }
+    let is_transactional = row.meta.is_transactional;
+    v1::ChangeEvent { kind: kind as i32, position, is_transactional, record: Some(row_to_wire(row, key)) }
 }

@@ -155,6 +155,22 @@ impl Control {
         Ok(answer.await?.error)
     }
 
+    /// Asks which shard has a key now.
+    pub(crate) async fn locate_key(
+        &self,
+        request: v1::LocateKeyRequest,
+    ) -> Result<v1::LocateKeyResponse, Trouble> {
+        self.call(
+            request,
+            |mut client, request| async move { client.locate_key(request).await },
+            |a: &v1::LocateKeyResponse| Verdict {
+                error: a.error.clone(),
+                owner_address: a.owner_address.clone(),
+            },
+        )
+        .await
+    }
+
     /// A whole one, or with `changes` one that names only some replicas.
     async fn heartbeat(
         &self,

@@ -6,12 +6,14 @@
 //! - A write waits once, however often it is asked for: a further attempt takes the place of the one that waits.
 //! - Commands that touch the same key enter entries in the order in which they arrived.
 //! - A command that touches a range is alone.
+//! - A Decide counts as a write of its keys and its anchor. No command of a transaction shares an entry with a sweep.
+//! - A command that ends a transaction is never refused, and goes first, because other commands may wait for it.
 //! - An entry stays within the bounds unless its only command is larger.
 
 use foldhash::{HashMap, HashSet};
 use std::collections::VecDeque;
 use std::hash::BuildHasher;
-use undb_engine::command::{Action, Command, Mutation, Op, encoded_len};
+use undb_engine::command::{Action, Command, Mutation, Op, TransactionCommand, encoded_len};
 
 /// Bounds of one entry.
 #[derive(Clone, Copy, Debug)]
@@ -75,8 +77,13 @@ const LOOK_AHEAD: usize = 4096;
 const PREVIOUS_BYTES: usize = 128 << 10;
 
 /// (client, sequence number), the same in all its attempts.
+///
+/// IMPORTANT: a Decide has none here. Each belongs to its own attempt, and must never get the outcome of another.
 pub fn request_of(command: &Command) -> Option<(u64, u64)> {
-    command.request.map(|request| (request.client, request.seq))
+    command
+        .request
+        .filter(|_| !matches!(command.action, Action::Transaction(_)))
+        .map(|request| (request.client, request.seq))
 }
 
 /// Returns a hash of the key of a command with one mutation. The key itself would keep its request in memory.
@@ -87,10 +94,7 @@ fn key_hash(command: &Command) -> Option<u64> {
 }
 
 fn weight(command: &Command) -> usize {
-    let previous = match &command.action {
-        Action::Write(mutations) => mutations.iter().filter(|m| m.return_previous).count(),
-        _ => 0,
-    };
+    let previous = command.action.mutations().iter().filter(|m| m.return_previous).count();
     encoded_len(command) + previous * PREVIOUS_BYTES
 }
 
@@ -142,13 +146,19 @@ impl<T> Batcher<T> {
         if known && let Some(waiting) = self.queue.iter_mut().find(|w| request_of(&w.command) == request) {
             return Pushed::Instead(std::mem::replace(&mut waiting.token, token));
         }
-        if self.queue.len() >= self.bounds.queue {
+        let is_urgent = matches!(&command.action, Action::Transaction(step) if step.part().is_none());
+        if self.queue.len() >= self.bounds.queue && !is_urgent {
             return Pushed::Full(token);
         }
         self.requests.extend(request);
         let bytes = weight(&command);
         self.bytes += bytes;
-        self.queue.push_back(Waiting { command, bytes, token });
+        let waiting = Waiting { command, bytes, token };
+        if is_urgent {
+            self.queue.push_front(waiting);
+        } else {
+            self.queue.push_back(waiting);
+        }
         Pushed::Queued
     }
 
@@ -228,13 +238,30 @@ struct Footprint {
     /// A key maps to true while only increments that can share an entry have touched it.
     keys: HashMap<bytes::Bytes, bool>,
     everything: bool,
+    has_sweep: bool,
+    has_transaction: bool,
 }
 
 impl Footprint {
+    fn add_step(&mut self, step: &TransactionCommand) -> bool {
+        self.has_transaction = true;
+        let TransactionCommand::Decide(decide) = step else { return !self.has_sweep };
+        let keys = || decide.part.written_keys().chain([&decide.anchor]);
+        let is_free = !keys().any(|key| self.keys.contains_key(key));
+        self.keys.extend(keys().map(|key| (key.clone(), false)));
+        is_free && !self.has_sweep
+    }
+
     /// Adds what a command touches; false when some of it was there before.
     fn add(&mut self, command: &Command, first: bool, omits_versions: bool) -> bool {
-        let Action::Write(mutations) = &command.action else {
-            return true;
+        let mutations = match &command.action {
+            Action::Write(mutations) => mutations,
+            Action::Tick => return true,
+            Action::Sweep { .. } => {
+                self.has_sweep = true;
+                return !self.has_transaction;
+            }
+            Action::Transaction(step) => return self.add_step(step),
         };
         if mutations.iter().any(|m| matches!(m.op, Op::DeleteRange { .. })) {
             self.everything = true;

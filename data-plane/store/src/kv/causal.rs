@@ -13,6 +13,8 @@ use undb_types::stamp_time_ms;
 /// The shards that a request uses, and the time that its write must follow.
 pub(super) struct CausalOrder {
     pub after_ms: u64,
+    /// The time of the commit of a transaction, which may have changed only other shards.
+    pub written_ms: u64,
     table_id: u64,
     shards: Vec<Weak<Open>>,
 }
@@ -26,13 +28,13 @@ impl CausalOrder {
             _ => vec![header.shard_id],
         };
         let shards = ids.into_iter().filter_map(|id| store.serving(id)).map(|open| Arc::downgrade(&open));
-        Some(Box::new(Self { after_ms, table_id: header.table_id, shards: shards.collect() }))
+        Some(Box::new(Self { after_ms, written_ms: 0, table_id: header.table_id, shards: shards.collect() }))
     }
 
     /// Returns the time of the latest change in these shards. It must be called after the request has run.
     pub fn clock(&self) -> v1::TableClock {
         let shards = self.shards.iter().filter_map(Weak::upgrade);
         let latest = shards.map(|open| open.machine.shard().latest_change()).max().unwrap_or(0);
-        v1::TableClock { table_id: self.table_id, time_ms: stamp_time_ms(latest) }
+        v1::TableClock { table_id: self.table_id, time_ms: stamp_time_ms(latest).max(self.written_ms) }
     }
 }

@@ -43,6 +43,9 @@ pub fn fits(op: &v1::kv_request::Op, range: &KeyRange) -> bool {
         v1::kv_request::Op::Write(write) | v1::kv_request::Op::GuardedWrite(write) => {
             write.mutations.iter().all(|mutation| range.contains(&mutation.key))
         }
+        // The keys of a transaction are checked when its parts are converted.
+        v1::kv_request::Op::Commit(_) | v1::kv_request::Op::Step(_) => true,
+        v1::kv_request::Op::Validate(asked) => asked.checks.iter().all(|check| range.contains(&check.start)),
         v1::kv_request::Op::Query(_) => range.covers(&KeyRange::all()),
         v1::kv_request::Op::SiteWrites(asked) => {
             range.covers(&asked.range.clone().unwrap_or_default().into())
@@ -56,6 +59,10 @@ pub fn fits(op: &v1::kv_request::Op, range: &KeyRange) -> bool {
 /// Refuses reads of an unknown consistency, and requests without content.
 pub fn check_op(op: &v1::kv_request::Op) -> Result<(), v1::Error> {
     let consistency = match op {
+        v1::kv_request::Op::Get(v1::GetRequest { wants_checks: true, consistency: 1.., .. })
+        | v1::kv_request::Op::Scan(v1::ScanRequest { wants_check: true, consistency: 1.., .. }) => {
+            return Err(wire_error(ErrorCode::InvalidArgument, "only a linearizable read can return checks"));
+        }
         v1::kv_request::Op::Get(get) => get.consistency,
         v1::kv_request::Op::Scan(scan) => scan.consistency,
         v1::kv_request::Op::Query(query) => query.consistency,
@@ -72,6 +79,9 @@ pub fn check_op(op: &v1::kv_request::Op) -> Result<(), v1::Error> {
         v1::kv_request::Op::Write(_)
         | v1::kv_request::Op::GuardedWrite(_)
         | v1::kv_request::Op::Turn(_)
+        | v1::kv_request::Op::Commit(_)
+        | v1::kv_request::Op::Validate(_)
+        | v1::kv_request::Op::Step(_)
         | v1::kv_request::Op::ChangeBounds(_)
         | v1::kv_request::Op::SiteWrites(_) => return Ok(()),
     };

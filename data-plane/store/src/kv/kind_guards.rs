@@ -24,14 +24,23 @@ pub fn apply(level: &Level, command: &mut Command, partitioning: Partitioning) -
         return level.admit(Feature::KindGuards, "a write with a kind guard", ErrorCode::NotSupported);
     }
     if level.allows(Feature::KindGuards) {
-        protect(mutations, partitioning);
+        protect(mutations, partitioning, true);
     }
     Ok(())
 }
 
-fn protect(mutations: &mut [Mutation], partitioning: Partitioning) {
-    let names_version = mutations.iter().any(|one| matches!(one.condition, Some(Condition::Version(_))));
-    let is_alone = mutations.len() == 1;
+/// Adds the store's own guards to a part of a transaction. `is_whole` says that the transaction has no other part.
+pub fn apply_to_part(mutations: &mut [Mutation], partitioning: Partitioning, is_whole: bool) {
+    if mutations.iter().all(|mutation| mutation.unless_kinds == 0) {
+        protect(mutations, partitioning, is_whole);
+    }
+}
+
+fn protect(mutations: &mut [Mutation], partitioning: Partitioning, is_whole: bool) {
+    // Another part may name the version on which the conditions of this part rely.
+    let names_version = mutations.iter().any(|one| matches!(one.condition, Some(Condition::Version(_))))
+        || (!is_whole && mutations.iter().all(|one| one.condition.is_some()));
+    let is_alone = is_whole && mutations.len() == 1;
     for mutation in mutations {
         let damaged = match mutation.op {
             _ if mutation.condition == Some(Condition::Absent) => continue,

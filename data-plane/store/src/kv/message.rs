@@ -35,7 +35,7 @@ pub(super) struct Message {
 pub(super) struct Target {
     pub replica: Arc<Replica>,
     pub shape: Arc<Shape>,
-    table_id: u64,
+    pub table_id: u64,
     /// The state whose lease held. A replica that is opened again has another state, which may be older.
     leased: Option<Arc<Open>>,
 }
@@ -68,7 +68,7 @@ impl Message {
 }
 
 impl Target {
-    fn find(store: &Store, shard_id: u64) -> Result<Self, v1::Error> {
+    pub fn find(store: &Store, shard_id: u64) -> Result<Self, v1::Error> {
         // IMPORTANT: read first. A client that probes a route takes a refusal without a retry delay for a denial.
         let has_opened = store.lifecycle.has_opened.load(Ordering::Acquire);
         let replica = store.replica(shard_id).ok_or_else(|| {

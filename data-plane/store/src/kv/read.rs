@@ -4,8 +4,11 @@
 //! A read that met an expiry which only its own clock knew first commits a tick, and reads again as of the
 //! same time.
 //!
+//! A read that meets the lock of a transaction waits at the leader and reads again, unless it accepts any staleness.
+//!
 //! A read that allows staleness passes `stale.rs` instead, at any replica, and commits nothing.
 
+use super::locks::{Footprint, Role, halfway};
 use super::message::Target;
 use super::reply::{Outlet, Reply};
 use super::session::GET_COST_BYTES;
@@ -24,8 +27,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use tokio::sync::SemaphorePermit;
 use tokio::time::Instant;
-use undb_engine::command::Command;
-use undb_engine::shard::{Page, Reading, ScanRequest, ShardError};
+use undb_engine::command::{Check, Command, LockHolder};
+use undb_engine::shard::{CheckBasis, Page, Reading, ScanRequest, ShardError};
 use undb_engine::{EngineError, tree::Row};
 use undb_proto::v1::ErrorCode;
 use undb_proto::{v1, wire_error};
@@ -118,17 +121,67 @@ fn get_at_once(budget: &Budget, open: &Open, get: &v1::GetRequest, now_ms: u64) 
         }
         fits && !get.no_value
     };
+    let basis = check_basis(open, get.wants_checks);
     // A panic comes again on the long way, where it costs this answer and not the session.
     let read = AssertUnwindSafe(|| open.machine.shard().try_get_where(&get.keys, now_ms, wants));
     let reading = catch_unwind(read).ok()??.ok()?;
-    (fits && !reading.needs_tick).then_some(Loaded { reading, held })
+    let is_free = reading.locked.is_none() || Freshness::of_get(get) == Freshness::Any;
+    (fits && is_free && !reading.needs_tick).then_some(Loaded { reading, held, basis })
 }
 
+/// It must be called before the read.
+fn check_basis(open: &Open, is_wanted: bool) -> Option<CheckBasis> {
+    is_wanted.then(|| open.machine.shard().check_basis(open.group.id().shard.0))
+}
+
+fn check_to_wire(check: Check) -> v1::Check {
+    let Check { start, end, is_point, count, position, shard_id, index } = check;
+    v1::Check { start, end, is_point, count, position, shard_id, index }
+}
+
+/// Sends a read that has met a lock to the leader, where it may wait.
+pub(super) fn require_leader(open: &Open) -> Result<(), v1::Error> {
+    if open.group.leads() { Ok(()) } else { Err(raft_error(open.group.not_leader())) }
+}
+
+/// A get that has met a lock.
+type LockedGet = (v1::GetRequest, Reply, LockHolder);
+
 async fn serve_gets(store: Arc<Store>, gets: Gets, freshness: Freshness) {
+    let (replica, open, deadline) = (gets.replica.clone(), gets.open.clone(), gets.deadline);
+    for locked in read_gets(&store, gets, freshness).await {
+        let gets = Gets { replica: replica.clone(), open: open.clone(), deadline, gets: Vec::new() };
+        store
+            .lifecycle
+            .tasks
+            .spawn("kv locked get", serve_locked_get(store.clone(), gets, locked, freshness));
+    }
+}
+
+async fn serve_locked_get(store: Arc<Store>, at: Gets, locked: LockedGet, freshness: Freshness) {
+    let Gets { replica, open, deadline, .. } = at;
+    let (mut waiter, mut locked) = (open.locks.waiter(Role::Reader, halfway(deadline)), Some(locked));
+    while let Some((get, mut reply, holder)) = locked.take() {
+        reply.span.phase("lock");
+        let waited = match require_leader(&open) {
+            Ok(()) => waiter.wait(holder, || Footprint::reading(get.keys.clone(), Vec::new())).await,
+            Err(error) => Err(error),
+        };
+        if let Err(error) = waited {
+            reply.tally = None;
+            return reply.send(Err(error));
+        }
+        let again = Gets { replica: replica.clone(), open: open.clone(), deadline, gets: vec![(get, reply)] };
+        locked = read_gets(&store, again, freshness).await.pop();
+    }
+}
+
+/// Answers gets, and returns those that have met a lock instead.
+async fn read_gets(store: &Arc<Store>, gets: Gets, freshness: Freshness) -> Vec<LockedGet> {
     let Gets { replica, open, deadline, gets } = gets;
     if let Err(error) = pass(&open, freshness, deadline).await {
         gets.into_iter().for_each(|(_, reply)| reply.send(Err(error.clone())));
-        return;
+        return Vec::new();
     }
     // All readings are as of the same time: what the tick covers is all that the first one met.
     let now_ms = store.host.now_ms();
@@ -149,7 +202,7 @@ async fn serve_gets(store: Arc<Store>, gets: Gets, freshness: Freshness) {
         }
     }
     if requests.is_empty() {
-        return;
+        return Vec::new();
     }
     let requests = Arc::new(requests);
     let asked = requests.clone();
@@ -174,12 +227,19 @@ async fn serve_gets(store: Arc<Store>, gets: Gets, freshness: Freshness) {
     }
     // The thread panicked: a read changes nothing, so it costs these answers and not the replica.
     answers.resize_with(replies.len(), || Err(Failure::Wire(wire_error(ErrorCode::Internal, "read failed"))));
-    for (answer, reply) in answers.into_iter().zip(replies) {
+    let mut locked = Vec::new();
+    for ((answer, reply), (get, _)) in answers.into_iter().zip(replies).zip(requests.iter()) {
         match answer {
+            Ok(Loaded { reading: Reading { locked: Some(holder), .. }, .. })
+                if freshness != Freshness::Any =>
+            {
+                locked.push((get.clone(), reply, holder));
+            }
             Ok(loaded) => loaded.answer(reply),
             Err(failure) => reply.send(Err(store.read_failed(&replica, failure))),
         }
     }
+    locked
 }
 
 /// Why a read did not succeed.
@@ -194,11 +254,13 @@ pub enum Failure {
 struct Loaded {
     reading: Reading,
     held: Permit,
+    /// Set if checks are wanted.
+    basis: Option<CheckBasis>,
 }
 
 impl Loaded {
     fn answer(self, reply: Reply) {
-        reply.send(Ok(Answer::Get(get_to_wire(self.reading))));
+        reply.send(Ok(Answer::Get(get_to_wire(self.reading, self.basis))));
         // It stands for the values until the reply does.
         drop(self.held);
     }
@@ -226,16 +288,20 @@ fn read_get(budget: &Budget, open: &Open, get: &v1::GetRequest, now_ms: u64) -> 
         }
         refusal.is_none()
     };
+    let basis = check_basis(open, get.wants_checks);
     let reading = open.machine.shard().get_where(&get.keys, now_ms, wants).map_err(Failure::Shard)?;
     match refusal {
         Some(error) => Err(Failure::Wire(error)),
-        None => Ok(Loaded { reading, held }),
+        None => Ok(Loaded { reading, held, basis }),
     }
 }
 
-fn get_to_wire(reading: Reading) -> v1::GetResponse {
+fn get_to_wire(reading: Reading, basis: Option<CheckBasis>) -> v1::GetResponse {
+    let checks = basis.map_or_else(Vec::new, |basis| {
+        reading.rows.iter().map(|row| check_to_wire(basis.of_key(&Bytes::new(), row.as_ref()))).collect()
+    });
     let record = |row: Option<Row>| v1::MaybeRecord { record: row.map(|row| row_to_wire(row, Bytes::new())) };
-    v1::GetResponse { records: reading.rows.into_iter().map(record).collect() }
+    v1::GetResponse { records: reading.rows.into_iter().map(record).collect(), checks }
 }
 
 /// Serves one scan.
@@ -248,10 +314,10 @@ pub async fn serve_scan(
     mut reply: Reply,
 ) {
     let page = scan_page(&store, &replica, &open, scan, deadline, &mut reply).await;
-    if let (Ok(page), Some(tally)) = (&page, &reply.tally) {
+    if let (Ok((page, _)), Some(tally)) = (&page, &reply.tally) {
         tally.charge(page.skipped_bytes as u64);
     }
-    let answer = page.and_then(|page| pay(page_to_wire(page), &mut reply.bytes));
+    let answer = page.and_then(|(page, check)| pay(page_to_wire(page, check), &mut reply.bytes));
     reply.send(match answer {
         Ok(page) => Ok(Answer::Scan(page)),
         Err(failure) => Err(store.read_failed(&replica, failure)),
@@ -281,16 +347,42 @@ async fn scan_page(
     scan: v1::ScanRequest,
     deadline: Instant,
     reply: &mut Reply,
-) -> Result<Page, Failure> {
-    let Reply { bytes: paid, span, outlet, .. } = reply;
-    let (freshness, consistency, sites) = (Freshness::of_scan(&scan), scan.consistency(), scan.sites());
+) -> Result<(Page, Option<Check>), Failure> {
     let request = ScanRequest {
-        range: KeyRange::from(scan.range.unwrap_or_default()),
+        range: KeyRange::from(scan.range.clone().unwrap_or_default()),
         reverse: scan.reverse,
         limit: scan.limit as usize,
         bytes_max: scan.max_bytes as usize,
         keys_only: scan.keys_only,
     };
+    let mut waiter = open.locks.waiter(Role::Reader, halfway(deadline));
+    loop {
+        let basis = check_basis(open, scan.wants_check);
+        let page = scan_once(store, replica, open, &scan, request.clone(), deadline, reply).await?;
+        let Some(holder) = page.locked.filter(|_| Freshness::of_scan(&scan) != Freshness::Any) else {
+            let check = basis.map(|basis| basis.of_page(&request, &page));
+            return Ok((page, check));
+        };
+        let passed = page.passed(&request);
+        drop(page);
+        require_leader(open).map_err(Failure::Wire)?;
+        reply.span.phase("lock");
+        let waited = waiter.wait(holder, || Footprint::reading(Vec::new(), vec![passed])).await;
+        waited.inspect_err(|_| reply.tally = None).map_err(Failure::Wire)?;
+    }
+}
+
+async fn scan_once(
+    store: &Arc<Store>,
+    replica: &Arc<Replica>,
+    open: &Arc<Open>,
+    scan: &v1::ScanRequest,
+    request: ScanRequest,
+    deadline: Instant,
+    reply: &mut Reply,
+) -> Result<Page, Failure> {
+    let Reply { bytes: paid, span, outlet, .. } = reply;
+    let (freshness, consistency, sites) = (Freshness::of_scan(scan), scan.consistency(), scan.sites());
     span.phase("barrier");
     pass(open, freshness, deadline).await.map_err(Failure::Wire)?;
     check_read(open, consistency, sites).map_err(Failure::Wire)?;
@@ -344,7 +436,7 @@ async fn read_page(
     on_thread(now_ms, open, Arc::new(read)).await.pop().unwrap_or_else(lost)
 }
 
-fn page_to_wire(page: Page) -> v1::ScanResponse {
+fn page_to_wire(page: Page, check: Option<Check>) -> v1::ScanResponse {
     let record = |row: Row| {
         let key = row.key.clone();
         row_to_wire(row, key)
@@ -352,6 +444,7 @@ fn page_to_wire(page: Page) -> v1::ScanResponse {
     v1::ScanResponse {
         records: page.rows.into_iter().map(record).collect(),
         next: page.next.unwrap_or_default(),
+        check: check.map(check_to_wire),
     }
 }
 
@@ -432,7 +525,7 @@ mod tests {
     fn a_page_that_ends_with_a_large_value_is_held_to_the_memory_for_requests() {
         let page = |len: usize| {
             let record = v1::Record { value: vec![0; len].into(), ..Default::default() };
-            v1::ScanResponse { records: vec![record], next: Bytes::new() }
+            v1::ScanResponse { records: vec![record], ..Default::default() }
         };
         let budget = Budget::new(17 << 20);
         let [mut first, mut second] = [(); 2].map(|()| budget.take(1 << 20).expect("room"));

@@ -39,8 +39,12 @@ pub fn count_by_table(answers: &[Outgoing], window: &RequestWindow) {
     for Outgoing { response, table_id, took, .. } in answers {
         match &response.result {
             Some(Answer::Error(error)) => recorder.refused(*table_id, error.code()),
-            Some(Answer::Turn(_)) => {}
-            result => recorder.served(*table_id, matches!(result, Some(Answer::Write(_))), *took),
+            Some(Answer::Turn(_) | Answer::Step(_)) => {}
+            result => recorder.served(
+                *table_id,
+                matches!(result, Some(Answer::Write(_) | Answer::Commit(_))),
+                *took,
+            ),
         }
     }
 }
@@ -149,9 +153,11 @@ pub fn size_of_answer(response: &v1::KvResponse) -> usize {
         Some(Answer::Query(query)) => {
             query.encoded_len() + query.parts.iter().map(|part| size_of_val(&part.ranges[..])).sum::<usize>()
         }
-        Some(Answer::Write(write)) => {
-            write.results.iter().map(|r| 48 + r.previous.as_ref().map_or(0, |p| p.value.len())).sum()
-        }
+        Some(
+            Answer::Write(v1::WriteResponse { results, .. })
+            | Answer::Commit(v1::CommitResponse { results, .. }),
+        ) => results.iter().map(|r| 48 + r.previous.as_ref().map_or(0, |p| p.value.len())).sum(),
+        Some(Answer::Step(step)) => 64 + step.outcome.len(),
         Some(Answer::SiteWrites(writes)) => writes.encoded_len() + size_of_val(&writes.records[..]),
         Some(Answer::Error(error)) => error.encoded_len() + size_of_val(&error.shards[..]),
         _ => 64,
@@ -243,7 +249,7 @@ mod tests {
         let put = |id: u64, len: usize| {
             let record = v1::Record { value: vec![0; len].into(), ..Default::default() };
             let records = vec![v1::MaybeRecord { record: Some(record) }];
-            let result = Some(Answer::Get(v1::GetResponse { records }));
+            let result = Some(Answer::Get(v1::GetResponse { checks: Vec::new(), records }));
             let response = v1::KvResponse { id, result, ..Default::default() };
             let bytes = size_of_answer(&response);
             let slot = Some(slots.clone().try_acquire_owned().expect("a slot"));

@@ -46,7 +46,6 @@ pub fn mark_own_write(write: &mut v1::WriteRequest, token: u64) {
 
 /// Returns true if a log entry has a write that does not come from a restore.
 pub fn has_other_write(entry: &Bytes) -> bool {
-    let is_other =
-        |action: &Action| matches!(action, Action::Write(all) if all.iter().any(|one| !one.is_local));
+    let is_other = |action: &Action| action.mutations().iter().any(|one| !one.is_local);
     command::decode(entry).is_ok_and(|entry| entry.commands.iter().any(|one| is_other(&one.command.action)))
 }

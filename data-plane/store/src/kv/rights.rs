@@ -75,6 +75,15 @@ impl Store {
             }
             Op::Get(get) => (Verb::Read, get.keys.iter().all(|key| pass.allows(Verb::Read, key))),
             Op::SiteWrites(asked) if asked.records_after.is_some() => (Verb::Read, false),
+            Op::ChangeBounds(asked) if asked.close_cut != 0 || asked.backup_lease != 0 => {
+                let range = KeyRange::from(asked.range.clone().unwrap_or_default());
+                self.allow_range(caller, Verb::Write, &range)?;
+                return self.allow_range(caller, Verb::Read, &range);
+            }
+            // Its parts have tickets of their own; see `allow_commit`.
+            Op::Commit(_) => return Ok(()),
+            Op::Validate(asked) => (Verb::Read, asked.checks.iter().all(|check| may_check(pass, check))),
+            Op::Step(_) => (Verb::Write, false),
             Op::Scan(v1::ScanRequest { range, .. })
             | Op::SiteWrites(v1::SiteWritesRequest { range, .. })
             | Op::ChangeBounds(v1::ChangeBoundsRequest { range, .. }) => {
@@ -94,6 +103,28 @@ impl Store {
             }
         };
         if is_allowed { Ok(()) } else { Err(self.deny(pass, caller.from, verb)) }
+    }
+
+    /// Refuses a user who lacks the right to any key, check or previous value of a transaction, in any of its tables.
+    pub(crate) fn allow_commit(
+        &self,
+        shown: &mut Shown,
+        commit: &v1::CommitRequest,
+    ) -> Result<(), v1::Error> {
+        for part in &commit.parts {
+            let caller = shown.caller_of_part(part)?;
+            let Some(pass) = &caller.pass else { return Ok(()) };
+            let reads = |one: &v1::Mutation| {
+                matches!(one.op, Some(v1::mutation::Op::Check(_))) && pass.allows(Verb::Read, &one.key)
+            };
+            if !part.checks.iter().all(|check| may_check(pass, check)) {
+                return Err(self.deny(pass, caller.from, Verb::Read));
+            }
+            if !part.mutations.iter().all(|one| reads(one) || may_mutate(pass, one)) {
+                return Err(self.deny(pass, caller.from, Verb::Write));
+            }
+        }
+        Ok(())
     }
 
     /// For what runs long. An end of the ticket's time does not end it: a backup of a shard may take longer.
@@ -135,6 +166,15 @@ fn may_query(pass: &Pass, range: &v1::QueryRange) -> bool {
     }
 }
 
+fn may_check(pass: &Pass, check: &v1::Check) -> bool {
+    match check.is_point {
+        true => pass.allows(Verb::Read, &check.start),
+        false => {
+            pass.allows_range(Verb::Read, &KeyRange { start: check.start.clone(), end: check.end.clone() })
+        }
+    }
+}
+
 fn may_mutate(pass: &Pass, mutation: &v1::Mutation) -> bool {
     match &mutation.op {
         Some(v1::mutation::Op::DeleteRange(delete)) => {
@@ -154,6 +194,8 @@ pub struct Shown {
     peer: Option<Peer>,
     /// By table, with the guard's generation at the last check.
     passes: HashMap<u64, (Arc<Pass>, u64)>,
+    /// The ticket that a part of a transaction showed last for each table, with its pass. Every commit repeats its tickets.
+    of_parts: HashMap<u64, (Vec<u8>, Arc<Pass>)>,
     /// Tickets that did not count, and since when.
     bad: (u32, Instant),
     /// No ticket counted at the last look, and none was shown since.
@@ -164,7 +206,15 @@ impl Shown {
     /// The ticket that opened the session counts as shown.
     pub fn new(guard: Arc<Guard>, first: Caller, peer: Option<Peer>) -> Self {
         let passes = first.pass.iter().map(|pass| (pass.ticket().table_id, (pass.clone(), 0))).collect();
-        Self { guard, first, peer, passes, bad: (0, Instant::now()), was_without: false }
+        Self {
+            guard,
+            first,
+            peer,
+            passes,
+            of_parts: HashMap::new(),
+            bad: (0, Instant::now()),
+            was_without: false,
+        }
     }
 
     pub fn is_of_user(&self) -> bool {
@@ -206,6 +256,23 @@ impl Shown {
             *checked = generation;
         }
         Ok(Caller { pass: Some(pass.clone()), from })
+    }
+
+    /// Returns who sends a part of a transaction. A ticket that still counts is not verified again.
+    fn caller_of_part(&mut self, part: &v1::TransactionPart) -> Result<Caller, v1::Error> {
+        let table_id = part.shard.as_ref().map_or(0, |shard| shard.table_id);
+        let known = self.of_parts.get(&table_id).zip(self.passes.get(&table_id));
+        let is_known =
+            known.is_some_and(|((ticket, then), (now, _))| *ticket == part.ticket && Arc::ptr_eq(then, now));
+        let ticket = if is_known { Default::default() } else { part.ticket.clone() };
+        let caller = self.caller(Some(&v1::Header { table_id, ticket, ..Default::default() }))?;
+        if let Some(pass) = caller.pass.as_ref().filter(|_| !is_known && !part.ticket.is_empty()) {
+            if self.of_parts.len() >= TABLES_MAX {
+                self.of_parts.clear();
+            }
+            self.of_parts.insert(table_id, (part.ticket.to_vec(), pass.clone()));
+        }
+        Ok(caller)
     }
 
     fn verify(&mut self, ticket: &[u8]) -> Result<Arc<Pass>, v1::Error> {

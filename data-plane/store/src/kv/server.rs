@@ -18,16 +18,22 @@ use tonic::server::NamedService;
 use undb_engine::tree::TREE_KEY_BYTES_MAX;
 use undb_guard::Caller;
 use undb_proto::v1::kv_request::Op;
-use undb_proto::v1::{KvRequest, KvRequests, Mutation, QueryPart, QueryRange, kv_server};
+use undb_proto::v1::{
+    Check, KvRequest, KvRequests, Mutation, QueryPart, QueryRange, TransactionPart, kv_server,
+};
 use undb_runtime::listen::Peer;
 use undb_runtime::rpc::{Halves, framing};
-use undb_types::VALUE_BYTES_MAX;
+use undb_types::{TRANSACTION_BYTES_MAX, TRANSACTION_RECORDS_MAX, VALUE_BYTES_MAX};
 
 const SESSION: &str = "/undb.v1.Kv/Session";
 /// The largest request, a value that replaces another of the same size, behind 1 MiB of smaller ones.
 const REQUESTS_BYTES_MAX: usize = 2 * (VALUE_BYTES_MAX + TREE_KEY_BYTES_MAX) + (2 << 20);
 /// What the parts of a message may take beside their bytes. Clients of ours send 1 MiB of small requests at most.
 const PARTS_BYTES_MAX: usize = 16 << 20;
+/// The largest transaction, with the encoding of its mutations and checks.
+const COMMIT_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + 64 * TRANSACTION_RECORDS_MAX;
+/// What the mutations and checks of transactions may take in addition. It leaves room to refuse one that is too large by name.
+const COMMIT_PARTS_BYTES_MAX: usize = TRANSACTION_RECORDS_MAX * size_of::<Mutation>() / 4 * 5;
 
 /// The server's half of the service. Clones are the same.
 #[derive(Clone)]
@@ -62,7 +68,7 @@ impl Service<http::Request<Body>> for KvServer {
                 Status::internal("the call has not passed the store's access check").into_http()
             ));
         };
-        let messages = framing::messages(request.into_body(), REQUESTS_BYTES_MAX);
+        let messages = framing::messages(request.into_body(), REQUESTS_BYTES_MAX.max(COMMIT_BYTES_MAX));
         let answers = session::begin(
             &self.store,
             peer,
@@ -84,7 +90,9 @@ pub(crate) fn room_for_held_up(request_bytes: u64) -> Halves {
 /// With what they take in memory.
 fn decode(message: Bytes) -> Result<(KvRequests, usize), Status> {
     let bytes = parts_bytes(&message);
-    if bytes > PARTS_BYTES_MAX {
+    if bytes > PARTS_BYTES_MAX
+        && bytes > PARTS_BYTES_MAX + transaction_bytes(&message).min(COMMIT_PARTS_BYTES_MAX)
+    {
         return Err(Status::resource_exhausted(format!(
             "the requests in one message need {bytes} bytes of memory in addition to their keys and values, \
              but the limit is {PARTS_BYTES_MAX}: send them in several messages"
@@ -108,16 +116,42 @@ fn parts_bytes(message: &[u8]) -> usize {
     const QUERY: u64 = 170;
     const TURN: u64 = 173;
     const GUARDED_WRITE: u64 = 174;
+    const VALIDATE: u64 = 176;
     let part = |(_, part)| size_of::<QueryPart>() + Fields(part).count() * size_of::<QueryRange>();
     let inside = |(tag, op)| match tag {
         QUERY => Fields(op).filter(|(tag, _)| *tag == 2).map(part).sum(),
         GET | TURN => Fields(op).count() * size_of::<Bytes>(),
         WRITE | GUARDED_WRITE => Fields(op).count() * size_of::<Mutation>(),
+        COMMIT | STEP => Fields(op).map(transaction_part_bytes).sum(),
+        VALIDATE => Fields(op).count() * size_of::<Check>(),
         _ => 0,
     };
     Fields(message)
         .map(|(_, request)| size_of::<KvRequest>() + Fields(request).map(inside).sum::<usize>())
         .sum()
+}
+
+const COMMIT: u64 = 175;
+const STEP: u64 = 177;
+
+/// Returns the share of transactions in `parts_bytes`.
+fn transaction_bytes(message: &[u8]) -> usize {
+    let ops = Fields(message).flat_map(|(_, request)| Fields(request));
+    ops.filter(|(tag, _)| [COMMIT, STEP].contains(tag))
+        .flat_map(|(_, op)| Fields(op))
+        .map(transaction_part_bytes)
+        .sum()
+}
+
+fn transaction_part_bytes((_, part): (u64, &[u8])) -> usize {
+    let field_bytes = |(tag, field): (u64, &[u8])| match tag {
+        1 => field.len() * size_of::<u64>(),
+        2 => size_of::<Check>(),
+        3 => size_of::<Mutation>(),
+        4 => field.len() * size_of::<u32>(),
+        _ => 0,
+    };
+    size_of::<TransactionPart>() + Fields(part).map(field_bytes).sum::<usize>()
 }
 
 /// The length-delimited fields of a protobuf message, by tag; it ends where the bytes are none.
@@ -181,6 +215,7 @@ mod tests {
             staleness_ms: 9,
             is_probe: false,
             sites: 0,
+            wants_checks: false,
         });
         let write = Op::Write(WriteRequest { mutations: vec![Mutation::default(); 5] });
         let requests = vec![request(get), KvRequest::default(), request(write)];

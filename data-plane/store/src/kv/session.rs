@@ -15,7 +15,7 @@ use super::query::{query_cost, serve_query};
 use super::read::{Reads, serve_scan};
 use super::reply::{Answers, Outlet, Reply, count_by_table, pack, queue};
 use super::seats::CallerLimits;
-use super::{turns, write};
+use super::{transaction, turns, write};
 use crate::kv::budget::{Budget, Permit};
 use crate::kv::check::{check_op, fits};
 use crate::kv::rights::Shown;
@@ -236,10 +236,10 @@ impl Session {
             }
             let cost = cost(&request);
             // Of a read the answer counts, and that from now on: thousands may be on their way.
-            let (budget, answer) = match &request.op {
-                Some(Op::Write(_) | Op::Turn(_)) => (&self.write_memory, 1),
-                _ => (&self.outlet.answers, cost),
-            };
+            let is_write =
+                matches!(request.op, Some(Op::Write(_) | Op::Turn(_) | Op::Commit(_) | Op::Step(_)));
+            let (budget, answer) =
+                if is_write { (&self.write_memory, 1) } else { (&self.outlet.answers, cost) };
             while !self.outlet.answers.has_room(answer) {
                 begun.go(&self.store);
                 message.forget_shards();
@@ -251,7 +251,7 @@ impl Session {
             }
             let mut permit = budget.take(cost);
             // A write is in memory while it waits, and each of many sessions may have one.
-            let in_memory = if matches!(request.op, Some(Op::Write(_) | Op::Turn(_))) { cost } else { 0 };
+            let in_memory = if is_write { cost } else { 0 };
             if permit.is_none()
                 && cost >= WAITS_BYTES
                 && let Some(_waiting) = self.store.intake.waiting.take(in_memory)
@@ -260,10 +260,13 @@ impl Session {
                 message.forget_shards();
                 permit = budget.take_by(cost, Instant::now() + WAITS_FOR).await;
             }
-            let over = permit.is_none();
+            // A Finish or an Ask frees the requests that hold the memory, so it is never refused.
+            let over =
+                permit.is_none() && !matches!(&request.op, Some(Op::Step(step)) if step.parts.is_empty());
             let bytes = permit.unwrap_or_else(|| budget.nothing());
             let kind = match &request.op {
-                Some(Op::Write(_)) => Kind::Write,
+                Some(Op::Write(_) | Op::Commit(_)) => Kind::Write,
+                Some(Op::Step(_)) => Kind::Step,
                 Some(Op::Scan(_)) => Kind::Scan,
                 Some(Op::Query(_)) => Kind::Query,
                 Some(Op::Turn(_)) => Kind::Turn,
@@ -297,7 +300,11 @@ impl Session {
                 reply.send(Err(v1::Error { store_is_overloaded: kind == Kind::Write, ..error }));
                 continue;
             }
-            match address {
+            let allowed = address.and_then(|()| match &request.op {
+                Some(Op::Commit(commit)) => self.store.allow_commit(shown, commit),
+                _ => Ok(()),
+            });
+            match allowed {
                 Ok(()) => self.dispatch(request, &caller, reply, &mut message, begun),
                 Err(error) => reply.send(Err(error)),
             }
@@ -337,6 +344,15 @@ impl Session {
             let serve = serve_query(self.store.clone(), header, caller.clone(), query, deadline, reply);
             self.store.lifecycle.tasks.spawn("kv query", serve);
             return;
+        }
+        if caller.pass.is_none()
+            && let Op::Step(step) = op
+        {
+            let store = self.store.clone();
+            return self.store.spawn_until_closing("kv step", async move {
+                let response = store.serve_step(&header, step, Some(&reply.outlet.writes), deadline).await;
+                reply.send(response.map(v1::kv_response::Result::Step));
+            });
         }
         let target = match message.target(&self.store, header.shard_id) {
             Ok(target) => target,
@@ -387,10 +403,20 @@ impl Session {
                     reply.send(bounds.map(v1::kv_response::Result::ChangeBounds));
                 });
             }
-            Op::Query(_) => reply.send(Err(wire_error(
+            Op::Query(_) | Op::Step(_) => reply.send(Err(wire_error(
                 ErrorCode::NotSupported,
-                "a query cannot be addressed to a single replica",
+                "this request cannot be addressed to a single replica",
             ))),
+            Op::Commit(commit) => {
+                transaction::begin_commit(&self.store, target, open, header, commit, deadline, reply)
+            }
+            Op::Validate(asked) => {
+                let (store, replica) = (self.store.clone(), target.replica.clone());
+                self.store.lifecycle.tasks.spawn("kv validate", async move {
+                    let answer = store.validate(&replica, &open, asked, deadline, &mut reply).await;
+                    reply.send(answer.map(v1::kv_response::Result::Validate));
+                });
+            }
             Op::Turn(turn) => turns::serve(&self.store, target, &open, turn, deadline, reply),
             Op::Write(write) | Op::GuardedWrite(write) => {
                 write::submit(&self.store, target, &open, write, &header, deadline, reply);
@@ -415,7 +441,9 @@ fn begin_span(kind: Kind, header: Option<&v1::Header>) -> Span {
 /// Admission control bounds the other writes. A range is deleted by a task that it does not count. A waiting turn must not
 /// keep the session from reading the commit for which it waits.
 fn needs_slot(request: &KvRequest) -> bool {
-    let Some(Op::Write(write)) = &request.op else { return !matches!(request.op, Some(Op::Turn(_))) };
+    let Some(Op::Write(write)) = &request.op else {
+        return !matches!(request.op, Some(Op::Turn(_) | Op::Commit(_) | Op::Step(_)));
+    };
     matches!(write.mutations[..], [v1::Mutation { op: Some(v1::mutation::Op::DeleteRange(_)), .. }])
 }
 
@@ -432,9 +460,23 @@ fn cost(request: &KvRequest) -> u64 {
         Some(Op::SiteWrites(asked)) => asked.keys.iter().map(|key| GET_COST_BYTES + key.len() as u64).sum(),
         Some(Op::Query(query)) => query_cost(query),
         Some(Op::ChangeBounds(asked)) => asked.keys.iter().map(|key| key.len() as u64).sum(),
+        Some(Op::Validate(asked)) => asked.checks.iter().map(check_bytes).sum(),
+        Some(Op::Commit(v1::CommitRequest { parts, .. }) | Op::Step(v1::StepRequest { parts, .. })) => {
+            parts.iter().map(part_bytes).sum()
+        }
         None => 0,
     };
     256 + bytes
+}
+
+fn check_bytes(check: &v1::Check) -> u64 {
+    (256 + check.start.len() + check.end.len()) as u64
+}
+
+/// A part is kept in several forms while it waits, which share its keys and values.
+fn part_bytes(part: &v1::TransactionPart) -> u64 {
+    let mutations: u64 = part.mutations.iter().map(|mutation| 256 + mutation_bytes(mutation)).sum();
+    4 * WRITE_COST_BYTES + mutations + part.checks.iter().map(check_bytes).sum::<u64>()
 }
 
 fn mutation_bytes(mutation: &v1::Mutation) -> u64 {

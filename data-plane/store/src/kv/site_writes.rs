@@ -97,7 +97,9 @@ impl Store {
         let mut response = v1::SiteWritesResponse {
             received_position: mark.positions.within(&range).map_or(0, |positions| positions.lowest()),
             received_ms: mark.watermark_ms,
-            next_version: next_stamp(tracking.clock, self.host.now_ms()),
+            // A prepared transaction may commit with any version above its receipt.
+            next_version: next_stamp(tracking.clock, self.host.now_ms())
+                .min(open.machine.shard().resolved().oldest_receipt.unwrap_or(u64::MAX)),
             term: tracking.link.term,
             ..Default::default()
         };

@@ -38,6 +38,7 @@ impl Freshness {
             Op::Get(get) => Self::of_get(get),
             Op::Scan(scan) => Self::of_scan(scan),
             Op::Query(query) => Self::of_query(query),
+            Op::Commit(_) | Op::Validate(_) | Op::Step(_) => Self::Now,
             Op::Write(_) | Op::GuardedWrite(_) | Op::Turn(_) | Op::ChangeBounds(_) | Op::SiteWrites(_) => {
                 Self::Now
             }

@@ -79,7 +79,7 @@ pub fn write_from_wire(
     Ok(Write::One(command))
 }
 
-fn request_id(id: v1::RequestId) -> Option<RequestId> {
+pub(super) fn request_id(id: v1::RequestId) -> Option<RequestId> {
     let v1::RequestId { client, seq, first_attempt_ms } = id;
     // IMPORTANT: the same for all attempts and all clients, or a write could be taken for one that was never tried.
     let first_attempt_ms = first_attempt_ms.saturating_sub(CLOCK_SKEW_MS);
@@ -103,7 +103,7 @@ fn delete_range(mut mutations: Vec<Mutation>, at: usize, range: &KeyRange) -> Re
     Ok(Write::DeleteRange { start, end })
 }
 
-fn mutation_from_wire(m: v1::Mutation, range: &KeyRange) -> Result<Mutation, v1::Error> {
+pub(super) fn mutation_from_wire(m: v1::Mutation, range: &KeyRange) -> Result<Mutation, v1::Error> {
     check_key(&m.key, range)?;
     let condition = m.condition.map(condition_from_wire).transpose()?;
     // An operation of a newer client arrives as none.
@@ -175,7 +175,7 @@ fn check_value_len(value: &Bytes) -> Result<(), v1::Error> {
     }
 }
 
-fn check_key_len(key: &[u8]) -> Result<(), v1::Error> {
+pub(super) fn check_key_len(key: &[u8]) -> Result<(), v1::Error> {
     match key.len() {
         0..=TREE_KEY_BYTES_MAX => Ok(()),
         len => Err(too_large(format!(
@@ -252,11 +252,21 @@ pub fn outcome_to_wire(outcome: Outcome) -> Result<v1::WriteResponse, v1::Error>
         Outcome::Rejected { code: RejectCode::NotPrimaryYet, message } => Err(not_primary(message, true)),
         Outcome::Rejected { code, message } => Err(wire_error(reject_code(code), message)),
         Outcome::TooOld { watermark_ms } => Err(too_old(watermark_ms)),
-        Outcome::Forgotten => Err(wire_error(
+        Outcome::Locked(_) => Err(super::locks::locked()),
+        // A write and a commit may have the same request id, and each can then get the outcome of the other.
+        Outcome::Committed { results, lacks_results: false, .. } => {
+            outcome_to_wire(Outcome::Applied { results: results.into_iter().map(|(_, one)| one).collect() })
+        }
+        Outcome::Conflict => Err(wire_error(ErrorCode::Conflict, "a check of the transaction does not hold")),
+        Outcome::Forgotten | Outcome::Committed { .. } => Err(wire_error(
             ErrorCode::TooOld,
             "an earlier attempt was applied, but its answer was too large to keep",
         )),
-        Outcome::Done | Outcome::Swept { .. } => {
+        Outcome::Done
+        | Outcome::Swept { .. }
+        | Outcome::Prepared { .. }
+        | Outcome::AttemptFenced
+        | Outcome::Decided(_) => {
             Err(wire_error(ErrorCode::Internal, "a write returned an unexpected outcome"))
         }
     }

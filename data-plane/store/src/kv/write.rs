@@ -35,19 +35,25 @@ pub(super) struct CheckedWrite {
 
 impl CheckedWrite {
     /// Hands the write to the shard's writer. It counts for admission control from `since` on.
-    pub fn queue(self, open: &Open, mut unanswered: UnansweredWrite, since: Instant) {
-        let Self { command, reply, deadline, turn, ends_turn, omits_versions, overdraws_from, linked } = self;
+    pub fn queue(self, open: &Open, unanswered: UnansweredWrite, since: Instant) {
+        let Self { command, mut reply, deadline, turn, ends_turn, omits_versions, overdraws_from, linked } =
+            self;
         let (grows, span) = (grows(&command), reply.span.clone());
         let after_ms = reply.order.as_ref().map_or(0, |order| order.after_ms);
         // Writes that wait for a quorum would use up the limit, and the store would refuse those of healthy shards.
         let has_quorum = !open.lacks_quorum.load(Ordering::Relaxed);
         let counted = has_quorum.then(|| reply.outlet.writes.count(since));
+        let (mut ending, unanswered) =
+            if ends_turn { (Some(Box::new(unanswered)), None) } else { (None, Some(unanswered)) };
         let answer = Box::new(move |outcome: Result<Outcome, v1::Error>| {
-            if ends_turn && outcome.is_ok() {
-                unanswered.end_turn(turn);
+            if matches!(outcome, Ok(Outcome::Locked(_))) {
+                // A split would not help, so this is no sign of an overloaded shard.
+                reply.tally = None;
+            } else if let Some(ending) = ending.as_mut().filter(|_| outcome.is_ok()) {
+                ending.end_turn(turn);
             }
             // Before the reply, so that the client's next turn does not wait for this one.
-            drop(unanswered);
+            drop(ending);
             reply.send(outcome.and_then(outcome_to_wire).and_then(|mut response| {
                 if omits_versions && response.applied {
                     response.results.iter_mut().for_each(|result| result.version = 0);
@@ -55,8 +61,18 @@ impl CheckedWrite {
                 respond(linked.as_ref(), response)
             }));
         });
-        let ticket =
-            Ticket { answer, deadline, counted, grows, overdraws_from, after_ms, omits_versions, span };
+        let ticket = Ticket {
+            answer,
+            deadline,
+            counted,
+            grows,
+            overdraws_from,
+            after_ms,
+            omits_versions,
+            span,
+            waits_for_locks: true,
+            unanswered,
+        };
         open.writer.submit(command, ticket);
     }
 }

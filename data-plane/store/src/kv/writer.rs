@@ -15,6 +15,8 @@ use crate::kv::admission::{CountedWrite, WriteAdmission};
 use crate::kv::batcher::{Batch, Batcher, Bounds, Pushed, request_of};
 use crate::kv::budget::Budget;
 use crate::kv::large::{Large, Turn};
+use crate::kv::locks::{Footprint, LockQueue, Role, halfway};
+use crate::kv::turns::UnansweredWrite;
 use crate::kv::wire::raft_error;
 use crate::kv::write_limit::CompletedEntry;
 use crate::meters::Meters;
@@ -27,12 +29,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use undb_engine::Engine;
-use undb_engine::command::{Action, Command, EntryHeader, Op, Outcome, decode_outcomes, encode};
+use undb_engine::command::{
+    Action, Command, EntryHeader, LockHolder, Op, Outcome, decode, decode_outcomes, encode,
+};
 use undb_engine::gc::Throttle;
 use undb_log::Log;
 use undb_proto::v1::ErrorCode;
 use undb_proto::{v1, wire_error};
 use undb_raft::{Group, Host, RaftError};
+use undb_runtime::Tasks;
 use undb_runtime::trace::Span;
 
 /// What a command becomes.
@@ -59,6 +64,10 @@ pub struct Ticket {
     pub omits_versions: bool,
     /// The span of the request, which is told when the command is proposed.
     pub span: Span,
+    /// A write that meets a lock is proposed again when the lock has gone. It is answered `Locked` only after half of its time.
+    pub waits_for_locks: bool,
+    /// Keeps later turns waiting until the write is answered or has met a lock.
+    pub unanswered: Option<UnansweredWrite>,
 }
 
 impl Ticket {
@@ -87,6 +96,8 @@ struct Inner {
     large: Large,
     budget: Budget,
     meters: Arc<Meters>,
+    locks: Arc<LockQueue>,
+    tasks: Tasks,
     /// What the replica was made with, and what has changed since.
     first_ttl_ms: u64,
     options: AppliedOptions,
@@ -129,6 +140,10 @@ pub struct WriterParts {
     pub budget: Budget,
     /// Counts and times.
     pub meters: Arc<Meters>,
+    /// Where writes wait for the locks of transactions.
+    pub locks: Arc<LockQueue>,
+    /// Runs the writes that wait there.
+    pub tasks: Tasks,
     /// Bounds of an entry and the queue.
     pub bounds: Bounds,
     /// Entries that wait for their commit at once.
@@ -192,6 +207,8 @@ impl Writer {
                 large: parts.large,
                 budget: parts.budget,
                 meters: parts.meters,
+                locks: parts.locks,
+                tasks: parts.tasks,
                 first_ttl_ms,
                 options,
                 in_flight_max: parts.in_flight_max,
@@ -287,25 +304,57 @@ impl Writer {
     /// One command that adds no data; answers when it is applied. Dropping it leaves
     /// the outcome unknown.
     pub async fn write(&self, command: Command, deadline: Instant) -> Answer {
+        self.write_with(command, deadline, |_| {}).await
+    }
+
+    /// The same for a command whose ticket needs other terms.
+    pub async fn write_with(
+        &self,
+        command: Command,
+        deadline: Instant,
+        adjust: impl FnOnce(&mut Ticket),
+    ) -> Answer {
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let answer = Box::new(move |answer| {
             let _gone = sender.send(answer);
         });
-        self.submit(
-            command,
-            Ticket {
-                answer,
-                deadline,
-                counted: None,
-                grows: false,
-                overdraws_from: None,
-                after_ms: 0,
-                omits_versions: false,
-                span: Span::default(),
-            },
-        );
+        let mut ticket = Ticket {
+            answer,
+            deadline,
+            counted: None,
+            grows: false,
+            overdraws_from: None,
+            after_ms: 0,
+            omits_versions: false,
+            span: Span::default(),
+            waits_for_locks: matches!(command.action, Action::Write(_)),
+            unanswered: None,
+        };
+        adjust(&mut ticket);
+        self.submit(command, ticket);
         self.pump();
         receiver.await.unwrap_or_else(|_| Err(ambiguous("the store is stopping")))
+    }
+
+    /// Proposes a write again whenever the lock that it has met is released. It does not count as load meanwhile.
+    fn retry_after_lock(self, command: Command, mut ticket: Ticket, mut holder: LockHolder) {
+        ticket.counted = None;
+        ticket.span.phase("lock");
+        self.inner.tasks.clone().spawn("kv locked write", async move {
+            let Ticket { deadline, grows, overdraws_from, after_ms, .. } = ticket;
+            let adjust = move |again: &mut Ticket| {
+                (again.grows, again.overdraws_from, again.after_ms) = (grows, overdraws_from, after_ms);
+                again.waits_for_locks = false;
+            };
+            let mut waiter = self.inner.locks.waiter(Role::Writer, halfway(deadline));
+            while waiter.wait(holder, || Footprint::of(&[], command.action.mutations())).await.is_ok() {
+                match self.write_with(command.clone(), deadline, adjust).await {
+                    Ok(Outcome::Locked(next)) => holder = next,
+                    answer => return (ticket.answer)(answer),
+                }
+            }
+            (ticket.answer)(Ok(Outcome::Locked(holder)));
+        });
     }
 
     /// Answers those whose deadline is over. Without a quorum nothing else would: the entries in flight stay.
@@ -376,7 +425,7 @@ impl Inner {
             .then(|| disk_full(whose))
     }
 
-    async fn send(&self, mut batch: Batch<Ticket>, place: &InFlight, driver_wait: Duration) {
+    async fn send(self: &Arc<Self>, mut batch: Batch<Ticket>, place: &InFlight, driver_wait: Duration) {
         let until = batch.tokens.iter().map(|t| t.deadline).max().unwrap_or_else(Instant::now);
         // An entry of deletes is not slowed. What comes meanwhile makes the next entries larger.
         if batch.tokens.iter().any(|ticket| ticket.grows) {
@@ -399,7 +448,7 @@ impl Inner {
         let expired = answer_expired(&mut batch, began);
         let Batch { commands, tokens: mut tickets, .. } = batch;
         tickets.iter().for_each(|ticket| ticket.span.phase("commit"));
-        let (count, mut answers) = (commands.len(), Vec::new());
+        let (count, mut answers, mut repeatable) = (commands.len(), Vec::new(), Vec::new());
         let mut held = self.budget.nothing();
         if !commands.is_empty() {
             self.meters.entry_commands.record(count as f64);
@@ -408,7 +457,7 @@ impl Inner {
             let header = EntryHeader { now_ms, default_ttl_ms };
             let payload = encode(header, &commands);
             drop(commands);
-            let outcome = self.propose(payload, until, turn, &mut tickets).await;
+            let outcome = self.propose(payload.clone(), until, turn, &mut tickets).await;
             // With records that were asked for these may be as large as any, and stay until each answer counts itself.
             held.settle(outcome.as_ref().map_or(0, |(_, answers)| answers.len() as u64));
             let now = Instant::now();
@@ -418,15 +467,31 @@ impl Inner {
                 self.admission.completed(CompletedEntry { shard_id, writes: count as u32, latency }, now);
             }
             answers = self.answers(outcome, count);
+            // Decoding in this rare case spares every write a copy of its command.
+            if answers.iter().any(|answer| matches!(answer, Ok(Outcome::Locked(_)))) {
+                repeatable = decode(&payload).map(|entry| entry.commands).unwrap_or_default();
+            }
         }
+        let settle = |i: usize, mut ticket: Ticket, answer: Answer| {
+            // Before the reply, so that the client's next turn does not wait for this write.
+            ticket.unanswered = None;
+            match (answer, repeatable.get(i)) {
+                (Ok(Outcome::Locked(holder)), Some(decoded)) if ticket.waits_for_locks => {
+                    Writer { inner: self.clone() }.retry_after_lock(decoded.command.clone(), ticket, holder);
+                }
+                (answer, _) => (ticket.answer)(answer),
+            }
+        };
         for (i, ticket) in place.joined() {
-            (ticket.answer)(match expired.binary_search(&i) {
-                Ok(_) => Err(not_proposed_in_time()),
-                Err(expired_before) => answers[i - expired_before].clone(),
-            });
+            match expired.binary_search(&i) {
+                Ok(_) => (ticket.answer)(Err(not_proposed_in_time())),
+                Err(expired_before) => {
+                    settle(i - expired_before, ticket, answers[i - expired_before].clone())
+                }
+            }
         }
-        for (ticket, answer) in tickets.into_iter().zip(answers) {
-            (ticket.answer)(answer);
+        for (i, (ticket, answer)) in tickets.into_iter().zip(answers).enumerate() {
+            settle(i, ticket, answer);
         }
     }
 
@@ -505,8 +570,7 @@ fn late(why: &str) -> v1::Error {
 
 /// True when a command can make the data larger; others pass when the disk is full.
 pub fn grows(command: &Command) -> bool {
-    let Action::Write(mutations) = &command.action else { return false };
-    mutations.iter().any(|m| m.op.value().is_some() || matches!(m.op, Op::Increment { .. }))
+    command.action.mutations().iter().any(|m| m.op.value().is_some() || matches!(m.op, Op::Increment { .. }))
 }
 
 /// A refusal that names the time after which another attempt makes sense.

@@ -13,7 +13,7 @@ mod tally;
 
 pub use sample::Shape;
 pub use smooth::{Counts, Smoother};
-pub use tally::{Tally, overdraws};
+pub use tally::{Tally, only_overdraws, overdraws};
 
 use crate::quota::{Limits, hot};
 use crate::replica::Replica;

@@ -43,7 +43,12 @@ impl Store {
         if Freshness::of(op) != Freshness::Now && !open.group.leads() {
             ask.role = Role::Follower;
         }
-        Tally { load, ask, is_write: matches!(op, Op::Write(_)), is_passed_on: false }
+        Tally {
+            load,
+            ask,
+            is_write: matches!(op, Op::Write(_) | Op::Commit(_) | Op::Step(_)),
+            is_passed_on: false,
+        }
     }
 
     /// Counts a page of a stream as load, and charges it to the table's quota of bytes.
@@ -71,8 +76,10 @@ impl Tally {
         if !self.load.has_limits.load(Relaxed) || (self.ask.role == Role::Leader && !open.group.leads()) {
             return Ok(());
         }
-        self.ask.grows_from = grows(op).then(|| open.machine.shard().stats().bytes);
-        self.ask.overdraws = matches!(op, Op::Write(write) if overdraws(write));
+        let shard = open.machine.shard();
+        self.ask.grows_from =
+            grows(op).then(|| shard.stats().bytes + shard.transaction_stats().prepared_bytes);
+        self.ask.overdraws = self.is_write && only_overdraws(mutations_of(op));
         let admitted = self.load.limits.lock().as_mut().map_or(Ok(()), |limits| {
             if matches!(op, Op::Write(write) if write.mutations.iter().all(is_replicated)) {
                 // The site at which these writes were made has applied the rate quotas.
@@ -132,7 +139,7 @@ impl Tally {
                 add(if is_hot { &load.hot_refused } else { &load.others_refused }, keys);
                 add(&load.others_busy, if is_busy && !is_hot { keys } else { 0 });
             }
-            Answer::Write(_) => {
+            Answer::Write(_) | Answer::Commit(_) | Answer::Step(_) => {
                 add(&load.writes, keys);
                 add(&load.written_bytes, bytes);
             }
@@ -159,16 +166,32 @@ fn grows(op: &Op) -> bool {
         Some(Replicate(replicate)) => replicate.record.as_ref().is_some_and(is_live),
         op => matches!(op, Some(Put(_) | Increment(_))),
     };
-    matches!(op, Op::Write(write) if write.mutations.iter().any(grows))
+    mutations_of(op).iter().any(grows)
+}
+
+/// Returns the mutations for this shard. Those of a transaction are in its first part.
+fn mutations_of(op: &Op) -> &[v1::Mutation] {
+    match op {
+        Op::Write(write) => &write.mutations,
+        Op::Commit(v1::CommitRequest { parts, .. }) | Op::Step(v1::StepRequest { parts, .. }) => {
+            parts.first().map_or(&[], |part| &part.mutations)
+        }
+        _ => &[],
+    }
 }
 
 /// True when all in it that may make the shard larger says that it is needed to remove more.
 pub fn overdraws(write: &v1::WriteRequest) -> bool {
+    only_overdraws(&write.mutations)
+}
+
+/// The same for the mutations of a part of a transaction.
+pub fn only_overdraws(mutations: &[v1::Mutation]) -> bool {
     use v1::mutation::Op::{Increment, Put};
     let is_plain = |m: &v1::Mutation| {
         matches!(m.op, Some(Put(v1::Put { overdraws: false, .. }) | Increment(_))) || is_replicated(m)
     };
-    !write.mutations.iter().any(is_plain)
+    !mutations.iter().any(is_plain)
 }
 
 /// Of the keys and values in an answer.
@@ -202,6 +225,11 @@ fn each_key(op: &Op, mut visit: impl FnMut(&[u8], usize)) {
         Op::Write(write) | Op::GuardedWrite(write) => {
             write.mutations.iter().for_each(|m| visit(&m.key, value_len(m)))
         }
+        Op::Commit(v1::CommitRequest { parts, .. }) | Op::Step(v1::StepRequest { parts, .. }) => {
+            parts.iter().take(1).flat_map(|part| &part.checks).for_each(|check| visit(&check.start, 0));
+            mutations_of(op).iter().for_each(|m| visit(&m.key, value_len(m)));
+        }
+        Op::Validate(asked) => asked.checks.iter().for_each(|check| visit(&check.start, 0)),
         Op::Turn(_) => {}
     }
 }

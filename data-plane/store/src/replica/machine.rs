@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use undb_engine::EngineError;
-use undb_engine::command::{self, Action, DecodedCommand, Outcomes, encode_outcomes};
+use undb_engine::command::{self, DecodedCommand, Outcomes, encode_outcomes};
 use undb_engine::shard::{AppliedEntry, Payload, Shape, Shard, ShardError, ShardSnapshot};
 use undb_engine::tree::Tree;
 use undb_proto::v1::{self, SplitEntry};
@@ -427,11 +427,8 @@ impl SnapshotSource for Source {
 fn keys_of(body: &Payload) -> Vec<Bytes> {
     let Payload::Commands(payload) = body else { return Vec::new() };
     let commands = command::decode(payload).map(|decoded| decoded.commands).unwrap_or_default();
-    let keys = commands.into_iter().flat_map(|decoded| match decoded.command.action {
-        Action::Write(mutations) => mutations,
-        _ => Vec::new(),
-    });
-    keys.map(|mutation| mutation.key).collect()
+    let mutations = commands.iter().flat_map(|decoded| decoded.command.action.mutations());
+    mutations.map(|mutation| mutation.key.clone()).collect()
 }
 
 pub fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {

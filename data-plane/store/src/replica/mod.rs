@@ -88,6 +88,10 @@ pub struct Open {
     pub writer: Writer,
     /// The turns at its keys, and the writes that wait for them.
     pub turns: crate::kv::turns::Turns,
+    /// The requests that wait for the locks of transactions.
+    pub locks: Arc<crate::kv::locks::LockQueue>,
+    /// What it is doing for transactions.
+    pub transactions: crate::kv::transaction::Activity,
     /// The read path.
     pub barrier: BarrierGate,
     /// That of reads that allow staleness.
@@ -351,6 +355,7 @@ impl Replica {
             live_bytes: stats.bytes.max(loading_bytes),
             load: self.load.said(),
             share: self.load.share(),
+            locks: open.transactions.report(),
             voters_outgoing: half(&status, 0),
             voters_incoming: half(&status, 1),
             change_pending: status.is_leader && !status.config_committed,

@@ -58,6 +58,7 @@ impl Store {
         if let Ok(open) = replica.serving() {
             let election = Duration::from_millis(self.config.raft.election_max_ms);
             answer.has_leader = open.group.leader_age().await.is_some_and(|age| age < election);
+            answer.locks = open.unfinished_transactions();
             answer.last_write_ms = open.machine.shard().now_ms();
         }
         Ok(answer)

@@ -97,7 +97,9 @@ impl Store {
         let split = parent.split_entry(heir, theirs.end)?;
         let entry = parent.entry(version + 1, range.clone(), Change::Split(split.clone()));
         self.check_heirs(&parent.open, &entry).await?;
+        let drain = parent.open.drain_transactions().await?;
         parent.propose(version + 1, range, Change::Split(split)).await?;
+        drop(drain);
         parent.expect_now(version + 1)?;
         // Followers hear of a commit with the next entry, and their heirs cannot vote before.
         let soon = tokio::time::Instant::now() + Duration::from_millis(self.config.raft.election_min_ms);
@@ -121,6 +123,7 @@ impl Store {
                     "a merge rewrites both shards, and there is not enough disk space",
                 ));
             }
+            let _drain = left.open.drain_transactions().await?;
             let right = self.fetch_frozen(left, order, authority).await?;
             let (ours, theirs) = (&left.shape.range, KeyRange::from(right.range.unwrap_or_default()));
             if !left.ends_at(&theirs.start) {
@@ -253,6 +256,7 @@ impl Leading {
             if merge_bytes(stats.keys, stats.bytes) > MERGE_BYTES_MAX {
                 return Err(too_large());
             }
+            let _drain = self.open.drain_transactions().await?;
             self.propose(frozen, self.shape.range.clone(), Change::Freeze(v1::Empty {})).await?;
         }
         self.expect_now(frozen)?;

@@ -21,6 +21,8 @@ fn submit(writer: &Writer, command: Command) -> oneshot::Receiver<Answer> {
     writer.submit(
         command,
         Ticket {
+            waits_for_locks: true,
+            unanswered: None,
             overdraws_from: None,
             after_ms: 0,
             omits_versions: false,

@@ -432,3 +432,39 @@ async fn a_session_that_has_lost_all_rights_ends_and_frees_its_seat() {
     seated(&cluster, &bob).await;
     assert_eq!(idle.ask(get(&["cart:1"])).await, Ok(()), "who has a ticket stays");
 }
+
+/// etcd#21677: a transaction asks for a previous value that its user may not read.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_needs_the_right_to_every_key_of_every_table() {
+    use crate::transactions::client::{Commit, at, caller, part, shard, writes};
+    let cluster = Cluster::start(1).await;
+    let other = shard(&cluster, (6, 21), ("", ""), &[0]).await;
+    cluster.leader().await;
+    tell(&cluster, 1, 0).await;
+    let mut session = Session::open(&cluster, &signed(ada(1))).await.expect("let in");
+    let ticket = signed(v1::Ticket { table_id: 6, ..ada(1) });
+    let read =
+        |key| v1::Mutation { return_previous: true, ..mutation(key, v1::mutation::Op::Check(v1::Empty {})) };
+    let check = |key| vec![v1::Check { start: at(key), is_point: true, ..Default::default() }];
+    let everything = vec![v1::Check { start: at("price:"), ..Default::default() }];
+    let cases = [
+        (writes(&other, vec![put("price:1", "0")]), ticket.clone(), DENIED),
+        (writes(&other, vec![read("secret")]), ticket.clone(), DENIED),
+        (part(&other, check("secret"), vec![]), ticket.clone(), DENIED),
+        (part(&other, everything, vec![]), ticket.clone(), DENIED),
+        (writes(&other, vec![put("cart:1", "0")]), signed(ada(1)), DENIED),
+        (writes(&other, vec![put("cart:1", "0")]), Bytes::new(), STALE),
+        (part(&other, check("price:1"), vec![read("price:2"), put("cart:1", "0")]), ticket, Ok(())),
+    ];
+    for (second, ticket, expected) in cases {
+        assert!(cluster.caller().get("cart:1").await.is_none());
+        let parts =
+            vec![writes(&cluster.shard, vec![put("cart:1", "0")]), v1::TransactionPart { ticket, ..second }];
+        let Commit { request, id, .. } = Commit::new(&cluster, parts);
+        let header = v1::Header { request_id: Some(id), ..header(&cluster) };
+        assert_eq!(session.show(header, Op::Commit(request.clone())).await, expected, "{request:?}");
+    }
+    assert!(caller(&cluster, &other).get("cart:1").await.is_some());
+    assert_eq!(session.ask(Op::Validate(v1::ValidateRequest { checks: check("secret") })).await, DENIED);
+    assert_eq!(session.ask(Op::Step(v1::StepRequest::default())).await, DENIED);
+}

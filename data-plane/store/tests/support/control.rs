@@ -35,6 +35,7 @@ pub struct State {
     pub trust: Option<v1::Trust>,
     /// All that heartbeats have told.
     pub refusals: Vec<v1::AuditEntry>,
+    pub purged_tables: Vec<u64>,
 }
 
 impl State {
@@ -153,6 +154,25 @@ impl Control for Service {
             undb_proto::wire_error(v1::ErrorCode::Conflict, "another voter is restarting")
         });
         Ok(Response::new(v1::CheckReplicaStopResponse { error, ..Default::default() }))
+    }
+
+    /// Answers from the reports of the leaders.
+    async fn locate_key(
+        &self,
+        request: Request<v1::LocateKeyRequest>,
+    ) -> Result<Response<v1::LocateKeyResponse>, Status> {
+        self.require_there()?;
+        let (request, state) = (request.into_inner(), self.0.state.lock());
+        let is_purged = state.purged_tables.contains(&request.table_id);
+        let reports = state.heartbeats.values().flat_map(|heartbeat| &heartbeat.replicas);
+        let shards = reports.filter(|report| report.is_leader).flat_map(|report| &report.shard);
+        let has_key = |shard: &&v1::Shard| {
+            let range = undb_types::KeyRange::from(shard.range.clone().unwrap_or_default());
+            !is_purged && shard.table_id == request.table_id && range.contains(&request.key)
+        };
+        let shard =
+            shards.filter(has_key).max_by_key(|shard| shard.epoch.map(|epoch| epoch.version)).cloned();
+        Ok(Response::new(v1::LocateKeyResponse { shard, is_purged, ..Default::default() }))
     }
 
     async fn report_intercepted(

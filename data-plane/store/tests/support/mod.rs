@@ -85,8 +85,24 @@ impl Cluster {
         disk: Disk,
         clock: impl Fn() -> Clock,
     ) -> Cluster {
+        Self::start_under(FakeControl::start().await, count, tune, disk, clock).await
+    }
+
+    /// In a cluster that stays at this level.
+    pub async fn start_at_level(count: usize, level: u32) -> Cluster {
+        let (control, clock) = (FakeControl::start().await, Clock::manual(START_MS));
+        control.state.lock().held_level = Some(level);
+        Self::start_under(control, count, |_| {}, Disk::Simulated(None), || clock.clone()).await
+    }
+
+    async fn start_under(
+        control: Arc<FakeControl>,
+        count: usize,
+        tune: fn(&mut Config),
+        disk: Disk,
+        clock: impl Fn() -> Clock,
+    ) -> Cluster {
         let dir = tempfile::tempdir().expect("tempdir");
-        let control = FakeControl::start().await;
         let table = v1::TableOptions {
             name: "t".into(),
             engine: "separated".into(),

@@ -248,6 +248,14 @@ fn loss(listed: &v1::Shard, best: Candidate<'_>, missing_entries: u64) -> String
         message +=
             &format!("; {} that may not have been acknowledged will be applied", counted(unapplied, "write"));
     }
+    if let Some(unfinished) = best.answer.locks {
+        message += &format!(
+            "; it has {} and {} of unfinished transactions, which will be resolved, and a transaction \
+             that has lost a step may be applied in part",
+            counted(unfinished.locks, "lock"),
+            counted(unfinished.records, "commit record")
+        );
+    }
     message
 }
 

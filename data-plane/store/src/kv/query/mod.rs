@@ -11,7 +11,8 @@
 
 mod shard;
 
-use super::read::{Failure, pass, tick};
+use super::locks::{Footprint, LockWaiter, Role, halfway, locked};
+use super::read::{Failure, pass, require_leader, tick};
 use super::reply::{Outlet, Reply};
 use super::site::check_read;
 use crate::kv::budget::Permit;
@@ -32,13 +33,15 @@ use undb_proto::v1::kv_response::Result as Answer;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
 use undb_rows::{Bounds, PARTS_MAX, Plan, RANGES_MAX, decode_plans};
-use undb_types::KEY_BYTES_MAX;
+use undb_types::{KEY_BYTES_MAX, KeyRange};
 
 /// Of one request; what is left goes to the end of the queue with the next.
 const BOUNDS: Bounds = Bounds { rows: 100_000, bytes: 4 << 20, examined: 200_000, examined_bytes: 64 << 20 };
 const TURN_MAX: Duration = Duration::from_millis(250);
 /// Of one request, when ticks, damage or splits come between.
 const READINGS_MAX: usize = 4;
+/// After this many readings that met locks, a request waits in only one shard, and gives up its other locked parts.
+const LOCKED_READINGS_MAX: usize = 3;
 /// What a query is counted as until it has found more.
 const COST_BYTES: u64 = 32 << 10;
 /// With its answer.
@@ -51,6 +54,32 @@ struct Part {
     open: Arc<Open>,
     ranges: Vec<v1::QueryRange>,
     tally: Tally,
+    /// Set for the one part that keeps a place among the requests that wait for locks.
+    waiter: Option<LockWaiter>,
+}
+
+impl Part {
+    /// Waits for the lock that a reading has met, if any. `may_begin` allows a part without a waiter to wait.
+    async fn await_lock(
+        &mut self,
+        trouble: Option<&Trouble>,
+        may_begin: bool,
+        until: Instant,
+    ) -> Result<(), v1::Error> {
+        let Some(Trouble::Locked(holder)) = trouble else { return Ok(()) };
+        require_leader(&self.open)?;
+        let footprint = || {
+            let (points, ranges): (Vec<_>, Vec<_>) =
+                self.ranges.iter().cloned().partition(|range| range.is_point);
+            let ranges = ranges.into_iter().map(|range| KeyRange { start: range.start, end: range.end });
+            Footprint::reading(points.into_iter().map(|point| point.start).collect(), ranges.collect())
+        };
+        match &mut self.waiter {
+            Some(waiter) => waiter.wait(*holder, footprint).await,
+            None if may_begin => self.open.locks.waiter(Role::Reader, until).wait(*holder, footprint).await,
+            None => Err(locked()),
+        }
+    }
 }
 
 /// One request, from its parts to their answers.
@@ -136,7 +165,7 @@ impl Query {
             return Err(error);
         }
         let part = if let Op::Query(mut query) = alone { query.parts.pop() } else { None };
-        Ok(Part { nth, replica, open, ranges: part.unwrap_or_default().ranges, tally })
+        Ok(Part { nth, replica, open, ranges: part.unwrap_or_default().ranges, tally, waiter: None })
     }
 
     async fn answer(mut self, reply: &mut Reply) -> Result<v1::QueryResponse, v1::Error> {
@@ -150,7 +179,8 @@ impl Query {
         // All readings are as of the same time: what a tick covers is all that the one before has met.
         let now_ms = self.store.host.now_ms();
         let paid_bytes = reply.bytes.bytes();
-        for _ in 0..READINGS_MAX {
+        let (mut readings, mut locked_readings) = (0, 0);
+        while readings < READINGS_MAX {
             // One permit for all that it holds: so a record that is larger than the budget is read when nobody else is there.
             let held = std::mem::replace(&mut reply.bytes, reply.outlet.answers.nothing());
             let (reading, held) = self.read(&reply.outlet, now_ms, held, paid_bytes).await?;
@@ -159,9 +189,22 @@ impl Query {
                 return Ok(self.response(reading));
             }
             let troubles: Vec<_> = reading.parts.into_iter().map(Result::err).collect();
+            let first_locked = troubles.iter().position(|met| matches!(met, Some(Trouble::Locked(_))));
+            *(if first_locked.is_some() { &mut locked_readings } else { &mut readings }) += 1;
+            let may_begin = locked_readings < LOCKED_READINGS_MAX;
+            if let Some(first) =
+                first_locked.filter(|_| !may_begin && self.parts.iter().all(|part| part.waiter.is_none()))
+            {
+                self.parts[first].waiter = Some(self.parts[first].open.locks.waiter(Role::Reader, until));
+            }
+            let waits = self.parts.iter_mut().zip(&troubles);
+            let waited =
+                join_all(waits.map(|(part, met)| part.await_lock(met.as_ref(), may_begin, until))).await;
             let mended =
                 join_all(self.parts.iter().zip(troubles).map(|(part, met)| self.mend(part, met))).await;
-            self.keep_parts(mended);
+            self.keep_parts(
+                waited.into_iter().zip(mended).map(|(waited, mended)| waited.and(mended)).collect(),
+            );
         }
         Err(busy("the shards of this query keep changing", 50))
     }
@@ -211,7 +254,7 @@ impl Query {
     /// After `Ok` the part is worth another reading.
     async fn mend(&self, part: &Part, trouble: Option<Trouble>) -> Result<(), v1::Error> {
         match trouble {
-            None => Ok(()),
+            None | Some(Trouble::Locked(_)) => Ok(()),
             Some(Trouble::NeedsTick) => tick(&part.open, halfway(self.deadline)).await,
             Some(Trouble::Failed { error, keys }) => {
                 if is_unreadable(&error) && self.store.mend(&part.replica, &part.open, keys).await {
@@ -257,9 +300,4 @@ fn checked_plans(request: &v1::QueryRequest) -> Result<Vec<Plan>, v1::Error> {
         ));
     }
     Ok(plans)
-}
-
-fn halfway(deadline: Instant) -> Instant {
-    let now = Instant::now();
-    now + deadline.saturating_duration_since(now) / 2
 }

@@ -5,7 +5,8 @@ use crate::kv::budget::Permit;
 use crate::kv::stale::Freshness;
 use bytes::Bytes;
 use std::time::Instant;
-use undb_engine::shard::{ShardError, Sight};
+use undb_engine::command::LockHolder;
+use undb_engine::shard::{Caveats, ShardError, Sight};
 use undb_engine::tree::entry::Entry;
 use undb_engine::tree::{Caching, DELETED_KEY_BYTES, DELETED_KEYS_MAX, Entries, Found, TreeReader};
 use undb_proto::v1;
@@ -43,8 +44,12 @@ pub struct PartRows {
 pub enum Trouble {
     /// It has met an expiry that only this store's clock knows.
     NeedsTick,
+    Locked(LockHolder),
     /// `keys`: whose values were being read.
-    Failed { error: ShardError, keys: Vec<Bytes> },
+    Failed {
+        error: ShardError,
+        keys: Vec<Bytes>,
+    },
 }
 
 /// True when all of them lie in the shard.
@@ -102,7 +107,12 @@ impl Read {
         };
         match part.open.machine.shard().read_many(now_ms, |range| fits(&part.ranges, range), run) {
             Err(error) => Err(Trouble::Failed { error, keys }),
-            Ok((_, true)) if self.freshness == Freshness::Now => Err(Trouble::NeedsTick),
+            Ok((_, Caveats { locked: Some(holder), .. })) if self.freshness != Freshness::Any => {
+                Err(Trouble::Locked(holder))
+            }
+            Ok((_, Caveats { needs_tick: true, .. })) if self.freshness == Freshness::Now => {
+                Err(Trouble::NeedsTick)
+            }
             Ok((outcomes, _)) => Ok(PartRows {
                 ranges: outcomes.into_iter().map(to_wire).collect(),
                 examined_bytes: (evaluation.spent().examined_bytes - before

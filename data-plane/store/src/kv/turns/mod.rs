@@ -25,8 +25,9 @@ use prefixes::Prefixes;
 use queue::{Changes, Event, LEASE, Status, TurnQueue, TurnRequest, WriteRequest};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
-use undb_engine::command::{Action, Op};
+use undb_engine::command::{Op, Part};
 use undb_proto::v1::{self, ErrorCode, turn_response};
 use undb_proto::wire_error;
 
@@ -39,9 +40,16 @@ pub struct Turns(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    queue: TurnQueue<Box<CheckedWrite>, Reply, Holder>,
+    queue: TurnQueue<Waiting, Reply, Holder>,
     /// Set while the task of `watch` runs.
     watched_with: Option<Arc<Meters>>,
+}
+
+/// What waits for turns.
+enum Waiting {
+    Write(Box<CheckedWrite>),
+    /// A part of a transaction. Dropping the sender refuses it.
+    Part(oneshot::Sender<UnansweredWrite>),
 }
 
 struct Holder {
@@ -56,7 +64,7 @@ impl Holder {
 }
 
 /// Makes later turns wait for a write until it is dropped.
-pub(super) struct UnansweredWrite {
+pub struct UnansweredWrite {
     open: Weak<Open>,
     /// Its number in the queue, unless it is only counted.
     number: Option<u64>,
@@ -101,17 +109,36 @@ pub(super) fn admit(open: &Arc<Open>, write: CheckedWrite) {
             since,
         );
     }
-    let keys = match &write.command.action {
-        Action::Write(mutations) => {
-            let waiting =
-                mutations.iter().filter(|one| !matches!(one.op, Op::Check | Op::Replicate(_) | Op::Mark(_)));
-            waiting.map(|mutation| mutation.key.clone()).collect()
-        }
-        Action::Tick | Action::Sweep { .. } => Vec::new(),
-    };
+    let mutations = write.command.action.mutations().iter();
+    let waiting = mutations.filter(|one| !matches!(one.op, Op::Check | Op::Replicate(_) | Op::Mark(_)));
+    let keys = waiting.map(|mutation| mutation.key.clone()).collect();
     let (id, answer_by) = (request_of(&write.command), answer_by(&write.reply, write.deadline));
     let request = WriteRequest { keys, id, turn: write.turn, answer_by };
-    change(open, |state| state.queue.write(request, Box::new(write), Instant::now()));
+    change(open, |state| state.queue.write(request, Waiting::Write(Box::new(write)), Instant::now()));
+}
+
+/// Waits for the earlier turns at the keys that a part of a transaction writes. Returns `None` if they outlast `answer_by`.
+pub(super) async fn admit_part(
+    open: &Arc<Open>,
+    part: &Part,
+    id: Option<(u64, u64)>,
+    turn: u64,
+    answer_by: Instant,
+) -> Option<UnansweredWrite> {
+    if open.turns.0.lock().queue.admit_untracked() {
+        return Some(UnansweredWrite { open: Arc::downgrade(open), number: None, ended_turn: None });
+    }
+    let (sender, passed) = oneshot::channel();
+    let request = WriteRequest { keys: part.written_keys().cloned().collect(), id, turn, answer_by };
+    change(open, |state| state.queue.write(request, Waiting::Part(sender), Instant::now()));
+    passed.await.ok()
+}
+
+/// Ends the turn with this id, unless the id is 0.
+pub(super) fn end(open: &Arc<Open>, id: u64) {
+    if id != 0 {
+        change(open, |state| state.queue.release(id, Instant::now()));
+    }
 }
 
 /// Serves a request that takes, renews or releases a turn.
@@ -186,7 +213,12 @@ fn change<T>(open: &Arc<Open>, change: impl FnOnce(&mut State) -> T) -> T {
     let mut has_released = false;
     for event in events {
         match event {
-            Event::Pass { write, number, waited } => {
+            Event::Pass { write: Waiting::Part(sender), number, .. } => {
+                let open = Arc::downgrade(open);
+                let _has_left = sender.send(UnansweredWrite { open, number: Some(number), ended_turn: None });
+            }
+            Event::Refuse(Waiting::Part(_)) | Event::Supersede(Waiting::Part(_)) => {}
+            Event::Pass { write: Waiting::Write(write), number, waited } => {
                 let mut since = write.reply.began;
                 if let Some(waited) = waited {
                     write.reply.outlet.meters.held_write_seconds.record(waited.as_secs_f64());
@@ -196,12 +228,12 @@ fn change<T>(open: &Arc<Open>, change: impl FnOnce(&mut State) -> T) -> T {
                     UnansweredWrite { open: Arc::downgrade(open), number: Some(number), ended_turn: None };
                 write.queue(open, unanswered, since);
             }
-            Event::Refuse(mut write) => {
+            Event::Refuse(Waiting::Write(mut write)) => {
                 // A split would not help, so this is no sign of an overloaded shard.
                 write.reply.tally = None;
                 write.reply.send(Err(busy("another client has a turn at the keys of this write", 1)));
             }
-            Event::Supersede(write) => {
+            Event::Supersede(Waiting::Write(write)) => {
                 write
                     .reply
                     .send(Err(wire_error(ErrorCode::DeadlineExceeded, "superseded by a later attempt")));

@@ -136,3 +136,12 @@ fn a_missed_merge_is_reported_and_the_right_half_of_a_running_merge_waits() {
     let decision = decide(vec![shard]).remove(0);
     assert_eq!((decision.report.outcome(), decision.order), (RecoveryPlanned, None));
 }
+
+#[test]
+fn the_locks_and_commit_records_of_the_survivor_are_reported() {
+    let shard = listed(1, ("", ""), 1, 3);
+    let locks = Some(v1::LockReport { locks: 2, records: 1, ..Default::default() });
+    let survivor = answered(&shard, 3, 100, |answer| answer.locks = locks);
+    let message = decide(vec![surveyed(&shard, vec![survivor])]).remove(0).report.message;
+    assert!(message.contains("2 locks and 1 commit record of unfinished transactions"), "{message}");
+}

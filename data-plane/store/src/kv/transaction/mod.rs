@@ -1,0 +1,137 @@
+//! Transactions at a store (docs/internals/transactions.md). The engine has the commands, the locks and the coordinator.
+//!
+//! ```text
+//! request.rs   the limits of a commit, and its parts as the engine takes them
+//! home.rs      drives the coordinator of each attempt
+//! step.rs      serves Prepare, Finish and Ask at a shard's leader
+//! resolve.rs   finishes commit records and resolves old locks, whichever leader began them
+//! route.rs     finds the leader for a step; peers.rs has the sessions that carry it
+//! validate.rs  repeats checks without a log entry
+//! ```
+//! ## Invariants
+//! - Finish, Ask and Forget are never refused for load, a quota or a full disk.
+//! - Only a shard that has the key of a step after applying it confirms that step.
+
+mod home;
+mod peers;
+mod request;
+mod resolve;
+mod route;
+mod step;
+mod validate;
+
+pub(super) use home::begin_commit;
+
+use super::wire::reshaping;
+use crate::control::Control;
+use crate::replica::Open;
+use foldhash::HashMap;
+use parking_lot::Mutex;
+use std::sync::{Arc, OnceLock};
+use tokio::sync::Semaphore;
+use undb_engine::command::AttemptId;
+use undb_proto::v1;
+
+/// The most questions for a key's shard that a store asks cluster control at once.
+const LOOKUPS_MAX: usize = 4;
+
+type Answer<T = ()> = Result<T, v1::Error>;
+
+/// What the transactions of a store share.
+pub struct Transactions {
+    peers: peers::Peers,
+    /// The leaders that were found on another store than a hint named first, by shard. Leaf lock.
+    leaders: Mutex<HashMap<u64, u64>>,
+    control: OnceLock<Arc<Control>>,
+    lookups: Semaphore,
+}
+
+impl Default for Transactions {
+    fn default() -> Self {
+        let (peers, leaders, control) = Default::default();
+        Self { peers, leaders, control, lookups: Semaphore::new(LOOKUPS_MAX) }
+    }
+}
+
+/// What a replica is doing for transactions. Nothing in it is needed for safety. Leaf lock.
+#[derive(Default)]
+pub struct Activity(Mutex<ActivityState>);
+
+#[derive(Default)]
+struct ActivityState {
+    /// The attempts of this home that some task is working on. An attempt maps to true while it may still commit.
+    driven: HashMap<AttemptId, bool>,
+    /// The commit records whose participants have all confirmed. They stay in `driven` until they are dropped.
+    forgettable: Vec<AttemptId>,
+    /// The commands in flight that may create a lock or a commit record.
+    proposals: usize,
+    /// The splits and merges that wait for the shard's transactions to end.
+    drains: usize,
+    report: Option<v1::LockReport>,
+}
+
+impl Activity {
+    /// Returns the old locks and commit records for a heartbeat.
+    pub fn report(&self) -> Option<v1::LockReport> {
+        self.0.lock().report
+    }
+
+    fn refuse_if_draining(&self) -> Answer {
+        if self.0.lock().drains > 0 { Err(reshaping()) } else { Ok(()) }
+    }
+
+    /// Counts a command that may create a lock or a commit record, unless a split or a merge is waiting.
+    fn begin_proposal(&self) -> Answer<Proposal<'_>> {
+        let mut state = self.0.lock();
+        if state.drains > 0 {
+            return Err(reshaping());
+        }
+        state.proposals += 1;
+        Ok(Proposal(self))
+    }
+}
+
+struct Proposal<'a>(&'a Activity);
+
+impl Drop for Proposal<'_> {
+    fn drop(&mut self) {
+        self.0.0.lock().proposals -= 1;
+    }
+}
+
+/// Marks an attempt as driven by one task, until it is dropped.
+struct DrivenAttempt {
+    open: Arc<Open>,
+    /// It is `None` once the attempt has been handed over to be forgotten.
+    id: Option<AttemptId>,
+}
+
+impl DrivenAttempt {
+    /// Returns `None` if another task drives the attempt.
+    fn claim(open: &Arc<Open>, id: AttemptId, may_commit: bool) -> Option<Self> {
+        let mut state = open.transactions.0.lock();
+        if state.driven.contains_key(&id) {
+            return None;
+        }
+        state.driven.insert(id, may_commit);
+        Some(Self { open: open.clone(), id: Some(id) })
+    }
+
+    /// From now on, Ask is answered from the log.
+    fn end_pending(&self) {
+        self.open.transactions.0.lock().driven.extend(self.id.map(|id| (id, false)));
+    }
+
+    /// Queues the commit record to be dropped.
+    fn forget(mut self) {
+        self.open.transactions.0.lock().forgettable.extend(self.id.take());
+    }
+}
+
+impl Drop for DrivenAttempt {
+    fn drop(&mut self) {
+        if let Some(id) = &self.id {
+            self.open.transactions.0.lock().driven.remove(id);
+        }
+    }
+}

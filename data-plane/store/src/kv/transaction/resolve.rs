@@ -1,0 +1,238 @@
+//! Ends the transactions that a shard holds, whichever leader began them.
+//!
+//! One loop looks at the shards that have changed or have unfinished transactions, so an idle shard costs nothing.
+
+use super::route::Route;
+use super::{Answer, DrivenAttempt};
+use crate::control::Control;
+use crate::kv::writer::busy;
+use crate::replica::Open;
+use crate::store::Store;
+use bytes::Bytes;
+use foldhash::HashMap;
+use futures::future::join_all;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+use undb_engine::command::{LockId, Outcome, TransactionCommand};
+use undb_engine::shard::LockInfo;
+use undb_engine::transaction::Completion;
+use undb_proto::v1;
+
+const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+/// A leader asks for the fate of a lock that it has held for this long.
+const ASK_AFTER: Duration = Duration::from_secs(1);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A split or a merge keeps new transactions out for at most this long.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+const DRAIN_INTERVAL: Duration = Duration::from_millis(2);
+
+/// What the loop remembers of a shard with unfinished transactions.
+#[derive(Default)]
+struct Watched {
+    locks: HashMap<LockId, WatchedLock>,
+    /// The stamp of the oldest commit record, and since when it has been the oldest.
+    oldest_record: Option<(u64, Instant)>,
+}
+
+struct WatchedLock {
+    since: Instant,
+    /// The task that resolves the lock holds a clone.
+    resolver: Arc<()>,
+}
+
+/// Returns all locks and commit records of a replica, without ages.
+fn unfinished(open: &Open) -> Option<v1::LockReport> {
+    let stats = open.machine.shard().transaction_stats();
+    let (locks, records) = (stats.locks as u64, stats.commit_records as u64);
+    (locks + records > 0).then(|| v1::LockReport { locks, records, ..Default::default() })
+}
+
+/// Keeps new locks and commit records out of a shard until it is dropped.
+pub struct Drain<'a>(&'a Open);
+
+impl Drop for Drain<'_> {
+    fn drop(&mut self) {
+        self.0.transactions.0.lock().drains -= 1;
+    }
+}
+
+impl Open {
+    /// Returns the counts of its locks and commit records, if it has any.
+    pub fn unfinished_transactions(&self) -> Option<v1::LockReport> {
+        unfinished(self)
+    }
+
+    /// Waits until the shard has neither locks nor commit records, so that it can be split or merged.
+    pub async fn drain_transactions(&self) -> Answer<Drain<'_>> {
+        self.transactions.0.lock().drains += 1;
+        let (drain, until) = (Drain(self), Instant::now() + DRAIN_TIMEOUT);
+        loop {
+            let proposals = self.transactions.0.lock().proposals;
+            if proposals == 0 && !self.machine.shard().has_transactions() {
+                return Ok(drain);
+            }
+            // Keeping new transactions out does not help against one that is stuck.
+            if Instant::now() >= until || self.transactions.report().is_some() {
+                return Err(busy("the shard has unfinished transactions; see `undb explain shard`", 200));
+            }
+            self.forget_records().await;
+            tokio::time::sleep(DRAIN_INTERVAL).await;
+        }
+    }
+
+    /// Drops the commit records whose participants have all confirmed. After a failure they are completed again.
+    async fn forget_records(&self) {
+        let attempts = std::mem::take(&mut self.transactions.0.lock().forgettable);
+        if attempts.is_empty() {
+            return;
+        }
+        let forget = TransactionCommand::Forget(attempts.clone());
+        let _is_applied = self.writer.write(forget.into(), Instant::now() + WRITE_TIMEOUT).await;
+        let mut state = self.transactions.0.lock();
+        for attempt in &attempts {
+            state.driven.remove(attempt);
+        }
+    }
+}
+
+impl Store {
+    /// The loop.
+    pub(crate) async fn resolve_transactions(self: Arc<Self>, control: Arc<Control>) {
+        self.transactions.control.get_or_init(|| control);
+        let (changed, mut watched) = (self.changed(), HashMap::<u64, Watched>::default());
+        let meters = &self.meters.transactions;
+        while self.lifecycle.closing.run_until_cancelled(tokio::time::sleep(LOOK_INTERVAL)).await.is_some() {
+            for shard_id in changed.take() {
+                if self.serving(shard_id).is_some_and(|open| open.machine.shard().has_transactions()) {
+                    watched.entry(shard_id).or_default();
+                }
+            }
+            let (mut locks, mut records, mut oldest) = (0, 0, Duration::ZERO);
+            watched.retain(|shard_id, watched| {
+                let Some(open) = self.serving(*shard_id) else { return false };
+                let all = unfinished(&open);
+                let report = match all.filter(|_| open.group.leads()) {
+                    Some(all) => self.look(&open, watched, all),
+                    None => {
+                        *watched = Watched::default();
+                        None
+                    }
+                };
+                (locks, records) =
+                    (locks + all.map_or(0, |all| all.locks), records + all.map_or(0, |all| all.records));
+                oldest = watched.locks.values().map(|lock| lock.since.elapsed()).fold(oldest, Duration::max);
+                let mut state = open.transactions.0.lock();
+                let has_forgettable = !state.forgettable.is_empty();
+                let has_news = std::mem::replace(&mut state.report, report) != report;
+                drop(state);
+                if has_news {
+                    self.shards.notes.note(*shard_id);
+                }
+                if has_forgettable {
+                    self.spawn_until_closing("forget commits", async move { open.forget_records().await });
+                }
+                all.is_some()
+            });
+            meters.locks.set(locks as f64);
+            meters.commit_records.set(records as f64);
+            meters.oldest_lock_seconds.set(oldest.as_secs_f64());
+        }
+        self.transactions.peers.close();
+    }
+
+    /// Runs a task that is dropped when the store's sessions end.
+    pub(in crate::kv) fn spawn_until_closing(
+        &self,
+        name: &str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let closing = self.lifecycle.closing.clone();
+        self.lifecycle.tasks.spawn(name, async move {
+            closing.run_until_cancelled(task).await;
+        });
+    }
+
+    /// Starts what a leader owes its locks and commit records. Returns a report if any of them is old.
+    fn look(
+        self: &Arc<Self>,
+        open: &Arc<Open>,
+        watched: &mut Watched,
+        all: v1::LockReport,
+    ) -> Option<v1::LockReport> {
+        let (now, records) = (Instant::now(), open.machine.shard().commit_records());
+        for record in &records {
+            if let Some(driven) = DrivenAttempt::claim(open, record.attempt, false) {
+                let (store, completion) = (self.clone(), Completion::new((**record).clone()));
+                self.spawn_until_closing("complete commit", async move {
+                    store.complete(driven, completion).await
+                });
+            }
+        }
+        let stamp = records.iter().map(|record| record.stamp).min();
+        if watched.oldest_record.map(|(oldest, _)| oldest) != stamp {
+            watched.oldest_record = stamp.map(|stamp| (stamp, now));
+        }
+        let (mut before, mut oldest) = (std::mem::take(&mut watched.locks), None::<(Duration, Bytes)>);
+        for lock in open.machine.shard().locks() {
+            let known = before
+                .remove(&lock.id)
+                .unwrap_or_else(|| WatchedLock { since: now, resolver: Arc::default() });
+            let (id, age) = (lock.id, now - known.since);
+            if age >= ASK_AFTER {
+                oldest = oldest.max(Some((age, lock.attempt.home.clone())));
+                if Arc::strong_count(&known.resolver) == 1 {
+                    let (store, open, resolver) = (self.clone(), open.clone(), known.resolver.clone());
+                    self.spawn_until_closing("resolve lock", async move {
+                        // After a failure, the next look starts another task.
+                        let _is_resolved = store.resolve(&open, lock, resolver).await;
+                    });
+                }
+            }
+            watched.locks.insert(id, known);
+        }
+        let Some((age, home)) = oldest else {
+            let is_old = watched.oldest_record.is_some_and(|(_, since)| now - since >= ASK_AFTER);
+            return is_old.then_some(v1::LockReport { locks: 0, ..all });
+        };
+        let v1::ShardAddress { table_id, shard_id, .. } = Route::decode(home).unwrap_or_default().address;
+        let oldest_lock_ms = age.as_secs() * 1000;
+        Some(v1::LockReport { oldest_lock_ms, home_table_id: table_id, home_shard_id: shard_id, ..all })
+    }
+
+    /// Asks the anchor's owner for the fate of a lock, and finishes it.
+    async fn resolve(self: &Arc<Self>, open: &Arc<Open>, lock: LockInfo, resolver: Arc<()>) -> Answer {
+        let anchor = lock.attempt.anchor;
+        let route = Route { key: anchor.clone(), ..Route::decode(lock.attempt.home).unwrap_or_default() };
+        let ask = TransactionCommand::Ask { lock: lock.id, anchor };
+        // The loop drops its clone when the lock is gone, or when this replica no longer leads.
+        let commit = match self.deliver(route, ask.into(), || Arc::strong_count(&resolver) > 1).await? {
+            Some(Outcome::Decided(commit)) => commit,
+            Some(_) => return Ok(()),
+            None => {
+                tracing::warn!(group = %open.group.id(), "aborting a prepared part whose home's table was purged");
+                None
+            }
+        };
+        let finish = TransactionCommand::Finish { lock: lock.id, commit };
+        open.writer.write(finish.into(), Instant::now() + WRITE_TIMEOUT).await?;
+        self.meters.transactions.resolved_locks.increment(1);
+        Ok(())
+    }
+
+    /// Finishes the parts of a commit record for as long as this replica leads, and then queues the record to be dropped.
+    pub(super) async fn complete(self: &Arc<Self>, driven: DrivenAttempt, mut completion: Completion) {
+        let open = &driven.open;
+        let is_current = || self.serving(open.group.id().shard.0).is_some_and(|now| Arc::ptr_eq(&now, open));
+        let mut finishes = Vec::new();
+        for (participant, finish) in completion.finishes() {
+            let route = Route::decode(participant.address).unwrap_or_default();
+            let delivery = self.deliver(route, finish, || open.group.leads() && is_current());
+            finishes.push(async move { delivery.await.map(|_| participant.part) });
+        }
+        join_all(finishes).await.into_iter().flatten().for_each(|part| completion.confirm(part));
+        if completion.forgettable().is_some() {
+            driven.forget();
+        }
+    }
+}

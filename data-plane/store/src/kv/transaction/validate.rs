@@ -1,0 +1,62 @@
+//! Repeats the checks of a read-only transaction, without a log entry.
+
+use super::Answer;
+use super::request::{check_from_wire, check_records, checked_records};
+use crate::kv::locks::{Footprint, Role, halfway};
+use crate::kv::read::{pass, tick};
+use crate::kv::reply::Reply;
+use crate::kv::site::check_read;
+use crate::kv::stale::Freshness;
+use crate::replica::{Open, Replica};
+use crate::store::Store;
+use std::sync::Arc;
+use tokio::time::Instant;
+use undb_engine::command::Check;
+use undb_engine::shard::Validity;
+use undb_proto::v1::validate_response::Verdict;
+use undb_proto::v1::{self, Consistency, SiteRule};
+
+impl Store {
+    /// Serves a `ValidateRequest`.
+    pub(in crate::kv) async fn validate(
+        self: &Arc<Self>,
+        replica: &Arc<Replica>,
+        open: &Arc<Open>,
+        asked: v1::ValidateRequest,
+        deadline: Instant,
+        reply: &mut Reply,
+    ) -> Answer<v1::ValidateResponse> {
+        check_records(checked_records(&asked.checks))?;
+        let (shape, shard_id) = (replica.shape(), replica.id.shard.0);
+        let checks = asked.checks.iter().map(|check| check_from_wire(check, &shape.range));
+        let checks: Arc<[Check]> = checks.collect::<Answer<_>>()?;
+        pass(open, Freshness::Now, deadline).await?;
+        check_read(open, Consistency::Linearizable, SiteRule::Writable)?;
+        let (now_ms, mut has_ticked) = (self.host.now_ms(), false);
+        let mut waiter = open.locks.waiter(Role::Reader, halfway(deadline));
+        let validity = loop {
+            let has_ranges = checks.iter().any(|check| !check.is_point);
+            let turn = if has_ranges { Some(self.scan_turn(&reply.outlet, deadline).await?) } else { None };
+            let (machine, all) = (open.machine.clone(), checks.clone());
+            let validate = move || machine.shard().validate(shard_id, &all, now_ms);
+            let found = self.read_on_thread(replica, open, validate).await?;
+            drop(turn);
+            if let Some(holder) = found.locked {
+                waiter
+                    .wait(holder, || Footprint::of_checks(&checks))
+                    .await
+                    .inspect_err(|_| reply.tally = None)?;
+            } else if found.needs_tick && !std::mem::replace(&mut has_ticked, true) {
+                tick(open, deadline).await?;
+            } else {
+                break found.validity;
+            }
+        };
+        let (verdict, changed) = match validity {
+            Validity::Unchanged => (Verdict::Unchanged, 0),
+            Validity::Unknown => (Verdict::Unknown, 0),
+            Validity::Changed(index) => (Verdict::Changed, index),
+        };
+        Ok(v1::ValidateResponse { verdict: verdict.into(), changed })
+    }
+}

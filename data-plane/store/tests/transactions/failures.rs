@@ -1,0 +1,149 @@
+//! Transactions whose home or participant fails, and messages that arrive late.
+
+use super::client::{Commit, add, caller, leader, number, settled, shard, two_shards, unfinished, writes};
+use super::gate::{Gate, Point};
+use crate::support::Cluster;
+use undb_proto::v1::commit_response::Outcome;
+use undb_proto::v1::kv_response::Result as Answer;
+use undb_proto::v1::{self, ErrorCode};
+
+fn transfer(cluster: &Cluster, home: &v1::Shard, participant: &v1::Shard) -> Commit {
+    Commit::new(cluster, vec![writes(home, vec![add("a", -1)]), writes(participant, vec![add("x", 1)])])
+}
+
+async fn crash_at(point: Point, victim: usize) {
+    let (mut cluster, home, participant) = two_shards().await;
+    let gate = Gate::start(&cluster, &participant, point).await;
+    let commit = transfer(&cluster, &home, &gate.shard);
+    let first = commit.begin(cluster.nodes[0].store_id);
+    gate.reached().await;
+    cluster.crash(victim, point as u64).await;
+    cluster.up(victim).await.expect("started");
+    gate.open();
+    first.await.expect("no panic");
+    let case = format!("store {victim} at {point:?}");
+    let balances = async || (number(&cluster, &home, "a").await, number(&cluster, &participant, "x").await);
+    let found = balances().await;
+    let was_decided = matches!(point, Point::BeforeFinish | Point::AfterFinish);
+    assert!(found == (-1, 1) || (found == (0, 0) && !was_decided), "{case}: {found:?}");
+    assert_eq!(commit.outcome().await, Ok(Outcome::Committed), "{case}");
+    settled(&cluster, 0, &home).await;
+    settled(&cluster, 1, &participant).await;
+    assert_eq!(balances().await, (-1, 1), "{case}");
+}
+
+const POINTS: [Point; 4] =
+    [Point::BeforePrepare, Point::AfterPrepare, Point::BeforeFinish, Point::AfterFinish];
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_home_that_crashes_at_any_step_commits_exactly_once() {
+    futures::future::join_all(POINTS.map(|point| crash_at(point, 0))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_participant_that_crashes_at_any_step_applies_its_part_exactly_once() {
+    futures::future::join_all(POINTS.map(|point| crash_at(point, 1))).await;
+}
+
+/// tidb#43540 and tikv#1649: a Prepare is delivered after its transaction has ended.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_late_prepare_applies_nothing_and_its_lock_goes_without_a_client() {
+    let (cluster, home, participant) = two_shards().await;
+    let gate = Gate::start(&cluster, &participant, Point::BeforePrepare).await;
+    gate.open();
+    assert_eq!(transfer(&cluster, &home, &gate.shard).outcome().await, Ok(Outcome::Committed));
+    settled(&cluster, 1, &participant).await;
+    gate.repeat_prepares().await;
+    assert_eq!(unfinished(&cluster, 1, &participant).await.map(|report| report.locks), Some(1));
+    settled(&cluster, 1, &participant).await;
+    assert_eq!(number(&cluster, &participant, "x").await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_next_leader_of_the_home_resolves_locks_without_the_control_plane() {
+    let case = async |point: Point, expected: i64| {
+        let mut cluster = Cluster::start(3).await;
+        let (home, old) = (cluster.shard.clone(), cluster.leader().await);
+        let other = (old + 1) % 3;
+        let participant = shard(&cluster, (6, 22), ("", ""), &[other]).await;
+        let gate = Gate::start(&cluster, &participant, point).await;
+        cluster.control.state.lock().is_away = true;
+        transfer(&cluster, &home, &gate.shard).begin(cluster.nodes[old].store_id);
+        gate.reached().await;
+        cluster.crash(old, 1).await;
+        assert_eq!(number(&cluster, &participant, "x").await, expected, "{point:?}");
+        assert_eq!(number(&cluster, &home, "a").await, -expected, "{point:?}");
+        gate.open();
+        settled(&cluster, other, &home).await;
+    };
+    tokio::join!(case(Point::AfterPrepare, 0), case(Point::BeforeFinish, 1));
+}
+
+/// tidb#21355.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_home_that_stops_with_its_decision_proposed_reports_no_failure_and_aborts_nothing() {
+    let mut cluster = Cluster::start(3).await;
+    let home = shard(&cluster, (6, 21), ("", "m"), &[0, 1]).await;
+    let participant = shard(&cluster, (6, 22), ("m", ""), &[2]).await;
+    let gate = Gate::start(&cluster, &participant, Point::AfterPrepare).await;
+    let (old, commit) = (leader(&cluster, &home).await, transfer(&cluster, &home, &gate.shard));
+    let store = cluster.nodes[old].store_id;
+    let first = commit.begin(store);
+    gate.reached().await;
+    cluster.crash(1 - old, 1).await;
+    gate.open();
+    let is_proposed =
+        |report: &&v1::ReplicaReport| report.last_index > report.committed_index || !report.is_leader;
+    cluster.control.wait("Decide", |state| state.report(store, 21).filter(is_proposed).map(drop)).await;
+    cluster.crash(old, 2).await;
+    match first.await.expect("no panic") {
+        None => {}
+        Some(Err(error)) => {
+            let unknown = [ErrorCode::Ambiguous, ErrorCode::DeadlineExceeded, ErrorCode::NotLeader];
+            assert!(unknown.contains(&error.code()), "{error:?}");
+        }
+        Some(Ok(answer)) => assert!(!matches!(answer, Answer::Commit(_)), "{answer:?}"),
+    }
+    for i in 0..2 {
+        cluster.up(i).await.expect("started");
+    }
+    assert_eq!(commit.outcome().await, Ok(Outcome::Committed));
+    assert_eq!((number(&cluster, &home, "a").await, number(&cluster, &participant, "x").await), (-1, 1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_lock_is_reported_with_its_home_and_goes_when_that_table_is_purged() {
+    let mut cluster = Cluster::start(2).await;
+    let home = shard(&cluster, (6, 21), ("", ""), &[0]).await;
+    let participant = shard(&cluster, (7, 22), ("", ""), &[1]).await;
+    let gate = Gate::start(&cluster, &participant, Point::AfterPrepare).await;
+    transfer(&cluster, &home, &gate.shard).begin(cluster.nodes[0].store_id);
+    gate.reached().await;
+    cluster.crash(0, 1).await;
+    let store = cluster.nodes[1].store_id;
+    let report = cluster.control.wait("the lock", |state| state.report(store, 22)?.locks).await;
+    assert_eq!((report.locks, report.home_table_id, report.home_shard_id), (1, 6, 21));
+    cluster.control.state.lock().purged_tables.push(6);
+    assert!(caller(&cluster, &participant).get("x").await.is_none());
+    let is_clean = |report: &&v1::ReplicaReport| report.locks.is_none();
+    cluster.control.wait("no lock", |state| state.report(store, 22).filter(is_clean).map(drop)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_participant_that_is_recovered_by_force_reports_its_lock_and_then_finishes_it() {
+    let (mut cluster, home, participant) = two_shards().await;
+    let gate = Gate::start(&cluster, &participant, Point::BeforeFinish).await;
+    assert_eq!(transfer(&cluster, &home, &gate.shard).outcome().await, Ok(Outcome::Committed));
+    cluster.crash(0, 1).await;
+    let request = v1::ForceReplicaRequest {
+        authority: cluster.authority(cluster.nodes[1].store_id),
+        shard_id: participant.shard_id,
+        replica_id: participant.replicas[0].replica_id,
+        order: Some(v1::ForceOrder { generation: 1, shard: Some(participant.clone()), widest: None }),
+    };
+    let answer = cluster.admin(1).force_replica(request).await.expect("an answer").into_inner();
+    assert_eq!((answer.error, answer.locks.map(|report| report.locks)), (None, Some(1)));
+    cluster.up(0).await.expect("started");
+    assert_eq!(number(&cluster, &participant, "x").await, 1);
+    settled(&cluster, 0, &home).await;
+}
