@@ -282,7 +282,7 @@ impl Session {
                 began: message.received,
                 tally: None,
                 order: None,
-                span: begin_span(kind, request.header.as_ref()),
+                span: begin_span(kind, &request),
             };
             // Before any refusal, because later requests may rely on this one to name the cluster.
             let address = message.check_store(&self.store, request.header.as_ref().unwrap_or(&NO_HEADER));
@@ -430,9 +430,10 @@ impl Session {
 }
 
 /// Continues the client's trace, if the request carries a sampled one.
-fn begin_span(kind: Kind, header: Option<&v1::Header>) -> Span {
-    let Some(header) = header else { return Span::default() };
-    let span = Span::follow("store", kind.name(), &header.traceparent);
+fn begin_span(kind: Kind, request: &KvRequest) -> Span {
+    let Some(header) = &request.header else { return Span::default() };
+    let name = if matches!(request.op, Some(Op::Commit(_))) { "commit" } else { kind.name() };
+    let span = Span::follow("store", name, &header.traceparent);
     span.number("undb.shard.id", header.shard_id);
     span.number("undb.store.id", header.store_id);
     span
