@@ -4,8 +4,41 @@ use crate::{HarnessError, Result};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+/// A complete response.
+#[derive(Debug)]
+pub struct HttpResponse {
+    pub status: u16,
+    head: String,
+    pub body: String,
+}
+
+impl HttpResponse {
+    /// Returns the value of a header, whose name is given in lower case.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (head, body) = text.split_once("\r\n\r\n")?;
+        let response =
+            Self { status: head.split(' ').nth(1)?.parse().ok()?, head: head.into(), body: body.into() };
+        // A killed server can cut a response short.
+        response.header("content-length").is_none_or(|len| len == body.len().to_string()).then_some(response)
+    }
+}
+
 /// Sends a request such as `GET /readyz` with an optional JSON body. Returns the response's body if its status is 2xx.
 pub async fn http(address: &str, request: &str, json: &str) -> Result<String> {
+    match http_response(address, request, json).await? {
+        HttpResponse { status: 200..300, body, .. } => Ok(body),
+        HttpResponse { head, body, .. } => {
+            Err(HarnessError::Other(format!("{request} at {address}: {head}\n\n{body}")))
+        }
+    }
+}
+
+/// Like [`http`], but returns a response with any status.
+pub async fn http_response(address: &str, request: &str, json: &str) -> Result<HttpResponse> {
     let exchange = async {
         let mut stream = TcpStream::connect(address).await?;
         // With HTTP/1.0, the response is not chunked, and ends with the connection.
@@ -17,9 +50,6 @@ pub async fn http(address: &str, request: &str, json: &str) -> Result<String> {
         stream.read_to_string(&mut response).await.map(|_| response)
     };
     let response = exchange.await.map_err(HarnessError::io(format!("{request} at {address}")))?;
-    let is_success = response.split(' ').nth(1).is_some_and(|status| status.starts_with('2'));
-    match response.split_once("\r\n\r\n") {
-        Some((_, body)) if is_success => Ok(body.into()),
-        _ => Err(HarnessError::Other(format!("{request} at {address}: {response}"))),
-    }
+    HttpResponse::parse(&response)
+        .ok_or_else(|| HarnessError::Other(format!("{request} at {address}: {response:?}")))
 }

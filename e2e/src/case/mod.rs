@@ -86,8 +86,10 @@ impl From<TimedOut> for Failure {
 /// A case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Case {
-    /// Combines the workloads, operations and faults that the seed chooses, at one to three sites. Checks every value, copy and backup against a model
+    /// Combines the workloads, operations and faults that the seed chooses, at one to three sites. Checks every value, copy and backup against a model. Needs Go
     Chaos,
+    /// Runs transfers, write skew and phantoms through every interface while stores, the proxy and the control plane are killed. Checks the histories with Porcupine, that restores are consistent cuts, and how long locks outlive a killed store. Needs Go
+    Transactions,
     /// Kills a process with SIGKILL every 1-3 s under writes, with some shards quiescent. Checks that no acknowledged write is lost and the history is linearizable
     Kill9,
     /// Pauses leaders for longer than their lease while others write, and reads from them as they resume. Checks that no lease read or read-index read is stale
@@ -130,7 +132,7 @@ pub enum Case {
     RedisBusy,
     /// Sends random commands to redis-server and to the proxy, and compares the replies
     RedisDiff,
-    /// Runs 10,000 jobs each with Celery and BullMQ (fewer if --seconds is below 60) through two proxies, while stores and a proxy are killed. Checks that no acknowledged job is lost. Needs pip and npm
+    /// Runs 10,000 jobs each with Celery, BullMQ and Sidekiq (fewer if --seconds is below 60) through two proxies, while stores and a proxy are killed. Checks that no acknowledged job is lost. Needs pip, npm and Sidekiq
     RedisJobs,
     /// Runs Redis's own tests, from Debian's source package, against the proxy. Counts passed, failed and unsupported tests
     RedisSuite,
@@ -223,6 +225,7 @@ impl Case {
     pub async fn run(self, run: Run, options: &Options) -> Result<String, Failure> {
         match self {
             Case::Chaos => chaos::run(run, &options.chaos).await,
+            Case::Transactions => chaos::transactions::run(run).await,
             Case::Kill9 => kill9::run(run).await,
             Case::Frozen => frozen::run(run).await,
             Case::Import => import::run(run).await,

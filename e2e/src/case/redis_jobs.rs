@@ -1,12 +1,13 @@
-//! Celery and BullMQ run jobs through two proxies, while the stores and one of the proxies are killed with SIGKILL.
+//! Celery, BullMQ and Sidekiq run jobs through two proxies, while the stores and one of the proxies are killed with SIGKILL.
 //!
-//! Every job whose addition was acknowledged must run, and its result must be stored. Both libraries deliver a job at
+//! Every job whose addition was acknowledged must run, and its result must be stored. The libraries deliver a job at
 //! least once, so repeated runs are only counted. Producers use both proxies, and so do the workers of BullMQ. The
-//! workers of Celery use only the proxy that is not killed: Celery takes a job with BRPOP before it records the job as
-//! unacknowledged, so with any server it loses a job if that reply is lost.
+//! other workers use only the proxy that is not killed: they take a job with BRPOP, so with any server they lose a job
+//! if that reply is lost. Sidekiq uses no hash tags, and runs on a table with eight shards.
 
 use super::{Failure, Run, ask_until, say};
-use crate::harness::{Cluster, HarnessError, Process, Ready, Shape, wait_for_table};
+use crate::harness::roles::{self, Addresses};
+use crate::harness::{Cluster, HarnessError, Process, Ready, Role, Shape, hash_table};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
@@ -17,6 +18,9 @@ use std::time::{Duration, Instant};
 const CASE: &str = "redis-jobs";
 const SCRIPT: &str = "e2e/redis/jobs";
 const SHAPE: Shape = Shape { members: 1, stores: 3, tokens: None, descriptors: None };
+/// Redis database 1.
+const SHARDED_TABLE: &str = "sharded";
+const SHARDS: u32 = 8;
 const JOBS: u64 = 10_000;
 /// A shorter run has proportionally fewer jobs.
 const FULL_DURATION: Duration = Duration::from_secs(60);
@@ -29,6 +33,7 @@ const PATIENCE: Duration = Duration::from_secs(180);
 enum Library {
     Celery,
     BullMq,
+    Sidekiq,
 }
 
 impl Library {
@@ -36,6 +41,7 @@ impl Library {
         match self {
             Library::Celery => "celery",
             Library::BullMq => "bullmq",
+            Library::Sidekiq => "sidekiq",
         }
     }
 
@@ -44,6 +50,7 @@ impl Library {
         match self {
             Library::Celery => redis::Cmd::get(format!("celery-task-meta-job-{job}")),
             Library::BullMq => redis::Cmd::hget(format!("bull:jobs:job-{job}"), "returnvalue"),
+            Library::Sidekiq => redis::Cmd::get(format!("sidekiq-result-{job}")),
         }
     }
 
@@ -57,21 +64,33 @@ impl Library {
 pub async fn run(run: Run) -> Result<String, Failure> {
     let installed = tokio::process::Command::new(SCRIPT).arg("install").kill_on_drop(true).status().await;
     if !installed.map_err(HarnessError::io(format!("running {SCRIPT}")))?.success() {
-        return Err(Failure::Missing("installing Celery and BullMQ needs python3 with pip, and npm".into()));
+        return Err(Failure::Missing(
+            "this case needs python3 with pip, npm, and Debian's ruby-sidekiq".into(),
+        ));
     }
-    let mut cluster = Cluster::start(SHAPE).await?;
-    let found = run_both(&mut cluster, run).await;
+    let mut cluster = Cluster::start_changed(SHAPE, serve_both_tables).await?;
+    let found = run_all(&mut cluster, run).await;
     cluster.end(CASE, found)
 }
 
-async fn run_both(cluster: &mut Cluster, run: Run) -> Result<String, Failure> {
-    wait_for_table(&undb_sdk::Options::new([cluster.endpoint()]), "default").await?;
-    let proxies = [cluster.resp().to_owned(), cluster.add_proxy(KILLED_PROXY).await?];
+fn serve_both_tables(role: &mut Role) {
+    if role.role == "proxy" {
+        role.config += &format!("tables = [\"default\", {SHARDED_TABLE:?}]\n");
+    }
+}
+
+async fn run_all(cluster: &mut Cluster, run: Run) -> Result<String, Failure> {
+    hash_table(&undb_sdk::Options::new([cluster.endpoint()]), SHARDED_TABLE, SHARDS).await?;
+    let addresses = Addresses { access: cluster.endpoint().into(), ..Addresses::pick(0)? };
+    let mut second = Role { name: KILLED_PROXY.into(), ..roles::proxy(&addresses)? };
+    serve_both_tables(&mut second);
+    cluster.add(&second).await?;
+    let proxies = [cluster.resp().to_owned(), addresses.resp];
     let mut rng = StdRng::seed_from_u64(run.seed);
     let duration = run.duration.min(FULL_DURATION);
     let jobs = JOBS * duration.as_secs() / FULL_DURATION.as_secs();
     let mut figures = Vec::new();
-    for library in [Library::Celery, Library::BullMq] {
+    for library in [Library::Celery, Library::BullMq, Library::Sidekiq] {
         let began = Instant::now();
         let mut clients = Clients::start(library, cluster.dir(), &proxies, jobs, duration)?;
         let kills = kill_during_jobs(cluster, &mut clients, jobs, &mut rng).await?;
@@ -113,7 +132,7 @@ impl Clients {
                 Process::new(&name, Path::new(SCRIPT), args, dir, Ready::Accepts(address.into()));
             process.start().map(|()| process)
         };
-        let second_worker = if library == Library::Celery { &proxies[0] } else { &proxies[1] };
+        let second_worker = if library == Library::BullMq { &proxies[1] } else { &proxies[0] };
         let (half, pause_ms) = (jobs / 2, duration.as_millis() as u64 * 2 / jobs);
         let workers = vec![start("work", 1, &proxies[0], &[])?, start("work", 2, second_worker, &[])?];
         let producers = vec![
@@ -197,7 +216,8 @@ async fn check(clients: &Clients, jobs: u64, proxy: &str) -> Result<u64, String>
         ));
     }
     let failed = |error: redis::RedisError| format!("reading the results: {error}");
-    let client = redis::Client::open(format!("redis://{proxy}/")).map_err(failed)?;
+    let database = u8::from(library == Library::Sidekiq);
+    let client = redis::Client::open(format!("redis://{proxy}/{database}")).map_err(failed)?;
     let config = redis::AsyncConnectionConfig::new().set_response_timeout(Some(PATIENCE));
     let mut connection =
         client.get_multiplexed_async_connection_with_config(&config).await.map_err(failed)?;

@@ -2,8 +2,8 @@
 
 use super::journal::clock;
 use super::site::{Site, watermark_ms};
-use super::workload::Period;
-use super::world::World;
+use super::workload::{Atomicity, Period, Subject};
+use super::world::{LEDGER, World};
 use super::{POLL, Result, ensure, eventually, now_ms};
 use crate::case::Failure;
 use crate::harness::HarnessError;
@@ -23,18 +23,42 @@ pub type Records = BTreeMap<Key, Record>;
 pub async fn everything(world: &World) -> Result {
     try_join_all(world.sites.iter().map(Site::await_health)).await?;
     let _paused = world.load.pause(|_| true).await;
-    let (primary, paused_ms) = (world.primary.get(), now_ms());
+    let paused_ms = now_ms();
     try_join_all(world.tables.iter().map(|table| copies(world, table))).await?;
-    let values = world.load.subjects.iter().map(async |subject| {
-        let client = world.client(primary, subject.table);
-        let state = subject.expect(client, Period::since(now_ms()), "the sites are healthy").await?;
-        subject.conclude(Some(&state))?;
-        subject.model.restart(state);
-        Ok(())
-    });
+    let values = world.load.subjects.iter().map(|subject| value(world, subject));
     tokio::try_join!(try_join_all(values), world.mirror.check(world))?;
     world.checked_ms.set(paused_ms);
+    if world.load.ledger.is_started.get() {
+        try_join_all(world.sites.iter().map(no_locks)).await?;
+    }
     world.sites.iter().try_for_each(no_panics)
+}
+
+/// Checks a subject whose clients are paused, and lets its model continue from its state.
+async fn value(world: &World, subject: &Subject) -> Result {
+    let (client, claim) = (world.client(world.primary.get(), subject.table), "the sites are healthy");
+    let period = Period::since(now_ms());
+    let state = subject.read(client, claim).await?;
+    // A wrong history explains more than the state that it has left.
+    subject.conclude(None)?;
+    subject.check(&state, period, claim, Atomicity::Whole)?;
+    subject.conclude(Some(&state))?;
+    subject.model.restart(state);
+    Ok(())
+}
+
+/// Checks the transactions since the end of the last round.
+pub async fn transactions(world: &World) -> Result {
+    let _paused = world.load.pause(|_| true).await;
+    let ledgers = world.load.subjects.iter().filter(|subject| subject.table == LEDGER);
+    try_join_all(ledgers.map(|subject| value(world, subject))).await?;
+    try_join_all(world.sites.iter().map(no_locks)).await.map(drop)
+}
+
+/// Without clients, the stores must resolve every lock and drop every commit record.
+pub async fn no_locks(site: &Site) -> Result {
+    let what = format!("the last lock and commit record of site {} to go", site.name);
+    eventually(&what, async || site.cluster.lock().await.expect_no_locks().await).await
 }
 
 async fn copies(world: &World, table: &'static str) -> Result {

@@ -11,6 +11,7 @@
 //! fault.rs           what goes wrong meanwhile
 //! large_commands.rs  the last step, which kills a proxy during large Redis commands
 //! check.rs           the comparisons of the product with the model
+//! transactions.rs    the case `transactions`, which runs one workload with a fixed schedule
 //! journal.rs         what happened when, and which operations and faults overlapped
 //! ```
 //! A run is a series of rounds. Each round runs one operation under load and faults, waits until the product reports health, and
@@ -26,6 +27,7 @@ mod mirror;
 mod operation;
 mod plan;
 mod site;
+pub mod transactions;
 mod wan;
 mod workload;
 mod world;
@@ -34,10 +36,11 @@ use super::upgrade::before::{self, LATEST_RELEASE};
 use super::{Failure, Run, ask_until};
 use clap::builder::PossibleValuesParser;
 use futures::FutureExt;
-use plan::{Plan, Round};
+use plan::{Operation, Plan, Round, TRANSACTIONS};
 use std::cell::Cell;
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
+use undb_types::Feature;
 use world::World;
 
 const CASE: &str = "chaos";
@@ -46,6 +49,10 @@ const PATIENCE: Duration = Duration::from_secs(180);
 const POLL: Duration = Duration::from_millis(300);
 /// A run has at least one round for this much of its duration, so that a slow machine tests no less than a fast one.
 const SECONDS_PER_ROUND: u64 = 30;
+/// Stores and proxies have heard of a new level after this long.
+const LEVEL_DELAY: Duration = Duration::from_secs(5);
+/// Added to the number of a round that is repeated, so that its tables get new names.
+const REPEATED_ROUND: usize = 1000;
 
 type Result<T = (), E = Failure> = std::result::Result<T, E>;
 
@@ -82,6 +89,11 @@ pub async fn run(run: Run, options: &Options) -> Result<String> {
     if options.plan {
         return Ok((0..rounds_min).fold(plan.to_string(), |text, n| format!("{text}\n  {}", plan.round(n))));
     }
+    supervise(plan, async |world| rounds(world, rounds_min, run.duration).await).await
+}
+
+/// Starts the sites and their clients, and runs `schedule` until it ends or something is found.
+async fn supervise(plan: Plan, schedule: impl AsyncFnOnce(&World) -> Result<String>) -> Result<String> {
     let mut world = World::new(plan)?;
     let found = async {
         world.start().boxed_local().await?;
@@ -89,7 +101,7 @@ pub async fn run(run: Run, options: &Options) -> Result<String> {
             failure = world.load.run(&world).boxed_local() => Err(failure),
             failure = world.mirror.run(&world).boxed_local() => Err(failure),
             failure = check::watch_processes(&world).boxed_local() => Err(failure),
-            figure = rounds(&world, rounds_min, run.duration).boxed_local() => figure,
+            figure = schedule(&world).boxed_local() => figure,
         }
     };
     let found = found.await;
@@ -102,6 +114,7 @@ async fn rounds(world: &World, rounds_min: usize, duration: Duration) -> Result<
     let reserved = if has_large_commands { large_commands::TYPICAL_DURATION } else { Duration::ZERO };
     world.load.await_progress().await?;
     check::everything(world).boxed_local().await?;
+    start_transactions(world).await?;
     while count < rounds_min || began.elapsed() + reserved < duration {
         let round = world.plan.round(count);
         if world.plan.has_overload(count) {
@@ -112,7 +125,17 @@ async fn rounds(world: &World, rounds_min: usize, duration: Duration) -> Result<
         play(world, &round).await?;
         world.load.await_progress().await?;
         check::everything(world).boxed_local().await?;
+        if world.owes_cut.take() {
+            world
+                .journal
+                .note("the backup was not a consistent cut, so the round is repeated without faults");
+            play(world, &Round { number: round.number + REPEATED_ROUND, faults: Vec::new(), ..round })
+                .await?;
+            check::everything(world).boxed_local().await?;
+        }
+        start_transactions(world).await?;
     }
+    conclude_transactions(world).boxed_local().await?;
     if has_large_commands {
         world.journal.note(large_commands::NAME);
         large_commands::run(world, world.plan.options.full_size).boxed_local().await?;
@@ -124,6 +147,41 @@ async fn rounds(world: &World, rounds_min: usize, duration: Duration) -> Result<
         world.load.progress().values().sum::<u64>(),
         world.journal.overlaps().len()
     ))
+}
+
+/// Starts the workload of transactions as soon as the level of every site allows them.
+async fn start_transactions(world: &World) -> Result {
+    if !world.plan.workloads.contains(&TRANSACTIONS) || world.load.ledger.is_started.get() {
+        return Ok(());
+    }
+    for site in &world.sites {
+        let status = eventually("the level of a site", async || site.admin.status().await).await?;
+        if status.level < Feature::Transactions.level() {
+            return Ok(());
+        }
+    }
+    if world.plan.options.upgrade_from.is_some() {
+        tokio::time::sleep(LEVEL_DELAY).await;
+    }
+    world.journal.note("transactions begin");
+    world.load.start_transactions();
+    world.load.await_progress().await
+}
+
+/// Fails unless every interface has committed a transaction, so that a run cannot pass by refusing them.
+async fn conclude_transactions(world: &World) -> Result {
+    let (plan, ledger) = (&world.plan, &world.load.ledger);
+    let stays_old = plan.options.upgrade_from.is_some() && !plan.allows(&plan::name(&Operation::Upgrade));
+    if !plan.workloads.contains(&TRANSACTIONS) || stays_old {
+        return Ok(());
+    }
+    ensure(ledger.is_started.get(), || "a site's level is still too low for transactions".into())?;
+    // Only the transactions go on, so that the last history is checked quickly.
+    let _others = world.load.pause(|subject| subject.table != world::LEDGER).await;
+    ledger.await_every_interface(&Default::default()).await?;
+    check::transactions(world).await?;
+    world.journal.note(format_args!("commits: {:?}", ledger.commits()));
+    Ok(())
 }
 
 /// Runs the operation, and one fault after the other for as long as it lasts.

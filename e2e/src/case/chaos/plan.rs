@@ -11,6 +11,7 @@ use std::time::Duration;
 
 pub const SITE_NAMES: [&str; 3] = ["east", "west", "south"];
 pub const MIRROR: &str = "mirror";
+pub const TRANSACTIONS: &str = "transactions";
 pub const REPLAY: &str = "replay";
 /// Link processes have so little memory that they apply a catch-up in parts.
 pub const SMALL_CATCH_UP: &str = "small-catch-up";
@@ -116,7 +117,7 @@ pub fn names() -> Vec<&'static str> {
     WORKLOADS
         .iter()
         .map(|workload| workload.name)
-        .chain([MIRROR, REPLAY, SMALL_CATCH_UP, OVERLOAD, large_commands::NAME])
+        .chain([MIRROR, TRANSACTIONS, REPLAY, SMALL_CATCH_UP, OVERLOAD, large_commands::NAME])
         .chain(choices)
         .collect()
 }
@@ -157,8 +158,10 @@ impl Plan {
         let is_active = rng.random_bool(0.35) && count > 1;
         let layout = pick(rng, &[Layout::OneShard, Layout::Range, Layout::Hash, Layout::Hash]);
         let is_chosen = |name: &str, share| rng_for(seed, name).random_bool(share);
-        let workloads =
-            WORKLOADS.iter().map(|workload| (workload.name, workload.share)).chain([(MIRROR, 0.6)]);
+        let workloads = WORKLOADS
+            .iter()
+            .map(|workload| (workload.name, workload.share))
+            .chain([(MIRROR, 0.6), (TRANSACTIONS, 1.0)]);
         let workloads = workloads
             .filter(|(name, share)| is_chosen(name, *share) && !options.without.iter().any(|it| it == name))
             .map(|(name, _)| name)

@@ -4,7 +4,9 @@ use super::journal::Journal;
 use super::plan::{FaultKind, Plan, SITE_NAMES};
 use super::{PATIENCE, POLL, Result, ensure, eventually};
 use crate::case::Failure;
-use crate::harness::{Cluster, Env, HarnessError, Network, Process, Role, Setup, Shape, binary};
+use crate::harness::{
+    Cluster, Env, HarnessError, Network, Process, Role, Setup, Shape, binary, unused_address,
+};
 use serde_json::{Value, json};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -33,6 +35,9 @@ pub struct Site {
     pub dir: PathBuf,
     /// The address of each process, by its name.
     pub addresses: BTreeMap<String, String>,
+    /// The proxy's other two addresses.
+    pub http: String,
+    pub gateway: String,
     /// The binary that runs commands.
     pub program: RefCell<PathBuf>,
     /// A process is listed once for each fault or operation that keeps it down.
@@ -62,7 +67,7 @@ impl Site {
             let made = made.map_err(HarnessError::io("running undb"))?;
             ensure(made.status.success(), || format!("undb key new: {made:?}"))?;
         }
-        let addresses = RefCell::new(BTreeMap::new());
+        let (addresses, gateway) = (RefCell::new(BTreeMap::new()), unused_address()?);
         let configure = |role: &mut Role| {
             addresses.borrow_mut().insert(role.name.clone(), role.listen.clone());
             if own.is_encrypted && matches!(role.role, "store" | "meta") {
@@ -80,7 +85,7 @@ impl Site {
                     role.config = role.config.replace("lease_ttl_ms = 3000", "lease_ttl_ms = 6000");
                     role.config += "disconnected_ms = 10000\nsuspect_ms = 0\n";
                 }
-                "proxy" => role.config += "tables = [\"data\", \"*\"]\n",
+                "proxy" => role.config += &format!("tables = [\"data\", \"*\"]\ngrpc = {gateway:?}\n"),
                 "link" if plan.has_small_catch_up() => role.config += "catch_up_bytes = 1048576\n",
                 "store" => {
                     role.config +=
@@ -121,6 +126,8 @@ impl Site {
             .map_err(HarnessError::io("linking a directory"))?;
         Ok(Self {
             name,
+            http: cluster.http().into(),
+            gateway,
             cluster: cluster.into(),
             network,
             admin,

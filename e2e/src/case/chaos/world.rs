@@ -2,10 +2,10 @@
 
 use super::journal::Journal;
 use super::mirror::Mirror;
-use super::plan::{Layout, Plan};
+use super::plan::{Layout, Plan, TRANSACTIONS};
 use super::site::{STORE_CLUSTER, Site, manifest};
 use super::wan::Wan;
-use super::workload::{Client, Load};
+use super::workload::{Client, Load, ledger};
 use super::{CASE, Result, eventually};
 use crate::harness::{HarnessError, apply};
 use futures::future::try_join_all;
@@ -19,6 +19,8 @@ use undb_sdk::Options;
 /// The table of the key-value and Redis workloads.
 pub const DATA: &str = "data";
 pub const GRAPH: &str = "graph";
+/// The table of the transactions. It always has several shards.
+pub const LEDGER: &str = "ledger";
 
 pub struct World {
     pub plan: Plan,
@@ -28,6 +30,8 @@ pub struct World {
     pub primary: Cell<usize>,
     /// When every site was last found to agree with the model.
     pub checked_ms: Cell<u64>,
+    /// A backup during faults has said that it is no consistent cut.
+    pub owes_cut: Cell<bool>,
     pub wan: Wan,
     pub load: Load,
     pub mirror: Mirror,
@@ -40,14 +44,32 @@ impl World {
     pub fn new(plan: Plan) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix(&format!("undb-chaos-{}-", plan.seed)).tempdir();
         let dir = dir.map_err(HarnessError::io("making a directory"))?;
-        let (journal, load) = (Rc::new(Journal::create(dir.path())?), Load::new(&plan));
+        let (journal, load) = (Rc::new(Journal::create(dir.path())?), Load::new(&plan, dir.path()));
         journal.note(&plan);
-        let tables = if plan.workloads.contains(&GRAPH) { vec![DATA, GRAPH] } else { vec![DATA] };
-        let (sites, primary, checked_ms, wan, mirror, clients) = Default::default();
-        Ok(Self { plan, sites, tables, primary, checked_ms, wan, load, mirror, journal, clients, dir })
+        let mut tables = vec![DATA];
+        tables.extend(plan.workloads.contains(&GRAPH).then_some(GRAPH));
+        tables.extend(plan.workloads.contains(&TRANSACTIONS).then_some(LEDGER));
+        let (sites, primary, checked_ms, owes_cut, wan, mirror, clients) = Default::default();
+        Ok(Self {
+            plan,
+            sites,
+            tables,
+            primary,
+            checked_ms,
+            owes_cut,
+            wan,
+            load,
+            mirror,
+            journal,
+            clients,
+            dir,
+        })
     }
 
     pub async fn start(&mut self) -> Result {
+        if self.tables.contains(&LEDGER) {
+            self.load.ledger.build_checker().await?;
+        }
         let numbers = 0..self.plan.sites.len();
         let start = |site| Site::start(&self.plan, site, self.dir.path(), self.journal.clone());
         self.sites = try_join_all(numbers.clone().map(start)).await?;
@@ -75,6 +97,7 @@ impl World {
                 (DATA, Layout::Range) => {
                     json!({"type": "range", "splitKeys": (["document-3", "list"][..plan.shards - 1])})
                 }
+                (LEDGER, _) => json!({"type": "hash", "shards": ledger::SHARDS}),
                 _ => json!({"type": "hash", "shards": plan.shards}),
             };
             let spec = json!({
@@ -116,8 +139,11 @@ impl World {
             options
         };
         let options = self.others(site).fold(options(site), |own, other| own.site(options(other)));
-        let open = async || undb_sdk::Client::connect(options.clone()).await?.table(table).await;
-        Ok(Client::new(eventually(&format!("table {table} to open"), open).await?, &self.sites[site]))
+        let open = async || {
+            let sdk = undb_sdk::Client::connect(options.clone()).await?;
+            sdk.table(table).await.map(|table| Client::new(sdk, table, &self.sites[site]))
+        };
+        eventually(&format!("table {table} to open"), open).await
     }
 
     pub fn client(&self, site: usize, table: &'static str) -> &Client {

@@ -2,10 +2,10 @@
 
 use crate::case::chaos::journal::clock;
 use crate::case::chaos::plan::Round;
-use crate::case::chaos::site::{EXIT_NOT_FOUND, Site, watermark_ms};
-use crate::case::chaos::workload::Period;
-use crate::case::chaos::world::{GRAPH, World};
-use crate::case::chaos::{POLL, Result, eventually, now_ms};
+use crate::case::chaos::site::{EXIT_NOT_FOUND, Output, Site, watermark_ms};
+use crate::case::chaos::workload::{Atomicity, Period};
+use crate::case::chaos::world::{GRAPH, LEDGER, World};
+use crate::case::chaos::{POLL, Result, ensure, eventually, now_ms};
 use crate::harness::HarnessError;
 use futures::future::try_join_all;
 use rand::Rng;
@@ -102,6 +102,23 @@ fn restorable(listed: &str, table: &str) -> impl Iterator<Item = Period> {
     })
 }
 
+/// Returns whether a restore claims to be a consistent cut. Without faults, it must if no other site writes to its source.
+fn is_cut(world: &World, round: &Round, output: &Output) -> Result<bool> {
+    let [is_cut, is_no_cut] =
+        ["one consistent cut at", "NOT a consistent cut"].map(|words| output.text.contains(words));
+    ensure(is_cut != is_no_cut, || {
+        format!("a restore does not say whether it is consistent: {}", output.text)
+    })?;
+    world.journal.note(if is_cut { "it claims to be a consistent cut" } else { "it is no consistent cut" });
+    if !is_cut && !receives_writes(world, round.site) {
+        ensure(!round.faults.is_empty(), || {
+            format!("without any fault, a restore is no cut: {}", output.text)
+        })?;
+        world.owes_cut.set(true);
+    }
+    Ok(is_cut)
+}
+
 /// Restores a table under a new name at any site. Every subject must have a state from `period` there.
 async fn restore(
     world: &World,
@@ -114,22 +131,29 @@ async fn restore(
     let (target, name) =
         (rng.random_range(0..world.sites.len()), format!("restored-{table}-{}", round.number + 1));
     let (site, factor) = (&world.sites[target], world.plan.sites[target].factor);
+    let has_transactions = table == LEDGER && world.load.ledger.is_started.get();
     let command = format!(
         "restore {} {source} --table {table} --as {name} --replication {factor} --quiet",
         location(&world.sites[round.site])
     );
     let restore = async {
-        match site.attempt(&command).await?.code {
-            0 => Ok(()),
-            _ => site.run(&format!("{command} --resume")).await,
+        match site.attempt(&command).await? {
+            output @ Output { code: 0, .. } => Ok(output),
+            _ => site.run_or(&format!("{command} --resume"), |_| false).await,
         }
     };
-    world.journal.operation(step, restore).await?;
+    let output = world.journal.operation(step, restore).await?;
+    let (period, atomicity) = match has_transactions && !is_cut(world, round, &output)? {
+        true => {
+            (Period { from_ms: period.from_ms.min(world.checked_ms.get()), ..period }, Atomicity::PerShard)
+        }
+        false => (period, Atomicity::Whole),
+    };
     let (client, claim) = (world.connect(target, &name).await?, format!("`restore {source}` is complete"));
     if table == GRAPH {
         eventually("the repair of the graph", async || client.cypher("CALL undb.repair()").await).await?;
     }
     let subjects = world.load.subjects.iter().filter(|subject| subject.table == table);
-    try_join_all(subjects.map(|subject| subject.expect(&client, period, &claim))).await?;
+    try_join_all(subjects.map(|subject| subject.expect(&client, period, &claim, atomicity))).await?;
     site.run_or(&format!("delete table {name} --now"), |output| output.code == EXIT_NOT_FOUND).await.map(drop)
 }

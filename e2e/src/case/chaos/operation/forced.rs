@@ -8,7 +8,7 @@ use crate::case::chaos::plan::Round;
 use crate::case::chaos::site::{Output, Site};
 use crate::case::chaos::wan::Condition;
 use crate::case::chaos::workload::{Period, Subject};
-use crate::case::chaos::world::{DATA, GRAPH, World};
+use crate::case::chaos::world::{DATA, GRAPH, LEDGER, World};
 use crate::case::chaos::{Result, ensure, eventually, now_ms};
 use futures::future::try_join_all;
 use rand::Rng;
@@ -148,6 +148,10 @@ pub async fn recover_shards(world: &World, round: &Round, rng: &mut StdRng) -> R
         return rejoin(world, round, None).await;
     }
     let kept_ms = |subject: &Subject| {
+        if subject.table == LEDGER {
+            // A forced shard can lose any step of a transaction, so the time of its last write promises nothing.
+            return report.iter().any(|shard| shard.table == LEDGER).then_some(0);
+        }
         let key =
             Key::from(&subject.key).encode(world.client(round.site, subject.table).table.partitioning());
         let has_key = |shard: &ShardRecovery| {

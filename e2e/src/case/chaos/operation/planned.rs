@@ -2,7 +2,7 @@
 
 use crate::case::chaos::check::{compare_copy, scan};
 use crate::case::chaos::site::Site;
-use crate::case::chaos::world::{DATA, World};
+use crate::case::chaos::world::{DATA, LEDGER, World};
 use crate::case::chaos::{Result, eventually};
 use crate::case::growing::is_at_rest;
 use crate::harness::{Env, binary};
@@ -49,7 +49,9 @@ async fn reshape(
 
 async fn split_table(site: &Site, table: &str, rng: &mut StdRng) -> Result {
     reshape(site, table, async |shards| {
-        site.admin.split_shard(shards.choose(rng).map_or(0, shard_id), None).await.map(drop)
+        // The shards of the ledger have too few records to have a middle. An order with a key of another shard is refused.
+        let key = (table == LEDGER).then(|| format!("split-{}", rng.random::<u32>()).into());
+        site.admin.split_shard(shards.choose(rng).map_or(0, shard_id), key).await.map(drop)
     })
     .await
 }
@@ -75,9 +77,16 @@ pub async fn merge(world: &World, site: usize, rng: &mut StdRng) -> Result {
 }
 
 pub async fn move_replica(world: &World, site: usize, rng: &mut StdRng) -> Result {
-    let (site, nth, mut target) = (&world.sites[site], rng.random_range(0..1000), None);
+    for table in world.tables.iter().filter(|table| [DATA, LEDGER].contains(table)) {
+        move_replica_of(&world.sites[site], table, rng).await?;
+    }
+    Ok(())
+}
+
+async fn move_replica_of(site: &Site, table: &str, rng: &mut StdRng) -> Result {
+    let (nth, mut target) = (rng.random_range(0..1000), None);
     eventually("a replica to move", async || {
-        let shards = settled_shards(site, DATA).await?;
+        let shards = settled_shards(site, table).await?;
         let shard = &shards[nth % shards.len()];
         let used = stores_of(shard);
         if target.is_some_and(|store| used.contains(&store)) {

@@ -3,8 +3,8 @@
 use crate::case::chaos::check::{Records, describe, expires_soon, is_current, scan};
 use crate::case::chaos::plan::{REPLAY, Round};
 use crate::case::chaos::site::EXIT_PARTIAL;
-use crate::case::chaos::workload::{Period, Subject};
-use crate::case::chaos::world::{DATA, World};
+use crate::case::chaos::workload::{Atomicity, Period, Subject};
+use crate::case::chaos::world::{DATA, LEDGER, World};
 use crate::case::chaos::{Result, ensure, eventually, now_ms};
 use crate::harness::HarnessError;
 use futures::future::try_join_all;
@@ -44,8 +44,8 @@ impl<'a> Fork<'a> {
         let forced = world.load.subjects.iter().filter_map(|subject| Some((subject, kept_ms(subject)?)));
         let survivors = try_join_all(forced.map(async |(subject, kept_ms)| -> Result<_> {
             subject.conclude(None)?;
-            let state =
-                subject.expect(world.client(primary, subject.table), Period::since(kept_ms), &claim).await?;
+            let client = world.client(primary, subject.table);
+            let state = subject.expect(client, Period::since(kept_ms), &claim, Atomicity::PerShard).await?;
             subject.model.restart(state.clone());
             Ok((subject, state))
         }))
@@ -55,6 +55,10 @@ impl<'a> Fork<'a> {
             .filter(|(subject, state)| !subject.held(state, Period { from_ms: lost.to_ms, ..lost }))
             .count();
         world.journal.note(format_args!("{count} of {} subjects have lost writes", survivors.len()));
+        if world.plan.is_active && survivors.iter().any(|(subject, _)| subject.table == LEDGER) {
+            // The lost writes are merged key by key when the other site returns.
+            world.load.ledger.exempt();
+        }
         let survivors = survivors.into_iter().map(|(subject, _)| (subject, subject.writes.get())).collect();
         let records = scan(world, primary, DATA).await?;
         Ok(Self { records, primary_id: primary as u8 + 1, read_ms: now_ms(), survivors, loser, lost })

@@ -1,14 +1,16 @@
-//! One table at one site, through the SDK, Redis and Bolt, and what the errors of each API promise.
+//! One table at one site, through the SDK, the gateway, HTTP, Redis and Bolt, and what the errors of each API promise.
 
 use crate::case::chaos::PATIENCE;
 use crate::case::chaos::site::Site;
+use crate::harness::{HttpResponse, http_response};
 use boltr::BoltValue;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Cmd, FromRedisValue, Pipeline, RedisError};
 use std::cell::RefCell;
 use std::collections::HashMap;
+use tokio::sync::OnceCell;
 use undb_load::graph::{Bolt, BoltOptions};
-use undb_sdk::{ErrorCode, Kind, Table};
+use undb_sdk::{ErrorCode, Kind, Options, Table};
 
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
@@ -57,23 +59,54 @@ impl From<RedisError> for CallError {
 }
 
 pub struct Client {
+    pub sdk: undb_sdk::Client,
     pub table: Table,
     /// The same table, with all calls served by its primary.
     pub primary: Table,
+    http_address: String,
+    gateway_address: String,
+    gateway: OnceCell<(undb_sdk::Client, Table)>,
     redis_url: String,
     idle: RefCell<Vec<MultiplexedConnection>>,
     bolt: Bolt,
 }
 
 impl Client {
-    pub fn new(table: Table, site: &Site) -> Self {
+    pub fn new(sdk: undb_sdk::Client, table: Table, site: &Site) -> Self {
         let address = site.addresses.get("graph").cloned().unwrap_or_default();
         Self {
+            sdk,
             primary: table.at_primary(),
+            http_address: site.http.clone(),
+            gateway_address: site.gateway.clone(),
+            gateway: OnceCell::new(),
             redis_url: format!("redis://{}", site.addresses["proxy"]),
             idle: RefCell::default(),
             bolt: Bolt::new(BoltOptions { address, database: Some(table.name().into()), user: None }),
             table,
+        }
+    }
+
+    /// Returns a client of the proxy's gateway, and its handle of the table.
+    pub async fn gateway(&self) -> Reply<&(undb_sdk::Client, Table)> {
+        let connect = async || {
+            let client = undb_sdk::Client::connect(Options::gateway([self.gateway_address.as_str()])).await?;
+            client.table(self.table.name()).await.map(|table| (client, table.at_primary()))
+        };
+        self.gateway.get_or_try_init(connect).await.map_err(|error| CallError::Refused(error.to_string()))
+    }
+
+    /// Sends a request to the proxy. Unless it reports a fault, the response must have one of the `expected` statuses.
+    pub async fn http(&self, request: &str, json: &str, expected: &[u16]) -> Reply<HttpResponse> {
+        let sent = tokio::time::timeout(PATIENCE, http_response(&self.http_address, request, json)).await;
+        let sent = sent.map_err(|_| CallError::Wrong(format!("{request} hangs")))?;
+        let response = sent.map_err(|error| CallError::Ambiguous(error.to_string()))?;
+        let text = format!("{request} has the status {}: {}", response.status, response.body);
+        match response.status {
+            status if expected.contains(&status) => Ok(response),
+            421 | 429 | 503 => Err(CallError::Refused(text)),
+            504 => Err(CallError::Ambiguous(text)),
+            _ => Err(CallError::Wrong(text)),
         }
     }
 

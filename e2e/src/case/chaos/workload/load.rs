@@ -1,15 +1,18 @@
 //! Runs the clients of all subjects at their pace, and pauses them on request.
 
 use super::client::CallError;
+use super::ledger::Ledger;
 use super::{Subject, WORKLOADS};
 use crate::case::Failure;
-use crate::case::chaos::plan::{Plan, rng_for};
-use crate::case::chaos::world::World;
+use crate::case::chaos::plan::{Plan, TRANSACTIONS, rng_for};
+use crate::case::chaos::world::{LEDGER, World};
 use crate::case::chaos::{POLL, Result, eventually};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use rand::Rng;
 use std::collections::BTreeMap;
+use std::path::Path;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -18,6 +21,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(4);
 
 pub struct Load {
     pub subjects: Vec<Subject>,
+    pub ledger: Rc<Ledger>,
     hurry: Notify,
 }
 
@@ -37,13 +41,23 @@ impl Subject {
 }
 
 impl Load {
-    pub fn new(plan: &Plan) -> Self {
+    pub fn new(plan: &Plan, dir: &Path) -> Self {
         let mut subjects = Vec::new();
         for workload in WORKLOADS.iter().filter(|workload| plan.workloads.contains(&workload.name)) {
             let named = |subject| Subject { workload: workload.name, ..subject };
             subjects.extend((workload.subjects)(plan).into_iter().map(named));
         }
-        Self { subjects, hurry: Notify::new() }
+        let ledger = Ledger::new(plan, dir);
+        if plan.workloads.contains(&TRANSACTIONS) {
+            subjects.push(Subject { workload: TRANSACTIONS, ..ledger.subject() });
+        }
+        Self { subjects, ledger, hurry: Notify::new() }
+    }
+
+    /// Ends the pause with which the clients of the ledger begin.
+    pub fn start_transactions(&self) {
+        self.ledger.is_started.set(true);
+        drop(Pause(self.subjects.iter().filter(|subject| subject.table == LEDGER).collect()));
     }
 
     /// Ends only with a finding.

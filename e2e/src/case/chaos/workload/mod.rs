@@ -6,6 +6,7 @@
 mod client;
 mod collections;
 mod graph;
+pub mod ledger;
 mod load;
 mod records;
 mod register;
@@ -18,7 +19,7 @@ pub use load::Load;
 use super::journal::clock;
 use super::plan::Plan;
 use super::world::{DATA, GRAPH};
-use super::{Result, ensure, eventually};
+use super::{Result, eventually};
 use crate::case::Failure;
 use client::{CallError, Reply};
 use collections::Kind;
@@ -80,6 +81,15 @@ impl std::fmt::Display for Period {
     }
 }
 
+/// What is promised about a subject that spans shards. It makes no difference to the others.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Atomicity {
+    /// All its records are from one moment.
+    Whole,
+    /// Each shard may be from another moment.
+    PerShard,
+}
+
 /// The calls of a subject's clients, and what they imply about its state.
 pub trait Model {
     /// Makes one call, and describes it in `log`. Returns whether it was an acknowledged write.
@@ -93,6 +103,10 @@ pub trait Model {
     fn read<'a>(&'a self, client: &'a Client) -> LocalBoxFuture<'a, Reply<State>>;
     /// Returns the periods in which the subject may have held a state.
     fn periods(&self, state: &State) -> Vec<Period>;
+    /// Checks that the subject held a state in a period. `None` leaves the decision to [`Model::periods`].
+    fn check_held(&self, _: &State, _: Period, _: Atomicity) -> Option<Result<(), String>> {
+        None
+    }
     /// Checks what could not be checked during the calls. A forced operation leaves no `last` state to check.
     fn conclude(&self, _last: Option<&State>) -> Result<(), String> {
         Ok(())
@@ -145,8 +159,21 @@ impl Subject {
         }
     }
 
+    fn check_held(&self, state: &State, period: Period, atomicity: Atomicity) -> Result<(), String> {
+        self.model.check_held(state, period, atomicity).unwrap_or_else(|| {
+            let has_held = self.model.periods(state).iter().any(|held| held.overlaps(period));
+            if has_held { Ok(()) } else { Err(self.explain(state)) }
+        })
+    }
+
     pub fn held(&self, state: &State, period: Period) -> bool {
-        self.model.periods(state).iter().any(|held| held.overlaps(period))
+        self.check_held(state, period, Atomicity::Whole).is_ok()
+    }
+
+    /// Fails unless the subject held `state` in `period`. `claim` says why it must have.
+    pub fn check(&self, state: &State, period: Period, claim: &str, atomicity: Atomicity) -> Result {
+        self.check_held(state, period, atomicity)
+            .map_err(|why| Failure::Found(format!("{claim}, but {why}; expected a state {period}")))
     }
 
     /// Reads the subject as soon as it is available. `claim` says why it must be intact.
@@ -162,11 +189,15 @@ impl Subject {
     }
 
     /// Reads the subject, which must have a state that it held in `period`.
-    pub async fn expect(&self, client: &Client, period: Period, claim: &str) -> Result<State> {
+    pub async fn expect(
+        &self,
+        client: &Client,
+        period: Period,
+        claim: &str,
+        atomicity: Atomicity,
+    ) -> Result<State> {
         let state = self.read(client, claim).await?;
-        ensure(self.held(&state, period), || {
-            format!("{claim}, but {}; expected a state {period}", self.explain(&state))
-        })?;
+        self.check(&state, period, claim, atomicity)?;
         Ok(state)
     }
 
