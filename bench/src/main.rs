@@ -15,6 +15,7 @@ mod shards;
 mod sites;
 mod size;
 mod stored;
+mod transactions;
 
 use clap::{Parser, Subcommand};
 use std::path::Path;
@@ -50,6 +51,7 @@ enum Command {
     Shards(shards::Args),
     Sites(sites::Args),
     Stored(stored::Args),
+    Transactions(transactions::Args),
     #[command(hide = true)]
     Floor(shards::floor::Args),
     /// Measure one engine, as a child process of `engines`
@@ -77,6 +79,7 @@ fn main() -> ExitCode {
         Command::Shape(args) => in_directory(async |dir| scale::shape::run(args, dir).await),
         Command::Shards(args) => in_directory(async |dir| shards::run(args, dir).await),
         Command::Sites(args) => in_directory(async |dir| sites::run(args, dir).await),
+        Command::Transactions(args) => in_directory(async |dir| transactions::run(args, dir).await),
         Command::Floor(args) => shards::floor::serve(&args),
         Command::Stored(args) => stored::run(&args),
         Command::Measure { job } => engines::measure(&job),

@@ -3,6 +3,9 @@
 use crate::target::{Target, TargetError};
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use undb_proto::v1::StoreStats;
 use undb_sdk::{Admin, Client, Error, Key, Table};
@@ -36,12 +39,22 @@ impl Counters {
 pub struct UndbTarget {
     client: Client,
     table: Table,
+    errors: Arc<Mutex<BTreeMap<&'static str, u64>>>,
 }
 
 impl UndbTarget {
     /// The table to load.
     pub fn new(client: Client, table: Table) -> Self {
-        Self { client, table }
+        Self { client, table, errors: Arc::default() }
+    }
+
+    /// Returns the number of failed reads and writes for each error code.
+    pub fn errors_by_code(&self) -> BTreeMap<&'static str, u64> {
+        self.errors.lock().clone()
+    }
+
+    fn count(&self, error: &Error) {
+        *self.errors.lock().entry(error.code_name()).or_default() += 1;
     }
 }
 
@@ -53,12 +66,15 @@ impl From<Error> for TargetError {
 
 impl Target for UndbTarget {
     fn read(&self, key: Bytes) -> BoxFuture<'_, Result<Option<usize>, TargetError>> {
-        Box::pin(async move { Ok(self.table.get(key).await?.map(|record| record.value.len())) })
+        Box::pin(async move {
+            let record = self.table.get(key).await.inspect_err(|error| self.count(error))?;
+            Ok(record.map(|record| record.value.len()))
+        })
     }
 
     fn write(&self, key: Bytes, value: Bytes) -> BoxFuture<'_, Result<(), TargetError>> {
         Box::pin(async move {
-            self.table.put(key, value).await?;
+            self.table.put(key, value).await.inspect_err(|error| self.count(error))?;
             Ok(())
         })
     }

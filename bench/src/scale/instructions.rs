@@ -1,4 +1,4 @@
-//! `instructions`: the instructions and allocations of a write to one of many tables, counted by callgrind.
+//! `instructions`: the instructions and allocations of a read and a write in one of many tables, counted by callgrind.
 
 use super::figures::{Comparison, Figures};
 use super::records::Records;
@@ -35,18 +35,18 @@ Examples:
   cargo run --release -p undb-bench -- instructions --baseline /path/to/older/undb
   cargo run --release -p undb-bench -- instructions --tables 50 --in-flight 16 --profiles profiles
 
-Three stores run under callgrind, which needs valgrind and vgdb in PATH. Only the measured writes are counted, in all
+Three stores run under callgrind, which needs valgrind and vgdb in PATH. Only the measured requests are counted, in all
 threads of the stores and without the kernel. The tables take turns to get a value of 1 KiB, so each write is its own
 Raft entry in every build. Allocations are calls of malloc and its relatives. Compare only builds of the same profile.";
 
-/// Count the instructions and allocations of a write to many tables with callgrind
+/// Count the instructions and allocations of a read and a write in many tables with callgrind
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Number of tables, each with one shard
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u16).range(1..))]
     tables: u16,
-    /// Number of measured writes to each table
+    /// Number of measured reads, and of writes, for each table
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
     /// Number of concurrent writes. Keep it well below --tables, and so low that the slow stores refuse none
@@ -109,7 +109,8 @@ async fn measure(
     let cluster = cluster.map_err(|error| format!("the cluster did not start: {error}\n{START_HINT}"))?;
     let (limit, mut callgrind) = (args.limit, Callgrind { dir, pids: cluster.store_pids(), dumps: 0 });
     let mut options = Options::new([cluster.endpoint()]);
-    (options.timeouts.attempt, options.timeouts.write) = (PATIENCE / 4, PATIENCE);
+    (options.timeouts.attempt, options.timeouts.read, options.timeouts.write) =
+        (PATIENCE / 4, PATIENCE, PATIENCE);
     let client = Client::connect(options).await?;
     let created = async {
         let names = cluster.create_tables(&vec![1; args.tables.into()], STORES).await?;
@@ -130,6 +131,17 @@ async fn measure(
     let idle_per_s = limit.run(&cluster, "count while idle", idle).await?;
     // This wakes the groups, and lets callgrind translate the code of a write.
     limit.run(&cluster, "warm up", write(args, &tables, &records, 0..round)).await?;
+
+    let counted = async {
+        read(args, &tables, round).await?;
+        callgrind.send(&["zero"]).await?;
+        read(args, &tables, writes).await?;
+        let counts = callgrind.dump().await?;
+        figures.add("instructions per read", counts.instructions as f64 / writes as f64, 0);
+        figures.add("allocations per read", counts.allocations as f64 / writes as f64, 1);
+        Ok(())
+    };
+    limit.run(&cluster, "count the reads", counted).await?;
 
     let counted = async {
         let (leaders, before) = (cluster.leaders().await?, counters(&cluster).await?);
@@ -166,6 +178,16 @@ async fn measure(
         }
     }
     Ok(())
+}
+
+/// Reads the first record of each table in turn, `count` times in all.
+async fn read(args: &Args, tables: &[Table], count: u64) -> Result<()> {
+    let get = async |number: u64| {
+        let number = number % tables.len() as u64;
+        tables[number as usize].get(Records::key(number)).await?.ok_or("a record is missing")?;
+        Result::<()>::Ok(())
+    };
+    stream::iter(0..count).map(Ok).try_for_each_concurrent(usize::from(args.in_flight), get).await
 }
 
 /// Writes records to the tables in turn.

@@ -4,12 +4,12 @@
 //! motion.rs        import, bulk load, move, backup, rebuild and restore, relative to a synced file copy
 //! shape.rs         one store with the shards and files of terabytes: memory, restart, idle CPU
 //! growth.rs        the cost of a record at two sizes
-//! instructions.rs  instructions and allocations of a write, counted by callgrind
+//! instructions.rs  instructions and allocations of a read and a write, counted by callgrind
 //! ```
 //!
 //! `records.rs` generates and verifies the data, `step.rs` measures one step, and `figures.rs` prints runs side by side.
 
-mod figures;
+pub mod figures;
 pub mod growth;
 pub mod instructions;
 pub mod motion;

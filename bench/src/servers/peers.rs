@@ -127,6 +127,8 @@ pub struct Etcd {
 }
 
 const MEMBERS: usize = 3;
+/// The target of a comparison that tests the revision of a key's last change.
+const COMPARE_MOD_REVISION: u32 = 2;
 
 impl Etcd {
     /// Starts them below `dir`.
@@ -174,6 +176,38 @@ impl Etcd {
         self.processes.iter().filter_map(Process::id).collect()
     }
 
+    /// Returns the value and the revision of each key, at one moment.
+    pub async fn read_atomically(&self, keys: &[Bytes]) -> Result<Vec<Option<(Bytes, i64)>>, tonic::Status> {
+        let range = |key: &Bytes| etcd::RequestOp {
+            request_range: Some(etcd::RangeRequest { key: key.clone(), range_end: Bytes::new() }),
+            request_put: None,
+        };
+        let request = etcd::TxnRequest { compare: Vec::new(), success: keys.iter().map(range).collect() };
+        let responses = self.client(&keys[0]).txn(request).await?.into_inner().responses;
+        let found = responses.into_iter().map(|response| response.response_range?.kvs.pop());
+        Ok(found.map(|found| found.map(|record| (record.value, record.mod_revision))).collect())
+    }
+
+    /// Takes keys with their expected revisions and new values. Writes them and returns true if all revisions match.
+    pub async fn swap_atomically(&self, swaps: Vec<(Bytes, i64, Bytes)>) -> Result<bool, tonic::Status> {
+        let (mut client, mut request) = (self.client(&swaps[0].0), etcd::TxnRequest::default());
+        for (key, revision, value) in swaps {
+            let (target, mod_revision) = (COMPARE_MOD_REVISION, Some(revision));
+            request.compare.push(etcd::Compare { target, key: key.clone(), mod_revision });
+            let request_put = Some(etcd::PutRequest { key, value });
+            request.success.push(etcd::RequestOp { request_range: None, request_put });
+        }
+        Ok(client.txn(request).await?.into_inner().succeeded)
+    }
+
+    pub async fn values_with_prefix(&self, prefix: &'static str) -> Result<Vec<Bytes>, tonic::Status> {
+        let request =
+            etcd::RangeRequest { key: prefix.into(), range_end: undb_types::prefix_end(prefix.as_bytes()) };
+        let found =
+            self.client(prefix.as_bytes()).max_decoding_message_size(usize::MAX).range(request).await?;
+        Ok(found.into_inner().kvs.into_iter().map(|record| record.value).collect())
+    }
+
     fn client(&self, key: &[u8]) -> KvClient<tonic::transport::Channel> {
         self.clients[usize::from(key.last().copied().unwrap_or(0)) % CONNECTIONS].clone()
     }
@@ -202,7 +236,8 @@ impl Target for Etcd {
     fn read(&self, key: Bytes) -> BoxFuture<'_, Result<Option<usize>, TargetError>> {
         let mut client = self.client(&key);
         Box::pin(async move {
-            let found = client.range(etcd::RangeRequest { key }).await.map_err(|s| failed(s.message()))?;
+            let request = etcd::RangeRequest { key, range_end: Bytes::new() };
+            let found = client.range(request).await.map_err(|s| failed(s.message()))?;
             Ok(found.into_inner().kvs.first().map(|kv| kv.value.len()))
         })
     }

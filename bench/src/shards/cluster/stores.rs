@@ -6,7 +6,7 @@ use serde_json::json;
 use std::time::Instant;
 use undb_proto::v1::StoreAction;
 use undb_sdk::Table;
-use undb_test_support::{Poll, roles};
+use undb_test_support::{LockLifetime, Poll, roles};
 
 impl Cluster {
     /// Applies a StoreCluster, starts three stores in it, and returns their indexes.
@@ -39,6 +39,12 @@ impl Cluster {
                 _ => poll.pause("cluster control still lists the lost store").await?,
             }
         }
+    }
+
+    /// Kills a store while transactions run on `table`, and waits until their locks are gone. The store stays down.
+    pub async fn kill_during_commits(&mut self, index: usize, table: &Table) -> Result<LockLifetime> {
+        let name = self.store(index)?.name.clone();
+        Ok(self.processes.kill_during_commits(&name, table).await?)
     }
 
     pub async fn set_stores(&self, indexes: &[usize], action: StoreAction) -> Result<()> {
