@@ -168,11 +168,11 @@ fn requests_are_traced_from_every_entry_point_to_the_store_without_keys_or_value
     let statement = r#"{"query": "CREATE (:Note {text: 'private-value'})"}"#;
     let headers = format!("content-type: application/json\r\n{}", header(6));
     http(&dev.graph_http, "POST /v1/graphs/graph/cypher", &headers, statement);
-    collector.expect_chain(Some(6), &["graph cypher", "sdk write", "store write"]);
+    collector.expect_chain(Some(6), &["graph cypher", "sdk commit", "store commit"]);
     let mut bolt = Bolt::log_in(&dev.bolt, "neo4j", "", "graph").expect("logged in");
     bolt.extra.insert("tx_metadata".into(), dict([("traceparent", traceparent(7).into())]).into());
     bolt.run("CREATE (:Note {text: 'private-value'})").expect("created");
-    collector.expect_chain(Some(7), &["bolt run", "sdk write", "store write"]);
+    collector.expect_chain(Some(7), &["bolt run", "sdk commit", "store commit"]);
 
     drop((bolt, redis));
     dev.stop();

@@ -83,7 +83,7 @@ impl GraphTable {
     /// Only reads. An empty table is an empty graph; one that holds something else is refused.
     pub fn open(table: Table, settings: Settings) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
-            let table = table.reading(Consistency::Linearizable).in_causal_order();
+            let table = for_graph(&table);
             let graph = Self {
                 table,
                 shared: Shared::default(),
@@ -100,7 +100,7 @@ impl GraphTable {
 
     /// The same graph by another client of the same table, such as a user's.
     pub fn on(&self, table: Table) -> Self {
-        let table = table.reading(Consistency::Linearizable).in_causal_order();
+        let table = for_graph(&table);
         Self { table, shared: self.shared.apart(), ..self.clone() }
     }
 
@@ -118,4 +118,9 @@ impl GraphTable {
     pub fn table(&self) -> &Table {
         &self.table
     }
+}
+
+/// Checks are always read at the primary site, so the reads that they vouch for must be too.
+fn for_graph(table: &Table) -> Table {
+    table.at_primary().reading(Consistency::Linearizable).in_causal_order()
 }

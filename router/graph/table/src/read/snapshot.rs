@@ -136,7 +136,8 @@ impl Reader {
         let mut is_quiet = true;
         for (_, check) in shards {
             let (id, index) = (check.wire().shard_id, check.wire().index);
-            is_quiet &= marks.is_unchanged(Marked::Shard(id), index, *began, now) && id != 0;
+            // The index is 0 while the shard is in the middle of a slow write.
+            is_quiet &= id != 0 && index != 0 && marks.is_unchanged(Marked::Shard(id), index, *began, now);
         }
         let is_snapshot = is_whole && (is_quiet || held == Some(true));
         Ok(if is_snapshot { Isolation::Snapshot } else { Isolation::Unconfirmed })
