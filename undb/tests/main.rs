@@ -36,5 +36,6 @@ mod storage;
 mod stores;
 mod tls;
 mod traces;
+mod transactions;
 mod whole_values;
 mod workers;

@@ -1,0 +1,140 @@
+//! Redis commands on keys without hash tags, in a table with eight shards.
+
+use crate::graph::world::{client, dev, table};
+use crate::harness::{RedisClient, must};
+use futures::future::{join, join_all};
+use std::cell::Cell;
+use undb_sdk::Table;
+
+/// A command is given as words that are separated by spaces, so the script has none.
+const TRANSFER: &str = "redis.call('SET',KEYS[1],redis.call('GET',KEYS[1])-1);\
+    redis.call('SET',KEYS[2],redis.call('GET',KEYS[2])+1)";
+const ROUNDS: i64 = 6;
+
+async fn connect(table: &Table) -> RedisClient {
+    must(RedisClient::connect(&dev().resp, table.name()).await)
+}
+
+#[tokio::test]
+async fn commands_on_several_keys_are_atomic_across_shards_and_hold_no_splits() {
+    let table = table("transactions-redis", 8).await;
+    let keys = |prefix: &str| {
+        let keys = undb_load::key_of_each_shard(&table, prefix);
+        assert_eq!(keys.len(), 8);
+        keys
+    };
+    mget_never_sees_part_of_an_mset(&table, &keys("set-")).await;
+    multi_and_scripts_keep_the_total(&table, &keys("account-")).await;
+    a_watched_key_of_another_shard_aborts_exec(&table, &keys("watched-")).await;
+    rename_moves_every_type(&table, &keys("renamed-")).await;
+    blocking_pops_wait_for_every_shard(&table, &keys("queue-")).await;
+    let found = client().await.admin().get("tables", table.name(), "").await.expect("the table");
+    let object: serde_json::Value = found[0].parse().expect("JSON");
+    assert!(object["status"]["splits"].is_null(), "{object}");
+}
+
+/// Runs `check` on the numbers that MGET returns, again and again until `writes` has ended.
+async fn read_during(table: &Table, keys: &[String], writes: impl Future, check: impl Fn(&[i64])) {
+    let (reader, is_over) = (connect(table).await, Cell::new(false));
+    let read = async {
+        while !is_over.get() {
+            check(&must(reader.query::<Vec<i64>>(&format!("MGET {}", keys.join(" "))).await));
+        }
+    };
+    let write = async {
+        writes.await;
+        is_over.set(true);
+    };
+    join(read, write).await;
+}
+
+fn mset(keys: &[String], value: i64) -> String {
+    keys.iter().fold("MSET".into(), |line, key| format!("{line} {key} {value}"))
+}
+
+async fn mget_never_sees_part_of_an_mset(table: &Table, keys: &[String]) {
+    let redis = connect(table).await;
+    must(redis.run(&mset(keys, 0)).await);
+    let writer = async |first: i64| {
+        let redis = connect(table).await;
+        for value in first..first + ROUNDS {
+            must(redis.run(&mset(keys, value)).await);
+        }
+    };
+    let check = |seen: &[i64]| assert!(seen.iter().all(|value| *value == seen[0]), "MGET returns {seen:?}");
+    read_during(table, keys, join_all([100, 200].map(writer)), check).await;
+    assert_eq!(must(redis.query::<i64>(&format!("MSETNX absent 1 {} 1", keys[7])).await), 0);
+    assert_eq!(must(redis.query::<i64>(&format!("DEL absent {}", keys.join(" "))).await), 8);
+}
+
+async fn multi_and_scripts_keep_the_total(table: &Table, keys: &[String]) {
+    let keys = &keys[..3];
+    let redis = connect(table).await;
+    must(redis.run(&mset(keys, 0)).await);
+    let multis = async {
+        for _ in 0..ROUNDS {
+            must(
+                redis
+                    .transaction(&[format!("DECRBY {} 10", keys[0]), format!("INCRBY {} 10", keys[1])])
+                    .await,
+            );
+        }
+    };
+    let scripts = async {
+        let redis = connect(table).await;
+        for _ in 0..ROUNDS {
+            must(redis.run(&format!("EVAL {TRANSFER} 2 {} {}", keys[1], keys[2])).await);
+        }
+    };
+    let check = |seen: &[i64]| assert_eq!(seen.iter().sum::<i64>(), 0, "MGET returns {seen:?}");
+    read_during(table, keys, join(multis, scripts), check).await;
+    let balances: Vec<i64> = must(redis.query(&format!("MGET {}", keys.join(" "))).await);
+    assert_eq!(balances, [-10 * ROUNDS, 9 * ROUNDS, ROUNDS]);
+}
+
+async fn a_watched_key_of_another_shard_aborts_exec(table: &Table, keys: &[String]) {
+    let (redis, other) = join(connect(table), connect(table)).await;
+    for is_disturbed in [true, false] {
+        must(redis.run(&format!("WATCH {}", keys[7])).await);
+        if is_disturbed {
+            must(other.run(&format!("SET {} changed", keys[7])).await);
+        }
+        must(redis.run("MULTI").await);
+        must(redis.run(&mset(&keys[..2], 1)).await);
+        let replies: Option<Vec<String>> = must(redis.query("EXEC").await);
+        let written: usize = must(other.query(&format!("EXISTS {} {}", keys[0], keys[1])).await);
+        assert_eq!((replies.is_none(), written), (is_disturbed, if is_disturbed { 0 } else { 2 }));
+    }
+}
+
+async fn rename_moves_every_type(table: &Table, keys: &[String]) {
+    let redis = connect(table).await;
+    // Each value replaces the one before it, which has another type.
+    for (kind, source) in crate::harness::REDIS_TYPES.into_iter().zip(keys) {
+        must(redis.grow(kind, source, 40, 500).await);
+        let value = must(redis.value(source).await);
+        must(redis.run(&format!("RENAME {source} {}", keys[7])).await);
+        let (left, moved) = (must(redis.value(source).await), must(redis.value(&keys[7]).await));
+        assert!(
+            value.is_some() && left.is_none() && moved == value,
+            "{value:?} became {left:?} and {moved:?}"
+        );
+    }
+}
+
+async fn blocking_pops_wait_for_every_shard(table: &Table, keys: &[String]) {
+    let (consumer, producer) = join(connect(table), connect(table)).await;
+    let pop = format!("BLPOP {} 60", keys.join(" "));
+    let push = async {
+        // Either order is valid, but the pause makes it likely that BLPOP has to wait.
+        tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+        must(producer.run(&format!("RPUSH {} first second third", keys[5])).await);
+    };
+    let (popped, ()) = join(consumer.query::<(String, String)>(&pop), push).await;
+    assert_eq!(must(popped), (keys[5].clone(), "first".into()));
+    let moved: String = must(consumer.query(&format!("BLMOVE {} {} LEFT RIGHT 60", keys[5], keys[2])).await);
+    assert_eq!(moved, "second");
+    // The first key that has an element is served first.
+    assert_eq!(must(consumer.query::<(String, String)>(&pop).await), (keys[2].clone(), "second".into()));
+    assert_eq!(must(consumer.query::<(String, String)>(&pop).await), (keys[5].clone(), "third".into()));
+}
