@@ -68,7 +68,7 @@ pub struct Args {
     /// Random seed for the network and the queries
     #[arg(long, default_value_t = 1, value_name = "N")]
     seed: u64,
-    /// Number of concurrent queries
+    /// Number of concurrent queries, from 1 to 10,000
     #[arg(long, default_value_t = 4, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=10_000))]
     concurrency: u16,
     /// Warm-up time before each measurement

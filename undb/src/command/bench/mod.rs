@@ -7,6 +7,7 @@ use crate::connect::OnTable;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +27,7 @@ read-modify-write, and load inserts every key once. Keys follow a scrambled Zipf
 The first half of the run is a closed loop that measures throughput. The second half is an open loop
 that measures latency at --rate, from the time at which each request was due, so a stall counts for
 every request that it delayed. WA and SA are write and space amplification per replica, taken from
-the stores' own counters.";
+the stores' own counters. Failed requests are counted by error code, and make the exit code 10.";
 
 /// Measure the throughput and latency of a running cluster
 #[derive(Debug, clap::Args)]
@@ -58,7 +59,7 @@ pub struct KvArgs {
     /// Number of records
     #[arg(long, default_value_t = 10_000, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     keys: u64,
-    /// Number of concurrent requests
+    /// Number of concurrent requests, from 1 to 10,000
     #[arg(long, default_value_t = 16, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=10_000))]
     threads: u64,
     /// Total duration [default: 30; `load` runs until all keys are inserted]
@@ -133,14 +134,16 @@ async fn kv(args: KvArgs) -> Outcome {
     };
     let (bar, progress) = progress();
     let target = Arc::new(UndbTarget::new(client, table));
-    let report = undb_load::run(target, "undb", &plan, progress).await;
+    let report = undb_load::run(target.clone(), "undb", &plan, progress).await;
     bar.finish_and_clear();
     let report = report.map_err(|e| Failure::new(Exit::Unavailable, e))?;
     let tried = report.write.count + report.errors;
     if plan.workload == Workload::Load && tried < plan.keys {
         output::note(format_args!("--duration elapsed after {tried} of {} keys", plan.keys));
     }
+    let errors_by_code = target.errors_by_code();
     if args.json {
+        let report = JsonReport { report: &report, errors_by_code: &errors_by_code };
         output::line(serde_json::to_string(&report).map_err(Failure::internal)?)?;
     } else {
         output::line(Report::header())?;
@@ -149,10 +152,27 @@ async fn kv(args: KvArgs) -> Outcome {
     match &report.error {
         Some(error) => Err(Failure::new(
             Exit::Partial,
-            format!("{} failed, for example: {error}", counted(report.errors, "request")),
+            format!(
+                "{} failed{}, for example: {error}",
+                counted(report.errors, "request"),
+                listed(&errors_by_code)
+            ),
         )),
         None => Ok(Exit::Ok),
     }
+}
+
+#[derive(serde::Serialize)]
+struct JsonReport<'a> {
+    #[serde(flatten)]
+    report: &'a Report,
+    errors_by_code: &'a BTreeMap<&'static str, u64>,
+}
+
+/// Returns the counts in parentheses, or nothing if there are none.
+fn listed(errors_by_code: &BTreeMap<&str, u64>) -> String {
+    let counts: Vec<String> = errors_by_code.iter().map(|(code, count)| format!("{code}: {count}")).collect();
+    if counts.is_empty() { String::new() } else { format!(" ({})", counts.join(", ")) }
 }
 
 /// The table `default` is there already, with the shards that it has.
