@@ -1,5 +1,7 @@
 //! Backups of `undb dev`: as a person takes and restores them, and with faults at each step.
 
+#[path = "backup/cut.rs"]
+mod cut;
 #[path = "backup/encrypted.rs"]
 mod encrypted;
 #[path = "backup/faults.rs"]
@@ -207,6 +209,8 @@ async fn a_backup_of_format_version_1_is_restored_for_ever() {
     let place = Place::open(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/backup/golden-v1")).expect("there");
     let (world, backups) = (World::start().await, undb_backup::list(&place).await.expect("listed"));
     assert_eq!(verify(&place, &backups[1].id).await.expect("good").size().records, 4);
+    let done = verify(&place, &backups[1].id).await.expect("good");
+    assert!(done.cut().why_not().is_some_and(|why| why.contains("an older undb")), "{}", done.cut());
     let content = world.restored(&place, &backups[1].id, "golden").await;
     let found: Vec<_> =
         content.iter().map(|(key, (value, kind, _))| (&key.hash[..], value.len(), *kind)).collect();

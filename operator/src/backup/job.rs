@@ -170,7 +170,8 @@ pub(super) fn build<K: Object>(
     args.extend(wanted.pod.bytes_per_second.map(|rate| format!("--rate={}", rate.bytes())));
     args.push(json!(wanted.order).to_string());
     let mut template = template(subject, &wanted.pod, &args, settings)?;
-    if let (Work::Fill(Target { time_ms: Some(_), .. }), Some(pod)) = (&wanted.order.work, &mut template.spec)
+    if let (Work::Take(_) | Work::Fill(Target { time_ms: Some(_), .. }), Some(pod)) =
+        (&wanted.order.work, &mut template.spec)
     {
         add_temporary_directory(pod);
     }
@@ -193,7 +194,7 @@ pub(super) fn build<K: Object>(
     Ok(serde_json::from_value(job).map_err(kube::Error::SerdeError)?)
 }
 
-/// A restore to a time sorts the changes in a file.
+/// A backup, and a restore to a time, sort changes in a file.
 fn add_temporary_directory(pod: &mut PodSpec) {
     let volume = Volume { name: "tmp".into(), empty_dir: Some(Default::default()), ..Volume::default() };
     pod.volumes.get_or_insert_default().push(volume);

@@ -54,7 +54,13 @@ fn complete(run: &mut RunStatus, report: &Report) {
     (run.tables, run.records, run.bytes) = (Some(report.tables), Some(report.records), Some(report.bytes));
     run.speed = Some(format!("{}/s", size(report.bytes.saturating_mul(1000) / took_ms)));
     run.completed_at = Some(time(report.ended_ms));
-    let has = format!("{}, {}, {all}", counted(report.tables, "table"), counted(report.records, "record"));
+    let mut has =
+        format!("{}, {}, {all}", counted(report.tables, "table"), counted(report.records, "record"));
+    (run.consistent, run.consistent_at) = (Some(report.cut_ms.is_some()), report.cut_ms.map(time));
+    if report.cut_ms.is_none() {
+        let why = report.no_cut.as_deref().unwrap_or("the Job did not report one; an older image cannot");
+        has = format!("{has}; NOT a consistent cut: {why}");
+    }
     run.size = Some(all);
     if report.lacking_count == 0 {
         return say(run, COMPLETED, has);

@@ -114,6 +114,7 @@ impl World {
             begun_ms,
             ended_ms: begun_ms + 2000,
             table_id_max: 9,
+            cut_ms: Some(begun_ms + 1000),
             ..Report::default()
         }
     }
@@ -167,6 +168,7 @@ async fn a_backup_is_a_job_whose_report_becomes_its_status_and_outlives_its_cont
     let columns = ["phase", "size", "written", "speed", "attempts"].map(|field| status[field].clone());
     assert_eq!(json!(columns), json!(["Completed", "3.0MiB", "2.0KiB", "1.5MiB/s", 2]));
     assert_eq!(condition(&status, "Ready"), "True Completed");
+    assert!(status["consistent"] == true && status["consistentAt"].is_string(), "{status}");
 
     let control_planes = crate::apply::api::<undb_crd::ControlPlane>(&world.ctx, NS);
     control_planes.delete("undb", &Default::default()).await.expect("deleted");
@@ -176,6 +178,16 @@ async fn a_backup_is_a_job_whose_report_becomes_its_status_and_outlives_its_cont
         world.get::<Backups>("b")["metadata"]["finalizers"].is_null(),
         "nothing happens when it is deleted"
     );
+}
+
+#[tokio::test]
+async fn a_backup_that_is_no_consistent_cut_is_complete_and_says_why() {
+    let world = World::new();
+    world.put::<Backups>("b", on_volume());
+    world.take("b", Report { cut_ms: None, no_cut: Some("a reason".into()), ..world.report() }).await;
+    let status = world.pass::<Backups>("b").await;
+    assert!(status["phase"] == "Completed" && status["consistent"] == false, "{status}");
+    assert!(says(&status, "NOT a consistent cut: a reason"), "{status}");
 }
 
 #[tokio::test]

@@ -86,6 +86,7 @@ pub async fn run(args: Args) -> Outcome {
     if !done.gone.is_empty() {
         output::line(format!("deleted during the backup and not included: {}", done.gone.join(", ")))?;
     }
+    output::line(format!("the backup is {}", done.cut()))?;
     report_watermarks(&done.tables)?;
     report_lacking(&done)
 }

@@ -8,7 +8,7 @@ use crate::output;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use undb_backup::format::{Done, Head, Lacking};
-use undb_backup::{Backup, Error, Pace, Place, Policy, Restore, State, Wanted};
+use undb_backup::{Backup, Consistency, Error, Pace, Place, Policy, Restore, State, Wanted};
 use undb_runtime::Clock;
 use undb_sdk::Client;
 use undb_spec::job::{KeepSpec, Order, RESTORED_BY, Report, Take, Target, Work};
@@ -65,7 +65,7 @@ async fn take(client: &Client, place: Place, order: &Order, how: &Take, pace: &P
     undb_backup::begin_as(client, &place, &wanted, &order.id).await?;
     undb_backup::finish(client, &place, &order.id, pace).await?;
     let (head, done) = undb_backup::find_whole(&place, &order.id).await?;
-    let size = done.size();
+    let (size, cut) = (done.size(), done.cut());
     let mut report = Report {
         tables: done.tables.len() as u64,
         records: size.records,
@@ -74,6 +74,8 @@ async fn take(client: &Client, place: Place, order: &Order, how: &Take, pace: &P
         begun_ms: head.begun_ms,
         ended_ms: done.ended_ms,
         table_id_max: head.tables.iter().map(|table| table.table_id).max().unwrap_or(0),
+        cut_ms: cut.time_ms(),
+        no_cut: cut.why_not().map(String::from),
         ..lacking(&done.lacking)
     };
     if let Some(keep) = how.keep {
@@ -208,12 +210,15 @@ async fn fill(client: &Client, place: Place, order: &Order, target: &Target, pac
         missing.extend(undb_backup::omitted_tables(&place, &head, &done, time_ms).await?);
     }
     let chosen = done.tables.iter().filter(|table| is_all || order.tables.contains(&table.name));
+    let cut = Consistency::of_all(restored.iter().map(|table| table.consistency.clone()));
     Ok(Report {
         tables: restored.len() as u64,
         records: restored.iter().map(|table| table.tally.written + table.tally.found).sum(),
         bytes: chosen.map(|table| table.size.bytes).sum(),
         begun_ms,
         ended_ms: Clock::real().now_ms(),
+        cut_ms: cut.as_ref().and_then(Consistency::time_ms),
+        no_cut: cut.as_ref().and_then(Consistency::why_not).map(String::from),
         ..lacking(&missing)
     })
 }

@@ -68,8 +68,9 @@ pub async fn list(args: ListArgs) -> Outcome {
         shown.iter().try_for_each(|backup| output::line(backup.to_string()))?;
         return Ok(Exit::Ok);
     }
-    let mut rows =
-        vec![Vec::from(["ID", "STATE", "RECORDS", "SIZE", "WRITTEN", "KEY", "TABLES"].map(String::from))];
+    let mut rows = vec![Vec::from(
+        ["ID", "STATE", "RECORDS", "SIZE", "WRITTEN", "KEY", "CONSISTENT", "TABLES"].map(String::from),
+    )];
     rows.extend(shown.iter().map(row));
     if shown.iter().any(|backup| watermark(backup).is_some()) {
         let cells = shown.iter().map(|backup| watermark(backup).unwrap_or("-".into()));
@@ -134,10 +135,12 @@ fn describe(Backup { id, state }: &Backup) -> Option<Value> {
                 .filter_map(|table| Some((table.name.clone(), table.link_copy?.watermark_ms.into())))
                 .collect();
             let (all, state) = (done.size(), if lacking.is_empty() { "whole" } else { "partial" });
+            let cut = done.cut();
             json!({
                 "id": id, "state": state, "cluster": head.cluster_id, "begunAtMs": head.begun_ms, "endedAtMs": done.ended_ms,
                 "tables": tables, "lacking": lacking, "records": all.records, "bytes": all.bytes, "writtenBytes": all.written_bytes,
                 "key": key(head), "watermarksMs": watermarks,
+                "consistent": cut.time_ms().is_some(), "consistentAtMs": cut.time_ms(), "inconsistentReason": cut.why_not(),
             })
         }
     })
@@ -160,6 +163,7 @@ fn row(backup: &Value) -> Vec<String> {
         bytes("bytes"),
         bytes("writtenBytes"),
         field("/key"),
+        backup["consistent"].as_bool().map_or("-", |is_cut| if is_cut { "yes" } else { "NO" }).into(),
         tables,
     ]
 }
@@ -186,6 +190,7 @@ pub async fn verify(args: VerifyArgs) -> Outcome {
                     counted(all.records, "record"),
                     pace::speed(all.bytes, started)
                 ))?;
+                output::line(format!("the backup is {}", done.cut()))?;
                 report_watermarks(&done.tables)?;
                 // Said, but no damage.
                 report_lacking(&done)?;

@@ -32,7 +32,7 @@ AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT, AWS_ALLOW_HTTP, AWS_TIMEOUT;
 GOOGLE_SERVICE_ACCOUNT; AZURE_STORAGE_ACCOUNT_NAME and others. Profiles in ~/.aws are not read.
 Set SSL_CERT_FILE to trust a private CA.
 
-Each shard is a consistent snapshot, but different shards are read at different times.
+A backup is one consistent cut of all its tables. If it cannot be, the commands say so and why.
 With --encryption-key-file the backup is encrypted, and every command needs that file. Without it
 the backup is NOT encrypted, even if the stores are: anyone who can read it can read every record.";
 

@@ -9,7 +9,7 @@ use crate::output;
 use std::collections::BTreeMap;
 use std::time::Instant;
 use undb_backup::format::{Done, Head, Lacking};
-use undb_backup::{Backup, Place, Restore, Restored, State, TimeBasis};
+use undb_backup::{Backup, Consistency, Place, Restore, Restored, State, TimeBasis};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -106,7 +106,7 @@ pub async fn run(args: Args) -> Outcome {
     let how = format!("the restore of backup {id} is NOT complete; run it again with this ID and --resume");
     let restored = undb_backup::restore(&client, &place, &id, &wanted, &args.pace.pace()).await;
     let restored = restored.map_err(|error| resumable(error, &how))?;
-    for Restored { name, shards, tally, was_finished } in &restored {
+    for Restored { name, shards, tally, was_finished, .. } in &restored {
         if *was_finished {
             output::line(format!(
                 "table {name} was restored earlier, and is left as it is: 0 records written"
@@ -129,6 +129,9 @@ pub async fn run(args: Args) -> Outcome {
         changes.unwrap_or_default(),
         pace::speed(bytes, started)
     ))?;
+    if let Some(consistency) = Consistency::of_all(restored.iter().map(|table| table.consistency.clone())) {
+        output::line(format!("the restored data is {consistency}"))?;
+    }
     let is_all = wanted.tables.is_empty();
     let exit = if is_all { report_lacking(&done)? } else { Exit::Ok };
     let Some(time_ms) = args.at else {

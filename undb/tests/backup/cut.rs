@@ -1,0 +1,149 @@
+//! Backups and restores to a time are one consistent cut, while transactions move money between shards and tables.
+
+use crate::backup::stepped::{Stepped, Stop};
+use crate::backup::world::{PATIENCE, World, key, memory, named};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use serde_json::{Value, json};
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+use undb_backup::{Consistency, Pace, Place, Restore, TimeBasis, Wanted};
+use undb_runtime::{Clock, Shutdown};
+use undb_sdk::{Error, ErrorCode, Table, Transaction};
+
+const ACCOUNTS: u32 = 12;
+const BALANCE: i64 = 1000;
+const TOTAL: i64 = 2 * ACCOUNTS as i64 * BALANCE;
+
+fn number(value: &[u8]) -> i64 {
+    std::str::from_utf8(value).expect("text").parse().expect("a number")
+}
+
+async fn bank(world: &World, names: [&str; 2], spec: Value) -> [Table; 2] {
+    let (first, second) = tokio::join!(world.table(names[0], spec.clone()), world.table(names[1], spec));
+    for (table, account) in (0..ACCOUNTS).flat_map(|account| [(&first, account), (&second, account)]) {
+        table.put(key(account), BALANCE.to_string()).await.expect("written");
+    }
+    [first, second]
+}
+
+/// Moves money between two accounts. Every other transfer takes all of it, and deletes the account.
+async fn transfer(world: &World, tables: &[Table; 2], random: &mut StdRng) {
+    let from = random.random_range(0..2 * ACCOUNTS);
+    let to = (from + random.random_range(1..2 * ACCOUNTS)) % (2 * ACCOUNTS);
+    let [(from_table, from), (to_table, to)] = [from, to].map(|n| (&tables[(n % 2) as usize], n / 2));
+    let takes_all: bool = random.random();
+    let body = move |tx: Transaction| async move {
+        let balance = tx.get(from_table, key(from)).await?.map_or(0, |record| number(&record.value));
+        let other = tx.get(to_table, key(to)).await?.map_or(0, |record| number(&record.value));
+        let amount = if takes_all { balance } else { 7 };
+        if takes_all {
+            tx.delete(from_table, key(from))?;
+        } else {
+            tx.put(from_table, key(from), (balance - amount).to_string())?;
+        }
+        tx.put(to_table, key(to), (other + amount).to_string())?;
+        Ok::<_, Error>(())
+    };
+    world.client.transact(body).await.expect("committed");
+}
+
+/// Runs `work` while three clients make transfers without a pause.
+async fn during_transfers<T>(world: &World, tables: &[Table; 2], work: impl Future<Output = T>) -> T {
+    let client = async |seed: u64| -> Infallible {
+        let mut random = StdRng::seed_from_u64(seed);
+        loop {
+            transfer(world, tables, &mut random).await;
+        }
+    };
+    tokio::select! {
+        done = Box::pin(work) => done,
+        (never, ..) = futures::future::select_all([1, 2, 3].map(|seed| Box::pin(client(seed)))) => match never {},
+    }
+}
+
+/// Restores both tables under new names. Returns the sum of their accounts, and their consistency.
+async fn restored_total(
+    world: &World,
+    place: &Place,
+    id: &str,
+    tables: &[Table; 2],
+    time_ms: Option<u64>,
+) -> (i64, Consistency) {
+    let restore = async |table: &Table| {
+        let name = format!("{}-{}", table.name(), time_ms.unwrap_or(0));
+        let wanted = Restore { tables: vec![table.name().into()], shards: Some(1), time_ms, ..named(&name) };
+        let restored = world.restore(place, id, &wanted).await.expect("restored").remove(0);
+        let total: i64 = world.content(&name).await.values().map(|(value, ..)| number(value)).sum();
+        (total, restored.consistency)
+    };
+    let (first, second) = tokio::join!(restore(&tables[0]), restore(&tables[1]));
+    (first.0 + second.0, Consistency::of_all([first.1, second.1]).expect("two tables"))
+}
+
+async fn begin(world: &World, place: &Place, tables: &[Table; 2]) -> String {
+    let tables = tables.iter().map(|table| table.name().into()).collect();
+    undb_backup::begin(&world.client, place, &Wanted { tables, ..Wanted::default() }).await.expect("begun")
+}
+
+/// The tables do not record their changes. The backup stops after some shards, while money moves and a shard is split.
+async fn plain_backup(world: &World) {
+    let tables = bank(world, ["a", "b"], json!({"partitioning": {"splitKeys": ["k00004", "k00008"]}})).await;
+    let (store, place) = memory();
+    let id = begin(world, &place, &tables).await;
+    let (stepped, pace) = (Stepped::new(&store, 20, Stop::Waits), Pace { parallel: 1, ..Pace::default() });
+    let slow = stepped.place();
+    let meanwhile = async {
+        let refused =
+            tables[0].changes(Default::default(), Default::default()).await.expect_err("not tracked");
+        assert_eq!(refused.code(), ErrorCode::InvalidArgument, "{refused}");
+        world.reshape(&["split", "shard", &world.shards("a").await[0], "--at", "k00002"]).await;
+        let mut random = StdRng::seed_from_u64(0);
+        for _ in 0..10 {
+            transfer(world, &tables, &mut random).await;
+        }
+    };
+    let taking = stepped.around(undb_backup::finish(&world.client, &slow, &id, &pace), meanwhile);
+    let done = during_transfers(world, &tables, taking).await.expect("stopped").0.expect("taken");
+    assert!(done.cut().time_ms().is_some(), "{}", done.cut());
+    assert!(done.tables.iter().all(|table| table.changes_from_ms == 0), "{done:?}");
+    assert_eq!(restored_total(world, &place, &id, &tables, None).await, (TOTAL, done.cut()));
+}
+
+async fn restores_to_times(world: &World) {
+    let spec = json!({"partitioning": {"type": "hash", "shards": 2}, "changes": {}});
+    let (tables, place) = (bank(world, ["c", "d"], spec).await, memory().1);
+    for table in &tables {
+        drop(table.changes(Default::default(), Default::default()).await.expect("all shards record changes"));
+    }
+    let (names, pace) = (["c", "d"].map(String::from), Pace::default());
+    let stop = Shutdown::new(PATIENCE);
+    let following =
+        undb_backup::follow(&world.client, &place, &names, Duration::from_millis(200), &pace, &stop);
+    let work = async {
+        let id = begin(world, &place, &tables).await;
+        world.finish(&place, &id).await.expect("taken");
+        let (began, from_ms) = (Instant::now(), Clock::real().now_ms() + 200);
+        let times = [from_ms, from_ms + 130, from_ms + 470];
+        for time_ms in [times[0], times[2] + 500] {
+            while undb_backup::backup_for_time(&place, &names, time_ms, TimeBasis::Exact).await.is_err() {
+                assert!(began.elapsed() < PATIENCE, "{time_ms} cannot be restored");
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        }
+        stop.begin();
+        (id, times)
+    };
+    let (followed, (id, times)) =
+        during_transfers(world, &tables, async { tokio::join!(following, work) }).await;
+    followed.expect("followed");
+    let restores = times.map(|time_ms| restored_total(world, &place, &id, &tables, Some(time_ms)));
+    let expected = times.map(|time_ms| (TOTAL, Consistency::Cut { time_ms }));
+    assert_eq!(futures::future::join_all(restores).await, expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_and_restores_to_a_time_during_transfers_have_the_exact_total() {
+    let world = World::start().await;
+    tokio::join!(Box::pin(plain_backup(&world)), Box::pin(restores_to_times(&world)));
+}
