@@ -91,10 +91,7 @@ async fn write_hot_and_cold(cluster: &Cluster, is_enough: impl Fn(u8) -> bool) -
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_cold_segment_is_written_while_older_builds_may_come_back() {
-    let mut cluster = Cluster::start_real(1, eager_to_part).await;
-    cluster.down(0).await;
-    cluster.control.state.lock().held_level = Some(1);
-    cluster.up_on(0, None).await.expect("it starts again");
+    let cluster = Cluster::start_at_level(1, eager_to_part, 1).await;
     let is_parted = || has_cold(&cluster.nodes[0].dir);
     assert_eq!(write_hot_and_cold(&cluster, |rounds| rounds == u8::MAX || is_parted()).await, u8::MAX);
     cluster.control.state.lock().held_level = None;

@@ -205,7 +205,7 @@ async fn a_full_participant_refuses_the_whole_transaction_but_finishes_what_it_h
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn below_its_level_a_commit_is_not_supported() {
-    let cluster = Cluster::start_at_level(1, 3).await;
+    let cluster = Cluster::start_at_level(1, |_| {}, 3).await;
     cluster.leader().await;
     let commit = Commit::new(&cluster, vec![writes(&cluster.shard, vec![add("a", 1)])]);
     assert_eq!(commit.outcome().await, Err(ErrorCode::NotSupported));

@@ -440,4 +440,29 @@ mod tests {
             prop_assert_eq!(all, (0..keys.len()).collect::<Vec<_>>());
         }
     }
+
+    #[test]
+    fn decisions_keep_their_own_entries_and_a_finish_passes_a_full_queue() {
+        use undb_engine::command::{Decide, RequestId};
+        let decide = || Command {
+            request: Some(RequestId { client: 1, seq: 1, first_attempt_ms: 1 }),
+            ..TransactionCommand::Decide(Decide {
+                attempt: Default::default(),
+                anchor: "a".into(),
+                part: Default::default(),
+                participants: Vec::new(),
+                refusal: None,
+                wants_results: false,
+                results: None,
+            })
+            .into()
+        };
+        let finish = TransactionCommand::Finish { lock: Default::default(), commit: None }.into();
+        let mut batcher = Batcher::new(Bounds { commands: 10, bytes: 1 << 20, queue: 3 });
+        for (token, command) in [decide(), decide(), Command::sweep(), finish].into_iter().enumerate() {
+            assert_eq!(batcher.push(command, token), Pushed::Queued);
+        }
+        let entries: Vec<_> = std::iter::from_fn(|| Some(batcher.next(|_| None)?.tokens)).collect();
+        assert_eq!(entries, [vec![3, 0], vec![1], vec![2]]);
+    }
 }

@@ -88,11 +88,11 @@ impl Cluster {
         Self::start_under(FakeControl::start().await, count, tune, disk, clock).await
     }
 
-    /// In a cluster that stays at this level.
-    pub async fn start_at_level(count: usize, level: u32) -> Cluster {
+    /// On real files, in a cluster that stays at this level.
+    pub async fn start_at_level(count: usize, tune: fn(&mut Config), level: u32) -> Cluster {
         let (control, clock) = (FakeControl::start().await, Clock::manual(START_MS));
         control.state.lock().held_level = Some(level);
-        Self::start_under(control, count, |_| {}, Disk::Simulated(None), || clock.clone()).await
+        Self::start_under(control, count, tune, Disk::Real, || clock.clone()).await
     }
 
     async fn start_under(
