@@ -3,6 +3,7 @@
 pub mod client;
 mod greedy;
 mod isolation;
+mod large;
 mod limits;
 mod temporal;
 

@@ -13,7 +13,12 @@ pub enum Error {
     #[error("{0}")]
     Denied(String),
     /// The query has used up one of its budgets. What it has found until then is true, but not all.
-    #[error("the query has used up its budget of {0}; ask for less, or raise the budget")]
+    #[error(
+        "the query has used up its budget of {limit}; ask for less, or raise `{setting}` in the request's budget \
+         or in the [budget] section of the graph proxy's configuration",
+        limit = .0,
+        setting = .0.setting()
+    )]
     Spent(Limit),
     /// Too much at once. Nothing was written; try again, more slowly.
     #[error("{0}")]
@@ -61,4 +66,15 @@ pub enum Limit {
     Bytes,
     #[error("time")]
     Time,
+}
+
+impl Limit {
+    /// The name of the setting that raises this limit.
+    pub fn setting(self) -> &'static str {
+        match self {
+            Limit::Edges => "edges",
+            Limit::Bytes => "bytes",
+            Limit::Time => "time_ms",
+        }
+    }
 }

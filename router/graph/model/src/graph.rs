@@ -91,6 +91,14 @@ pub trait Graph: Send + Sync {
     /// Counts what a query holds or makes by itself against its budgets; fails once that of bytes or time is spent.
     fn charge(&self, bytes: usize) -> Result<()>;
 
+    /// Returns bytes to the budget that a read or [`Graph::charge`] has counted, once they are no longer held.
+    fn release(&self, _bytes: usize) {}
+
+    /// How many more bytes the query may hold.
+    fn bytes_left(&self) -> usize {
+        usize::MAX
+    }
+
     /// As [`Graph::vertices`], as far as the budgets go; one that was not read is `None`.
     async fn some_vertices(
         &self,

@@ -108,6 +108,17 @@ impl Graph for MemoryGraph {
         self.charged.store(charged, Relaxed);
         if charged > budget { Err(Error::Spent(Limit::Bytes)) } else { Ok(()) }
     }
+
+    fn release(&self, bytes: usize) {
+        if self.budget.is_some() {
+            let charged = self.charged.fetch_sub(bytes, Relaxed);
+            assert!(bytes <= charged, "{bytes} bytes were released, but only {charged} were charged");
+        }
+    }
+
+    fn bytes_left(&self) -> usize {
+        self.budget.map_or(usize::MAX, |budget| budget.saturating_sub(self.charged.load(Relaxed)))
+    }
 }
 
 fn with(vertex: &Vertex, properties: &Properties) -> Vertex {

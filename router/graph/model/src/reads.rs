@@ -164,6 +164,11 @@ impl Recorder {
         self.0.lock().bytes
     }
 
+    /// Drops the reads for lack of memory. The transaction is then treated like any other that has read too much.
+    pub fn abandon(&self) {
+        *self.0.lock() = ReadSet { is_too_large: true, ..ReadSet::default() };
+    }
+
     /// Returns the read set, and starts an empty one.
     pub fn take(&self) -> ReadSet {
         std::mem::take(&mut *self.0.lock())
@@ -218,6 +223,14 @@ impl Graph for Recording<'_> {
 
     fn charge(&self, bytes: usize) -> Result<()> {
         self.below.charge(bytes)
+    }
+
+    fn release(&self, bytes: usize) {
+        self.below.release(bytes);
+    }
+
+    fn bytes_left(&self) -> usize {
+        self.below.bytes_left()
     }
 
     /// An answer that a budget cut short cannot be repeated, so it is not recorded.

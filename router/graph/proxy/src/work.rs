@@ -201,7 +201,14 @@ impl Work {
         if may_write_later {
             self.record_versions().await?;
         }
-        self.held.set(self.changes.bytes() + self.reads.bytes())?;
+        match self.held.set(self.changes.bytes() + self.reads.bytes()) {
+            // Drivers run large reads in transactions that may write, but most of those never do.
+            Err(failure) if failure.code == Code::TOO_LARGE && !self.has_write_clauses => {
+                self.reads.abandon();
+                self.held.set(self.changes.bytes())?;
+            }
+            held => held?,
+        }
         count_partial(summary.partial);
         Ok((summary, out))
     }

@@ -1,7 +1,7 @@
 //! Keeps one evaluation within the budgets of its query.
 //!
-//! Budgets never get anything back, so what is charged is the most that was held at once, and nothing for the little
-//! that most evaluations make: who keeps the result charges for it.
+//! It charges the most that the evaluation held at once, and nothing for the little that most evaluations make. The
+//! host releases that charge after the evaluation, and whoever keeps the result charges for it.
 
 use super::Host;
 use crate::error::Result;

@@ -47,7 +47,13 @@ impl Plan {
             Operator::Seek(seek) => format!("Seek ({}) by {:?}", self.name(seek.slot), seek.by),
             Operator::Scan(scan) => {
                 let labels: String = scan.labels.iter().map(|label| format!(":{label}")).collect();
-                let keys: Vec<&str> = scan.equal.iter().map(|(name, _)| &**name).collect();
+                let mut keys: Vec<String> = scan.equal.iter().map(|(name, _)| name.to_string()).collect();
+                for choice in &scan.choices {
+                    let mut names: Vec<&str> = choice.terms.iter().map(|term| &*term.property).collect();
+                    names.sort_unstable();
+                    names.dedup();
+                    keys.push(format!("several values of {}", names.join(" or ")));
+                }
                 let by = if keys.is_empty() { String::new() } else { format!(" by {}", keys.join(", ")) };
                 format!("Find ({}{labels}){by}{}", self.name(scan.slot), self.read(scan.slot, &scan.pushed))
             }

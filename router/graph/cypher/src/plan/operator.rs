@@ -70,7 +70,24 @@ pub struct Scan {
     pub slot: Slot,
     pub labels: Vec<Name>,
     pub equal: Vec<(Name, Expr)>,
+    pub choices: Vec<Choice>,
     pub pushed: Pushed,
+}
+
+/// A condition that names a finite set of values: `IN`, or `OR` of equalities and of `IN`. It holds if any term holds.
+#[derive(Debug)]
+pub struct Choice {
+    pub terms: Vec<Term>,
+    /// The scan tests this if it does not look up the terms. It is `None` if the store tests the condition.
+    pub condition: Option<Expr>,
+}
+
+/// `n.property = value`, or `n.property IN value`.
+#[derive(Debug)]
+pub struct Term {
+    pub property: Name,
+    pub value: Expr,
+    pub is_list: bool,
 }
 
 /// Conditions on properties, for the store. They are the same for all rows.

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use undb_graph_model::{Compare, Direction, Name};
 
 use super::push::{self, Condition};
-use super::{By, Hop, Length, Operator, PathOf, Pushed, Scan, Seek, Shortest};
+use super::{By, Choice, Hop, Length, Operator, PathOf, Pushed, Scan, Seek, Shortest};
 use crate::Type;
 use crate::expr::{Expr, Labels, Op, Slot};
 
@@ -115,10 +115,11 @@ impl Puzzle {
             _ if self.given_edge(node).is_some() => 0,
             _ if about().any(|it| it.id(node, &self.open).is_some()) => 0,
             (true, true) => 1,
-            (true, false) if about().any(|it| it.label(node).is_none() && it.slots.len() == 1) => 2,
-            (true, false) => 3,
-            (false, true) => 4,
-            (false, false) => 5,
+            (true, false) if about().any(|it| it.terms(node, &self.open).is_some()) => 2,
+            (true, false) if about().any(|it| it.label(node).is_none() && it.slots.len() == 1) => 3,
+            (true, false) => 4,
+            (false, true) => 5,
+            (false, false) => 6,
         }
     }
 
@@ -161,7 +162,16 @@ impl Puzzle {
             }
             false
         });
-        Scan { slot, labels, equal, pushed: push::take(&mut self.conditions, slot) }
+        let as_choice = |it: &Condition| Some((it.terms(slot, &self.open)?, it.expr.clone()));
+        let most = if labels.is_empty() { 0 } else { push::CONDITIONS_MAX };
+        let candidates: Vec<_> = self.conditions.iter().filter_map(as_choice).take(most).collect();
+        let pushed = push::take(&mut self.conditions, slot);
+        let mut choices = Vec::new();
+        for (terms, expr) in candidates {
+            let at = self.conditions.iter().position(|it| it.expr == expr);
+            choices.push(Choice { terms, condition: at.map(|at| self.conditions.remove(at).expr) });
+        }
+        Scan { slot, labels, equal, choices, pushed }
     }
 
     fn hop(&mut self, at: usize) -> Operator {

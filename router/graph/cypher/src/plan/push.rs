@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use undb_graph_model::{self as model, Compare, Filter, Name};
 
-use super::{By, Pushed};
+use super::{By, Pushed, Term};
 use crate::Value;
 use crate::expr::{Binary, Expr, Labels, Op, Slot};
 
@@ -44,6 +44,35 @@ impl Condition {
     pub fn equality(&self, slot: Slot, open: &BTreeSet<Slot>) -> Option<(&Name, &Expr)> {
         let (name, how, value) = comparison(&self.expr, slot)?;
         (how == Compare::Equal && !self.is_random && value.slots().is_disjoint(open)).then_some((name, value))
+    }
+
+    /// The terms of `n.key IN list`, or of an `OR` of such conditions and equalities. They need no `open` slot.
+    pub fn terms(&self, slot: Slot, open: &BTreeSet<Slot>) -> Option<Vec<Term>> {
+        if self.is_random
+            || self.has_subquery
+            || !matches!(self.expr.op, Op::Or(_) | Op::Binary(Binary::In, ..))
+        {
+            return None;
+        }
+        let (mut terms, mut parts) = (Vec::new(), vec![&self.expr]);
+        while let Some(part) = parts.pop() {
+            let (name, value, is_list) = match &part.op {
+                Op::Or(inner) => {
+                    parts.extend(inner.iter().rev());
+                    continue;
+                }
+                Op::Binary(Binary::In, left, right) => (property(left, slot)?, &**right, true),
+                _ => {
+                    let (name, _, value) = comparison(part, slot).filter(|it| it.1 == Compare::Equal)?;
+                    (name, value, false)
+                }
+            };
+            if !value.slots().is_disjoint(open) {
+                return None;
+            }
+            terms.push(Term { property: name.clone(), value: value.clone(), is_list });
+        }
+        Some(terms)
     }
 
     /// `id(n) = value` or `id(n) IN values`; and whether it is the second.

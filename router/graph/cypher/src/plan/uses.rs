@@ -69,7 +69,10 @@ impl<'p> Uses<'p> {
         for operator in operators {
             match operator {
                 Operator::Seek(seek) => self.blind(&seek.value),
-                Operator::Scan(scan) => self.entries(&scan.equal),
+                Operator::Scan(scan) => {
+                    self.entries(&scan.equal);
+                    scan.choices.iter().flat_map(|it| &it.condition).for_each(|it| self.expr(it));
+                }
                 Operator::Expand(hop) | Operator::Walk(hop, _) => self.entries(&hop.equal),
                 Operator::Shortest(shortest) => {
                     self.entries(&shortest.hop.equal);

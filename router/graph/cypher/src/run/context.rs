@@ -9,6 +9,7 @@ use std::time::SystemTime;
 
 use undb_graph_model::{Edge, Graph, Overlay, Properties, Vertex};
 
+use super::charge::Charge;
 use super::elements::{Elements, Wanted};
 use super::row::{self, ELEMENT_BYTES, Row};
 use super::subquery::{self, Key};
@@ -19,13 +20,22 @@ use crate::{Parameters, Result, Value};
 /// After so many steps, each about as dear as to copy a row, the clock is looked at and other tasks run.
 const STEPS_MAX: usize = 2048;
 const BATCH_VALUES_MAX: usize = 128 * row::BATCH_ROWS;
+/// A query may keep this much that it no longer needs, if its budget has room, because it may need it again.
+const SLACK_BYTES: usize = 16 << 20;
 
 pub struct Context<'r> {
     pub plan: &'r Plan,
     pub graph: Overlay<'r>,
     pub elements: Elements,
     /// Of subqueries, by their number. They hold until the next clause that writes is done.
-    pub answers: HashMap<usize, HashMap<Key, Value>>,
+    pub answers: HashMap<usize, (HashMap<Key, Value>, Charge<'r>)>,
+    /// The subqueries whose answers a running evaluation has asked for. A sweep keeps these answers.
+    pinned: Vec<usize>,
+    /// `elements` may have changes of this statement, so nothing is swept any more.
+    pub has_written: bool,
+    /// What was left of the byte budget when the statement began, and the most that was left since the last sweep.
+    left_at_start: usize,
+    left_at_sweep: usize,
     parameters: &'r Parameters,
     /// By the address of a part of the plan: the most that it has held at once.
     peaks: HashMap<usize, usize>,
@@ -41,12 +51,14 @@ pub struct Wants {
     pub vertices: Wanted<Vertex>,
     pub edges: Wanted<Edge>,
     subqueries: BTreeMap<usize, HashSet<Key>>,
+    key_bytes: usize,
 }
 
 /// The host of one evaluation.
 pub struct Asking<'a> {
     cx: &'a Context<'a>,
     wants: RefCell<&'a mut Wants>,
+    charge: &'a Charge<'a>,
     seed: u64,
     steps: Cell<usize>,
 }
@@ -67,6 +79,10 @@ impl<'r> Context<'r> {
             graph,
             elements,
             answers,
+            pinned: Vec::new(),
+            has_written: false,
+            left_at_start: graph.bytes_left(),
+            left_at_sweep: graph.bytes_left(),
             parameters,
             peaks,
             written: graph.transaction().bytes(),
@@ -88,18 +104,44 @@ impl<'r> Context<'r> {
         self.charge(more)
     }
 
-    /// For what is kept until the end.
+    /// For what is kept until the end, and for elements, which a sweep releases.
     pub fn charge(&self, bytes: usize) -> Result<()> {
         Ok(self.graph.charge(bytes)?)
     }
 
-    /// For what `holder`, a part of the plan, lets go again. Budgets get nothing back, so only a new peak is charged.
+    /// For the batch of `holder`, a part of the plan. Its largest batch stays charged, since later stages share the values.
     pub fn hold<T>(&mut self, holder: &T, bytes: usize) -> Result<()> {
         let peak =
             self.peaks.entry(std::ptr::from_ref(holder).addr() ^ size_of::<T>().reverse_bits()).or_default();
         let more = bytes.saturating_sub(*peak);
         *peak += more;
         if more > 0 { self.charge(more) } else { Ok(()) }
+    }
+
+    /// To be called when no pipeline is running.
+    pub fn release_peaks(&mut self) {
+        self.graph.release(self.peaks.drain().map(|(_, peak)| peak).sum());
+    }
+
+    /// How much a query may grow between two sweeps. It rises with what is held, which bounds the cost of sweeps.
+    pub fn slack_bytes(&self) -> usize {
+        let left = self.graph.bytes_left();
+        SLACK_BYTES.max(self.left_at_start.saturating_sub(left) / 4).min(left / 4)
+    }
+
+    /// Drops cached answers and elements that no row refers to, if the query has grown enough since the last sweep.
+    pub fn sweep(&mut self) {
+        let (left, slack) = (self.graph.bytes_left(), self.slack_bytes());
+        self.left_at_sweep = self.left_at_sweep.max(left);
+        if self.has_written || self.left_at_sweep - left <= slack {
+            return;
+        }
+        // A subquery with few answers may be expensive, and would be run again after every sweep.
+        self.answers.retain(|number, (answers, charge)| {
+            self.pinned.contains(number) || answers.len() == 1 || charge.bytes() < slack / 16
+        });
+        self.graph.release(self.elements.vertices.sweep() + self.elements.edges.sweep());
+        self.left_at_sweep = self.graph.bytes_left();
     }
 
     pub async fn tick(&mut self, steps: usize) -> Result<()> {
@@ -150,12 +192,13 @@ impl<'r> Context<'r> {
         self.hold(holder, bytes)?;
         let (mut values, mut open) = (vec![Value::Null; count], (0..count).collect::<Vec<_>>());
         let seed: u64 = rand::random();
+        let (mut scratch, pinned) = (Charge::new(self.graph), self.pinned.len());
         while !open.is_empty() {
             let (mut wants, mut waiting) = (Wants::default(), Vec::new());
             for at in open {
                 let (expr, row) = (exprs[at % exprs.len()], &rows[at / exprs.len()]);
                 let (flow, steps) =
-                    self.ask(&mut wants, seed.wrapping_add(at as u64), |host| expr.eval(row, host));
+                    self.ask(&mut wants, &scratch, seed.wrapping_add(at as u64), |host| expr.eval(row, host));
                 match flow {
                     Err(Halt::Waiting) => waiting.push(at),
                     _ if purpose == Purpose::Warmth => {}
@@ -167,7 +210,7 @@ impl<'r> Context<'r> {
                         values[at] = value;
                     }
                 }
-                if self.steps + steps >= STEPS_MAX {
+                if scratch.clear() > 0 || self.steps + steps >= STEPS_MAX {
                     self.hold(holder, bytes + wants.bytes())?;
                 }
                 self.tick(steps).await?;
@@ -175,16 +218,24 @@ impl<'r> Context<'r> {
             self.hold(holder, bytes + wants.bytes())?;
             if !waiting.is_empty() {
                 self.look_ahead(exprs, rows, &mut wants);
+                self.pinned.extend(wants.subqueries.keys());
                 self.fetch(wants).await?;
             }
             open = waiting;
         }
+        self.pinned.truncate(pinned);
         Ok(values)
     }
 
-    /// Also gives the steps that it took.
-    pub fn ask<T>(&self, wants: &mut Wants, seed: u64, asker: impl FnOnce(&Asking<'_>) -> T) -> (T, usize) {
-        let host = Asking { cx: self, wants: RefCell::new(wants), seed, steps: Cell::new(1) };
+    /// Also gives the steps that it took. The memory that `asker` takes is added to `charge`.
+    pub fn ask<T>(
+        &self,
+        wants: &mut Wants,
+        charge: &Charge<'r>,
+        seed: u64,
+        asker: impl FnOnce(&Asking<'_>) -> T,
+    ) -> (T, usize) {
+        let host = Asking { cx: self, wants: RefCell::new(wants), charge, seed, steps: Cell::new(1) };
         (asker(&host), host.steps.get())
     }
 
@@ -219,9 +270,8 @@ impl<'r> Context<'r> {
 }
 
 impl Wants {
-    /// Those of subqueries are charged as they come.
     fn bytes(&self) -> usize {
-        (self.vertices.len() + self.edges.len()) * ELEMENT_BYTES
+        (self.vertices.len() + self.edges.len()) * ELEMENT_BYTES + self.key_bytes
     }
 }
 
@@ -229,7 +279,7 @@ impl Host for Asking<'_> {
     fn charge(&self, bytes: usize) -> Result<()> {
         // An evaluation calls only once it has done much.
         self.steps.set(self.steps.get() + STEPS_MAX / 8);
-        self.cx.charge(bytes)
+        self.charge.add(bytes)
     }
 
     fn vertex(&self, vertex: &Arc<Vertex>, need: Need) -> Flow<Arc<Vertex>> {
@@ -243,11 +293,12 @@ impl Host for Asking<'_> {
     fn subquery(&self, number: usize, reads: &[Value]) -> Flow<Value> {
         let (key, bytes) = (Key::new(reads), row::weight(reads));
         self.steps.set(self.steps.get() + bytes / 256);
-        if let Some(answer) = self.cx.answers.get(&number).and_then(|answers| answers.get(&key)) {
+        if let Some(answer) = self.cx.answers.get(&number).and_then(|(answers, _)| answers.get(&key)) {
             return Ok(answer.clone());
         }
-        if self.wants.borrow_mut().subqueries.entry(number).or_default().insert(key) {
-            self.cx.charge(bytes + ELEMENT_BYTES)?;
+        let mut wants = self.wants.borrow_mut();
+        if wants.subqueries.entry(number).or_default().insert(key) {
+            wants.key_bytes += bytes + ELEMENT_BYTES;
         }
         Err(Halt::Waiting)
     }

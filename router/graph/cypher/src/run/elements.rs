@@ -1,22 +1,34 @@
 //! What one statement knows of vertices and edges. Rows hold only ids that count; labels and properties are here, so
-//! each is read once, and a write shows in every row.
+//! each is usually read once, and a write shows in every row.
+//!
+//! Until the statement first writes, [`Table::sweep`] may drop what no row refers to. It is read again if it is needed.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use undb_graph_model::{Direction, Edge, EdgeId, Fields, Graph, Name, Properties, Step, Vertex, VertexId};
+use undb_graph_model::{
+    Direction, Edge, EdgeId, Fields, Graph, Name, Properties, Step, Vertex, VertexId, fields_bytes,
+};
 
+use super::charge::released_after;
 use super::row::{self, ELEMENT_BYTES};
 use crate::expr::{Flow, Halt, Need};
 use crate::plan::widen;
 use crate::{Error, Kind, Result, Value};
+
+/// A set takes room for 11 labels at once.
+const LABELS_BYTES: usize = 192;
+/// The counters of an `Arc`, and an entry of `Table::tracked`.
+const TRACKING_BYTES: usize = 32;
 
 pub trait Element: Clone {
     type Id: Clone + Ord + Hash;
 
     fn id(&self) -> &Self::Id;
     fn fields(&mut self) -> &mut Fields;
+    /// The approximate memory that it points to.
+    fn heap_bytes(&self) -> usize;
 }
 
 #[derive(Default)]
@@ -25,7 +37,11 @@ pub struct Elements {
     pub edges: Table<Edge>,
 }
 
-pub struct Table<T: Element>(HashMap<T::Id, Known<T>>);
+pub struct Table<T: Element> {
+    known: HashMap<T::Id, Known<T>>,
+    /// The elements that were read, with the bytes that are charged for each until nothing refers to it.
+    tracked: Vec<(Weak<T>, usize)>,
+}
 
 pub struct Known<T> {
     pub element: Arc<T>,
@@ -60,6 +76,12 @@ impl Element for Vertex {
     fn fields(&mut self) -> &mut Fields {
         &mut self.properties
     }
+
+    fn heap_bytes(&self) -> usize {
+        let names: usize = self.labels.iter().map(|label| 16 + label.len()).sum();
+        let labels = if names == 0 { 0 } else { LABELS_BYTES + names };
+        id_bytes(&self.id) + labels + fields_bytes(&self.properties)
+    }
 }
 
 impl Element for Edge {
@@ -72,6 +94,22 @@ impl Element for Edge {
     fn fields(&mut self) -> &mut Fields {
         &mut self.properties
     }
+
+    fn heap_bytes(&self) -> usize {
+        id_bytes(&self.id.from).max(id_bytes(&self.id.to)) + fields_bytes(&self.properties)
+    }
+}
+
+fn id_bytes(id: &VertexId) -> usize {
+    if let VertexId::Text(text) = id { 16 + text.len() } else { 0 }
+}
+
+fn names_bytes(properties: &Properties) -> usize {
+    if let Properties::Named(names) = properties { size_of_val(&names[..]) } else { 0 }
+}
+
+fn tracked_bytes<T: Element>(element: &T) -> usize {
+    TRACKING_BYTES + size_of::<T>() + element.heap_bytes()
 }
 
 pub fn deleted() -> Error {
@@ -110,17 +148,17 @@ impl<T> Known<T> {
 
 impl<T: Element> Default for Table<T> {
     fn default() -> Self {
-        Table(HashMap::new())
+        Table { known: HashMap::new(), tracked: Vec::new() }
     }
 }
 
 impl<T: Element> Table<T> {
     pub fn get(&self, id: &T::Id) -> Option<&Known<T>> {
-        self.0.get(id)
+        self.known.get(id)
     }
 
     pub fn get_mut(&mut self, id: &T::Id) -> Option<&mut Known<T>> {
-        self.0.get_mut(id)
+        self.known.get_mut(id)
     }
 
     pub fn is(&self, id: &T::Id, state: State) -> bool {
@@ -149,11 +187,11 @@ impl<T: Element> Table<T> {
 
     /// It was just read with these properties, or made. Gives the bytes that this takes.
     pub fn learn(&mut self, element: &Arc<T>, properties: &Properties) -> usize {
-        let names = if let Properties::Named(names) = properties { size_of_val(&names[..]) } else { 0 };
-        let Some(known) = self.0.get_mut(element.id()) else {
+        let names = names_bytes(properties);
+        let Some(known) = self.known.get_mut(element.id()) else {
             let known =
                 Known { element: element.clone(), properties: properties.clone(), state: State::There };
-            self.0.insert(element.id().clone(), known);
+            self.known.insert(element.id().clone(), known);
             return ELEMENT_BYTES + names;
         };
         if known.covers(properties) {
@@ -161,13 +199,32 @@ impl<T: Element> Table<T> {
         }
         Arc::make_mut(&mut known.element).fields().append(T::clone(element).fields());
         widen(&mut known.properties, properties);
-        names
+        let bytes = tracked_bytes(&*known.element);
+        self.tracked.push((Arc::downgrade(&known.element), bytes));
+        names + bytes
+    }
+
+    /// Adds the element's memory to `bytes`, which the caller charges. A sweep releases it.
+    pub fn track(&mut self, element: T, bytes: &mut usize) -> Arc<T> {
+        let (own, element) = (tracked_bytes(&element), Arc::new(element));
+        self.tracked.push((Arc::downgrade(&element), own));
+        *bytes += own;
+        element
+    }
+
+    /// Drops the elements that nothing else refers to, and returns the bytes that were charged for them.
+    pub fn sweep(&mut self) -> usize {
+        let unused = self.known.extract_if(|_, known| Arc::strong_count(&known.element) == 1);
+        let entries: usize = unused.map(|(_, known)| ELEMENT_BYTES + names_bytes(&known.properties)).sum();
+        let dropped = self.tracked.extract_if(.., |(element, _)| element.strong_count() == 0);
+        entries + dropped.map(|(_, bytes)| bytes).sum::<usize>()
     }
 
     /// Whether it was in another state before.
     pub fn mark(&mut self, element: &Arc<T>, state: State) -> bool {
         let new = || Known { element: element.clone(), properties: Properties::None, state: State::There };
-        std::mem::replace(&mut self.0.entry(element.id().clone()).or_insert_with(new).state, state) != state
+        std::mem::replace(&mut self.known.entry(element.id().clone()).or_insert_with(new).state, state)
+            != state
     }
 }
 
@@ -201,12 +258,21 @@ impl<T: Element> Wanted<T> {
 impl Elements {
     pub async fn load_vertices(&mut self, wanted: Wanted<Vertex>, graph: &dyn Graph) -> Result<()> {
         for (ids, properties) in wanted.calls() {
-            let (mut found, mut bytes) = (graph.vertices(&ids, &properties).await?.into_iter(), 0);
+            let found = released_after(graph, graph.vertices(&ids, &properties)).await?;
+            let (mut found, mut bytes) = (found.into_iter(), 0);
             for id in ids {
-                bytes += match found.next().flatten() {
-                    Some(vertex) => self.vertices.learn(&Arc::new(vertex), &properties),
+                let entry_bytes = match found.next().flatten() {
+                    Some(vertex) => {
+                        // A vertex that is already known is merged into its entry, which tracks the result.
+                        let vertex = match self.vertices.get(&id) {
+                            Some(_) => Arc::new(vertex),
+                            None => self.vertices.track(vertex, &mut bytes),
+                        };
+                        self.vertices.learn(&vertex, &properties)
+                    }
                     None => usize::from(self.vertices.mark(&row::vertex(id), State::Missing)) * ELEMENT_BYTES,
                 };
+                bytes += entry_bytes;
             }
             graph.charge(bytes)?;
         }
@@ -221,16 +287,18 @@ impl Elements {
             let types =
                 ids.iter().map(|id| id.edge_type.clone()).collect::<BTreeSet<_>>().into_iter().collect();
             let step = Step { direction: Direction::Out, types, properties, ..Step::default() };
-            let read = graph.edges(&from, &step).await?.into_iter().flatten();
+            let read = released_after(graph, graph.edges(&from, &step)).await?.into_iter().flatten();
             let mut found: BTreeMap<EdgeId, Fields> = read
                 .filter(|edge| ids.binary_search(&edge.id).is_ok())
                 .map(|it| (it.id, it.properties))
                 .collect();
-            graph.charge(ids.len() * 2 * ELEMENT_BYTES)?;
+            let mut bytes = 0;
             for id in ids {
                 let properties = found.remove(&id).unwrap_or_default();
-                self.edges.learn(&Arc::new(Edge { id, properties }), &step.properties);
+                let edge = self.edges.track(Edge { id, properties }, &mut bytes);
+                bytes += self.edges.learn(&edge, &step.properties);
             }
+            graph.charge(bytes)?;
         }
         Ok(())
     }

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use undb_graph_model::{self as model, Edge, Graph, Limit, Step, VertexId};
+use undb_graph_model::{self as model, Edge, Graph, Limit, Step, Vertex, VertexId};
 
+use super::charge::released_after;
 use super::context::{Context, Wants};
 use super::elements::State;
 use super::pipeline::Stage;
@@ -69,11 +70,12 @@ impl<'r> Fan<'r> {
             for edge in edges {
                 let to = edge.id.other(from).clone();
                 let Some(list) = lists.get_mut(&hop.is_into.then(|| to.clone())) else { continue };
+                let to = Vertex { id: to, labels: Default::default(), properties: Default::default() };
                 list.extend([
                     Value::Edge(keep_edge(edge, hop, cx, &mut learnt)),
-                    Value::Vertex(row::vertex(to)),
+                    Value::Vertex(cx.elements.vertices.track(to, &mut learnt)),
                 ]);
-                held += 2 * ELEMENT_BYTES;
+                held += 2 * size_of::<Value>();
             }
             cx.charge(learnt)?;
             cx.hold(hop, held)?;
@@ -92,9 +94,9 @@ impl<'r> Fan<'r> {
             step.limit = self.most.and_then(|most| u32::try_from(most).ok());
         }
         if !self.allows_partial {
-            return Ok(cx.graph.edges(from, &step).await?);
+            return Ok(released_after(&cx.graph, cx.graph.edges(from, &step)).await?);
         }
-        let answer = cx.graph.some_edges(from, &step).await?;
+        let answer = released_after(&cx.graph, cx.graph.some_edges(from, &step)).await?;
         self.spent = answer.spent;
         Ok(answer.found)
     }
@@ -115,7 +117,7 @@ pub async fn step(hop: &Hop, cx: &mut Context<'_>) -> Result<Option<Step>> {
 
 /// It was read by [`step`].
 pub fn keep_edge(edge: Edge, hop: &Hop, cx: &mut Context<'_>, bytes: &mut usize) -> Arc<Edge> {
-    let edge = Arc::new(edge);
+    let edge = cx.elements.edges.track(edge, bytes);
     if let Some(properties) = &cx.plan.uses[hop.edge] {
         *bytes += cx.elements.edges.learn(&edge, properties);
     }
@@ -218,6 +220,7 @@ async fn call(call: &Call, rows: &[Row], cx: &mut Context<'_>) -> Result<Vec<Ite
 #[async_trait]
 impl<'r> Stage<'r> for Fan<'r> {
     async fn feed(&mut self, rows: Vec<Row>, cx: &mut Context<'r>) -> Result<()> {
+        cx.sweep();
         let items = match self.operator {
             Operator::Seek(it) => seek(it, &rows, cx).await?,
             Operator::Expand(hop) => self.expand(hop, &rows, cx).await?,

@@ -6,6 +6,7 @@ use std::mem;
 
 use async_trait::async_trait;
 
+use super::charge::Charge;
 use super::context::{Context, Wants};
 use super::pipeline::Stage;
 use super::row::{self, BATCH_ROWS, Row};
@@ -23,11 +24,12 @@ pub struct Streaming<'r> {
     seen: HashSet<Vec<Value>>,
     skip: usize,
     limit: Option<usize>,
+    charge: Charge<'r>,
 }
 
 impl<'r> Streaming<'r> {
-    pub fn new(operator: &'r Operator, skip: usize, limit: Option<usize>) -> Self {
-        Streaming { operator, rows: Default::default(), seen: HashSet::new(), skip, limit }
+    pub fn new(operator: &'r Operator, skip: usize, limit: Option<usize>, charge: Charge<'r>) -> Self {
+        Streaming { operator, rows: Default::default(), seen: HashSet::new(), skip, limit, charge }
     }
 
     async fn distinct(&mut self, slots: &[Slot], rows: Vec<Row>, cx: &mut Context<'r>) -> Result<Vec<Row>> {
@@ -36,7 +38,7 @@ impl<'r> Streaming<'r> {
             let key = row::values(&row, slots);
             let bytes = row::weight(&key);
             if self.seen.insert(key) {
-                cx.charge(bytes)?;
+                self.charge.add(bytes)?;
                 kept.push(row);
             }
             cx.tick(bytes / 256).await?;
@@ -207,11 +209,19 @@ pub struct Grouping<'r> {
     numbers: HashMap<Vec<Value>, usize>,
     groups: Vec<(Row, Vec<Accumulator>)>,
     done: std::vec::IntoIter<(Row, Vec<Accumulator>)>,
+    charge: Charge<'r>,
 }
 
 impl<'r> Grouping<'r> {
-    pub fn new(group: &'r Group, base: Row) -> Self {
-        Grouping { group, base, numbers: HashMap::new(), groups: Vec::new(), done: Default::default() }
+    pub fn new(group: &'r Group, base: Row, charge: Charge<'r>) -> Self {
+        Grouping {
+            group,
+            base,
+            numbers: HashMap::new(),
+            groups: Vec::new(),
+            done: Default::default(),
+            charge,
+        }
     }
 
     fn open(&mut self, row: Row) {
@@ -225,14 +235,15 @@ impl<'r> Grouping<'r> {
         let number = *self.numbers.entry(key).or_insert(count);
         if number == count {
             let accumulators = self.group.aggregates.len() * size_of::<Accumulator>();
-            cx.charge(key_bytes + accumulators + row::added_bytes(&row, self.groups.last().map(|it| &it.0)))?;
+            self.charge
+                .add(key_bytes + accumulators + row::added_bytes(&row, self.groups.last().map(|it| &it.0)))?;
             self.open(row);
         }
         let steps = (key_bytes + row::weight(arguments)) / 256;
         for (accumulator, it) in self.groups[number].1.iter_mut().zip(&self.group.aggregates) {
             let own;
             (own, arguments) = arguments.split_at(it.aggregate.arguments.len());
-            cx.ask(&mut Wants::default(), 0, |host| accumulator.add(own, host)).0?;
+            cx.ask(&mut Wants::default(), &self.charge, 0, |host| accumulator.add(own, host)).0?;
         }
         Ok(steps)
     }

@@ -6,6 +6,8 @@
 //! A write takes all rows before it and is done before any read after it starts. So no read meets the writes of a later
 //! clause, and LIMIT never cuts a write short.
 
+mod charge;
+mod choose;
 mod context;
 mod elements;
 mod fan;
@@ -64,6 +66,7 @@ impl<'r> Run<'r> {
     async fn branches(&mut self) -> Result<()> {
         for branch in &self.cx.plan.branches {
             self.branch(branch).await?;
+            self.cx.release_peaks();
         }
         self.writer.finish(&mut self.cx).await
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use undb_graph_model::{Graph, Lookup, Name, Properties, Step};
 
+use super::charge::released_after;
 use super::context::Context;
 use super::row::ELEMENT_BYTES;
 use crate::procedure::Names;
@@ -16,10 +17,15 @@ pub async fn read(names: Names, cx: &mut Context<'_>) -> Result<Vec<Value>> {
     let lookup = Lookup { properties, ..Lookup::default() };
     let (mut found, mut cursor) = (BTreeSet::<Name>::new(), None);
     loop {
-        let (page, before) = (cx.graph.find(&lookup, cursor).await?, found.len());
-        let ids: Vec<_> = page.vertices.iter().map(|vertex| vertex.id.clone()).collect();
-        let needs_edges = names != Names::Labels && !ids.is_empty();
-        let edges = if needs_edges { cx.graph.edges(&ids, &step).await? } else { Vec::new() };
+        let (graph, before, from) = (cx.graph, found.len(), cursor.take());
+        let reads = async {
+            let page = graph.find(&lookup, from).await?;
+            let ids: Vec<_> = page.vertices.iter().map(|vertex| vertex.id.clone()).collect();
+            let needs_edges = names != Names::Labels && !ids.is_empty();
+            let edges = if needs_edges { graph.edges(&ids, &step).await? } else { Vec::new() };
+            Ok::<_, crate::Error>((page, edges))
+        };
+        let (page, edges) = released_after(&graph, reads).await?;
         let (vertices, edges) = (page.vertices.iter(), edges.iter().flatten());
         match names {
             Names::Labels => found.extend(vertices.flat_map(|vertex| &vertex.labels).cloned()),
@@ -30,7 +36,7 @@ pub async fn read(names: Names, cx: &mut Context<'_>) -> Result<Vec<Value>> {
             }
         }
         cx.charge((found.len() - before) * ELEMENT_BYTES)?;
-        cx.tick(1 + ids.len()).await?;
+        cx.tick(1 + page.vertices.len()).await?;
         cursor = page.next;
         if cursor.is_none() {
             return Ok(found.into_iter().map(Value::Text).collect());

@@ -131,7 +131,7 @@ impl<'r> Stage<'r> for Calling<'r> {
     }
 
     async fn take(&mut self, size: usize, cx: &mut Context<'r>) -> Result<Vec<Row>> {
-        let (nested, mut rows) = (self.nested, Vec::new());
+        let (nested, mut rows, mut bytes) = (self.nested, Vec::<Row>::new(), 0);
         while rows.len() < size {
             let found = match &mut self.running {
                 Some((number, pipeline)) => pipeline.next(cx).await?.map(|found| (*number, found)),
@@ -151,9 +151,13 @@ impl<'r> Stage<'r> for Calling<'r> {
                     }
                     self.seen_bytes += row::weight(&values);
                 }
-                rows.push(row::with(&self.outer[row::tag(&inner, nested.tag)], &nested.outputs, &values));
+                // The values outlive the pipeline that has charged for them.
+                let outer = &self.outer[row::tag(&inner, nested.tag)];
+                let row = row::with(outer, &nested.outputs, &values);
+                bytes += row::added_bytes(&row, rows.last().or(Some(outer)));
+                rows.push(row);
             }
-            cx.hold(&nested.outputs, self.seen_bytes)?;
+            cx.hold(&nested.outputs, self.seen_bytes + bytes)?;
         }
         Ok(rows)
     }

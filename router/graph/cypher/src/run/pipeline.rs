@@ -4,6 +4,8 @@
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 
+use super::charge::Charge;
+use super::choose::Choosing;
 use super::context::Context;
 use super::fan::Fan;
 use super::gather::{Grouping, Sorting, Streaming};
@@ -103,22 +105,23 @@ impl<'r> Pipeline<'r> {
     ) -> Result<Self> {
         let (mut stations, mut demand) = (Vec::new(), Demand::All);
         for operator in operators.iter().rev() {
-            let mut before = demand.before(operator);
+            let (mut before, charge) = (demand.before(operator), Charge::new(cx.graph));
             let stage: Box<dyn Stage<'r> + 'r> = match operator {
+                Operator::Scan(scan) if !scan.choices.is_empty() => Box::new(Choosing::new(scan, charge)),
                 Operator::Scan(scan) => Box::new(Scanning::new(scan)),
-                Operator::Walk(hop, length) => Box::new(Walking::new(hop, *length)),
+                Operator::Walk(hop, length) => Box::new(Walking::new(hop, *length, charge)),
                 Operator::Optional(inner) => Box::new(Optional::new(inner)),
                 Operator::Nested(nested) => Box::new(Calling::new(nested)),
-                Operator::Group(group) => Box::new(Grouping::new(group, base.clone())),
+                Operator::Group(group) => Box::new(Grouping::new(group, base.clone(), charge)),
                 Operator::Sort(keys) => Box::new(Sorting::new(keys, demand.most())),
                 Operator::Slice(window) => {
                     let skip = count(window.skip.as_ref(), cx).await?.unwrap_or(0);
                     let limit = count(window.limit.as_ref(), cx).await?;
                     before = limit.map_or(before, |limit| Demand::AtMost(limit.saturating_add(skip)));
-                    Box::new(Streaming::new(operator, skip, limit))
+                    Box::new(Streaming::new(operator, skip, limit, charge))
                 }
                 Operator::Filter(_) | Operator::Project(_) | Operator::Path(_) | Operator::Distinct(_) => {
-                    Box::new(Streaming::new(operator, 0, None))
+                    Box::new(Streaming::new(operator, 0, None, charge))
                 }
                 _ => Box::new(Fan::new(operator, demand.most())),
             };
@@ -183,6 +186,7 @@ impl<'r> Pipeline<'r> {
 
 impl<'r> Station<'r> {
     async fn take(&mut self, cx: &mut Context<'r>) -> Result<Vec<Row>> {
+        cx.sweep();
         let rows = self.stage.take(self.size.min(cx.batch_rows()), cx).await?;
         if !rows.is_empty() {
             self.size = (self.size * 4).min(BATCH_ROWS);

@@ -14,7 +14,7 @@ pub type Row = Vec<Value>;
 
 /// The most rows that go from stage to stage at once, and so into one call.
 pub const BATCH_ROWS: usize = 2048;
-/// An element without its properties, which the graph has charged for.
+/// An element without its properties, or its entry in a map.
 pub const ELEMENT_BYTES: usize = 128;
 
 pub fn get(row: &[Value], slot: Slot) -> &Value {

@@ -4,12 +4,12 @@
 //! - many, without one: all with the labels, once, and a join by hash.
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
 use undb_graph_model::{Cursor, Graph, Lookup, Overlay, Properties, Vertex};
 
+use super::charge::released_after;
 use super::context::Context;
 use super::pipeline::Stage;
 use super::row::{self, BATCH_ROWS, ELEMENT_BYTES, Row};
@@ -17,7 +17,7 @@ use crate::expr::Expr;
 use crate::plan::{Pushed, Scan, widen};
 use crate::{Result, Value};
 
-const LOOKUPS_AT_ONCE: usize = 32;
+pub const LOOKUPS_AT_ONCE: usize = 32;
 
 /// The values of `Scan::equal`.
 type Key = Vec<Value>;
@@ -48,6 +48,20 @@ async fn find_all(graph: Overlay<'_>, lookup: Lookup) -> Result<Vec<Vertex>> {
     }
 }
 
+/// Charges for vertices that a lookup of `scan` has found, and notes their properties.
+pub fn keep(scan: &Scan, vertices: Vec<Vertex>, cx: &mut Context<'_>) -> Result<Vec<Value>> {
+    let (mut values, mut bytes) = (Vec::new(), 0);
+    for vertex in vertices {
+        let vertex = cx.elements.vertices.track(vertex, &mut bytes);
+        if let Some(properties) = &cx.plan.uses[scan.slot] {
+            bytes += cx.elements.vertices.learn(&vertex, properties);
+        }
+        values.push(Value::Vertex(vertex));
+    }
+    cx.charge(bytes)?;
+    Ok(values)
+}
+
 impl<'r> Scanning<'r> {
     pub fn new(scan: &'r Scan) -> Self {
         let (queue, found) = Default::default();
@@ -63,18 +77,6 @@ impl<'r> Scanning<'r> {
             .zip(key)
             .map(|((name, _), value)| Some((name.clone(), Pushed::comparable(value)?)));
         Some(Lookup { equal: equal.collect::<Option<_>>()?, ..lookup.clone() })
-    }
-
-    fn keep(&self, vertices: Vec<Vertex>, cx: &mut Context<'r>) -> Result<Vec<Value>> {
-        let (mut values, mut bytes) = (Vec::new(), 0);
-        for vertex in vertices.into_iter().map(Arc::new) {
-            if let Some(properties) = &cx.plan.uses[self.scan.slot] {
-                bytes += cx.elements.vertices.learn(&vertex, properties);
-            }
-            values.push(Value::Vertex(vertex));
-        }
-        cx.charge(bytes)?;
-        Ok(values)
     }
 
     async fn look_up(&mut self, keys: Vec<Key>, cx: &mut Context<'r>) -> Result<()> {
@@ -96,9 +98,10 @@ impl<'r> Scanning<'r> {
             return self.join(lookup, cx).await;
         }
         let reads: Vec<_> = lookups.into_iter().map(|lookup| find_all(cx.graph, lookup)).collect();
-        let found: Vec<Vec<Vertex>> = stream::iter(reads).buffered(LOOKUPS_AT_ONCE).try_collect().await?;
+        let found: Vec<Vec<Vertex>> =
+            released_after(&cx.graph, stream::iter(reads).buffered(LOOKUPS_AT_ONCE).try_collect()).await?;
         for (key, vertices) in keys.into_iter().zip(found) {
-            let values = self.keep(vertices, cx)?;
+            let values = keep(self.scan, vertices, cx)?;
             self.found.insert(key, values);
         }
         Ok(())
@@ -107,11 +110,12 @@ impl<'r> Scanning<'r> {
     async fn join(&mut self, mut lookup: Lookup, cx: &mut Context<'r>) -> Result<()> {
         let names: Vec<_> = self.scan.equal.iter().map(|(name, _)| name.clone()).collect();
         widen(&mut lookup.properties, &Properties::Named(names.clone()));
-        for vertex in find_all(cx.graph, lookup).await? {
+        for vertex in released_after(&cx.graph, find_all(cx.graph, lookup)).await? {
             let key = names.iter().map(|name| vertex.properties.get(name).map(Value::from_property));
             let Some(key) = key.collect::<Option<Result<Key>>>().transpose()? else { continue };
             if key.iter().all(|value| value.equals(value) == Some(true)) {
-                let values = self.keep(vec![vertex], cx)?;
+                let values = keep(self.scan, vec![vertex], cx)?;
+                cx.hold(&self.scan.labels, (self.found.len() + 1) * ELEMENT_BYTES)?;
                 self.found.entry(key).or_default().extend(values);
             }
             cx.tick(1).await?;
@@ -122,18 +126,19 @@ impl<'r> Scanning<'r> {
 
     async fn next_page(&mut self, cx: &mut Context<'r>) -> Result<()> {
         let Some((lookup, cursor)) = self.paging.take() else { return Ok(()) };
-        let page = cx.graph.find(&lookup, cursor).await?;
-        cx.tick(1 + page.vertices.len()).await?;
-        self.paging = page.next.map(|cursor| (lookup, Some(cursor)));
-        let values = self.keep(page.vertices, cx)?;
-        let Some(all) = self.found.values_mut().next() else { return Ok(()) };
         if self.is_closed && self.queue.len() == 1 {
             // No other row will want the earlier pages.
-            all.clear();
+            self.found.values_mut().for_each(Vec::clear);
             self.at = 0;
+            cx.sweep();
         }
+        let page = released_after(&cx.graph, cx.graph.find(&lookup, cursor)).await?;
+        cx.tick(1 + page.vertices.len()).await?;
+        self.paging = page.next.map(|cursor| (lookup, Some(cursor)));
+        let values = keep(self.scan, page.vertices, cx)?;
+        let Some(all) = self.found.values_mut().next() else { return Ok(()) };
         all.extend(values);
-        cx.hold(self.scan, all.len() * ELEMENT_BYTES)
+        cx.hold(self.scan, all.len() * size_of::<Value>())
     }
 }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use undb_graph_model::{Direction, Edge, VertexId};
 
+use super::charge::Charge;
 use super::context::Context;
 use super::gather;
 use super::pipeline::Stage;
@@ -29,7 +30,9 @@ struct Side {
     distance: usize,
 }
 
-struct Search {
+struct Search<'r> {
+    /// For the paths that it has listed.
+    charge: Charge<'r>,
     start: Start,
     sides: [Side; 2],
     /// Where the sides have met.
@@ -42,7 +45,13 @@ impl Side {
     }
 
     /// The ways from `middle` back to the end; `most` of them.
-    async fn ways(&self, middle: &VertexId, most: usize, cx: &mut Context<'_>) -> Result<Vec<Trail>> {
+    async fn ways(
+        &self,
+        middle: &VertexId,
+        most: usize,
+        charge: &Charge<'_>,
+        cx: &mut Context<'_>,
+    ) -> Result<Vec<Trail>> {
         let (mut ways, mut trail) = (Vec::new(), Trail::new());
         let mut stack = vec![(middle, 0)];
         while ways.len() < most
@@ -56,7 +65,7 @@ impl Side {
             }
             if *distance == 0 {
                 if most > 1 {
-                    cx.charge(size_of::<Trail>() + size_of_val(&trail[..]))?;
+                    charge.add(size_of::<Trail>() + size_of_val(&trail[..]))?;
                 }
                 ways.push(trail.clone());
             }
@@ -67,11 +76,11 @@ impl Side {
     }
 }
 
-impl Search {
-    fn new(start: Start) -> Option<Self> {
+impl<'r> Search<'r> {
+    fn new(start: Start, charge: Charge<'r>) -> Option<Self> {
         let to = start.to.as_ref()?;
         let middles = if start.from == *to { vec![to.clone()] } else { Vec::new() };
-        Some(Search { sides: [Side::new(&start.from), Side::new(to)], middles, start })
+        Some(Search { sides: [Side::new(&start.from), Side::new(to)], middles, start, charge })
     }
 
     fn length(&self) -> usize {
@@ -87,7 +96,7 @@ impl Search {
     }
 
     /// Gives how many edges it looked at, and how many it keeps.
-    fn grow(&mut self, number: usize, hop: &Hop, neighbours: &Neighbours) -> (usize, usize) {
+    fn grow(&mut self, number: usize, hop: &Hop, neighbours: &Neighbours<'_>) -> (usize, usize) {
         let (side, mut seen, mut kept) = (&mut self.sides[number], 0, 0);
         side.distance += 1;
         for vertex in std::mem::take(&mut side.frontier) {
@@ -114,12 +123,12 @@ impl Search {
     async fn rows(&self, hop: &Hop, most: usize, cx: &mut Context<'_>) -> Result<Vec<Row>> {
         let mut rows = Vec::new();
         for middle in self.middles.iter().take(most) {
-            let seconds = self.sides[1].ways(middle, most, cx).await?;
-            for first in self.sides[0].ways(middle, most, cx).await? {
+            let seconds = self.sides[1].ways(middle, most, &self.charge, cx).await?;
+            for first in self.sides[0].ways(middle, most, &self.charge, cx).await? {
                 for second in &seconds {
                     let edges =
                         Value::list(first.iter().rev().chain(second).cloned().map(Value::Edge).collect())?;
-                    cx.charge(edges.weight() + size_of_val(&self.start.row[..]))?;
+                    self.charge.add(edges.weight() + size_of_val(&self.start.row[..]))?;
                     rows.push(row::with(&self.start.row, &[hop.edge], &[edges]));
                     cx.tick(1).await?;
                 }
@@ -141,12 +150,15 @@ pub async fn find<'r>(
         Direction::In => Direction::Out,
         Direction::Both => Direction::Both,
     };
-    let mut neighbours = [Neighbours::new(hop.clone()), Neighbours::new(Hop { direction, ..hop.clone() })];
-    let mut found = Vec::new();
+    let graph = cx.graph;
+    let mut neighbours =
+        [hop.clone(), Hop { direction, ..hop.clone() }].map(|hop| Neighbours::new(hop, Charge::new(graph)));
+    let (mut found, mut bytes) = (Vec::new(), 0);
     for rows in rows.chunks(SEARCHES_AT_ONCE) {
         // A vertex has no path to itself, but that of length 0.
         let search = |start: Option<Start>| {
-            Search::new(start?).filter(|it| it.middles.is_empty() || shortest.length.min == 0)
+            Search::new(start?, Charge::new(graph))
+                .filter(|it| it.middles.is_empty() || shortest.length.min == 0)
         };
         let mut searches: Vec<_> =
             Start::all(hop, rows.to_vec(), cx).await?.into_iter().map(search).collect();
@@ -154,16 +166,20 @@ pub async fn find<'r>(
         for rows in choose(shortest, &searches, cx).await? {
             let slots: Vec<_> =
                 [hop.edge].into_iter().chain(shortest.path.as_ref().map(|it| it.slot)).collect();
-            found.push(rows.iter().flat_map(|row| row::values(row, &slots)).collect());
+            let values: Arc<[Value]> = rows.iter().flat_map(|row| row::values(row, &slots)).collect();
+            bytes += row::weight(&values);
+            found.push(values);
         }
+        drop(searches);
+        cx.hold(&shortest.path, bytes)?;
     }
     Ok(found)
 }
 
 async fn meet(
     shortest: &Shortest,
-    searches: &mut [Option<Search>],
-    neighbours: &mut [Neighbours; 2],
+    searches: &mut [Option<Search<'_>>],
+    neighbours: &mut [Neighbours<'_>; 2],
     cx: &mut Context<'_>,
 ) -> Result<()> {
     let mut bytes = 0;
@@ -193,14 +209,14 @@ async fn meet(
 /// The rows of each search.
 async fn choose<'r>(
     shortest: &'r Shortest,
-    searches: &[Option<Search>],
+    searches: &[Option<Search<'_>>],
     cx: &mut Context<'r>,
 ) -> Result<Vec<Vec<Row>>> {
     let mut chosen = Vec::new();
     for search in searches {
         let most = if shortest.wants_all { usize::MAX } else { 1 };
         chosen.push(match search {
-            Some(search) => with_paths(shortest, search.rows(&shortest.hop, most, cx).await?, cx)?,
+            Some(search) => with_paths(shortest, search.rows(&shortest.hop, most, cx).await?, search)?,
             None => Vec::new(),
         });
     }
@@ -210,7 +226,7 @@ async fn choose<'r>(
         let Some(search) = search.as_ref().filter(|_| !rows.is_empty()) else { continue };
         *rows = gather::filter(condition, std::mem::take(rows), cx).await?;
         if rows.is_empty() && !shortest.wants_all {
-            let all = with_paths(shortest, search.rows(&shortest.hop, usize::MAX, cx).await?, cx)?;
+            let all = with_paths(shortest, search.rows(&shortest.hop, usize::MAX, cx).await?, search)?;
             *rows = gather::filter(condition, all, cx).await?;
         }
         if rows.is_empty() && search.length() > 0 {
@@ -221,16 +237,16 @@ async fn choose<'r>(
     Ok(chosen)
 }
 
-fn with_paths(shortest: &Shortest, mut rows: Vec<Row>, cx: &Context<'_>) -> Result<Vec<Row>> {
+fn with_paths(shortest: &Shortest, mut rows: Vec<Row>, search: &Search<'_>) -> Result<Vec<Row>> {
     if let Some(path) = &shortest.path {
-        rows.iter_mut().try_for_each(|row| cx.charge(row::add_path(row, path)))?;
+        rows.iter_mut().try_for_each(|row| search.charge.add(row::add_path(row, path)))?;
     }
     Ok(rows)
 }
 
-async fn longer<'r>(shortest: &'r Shortest, search: &Search, cx: &mut Context<'r>) -> Result<Vec<Row>> {
+async fn longer<'r>(shortest: &'r Shortest, search: &Search<'_>, cx: &mut Context<'r>) -> Result<Vec<Row>> {
     let (Some(condition), mut rows) = (&shortest.condition, Vec::new()) else { return Ok(Vec::new()) };
-    let mut walking = Walking::new(&shortest.hop, shortest.length);
+    let mut walking = Walking::new(&shortest.hop, shortest.length, Charge::new(cx.graph));
     for length in (search.length()..shortest.length.max).map(|length| length + 1) {
         walking.length = Length { min: length, max: length };
         walking.feed(vec![search.start.row.clone()], cx).await?;
@@ -239,7 +255,7 @@ async fn longer<'r>(shortest: &'r Shortest, search: &Search, cx: &mut Context<'r
             if batch.is_empty() {
                 break;
             }
-            rows.extend(gather::filter(condition, with_paths(shortest, batch, cx)?, cx).await?);
+            rows.extend(gather::filter(condition, with_paths(shortest, batch, search)?, cx).await?);
             cx.hold(&shortest.length, rows.len() * (length + search.start.row.len()) * size_of::<Value>())?;
         }
         if !rows.is_empty() || walking.longest < length {

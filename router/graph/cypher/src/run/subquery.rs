@@ -1,14 +1,15 @@
 //! Operators within operators: OPTIONAL MATCH, and patterns and queries in expressions. They run once for many outer
 //! rows, each tagged with its number.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 
+use super::charge::Charge;
 use super::context::Context;
 use super::pipeline::{Pipeline, Stage};
-use super::row::{self, Row};
+use super::row::{self, ELEMENT_BYTES, Row};
 use crate::plan::{Gives, Operator, Subquery, Tagged};
 use crate::{Result, Value};
 
@@ -59,7 +60,11 @@ pub fn answer<'a, 'r>(number: usize, keys: Vec<Key>, cx: &'a mut Context<'r>) ->
                     Gives::List(_) => Value::list(sum.items)?,
                     Gives::First(_) => sum.items.into_iter().next().unwrap_or_default(),
                 };
-                cx.answers.entry(number).or_default().insert(key.clone(), value);
+                let graph = cx.graph;
+                let (answers, charge) =
+                    cx.answers.entry(number).or_insert_with(|| (HashMap::new(), Charge::new(graph)));
+                charge.add(ELEMENT_BYTES + row::weight(&key.values) + value.weight())?;
+                answers.insert(key.clone(), value);
             }
         }
         Ok(())
@@ -67,7 +72,7 @@ pub fn answer<'a, 'r>(number: usize, keys: Vec<Key>, cx: &'a mut Context<'r>) ->
 }
 
 async fn sums<'r>(subquery: &'r Subquery, rows: Vec<Row>, cx: &mut Context<'r>) -> Result<Vec<Sum>> {
-    let mut sums = vec![Sum::default(); rows.len()];
+    let (mut sums, charge) = (vec![Sum::default(); rows.len()], Charge::new(cx.graph));
     let mut pipeline = Pipeline::new(&subquery.operators, rows.clone(), cx).await?;
     while let Some(found) = pipeline.next(cx).await? {
         let (mut bytes, mut has_news, mut last) = (0, false, 0);
@@ -80,7 +85,7 @@ async fn sums<'r>(subquery: &'r Subquery, rows: Vec<Row>, cx: &mut Context<'r>) 
                 sums[last].items.push(row::get(&row, slot).clone());
             }
         }
-        cx.charge(bytes)?;
+        charge.add(bytes)?;
         // One row is enough for EXISTS. Rows come in the order of their tags, so all up to `last` are decided.
         if subquery.gives == Gives::Exists && last + 1 == rows.len() {
             break;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use undb_graph_model::{Edge, Graph, Properties, VertexId};
 
+use super::charge::{Charge, released_after};
 use super::context::Context;
 use super::fan;
 use super::pipeline::Stage;
@@ -16,14 +17,15 @@ use crate::plan::{Hop, Length, widen};
 use crate::{Result, Value};
 
 /// The edges that a hop can take, of the vertices that were read.
-pub struct Neighbours {
+pub struct Neighbours<'r> {
     hop: Hop,
     edges: HashMap<VertexId, Arc<[Arc<Edge>]>>,
+    charge: Charge<'r>,
 }
 
-impl Neighbours {
-    pub fn new(hop: Hop) -> Self {
-        Neighbours { hop, edges: HashMap::new() }
+impl<'r> Neighbours<'r> {
+    pub fn new(hop: Hop, charge: Charge<'r>) -> Self {
+        Neighbours { hop, edges: HashMap::new(), charge }
     }
 
     pub fn of(&self, vertex: &VertexId) -> Option<&Arc<[Arc<Edge>]>> {
@@ -39,12 +41,13 @@ impl Neighbours {
             for (name, _) in &self.hop.equal {
                 widen(&mut step.properties, &Properties::Named(vec![name.clone()]));
             }
-            read = cx.graph.edges(&from, &step).await?;
+            read = released_after(&cx.graph, cx.graph.edges(&from, &step)).await?;
         }
         read.resize(from.len(), Vec::new());
         for (id, edges) in from.into_iter().zip(read) {
             cx.tick(edges.len()).await?;
-            let mut bytes = ELEMENT_BYTES + edges.len() * size_of::<Value>();
+            self.charge.add(ELEMENT_BYTES + edges.len() * size_of::<Value>())?;
+            let mut bytes = 0;
             self.edges.insert(
                 id,
                 edges.into_iter().map(|it| fan::keep_edge(it, &self.hop, cx, &mut bytes)).collect(),
@@ -90,7 +93,7 @@ impl Start {
 pub struct Walking<'r> {
     hop: &'r Hop,
     pub length: Length,
-    neighbours: Neighbours,
+    neighbours: Neighbours<'r>,
     /// Vertices that will be needed, each with how far it is from a start.
     unread: VecDeque<(VertexId, usize)>,
     noted: HashSet<VertexId>,
@@ -105,12 +108,12 @@ pub struct Walking<'r> {
 }
 
 impl<'r> Walking<'r> {
-    pub fn new(hop: &'r Hop, length: Length) -> Self {
+    pub fn new(hop: &'r Hop, length: Length, charge: Charge<'r>) -> Self {
         let (unread, noted, starts, stack, trail) = Default::default();
         Walking {
             hop,
             length,
-            neighbours: Neighbours::new(hop.clone()),
+            neighbours: Neighbours::new(hop.clone(), charge),
             unread,
             noted,
             starts,
@@ -137,7 +140,7 @@ impl<'r> Walking<'r> {
             let edges = self.neighbours.of(&id).cloned().unwrap_or_default();
             edges.iter().for_each(|edge| self.note(edge.id.other(&id), distance + 1));
         }
-        cx.charge((self.noted.len() - before) * ELEMENT_BYTES)
+        self.neighbours.charge.add((self.noted.len() - before) * ELEMENT_BYTES)
     }
 
     /// Goes one edge on or back. Whether the path is then a new one.
@@ -200,6 +203,11 @@ impl<'r> Walking<'r> {
 #[async_trait]
 impl<'r> Stage<'r> for Walking<'r> {
     async fn feed(&mut self, rows: Vec<Row>, cx: &mut Context<'r>) -> Result<()> {
+        // Earlier batches have filled this cache. Its edges take several times the memory of its entries.
+        if self.starts.is_empty() && self.neighbours.charge.bytes() > cx.slack_bytes() / 2 {
+            (self.neighbours.edges, self.unread, self.noted) = Default::default();
+            self.neighbours.charge.clear();
+        }
         for start in Start::all(self.hop, rows, cx).await?.into_iter().flatten() {
             self.note(&start.from, 0);
             self.starts.push_back(start);

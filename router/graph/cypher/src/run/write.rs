@@ -34,6 +34,7 @@ impl Writer {
         mut rows: Vec<Row>,
         cx: &mut Context<'r>,
     ) -> Result<Vec<Row>> {
+        cx.has_written = true;
         match write {
             Write::Create(makes) => {
                 cx.warm(&makes.iter().filter_map(Make::properties).collect::<Vec<_>>(), &rows).await?;

@@ -1,8 +1,10 @@
 //! What the TCK does not ask: the cost of queries, hostile ones, and random ones against a second opinion.
 
 mod calls;
+mod choices;
 mod everyday;
 mod hostile;
+mod memory;
 mod random;
 mod statements;
 
@@ -129,5 +131,13 @@ impl Graph for Watched {
 
     fn charge(&self, bytes: usize) -> model::Result<()> {
         self.graph.charge(bytes)
+    }
+
+    fn release(&self, bytes: usize) {
+        self.graph.release(bytes);
+    }
+
+    fn bytes_left(&self) -> usize {
+        self.graph.bytes_left()
     }
 }

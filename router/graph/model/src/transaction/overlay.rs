@@ -132,6 +132,14 @@ impl Graph for Overlay<'_> {
         self.below.charge(bytes)
     }
 
+    fn release(&self, bytes: usize) {
+        self.below.release(bytes);
+    }
+
+    fn bytes_left(&self) -> usize {
+        self.below.bytes_left()
+    }
+
     /// With changes, an answer is all or nothing: they cannot be laid over a part of one.
     async fn some_vertices(
         &self,

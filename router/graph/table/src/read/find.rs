@@ -1,9 +1,12 @@
 //! Lookups: a page of entries, of an index if there is one and else of a label or of all vertices, and then their
 //! vertices. An entry proves nothing; the stores judge the vertex's properties, and its labels are judged here.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use bytes::Bytes;
 use undb_graph_model::{
     Compare, Cursor, Error, Fields, Filter, Found, Limit, Lookup, Name, Result, Value, Vertex, VertexId,
+    fields_bytes,
 };
 use undb_sdk::{Keys, Query, QueryRange, Span};
 
@@ -14,6 +17,12 @@ use crate::{Index, IndexState, layout};
 /// About 1,400 entries, as a query may want only a few; then about 11,000.
 const PAGE_BYTES_FIRST: u64 = 512 << 10;
 const PAGE_BYTES_LATER: u64 = 4 << 20;
+/// The part of a page that one entry takes.
+const ENTRY_PAGE_BYTES: u64 = 384;
+/// The expected memory of a vertex, in addition to the properties that an earlier page has shown.
+const VERTEX_BYTES: u64 = 1 << 10;
+/// The vertices of one page should take at most this fraction of the remaining byte budget.
+const BUDGET_DIVISOR: u64 = 8;
 
 /// Where a lookup is.
 struct Place {
@@ -59,7 +68,9 @@ impl Reader {
             Ok(self.learn_indexes().await?.contains(index))
         };
         let (is_ready, vertices) = futures::future::try_join(check, self.matches(lookup, &ids)).await?;
-        let vertices = vertices.into_iter().flatten().collect();
+        let vertices: Vec<Vertex> = vertices.into_iter().flatten().collect();
+        let bytes: usize = vertices.iter().map(|vertex| fields_bytes(&vertex.properties)).sum();
+        self.bytes_per_entry.store((bytes / ids.len().max(1)) as u64, Relaxed);
         let next = if left.is_empty() {
             None
         } else {
@@ -80,7 +91,10 @@ impl Reader {
         spans: Vec<Span>,
         left: Option<Vec<(usize, Bytes)>>,
     ) -> Result<(Vec<VertexId>, Vec<(usize, Bytes)>)> {
-        let page = self.meter.page(if left.is_none() { PAGE_BYTES_FIRST } else { PAGE_BYTES_LATER })?;
+        let wanted = if left.is_none() { PAGE_BYTES_FIRST } else { PAGE_BYTES_LATER };
+        let vertex_bytes = VERTEX_BYTES + self.bytes_per_entry.load(Relaxed);
+        let entries_max = self.meter.bytes_left() / BUDGET_DIVISOR / vertex_bytes;
+        let page = self.meter.page(wanted.min(entries_max * ENTRY_PAGE_BYTES))?;
         let asked: Vec<(usize, Option<Bytes>)> = match left {
             Some(left) => left.into_iter().map(|(span, next)| (span, Some(next))).collect(),
             None => (0..spans.len()).map(|span| (span, None)).collect(),

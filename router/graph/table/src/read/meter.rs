@@ -13,7 +13,7 @@ use super::shared::{Memory, Page};
 pub struct Budget {
     /// Looked at, also those that a filter, a sample or deduplication leaves out. Vertices can be read beyond it.
     pub edges: u64,
-    /// The memory of all that the query reads and makes, added up: nothing is taken off before it ends.
+    /// The memory that the query may hold at once. What it reads counts until it is released.
     pub bytes: u64,
     pub time: Duration,
     /// How old edges from the cache may be. Zero: the cache is neither asked nor filled.
@@ -36,7 +36,7 @@ pub struct Statistics {
     pub rows_sent: u64,
     /// As the budget counts them.
     pub edges: u64,
-    /// As the budget counts them.
+    /// The most that the query held at once, as the budget counts them.
     pub bytes: u64,
     /// Vertices whose edges came from the cache.
     pub cache_hits: u64,
@@ -58,6 +58,9 @@ pub(super) struct Meter {
 #[derive(Default)]
 struct Used {
     statistics: Statistics,
+    /// What the query holds now.
+    bytes: u64,
+    /// What it has taken of the process's memory for that.
     held_bytes: u64,
     is_out_of_bytes: bool,
     first_spent: Option<Limit>,
@@ -93,10 +96,10 @@ impl Meter {
         if Instant::now() < self.until { Ok(()) } else { Err(self.spent(Limit::Time)) }
     }
 
-    /// Before `bytes` are kept for the rest of the query.
+    /// Before `bytes` are kept. They count until they are released, or the query ends.
     pub fn keep(&self, bytes: usize) -> Result<()> {
         let mut used = self.used.lock();
-        let sum = used.statistics.bytes.saturating_add(bytes as u64);
+        let sum = used.bytes.saturating_add(bytes as u64);
         if used.is_out_of_bytes || sum > self.budget.bytes {
             used.is_out_of_bytes = true;
             drop(used);
@@ -107,8 +110,24 @@ impl Meter {
             self.memory.take(more)?;
             used.held_bytes += more;
         }
-        used.statistics.bytes = sum;
+        used.bytes = sum;
+        used.statistics.bytes = used.statistics.bytes.max(sum);
         Ok(())
+    }
+
+    /// A budget that was exhausted stays exhausted.
+    pub fn release(&self, bytes: usize) {
+        let mut used = self.used.lock();
+        used.bytes = used.bytes.saturating_sub(bytes as u64);
+        let spare = used.held_bytes - used.bytes;
+        if spare > 2 * STEP_BYTES {
+            self.memory.give_back(spare - STEP_BYTES);
+            used.held_bytes -= spare - STEP_BYTES;
+        }
+    }
+
+    pub fn bytes_left(&self) -> u64 {
+        self.budget.bytes - self.used.lock().bytes
     }
 
     pub fn edges_left(&self) -> u64 {
@@ -116,8 +135,7 @@ impl Meter {
     }
 
     pub fn has_room(&self, edges: u64, bytes: u64) -> bool {
-        let used = self.statistics();
-        edges <= self.budget.edges - used.edges && bytes <= self.budget.bytes - used.bytes
+        edges <= self.edges_left() && bytes <= self.bytes_left()
     }
 
     pub fn look_at(&self, edges: u64) -> Result<()> {
@@ -132,8 +150,7 @@ impl Meter {
     pub fn page(&self, wanted_bytes: u64) -> Result<Page<'_>> {
         self.check_time()?;
         self.keep(0)?;
-        let left = self.budget.bytes - self.statistics().bytes;
-        self.memory.page(wanted_bytes.min(left))
+        self.memory.page(wanted_bytes.min(self.bytes_left()))
     }
 }
 
@@ -146,5 +163,26 @@ impl Drop for Meter {
         if let Some(limit) = used.first_spent {
             metrics::counter!("undb_graph_budgets_spent_total", "budget" => limit.to_string()).increment(1);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Shared;
+
+    #[test]
+    fn released_bytes_return_to_the_budget_and_the_process_but_stay_in_the_peak() {
+        let shared = Shared::default();
+        let meter = Meter::new(Budget { bytes: 4 << 20, ..Budget::default() }, shared.memory(None));
+        for _ in 0..10 {
+            assert_eq!(meter.keep(3 << 20), Ok(()));
+            meter.release(3 << 20);
+        }
+        assert_eq!((meter.statistics().bytes, meter.bytes_left()), (3 << 20, 4 << 20));
+        assert_eq!(shared.memory_bytes(), STEP_BYTES);
+        assert_eq!(meter.keep(5 << 20), Err(Error::Spent(Limit::Bytes)));
+        drop(meter);
+        assert_eq!(shared.memory_bytes(), 0);
     }
 }

@@ -19,6 +19,8 @@ mod shared;
 mod snapshot;
 mod vertices;
 
+use std::sync::atomic::AtomicU64;
+
 use async_trait::async_trait;
 use undb_graph_model::{
     Answer, Cursor, Edge, Found, Graph, Lookup, Properties, Result, Step, Vertex, VertexId,
@@ -40,6 +42,8 @@ pub struct Reader {
     graph: GraphTable,
     meter: Meter,
     footprint: Option<snapshot::Footprint>,
+    /// The average size of the properties that the last page of a lookup read for each of its entries.
+    bytes_per_entry: AtomicU64,
 }
 
 impl GraphTable {
@@ -56,7 +60,12 @@ impl GraphTable {
 
     /// Like [`reader`](Self::reader), but a tenant's query takes its memory from that tenant's share.
     pub fn reader_for(&self, tenant: Option<&str>, budget: Budget) -> Reader {
-        Reader { graph: self.clone(), meter: Meter::new(budget, self.shared.memory(tenant)), footprint: None }
+        Reader {
+            graph: self.clone(),
+            meter: Meter::new(budget, self.shared.memory(tenant)),
+            footprint: None,
+            bytes_per_entry: AtomicU64::new(0),
+        }
     }
 }
 
@@ -96,6 +105,14 @@ impl Graph for Reader {
     fn charge(&self, bytes: usize) -> Result<()> {
         self.meter.check_time()?;
         self.meter.keep(bytes)
+    }
+
+    fn release(&self, bytes: usize) {
+        self.meter.release(bytes);
+    }
+
+    fn bytes_left(&self) -> usize {
+        usize::try_from(self.meter.bytes_left()).unwrap_or(usize::MAX)
     }
 
     async fn some_vertices(

@@ -1,0 +1,45 @@
+//! Queries over many vertices hold and read only what they need.
+
+use super::client::post;
+use super::{JSON, make_table, open, world};
+use serde_json::{Value, json};
+
+fn ask(table: &str, request: &Value) -> Value {
+    post(&world::dev().graph_http, &format!("{table}/cypher"), JSON, &request.to_string()).1
+}
+
+#[test]
+fn a_count_and_a_top_row_fit_a_small_byte_budget_and_a_sort_of_everything_does_not() {
+    const TABLE: &str = "doors-count";
+    make_table(TABLE);
+    let mut bolt = open(TABLE);
+    for start in (0..20_000).step_by(2000) {
+        let create = format!("UNWIND range({start}, {start} + 1999) AS at CREATE (:Event {{at: at}})");
+        bolt.run(&create).expect("written");
+    }
+    let within_4_mib = |query: &str| ask(TABLE, &json!({"query": query, "budget": {"bytes": 4 << 20}}));
+    for (query, value) in [
+        ("MATCH (e:Event) RETURN count(e)", 20_000),
+        ("MATCH (e:Event) RETURN e.at ORDER BY e.at DESC LIMIT 1", 19_999),
+    ] {
+        let answer = within_4_mib(query);
+        assert_eq!(answer["rows"], json!([[value]]), "{answer}");
+    }
+    let refusal = within_4_mib("MATCH (e:Event) WITH e ORDER BY e.at RETURN count(e)");
+    assert!(refusal["code"] == "BUDGET_SPENT" && refusal.to_string().contains("`bytes`"), "{refusal}");
+}
+
+#[test]
+fn in_and_or_read_only_the_indexed_values() {
+    const TABLE: &str = "doors-in";
+    make_table(TABLE);
+    let mut bolt = open(TABLE);
+    bolt.run("CREATE CONSTRAINT FOR (n:User) REQUIRE n.id IS UNIQUE").expect("a constraint");
+    bolt.run("UNWIND range(1, 500) AS id CREATE (:User {id: id})").expect("written");
+    for condition in ["n.id IN $ids", "n.id IN [1.0, 2, 1, null]", "n.id = 1 OR n.id = 2"] {
+        let query = format!("MATCH (n:User) WHERE {condition} RETURN n.id ORDER BY n.id");
+        let answer = ask(TABLE, &json!({"query": query, "parameters": {"ids": [1, 2]}}));
+        assert_eq!(answer["rows"], json!([[1], [2]]), "{answer}");
+        assert!(answer["statistics"]["rows_read"].as_u64().is_some_and(|read| read < 50), "{answer}");
+    }
+}
