@@ -114,6 +114,9 @@ impl From<undb_cypher::Error> for Failure {
             Kind::Arithmetic => invalid("Neo.ClientError.Statement.ArithmeticError"),
             Kind::EntityNotFound => Code::NO_ELEMENT,
             Kind::ConstraintVerification => Code::VIOLATION,
+            Kind::Procedure if error.detail == "ProcedureNotFound" => {
+                invalid("Neo.ClientError.Procedure.ProcedureNotFound")
+            }
             Kind::Procedure => invalid("Neo.ClientError.Procedure.ProcedureCallFailed"),
             Kind::Unsupported => {
                 code("Neo.ClientError.Statement.UnsupportedOperationError", 400, "NOT_SUPPORTED")
@@ -157,6 +160,21 @@ impl From<undb_sdk::groups::Refusal> for Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_missing_procedure_has_the_code_of_neo4j() {
+        let error = undb_cypher::prepare("CALL apoc.meta.data()").expect_err("there is no such procedure");
+        assert_eq!(Failure::from(error).code.neo4j, "Neo.ClientError.Procedure.ProcedureNotFound");
+    }
+
+    #[test]
+    fn an_exhausted_budget_names_its_setting() {
+        let message = Failure::from(Error::Spent(Limit::Time)).message;
+        assert!(
+            ["budget of time;", "`time_ms`", "[budget]"].iter().all(|part| message.contains(part)),
+            "{message}"
+        );
+    }
 
     #[test]
     fn drivers_repeat_only_what_has_written_nothing_and_may_work_next_time() {
