@@ -91,6 +91,7 @@ pub fn of_summary(summary: &Summary, database: &str) -> BoltDict {
         Effect::Schema => "s",
     };
     let mut fields = dict([("type", kind.into()), ("db", database.into()), ("t_last", 0.into())]);
+    fields.insert("peak_bytes".into(), (summary.statistics.bytes as i64).into());
     if !summary.counters.is_empty() {
         let mut stats: BoltDict =
             summary.counters.iter().map(|(name, count)| (name.to_string(), (*count as i64).into())).collect();
