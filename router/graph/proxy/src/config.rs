@@ -10,6 +10,8 @@ const ALL: &str = "*";
 const DEFAULT_TABLE: &str = "graph";
 /// The database that examples and tools name.
 const USUAL_DATABASE: &str = "neo4j";
+/// Long enough for a statement that scans millions of vertices on a small machine.
+const DEFAULT_TIME_MS: u64 = 300_000;
 
 /// Configuration of the role `graph`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -64,8 +66,8 @@ impl Default for Config {
 
 impl Default for BudgetConfig {
     fn default() -> Self {
-        let Budget { edges, bytes, time, .. } = Budget::default();
-        Self { edges, bytes, time_ms: time.as_millis() as u64 }
+        let Budget { edges, bytes, .. } = Budget::default();
+        Self { edges, bytes, time_ms: DEFAULT_TIME_MS }
     }
 }
 

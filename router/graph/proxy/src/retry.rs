@@ -20,6 +20,8 @@ use undb_sdk::Turn;
 const QUEUES_LEN: usize = 4096;
 /// A larger transaction does not queue, because it would hold up too many others.
 const QUEUED_CHANGES_MAX: usize = 64;
+/// The time budget allows for long scans, but a client should learn of a lasting conflict or a busy proxy sooner.
+pub const WAIT_MAX: Duration = Duration::from_secs(30);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// First-in, first-out locks, which the vertices of all graphs share by their hash. They are taken in ascending order.
@@ -45,11 +47,11 @@ impl Default for ConflictQueues {
 }
 
 impl Retries {
-    /// No attempt starts after the time budget or the transaction's timeout has passed.
+    /// No attempt starts after the time budget, the transaction's timeout or [`WAIT_MAX`] has passed.
     pub fn new(terms: &Terms) -> Self {
         let began = Instant::now();
         let left = terms.deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(began));
-        let (within, wanted) = (terms.budget.time.min(left), BTreeSet::new());
+        let (within, wanted) = (terms.budget.time.min(left).min(WAIT_MAX), BTreeSet::new());
         Self {
             began,
             within,

@@ -265,7 +265,7 @@ impl Service {
         caller: &Caller,
         work: impl AsyncFnOnce() -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let patience = Duration::from_millis(self.config.budget.time_ms);
+        let patience = Duration::from_millis(self.config.budget.time_ms).min(crate::retry::WAIT_MAX);
         let tenant = caller.user.as_ref().map(|user| user.tenant.as_str());
         let Ok(thread) = timeout(patience, self.threads.take(tenant)).await else {
             return Err(Code::BUSY.says(format!(
