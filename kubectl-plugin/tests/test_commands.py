@@ -33,6 +33,7 @@ def in_pod(line: str) -> commands.Command:
             "import --rejected=/dev/stderr redis://old --redis-password-file /dev/stdin",
             "p",
         ),
+        ("export --table t --format csv", "export --table t --format csv", None),
         ("backup create --help", "backup create --help", None),
     ],
 )
@@ -45,6 +46,7 @@ def test_a_local_file_becomes_standard_input(line: str, expected: str, local_fil
     ("line", "message"),
     [
         ("backup create dir --all", "apply a Backup resource"),
+        ("export graph --table t -q g.jsonl", "use `>FILE`"),
         ("import a.csv b.csv", "only one file"),
         ("apply -f a.yaml -f -", "only one file"),
         ("import a.csv --bulk", "--bulk needs local files"),

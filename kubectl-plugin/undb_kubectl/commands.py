@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from .failure import Exit, Failure
 
 FILES = "/etc/undb"
-GROUPS = {"access", "backup", "bench", "kv", "link", "meta", "move", "plan"}
+GROUPS = {"access", "backup", "bench", "create", "kv", "link", "meta", "move", "plan"}
 
 RUN_LOCALLY = "it needs no cluster; run it with `undb` itself"
 USE_BACKUP = "the Pod has neither your directories nor your object store's credentials; apply a {} resource instead"
@@ -21,6 +21,7 @@ REFUSED_COMMANDS = {
     "backup create": USE_BACKUP.format("Backup"),
     "backup follow": USE_BACKUP.format("BackupSchedule"),
     "restore": USE_BACKUP.format("Restore"),
+    "cypher": "it needs a graph proxy; forward its HTTP port with `kubectl port-forward`, and run `undb` itself",
     "import graph": "it reads several files; run it in a Job that mounts them",
     "inspect": "it reads a store's files; name the store's Pod with --pod",
     "link repair": USE_LINK_POD,
@@ -43,6 +44,8 @@ IMPORT_SWITCHES = {
     *("--allow-splits", "--bulk", "--header", "--literal-keys", "--no-header", "--no-null", "--quiet", "--restart"),
     "-q",
 }
+# The flags of `undb export` that take a value. Any other word that is no flag is its output file.
+EXPORT_VALUE_FLAGS = {"--format", "--prefix", "--table", "--timeout"}
 IMPORT_FORMATS = {"csv": "csv", "tsv": "csv", "tab": "csv", "jsonl": "jsonl", "ndjson": "jsonl", "json": "jsonl"}
 
 
@@ -83,7 +86,8 @@ class Command:
 
 def parse(words: list[str]) -> Command:
     has_subcommand = len(words) > 1 and not words[1].startswith("-")
-    length = 2 if (has_subcommand and words[0] in {*GROUPS, "status"}) or words[:2] == ["import", "graph"] else 1
+    is_graph = words[:2] in (["import", "graph"], ["export", "graph"])
+    length = 2 if (has_subcommand and words[0] in {*GROUPS, "status"}) or is_graph else 1
     name = " ".join(words[:length])
     command = Command(name, tuple(words[length:]), connects=False)
     return replace(command, connects=not is_help(command) and name not in OFFLINE_COMMANDS)
@@ -107,6 +111,8 @@ def from_workstation(command: Command) -> Command:
         check_flag(command.name, flag)
     if command.name == "resp":
         return command
+    if command.name.startswith("export"):
+        check_no_output_file(command.arguments)
     arguments, inputs = replace_inputs(command)
     if len(inputs) > 1:
         raise Failure(Exit.UNSUPPORTED, "only one file can be sent to the Pod; run the command once for each file")
@@ -127,6 +133,12 @@ def check_flag(name: str, flag: str) -> None:
     if name != "resp" and (is_file or flag in LOCAL_FLAGS):
         message = f"{flag} needs local files, but the command runs in a Pod; leave it out, or run `undb` in a Job"
         raise Failure(Exit.UNSUPPORTED, message)
+
+
+def check_no_output_file(arguments: tuple[str, ...]) -> None:
+    for before, word in zip(("", *arguments), arguments, strict=False):
+        if word != "-" and (before == "--" or not word.startswith("-")) and before not in EXPORT_VALUE_FLAGS:
+            raise Failure(Exit.UNSUPPORTED, "the command runs in a Pod; give --format, and use `>FILE` instead of FILE")
 
 
 def replace_inputs(command: Command) -> tuple[list[str], list[str]]:

@@ -2,9 +2,10 @@
 
 use crate::command::{
     apply, bench, cordon, delete, describe, dev, drain, explain, get, import, inspect, key, kv, meta,
-    move_replica, move_table, release, remove, reshape, resp, run, status, undelete, unsupported,
+    move_replica, move_table, release, remove, reshape, resp, run, status, undelete,
 };
-use clap::{Parser, Subcommand};
+use clap::{Args, CommandFactory, Parser, Subcommand};
+use std::ffi::OsString;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -12,6 +13,7 @@ Examples:
   undb apply -f examples/                     create StoreClusters and Tables from YAML
   undb kv put greeting 'hello'                write a value; `undb kv get greeting` reads it
   undb import --table packages --key package packages.jsonl
+  undb export --table packages packages.csv   write a table as JSON Lines, CSV or a Redis RDB file
   undb backup create /mnt/backups --all       back up all tables; `undb restore` restores them
   undb status                                 show cluster health and any problems
   undb drain store 3 --wait                   move all replicas off a store
@@ -36,6 +38,9 @@ pub enum Command {
     Dev(Box<dev::Args>),
     Run(run::Args),
     Apply(apply::Args),
+    /// Create an object from flags
+    #[command(subcommand)]
+    Create(crate::command::create::Command),
     Get(get::Args),
     Describe(describe::Args),
     Delete(delete::Args),
@@ -65,7 +70,9 @@ pub enum Command {
     Meta(meta::Args),
     Kv(kv::Args),
     Resp(resp::Args),
+    Cypher(crate::command::cypher::Args),
     Import(Box<import::Args>),
+    Export(Box<crate::command::export::Args>),
     Backup(crate::command::backup::Args),
     Restore(Box<crate::command::backup::restore::Args>),
     Link(crate::command::link::Args),
@@ -75,8 +82,6 @@ pub enum Command {
     Completions(crate::command::completions::Args),
     /// Show help for a command, or for the topic exit-codes or config
     Help(crate::command::help::Args),
-    #[command(flatten)]
-    Unsupported(unsupported::Command),
 }
 
 /// What can be moved.
@@ -89,10 +94,51 @@ pub enum Move {
     Replica(move_replica::Args),
 }
 
+/// Moves connection flags that precede the command, such as `--endpoint`, to just after its name, where clap accepts them.
+pub fn with_command_first(mut words: Vec<OsString>) -> Vec<OsString> {
+    let shared = crate::connect::Connect::augment_args(clap::Command::new("connection"));
+    let start = 1 + usize::from(words.get(1).is_some_and(|word| word == "--chunked-stdin"));
+    let mut end = start;
+    while let Some(flag) = words.get(end).and_then(|word| word.as_encoded_bytes().strip_prefix(b"--")) {
+        let name = flag.split(|byte| *byte == b'=').next();
+        if !shared.get_arguments().any(|arg| arg.get_long().map(str::as_bytes) == name) {
+            break;
+        }
+        end += if name == Some(flag) { 2 } else { 1 };
+    }
+    if end > start && end < words.len() {
+        let root = Cli::command();
+        let (mut command, mut last) = (&root, end);
+        while let Some(inner) = words.get(last).and_then(|word| command.find_subcommand(word)) {
+            (command, last) = (inner, last + 1);
+        }
+        // A mistyped command is then reported as such.
+        words[start..last.max(end + 1)].rotate_left(end - start);
+    }
+    words
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory;
+
+    #[test]
+    fn connection_flags_may_precede_the_command() {
+        for (typed, parsed) in [
+            ("--endpoint a:1 kv put get v", "kv put --endpoint a:1 get v"),
+            (
+                "--chunked-stdin --endpoint=a:1 --timeout 3 status",
+                "--chunked-stdin status --endpoint=a:1 --timeout 3",
+            ),
+            ("--endpoint kv export graph -- f", "export graph --endpoint kv -- f"),
+            ("--endpoint", "--endpoint"),
+            ("--version", "--version"),
+        ] {
+            let words =
+                |line: &str| format!("undb {line}").split(' ').map(OsString::from).collect::<Vec<_>>();
+            assert_eq!(with_command_first(words(typed)), words(parsed));
+        }
+    }
 
     #[test]
     fn no_line_of_help_is_wrapped_by_force() {

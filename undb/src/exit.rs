@@ -55,7 +55,7 @@ pub const TABLE: &str = "\
 7   a condition was not met (kv cas, kv put --if-..., remove store --lost); nothing was changed
 8   the write may or may not have been applied; read the record before you retry
 9   not supported yet
-10  partial success: import rejected rows, apply failed for some objects, or a backup lacks tables
+10  partial success: some rows, objects or tables failed, or an export or a query result is partial
 11  local problem: a port or directory is in use, or a file cannot be read or written
 12  data is corrupt, a backup is incomplete, or a verification found an inconsistency
 13  the cluster is reachable but unhealthy (status), or a wait ended before the operation did
@@ -125,7 +125,7 @@ pub fn exit_of(code: ErrorCode) -> Exit {
 fn next_step(code: ErrorCode) -> &'static str {
     match code {
         ErrorCode::TableNotFound => {
-            "; `undb get tables` lists the tables, and `undb apply -f FILE` creates one"
+            "; `undb get tables` lists the tables, and `undb create table NAME` or `undb apply -f FILE` creates one"
         }
         ErrorCode::Unauthenticated => "; give --token-file FILE or set UNDB_TOKEN",
         ErrorCode::Ambiguous => "; read the record before you retry",
@@ -159,6 +159,23 @@ impl From<undb_sdk::Error> for Failure {
 impl From<undb_redis::ImportError> for Failure {
     fn from(error: undb_redis::ImportError) -> Self {
         Self::new(exit_of(error.code), error.message)
+    }
+}
+
+impl From<undb_graph_model::Error> for Failure {
+    fn from(error: undb_graph_model::Error) -> Self {
+        use undb_graph_model::Error;
+        let exit = match error {
+            Error::Busy(_) | Error::Conflict(_) | Error::Unavailable(_) | Error::Spent(_) => {
+                Exit::Unavailable
+            }
+            Error::Ambiguous(_) => Exit::Ambiguous,
+            Error::Invalid(_) | Error::Schema(..) => Exit::Invalid,
+            Error::NotFound(_) => Exit::NotFound,
+            Error::Denied(_) => Exit::Denied,
+            Error::Damaged(_) => Exit::Corrupt,
+        };
+        Self::new(exit, error)
     }
 }
 

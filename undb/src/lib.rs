@@ -15,6 +15,7 @@ mod command;
 mod compat;
 mod connect;
 mod exit;
+mod export;
 mod output;
 #[cfg(test)]
 mod reference;
@@ -28,8 +29,8 @@ use std::process::ExitCode;
 pub fn main() -> ExitCode {
     // Sockets and files of a whole cluster do not fit into the usual 1,024.
     undb_runtime::listen::raise_descriptor_limit();
-    let cli =
-        cli::Cli::parse_from(command::move_replica::with_subcommand_first(std::env::args_os().collect()));
+    let words = cli::with_command_first(std::env::args_os().collect());
+    let cli = cli::Cli::parse_from(command::move_replica::with_subcommand_first(words));
     stdin::set_chunked(cli.chunked_stdin);
     // Imports and restores free and allocate buffers of a megabyte all the time, and these settings let them reuse the memory.
     let is_loading = matches!(cli.command, cli::Command::Import(_) | cli::Command::Restore(_));

@@ -17,8 +17,8 @@ Exit codes are listed in [Errors and exit codes](errors.md).
 
 ## Connection options
 
-Commands that connect to a cluster accept these options. `undb resp` takes `--proxy` instead of `--endpoint`.
-A flag overrides its environment variable.
+Commands that connect to a cluster accept these options, before or after the command's name. Instead of `--endpoint`,
+`undb resp` takes `--proxy`, and `undb cypher` takes `--graph-proxy`. A flag overrides its environment variable.
 ";
 
 const CONFIGURATION_INTRODUCTION: &str = "\

@@ -159,10 +159,10 @@ fn wrong_yaml_is_told_with_line_and_column_before_anything_is_sent() {
 }
 
 #[test]
-fn what_is_not_there_yet_says_so() {
-    let ran = undb(&["export", "--table", "t"]);
-    assert_eq!(ran.code, 9, "{}", ran.stderr);
-    assert!(ran.stderr.contains("not supported yet"), "{}", ran.stderr);
+fn an_export_refuses_a_format_that_it_cannot_write() {
+    let ran = undb(&["export", "--table", "t", "t.parquet"]);
+    assert_eq!(ran.code, 2, "{}", ran.stderr);
+    assert!(ran.stderr.contains("cannot write a .parquet file"), "{}", ran.stderr);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! `undb import` from a real redis-server and from its snapshots.
 
 #[path = "../../router/rdb/tests/redis_server.rs"]
-mod redis_server;
+pub mod redis_server;
 
 use crate::harness::{Dev, until};
 use redis::Value;

@@ -56,6 +56,7 @@ Client commands read these environment variables. A flag overrides its variable.
 
   UNDB_ENDPOINT     HOST:PORT[,HOST:PORT...] of access servers   (--endpoint)
   UNDB_PROXY        HOST:PORT of a proxy, for `undb resp`        (--proxy)
+  UNDB_GRAPH_PROXY  HOST:PORT of a graph proxy, for `undb cypher` (--graph-proxy)
   UNDB_TOKEN        the token itself
   UNDB_TOKEN_FILE   file that contains the token                 (--token-file)
   UNDB_CA_FILE      CA certificate of the cluster; enables TLS   (--ca-file)

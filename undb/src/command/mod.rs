@@ -7,11 +7,14 @@ pub mod bench;
 pub mod compact;
 pub mod completions;
 pub mod cordon;
+pub mod create;
+pub mod cypher;
 pub mod delete;
 pub mod describe;
 pub mod dev;
 pub mod drain;
 pub mod explain;
+pub mod export;
 pub mod forecast;
 pub mod get;
 pub mod help;
@@ -36,7 +39,6 @@ pub mod run;
 pub mod status;
 pub mod store_action;
 pub mod undelete;
-pub mod unsupported;
 
 use crate::cli::{Command, Move};
 use crate::exit::Outcome;
@@ -48,6 +50,7 @@ pub async fn run(command: Command) -> Outcome {
         Command::Dev(args) => dev::run(*args).await,
         Command::Run(args) => run::run(args).await,
         Command::Apply(args) => apply::run(args).await,
+        Command::Create(command) => create::run(command).await,
         Command::Get(args) => get::run(args).await,
         Command::Describe(args) => describe::run(args).await,
         Command::Delete(args) => delete::run(args).await,
@@ -74,7 +77,9 @@ pub async fn run(command: Command) -> Outcome {
         Command::Meta(args) => meta::run(args).await,
         Command::Kv(args) => kv::run(args).await,
         Command::Resp(args) => resp::run(args).await,
+        Command::Cypher(args) => cypher::run(args).await,
         Command::Import(args) => import::run(*args).await,
+        Command::Export(args) => export::run(*args).await,
         Command::Link(args) => link::run(args).await,
         Command::Backup(args) => backup::run(args).await,
         Command::Restore(args) => backup::restore::run(*args).await,
@@ -83,6 +88,5 @@ pub async fn run(command: Command) -> Outcome {
         Command::Key(args) => key::run(args),
         Command::Completions(args) => completions::run(&args),
         Command::Help(args) => help::run(args),
-        Command::Unsupported(command) => unsupported::run(&command),
     }
 }

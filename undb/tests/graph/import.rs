@@ -1,5 +1,7 @@
 //! `undb import graph`, as a process.
 
+mod export;
+
 use crate::graph::world;
 use crate::harness::{self, Ran};
 use std::collections::BTreeSet;

@@ -26,7 +26,7 @@ mod graph;
 mod ledger;
 mod load;
 mod overwrite;
-mod progress;
+pub mod progress;
 pub mod reader;
 mod record;
 mod redis_values;
@@ -66,7 +66,7 @@ Examples:
   undb import --no-header --columns id,name --key id names.tsv
   curl -s \"$URL\" | undb import --key id -
   undb import --bulk --table empty --key id big.jsonl              bulk load, bypassing the log
-  undb kv scan --json > table.jsonl; undb import --table copy table.jsonl      copy a table
+  undb export | undb import --table copy -                         copy a table
   undb import dump.rdb                                             a snapshot of Redis or Valkey
   undb import redis://cache:6379/0                                 a running Redis or Valkey
   undb import graph --mapping social.yaml                          vertices and edges
@@ -75,13 +75,13 @@ Examples:
 can be a path such as Item.id.S. Without --value, a CSV row is stored as a JSON object.
 Compression, UTF-16 and the CSV delimiter are detected. A file that could be read in two ways is
 refused, and the error names the flag that settles it.
-Without --key, the input must come from Redis, or be the output of `undb kv scan --json`. Each
+Without --key, the input must come from Redis, `undb export` or `undb kv scan --json`. Each
 record keeps its sort key, value, expiry time and kind (Redis type, HTTP content type), and gets a
 new version. In a table with ttlSeconds, records without an expiry time get the table's TTL.
 To resume an interrupted import, run the same command again. Rejected rows are written to
 FILE.rejected.jsonl with the reason, and the exit code is 10, or 6 if every row is rejected.";
 
-/// Load CSV, JSON or Redis data into a table, or CSV files into a graph
+/// Load CSV, JSON or Redis data into a table, or vertices and edges into a graph
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES, args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 #[command(disable_help_subcommand = true)]
@@ -91,8 +91,7 @@ pub struct Args {
     /// Input files, read in this order; - for stdin, or redis[s]://[USER:PASSWORD@]HOST[:PORT][/DATABASE]
     #[arg(required = true)]
     file: Vec<PathBuf>,
-    /// Key column, or a template such as '{package}/{version}'; omit it for the output of `undb kv scan
-    /// --json`
+    /// Key column, or a template such as '{package}/{version}'; omit it for the output of `undb export`
     #[arg(long, value_name = "COLUMN|TEMPLATE")]
     key: Option<Template>,
     /// Sort key column or template
@@ -102,7 +101,7 @@ pub struct Args {
     #[arg(long, value_name = "COLUMN", requires = "key")]
     value: Option<String>,
     /// Path of the array that has the rows, in JSON such as {"data": [...]}
-    #[arg(long, value_name = "PATH", requires = "key")]
+    #[arg(long, value_name = "FIELD", requires = "key")]
     rows: Option<String>,
     /// Input format [default: from the file extension, or else from the content]
     #[arg(long, value_enum)]
@@ -354,10 +353,14 @@ fn rows_of(args: &Args) -> Outcome<Rows> {
     if args.file.iter().filter(|file| file.as_os_str() == "-").count() > 1 {
         return Err(Failure::usage("stdin can be read only once; give - once"));
     }
+    let is_export = |file: &Path| {
+        let text = reader::Text::open(file, args.format_flags.options().encoding);
+        text.is_ok_and(|mut text| text.sample().is_ok_and(crate::export::csv::has_header))
+    };
     for file in &args.file {
         match args.format.or_else(|| Format::of_name(file)) {
-            Some(Format::Csv) if args.key.is_none() => {
-                return Err(Failure::usage("a CSV import needs a key column; give --key COLUMN"));
+            Some(Format::Csv) if args.key.is_none() && !is_stream(file) && !is_export(file) => {
+                return Err(Failure::usage(source::NEEDS_KEY));
             }
             // This is more likely a stray word on the command line than a missing file.
             None if args.key.is_some() && !is_stream(file) && matches!(file.try_exists(), Ok(false)) => {

@@ -56,10 +56,8 @@ impl Progress {
         let rate = now as f64 / self.elapsed().as_secs_f64().max(0.001);
         if let Some(bar) = &self.bar {
             bar.set_position(offset);
-            bar.set_message(format!(
-                "{}, {rate:.0}/s, batches in flight: {window}",
-                counted(rows, self.noun)
-            ));
+            let batches = if window == 0 { String::new() } else { format!(", batches in flight: {window}") };
+            bar.set_message(format!("{}, {rate:.0}/s{batches}", counted(rows, self.noun)));
         }
         if self.plain {
             self.plain_line(offset, rows, rate);
@@ -87,7 +85,7 @@ impl Progress {
             let seconds = total.saturating_sub(offset) as f64 / speed.max(0.001);
             format!(
                 ", {:.1}% of {}, {} left",
-                offset as f64 * 100.0 / (total.max(1)) as f64,
+                offset.min(total) as f64 * 100.0 / (total.max(1)) as f64,
                 size(total),
                 span(seconds)
             )

@@ -1,5 +1,6 @@
-//! A line of `undb kv scan --json`, back to the record that it was. Pure.
+//! A line of `undb export` or `undb kv scan --json`, back to the record that it was. Pure.
 
+use super::reader::Cells;
 use super::row::{Rejected, Row};
 use crate::bytes_text::from_base64;
 use serde::Deserialize;
@@ -40,14 +41,24 @@ fn parse(line: u64, text: &[u8]) -> Result<Row, String> {
     let hash = bytes("key", printed.key, printed.key_base64)?.ok_or("no field `key`")?;
     let sort = bytes("sort_key", printed.sort_key, printed.sort_key_base64)?.unwrap_or_default();
     let value = bytes("value", printed.value, printed.value_base64)?.ok_or("no field `value`")?;
-    let expiry = match printed.expire_at_ms {
+    Ok(stored(line, Key::new(hash, sort), value.into(), printed.expire_at_ms, printed.kind))
+}
+
+/// The record of a row that `undb export` has written as CSV.
+pub fn csv_row(cells: &Cells) -> Result<Row, String> {
+    cells.check_width(crate::export::csv::COLUMNS.len())?;
+    let (key, record) = crate::export::csv::decode(cells.iter())?;
+    Ok(stored(cells.line(), key, record.value, record.expire_at_ms, record.kind))
+}
+
+fn stored(line: u64, key: Key, value: bytes::Bytes, expire_at_ms: u64, kind: u32) -> Row {
+    let expiry = match expire_at_ms {
         // The pages of a Redis collection must not expire before its top record, whose TTL can be extended.
-        0 if undb_types::redis_kind::is_internal(printed.kind) => Expiry::Forever,
+        0 if undb_types::redis_kind::is_internal(kind) => Expiry::Forever,
         0 => Expiry::Never,
         at_ms => Expiry::AtMs(at_ms),
     };
-    let options = PutOptions::new().expiry(expiry).kind(printed.kind);
-    Ok(Row { line, key: Key::new(hash, sort), value: value.into(), options })
+    Row { line, key, value, options: PutOptions::new().expiry(expiry).kind(kind) }
 }
 
 /// A field that `bytes_text::put_bytes` wrote; `None`: it is not there.

@@ -11,7 +11,7 @@ use undb_sdk::{Expiry, Key, PutOptions};
 use undb_types::VALUE_BYTES_MAX;
 
 /// Holds the largest value even if each of its bytes is a doubled quote.
-const CSV_ROW_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX + (8 << 20);
+pub const CSV_ROW_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX + (8 << 20);
 /// JSON takes up to six bytes for one: \u0000.
 pub const JSON_ROW_BYTES_MAX: usize = 7 * VALUE_BYTES_MAX;
 /// The file of rejected rows keeps this much of a row.

@@ -2,11 +2,12 @@
 
 use super::checkpoint::{Checkpoint, Position};
 use super::reader::json::{self, Objects};
-use super::reader::{Options, Sheet, Text, bytes};
-use super::row::{CsvColumns, JSON_ROW_BYTES_MAX, Rejected, Row, Rows};
+use super::reader::{Options, Sheet, Text, Wanted, bytes};
+use super::row::{CSV_ROW_BYTES_MAX, CsvColumns, JSON_ROW_BYTES_MAX, Rejected, Row, Rows};
 use super::tally::{SeenKeys, Tally};
 use super::{Format, record, redis_values};
 use crate::exit::{Failure, Outcome};
+use crate::export::csv;
 use crate::output;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -18,6 +19,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 const BATCH_ROWS_MAX: usize = 500;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 const QUEUE_BATCHES: usize = 4;
+pub const NEEDS_KEY: &str = "a CSV import needs a key column; give --key COLUMN";
 
 /// What is imported, and how.
 #[derive(Clone, Debug)]
@@ -72,6 +74,8 @@ pub struct Source {
 
 enum Reader {
     Csv(Box<Sheet>, CsvColumns),
+    /// The CSV of `undb export`.
+    Exported(Box<Sheet>),
     Json(Objects),
 }
 
@@ -166,6 +170,7 @@ impl Source {
         let (line, raw) = self.reader.row();
         let row = match (&self.reader, &self.plan.rows) {
             (Reader::Csv(sheet, columns), Rows::Mapped(mapping)) => mapping.csv_row(columns, sheet.row()),
+            (Reader::Exported(sheet), _) => record::csv_row(sheet.row()),
             (_, Rows::Mapped(mapping)) => mapping.json_row(line, raw),
             (_, Rows::Records) => record::row(line, raw).map_err(|rejected| rejected.reason),
         };
@@ -204,6 +209,15 @@ impl Source {
     fn check_first(&self, row: &Result<Row, String>) -> Outcome<()> {
         let (line, raw) = self.reader.row();
         match (&self.plan.rows, row) {
+            _ if matches!(self.reader, Reader::Exported(_)) => Ok(()),
+            (Rows::Mapped(_), _) if matches!(&self.reader, Reader::Csv(sheet, _) if sheet.names() == csv::COLUMNS) =>
+            {
+                output::note(
+                    "warning: this looks like the output of `undb export`; omit --key, --sort-key and --value to \
+                     remove its apostrophes and decode its base64",
+                );
+                Ok(())
+            }
             (Rows::Records, Err(reason)) => Err(self
                 .reader
                 .text()
@@ -226,6 +240,17 @@ impl Reader {
         let is_json = json::is_json(text.sample()?);
         let format = plan.format.or_else(|| Format::of_name(path));
         let is_csv = format.map_or(!is_json, |format| format == Format::Csv);
+        if matches!(plan.rows, Rows::Records) && csv::has_header(text.sample()?) {
+            let options = Options { header: Some(true), nulls: Some(Vec::new()), ..plan.options.clone() };
+            let wanted = Wanted {
+                columns: csv::COLUMNS.map(Into::into).into(),
+                is_whole_row: false,
+                row_bytes_max: CSV_ROW_BYTES_MAX,
+            };
+            return Ok(Self::Exported(Box::new(Sheet::open(text, &options, &wanted)?)));
+        } else if matches!(plan.rows, Rows::Records) && format == Some(Format::Csv) {
+            return Err(Failure::usage(NEEDS_KEY));
+        }
         let (Rows::Mapped(mapping), true) = (&plan.rows, is_csv) else {
             let objects = Objects::open(text, JSON_ROW_BYTES_MAX)?;
             return Ok(Self::Json(objects.with_rows_at(plan.rows_path.clone())));
@@ -248,14 +273,14 @@ impl Reader {
 
     fn text(&self) -> &Text {
         match self {
-            Self::Csv(sheet, _) => sheet.text(),
+            Self::Csv(sheet, _) | Self::Exported(sheet) => sheet.text(),
             Self::Json(objects) => objects.text(),
         }
     }
 
     fn advance(&mut self) -> Outcome<bool> {
         match self {
-            Self::Csv(sheet, _) => sheet.advance(),
+            Self::Csv(sheet, _) | Self::Exported(sheet) => sheet.advance(),
             Self::Json(objects) => objects.advance(),
         }
     }
@@ -263,7 +288,7 @@ impl Reader {
     /// The line and the text of the current row.
     fn row(&self) -> (u64, &[u8]) {
         match self {
-            Self::Csv(sheet, _) => (sheet.row().line(), sheet.row().raw()),
+            Self::Csv(sheet, _) | Self::Exported(sheet) => (sheet.row().line(), sheet.row().raw()),
             Self::Json(objects) => (objects.line(), objects.object()),
         }
     }

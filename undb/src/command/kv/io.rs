@@ -4,7 +4,6 @@ use crate::bytes_text;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use bytes::Bytes;
-use serde_json::{Map, Value};
 use std::borrow::Cow;
 use std::ffi::{OsStr, OsString};
 use std::io::{IsTerminal, Read};
@@ -13,6 +12,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use undb_sdk::{ErrorCode, Key, Record, Table, WriteOutcome};
 use undb_types::{VALUE_BYTES_MAX, redis_kind};
+
+pub use crate::export::record_json;
 
 /// Which record, beside the KEY argument.
 #[derive(clap::Args, Clone, Debug)]
@@ -166,28 +167,6 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 
 fn help(text: &str) -> String {
     format!("`{text}` is not a duration; use seconds, or a number followed by ms, s, m, h or d")
-}
-
-/// A record as JSON: text as text, other bytes as base64 under `..._base64`.
-pub fn record_json(key: &Key, record: &Record, with_value: bool) -> Value {
-    let mut object = Map::new();
-    bytes_text::put_bytes(&mut object, "key", &key.hash);
-    if !key.sort.is_empty() {
-        bytes_text::put_bytes(&mut object, "sort_key", &key.sort);
-    }
-    if with_value {
-        bytes_text::put_bytes(&mut object, "value", &record.value);
-    } else {
-        object.insert("value_len".into(), record.value_len.into());
-    }
-    object.insert("version".into(), record.version.into());
-    if record.expire_at_ms != 0 {
-        object.insert("expire_at_ms".into(), record.expire_at_ms.into());
-    }
-    if record.kind != 0 {
-        object.insert("kind".into(), record.kind.into());
-    }
-    Value::Object(object)
 }
 
 /// Returns what people are shown as a record's value. The top record of a Redis collection holds only its encoding.

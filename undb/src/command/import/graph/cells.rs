@@ -8,7 +8,7 @@ use undb_graph_model::{Edge, EdgeId, Fields, Name, Value, Vertex, VertexId};
 use undb_temporal::{Kind, Temporal};
 
 /// From here on, numbers are those that the graph gives to what queries create.
-const FRESH_FROM: i64 = 1 << 52;
+pub const FRESH_FROM: i64 = 1 << 52;
 const LIST_LEN_MAX: usize = 65_536;
 
 /// What the rows of a file mean.

@@ -110,12 +110,12 @@ impl Batch {
 
 fn read(mut elements: Elements, sender: &mpsc::Sender<Outcome<Row>>, memory: &Semaphore) -> Outcome<()> {
     while let Some(element) = elements.read()? {
-        let (cells, end) = elements.last();
+        let (text_bytes, end) = elements.last();
         let beside_text = match &element {
             Ok((element, _)) => VALUE_BYTES * value_count(element),
             Err(rejected) => rejected.row.len(),
         };
-        let weight = (ROW_BYTES + cells.raw().len() + beside_text).min(BATCH_BYTES_MAX);
+        let weight = (ROW_BYTES + text_bytes + beside_text).min(BATCH_BYTES_MAX);
         let Ok(permit) = futures::executor::block_on(memory.acquire_many(weight as u32)) else { break };
         permit.forget();
         if sender.blocking_send(Ok(Row { element, end, weight })).is_err() {

@@ -201,10 +201,7 @@ impl Attempts {
         match error {
             Error::Busy(_) | Error::Conflict(_) => {}
             Error::Unavailable(_) | Error::Ambiguous(_) | Error::Spent(_) => self.failures += 1,
-            Error::Invalid(_) | Error::Schema(..) => return Err(Failure::invalid(error)),
-            Error::NotFound(_) => return Err(Failure::new(Exit::NotFound, error)),
-            Error::Denied(_) => return Err(Failure::new(Exit::Denied, error)),
-            Error::Damaged(_) => return Err(Failure::new(Exit::Corrupt, error)),
+            _ => return Err(error.into()),
         }
         if self.failures > self.patience.retry {
             let message = format!("a write failed {} (--retry): {error}", counted(self.failures, "time"));

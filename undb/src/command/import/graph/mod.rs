@@ -1,4 +1,4 @@
-//! `undb import graph`: vertices and edges from CSV files, as a mapping describes them.
+//! `undb import graph`: vertices and edges from CSV files, as a mapping describes them, or from a file of `undb export graph`.
 //!
 //! ```text
 //! mapping -> for each file: reader -> cells -> feed (a thread) --rows, bounded--> load --> ledger
@@ -10,7 +10,9 @@
 mod audit;
 mod cells;
 mod elements;
+mod exported;
 mod feed;
+mod input;
 mod load;
 mod mapping;
 mod pace;
@@ -27,9 +29,11 @@ use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use clap::builder::RangedU64ValueParser;
 use elements::{Elements, SharedAudit};
+use exported::Survey;
 use feed::Feed;
+use input::Input;
 use load::{Attempts, Loader, Patience};
-use mapping::{Mapping, Part};
+use mapping::Mapping;
 use pace::{Knobs, Pace};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -39,6 +43,7 @@ use undb_sdk::{ErrorCode, Table};
 const EXAMPLES: &str = "\
 Examples:
   undb import graph --mapping examples/graph/mapping.yaml --create-table
+  undb import graph --create-table social.jsonl          a file of `undb export graph`
   undb import graph --mapping social.yaml --table social --rate-limit 20000     limit the load
 
 Example mapping, with paths relative to the mapping file (all fields: docs/develop/import.md):
@@ -56,14 +61,20 @@ Concurrency and batch size adapt to what the cluster can handle; the flags set u
 To resume an interrupted import, run the same command again. Rejected rows are written to a file
 with their line number and the reason, and the exit code is 10, or 6 if every row is rejected.";
 
-/// Load vertices and edges from CSV files into a graph
+/// Load vertices and edges from CSV files or an export into a graph
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 #[group(id = "graph")]
 pub struct Args {
+    /// A file of `undb export graph`
+    #[arg(required_unless_present = "mapping", conflicts_with = "mapping")]
+    file: Option<PathBuf>,
     /// YAML file that maps CSV files to vertices and edges
     #[arg(long, value_name = "FILE")]
-    mapping: PathBuf,
+    mapping: Option<PathBuf>,
+    /// Import FILE into a graph that has vertices, although its generated IDs can replace unrelated ones
+    #[arg(long, conflicts_with = "mapping")]
+    replace: bool,
     /// Table that stores the graph
     #[arg(long, default_value = "graph", value_name = "NAME")]
     table: String,
@@ -91,7 +102,7 @@ pub struct Args {
     /// Maximum rows per second
     #[arg(long, value_name = "ROWS", value_parser = count(1_000_000_000))]
     rate_limit: Option<usize>,
-    /// Directory for rejected rows and checkpoints [default: the mapping's directory]
+    /// Directory for rejected rows and checkpoints [default: the directory of the mapping or of FILE]
     #[arg(long, value_name = "DIR")]
     fail_data_path: Option<PathBuf>,
     /// Ignore the checkpoints and start from the first row
@@ -105,6 +116,13 @@ pub struct Args {
     json: bool,
     #[command(flatten)]
     connect: Connect,
+}
+
+impl Args {
+    /// Returns the mapping or the exported file.
+    fn document(&self) -> &Path {
+        self.mapping.as_deref().or(self.file.as_deref()).unwrap_or(Path::new(""))
+    }
 }
 
 fn count(max: u64) -> RangedU64ValueParser<usize> {
@@ -125,10 +143,20 @@ struct Totals {
 
 /// Loads, or goes on loading.
 pub async fn run(args: Args) -> Outcome {
-    let mapping = mapping::load(&args.mapping)?;
+    let path = args.document();
+    let (mapping, survey) = match args.mapping {
+        Some(_) => (mapping::load(path)?, Survey::default()),
+        None => (Mapping { indexes: Vec::new(), parts: Vec::new() }, Survey::of(path)?),
+    };
+    let parts: Vec<Input<'_>> = match args.mapping {
+        Some(_) => mapping.parts.iter().map(Input::Mapped).collect(),
+        None => [false, true].map(|has_edges| Input::Exported { path, has_edges }).into(),
+    };
     mapping.warnings().iter().for_each(|warning| output::note(format_args!("warning: {warning}")));
     let client = args.connect.client().await?;
-    if mapping.parts.iter().flat_map(|part| &part.rows.properties).any(|it| it.value_type.is_temporal()) {
+    if survey.has_temporal
+        || mapping.parts.iter().flat_map(|part| &part.rows.properties).any(|it| it.value_type.is_temporal())
+    {
         undb_graph::require_temporal_level(&client).await.map_err(Failure::invalid)?;
     }
     let found = match client.table(&args.table).await {
@@ -140,9 +168,9 @@ pub async fn run(args: Args) -> Outcome {
     };
     // What was noted for an earlier table of this name is not true of a new one.
     let begin = if args.restart || found.is_none() { Begin::Anew } else { Begin::AtCheckpoint };
-    let inputs = mapping.parts.iter().map(|part| part.file.path.clone()).chain([args.mapping.clone()]);
+    let inputs = mapping.parts.iter().map(|part| part.file.path.clone()).chain([path.to_owned()]);
     let inputs: Vec<PathBuf> = inputs.collect();
-    let ledgers = mapping.parts.iter().map(|part| ledger(&args, part, &inputs, client.cluster_id(), begin));
+    let ledgers = parts.iter().map(|part| ledger(&args, *part, &inputs, client.cluster_id(), begin));
     let mut ledgers = ledgers.collect::<Outcome<Vec<_>>>()?;
     let table = match found {
         Some(table) => table,
@@ -151,10 +179,13 @@ pub async fn run(args: Args) -> Outcome {
             client.table(&args.table).await?
         }
     };
+    if survey.highest_generated.is_some() && !args.replace && ledgers[0].state().rows == 0 {
+        refuse_other_vertices(&table, &ledgers).await?;
+    }
     let patience = Patience { retry: args.retry, retry_for: Duration::from_secs(args.retry_for) };
     let mut attempts = Attempts::new(patience);
     let graph = loop {
-        match prepare(&table, &mapping).await {
+        match prepare(&table, &mapping, &survey).await {
             Ok(graph) => break graph,
             Err(error) => attempts.failed(error).await?,
         }
@@ -167,19 +198,42 @@ pub async fn run(args: Args) -> Outcome {
     let pace = Pace::new(bounds, args.rate_limit, started);
     let mut loader = Loader { graph, patience, pace, stop: stop_on_signal() };
     let mut next = 0;
-    while let Some(part) = mapping.parts.get(next) {
+    while let Some(&part) = parts.get(next) {
         if let Some(elements) = resume(part, ledgers[next].state().clone(), totals.audit.clone()).await? {
             load_part(&args, &mut loader, part, elements, &mut ledgers[next], &mut totals).await?;
             next += 1;
         } else {
             // All files are written again, because a row of a later file wins over a row of this one.
-            output::note(format_args!("{} {}", part.file.path.display(), super::CHANGED));
+            output::note(format_args!("{} {}", part.path().display(), super::CHANGED));
             ledgers.iter_mut().rev().try_for_each(Ledger::restart)?;
             (next, totals) = (0, Totals::default());
         }
     }
+    let mut attempts = Attempts::new(patience);
+    while let Err(error) = survey.constrain(&loader.graph).await {
+        let place = |failure: Failure| {
+            Failure::new(
+                failure.exit,
+                format!("the rows are imported, but not all constraints: {}", failure.message),
+            )
+        };
+        attempts.failed(error).await.map_err(place)?;
+    }
     report(&args, &totals, &loader.pace, started.elapsed())?;
     finish(&ledgers, &totals)
+}
+
+/// Every graph generates the same IDs, so those of an export would replace unrelated elements.
+async fn refuse_other_vertices(table: &Table, ledgers: &[Ledger]) -> Outcome<()> {
+    if GraphTable::open(table.clone(), Settings::default()).await?.ids(None, 1).await?.is_empty() {
+        return Ok(());
+    }
+    ledgers.iter().try_for_each(Ledger::done)?;
+    Err(Failure::invalid(format!(
+        "graph {} has vertices, and the generated IDs of this export could replace them; nothing was imported. Import into an \
+         empty graph, or add --replace if they come from this export",
+        table.name()
+    )))
 }
 
 #[derive(Clone, Copy)]
@@ -188,12 +242,18 @@ enum Begin {
     AtCheckpoint,
 }
 
-fn ledger(args: &Args, part: &Part, inputs: &[PathBuf], cluster: String, begin: Begin) -> Outcome<Ledger> {
-    let beside = args.mapping.parent().unwrap_or(Path::new(""));
+fn ledger(
+    args: &Args,
+    part: Input<'_>,
+    inputs: &[PathBuf],
+    cluster: String,
+    begin: Begin,
+) -> Outcome<Ledger> {
+    let beside = args.document().parent().unwrap_or(Path::new(""));
     let dir = args.fail_data_path.as_deref().unwrap_or(beside);
     std::fs::create_dir_all(dir).map_err(|e| Failure::file(dir, &e))?;
-    let at = |suffix: &str| dir.join(format!("{}.{suffix}", part.name));
-    let print = Print { cluster, table: args.table.clone(), mapping: format!("{:?}", part.rows) };
+    let at = |suffix: &str| dir.join(format!("{}.{suffix}", part.name()));
+    let print = Print { cluster, table: args.table.clone(), mapping: part.describe() };
     let (path, rejected) = (at("undb-checkpoint"), at("rejected.jsonl"));
     super::overwrite::check_distinct(inputs, Some(&path), &rejected)?;
     let hint = |failure: Failure| Failure {
@@ -204,25 +264,26 @@ fn ledger(args: &Args, part: &Part, inputs: &[PathBuf], cluster: String, begin: 
         Begin::AtCheckpoint => Checkpoint::load(&path, &print).map_err(hint)?.unwrap_or_default(),
         Begin::Anew => Checkpoint::default(),
     };
-    let mut ledger = Ledger::new(start, std::slice::from_ref(&part.file.path), Some(path), rejected, print)?;
+    let mut ledger = Ledger::new(start, &[part.path().to_owned()], Some(path), rejected, print)?;
     // At once: an old checkpoint of a later file must not outlive a run that began anew and was killed.
     ledger.save(true)?;
     Ok(ledger)
 }
 
 /// Indexes come before the rows, which then write their own entries.
-async fn prepare(table: &Table, mapping: &Mapping) -> undb_graph_model::Result<GraphTable> {
+async fn prepare(table: &Table, mapping: &Mapping, survey: &Survey) -> undb_graph_model::Result<GraphTable> {
     let graph = GraphTable::open(table.clone(), Settings::default()).await?;
     graph.sweep().await?;
     for (label, property) in &mapping.indexes {
         graph.create_index(None, label.clone(), property.clone()).await?;
     }
+    survey.prepare(&graph).await?;
     Ok(graph)
 }
 
 /// Opens a file after the rows of its checkpoint. Returns `None` if those rows have changed.
-async fn resume(part: &Part, checkpoint: Checkpoint, audit: SharedAudit) -> Outcome<Option<Elements>> {
-    let mut elements = Elements::open(part, audit)?;
+async fn resume(part: Input<'_>, checkpoint: Checkpoint, audit: SharedAudit) -> Outcome<Option<Elements>> {
+    let mut elements = part.open(audit)?;
     let skipping =
         tokio::task::spawn_blocking(move || Ok(elements.skip_to(&checkpoint)?.then_some(elements)));
     skipping.await.map_err(Failure::internal)?
@@ -231,12 +292,12 @@ async fn resume(part: &Part, checkpoint: Checkpoint, audit: SharedAudit) -> Outc
 async fn load_part(
     args: &Args,
     loader: &mut Loader,
-    part: &Part,
+    part: Input<'_>,
     elements: Elements,
     ledger: &mut Ledger,
     totals: &mut Totals,
 ) -> Outcome<()> {
-    let (before, file) = (ledger.state().clone(), part.file.path.display());
+    let (before, file) = (ledger.state().clone(), part.path().display());
     let progress = Progress::new(elements.total_bytes(), before.offset, before.rows, args.quiet);
     if before.rows > 0 {
         output::note(format_args!("{file}: resuming after row {}; use --restart to start over", before.rows));
@@ -252,11 +313,9 @@ async fn load_part(
         Err(failure) => return Err(Failure::new(failure.exit, format!("{} ({at})", failure.message))),
     }
     let imported = state.rows - state.rejected;
-    let (total, what) = match part.rows.shape {
-        cells::Shape::Vertex { .. } => {
-            (&mut totals.vertices, if imported == 1 { "vertex" } else { "vertices" })
-        }
-        cells::Shape::Edge { .. } => (&mut totals.edges, if imported == 1 { "edge" } else { "edges" }),
+    let (total, what) = match part.has_edges() {
+        false => (&mut totals.vertices, if imported == 1 { "vertex" } else { "vertices" }),
+        true => (&mut totals.edges, if imported == 1 { "edge" } else { "edges" }),
     };
     *total += imported;
     totals.rejected += state.rejected;

@@ -339,3 +339,50 @@ fn rows_can_be_wrapped_in_an_object() {
         import("a.json", pages, "--key id --rows r")[0].contains("a.json:1: the object has no array at `r`")
     );
 }
+
+#[test]
+fn exported_csv_gives_its_records_back() {
+    let texts: [&[u8]; 12] = [
+        b"a",
+        b"=1+1",
+        b"'",
+        b"''a",
+        b" a ",
+        b"a,\"b\"\n;\t",
+        b"\r\n",
+        b"\xff\0",
+        b"NULL",
+        b"\\N",
+        "\u{feff}a\n\u{feff}".as_bytes(),
+        b"\n\n",
+    ];
+    let record = |(at, text): (usize, &&'static [u8])| {
+        let record = undb_sdk::Record {
+            value: (*text).into(),
+            expire_at_ms: at as u64,
+            kind: 16,
+            ..Default::default()
+        };
+        (Key::new(*text, &text[1..]), record)
+    };
+    let records: Vec<_> = texts.iter().enumerate().map(record).collect();
+    let rows: String = records.iter().map(|(key, record)| csv::encode(key, record)).collect();
+    let (dir, content) =
+        (tempfile::tempdir().expect("temp dir"), format!("{}\n{rows}", csv::COLUMNS.join(",")));
+    let mut source = Source::open(plan(dir.path(), &[("a.csv", content.as_bytes())], "")).expect("opens");
+    for (key, record) in records {
+        let row = source.next_row().expect("read").expect("a row").expect("a record");
+        let expiry = if record.expire_at_ms == 0 {
+            undb_sdk::Expiry::Never
+        } else {
+            undb_sdk::Expiry::AtMs(record.expire_at_ms)
+        };
+        assert_eq!(
+            (row.key, row.value, row.options.expiry, row.options.kind),
+            (key, record.value, expiry, 16)
+        );
+    }
+    assert!(source.next_row().expect("read").is_none());
+    let failed = [content.as_bytes(), crate::export::Format::Csv.failure_mark()].concat();
+    assert!(import("a.csv", failed, "")[0].contains("a quote is never closed"));
+}
