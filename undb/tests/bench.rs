@@ -72,6 +72,9 @@ fn a_loaded_network_read_directly_and_an_imported_one_asked_in_cypher_give_the_s
     for more in ["--returns large", &bolt] {
         assert_eq!(reports(&format!("--query insert {more}"))[0]["count"], 3);
     }
+    let scans = reports(&format!("--scan 25 --load {bolt}"));
+    assert!(scans.len() == 2 && scans.iter().all(|scan| scan["peak_bytes"].as_u64() > Some(0)), "{scans:?}");
+    assert!(bench(&format!("--scan 26 {bolt}")).stderr.contains("the same --scan"));
     let other = bench("--persons 31 --query go1");
     assert!(other.code == 6 && other.stderr.contains("no network of 31 persons"), "{}", other.stderr);
     dev.stop();

@@ -69,7 +69,7 @@ impl Bolt {
     }
 
     /// Gives the summary. A connection on which anything has failed is not used again.
-    async fn stream(
+    pub(super) async fn stream(
         &self,
         text: &str,
         parameters: BoltDict,

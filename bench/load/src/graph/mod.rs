@@ -13,6 +13,7 @@ mod dice;
 mod direct;
 mod measure;
 mod question;
+mod scan;
 mod social;
 
 pub use bolt::{Bolt, BoltOptions};
@@ -21,4 +22,5 @@ pub use csv::Written;
 pub use direct::Direct;
 pub use measure::{Measured, Plan, Report, measure};
 pub use question::{Answer, Asked, Draw, Over, Query, Question, Returns};
+pub use scan::{Events, ScanReport};
 pub use social::{INDEXED, Mix, Social};

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use undb_load::TargetError;
 use undb_load::graph::{
-    Asked, Bolt, BoltOptions, Direct, Mix, Over, Plan, Query, Question, Report, Returns, Social, check,
-    measure,
+    Asked, Bolt, BoltOptions, Direct, Events, Mix, Over, Plan, Query, Question, Report, Returns, Social,
+    check, measure,
 };
 
 /// Not `default`, which has keys of other kinds.
@@ -23,6 +23,7 @@ Examples:
   undb compact --all                                       compact it
   undb bench graph --persons 10000 --query go1,go2,go3 --returns small
   undb bench graph --persons 10000 --query match --bolt 127.0.0.1:7687 --concurrency 16 --json
+  undb bench graph --scan --load --bolt 127.0.0.1:7687     count and sort two million vertices
   undb bench graph --csv social --persons 10000            write files for `undb import graph`
 
 --persons, --data and --seed determine the network, so use the same values to load and to measure.
@@ -36,11 +37,16 @@ docs/benchmarks/graph.md describes the queries.";
 /// Benchmark graph queries on a generated social network
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
-#[command(group = clap::ArgGroup::new("work").required(true).multiple(true).args(["query", "load", "csv", "check"]))]
+#[command(group = clap::ArgGroup::new("work").required(true).multiple(true).args(["query", "scan", "load", "csv", "check"]))]
+#[command(group = clap::ArgGroup::new("measured").args(["query", "scan"]))]
 pub struct Args {
     /// Comma-separated queries to measure, one after another
     #[arg(long, value_enum, value_delimiter = ',')]
     query: Vec<Query>,
+    /// Instead of the network, measure a count and a top-10 query over N vertices [default: 2000000]
+    #[arg(long, value_name = "N", num_args = 0..=1, default_missing_value = "2000000", requires = "bolt")]
+    #[arg(conflicts_with_all = ["csv", "check"], value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
+    scan: Option<u64>,
     /// Properties that the queries return
     #[arg(long, value_enum, default_value = "ids")]
     returns: Returns,
@@ -81,7 +87,7 @@ pub struct Args {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     count: Option<u64>,
     /// Send openCypher queries to this Bolt server, without TLS
-    #[arg(long, value_name = "HOST:PORT", requires = "query")]
+    #[arg(long, value_name = "HOST:PORT", requires = "measured")]
     bolt: Option<String>,
     /// Bolt user name; the token (--token-file, UNDB_TOKEN) is the password
     #[arg(long, value_name = "NAME", requires = "bolt")]
@@ -106,6 +112,9 @@ pub async fn run(args: Args) -> Outcome {
             "{vertices} vertices, {edges} edges; next: undb import graph --mapping {mapping}"
         ));
         return Ok(Exit::Ok);
+    }
+    if let (Some(vertices), Some(address)) = (args.scan, &args.bolt) {
+        return scan(&args, address, Events { vertices }).await;
     }
     if args.query.contains(&Query::Insert) && args.returns == Returns::Edge {
         return Err(Failure::usage("insert writes vertices; give --returns small or large"));
@@ -136,7 +145,23 @@ pub async fn run(args: Args) -> Outcome {
     failed.map_or(Ok(Exit::Ok), |why| Err(Failure::new(Exit::Partial, why)))
 }
 
-async fn load(args: &Args, social: Social) -> Outcome<()> {
+async fn scan(args: &Args, address: &str, events: Events) -> Outcome {
+    if args.load {
+        ensure_table(args).await?;
+    }
+    let bolt = connect_bolt(args, address).await?;
+    if args.load {
+        output::note(format_args!("creating {} vertices", events.vertices));
+        events.load(&bolt, args.concurrency.into()).await.map_err(unavailable)?;
+    }
+    for report in events.measure(&bolt).await.map_err(unavailable)? {
+        let object = serde_json::to_value(&report).map_err(Failure::internal)?;
+        output::line(if args.json { object.to_string() } else { report.row() })?;
+    }
+    Ok(Exit::Ok)
+}
+
+async fn ensure_table(args: &Args) -> Outcome<undb_sdk::Table> {
     let client = args.connect.client().await?;
     match client.table(&args.table).await.map_err(Failure::from) {
         Err(failure) if failure.exit == Exit::NotFound => {
@@ -144,7 +169,11 @@ async fn load(args: &Args, social: Social) -> Outcome<()> {
         }
         there => drop(there?),
     }
-    let graph = Direct::open(client.table(&args.table).await?).await.map_err(unavailable)?;
+    Ok(client.table(&args.table).await?)
+}
+
+async fn load(args: &Args, social: Social) -> Outcome<()> {
+    let graph = Direct::open(ensure_table(args).await?).await.map_err(unavailable)?;
     graph.index().await.map_err(unavailable)?;
     let ((bar, progress), began) = (super::progress(), Instant::now());
     let loaded = graph.load(social, progress).await;
@@ -184,19 +213,21 @@ async fn doubts(args: &Args) -> Outcome<Vec<String>> {
     Ok(doubts)
 }
 
+async fn connect_bolt(args: &Args, address: &str) -> Outcome<Bolt> {
+    let token = args.connect.credentials.token()?.unwrap_or_default();
+    let user = args.bolt_user.clone().map(|name| (name, token));
+    let bolt = Bolt::new(BoltOptions { address: address.into(), database: Some(args.table.clone()), user });
+    if let Err(error) = bolt.execute("RETURN 1").await {
+        let lacks_user = args.bolt_user.is_none() && error.0.contains("Security.Unauthorized");
+        let hint = if lacks_user { "; the token is sent only with --bolt-user, such as neo4j" } else { "" };
+        return Err(Failure::new(Exit::Unavailable, format!("{error}{hint}")));
+    }
+    Ok(bolt)
+}
+
 async fn asked(args: &Args, social: Social) -> Outcome<Arc<dyn Asked>> {
     if let Some(address) = &args.bolt {
-        let token = args.connect.credentials.token()?.unwrap_or_default();
-        let user = args.bolt_user.clone().map(|name| (name, token));
-        let bolt =
-            Bolt::new(BoltOptions { address: address.clone(), database: Some(args.table.clone()), user });
-        if let Err(error) = bolt.execute("RETURN 1").await {
-            let lacks_user = args.bolt_user.is_none() && error.0.contains("Security.Unauthorized");
-            let hint =
-                if lacks_user { "; the token is sent only with --bolt-user, such as neo4j" } else { "" };
-            return Err(Failure::new(Exit::Unavailable, format!("{error}{hint}")));
-        }
-        return Ok(Arc::new(bolt));
+        return Ok(Arc::new(connect_bolt(args, address).await?));
     }
     let table = args.connect.client().await?.table(&args.table).await?;
     let graph = Direct::open(table).await.map_err(unavailable)?;
