@@ -125,6 +125,9 @@ pub async fn deleted_fields(stage: &Stage<'_>) -> Result<String> {
     let read = async || -> Result<()> {
         let hash: BTreeMap<String, u64> = reader.query("HGETALL churned").await?;
         ensure!(hash.keys().eq(["survivor"]), "HGETALL returns {} fields", hash.len());
+        // The proxy scans the hash only for the first HGETALL, and then reads its fields by name.
+        let (_, scanned): (String, Vec<String>) = reader.query("HSCAN churned 0").await?;
+        ensure!(scanned == ["survivor", "1"], "HSCAN returns {scanned:?}");
         Ok(())
     };
     read_until_compacted(&compactions, read).await
