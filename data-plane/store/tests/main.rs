@@ -2,6 +2,7 @@
 
 mod support;
 
+mod backup_leases;
 mod bulk;
 mod compare;
 mod durability;
