@@ -79,6 +79,19 @@ async fn the_next_leader_of_the_home_resolves_locks_without_the_control_plane() 
     tokio::join!(case(Point::AfterPrepare, 0), case(Point::BeforeFinish, 1));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_finish_passes_a_replaced_leader_that_keeps_refusing_it() {
+    let (cluster, home, participant) = two_shards().await;
+    let gate = Gate::start(&cluster, &participant, Point::BeforeFinish).await;
+    gate.refuse_finishes();
+    let replicas = [&gate.shard.replicas[..], &participant.replicas[..]].concat();
+    let named = v1::Shard { replicas, ..participant.clone() };
+    cluster.control.state.lock().is_away = true;
+    assert_eq!(transfer(&cluster, &home, &named).outcome().await, Ok(Outcome::Committed));
+    settled(&cluster, 0, &home).await;
+    assert_eq!(number(&cluster, &participant, "x").await, 1);
+}
+
 /// tidb#21355.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_home_that_stops_with_its_decision_proposed_reports_no_failure_and_aborts_nothing() {

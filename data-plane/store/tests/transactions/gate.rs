@@ -32,6 +32,7 @@ pub struct Gate {
     caller: Caller,
     closed_at: watch::Sender<Option<Point>>,
     has_stopped: watch::Sender<bool>,
+    refuses_finishes: watch::Sender<bool>,
     prepares: Arc<Mutex<Vec<(v1::Header, v1::StepRequest)>>>,
 }
 
@@ -50,6 +51,7 @@ impl Gate {
             caller: Caller::new(cluster.control.clone(), participant.clone()),
             closed_at: watch::channel(Some(closed_at)).0,
             has_stopped: watch::channel(false).0,
+            refuses_finishes: watch::channel(false).0,
             prepares: Arc::default(),
         };
         let service = KvServer::new(gate.clone()).max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);
@@ -78,6 +80,11 @@ impl Gate {
         self.closed_at.send_replace(None);
     }
 
+    /// Answers every Finish as a leader does that has lost its quorum.
+    pub fn refuse_finishes(&self) {
+        self.refuses_finishes.send_replace(true);
+    }
+
     /// Delivers every Prepare again.
     pub async fn repeat_prepares(&self) {
         let prepares = self.prepares.lock().clone();
@@ -98,6 +105,9 @@ impl Gate {
         let (Some(header), Some(Op::Step(step))) = (request.header, request.op) else {
             return Err(wire_error(ErrorCode::ShardNotFound, "the gate serves no clients"));
         };
+        if step.parts.is_empty() && *self.refuses_finishes.borrow() {
+            return Err(wire_error(ErrorCode::ServerBusy, "the leader is waiting for a quorum"));
+        }
         let header = v1::Header { store_id: self.store_id, ..header };
         let (before, after) = if step.parts.is_empty() {
             (Point::BeforeFinish, Point::AfterFinish)

@@ -147,8 +147,10 @@ impl Store {
             use ErrorCode::{NotLeader, ShardNotFound, StoreMismatch, Unavailable};
             let is_elsewhere =
                 matches!(error.code(), NotLeader | ShardNotFound | StoreMismatch | Unavailable);
+            // A leader that is cut off from its group answers SERVER_BUSY, and must not hide its successor from a Finish or an Ask.
+            let tries_next = is_elsewhere || (origin.is_none() && error.shards.is_empty());
             failure = Undelivered { is_in_doubt: failure.is_in_doubt || !is_refusal(&error), error };
-            if !is_elsewhere || (origin.is_some() && Instant::now() >= deadline) {
+            if !tries_next || (origin.is_some() && Instant::now() >= deadline) {
                 break;
             }
         }
