@@ -58,6 +58,8 @@ impl GraphTable {
     ) -> Result<()> {
         let (first, mut conflicts) = (Instant::now(), 0_u32);
         let began_ms = self.now_ms().saturating_sub(self.seniority.as_millis() as u64);
+        // When the first wait for the graph's lock ended.
+        let mut resumed = None;
         let mut is_optimistic = read_len(reads) <= CHECKED_RECORDS_MAX;
         while is_optimistic {
             let outcome = self.attempt(changes, reads, turn.take(), began_ms).await?;
@@ -69,10 +71,13 @@ impl GraphTable {
                     // The lock probably caused the last conflict. Counting it would drive all writers to the lock.
                     conflicts = conflicts.saturating_sub(1);
                     self.outwait_lock(first).await?;
+                    // So would counting the time of one slow or dead holder.
+                    resumed = resumed.or(Some(Instant::now()));
                 }
             }
             metrics::counter!("undb_graph_commit_retries_total").increment(1);
-            is_optimistic = conflicts < CONFLICTS_MAX && (conflicts == 1 || first.elapsed() < OPTIMISTIC_FOR);
+            let tried_for = resumed.unwrap_or(first).elapsed();
+            is_optimistic = conflicts < CONFLICTS_MAX && (conflicts == 1 || tried_for < OPTIMISTIC_FOR);
             if is_optimistic && outcome == Outcome::Conflict {
                 self.check_time(first)?;
                 turn = self.take_turn(&TurnKeys::of(changes, reads)).await;
