@@ -149,9 +149,9 @@ async fn rounds(world: &World, rounds_min: usize, duration: Duration) -> Result<
     ))
 }
 
-/// Starts the workload of transactions as soon as the level of every site allows them.
+/// Notes when the level of every site allows transactions, and then starts their workload.
 async fn start_transactions(world: &World) -> Result {
-    if !world.plan.workloads.contains(&TRANSACTIONS) || world.load.ledger.is_started.get() {
+    if world.has_transactions.get() {
         return Ok(());
     }
     for site in &world.sites {
@@ -162,6 +162,10 @@ async fn start_transactions(world: &World) -> Result {
     }
     if world.plan.options.upgrade_from.is_some() {
         tokio::time::sleep(LEVEL_DELAY).await;
+    }
+    world.has_transactions.set(true);
+    if !world.plan.workloads.contains(&TRANSACTIONS) {
+        return Ok(());
     }
     world.journal.note("transactions begin");
     world.load.start_transactions();

@@ -32,6 +32,8 @@ pub struct World {
     pub checked_ms: Cell<u64>,
     /// A backup during faults has said that it is no consistent cut.
     pub owes_cut: Cell<bool>,
+    /// Every site has the level of transactions. This changes only between rounds.
+    pub has_transactions: Cell<bool>,
     pub wan: Wan,
     pub load: Load,
     pub mirror: Mirror,
@@ -49,7 +51,8 @@ impl World {
         let mut tables = vec![DATA];
         tables.extend(plan.workloads.contains(&GRAPH).then_some(GRAPH));
         tables.extend(plan.workloads.contains(&TRANSACTIONS).then_some(LEDGER));
-        let (sites, primary, checked_ms, owes_cut, wan, mirror, clients) = Default::default();
+        let (sites, primary, checked_ms, owes_cut, has_transactions, wan, mirror, clients) =
+            Default::default();
         Ok(Self {
             plan,
             sites,
@@ -57,6 +60,7 @@ impl World {
             primary,
             checked_ms,
             owes_cut,
+            has_transactions,
             wan,
             load,
             mirror,

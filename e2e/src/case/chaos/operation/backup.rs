@@ -25,6 +25,11 @@ fn receives_writes(world: &World, site: usize) -> bool {
     site != world.primary.get() || world.plan.is_active
 }
 
+/// Returns true if the backups of this round must be consistent cuts, unless a fault prevents that.
+pub fn promises_cut(world: &World, round: &Round) -> bool {
+    world.has_transactions.get() && !receives_writes(world, round.site)
+}
+
 fn selection(world: &World) -> String {
     world.tables.iter().map(|table| format!(" --table {table}")).collect()
 }
@@ -110,7 +115,7 @@ fn is_cut(world: &World, round: &Round, output: &Output) -> Result<bool> {
         format!("a restore does not say whether it is consistent: {}", output.text)
     })?;
     world.journal.note(if is_cut { "it claims to be a consistent cut" } else { "it is no consistent cut" });
-    if !is_cut && !receives_writes(world, round.site) {
+    if !is_cut && promises_cut(world, round) {
         ensure(!round.faults.is_empty(), || {
             format!("without any fault, a restore is no cut: {}", output.text)
         })?;
@@ -131,7 +136,7 @@ async fn restore(
     let (target, name) =
         (rng.random_range(0..world.sites.len()), format!("restored-{table}-{}", round.number + 1));
     let (site, factor) = (&world.sites[target], world.plan.sites[target].factor);
-    let has_transactions = table == LEDGER && world.load.ledger.is_started.get();
+    let has_transactions = [LEDGER, GRAPH].contains(&table) && world.has_transactions.get();
     let command = format!(
         "restore {} {source} --table {table} --as {name} --replication {factor} --quiet",
         location(&world.sites[round.site])
@@ -143,17 +148,24 @@ async fn restore(
         }
     };
     let output = world.journal.operation(step, restore).await?;
-    let (period, atomicity) = match has_transactions && !is_cut(world, round, &output)? {
+    let claims_cut = has_transactions && is_cut(world, round, &output)?;
+    let (period, atomicity) = match table == LEDGER && has_transactions && !claims_cut {
         true => {
             (Period { from_ms: period.from_ms.min(world.checked_ms.get()), ..period }, Atomicity::PerShard)
         }
         false => (period, Atomicity::Whole),
     };
     let (client, claim) = (world.connect(target, &name).await?, format!("`restore {source}` is complete"));
-    if table == GRAPH {
+    let needs_repair = table == GRAPH && !claims_cut;
+    if needs_repair {
         eventually("the repair of the graph", async || client.cypher("CALL undb.repair()").await).await?;
     }
     let subjects = world.load.subjects.iter().filter(|subject| subject.table == table);
-    try_join_all(subjects.map(|subject| subject.expect(&client, period, &claim, atomicity))).await?;
+    if needs_repair && promises_cut(world, round) {
+        // The graph was being written, so it may have a part of a transaction. The round is repeated without faults.
+        try_join_all(subjects.map(|subject| subject.read(&client, &claim))).await?;
+    } else {
+        try_join_all(subjects.map(|subject| subject.expect(&client, period, &claim, atomicity))).await?;
+    }
     site.run_or(&format!("delete table {name} --now"), |output| output.code == EXIT_NOT_FOUND).await.map(drop)
 }

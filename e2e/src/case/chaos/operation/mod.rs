@@ -44,11 +44,11 @@ pub fn tolerates(world: &World, round: &Round, subject: &Subject) -> bool {
         // Plain writes at two sites of an active link are not ordered.
         Some(Operation::Switchover) => subject.runs_at_primary || !world.plan.is_active,
         Some(Operation::Failover) => !is_written_elsewhere,
-        // Shards are recovered or backed up at different moments, which can divide a transaction of a graph.
+        // Shards are recovered at different moments, which can divide a transaction of a graph.
         Some(Operation::ShardRecovery) => {
             !is_written_elsewhere && (subject.table != GRAPH || round.site != world.primary.get())
         }
-        Some(Operation::Backup) => subject.table != GRAPH,
+        Some(Operation::Backup) => subject.table != GRAPH || backup::promises_cut(world, round),
         _ => true,
     }
 }

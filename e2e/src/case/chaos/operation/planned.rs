@@ -134,13 +134,19 @@ pub async fn upgrade(world: &World, number: usize) -> Result {
     for other in world.others(number) {
         upgrade_process(&world.sites[other], "proxy").await?;
     }
-    for name in ["meta", "control", "router", "access", "store", "link", "proxy", "graph"]
-        .map(|role| site.processes(role))
-        .concat()
-    {
+    let roles = ["meta", "control", "router", "access", "store", "link", "proxy"];
+    for name in roles.map(|role| site.processes(role)).concat() {
         upgrade_process(site, &name).await?;
     }
-    site.program.replace(program);
+    site.program.replace(program.clone());
+    // A new graph proxy raises the graph's format, which a site below level 4 could not write after a switchover.
+    if world.sites.iter().all(|site| *site.program.borrow() == program) {
+        for site in &world.sites {
+            for name in site.processes("graph") {
+                upgrade_process(site, &name).await?;
+            }
+        }
+    }
     Ok(())
 }
 
