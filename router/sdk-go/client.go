@@ -1,6 +1,7 @@
 package undb
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"sync"
@@ -25,11 +26,12 @@ type Client struct {
 	discovery     atomic.Pointer[discovery]
 	rediscovering singleFlight
 	// login is nil unless the client is a user.
-	login         *login
-	clock         clusterClock
-	budget        retryBudget
-	sites         []*otherSite
-	tablesChanged chan struct{}
+	login           *login
+	clock           clusterClock
+	budget          retryBudget
+	sites           []*otherSite
+	tablesChanged   chan struct{}
+	warnOfUnsetSpan sync.Once
 
 	mu       sync.RWMutex
 	tables   map[string]*liveRoute
@@ -65,8 +67,12 @@ func connect(ctx context.Context, config Config, isOtherSite bool) (*Client, err
 		c.sites = append(c.sites, &otherSite{config: site})
 	}
 	var found *pb.DiscoverResponse
+	hasProbed := isOtherSite
 	err := c.untilAvailable(ctx, func(ctx context.Context) (err error) {
-		found, err = c.discover(ctx)
+		if found, err = c.discover(ctx); isRetryable(err) && !hasProbed {
+			hasProbed = true
+			return cmp.Or(config.wrongPorts(ctx), err)
+		}
 		return err
 	})
 	if err != nil {

@@ -29,6 +29,7 @@ type connection struct {
 	cancel   context.CancelFunc
 	hasEnded atomic.Bool
 	wake     chan struct{}
+	progress *progress
 
 	mu      sync.Mutex
 	nextID  uint64
@@ -43,8 +44,11 @@ type connection struct {
 
 // Whoever removes a waiter from its connection sends exactly one answer to it.
 type waiter struct {
-	answer   chan answer
-	deadline time.Time
+	answer chan answer
+	// The wait ends at the deadline of its call, or after timeout without progress.
+	sent, deadline time.Time
+	timeout        time.Duration
+	bytes          int
 }
 
 type answer struct {
@@ -54,18 +58,20 @@ type answer struct {
 
 var answerChannels = sync.Pool{New: func() any { return make(chan answer, 1) }}
 
-func newConnection(stream grpc.ClientStream, cancel context.CancelFunc, clock *clusterClock) *connection {
-	c := &connection{stream: stream, cancel: cancel, wake: make(chan struct{}, 1), waiting: map[uint64]waiter{}, tickets: map[uint64]*ticket{}}
+func newConnection(stream grpc.ClientStream, cancel context.CancelFunc, transfers *progress, clock *clusterClock) *connection {
+	c := &connection{stream: stream, cancel: cancel, progress: transfers, wake: make(chan struct{}, 1)}
+	c.waiting, c.tickets = map[uint64]waiter{}, map[uint64]*ticket{}
 	go c.send()
 	go c.receive(clock)
 	return c
 }
 
-func (c *connection) call(ctx context.Context, request *pb.KvRequest, shown *ticket, now time.Time, timeout time.Duration) (*pb.KvResponse, *failure) {
+func (c *connection) call(ctx context.Context, request *pb.KvRequest, shown *ticket, w waiter) (*pb.KvResponse, *failure) {
 	// A deadline of 0 would mean the store's default.
-	request.Header.DeadlineMs = uint32(max(timeout.Milliseconds(), 1))
+	request.Header.DeadlineMs = uint32(max(min(w.timeout, w.deadline.Sub(w.sent)).Milliseconds(), 1))
 	answers := answerChannels.Get().(chan answer)
-	if failed := c.enqueue(request, shown, waiter{answers, now.Add(timeout)}); failed != nil {
+	w.answer = answers
+	if failed := c.enqueue(request, shown, w); failed != nil {
 		return nil, failed
 	}
 	var got answer
@@ -118,16 +124,20 @@ func (c *connection) enqueue(request *pb.KvRequest, shown *ticket, w waiter) *fa
 	}
 	*last, c.waiting[request.Id] = message, w
 	if c.lastLen++; c.lastLen == 1 {
-		select {
-		case c.wake <- struct{}{}:
-		default:
-		}
+		c.wakeSender()
 	}
 	if !c.isExpiring {
 		c.isExpiring = true
 		time.AfterFunc(expiryInterval, c.expire)
 	}
 	return nil
+}
+
+func (c *connection) wakeSender() {
+	select {
+	case c.wake <- struct{}{}:
+	default:
+	}
 }
 
 func (c *connection) send() {
@@ -159,6 +169,7 @@ func (c *connection) receive(clock *clusterClock) {
 			c.end(&failure{reason: "the connection to a store was lost: " + err.Error(), sent: true})
 			return
 		}
+		c.progress.messages.Add(1)
 		var nowMs uint64
 		for _, response := range message.GetResponses() {
 			nowMs = max(nowMs, response.GetNowMs())
@@ -179,14 +190,28 @@ func (c *connection) expire() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
+	if c.progress.observe(now) && len(c.queue) == 0 {
+		// The heartbeat is a message without requests.
+		c.queue, c.lastLen = append(c.queue, encoded{}), 0
+		c.wakeSender()
+	}
 	for id, w := range c.waiting {
-		if !now.Before(w.deadline) {
+		if !now.Before(w.deadline) || c.progress.hasStalled(w, now) {
 			delete(c.waiting, id)
 			w.answer <- answer{failed: &failure{reason: "a store did not answer in time", sent: true, timedOut: true}}
 		}
 	}
 	if c.isExpiring = len(c.waiting) > 0; c.isExpiring {
 		time.AfterFunc(expiryInterval, c.expire)
+	}
+}
+
+func (c *connection) endIfUnused() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.waiting) == 0 {
+		c.hasEnded.Store(true)
+		c.cancel()
 	}
 }
 

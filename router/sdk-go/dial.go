@@ -64,22 +64,25 @@ func (r reloadingTLS) ClientHandshake(ctx context.Context, authority string, con
 
 func (r reloadingTLS) Clone() credentials.TransportCredentials { return r }
 
-// dial returns a connection that is established by its first call.
-func (c *Config) dial(address string) (*grpc.ClientConn, error) {
-	transport := insecure.NewCredentials()
+func (c *Config) transport() credentials.TransportCredentials {
 	if c.TLS != nil || c.CAFile != "" {
-		transport = reloadingTLS{credentials.NewTLS(nil), c}
+		return reloadingTLS{credentials.NewTLS(nil), c}
 	}
+	return insecure.NewCredentials()
+}
+
+// dial returns a connection that is established by its first call. The options override the defaults.
+func (c *Config) dial(address string, options ...grpc.DialOption) (*grpc.ClientConn, error) {
 	reconnect := grpcbackoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 2, Jitter: 0.2, MaxDelay: time.Second}
-	conn, err := grpc.NewClient("passthrough:///"+address,
-		grpc.WithTransportCredentials(transport),
+	conn, err := grpc.NewClient("passthrough:///"+address, append([]grpc.DialOption{
+		grpc.WithTransportCredentials(c.transport()),
 		grpc.WithNoProxy(),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: connectTimeout}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 2 * time.Second}),
-		grpc.WithStaticStreamWindowSize(4<<20),
-		grpc.WithStaticConnWindowSize(16<<20),
+		grpc.WithStaticStreamWindowSize(4 << 20),
+		grpc.WithStaticConnWindowSize(16 << 20),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(messageBytesMax)),
-	)
+	}, options...)...)
 	if err != nil {
 		return nil, unavailable("%s: %v", address, err)
 	}
@@ -93,10 +96,10 @@ func withBearer(ctx context.Context, token string) context.Context {
 	return metadata.NewOutgoingContext(ctx, metadata.Pairs("authorization", "Bearer "+token))
 }
 
-// openStream opens a stream on a connection of its own, sends any first messages, and returns once the server has accepted it.
+// openStream opens a stream on a connection of its own, sends first unless it is nil, and returns once the server has accepted it.
 // Cancelling ctx, or calling the returned function, closes both.
-func (c *Config) openStream(ctx context.Context, address, method, token string, first ...proto.Message) (grpc.ClientStream, context.CancelFunc, error) {
-	conn, err := c.dial(address)
+func (c *Config) openStream(ctx context.Context, address, method, token string, first proto.Message, options ...grpc.DialOption) (grpc.ClientStream, context.CancelFunc, error) {
+	conn, err := c.dial(address, options...)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -105,8 +108,8 @@ func (c *Config) openStream(ctx context.Context, address, method, token string, 
 	timeout := time.AfterFunc(connectTimeout, cancel)
 	stream, err := conn.NewStream(ctx, bidirectional, method, grpc.ForceCodecV2(&codec{}))
 	if err == nil {
-		for _, message := range first {
-			_ = stream.SendMsg(message)
+		if first != nil {
+			_ = stream.SendMsg(first)
 		}
 		// A refused call has no header, and its status comes with the first receive.
 		if header, _ := stream.Header(); header == nil {

@@ -1,6 +1,7 @@
 package undb
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -135,6 +136,9 @@ func invalidResponse() *Error {
 func expired(cause error, last string) *Error {
 	err := newError(pb.ErrorCode_DEADLINE_EXCEEDED, "%v; the last attempt: %s", cause, last)
 	err.retryable, err.cause = true, cause
+	if errors.Is(cause, context.Canceled) {
+		err.Code = "CANCELLED"
+	}
 	return err
 }
 

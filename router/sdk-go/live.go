@@ -27,6 +27,7 @@ type liveRoute struct {
 	requestIDs requestIDs
 	elsewhere  elsewhere
 	ownWrites  ownWrites
+	hold       splitHold
 }
 
 // update replaces the route, unless next refuses.

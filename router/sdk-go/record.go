@@ -60,24 +60,26 @@ func keyedRecord(hashed bool, sent *pb.Record) (Record, bool) {
 	return recordOf(Key{hash, sort}, sent), ok
 }
 
-// Span is a part of a table. The zero value is the whole table.
+// Span is a part of a table. The zero value is the whole table, but [Table.DeleteRange] should get [All] for that.
 type Span struct {
 	needsOrder bool
-	bounds     func(hashed bool) keys.Range
+	// hash is the hash key, or the prefix of the hash keys. It is empty for Between.
+	hash   string
+	bounds func(hashed bool) keys.Range
 }
 
 // All returns the whole table. The records of a hash table are in the order of their hashes.
-func All() Span { return Span{} }
+func All() Span { return Prefix("") }
 
 // Prefix returns the records whose hash key begins with prefix. It needs a table with range partitioning.
 func Prefix(prefix string) Span {
-	return Span{prefix != "", func(bool) keys.Range { return keys.WithPrefix(keys.Escape(prefix)) }}
+	return Span{prefix != "", prefix, func(bool) keys.Range { return keys.WithPrefix(keys.Escape(prefix)) }}
 }
 
 // Between returns the records from start inclusive to end exclusive. A zero end means no upper bound. It needs a table with range
 // partitioning.
 func Between(start, end Key) Span {
-	return Span{true, func(bool) keys.Range {
+	return Span{true, "", func(bool) keys.Range {
 		bounds := keys.Range{Start: keys.Encode(false, start.Hash, start.Sort)}
 		if end != (Key{}) {
 			bounds.End = keys.Encode(false, end.Hash, end.Sort)
@@ -88,13 +90,13 @@ func Between(start, end Key) Span {
 
 // Within returns the records of one hash key whose sort key begins with sortPrefix.
 func Within(hash, sortPrefix string) Span {
-	return Span{false, func(hashed bool) keys.Range { return keys.WithPrefix(keys.Encode(hashed, hash, sortPrefix)) }}
+	return Span{false, hash, func(hashed bool) keys.Range { return keys.WithPrefix(keys.Encode(hashed, hash, sortPrefix)) }}
 }
 
 // SortBetween returns the records of one hash key with sort keys from start inclusive to end exclusive. An empty end means no
 // upper bound.
 func SortBetween(hash, start, end string) Span {
-	return Span{false, func(hashed bool) keys.Range {
+	return Span{false, hash, func(hashed bool) keys.Range {
 		bounds := keys.Range{Start: keys.Encode(hashed, hash, start), End: keys.Encode(hashed, hash, end)}
 		if end == "" {
 			bounds.End = keys.WithPrefix(bounds.End).End

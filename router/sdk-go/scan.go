@@ -4,10 +4,16 @@ import (
 	"cmp"
 	"context"
 	"iter"
+	"math"
 
 	"undb.io/sdk-go/internal/keys"
 	"undb.io/sdk-go/internal/pb"
 	"undb.io/sdk-go/internal/route"
+)
+
+const (
+	defaultPageSize = 1000
+	pageSizeMax     = 10_000
 )
 
 // ScanOptions says what to scan. The zero value scans the whole table in ascending order.
@@ -20,6 +26,8 @@ type ScanOptions struct {
 	PageSize int
 	// Cursor continues a scan with the same span and direction after a [Page].
 	Cursor []byte
+	// Limit ends the scan after this many records. 0 means no limit. The cursor of the last page continues after them.
+	Limit int
 }
 
 // Page is records that were read at one moment.
@@ -50,12 +58,13 @@ func (t *Table) Scan(ctx context.Context, options ScanOptions) iter.Seq2[Record,
 // ScanPages is like [Table.Scan], but yields pages with their cursors. Only the last page can be empty.
 func (t *Table) ScanPages(ctx context.Context, options ScanOptions) iter.Seq2[Page, error] {
 	return func(yield func(Page, error) bool) {
-		left, err := options.remaining(t.hashed())
-		for err == nil && !left.Empty() {
+		selected, left, err := t.beginScan(&options)
+		for wanted := cmp.Or(options.Limit, math.MaxInt); err == nil && !left.Empty() && wanted > 0; {
 			var page Page
-			if page, _, err = t.scanPage(ctx, &options, left, false); err != nil {
+			if page, err = t.selectedPage(ctx, options, &selected, left, wanted); err != nil {
 				break
 			}
+			wanted -= len(page.Records)
 			if (len(page.Records) > 0 || page.Cursor == nil) && (!yield(page, nil) || page.Cursor == nil) {
 				return
 			}
@@ -67,10 +76,63 @@ func (t *Table) ScanPages(ctx context.Context, options ScanOptions) iter.Seq2[Pa
 	}
 }
 
-func (o *ScanOptions) remaining(hashed bool) (keys.Range, error) {
-	all, err := o.Span.encode(hashed)
-	if err != nil || len(o.Cursor) == 0 {
-		return all, err
+// selectedPage returns at most wanted selected records from the first page of left.
+func (t *Table) selectedPage(ctx context.Context, options ScanOptions, selected *selection, left keys.Range, wanted int) (Page, error) {
+	pageSize := cmp.Or(max(options.PageSize, 0), defaultPageSize)
+	wanted = min(wanted, pageSize)
+	reading := ScanOptions{Reverse: options.Reverse, KeysOnly: options.KeysOnly || selected.isSearch, PageSize: pageSize}
+	if selected.isExact {
+		reading.PageSize = wanted
+	} else if selected.isSearch {
+		reading.PageSize = pageSizeMax
+	}
+	page, _, err := t.scanPage(ctx, &reading, left, false)
+	if err != nil {
+		return Page{}, err
+	}
+	page.Records = selected.filter(page.Records)
+	readsValues := reading.KeysOnly && !options.KeysOnly
+	if readsValues {
+		wanted = min(wanted, fittingPage(page.Records))
+	}
+	if len(page.Records) > wanted {
+		page.Records = page.Records[:wanted]
+		last := t.storedKey(page.Records[wanted-1].Key)
+		if page.Cursor = []byte(keys.Encode(t.hashed(), last.Hash, last.Sort)); !options.Reverse {
+			page.Cursor = append(page.Cursor, 0)
+		}
+	}
+	if readsValues {
+		page.Records, err = t.withValues(ctx, page.Records)
+	}
+	return page, err
+}
+
+// fittingPage returns how many of the records make a page of a reasonable size, once their values are read.
+func fittingPage(records []Record) int {
+	count := 0
+	for bytes := 0; count < len(records) && bytes < batchBytesMax; count++ {
+		bytes += records[count].Size
+	}
+	return count
+}
+
+// beginScan returns the selection of a scan, and the stored keys that it has not passed yet.
+func (t *Table) beginScan(options *ScanOptions) (selection, keys.Range, error) {
+	if options.Limit < 0 {
+		return selection{}, keys.Range{}, invalid("ScanOptions.Limit is negative")
+	}
+	selected, err := t.selectSpan(options.Span)
+	if err != nil {
+		return selected, keys.Range{}, err
+	}
+	left, err := options.remaining(selected.stored)
+	return selected, left, err
+}
+
+func (o *ScanOptions) remaining(all keys.Range) (keys.Range, error) {
+	if len(o.Cursor) == 0 {
+		return all, nil
 	}
 	if !all.Contains(string(o.Cursor)) && string(o.Cursor) != all.End {
 		return all, invalid("the cursor belongs to a scan of other keys; give the same span as before")
@@ -87,7 +149,7 @@ func (o *ScanOptions) from(left keys.Range, cursor []byte) keys.Range {
 
 func (t *Table) scanPage(ctx context.Context, options *ScanOptions, left keys.Range, wantsCheck bool) (Page, *pb.Check, error) {
 	scan := &pb.ScanRequest{
-		Reverse: options.Reverse, KeysOnly: options.KeysOnly, Limit: uint32(min(max(options.PageSize, 0), 10_000)),
+		Reverse: options.Reverse, KeysOnly: options.KeysOnly, Limit: uint32(min(max(options.PageSize, 0), pageSizeMax)),
 		Consistency: t.consistency, StalenessMs: t.stalenessMs, Sites: t.sites, WantsCheck: wantsCheck,
 	}
 	read := call{key: left.Start, before: options.Reverse, build: func(shard *route.Shard, request *pb.KvRequest) bool {

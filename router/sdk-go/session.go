@@ -6,6 +6,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/keepalive"
+
 	"undb.io/sdk-go/internal/pb"
 )
 
@@ -17,6 +20,10 @@ const (
 	// A failed connection is tried again after this time.
 	reconnectPause = 100 * time.Millisecond
 )
+
+// A ping would wait behind a large request, so that connection sends hardly any. Timeout also limits how long TCP waits for an
+// acknowledgement.
+var largeKeepalive = keepalive.ClientParameters{Time: time.Hour, Timeout: 5 * time.Second}
 
 // failure says why an attempt has no result.
 type failure struct {
@@ -96,7 +103,7 @@ func (s *session) write(ctx context.Context, request *pb.KvRequest, shown *ticke
 	return response, failed
 }
 
-// call makes one attempt, which ends after timeout or at the deadline.
+// call makes one attempt, which ends after timeout without progress, or at the deadline.
 func (s *session) call(ctx context.Context, request *pb.KvRequest, shown *ticket, bytes int, now, deadline time.Time, timeout time.Duration) (*pb.KvResponse, *failure) {
 	lane := &s.small
 	if bytes > smallBytesMax {
@@ -115,8 +122,12 @@ func (s *session) call(ctx context.Context, request *pb.KvRequest, shown *ticket
 		}
 		conn, now = lane.open.Load(), time.Now()
 	}
-	response, failed := conn.call(ctx, request, shown, now, min(timeout, deadline.Sub(now)))
+	response, failed := conn.call(ctx, request, shown, waiter{sent: now, deadline: deadline, timeout: timeout, bytes: bytes})
 	if failed != nil && failed.timedOut {
+		// No ping would find out that this connection is dead.
+		if lane == &s.large {
+			conn.endIfUnused()
+		}
 		failed.isSlow = s.window.isStoreBusy()
 	}
 	if failed == nil || failed.refusal != nil || failed.isSlow {
@@ -158,11 +169,17 @@ func (s *session) connect(lane *lane, shown *ticket) error {
 	if err != nil {
 		return err
 	}
-	stream, cancel, err := s.client.config.openStream(s.ctx, s.address, "/undb.v1.Kv/Session", token)
+	config := &s.client.config
+	transfers := &progress{probe: func() error { return config.probe(s.ctx, s.address) }}
+	options := []grpc.DialOption{grpc.WithTransportCredentials(countingTransport{config.transport(), &transfers.bytes})}
+	if lane == &s.large {
+		options = append(options, grpc.WithKeepaliveParams(largeKeepalive))
+	}
+	stream, cancel, err := config.openStream(s.ctx, s.address, "/undb.v1.Kv/Session", token, nil, options...)
 	if err != nil {
 		return err
 	}
-	lane.open.Store(newConnection(stream, cancel, &s.client.clock))
+	lane.open.Store(newConnection(stream, cancel, transfers, &s.client.clock))
 	return nil
 }
 

@@ -17,6 +17,7 @@ type Table struct {
 	sites       pb.SiteRule
 	// omitsVersions is set for a write whose caller does not get a version.
 	omitsVersions bool
+	wantsTags     bool
 }
 
 // Name returns the table's name.
@@ -38,12 +39,18 @@ func (t *Table) AnyStaleness() *Table {
 
 // AtPrimary returns the table with all calls served by its primary site. It matters only for an active-active table.
 func (t *Table) AtPrimary() *Table {
-	return &Table{t.live, t.consistency, t.stalenessMs, pb.SiteRule_SITE_RULE_PRIMARY, false}
+	return t.at(pb.SiteRule_SITE_RULE_PRIMARY)
 }
 
 // AtThisSite returns the table with all calls served by the client's own site. A standby then answers reads too.
 func (t *Table) AtThisSite() *Table {
-	return &Table{t.live, t.consistency, t.stalenessMs, pb.SiteRule_SITE_RULE_ANY, false}
+	return t.at(pb.SiteRule_SITE_RULE_ANY)
+}
+
+func (t *Table) at(rule pb.SiteRule) *Table {
+	moved := *t
+	moved.sites = rule
+	return &moved
 }
 
 func (t *Table) hashed() bool { return t.live.route.Load().Hashed }
@@ -55,7 +62,7 @@ func (t *Table) Get(ctx context.Context, key Key) (Record, error) { return t.get
 func (t *Table) Meta(ctx context.Context, key Key) (Record, error) { return t.get(ctx, key, true) }
 
 func (t *Table) get(ctx context.Context, key Key, noValue bool) (Record, error) {
-	encoded, err := key.encode(t.hashed())
+	encoded, err := t.storedKey(key).encode(t.hashed())
 	if err != nil {
 		return Record{}, err
 	}

@@ -163,6 +163,7 @@ func (tx *Tx) GetMany(ctx context.Context, table *Table, keys ...Key) ([]*Record
 	err = tx.with(table, func(used *txTable) (err error) {
 		for i := 0; i < len(encoded) && err == nil; i++ {
 			records[i], err = used.get(encoded[i], tx.client.clock.nowMs())
+			records[i] = withKey(records[i], keys[i])
 		}
 		return err
 	})
@@ -170,6 +171,16 @@ func (tx *Tx) GetMany(ctx context.Context, table *Table, keys ...Key) ([]*Record
 		return nil, err
 	}
 	return records, nil
+}
+
+// withKey is needed because a transaction can use one record both by its stored key and through [Table.Tagged].
+func withKey(record *Record, key Key) *Record {
+	if record == nil || record.Key == key {
+		return record
+	}
+	renamed := *record
+	renamed.Key = key
+	return &renamed
 }
 
 func (tx *Tx) read(ctx context.Context, table *Table, missing map[string]Key) error {
@@ -199,11 +210,15 @@ func (tx *Tx) Scan(ctx context.Context, table *Table, options ScanOptions, limit
 	if limit <= 0 {
 		return nil, invalid("the limit of a scan in a transaction must be positive")
 	}
-	hashed := table.hashed()
-	left, err := options.remaining(hashed)
+	selected, left, err := table.beginScan(&options)
 	if err != nil {
 		return nil, err
 	}
+	if selected.isSearch {
+		return nil, newError(pb.ErrorCode_NOT_SUPPORTED,
+			"keys with hash tags can be anywhere, so this scan would make the transaction depend on the whole table; scan one key, or a prefix with a whole tag")
+	}
+	limit = min(limit, cmp.Or(options.Limit, limit))
 	err = tx.with(table, func(used *txTable) error {
 		if left.Start != "" && left == keys.WithPrefix(left.Start) {
 			used.prefixes = append(used.prefixes, left.Start)
@@ -213,12 +228,12 @@ func (tx *Tx) Scan(ctx context.Context, table *Table, options ScanOptions, limit
 	var records []Record
 	for err == nil && !left.Empty() && len(records) < limit {
 		// A later Get must return the same record, so the values are always read.
-		paging := ScanOptions{Reverse: options.Reverse, PageSize: min(cmp.Or(max(options.PageSize, 0), 1000), limit-len(records))}
+		paging := ScanOptions{Reverse: options.Reverse, PageSize: min(cmp.Or(max(options.PageSize, 0), defaultPageSize), limit-len(records))}
 		var page Page
 		if page, err = tx.scanPage(ctx, table, &paging, left); err != nil {
 			break
 		}
-		if records = append(records, page.Records...); page.Cursor == nil {
+		if records = append(records, selected.filter(page.Records)...); page.Cursor == nil {
 			break
 		}
 		left = options.from(left, page.Cursor)
@@ -266,7 +281,8 @@ func (tx *Tx) scanPage(ctx context.Context, table *Table, options *ScanOptions, 
 				return err
 			}
 			if record != nil {
-				page.Records = append(page.Records, *record)
+				hash, sort, _ := keys.Decode(hashed, key)
+				page.Records = append(page.Records, *withKey(record, Key{hash, sort}))
 			}
 		}
 		return nil
@@ -296,7 +312,7 @@ func (tx *Tx) Write(table *Table, mutations ...Mutation) error {
 		// The caller may reuse its buffer before the commit.
 		m.value, m.returnPrevious = slices.Clone(m.value), false
 		var err error
-		if batch[i], err = m.encode(table.hashed()); err != nil {
+		if batch[i], err = table.encodeMutation(m); err != nil {
 			return err
 		}
 	}

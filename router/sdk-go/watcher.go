@@ -27,10 +27,11 @@ var eventTypes = map[pb.ChangeEvent_Kind]EventType{
 
 // Watcher is an open stream of changes. One goroutine at a time may use it. A watcher that is not read costs the stores no disk.
 type Watcher struct {
-	table   *Table
-	tableID uint64
-	ctx     context.Context
-	cancel  context.CancelFunc
+	table    *Table
+	tableID  uint64
+	selected selection
+	ctx      context.Context
+	cancel   context.CancelFunc
 	// Background goroutines only send steps. The goroutine that reads runs them, and owns all fields below.
 	steps    chan func() error
 	locating chan struct{}
@@ -65,9 +66,9 @@ type feed struct {
 	sending sync.Mutex
 }
 
-func newWatcher(table *Table, tableID uint64, parts []*part) *Watcher {
+func newWatcher(table *Table, tableID uint64, selected selection, parts []*part) *Watcher {
 	w := &Watcher{
-		table: table, tableID: tableID, first: parts[0], feeds: map[uint64]*feed{},
+		table: table, tableID: tableID, selected: selected, first: parts[0], feeds: map[uint64]*feed{},
 		steps: make(chan func() error, 4), locating: make(chan struct{}, concurrentRequestsMax),
 	}
 	w.ctx, w.cancel = context.WithCancel(table.live.client.ctx)
@@ -202,7 +203,7 @@ func (w *Watcher) open(ctx context.Context, address string) grpc.ClientStream {
 	if err != nil {
 		return nil
 	}
-	stream, _, err := client.config.openStream(ctx, address, "/undb.v1.Changes/Read", token)
+	stream, _, err := client.config.openStream(ctx, address, "/undb.v1.Changes/Read", token, nil)
 	if errors.Is(err, ErrUnauthenticated) {
 		_, _ = client.login.ticket(ctx, time.Now().Add(controlTimeout), name, shown)
 	}
@@ -242,7 +243,9 @@ func (w *Watcher) accept(f *feed, response *pb.ChangesResponse) error {
 		if eventTypes[sent.GetKind()] == "" {
 			return newError(pb.ErrorCode_NOT_SUPPORTED, "a store sent a kind of change that this client does not know; upgrade the client")
 		}
-		if record, ok := keyedRecord(routes.Hashed, sent.GetRecord()); ok {
+		record, isValid := keyedRecord(routes.Hashed, sent.GetRecord())
+		if name, isSelected := w.selected.name(record.Key); isValid && isSelected {
+			record.Key = name
 			events = append(events, Event{eventTypes[sent.GetKind()], record, sent.GetPosition(), response.GetCoalesced()})
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -25,6 +26,9 @@ const (
 
 // Write applies up to 1,000 mutations atomically and exactly once, and returns a result for each. Their keys must be in one shard,
 // as keys with the same hash key always are. If a condition does not hold, it returns a [*ConditionError].
+//
+// A split could separate different hash keys, so a batch with several of them permanently stops the table's automatic splits.
+// [Client.Transact] works across shards instead.
 func (t *Table) Write(ctx context.Context, mutations ...Mutation) ([]Result, error) {
 	if err := checkSize("mutations of a batch", len(mutations), batchLenMax); err != nil || len(mutations) == 0 {
 		return nil, err
@@ -32,11 +36,25 @@ func (t *Table) Write(ctx context.Context, mutations ...Mutation) ([]Result, err
 	batch := make([]encodedMutation, len(mutations))
 	for i := range mutations {
 		var err error
-		if batch[i], err = mutations[i].encode(t.hashed()); err != nil {
+		if batch[i], err = t.encodeMutation(mutations[i]); err != nil {
 			return nil, err
 		}
 	}
+	if len(batch) > 1 {
+		t.holdTogether(ctx, batch)
+	}
 	return t.writeEncoded(ctx, batch)
+}
+
+// holdTogether holds the table's splits if a batch has several hash keys, and has not been separated yet.
+func (t *Table) holdTogether(ctx context.Context, batch []encodedMutation) {
+	live, hash := t.serving(t.sites, pb.Consistency_LINEARIZABLE), t.storedKey(batch[0].key).Hash
+	shard := live.route.Load().Locate(batch[0].encoded)
+	hasOtherHash := func(m encodedMutation) bool { return t.storedKey(m.key).Hash != hash }
+	isOutside := func(m encodedMutation) bool { return !shard.Range.Contains(m.encoded) }
+	if slices.ContainsFunc(batch, hasOtherHash) && !slices.ContainsFunc(batch, isOutside) {
+		live.holdSplits(ctx, t.live.client.deadline(ctx, time.Now()))
+	}
 }
 
 func (t *Table) writeEncoded(ctx context.Context, batch []encodedMutation) ([]Result, error) {
@@ -103,8 +121,19 @@ func resultsOf(batch []encodedMutation, response *pb.WriteResponse) ([]Result, e
 }
 
 // DeleteRange removes all records of a span, and returns their number. It is not atomic, and is safe to repeat after an error.
+//
+// To empty a table, pass [All]. The zero Span has the same effect, but that use is deprecated and logs a warning.
 func (t *Table) DeleteRange(ctx context.Context, span Span) (int64, error) {
-	left, err := span.encode(t.hashed())
+	if span.bounds == nil {
+		t.live.client.warnOfUnsetSpan.Do(func() {
+			slog.Warn("undb: DeleteRange with an unset Span deletes the whole table, and is deprecated; pass undb.All() if you mean that", "table", t.Name())
+		})
+	}
+	selected, err := t.selectSpan(span)
+	if err == nil && !selected.isExact {
+		return t.deleteEach(ctx, span)
+	}
+	left := selected.stored
 	// No encoded key is empty.
 	left.Start = cmp.Or(left.Start, "\x00")
 	var deleted int64

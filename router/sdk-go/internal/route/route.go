@@ -47,6 +47,10 @@ type Route struct {
 	Tracked bool
 	Link    *pb.LinkRole
 	Stores  map[uint64]*pb.RouteStore
+	// HashTags is set if Redis and HTTP store a key that has a hash tag under that tag.
+	HashTags bool
+	// HasSplitHold is set if a hold on automatic splits has taken effect.
+	HasSplitHold bool
 	// Shards are the router's shards in key order, with those replaced that stores have reported as newer.
 	Shards []*Shard
 
@@ -65,6 +69,9 @@ func (r *Route) WithSnapshot(snapshot *pb.TableRoute) (*Route, error) {
 		Tracked: snapshot.GetIsTracked(),
 		Link:    snapshot.GetLink(),
 		Stores:  map[uint64]*pb.RouteStore{},
+
+		HashTags:     snapshot.GetHashTags(),
+		HasSplitHold: snapshot.GetHasSplitHold(),
 	}
 	if !next.Hashed && snapshot.GetPartitioning() != pb.Partitioning_PARTITIONING_RANGE {
 		return nil, ErrInvalid

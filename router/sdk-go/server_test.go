@@ -1,0 +1,194 @@
+package undb
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"net/url"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// printedAddress returns an address from the site's ready line.
+func (s *devSite) printedAddress(t *testing.T, name string) string {
+	log, err := os.ReadFile(filepath.Join(s.dir, "log"))
+	check(t, err)
+	found := regexp.MustCompile(`(?m)^ready: .*\b` + name + ` (?:http://)?([0-9.:]+)`).FindSubmatch(log)
+	if found == nil {
+		t.Fatalf("the site has printed no address for %s", name)
+	}
+	return string(found[1])
+}
+
+func (s *devSite) create(t *testing.T, name string) *Table {
+	const manifest = "{apiVersion: undb.io/v1alpha1, kind: Table, metadata: {name: %s}, spec: {replication: {factor: 1}, changes: {}}}"
+	s.run(t, fmt.Sprintf(manifest, name), "apply", "-f", "-")
+	return s.open(t, name)
+}
+
+func equal[T any](t *testing.T, got, want T) {
+	t.Helper()
+	if fmt.Sprint(got) != fmt.Sprint(want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
+// scannedNames returns the hash keys of a scan, and its last cursor. Each record must have its hash key as its value.
+func scannedNames(t *testing.T, table *Table, options ScanOptions) (names []string, cursor []byte) {
+	t.Helper()
+	for page, err := range table.ScanPages(t.Context(), options) {
+		check(t, err)
+		for _, record := range page.Records {
+			equal(t, string(record.Value), record.Key.Hash)
+			names = append(names, record.Key.Hash)
+		}
+		cursor = page.Cursor
+	}
+	return names, cursor
+}
+
+func putNames(t *testing.T, table *Table, names ...string) {
+	for _, name := range names {
+		_, err := table.Put(t.Context(), K(name), []byte(name))
+		check(t, err)
+	}
+}
+
+func TestSitesAlone(t *testing.T) {
+	site := newSite(t)
+	site.start(t)
+	site.awaitReady(t)
+	for name, test := range map[string]func(*testing.T, *devSite){
+		"a wrong port is named":                   testWrongPort,
+		"a scan has a limit":                      testScanLimit,
+		"a batch of two hash keys holds splits":   testSplitHold,
+		"an unset span deletes all, and warns":    testUnsetSpan,
+		"a tagged table selects by visible names": testTagged,
+	} {
+		t.Run(name, func(t *testing.T) { test(t, site) })
+	}
+}
+
+func testWrongPort(t *testing.T, site *devSite) {
+	for printed, protocol := range map[string]string{"redis": "Redis", "http": "HTTP"} {
+		wrong := site.printedAddress(t, printed)
+		_, err := Connect(t.Context(), Config{Endpoints: []string{wrong}})
+		if !errors.Is(err, ErrNotSupported) || !strings.Contains(err.Error(), "port for "+protocol) {
+			t.Errorf("the %s port: %v", protocol, err)
+		}
+		client, err := Connect(t.Context(), Config{Endpoints: []string{wrong, site.api}})
+		check(t, err)
+		check(t, client.Close())
+	}
+	config := site.config()
+	check(t, config.wrongPorts(t.Context()))
+}
+
+func testScanLimit(t *testing.T, site *devSite) {
+	table := site.create(t, "limited")
+	putNames(t, table, "a", "b", "c", "d")
+	first, cursor := scannedNames(t, table, ScanOptions{Limit: 3, PageSize: 2})
+	rest, _ := scannedNames(t, table, ScanOptions{Limit: 3, Cursor: cursor})
+	equal(t, [][]string{first, rest}, [][]string{{"a", "b", "c"}, {"d"}})
+}
+
+func testSplitHold(t *testing.T, site *devSite) {
+	table := site.create(t, "held")
+	_, err := table.Write(t.Context(), Delete(Key{"a", "1"}), Delete(Key{"a", "2"}))
+	check(t, err)
+	_, err = table.WriteMany(t.Context(), Put(K("a"), nil), Put(K("b"), nil))
+	check(t, err)
+	equal(t, table.live.hold.waiting == nil, true)
+	_, err = table.Write(t.Context(), Delete(K("a")), Delete(K("b")))
+	check(t, err)
+	eventually(t, func(context.Context) error {
+		if !site.open(t, "held").live.route.Load().HasSplitHold {
+			return errors.New("the table has no hold")
+		}
+		return nil
+	})
+}
+
+func testUnsetSpan(t *testing.T, site *devSite) {
+	var logged bytes.Buffer
+	defer slog.SetDefault(slog.Default())
+	slog.SetDefault(slog.New(slog.NewTextHandler(&logged, nil)))
+	table := site.create(t, "emptied")
+	for warnings, span := range []Span{All(), {}} {
+		putNames(t, table, "a")
+		deleted, err := table.DeleteRange(t.Context(), span)
+		check(t, err)
+		equal(t, []int{int(deleted), strings.Count(logged.String(), "undb.All()")}, []int{1, warnings})
+	}
+}
+
+func testTagged(t *testing.T, site *devSite) {
+	ctx, plain := t.Context(), site.create(t, "default")
+	table := plain.Tagged().AtPrimary()
+	watcher, err := table.Watch(ctx, WatchOptions{Span: Prefix("user:")})
+	check(t, err)
+	defer watcher.Close()
+	_, err = plain.Put(ctx, K("user:{42}:cart"), []byte("literal"))
+	check(t, err)
+	putNames(t, table, "invoice:{user:42}", "user:{42}:cart", "42", "user:{}", "user:{z}")
+	users := []string{"user:{42}:cart", "user:{}", "user:{z}"}
+
+	response, err := http.Get("http://" + site.printedAddress(t, "http") + "/v1/tables/default/kv/" + url.PathEscape(users[0]))
+	check(t, err)
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
+	check(t, err)
+	equal(t, string(body), users[0])
+
+	var watched []string
+	for event, err := range watcher.Events(ctx) {
+		check(t, err)
+		if watched = append(watched, string(event.Value)); len(watched) == len(users) {
+			break
+		}
+	}
+	equal(t, slices.Sorted(slices.Values(watched)), slices.Sorted(slices.Values(users)))
+
+	for _, test := range []struct {
+		span Span
+		want []string
+	}{
+		{All(), []string{"42", users[0], "invoice:{user:42}", users[1], users[2]}},
+		{Prefix("user:"), users}, {Prefix("user:{4"), users[:1]}, {Prefix("user:{42}"), users[:1]}, {Prefix("user:{}"), users[1:2]},
+		{Between(K("u"), K("v")), users}, {Within(users[0], ""), users[:1]}, {SortBetween(users[0], "", "x"), users[:1]},
+		{Within("42", ""), []string{"42"}},
+	} {
+		names, _ := scannedNames(t, table, ScanOptions{Span: test.span})
+		equal(t, names, test.want)
+	}
+	for _, isReverse := range []bool{false, true} {
+		first, cursor := scannedNames(t, table, ScanOptions{Span: Prefix("user:"), Reverse: isReverse, Limit: 2})
+		rest, _ := scannedNames(t, table, ScanOptions{Span: Prefix("user:"), Reverse: isReverse, Cursor: cursor})
+		equal(t, []int{len(first), len(rest)}, []int{2, 1})
+	}
+
+	tx := &Tx{client: table.live.client}
+	check(t, tx.Put(table, K("new:{42}"), []byte("own")))
+	own, err := tx.Get(ctx, plain, underTag(K("new:{42}")))
+	check(t, err)
+	equal(t, own.Key, Key{"42", "\x02new:{42}\x00\x01"})
+	if _, err := tx.Scan(ctx, table, ScanOptions{Span: Prefix("user:")}, 10); !errors.Is(err, ErrNotSupported) {
+		t.Errorf("a search in a transaction: %v", err)
+	}
+
+	deleted, err := table.DeleteRange(ctx, Prefix("user:"))
+	check(t, err)
+	left, _ := scannedNames(t, table, ScanOptions{})
+	equal(t, []any{deleted, left}, []any{3, []string{"42", "invoice:{user:42}"}})
+	literal, err := plain.Get(ctx, K(users[0]))
+	check(t, err)
+	equal(t, string(literal.Value), "literal")
+}
