@@ -21,7 +21,9 @@ class Gateway:
         self.is_ordered, self.has_checks = True, True
         unary, stream = grpc.unary_unary_rpc_method_handler, grpc.unary_stream_rpc_method_handler
         handlers = {
-            "Describe": unary(lambda *_: pb.DescribeResponse(now_ms=5000, ordered=self.is_ordered).SerializeToString()),
+            "Describe": unary(
+                lambda *_: pb.DescribeResponse(now_ms=5000, ordered=self.is_ordered, hash_tags=True).SerializeToString()
+            ),
             "MultiGet": unary(self.multi_get, pb.MultiGetRequest.FromString, pb.MultiGetResponse.SerializeToString),
             "Scan": stream(self.scan, pb.ScanRequest.FromString, pb.ScanResponse.SerializeToString),
             "Commit": unary(self.commit, pb.CommitRequest.FromString, pb.CommitResponse.SerializeToString),
@@ -226,3 +228,19 @@ def test_a_mistake_commits_nothing(gateway, client):
         with pytest.raises(error):
             client.transact(mistake)
     assert not gateway.commits
+
+
+def test_a_tagged_table_uses_stored_keys_in_a_transaction(gateway: Gateway) -> None:
+    def work(tx: undb.Transaction) -> None:
+        tx.put(table, "user:{42}", "own")
+        own = tx.get(table, "user:{42}")
+        assert own and own.key == (b"user:{42}", b"")
+        assert tx.scan(table, undb.Span.prefix("user:{42}"), limit=10) == [own]
+        with pytest.raises(undb.NotSupportedError):
+            tx.scan(table, undb.Span.prefix("user:"), limit=10)
+
+    with undb.Client(gateway.address) as client:
+        table = client.table("t").tagged()
+        client.transact(work)
+    [write] = gateway.commits[-1].writes
+    assert (write.mutation.key, write.mutation.sort_key) == (b"42", b"\2user:{42}\0\1")

@@ -8,14 +8,15 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, contextmanager
 from datetime import datetime
 from typing import Any, Self, TypeAlias, TypeVar, Unpack, cast
 
 import grpc
 
+from undb._channels import Channels
 from undb._errors import ClosedError, UndbError
-from undb._gateways import CHANNEL_OPTIONS, ClientOptions, Gateways
+from undb._gateways import ClientOptions, Gateways
 from undb._mutations import (
     Delete,
     Duration,
@@ -29,12 +30,27 @@ from undb._mutations import (
     WriteOptions,
 )
 from undb._operations import CONCURRENT_WRITES_MAX, BaseTable, BaseWatcher, ScanOptions, all_results, by_key
-from undb._retry import Call, CallError, Operation
+from undb._retry import SUPERVISION_SECONDS, Call, CallError, Operation, Step, supervise
 from undb._transaction import Attempts, BaseTransaction
 from undb._types import Data, Event, KeyLike, Page, Record, Result, Span
 
 T = TypeVar("T")
 TransactionFunction: TypeAlias = Callable[["Transaction"], T]
+
+
+@contextmanager
+def _after(seconds: float | None, action: Callable[[], object]) -> Iterator[None]:
+    """Runs `action` in another thread if the block takes longer than `seconds`."""
+    if seconds is None:
+        yield
+        return
+    timer = threading.Timer(seconds, action)
+    timer.daemon = True
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
 
 
 class Client:
@@ -47,8 +63,7 @@ class Client:
     def __init__(self, endpoints: str | Sequence[str] = "127.0.0.1:7384", **options: Unpack[ClientOptions]) -> None:
         self._gateways = Gateways(endpoints, options)
         self._tables: dict[str, Table] = {}
-        self._channels: dict[str, grpc.Channel] = {}
-        self._lock = threading.Lock()
+        self._channels = Channels[grpc.Channel](self._gateways, grpc.insecure_channel, grpc.secure_channel)
 
     def __enter__(self) -> Self:
         return self
@@ -58,10 +73,9 @@ class Client:
 
     def close(self) -> None:
         """Closes all connections. Calls that are running fail, and writes among them may still be applied."""
-        with self._lock:
-            self._gateways.is_closed = True
-            for channel in self._channels.values():
-                channel.close()
+        self._gateways.is_closed = True
+        for channel in self._channels.all():
+            channel.close()
 
     def table(self, name: str) -> Table:
         """Returns a table. Nothing is sent until its first call."""
@@ -104,46 +118,75 @@ class Client:
             except StopIteration as finished:
                 return cast(T, finished.value)
 
-    def _channel(self, address: str) -> grpc.Channel:
-        with self._lock:
-            if address not in self._channels:
-                credentials = self._gateways.credentials
-                self._channels[address] = (
-                    grpc.secure_channel(address, credentials, CHANNEL_OPTIONS)
-                    if credentials
-                    else grpc.insecure_channel(address, CHANNEL_OPTIONS)
-                )
-            return self._channels[address]
-
-    def _perform(self, step: Call | float) -> Any:
+    def _perform(self, step: Step) -> Any:
         if not isinstance(step, Call):
-            return time.sleep(step)
-        channel, metadata = self._channel(step.address), self._gateways.metadata()
+            return step() if callable(step) else time.sleep(step)
+        for unused in self._channels.take_unused():
+            unused.close()
+        channel = self._channels.get(step)
+        try:
+            return self._call(step, channel)
+        except CallError as failure:
+            if failure.is_lost:
+                self._channels.note_loss(step, channel)
+            raise
+
+    @contextmanager
+    def _supervising(self, step: Call, running: Any) -> Iterator[None]:
+        has_ended = threading.Event()
+
+        def cancel_if_dead() -> None:
+            if self._run(supervise(self._gateways, step, has_ended.is_set)) and not has_ended.is_set():
+                running.cancel()
+
+        try:
+            with _after(SUPERVISION_SECONDS if step.needs_supervision else None, cancel_if_dead):
+                yield
+        except BaseException:
+            running.cancel()
+            raise
+        finally:
+            has_ended.set()
+
+    def _call(self, step: Call, channel: grpc.Channel) -> Any:
+        metadata = self._gateways.metadata()
         codecs = (type(step.request).SerializeToString, step.response_type.FromString)
         try:
-            if not step.is_stream:
-                return channel.unary_unary(step.path, *codecs)(step.request, timeout=step.timeout, metadata=metadata)
-            stream = channel.unary_stream(step.path, *codecs)(step.request, metadata=metadata)
-            # The timeout is only for the first response.
-            timer = threading.Timer(step.timeout, stream.cancel)
-            timer.start()
-            try:
-                return next(stream), stream
-            finally:
-                timer.cancel()
+            if step.is_stream:
+                stream = channel.unary_stream(step.path, *codecs)(step.request, metadata=metadata)
+                # The timeout is only for the first response.
+                with _after(step.timeout, stream.cancel), self._supervising(step, stream):
+                    return next(stream), stream
+            method = channel.unary_unary(step.path, *codecs)
+            if not step.needs_supervision:
+                return method(step.request, timeout=step.timeout, metadata=metadata)
+            running = method.future(step.request, timeout=step.timeout, metadata=metadata)
+            with self._supervising(step, running):
+                return running.result()
         except grpc.RpcError as failure:
             raise CallError.of(step.address, failure) from None
-        except StopIteration:
+        except (StopIteration, grpc.FutureCancelledError):
             raise CallError.lost(f"the gateway at {step.address} sent no response") from None
         except ValueError:
             # gRPC raises this for a channel that another thread has closed.
             if self._gateways.is_closed:
                 raise CallError.lost("the client is closed") from None
+            if channel not in self._channels.all():
+                raise CallError.lost("the connection was replaced") from None
             raise
 
 
 class Table(BaseTable[Client]):
     """Reads and writes the records of one table. Reads are linearizable, and writes are applied at most once."""
+
+    def tagged(self) -> Self:
+        """Returns the table with the key names of Redis, HTTP and `undb import`, which store "user:{42}" under its tag.
+
+        All calls then take and return those names, and spans select by them. `Span.between`, and a prefix that lacks a
+        whole tag, read the keys of the whole table. Records that were written under such a name without `tagged` are
+        different records, which the result does not see. This call asks the gateway, so keep its result.
+        """
+        return self._client._run(self._tagged())
 
     def get(self, key: KeyLike) -> Record | None:
         """Returns a record, or None if there is none."""
@@ -217,12 +260,9 @@ class Table(BaseTable[Client]):
 
     def scan_pages(self, span: Span | None = None, **options: Unpack[ScanOptions]) -> Iterator[Page]:
         """Is like `scan`, but yields pages with their cursors."""
-        request = self._scan_request(span, options)
-        while True:
-            page = self._client._run(self._scan_page(request))
-            yield page
-            if page.cursor is None:
-                return
+        scan = self._begin_scan(span, options)
+        while scan.remaining:
+            yield self._client._run(self._scan_page(scan))
 
     def watch(
         self,
@@ -280,18 +320,21 @@ class Watcher(BaseWatcher[Client]):
         return self._take(1)[0]
 
     def next_batch(self) -> list[Event]:
-        """Waits for the next changes. If nothing changes, it returns an empty list about once a second."""
+        """Waits for the next changes. If nothing changes, it returns an empty list about once a second.
+
+        During an outage, it returns an empty list after each attempt to reconnect, and `watermark` stands still.
+        """
         if not self._unread:
             self._receive()
         return self._take(len(self._unread))
 
     def _receive(self) -> None:
-        self._client._run(self._ensure_open())
+        if not self._client._run(self._ensure_open()):
+            return
+        stream = self._stream
         try:
-            response = next(self._stream or iter(()), None)
+            with _after(self._silence_max() if stream else None, lambda: stream.cancel()):
+                response = next(stream or iter(()), None)
         except grpc.RpcError:
             response = None
-        if response is None:
-            self._drop_stream()
-        else:
-            self._accept(response)
+        self._handle(response)

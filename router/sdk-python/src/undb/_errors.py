@@ -44,7 +44,7 @@ class ConditionFailedError(UndbError):
     index: int = 0
     """The position of the mutation in its batch."""
     current: Record | None = None
-    """The record that failed the condition. It has its value only with `return_previous`."""
+    """The record that failed the condition. It has its value only with `return_previous`; see `Record.has_value`."""
 
 
 class PartialWriteError(UndbError):

@@ -17,20 +17,8 @@ import grpc
 
 from undb._errors import invalid
 
-CHANNEL_OPTIONS = [
-    ("grpc.max_receive_message_length", 128 << 20),
-    # Pings find a proxy that has stopped answering.
-    ("grpc.keepalive_time_ms", 2000),
-    ("grpc.keepalive_timeout_ms", 2000),
-    ("grpc.http2.ping_timeout_ms", 2000),
-    ("grpc.http2.max_pings_without_data", 0),
-    ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.max_reconnect_backoff_ms", 1000),
-    # Despite its name, this is the timeout of a connection attempt.
-    ("grpc.min_reconnect_backoff_ms", 2000),
-]
 BACKOFF_MAX = 0.5
-_TOKEN_RELOAD_SECONDS = 1.0
+_RELOAD_SECONDS = 1.0
 # A reported time that is earlier by less than this was only delayed on its way.
 _REPORT_DELAY_MAX = 0.2
 
@@ -43,7 +31,7 @@ class ClientOptions(TypedDict, total=False):
     token_file: str | os.PathLike[str] | None
     """A file with the token, such as the projected token of a ServiceAccount. It is reloaded every second."""
     ca_file: str | os.PathLike[str] | None
-    """A PEM file with the cluster's CA. It turns TLS on."""
+    """A PEM file with the cluster's CA. It turns TLS on, and is reloaded every second."""
     tls: bool
     """Turns TLS on with the system's CAs."""
     timeout: float
@@ -54,6 +42,7 @@ class ClientOptions(TypedDict, total=False):
 class Endpoint:
     address: str
     has_answered: bool = False
+    has_ever_answered: bool = False
 
 
 def check_timeout(timeout: float) -> float:
@@ -82,29 +71,44 @@ class Gateways:
         if unknown := options.keys() - ClientOptions.__optional_keys__:
             raise TypeError(f"Client got an unexpected keyword argument {min(unknown)!r}")
         addresses = endpoints.split(",") if isinstance(endpoints, str) else endpoints
-        self._endpoints = [Endpoint(address.strip()) for address in addresses]
-        for endpoint in self._endpoints or [Endpoint("")]:
+        self.endpoints = [Endpoint(address.strip()) for address in addresses]
+        for endpoint in self.endpoints or [Endpoint("")]:
             parts = re.fullmatch(r"[^/\s]+:([0-9]{1,5})", endpoint.address)
             if not parts or int(parts[1]) > 65535:
                 raise invalid(f"the endpoint {endpoint.address!r} is not HOST:PORT, as in 127.0.0.1:7384")
-        self.current = random.choice(self._endpoints)
+        self.current = random.choice(self.endpoints)
         self.timeout = check_timeout(options.get("timeout", 10.0))
         self.is_closed = False
 
-        self.credentials = grpc.ssl_channel_credentials() if options.get("tls") else None
-        if (ca_file := options.get("ca_file")) is not None:
-            if b"-----BEGIN CERTIFICATE-----" not in (ca := _read(ca_file, "ca_file")):
-                raise invalid(f"{ca_file} contains no certificate in PEM format")
-            self.credentials = grpc.ssl_channel_credentials(ca)
+        self._lock = threading.Lock()
+        self._credentials = grpc.ssl_channel_credentials() if options.get("tls") else None
+        self._ca_file, self._reload_ca_at = options.get("ca_file"), 0.0
+        self.ca: bytes | None = None
+        self.credentials()
         token, self._token_file = options.get("token"), options.get("token_file")
         if token and self._token_file is not None:
             raise invalid("give token or token_file, not both")
         self._metadata, self._reload_at = _bearer((token or "").strip()), 0.0
         self.metadata()
 
-        self._lock = threading.Lock()
         self._offset = time.time() - time.monotonic()
         self._retries, self._refilled = 100.0, time.monotonic()
+
+    def credentials(self) -> grpc.ChannelCredentials | None:
+        """Returns a new object once the CA file has changed."""
+        with self._lock:
+            if self._ca_file is not None and time.monotonic() >= self._reload_ca_at:
+                try:
+                    if b"-----BEGIN CERTIFICATE-----" not in (ca := _read(self._ca_file, "ca_file")):
+                        raise invalid(f"{self._ca_file} contains no certificate in PEM format")
+                    if ca != self.ca:
+                        self.ca, self._credentials = ca, grpc.ssl_channel_credentials(ca)
+                except ValueError:
+                    # The file may be in the middle of its replacement.
+                    if self.ca is None:
+                        raise
+                self._reload_ca_at = time.monotonic() + _RELOAD_SECONDS
+            return self._credentials
 
     def metadata(self) -> tuple[tuple[str, str], ...]:
         """A token file can hold several tokens during a rotation, and the first is sent."""
@@ -118,14 +122,14 @@ class Gateways:
                 # The file may be in the middle of its replacement.
                 if not self._metadata:
                     raise
-            self._reload_at = time.monotonic() + _TOKEN_RELOAD_SECONDS
+            self._reload_at = time.monotonic() + _RELOAD_SECONDS
         return self._metadata
 
     def leave(self, failed: Endpoint) -> None:
         """Calls that fail together move on only once."""
         with self._lock:
             if self.current is failed:
-                self.current = self._endpoints[(self._endpoints.index(failed) + 1) % len(self._endpoints)]
+                self.current = self.endpoints[(self.endpoints.index(failed) + 1) % len(self.endpoints)]
 
     def observe_time(self, now_ms: int) -> None:
         offset = now_ms / 1000 - time.monotonic()

@@ -3,15 +3,21 @@
 from __future__ import annotations
 
 import copy
+import sys
+import time
 from collections import deque
 from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import dataclass
 from datetime import datetime
+from itertools import groupby
 from typing import Any, Generic, Literal, Self, TypedDict, TypeVar
 
 from undb import _errors as errors
 from undb._gateways import Gateways, check_timeout
-from undb._mutations import Duration, Mutation, to_ms
-from undb._retry import IdempotencyKeys, Operation, repeatable, write
+from undb._mutations import Delete, Duration, Mutation, to_ms
+from undb._retry import PING_SECONDS, CallError, IdempotencyKeys, Operation, Retries, repeatable, write
+from undb._tags import Selection, mutation_under_tag, under_tag
 from undb._types import (
     Event,
     EventType,
@@ -32,6 +38,9 @@ from undb.gateway.v1 import gateway_pb2 as pb
 CONCURRENT_WRITES_MAX = 32
 _BATCH_LEN_MAX = 1000
 _MULTI_GET_KEYS_MAX = 10_000
+_PAGE_SIZE_MAX = 10_000
+_PAGE_BYTES = 8 << 20
+_REOPEN_PAUSES = (0.1, 1.0)
 _DELETE_RANGE_TIMEOUT = 60.0
 _EVENT_TYPES: dict[int, EventType] = {1: "put", 2: "delete", 3: "expire", 4: "set_expiry"}
 
@@ -47,6 +56,20 @@ class ScanOptions(TypedDict, total=False):
     """The most records in one request: 1,000 by default, and at most 10,000."""
     cursor: bytes | None
     """Continues a scan with the same span and direction after a `Page`."""
+    limit: int | None
+    """Ends the scan after this many records. The cursor of the last page continues after them."""
+
+
+@dataclass
+class ScanState:
+    """How far a scan has come."""
+
+    request: pb.ScanRequest
+    selection: Selection
+    page_size: int
+    needs_values: bool
+    """The request leaves out the values that the caller wants."""
+    remaining: int
 
 
 class BaseTable(Generic[ClientT]):
@@ -58,6 +81,7 @@ class BaseTable(Generic[ClientT]):
         self.name = name
         self._client, self._gateways, self._timeout = client, gateways, gateways.timeout
         self._keys, self._options = IdempotencyKeys(), pb.ReadOptions()
+        self._uses_tags = False
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r}>"
@@ -90,12 +114,26 @@ class BaseTable(Generic[ClientT]):
         table._timeout = check_timeout(seconds)
         return table
 
+    def _tagged(self) -> Operation[Self]:
+        table = copy.copy(self)
+        table._uses_tags = (yield from self._describe()).hash_tags
+        return table
+
+    def _stored_key(self, key: Key) -> Key:
+        return under_tag(key) if self._uses_tags else key
+
+    def _stored_mutation(self, mutation: Mutation) -> Mutation:
+        return mutation_under_tag(mutation) if self._uses_tags else mutation
+
     def _read_options(self, no_value: bool) -> pb.ReadOptions:
         return self._with(pb.ReadOptions(no_value=True))._options if no_value else self._options
 
     def _get(self, key: KeyLike, no_value: bool) -> Operation[Record | None]:
         key = to_key(key)
-        request = pb.GetRequest(table=self.name, key=key.hash, sort_key=key.sort, options=self._read_options(no_value))
+        stored = self._stored_key(key)
+        request = pb.GetRequest(
+            table=self.name, key=stored.hash, sort_key=stored.sort, options=self._read_options(no_value)
+        )
         response = yield from repeatable(self._gateways, self._timeout, "Get", request)
         return to_record(key, response.record) if response.HasField("record") else None
 
@@ -103,30 +141,42 @@ class BaseTable(Generic[ClientT]):
         if isinstance(keys, str | bytes | Key):
             raise TypeError("get_many takes a list of keys, not a single key")
         wanted = [to_key(key) for key in keys]
-        results = zip(wanted, (yield from self._get_results(wanted, self._options)), strict=True)
+        stored = [self._stored_key(key) for key in wanted]
+        results = zip(wanted, (yield from self._get_results(stored, self._options)), strict=True)
         return [to_record(key, found.record) if found.HasField("record") else None for key, found in results]
 
     def _get_results(self, keys: list[Key], options: pb.ReadOptions) -> Operation[list[pb.GetResponse]]:
         results: list[pb.GetResponse] = []
-        for start in range(0, len(keys), _MULTI_GET_KEYS_MAX):
-            part = keys[start : start + _MULTI_GET_KEYS_MAX]
+        at_once = _MULTI_GET_KEYS_MAX
+        while part := keys[len(results) : len(results) + at_once]:
             messages = [pb.Key(key=key.hash, sort_key=key.sort) for key in part]
             request = pb.MultiGetRequest(table=self.name, keys=messages, options=options)
-            response = yield from repeatable(self._gateways, self._timeout, "MultiGet", request)
-            results += response.results
+            try:
+                response = yield from repeatable(self._gateways, self._timeout, "MultiGet", request)
+            except errors.TooLargeError:
+                # Only the gateway knows the size of the values.
+                if len(part) == 1:
+                    raise
+                at_once = max(len(part) // 4, 1)
+            else:
+                results += response.results
         return results
 
     def _is_ordered(self) -> Operation[bool]:
+        return (yield from self._describe()).ordered
+
+    def _describe(self) -> Operation[pb.DescribeResponse]:
         request = pb.DescribeRequest(table=self.name)
         described: pb.DescribeResponse = yield from repeatable(self._gateways, self._timeout, "Describe", request)
-        return described.ordered
+        return described
 
     def _batch(self, mutations: Iterable[Mutation], *, omit_versions: bool = False) -> Operation[list[Result]]:
         batch = list(mutations)
         errors.check_size("mutations of a batch", len(batch), _BATCH_LEN_MAX)
         if not batch:
             return []
-        request = pb.BatchRequest(table=self.name, mutations=[one.message for one in batch], site=self._options.site)
+        messages = [self._stored_mutation(one).message for one in batch]
+        request = pb.BatchRequest(table=self.name, mutations=messages, site=self._options.site)
         request.omit_versions = omit_versions
         response: pb.BatchResponse = yield from write(self._gateways, self._timeout, self._keys, self.name, request)
         if response.applied:
@@ -154,32 +204,74 @@ class BaseTable(Generic[ClientT]):
                 outcomes[index] = error
 
     def _delete_range(self, span: Span) -> Operation[int]:
-        request = pb.DeleteRangeRequest(table=self.name, span=span_message(span), site=self._options.site)
+        span_message(span)
+        if not (selection := Selection(span, self._uses_tags)).is_exact:
+            return (yield from self._delete_each(span))
+        request = pb.DeleteRangeRequest(table=self.name, span=selection.stored.message, site=self._options.site)
         timeout = max(self._timeout, _DELETE_RANGE_TIMEOUT)
         response: pb.DeleteRangeResponse = yield from repeatable(self._gateways, timeout, "DeleteRange", request)
         return response.deleted
 
-    def _scan_request(self, span: Span | None, options: ScanOptions) -> pb.ScanRequest:
+    def _delete_each(self, span: Span) -> Operation[int]:
+        """Deletes the records of a span by their keys, because other records are stored among them."""
+        table = copy.copy(self)
+        table._options = pb.ReadOptions(site=self._options.site)
+        scan, deleted = table._begin_scan(span, {"keys_only": True}), 0
+        while scan.remaining:
+            page = yield from table._scan_page(scan)
+            # A batch of different hash keys would stop the table's splits.
+            for _, records in groupby(page.records, lambda record: under_tag(record.key).hash):
+                results = yield from table._batch(Delete(record.key) for record in records)
+                deleted += sum(result.existed for result in results)
+        return deleted
+
+    def _begin_scan(self, span: Span | None, options: ScanOptions) -> ScanState:
         if unknown := options.keys() - ScanOptions.__optional_keys__:
             raise TypeError(f"scan got an unexpected keyword argument {min(unknown)!r}")
-        if (page_size := min(options.get("page_size", 1000), 10_000)) < 1:
+        if (page_size := min(options.get("page_size", 1000), _PAGE_SIZE_MAX)) < 1:
             raise errors.invalid("page_size must be at least 1")
-        return pb.ScanRequest(
+        if (limit := options.get("limit")) is not None and limit < 0:
+            raise errors.invalid("limit must not be negative")
+        selection, keys_only = Selection(span, self._uses_tags), options.get("keys_only", False)
+        request = pb.ScanRequest(
             table=self.name,
-            span=None if span is None else span_message(span),
-            options=self._read_options(options.get("keys_only", False)),
+            span=None if span is None else selection.stored.message,
+            options=self._read_options(keys_only or selection.is_search),
             reverse=options.get("reverse", False),
-            limit=page_size,
-            page_size=page_size,
             cursor=options.get("cursor"),
         )
+        needs_values = selection.is_search and not keys_only
+        return ScanState(request, selection, page_size, needs_values, sys.maxsize if limit is None else limit)
 
-    def _scan_page(self, request: pb.ScanRequest) -> Operation[Page]:
-        """Reads one page and advances the request, so that a slow reader keeps no stream open."""
-        page, stream = yield from repeatable(self._gateways, self._timeout, "Scan", request, is_stream=True)
-        stream.cancel()
-        request.cursor = page.cursor
-        return Page([to_record(Key(one.key, one.sort_key), one.record) for one in page.entries], page.cursor or None)
+    def _scan_page(self, scan: ScanState) -> Operation[Page]:
+        """Reads one page and advances the scan, so that a slow reader keeps no stream open."""
+        request, selection, wanted = scan.request, scan.selection, min(scan.page_size, scan.remaining)
+        count = wanted if selection.is_exact else _PAGE_SIZE_MAX if selection.is_search else scan.page_size
+        while True:
+            request.limit = request.page_size = count
+            page, stream = yield from repeatable(self._gateways, self._timeout, "Scan", request, is_stream=True)
+            stream.cancel()
+            stored = [to_record(Key(one.key, one.sort_key), one.record) for one in page.entries]
+            count = _fitting_count(scan, stored, wanted)
+            # Cursors are opaque, so a page that has too many matches is read again with fewer records.
+            if count == len(stored):
+                break
+        records = selection.filter(stored)
+        if scan.needs_values:
+            records = list(filter(None, (yield from self._get_many(record.key for record in records))))
+        request.cursor, scan.remaining = page.cursor, scan.remaining - len(records) if page.cursor else 0
+        return Page(records, page.cursor or None)
+
+
+def _fitting_count(scan: ScanState, stored: list[Record], wanted: int) -> int:
+    """Returns how many of the stored records make a page with at most `wanted` matches, and a reasonable size."""
+    size = 0
+    for index, record in enumerate(() if scan.selection.is_exact else stored):
+        if scan.selection.name(record.key) is not None:
+            if wanted == 0 or (scan.needs_values and size >= _PAGE_BYTES):
+                return index
+            wanted, size = wanted - 1, size + record.size
+    return len(stored)
 
 
 def _to_result(key: Key, sent: pb.MutationResult) -> Result:
@@ -214,16 +306,18 @@ class BaseWatcher(Generic[ClientT]):
         if from_start + (since is not None) + (cursor is not None) > 1:
             raise errors.invalid("give only one of from_start, since and cursor")
         self._table, self._client = table, table._client
+        self._selection = Selection(span, table._uses_tags)
         self._request = pb.WatchRequest(
             table=table.name,
-            span=None if span is None else span_message(span),
+            span=None if span is None else self._selection.stored.message,
             from_ms=None if since is None else to_time_ms(since),
             cursor=cursor,
         )
         if from_start:
             self._request.from_start = True
         self._stream: Any = None
-        self._is_closed = False
+        self._is_closed = self._is_patient = False
+        self._reopen_pause, self._heard_at, self._idle_responses = _REOPEN_PAUSES[0], 0.0, 0
         self._unread: deque[Event] = deque()
         self._cursor, self._watermark_ms, self._next_watermark_ms = "", 0, 0
 
@@ -252,23 +346,52 @@ class BaseWatcher(Generic[ClientT]):
 
     def _open(self) -> Operation[None]:
         table = self._table
-        first, self._stream = yield from repeatable(
-            table._gateways, table._timeout, "Watch", self._request, is_stream=True
+        self._use_stream(
+            *(yield from repeatable(table._gateways, table._timeout, "Watch", self._request, is_stream=True))
         )
+
+    def _use_stream(self, first: pb.WatchResponse, stream: Any) -> None:
+        self._stream, self._reopen_pause, self._idle_responses = stream, _REOPEN_PAUSES[0], 0
         self._accept(first)
         if self._is_closed:
             self._drop_stream()
 
-    def _ensure_open(self) -> Operation[None]:
-        """Retries for as long as the cluster is unavailable. A lasting cause of an interruption is raised here."""
-        while self._stream is None and not self._is_closed:
-            yield 0.1
+    def _ensure_open(self) -> Operation[bool]:
+        """Makes at most one attempt, and returns whether there is a stream. A lasting failure is raised."""
+        if self._stream is None and not self._is_closed:
+            yield self._reopen_pause
+            self._reopen_pause = min(2 * self._reopen_pause, _REOPEN_PAUSES[1])
+            gateways = self._table._gateways
+            retries = Retries(gateways, self._table._timeout)
+            retries.is_patient = self._is_patient
             try:
-                yield from self._open()
-            except errors.UnavailableError:
-                continue
+                opened = yield from retries.attempt(gateways.current, "Watch", self._request, is_stream=True)
+            except CallError as failure:
+                self._is_patient = retries.is_patient
+                with suppress(errors.UnavailableError):
+                    yield from retries.pause(failure.error)
+            else:
+                self._use_stream(*opened)
         if self._is_closed:
             raise errors.closed("watcher")
+        return self._stream is not None
+
+    def _silence_max(self) -> float | None:
+        """A stream without pings is dead if a response takes longer than this."""
+        return max(self._table._timeout, 2 * PING_SECONDS) if self._is_patient else None
+
+    def _handle(self, response: pb.WatchResponse | None) -> None:
+        """Takes the next response, or None if the stream has ended."""
+        if response is None:
+            # A ping may have timed out behind a large response.
+            self._is_patient |= time.monotonic() - self._heard_at > PING_SECONDS / 2
+            self._drop_stream()
+            return
+        self._accept(response)
+        # A watcher that has caught up returns to the channel that finds a dead gateway sooner.
+        if self._is_patient and self._idle_responses > 3:
+            self._is_patient = False
+            self._drop_stream()
 
     def _accept(self, response: pb.WatchResponse) -> None:
         if any(sent.type not in _EVENT_TYPES for sent in response.events):
@@ -277,11 +400,14 @@ class BaseWatcher(Generic[ClientT]):
                 "NOT_SUPPORTED", "the gateway sent an unknown kind of change; upgrade the client"
             )
         for sent in response.events:
-            record = to_record(Key(sent.key, sent.sort_key), sent.record)
+            if (key := self._selection.name(Key(sent.key, sent.sort_key))) is None:
+                continue
+            record = to_record(key, sent.record)
             self._unread.append(
                 Event(_EVENT_TYPES[sent.type], record, sent.position, to_datetime(sent.time_ms), sent.coalesced)
             )
         self._request.cursor, self._next_watermark_ms = response.cursor, response.watermark_ms
+        self._heard_at, self._idle_responses = time.monotonic(), 0 if response.events else self._idle_responses + 1
         self._take(0)
 
     def _take(self, count: int) -> list[Event]:

@@ -11,9 +11,10 @@ import random
 import threading
 import time
 import uuid
-from collections.abc import Generator, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Generator, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, TypeAlias, TypeVar
 
 import grpc
@@ -21,10 +22,19 @@ from google.protobuf.message import Message
 
 from undb import _errors as errors
 from undb._gateways import BACKOFF_MAX, Endpoint, Gateways
+from undb._ports import other_protocol
 from undb.gateway.v1 import gateway_pb2 as pb
 
 T = TypeVar("T")
 
+PING_SECONDS = 2
+"""The interval and the timeout of pings on an ordinary channel."""
+SUPERVISION_SECONDS = 1.0
+"""A call on a patient channel is supervised once it has lasted this long."""
+# A larger request would delay pings too long on a slow line.
+_ORDINARY_BYTES_MAX = 256 << 10
+# gRPC tells only in these texts that a call was never sent. If they change, such a write is reported as ambiguous.
+_UNSENT_DETAILS = ("failed to connect to all addresses", "DNS resolution failed", "errors resolving")
 # A shard remembers the last 128 writes of an id, so no write gets further than this ahead of an unfinished one.
 _WINDOW_LEN = 64
 # A shard gives these errors after it has looked up the key, so they also hold for earlier attempts.
@@ -44,7 +54,14 @@ class Call:
     method: str
     request: Message
     timeout: float
-    is_stream: bool
+    is_stream: bool = False
+    is_patient: bool = False
+    """It uses the channel without pings."""
+    is_heartbeat: bool = False
+
+    @property
+    def needs_supervision(self) -> bool:
+        return self.is_patient and not self.is_heartbeat
 
     @property
     def path(self) -> str:
@@ -55,8 +72,9 @@ class Call:
         return getattr(pb, f"{self.method}Response")
 
 
-Operation: TypeAlias = Generator[Call | float, Any, T]
-"""Yields calls, and pauses in seconds."""
+Step: TypeAlias = Call | float | Callable[[], object]
+"""A call, a pause in seconds, or a function that blocks."""
+Operation: TypeAlias = Generator[Step, Any, T]
 
 
 class CallError(Exception):
@@ -67,8 +85,9 @@ class CallError(Exception):
         self.error, self.is_lost = error, is_lost
 
     @classmethod
-    def lost(cls, reason: str) -> CallError:
-        return cls(pb.Error(code="UNAVAILABLE", kind=pb.Error.KIND_AMBIGUOUS, message=reason), is_lost=True)
+    def lost(cls, reason: str, is_unsent: bool = False) -> CallError:
+        kind = pb.Error.KIND_RETRY if is_unsent else pb.Error.KIND_AMBIGUOUS
+        return cls(pb.Error(code="UNAVAILABLE", kind=kind, message=reason), is_lost=True)
 
     @classmethod
     def of(cls, address: str, failure: Any) -> CallError:
@@ -78,11 +97,31 @@ class CallError(Exception):
                 return cls(pb.Error.FromString(value))
         code, details = _TRANSPORT_REFUSALS.get(failure.code()), failure.details()
         if code is None:
-            return cls.lost(f"the gateway at {address}: {details}")
+            is_unsent = failure.code() == grpc.StatusCode.UNAVAILABLE and (details or "").startswith(_UNSENT_DETAILS)
+            return cls.lost(f"the gateway at {address}: {details}", is_unsent)
         if code == "NOT_SUPPORTED":
             details = f"{address} is not a gateway; use the `grpc` address of a proxy, which `undb dev` prints"
             details += ", or upgrade the proxy if it is too old for this call"
         return cls(pb.Error(code=code, kind=pb.Error.KIND_REJECTED, message=details))
+
+
+def supervise(gateways: Gateways, call: Call, is_done: Callable[[], bool]) -> Operation[bool]:
+    """Accompanies a call on a patient channel. It returns True if the gateway is dead."""
+    failures, describe = 0, pb.DescribeRequest()
+    while failures < 2 and not is_done() and not gateways.is_closed:
+        # A gateway closes a silent connection if its own ping waits too long behind a response.
+        if failures == 0 and call.request.ByteSize() <= _ORDINARY_BYTES_MAX:
+            with suppress(CallError):
+                yield Call(call.address, "Describe", describe, SUPERVISION_SECONDS, is_patient=True, is_heartbeat=True)
+        # A single address leaves no alternative, and can be a load balancer that sends the probe to another proxy.
+        if len(gateways.endpoints) > 1:
+            try:
+                yield Call(call.address, "Describe", describe, PING_SECONDS)
+                failures = 0
+            except CallError as failure:
+                failures = failures + 1 if failure.is_lost else 0
+        yield SUPERVISION_SECONDS
+    return failures >= 2
 
 
 class Retries:
@@ -92,21 +131,45 @@ class Retries:
         self._gateways, self._timeout, self._settling_codes = gateways, timeout, settling_codes
         self._deadline = time.monotonic() + timeout
         self._round = 0
-        self.may_be_applied = False
+        self._protocols: dict[Endpoint, str | None] = {}
+        self.may_be_applied = self.is_patient = False
+
+    def prepare(self, request: Message) -> None:
+        """Chooses the channel for a request, and for the calls that precede it."""
+        self.is_patient |= request.ByteSize() > _ORDINARY_BYTES_MAX
 
     def attempt(self, endpoint: Endpoint, method: str, request: Message, is_stream: bool = False) -> Operation[Any]:
         if self._gateways.is_closed:
             raise self.final(errors.closed("client"))
+        began = time.monotonic()
         try:
-            response = yield Call(endpoint.address, method, request, self._deadline - time.monotonic(), is_stream)
+            response = yield Call(endpoint.address, method, request, self._deadline - began, is_stream, self.is_patient)
         except CallError as failure:
             endpoint.has_answered = not failure.is_lost
             if failure.error.kind != pb.Error.KIND_REJECTED:
                 self._gateways.leave(endpoint)
+            took = time.monotonic() - began
+            # A ping may have timed out behind a slow transfer.
+            self.is_patient |= (
+                failure.error.kind == pb.Error.KIND_AMBIGUOUS and failure.is_lost and took > PING_SECONDS / 2
+            )
+            if failure.is_lost and not endpoint.has_ever_answered and took < PING_SECONDS / 2:
+                yield from self._check_port(endpoint)
             raise
-        endpoint.has_answered = True
+        endpoint.has_answered = endpoint.has_ever_answered = True
         self._gateways.note_success()
         return response
+
+    def _check_port(self, endpoint: Endpoint) -> Operation[None]:
+        """Ends the call if every endpoint speaks another protocol, so that no retry can help."""
+        gateways = self._gateways
+        if endpoint not in self._protocols:
+            uses_tls = gateways.credentials() is not None
+            self._protocols[endpoint] = yield partial(other_protocol, endpoint.address, uses_tls, gateways.ca)
+        if all(map(self._protocols.get, gateways.endpoints)):
+            ports = ", and ".join(f"{at.address} is a port for {name} clients" for at, name in self._protocols.items())
+            advice = "use the `grpc` address of a proxy, which `undb dev` prints (port 7384 by default)"
+            raise self.final(errors.NotSupportedError("NOT_SUPPORTED", f"{ports}; {advice}")) from None
 
     def pause(self, error: pb.Error) -> Operation[None]:
         """Waits until the next attempt is due, or raises the error that ends the call."""
@@ -131,10 +194,12 @@ class Retries:
 
 
 def repeatable(
-    gateways: Gateways, timeout: float, method: str, request: Message, is_stream: bool = False
+    gateways: Gateways, timeout: float, method: str, request: Message, is_stream: bool = False, is_patient: bool = False
 ) -> Operation[Any]:
     """Runs a call that is safe to repeat."""
     retries = Retries(gateways, timeout)
+    retries.is_patient = is_patient
+    retries.prepare(request)
     while True:
         try:
             return (yield from retries.attempt(gateways.current, method, request, is_stream))
@@ -158,10 +223,11 @@ class IdempotencyKeys:
         self._pid = os.getpid()
         self.link_term: int | None = None
 
-    def describe(self, gateways: Gateways, timeout: float, table: str) -> Operation[None]:
+    def describe(self, gateways: Gateways, timeout: float, table: str, is_patient: bool = False) -> Operation[None]:
         """Learns the cluster's time and the table's link term, before the first write."""
         if self.link_term is None:
-            described = yield from repeatable(gateways, timeout, "Describe", pb.DescribeRequest(table=table))
+            request = pb.DescribeRequest(table=table)
+            described = yield from repeatable(gateways, timeout, "Describe", request, is_patient=is_patient)
             gateways.observe_time(described.now_ms)
             self.link_term = described.link_term
 
@@ -192,7 +258,8 @@ def write(
     """Sends a write. It keeps its idempotency key once any attempt may have been applied."""
     # Any shard of a commit can refuse it without knowing of earlier attempts.
     retries = Retries(gateways, timeout, _SETTLING_CODES if isinstance(request, pb.BatchRequest) else frozenset())
-    yield from keys.describe(gateways, timeout, table)
+    retries.prepare(request)
+    yield from keys.describe(gateways, timeout, table, retries.is_patient)
     created_ms, too_old = gateways.now_ms(), 0
     while True:
         with keys.take(created_ms) as key:

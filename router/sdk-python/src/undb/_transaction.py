@@ -17,7 +17,8 @@ from undb._gateways import Gateways, check_timeout
 from undb._mutations import Check, Delete, Mutation, Put, PutExpiry
 from undb._operations import BaseTable, ClientT
 from undb._retry import Operation, repeatable, write
-from undb._types import Data, Key, KeyLike, Record, Span, span_message, to_datetime, to_key, to_record
+from undb._tags import Selection, contains, with_key
+from undb._types import Data, Key, KeyLike, Record, Span, to_datetime, to_key, to_record
 from undb.gateway.v1 import gateway_pb2 as pb
 
 _PAGE_SIZE_MAX = 1000
@@ -77,10 +78,11 @@ class BaseTransaction(Generic[ClientT]):
 
     def write(self, table: BaseTable[ClientT], mutation: Mutation) -> None:
         """Applies a mutation when the transaction commits. It causes no conflict unless its key is also read."""
+        self._use(table)
+        mutation = table._stored_mutation(mutation)
         message = mutation.message
         if isinstance(mutation, Check) or message.HasField("condition") or message.return_previous:
             raise errors.invalid("a write in a transaction takes no condition or return_previous; read the key instead")
-        self._use(table)
         self._writes.setdefault(table.name, {}).setdefault(mutation.key, []).append(message)
 
     def _use(self, table: BaseTable[ClientT]) -> None:
@@ -100,7 +102,12 @@ class BaseTransaction(Generic[ClientT]):
         if isinstance(keys, str | bytes | Key):
             raise TypeError("get_many takes a list of keys, not a single key")
         self._use(table)
-        wanted, writes = [to_key(key) for key in keys], self._writes.setdefault(table.name, {})
+        names = [to_key(key) for key in keys]
+        records = yield from self._get_stored(table, [table._stored_key(name) for name in names])
+        return [record and with_key(record, name) for name, record in zip(names, records, strict=True)]
+
+    def _get_stored(self, table: BaseTable[ClientT], wanted: list[Key]) -> Operation[list[Record | None]]:
+        writes = self._writes.setdefault(table.name, {})
         unread = [
             key
             for key in dict.fromkeys(wanted)
@@ -119,8 +126,14 @@ class BaseTransaction(Generic[ClientT]):
         self._use(table)
         if limit < 1:
             raise errors.invalid("limit must be at least 1")
-        message = span_message(Span.all() if span is None else span)
-        written = {key for key in self._writes.get(table.name, ()) if _contains(message, key)}
+        if (selection := Selection(span, table._uses_tags)).is_search:
+            raise errors.NotSupportedError(
+                "NOT_SUPPORTED",
+                "keys with hash tags can be anywhere, so this scan would make the transaction depend on the whole "
+                "table; scan one key, or a prefix with a whole tag",
+            )
+        message = selection.stored.message
+        written = {key for key in self._writes.get(table.name, ()) if contains(message, key)}
         request = pb.ScanRequest(
             table=table.name, span=message, options=pb.ReadOptions(with_checks=True), reverse=reverse
         )
@@ -131,16 +144,16 @@ class BaseTransaction(Generic[ClientT]):
             stream.cancel()
             self._note(page.check)
             found = (to_record(Key(entry.key, entry.sort_key), entry.record) for entry in page.entries)
-            records += (record for record in found if record.key not in written)
+            records += (record for record in found if record.key not in written and selection.name(record.key))
             request.cursor = page.cursor
             if not page.cursor:
                 break
         if written:
-            records += filter(None, (yield from self._get_many(table, sorted(written))))
+            records += filter(None, (yield from self._get_stored(table, sorted(written))))
             # Only the gateway knows the order of a whole hash table, so there the transaction's own records stay last.
             if message.WhichOneof("span") != "prefix" or message.prefix or (yield from table._is_ordered()):
                 records.sort(key=lambda record: record.key, reverse=reverse)
-        return records[:limit]
+        return selection.filter(records)[:limit]
 
     def _commit(self) -> Operation[bool]:
         """Returns False after a conflict."""
@@ -186,22 +199,6 @@ def _is_committed(response: pb.CommitResponse) -> bool:
     if response.outcome not in (pb.CommitResponse.OUTCOME_COMMITTED, pb.CommitResponse.OUTCOME_CONFLICT):
         raise errors.AmbiguousError("AMBIGUOUS", "the gateway sent an unknown outcome of a commit; upgrade the client")
     return response.outcome == pb.CommitResponse.OUTCOME_COMMITTED
-
-
-def _contains(span: pb.Span, key: Key) -> bool:
-    match span.WhichOneof("span"):
-        case "between":
-            start, end = span.between.start, span.between.end
-            is_before_end = not span.between.HasField("end") or key < (end.key, end.sort_key)
-            return key >= (start.key, start.sort_key) and is_before_end
-        case "within":
-            return key.hash == span.within.key and key.sort.startswith(span.within.sort_key_prefix)
-        case "sort_between":
-            sorts = span.sort_between
-            is_before_end = not sorts.HasField("end") or key.sort < sorts.end
-            return key.hash == sorts.key and key.sort >= sorts.start and is_before_end
-        case _:
-            return key.hash.startswith(span.prefix)
 
 
 def _replaces(mutation: pb.Mutation) -> bool:

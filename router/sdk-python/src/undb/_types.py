@@ -70,6 +70,16 @@ class Record:
     size: int
     """The length of the value, even if the value was not read."""
 
+    @property
+    def has_value(self) -> bool:
+        """False if `value` is empty only because it was not read."""
+        return bool(self.value) or self.size == 0
+
+    def __repr__(self) -> str:
+        value = repr(self.value) if self.has_value else "<not read>"
+        metadata = f"version={self.version}, expires_at={self.expires_at!r}, kind={self.kind}, size={self.size}"
+        return f"Record(key={self.key!r}, value={value}, {metadata})"
+
 
 def to_record(key: Key, sent: pb.Record) -> Record:
     expires_at = to_datetime(sent.expire_at_ms) if sent.expire_at_ms else None

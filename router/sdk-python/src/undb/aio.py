@@ -7,15 +7,16 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from contextlib import closing
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
 from datetime import datetime
 from typing import Any, Self, TypeAlias, TypeVar, Unpack, cast
 
 import grpc
 
+from undb._channels import Channels
 from undb._errors import ClosedError, UndbError
-from undb._gateways import CHANNEL_OPTIONS, ClientOptions, Gateways
+from undb._gateways import ClientOptions, Gateways
 from undb._mutations import (
     Delete,
     Duration,
@@ -29,7 +30,7 @@ from undb._mutations import (
     WriteOptions,
 )
 from undb._operations import CONCURRENT_WRITES_MAX, BaseTable, BaseWatcher, ScanOptions, all_results, by_key
-from undb._retry import Call, CallError, Operation
+from undb._retry import SUPERVISION_SECONDS, Call, CallError, Operation, Step, supervise
 from undb._transaction import Attempts, BaseTransaction
 from undb._types import Data, Event, KeyLike, Page, Record, Result, Span
 
@@ -46,7 +47,7 @@ def _is_cancelled() -> bool:
 
 
 class Client:
-    """A connection to the gRPC gateways of a cluster's proxies, for use in one event loop.
+    """A connection to the gRPC gateways of a cluster's proxies. Each event loop gets connections of its own.
 
     `endpoints` is HOST:PORT, or several of them to fail over between.
     """
@@ -54,7 +55,7 @@ class Client:
     def __init__(self, endpoints: str | Sequence[str] = "127.0.0.1:7384", **options: Unpack[ClientOptions]) -> None:
         self._gateways = Gateways(endpoints, options)
         self._tables: dict[str, Table] = {}
-        self._channels: dict[str, grpc.aio.Channel] = {}
+        self._channels: dict[asyncio.AbstractEventLoop, Channels[grpc.aio.Channel]] = {}
 
     async def __aenter__(self) -> Self:
         return self
@@ -65,7 +66,7 @@ class Client:
     async def close(self) -> None:
         """Closes all connections. Calls that are running fail, and writes among them may still be applied."""
         self._gateways.is_closed = True
-        for channel in self._channels.values():
+        for channel in (await self._loop_channels()).all():
             await channel.close(None)
 
     def table(self, name: str) -> Table:
@@ -98,7 +99,7 @@ class Client:
                 step = next(operation)
                 while True:
                     try:
-                        result = await (self._call(step) if isinstance(step, Call) else asyncio.sleep(step))
+                        result = await self._perform(step)
                     except CallError as failure:
                         step = operation.throw(failure)
                     else:
@@ -106,29 +107,60 @@ class Client:
             except StopIteration as finished:
                 return cast(T, finished.value)
 
-    def _channel(self, address: str) -> grpc.aio.Channel:
-        if address not in self._channels:
-            credentials = self._gateways.credentials
-            self._channels[address] = (
-                grpc.aio.secure_channel(address, credentials, CHANNEL_OPTIONS)
-                if credentials
-                else grpc.aio.insecure_channel(address, CHANNEL_OPTIONS)
-            )
-        return self._channels[address]
+    async def _loop_channels(self) -> Channels[grpc.aio.Channel]:
+        """Returns the channels of the running loop, and closes those that are no longer needed."""
+        if (loop := asyncio.get_running_loop()) not in self._channels:
+            self._channels[loop] = Channels(self._gateways, grpc.aio.insecure_channel, grpc.aio.secure_channel)
+        unused = self._channels[loop].take_unused()
+        for other in list(self._channels):
+            if other.is_closed() and (channels := self._channels.pop(other, None)):
+                unused += channels.all()
+        for channel in unused:
+            # gRPC can try to cancel a stream in the loop that is closed.
+            with suppress(RuntimeError):
+                await channel.close(None)
+        return self._channels[loop]
 
-    async def _call(self, call: Call) -> Any:
-        channel, metadata = self._channel(call.address), self._gateways.metadata()
+    async def _perform(self, step: Step) -> Any:
+        if not isinstance(step, Call):
+            return await (asyncio.to_thread(step) if callable(step) else asyncio.sleep(step))
+        channels = await self._loop_channels()
+        channel = channels.get(step)
+        try:
+            return await self._call(step, channel)
+        except CallError as failure:
+            if failure.is_lost:
+                channels.note_loss(step, channel)
+            raise
+
+    @contextmanager
+    def _supervising(self, call: Call, running: Any) -> Iterator[None]:
+        async def cancel_if_dead() -> None:
+            await asyncio.sleep(SUPERVISION_SECONDS)
+            if await self._run(supervise(self._gateways, call, running.done)):
+                running.cancel()
+
+        supervisor = asyncio.create_task(cancel_if_dead()) if call.needs_supervision else None
+        try:
+            yield
+        finally:
+            if supervisor:
+                supervisor.cancel()
+
+    async def _call(self, call: Call, channel: grpc.aio.Channel) -> Any:
+        metadata = self._gateways.metadata()
         codecs = (type(call.request).SerializeToString, call.response_type.FromString)
         try:
             if not call.is_stream:
-                return await channel.unary_unary(call.path, *codecs)(
-                    call.request, timeout=call.timeout, metadata=metadata
-                )
+                running = channel.unary_unary(call.path, *codecs)(call.request, timeout=call.timeout, metadata=metadata)
+                with self._supervising(call, running):
+                    return await running
             stream = channel.unary_stream(call.path, *codecs)(call.request, metadata=metadata)
             # The timeout is only for the first response.
             async with asyncio.timeout(call.timeout):
-                if (first := await stream.read()) is not grpc.aio.EOF:
-                    return first, stream
+                with self._supervising(call, stream):
+                    if (first := await stream.read()) is not grpc.aio.EOF:
+                        return first, stream
         except grpc.RpcError as failure:
             raise CallError.of(call.address, failure) from None
         except TimeoutError:
@@ -141,6 +173,15 @@ class Client:
 
 class Table(BaseTable[Client]):
     """Reads and writes the records of one table. Reads are linearizable, and writes are applied at most once."""
+
+    async def tagged(self) -> Self:
+        """Returns the table with the key names of Redis, HTTP and `undb import`, which store "user:{42}" under its tag.
+
+        All calls then take and return those names, and spans select by them. `Span.between`, and a prefix that lacks a
+        whole tag, read the keys of the whole table. Records that were written under such a name without `tagged` are
+        different records, which the result does not see. This call asks the gateway, so keep its result.
+        """
+        return await self._client._run(self._tagged())
 
     async def get(self, key: KeyLike) -> Record | None:
         """Returns a record, or None if there is none."""
@@ -205,12 +246,9 @@ class Table(BaseTable[Client]):
 
     async def scan_pages(self, span: Span | None = None, **options: Unpack[ScanOptions]) -> AsyncIterator[Page]:
         """Is like `scan`, but yields pages with their cursors."""
-        request = self._scan_request(span, options)
-        while True:
-            page = await self._client._run(self._scan_page(request))
-            yield page
-            if page.cursor is None:
-                return
+        scan = self._begin_scan(span, options)
+        while scan.remaining:
+            yield await self._client._run(self._scan_page(scan))
 
     async def watch(
         self,
@@ -254,6 +292,7 @@ class Watcher(BaseWatcher[Client]):
     """
 
     _reading: asyncio.Future[Any] | None = None
+    _loop: asyncio.AbstractEventLoop | None = None
 
     async def __aenter__(self) -> Self:
         return self
@@ -273,28 +312,37 @@ class Watcher(BaseWatcher[Client]):
         return self._take(1)[0]
 
     async def next_batch(self) -> list[Event]:
-        """Waits for the next changes. If nothing changes, it returns an empty list about once a second."""
+        """Waits for the next changes. If nothing changes, it returns an empty list about once a second.
+
+        During an outage, it returns an empty list after each attempt to reconnect, and `watermark` stands still.
+        """
         if not self._unread:
             await self._receive()
         return self._take(len(self._unread))
 
+    def _use_stream(self, first: Any, stream: Any) -> None:
+        self._loop = asyncio.get_running_loop()
+        super()._use_stream(first, stream)
+
     async def _receive(self) -> None:
-        await self._client._run(self._ensure_open())
+        # A stream belongs to the loop that has opened it.
+        if self._loop is not asyncio.get_running_loop():
+            self._stream = self._reading = None
+        if not await self._client._run(self._ensure_open()):
+            return
         # Cancelling a read would end the stream, so a read outlives the wait for it.
         if self._reading is None:
-            self._reading = asyncio.ensure_future(self._read(self._stream))
+            self._reading = asyncio.ensure_future(self._read(self._stream, self._silence_max()))
         response = await asyncio.shield(self._reading)
         self._reading = None
-        if response is None:
-            self._drop_stream()
-        else:
-            self._accept(response)
+        self._handle(response)
 
     @staticmethod
-    async def _read(stream: Any) -> Any:
+    async def _read(stream: Any, silence_max: float | None) -> Any:
         try:
-            response = await stream.read()
-        except grpc.RpcError:
+            async with asyncio.timeout(silence_max):
+                response = await stream.read()
+        except (grpc.RpcError, TimeoutError):
             return None
         except asyncio.CancelledError:
             if _is_cancelled():

@@ -1,0 +1,117 @@
+"""The client against `undb dev`. `router/sdks test UNDB` runs these tests."""
+
+import asyncio
+import os
+import re
+import subprocess
+import time
+import urllib.parse
+import urllib.request
+from collections.abc import Iterable, Iterator
+
+import pytest
+
+import undb
+from undb import Span
+
+pytestmark = pytest.mark.skipif("UNDB_BIN" not in os.environ, reason="UNDB_BIN does not name an undb binary")
+
+
+@pytest.fixture(scope="module")
+def addresses(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]:
+    binary, directory = os.environ["UNDB_BIN"], tmp_path_factory.mktemp("dev")
+    ports = [f"--{name}=127.0.0.1:0" for name in ("api", "resp", "http")]
+    log = directory / "log"
+    with log.open("w") as output:
+        server = subprocess.Popen([binary, "dev", f"--dir={directory}/data", *ports], stdout=output, stderr=output)
+    try:
+        while not re.search(r"^ready.*\n", printed := log.read_text(), re.MULTILINE):
+            assert server.poll() is None, printed
+            time.sleep(0.05)
+        found = dict(re.findall(r"(\w+):? (?:http://)?(127\.0\.0\.1:\d+)", printed))
+        manifest = "{apiVersion: undb.io/v1alpha1, kind: Table, metadata: {name: default}, spec: {changes: {}}}"
+        subprocess.run([binary, "apply", "-f", "-", "--endpoint", found["api"]], input=manifest.encode(), check=True)
+        yield found
+    finally:
+        server.kill()
+        server.wait()
+
+
+@pytest.fixture
+def client(addresses: dict[str, str]) -> Iterator[undb.Client]:
+    with undb.Client(addresses["grpc"]) as client:
+        client.table("default").delete_range(Span.all())
+        yield client
+
+
+def names(records: Iterable[undb.Record]) -> list[str]:
+    """Each record must have its hash key as its value."""
+    records = list(records)
+    assert [record.value for record in records] == [record.key.hash for record in records]
+    return [record.key.hash.decode() for record in records]
+
+
+@pytest.mark.parametrize("protocol", ["Redis", "HTTP"])
+def test_a_wrong_port_is_named(addresses: dict[str, str], protocol: str) -> None:
+    wrong = addresses[protocol.lower()]
+    with pytest.raises(undb.NotSupportedError, match=f"port for {protocol}"):
+        undb.Client(wrong).table("default").put("a", "1")
+    with pytest.raises(undb.NotSupportedError, match=f"port for {protocol}"):
+        asyncio.run(undb.aio.Client(wrong).table("default").get("a"))
+    with undb.Client([wrong, addresses["grpc"]]) as client:
+        client._gateways.current = client._gateways.endpoints[0]
+        assert client.table("default").get("missing") is None
+
+
+def test_a_scan_has_a_limit(client: undb.Client) -> None:
+    table = client.table("default")
+    table.write_many(undb.Put(name, name) for name in "abcd")
+    pages = list(table.scan_pages(limit=3, page_size=2))
+    assert [names(page.records) for page in pages] == [["a", "b"], ["c"]]
+    assert names(table.scan(limit=3, cursor=pages[-1].cursor)) == ["d"]
+    assert names(table.scan(limit=0)) == []
+
+
+def test_a_value_that_was_not_read_does_not_look_empty(client: undb.Client) -> None:
+    table = client.table("default")
+    table.put("a", "1")
+    with pytest.raises(undb.ConditionFailedError) as failed:
+        table.put("a", "2", if_exists=False)
+    current = failed.value.current
+    assert current and not current.has_value and "value=<not read>" in repr(current)
+
+
+def test_a_tagged_table_selects_by_visible_names(client: undb.Client, addresses: dict[str, str]) -> None:
+    plain = client.table("default")
+    table, users = plain.tagged().at_primary(), ["user:{42}:cart", "user:{}", "user:{z}"]
+    with table.watch(Span.prefix("user:")) as watcher:
+        plain.put(users[0], "literal")
+        for name in "invoice:{user:42}", "42", *users:
+            table.put(name, name)
+        assert sorted(names(next(watcher).record for _ in users)) == sorted(users)
+    url = f"http://{addresses['http']}/v1/tables/default/kv/{urllib.parse.quote(users[0])}"
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url) as response:
+        assert response.read().decode() == users[0]
+
+    spans = [
+        (Span.all(), ["42", users[0], "invoice:{user:42}", *users[1:]]),
+        (Span.prefix("user:"), users),
+        (Span.prefix("user:{4"), users[:1]),
+        (Span.prefix("user:{42}"), users[:1]),
+        (Span.prefix("user:{}"), users[1:2]),
+        (Span.between("u", "v"), users),
+        (Span.within(users[0]), users[:1]),
+        (Span.sort_between(users[0], ""), users[:1]),
+        (Span.within("42"), ["42"]),
+    ]
+    for span, expected in spans:
+        assert names(table.scan(span)) == expected == names(filter(None, map(table.get, expected)))
+    for reverse in False, True:
+        [page] = table.scan_pages(Span.prefix("user:"), reverse=reverse, limit=2)
+        rest = table.scan(Span.prefix("user:"), reverse=reverse, cursor=page.cursor)
+        assert names(page.records) + names(rest) == users[:: -1 if reverse else 1]
+
+    assert table.delete_range(Span.prefix("user:")) == 3
+    assert table.delete_range(Span.within("42")) == 1
+    assert names(table.scan()) == ["invoice:{user:42}"]
+    assert [record.value for record in plain.scan(Span.within(users[0]))] == [b"literal"]
