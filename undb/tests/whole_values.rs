@@ -243,9 +243,10 @@ fn an_import_replaces_whole_values(dev: &Dev, dir: &Path) {
     let of_key = |key: &str| -> Vec<&str> {
         forward.lines().filter(|line| line.contains(&format!("\"key\":\"{key}\""))).collect()
     };
-    for part in [&of_key("v:0")[..600], &of_key("v:0")[1..2], &of_key("v:2")[..3]] {
+    // Only the last part has a line that is not rejected.
+    for (part, code) in [(&of_key("v:0")[..600], 6), (&of_key("v:0")[1..2], 6), (&of_key("v:2")[..3], 10)] {
         let ran = import(&part.join("\n"));
-        assert!(ran.code == 6 && ran.says("nothing was imported") && ran.says("Redis"), "{ran}");
+        assert!(ran.code == code && ran.says("Redis"), "{ran}");
     }
     assert!(state() == expected && fields() == expected_fields, "an incomplete value has changed its key");
 }

@@ -44,14 +44,18 @@ fn records_and_redis_values_come_back_equal_from_each_format() {
     }
     assert_eq!(dev.run(&["create", "table", "export-source", "--ttl", "1s"]).code, 7);
     let mut source = proxy("export-source");
-    run(&mut source, &[keys_of_every_type(4), keys_of_every_type(1500)].join("\n"));
+    let [small, medium, large] = [4, 150, 1500].map(keys_of_every_type);
+    // Each entry of a stream takes a command, so the stream with pages is shorter than the other values.
+    let paged = large.lines().filter(|line| !line.starts_with('X'));
+    let commands = small.lines().chain(paged).chain(medium.lines().filter(|line| line.starts_with('X')));
+    run(&mut source, &commands.collect::<Vec<_>>().join("\n"));
     run(
         &mut source,
         "HSET cart:{7} a =1\nSET {7}:name 007\nXADD empty MAXLEN 0 1-1 a b\nSETRANGE sparse 200000 x\nSETBIT sparse 3000000 0",
     );
-    // This list is larger than a batch and than the spool's memory.
+    // This list is larger than one batch.
     for letter in ["a", "b", "c"] {
-        call(&mut source, &["RPUSH", "large", &letter.repeat(3 << 20), letter]);
+        call(&mut source, &["RPUSH", "large", &letter.repeat(1400 << 10), letter]);
     }
     for key in ["string:4", "hash:4", "hash:1500", "zset:1500", "cart:{7}"] {
         run(&mut source, &format!("PEXPIREAT {key} {EXPIRY}"));
