@@ -171,7 +171,7 @@ impl Filling<'_> {
             self.pacer.pass(records.iter().map(bytes_of).sum()).await;
             let now_ms = self.table.now_ms();
             for record in records {
-                if has_expired(&record, now_ms) {
+                if has_expired(&record, self.parts, now_ms) {
                     tally.expired += 1;
                 } else {
                     tally.count_written(&record);
@@ -201,7 +201,7 @@ impl Filling<'_> {
                     there = self.next_of(&mut scan).await?;
                 } else if there.as_ref().is_some_and(|there| there.key <= record.key) {
                     return Err(self.occupied(HAS_OTHERS));
-                } else if has_expired(&record, self.table.now_ms()) {
+                } else if has_expired(&record, self.parts, self.table.now_ms()) {
                     tally.expired += 1;
                 } else {
                     tally.count_written(&record);
@@ -270,7 +270,29 @@ impl Filling<'_> {
     }
 }
 
-/// By the clocks of the stores, never by that of this machine.
-fn has_expired(record: &BulkRecord, now_ms: Option<u64>) -> bool {
-    (1..=now_ms.unwrap_or(0)).contains(&record.expire_at_ms)
+/// By the clocks of the stores, never by that of this machine. A part can have records that had expired at its moment, and they
+/// stay expired even if the clocks of this cluster are behind.
+fn has_expired(record: &BulkRecord, parts: &[Part], now_ms: Option<u64>) -> bool {
+    let part = parts[..parts.partition_point(|part| part.start <= record.key)].last();
+    let moment_ms = part.map_or(0, |part| part.moment_ms);
+    (1..=now_ms.unwrap_or(0).max(moment_ms)).contains(&record.expire_at_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_that_had_expired_at_the_moment_of_its_part_stays_expired() {
+        let parts = [
+            Part { end: "m".into(), moment_ms: 10, ..Part::default() },
+            Part { start: "m".into(), moment_ms: 20, ..Part::default() },
+        ];
+        let is_expired = |key: &'static str, expire_at_ms: u64, now_ms: Option<u64>| {
+            let record = BulkRecord { key: key.into(), value: "v".into(), kind: 0, expire_at_ms };
+            has_expired(&record, &parts, now_ms)
+        };
+        assert!(is_expired("a", 10, None) && is_expired("m", 20, Some(5)) && is_expired("a", 30, Some(30)));
+        assert!(!is_expired("a", 11, Some(5)) && !is_expired("m", 0, Some(30)));
+    }
 }

@@ -423,3 +423,24 @@ fn a_forced_recovery_raises_the_fence_and_keeps_the_locks() {
     assert_eq!(group.shard().locks().len(), 1);
     group.commit(&group.attempt(3), Part::default(), 8);
 }
+
+#[test]
+fn a_tracked_view_keeps_the_records_whose_ttl_can_still_be_extended() {
+    let (home, mut group) = two_shards();
+    let viewed = |group: &Group| {
+        let mut view = group.shard().view(&group.range, NOW_MS + 1000).expect("a view");
+        view.next_page(1 << 20).expect("a page").unwrap_or_default().iter().any(|row| row.key == "x")
+    };
+    group.write(timed("x"));
+    assert!(!viewed(&group), "an untracked shard uses the reader's clock");
+    group.track(LinkRole::default());
+    assert!(viewed(&group), "an entry with an earlier time may be on its way");
+
+    let attempt = home.attempt(1);
+    group.lock(&attempt, writes([Mutation::new("x", Op::SetExpiry(NewExpiry::Never))]));
+    group.now_ms += 100;
+    group.run(Command::tick());
+    assert!(viewed(&group), "the transaction may still commit");
+    group.run(finish(&attempt, None));
+    assert!(!viewed(&group));
+}
