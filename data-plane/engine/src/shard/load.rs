@@ -1,7 +1,7 @@
 //! An entry that fills an empty shard with rows that did not come through the log. They are installed as a snapshot is: all or
 //! none, and durable at once.
 
-use super::expiry::index_key;
+use super::expiry::{self, index_key};
 use super::state::State;
 use super::{Result, Shard};
 use crate::error::EngineError;
@@ -9,7 +9,7 @@ use crate::tree::entry::{Entry, Place};
 use crate::tree::{Applied, Item, RecordMeta, Row, system_records};
 use bytes::Bytes;
 use std::sync::atomic::Ordering;
-use undb_types::LogId;
+use undb_types::{KeyRange, LogId};
 
 /// What the entry says of its rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,6 +25,23 @@ pub struct Load {
 }
 
 impl Shard {
+    /// Returns true if the shard has no keys, or only tombstones that nobody needs because it no longer records its changes. Blocks.
+    pub fn is_empty_for_load(&self) -> Result<bool> {
+        self.is_empty_with(self.stats().keys, self.tracking().is_some())
+    }
+
+    fn is_empty_with(&self, keys: u64, is_tracked: bool) -> Result<bool> {
+        if keys == 0 || is_tracked {
+            return Ok(keys == 0);
+        }
+        for row in self.tree.scan(&KeyRange::all(), false, true)? {
+            if !row?.meta.is_tombstone() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// Applies such an entry, under the rules of [`Shard::apply`]. Rows come in key order, and get the entry's version. False:
     /// nothing has changed, since the entry was applied before, the shard has records or locks, or another site is its primary. Blocks.
     pub fn load(
@@ -34,8 +51,10 @@ impl Shard {
         rows: &mut dyn Iterator<Item = Result<(Bytes, Entry), EngineError>>,
     ) -> Result<bool> {
         let mut inner = self.inner.lock();
-        let may_load =
-            inner.state.keys == 0 && self.link().access.is_primary() && self.locks.stats().locks == 0;
+        let is_tracked = inner.state.tracking.is_some_and(|tracking| tracking.is_on());
+        let may_load = self.link().access.is_primary()
+            && self.locks.stats().locks == 0
+            && self.is_empty_with(inner.state.keys, is_tracked)?;
         let Some(applied) = self.position_before(&inner, id)?.filter(|_| may_load) else {
             return Ok(false);
         };
@@ -48,9 +67,10 @@ impl Shard {
         }
         let applied = Applied { log_id: Some(id), state: state.encode(inner.shape.as_deref()), ..applied };
         let tree = self.tree.as_ref();
-        // The request ids stay.
-        let system =
-            system_records(tree, b"").map(|record| record.map(|(key, value)| Item::System(key, value)));
+        // The request ids stay. The expiry index has only tombstones, which the load removes.
+        let system = system_records(tree, b"")
+            .filter(|record| !matches!(record, Ok((key, _)) if key.starts_with(expiry::PREFIX)))
+            .map(|record| record.map(|(key, value)| Item::System(key, value)));
         // A row with an expiry becomes two items, and waits here while the first is taken.
         let mut waiting = None;
         let items = std::iter::from_fn(|| {

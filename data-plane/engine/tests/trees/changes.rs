@@ -354,6 +354,35 @@ fn cursors_expire_whenever_changes_may_have_gone_unrecorded() -> Result<(), Fail
 }
 
 #[test]
+fn a_bulk_load_replaces_tombstones_once_the_shard_no_longer_records_its_changes() -> Result<(), Failed> {
+    let world = World::new();
+    let replica = tracked(&world, 1, 0)?;
+    let is_loaded = || -> Result<bool, Failed> {
+        let is_empty = replica.shard.is_empty_for_load()?;
+        let id = log_id(replica.shard.applied().log_id.map_or(1, |id| id.index + 1));
+        let load = Load { now_ms: NOW_MS, keys: 1, bytes: 1, timed_keys: 0 };
+        let entry = Entry { meta: RecordMeta::default(), place: Place::Inline(Bytes::new()) };
+        let rows = &mut std::iter::once(Ok((Bytes::from_static(b"c"), entry)));
+        assert_eq!(replica.shard.load(id, load, rows)?, is_empty);
+        Ok(is_empty)
+    };
+    write(&replica, 0, Mutation::put("a", "v"))?;
+    write(&replica, 0, delete("a"))?;
+    assert!(!is_loaded()?, "a reader may need the tombstone");
+    track(&replica, 0, NOW_MS)?;
+    write(&replica, 0, Mutation::put("b", "v"))?;
+    assert!(!is_loaded()?, "a record follows the tombstone");
+    write(&replica, 0, delete("b"))?;
+    assert_eq!(replica.shard.stats().keys, 1);
+    replica.append("load".into())?;
+    assert!(is_loaded()?);
+    let tree = replica.shard.tree();
+    assert!(tree.meta(b"a")?.is_none() && tree.meta(b"c")?.is_some());
+    assert!(tree.scan_system(b"x", None, 1)?.is_empty(), "the expiry index keeps no tombstone");
+    Ok(())
+}
+
+#[test]
 fn a_bulk_load_ends_the_feed_and_is_scanned_in_slices_of_whole_hash_keys() -> Result<(), Failed> {
     let world = World::new();
     let replica = tracked(&world, 1, 1 << 20)?;

@@ -36,6 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 use undb_access::Verb;
+use undb_engine::shard::ShardError;
 use undb_guard::Caller;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
@@ -120,7 +121,7 @@ impl Store {
         self.to_load(&header, caller)?;
         crate::kv::restore_fence::check(&open, header.restore_fence)?;
         check_read(&open, v1::Consistency::Linearizable, v1::SiteRule::Primary)?;
-        if open.machine.shard().stats().keys > 0 {
+        if !self.is_empty_for_load(&open).await? {
             let is_tracked = open.machine.shard().tracking().is_some();
             let or_tombstones = if is_tracked { ", or tombstones of deleted records" } else { "" };
             let message = format!("shard {} has records{or_tombstones}", name.shard);
@@ -147,6 +148,17 @@ impl Store {
         }
         tracing::info!(group = %replica.id, keys = load.keys, bytes = load.bytes, "bulk load installed");
         Ok(())
+    }
+
+    /// Returns true if a shard has nothing that a load must keep. Stores below level 4 load only a shard without tombstones.
+    async fn is_empty_for_load(&self, open: &Open) -> Outcome<bool> {
+        let has_no_keys = open.machine.shard().stats().keys == 0;
+        if has_no_keys || !self.home.level.allows(Feature::Transactions) {
+            return Ok(has_no_keys);
+        }
+        let machine = open.machine.clone();
+        let unreadable = |error: ShardError| wire_error(ErrorCode::Unavailable, error.to_string());
+        on_thread(move || machine.shard().is_empty_for_load().map_err(unreadable)).await
     }
 
     /// The replica that a call means, if the call fits it.

@@ -72,7 +72,11 @@ impl Store {
             Some(Ok(open)) => {
                 let shard = open.machine.shard();
                 let applied = shard.applied().log_id.map_or(0, |id| id.index);
-                match next(kept.pin, is_given_up, applied, shard.stats().keys) {
+                // Tombstones do not show that the load was installed, so its client may still ask again.
+                let is_empty =
+                    (1..=applied).contains(&kept.pin) && self.is_empty_for_load(&open).await.unwrap_or(false);
+                let keys = if is_empty { 0 } else { shard.stats().keys };
+                match next(kept.pin, is_given_up, applied, keys) {
                     Next::Keep => false,
                     Next::Remove => true,
                     Next::PurgeAndRemove => purge_through(&open, kept.pin).await,
