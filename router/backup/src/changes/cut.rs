@@ -15,13 +15,15 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use undb_sdk::{ChangeStream, Kind, Table};
+use undb_sdk::{ChangeStream, ErrorCode, Kind, Table};
 use undb_types::{KeyRange, Positions, first_stamp_at, stamp_time_ms};
 
 const ATTEMPTS_MAX: usize = 5;
 const CLOSE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The tables share the memory for sorting, but each gets this much.
 const SORT_BYTES_MIN: usize = 256 << 10;
+const STOPPED: &str = "its shards stopped recording their changes, for example because its TTL was changed during the \
+                       backup; take a new backup";
 
 /// A table that has been exported.
 pub(crate) struct Exported {
@@ -170,7 +172,7 @@ impl TableReader {
 
     /// Takes the next batch. Dropping the future loses nothing.
     async fn read(&mut self, stream: &mut ChangeStream, cut: u64) -> Result<()> {
-        let batch = stream.next().await?;
+        let batch = stream.next().await.map_err(stream_failure)?;
         for event in batch.events {
             self.changes.add(Change::of(event, self.resume.table.partitioning())?, batch.coalesced, cut)?;
         }
@@ -188,6 +190,11 @@ impl TableReader {
     }
 }
 
+/// The SDK refuses a table that records no changes as an invalid argument, with advice that does not apply to a backup.
+fn stream_failure(error: undb_sdk::Error) -> Error {
+    if error.code() == ErrorCode::InvalidArgument { Error::Invalid(STOPPED.into()) } else { error.into() }
+}
+
 async fn within(patience: Duration, why: &str, work: impl Future<Output = Result<()>>) -> Result<()> {
     timeout(patience, work).await.unwrap_or_else(|_| Err(Error::Invalid(why.into())))
 }
@@ -195,6 +202,14 @@ async fn within(patience: Duration, why: &str, work: impl Future<Output = Result
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_lease_that_has_ended_is_not_reported_as_a_missing_setting() {
+        let untracked = undb_sdk::Error::InvalidArgument { message: "set `spec.changes: {}`".into() };
+        assert_eq!(stream_failure(untracked).to_string(), STOPPED);
+        let deleted = undb_sdk::Error::TableNotFound { table: "t".into() };
+        assert!(matches!(stream_failure(deleted), Error::Cluster(_)));
+    }
 
     #[test]
     fn only_a_coalesced_change_after_the_cut_loses_the_state_at_the_cut() {
