@@ -346,6 +346,15 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              consistent:
+                description: |-
+                  Whether all tables are one consistent cut, which has each transaction completely or not at all. If this is
+                  false, `message` says why.
+                type: boolean
+              consistentAt:
+                description: The time of the consistent cut.
+                format: date-time
+                type: string
               message:
                 description: Current progress or, after a failure, what to do.
                 type: string

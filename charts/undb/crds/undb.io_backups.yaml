@@ -282,6 +282,15 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              consistent:
+                description: |-
+                  Whether all tables are one consistent cut, which has each transaction completely or not at all. If this is
+                  false, `message` says why.
+                type: boolean
+              consistentAt:
+                description: The time of the consistent cut.
+                format: date-time
+                type: string
               controlPlane:
                 description: The ControlPlane that was backed up.
                 type: string
