@@ -340,7 +340,8 @@ impl Writer {
     fn retry_after_lock(self, command: Command, mut ticket: Ticket, mut holder: LockHolder) {
         ticket.counted = None;
         ticket.span.phase("lock");
-        self.inner.tasks.clone().spawn("kv locked write", async move {
+        let tasks = self.inner.tasks.clone();
+        tasks.spawn("kv locked write", async move {
             let Ticket { deadline, grows, overdraws_from, after_ms, .. } = ticket;
             let adjust = move |again: &mut Ticket| {
                 (again.grows, again.overdraws_from, again.after_ms) = (grows, overdraws_from, after_ms);

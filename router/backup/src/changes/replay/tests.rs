@@ -1,3 +1,5 @@
+//! Tests of the replay of followed changes.
+
 use super::super::segment::{Change, Name};
 use super::*;
 use crate::format::{Body, FORMAT_VERSION, TRANSACTIONS_VERSION};
