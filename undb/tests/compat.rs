@@ -11,6 +11,7 @@ mod sdk_b40cdce1;
 
 use crate::harness::roles::Roles;
 use crate::harness::{Dev, undb, until};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::Value;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -123,6 +124,20 @@ fn has_level_3(release: &str) -> bool {
     !["45de420", "4008654c"].contains(&release)
 }
 
+/// A graph proxy raises a graph's catalog to format 3, which only appends fields. Replaces such a record by its original.
+fn undo_catalog_migration(found: &mut Value, old: &Value) {
+    let catalog = |record: &Value| {
+        let value = BASE64_STANDARD.decode(record["value_base64"].as_str()?).ok()?;
+        let (format, fields) = value.strip_prefix(b"undb-graph")?.split_first()?;
+        (record["key"] == "g").then(|| (*format, fields.to_vec()))
+    };
+    if let (Some((3, fields)), Some((..3, old_fields))) = (catalog(found), catalog(old))
+        && fields.starts_with(&old_fields)
+    {
+        *found = old.clone();
+    }
+}
+
 /// Compares every record of every table with what the release read, except for the field `ignored`.
 fn assert_same_records(dev: &Dev, release: &str, fixture: &Path, ignored: Option<&str>) {
     let records = |lines: &str| records(lines, ignored);
@@ -132,7 +147,8 @@ fn assert_same_records(dev: &Dev, release: &str, fixture: &Path, ignored: Option
         let table = file.file_stem().expect("a name").to_string_lossy();
         let expected = records(&std::fs::read_to_string(&file).expect("text"));
         assert!(!expected.is_empty(), "the fixture of {release} has no records of {table}");
-        let found = records(&dev.good(&["kv", "scan", "--json", "--table", &table]));
+        let mut found = records(&dev.good(&["kv", "scan", "--json", "--table", &table]));
+        found.iter_mut().zip(&expected).for_each(|(found, old)| undo_catalog_migration(found, old));
         assert_eq!(found, expected, "table {table} of {release}");
     }
     if let Ok(request) = std::fs::read_to_string(fixture.join("graph/request.json")) {
