@@ -1,14 +1,49 @@
 //! Transactions whose home or participant fails, and messages that arrive late.
 
-use super::client::{Commit, add, caller, leader, number, settled, shard, two_shards, unfinished, writes};
+use super::client::{Commit, add, caller, number, settled, shard, two_shards, unfinished, writes};
 use super::gate::{Gate, Point};
-use crate::support::Cluster;
+use crate::support::{Cluster, PATIENCE};
+use futures::FutureExt;
+use futures::future::{BoxFuture, ready};
+use std::time::Instant;
 use undb_proto::v1::commit_response::Outcome;
 use undb_proto::v1::kv_response::Result as Answer;
 use undb_proto::v1::{self, ErrorCode};
 
 fn transfer(cluster: &Cluster, home: &v1::Shard, participant: &v1::Shard) -> Commit {
     Commit::new(cluster, vec![writes(home, vec![add("a", -1)]), writes(participant, vec![add("x", 1)])])
+}
+
+fn has_committed(answer: &Option<Result<Answer, v1::Error>>) -> bool {
+    matches!(answer, Some(Ok(Answer::Commit(response))) if response.outcome() == Outcome::Committed)
+}
+
+/// Sends a commit to the first `nodes` in turn until a step of it has reached the gate, because a busy machine causes
+/// elections. Returns the node that coordinates it, and that attempt.
+async fn stop_at_gate(
+    cluster: &Cluster,
+    nodes: usize,
+    commit: &Commit,
+    gate: &Gate,
+) -> (usize, BoxFuture<'static, Option<Result<Answer, v1::Error>>>) {
+    let began = Instant::now();
+    let mut node = 0;
+    loop {
+        let mut attempt =
+            commit.begin(cluster.nodes[node].store_id).map(|ended| ended.expect("no panic")).boxed();
+        let answer = tokio::select! {
+            biased;
+            () = gate.reached() => return (node, attempt),
+            answer = &mut attempt => answer,
+        };
+        if has_committed(&answer) {
+            gate.reached().await;
+            return (node, ready(answer).boxed());
+        }
+        assert!(began.elapsed() < PATIENCE, "the commit is still refused: {answer:?}");
+        cluster.control.next_heartbeat().await;
+        node = (node + 1) % nodes;
+    }
 }
 
 async fn crash_at(point: Point, victim: usize) {
@@ -62,19 +97,22 @@ async fn a_late_prepare_applies_nothing_and_its_lock_goes_without_a_client() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_next_leader_of_the_home_resolves_locks_without_the_control_plane() {
     let case = async |point: Point, expected: i64| {
-        let mut cluster = Cluster::start(3).await;
-        let (home, old) = (cluster.shard.clone(), cluster.leader().await);
-        let other = (old + 1) % 3;
-        let participant = shard(&cluster, (6, 22), ("", ""), &[other]).await;
+        let mut cluster = Cluster::start(4).await;
+        let home = shard(&cluster, (6, 21), ("", ""), &[0, 1, 2]).await;
+        let participant = shard(&cluster, (7, 22), ("", ""), &[3]).await;
         let gate = Gate::start(&cluster, &participant, point).await;
         cluster.control.state.lock().is_away = true;
-        transfer(&cluster, &home, &gate.shard).begin(cluster.nodes[old].store_id);
-        gate.reached().await;
+        let commit = transfer(&cluster, &home, &gate.shard);
+        let (old, attempt) = stop_at_gate(&cluster, 3, &commit, &gate).await;
+        // After an election, the step at the gate can be the Finish that aborts the first attempt.
+        if expected == 1 && !has_committed(&attempt.await) {
+            assert_eq!(commit.outcome().await, Ok(Outcome::Committed));
+        }
         cluster.crash(old, 1).await;
         assert_eq!(number(&cluster, &participant, "x").await, expected, "{point:?}");
         assert_eq!(number(&cluster, &home, "a").await, -expected, "{point:?}");
         gate.open();
-        settled(&cluster, other, &home).await;
+        settled(&cluster, (old + 1) % 3, &home).await;
     };
     tokio::join!(case(Point::AfterPrepare, 0), case(Point::BeforeFinish, 1));
 }
@@ -99,23 +137,33 @@ async fn a_home_that_stops_with_its_decision_proposed_reports_no_failure_and_abo
     let home = shard(&cluster, (6, 21), ("", "m"), &[0, 1]).await;
     let participant = shard(&cluster, (6, 22), ("m", ""), &[2]).await;
     let gate = Gate::start(&cluster, &participant, Point::AfterPrepare).await;
-    let (old, commit) = (leader(&cluster, &home).await, transfer(&cluster, &home, &gate.shard));
+    let commit = transfer(&cluster, &home, &gate.shard);
+    let (old, mut first) = stop_at_gate(&cluster, 2, &commit, &gate).await;
     let store = cluster.nodes[old].store_id;
-    let first = commit.begin(store);
-    gate.reached().await;
-    cluster.crash(1 - old, 1).await;
+    // This wakes the group and renews the lease, without which the leader would refuse to propose Decide.
+    let id = v1::RequestId { client: 1, ..commit.id };
+    caller(&cluster, &home).write(vec![add("b", 1)], Some(id)).await.expect("written");
+    cluster.nodes[1 - old].fs.crash(1);
     gate.open();
     let is_proposed =
         |report: &&v1::ReplicaReport| report.last_index > report.committed_index || !report.is_leader;
-    cluster.control.wait("Decide", |state| state.report(store, 21).filter(is_proposed).map(drop)).await;
+    let early_answer = tokio::select! {
+        () = cluster.control.wait("Decide", |state| state.report(store, 21).filter(is_proposed).map(drop)) => None,
+        answer = &mut first => Some(answer),
+    };
+    cluster.crash(1 - old, 1).await;
     cluster.crash(old, 2).await;
-    match first.await.expect("no panic") {
-        None => {}
-        Some(Err(error)) => {
-            let unknown = [ErrorCode::Ambiguous, ErrorCode::DeadlineExceeded, ErrorCode::NotLeader];
-            assert!(unknown.contains(&error.code()), "{error:?}");
-        }
-        Some(Ok(answer)) => assert!(!matches!(answer, Answer::Commit(_)), "{answer:?}"),
+    match early_answer {
+        // On a busy machine, the lease can have ended all the same.
+        Some(answer) => assert!(!has_committed(&answer), "{answer:?}"),
+        None => match first.await {
+            None => {}
+            Some(Err(error)) => {
+                let unknown = [ErrorCode::Ambiguous, ErrorCode::DeadlineExceeded, ErrorCode::NotLeader];
+                assert!(unknown.contains(&error.code()), "{error:?}");
+            }
+            Some(Ok(answer)) => assert!(!matches!(answer, Answer::Commit(_)), "{answer:?}"),
+        },
     }
     for i in 0..2 {
         cluster.up(i).await.expect("started");
