@@ -19,7 +19,7 @@ const EXAMPLES: &str = "\
 Examples:
   undb export --table orders orders.jsonl        `undb import orders.jsonl` reads it again
   undb export --prefix user: users.csv           for a spreadsheet
-  undb export dump.rdb                           a snapshot that Redis and Valkey load
+  undb export dump.rdb                           a file that Redis and Valkey load
   undb export --format csv | gzip > all.csv.gz
   undb export graph social.jsonl                 vertices, edges and indexes
 
@@ -40,7 +40,7 @@ pub struct Args {
     /// Output format [default: from the file extension, or else jsonl]
     #[arg(long, value_enum)]
     format: Option<Format>,
-    /// Export only keys with this prefix
+    /// Export only keys with this prefix, from a range table
     #[arg(long, value_name = "PREFIX")]
     prefix: Option<OsString>,
     /// Leave out keys that are stored under a Redis hash tag, instead of searching the whole table for them

@@ -68,7 +68,9 @@ pub async fn discard(mut rest: BodyDataStream) {
 
 /// A value above what one may hold.
 pub fn too_large() -> Refused {
-    let message = format!("a value holds at most {VALUE_BYTES_MAX} bytes");
+    let message = format!(
+        "the request body is too large; a value, a batch or a commit can have at most {VALUE_BYTES_MAX} bytes"
+    );
     Refused(Box::new(problem(StatusCode::PAYLOAD_TOO_LARGE, "TOO_LARGE", &message)))
 }
 
