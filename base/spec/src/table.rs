@@ -54,9 +54,9 @@ pub struct TableSpec {
     /// Records the table's changes, so that clients can read them as a stream. Default: changes are not recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changes: Option<ChangesSpec>,
-    /// When shards split. `UnlessHeld` (default) splits them automatically until an application uses a transaction
+    /// When shards split. `UnlessHeld` (default) splits them automatically until an application uses a batch
     /// over keys without a common hash tag. `Never` also refuses manual splits. `Always` splits regardless, after
-    /// which such transactions can fail.
+    /// which such batches can fail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub split_policy: Option<SplitPolicy>,
 

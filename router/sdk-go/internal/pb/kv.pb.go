@@ -4147,7 +4147,6 @@ type StepResponse struct {
 	Outcome       []byte                 `protobuf:"bytes,1,opt,name=outcome,proto3" json:"outcome,omitempty"`                       // Encoded as the outcomes of an entry.
 	IsPending     bool                   `protobuf:"varint,2,opt,name=is_pending,json=isPending,proto3" json:"is_pending,omitempty"` // Instead of an outcome, for Ask: the leader is still working on the attempt.
 	MustYield     bool                   `protobuf:"varint,3,opt,name=must_yield,json=mustYield,proto3" json:"must_yield,omitempty"` // Instead of an outcome, for Prepare: the attempt must release its locks, and begin again.
-	ClockMs       uint64                 `protobuf:"varint,4,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`       // As in TableClock.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4201,13 +4200,6 @@ func (x *StepResponse) GetMustYield() bool {
 		return x.MustYield
 	}
 	return false
-}
-
-func (x *StepResponse) GetClockMs() uint64 {
-	if x != nil {
-		return x.ClockMs
-	}
-	return 0
 }
 
 var File_undb_v1_kv_proto protoreflect.FileDescriptor
@@ -4542,14 +4534,13 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\acommand\x18\x02 \x01(\fR\acommand\x12.\n" +
 	"\x05parts\x18\x03 \x03(\v2\x18.undb.v1.TransactionPartR\x05parts\x12!\n" +
 	"\fspans_tables\x18\x04 \x01(\bR\vspansTables\x12\x19\n" +
-	"\bbegan_ms\x18\x05 \x01(\x04R\abeganMs\"\x81\x01\n" +
+	"\bbegan_ms\x18\x05 \x01(\x04R\abeganMs\"f\n" +
 	"\fStepResponse\x12\x18\n" +
 	"\aoutcome\x18\x01 \x01(\fR\aoutcome\x12\x1d\n" +
 	"\n" +
 	"is_pending\x18\x02 \x01(\bR\tisPending\x12\x1d\n" +
 	"\n" +
-	"must_yield\x18\x03 \x01(\bR\tmustYield\x12\x19\n" +
-	"\bclock_ms\x18\x04 \x01(\x04R\aclockMs*;\n" +
+	"must_yield\x18\x03 \x01(\bR\tmustYield*;\n" +
 	"\vConsistency\x12\x10\n" +
 	"\fLINEARIZABLE\x10\x00\x12\x11\n" +
 	"\rBOUNDED_STALE\x10\x01\x12\a\n" +

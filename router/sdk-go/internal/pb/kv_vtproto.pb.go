@@ -3836,11 +3836,6 @@ func (m *StepResponse) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
-	if m.ClockMs != 0 {
-		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.ClockMs))
-		i--
-		dAtA[i] = 0x20
-	}
 	if m.MustYield {
 		i--
 		if m.MustYield {
@@ -5502,9 +5497,6 @@ func (m *StepResponse) SizeVT() (n int) {
 	}
 	if m.MustYield {
 		n += 2
-	}
-	if m.ClockMs != 0 {
-		n += 1 + protohelpers.SizeOfVarint(uint64(m.ClockMs))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -14085,25 +14077,6 @@ func (m *StepResponse) UnmarshalVT(dAtA []byte) error {
 				}
 			}
 			m.MustYield = bool(v != 0)
-		case 4:
-			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field ClockMs", wireType)
-			}
-			m.ClockMs = 0
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				m.ClockMs |= uint64(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
