@@ -6,6 +6,7 @@ mod console;
 mod control;
 mod engines;
 mod forecast;
+mod graph_writes;
 mod hot_keys;
 mod planner;
 mod redis_load;
@@ -41,6 +42,7 @@ enum Command {
     Control(control::Args),
     Engines(engines::Args),
     Forecast(forecast::Args),
+    GraphWrites(graph_writes::Args),
     Growth(scale::growth::Args),
     HotKeys(hot_keys::Args),
     Instructions(scale::instructions::Args),
@@ -70,6 +72,7 @@ fn main() -> ExitCode {
         Command::Control(args) => in_directory(async |dir| control::run(args, dir).await),
         Command::Engines(args) => until_interrupted(engines::run(args)),
         Command::Forecast(args) => forecast::run(&args),
+        Command::GraphWrites(args) => in_directory(async |dir| graph_writes::run(args, dir).await),
         Command::Growth(args) => in_directory(async |dir| scale::growth::run(args, dir).await),
         Command::HotKeys(args) => in_directory(async |dir| hot_keys::run(args, dir).await),
         Command::Instructions(args) => in_directory(async |dir| scale::instructions::run(args, dir).await),

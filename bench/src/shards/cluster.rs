@@ -187,6 +187,11 @@ impl Cluster {
         Ok(self.processes.add_link().await?)
     }
 
+    /// Starts a graph proxy whose default table is `graph`, and returns its Bolt address.
+    pub async fn start_graph_proxy(&mut self, name: &str) -> Result<String> {
+        Ok(self.processes.add_graph(name, |_| {}).await?.bolt)
+    }
+
     /// Starts a proxy in `dir` that serves `table` as Redis database 0.
     pub async fn start_proxy(&self, table: &Table, dir: &Path) -> Result<Redis> {
         self.start_proxy_with(table, dir, DEFAULT_SETTINGS).await
