@@ -20,7 +20,7 @@ use undb_engine::transaction::Completion;
 use undb_proto::v1;
 
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
-/// A leader asks for the fate of a lock that it has held for this long.
+/// A leader asks for the fate of a lock that it has held for this long, and at once for one that an earlier leader left.
 const ASK_AFTER: Duration = Duration::from_secs(1);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A split or a merge keeps new transactions out for at most this long.
@@ -33,10 +33,13 @@ struct Watched {
     locks: HashMap<LockId, WatchedLock>,
     /// The stamp of the oldest commit record, and since when it has been the oldest.
     oldest_record: Option<(u64, Instant)>,
+    /// The replica did not lead at the last look.
+    was_follower: bool,
 }
 
 struct WatchedLock {
     since: Instant,
+    is_inherited: bool,
     /// The task that resolves the lock holds a clone.
     resolver: Arc<()>,
 }
@@ -115,7 +118,7 @@ impl Store {
                 let report = match all.filter(|_| open.group.leads()) {
                     Some(all) => self.look(&open, watched, all),
                     None => {
-                        *watched = Watched::default();
+                        *watched = Watched { was_follower: true, ..Watched::default() };
                         None
                     }
                 };
@@ -174,20 +177,23 @@ impl Store {
             watched.oldest_record = stamp.map(|stamp| (stamp, now));
         }
         let (mut before, mut oldest) = (std::mem::take(&mut watched.locks), None::<(Duration, Bytes)>);
+        let is_inherited = std::mem::take(&mut watched.was_follower);
         for lock in open.machine.shard().locks() {
-            let known = before
-                .remove(&lock.id)
-                .unwrap_or_else(|| WatchedLock { since: now, resolver: Arc::default() });
+            let known = before.remove(&lock.id).unwrap_or_else(|| WatchedLock {
+                since: now,
+                is_inherited,
+                resolver: Arc::default(),
+            });
             let (id, age) = (lock.id, now - known.since);
             if age >= ASK_AFTER {
                 oldest = oldest.max(Some((age, lock.attempt.home.clone())));
-                if Arc::strong_count(&known.resolver) == 1 {
-                    let (store, open, resolver) = (self.clone(), open.clone(), known.resolver.clone());
-                    self.spawn_until_closing("resolve lock", async move {
-                        // After a failure, the next look starts another task.
-                        let _is_resolved = store.resolve(&open, lock, resolver).await;
-                    });
-                }
+            }
+            if (age >= ASK_AFTER || known.is_inherited) && Arc::strong_count(&known.resolver) == 1 {
+                let (store, open, resolver) = (self.clone(), open.clone(), known.resolver.clone());
+                self.spawn_until_closing("resolve lock", async move {
+                    // After a failure, the next look starts another task.
+                    let _is_resolved = store.resolve(&open, lock, resolver).await;
+                });
             }
             watched.locks.insert(id, known);
         }
