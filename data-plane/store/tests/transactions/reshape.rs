@@ -1,8 +1,11 @@
-//! Transactions during splits and merges.
+//! Transactions during splits, merges and moves.
 
-use super::client::{Commit, add, at, leader, number, settled, shard, two_shards, unfinished, writes};
+use super::client::{
+    Commit, add, at, caller, leader, number, settled, shard, two_shards, unfinished, writes,
+};
 use super::gate::{Gate, Point};
-use crate::support::Cluster;
+use crate::support::caller::put;
+use crate::support::{Cluster, PATIENCE};
 use parking_lot::Mutex;
 use undb_proto::v1::commit_response::Outcome;
 use undb_proto::v1::reshape_request::Step;
@@ -60,6 +63,53 @@ async fn a_lock_is_resolved_by_the_present_owner_of_its_anchor() {
     gate.repeat_prepares().await;
     settled(&cluster, 1, &participant).await;
     assert_eq!(number(&cluster, &participant, "x").await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicas_that_are_copied_from_a_locked_shard_finish_its_transaction() {
+    let mut cluster = Cluster::start(4).await;
+    let home = shard(&cluster, (6, 21), ("", "m"), &[0]).await;
+    let mut participant = shard(&cluster, (6, 22), ("m", ""), &[1]).await;
+    let gate = Gate::start(&cluster, &participant, Point::BeforeFinish).await;
+    let value = vec![7; 4000];
+    let parts = vec![writes(&home, vec![add("a", 1)]), writes(&gate.shard, vec![put("x", value.clone())])];
+    Commit::new(&cluster, parts).begin(cluster.nodes[0].store_id);
+    gate.reached().await;
+    // The transaction has committed, and its lock stays while the home is down.
+    cluster.crash(0, 0).await;
+
+    for i in [2, 3] {
+        let (replica_id, store_id) = (2200 + i as u64, cluster.nodes[i].store_id);
+        let (shard, table) = (Some(participant.clone()), Some(cluster.table.clone()));
+        let authority = cluster.authority(store_id);
+        let request = v1::CreateReplicaRequest { authority, shard, replica_id, table, ..Default::default() };
+        assert_eq!(
+            cluster.admin(i).create_replica(request).await.expect("an answer").into_inner().error,
+            None
+        );
+        participant.replicas.push(v1::Replica { replica_id, store_id, role: v1::Role::Voter as i32 });
+    }
+    let began = std::time::Instant::now();
+    participant = loop {
+        let i = leader(&cluster, &participant).await;
+        let (authority, replicas) =
+            (cluster.authority(cluster.nodes[i].store_id), participant.replicas.clone());
+        let request = v1::ChangeMembersRequest { authority, shard_id: 22, expected: None, replicas };
+        let answer = cluster.admin(i).change_members(request).await.expect("an answer").into_inner();
+        let Some(error) = answer.error else { break answer.shard.expect("the new members") };
+        assert!(began.elapsed() < PATIENCE, "the members do not change: {error:?}");
+        cluster.control.next_heartbeat().await;
+    };
+
+    // The replica that prepared the part is lost, so only the copies have its value.
+    assert!(unfinished(&cluster, 1, &participant).await.is_some());
+    cluster.crash(1, 0).await;
+    cluster.up(0).await.expect("started");
+    let record = caller(&cluster, &participant).get("x").await;
+    assert_eq!(record.map(|record| record.value), Some(value.into()));
+    assert_eq!(number(&cluster, &home, "a").await, 1);
+    settled(&cluster, 2, &participant).await;
+    settled(&cluster, 3, &participant).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -8,6 +8,7 @@ use undb_proto::v1::commit_response::Outcome;
 use undb_proto::v1::kv_request::Op;
 use undb_proto::v1::kv_response::Result as Answer;
 use undb_proto::v1::{self, Consistency, ErrorCode};
+use undb_rows::{Plan, encode_plans, unpack};
 
 /// Sends one attempt with a short deadline to a shard with one replica.
 pub async fn hasty(cluster: &Cluster, shard: &v1::Shard, op: Op) -> Result<Answer, ErrorCode> {
@@ -61,6 +62,35 @@ async fn plain_requests_wait_for_locks_and_are_never_left_in_doubt() {
     };
     let (written, ()) = tokio::join!(patient.write(vec![add("x", 100)], None), release);
     assert_eq!(written.expect("written").results[0].number, 111);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_query_waits_for_the_locks_in_its_range() {
+    let (cluster, home, participant) = two_shards().await;
+    let gate = Gate::start(&cluster, &participant, Point::AfterPrepare).await;
+    let parts = vec![writes(&home, vec![add("a", 1)]), writes(&gate.shard, vec![add("x", 1)])];
+    let commit = Commit::new(&cluster, parts);
+    commit.begin(cluster.nodes[0].store_id);
+    gate.reached().await;
+
+    let rows = async |start: &str| {
+        let ranges = vec![v1::QueryRange { start: at(start), ..Default::default() }];
+        let parts = vec![v1::QueryPart { shard_id: participant.shard_id, epoch: participant.epoch, ranges }];
+        let plans = encode_plans(&[Plan::default()]).expect("small");
+        let query = v1::QueryRequest { plans, parts, ..Default::default() };
+        let Answer::Query(answer) = hasty(&cluster, &participant, Op::Query(query)).await? else {
+            panic!("another answer")
+        };
+        match &answer.parts[0].error {
+            Some(error) => Err(error.code()),
+            None => Ok(unpack(&answer.parts[0].ranges[0].rows).expect("rows").len()),
+        }
+    };
+    assert_eq!(tokio::join!(rows("m"), rows("y")), (Err(ErrorCode::ServerBusy), Ok(0)));
+    gate.open();
+    assert_eq!(commit.outcome().await, Ok(Outcome::Committed));
+    settled(&cluster, 1, &participant).await;
+    assert_eq!(rows("m").await, Ok(1));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
