@@ -25,6 +25,8 @@ const LARGE_VALUES_PER_SECOND: u64 = 1000;
 const LARGE_WRITERS: usize = 16;
 /// The operations take turns of this length, so that a drift of the machine's speed affects all alike.
 const TURN: Duration = Duration::from_millis(500);
+/// Lets the work that follows a reply end before the next operation begins.
+const PAUSE: Duration = Duration::from_millis(3);
 const STILL_PATIENCE: Duration = Duration::from_secs(60);
 const ACCOUNT_PREFIX: &str = "account-";
 
@@ -104,6 +106,8 @@ struct Workload<'a> {
     etcd: Option<&'a Etcd>,
     /// Every write has a new sort key, so that only transfers can wait for a lock.
     written: Cell<u64>,
+    /// How long a client waits between its operations.
+    pause: Option<Duration>,
 }
 
 fn balance(value: Option<&Bytes>) -> Result<i64> {
@@ -122,6 +126,7 @@ impl<'a> Workload<'a> {
             accounts: args.accounts,
             etcd,
             written: 0.into(),
+            pause: None,
         }
     }
 
@@ -225,6 +230,9 @@ impl<'a> Workload<'a> {
                 let called = Instant::now();
                 self.run(operation).await?;
                 latencies.push(called.elapsed());
+                if let Some(pause) = self.pause {
+                    tokio::time::sleep(pause).await;
+                }
             }
             Result::<_>::Ok(latencies)
         };
@@ -325,9 +333,13 @@ async fn measure_speed(args: &Args, cluster: &Cluster, dir: &Path, figures: &mut
     let (few, many) = (cluster.table(2).await?, cluster.table(SHARDS).await?);
     cluster.wait_balanced().await?;
     say("measuring latencies");
-    let tallies = compare(args, cluster, &Workload::new(args, cluster, few, etcd.as_ref()), 1).await?;
+    let mut workload = Workload::new(args, cluster, few, etcd.as_ref());
+    let tallies = compare(args, cluster, &workload, 1).await?;
     report(figures, "median latency, ms", &tallies, 2, |tally| tally.latency_ms(0.5));
     report(figures, "p99 latency, ms", &tallies, 2, |tally| tally.latency_ms(0.99));
+    workload.pause = Some(PAUSE);
+    let tallies = compare(args, cluster, &workload, 1).await?;
+    report(figures, "median latency with pauses, ms", &tallies, 2, |tally| tally.latency_ms(0.5));
     say("measuring rates");
     let tallies =
         compare(args, cluster, &Workload::new(args, cluster, many, etcd.as_ref()), args.clients).await?;
