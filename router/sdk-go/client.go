@@ -32,6 +32,7 @@ type Client struct {
 	sites           []*otherSite
 	tablesChanged   chan struct{}
 	warnOfUnsetSpan sync.Once
+	changeCalls     changeCalls
 
 	mu       sync.RWMutex
 	tables   map[string]*liveRoute

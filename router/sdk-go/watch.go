@@ -112,6 +112,9 @@ func (t *Table) openParts(ctx context.Context, options *WatchOptions, saved posi
 		if err != nil {
 			return nil, err
 		}
+		if shard.stream.GetIsFull() && !t.live.client.changeCalls.isOpen(shard.header.GetStoreId()) {
+			return nil, newError(pb.ErrorCode_SERVER_BUSY, "a store has too many clients that read changes; close some, or watch through a proxy")
+		}
 		first, err := options.firstPositions(saved.within(shard.bounds), shard.stream)
 		if err != nil {
 			return nil, err
@@ -126,8 +129,6 @@ func (t *Table) openParts(ctx context.Context, options *WatchOptions, saved posi
 func (o *WatchOptions) firstPositions(first positions, stream *pb.ChangeBounds) (positions, error) {
 	clock, fromMs := stream.GetClock(), uint64(max(o.From.UnixMilli(), 0))
 	switch {
-	case stream.GetIsFull():
-		return first, newError(pb.ErrorCode_SERVER_BUSY, "a store has too many readers of changes; close some")
 	case fromMs > clock>>positionTimeShift+clockSkewMsMax:
 		return first, invalid("the start time of a watch is in the future")
 	case !o.From.IsZero():

@@ -2,11 +2,6 @@ package undb
 
 import (
 	"context"
-	"errors"
-	"sync"
-	"time"
-
-	"google.golang.org/grpc"
 
 	"undb.io/sdk-go/internal/keys"
 	"undb.io/sdk-go/internal/pb"
@@ -25,7 +20,8 @@ var eventTypes = map[pb.ChangeEvent_Kind]EventType{
 	pb.ChangeEvent_KIND_SET_EXPIRY: EventSetExpiry,
 }
 
-// Watcher is an open stream of changes. One goroutine at a time may use it. A watcher that is not read costs the stores no disk.
+// Watcher is an open stream of changes. One goroutine at a time may use it. A watcher that is not read costs the stores no
+// disk space, and does not delay other watchers.
 type Watcher struct {
 	table    *Table
 	tableID  uint64
@@ -61,9 +57,8 @@ type feed struct {
 	cancel context.CancelFunc
 	parts  map[uint64]*part
 	// stream is set, or stays nil after a failure, before opened is closed.
-	opened  chan struct{}
-	stream  grpc.ClientStream
-	sending sync.Mutex
+	opened chan struct{}
+	stream *changeStream
 }
 
 func newWatcher(table *Table, tableID uint64, selected selection, parts []*part) *Watcher {
@@ -157,16 +152,16 @@ func (w *Watcher) subscribe(p *part) {
 		ClusterId: asked.GetClusterId(), Incarnation: asked.GetIncarnation(),
 		TableId: asked.GetTableId(), ShardId: asked.GetShardId(), Epoch: asked.GetEpoch(), StoreId: asked.GetStoreId(),
 	}
+	// The call may have been opened for another table.
+	if held := w.table.live.client.login.held(w.table.Name()); held != nil {
+		header.Ticket = held.signed
+	}
 	w.nextID++
 	f, request := w.feed(header.GetStoreId(), p.shard.address), &pb.ChangesRequest{Id: w.nextID, Header: header, Positions: own.toWire()}
 	f.parts[w.nextID] = p
 	go func() {
-		<-f.opened
-		f.sending.Lock()
-		defer f.sending.Unlock()
-		if f.stream != nil {
-			// A failure ends the stream, and the receiver reports it.
-			_ = f.stream.SendMsg(request)
+		if <-f.opened; f.stream != nil {
+			f.stream.send(request)
 		}
 	}()
 }
@@ -177,11 +172,12 @@ func (w *Watcher) feed(store uint64, address string) *feed {
 		f := &feed{store: store, cancel: cancel, parts: map[uint64]*part{}, opened: make(chan struct{})}
 		w.feeds[store] = f
 		go func() {
-			f.stream = w.open(ctx, address)
+			f.stream = w.table.openChangeStream(ctx, store, address)
 			close(f.opened)
 			for f.stream != nil {
-				response := &pb.ChangesResponse{}
-				if f.stream.RecvMsg(response) != nil {
+				response := f.stream.receive(ctx)
+				if response == nil {
+					f.stream.close()
 					break
 				}
 				w.post(func() error { return w.accept(f, response) })
@@ -193,21 +189,6 @@ func (w *Watcher) feed(store uint64, address string) *feed {
 		}()
 	}
 	return w.feeds[store]
-}
-
-// open returns nil after a failure. A lasting cause is reported when the parts are located again.
-func (w *Watcher) open(ctx context.Context, address string) grpc.ClientStream {
-	client, name := w.table.live.client, w.table.Name()
-	shown := client.login.held(name)
-	token, err := client.bearer(shown)
-	if err != nil {
-		return nil
-	}
-	stream, _, err := client.config.openStream(ctx, address, "/undb.v1.Changes/Read", token, nil)
-	if errors.Is(err, ErrUnauthenticated) {
-		_, _ = client.login.ticket(ctx, time.Now().Add(controlTimeout), name, shown)
-	}
-	return stream
 }
 
 func (w *Watcher) disconnect(f *feed) {
@@ -261,7 +242,7 @@ func (w *Watcher) endSubscription(f *feed, id uint64, refusal *pb.Error) error {
 		return cursorExpired(refusal.GetWatermarkMs())
 	case code == pb.ErrorCode_INVALID_ARGUMENT:
 		return fromWire(refusal)
-	// A stream keeps the ticket with which it was opened.
+	// A call that is not shared keeps the ticket with which it was opened.
 	case code == pb.ErrorCode_UNAUTHENTICATED || code == pb.ErrorCode_PERMISSION_DENIED || len(f.parts) == 1:
 		w.disconnect(f)
 	default:
