@@ -1,54 +1,18 @@
 //! Where the keys of Redis lie in a table, so that those with one hash tag share a shard for ever.
 //!
-//! ```text
-//! key without a tag     (key, S)
-//! key with the tag T    (T, 02 escaped(key) 00 01 S)
-//! ```
-//! The tag is what stands between the first `{` and the next `}`, as in Redis Cluster. S is what the
-//! commands keep under a key (see `command::model`): empty for a string, 01... for a field of a hash. Tables
-//! that were made before this have every key in the first form, and keep it.
+//! `undb_sdk::hash_tags` defines the stored form of a key. The sort key is what the commands keep under a key (see
+//! `command::model`): empty for a string, 01... for a field of a hash. Tables from before hash tags store every key under its
+//! own name.
 
 use crate::Failure;
 use crate::keyspace::{Answer, CheckedKeys, Fields, Found, Keyspace, Scope, Turn, Walk, Walked};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::sync::Arc;
-use undb_sdk::{Batch, Check, Key, Mutation, Partitioning, Record, TurnMode, WriteOutcome};
-use undb_types::{Feature, decode_key, encode_key};
+use undb_sdk::{Batch, Check, Key, Mutation, Record, TurnMode, WriteOutcome};
+use undb_types::Feature;
 
-const TAGGED: u8 = 2;
-
-/// What decides where a key lies: its hash tag, or all of it.
-pub fn slot(key: &[u8]) -> &[u8] {
-    let tag = key.iter().position(|b| *b == b'{').and_then(|open| {
-        let rest = &key[open + 1..];
-        rest.iter().position(|b| *b == b'}').map(|close| &rest[..close])
-    });
-    tag.filter(|tag| !tag.is_empty()).unwrap_or(key)
-}
-
-fn inner(key: &Bytes, sort: &[u8]) -> Bytes {
-    [&[TAGGED], &encode_key(Partitioning::Range, key, sort)[..]].concat().into()
-}
-
-/// The key of the table for a key of the commands.
-pub fn placed(key: Key) -> Key {
-    let slot = slot(&key.hash);
-    if slot.len() == key.hash.len() {
-        return key;
-    }
-    Key::new(key.hash.slice_ref(slot), inner(&key.hash, &key.sort))
-}
-
-/// The key of the commands for a key of the table.
-pub fn named(key: Key) -> Key {
-    let Some((&TAGGED, rest)) = key.sort.split_first() else { return key };
-    match decode_key(Partitioning::Range, rest) {
-        Ok((name, sort)) if name != key.hash && slot(&name) == key.hash => Key::new(name, sort),
-        // Somebody uses the table through the SDK too.
-        _ => key,
-    }
-}
+pub use undb_sdk::hash_tags::{named, placed, slot};
 
 /// A table with hash tags.
 pub struct Tagged(pub Arc<dyn Keyspace>);
@@ -193,7 +157,7 @@ mod tests {
 
     #[test]
     fn what_others_put_into_the_table_keeps_its_key() {
-        for key in [Key::new("a", "\u{2}b"), Key::new("a", inner(&"{b}".into(), b"")), Key::new("a", "\u{2}")]
+        for key in [Key::new("a", "\u{2}b"), Key::new("a", placed("{b}".into()).sort), Key::new("a", "\u{2}")]
         {
             assert_eq!(named(key.clone()), key);
         }

@@ -83,6 +83,8 @@ mod export;
 mod gateway;
 #[doc(hidden)] // For routers, access and proxies.
 pub mod groups;
+#[doc(hidden)] // For proxies.
+pub mod hash_tags;
 mod intercept;
 mod invoke;
 mod level;

@@ -40,7 +40,8 @@ impl Table {
             return futures::future::join_all(keys.into_iter().map(|key| self.get(key))).await;
         }
         let partitioning = self.partitioning();
-        let keys: Vec<Result<Bytes>> = keys.into_iter().map(|key| key.into().encode(partitioning)).collect();
+        let keys: Vec<Result<Bytes>> =
+            keys.into_iter().map(|key| self.stored_key(key).encode(partitioning)).collect();
         let valid: Vec<Bytes> = keys.iter().flatten().cloned().collect();
         let own = self.own_writes(self.core.options.timeouts.read);
         if own.is_some_and(|own| !own.is_independent(&Touched::keys(&valid))) {
@@ -75,11 +76,13 @@ impl Table {
         wanted: ValueWanted,
     ) -> Result<(Vec<Option<Record>>, bool)> {
         if let Some(gateway) = self.through_gateway() {
-            return gateway.multi_get(keys.into_iter().map(Into::into).collect(), wanted).await;
+            return gateway
+                .multi_get(keys.into_iter().map(|key| self.stored_key(key)).collect(), wanted)
+                .await;
         }
         let partitioning = self.partitioning();
         let keys: Vec<Bytes> =
-            keys.into_iter().map(|k| k.into().encode(partitioning)).collect::<Result<_>>()?;
+            keys.into_iter().map(|k| self.stored_key(k).encode(partitioning)).collect::<Result<_>>()?;
         let redirect = self.redirect_read(|| Touched::keys(&keys)).await?;
         explained(&redirect, redirect.as_ref().unwrap_or(self).read_encoded(keys, wanted).await)
     }
@@ -169,8 +172,9 @@ impl Table {
         &self,
         mutations: impl IntoIterator<Item = Mutation>,
     ) -> Vec<Result<WriteOutcome>> {
+        let mutations: Vec<Mutation> = mutations.into_iter().map(|one| self.stored_mutation(one)).collect();
         if let Some(gateway) = self.through_gateway() {
-            return gateway.mutate_many(mutations.into_iter().collect()).await;
+            return gateway.mutate_many(mutations).await;
         }
         let partitioning = self.partitioning();
         let mut results: Vec<Option<Result<WriteOutcome>>> = Vec::new();

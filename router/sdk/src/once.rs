@@ -51,7 +51,7 @@ impl Table {
         id: RequestId,
         link_term: Option<u64>,
     ) -> Result<WriteOutcome, OnceError> {
-        let mutations = batch.encode(self.partitioning())?;
+        let mutations = self.stored_batch(batch).encode(self.partitioning())?;
         let (deadline, mut sites) = (Instant::now() + self.core.options.timeouts.write, self.sites);
         let own = self.own_writes(self.core.options.timeouts.write);
         if let Some(own) = &own {

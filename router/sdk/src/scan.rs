@@ -6,10 +6,13 @@ use std::collections::VecDeque;
 use undb_proto::v1::{self, kv_request, kv_response};
 use undb_types::{KeyRange, Partitioning, decode_key, encode_key, key_prefix, prefix_end};
 
+use crate::hash_tags::{Coverage, Selection};
 use crate::invoke::{Anchor, Unanswered};
 use crate::own_writes::{Touched, explained};
 use crate::table::{smaller_end, unfit};
 use crate::{Check, Error, ErrorCode, Key, Record, Result, Table};
+
+type Page = Vec<(Key, Record)>;
 
 /// A stretch of a table's keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,13 +72,23 @@ pub struct ScanOptions {
     pub(crate) keys_only: bool,
     pub(crate) page_len: u32,
     pub(crate) page_bytes: u32,
+    /// How many more records the scan may return.
+    pub(crate) limit: usize,
     resume: Option<Bytes>,
 }
 
 impl ScanOptions {
     /// Over a span.
     pub fn over(span: Span) -> Self {
-        Self { span, reverse: false, keys_only: false, page_len: 1000, page_bytes: 1 << 20, resume: None }
+        Self {
+            span,
+            reverse: false,
+            keys_only: false,
+            page_len: 1000,
+            page_bytes: 1 << 20,
+            limit: usize::MAX,
+            resume: None,
+        }
     }
 
     /// Over everything.
@@ -97,6 +110,12 @@ impl ScanOptions {
     /// Without values.
     pub fn keys_only(mut self) -> Self {
         self.keys_only = true;
+        self
+    }
+
+    /// Ends the scan after this many records. [`Scan::cursor`] then continues after them.
+    pub fn limit(mut self, records: usize) -> Self {
+        self.limit = records;
         self
     }
 
@@ -128,23 +147,27 @@ pub struct Scan {
     pub(crate) left: Option<KeyRange>,
     /// The range comes from the span of `options`, so that a gateway can serve it.
     is_of_span: bool,
+    /// It is set for a tagged table. The span of `options` then has the stored keys.
+    pub(crate) selection: Option<Selection>,
     buffer: VecDeque<(Key, Record)>,
 }
 
 impl Scan {
     pub(crate) fn new(table: Table, options: ScanOptions) -> Result<Self> {
+        let (span, selection) = table.select(options.span);
+        let options = ScanOptions { span, ..options };
         let mut range = options.span.encode(table.partitioning())?;
         if let Some(cursor) = options.resume.clone() {
             let bound = if options.reverse { &mut range.end } else { &mut range.start };
             *bound = cursor;
         }
-        Ok(Self { is_of_span: true, ..Self::within(table, options, range) })
+        Ok(Self { is_of_span: true, selection, ..Self::within(table, options, range) })
     }
 
     /// Over these encoded keys, whatever the span of `options`.
     pub(crate) fn within(table: Table, options: ScanOptions, range: KeyRange) -> Self {
         let left = (!range.is_empty()).then_some(range);
-        Self { table, options, left, is_of_span: false, buffer: VecDeque::new() }
+        Self { table, options, left, is_of_span: false, selection: None, buffer: VecDeque::new() }
     }
 
     /// Where the next page begins, for [`ScanOptions::resume`]; `None`: there is none.
@@ -153,45 +176,123 @@ impl Scan {
         Some(if self.options.reverse { left.end.clone() } else { left.start.clone() })
     }
 
-    /// The next page, which may be empty in the middle of a scan; `None`: the span is exhausted.
+    /// The next page, which may be empty in the middle of a scan; `None`: the span is exhausted, or the limit is reached.
     pub async fn next_page(&mut self) -> Result<Option<Vec<(Key, Record)>>> {
-        let Some(left) = self.left.clone() else { return Ok(None) };
-        if let Some(gateway) = self.table.through_gateway().filter(|_| self.is_of_span) {
-            let (records, next) = gateway.scan_page(&self.options, self.cursor().unwrap_or_default()).await?;
-            self.left = after(&left, &KeyRange::all(), &next, self.options.reverse);
-            return Ok(Some(records));
+        let Some(left) = self.left.clone().filter(|_| self.options.limit > 0) else { return Ok(None) };
+        let options = self.page_options();
+        let (page, left_after) = match self.table.through_gateway().filter(|_| self.is_of_span) {
+            Some(gateway) => {
+                let (records, next) = gateway.scan_page(&options, self.cursor().unwrap_or_default()).await?;
+                (records, after(&left, &KeyRange::all(), &next, options.reverse))
+            }
+            None => {
+                let (page, left_after) = Self::read_page(&self.table, &options, &left, false).await?;
+                (keyed(self.table.partitioning(), page.records), left_after)
+            }
+        };
+        let (mut page, left_after) = self.selected(page, left_after)?;
+        if self.needs_values() && !page.is_empty() {
+            let names: Vec<Key> = page.into_iter().map(|(name, _)| name).collect();
+            let records = Box::pin(self.table.get_many(names.clone())).await?;
+            page =
+                names.into_iter().zip(records).filter_map(|(name, record)| Some((name, record?))).collect();
         }
-        let (page, left) = self.read_page(&self.table, &left, false).await?;
-        self.left = left;
-        Ok(Some(keyed(self.table.partitioning(), page.records)))
+        self.advance(page.len(), left_after);
+        Ok(Some(page))
     }
 
     /// Like [`Scan::next_page`], with a check of all keys that the page has passed, even if it has no records. The read is
     /// linearizable and at the primary site, whatever the table's handle says.
     pub async fn next_page_checked(&mut self) -> Result<Option<(Vec<(Key, Record)>, Check)>> {
-        let Some(left) = self.left.clone() else { return Ok(None) };
-        let table = self.table.for_transaction();
-        if let Some(gateway) = table.through_gateway().filter(|_| self.is_of_span) {
-            let cursor = self.cursor().unwrap_or_default();
-            let (records, next, check) = gateway.scan_page_checked(&self.options, cursor).await?;
-            self.left = after(&left, &KeyRange::all(), &next, self.options.reverse);
-            return Ok(Some((records, check)));
+        self.refuse_search()?;
+        let Some(left) = self.left.clone().filter(|_| self.options.limit > 0) else { return Ok(None) };
+        let (table, options) = (self.table.for_transaction(), self.page_options());
+        let (page, left_after, check) = match table.through_gateway().filter(|_| self.is_of_span) {
+            Some(gateway) => {
+                let cursor = self.cursor().unwrap_or_default();
+                let (records, next, check) = gateway.scan_page_checked(&options, cursor).await?;
+                (records, after(&left, &KeyRange::all(), &next, options.reverse), check)
+            }
+            None => {
+                let (table_id, link_term) = (table.id(), table.link_term());
+                let (page, left_after) = Self::read_page(&table, &options, &left, true).await?;
+                let check = Check::new(table_id, link_term, page.check.ok_or_else(Check::unsupported)?);
+                (keyed(table.partitioning(), page.records), left_after, check)
+            }
+        };
+        let (page, left_after) = self.selected(page, left_after)?;
+        self.advance(page.len(), left_after);
+        Ok(Some((page, check)))
+    }
+
+    fn coverage(&self) -> Coverage {
+        self.selection.as_ref().map_or(Coverage::Exact, |selection| selection.coverage)
+    }
+
+    /// A search reads only keys, because few of them match. The values of the matches are read afterwards.
+    fn needs_values(&self) -> bool {
+        self.coverage() == Coverage::Search && !self.options.keys_only
+    }
+
+    pub(crate) fn refuse_search(&self) -> Result<()> {
+        if self.coverage() != Coverage::Search {
+            return Ok(());
         }
-        let (table_id, link_term) = (table.id(), table.link_term());
-        let (page, left) = self.read_page(&table, &left, true).await?;
-        let check = Check::new(table_id, link_term, page.check.ok_or_else(Check::unsupported)?);
-        self.left = left;
-        Ok(Some((keyed(table.partitioning(), page.records), check)))
+        let message = "keys with hash tags can be anywhere, so this scan would make the transaction depend on the whole \
+                       table; scan one key, or a prefix with a whole tag";
+        Err(Error::Rejected { code: ErrorCode::NotSupported, message: message.into() })
+    }
+
+    /// Returns the most records that the next page may have.
+    fn page_len(&self) -> usize {
+        self.options.limit.min(self.options.page_len as usize)
+    }
+
+    /// Returns the options of the next request.
+    fn page_options(&self) -> ScanOptions {
+        let options = self.options.clone();
+        match self.coverage() {
+            Coverage::Exact => options.page_len(self.page_len() as u32),
+            Coverage::Mixed => options,
+            Coverage::Search => options.page_len(u32::MAX).keys_only(),
+        }
+    }
+
+    /// Reduces a page of a tagged table to the selected records that fit a page. Also returns what is left after them.
+    fn selected(&self, mut page: Page, left_after: Option<KeyRange>) -> Result<(Page, Option<KeyRange>)> {
+        let (Some(selection), Some(left)) = (&self.selection, &self.left) else {
+            return Ok((page, left_after));
+        };
+        selection.filter_records(&mut page);
+        let mut bytes = 0;
+        let fits = |(_, record): &&(Key, Record)| {
+            let has_room = !self.needs_values() || bytes < u64::from(self.options.page_bytes);
+            bytes += u64::from(record.value_len);
+            has_room
+        };
+        let len = page.iter().take(self.page_len()).take_while(fits).count();
+        if len == page.len() {
+            return Ok((page, left_after));
+        }
+        page.truncate(len);
+        // The limit and the sizes of a page are at least 1, so it has a last record.
+        let last = self.table.stored_key(&page[len - 1].0).encode(self.table.partitioning())?;
+        let next = if self.options.reverse { last } else { [&last[..], &[0]].concat().into() };
+        Ok((page, after(left, &KeyRange::all(), &next, self.options.reverse)))
+    }
+
+    fn advance(&mut self, records: usize, left: Option<KeyRange>) {
+        (self.options.limit, self.left) = (self.options.limit.saturating_sub(records), left);
     }
 
     /// Reads the first page of `left` from a store, and also returns what is left after it.
     async fn read_page(
-        &self,
         table: &Table,
+        options: &ScanOptions,
         left: &KeyRange,
         wants_check: bool,
     ) -> Result<(v1::ScanResponse, Option<KeyRange>)> {
-        let anchor = match self.options.reverse {
+        let anchor = match options.reverse {
             false => Anchor::At(left.start.clone()),
             true => Anchor::Before(left.end.clone()),
         };
@@ -206,10 +307,10 @@ impl Scan {
             let range = left.intersect(&shard.range).intersect(&window);
             Some(kv_request::Op::Scan(v1::ScanRequest {
                 range: Some(range.into()),
-                reverse: self.options.reverse,
-                limit: self.options.page_len,
-                max_bytes: self.options.page_bytes,
-                keys_only: self.options.keys_only,
+                reverse: options.reverse,
+                limit: options.page_len,
+                max_bytes: options.page_bytes,
+                keys_only: options.keys_only,
                 wants_check,
                 ..Default::default()
             }))
@@ -218,7 +319,7 @@ impl Scan {
         let answer = explained(&redirect, answer.map_err(Unanswered::into_error))?;
         let (kv_response::Result::Scan(page), shard) = answer else { return Err(unfit()) };
         // By the shard that answered: after a split it is not the one that was asked first.
-        let left = after(left, &shard.range.intersect(&window), &page.next, self.options.reverse);
+        let left = after(left, &shard.range.intersect(&window), &page.next, options.reverse);
         Ok((page, left))
     }
 

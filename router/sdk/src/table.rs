@@ -8,6 +8,7 @@ use undb_proto::v1::{self, kv_request, kv_response};
 use undb_types::{Partitioning, ShardId};
 
 use crate::client::Core;
+use crate::hash_tags::Coverage;
 use crate::invoke::{Anchor, Call, Unanswered};
 use crate::op::Change;
 use crate::own_writes::{OwnWrites, Touched, explained};
@@ -30,6 +31,8 @@ pub struct Table {
     pub(crate) restore_fence: u64,
     pub(crate) is_causal: bool,
     pub(crate) omits_versions: bool,
+    /// Its calls take and return the key names of Redis and HTTP.
+    pub(crate) uses_tags: bool,
     /// The turn that its writes carry.
     pub(crate) turn: Option<Arc<TurnState>>,
 }
@@ -63,6 +66,7 @@ impl Table {
             restore_fence: 0,
             is_causal: false,
             omits_versions: false,
+            uses_tags: false,
             turn: None,
             sites: v1::SiteRule::Writable,
         }
@@ -110,6 +114,7 @@ impl Table {
     /// True when both keys lie in one shard now, so that a batch on them is atomic. Through a gateway, this is known only of
     /// keys with the same hash key.
     pub fn same_shard(&self, a: &Key, b: &Key) -> bool {
+        let (a, b) = (&self.stored_key(a), &self.stored_key(b));
         if self.through_gateway().is_some() {
             return a.hash == b.hash;
         }
@@ -120,12 +125,12 @@ impl Table {
 
     /// The record at `key`.
     pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Record>> {
-        self.get_one(key.into(), ValueWanted::Yes).await
+        self.get_one(self.stored_key(key), ValueWanted::Yes).await
     }
 
     /// Version, expiry, kind and length of the record at `key`, without its value.
     pub async fn meta(&self, key: impl Into<Key>) -> Result<Option<Record>> {
-        self.get_one(key.into(), ValueWanted::No).await
+        self.get_one(self.stored_key(key), ValueWanted::No).await
     }
 
     async fn get_one(&self, key: Key, wanted: ValueWanted) -> Result<Option<Record>> {
@@ -224,6 +229,7 @@ impl Table {
     ///
     /// All its keys must lie in one shard; keys with one hash key always do.
     pub async fn write(&self, batch: Batch) -> Result<WriteOutcome> {
+        let batch = self.stored_batch(batch);
         if let Some(gateway) = self.through_gateway() {
             return gateway.write(batch).await;
         }
@@ -233,6 +239,7 @@ impl Table {
     /// Like [`write`](Self::write), with the higher limit of a Redis transaction. A gateway keeps the usual limit.
     #[doc(hidden)]
     pub async fn write_large(&self, batch: Batch) -> Result<WriteOutcome> {
+        let batch = self.stored_batch(batch);
         if let Some(gateway) = self.through_gateway() {
             return gateway.write(batch).await;
         }
@@ -325,6 +332,12 @@ impl Table {
     /// Removes all records of a span, shard by shard and in steps of at most 1,000: not atomic as a whole.
     /// Returns how many were removed; after an error some may be.
     pub async fn delete_range(&self, span: Span) -> Result<u64> {
+        let span = match self.select(span.clone()) {
+            (_, Some(selection)) if selection.coverage != Coverage::Exact => {
+                return self.delete_each(span).await;
+            }
+            (stored, _) => stored,
+        };
         let range = span.encode(self.partitioning())?;
         if let Some(gateway) = self.through_gateway() {
             return gateway.delete_range(&span).await;

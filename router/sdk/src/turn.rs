@@ -77,7 +77,10 @@ impl Table {
     #[doc(hidden)] // For proxies.
     pub async fn take_turn(&self, keys: &[Key], mode: TurnMode) -> Result<Option<Turn>> {
         let partitioning = self.partitioning();
-        let prefixes = keys.iter().map(|key| Ok((key.encode(partitioning)?, mode))).collect::<Result<_>>()?;
+        let prefixes = keys
+            .iter()
+            .map(|key| Ok((self.stored_key(key).encode(partitioning)?, mode)))
+            .collect::<Result<_>>()?;
         self.take_turn_at(prefixes).await
     }
 

@@ -13,7 +13,7 @@ impl Table {
     /// Like [`Table::write`], for keys of any shards and up to the limits of a transaction. A batch that fits one log entry of
     /// one shard is an ordinary write.
     pub async fn write_atomic(&self, batch: Batch) -> Result<WriteOutcome> {
-        self.write_across_shards(batch).await
+        self.write_across_shards(self.stored_batch(batch)).await
     }
 
     fn write_across_shards(&self, batch: Batch) -> BoxFuture<'_, Result<WriteOutcome>> {
@@ -53,7 +53,7 @@ impl Table {
         with_values: bool,
     ) -> Result<Vec<Option<Record>>> {
         let wanted = if with_values { ValueWanted::Yes } else { ValueWanted::No };
-        let keys = keys.into_iter().map(Into::into).collect();
+        let keys = keys.into_iter().map(|key| self.stored_key(key)).collect();
         let mut records = self.read_across_shards(keys, wanted).await?;
         if !with_values {
             records.iter_mut().flatten().for_each(|record| record.value.clear());

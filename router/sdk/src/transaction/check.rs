@@ -92,9 +92,14 @@ pub(super) fn both(a: Option<bool>, b: Option<bool>) -> Option<bool> {
 }
 
 impl Table {
-    /// Returns the handle through which a transaction reaches this table.
+    /// Returns the handle through which a transaction reaches this table. It takes stored keys.
     pub(crate) fn for_transaction(&self) -> Self {
-        Self { consistency: Consistency::Linearizable, omits_versions: false, ..self.at_primary() }
+        Self {
+            consistency: Consistency::Linearizable,
+            omits_versions: false,
+            uses_tags: false,
+            ..self.at_primary()
+        }
     }
 
     /// Returns the records at `keys`, in their order, each with its check. The read is linearizable and at the primary site,
@@ -122,6 +127,7 @@ impl Table {
         wanted: ValueWanted,
     ) -> BoxFuture<'_, Result<CheckedRecords>> {
         Box::pin(async move {
+            let keys: Vec<Key> = keys.into_iter().map(|key| self.stored_key(key)).collect();
             let table = self.for_transaction();
             let partitioning = table.partitioning();
             let encoded = keys.iter().map(|key| key.encode(partitioning)).collect::<Result<Vec<_>>>()?;

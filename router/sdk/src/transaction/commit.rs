@@ -83,7 +83,7 @@ impl Commit {
     /// Adds a mutation. Those of one key apply in order, but every condition refers to the state before the commit.
     pub fn write(mut self, table: &Table, mutation: Mutation) -> Self {
         let index = self.add(table);
-        self.mutations.push((index, mutation));
+        self.mutations.push((index, table.stored_mutation(mutation)));
         self
     }
 
