@@ -18,6 +18,9 @@ inputs:
   - directory: ../../base/proto/proto
     types:
       - undb.v1.Access.Discover
+      - undb.v1.Admin.Apply
+      - undb.v1.Admin.Get
+      - undb.v1.Admin.Delete
       - undb.v1.Tickets.Login
       - undb.v1.Router.Resolve
       - undb.v1.Router.Subscribe

@@ -27,6 +27,8 @@ var (
 	ErrQuotaExceeded = errors.New("undb: the table is at its quota")
 	// ErrTableNotFound means that the table does not exist.
 	ErrTableNotFound = errors.New("undb: the table does not exist")
+	// ErrTableExists means that a table with this name exists already.
+	ErrTableExists = errors.New("undb: the table exists")
 	// ErrInvalidArgument means that the call itself is wrong.
 	ErrInvalidArgument = errors.New("undb: an argument is invalid")
 	// ErrTooLarge means that a key, value or batch exceeds a limit.
@@ -57,6 +59,7 @@ var sentinels = map[pb.ErrorCode]error{
 	pb.ErrorCode_AMBIGUOUS:         ErrAmbiguous,
 	pb.ErrorCode_QUOTA_EXCEEDED:    ErrQuotaExceeded,
 	pb.ErrorCode_TABLE_NOT_FOUND:   ErrTableNotFound,
+	pb.ErrorCode_ALREADY_EXISTS:    ErrTableExists,
 	pb.ErrorCode_INVALID_ARGUMENT:  ErrInvalidArgument,
 	pb.ErrorCode_TOO_LARGE:         ErrTooLarge,
 	pb.ErrorCode_UNAUTHENTICATED:   ErrUnauthenticated,

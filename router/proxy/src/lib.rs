@@ -128,9 +128,10 @@ pub fn start(
         tasks.spawn("proxy collector", shared.collector.clone().run(shutdown.clone()));
         let router = http::router(shared.clone(), admin::router(readiness.clone()));
         if let Some(grpc) = grpc {
+            let access = gateway::AccessService::new(&config);
             tasks.spawn_critical(
                 "proxy grpc",
-                gateway::serve(grpc, tls.clone(), shared.clone(), cluster_id, shutdown.clone()),
+                gateway::serve(grpc, tls.clone(), shared.clone(), cluster_id, access, shutdown.clone()),
             );
         }
         let resp = Listener::new(resp, tls.clone(), Speaks::Resp);

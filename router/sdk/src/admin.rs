@@ -98,6 +98,12 @@ impl Admin {
         Ok(call!(self, delete, request.clone())?.message)
     }
 
+    /// Deletes the table with this id, so that a repeated call cannot delete a later table with the same name.
+    pub(crate) async fn delete_table_by_id(&self, name: &str, table_id: u64, now: bool) -> Result<()> {
+        let (kind, name) = ("tables".into(), name.into());
+        call!(self, delete, v1::DeleteObjectRequest { kind, name, now, table_id, kept: false }).map(drop)
+    }
+
     /// Removes what is still kept of deleted tables of a name; a live one stays.
     pub async fn delete_kept(&self, name: &str) -> Result<String> {
         let (kind, name) = ("tables".into(), name.into());

@@ -75,6 +75,7 @@ struct TransactionsManual;
 
 mod admin;
 mod bulk;
+mod catalog;
 mod changes;
 mod client;
 mod counter;
@@ -117,6 +118,7 @@ mod window;
 
 pub use admin::{Admin, ApplyOutcome};
 pub use bulk::{BulkRecord, Loader};
+pub use catalog::{TableInfo, TableOptions};
 pub use changes::{ChangeBatch, ChangeCursor, ChangeEvent, ChangeKind, ChangeStream, ChangesFrom};
 pub use client::Client;
 pub use counter::Counter;

@@ -18,7 +18,7 @@ use undb_runtime::trace::{Span, TraceContext};
 use undb_sdk::ErrorCode;
 
 /// The values of the metrics' label `method`.
-const METHODS: [&str; 13] = [
+const METHODS: [&str; 16] = [
     "Get",
     "Batch",
     "Put",
@@ -32,6 +32,9 @@ const METHODS: [&str; 13] = [
     "DeleteRange",
     "Watch",
     "Commit",
+    "CreateTable",
+    "ListTables",
+    "DeleteTable",
 ];
 
 #[derive(Clone)]

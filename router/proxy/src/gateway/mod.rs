@@ -3,6 +3,7 @@
 //! ```text
 //! admit.rs    authentication, tenant limits, metrics and tracing around each call
 //! caller.rs   what a caller may open, read, write and hold in memory
+//! catalog.rs  creating, listing and deleting tables, with the caller's own token
 //! reads.rs    gets and scans
 //! gets.rs     the stream of gets
 //! writes.rs   writes and commits
@@ -11,10 +12,13 @@
 
 mod admit;
 mod caller;
+mod catalog;
 mod gets;
 mod reads;
 mod watch;
 mod writes;
+
+pub use catalog::AccessService;
 
 use crate::Failure;
 use crate::idempotent::WriteError;
@@ -43,6 +47,7 @@ pub async fn serve(
     tls: Option<Tls>,
     shared: Arc<Shared>,
     cluster_id: String,
+    access: AccessService,
     shutdown: Shutdown,
 ) -> Result<(), RuntimeError> {
     let (reporter, health) = tonic_health::server::health_reporter();
@@ -53,7 +58,8 @@ pub async fn serve(
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
     let failed = |error: tonic_reflection::server::Error| RuntimeError::Serve(error.to_string());
-    let gateway = GatewayServer::new(Service { cluster_id }).max_decoding_message_size(REQUEST_BYTES_MAX);
+    let gateway =
+        GatewayServer::new(Service { cluster_id, access }).max_decoding_message_size(REQUEST_BYTES_MAX);
     let routes = rpc::Routes::new(admit::Admitted { gateway, shared })
         .add_service(health)
         .add_service(reflection().build_v1().map_err(failed)?)
@@ -126,6 +132,7 @@ impl From<CallError> for Status {
 
 struct Service {
     cluster_id: String,
+    access: AccessService,
 }
 
 type Reply<T> = Result<Response<T>, Status>;
@@ -234,5 +241,20 @@ impl Gateway for Service {
     async fn watch(&self, request: Request<gw::WatchRequest>) -> Reply<Self::WatchStream> {
         let (caller, request) = parts(request)?;
         Ok(Response::new(watch::open(caller, request).await?))
+    }
+
+    async fn create_table(&self, request: Request<gw::CreateTableRequest>) -> Reply<gw::CreateTableResponse> {
+        let (admin, (caller, request)) = (self.access.as_caller(request.metadata())?, parts(request)?);
+        Ok(Response::new(catalog::create(&caller, &admin, request).await?))
+    }
+
+    async fn list_tables(&self, request: Request<gw::ListTablesRequest>) -> Reply<gw::ListTablesResponse> {
+        let (admin, (caller, request)) = (self.access.as_caller(request.metadata())?, parts(request)?);
+        Ok(Response::new(catalog::list(&caller, &admin, request).await?))
+    }
+
+    async fn delete_table(&self, request: Request<gw::DeleteTableRequest>) -> Reply<gw::DeleteTableResponse> {
+        let (admin, (caller, request)) = (self.access.as_caller(request.metadata())?, parts(request)?);
+        Ok(Response::new(catalog::delete(&caller, &admin, request).await?))
     }
 }

@@ -173,6 +173,446 @@ func (x *DiscoverResponse) GetGroups() *RouterGroups {
 	return nil
 }
 
+// One object as JSON: {apiVersion, kind, metadata, spec}.
+type ApplyRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	ObjectJson    string                 `protobuf:"bytes,1,opt,name=object_json,json=objectJson,proto3" json:"object_json,omitempty"`
+	DryRun        bool                   `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	Restore       *RestoreMark           `protobuf:"bytes,30,opt,name=restore,proto3" json:"restore,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ApplyRequest) Reset() {
+	*x = ApplyRequest{}
+	mi := &file_undb_v1_access_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ApplyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ApplyRequest) ProtoMessage() {}
+
+func (x *ApplyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_access_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ApplyRequest.ProtoReflect.Descriptor instead.
+func (*ApplyRequest) Descriptor() ([]byte, []int) {
+	return file_undb_v1_access_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *ApplyRequest) GetObjectJson() string {
+	if x != nil {
+		return x.ObjectJson
+	}
+	return ""
+}
+
+func (x *ApplyRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+func (x *ApplyRequest) GetRestore() *RestoreMark {
+	if x != nil {
+		return x.Restore
+	}
+	return nil
+}
+
+// Makes the apply of a Table a step of a restore. An existing table keeps its spec, and takes only the annotation
+// `undb.io/restoring`. Older builds ignore this message and apply the whole object.
+type RestoreMark struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	TableId       uint64                 `protobuf:"varint,1,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"` // 0 creates the table, and leaves an existing table unchanged.
+	Fence         uint64                 `protobuf:"varint,2,opt,name=fence,proto3" json:"fence,omitempty"`                    // The restore's random fencing token, at least 2.
+	Resumes       bool                   `protobuf:"varint,3,opt,name=resumes,proto3" json:"resumes,omitempty"`                // The step is refused if the table is no longer being restored.
+	Source        string                 `protobuf:"bytes,4,opt,name=source,proto3" json:"source,omitempty"`                   // When the restore ends, this becomes the annotation `undb.io/restored-from`.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoreMark) Reset() {
+	*x = RestoreMark{}
+	mi := &file_undb_v1_access_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoreMark) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoreMark) ProtoMessage() {}
+
+func (x *RestoreMark) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_access_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoreMark.ProtoReflect.Descriptor instead.
+func (*RestoreMark) Descriptor() ([]byte, []int) {
+	return file_undb_v1_access_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *RestoreMark) GetTableId() uint64 {
+	if x != nil {
+		return x.TableId
+	}
+	return 0
+}
+
+func (x *RestoreMark) GetFence() uint64 {
+	if x != nil {
+		return x.Fence
+	}
+	return 0
+}
+
+func (x *RestoreMark) GetResumes() bool {
+	if x != nil {
+		return x.Resumes
+	}
+	return false
+}
+
+func (x *RestoreMark) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
+type ApplyResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Error         *Error                 `protobuf:"bytes,1,opt,name=error,proto3,oneof" json:"error,omitempty"`
+	Result        string                 `protobuf:"bytes,2,opt,name=result,proto3" json:"result,omitempty"` // created | configured | unchanged
+	Warnings      []string               `protobuf:"bytes,3,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ApplyResponse) Reset() {
+	*x = ApplyResponse{}
+	mi := &file_undb_v1_access_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ApplyResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ApplyResponse) ProtoMessage() {}
+
+func (x *ApplyResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_access_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ApplyResponse.ProtoReflect.Descriptor instead.
+func (*ApplyResponse) Descriptor() ([]byte, []int) {
+	return file_undb_v1_access_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *ApplyResponse) GetError() *Error {
+	if x != nil {
+		return x.Error
+	}
+	return nil
+}
+
+func (x *ApplyResponse) GetResult() string {
+	if x != nil {
+		return x.Result
+	}
+	return ""
+}
+
+func (x *ApplyResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+type GetObjectsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`                                    // tables | stores | shards | storeclusters | leases | migrations | tenants | accesspolicies | users | plans | links
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`                                    // empty: all
+	Table         string                 `protobuf:"bytes,3,opt,name=table,proto3" json:"table,omitempty"`                                  // for shards and migrations
+	BackupPlace   string                 `protobuf:"bytes,190,opt,name=backup_place,json=backupPlace,proto3" json:"backup_place,omitempty"` // for the audit log: a backup of these tables to this place begins
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetObjectsRequest) Reset() {
+	*x = GetObjectsRequest{}
+	mi := &file_undb_v1_access_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetObjectsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetObjectsRequest) ProtoMessage() {}
+
+func (x *GetObjectsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_access_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetObjectsRequest.ProtoReflect.Descriptor instead.
+func (*GetObjectsRequest) Descriptor() ([]byte, []int) {
+	return file_undb_v1_access_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *GetObjectsRequest) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *GetObjectsRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *GetObjectsRequest) GetTable() string {
+	if x != nil {
+		return x.Table
+	}
+	return ""
+}
+
+func (x *GetObjectsRequest) GetBackupPlace() string {
+	if x != nil {
+		return x.BackupPlace
+	}
+	return ""
+}
+
+// Objects as JSON: {apiVersion, kind, metadata, spec, status}; a status has `ready`, `reason`.
+type GetObjectsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Error         *Error                 `protobuf:"bytes,1,opt,name=error,proto3,oneof" json:"error,omitempty"`
+	ObjectsJson   []string               `protobuf:"bytes,2,rep,name=objects_json,json=objectsJson,proto3" json:"objects_json,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetObjectsResponse) Reset() {
+	*x = GetObjectsResponse{}
+	mi := &file_undb_v1_access_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetObjectsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetObjectsResponse) ProtoMessage() {}
+
+func (x *GetObjectsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_access_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetObjectsResponse.ProtoReflect.Descriptor instead.
+func (*GetObjectsResponse) Descriptor() ([]byte, []int) {
+	return file_undb_v1_access_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *GetObjectsResponse) GetError() *Error {
+	if x != nil {
+		return x.Error
+	}
+	return nil
+}
+
+func (x *GetObjectsResponse) GetObjectsJson() []string {
+	if x != nil {
+		return x.ObjectsJson
+	}
+	return nil
+}
+
+type DeleteObjectRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Now           bool                   `protobuf:"varint,3,opt,name=now,proto3" json:"now,omitempty"`
+	TableId       uint64                 `protobuf:"varint,4,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"` // only this table of the name, so that a repeated call never means another; 0: the live one
+	Kept          bool                   `protobuf:"varint,5,opt,name=kept,proto3" json:"kept,omitempty"`                      // with `now`: what is still kept of deleted tables of the name, and not the live one
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteObjectRequest) Reset() {
+	*x = DeleteObjectRequest{}
+	mi := &file_undb_v1_access_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteObjectRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteObjectRequest) ProtoMessage() {}
+
+func (x *DeleteObjectRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_access_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteObjectRequest.ProtoReflect.Descriptor instead.
+func (*DeleteObjectRequest) Descriptor() ([]byte, []int) {
+	return file_undb_v1_access_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *DeleteObjectRequest) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *DeleteObjectRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *DeleteObjectRequest) GetNow() bool {
+	if x != nil {
+		return x.Now
+	}
+	return false
+}
+
+func (x *DeleteObjectRequest) GetTableId() uint64 {
+	if x != nil {
+		return x.TableId
+	}
+	return 0
+}
+
+func (x *DeleteObjectRequest) GetKept() bool {
+	if x != nil {
+		return x.Kept
+	}
+	return false
+}
+
+type DeleteObjectResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Error         *Error                 `protobuf:"bytes,1,opt,name=error,proto3,oneof" json:"error,omitempty"`
+	Message       string                 `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteObjectResponse) Reset() {
+	*x = DeleteObjectResponse{}
+	mi := &file_undb_v1_access_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteObjectResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteObjectResponse) ProtoMessage() {}
+
+func (x *DeleteObjectResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_access_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteObjectResponse.ProtoReflect.Descriptor instead.
+func (*DeleteObjectResponse) Descriptor() ([]byte, []int) {
+	return file_undb_v1_access_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *DeleteObjectResponse) GetError() *Error {
+	if x != nil {
+		return x.Error
+	}
+	return nil
+}
+
+func (x *DeleteObjectResponse) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
 var File_undb_v1_access_proto protoreflect.FileDescriptor
 
 const file_undb_v1_access_proto_rawDesc = "" +
@@ -192,9 +632,47 @@ const file_undb_v1_access_proto_rawDesc = "" +
 	"ttlSeconds\x12\x16\n" +
 	"\x06ticket\x18d \x01(\fR\x06ticket\x12-\n" +
 	"\x06groups\x18x \x01(\v2\x15.undb.v1.RouterGroupsR\x06groupsB\b\n" +
+	"\x06_error\"x\n" +
+	"\fApplyRequest\x12\x1f\n" +
+	"\vobject_json\x18\x01 \x01(\tR\n" +
+	"objectJson\x12\x17\n" +
+	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12.\n" +
+	"\arestore\x18\x1e \x01(\v2\x14.undb.v1.RestoreMarkR\arestore\"p\n" +
+	"\vRestoreMark\x12\x19\n" +
+	"\btable_id\x18\x01 \x01(\x04R\atableId\x12\x14\n" +
+	"\x05fence\x18\x02 \x01(\x04R\x05fence\x12\x18\n" +
+	"\aresumes\x18\x03 \x01(\bR\aresumes\x12\x16\n" +
+	"\x06source\x18\x04 \x01(\tR\x06source\"x\n" +
+	"\rApplyResponse\x12)\n" +
+	"\x05error\x18\x01 \x01(\v2\x0e.undb.v1.ErrorH\x00R\x05error\x88\x01\x01\x12\x16\n" +
+	"\x06result\x18\x02 \x01(\tR\x06result\x12\x1a\n" +
+	"\bwarnings\x18\x03 \x03(\tR\bwarningsB\b\n" +
+	"\x06_error\"u\n" +
+	"\x11GetObjectsRequest\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
+	"\x05table\x18\x03 \x01(\tR\x05table\x12\"\n" +
+	"\fbackup_place\x18\xbe\x01 \x01(\tR\vbackupPlace\"l\n" +
+	"\x12GetObjectsResponse\x12)\n" +
+	"\x05error\x18\x01 \x01(\v2\x0e.undb.v1.ErrorH\x00R\x05error\x88\x01\x01\x12!\n" +
+	"\fobjects_json\x18\x02 \x03(\tR\vobjectsJsonB\b\n" +
+	"\x06_error\"~\n" +
+	"\x13DeleteObjectRequest\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
+	"\x03now\x18\x03 \x01(\bR\x03now\x12\x19\n" +
+	"\btable_id\x18\x04 \x01(\x04R\atableId\x12\x12\n" +
+	"\x04kept\x18\x05 \x01(\bR\x04kept\"e\n" +
+	"\x14DeleteObjectResponse\x12)\n" +
+	"\x05error\x18\x01 \x01(\v2\x0e.undb.v1.ErrorH\x00R\x05error\x88\x01\x01\x12\x18\n" +
+	"\amessage\x18\x02 \x01(\tR\amessageB\b\n" +
 	"\x06_error2I\n" +
 	"\x06Access\x12?\n" +
-	"\bDiscover\x12\x18.undb.v1.DiscoverRequest\x1a\x19.undb.v1.DiscoverResponseBs\n" +
+	"\bDiscover\x12\x18.undb.v1.DiscoverRequest\x1a\x19.undb.v1.DiscoverResponse2\xc6\x01\n" +
+	"\x05Admin\x126\n" +
+	"\x05Apply\x12\x15.undb.v1.ApplyRequest\x1a\x16.undb.v1.ApplyResponse\x12>\n" +
+	"\x03Get\x12\x1a.undb.v1.GetObjectsRequest\x1a\x1b.undb.v1.GetObjectsResponse\x12E\n" +
+	"\x06Delete\x12\x1c.undb.v1.DeleteObjectRequest\x1a\x1d.undb.v1.DeleteObjectResponseBs\n" +
 	"\vcom.undb.v1B\vAccessProtoP\x01Z\x1aundb.io/sdk-go/internal/pb\xa2\x02\x03UXX\xaa\x02\aUndb.V1\xca\x02\aUndb\\V1\xe2\x02\x13Undb\\V1\\GPBMetadata\xea\x02\bUndb::V1b\x06proto3"
 
 var (
@@ -209,23 +687,40 @@ func file_undb_v1_access_proto_rawDescGZIP() []byte {
 	return file_undb_v1_access_proto_rawDescData
 }
 
-var file_undb_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
+var file_undb_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_undb_v1_access_proto_goTypes = []any{
-	(*DiscoverRequest)(nil),  // 0: undb.v1.DiscoverRequest
-	(*DiscoverResponse)(nil), // 1: undb.v1.DiscoverResponse
-	(*Error)(nil),            // 2: undb.v1.Error
-	(*RouterGroups)(nil),     // 3: undb.v1.RouterGroups
+	(*DiscoverRequest)(nil),      // 0: undb.v1.DiscoverRequest
+	(*DiscoverResponse)(nil),     // 1: undb.v1.DiscoverResponse
+	(*ApplyRequest)(nil),         // 2: undb.v1.ApplyRequest
+	(*RestoreMark)(nil),          // 3: undb.v1.RestoreMark
+	(*ApplyResponse)(nil),        // 4: undb.v1.ApplyResponse
+	(*GetObjectsRequest)(nil),    // 5: undb.v1.GetObjectsRequest
+	(*GetObjectsResponse)(nil),   // 6: undb.v1.GetObjectsResponse
+	(*DeleteObjectRequest)(nil),  // 7: undb.v1.DeleteObjectRequest
+	(*DeleteObjectResponse)(nil), // 8: undb.v1.DeleteObjectResponse
+	(*Error)(nil),                // 9: undb.v1.Error
+	(*RouterGroups)(nil),         // 10: undb.v1.RouterGroups
 }
 var file_undb_v1_access_proto_depIdxs = []int32{
-	2, // 0: undb.v1.DiscoverResponse.error:type_name -> undb.v1.Error
-	3, // 1: undb.v1.DiscoverResponse.groups:type_name -> undb.v1.RouterGroups
-	0, // 2: undb.v1.Access.Discover:input_type -> undb.v1.DiscoverRequest
-	1, // 3: undb.v1.Access.Discover:output_type -> undb.v1.DiscoverResponse
-	3, // [3:4] is the sub-list for method output_type
-	2, // [2:3] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	9,  // 0: undb.v1.DiscoverResponse.error:type_name -> undb.v1.Error
+	10, // 1: undb.v1.DiscoverResponse.groups:type_name -> undb.v1.RouterGroups
+	3,  // 2: undb.v1.ApplyRequest.restore:type_name -> undb.v1.RestoreMark
+	9,  // 3: undb.v1.ApplyResponse.error:type_name -> undb.v1.Error
+	9,  // 4: undb.v1.GetObjectsResponse.error:type_name -> undb.v1.Error
+	9,  // 5: undb.v1.DeleteObjectResponse.error:type_name -> undb.v1.Error
+	0,  // 6: undb.v1.Access.Discover:input_type -> undb.v1.DiscoverRequest
+	2,  // 7: undb.v1.Admin.Apply:input_type -> undb.v1.ApplyRequest
+	5,  // 8: undb.v1.Admin.Get:input_type -> undb.v1.GetObjectsRequest
+	7,  // 9: undb.v1.Admin.Delete:input_type -> undb.v1.DeleteObjectRequest
+	1,  // 10: undb.v1.Access.Discover:output_type -> undb.v1.DiscoverResponse
+	4,  // 11: undb.v1.Admin.Apply:output_type -> undb.v1.ApplyResponse
+	6,  // 12: undb.v1.Admin.Get:output_type -> undb.v1.GetObjectsResponse
+	8,  // 13: undb.v1.Admin.Delete:output_type -> undb.v1.DeleteObjectResponse
+	10, // [10:14] is the sub-list for method output_type
+	6,  // [6:10] is the sub-list for method input_type
+	6,  // [6:6] is the sub-list for extension type_name
+	6,  // [6:6] is the sub-list for extension extendee
+	0,  // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_undb_v1_access_proto_init() }
@@ -236,15 +731,18 @@ func file_undb_v1_access_proto_init() {
 	file_undb_v1_common_proto_init()
 	file_undb_v1_groups_proto_init()
 	file_undb_v1_access_proto_msgTypes[1].OneofWrappers = []any{}
+	file_undb_v1_access_proto_msgTypes[4].OneofWrappers = []any{}
+	file_undb_v1_access_proto_msgTypes[6].OneofWrappers = []any{}
+	file_undb_v1_access_proto_msgTypes[8].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_undb_v1_access_proto_rawDesc), len(file_undb_v1_access_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   2,
+			NumMessages:   9,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   2,
 		},
 		GoTypes:           file_undb_v1_access_proto_goTypes,
 		DependencyIndexes: file_undb_v1_access_proto_depIdxs,

@@ -579,3 +579,83 @@ class WatchResponse(_message.Message):
     cursor: str
     watermark_ms: int
     def __init__(self, events: _Optional[_Iterable[_Union[WatchResponse.Event, _Mapping]]] = ..., cursor: _Optional[str] = ..., watermark_ms: _Optional[int] = ...) -> None: ...
+
+class TableSettings(_message.Message):
+    __slots__ = ("hashed", "shards", "split_keys", "replicas", "store_cluster", "ttl_seconds", "quota_bytes", "change_retention_seconds")
+    HASHED_FIELD_NUMBER: _ClassVar[int]
+    SHARDS_FIELD_NUMBER: _ClassVar[int]
+    SPLIT_KEYS_FIELD_NUMBER: _ClassVar[int]
+    REPLICAS_FIELD_NUMBER: _ClassVar[int]
+    STORE_CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    TTL_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    QUOTA_BYTES_FIELD_NUMBER: _ClassVar[int]
+    CHANGE_RETENTION_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    hashed: bool
+    shards: int
+    split_keys: _containers.RepeatedScalarFieldContainer[str]
+    replicas: int
+    store_cluster: str
+    ttl_seconds: int
+    quota_bytes: int
+    change_retention_seconds: int
+    def __init__(self, hashed: bool = ..., shards: _Optional[int] = ..., split_keys: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., store_cluster: _Optional[str] = ..., ttl_seconds: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., change_retention_seconds: _Optional[int] = ...) -> None: ...
+
+class CreateTableRequest(_message.Message):
+    __slots__ = ("table", "settings", "creation_id")
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    CREATION_ID_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    settings: TableSettings
+    creation_id: str
+    def __init__(self, table: _Optional[str] = ..., settings: _Optional[_Union[TableSettings, _Mapping]] = ..., creation_id: _Optional[str] = ...) -> None: ...
+
+class CreateTableResponse(_message.Message):
+    __slots__ = ("created",)
+    CREATED_FIELD_NUMBER: _ClassVar[int]
+    created: bool
+    def __init__(self, created: bool = ...) -> None: ...
+
+class ListTablesRequest(_message.Message):
+    __slots__ = ("table",)
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    def __init__(self, table: _Optional[str] = ...) -> None: ...
+
+class TableInfo(_message.Message):
+    __slots__ = ("name", "id", "ordered", "shards", "replicas", "ready", "reason")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    ORDERED_FIELD_NUMBER: _ClassVar[int]
+    SHARDS_FIELD_NUMBER: _ClassVar[int]
+    REPLICAS_FIELD_NUMBER: _ClassVar[int]
+    READY_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    id: int
+    ordered: bool
+    shards: int
+    replicas: int
+    ready: bool
+    reason: str
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., ordered: bool = ..., shards: _Optional[int] = ..., replicas: _Optional[int] = ..., ready: bool = ..., reason: _Optional[str] = ...) -> None: ...
+
+class ListTablesResponse(_message.Message):
+    __slots__ = ("tables",)
+    TABLES_FIELD_NUMBER: _ClassVar[int]
+    tables: _containers.RepeatedCompositeFieldContainer[TableInfo]
+    def __init__(self, tables: _Optional[_Iterable[_Union[TableInfo, _Mapping]]] = ...) -> None: ...
+
+class DeleteTableRequest(_message.Message):
+    __slots__ = ("table", "table_id", "now")
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    TABLE_ID_FIELD_NUMBER: _ClassVar[int]
+    NOW_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    table_id: int
+    now: bool
+    def __init__(self, table: _Optional[str] = ..., table_id: _Optional[int] = ..., now: bool = ...) -> None: ...
+
+class DeleteTableResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
