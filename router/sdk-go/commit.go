@@ -26,8 +26,8 @@ const (
 
 // commit is the checks and mutations of a transaction (docs/reference/protocol.md).
 //
-// It keeps its request id and its anchor while any attempt may have been applied. Only a commit or a conflict settles an attempt
-// whose outcome is unknown.
+// It keeps its request id and its anchor while any attempt may have been applied. Only a commit, a conflict or a failed fence
+// settles an attempt whose outcome is unknown.
 type commit struct {
 	// shares are in the order of their tables' ids.
 	shares  []tableShare
@@ -50,8 +50,12 @@ func newCommit(tables []*txTable, withWrites bool, beganMs uint64, held *turns) 
 		share := tableShare{table: used.table, id: used.id, term: used.term, turn: held.ids[used.table.live]}
 		share.checks = slices.SortedFunc(maps.Values(used.checks), func(a, b *pb.Check) int { return slices.Compare(a.GetStart(), b.GetStart()) })
 		if withWrites {
-			for _, key := range slices.Sorted(maps.Keys(used.writes)) {
-				share.mutations = append(share.mutations, used.writes[key])
+			writes := maps.Clone(used.writes)
+			for _, fence := range used.fences {
+				writes[fence.encoded] = append([]encodedMutation{fence}, writes[fence.encoded]...)
+			}
+			for _, key := range slices.Sorted(maps.Keys(writes)) {
+				share.mutations = append(share.mutations, writes[key])
 			}
 		}
 		if len(share.mutations)+len(share.checks) > 0 {
@@ -239,6 +243,8 @@ func (c *commit) attempt(ctx context.Context, a *call, lives []*liveRoute) (serv
 			case answer.GetOutcome() == pb.CommitResponse_COMMITTED, answer.GetOutcome() == pb.CommitResponse_CONFLICT:
 				a.live.client.budget.successes.Add(1)
 				return served{response, home.shard, request.Header, address}, nil
+			case answer.GetOutcome() == pb.CommitResponse_CONDITION_FAILED && c.fenceAt(answer.GetFailed()) != nil:
+				err = lockLost(c.fenceAt(answer.GetFailed()).key)
 			case answer.GetOutcome() == pb.CommitResponse_PART_FAILED && int(answer.GetPart()) < len(parts) && answer.GetPartError() != nil:
 				p := parts[answer.GetPart()]
 				a.live = lives[p.share]
@@ -251,6 +257,18 @@ func (c *commit) attempt(ctx context.Context, a *call, lives []*liveRoute) (serv
 			return served{}, err
 		}
 	}
+}
+
+// fenceAt returns the mutation with this index in the transaction if it is a fence. No other mutation has a condition.
+func (c *commit) fenceAt(index uint32) *encodedMutation {
+	var all []encodedMutation
+	for _, share := range c.shares {
+		all = append(all, slices.Concat(share.mutations...)...)
+	}
+	if int(index) >= len(all) || all[index].wire.GetCondition() == nil {
+		return nil
+	}
+	return &all[index]
 }
 
 // prepare sets the route and ticket of each table. It reports false after a pause if a ticket cannot be had yet.

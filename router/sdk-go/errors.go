@@ -29,6 +29,10 @@ var (
 	ErrTableNotFound = errors.New("undb: the table does not exist")
 	// ErrTableExists means that a table with this name exists already.
 	ErrTableExists = errors.New("undb: the table exists")
+	// ErrLocked means that another client holds the lock.
+	ErrLocked = errors.New("undb: another client holds the lock")
+	// ErrLockLost means that a lock has expired or passed to another client. A transaction that it fences has written nothing.
+	ErrLockLost = errors.New("undb: the lock is no longer held")
 	// ErrInvalidArgument means that the call itself is wrong.
 	ErrInvalidArgument = errors.New("undb: an argument is invalid")
 	// ErrTooLarge means that a key, value or batch exceeds a limit.
@@ -91,7 +95,7 @@ type Error struct {
 
 func (e *Error) Error() string { return "undb: " + e.Code + ": " + e.Message }
 
-// Unwrap returns the error of the context that ended the call, if there is one.
+// Unwrap returns the error of the context that ended the call, or [ErrLockLost], if there is one.
 func (e *Error) Unwrap() error { return e.cause }
 
 // Is reports whether the error matches one of the package's error values.

@@ -106,3 +106,39 @@ func ExampleClient_Transact() {
 	})
 	fmt.Println(err)
 }
+
+func ExampleTable_Lock() {
+	lock, err := table.Lock(ctx, undb.K("locks/report"), undb.LockOptions{Label: "worker-1"})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer lock.Release(ctx)
+	err = client.Transact(ctx, func(tx *undb.Tx) error {
+		if err := tx.Fence(lock); err != nil {
+			return err
+		}
+		return tx.Put(table, undb.K("report"), []byte("done"))
+	})
+	fmt.Println(errors.Is(err, undb.ErrLockLost))
+}
+
+func ExampleElection() {
+	leadership, err := table.Election(undb.K("leaders/scheduler")).Campaign(ctx, undb.LockOptions{Label: "10.0.0.7:8080"})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer leadership.Resign(ctx)
+	select {
+	case <-leadership.Done():
+		fmt.Println("the leadership is lost")
+	case <-time.After(time.Minute):
+	}
+}
+
+func ExampleClient_CreateTable() {
+	sessions, err := client.CreateTable(ctx, "sessions", undb.TableOptions{Shards: 4, TTL: 30 * time.Minute, IfNotExists: true})
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(sessions.Name())
+}

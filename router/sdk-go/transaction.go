@@ -77,6 +77,8 @@ type txTable struct {
 	checks   map[checkKey]*pb.Check
 	// prefixes are the spans that were scanned, where they consist of all keys with a prefix.
 	prefixes []string
+	// fences are the conditions that locks are still held.
+	fences []encodedMutation
 }
 
 // checkKey identifies a check, so that a repeated read adds none.

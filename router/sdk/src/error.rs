@@ -77,6 +77,12 @@ pub enum Error {
         /// Which bound, for a person.
         message: String,
     },
+    /// A lock has expired or passed to another client. A transaction that it fences has written nothing.
+    #[error("the lock {lock} is no longer held; stop the work that it protects, or acquire it again")]
+    LockLost {
+        /// The lock's key, for messages.
+        lock: String,
+    },
     /// A person must look at the cluster.
     #[error("{message}")]
     Fatal {
@@ -98,6 +104,7 @@ impl Error {
             Error::TableNotFound { .. }
             | Error::TooLarge { .. }
             | Error::InvalidArgument { .. }
+            | Error::LockLost { .. }
             | Error::Rejected { .. } => Kind::Reject,
             Error::Fatal { .. } => Kind::Fatal,
             Error::QuotaExceeded { .. } => Kind::Retry,
@@ -114,6 +121,7 @@ impl Error {
             Error::TooLarge { .. } => ErrorCode::TooLarge,
             Error::QuotaExceeded { .. } => ErrorCode::QuotaExceeded,
             Error::InvalidArgument { .. } => ErrorCode::InvalidArgument,
+            Error::LockLost { .. } => ErrorCode::Conflict,
             Error::Rejected { code, .. } | Error::Unavailable { code, .. } | Error::Fatal { code, .. } => {
                 *code
             }

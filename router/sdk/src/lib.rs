@@ -31,7 +31,7 @@
 //! `route/table.rs` (pure).
 //!
 //! ```no_run
-//! use undb_sdk::{Batch, Client, Expect, Mutation, Options, PutOptions};
+//! use undb_sdk::{Batch, Client, Expect, LockOptions, Mutation, Options};
 //! # async fn example() -> Result<(), undb_sdk::Error> {
 //! let client = Client::connect(Options::new(["127.0.0.1:7380"])).await?;
 //! let users = client.table("default").await?;
@@ -53,10 +53,9 @@
 //!     )
 //!     .await?;
 //!
-//! // A lock that frees itself.
-//! let lock = PutOptions::new().if_absent().ttl(std::time::Duration::from_secs(30));
-//! let mine = users.put_with("lock", "me", lock).await?.is_applied();
-//! # let _ = mine;
+//! // A lock that renews itself, and expires if this process dies.
+//! let lock = users.lock("migration", LockOptions::new()).await?;
+//! lock.release().await?;
 //! # Ok(()) }
 //! ```
 
@@ -79,6 +78,7 @@ mod catalog;
 mod changes;
 mod client;
 mod counter;
+mod election;
 mod error;
 mod export;
 mod gateway;
@@ -90,6 +90,7 @@ mod intercept;
 mod invoke;
 mod level;
 mod link_state;
+mod lock;
 #[doc(hidden)] // For proxies.
 pub mod login;
 mod many;
@@ -122,12 +123,14 @@ pub use catalog::{TableInfo, TableOptions};
 pub use changes::{ChangeBatch, ChangeCursor, ChangeEvent, ChangeKind, ChangeStream, ChangesFrom};
 pub use client::Client;
 pub use counter::Counter;
+pub use election::{Election, Leadership};
 pub use error::{Error, Kind};
 pub use export::Export;
 #[doc(hidden)] // For proxies.
 pub use gateway::wire as gateway_wire;
 #[doc(hidden)]
 pub use link_state::LinkCopy;
+pub use lock::{Lock, LockHolder, LockOptions};
 pub use many::VIEW_KEYS_MAX;
 #[doc(hidden)] // For proxies.
 pub use once::OnceError;

@@ -4,5 +4,6 @@ mod cluster;
 
 mod admin;
 mod faults;
+mod locks;
 mod scenarios;
 mod transactions;

@@ -4,8 +4,9 @@ use super::commit::{is_same_table, other_client};
 use super::overlay::Overlay;
 use super::parts::check_records;
 use crate::client::Core;
+use crate::lock::LockFence;
 use crate::table::ValueWanted;
-use crate::{Check, Commit, Error, Key, Mutation, Record, Result, ScanOptions, Table};
+use crate::{Check, Commit, Error, Key, Lock, Mutation, Record, Result, ScanOptions, Table};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -28,6 +29,7 @@ pub struct Transaction {
 #[derive(Debug, Default)]
 pub(super) struct Work {
     pub tables: Vec<TableWork>,
+    pub fences: Vec<LockFence>,
     /// False if all that was read is known to be of one moment.
     pub needs_validation: bool,
     /// How many records the checks count as.
@@ -68,7 +70,7 @@ impl Work {
     }
 
     pub fn has_writes(&self) -> bool {
-        self.tables.iter().any(|work| work.overlay.mutations().next().is_some())
+        !self.fences.is_empty() || self.tables.iter().any(|work| work.overlay.mutations().next().is_some())
     }
 
     pub fn add_checks_to(&self, mut commit: Commit) -> Commit {
@@ -79,7 +81,11 @@ impl Work {
         commit
     }
 
+    /// The fences come first, so the index of a failed condition is an index into them.
     pub fn add_writes_to(&self, mut commit: Commit) -> Commit {
+        for fence in &self.fences {
+            commit = commit.write(&fence.table, fence.check.clone());
+        }
         for work in &self.tables {
             commit = work
                 .overlay
@@ -222,6 +228,16 @@ impl Transaction {
                 records.iter_mut().for_each(|(_, record)| record.value = Bytes::new());
             }
             Ok(records)
+        })
+    }
+
+    /// Makes the transaction commit only while `lock` is held. Otherwise it fails with [`Error::LockLost`] and writes nothing.
+    /// The stores decide this at the commit, so it also holds if the process is paused after this call.
+    pub fn fence(&self, lock: &Lock) -> Result<()> {
+        let fence = lock.fence();
+        self.with(&fence.table.clone(), |work| {
+            work.fences.push(fence);
+            if lock.is_held() { Ok(()) } else { Err(lock.lost_error()) }
         })
     }
 

@@ -77,7 +77,9 @@ impl Runs {
             match outcome? {
                 CommitOutcome::Committed { .. } => Ok(true),
                 CommitOutcome::Conflict => self.prepare_next_run(&work).await.map(|()| false),
-                CommitOutcome::ConditionFailed { .. } => Err(unfit()),
+                CommitOutcome::ConditionFailed { index, .. } => {
+                    Err(work.fences.get(index).map_or_else(unfit, |fence| fence.error.clone()))
+                }
             }
         })
     }

@@ -39,6 +39,8 @@ pub enum Fault {
     Ignore,
     Splitting,
     DiskFull,
+    /// The request is served normally, so that the next fault meets a later request.
+    Nothing,
 }
 
 pub struct World {
