@@ -8,6 +8,7 @@ b'hello'
 """
 
 from undb import aio
+from undb._catalog import TableInfo
 from undb._client import Client, Table, Transaction, Watcher
 from undb._errors import (
     AmbiguousError,
@@ -18,12 +19,14 @@ from undb._errors import (
     FullError,
     IntegerOverflowError,
     InvalidArgumentError,
+    LockLostError,
     NotAnIntegerError,
     NotPrimaryError,
     NotSupportedError,
     PartialWriteError,
     PermissionDeniedError,
     QuotaExceededError,
+    TableExistsError,
     TableNotFoundError,
     TooLargeError,
     UnauthenticatedError,
@@ -31,7 +34,9 @@ from undb._errors import (
     UndbError,
     WrongKindError,
 )
+from undb._locks import LockHolder
 from undb._mutations import Check, Delete, Expire, Increment, Mutation, Persist, Put
+from undb._sync_locks import Election, Leadership, Lock
 from undb._types import Event, Key, KeyLike, Page, Record, Result, Span
 
 __all__ = [
@@ -43,6 +48,7 @@ __all__ = [
     "ConflictError",
     "CursorExpiredError",
     "Delete",
+    "Election",
     "Event",
     "Expire",
     "FullError",
@@ -51,6 +57,10 @@ __all__ = [
     "InvalidArgumentError",
     "Key",
     "KeyLike",
+    "Leadership",
+    "Lock",
+    "LockHolder",
+    "LockLostError",
     "Mutation",
     "NotAnIntegerError",
     "NotPrimaryError",
@@ -65,6 +75,8 @@ __all__ = [
     "Result",
     "Span",
     "Table",
+    "TableExistsError",
+    "TableInfo",
     "TableNotFoundError",
     "TooLargeError",
     "Transaction",

@@ -14,9 +14,12 @@ from typing import Any, Self, TypeAlias, TypeVar, Unpack, cast
 
 import grpc
 
+from undb import _catalog
+from undb._catalog import TableInfo, TableOptions
 from undb._channels import Channels
 from undb._errors import ClosedError, UndbError
 from undb._gateways import ClientOptions, Gateways
+from undb._locks import Acquisition, LockHolder, LockKey, LockOptions
 from undb._mutations import (
     Delete,
     Duration,
@@ -31,6 +34,7 @@ from undb._mutations import (
 )
 from undb._operations import CONCURRENT_WRITES_MAX, BaseTable, BaseWatcher, ScanOptions, all_results, by_key
 from undb._retry import SUPERVISION_SECONDS, Call, CallError, Operation, Step, supervise
+from undb._sync_locks import Election, Lock, acquire
 from undb._transaction import Attempts, BaseTransaction
 from undb._types import Data, Event, KeyLike, Page, Record, Result, Span
 
@@ -82,6 +86,26 @@ class Client:
         if name not in self._tables:
             self._tables.setdefault(name, Table(self, self._gateways, name))
         return self._tables[name]
+
+    def create_table(self, name: str, **options: Unpack[TableOptions]) -> Table:
+        """Creates a table, waits until it is ready, and returns it. This needs the right to administer the table.
+
+        An existing table is never changed. It raises `TableExistsError`, unless `if_not_exists` is set. If the wait
+        runs out, the error is an `UnavailableError`, and the table remains.
+        """
+        self._run(_catalog.create_table(self._gateways, name, options))
+        return self.table(name)
+
+    def list_tables(self) -> list[TableInfo]:
+        """Returns the tables that the client may administer and that the proxy serves, in the order of their names."""
+        return self._run(_catalog.list_tables(self._gateways))
+
+    def delete_table(self, name: str, *, now: bool = False) -> None:
+        """Deletes a table. Its data is kept for seven days, during which `undb undelete table` brings it back.
+
+        With `now`, the data is removed immediately and permanently.
+        """
+        self._run(_catalog.delete_table(self._gateways, name, now))
 
     def transact(self, function: TransactionFunction[T], *, retry_for: float | None = None) -> T:
         """Runs `function` as one strictly serializable transaction over any tables, and returns its result.
@@ -263,6 +287,28 @@ class Table(BaseTable[Client]):
         scan = self._begin_scan(span, options)
         while scan.remaining:
             yield self._client._run(self._scan_page(scan))
+
+    def lock(self, key: KeyLike, *, timeout: float | None = None, **options: Unpack[LockOptions]) -> Lock:
+        """Waits until it holds the lock with this key, also through outages. Waiters are not served in order.
+
+        After `timeout` seconds, it raises an `UnavailableError`. A call that fails leaves no lock that renews itself.
+        """
+        acquisition = Acquisition(self, key, options)
+        return Lock(acquisition.where, acquire(acquisition, acquisition.wait(timeout)))
+
+    def try_lock(self, key: KeyLike, **options: Unpack[LockOptions]) -> Lock | None:
+        """Takes the lock with this key, or returns None if another client has it."""
+        acquisition = Acquisition(self, key, options)
+        grant = acquire(acquisition, acquisition.try_once())
+        return Lock(acquisition.where, grant) if grant else None
+
+    def lock_holder(self, key: KeyLike) -> LockHolder | None:
+        """Returns who holds the lock with this key. The read is linearizable and at the primary site."""
+        return self._client._run(LockKey(self, key).holder())
+
+    def election(self, key: KeyLike) -> Election:
+        """Returns the election with this key. Nothing is sent until its first call."""
+        return Election(self, key)
 
     def watch(
         self,

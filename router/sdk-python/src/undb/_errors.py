@@ -58,6 +58,14 @@ class TableNotFoundError(UndbError):
     """The table does not exist."""
 
 
+class TableExistsError(UndbError):
+    """A table with this name exists already."""
+
+
+class LockLostError(UndbError):
+    """A lock has expired or passed to another client. A transaction that it fences has written nothing."""
+
+
 class InvalidArgumentError(UndbError, ValueError):
     """The call itself is wrong."""
 

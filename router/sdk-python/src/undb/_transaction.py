@@ -14,6 +14,7 @@ from typing import Generic, Unpack
 
 from undb import _errors as errors
 from undb._gateways import Gateways, check_timeout
+from undb._locks import BaseLock
 from undb._mutations import Check, Delete, Mutation, Put, PutExpiry
 from undb._operations import BaseTable, ClientT
 from undb._retry import Operation, repeatable, write
@@ -66,7 +67,20 @@ class BaseTransaction(Generic[ClientT]):
         self._checks: list[bytes] = []
         self._stored: dict[tuple[str, Key], Record | None] = {}
         self._writes: dict[str, dict[Key, list[pb.Mutation]]] = {}
+        self._fences: list[BaseLock[ClientT]] = []
         self._has_ended = self._is_sent = False
+
+    def fence(self, lock: BaseLock[ClientT]) -> None:
+        """Makes the transaction commit only while `lock` is held. Otherwise it raises `LockLostError`.
+
+        The stores decide this at the commit, so it also holds if the process is paused after this call.
+        """
+        if not isinstance(lock, BaseLock):
+            raise TypeError(f"fence takes the result of Table.lock or Election.campaign, not {type(lock).__name__}")
+        self._use(lock._where.table)
+        self._fences.append(lock)
+        if not lock.is_held:
+            raise lock._where.lost_error()
 
     def put(self, table: BaseTable[ClientT], key: KeyLike, value: Data, **expiry: Unpack[PutExpiry]) -> None:
         """Writes a value when the transaction commits."""
@@ -158,7 +172,8 @@ class BaseTransaction(Generic[ClientT]):
     def _commit(self) -> Operation[bool]:
         """Returns False after a conflict."""
         self._has_ended = True
-        writes = [
+        # The fences come first, so the index of a failed condition is an index into them.
+        writes = [lock._fence() for lock in self._fences] + [
             pb.CommitRequest.Write(table=name, mutation=mutation)
             for name, by_key in self._writes.items()
             for mutations in by_key.values()
@@ -171,7 +186,10 @@ class BaseTransaction(Generic[ClientT]):
         yield from table._keys.describe(self._gateways, table._timeout, table.name)
         request = pb.CommitRequest(checks=self._checks, writes=writes, began_ms=self._attempts.began_ms())
         self._is_sent = True
-        return _is_committed((yield from write(self._gateways, table._timeout, table._keys, table.name, request)))
+        response = yield from write(self._gateways, table._timeout, table._keys, table.name, request)
+        if response.outcome == pb.CommitResponse.OUTCOME_CONDITION_FAILED and response.failed_index < len(self._fences):
+            raise self._fences[response.failed_index]._where.lost_error()
+        return _is_committed(response)
 
     def _validate(self) -> Operation[bool]:
         """Returns True if all reads are consistent with one moment, as the read of a single key always is."""

@@ -14,9 +14,13 @@ from typing import Any, Self, TypeAlias, TypeVar, Unpack, cast
 
 import grpc
 
+from undb import _catalog
+from undb._aio_locks import Election, Leadership, Lock, acquire
+from undb._catalog import TableInfo, TableOptions
 from undb._channels import Channels
 from undb._errors import ClosedError, UndbError
 from undb._gateways import ClientOptions, Gateways
+from undb._locks import Acquisition, LockHolder, LockKey, LockOptions
 from undb._mutations import (
     Delete,
     Duration,
@@ -37,7 +41,7 @@ from undb._types import Data, Event, KeyLike, Page, Record, Result, Span
 T = TypeVar("T")
 TransactionFunction: TypeAlias = Callable[["Transaction"], Awaitable[T]]
 
-__all__ = ["Client", "Table", "Transaction", "Watcher"]
+__all__ = ["Client", "Election", "Leadership", "Lock", "Table", "Transaction", "Watcher"]
 
 
 def _is_cancelled() -> bool:
@@ -74,6 +78,26 @@ class Client:
         if name not in self._tables:
             self._tables.setdefault(name, Table(self, self._gateways, name))
         return self._tables[name]
+
+    async def create_table(self, name: str, **options: Unpack[TableOptions]) -> Table:
+        """Creates a table, waits until it is ready, and returns it. This needs the right to administer the table.
+
+        An existing table is never changed. It raises `TableExistsError`, unless `if_not_exists` is set. If the wait
+        runs out, the error is an `UnavailableError`, and the table remains.
+        """
+        await self._run(_catalog.create_table(self._gateways, name, options))
+        return self.table(name)
+
+    async def list_tables(self) -> list[TableInfo]:
+        """Returns the tables that the client may administer and that the proxy serves, in the order of their names."""
+        return await self._run(_catalog.list_tables(self._gateways))
+
+    async def delete_table(self, name: str, *, now: bool = False) -> None:
+        """Deletes a table. Its data is kept for seven days, during which `undb undelete table` brings it back.
+
+        With `now`, the data is removed immediately and permanently.
+        """
+        await self._run(_catalog.delete_table(self._gateways, name, now))
 
     async def transact(self, function: TransactionFunction[T], *, retry_for: float | None = None) -> T:
         """Runs `function` as one strictly serializable transaction over any tables, and returns its result.
@@ -249,6 +273,28 @@ class Table(BaseTable[Client]):
         scan = self._begin_scan(span, options)
         while scan.remaining:
             yield await self._client._run(self._scan_page(scan))
+
+    async def lock(self, key: KeyLike, *, timeout: float | None = None, **options: Unpack[LockOptions]) -> Lock:  # noqa: ASYNC109
+        """Waits until it holds the lock with this key, also through outages. Waiters are not served in order.
+
+        After `timeout` seconds, it raises an `UnavailableError`. A call that fails leaves no lock that renews itself.
+        """
+        acquisition = Acquisition(self, key, options)
+        return Lock(acquisition.where, await acquire(acquisition, acquisition.wait(timeout)))
+
+    async def try_lock(self, key: KeyLike, **options: Unpack[LockOptions]) -> Lock | None:
+        """Takes the lock with this key, or returns None if another client has it."""
+        acquisition = Acquisition(self, key, options)
+        grant = await acquire(acquisition, acquisition.try_once())
+        return Lock(acquisition.where, grant) if grant else None
+
+    async def lock_holder(self, key: KeyLike) -> LockHolder | None:
+        """Returns who holds the lock with this key. The read is linearizable and at the primary site."""
+        return await self._client._run(LockKey(self, key).holder())
+
+    def election(self, key: KeyLike) -> Election:
+        """Returns the election with this key. Nothing is sent until its first call."""
+        return Election(self, key)
 
     async def watch(
         self,
