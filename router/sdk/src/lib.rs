@@ -72,6 +72,14 @@ struct ChangeStreamsManual;
 #[doc = include_str!("../../../docs/develop/transactions.md")]
 struct TransactionsManual;
 
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/develop/locks.md")]
+struct LocksManual;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/develop/tables.md")]
+struct TablesManual;
+
 mod admin;
 mod bulk;
 mod catalog;
