@@ -16,13 +16,16 @@ ERRORS = {
     undb.CursorExpiredError: "CURSOR_EXPIRED",
     undb.IntegerOverflowError: "OVERFLOW",
     undb.InvalidArgumentError: "INVALID_ARGUMENT",
+    undb.LockLostError: "LOCK_LOST",
     undb.NotAnIntegerError: "NOT_AN_INTEGER",
     undb.NotSupportedError: "NOT_SUPPORTED",
     undb.PermissionDeniedError: "PERMISSION_DENIED",
+    undb.TableExistsError: "ALREADY_EXISTS",
     undb.TableNotFoundError: "TABLE_NOT_FOUND",
     undb.TooLargeError: "TOO_LARGE",
     undb.UnauthenticatedError: "UNAUTHENTICATED",
     undb.UnavailableError: "UNAVAILABLE",
+    undb.WrongKindError: "WRONG_KIND",
 }
 
 
@@ -88,13 +91,17 @@ def outcome(o):
     return failed
 
 
+def holder(h):
+    return {"holder": h and {"id": h.id, "label": h.label}}
+
+
 class Adapter:
     def __init__(self, api, config):
         self.is_async = api == "asyncio"
         client = undb.aio.Client if self.is_async else undb.Client
         options = {"token": config["token"], "ca_file": config["ca_file"], "timeout": config["timeout_ms"] / 1000}
         self.client = client(config["gateways"], **options)
-        self.watchers = {}
+        self.watchers, self.locks, self.observers = {}, {}, {}
 
     async def call(self, function, *args, **keywords):
         if inspect.iscoroutinefunction(function):
@@ -102,13 +109,13 @@ class Adapter:
         return await asyncio.to_thread(function, *args, **keywords)
 
     async def scan(self, table, r):
-        options = {name: r[name] for name in ("reverse", "keys_only", "page_size") if name in r}
+        options = {name: r[name] for name in ("reverse", "keys_only", "page_size", "limit") if name in r}
         pages = table.scan_pages(span(r), cursor=data(r.get("cursor")), **options)
         records, left = [], r.get("pages", -1)
         while True:
             page = await (anext(pages) if self.is_async else self.call(next, pages))
             records, left = records + page.records, left - 1
-            if page.cursor is None or left == 0:
+            if page.cursor is None or left == 0 or len(records) == r.get("limit"):
                 return {"records": list(map(record, records)), "cursor": text(page.cursor)}
 
     async def next(self, r):
@@ -121,10 +128,13 @@ class Adapter:
 
     async def transact(self, table, r):
         response = {"runs": 0}
+        tagged = await self.call(table.tagged) if any(step.get("tagged") for step in r["steps"]) else None
 
         def start(tx, step):
-            used = self.client.table(step.get("table", r["table"]))
+            used = tagged if step.get("tagged") else self.client.table(step.get("table", r["table"]))
             match step["op"]:
+                case "fence":
+                    return tx.fence(self.locks[step["name"]])
                 case "get_many":
                     return tx.get_many(used, map(key, step["keys"]))
                 case "scan":
@@ -149,8 +159,32 @@ class Adapter:
         await self.call(self.client.transact, work_async if self.is_async else work)
         return response
 
+    async def acquire(self, table, r):
+        options = {name: r[field] / 1000 for name, field in (("ttl", "ttl_ms"), ("timeout", "wait_ms")) if field in r}
+        options["label"] = r.get("label", "")
+        if r["op"] == "campaign":
+            lock = await self.call(table.election(key(r["key"])).campaign, **options)
+        else:
+            lock = await self.call(getattr(table, r["op"]), key(r["key"]), **options)
+        self.locks[r["name"]] = lock
+        return {"token": lock.token, "holder_id": lock.holder.id} if lock else {}
+
+    async def observe(self, table, r):
+        if r["name"] not in self.observers:
+            self.observers[r["name"]] = table.election(key(r["key"])).observe()
+        observer = self.observers[r["name"]]
+        return holder(await (anext(observer) if self.is_async else self.call(next, observer)))
+
+    async def list_tables(self, r):
+        tables = {table.name: table for table in await self.call(self.client.list_tables)}
+        found = tables.get(r["table"])
+        shown = found and {name: getattr(found, name) for name in ("id", "ordered", "shards", "replicas")}
+        return {"names": list(tables), "table": shown}
+
     async def run(self, r):
         table = self.client.table(r["table"])
+        if r.get("tagged"):
+            table = await self.call(table.tagged)
         if "stale_ms" in r:
             table = table.stale("any" if r["stale_ms"] < 0 else r["stale_ms"] / 1000)
         match r["op"]:
@@ -182,6 +216,30 @@ class Adapter:
                 return {"cursor": self.watchers[r["name"]].cursor}
             case "next":
                 return await self.next(r)
+            case "lock" | "try_lock" | "campaign":
+                return await self.acquire(table, r)
+            case "release" | "resign":
+                await self.call(getattr(self.locks[r["name"]], r["op"]))
+            case "held":
+                return {"held": self.locks[r["name"]].is_held}
+            case "await_loss":
+                await self.call(self.locks[r["name"]].wait_lost)
+            case "holder":
+                return holder(await self.call(table.lock_holder, key(r["key"])))
+            case "leader":
+                return holder(await self.call(table.election(key(r["key"])).leader))
+            case "observe":
+                return await self.observe(table, r)
+            case "create_table":
+                options = {name: r[name] for name in ("shards", "replicas", "if_not_exists") if name in r}
+                await self.call(self.client.create_table, r["table"], ttl=r.get("ttl_ms", 0) / 1000, **options)
+            case "list_tables":
+                return await self.list_tables(r)
+            case "delete_table":
+                await self.call(self.client.delete_table, r["table"], now=r.get("now", False))
+            case unknown:
+                raise ValueError(f"unknown op {unknown!r}")
+        return {}
 
     async def answer(self, request):
         try:

@@ -2,10 +2,12 @@
 #
 # A step is a request to the adapter, and `expect` is a part of its response. Lists must match in length. A text is bytes, one for
 # each character. A key is a hash key, or [hash key, sort key]. "=name" captures a value, "$name" uses it, and "*" matches
-# anything but null. A response has the first 100 bytes of a value, and `repeat` multiplies a value or key.
+# anything but null. ">name" matches a number above a captured one.
+# A response has the first 100 bytes of a value, and `repeat` multiplies a value or key.
 #
 # Each behaviour starts with an empty table, `hashed` (four shards) or `ordered` (split at f, m and t). With `as: user`, the client
-# may write keys that begin with "own", and read those that begin with "shared".
+# may write keys that begin with "own", and read those that begin with "shared". With `as: admin`, it administers the table "$new",
+# which does not exist at first. Other clients have the cluster's client token. With `tagged`, a step uses the tagged table.
 #
 # `transact` runs its `steps` in one transaction, and returns the number of `runs` and the records of each read in the last one. The
 # `intruder` is a batch that is written outside the transaction, at the end of its first run.
@@ -243,3 +245,134 @@
     - {as: wrong-token, op: write, mutations: [{op: put, key: a, value: x}], expect: {error: UNAUTHENTICATED}}
     - {as: unreachable, op: write, mutations: [{op: put, key: a, value: x}], expect: {error: UNAVAILABLE}}
     - {op: get, key: a, expect: {record: null}}
+
+- name: a scan ends at its limit, and its cursor continues there
+  table: ordered
+  steps:
+    - op: write_many
+      mutations: [{op: put, key: a, value: "1"}, {op: put, key: b, value: "2"}, {op: put, key: c, value: "3"}, {op: put, key: z, value: "4"}]
+    - {op: scan, limit: 2, expect: {records: [{value: "1"}, {value: "2"}], cursor: =next}}
+    - {op: scan, limit: 9, cursor: $next, expect: {records: [{value: "3"}, {value: "4"}], cursor: null}}
+    - {op: scan, limit: 3, reverse: true, page_size: 2, expect: {records: [{value: "4"}, {value: "3"}, {value: "2"}]}}
+
+- name: a tagged table takes and returns the names of Redis
+  table: ordered
+  steps:
+    - {op: write, mutations: [{op: put, key: "user:{42}:cart", value: literal}]}
+    - {op: watch, tagged: true, name: tagged, span: {prefix: "user:"}}
+    - op: write_many
+      tagged: true
+      mutations: [{op: put, key: "invoice:{user:42}", value: invoice}, {op: put, key: "42", value: plain}]
+    - {op: write, tagged: true, mutations: [{op: put, key: "user:{42}:cart", value: cart}, {op: put, key: "user:{42}:name", value: name}]}
+    - {op: next, name: tagged, count: 2, expect: {events: [{key: ["user:{42}:cart", ""]}, {key: ["user:{42}:name", ""]}]}}
+    - {op: write, tagged: true, mutations: [{op: put, key: "user:{z}", value: last}]}
+    - {op: get, key: ["42", "\x02user:{42}:cart\0\x01"], expect: {record: {value: cart}}}
+    - {op: get, tagged: true, key: "user:{42}:cart", expect: {record: {value: cart}}}
+    - {op: get_many, tagged: true, keys: ["user:{z}", "user:{y}"], expect: {records: [{value: last}, null]}}
+    - {op: scan, tagged: true, span: {prefix: "user:{42}"}, expect: {records: [{key: ["user:{42}:cart", ""]}, {value: name}]}}
+    - {op: scan, tagged: true, span: {within: ["42", ""]}, expect: {records: [{value: plain}]}}
+    - {op: scan, tagged: true, span: {prefix: "user:"}, limit: 1, expect: {records: [{value: cart}], cursor: =next}}
+    - {op: scan, tagged: true, span: {prefix: "user:"}, cursor: $next, expect: {records: [{value: name}, {value: last}]}}
+    - {op: scan, tagged: true, span: {between: [u, v]}, reverse: true, limit: 2, expect: {records: [{value: last}, {value: name}], cursor: =previous}}
+    - {op: scan, tagged: true, span: {between: [u, v]}, reverse: true, cursor: $previous, expect: {records: [{value: cart}]}}
+    - op: transact
+      steps:
+        - {op: write, tagged: true, mutations: [{op: put, key: "user:{42}:age", value: age}]}
+        - {op: write, mutations: [{op: put, key: "user:{42}:cart", value: literal again}]}
+        - {op: get_many, tagged: true, keys: ["user:{42}:cart"]}
+        - {op: scan, tagged: true, span: {prefix: "user:{42}"}, limit: 2}
+      expect: {reads: [[{value: cart}], [{key: ["user:{42}:age", ""]}, {value: cart}]]}
+    - {op: transact, steps: [{op: scan, tagged: true, span: {prefix: "user:"}, limit: 1}], expect: {error: NOT_SUPPORTED}}
+    - {op: delete_range, tagged: true, span: {prefix: "user:"}, expect: {deleted: 4}}
+    - {op: scan, tagged: true, expect: {records: [{value: plain}, {key: ["invoice:{user:42}", ""]}]}}
+    - {op: get, key: "user:{42}:cart", expect: {record: {value: literal again}}}
+
+- name: a lock has one holder, and each holder has a greater token
+  table: hashed
+  steps:
+    - {op: holder, key: job, expect: {holder: null}}
+    - {op: lock, name: first, key: job, ttl_ms: 120000, label: web 1, expect: {token: =t1, holder_id: =first}}
+    - {op: holder, key: job, expect: {holder: {id: $first, label: web 1}}}
+    - {op: try_lock, name: second, key: job, expect: {token: null}}
+    - {op: lock, name: second, key: job, wait_ms: 100, expect: {error: UNAVAILABLE}}
+    - {op: held, name: first, expect: {held: true}}
+    - {op: release, name: first}
+    - {op: get, key: job, expect: {record: null}}
+    - {op: try_lock, name: second, key: job, ttl_ms: 120000, expect: {token: ">t1"}}
+    - {op: release, name: second}
+    - {op: write, mutations: [{op: put, key: job, value: undb-lock/1 x a holder that has died, ttl_ms: 200}], expect: {results: [{version: =t2}]}}
+    - {op: lock, name: third, key: job, ttl_ms: 120000, expect: {token: ">t2"}}
+    - {op: release, name: third}
+    - {op: write, mutations: [{op: put, key: data, value: precious}]}
+    - {op: lock, name: wrong, key: data, expect: {error: WRONG_KIND}}
+    - {op: lock, name: wrong, key: job, ttl_ms: 999, expect: {error: INVALID_ARGUMENT}}
+    - {as: user, op: lock, name: wrong, key: shared1, expect: {error: PERMISSION_DENIED}}
+
+- name: a lock renews itself, and its holder learns of a loss
+  table: hashed
+  steps:
+    - {op: lock, name: kept, key: kept, ttl_ms: 12000, expect: {token: =token}}
+    - {op: lock, name: lost, key: lost, ttl_ms: 12000}
+    - {op: write, mutations: [{op: put, key: lost, value: undb-lock/1 x successor}]}
+    - {op: get, key: kept, eventually: true, expect: {record: {version: ">token"}}}
+    - {op: release, name: kept}
+    - {op: await_loss, name: lost}
+    - {op: held, name: lost, expect: {held: false}}
+    - {op: release, name: lost, expect: {error: LOCK_LOST}}
+    - {op: get, key: lost, expect: {record: {value: undb-lock/1 x successor, expire_at_ms: 0}}}
+
+- name: a fenced transaction survives a renewal, and fails after a successor
+  table: ordered
+  steps:
+    - {op: lock, name: fence, key: job, ttl_ms: 120000}
+    - op: transact
+      steps: [{op: fence, name: fence}, {op: write, mutations: [{op: put, key: a, value: first}, {op: put, key: z, value: first}]}]
+      intruder: [{op: expire, key: job, ttl_ms: 120000}]
+      expect: {runs: 1}
+    - op: transact
+      steps: [{op: fence, name: fence}, {op: write, mutations: [{op: put, key: a, value: stale}, {op: put, key: z, value: stale}]}]
+      intruder: [{op: put, key: job, value: undb-lock/1 x successor}]
+      expect: {error: LOCK_LOST}
+    - {op: transact, steps: [{op: fence, name: fence}, {op: get_many, keys: [a]}], expect: {error: LOCK_LOST}}
+    - {op: get_many, keys: [a, z], expect: {records: [{value: first}, {value: first}]}}
+    - {op: release, name: fence, expect: {error: LOCK_LOST}}
+
+- name: an election has one leader, whom an observer follows
+  table: hashed
+  steps:
+    - {op: observe, name: observer, key: leader, expect: {holder: null}}
+    - {op: campaign, name: ada, key: leader, ttl_ms: 120000, label: ada, expect: {token: =token, holder_id: =ada}}
+    - {op: leader, key: leader, expect: {holder: {id: $ada, label: ada}}}
+    - {op: observe, name: observer, expect: {holder: {label: ada}}}
+    - {op: campaign, name: bob, key: leader, wait_ms: 100, expect: {error: UNAVAILABLE}}
+    - {op: resign, name: ada}
+    - {op: observe, name: observer, expect: {holder: null}}
+    - {op: campaign, name: bob, key: leader, ttl_ms: 120000, label: bob, expect: {token: ">token"}}
+    - {op: observe, name: observer, expect: {holder: {label: bob}}}
+    - {op: resign, name: bob}
+
+- name: only an administrator of a table creates, lists and deletes it
+  table: hashed
+  steps:
+    - {op: create_table, table: $new, expect: {error: PERMISSION_DENIED}}
+    - {as: user, op: create_table, table: $new, expect: {error: PERMISSION_DENIED}}
+    - {as: admin, op: create_table, table: t-forbidden, expect: {error: PERMISSION_DENIED}}
+    - {as: admin, op: create_table, table: $new, replicas: 2, expect: {error: INVALID_ARGUMENT}}
+    - {as: admin, op: create_table, table: $new, shards: 2, replicas: 1, ttl_ms: 3600000}
+    - {as: admin, op: write, table: $new, mutations: [{op: put, key: a, value: old}]}
+    - {as: admin, op: get, table: $new, key: a, expect: {record: {expire_at_ms: ">zero"}}}
+    - {as: admin, op: create_table, table: $new, expect: {error: ALREADY_EXISTS}}
+    - {as: admin, op: create_table, table: $new, if_not_exists: true}
+    - {as: admin, op: list_tables, table: $new, expect: {table: {id: =id, ordered: false, shards: 2, replicas: 1}}}
+    - {as: user, op: list_tables, expect: {names: []}}
+    - {op: list_tables, expect: {error: PERMISSION_DENIED}}
+    - {op: delete_table, table: $new, expect: {error: PERMISSION_DENIED}}
+    - {as: user, op: delete_table, expect: {error: PERMISSION_DENIED}}
+    - {as: admin, op: delete_table, table: $new}
+    - {as: admin, op: list_tables, table: $new, expect: {table: null}}
+    - {as: admin, op: delete_table, table: $new, expect: {error: TABLE_NOT_FOUND}}
+    - {as: admin, op: create_table, table: $new, replicas: 1}
+    - {as: admin, op: get, table: $new, key: a, expect: {record: null}}
+    - {as: admin, op: list_tables, table: $new, expect: {table: {id: ">id", ordered: true}}}
+    - {as: admin, op: delete_table, table: $new, now: true}
+    - {as: admin, op: get, table: $new, key: a, eventually: true, expect: {error: TABLE_NOT_FOUND}}

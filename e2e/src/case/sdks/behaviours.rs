@@ -2,7 +2,7 @@
 
 use super::adapter::{Adapter, Config, KINDS, Kind, Programs};
 use super::rust::text;
-use super::{CASE, object};
+use super::{CASE, object, shared_lock};
 use crate::case::{Failure, ask_until};
 use crate::harness::{
     Certificates, Cluster, HarnessError, Shape, Tokens, apply, unused_address, wait_for_table,
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::time::Duration;
 use undb_access::{new_token, token_hash};
-use undb_proto::v1::{AddToken, PutUser, change_access_request::Change};
+use undb_proto::v1::{AddToken, PutUser, ReadAuditRequest, change_access_request::Change};
 use undb_sdk::{Admin, ChangesFrom, Key, Options, Partitioning, Span, Table, TlsFiles};
 
 const TOKENS: Tokens = Tokens { client: "the-client-token-of-sdks", admin: "the-admin-token-of-sdks" };
@@ -59,7 +59,7 @@ pub(super) async fn run(programs: &Programs) -> Result<String, Failure> {
         let tls = TlsFiles { ca_file: ca_file.clone(), cert_file: None, key_file: None };
         let options =
             Options::new([cluster.endpoint()]).token(Some(TOKENS.admin.into())).tls(Some(tls.into()));
-        let user = declare_user(&options).await?;
+        let users = declare_users(&options).await?;
         let config = Config {
             token: Some(TOKENS.client.into()),
             ca_file: Some(ca_file),
@@ -68,18 +68,25 @@ pub(super) async fn run(programs: &Programs) -> Result<String, Failure> {
         let (behaviours, vectors): (Vec<Behaviour>, Vec<KeyVector>) =
             (read("e2e/sdks/behaviours.yaml")?, read("e2e/sdks/keys.json")?);
         let test = async |kind: Kind| {
-            let subject = Subject::start(programs, kind, &options, &config, &user).await?;
+            let subject = Subject::start(programs, kind, &options, &config, &users).await?;
             for behaviour in &behaviours {
                 subject
                     .play(behaviour)
                     .await
                     .map_err(|why| Failure::Found(format!("{kind:?}: {}: {why}", behaviour.name)))?;
             }
-            subject.agrees_with_rust(&vectors).await.map_err(|why| Failure::Found(format!("{kind:?}: {why}")))
+            subject
+                .agrees_with_rust(&vectors)
+                .await
+                .map_err(|why| Failure::Found(format!("{kind:?}: {why}")))?;
+            Ok::<_, Failure>(subject)
         };
-        try_join_all(KINDS.map(&test)).await?;
+        let subjects = try_join_all(KINDS.map(&test)).await?;
+        let adapters: Vec<&Adapter> = subjects.iter().map(|subject| &subject.adapters[""]).collect();
+        shared_lock::contend(&adapters, "default").await.map_err(Failure::Found)?;
+        expect_audited(&options, &subjects).await?;
         Ok(format!(
-            "{} clients pass {} behaviours and {} key vectors",
+            "{} clients pass {} behaviours and {} key vectors, and share a lock",
             KINDS.len(),
             behaviours.len(),
             vectors.len()
@@ -89,20 +96,45 @@ pub(super) async fn run(programs: &Programs) -> Result<String, Failure> {
     cluster.end(CASE, found)
 }
 
-/// Returns the user's token.
-async fn declare_user(options: &Options) -> Result<String, Failure> {
+/// The audit log must name the user who has created and deleted a table, also if a proxy has passed the call on.
+async fn expect_audited(options: &Options, subjects: &[Subject]) -> Result<(), Failure> {
+    let has_all = async || {
+        let admin = Admin::new(options).map_err(|error| error.to_string())?;
+        let request = ReadAuditRequest { limit: 1000, only_acts: true, ..Default::default() };
+        let entries = admin.read_audit(request).await.map_err(|error| error.to_string())?;
+        for name in subjects.iter().map(|subject| &subject.new_table) {
+            for what in [
+                format!("apply table {name}"),
+                format!("delete table {name}"),
+                format!("delete table {name} now"),
+            ] {
+                if !entries.iter().any(|entry| entry.what == what && entry.who.ends_with("bob")) {
+                    return Err(format!("no entry says that bob did `{what}`"));
+                }
+            }
+        }
+        Ok(())
+    };
+    ask_until("the audit log", PATIENCE, POLL, has_all).await
+}
+
+/// Returns the tokens of the clients `user` and `admin`.
+async fn declare_users(options: &Options) -> Result<[String; 2], Failure> {
     wait_for_table(options, "default").await?;
     let rules = json!([{"tables": ["*"], "prefixes": ["own"], "role": "write"}, {"tables": ["*"], "prefixes": ["shared"], "role": "read"}]);
     apply(options, &object("Tenant", "t", json!({"tables": ["t-*"]}))).await?;
-    apply(
-        options,
-        &object("AccessPolicy", "t", json!({"tenant": "t", "subjects": [{"user": "ada"}], "rules": rules})),
-    )
-    .await?;
-    let token = new_token("ada", rand::random());
+    let admin_rules = json!([{"tables": ["t-new-*"], "role": "admin"}]);
+    Ok([declare_user(options, "ada", rules).await?, declare_user(options, "bob", admin_rules).await?])
+}
+
+/// Returns the user's token.
+async fn declare_user(options: &Options, name: &str, rules: Value) -> Result<String, Failure> {
+    let policy = json!({"tenant": "t", "subjects": [{"user": name}], "rules": rules});
+    apply(options, &object("AccessPolicy", name, policy)).await?;
+    let token = new_token(name, rand::random());
     let add =
-        Change::AddToken(AddToken { user: "ada".into(), hash: token_hash(&token), ..Default::default() });
-    let user = Change::PutUser(PutUser { name: "ada".into(), tenant: "t".into(), is_service: false });
+        Change::AddToken(AddToken { user: name.into(), hash: token_hash(&token), ..Default::default() });
+    let user = Change::PutUser(PutUser { name: name.into(), tenant: "t".into(), is_service: false });
     for change in [user, add] {
         let changed = async { Admin::new(options)?.change_access(change).await };
         changed.await.map_err(HarnessError::client("adding a user with a token"))?;
@@ -127,6 +159,8 @@ struct Subject {
     /// By the `as` of a step.
     adapters: HashMap<&'static str, Adapter>,
     tables: HashMap<&'static str, Table>,
+    /// The name of a table that it may create.
+    new_table: String,
 }
 
 impl Subject {
@@ -135,7 +169,7 @@ impl Subject {
         kind: Kind,
         options: &Options,
         config: &Config,
-        user: &str,
+        [user, admin]: &[String; 2],
     ) -> Result<Self, Failure> {
         let mut tables = HashMap::new();
         for (role, partitioning) in [
@@ -150,17 +184,20 @@ impl Subject {
         let configs = [
             ("", config.clone()),
             ("user", with_token(user)),
+            ("admin", with_token(admin)),
             ("wrong-token", with_token("a-token-that-is-wrong")),
             ("unreachable", Config { timeout_ms: 300, ..Config::new(&nobody, vec![nobody.clone()]) }),
         ];
         let adapters = configs.into_iter().map(|(role, config)| Ok((role, programs.start(kind, &config)?)));
-        Ok(Self { adapters: adapters.collect::<Result<_, Failure>>()?, tables })
+        let new_table = format!("t-new-{kind:?}").to_lowercase();
+        Ok(Self { adapters: adapters.collect::<Result<_, Failure>>()?, tables, new_table })
     }
 
     async fn play(&self, behaviour: &Behaviour) -> Result<(), String> {
         let table = self.tables.get(behaviour.table.as_str()).ok_or("its table is unknown")?;
         table.delete_range(Span::All).await.map_err(|error| error.to_string())?;
-        let mut captured = HashMap::new();
+        let mut captured =
+            HashMap::from([("new".to_owned(), json!(self.new_table)), ("zero".to_owned(), json!(0))]);
         for step in &behaviour.steps {
             let mut request = substituted(step, &captured);
             let expected = request["expect"].take();
@@ -246,6 +283,9 @@ fn matches(expected: &Value, found: &Value, captured: &mut HashMap<String, Value
         (Value::String(text), _) if text == "*" || text.starts_with('=') => {
             captured.insert(text[1..].to_owned(), found.clone());
             !found.is_null()
+        }
+        (Value::String(text), _) if text.starts_with('>') => {
+            captured.get(&text[1..]).is_some_and(|bound| found.as_u64() > bound.as_u64())
         }
         (Value::Array(expected), Value::Array(found)) => {
             expected.len() == found.len()

@@ -3,7 +3,9 @@
 //! ```text
 //! adapter.rs      starts a client, and exchanges JSON with it
 //! rust.rs         the adapter of the Rust SDK
+//! rust_locks.rs   its requests on locks and elections
 //! behaviours.rs   plays e2e/sdks/behaviours.yaml and the key vectors, on a cluster with TLS and tokens
+//! shared_lock.rs  all clients contend for one lock
 //! workload.rs     all clients work on the same keys, and their history is checked
 //! faults.rs       that workload under kills, splits and a table move, and through switchovers
 //! examples.rs     the case `sdk-examples`
@@ -14,6 +16,8 @@ mod behaviours;
 pub mod examples;
 mod faults;
 mod rust;
+mod rust_locks;
+mod shared_lock;
 mod workload;
 
 use super::{Failure, Run, say};

@@ -1,6 +1,7 @@
 //! Runs the requests of the conformance suite through the Rust SDK.
 
 use super::adapter::Config;
+use super::rust_locks::Locks;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -11,13 +12,15 @@ use std::time::Duration;
 use tokio::sync::OnceCell;
 use undb_sdk::{
     Change, ChangeStream, ChangesFrom, Client, Consistency, Error, Expect, Expiry, Key, Kind, Mutation,
-    Options, PutOptions, Record, Result, ScanOptions, Span, Table, TlsFiles, Transaction, WriteOutcome,
+    Options, PutOptions, Record, Result, ScanOptions, Span, Table, TableOptions, TlsFiles, Transaction,
+    WriteOutcome,
 };
 
 pub(super) struct RustAdapter {
     options: Options,
     client: OnceCell<Client>,
     streams: Mutex<HashMap<String, Arc<tokio::sync::Mutex<ChangeStream>>>>,
+    locks: Locks,
 }
 
 impl RustAdapter {
@@ -37,7 +40,7 @@ impl RustAdapter {
         let timeout = Duration::from_millis(config.timeout_ms);
         (options.timeouts.connect, options.timeouts.read, options.timeouts.write) =
             (timeout, timeout, timeout);
-        Self { options, client: OnceCell::new(), streams: Mutex::default() }
+        Self { options, client: OnceCell::new(), streams: Mutex::default(), locks: Locks::default() }
     }
 
     pub async fn answer(&self, request: &Value) -> Value {
@@ -46,13 +49,15 @@ impl RustAdapter {
 
     async fn run(&self, request: &Value) -> Result<Value> {
         let client = self.client.get_or_try_init(|| Client::connect(self.options.clone())).await?;
-        let table = client.table(request["table"].as_str().unwrap_or_default()).await?.reading(
-            match request["stale_ms"].as_i64() {
-                None => Consistency::Linearizable,
-                Some(ms) => u64::try_from(ms)
-                    .map_or(Consistency::Any, |ms| Consistency::BoundedStale(Duration::from_millis(ms))),
-            },
-        );
+        let name = request["table"].as_str().unwrap_or_default();
+        if let Some(response) = administer(client, name, request).await? {
+            return Ok(response);
+        }
+        let table = open(client, name, request).await?.reading(match request["stale_ms"].as_i64() {
+            None => Consistency::Linearizable,
+            Some(ms) => u64::try_from(ms)
+                .map_or(Consistency::Any, |ms| Consistency::BoundedStale(Duration::from_millis(ms))),
+        });
         let (asked, mutations) = (key(&request["key"]), each(&request["mutations"], mutation));
         let keys: Vec<Key> = mutations.iter().map(|mutation| mutation.key().clone()).collect();
         Ok(match request["op"].as_str().unwrap_or_default() {
@@ -81,9 +86,10 @@ impl RustAdapter {
             }
             "delete_range" => json!({"deleted": table.delete_range(span(request)).await?}),
             "scan" => scan(&table, request).await?,
-            "transact" => transact(client, &table, request).await?,
+            "transact" => transact(client, &table, &self.locks, request).await?,
             "watch" => self.watch(&table, request).await?,
-            _ => self.next(request).await?,
+            "next" => self.next(request).await?,
+            _ => self.locks.run(&table, asked, request).await?,
         })
     }
 
@@ -121,12 +127,49 @@ impl RustAdapter {
     }
 }
 
-async fn transact(client: &Client, table: &Table, request: &Value) -> Result<Value> {
+async fn open(client: &Client, name: &str, request: &Value) -> Result<Table> {
+    let table = client.table(name).await?;
+    Ok(if request["tagged"] == true { table.tagged() } else { table })
+}
+
+/// Returns `None` for a request that does not create, list or delete tables.
+async fn administer(client: &Client, name: &str, request: &Value) -> Result<Option<Value>> {
+    match request["op"].as_str().unwrap_or_default() {
+        "create_table" => {
+            let count = |field: &str| request[field].as_u64().map(|count| count as u32);
+            let ttl = Duration::from_millis(request["ttl_ms"].as_u64().unwrap_or(0));
+            let options =
+                count("shards").into_iter().fold(TableOptions::new().ttl(ttl), TableOptions::shards);
+            let options = count("replicas").into_iter().fold(options, TableOptions::replicas);
+            let options = if request["if_not_exists"] == true { options.if_not_exists() } else { options };
+            client.create_table(name, options).await?;
+        }
+        "delete_table" if request["now"] == true => client.delete_table_now(name).await?,
+        "delete_table" => client.delete_table(name).await?,
+        "list_tables" => {
+            let tables = client.list_tables().await?;
+            let shown = tables.iter().find(|table| table.name == name).map(|table| {
+                json!({"id": table.id, "ordered": table.ordered, "shards": table.shards, "replicas": table.replicas})
+            });
+            return Ok(Some(
+                json!({"names": Vec::from_iter(tables.iter().map(|table| &table.name)), "table": shown}),
+            ));
+        }
+        _ => return Ok(None),
+    }
+    Ok(Some(json!({})))
+}
+
+async fn transact(client: &Client, table: &Table, locks: &Locks, request: &Value) -> Result<Value> {
     let runs = &AtomicU64::new(0);
     let work = |tx: Transaction| async move {
         let mut reads = Vec::new();
         for step in request["steps"].as_array().map_or(&[][..], Vec::as_slice) {
-            let used = client.table(step["table"].as_str().unwrap_or(table.name())).await?;
+            if step["op"] == "fence" {
+                locks.fence(&tx, step)?;
+                continue;
+            }
+            let used = open(client, step["table"].as_str().unwrap_or(table.name()), step).await?;
             reads.extend(run_step(&tx, &used, step).await?);
         }
         let run = runs.fetch_add(1, Ordering::Relaxed) + 1;
@@ -167,6 +210,9 @@ fn scan_options(request: &Value) -> ScanOptions {
     }
     if request["keys_only"] == true {
         options = options.keys_only();
+    }
+    if let Some(limit) = request["limit"].as_u64() {
+        options = options.limit(limit as usize);
     }
     if request["cursor"].is_string() {
         options = options.resume(data(&request["cursor"]));
@@ -271,5 +317,10 @@ fn show_outcome(keys: &[Key], outcome: WriteOutcome) -> Value {
 }
 
 fn show_error(error: &Error) -> Value {
-    json!({"error": if error.kind() == Kind::Retry { "UNAVAILABLE" } else { error.code_name() }, "message": error.to_string()})
+    let name = match error {
+        Error::LockLost { .. } => "LOCK_LOST",
+        _ if error.kind() == Kind::Retry => "UNAVAILABLE",
+        _ => error.code_name(),
+    };
+    json!({"error": name, "message": error.to_string()})
 }

@@ -35,23 +35,29 @@ func (k *key) UnmarshalJSON(written []byte) error {
 }
 
 type request struct {
-	ID              uint64
-	Op, Table, Name string
-	Key             key
-	Keys            []key
-	Mutations       []mutation
-	Intruder        []mutation
-	Steps           []request
-	Limit           int
-	Span            span
-	Cursor          data
-	Meta, Reverse   bool
-	Pages, Count    int
-	KeysOnly        bool   `json:"keys_only"`
-	PageSize        int    `json:"page_size"`
-	StaleMs         *int64 `json:"stale_ms"`
-	FromStart       bool   `json:"from_start"`
-	FromMs          int64  `json:"from_ms"`
+	ID               uint64
+	Op, Table, Name  string
+	Key              key
+	Keys             []key
+	Mutations        []mutation
+	Intruder         []mutation
+	Steps            []request
+	Limit            int
+	Span             span
+	Cursor           data
+	Meta, Reverse    bool
+	Pages, Count     int
+	KeysOnly         bool   `json:"keys_only"`
+	PageSize         int    `json:"page_size"`
+	StaleMs          *int64 `json:"stale_ms"`
+	FromStart        bool   `json:"from_start"`
+	FromMs           int64  `json:"from_ms"`
+	Tagged, Now      bool
+	Label            string
+	Shards, Replicas int
+	TTLMs            int64 `json:"ttl_ms"`
+	WaitMs           int64 `json:"wait_ms"`
+	IfNotExists      bool  `json:"if_not_exists"`
 }
 
 type span struct {
@@ -155,6 +161,7 @@ var errorNames = map[error]string{
 	undb.ErrInvalidArgument: "INVALID_ARGUMENT", undb.ErrNotAnInteger: "NOT_AN_INTEGER", undb.ErrNotSupported: "NOT_SUPPORTED",
 	undb.ErrOverflow: "OVERFLOW", undb.ErrPermissionDenied: "PERMISSION_DENIED", undb.ErrTableNotFound: "TABLE_NOT_FOUND",
 	undb.ErrTooLarge: "TOO_LARGE", undb.ErrUnauthenticated: "UNAUTHENTICATED", undb.ErrUnavailable: "UNAVAILABLE",
+	undb.ErrLockLost: "LOCK_LOST", undb.ErrTableExists: "ALREADY_EXISTS", undb.ErrWrongKind: "WRONG_KIND",
 }
 
 func showError(err error) object {

@@ -7,7 +7,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"log"
 	"os"
 	"sync"
@@ -26,8 +25,9 @@ type config struct {
 type object = map[string]any
 
 type adapter struct {
-	connect  func() (*undb.Client, error)
-	watchers sync.Map
+	connect func() (*undb.Client, error)
+	// These are by the name in their requests.
+	watchers, locks, observers sync.Map
 }
 
 func main() {
@@ -67,7 +67,20 @@ func (a *adapter) run(ctx context.Context, r *request) (object, error) {
 	if err != nil {
 		return nil, err
 	}
-	table, err := client.Table(ctx, r.Table)
+	switch r.Op {
+	case "create_table":
+		options := undb.TableOptions{Shards: r.Shards, Replicas: r.Replicas, TTL: milliseconds(r.TTLMs), IfNotExists: r.IfNotExists}
+		_, err := client.CreateTable(ctx, r.Table, options)
+		return object{}, err
+	case "list_tables":
+		return listTables(ctx, client, r.Table)
+	case "delete_table":
+		if r.Now {
+			return object{}, client.DeleteTableNow(ctx, r.Table)
+		}
+		return object{}, client.DeleteTable(ctx, r.Table)
+	}
+	table, err := open(ctx, client, r.Table, r.Tagged)
 	if err != nil {
 		return nil, err
 	}
@@ -95,13 +108,32 @@ func (a *adapter) run(ctx context.Context, r *request) (object, error) {
 	case "scan":
 		return scan(ctx, table, r)
 	case "transact":
-		return transact(ctx, client, table, r)
+		return a.transact(ctx, client, table, r)
 	case "watch":
 		return a.watch(ctx, table, r)
 	case "next":
 		return a.next(ctx, r)
 	}
-	return nil, fmt.Errorf("unknown op %q", r.Op)
+	return a.runOnLock(ctx, table, r)
+}
+
+func open(ctx context.Context, client *undb.Client, name string, isTagged bool) (*undb.Table, error) {
+	table, err := client.Table(ctx, name)
+	if err == nil && isTagged {
+		table = table.Tagged()
+	}
+	return table, err
+}
+
+func listTables(ctx context.Context, client *undb.Client, name string) (object, error) {
+	tables, err := client.ListTables(ctx)
+	response := object{"names": each(tables, func(table undb.TableInfo) string { return table.Name })}
+	for _, table := range tables {
+		if table.Name == name {
+			response["table"] = object{"id": table.ID, "ordered": table.Ordered, "shards": table.Shards, "replicas": table.Replicas}
+		}
+	}
+	return response, err
 }
 
 func get(ctx context.Context, table *undb.Table, r *request) (object, error) {
@@ -117,14 +149,14 @@ func get(ctx context.Context, table *undb.Table, r *request) (object, error) {
 }
 
 func scan(ctx context.Context, table *undb.Table, r *request) (object, error) {
-	options := undb.ScanOptions{Span: r.Span.build(), Reverse: r.Reverse, KeysOnly: r.KeysOnly, PageSize: r.PageSize, Cursor: []byte(r.Cursor)}
+	options := undb.ScanOptions{Span: r.Span.build(), Reverse: r.Reverse, KeysOnly: r.KeysOnly, PageSize: r.PageSize, Cursor: []byte(r.Cursor), Limit: r.Limit}
 	records, response := []object{}, object{"cursor": nil}
 	for page, err := range table.ScanPages(ctx, options) {
 		if err != nil {
 			return nil, err
 		}
 		records = append(records, each(page.Records, func(record undb.Record) object { return showRecord(&record) })...)
-		if r.Pages--; r.Pages == 0 && page.Cursor != nil {
+		if r.Pages--; (r.Pages == 0 || len(records) == r.Limit) && page.Cursor != nil {
 			response["cursor"] = text(page.Cursor)
 			break
 		}
@@ -133,13 +165,19 @@ func scan(ctx context.Context, table *undb.Table, r *request) (object, error) {
 	return response, nil
 }
 
-func transact(ctx context.Context, client *undb.Client, table *undb.Table, r *request) (object, error) {
+func (a *adapter) transact(ctx context.Context, client *undb.Client, table *undb.Table, r *request) (object, error) {
 	var reads [][]object
 	runs := 0
 	err := client.Transact(ctx, func(tx *undb.Tx) (err error) {
 		reads = [][]object{}
 		for _, step := range r.Steps {
-			used, err := client.Table(ctx, cmp.Or(step.Table, r.Table))
+			if step.Op == "fence" {
+				if err := tx.Fence(a.lock(step.Name)); err != nil {
+					return err
+				}
+				continue
+			}
+			used, err := open(ctx, client, cmp.Or(step.Table, r.Table), step.Tagged)
 			if err != nil {
 				return err
 			}
