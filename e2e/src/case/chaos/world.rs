@@ -19,7 +19,7 @@ use undb_sdk::Options;
 /// The table of the key-value and Redis workloads.
 pub const DATA: &str = "data";
 pub const GRAPH: &str = "graph";
-/// The table of the transactions. It always has several shards.
+/// The table of the transactions and the locks. It always has several shards.
 pub const LEDGER: &str = "ledger";
 
 pub struct World {
@@ -145,7 +145,7 @@ impl World {
         let options = self.others(site).fold(options(site), |own, other| own.site(options(other)));
         let open = async || {
             let sdk = undb_sdk::Client::connect(options.clone()).await?;
-            sdk.table(table).await.map(|table| Client::new(sdk, table, &self.sites[site]))
+            sdk.table(table).await.map(|table| Client::new(sdk, options.clone(), table, &self.sites[site]))
         };
         eventually(&format!("table {table} to open"), open).await
     }

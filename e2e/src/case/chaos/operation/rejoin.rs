@@ -47,6 +47,7 @@ impl<'a> Fork<'a> {
             let client = world.client(primary, subject.table);
             let state = subject.expect(client, Period::since(kept_ms), &claim, Atomicity::PerShard).await?;
             subject.model.restart(state.clone());
+            subject.model.note_forced_operation();
             Ok((subject, state))
         }))
         .await?;

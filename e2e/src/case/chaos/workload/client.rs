@@ -60,6 +60,8 @@ impl From<RedisError> for CallError {
 
 pub struct Client {
     pub sdk: undb_sdk::Client,
+    /// The options with which `sdk` has connected.
+    pub options: Options,
     pub table: Table,
     /// The same table, with all calls served by its primary.
     pub primary: Table,
@@ -72,10 +74,11 @@ pub struct Client {
 }
 
 impl Client {
-    pub fn new(sdk: undb_sdk::Client, table: Table, site: &Site) -> Self {
+    pub fn new(sdk: undb_sdk::Client, options: Options, table: Table, site: &Site) -> Self {
         let address = site.addresses.get("graph").cloned().unwrap_or_default();
         Self {
             sdk,
+            options,
             primary: table.at_primary(),
             http_address: site.http.clone(),
             gateway_address: site.gateway.clone(),

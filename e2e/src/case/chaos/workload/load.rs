@@ -54,7 +54,7 @@ impl Load {
         Self { subjects, ledger, hurry: Notify::new() }
     }
 
-    /// Ends the pause with which the clients of the ledger begin.
+    /// Ends the pause with which the clients of the ledger's table begin.
     pub fn start_transactions(&self) {
         self.ledger.is_started.set(true);
         drop(Pause(self.subjects.iter().filter(|subject| subject.table == LEDGER).collect()));

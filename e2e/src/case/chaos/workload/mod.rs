@@ -8,6 +8,7 @@ mod collections;
 mod graph;
 pub mod ledger;
 mod load;
+mod locks;
 mod records;
 mod register;
 mod scripts;
@@ -52,6 +53,7 @@ pub const WORKLOADS: &[Workload] = &[
     Workload { name: "streams", share: 0.5, subjects: |_| collections::subjects(Kind::Stream) },
     Workload { name: "scripts", share: 0.7, subjects: scripts::queues },
     Workload { name: "own-writes", share: 0.5, subjects: scripts::own_writes },
+    Workload { name: "locks", share: 1.0, subjects: locks::subjects },
     Workload { name: GRAPH, share: GRAPH_SHARE, subjects: graph::subjects },
 ];
 
@@ -113,6 +115,8 @@ pub trait Model {
     }
     /// Continues from a state that was read while no call was in flight.
     fn restart(&self, state: State);
+    /// Notes that a forced operation may have lost acknowledged writes of the subject's table.
+    fn note_forced_operation(&self) {}
 }
 
 pub struct Subject {

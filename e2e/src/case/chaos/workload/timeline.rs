@@ -29,6 +29,8 @@ pub trait Value {
     async fn write(&self, client: &Client, write: &Self::Write) -> Reply;
     /// Reads the whole value atomically, and checks its structure.
     async fn read(&self, client: &Client) -> Reply<State>;
+    /// Forgets what it knows outside its state, because a forced operation may have lost it.
+    fn note_forced_operation(&self) {}
 }
 
 /// A possible state, and the writes that may still take effect.
@@ -141,6 +143,10 @@ impl<V: Value> Model for Timeline<V> {
 
     fn restart(&self, state: State) {
         self.set(vec![(state, Vec::new())]);
+    }
+
+    fn note_forced_operation(&self) {
+        self.value.note_forced_operation();
     }
 }
 

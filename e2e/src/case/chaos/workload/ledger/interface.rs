@@ -3,6 +3,7 @@
 use super::history::Call;
 use super::intent::{Effects, Intent, Name, Values, all_keys};
 use crate::case::chaos::workload::client::{CallError, Client, Reply, require};
+use crate::case::chaos::workload::locks;
 use redis::aio::MultiplexedConnection;
 use redis::{cmd, pipe};
 use serde_json::{Value, json};
@@ -75,7 +76,7 @@ pub fn numbers(keys: &[Name], records: Vec<Option<Record>>) -> Reply<Values> {
 /// Returns the values of all keys, from the names and values that a scan of the table has found.
 fn scanned<'a>(found: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Reply<Values> {
     let mut values: Values = all_keys().into_iter().map(|key| (key, None)).collect();
-    for (name, text) in found {
+    for (name, text) in found.filter(|(name, _)| !name.starts_with(locks::KEY_PREFIX.as_bytes())) {
         let name = String::from_utf8_lossy(name);
         let value = values.get_mut(&*name).filter(|value| value.is_none());
         let unexpected = || CallError::Wrong(format!("a scan returns {name:?} twice, or nobody wrote it"));

@@ -5,7 +5,7 @@
 //! interface.rs  how the SDK, the gateway, HTTP and Redis run them
 //! history.rs    the record of all calls, and Porcupine
 //! ```
-//! The whole table is one subject. Every read must keep the invariants, and the history of each round must be strictly
+//! All its records are one subject. Every read must keep the invariants, and the history of each round must be strictly
 //! serializable. A copy is checked by adding a read of its records to the history.
 
 mod history;
