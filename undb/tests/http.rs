@@ -216,7 +216,9 @@ fn commits_of_redis_values(dev: &Dev) {
     let records =
         || ask(dev, "GET default/scan?prefix=h&tagged=none").1["records"].as_array().expect("records").len();
     let expire = with(json!({"table": "default", "op": "expire", "key": "h", "ttl_ms": 1}));
-    assert_eq!((commit(dev, "", &expire).1["code"].take(), records()), (json!("WRONG_KIND"), 2));
+    let refusal = commit(dev, "", &expire).1;
+    assert_eq!((&refusal["code"], records()), (&json!("WRONG_KIND"), 2));
+    assert!(refusal["message"].to_string().contains("with a Redis client"), "{refusal}");
     let put = with(json!({"table": "default", "op": "put", "key": "h", "value": "plain"}));
     let once = format!(
         "idempotency-key: put\r\nidempotency-created-ms: {}\r\n",

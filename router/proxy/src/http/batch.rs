@@ -241,6 +241,11 @@ pub(super) fn refusal(failed: WriteError) -> Refused {
         {
             Failure(format!("ERR {error}").into(), error.code()).into()
         }
+        WriteError::Failed(error, None) if error.code() == ErrorCode::WrongKind => {
+            let message = "WRONGTYPE a mutation does not apply to the kind of value that its key holds, such as a Redis \
+                           hash, so nothing was written; change that key with a Redis client, or replace it with a put";
+            Failure(message.into(), ErrorCode::WrongKind).into()
+        }
         WriteError::Failed(error, None) => Failure::from(error).into(),
     }
 }

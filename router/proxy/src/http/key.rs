@@ -38,6 +38,12 @@ impl<S: Send + Sync> FromRequestParts<S> for KeyPath {
         let (Some(table), Some(key)) = (segments.next(), segments.next()) else {
             return Err(bad("the path has no key"));
         };
+        // It is refused for every method, because ignoring it would address another record.
+        let mut names =
+            parts.uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split('=').next());
+        if names.any(|name| percent_decode_str(name).eq("sort_key".bytes())) {
+            return Err(bad("HTTP cannot address a record by its sort key; use an SDK or the gRPC gateway"));
+        }
         let table = table.decode_utf8().map_err(|_| bad("the table name is not UTF-8"))?;
         Ok(Self { table: table.into_owned(), key: key.collect() })
     }

@@ -250,8 +250,6 @@ struct ReadQuery {
     stale_ms: Option<String>,
     key_encoding: Option<KeyEncoding>,
     check: Option<bool>,
-    /// Refused, because ignoring it would return another record.
-    sort_key: Option<String>,
 }
 
 async fn read(
@@ -262,9 +260,6 @@ async fn read(
     headers: HeaderMap,
 ) -> Result<Response, Refused> {
     let (table, key) = path.decode(query.key_encoding)?;
-    if query.sort_key.is_some() {
-        return Err(bad("HTTP cannot address a record by its sort key; use an SDK or the gRPC gateway"));
-    }
     let wanted = Wanted::from(&headers)?;
     let wants_check = checked::wants_checks(query.check, query.stale_ms.as_deref())?;
     let cx = open_reading(&shared, &who, &table, query.stale_ms).await?;

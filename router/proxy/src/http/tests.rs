@@ -392,7 +392,11 @@ async fn what_is_not_served_is_told_in_json() {
     let answer = api.ask(&format!("POST {K}"), &[], "").await;
     assert_eq!((answer.status, answer.json()["code"].as_str()), (405, Some("NOT_SUPPORTED")));
     assert_eq!(answer.header("allow"), "GET,HEAD,PUT,DELETE");
-    assert_eq!(api.ask(&format!("GET {K}?sort_key=s"), &[], "").await.status, 400);
+    for method in ["GET", "PUT", "DELETE"] {
+        let answer = api.ask(&format!("{method} {K}?sort_key=s"), &[], "").await;
+        let message = answer.json()["message"].to_string();
+        assert!(answer.status == 400 && message.contains("use an SDK"), "{method}: {message}");
+    }
     // A key may be any bytes, but a table name may not.
     assert_eq!(api.ask("GET /v1/tables/default/kv/%FF", &[], "").await.json()["code"], "NOT_FOUND");
     assert_eq!(api.ask("GET /v1/tables/%FF/kv/k", &[], "").await.json()["code"], "INVALID_ARGUMENT");
