@@ -58,8 +58,8 @@ pub struct Args {
     /// Connect without TLS, even if a CA file is configured
     #[arg(long)]
     plain: bool,
-    /// Request timeout in seconds
-    #[arg(long, default_value_t = 120.0, value_name = "SECONDS")]
+    /// Request timeout in seconds; the default outlasts the proxy's default time budget
+    #[arg(long, default_value_t = 330.0, value_name = "SECONDS")]
     timeout: f64,
     #[command(flatten)]
     credentials: Credentials,
