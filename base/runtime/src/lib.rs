@@ -52,4 +52,4 @@ pub use tasks::{TaskFailure, Tasks};
 pub use tls::{Tls, TlsFiles, TlsOptions, TlsPem};
 pub use token::{Bearer, TokenCheck, Tokens, read_token_file, sent as bearer_of};
 pub use unlogged::Unlogged;
-pub use waiters::Waiters;
+pub use waiters::{CallDeadline, Waiters};

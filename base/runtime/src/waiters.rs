@@ -10,6 +10,17 @@ const SWEEP_EVERY: usize = 1024;
 /// A search for overdue calls visits all calls. The next search waits this long for each, which bounds their share of the CPU.
 const PAUSE_PER_CALL: Duration = Duration::from_micros(5);
 
+/// When a call is overdue. The progress of a slow transfer can postpone that.
+#[derive(Clone, Copy, Debug)]
+pub struct CallDeadline {
+    /// The deadline without any progress.
+    pub at: Instant,
+    /// How long the call may go on after the latest progress.
+    pub timeout: Duration,
+    /// Progress does not postpone the deadline beyond this.
+    pub latest: Instant,
+}
+
 /// Calls under way, by id. Once the stream has ended nobody is taken any more, so that nobody waits in vain.
 #[derive(Debug)]
 pub struct Waiters<T> {
@@ -21,7 +32,7 @@ pub struct Waiters<T> {
 
 #[derive(Debug)]
 struct Calls<T> {
-    by_id: foldhash::HashMap<u64, (oneshot::Sender<T>, Option<Instant>)>,
+    by_id: foldhash::HashMap<u64, (oneshot::Sender<T>, Option<CallDeadline>)>,
     /// When to search for overdue calls next.
     next_expiry: Option<Instant>,
 }
@@ -47,6 +58,11 @@ impl<T> Waiters<T> {
 
     /// Like [`Waiters::add`], with a deadline that [`Waiters::expire`] enforces.
     pub fn add_until(&self, id: u64, waiter: oneshot::Sender<T>, deadline: Option<Instant>) -> bool {
+        self.add_with(id, waiter, deadline.map(|at| CallDeadline { at, timeout: Duration::ZERO, latest: at }))
+    }
+
+    /// Like [`Waiters::add`], with a deadline that [`Waiters::expire_stalled`] enforces.
+    pub fn add_with(&self, id: u64, waiter: oneshot::Sender<T>, deadline: Option<CallDeadline>) -> bool {
         let mut calls = self.calls.lock();
         let Some(Calls { by_id, next_expiry }) = calls.as_mut() else { return false };
         // Callers that give up may leave their entry behind.
@@ -54,6 +70,7 @@ impl<T> Waiters<T> {
             by_id.retain(|_, (waiter, _)| !waiter.is_closed());
         }
         by_id.insert(id, (waiter, deadline));
+        let deadline = deadline.map(|deadline| deadline.at);
         if deadline.is_some_and(|deadline| next_expiry.is_none_or(|next| deadline < next)) {
             *next_expiry = deadline;
             drop(calls);
@@ -65,6 +82,16 @@ impl<T> Waiters<T> {
     /// Answers each call with `late` when its deadline has passed, using one timer for all calls. Never returns: the owner of
     /// the stream runs it beside the code that reads answers.
     pub async fn expire(&self, late: impl Fn() -> T) -> std::convert::Infallible {
+        self.expire_stalled(|| None, move |_| late()).await
+    }
+
+    /// Like [`Waiters::expire`], but postpones deadlines by the time of the latest progress. `late` gets true if a call has run
+    /// out of time although there was progress.
+    pub async fn expire_stalled(
+        &self,
+        latest_progress: impl Fn() -> Option<Instant>,
+        late: impl Fn(bool) -> T,
+    ) -> std::convert::Infallible {
         loop {
             let next_expiry = self.calls.lock().as_ref().and_then(|calls| calls.next_expiry);
             let rescheduled = self.rescheduled.notified();
@@ -73,21 +100,32 @@ impl<T> Waiters<T> {
                 continue;
             };
             if tokio::time::timeout_at(at, rescheduled).await.is_err() {
-                for waiter in self.take_overdue(Instant::now()) {
-                    let _gave_up = waiter.send(late());
+                for (waiter, has_progress) in self.take_overdue(Instant::now(), latest_progress()) {
+                    let _gave_up = waiter.send(late(has_progress));
                 }
             }
         }
     }
 
-    fn take_overdue(&self, now: Instant) -> Vec<oneshot::Sender<T>> {
+    fn take_overdue(&self, now: Instant, progress: Option<Instant>) -> Vec<(oneshot::Sender<T>, bool)> {
         let mut calls = self.calls.lock();
         let Some(Calls { by_id, next_expiry }) = calls.as_mut() else { return Vec::new() };
-        let overdue = by_id.extract_if(|_, (_, deadline)| deadline.is_some_and(|deadline| deadline <= now));
-        let overdue = overdue.map(|(_, (waiter, _))| waiter).collect();
+        let overdue = by_id.extract_if(|_, (_, deadline)| {
+            let Some(CallDeadline { at, timeout, latest }) = deadline else { return false };
+            if let Some(progress) = progress {
+                *at = (progress + *timeout).min(*latest).max(*at);
+            }
+            *at <= now
+        });
+        let has_progress = |deadline: CallDeadline| progress.is_some_and(|at| at + deadline.timeout > now);
+        let overdue =
+            overdue.map(|(_, (waiter, deadline))| (waiter, deadline.is_some_and(has_progress))).collect();
         let pause = PAUSE_PER_CALL * u32::try_from(by_id.len()).unwrap_or(u32::MAX);
-        *next_expiry =
-            by_id.values().filter_map(|(_, deadline)| *deadline).min().map(|at| at.max(now + pause));
+        *next_expiry = by_id
+            .values()
+            .filter_map(|(_, deadline)| deadline.map(|deadline| deadline.at))
+            .min()
+            .map(|at| at.max(now + pause));
         overdue
     }
 
@@ -136,6 +174,24 @@ mod tests {
         waiters.end(|| "over");
         assert_eq!(one.await, Ok("over"));
         assert!(waiters.wait(3).is_none() && waiters.has_ended());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn progress_postpones_a_deadline_up_to_its_limit() {
+        let (waiters, start) = (Waiters::default(), Instant::now());
+        let after = |seconds| start + Duration::from_secs(seconds);
+        let call = async |id: u64, latest| {
+            let (waiter, answer) = oneshot::channel();
+            let deadline = CallDeadline { at: after(1), timeout: Duration::from_secs(1), latest };
+            assert!(waiters.add_with(id, waiter, Some(deadline)));
+            (answer.await.expect("an answer"), start.elapsed().as_secs())
+        };
+        let progress = || Some(Instant::now().min(after(5)));
+        let ended = tokio::select! {
+            ended = async { tokio::join!(call(1, after(3)), call(2, after(60))) } => ended,
+            never = waiters.expire_stalled(progress, |has_progress| has_progress) => match never {},
+        };
+        assert_eq!(ended, ((true, 3), (false, 6)));
     }
 
     #[test]

@@ -2,15 +2,18 @@
 //! keep-alives that notice a peer that went away without a word.
 
 mod channel;
+mod frames;
 pub mod framing;
 mod halves;
+mod keep_alive;
 mod leader;
 mod serve;
 pub mod spliced;
 mod unfinished;
 
-pub use channel::{AuthChannel, auth_channel, channel, channel_over};
+pub use channel::{AuthChannel, auth_channel, channel, channel_over, patient_channel, patient_channel_with};
 pub use halves::Halves;
+pub use keep_alive::TransferProgress;
 pub use leader::Leader;
 pub use serve::{bind, serve, serve_over};
 

@@ -1,5 +1,6 @@
 //! Listening and serving.
 
+use super::keep_alive::{HYPER_PING_TIMEOUT, KeepAliveStream, Pings};
 use super::{CONNECTION_WINDOW_BYTES, Routes, STREAM_WINDOW_BYTES, unfinished};
 use crate::listen::{Listener, Speaks};
 use crate::{RuntimeError, Shutdown, Tls};
@@ -10,8 +11,7 @@ use tokio::net::TcpListener;
 use tonic::transport::Server;
 use tower::util::MapRequestLayer;
 
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const PINGS: Pings = Pings { interval: Duration::from_secs(10), timeout: Duration::from_secs(5) };
 /// A refused call still takes 2 KiB until its answer has left, and it never leaves for a peer that does not read. Our
 /// own callers have a few under way; further ones wait at the caller.
 const STREAMS_MAX_PER_CONNECTION: u32 = 100;
@@ -45,19 +45,12 @@ pub fn serve_over(
 ) -> BoxFuture<'static, Result<(), RuntimeError>> {
     Box::pin(async move {
         unfinished::show_metrics();
-        let mut server = Server::builder()
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .max_frame_size(FRAME_BYTES_MAX)
-            .max_concurrent_streams(STREAMS_MAX_PER_CONNECTION)
-            .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
-            .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
-            .layer(MapRequestLayer::new(unfinished::bounded));
+        let mut server = builder().layer(MapRequestLayer::new(unfinished::bounded));
         let begun = shutdown.token().cancelled_owned();
         let server = server.add_routes(routes);
         let listener = Listener::new(listener, tls, Speaks::Rpc);
         let incoming = futures::stream::unfold(listener, |mut listener| async move {
-            let connection = listener.accept().await;
+            let connection = KeepAliveStream::server(listener.accept().await, PINGS);
             Some((Ok::<_, std::io::Error>(connection), listener))
         });
         let serving = server.serve_with_incoming_shutdown(incoming, begun);
@@ -70,6 +63,17 @@ pub fn serve_over(
             () = drained => Ok(()),
         }
     })
+}
+
+/// Its connections must be [`KeepAliveStream`]s, which enforce the ping timeout.
+pub(super) fn builder() -> Server {
+    Server::builder()
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_frame_size(FRAME_BYTES_MAX)
+        .max_concurrent_streams(STREAMS_MAX_PER_CONNECTION)
+        .http2_keepalive_interval(Some(PINGS.interval))
+        .http2_keepalive_timeout(Some(HYPER_PING_TIMEOUT))
 }
 
 #[cfg(test)]
