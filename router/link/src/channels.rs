@@ -70,7 +70,7 @@ impl Channels {
             let open = |ca_file| Tls::open(TlsFiles { ca_file, cert_file: None, key_file: None });
             credentials.tls = ca_file.map(open).transpose()?;
         }
-        let client = LinkClient::new(rpc::auth_channel(&site.endpoint, credentials)?);
+        let client = LinkClient::new(rpc::patient_channel(&site.endpoint, credentials)?);
         Ok(Arc::new(client.max_decoding_message_size(rpc::MESSAGE_BYTES_MAX)))
     }
 }

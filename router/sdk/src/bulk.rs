@@ -71,7 +71,7 @@ impl Table {
         let shard = routes.locate(key).clone();
         let replica = |replica: &v1::Replica| {
             let address = routes.address(replica.store_id).unwrap_or_default();
-            let channel = rpc::auth_channel(address, self.core.credentials.clone());
+            let channel = rpc::patient_channel(address, self.core.credentials.clone());
             let channel = channel.map_err(|e| again(replica.store_id, &e.to_string()))?;
             let header = discovery.header(routes.table_id, shard.id, shard.epoch.into(), replica.store_id);
             Ok((v1::Header { restore_fence: self.restore_fence, ..header }, BulkClient::new(channel)))

@@ -107,7 +107,7 @@ impl Table {
         let request = v1::ExportRequest { header: Some(header), range: Some(range.clone().into()) };
         // A connection of its own: pages that wait for their reader must not use up the window of other calls.
         let channel =
-            rpc::auth_channel(routes.address(store).unwrap_or_default(), self.core.credentials.clone());
+            rpc::patient_channel(routes.address(store).unwrap_or_default(), self.core.credentials.clone());
         let client = ExportClient::new(channel.map_err(|error| broke(store, &error.to_string()))?);
         let mut client = client.max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);
         let issued = self.core.ticket(self.name()).await?;

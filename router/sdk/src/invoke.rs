@@ -399,7 +399,7 @@ impl Call<'_> {
         }
         let timeout = whole.min(left());
         let (request, span) = self.request(routes, shard, store, op, issued);
-        let result = session.call(request, issued, turn.is_some(), timeout).await;
+        let result = session.call(request, issued, turn.is_some(), timeout, self.deadline).await;
         let is_overloaded = matches!(&result, Err(Trouble::Wire(error)) if error.store_is_overloaded);
         if is_overloaded && let Some(permit) = &permit {
             permit.pause_after_refusal(self.deadline).await;

@@ -42,7 +42,7 @@ impl Table {
             let store = join.store_id;
             let attach = async {
                 // A connection of its own, so that published messages do not delay reads and writes.
-                let channel = rpc::auth_channel(&address, serving.core.credentials.clone());
+                let channel = rpc::patient_channel(&address, serving.core.credentials.clone());
                 let client =
                     RelayClient::new(channel.map_err(|error| interrupted(store, &error.to_string()))?);
                 let mut client = client.max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);

@@ -1,7 +1,7 @@
 //! What to do after an attempt that did not answer. Pure: time and chance are passed in.
 //!
 //! ```text
-//! a call       10 s by default; its attempts 1 s, 2 s, then 4 s each, and longer for a large request
+//! a call       10 s by default; its attempts 1 s, 2 s, then 4 s each, and longer for a large request or a slow transfer
 //! a round      every replica of the shard once; between rounds 2 to 200 ms, or to 500 ms where a store is busy
 //! a store      three failures in a row keep it out for 0.5 to 5 s
 //! a client     over its budget of retries (10 % of successes and 10/s) it slows down, and does not fail
@@ -23,6 +23,8 @@ pub(crate) enum Trouble {
     TimedOut,
     /// The same from a store that is alive but overloaded, so no other replica would do better.
     Slow,
+    /// The call's deadline came while a slow transfer on the connection was still advancing.
+    SlowTransfer,
     /// An overloaded store has refused a write, and the client's window for that store delays the next attempt.
     Throttled,
     /// It had no turn among the large requests to its store, or no place in the window of writes.
@@ -35,7 +37,7 @@ impl Trouble {
         match self {
             Trouble::Wire(error) => error.code().kind() == undb_proto::ErrorKind::Unknown,
             Trouble::Lost { sent, .. } => *sent,
-            Trouble::TimedOut | Trouble::Slow => true,
+            Trouble::TimedOut | Trouble::Slow | Trouble::SlowTransfer => true,
             Trouble::Throttled | Trouble::Unsent => false,
         }
     }
@@ -45,7 +47,7 @@ impl Trouble {
         match self {
             Trouble::Wire(error) => error.code().as_str_name(),
             Trouble::Lost { .. } => "LOST",
-            Trouble::TimedOut | Trouble::Slow => "TIMED_OUT",
+            Trouble::TimedOut | Trouble::Slow | Trouble::SlowTransfer => "TIMED_OUT",
             Trouble::Throttled => ErrorCode::ServerBusy.as_str_name(),
             Trouble::Unsent => "UNSENT",
         }
@@ -60,6 +62,9 @@ impl std::fmt::Display for Trouble {
             Trouble::Lost { reason, .. } => write!(f, "connection lost: {reason}"),
             Trouble::TimedOut => f.write_str("a store did not answer in time"),
             Trouble::Slow => f.write_str("an overloaded store did not answer in time"),
+            Trouble::SlowTransfer => {
+                f.write_str("data was still moving over a slow connection; raise the timeout")
+            }
             Trouble::Throttled => f.write_str("SERVER_BUSY: the store is overloaded with writes"),
             Trouble::Unsent => f.write_str("too many requests are waiting for this store; try again later"),
         }
@@ -93,7 +98,7 @@ pub(crate) enum Step {
 pub(crate) fn next_step(trouble: &Trouble) -> Step {
     let error = match trouble {
         Trouble::Lost { .. } | Trouble::TimedOut => return Step::Other,
-        Trouble::Slow => return Step::Wait(Duration::ZERO),
+        Trouble::Slow | Trouble::SlowTransfer => return Step::Wait(Duration::ZERO),
         Trouble::Throttled => return Step::Again,
         Trouble::Unsent => {
             let (code, message) = (ErrorCode::ServerBusy, trouble.to_string());
@@ -267,7 +272,7 @@ mod tests {
 
     #[test]
     fn only_attempts_that_may_have_arrived_leave_doubt() {
-        assert!(Trouble::TimedOut.leaves_doubt());
+        assert!(Trouble::TimedOut.leaves_doubt() && Trouble::SlowTransfer.leaves_doubt());
         assert!(Trouble::Lost { sent: true, reason: String::new() }.leaves_doubt());
         assert!(!Trouble::Lost { sent: false, reason: String::new() }.leaves_doubt());
         assert!(wire(ErrorCode::Ambiguous).leaves_doubt());

@@ -6,7 +6,8 @@
 //!              └── pause, doubling to 1 s ──┘   calls in the pause fail at once
 //! ```
 //! Whatever is queued when a stream is ready to take more goes out as one message; callers that are ready to run
-//! come first. One timer for each connection enforces the deadlines of all its requests.
+//! come first. One timer for each connection enforces the deadlines of all its requests, and postpones them while a
+//! slow transfer on that connection advances.
 //!
 //! Large requests have a connection of their own, made when it is first needed, and few are under way at a time. Else all
 //! that is small would wait until they are sent, and they would run out of time together.
@@ -22,7 +23,7 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
 use tokio::time::Instant;
 use undb_proto::v1::{self, kv_client::KvClient, kv_response};
-use undb_runtime::{Credentials, Waiters, backoff, rpc};
+use undb_runtime::{CallDeadline, Credentials, Waiters, backoff, rpc};
 
 use crate::intercept::Intercepts;
 use crate::login::{Issued, credentials};
@@ -141,6 +142,7 @@ impl Drop for Sent {
 /// Fails the waiting requests when the task that reads their answers ends, also if its runtime drops it.
 struct Reader {
     waiting: Arc<Waiters<Answer>>,
+    progress: rpc::TransferProgress,
     reason: String,
 }
 
@@ -157,10 +159,11 @@ impl Reader {
             }
             Ok::<_, tonic::Status>(())
         };
+        let late = |has_progress| Err(if has_progress { Trouble::SlowTransfer } else { Trouble::TimedOut });
         // A stream that always has more answers must not keep the timer from running.
         let ended = tokio::select! {
             biased;
-            never = self.waiting.expire(|| Err(Trouble::TimedOut)) => match never {},
+            never = self.waiting.expire_stalled(|| self.progress.latest(), late) => match never {},
             ended = reading => ended,
         };
         self.reason =
@@ -252,13 +255,15 @@ impl Session {
         }
     }
 
-    /// Sends one request and waits for its answer, at most `timeout`. `is_large`: it needed a turn.
+    /// Sends one request and waits for its answer, at most for `timeout` without progress, and until `latest` with progress.
+    /// A request `is_large` if it needed a turn.
     pub async fn call(
         self: &Arc<Self>,
         request: v1::KvRequest,
         issued: Option<&Arc<Issued>>,
         is_large: bool,
         timeout: Duration,
+        latest: Instant,
     ) -> Result<kv_response::Result, Trouble> {
         let mut now = Instant::now();
         let deadline = now + timeout;
@@ -283,12 +288,13 @@ impl Session {
                 reserved.map_err(|_| unsent("stream ended".into()))?
             }
         };
-        let sent = self.send(&connection, place, request, now, deadline);
+        let sent =
+            self.send(&connection, place, request, now, CallDeadline { at: deadline, timeout, latest });
         sent.ok_or_else(|| unsent("stream ended".into()))?.answer(issued).await
     }
 
     /// Queues a small request if the store is connected and the queue has room.
-    pub fn try_send(&self, request: v1::KvRequest, now: Instant, deadline: Instant) -> Option<Sent> {
+    pub fn try_send(&self, request: v1::KvRequest, now: Instant, deadline: CallDeadline) -> Option<Sent> {
         let connection =
             self.small.live().filter(|_| request.op.as_ref().map_or(0, op_bytes) <= SMALL_BYTES_MAX)?;
         let place = connection.queue.try_reserve().ok()?;
@@ -302,11 +308,11 @@ impl Session {
         place: mpsc::Permit<'_, v1::KvRequest>,
         mut request: v1::KvRequest,
         now: Instant,
-        deadline: Instant,
+        deadline: CallDeadline,
     ) -> Option<Sent> {
         if let Some(header) = &mut request.header {
             // What is left by now: a store should not work for a caller who has given up. 0 would mean its default, 10 s.
-            let left = deadline.saturating_duration_since(now).as_millis();
+            let left = deadline.at.saturating_duration_since(now).as_millis();
             header.deadline_ms = u32::try_from(left).unwrap_or(u32::MAX).max(1);
         }
         // An older store would ignore the guards of an ordinary write.
@@ -318,7 +324,7 @@ impl Session {
         let (id, (waiter, answer)) = (self.next_id.fetch_add(1, Ordering::Relaxed), oneshot::channel());
         request.id = id;
         // Before the request is sent, because its answer may come at once.
-        connection.waiting.add_until(id, waiter, Some(deadline)).then(|| {
+        connection.waiting.add_with(id, waiter, Some(deadline)).then(|| {
             place.send(request);
             Sent { connection: connection.clone(), id, answer }
         })
@@ -376,7 +382,9 @@ impl Session {
     }
 
     async fn connect(&self, issued: Option<&Issued>) -> Result<Connection, Trouble> {
-        let channel = rpc::auth_channel(&self.address, credentials(&self.credentials, issued))
+        let (credentials, progress) =
+            (credentials(&self.credentials, issued), rpc::TransferProgress::default());
+        let channel = rpc::patient_channel_with(&self.address, credentials, progress.clone())
             .map_err(|e| unsent(e.to_string()))?;
         let mut client = KvClient::new(channel)
             .max_decoding_message_size(rpc::MESSAGE_BYTES_MAX)
@@ -401,7 +409,11 @@ impl Session {
             Ok(Err(status)) => return Err(unsent(format!("{}: {}", self.address, status.message()))),
             Err(_) => return Err(unsent(format!("{} does not answer", self.address))),
         };
-        let reader = Reader { waiting: waiting.clone(), reason: "the client's runtime has shut down".into() };
+        let reader = Reader {
+            waiting: waiting.clone(),
+            progress,
+            reason: "the client's runtime has shut down".into(),
+        };
         // Detached: it ends with the stream, which ends when the connection is dropped: its queue closes then.
         tokio::spawn(reader.run(answers, self.time.clone()));
         Ok(Connection { queue, waiting, tickets, _client: client })

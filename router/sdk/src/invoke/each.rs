@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use std::sync::Arc;
 use undb_proto::v1::{SiteRule, kv_response};
+use undb_runtime::CallDeadline;
 use undb_runtime::trace::Span;
 use undb_types::SiteAccess;
 
@@ -82,7 +83,9 @@ impl Call<'_> {
         let own_deadline = self.started + attempt_timeout(self.core.options.timeouts.attempt, key.len(), 0);
         let (request, span) =
             self.request(routes, shard, store, get_op(vec![key.clone()], ValueWanted::Yes), issued);
-        let sent = session.try_send(request, self.started, own_deadline.min(self.deadline))?;
+        let at = own_deadline.min(self.deadline);
+        let deadline = CallDeadline { at, timeout: at - self.started, latest: self.deadline };
+        let sent = session.try_send(request, self.started, deadline)?;
         Some(First { sent, session, shard, span, is_cut_short: self.deadline < own_deadline })
     }
 
