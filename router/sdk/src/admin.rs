@@ -340,6 +340,11 @@ impl Admin {
                 return Err(error);
             }
             attempt += 1;
+            if unreachable && attempt == self.endpoints.len() {
+                crate::route::ExpectedPort::Access
+                    .check(&self.endpoints, &self.credentials, deadline)
+                    .await?;
+            }
             // Nobody listening anywhere is told soon; a cluster in an election is waited for.
             if unreachable && attempt >= self.endpoints.len() * UNREACHABLE_ROUNDS_MAX {
                 let cause = match error {

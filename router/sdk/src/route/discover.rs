@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use undb_proto::v1::{self, ErrorCode, access_client::AccessClient, router_client::RouterClient};
 use undb_runtime::{Credentials, backoff, rpc};
 
+use super::ExpectedPort;
 use crate::client::Core;
 use crate::login::showing;
 use crate::{Error, Options, Result};
@@ -66,6 +67,9 @@ pub(crate) async fn discover(
                 }
                 Err(error) => cause = error.to_string(),
             }
+        }
+        if round == 0 {
+            ExpectedPort::Access.check(&options.endpoints, credentials, deadline).await?;
         }
         let pause = backoff::delay(Duration::from_millis(50), Duration::from_secs(1), round, rand::random());
         round += 1;

@@ -8,6 +8,7 @@ mod subscribe;
 mod table;
 #[cfg(test)]
 mod tests;
+mod wrong_port;
 
 pub(crate) use cache::Cache;
 pub(crate) use discover::{Discovery, Resolved, discover, resolve, table_error};
@@ -15,3 +16,4 @@ pub(crate) use group::take_groups;
 pub(crate) use live::LiveRoute;
 pub(crate) use subscribe::subscribe;
 pub(crate) use table::{RouteTable, ShardRoute, pick};
+pub(crate) use wrong_port::ExpectedPort;
