@@ -167,6 +167,8 @@ impl Plan {
             .map(|(name, _)| name)
             // The proxy of the latest release does not read its own writes at a secondary site.
             .filter(|name| *name != "own-writes" || options.upgrade_from.is_none())
+            // The locks use the table of the transactions.
+            .filter(|name| *name != "locks" || !options.without.iter().any(|it| it == TRANSACTIONS))
             .collect();
         let kinds = FaultKind::value_variants().iter().copied();
         let fault_kinds =

@@ -6,7 +6,7 @@
 use super::client::{CallError, Client, Reply, require};
 use super::timeline::{Timeline, Value};
 use super::{State, Subject};
-use crate::case::chaos::plan::{Plan, TRANSACTIONS};
+use crate::case::chaos::plan::Plan;
 use crate::case::chaos::world::LEDGER;
 use rand::rngs::StdRng;
 use std::cell::Cell;
@@ -26,17 +26,17 @@ const ACQUIRE_WITHIN: Duration = Duration::from_secs(15);
 
 #[derive(Default)]
 struct FencedRecord {
-    writes: Cell<u64>,
+    /// How many more writes come before the next paused holder. It stays 0 until a store has refused such a holder's commit.
+    writes_until_pause: Cell<u64>,
     /// The failed writes since the last acknowledged write. They lengthen the TTL, so that a slow machine makes progress.
     failures: Cell<u32>,
     last_token: Cell<u64>,
 }
 
 /// Like those of the ledger, its clients are paused until the sites have transactions.
-pub fn subjects(plan: &Plan) -> Vec<Subject> {
+pub fn subjects(_: &Plan) -> Vec<Subject> {
     let subject = Subject::new(RECORD, 1000, Timeline::new(FencedRecord::default()));
-    let subject = Subject { table: LEDGER, pauses: 1.into(), ..subject };
-    Vec::from_iter(plan.workloads.contains(&TRANSACTIONS).then_some(subject))
+    vec![Subject { table: LEDGER, pauses: 1.into(), ..subject }]
 }
 
 fn refused(why: impl ToString) -> CallError {
@@ -48,14 +48,14 @@ async fn acquire(table: &Table, ttl: Duration) -> Reply<Lock> {
     Ok(lock.map_err(|_| refused("the lock was not acquired in time"))??)
 }
 
-/// Takes the lock, reports its token, and blocks until it may commit. Returns whether the commit has succeeded.
+/// Takes the lock, reports its token, and blocks until it may commit. Returns the result of the commit.
 async fn hold_and_pause(
     options: Options,
     ttl: Duration,
     value: u64,
     report: oneshot::Sender<u64>,
     resume: std::sync::mpsc::Receiver<()>,
-) -> Reply<bool> {
+) -> Reply<undb_sdk::Result<()>> {
     let client = undb_sdk::Client::connect(options).await?;
     let table = client.table(LEDGER).await?;
     let (lock, mut report) = (acquire(&table, ttl).await?, Some(report));
@@ -70,7 +70,7 @@ async fn hold_and_pause(
         });
         std::future::ready(result)
     };
-    Ok(client.transact(write).await.is_ok())
+    Ok(client.transact(write).await)
 }
 
 impl FencedRecord {
@@ -108,7 +108,11 @@ impl FencedRecord {
         self.note_token(token)?;
         self.write_fenced(client, ttl, id).await?;
         let _received = resume.send(());
-        require(!matches!(finished.await, Ok(Ok(true))), || {
+        let commit = finished.await;
+        if matches!(commit, Ok(Ok(Err(Error::LockLost { .. })))) {
+            self.writes_until_pause.set(PAUSE_EVERY - 1);
+        }
+        require(!matches!(commit, Ok(Ok(Ok(())))), || {
             format!("the paused holder with the token {token} has written after its successor")
         })
     }
@@ -128,11 +132,12 @@ impl Value for FencedRecord {
 
     async fn write(&self, client: &Client, id: &u64) -> Reply {
         let ttl = Duration::from_secs(1 + u64::from(self.failures.get() / 3).min(3));
-        let reply = match self.writes.get() % PAUSE_EVERY {
+        let reply = match self.writes_until_pause.get() {
             0 => self.succeed_paused_holder(client, ttl, *id).await,
-            _ => self.write_fenced(client, ttl, *id).await,
+            left => {
+                self.write_fenced(client, ttl, *id).await.inspect(|()| self.writes_until_pause.set(left - 1))
+            }
         };
-        self.writes.update(|count| count + u64::from(reply.is_ok()));
         self.failures.update(|count| if reply.is_ok() { 0 } else { count + 1 });
         reply
     }
