@@ -112,7 +112,7 @@ func ExampleTable_Lock() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer lock.Release(ctx)
+	defer lock.Release(context.WithoutCancel(ctx))
 	err = client.Transact(ctx, func(tx *undb.Tx) error {
 		if err := tx.Fence(lock); err != nil {
 			return err
@@ -127,7 +127,7 @@ func ExampleElection() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer leadership.Resign(ctx)
+	defer leadership.Resign(context.WithoutCancel(ctx))
 	select {
 	case <-leadership.Done():
 		fmt.Println("the leadership is lost")

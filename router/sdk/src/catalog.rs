@@ -303,6 +303,7 @@ impl Admin {
                 "spec": spec(&settings.clone().unwrap_or_default()),
             });
             // With this mark, an apply leaves an existing table unchanged. The object names no backup, so it gets no fence.
+            // A control plane from before cluster level 4 ignores the mark, so there only the lookup protects the table.
             let only_creates = RestoreMark { fence: RESTORE_INSPECTION + 1, ..RestoreMark::default() };
             match self.mark_restore(object.to_string(), only_creates, false).await {
                 Err(error) if error.code() != ErrorCode::AlreadyExists => return Err(unknown_outcome(error)),

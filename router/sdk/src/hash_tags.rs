@@ -115,7 +115,8 @@ impl Table {
     /// Returns the same table with the key names of Redis, HTTP and `undb import`, which store a key such as `user:{42}:cart`
     /// under its hash tag. Reads, writes, scans, change streams, transactions and locks then take and return those names, and
     /// spans select by them. Records that were written under such a name without `tagged` are different records, which the
-    /// result does not see. Pushdown queries, bulk loads and exports still use the stored keys.
+    /// result does not see, although deleting the whole table deletes them too. Pushdown queries,
+    /// bulk loads and exports still use the stored keys.
     ///
     /// A tag can put a key anywhere. [`Span::Between`], and a prefix that lacks a whole tag, therefore read the keys of the whole
     /// table, and return records in their stored order. In a table from before hash tags, this changes nothing.

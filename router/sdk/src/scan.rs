@@ -113,7 +113,7 @@ impl ScanOptions {
         self
     }
 
-    /// Ends the scan after this many records. [`Scan::cursor`] then continues after them.
+    /// Ends the scan after this many records. [`Scan::cursor`] then continues after them. A limit of 0 returns nothing.
     pub fn limit(mut self, records: usize) -> Self {
         self.limit = records;
         self
