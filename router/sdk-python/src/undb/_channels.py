@@ -2,16 +2,19 @@
 
 gRPC shows no progress of a call, and its pings wait behind the data. Each gateway therefore has two channels. The
 ordinary one finds a dead gateway by pings. The patient one carries large transfers without pings, and
-`_retry.supervise` accompanies its calls.
+`_retry.supervise` accompanies its calls. A gateway serves 100 calls on a connection, so many watchers get further
+channels.
 """
 
 from __future__ import annotations
 
+import itertools
 import threading
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Generic, TypeAlias, TypeVar
+from weakref import WeakValueDictionary
 
 import grpc
 
@@ -20,7 +23,11 @@ from undb._retry import PING_SECONDS, Call
 
 ChannelT = TypeVar("ChannelT")
 Options: TypeAlias = Sequence[tuple[str, int]]
+_Key: TypeAlias = tuple[str, bool, int]
+"""The address, whether the channel is patient, and its number. Only watches use numbers above 0."""
 
+# The rest of a connection's 100 calls is left for reads and writes.
+_WATCHES_PER_CHANNEL_MAX = 50
 _SHARED_OPTIONS = [
     ("grpc.max_receive_message_length", 128 << 20),
     ("grpc.http2.max_pings_without_data", 0),
@@ -28,6 +35,8 @@ _SHARED_OPTIONS = [
     ("grpc.max_reconnect_backoff_ms", 1000),
     # Despite its name, this is the timeout of a connection attempt.
     ("grpc.min_reconnect_backoff_ms", 2000),
+    # A channel that replaces a dead one, or relieves a full one, must not share its connection.
+    ("grpc.use_local_subchannel_pool", 1),
 ]
 _ORDINARY_OPTIONS = [
     *_SHARED_OPTIONS,
@@ -42,8 +51,6 @@ _PATIENT_OPTIONS = [
     ("grpc.keepalive_time_ms", _WEEK_MS),
     ("grpc.keepalive_timeout_ms", 5000),
     ("grpc.http2.ping_timeout_ms", _WEEK_MS),
-    # A channel that replaces a dead one must not share its connection.
-    ("grpc.use_local_subchannel_pool", 1),
 ]
 
 
@@ -52,6 +59,8 @@ class _Entry(Generic[ChannelT]):
     channel: ChannelT
     credentials: grpc.ChannelCredentials | None
     used_until: float = 0.0
+    watches: WeakValueDictionary[int, object] = field(default_factory=WeakValueDictionary)
+    """By their ids, the calls that are opening a watch, and the streams that watchers keep."""
 
 
 class Channels(Generic[ChannelT]):
@@ -65,12 +74,14 @@ class Channels(Generic[ChannelT]):
     ) -> None:
         self._gateways, self._open_plain, self._open_secure = gateways, open_plain, open_secure
         self._lock = threading.Lock()
-        self._current: dict[tuple[str, bool], _Entry[ChannelT]] = {}
+        self._current: dict[_Key, _Entry[ChannelT]] = {}
         self._retired: list[_Entry[ChannelT]] = []
 
     def get(self, call: Call) -> ChannelT:
-        key, credentials = (call.address, call.is_patient), self._gateways.credentials()
+        credentials, is_watch = self._gateways.credentials(), call.method == "Watch"
         with self._lock:
+            keys = ((call.address, call.is_patient, number) for number in itertools.count())
+            key = next(key for key in keys if not is_watch or self._has_room_for_watch(key))
             if key in self._current and self._current[key].credentials is not credentials:
                 self._retired.append(self._current.pop(key))
             if key not in self._current:
@@ -83,14 +94,27 @@ class Channels(Generic[ChannelT]):
                 self._current[key] = _Entry(channel, credentials)
             entry = self._current[key]
             entry.used_until = max(entry.used_until, time.monotonic() + call.timeout)
+            if is_watch:
+                entry.watches[id(call)] = call
             return entry.channel
+
+    def _has_room_for_watch(self, key: _Key) -> bool:
+        return key not in self._current or len(self._current[key].watches) < _WATCHES_PER_CHANNEL_MAX
+
+    def note_stream(self, call: Call, stream: object) -> None:
+        """Counts the stream of a watch for its channel, until nothing refers to the stream."""
+        with self._lock:
+            for entry in self._current.values():
+                if entry.watches.get(id(call)) is call:
+                    del entry.watches[id(call)]
+                    entry.watches[id(stream)] = stream
 
     def note_loss(self, call: Call, channel: ChannelT) -> None:
         """Retires the patient channel of a call without an answer, because no ping will find out that it is dead."""
         with self._lock:
-            entry = self._current.get((call.address, True))
-            if call.needs_supervision and entry is not None and entry.channel is channel:
-                self._retired.append(self._current.pop((call.address, True)))
+            key = next((key for key, entry in self._current.items() if entry.channel is channel), None)
+            if call.needs_supervision and key is not None:
+                self._retired.append(self._current.pop(key))
 
     def take_unused(self) -> list[ChannelT]:
         """Returns the retired channels whose calls have all ended. A watcher on one of them opens its stream again."""

@@ -178,6 +178,7 @@ class Client:
         try:
             if step.is_stream:
                 stream = channel.unary_stream(step.path, *codecs)(step.request, metadata=metadata)
+                self._channels.note_stream(step, stream)
                 # The timeout is only for the first response.
                 with _after(step.timeout, stream.cancel), self._supervising(step, stream):
                     return next(stream), stream

@@ -180,6 +180,7 @@ class Client:
                 with self._supervising(call, running):
                     return await running
             stream = channel.unary_stream(call.path, *codecs)(call.request, metadata=metadata)
+            self._channels[asyncio.get_running_loop()].note_stream(call, stream)
             # The timeout is only for the first response.
             async with asyncio.timeout(call.timeout):
                 with self._supervising(call, stream):

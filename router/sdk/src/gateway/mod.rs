@@ -5,6 +5,7 @@
 //! table.rs         the calls on a table
 //! gets.rs          the stream that carries single gets
 //! transactions.rs  reads with checks, and commits
+//! catalog.rs       creating, listing and deleting tables
 //! check_token.rs   the tokens that carry checks
 //! watch.rs         a change stream that resumes from its cursor
 //! wire.rs          conversions between the SDK's types and the gateway's messages, in both directions
@@ -15,6 +16,7 @@
 //! - A write goes only to an endpoint that has answered since its last failure. A proxy that is down therefore does not make
 //!   the outcome ambiguous.
 
+mod catalog;
 mod check_token;
 mod gets;
 mod table;
@@ -26,6 +28,7 @@ pub(crate) use table::Described;
 pub(crate) use watch::Watch;
 
 use crate::retry::{Budget, backoff, settles_doubt};
+use crate::route::ExpectedPort;
 use crate::time::ClusterTime;
 use crate::{Error, ErrorCode, Kind, Options, Result};
 use parking_lot::Mutex;
@@ -55,6 +58,7 @@ struct Endpoint {
     stub: Stub,
     has_answered: AtomicBool,
     gets: gets::Gets,
+    watch_connections: watch::WatchConnections,
 }
 
 /// Why an attempt failed.
@@ -118,15 +122,12 @@ impl Gateway {
             ));
         }
         let endpoint = |address: &String| {
-            let channel =
-                rpc::auth_channel(address, credentials.clone()).map_err(|e| Error::invalid(e.to_string()))?;
-            // A response can have 64 MiB of values, and their metadata.
-            let stub = Stub::new(channel).max_decoding_message_size(2 * rpc::MESSAGE_BYTES_MAX);
             Ok(Endpoint {
                 address: address.clone(),
-                stub,
+                stub: connect_stub(address, credentials)?,
                 has_answered: false.into(),
                 gets: Default::default(),
+                watch_connections: Default::default(),
             })
         };
         let mut gateway = Self {
@@ -136,7 +137,7 @@ impl Gateway {
             time: Arc::new(ClusterTime::new(Clock::real())),
             is_user: false,
         };
-        let cluster = gateway.describe("", options.timeouts.connect).await.map_err(|error| match error {
+        let cluster = gateway.greet(options, credentials).await.map_err(|error| match error {
             Error::DeadlineExceeded { last, .. } => {
                 Error::Unreachable { addresses: options.endpoints.clone(), cause: last }
             }
@@ -144,6 +145,25 @@ impl Gateway {
         })?;
         gateway.is_user = !cluster.user.is_empty();
         Ok((gateway, cluster))
+    }
+
+    /// Describes the cluster, and stops early if the endpoints are the ports of other protocols.
+    async fn greet(&self, options: &Options, credentials: &Credentials) -> Result<gw::DescribeResponse> {
+        let mut retries = self.retries(options.timeouts.connect);
+        loop {
+            let failure = match retries.attempt(|endpoint| endpoint.describe("")).await {
+                Ok(described) => {
+                    self.time.observe(described.now_ms);
+                    return Ok(described);
+                }
+                Err(failure) => failure,
+            };
+            let has_tried_all = retries.round as usize + 1 == self.endpoints.len();
+            if has_tried_all && matches!(failure, Failure::Lost { .. }) {
+                ExpectedPort::Gateway.check(&options.endpoints, credentials, retries.deadline).await?;
+            }
+            retries.pause(failure).await?;
+        }
     }
 
     async fn describe(&self, table: &str, timeout: Duration) -> Result<gw::DescribeResponse> {
@@ -268,6 +288,14 @@ impl<'a> Retries<'a> {
             false => error,
         }
     }
+}
+
+/// Returns a stub with a new connection.
+fn connect_stub(address: &str, credentials: &Credentials) -> Result<Stub> {
+    let channel =
+        rpc::patient_channel(address, credentials.clone()).map_err(|e| Error::invalid(e.to_string()))?;
+    // A response can have 64 MiB of values, and their metadata.
+    Ok(Stub::new(channel).max_decoding_message_size(2 * rpc::MESSAGE_BYTES_MAX))
 }
 
 /// Returns a request that continues the caller's trace.
