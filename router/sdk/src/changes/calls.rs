@@ -7,6 +7,7 @@
 //! - A store that has no flow control for streams gets one call for each stream.
 
 use super::locate::unavailable;
+use super::narrow::Sharing;
 use crate::login::showing;
 use crate::{Error, Result, Table};
 use parking_lot::Mutex;
@@ -31,19 +32,22 @@ type Requests = mpsc::UnboundedReceiver<ChangesRequest>;
 /// The responses that each stream has not taken yet.
 type Queues = Mutex<HashMap<u64, mpsc::UnboundedSender<ChangesResponse>>>;
 
-/// The shared calls of one client, by store.
+/// What the streams of one client share.
 #[derive(Debug, Default)]
-pub(crate) struct ChangeCalls(Mutex<HashMap<u64, Weak<SharedCall>>>);
+pub(crate) struct ChangeCalls {
+    by_store: Mutex<HashMap<u64, Weak<SharedCall>>>,
+    pub(super) sharing: Sharing,
+}
 
 impl ChangeCalls {
     /// Returns true if another stream needs no further call to this store.
     pub(super) fn is_open(&self, store: u64) -> bool {
-        let call = self.0.lock().get(&store).and_then(Weak::upgrade);
+        let call = self.by_store.lock().get(&store).and_then(Weak::upgrade);
         call.is_some_and(|call| matches!(*call.state.borrow(), CallState::Open))
     }
 
     fn join(&self, source: &StoreSource) -> Arc<SharedCall> {
-        let mut calls = self.0.lock();
+        let mut calls = self.by_store.lock();
         let is_usable = |call: &Arc<SharedCall>| call.address == source.address && !call.task.is_finished();
         calls.get(&source.store).and_then(Weak::upgrade).filter(is_usable).unwrap_or_else(|| {
             let call = Arc::new(SharedCall::start(source.clone()));
@@ -212,7 +216,7 @@ impl StoreSource {
     /// Opens a call on a connection of its own, so that it does not delay the client's reads and writes.
     async fn open(&self, requests: Requests) -> Result<Response<Streaming<ChangesResponse>>> {
         let core = &self.table.core;
-        let channel = rpc::auth_channel(&self.address, core.credentials.clone())
+        let channel = rpc::patient_channel(&self.address, core.credentials.clone())
             .map_err(|error| self.broken(&error.to_string()))?;
         let mut client = ChangesClient::new(channel).max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);
         let issued = core.ticket(self.table.name()).await?;

@@ -1,27 +1,36 @@
 //! Change streams: the puts, deletes and expiries of a tracked table, in order for each key.
 //!
 //! ```text
-//! mod.rs      the public types, and opening a stream
-//! calls.rs    the calls to the stores, which the streams of a client share
-//! cursor.rs   the cursor, its text form, and where a stream starts
-//! cut.rs      what a backup needs for a consistent cut
-//! locate.rs   finds a shard's leader and the bounds of its stream
-//! reader.rs   keeps one subscription for each part of the key range
+//! mod.rs       the public types, and opening a stream
+//! calls.rs     the calls to the stores, which the streams of a client share
+//! catch_up.rs  brings a narrow stream to the point where it can join a feed
+//! cursor.rs    the cursor, its text form, and where a stream starts
+//! cut.rs       what a backup needs for a consistent cut
+//! feeds.rs     the readers that the narrow streams of a table share
+//! locate.rs    finds a shard's leader and the bounds of its stream
+//! narrow.rs    a stream that alternates between catching up and following a feed
+//! reader.rs    keeps one subscription for each part of the key range
 //! ```
 
 mod calls;
+mod catch_up;
 mod cursor;
 mod cut;
+mod feeds;
 mod locate;
+mod narrow;
 mod reader;
 
 pub(crate) use calls::ChangeCalls;
 pub use cursor::{ChangeCursor, ChangesFrom};
 
 use crate::{Error, ErrorCode, Key, Record, Result, Span, Table};
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use locate::{LOCATING_MAX, Located};
+use narrow::NarrowStream;
 use reader::Reader;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use undb_proto::v1;
 use undb_types::{KeyRange, Positions, first_stamp_at, stamp_time_ms};
@@ -95,10 +104,13 @@ pub struct ChangeBatch {
 /// A stream that is not read costs the stores no disk space, and does not delay other streams. Dropping it closes it.
 pub struct ChangeStream {
     source: Source,
+    selection: Option<crate::hash_tags::Selection>,
 }
 
 enum Source {
-    Stores(Box<Reader>),
+    /// The first narrow streams of a client have a reader of their own too, and hold a permit for it.
+    Stores(Box<Reader>, Option<OwnedSemaphorePermit>),
+    Shared(Box<NarrowStream>),
     Gateway(Box<crate::gateway::Watch>),
 }
 
@@ -107,16 +119,22 @@ impl ChangeStream {
     ///
     /// An error is final, for example [`ErrorCode::CursorExpired`] or a deleted table. Later calls return it again.
     pub async fn next(&mut self) -> Result<ChangeBatch> {
-        match &mut self.source {
-            Source::Stores(reader) => reader.next().await,
+        let mut batch = match &mut self.source {
+            Source::Stores(reader, _) => reader.next().await,
+            Source::Shared(stream) => stream.next().await,
             Source::Gateway(watch) => watch.next().await,
+        }?;
+        if let Some(selection) = &self.selection {
+            selection.filter_events(&mut batch.events);
         }
+        Ok(batch)
     }
 
     /// Returns the cursor after all batches that have been returned. Save it once their events are processed.
     pub fn cursor(&self) -> &ChangeCursor {
         match &self.source {
-            Source::Stores(reader) => reader.cursor(),
+            Source::Stores(reader, _) => reader.cursor(),
+            Source::Shared(stream) => stream.cursor(),
             Source::Gateway(watch) => &watch.cursor,
         }
     }
@@ -125,9 +143,25 @@ impl ChangeStream {
     /// superseded by a returned one. It is `None` until the stream has caught up once, and it never goes back.
     pub fn watermark_ms(&self) -> Option<u64> {
         match &self.source {
-            Source::Stores(reader) => reader.watermark_ms(),
+            Source::Stores(reader, _) => reader.watermark_ms(),
+            Source::Shared(stream) => stream.watermark_ms(),
             Source::Gateway(watch) => watch.watermark_ms,
         }
+    }
+
+    /// Advances the cursor and the watermark as far as that needs no event. From then on, `next` need not return empty batches,
+    /// so that thousands of idle streams are not woken for every watermark.
+    #[doc(hidden)] // For proxies.
+    pub fn poll_progress(&mut self) {
+        if let Source::Shared(stream) = &mut self.source {
+            stream.poll_progress();
+        }
+    }
+
+    /// Returns true if the stream needs subscriptions and buffers of its own, however many streams the client has.
+    #[doc(hidden)] // For proxies.
+    pub fn is_wide(&self) -> bool {
+        !matches!(self.source, Source::Shared(_) | Source::Stores(_, Some(_)))
     }
 }
 
@@ -140,6 +174,19 @@ impl std::fmt::Debug for ChangeStream {
 impl Table {
     /// Opens a stream of the changes of a span. The table needs `spec.changes`, and all shards of the span must be available.
     pub async fn changes(&self, span: Span, from: ChangesFrom) -> Result<ChangeStream> {
+        // Links and backups read whole tables, and must not wait for other streams.
+        let may_share = span != Span::All;
+        self.open_changes(span, &from, may_share).await
+    }
+
+    /// Like [`Table::changes`], but the streams of a whole table can share subscriptions too, if the table has few shards.
+    #[doc(hidden)] // For proxies.
+    pub async fn shared_changes(&self, span: Span, from: ChangesFrom) -> Result<ChangeStream> {
+        self.open_changes(span, &from, true).await
+    }
+
+    async fn open_changes(&self, span: Span, from: &ChangesFrom, may_share: bool) -> Result<ChangeStream> {
+        let (span, selection) = self.select(span);
         let range = span.encode(self.partitioning()).map_err(|error| match error.code() {
             code @ ErrorCode::NotSupported => {
                 let message = "a prefix or key range needs a table with range partitioning; read all changes, or those of one key";
@@ -151,25 +198,45 @@ impl Table {
             return Err(Error::invalid("the span of a change stream has no keys"));
         }
         if self.through_gateway().is_some() {
-            let watch = crate::gateway::Watch::open(self.clone(), &span, from).await?;
-            return Ok(ChangeStream { source: Source::Gateway(Box::new(watch)) });
+            let watch = crate::gateway::Watch::open(self.clone(), &span, from.clone()).await?;
+            return Ok(ChangeStream { source: Source::Gateway(Box::new(watch)), selection });
         }
-        let cluster_id = self.core.discovery.load().cluster_id.clone();
-        let mut cursor =
-            ChangeCursor { cluster_id, table_id: self.id(), positions: Positions::new(range.clone(), 0) };
-        if let ChangesFrom::Cursor(saved) = &from {
-            saved.check_matches(&cursor)?;
-            cursor = saved.clone();
-        }
-        for shard in self.locate_all(&range, true).await? {
-            let store = shard.header.store_id;
-            if shard.bounds.is_full && !self.core.change_calls.is_open(store) {
-                let message = format!("store {store} has too many readers of changes; close some");
-                return Err(Error::Unavailable { code: ErrorCode::ServerBusy, message });
+        // The stores check a user's rights and charge the quota for each subscription, so a user's streams share none.
+        let is_narrow = may_share && self.core.login.is_none() && narrow::is_narrow(self, &range);
+        let permit = if is_narrow { self.core.change_calls.sharing.own_reader() } else { None };
+        let source = if is_narrow && permit.is_none() {
+            Source::Shared(Box::new(NarrowStream::open(self, &range, from).await?))
+        } else {
+            let cursor = self.first_cursor(&range, from).await?;
+            Source::Stores(Box::new(Reader::new(self.clone(), cursor, false)), permit)
+        };
+        Ok(ChangeStream { source, selection })
+    }
+
+    /// Returns the cursor at which a stream begins, if all its shards can serve it.
+    fn first_cursor<'a>(
+        &'a self,
+        range: &'a KeyRange,
+        from: &'a ChangesFrom,
+    ) -> BoxFuture<'a, Result<ChangeCursor>> {
+        Box::pin(async move {
+            let cluster_id = self.core.discovery.load().cluster_id.clone();
+            let mut cursor =
+                ChangeCursor { cluster_id, table_id: self.id(), positions: Positions::new(range.clone(), 0) };
+            if let ChangesFrom::Cursor(saved) = from {
+                saved.check_matches(&cursor)?;
+                cursor = saved.clone();
             }
-            start(&mut cursor.positions, &shard, &from)?;
-        }
-        Ok(ChangeStream { source: Source::Stores(Box::new(Reader::new(self.clone(), cursor, false))) })
+            for shard in self.locate_all(range, true).await? {
+                let store = shard.header.store_id;
+                if shard.bounds.is_full && !self.core.change_calls.is_open(store) {
+                    let message = format!("store {store} has too many readers of changes; close some");
+                    return Err(Error::Unavailable { code: ErrorCode::ServerBusy, message });
+                }
+                start(&mut cursor.positions, &shard, from)?;
+            }
+            Ok(cursor)
+        })
     }
 
     /// Returns the state of the change stream of each shard of a range. `advances` first moves their clocks to the present.

@@ -1,0 +1,185 @@
+//! A narrow stream that shares a feed with other streams (docs/internals/change-streams.md).
+//!
+//! ```text
+//!                     its positions have reached those of the feed
+//! opened --> catching up --------------------------------------------> member of a feed
+//!                 ^--------------------------------------------------------'
+//!                     it was too slow, or the feed has failed
+//! ```
+//!
+//! ## Invariants
+//! - The cursor advances only past changes that are returned to the caller, and every catch-up starts from the cursor. Whatever
+//!   was buffered for the stream can therefore be discarded at any time.
+//! - Only the stream's own reader reports an error, so no stream fails because of other streams' keys or positions.
+//! - The first watermark comes from the stream's own reader, so it is later than the opening of the stream.
+
+use super::catch_up::{CatchUp, CatchUpStep};
+use super::feeds::{Feeds, Membership};
+use super::{ChangeBatch, ChangeCursor, ChangesFrom};
+use crate::{Error, Result, Table};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
+use undb_types::KeyRange;
+
+/// A stream is narrow if it reads at most this many shards when it is opened.
+const NARROW_SHARDS_MAX: usize = 16;
+/// This many narrow streams of a client have their own readers, so a client with few streams never reads other keys.
+const OWN_READERS_MAX: usize = 32;
+/// The most streams of a client that catch up at a time.
+const CATCH_UPS_MAX: usize = 64;
+/// The memory for the events that wait for all streams of a client.
+const QUEUED_BYTES_MAX: usize = 64 << 20;
+/// An opening that takes longer, as when its shard is unavailable, no longer delays other openings.
+const OPENING_TURN: Duration = Duration::from_secs(1);
+/// The first turn of a catch-up. Each turn that was too short doubles the next, so that even a slow connection makes progress.
+const CATCH_UP_TURN_MIN: Duration = Duration::from_secs(2);
+const CATCH_UP_TURN_MAX: Duration = Duration::from_secs(64);
+
+/// The limits and the feeds of one client's narrow streams.
+#[derive(Debug)]
+pub(super) struct Sharing {
+    own_readers: Arc<Semaphore>,
+    catch_ups: Semaphore,
+    /// Streams that need longer turns get only half of them, so that they do not delay new streams.
+    long_catch_ups: Semaphore,
+    pub queued_bytes: Arc<Semaphore>,
+    /// By table id.
+    tables: Mutex<HashMap<u64, Weak<Feeds>>>,
+}
+
+impl Default for Sharing {
+    fn default() -> Self {
+        Self {
+            own_readers: Arc::new(Semaphore::new(OWN_READERS_MAX)),
+            catch_ups: Semaphore::new(CATCH_UPS_MAX),
+            long_catch_ups: Semaphore::new(CATCH_UPS_MAX / 2),
+            queued_bytes: Arc::new(Semaphore::new(QUEUED_BYTES_MAX)),
+            tables: Mutex::default(),
+        }
+    }
+}
+
+impl Sharing {
+    /// Returns a permit if another narrow stream may have a reader of its own.
+    pub fn own_reader(&self) -> Option<OwnedSemaphorePermit> {
+        self.own_readers.clone().try_acquire_owned().ok()
+    }
+
+    /// Returns the queues in which a catch-up waits for a turn of this length, in order.
+    pub fn catch_up_queues(&self, turn: Duration) -> Vec<&Semaphore> {
+        let long = (turn > CATCH_UP_TURN_MIN).then_some(&self.long_catch_ups);
+        long.into_iter().chain([&self.catch_ups]).collect()
+    }
+
+    pub fn is_memory_short(&self) -> bool {
+        self.queued_bytes.available_permits() < QUEUED_BYTES_MAX / 2
+    }
+
+    fn feeds_of(&self, table: &Table, table_id: u64) -> Arc<Feeds> {
+        let mut tables = self.tables.lock();
+        // A handle that has seen its table deleted must not serve a newer handle.
+        let has_same_route = |feeds: &Arc<Feeds>| Arc::ptr_eq(&feeds.table.route, &table.route);
+        tables.get(&table_id).and_then(Weak::upgrade).filter(has_same_route).unwrap_or_else(|| {
+            let feeds = Arc::new(Feeds::new(table.clone()));
+            tables.retain(|_, feeds| feeds.strong_count() > 0);
+            tables.insert(table_id, Arc::downgrade(&feeds));
+            feeds
+        })
+    }
+}
+
+pub(super) fn is_narrow(table: &Table, range: &KeyRange) -> bool {
+    super::feeds::shards_touched(table, range) <= NARROW_SHARDS_MAX
+}
+
+enum Phase {
+    /// The next call starts a catch-up.
+    Detached,
+    CatchingUp(CatchUp),
+    Member(Membership),
+    Failed(Error),
+}
+
+pub(super) struct NarrowStream {
+    feeds: Arc<Feeds>,
+    cursor: ChangeCursor,
+    watermark_ms: Option<u64>,
+    phase: Phase,
+    next_turn: Duration,
+}
+
+impl NarrowStream {
+    /// Streams that are opened together wait for their turns, so that they do not overload the stores.
+    pub async fn open(table: &Table, range: &KeyRange, from: &ChangesFrom) -> Result<Self> {
+        let sharing = &table.core.change_calls.sharing;
+        let queue = sharing.feeds_of(table, table.id());
+        let turn = queue.openings.acquire().await;
+        let mut opening = table.first_cursor(range, from);
+        let opened = timeout(OPENING_TURN, &mut opening).await;
+        drop(turn);
+        let cursor = match opened {
+            Ok(cursor) => cursor?,
+            Err(_) => opening.await?,
+        };
+        Ok(Self {
+            // The table may have been created again in the meantime.
+            feeds: sharing.feeds_of(table, cursor.table_id),
+            cursor,
+            watermark_ms: None,
+            phase: Phase::Detached,
+            next_turn: CATCH_UP_TURN_MIN,
+        })
+    }
+
+    pub fn cursor(&self) -> &ChangeCursor {
+        &self.cursor
+    }
+
+    pub fn watermark_ms(&self) -> Option<u64> {
+        self.watermark_ms
+    }
+
+    pub fn poll_progress(&mut self) {
+        if let Phase::Member(membership) = &self.phase {
+            self.watermark_ms = self.watermark_ms.max(membership.poll_progress(&mut self.cursor.positions));
+        }
+    }
+
+    pub async fn next(&mut self) -> Result<ChangeBatch> {
+        loop {
+            self.phase = match &mut self.phase {
+                Phase::Failed(error) => return Err(error.clone()),
+                Phase::Detached => {
+                    Phase::CatchingUp(CatchUp::start(self.feeds.clone(), self.cursor.clone(), self.next_turn))
+                }
+                Phase::CatchingUp(catch_up) => match catch_up.next().await {
+                    Ok(CatchUpStep::Read(read)) => {
+                        self.cursor = read.cursor;
+                        self.watermark_ms = self.watermark_ms.max(read.watermark_ms);
+                        return Ok(read.batch);
+                    }
+                    Ok(CatchUpStep::Joined(membership)) => {
+                        self.next_turn = CATCH_UP_TURN_MIN;
+                        Phase::Member(membership)
+                    }
+                    Ok(CatchUpStep::TurnEnded) => {
+                        self.next_turn = CATCH_UP_TURN_MAX.min(2 * self.next_turn);
+                        Phase::Detached
+                    }
+                    Err(error) => Phase::Failed(error),
+                },
+                Phase::Member(membership) => match membership.next(&mut self.cursor.positions).await {
+                    Some((batch, watermark_ms)) => {
+                        self.watermark_ms = self.watermark_ms.max(watermark_ms);
+                        return Ok(batch);
+                    }
+                    None => Phase::Detached,
+                },
+            };
+        }
+    }
+}
