@@ -1,10 +1,13 @@
-//! The change streams of one client share a call to each store.
+//! The change streams of one client share a call to each store, and narrow ones also share subscriptions.
 
-use crate::backup::world::{PATIENCE, World, put};
-use crate::harness::{Dev, Poll, http, until};
+use crate::backup::world::{PATIENCE, World, key, put};
+use crate::harness::{Dev, Poll, eventually, http, until};
+use bytes::Bytes;
+use futures::future::{join_all, try_join_all};
 use serde_json::json;
-use std::collections::BTreeSet;
-use undb_sdk::{ChangeStream, ChangesFrom, Client, Key, Options, Span, Timeouts};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use undb_sdk::{ChangeStream, ChangesFrom, Client, ErrorCode, Key, Options, Span, Table, Timeouts};
 
 /// Waits until a gauge of the only store has this value.
 async fn await_gauge(dev: &Dev, name: &str, expected: &str) {
@@ -68,11 +71,7 @@ async fn a_thousand_streams_share_a_call_and_a_stalled_stream_delays_no_other() 
     };
     all_receive(&mut streams, "first").await;
     await_gauge(&world.dev, "undb_store_change_readers", "1").await;
-    let sent = http(&world.dev.http, "GET /metrics", "").await.expect("metrics");
-    let sent = sent.lines().filter_map(|line| {
-        line.strip_prefix("undb_store_sent_changes_total")?.rsplit(' ').next()?.parse::<usize>().ok()
-    });
-    let sent = sent.sum::<usize>() - STREAMS;
+    let sent = sent_changes(&world.dev).await - STREAMS;
     assert!(sent < RECORDS as usize / 2, "the stalled stream was sent {sent} records");
     let keys = next_keys(&mut stalled, RECORDS as usize).await;
     assert_eq!(BTreeSet::from_iter(keys).len(), RECORDS as usize, "every change arrives once");
@@ -123,4 +122,209 @@ async fn a_user_reads_several_tables_in_one_call() {
         streams.push(stream);
     }
     await_gauge(&world.dev, "undb_store_change_readers", "1").await;
+}
+
+/// The first streams of a client share nothing but the call.
+const OWN_READERS: usize = 32;
+const COUNTERS: u32 = 60;
+
+fn one_key(name: impl Into<Bytes>) -> Span {
+    Span::Within(name.into(), Bytes::new())
+}
+
+async fn sent_changes(dev: &Dev) -> usize {
+    let page = http(&dev.http, "GET /metrics", "").await.expect("metrics");
+    let count = |line: &str| {
+        line.strip_prefix("undb_store_sent_changes_total")?.rsplit(' ').next()?.parse::<usize>().ok()
+    };
+    page.lines().filter_map(count).sum()
+}
+
+/// A stream of some counters, which must report every increment once and in order.
+struct CounterWatcher {
+    span: Span,
+    stream: ChangeStream,
+    values: BTreeMap<Key, u32>,
+}
+
+impl CounterWatcher {
+    async fn open(table: &Table, span: Span, counters: Range<u32>) -> Self {
+        let stream = table.changes(span.clone(), ChangesFrom::Now).await.expect("opened");
+        Self { span, stream, values: counters.map(|n| (key(n), 0)).collect() }
+    }
+
+    async fn read_up_to(&mut self, last: u32) {
+        while self.values.values().any(|value| *value < last) {
+            let before = self.stream.watermark_ms();
+            for event in self.stream.next().await.expect("a batch").events {
+                let value = self.values.get_mut(&event.key).expect("a watched key");
+                *value += 1;
+                assert_eq!(event.record.value, value.to_string(), "{:?}", event.key);
+            }
+            assert!(self.stream.watermark_ms() >= before);
+        }
+    }
+}
+
+/// Two watchers for each counter, and one for the first ten together.
+struct Fleet {
+    table: Table,
+    watchers: Vec<CounterWatcher>,
+    value: u32,
+}
+
+impl Fleet {
+    async fn open(table: &Table) -> Self {
+        let singles = (0..2 * COUNTERS).map(|n| n % COUNTERS).map(|n| (one_key(key(n).hash), n..n + 1));
+        let spans = singles.chain([(Span::Prefix("k0000".into()), 0..10)]);
+        let watchers =
+            join_all(spans.map(|(span, counters)| CounterWatcher::open(table, span, counters))).await;
+        Self { table: table.clone(), watchers, value: 0 }
+    }
+
+    async fn increment(&mut self) {
+        self.value += 1;
+        try_join_all((0..COUNTERS).map(|n| self.table.increment(key(n), 1))).await.expect("incremented");
+    }
+
+    async fn increment_and_read(&mut self) {
+        self.increment().await;
+        let read = join_all(self.watchers.iter_mut().map(|watcher| watcher.read_up_to(self.value)));
+        tokio::time::timeout(PATIENCE, read).await.expect("the changes arrive");
+    }
+
+    /// Closes all streams, and resumes them at once after two further increments.
+    async fn resume_through(&mut self, table: &Table) {
+        let saved = |one: CounterWatcher| (one.span, one.stream.cursor().to_string(), one.values);
+        let saved: Vec<_> = self.watchers.drain(..).map(saved).collect();
+        self.increment().await;
+        self.increment().await;
+        let resumed = saved.into_iter().map(|(span, cursor, values)| async move {
+            let from = ChangesFrom::Cursor(cursor.parse().expect("a cursor"));
+            CounterWatcher { stream: table.changes(span.clone(), from).await.expect("resumed"), span, values }
+        });
+        self.watchers = join_all(resumed).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn narrow_streams_share_subscriptions_and_each_gets_exactly_its_changes() {
+    const LARGE_WRITES: usize = 24;
+    const UNWATCHED_WRITES: usize = 40;
+    let dir = tempfile::tempdir().expect("temp dir");
+    let dev = Dev::start_at(dir.path(), ["127.0.0.1:0"; 3], &["--stores", "1"]);
+    let mut world = World { client: connect(&dev, None).await, dev, dir };
+    let mut spec = json!({"replication": {"factor": 1}, "changes": {}, "partitioning": {"type": "range"}});
+    let table = world.table("t", spec.clone()).await;
+    let unread = (0..OWN_READERS).map(|_| table.changes(one_key("unread"), ChangesFrom::Now));
+    let _unread = try_join_all(unread).await.expect("opened");
+
+    let mut fleet = Fleet::open(&table).await;
+    fleet.increment().await;
+    fleet.increment_and_read().await;
+    let mut slow = table.changes(one_key("large"), ChangesFrom::Now).await.expect("opened");
+    slow.next().await.expect("the first watermark");
+    await_gauge(&world.dev, "undb_store_change_subscriptions", "1").await;
+
+    // A stream that is not read falls out of its feed, delays nobody, and misses nothing.
+    for n in 0..LARGE_WRITES {
+        table.put("large", vec![n as u8; 128 << 10]).await.expect("written");
+    }
+    fleet.increment_and_read().await;
+    let mut values = Vec::new();
+    while values.len() < LARGE_WRITES {
+        let batch = tokio::time::timeout(PATIENCE, slow.next()).await.expect("in time").expect("a batch");
+        values.extend(batch.events.iter().map(|event| usize::from(event.record.value[0])));
+    }
+    assert_eq!(values, Vec::from_iter(0..LARGE_WRITES));
+    drop(slow);
+
+    // The client soon stops reading a busy key between the watched ones.
+    let poll = Poll::new("the store to send only the watched changes");
+    loop {
+        let before = sent_changes(&world.dev).await;
+        let unwatched = (0..UNWATCHED_WRITES).map(|_| table.put("k00030-busy", vec![0_u8; 32 << 10]));
+        try_join_all(unwatched).await.expect("written");
+        fleet.increment_and_read().await;
+        match sent_changes(&world.dev).await - before {
+            sent if sent < COUNTERS as usize + UNWATCHED_WRITES / 2 => break,
+            sent => poll.pause(format!("{sent} were sent")).await.expect("in time"),
+        }
+    }
+
+    fleet.resume_through(&table).await;
+    fleet.increment_and_read().await;
+    let mut snapshot = table.changes(Span::Prefix("k0000".into()), ChangesFrom::Start).await.expect("opened");
+    assert_eq!(BTreeSet::from_iter(next_keys(&mut snapshot, 10).await).len(), 10);
+    let expired = table.changes(one_key("k00001"), ChangesFrom::TimeMs(1)).await.expect_err("too early");
+    assert_eq!(expired.code(), ErrorCode::CursorExpired);
+    drop(snapshot);
+
+    let shard = world.shards("t").await.remove(0);
+    world.reshape(&["split", "shard", &shard, "--at", "k00005"]).await;
+    fleet.increment_and_read().await;
+    world.reshape(&["merge", "shard", &world.shards("t").await[1]]).await;
+    fleet.increment_and_read().await;
+    world.dev = world.dev.kill_and_restart(world.dir.path());
+    fleet.increment_and_read().await;
+
+    spec.as_object_mut().expect("an object").remove("changes");
+    world.table("t", spec).await;
+    let fail = fleet.watchers.iter_mut().map(|watcher| async move {
+        loop {
+            match watcher.stream.next().await {
+                Ok(batch) => assert_eq!(batch.events, []),
+                Err(error) => return assert!(error.to_string().contains("does not record"), "{error}"),
+            }
+        }
+    });
+    tokio::time::timeout(PATIENCE, join_all(fail)).await.expect("all streams end");
+    await_gauge(&world.dev, "undb_store_change_readers", "0").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_serves_a_fleet_of_watchers_and_limits_only_wide_ones() {
+    const WIDE_MAX: usize = 32;
+    let dir = tempfile::tempdir().expect("temp dir");
+    let gateway = undb_runtime::listen::unused_address().expect("a free port").to_string();
+    let dev = Dev::start_at(dir.path(), ["127.0.0.1:0"; 3], &["--stores", "1", "--grpc", &gateway]);
+    let world = World { client: connect(&dev, None).await, dev, dir };
+    let spec =
+        |partitioning| json!({"replication": {"factor": 1}, "changes": {}, "partitioning": partitioning});
+    let direct = world.table("t", spec(json!({"type": "range", "splitKeys": ["k00005"]}))).await;
+    world.table("wide", spec(json!({"type": "hash", "shards": 17}))).await;
+    let timeouts = Timeouts { connect: PATIENCE, read: PATIENCE, write: PATIENCE, ..Timeouts::default() };
+    let client = Client::connect(Options::gateway([gateway]).timeouts(timeouts)).await.expect("connected");
+    let open =
+        async |name| eventually(name, async || client.table(name).await.map_err(|e| e.to_string())).await;
+    let (table, wide) = (open("t").await, open("wide").await);
+
+    // These are more calls than one connection carries, and the same client writes.
+    let mut fleet = Fleet::open(&table).await;
+    let whole = (0..2 * WIDE_MAX).map(|_| CounterWatcher::open(&table, Span::All, 0..COUNTERS));
+    fleet.watchers.extend(join_all(whole).await);
+    fleet.increment_and_read().await;
+    fleet.resume_through(&table).await;
+    fleet.increment_and_read().await;
+    fleet.resume_through(&direct).await;
+    fleet.increment_and_read().await;
+
+    let streams = (0..WIDE_MAX).map(|_| wide.changes(Span::All, ChangesFrom::Now));
+    let _streams = try_join_all(streams).await.expect("opened");
+    let refused = http(&world.dev.http, "GET /v1/tables/wide/changes?follow=false", "").await;
+    let refusal = refused.expect_err("one too many").to_string();
+    assert!(refusal.contains("32 change streams that read many shards"), "{refusal}");
+    let narrow = (0..2 * WIDE_MAX).map(|_| {
+        http(
+            &world.dev.http,
+            "GET /v1/tables/t/changes?prefix=k00007&tagged=none&from=start&follow=false",
+            "",
+        )
+    });
+    for lines in try_join_all(narrow).await.expect("served") {
+        let changes: Vec<_> = lines.lines().filter(|line| line.contains("\"put\"")).collect();
+        assert!(changes.iter().all(|line| line.contains("\"k00007\"")), "{lines}");
+        let value = format!("\"value\":\"{}\"", fleet.value);
+        assert!(changes.last().is_some_and(|line| line.contains(&value)), "{lines}");
+    }
 }

@@ -43,6 +43,7 @@ mod tables;
 #[cfg(test)]
 mod tests;
 mod users;
+mod watchers;
 mod writes;
 
 pub use config::Config;

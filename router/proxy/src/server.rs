@@ -14,6 +14,7 @@ use crate::session::Session;
 use crate::statistics::Statistics;
 use crate::tables::Tables;
 use crate::users::{Users, Who};
+use crate::watchers::WatcherLimits;
 use futures::future::BoxFuture;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -22,9 +23,6 @@ use undb_runtime::listen::{self, Listener};
 use undb_runtime::{Shutdown, Tasks, TokenCheck};
 use undb_sdk::ErrorCode;
 use undb_sdk::groups::{DEFAULT_GROUP, Door, Host};
-
-/// The most change streams that one proxy serves at a time.
-const CHANGE_STREAMS_MAX: usize = 32;
 
 /// Finds a table by its name.
 pub type Opener = Box<dyn Fn(String) -> BoxFuture<'static, Result<Arc<dyn Keyspace>, Failure>> + Send + Sync>;
@@ -57,8 +55,8 @@ pub struct Shared {
     pub connections_max: usize,
     /// Which tenants are served, and how much of all this each may take.
     pub door: Arc<Door>,
-    /// The places for change streams over HTTP and gRPC.
-    change_streams: Arc<tokio::sync::Semaphore>,
+    /// The limits for change streams over HTTP and gRPC.
+    pub watchers: WatcherLimits,
     resources: Resources,
     open: Opener,
     connections: AtomicUsize,
@@ -91,7 +89,7 @@ impl Shared {
             started_ms: resources.clock.now_ms(),
             connections_max,
             door: Door::new(Host::Proxy(DEFAULT_GROUP.into())),
-            change_streams: Arc::new(tokio::sync::Semaphore::new(CHANGE_STREAMS_MAX)),
+            watchers: WatcherLimits::new(undb_runtime::memory_bytes()),
             resources,
             open,
             connections: AtomicUsize::new(0),
@@ -137,14 +135,6 @@ impl Shared {
             return Err(Failure(message.into(), ErrorCode::PermissionDenied));
         }
         self.open_whole(who, name).await
-    }
-
-    /// Takes a place for a change stream, until the result is dropped.
-    pub fn change_stream_place(&self) -> Result<tokio::sync::OwnedSemaphorePermit, Failure> {
-        self.change_streams.clone().try_acquire_owned().map_err(|_| {
-            let message = format!("BUSY this proxy already serves {CHANGE_STREAMS_MAX} change streams; close one, or add proxies");
-            Failure(message.into(), ErrorCode::ServerBusy)
-        })
     }
 
     /// Returns the stores' time in milliseconds since 1970, or this machine's until a store has answered.

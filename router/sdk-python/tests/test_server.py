@@ -115,3 +115,19 @@ def test_a_tagged_table_selects_by_visible_names(client: undb.Client, addresses:
     assert table.delete_range(Span.within("42")) == 1
     assert names(table.scan()) == ["invoice:{user:42}"]
     assert [record.value for record in plain.scan(Span.within(users[0]))] == [b"literal"]
+
+
+def test_hundreds_of_watchers_leave_room_for_other_calls(addresses: dict[str, str], client: undb.Client) -> None:
+    keys, table = [f"worker/{number}" for number in range(200)], client.table("default")
+    watchers = [table.watch(Span.within(key)) for key in keys]
+
+    async def watch_and_write() -> list[str]:
+        async with undb.aio.Client(addresses["grpc"]) as other:
+            same = other.table("default")
+            opened = await asyncio.gather(*(same.watch(Span.within(key)) for key in keys))
+            await asyncio.gather(*(same.put(key, key) for key in keys))
+            return names([(await anext(watcher)).record for watcher in opened])
+
+    assert asyncio.run(watch_and_write()) == keys
+    assert names(next(watcher).record for watcher in watchers) == keys
+    assert table.get(keys[0]) is not None

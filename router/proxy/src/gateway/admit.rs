@@ -72,6 +72,7 @@ impl tonic::codegen::Service<Request<Body>> for Admitted {
                     let span = Span::request("grpc", method, traceparent.and_then(TraceContext::parse));
                     head.extensions.insert(caller.clone());
                     let response = span.scope(gateway.call(Request::from_parts(head, body))).await?;
+                    let response = super::watch::with_own_body(response);
                     if let Some(code) = error_code(response.headers()) {
                         span.fail(code);
                     }

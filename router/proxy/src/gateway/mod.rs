@@ -240,7 +240,7 @@ impl Gateway for Service {
 
     async fn watch(&self, request: Request<gw::WatchRequest>) -> Reply<Self::WatchStream> {
         let (caller, request) = parts(request)?;
-        Ok(Response::new(watch::open(caller, request).await?))
+        Ok(watch::open(caller, request).await?)
     }
 
     async fn create_table(&self, request: Request<gw::CreateTableRequest>) -> Reply<gw::CreateTableResponse> {

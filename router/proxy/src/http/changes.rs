@@ -6,6 +6,7 @@ use crate::Failure;
 use crate::selection::{Selection, SelectionWatch, WatchStart};
 use crate::server::Shared;
 use crate::users::Who;
+use crate::watchers::{ResponsePermit, STALL_TIMEOUT, WatcherPermit};
 use axum::body::{Body, to_bytes};
 use axum::extract::{Extension, Path, Query, State};
 use axum::http::header;
@@ -16,7 +17,7 @@ use serde_json::{Map, Value, json};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use undb_sdk::{ChangeBatch, ChangeEvent, ChangeKind, ChangesFrom, ErrorCode, Span};
@@ -27,8 +28,8 @@ const CURSOR_BYTES_MAX: usize = 4 << 20;
 const CURSOR_TIMEOUT: Duration = Duration::from_secs(30);
 /// A progress line also shows clients and load balancers that the stream is alive.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// A client that takes nothing for this long loses its stream.
-const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The usual length of a line without its key and value.
+const LINE_BYTES: usize = 100;
 
 /// The parameters of a request.
 #[derive(Deserialize)]
@@ -53,15 +54,18 @@ pub async fn changes(
 ) -> Result<Response, Refused> {
     let keys = shared.open_served(&who, &name).await?;
     who.may_read_all(&name, query.prefix.as_bytes()).await?;
-    let place = shared.change_stream_place()?;
+    let mut permit = shared.watchers.admit()?;
     let from = start(&query, body).await?;
     let table = keys.sdk_table()?;
     let span = Span::Prefix(query.prefix.clone().into());
     let selection = Selection::new(table, span, query.tagged == TaggedKeys::None).map_err(Failure::from)?;
     let stream = selection.watch(from, may_read(&who, &name, b"").await?).await.map_err(Failure::from)?;
+    if stream.is_wide() {
+        shared.watchers.admit_wide(&mut permit)?;
+    }
     let read_prefix = if stream.reads_whole_table() { String::new() } else { query.prefix.clone() };
     let (lines, body) = mpsc::channel(1);
-    let sender = Sender { shared, who, name, query, selection, read_prefix, lines, _place: place };
+    let sender = Sender { shared, who, name, query, selection, read_prefix, lines, permit };
     // Detached: the server does not poll the body of a stalled client, so only a task can free its stream. It ends with the body.
     tokio::spawn(sender.run(stream));
     let described =
@@ -96,7 +100,19 @@ struct Sender {
     /// The prefix of the stored keys that the stream reads.
     read_prefix: String,
     lines: mpsc::Sender<Result<Bytes, Infallible>>,
-    _place: OwnedSemaphorePermit,
+    permit: WatcherPermit,
+}
+
+/// Lines that count as a response until they have left the process.
+struct CountedLines {
+    lines: Bytes,
+    _permit: ResponsePermit,
+}
+
+impl AsRef<[u8]> for CountedLines {
+    fn as_ref(&self) -> &[u8] {
+        &self.lines
+    }
 }
 
 impl Sender {
@@ -115,38 +131,64 @@ impl Sender {
     async fn send_all(&self, mut stream: SelectionWatch) -> Result<(), Failure> {
         let mut progress = tokio::time::interval(PROGRESS_INTERVAL);
         progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        self.send(progress_line(&stream)).await?;
+        self.send_progress(&mut stream, self.next_response().await?).await?;
         progress.reset();
         while self.query.follow != Some(false) || stream.watermark_ms().is_none() {
-            let lines = tokio::select! {
-                _ = progress.tick() => progress_line(&stream),
-                batch = stream.next() => self.batch_lines(batch?),
-            };
-            if !lines.is_empty() {
-                self.send(lines).await?;
+            let permit = self.next_response().await?;
+            tokio::select! {
+                _ = progress.tick() => self.send_progress(&mut stream, permit).await?,
+                batch = stream.next() => self.send_batch(batch?, permit).await?,
             }
         }
-        self.send(progress_line(&stream)).await
+        self.send_progress(&mut stream, self.next_response().await?).await
     }
 
-    async fn send(&self, lines: String) -> Result<(), Failure> {
+    async fn next_response(&self) -> Result<ResponsePermit, Failure> {
+        self.permit.next_response().await.ok_or_else(stalled)
+    }
+
+    async fn send_progress(
+        &self,
+        stream: &mut SelectionWatch,
+        permit: ResponsePermit,
+    ) -> Result<(), Failure> {
+        stream.poll_progress();
+        let line = progress_line(stream);
+        self.send(line.len(), || line, permit).await
+    }
+
+    async fn send_batch(&self, mut batch: ChangeBatch, permit: ResponsePermit) -> Result<(), Failure> {
+        batch.events.retain(|event| !redis_kind::is_internal(event.record.kind));
+        if batch.events.is_empty() {
+            return Ok(());
+        }
+        let bytes = |ChangeEvent { key, record, .. }: &ChangeEvent| {
+            LINE_BYTES + key.hash.len() + key.sort.len() + record.value.len()
+        };
+        self.send(batch.events.iter().map(bytes).sum(), || self.batch_lines(batch), permit).await
+    }
+
+    /// Sends about this many bytes of lines. They are only formatted once the proxy has memory for them.
+    async fn send(
+        &self,
+        bytes: usize,
+        lines: impl FnOnce() -> String,
+        permit: ResponsePermit,
+    ) -> Result<(), Failure> {
+        self.shared.watchers.admit_response(&permit, bytes, &self.shared.room).await?;
         // The user's rights can be revoked while the stream runs.
         self.who.may_read_all(&self.name, self.read_prefix.as_bytes()).await?;
-        let lines = super::body::sent(lines.into(), &Arc::new(self.shared.room.unwritten(0)))?;
-        let stalled = || {
-            Failure(
-                "ERR the client has stopped reading; resume from the last cursor".into(),
-                ErrorCode::DeadlineExceeded,
-            )
-        };
-        self.lines.send_timeout(Ok(lines), STALL_TIMEOUT).await.map_err(|_| stalled())
+        let lines = super::body::sent(lines().into(), &Arc::new(self.shared.room.unwritten(0)))?;
+        // The channel has room, because the previous lines have left.
+        self.lines
+            .try_send(Ok(Bytes::from_owner(CountedLines { lines, _permit: permit })))
+            .map_err(|_| stalled())
     }
 
     fn batch_lines(&self, batch: ChangeBatch) -> String {
         batch
             .events
             .into_iter()
-            .filter(|event| !redis_kind::is_internal(event.record.kind))
             .map(|event| self.event_json(event, batch.coalesced).to_string() + "\n")
             .collect()
     }
@@ -179,6 +221,13 @@ impl Sender {
         }
         Value::Object(line)
     }
+}
+
+fn stalled() -> Failure {
+    Failure(
+        "ERR the client has stopped reading; resume from the last cursor".into(),
+        ErrorCode::DeadlineExceeded,
+    )
 }
 
 fn progress_line(stream: &SelectionWatch) -> String {

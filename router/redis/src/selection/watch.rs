@@ -85,7 +85,7 @@ impl Selection {
 
     async fn open(&self, from: ChangesFrom, reads_whole_table: bool) -> Result<SelectionWatch> {
         let span = if reads_whole_table { Span::All } else { self.span.clone() };
-        let stream = self.table.changes(span, from).await?;
+        let stream = self.table.shared_changes(span, from).await?;
         Ok(SelectionWatch { selection: self.clone(), stream, reads_whole_table, warning: None })
     }
 }
@@ -109,6 +109,16 @@ impl SelectionWatch {
     /// See [`ChangeStream::watermark_ms`].
     pub fn watermark_ms(&self) -> Option<u64> {
         self.stream.watermark_ms()
+    }
+
+    /// See [`ChangeStream::poll_progress`].
+    pub fn poll_progress(&mut self) {
+        self.stream.poll_progress();
+    }
+
+    /// See [`ChangeStream::is_wide`].
+    pub fn is_wide(&self) -> bool {
+        self.stream.is_wide()
     }
 
     /// Returns true if the stream reads keys outside the span's own range.
