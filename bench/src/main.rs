@@ -17,6 +17,7 @@ mod sites;
 mod size;
 mod stored;
 mod transactions;
+mod watchers;
 
 use clap::{Parser, Subcommand};
 use std::path::Path;
@@ -54,6 +55,7 @@ enum Command {
     Sites(sites::Args),
     Stored(stored::Args),
     Transactions(transactions::Args),
+    Watchers(watchers::Args),
     #[command(hide = true)]
     Floor(shards::floor::Args),
     /// Measure one engine, as a child process of `engines`
@@ -83,6 +85,7 @@ fn main() -> ExitCode {
         Command::Shards(args) => in_directory(async |dir| shards::run(args, dir).await),
         Command::Sites(args) => in_directory(async |dir| sites::run(args, dir).await),
         Command::Transactions(args) => in_directory(async |dir| transactions::run(args, dir).await),
+        Command::Watchers(args) => in_directory(async |dir| watchers::run(args, dir).await),
         Command::Floor(args) => shards::floor::serve(&args),
         Command::Stored(args) => stored::run(&args),
         Command::Measure { job } => engines::measure(&job),

@@ -158,7 +158,7 @@ impl Sites {
                         .spawn(undb_load::delay::relay(caller, link.clone(), ROUND_TRIP, |_| async {}));
                 }
             });
-            sites.tables.push(tracked_table(&cluster, TABLE).await?);
+            sites.tables.push(tracked_table(&cluster, TABLE, super::SHARDS).await?);
             cluster.wait_balanced().await?;
             sites.clusters.push(cluster);
         }

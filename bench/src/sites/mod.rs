@@ -77,9 +77,9 @@ async fn apply(cluster: &Cluster, kind: &str, name: &str, spec: Value) -> Result
     Ok(())
 }
 
-async fn tracked_table(cluster: &Cluster, name: &str) -> Result<Table> {
-    let table = cluster.named_table(name, SHARDS).await?;
-    apply(cluster, "Table", name, json!({"partitioning": {"type": "hash", "shards": SHARDS}, "changes": {}}))
+pub async fn tracked_table(cluster: &Cluster, name: &str, shards: u32) -> Result<Table> {
+    let table = cluster.named_table(name, shards).await?;
+    apply(cluster, "Table", name, json!({"partitioning": {"type": "hash", "shards": shards}, "changes": {}}))
         .await?;
     // A stream opens only when every shard is tracked.
     let began = Instant::now();

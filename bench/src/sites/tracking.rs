@@ -15,7 +15,8 @@ const OVERWRITES: usize = 10;
 /// The two tables take turns, and the first of a round alternates, so that drift affects both alike.
 pub(super) async fn cost(args: &Args, program: &str, dir: &Path) -> Result<()> {
     let cluster = Cluster::start(program, dir, DEFAULT_SETTINGS).await?;
-    let tables = [cluster.named_table("untracked", SHARDS).await?, tracked_table(&cluster, "tracked").await?];
+    let tables =
+        [cluster.named_table("untracked", SHARDS).await?, tracked_table(&cluster, "tracked", SHARDS).await?];
     let loads = tables.each_ref().map(|table| writes(&cluster.client, table));
     cluster.wait_balanced().await?;
     for load in &loads {
@@ -54,7 +55,7 @@ pub(super) async fn stalled_reader(program: &str, dir: &Path) -> Result<()> {
     for (has_reader, name) in [(false, "no reader"), (true, "a stalled reader")] {
         let dir = tempfile::tempdir_in(dir)?;
         let cluster = Cluster::start(program, dir.path(), DEFAULT_SETTINGS).await?;
-        let table = tracked_table(&cluster, "tracked").await?;
+        let table = tracked_table(&cluster, "tracked", SHARDS).await?;
         let load = writes(&cluster.client, &table);
         completed(load.fill(None)).await?;
         let reader = cluster.client_with_default_timeouts().await?.table(table.name()).await?;
