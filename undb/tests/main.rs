@@ -31,6 +31,7 @@ mod plans;
 mod recover;
 mod relay;
 mod shared_streams;
+mod slow_line;
 mod split_holds;
 mod storage;
 mod stores;
