@@ -2,8 +2,8 @@
 
 gRPC shows no progress of a call, and its pings wait behind the data. Each gateway therefore has two channels. The
 ordinary one finds a dead gateway by pings. The patient one carries large transfers without pings, and
-`_retry.supervise` accompanies its calls. A gateway serves 100 calls on a connection, so many watchers get further
-channels.
+`_retry.supervise` checks the gateway during those calls. A gateway serves at most 100 concurrent calls on one
+connection, so a client with many watchers opens additional channels for them.
 """
 
 from __future__ import annotations
