@@ -234,3 +234,20 @@ fn an_operator_that_is_away_holds_up_no_eviction_and_is_ready_once_its_webhook_i
     let fresh = undb_operator::webhook::Identity::default();
     assert!(fresh.ready().is_err(), "no certificate, no calls");
 }
+
+/// The charts and the quickstart name images by the version that `images/build` reads from Cargo.toml.
+#[test]
+fn everything_that_is_released_has_the_version_of_the_programs() {
+    let version = env!("CARGO_PKG_VERSION");
+    let chart = format!("\nversion: {version}\nappVersion: {version}\n");
+    for (file, expected) in [
+        ("charts/undb/Chart.yaml", chart.clone()),
+        ("charts/undb-crds/Chart.yaml", chart),
+        ("examples/kubernetes/quickstart/application.yaml", format!("/undb-example:{version}\n")),
+        ("router/sdk-python/pyproject.toml", format!("\nversion = \"{version}\"\n")),
+    ] {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(file);
+        let text = std::fs::read_to_string(path).expect("committed");
+        assert!(text.contains(&expected), "{file} does not contain {expected:?}");
+    }
+}
