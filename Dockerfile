@@ -3,6 +3,8 @@
 
 FROM rust:1.95-bookworm AS build
 ARG PROFILE=release
+# The build context has no .git, so `images/build` passes the commit.
+ARG UNDB_COMMIT
 WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/source/target \

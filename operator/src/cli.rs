@@ -8,11 +8,14 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+/// What `--version` prints after the program's name. Scripts rely on the version being the first word.
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("BUILD_COMMIT"), ")");
+
 const EXAMPLES: &str = "\
 Examples:
   undb-operator crds | kubectl apply --server-side --force-conflicts -f -
                                                            install or upgrade the resource definitions
-  undb-operator run --image registry.example/undb:0.1.0    run against the current kubectl context
+  undb-operator run --image registry.example/undb:0.1.1    run against the current kubectl context
   undb-operator crds ./crds                                write the definitions to one file per kind
 
 In a cluster, the Helm chart starts `run` and passes its settings as environment variables.
@@ -24,7 +27,7 @@ Exit codes: 0 clean shutdown; 2 invalid command line; 3 the API server is unreac
 /// The Kubernetes operator of UNDB. It manages ControlPlane, StoreCluster, Router, Table and related
 /// resources, and stops a store's Pod only when every shard on it stays available
 #[derive(Debug, Parser)]
-#[command(name = "undb-operator", version, after_help = EXAMPLES, disable_help_subcommand = true)]
+#[command(name = "undb-operator", version = VERSION, after_help = EXAMPLES, disable_help_subcommand = true)]
 pub struct Cli {
     #[command(subcommand)]
     pub command: Command,
@@ -40,7 +43,7 @@ pub enum Command {
         /// Directory to write one file per kind into. Default: print all definitions
         dir: Option<PathBuf>,
     },
-    /// Print the version
+    /// Print the version and the commit
     Version,
 }
 

@@ -1,6 +1,6 @@
 //! The binary `undb-operator`: what was typed, then a run or a print, then an exit code.
 
-use clap::Parser;
+use clap::{CommandFactory, Parser};
 use std::io::{ErrorKind, Write};
 use std::path::Path;
 use std::process::ExitCode;
@@ -16,8 +16,9 @@ const LEADERSHIP_LOST: u8 = 14;
 const INTERNAL: u8 = 20;
 
 fn main() -> ExitCode {
+    undb_runtime::process::set_commit(env!("BUILD_COMMIT"));
     match Cli::parse().command {
-        Command::Version => print(concat!("undb-operator ", env!("CARGO_PKG_VERSION"), "\n")),
+        Command::Version => print(&Cli::command().render_version()),
         Command::Crds { dir: None } => {
             let documents = crds::render().into_iter().map(|(_, yaml)| format!("---\n{}\n", yaml.trim_end()));
             print(&documents.collect::<String>())

@@ -95,6 +95,7 @@ pub async fn run(options: Run) -> Result<End, Failure> {
     let settings = options.settings();
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
+        commit = undb_runtime::process::commit(),
         image = settings.image,
         namespace = settings.namespace,
         watch_namespaces = ?settings.watch_namespaces,

@@ -7,6 +7,9 @@ use crate::command::{
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use std::ffi::OsString;
 
+/// What `--version` prints after the program's name. Scripts rely on the version being the first word.
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("BUILD_COMMIT"), ")");
+
 const EXAMPLES: &str = "\
 Examples:
   undb dev                                    run a local cluster, with data in ./undb-data
@@ -23,7 +26,7 @@ Run `undb help COMMAND` for details, and `undb help exit-codes` for the exit cod
 
 /// A distributed, replicated key-value store for values of up to 16 MiB
 #[derive(Debug, Parser)]
-#[command(name = "undb", version, after_help = EXAMPLES, disable_help_subcommand = true)]
+#[command(name = "undb", version = VERSION, after_help = EXAMPLES, disable_help_subcommand = true)]
 pub struct Cli {
     /// Expect standard input in chunks, as `kubectl undb` sends it
     #[arg(long, hide = true)]

@@ -1,13 +1,27 @@
-//! Measures the CPU time and memory that this process uses, and the CPU that it may use.
+//! Describes this process: its commit, the CPU time and memory that it uses, and the CPU that it may use.
 
 use std::fmt::Write;
 use std::fs::read_to_string;
 use std::path::Path;
-use std::sync::LazyLock;
+use std::sync::{LazyLock, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
 /// The first use counts as the start. Every role installs its metrics, and so uses this, before anything else.
 static STARTED: LazyLock<(Instant, SystemTime)> = LazyLock::new(|| (Instant::now(), SystemTime::now()));
+
+static COMMIT: OnceLock<&'static str> = OnceLock::new();
+
+/// Records the commit that the program was built from. The first call counts.
+///
+/// A program passes it at run time, so that a new commit does not compile the libraries again.
+pub fn set_commit(commit: &'static str) {
+    COMMIT.get_or_init(|| commit);
+}
+
+/// Returns the commit that the program was built from, or `unknown`.
+pub fn commit() -> &'static str {
+    COMMIT.get().copied().unwrap_or("unknown")
+}
 
 /// Returns the time since the process started.
 pub fn uptime() -> Duration {
@@ -94,7 +108,8 @@ pub(crate) fn render(page: &mut String) {
         }
     }
     let (name, version, level) = ("undb_build_info", env!("CARGO_PKG_VERSION"), undb_types::LEVEL);
-    let _ = writeln!(page, "# TYPE {name} gauge\n{name}{{version=\"{version}\",level=\"{level}\"}} 1\n");
+    let labels = format!("version=\"{version}\",commit=\"{}\",level=\"{level}\"", commit());
+    let _ = writeln!(page, "# TYPE {name} gauge\n{name}{{{labels}}} 1\n");
 }
 
 #[cfg(test)]

@@ -107,6 +107,7 @@ pub(crate) fn describe(role: &str, address: &str) -> v1::ProcessReport {
         node: node.unwrap_or_else(|| host.clone()),
         host,
         version: env!("CARGO_PKG_VERSION").into(),
+        commit: undb_runtime::process::commit().into(),
         level: undb_types::LEVEL,
         is_managed: std::env::var_os("UNDB_MANAGED_BY").is_some(),
         ..Default::default()

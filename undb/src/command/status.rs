@@ -18,7 +18,7 @@ const EXAMPLES: &str = "\
 Examples:
   undb status
   undb status --json | jq .problems
-  undb status processes                          list every process with its version
+  undb status processes                          list every process with its version and commit
   undb status backup nightly --fresh-for 26h     run this after each scheduled backup
   undb status retire graph                       after you have stopped the last graph proxy
 Healthy means that a new client can log in, get a route and reach its shards, that every role which
@@ -89,10 +89,9 @@ fn as_text(s: &v1::StatusResponse) -> String {
         out.push_str(&format!("warning   {}\n", output::one_line(warning)));
     }
     if !s.processes.is_empty() {
-        let counts =
-            BTreeMap::from_iter(&s.processes).into_iter().map(|(role, count)| format!("{count} {role}"));
-        out.push_str(&format!("processes {}\n", output::one_line(&Vec::from_iter(counts).join(", "))));
+        out.push_str(&format!("processes {}\n", role_counts(&s.processes)));
     }
+    out.push_str(&version_lines(&s.builds));
     if let Some(meta) = &s.meta {
         out.push_str(&format!(
             "metadata  {} member{}, leader {} ({}), revision {}\n",
@@ -128,6 +127,23 @@ fn as_text(s: &v1::StatusResponse) -> String {
     }
     out.push_str(&output::aligned(&rows));
     out
+}
+
+fn role_counts<'a>(processes: impl IntoIterator<Item = (&'a String, &'a u32)>) -> String {
+    let counts = BTreeMap::from_iter(processes).into_iter().map(|(role, count)| format!("{count} {role}"));
+    output::one_line(&Vec::from_iter(counts).join(", "))
+}
+
+/// Returns one line for each build that runs. If there are several, each line also counts its processes.
+fn version_lines(builds: &[v1::BuildStatus]) -> String {
+    let line = |build: &v1::BuildStatus| {
+        let name = output::one_line(&format!("{} (commit {})", build.version, build.commit));
+        match builds.len() {
+            1 => format!("version   {name}\n"),
+            _ => format!("version   {name}: {}\n", role_counts(&build.processes)),
+        }
+    };
+    builds.iter().map(line).collect()
 }
 
 fn level_lines(s: &v1::StatusResponse) -> String {
@@ -191,6 +207,7 @@ fn as_json(s: &v1::StatusResponse) -> Value {
         })
     });
     let cause = |p: &v1::HealthProblem| json!({"cause": p.cause, "subject": p.subject, "message": p.message, "outage": p.is_outage});
+    let build = |b: &v1::BuildStatus| json!({"version": b.version, "commit": b.commit, "processes": BTreeMap::from_iter(&b.processes)});
     json!({
         "clusterId": s.cluster_id, "healthy": s.healthy, "problems": s.problems, "notes": s.notes, "meta": meta,
         "tables": s.tables, "shards": s.shards, "shardsAvailable": s.shards_available,
@@ -198,7 +215,8 @@ fn as_json(s: &v1::StatusResponse) -> Value {
         "level": s.level, "levelWanted": s.level_wanted, "levelHolders": s.level_holders,
         "mode": s.mode().name(), "intercepted": s.intercepted, "decisions": s.decisions,
         "causes": Vec::from_iter(s.causes.iter().map(cause)), "warnings": s.warnings, "blocked": s.blocked,
-        "version": s.version, "processes": BTreeMap::from_iter(&s.processes),
+        "version": s.version, "commit": s.commit, "processes": BTreeMap::from_iter(&s.processes),
+        "builds": Vec::from_iter(s.builds.iter().map(build)),
     })
 }
 
@@ -225,4 +243,30 @@ pub fn stats_json(s: &v1::StoreStats) -> Value {
             "isMerging": index.is_merging,
         })),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_status_of_a_rolling_update_says_which_processes_run_which_build() {
+        let build = |version: &str, commit: &str, roles: &[(&str, u32)]| v1::BuildStatus {
+            version: version.into(),
+            commit: commit.into(),
+            processes: roles.iter().map(|(role, count)| (role.to_string(), *count)).collect(),
+        };
+        let builds = vec![
+            build("1.0.0", "ffffffff", &[("store", 2)]),
+            build("1.0.1", "0123abcd", &[("store", 1), ("meta", 3)]),
+        ];
+        assert_eq!(version_lines(&builds[1..]), "version   1.0.1 (commit 0123abcd)\n");
+        assert_eq!(
+            version_lines(&builds),
+            "version   1.0.0 (commit ffffffff): 2 store\nversion   1.0.1 (commit 0123abcd): 3 meta, 1 store\n"
+        );
+        let status = v1::StatusResponse { builds, ..Default::default() };
+        let listed = json!({"version": "1.0.1", "commit": "0123abcd", "processes": {"meta": 3, "store": 1}});
+        assert_eq!(as_json(&status)["builds"][1], listed);
+    }
 }

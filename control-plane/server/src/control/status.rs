@@ -51,6 +51,7 @@ pub(super) fn answer(
     let mut status = v1::StatusResponse {
         cluster_id: view.state.cluster().cluster_id.clone(),
         version: env!("CARGO_PKG_VERSION").into(),
+        commit: undb_runtime::process::commit().into(),
         healthy: causes.is_empty(),
         problems: causes.iter().map(|problem| problem.message.clone()).collect(),
         causes,

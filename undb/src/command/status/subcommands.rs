@@ -11,7 +11,7 @@ use undb_runtime::Clock;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// List every process with its version
+    /// List every process with its version and commit
     Processes(ListArgs),
     /// List past problems and other events, oldest first
     Events(ListArgs),
@@ -60,8 +60,9 @@ pub struct RetireArgs {
 pub async fn run(command: Command) -> Outcome {
     match command {
         Command::Processes(args) => {
-            let titles =
-                ["ROLE", "GROUP", "STATE", "VERSION", "LEVEL", "UPTIME", "HOST", "ADDRESS", "DETAIL"];
+            let titles = [
+                "ROLE", "GROUP", "STATE", "VERSION", "COMMIT", "LEVEL", "UPTIME", "HOST", "ADDRESS", "DETAIL",
+            ];
             list(&args, "processes", &titles, process_row).await?;
         }
         Command::Events(args) => list(&args, "events", &["TIME", "TYPE", "MESSAGE"], event_row).await?,
@@ -93,9 +94,8 @@ fn process_row(process: &Value) -> Vec<String> {
         Some("Silent") => format!("no report for {}", time("silentMs")),
         _ => field("/status/reason"),
     };
-    let mut row = ["/spec/role", "/spec/group", "/status/state", "/status/version", "/status/level"]
-        .map(field)
-        .to_vec();
+    let mut row = ["/spec/role", "/spec/group", "/status/state"].map(field).to_vec();
+    row.extend(["/status/version", "/status/commit", "/status/level"].map(field));
     row.extend([time("uptimeMs"), field("/spec/host"), field("/spec/address"), detail]);
     row
 }

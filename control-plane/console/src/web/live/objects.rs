@@ -134,6 +134,7 @@ records! {
         state: String,
         reason: String,
         version: String,
+        commit: String,
         level: u32,
         uptime_ms: Option<u64>,
         silent_ms: u64,

@@ -48,7 +48,7 @@ pub(super) async fn page(context: &Context) -> Result<Page, Problem> {
         @if let Some(status) = &status {
             p.muted.identity {
                 "Cluster " code { (clip(&status.cluster_id, 64)) }
-                @if !status.version.is_empty() { " · version " (clip(&status.version, 32)) }
+                @if !status.version.is_empty() { " · version " (super::processes::version_and_commit(&status.version, &status.commit)) }
                 " · level " (status.level) " · " a href="/processes" { "processes" } " · " a href="/events" { "events" }
             }
         }
@@ -68,7 +68,7 @@ pub(super) async fn page(context: &Context) -> Result<Page, Problem> {
     let json = json!({
         "health": health.json, "stores": stores, "tables": totals, "charts": charts.json,
         "forecasts": limits.json, "busiestTables": busiest.json,
-        "cluster": status.map(|status| json!({"id": status.cluster_id, "version": status.version, "level": status.level})),
+        "cluster": status.map(|status| json!({"id": status.cluster_id, "version": status.version, "commit": status.commit, "level": status.level})),
     });
     Ok(Page { title: "Overview".into(), html, json })
 }

@@ -1,4 +1,4 @@
-//! Every process that reports to cluster control, with its version.
+//! Every process that reports to cluster control, with its version and commit.
 
 use super::Page;
 use crate::web::context::Context;
@@ -40,7 +40,7 @@ fn tiles(processes: &[Process]) -> Markup {
             @for (role, responding) in by_role {
                 @let versions = BTreeSet::from_iter(responding.iter().map(|process| version(process)));
                 @let detail = if versions.is_empty() { "none responds".into() } else { Vec::from_iter(versions).join("; ") };
-                (tile(&clip(role, 20), responding.len(), clip(&detail, 60)))
+                (tile(&clip(role, 20), responding.len(), clip(&detail, 80)))
             }
         }
     }
@@ -48,7 +48,15 @@ fn tiles(processes: &[Process]) -> Markup {
 
 fn version(process: &Process) -> String {
     let version = if process.status.version.is_empty() { "unknown" } else { &process.status.version };
-    format!("{}, level {}", clip(version, 20), process.status.level)
+    format!("{}, level {}", version_and_commit(version, &process.status.commit), process.status.level)
+}
+
+/// A store of version 0.1.0 is listed without a commit.
+pub(super) fn version_and_commit(version: &str, commit: &str) -> String {
+    match commit {
+        "" => clip(version, 20),
+        _ => format!("{} (commit {})", clip(version, 20), clip(commit, 20)),
+    }
 }
 
 fn state(process: &Process) -> Badge {

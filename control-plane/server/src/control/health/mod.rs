@@ -100,6 +100,7 @@ impl Control {
             let mut others = self.0.gather.problems(&state);
             others.extend(roster.problems(&expected, has_silent_stores, now_ms));
             let processes = roster.responding(now_ms).into_iter().collect();
+            let builds = roster.builds(now_ms);
             let mut warnings = Vec::from_iter(metadata_warning(&roster, members.members.len(), now_ms));
             if !ledger::is_available(&state) {
                 warnings.extend(roster.silence_warnings(now_ms));
@@ -111,7 +112,7 @@ impl Control {
             others.extend(backup_problems);
             let mut status = status::answer(view, &mut census, meta, &members, others);
             status.warnings.extend(warnings.into_iter().chain(backup_warnings));
-            v1::StatusResponse { processes, ..status }
+            v1::StatusResponse { processes, builds, ..status }
         });
         status.warnings.extend(self.0.health.platform_warnings.lock().clone());
         status.notes.extend((!ledger::is_available(&state)).then(|| UNCHECKED_ROLES.to_owned()));

@@ -47,7 +47,8 @@ fn process_object(report: &v1::ProcessReport, silent_ms: u64, responds: bool) ->
         "address": report.address, "storeId": (report.id > 0).then_some(report.id),
     });
     let status = json!({
-        "state": state, "reason": reason, "version": report.version, "level": report.level,
+        "state": state, "reason": reason, "version": report.version, "commit": report.commit,
+        "level": report.level,
         "uptimeMs": (responds && report.uptime_ms > 0).then_some(report.uptime_ms), "silentMs": silent_ms,
     });
     object("Process", format!("{}/{}/{}", report.role, report.host, report.address), spec, status)

@@ -64,10 +64,11 @@ impl Roster {
         let Some(role) = Cause::of_role(&report.role) else {
             return Err(wire_error(ErrorCode::InvalidArgument, "the report names no role of this version"));
         };
-        let v1::ProcessReport { group, host, address, node, version, not_ready, probe_failure, .. } =
-            &mut report;
+        let v1::ProcessReport {
+            group, host, address, node, version, commit, not_ready, probe_failure, ..
+        } = &mut report;
         let failure = probe_failure.as_mut().map(|failure| &mut failure.message);
-        for text in [group, host, address, node, version, not_ready].into_iter().chain(failure) {
+        for text in [group, host, address, node, version, commit, not_ready].into_iter().chain(failure) {
             *text = text.chars().take(TEXT_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect();
         }
         let (processes, key) =
@@ -108,6 +109,21 @@ impl Roster {
             *counts.entry(process.role_name()).or_default() += 1;
         }
         counts
+    }
+
+    /// Counts the responding processes by version and commit, and then by role name.
+    pub(super) fn builds(&self, now_ms: u64) -> Vec<v1::BuildStatus> {
+        let mut builds = BTreeMap::new();
+        for process in self.all().filter(|process| process.responds(now_ms)) {
+            let v1::ProcessReport { version, commit, .. } = &process.report;
+            let build = builds.entry((version, commit)).or_insert_with(|| v1::BuildStatus {
+                version: version.clone(),
+                commit: commit.clone(),
+                ..Default::default()
+            });
+            *build.processes.entry(process.role_name()).or_default() += 1;
+        }
+        builds.into_values().collect()
     }
 
     /// Returns the processes of the roles that must be remembered. Metadata, control and stores have evidence of their own.
@@ -262,6 +278,19 @@ mod tests {
         let warnings = roster.silence_warnings(75_000);
         assert!(matches!(&warnings[..], [only] if only.starts_with("no proxy process")), "{warnings:?}");
         assert_eq!(run(&mut roster, 76..92, &[router]), ["access: role access"]);
+    }
+
+    #[test]
+    fn builds_of_one_version_are_counted_by_commit_and_only_while_they_respond() {
+        let mut roster = Roster::default();
+        for (port, commit, at_ms) in [(1, "old", 0), (2, "a", 9_000), (3, "b", 9_000), (4, "b", 9_000)] {
+            let (version, commit) = ("1.0.0".to_owned(), commit.to_owned());
+            let report = v1::ProcessReport { version, commit, ..report("store", port) };
+            roster.add(report, at_ms).expect("a known role");
+        }
+        let builds = roster.builds(SILENT_AFTER_MS);
+        let counts = builds.iter().map(|build| (build.commit.as_str(), build.processes["store"]));
+        assert_eq!(Vec::from_iter(counts), [("a", 1), ("b", 2)]);
     }
 
     #[test]
