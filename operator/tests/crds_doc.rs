@@ -2,6 +2,7 @@
 //! `UPDATE=1 cargo test -p undb-operator` regenerates them.
 
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
@@ -92,6 +93,59 @@ fn rows(path: &str, of: &Value, out: &mut String) {
     }
 }
 
+fn kinds() -> String {
+    let definitions = undb_crd::crds::all();
+    assert_eq!(definitions.len(), KINDS.len(), "add the new kind to KINDS");
+    let mut out = String::from("\n| Kind | Short name | Purpose |\n|---|---|---|\n");
+    for kind in KINDS {
+        let mut all_names = definitions.iter().map(|definition| &definition.spec.names);
+        let names = all_names.find(|names| names.kind == kind).expect("a kind of ours");
+        let short = names.short_names.clone().unwrap_or_default().join(", ");
+        let schema = undb_crd::crds::schema(kind).expect("a kind of ours");
+        let about = schema["description"].as_str().unwrap_or_default();
+        let sentence = about.split(". ").next().unwrap_or_default().trim_end_matches('.');
+        let _ = writeln!(out, "| [{kind}](#{}-spec) | {short} | {sentence}. |", kind.to_lowercase());
+    }
+    out
+}
+
+/// Collects the rules at and below `path` that compare an object with its previous state, as fields by message.
+fn transition_rules(path: &str, of: &Value, found: &mut BTreeMap<String, Vec<String>>) {
+    for validation in of["x-kubernetes-validations"].as_array().into_iter().flatten() {
+        let text = |name: &str| validation[name].as_str().unwrap_or_default();
+        if text("rule").contains("oldSelf") {
+            let field = format!("{path}{}", text("fieldPath"));
+            let fields = found.entry(text("message").to_owned()).or_default();
+            fields.push(format!("`{}`", field.trim_start_matches('.')));
+        }
+    }
+    for (name, field) in of["properties"].as_object().into_iter().flatten() {
+        transition_rules(&format!("{path}.{name}"), field, found);
+    }
+    if let Some(items) = of.get("items") {
+        transition_rules(&format!("{path}[]"), items, found);
+    }
+}
+
+fn immutable_fields() -> String {
+    let mut out = String::from("\n| Kind | Field | Rule |\n|---|---|---|\n");
+    for kind in KINDS {
+        let mut found = BTreeMap::new();
+        transition_rules("", &undb_crd::crds::schema(kind).expect("a kind of ours"), &mut found);
+        let mut lines =
+            Vec::from_iter(found.into_iter().map(|(message, fields)| (fields.join(", "), message)));
+        lines.sort();
+        for (fields, message) in lines {
+            let _ = writeln!(out, "| {kind} | {fields} | {} |", escaped(&message));
+        }
+    }
+    out
+}
+
+fn escaped(message: &str) -> String {
+    message.replace('|', "\\|").replace('<', "\\<")
+}
+
 fn fields() -> String {
     let mut out = format!("\n### Shared fields\n\n{HEADER}\n");
     let with_all = undb_crd::crds::schema("StoreCluster").expect("a kind of ours");
@@ -125,7 +179,7 @@ fn wrong() -> String {
     }
     let mut out = String::from("\n| Kind | Message |\n|---|---|\n");
     for (kind, message) in messages {
-        let _ = writeln!(out, "| {kind} | {} |", message.replace('|', "\\|").replace('<', "\\<"));
+        let _ = writeln!(out, "| {kind} | {} |", escaped(&message));
     }
     out
 }
@@ -141,7 +195,9 @@ fn between(text: &str, mark: &str, content: &str) -> String {
 fn the_documented_fields_and_refusals_are_those_of_the_code() {
     let path = root().join("docs/reference/crds.md");
     let text = std::fs::read_to_string(&path).expect("committed");
-    let made = between(&between(&text, "fields", &fields()), "wrong", &wrong());
+    let tables =
+        [("kinds", kinds()), ("immutable", immutable_fields()), ("fields", fields()), ("wrong", wrong())];
+    let made = tables.iter().fold(text.clone(), |page, (mark, table)| between(&page, mark, table));
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(&path, &made).expect("written");
     } else {

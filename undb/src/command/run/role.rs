@@ -11,21 +11,21 @@ use undb_store::StoreError;
 /// What a process can be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Role {
-    /// Member of the Raft group that stores the cluster metadata
+    /// Member of the Raft group that stores the metadata: tables, shards, stores and policies
     Meta,
-    /// Cluster control, which places, rebalances and repairs replicas
+    /// Cluster control, which places, repairs, rebalances, splits and merges shards
     Control,
-    /// Routing server, which tells clients where shards are
+    /// Routing server, which tells clients where shards and their leaders are
     Router,
-    /// Access server, the entry point for clients and tools
+    /// Access server, the entry point for discovery, logins and admin requests
     Access,
-    /// Storage node, which holds shard replicas
+    /// Storage node, which holds shard replicas and serves reads and writes
     Store,
     /// Proxy for Redis, HTTP and gRPC clients
     Proxy,
     /// Graph proxy, which serves openCypher over Bolt and HTTP
     Graph,
-    /// Planner, which records usage history and serves the web console
+    /// Planner, which records usage history, plans capacity and serves the web console
     Planner,
     /// Link process, which replicates tables between sites
     Link,
