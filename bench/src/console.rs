@@ -91,7 +91,6 @@ pub async fn run(args: Args) -> Result<()> {
         "\nOne sample takes the planner {sample_ms} ms. Peak memory: {} MiB",
         memory_peak_bytes()? >> 20
     )?;
-    writeln!(out, "Targets at 10,000 tables and 1,000 stores: 300 ms, 200 KB and 256 MiB")?;
     Ok(())
 }
 

@@ -64,7 +64,6 @@ pub fn run(args: &Args) -> Result<()> {
         )?;
     }
     writeln!(out, "\nPeak memory, including the history: {} MiB", memory_peak_bytes()? >> 20)?;
-    writeln!(out, "Targets at 10,000 tables and 1,000 stores: 5 s and 256 MiB")?;
     Ok(())
 }
 

@@ -19,7 +19,7 @@ pub(super) async fn measure(stage: &Stage, dir: &Path) -> Result<()> {
     tables.extend(connect(stage, &gateway, MANY_CLIENTS - 1).await?);
     let with_many = store_connections(stage, proxy.pid()).await?;
     println!(
-        "| Connections from the proxy to the stores, with 1 and {MANY_CLIENTS} gateway clients | {with_one} and {with_many} | equal |"
+        "| Connections from the proxy to the stores, with 1 and {MANY_CLIENTS} gateway clients | {with_one} and {with_many} |"
     );
     tables.truncate(stage.args.callers.into());
 
@@ -34,9 +34,9 @@ pub(super) async fn measure(stage: &Stage, dir: &Path) -> Result<()> {
         separate.push(stage.reads(&tables).await?);
         unary.push(unary_gets(stage, &gateway).await?);
     }
-    compare("Rust SDK through the gateway, one client / Redis port", &shared, &redis, "1.0 or more");
-    compare("The same, with a client and a connection for each caller", &separate, &redis, "");
-    compare("Unary `Get` calls on one connection / Redis port", &unary, &redis, "");
+    compare("Rust SDK through the gateway, one client / Redis port", &shared, &redis);
+    compare("The same, with a client and a connection for each caller", &separate, &redis);
+    compare("Unary `Get` calls on one connection / Redis port", &unary, &redis);
     Ok(())
 }
 

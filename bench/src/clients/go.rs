@@ -26,7 +26,7 @@ pub(super) async fn measure(stage: &Stage, dir: &Path) -> Result<()> {
                 (false, _) => rust.push(rust_writes(stage).await?),
             }
         }
-        compare(&format!("{name}, Go SDK / Rust SDK"), &go, &rust, "0.70 or more");
+        compare(&format!("{name}, Go SDK / Rust SDK"), &go, &rust);
     }
     Ok(())
 }

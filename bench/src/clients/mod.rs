@@ -76,7 +76,7 @@ pub async fn run(args: Args, dir: &Path) -> Result<()> {
         }
         table.get_many(part).await?;
     }
-    println!("| | Measured | Target |\n|---|---|---|");
+    println!("| | Measured |\n|---|---|");
     let stage = Stage { args, cluster, table, keys, value };
     for part in &stage.args.parts {
         match part {
@@ -129,13 +129,11 @@ impl Stage {
 }
 
 /// Prints the median rate, and the median and range of its ratio to the baseline of the same round.
-fn compare(what: &str, rates: &[f64], baseline: &[f64], target: &str) {
+fn compare(what: &str, rates: &[f64], baseline: &[f64]) {
     let ratios: Vec<f64> = rates.iter().zip(baseline).map(|(rate, baseline)| rate / baseline).collect();
     let (lowest, highest) =
         ratios.iter().fold((f64::MAX, 0.0_f64), |(low, high), ratio| (low.min(*ratio), high.max(*ratio)));
     let [rate, baseline, ratio] =
         [rates, baseline, &ratios].map(|samples| median(samples).unwrap_or_default());
-    println!(
-        "| {what} | {rate:.0} / {baseline:.0} per second: {ratio:.2} ({lowest:.2} to {highest:.2}) | {target} |"
-    );
+    println!("| {what} | {rate:.0} / {baseline:.0} per second: {ratio:.2} ({lowest:.2} to {highest:.2}) |");
 }

@@ -1,4 +1,4 @@
-//! Below the table: the figures of UNDB divided by those of others, since its targets are said that way. Pure.
+//! Below the table: the figures of UNDB divided by those of others. Pure.
 
 use super::job::{Figures, Job};
 use super::peer::Peer;

@@ -94,12 +94,10 @@ fn accuracy(traces: &[Trace]) -> Result<String> {
     {
         let errors: Vec<f64> = results.iter().filter_map(|result| result.errors[at]).collect();
         let mean = (!errors.is_empty()).then(|| errors.iter().sum::<f64>() / errors.len() as f64);
-        let target = verdict("at most 0.95", mean.map(|mean| mean <= 0.95));
-        writeln!(out, "{name}: {}, the mean of {} series {target}", ratio(mean), errors.len())?;
+        writeln!(out, "{name}: {}, the mean of {} series", ratio(mean), errors.len())?;
     }
     let lowest = results.iter().filter_map(Backtest::coverage).reduce(f64::min);
-    let target = verdict("at least 75%", lowest.map(|lowest| lowest >= 0.75));
-    writeln!(out, "Weekly peaks covered in the worst series: {} {target}", percent(lowest))?;
+    writeln!(out, "Weekly peaks covered in the worst series: {}", percent(lowest))?;
     Ok(out)
 }
 
@@ -127,15 +125,9 @@ fn plans(workloads: &[(&str, Workload)], scenario: &Scenario) -> Result<String> 
     let disk = runs.iter().map(|(_, run)| run.disk_use_max).fold(0.0, f64::max);
     let undone: u32 = runs.iter().map(|(_, run)| run.undone).sum();
     let saved = runs.iter().map(|(_, run)| run.saved()[0]).sum::<f64>() / runs.len() as f64;
-    writeln!(
-        out,
-        "\nHighest disk use: {} {}",
-        percent(Some(disk)),
-        verdict("at most 80%", Some(disk <= 0.8))
-    )?;
-    writeln!(out, "Steps undone within 14 days: {undone} {}", verdict("none", Some(undone == 0)))?;
-    let target = verdict("at least 20%", Some(saved >= 0.2));
-    writeln!(out, "Store-days saved: {}, the mean of {} runs {target}", percent(Some(saved)), runs.len())?;
+    writeln!(out, "\nHighest disk use: {}", percent(Some(disk)))?;
+    writeln!(out, "Steps undone within 14 days: {undone}")?;
+    writeln!(out, "Store-days saved: {}, the mean of {} runs", percent(Some(saved)), runs.len())?;
     Ok(out)
 }
 
@@ -145,9 +137,4 @@ fn ratio(value: Option<f64>) -> String {
 
 fn percent(fraction: Option<f64>) -> String {
     fraction.map_or("-".into(), |fraction| format!("{:.0}%", fraction * 100.0))
-}
-
-fn verdict(target: &str, is_met: Option<bool>) -> String {
-    let result = is_met.map_or("not measured", |is_met| if is_met { "met" } else { "missed" });
-    format!("(target {target}: {result})")
 }

@@ -41,28 +41,21 @@ pub(super) async fn measure(args: &Args, program: &str, dir: &Path) -> Result<()
     sites.await_standby().await?;
     let highest = done / began.elapsed().as_secs_f64();
     let rate = args.rate.map_or(highest / 2.0, f64::from);
-    row("Writes per second: highest, and during the next rows", format_args!("{highest:.0}, {rate:.0}"), "");
+    row("Writes per second: highest, and during the next rows", format_args!("{highest:.0}, {rate:.0}"));
 
     let duration = Duration::from_secs(args.seconds * u64::from(args.rounds));
     let probes = try_join_all((0..PROBES).map(|nth| probe(&sites.tables, nth, duration)));
     let (_, lags, mut ages) =
         tokio::try_join!(completed(load.open(rate, duration)), probes, sites.watermark_ages(duration))?;
-    for (site, what, target) in
-        [(0, "a watcher", "p50 of 5 or less"), (1, "a watcher at the standby", "p99 of 300 or less")]
-    {
+    for (site, what) in [(0, "a watcher"), (1, "a watcher at the standby")] {
         let mut lags: Vec<f64> = lags.iter().flat_map(|probe| probe[site].clone()).collect();
         let [p50, p99] = [0.5, 0.99].map(|share| quantile(&mut lags, share));
         row(
             &format!("Milliseconds from the acknowledgement to {what}, p50 and p99"),
             format_args!("{p50:.0}, {p99:.0}"),
-            target,
         );
     }
-    row(
-        "Age of the standby's watermark, p95",
-        format_args!("{:.1} s", quantile(&mut ages, 0.95) / 1000.0),
-        "1 s or less",
-    );
+    row("Age of the standby's watermark, p95", format_args!("{:.1} s", quantile(&mut ages, 0.95) / 1000.0));
 
     let mut pauses = Vec::new();
     for epoch in 2..args.rounds + 2 {
@@ -83,11 +76,7 @@ pub(super) async fn measure(args: &Args, program: &str, dir: &Path) -> Result<()
         completed(async { tally }).await?;
     }
     let [median, longest] = [0.5, 1.0].map(|share| quantile(&mut pauses, share));
-    row(
-        "Slowest write in a switchover, median and longest",
-        format_args!("{median:.1} s, {longest:.1} s"),
-        "3 s or less",
-    );
+    row("Slowest write in a switchover, median and longest", format_args!("{median:.1} s, {longest:.1} s"));
 
     let (standby, epoch) = ((args.rounds as usize + 1) % 2, args.rounds + 2);
     sites.relays.shutdown().await;
@@ -102,11 +91,7 @@ pub(super) async fn measure(args: &Args, program: &str, dir: &Path) -> Result<()
         }
         sleep(POLL).await;
     }
-    row(
-        "From a forced failover to the first write",
-        format_args!("{:.1} s", began.elapsed().as_secs_f64()),
-        "5 s or less",
-    );
+    row("From a forced failover to the first write", format_args!("{:.1} s", began.elapsed().as_secs_f64()));
     Ok(())
 }
 

@@ -54,7 +54,7 @@ enum Part {
 /// Prints a Markdown table, row by row.
 pub async fn run(args: Args, dir: &Path) -> Result<()> {
     let program = args.undb.find()?;
-    println!("| | Measured | Target |\n|---|---|---|");
+    println!("| | Measured |\n|---|---|");
     for part in &args.parts {
         let dir = tempfile::tempdir_in(dir)?;
         match part {
@@ -66,8 +66,8 @@ pub async fn run(args: Args, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-fn row(what: &str, measured: impl std::fmt::Display, target: &str) {
-    println!("| {what} | {measured} | {target} |");
+fn row(what: &str, measured: impl std::fmt::Display) {
+    println!("| {what} | {measured} |");
 }
 
 async fn apply(cluster: &Cluster, kind: &str, name: &str, spec: Value) -> Result<()> {

@@ -40,13 +40,9 @@ pub(super) async fn cost(args: &Args, program: &str, dir: &Path) -> Result<()> {
         let [low, median, high] = [0.25, 0.5, 0.75].map(|share| quantile(ratios, share));
         format!("{median:.2} (quartiles {low:.2} and {high:.2})")
     };
-    row(
-        "Write rate, tracked / untracked, over all rounds",
-        format_args!("{:.3}", totals[1] / totals[0]),
-        "0.95 or more",
-    );
-    row("The same, median of the rounds", shown(&mut rates), "");
-    row("CPU time of the stores per write, tracked / untracked", shown(&mut costs), "");
+    row("Write rate, tracked / untracked, over all rounds", format_args!("{:.3}", totals[1] / totals[0]));
+    row("The same, median of the rounds", shown(&mut rates));
+    row("CPU time of the stores per write, tracked / untracked", shown(&mut costs));
     Ok(())
 }
 
@@ -73,16 +69,8 @@ pub(super) async fn stalled_reader(program: &str, dir: &Path) -> Result<()> {
                 .filter_map(|store| store.stats)
                 .fold(disk, |most, stats| most.max(stats.disk_bytes));
         }
-        row(
-            &format!("MiB of memory of a store after each overwrite, with {name}"),
-            memory.join(", "),
-            if has_reader { "flat" } else { "" },
-        );
-        row(
-            &format!("Most MiB on a store's disk, with {name}"),
-            disk >> 20,
-            if has_reader { "as without" } else { "" },
-        );
+        row(&format!("MiB of memory of a store after each overwrite, with {name}"), memory.join(", "));
+        row(&format!("Most MiB on a store's disk, with {name}"), disk >> 20);
     }
     Ok(())
 }

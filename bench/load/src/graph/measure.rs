@@ -1,4 +1,4 @@
-//! A closed loop, as the sources have it: each worker asks again when it has its answer.
+//! A closed loop: each worker asks again when it has its answer.
 
 use futures::future::BoxFuture;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! `undb bench graph`: a social network, the queries of sources 000 and 001, and the loop that times them.
+//! `undb bench graph`: a social network, its queries, and the loop that times them.
 //!
 //! ```text
 //! Social ──▶ CSV and a mapping, or a table          Question + Draw ──▶ Asked: Direct | Bolt ──▶ Answer

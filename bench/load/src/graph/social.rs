@@ -5,7 +5,7 @@
 //! ids:  persons from 0, then a talk for each: 2 posts and 8 comments
 //! ```
 //! From NebulaGraph's article: the sizes of persons, 4 KB to 64 KB for large values, and that 0.6 % of five hops over `REPLY_OF`
-//! find something. All else is our assumption: the source names LDBC's generator, and gives no degrees.
+//! find something. All else is our assumption: NebulaGraph's article names LDBC's generator, and gives no degrees.
 
 use std::collections::BTreeSet;
 
@@ -101,7 +101,7 @@ impl Social {
         }
     }
 
-    /// The size of its properties as a table keeps them is drawn from table 1 of the source.
+    /// The size of its properties as a table keeps them is drawn from table 1 of NebulaGraph's article (docs/benchmarks/graph.md).
     pub(super) fn person(self, id: u64) -> Vertex {
         let mut dice = self.dice("person", id);
         let mut properties = Fields::from([("id".into(), int(id))]);
