@@ -68,11 +68,10 @@ func connect(ctx context.Context, config Config, isOtherSite bool) (*Client, err
 		c.sites = append(c.sites, &otherSite{config: site})
 	}
 	var found *pb.DiscoverResponse
-	hasProbed := isOtherSite
+	ports := portCheck{&config, portProbesMax}
 	err := c.untilAvailable(ctx, func(ctx context.Context) (err error) {
-		if found, err = c.discover(ctx); isRetryable(err) && !hasProbed {
-			hasProbed = true
-			return cmp.Or(config.wrongPorts(ctx), err)
+		if found, err = c.discover(ctx); isRetryable(err) && !isOtherSite {
+			return cmp.Or(ports.run(ctx), err)
 		}
 		return err
 	})

@@ -21,7 +21,7 @@ import (
 func (s *devSite) printedAddress(t *testing.T, name string) string {
 	log, err := os.ReadFile(filepath.Join(s.dir, "log"))
 	check(t, err)
-	found := regexp.MustCompile(`(?m)^ready: .*\b` + name + ` (?:http://)?([0-9.:]+)`).FindSubmatch(log)
+	found := regexp.MustCompile(`(?m)(?:^|^ready:.* )` + name + `:? (?:\w+://)?([0-9.:]+)`).FindSubmatch(log)
 	if found == nil {
 		t.Fatalf("the site has printed no address for %s", name)
 	}
@@ -78,7 +78,7 @@ func TestSitesAlone(t *testing.T) {
 }
 
 func testWrongPort(t *testing.T, site *devSite) {
-	for printed, protocol := range map[string]string{"redis": "Redis", "http": "HTTP"} {
+	for printed, protocol := range map[string]string{"redis": "Redis", "http": "HTTP", "graphs": "Bolt"} {
 		wrong := site.printedAddress(t, printed)
 		_, err := Connect(t.Context(), Config{Endpoints: []string{wrong}})
 		if !errors.Is(err, ErrNotSupported) || !strings.Contains(err.Error(), "port for "+protocol) {
@@ -89,7 +89,14 @@ func testWrongPort(t *testing.T, site *devSite) {
 		check(t, client.Close())
 	}
 	config := site.config()
-	check(t, config.wrongPorts(t.Context()))
+	check(t, (&portCheck{&config, 1}).run(t.Context()))
+
+	config.Endpoints = []string{site.printedAddress(t, "redis")}
+	ports := portCheck{&config, portProbesMax}
+	expired, cancel := context.WithTimeout(t.Context(), 0)
+	defer cancel()
+	check(t, ports.run(expired))
+	equal(t, ports.probesLeft, portProbesMax-1)
 }
 
 func testScanLimit(t *testing.T, site *devSite) {

@@ -28,7 +28,7 @@ def addresses(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, st
         while not re.search(r"^ready.*\n", printed := log.read_text(), re.MULTILINE):
             assert server.poll() is None, printed
             time.sleep(0.05)
-        found = dict(re.findall(r"(\w+):? (?:http://)?(127\.0\.0\.1:\d+)", printed))
+        found = dict(re.findall(r"(\w+):? (?:\w+://)?(127\.0\.0\.1:\d+)", printed))
         manifest = "{apiVersion: undb.io/v1alpha1, kind: Table, metadata: {name: default}, spec: {changes: {}}}"
         subprocess.run([binary, "apply", "-f", "-", "--endpoint", found["api"]], input=manifest.encode(), check=True)
         yield found
@@ -51,9 +51,9 @@ def names(records: Iterable[undb.Record]) -> list[str]:
     return [record.key.hash.decode() for record in records]
 
 
-@pytest.mark.parametrize("protocol", ["Redis", "HTTP"])
-def test_a_wrong_port_is_named(addresses: dict[str, str], protocol: str) -> None:
-    wrong = addresses[protocol.lower()]
+@pytest.mark.parametrize(("printed", "protocol"), [("redis", "Redis"), ("http", "HTTP"), ("graphs", "Bolt")])
+def test_a_wrong_port_is_named(addresses: dict[str, str], printed: str, protocol: str) -> None:
+    wrong = addresses[printed]
     with pytest.raises(undb.NotSupportedError, match=f"port for {protocol}"):
         undb.Client(wrong).table("default").put("a", "1")
     with pytest.raises(undb.NotSupportedError, match=f"port for {protocol}"):

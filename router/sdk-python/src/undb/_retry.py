@@ -163,7 +163,7 @@ class Retries:
     def _check_port(self, endpoint: Endpoint) -> Operation[None]:
         """Ends the call if every endpoint speaks another protocol, so that no retry can help."""
         gateways = self._gateways
-        if endpoint not in self._protocols:
+        if self._protocols.get(endpoint) is None:
             uses_tls = gateways.credentials() is not None
             self._protocols[endpoint] = yield partial(other_protocol, endpoint.address, uses_tls, gateways.ca)
         if all(map(self._protocols.get, gateways.endpoints)):
