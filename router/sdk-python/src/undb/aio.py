@@ -360,6 +360,7 @@ class Watcher(BaseWatcher[Client]):
 
     async def next_batch(self) -> list[Event]:
         """Waits for the next changes. If nothing changes, it returns an empty list about once a second.
+        A proxy with more than 2,000 watchers does so less often.
 
         During an outage, it returns an empty list after each attempt to reconnect, and `watermark` stands still.
         """
