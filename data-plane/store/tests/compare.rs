@@ -197,14 +197,7 @@ async fn by_default_two_wrong_replicas_are_an_alarm_and_do_not_cost_the_good_one
 async fn a_leader_that_has_lost_a_record_sets_itself_aside() {
     let mut cluster = filled(|config| tune(config, "leader")).await;
     diverge(&mut cluster, 0, lost).await;
-    while let leader @ 1.. = cluster.leader().await {
-        let (authority, shard_id) =
-            (cluster.authority(cluster.nodes[leader].store_id), cluster.shard.shard_id);
-        let request = v1::TransferLeaderRequest { authority, shard_id, to_replica_id: 101 };
-        cluster.admin(leader).transfer_leader(request).await.expect("an answer");
-        cluster.control.next_heartbeat().await;
-    }
-    assert_eq!(cluster.caller().get(LAST).await, None);
+    assert_eq!(cluster.get_as_leader(0, LAST).await, None);
     cluster.clock.advance(INTERVAL);
     assert_only_one_is_set_aside(&cluster, 0).await;
 }

@@ -220,6 +220,8 @@ async fn a_damaged_value_is_fetched_from_another_replica_and_costs_nothing_else(
     // Too large for the cache of values: every read goes to the disk.
     let marker = vec![0xA7u8; 100_000];
     caller.put_once("damaged", marker.clone(), 1).await.expect("written");
+    // A leader that has to send the damaged entry to a follower stops, so no follower may lack it.
+    cluster.wait_for_keys(1).await;
     let damaged = cluster.leader().await;
     for i in 0..3 {
         cluster.down(i).await;
@@ -229,22 +231,10 @@ async fn a_damaged_value_is_fetched_from_another_replica_and_costs_nothing_else(
         cluster.up(i).await.expect("a damaged value keeps no store from starting");
     }
     let store = cluster.nodes[damaged].store_id;
-    // Until it leads.
-    loop {
-        let leader = cluster.leader().await;
-        if leader == damaged {
-            break;
-        }
-        let request = v1::TransferLeaderRequest {
-            authority: cluster.authority(cluster.nodes[leader].store_id),
-            shard_id: 11,
-            to_replica_id: 101 + damaged as u64,
-        };
-        // Another may win the election, or the damaged one may not answer: then once more.
-        let _outcome = cluster.admin(leader).transfer_leader(request).await.expect("an answer");
-        cluster.control.next_heartbeat().await;
-    }
-    assert_eq!(caller.get("damaged").await.expect("another replica has it").value, marker);
+    assert_eq!(
+        cluster.get_as_leader(damaged, "damaged").await.expect("another replica has it").value,
+        marker
+    );
     cluster.control.next_heartbeat().await;
     cluster.control.next_heartbeat().await;
     let report = cluster.control.state.lock().report(store, 11).cloned().expect("it reports");
@@ -253,7 +243,7 @@ async fn a_damaged_value_is_fetched_from_another_replica_and_costs_nothing_else(
     for node in cluster.nodes.iter().filter(|node| node.store_id != store) {
         damage(node, &marker);
     }
-    assert_eq!(caller.get("damaged").await.expect("its own copy is whole").value, marker);
+    assert_eq!(cluster.get_as_leader(damaged, "damaged").await.expect("its own copy is whole").value, marker);
 }
 
 /// Flips one byte in the middle of a value, where it lies in a store's log.

@@ -330,6 +330,7 @@ async fn a_merge_that_meets_a_rotten_value_costs_no_replica() {
     let cluster = Cluster::start(3).await;
     let value = vec![0xA7u8; 100_000];
     cluster.caller().put_once("k", value.clone(), 1).await.expect("written");
+    cluster.wait_for_keys(1).await;
     let leader = cluster.leader().await;
     let replica = |r: &v1::Replica| v1::Replica { replica_id: r.replica_id + 100, ..*r };
     let (range, replicas) = (
@@ -354,6 +355,7 @@ async fn an_export_that_meets_a_rotten_value_says_so_and_the_next_has_it() {
     let cluster = Cluster::start(3).await;
     let value = vec![0xA7u8; 100_000];
     cluster.caller().put_once("k", value.clone(), 1).await.expect("written");
+    cluster.wait_for_keys(1).await;
     let export = async |node: usize| {
         let node = &cluster.nodes[node];
         let channel = undb_runtime::rpc::channel(&node.address).expect("an address");
@@ -405,6 +407,7 @@ async fn a_write_that_compares_with_a_rotten_value_costs_no_replica() {
     // Too large for the cache of values.
     let old = vec![0xA7u8; 100_000];
     caller.put_once("k", old.clone(), 1).await.expect("written");
+    cluster.wait_for_keys(1).await;
     let leader = cluster.leader().await;
     let rots = (leader + 1) % 3;
     let (path, at) = place_in_log(&cluster, rots, &old[..1000]).await;

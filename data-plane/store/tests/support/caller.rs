@@ -132,7 +132,6 @@ impl Caller {
         let read = !matches!(op, Op::Write(_));
         let started = tokio::time::Instant::now();
         loop {
-            assert!(started.elapsed() < PATIENCE, "no answer to {op:?}");
             let store = self.inner.guess.load(Ordering::Relaxed);
             let mut header = v1::Header { request_id: id, ..self.header(store) };
             if !read && id.is_none() {
@@ -168,6 +167,7 @@ impl Caller {
                 | ErrorCode::Splitting => {}
                 _ => return Err(error),
             }
+            assert!(started.elapsed() < PATIENCE, "no answer to {op:?}; store {store} said {error:?}");
             self.inner.control.next_heartbeat().await;
         }
     }

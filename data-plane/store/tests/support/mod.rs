@@ -297,6 +297,40 @@ impl Cluster {
         self.nodes.iter().position(|n| n.store_id == store).expect("one of the nodes")
     }
 
+    /// Waits until each of the three voters reports this many live keys.
+    pub async fn wait_for_keys(&self, live_keys: u64) {
+        for node in self.nodes.iter().take(3) {
+            let has_them = |state: &control::State| {
+                (state.report(node.store_id, self.shard.shard_id)?.live_keys == live_keys).then_some(())
+            };
+            self.control.wait("every replica to apply the writes", has_them).await;
+        }
+    }
+
+    /// Reads a key from this node's own replica, and moves the leadership there as often as that takes.
+    pub async fn get_as_leader(&self, i: usize, key: &'static str) -> Option<v1::Record> {
+        let (caller, store, began) = (self.caller(), self.nodes[i].store_id, std::time::Instant::now());
+        let get = v1::kv_request::Op::Get(v1::GetRequest { keys: vec![key.into()], ..Default::default() });
+        loop {
+            match caller.attempt(store, caller.header(store), get.clone()).await {
+                Some(Ok(v1::kv_response::Result::Get(mut response))) => {
+                    return response.records.remove(0).record;
+                }
+                other => assert!(began.elapsed() < PATIENCE, "node {i} did not serve {key}: {other:?}"),
+            }
+            let leader = self.leader().await;
+            if leader != i {
+                let request = v1::TransferLeaderRequest {
+                    authority: self.authority(self.nodes[leader].store_id),
+                    shard_id: self.shard.shard_id,
+                    to_replica_id: 101 + i as u64,
+                };
+                self.admin(leader).transfer_leader(request).await.expect("an answer");
+            }
+            self.control.next_heartbeat().await;
+        }
+    }
+
     pub fn caller(&self) -> Caller {
         Caller::new(self.control.clone(), self.shard.clone())
     }
