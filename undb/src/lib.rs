@@ -7,7 +7,9 @@
 //! Never: logic of a role. A command composes what the crates below offer.
 
 mod allocator;
-mod bytes_text;
+#[cfg(test)]
+#[path = "../build.rs"]
+mod build_script;
 mod cli;
 mod command;
 #[cfg(test)]
@@ -15,18 +17,18 @@ mod command;
 mod compat;
 mod connect;
 mod exit;
-mod export;
 mod output;
 #[cfg(test)]
 mod reference;
-mod stdin;
 mod traces;
 
 use clap::Parser;
 use std::process::ExitCode;
+use undb_terminal::{bytes_text, stdin};
 
 /// Runs the command that the arguments of the process name.
 pub fn main() -> ExitCode {
+    undb_runtime::process::set_commit(env!("BUILD_COMMIT"));
     // Sockets and files of a whole cluster do not fit into the usual 1,024.
     undb_runtime::listen::raise_descriptor_limit();
     let words = cli::with_command_first(std::env::args_os().collect());

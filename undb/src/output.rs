@@ -5,8 +5,9 @@
 
 use crate::exit::{Failure, Outcome};
 use serde_json::Value;
-use std::borrow::Cow;
 use std::io::{ErrorKind, IsTerminal, Write};
+
+pub use undb_terminal::output::{note, printable};
 
 /// How objects are shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -32,31 +33,6 @@ pub fn data(data: &[u8]) -> Outcome<()> {
     if is_terminal() { bytes(data) } else { offer(data).map(|_is_read| ()) }
 }
 
-/// Escapes what a terminal would interpret, except for line feeds and tabs. JSON keeps its meaning: the characters that it
-/// can contain unescaped become `\uXXXX`.
-pub fn printable(bytes: &[u8]) -> Cow<'_, str> {
-    let is_bidi_control = |c: char| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    let is_unsafe = |c: char| (c.is_control() && c != '\n' && c != '\t') || is_bidi_control(c);
-    if let Ok(text) = std::str::from_utf8(bytes)
-        && !text.contains(is_unsafe)
-    {
-        return text.into();
-    }
-    let mut out = String::with_capacity(bytes.len());
-    for chunk in bytes.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            match c {
-                c if !is_unsafe(c) => out.push(c),
-                '\r' => out.push_str("\\r"),
-                ..' ' => out.push_str(&format!("\\x{:02x}", u32::from(c))),
-                _ => out.push_str(&format!("\\u{:04x}", u32::from(c))),
-            }
-        }
-        chunk.invalid().iter().for_each(|byte| out.push_str(&format!("\\x{byte:02x}")));
-    }
-    out.into()
-}
-
 /// Escapes line feeds and tabs too, so that a value cannot pass for another line or column.
 pub fn one_line(text: &str) -> String {
     printable(text.as_bytes()).replace('\n', "\\n").replace('\t', "\\t")
@@ -77,12 +53,6 @@ pub fn line(text: impl AsRef<str>) -> Outcome<()> {
     let mut text = text.as_ref().to_owned();
     text.push('\n');
     bytes(text.as_bytes())
-}
-
-/// Writes one line to stderr, for a person beside the output. What is written there can get lost: the command goes
-/// on where `eprintln!` would panic.
-pub fn note(text: impl std::fmt::Display) {
-    let _nobody_reads_it = writeln!(std::io::stderr(), "{}", printable(text.to_string().as_bytes()));
 }
 
 /// True when a person looks at stdout.

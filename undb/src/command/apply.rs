@@ -1,7 +1,6 @@
 //! `undb apply`: objects from YAML files to the cluster.
 
 use super::get::{Kind, fetch};
-use super::import::reader::bytes::read_document;
 use crate::bytes_text::counted;
 use crate::connect::Connect;
 use crate::exit::{Exit, Failure, Outcome};
@@ -10,6 +9,7 @@ use std::collections::HashSet;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::Instant;
+use undb_import::read_document;
 use undb_sdk::{Admin, Client};
 use undb_spec::{Object, Parsed};
 

@@ -1,6 +1,5 @@
 //! `undb cypher`: one statement to the HTTP API of a graph proxy.
 
-use super::import::reader::bytes::read_document;
 use crate::bytes_text::counted;
 use crate::connect::{Credentials, seconds};
 use crate::exit::{Exit, Failure, Outcome};
@@ -11,6 +10,7 @@ use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use undb_import::read_document;
 
 const DEFAULT_PROXY: &str = "127.0.0.1:7382";
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);

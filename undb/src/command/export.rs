@@ -1,19 +1,19 @@
-//! `undb export`: the flags, the progress bar and the summary of `crate::export`.
+//! `undb export`: the flags, the progress bar and the summary of `undb_import::export`.
 
 use super::get::{Kind, fetch};
-use super::import::progress::Progress;
 use crate::bytes_text::{counted, span};
 use crate::connect::{Connect, OnTable};
 use crate::exit::{Exit, Failure, Outcome};
-use crate::export::{self, Destination, Error, Omission, OnProgress, Options};
 use crate::output;
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use undb_import::export::{self, Destination, Error, Omission, OnProgress, Options};
 use undb_runtime::Shutdown;
 use undb_sdk::{Span, Table};
+use undb_terminal::progress::Progress;
 
 const EXAMPLES: &str = "\
 Examples:

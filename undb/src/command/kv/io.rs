@@ -9,11 +9,11 @@ use std::ffi::{OsStr, OsString};
 use std::io::{IsTerminal, Read};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 use undb_sdk::{ErrorCode, Key, Record, Table, WriteOutcome};
 use undb_types::{VALUE_BYTES_MAX, redis_kind};
 
-pub use crate::export::record_json;
+pub use undb_import::export::record_json;
+pub use undb_terminal::bytes_text::duration;
 
 /// Which record, beside the KEY argument.
 #[derive(clap::Args, Clone, Debug)]
@@ -93,6 +93,7 @@ impl KeyFlags {
 /// Proxies and `undb import` store a key with a Redis hash tag under that tag, and the SDK stores it literally. Whichever
 /// record exists is used, so that a write never creates a second one. A new record is literal.
 pub async fn stored(table: &Table, key: &Key) -> Outcome<Key> {
+    super::redis::warn_if_field(table, key).await?;
     let tagged = undb_redis::stored_key(key.clone());
     if !table.hash_tags() || !key.sort.is_empty() || tagged == *key {
         return Ok(key.clone());
@@ -127,6 +128,12 @@ fn check_value(value: &OsStr) -> Outcome<()> {
             "warning: the VALUE `-` is stored as a hyphen; use `--file -` to read the value from stdin",
         );
     }
+    let is_like_flag = matches!(value.as_encoded_bytes(), [b'-', letter, ..] if letter.is_ascii_alphabetic());
+    if is_like_flag && !std::env::args_os().any(|word| word == "--") {
+        output::note(
+            "warning: the VALUE looks like a flag, and is stored as text; put `--` before it if that is meant",
+        );
+    }
     Ok(())
 }
 
@@ -143,30 +150,6 @@ pub fn read(path: &Path) -> Outcome<Vec<u8>> {
         return Err(Failure::invalid(format!("the input is too large; a value can have at most {limit}")));
     }
     Ok(bytes)
-}
-
-/// `30s`, `10m`, `2h`, `7d`, `500ms`, or a number of seconds.
-pub fn duration(text: &str) -> Result<Duration, String> {
-    let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(split);
-    let number: u64 = number.parse().map_err(|_| help(text))?;
-    let ms = match unit {
-        "ms" => Some(number),
-        "" | "s" => number.checked_mul(1000),
-        "m" => number.checked_mul(60_000),
-        "h" => number.checked_mul(3_600_000),
-        "d" => number.checked_mul(86_400_000),
-        _ => None,
-    };
-    match ms {
-        Some(0) => Err("the time to live must be greater than 0; omit it for no expiry".into()),
-        Some(ms) => Ok(Duration::from_millis(ms)),
-        None => Err(help(text)),
-    }
-}
-
-fn help(text: &str) -> String {
-    format!("`{text}` is not a duration; use seconds, or a number followed by ms, s, m, h or d")
 }
 
 /// Returns what people are shown as a record's value. The top record of a Redis collection holds only its encoding.
@@ -192,12 +175,7 @@ pub fn absent(key: &Key) -> Failure {
 
 /// A key for a message, cut to a line.
 pub fn shown(key: &Key) -> String {
-    let mut text: String = bytes_text::escaped(&key.hash).chars().take(80).collect();
-    if !key.sort.is_empty() {
-        text.push_str(" / ");
-        text.extend(bytes_text::escaped(&key.sort).chars().take(80));
-    }
-    text
+    bytes_text::shown_key(&key.hash, &key.sort)
 }
 
 /// A write that a condition may have stopped.
@@ -224,16 +202,6 @@ pub fn applied(key: &Key, outcome: WriteOutcome) -> Outcome<undb_sdk::Change> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn times_to_live_have_units() {
-        assert_eq!(duration("30"), Ok(Duration::from_secs(30)));
-        assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
-        assert_eq!(duration("2h"), Ok(Duration::from_secs(7200)));
-        for wrong in ["", "h", "-1", "1w", "0", "1.5h", "99999999999999999999", "18446744073709551615d"] {
-            assert!(duration(wrong).is_err(), "{wrong}");
-        }
-    }
 
     #[test]
     fn an_endless_value_is_refused() {

@@ -3,9 +3,11 @@
 use super::io;
 use crate::exit::{Failure, Outcome};
 use crate::output;
-use undb_redis::{Importer, RedisPart, SelectionScan};
+use undb_redis::{RedisPart, SelectionScan};
 use undb_sdk::{ErrorCode, Key, Record, Table};
-use undb_types::redis_kind::{BOOKKEEPING, FIELD, PAGE};
+use undb_types::redis_kind::{BOOKKEEPING, FIELD, HASH, PAGE};
+
+pub use undb_import::remove_unused_fields;
 
 /// A search that has read this many keys says why it takes long.
 const LONG_SEARCH_KEYS: u64 = 1_000_000;
@@ -32,15 +34,17 @@ pub async fn kind(table: &Table, stored: &Key) -> Outcome<Option<u32>> {
     }
 }
 
-/// Removes the fields of the hash that a write may have replaced or deleted. The write has succeeded, so a failure is a warning.
-pub async fn remove_unused_fields(importer: &Importer, stored: &Key) {
-    match importer.remove_unused_fields(stored).await {
-        Err(error) if error.code != ErrorCode::PermissionDenied => output::note(format_args!(
-            "warning: if `{}` was a Redis hash, its fields may still take up space: {error}",
-            io::shown(&undb_redis::client_key(stored.clone()))
-        )),
-        _ => {}
+/// Warns if a sort key may be meant as a field of a Redis hash, because `undb kv scan` prints both alike.
+pub async fn warn_if_field(table: &Table, key: &Key) -> Outcome<()> {
+    let name = Key::new(key.hash.clone(), "");
+    if !key.sort.is_empty() && kind(&table.tagged(), &name).await? == Some(HASH) {
+        output::note(format_args!(
+            "warning: `{}` is a Redis hash, and --sort-key names a separate record, not one of its fields; use \
+             `undb resp HGET` or `HSET` for a field",
+            io::shown(&name)
+        ));
     }
+    Ok(())
 }
 
 /// Returns the next page of a scan, and says on stderr if its search is long or incomplete.

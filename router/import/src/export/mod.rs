@@ -1,0 +1,61 @@
+//! Writes a table or a graph in the formats that `undb import` reads.
+//!
+//! ```text
+//! records.rs  Selection --pages--> json.rs, csv.rs or undb-rdb --> destination.rs
+//!                 `-> undb_redis::export --batches--> spool --^
+//! graph/      scan --> lines of vertices and edges -------------^
+//! ```
+//! **Invariants.** Memory holds one page of a scan and one batch of a Redis value. A Redis value is written completely or not at
+//! all. A file gets its name only when it is complete.
+//!
+//! The module knows no flags, exit codes or terminal.
+
+pub(crate) mod csv;
+mod destination;
+pub mod graph;
+mod json;
+mod records;
+
+pub use destination::Destination;
+pub use json::record_json;
+pub use records::{Format, Options, write_records};
+
+/// Is told how many bytes of the table have been read, and how many keys or elements have been written.
+pub type OnProgress<'a> = &'a dyn Fn(u64, u64);
+
+/// Why an export has stopped.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Table(#[from] undb_sdk::Error),
+    #[error(transparent)]
+    Graph(#[from] undb_graph_model::Error),
+    #[error(transparent)]
+    Write(#[from] std::io::Error),
+    #[error(transparent)]
+    Incomplete(Omission),
+}
+
+/// Something that an export cannot include.
+#[derive(Debug, thiserror::Error)]
+pub enum Omission {
+    #[error("key `{0}` has a sort key, which an RDB file cannot hold")]
+    SortKey(String),
+    #[error("key `{0}` has a content type or another record kind, which an RDB file cannot hold")]
+    Kind(String),
+    #[error(
+        "key `{0}` is stored both under its hash tag and literally, but an RDB file can hold only the former"
+    )]
+    SameName(String),
+    #[error("the Redis value `{0}` changed during each attempt to read it")]
+    Changing(String),
+    #[error("the Redis value `{0}` is corrupt or incomplete")]
+    Corrupt(String),
+    #[error("finding the keys with a hash tag needs the right to read the whole table")]
+    TaggedKeys,
+}
+
+/// The size of a record as the table counts it, approximately.
+fn stored_bytes((key, record): &(undb_sdk::Key, undb_sdk::Record)) -> u64 {
+    (key.hash.len() + key.sort.len() + record.value.len()) as u64
+}

@@ -1,0 +1,254 @@
+//! Writes the records of a table as JSON Lines, CSV or an RDB file.
+//!
+//! The scan skips the fields and pages of Redis values. Each value is instead read from its top record into a spool, so that it
+//! can start over when a write interferes, and so that its length is known before its elements are written.
+
+use super::{Error, Omission, OnProgress, csv, record_json, stored_bytes};
+use futures::future::LocalBoxFuture;
+use std::io::{self, BufWriter, Seek, Write};
+use std::path::PathBuf;
+use undb_rdb::{FileChecksum, KeyEncoder, Value};
+use undb_redis::export::{ReadError, ValueReader};
+use undb_redis::{RedisPart, Selection, is_redis_top, stored_key};
+use undb_sdk::{Key, Record, Span, Table};
+use undb_terminal::bytes_text::escaped;
+
+const PAGE_LEN: u32 = 1000;
+/// A larger Redis value goes through a temporary file.
+const SPOOL_MEMORY_BYTES: usize = 8 << 20;
+const READ_ATTEMPTS: u32 = 10;
+
+/// The format of a file of records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    Jsonl,
+    Csv,
+    Rdb,
+}
+
+impl Format {
+    /// Returns the end of a failed export, which no parser of the format accepts. An RDB file lacks its checksum anyway.
+    pub fn failure_mark(self) -> &'static [u8] {
+        match self {
+            Self::Jsonl => b"{\"error\": \"this export failed and is incomplete\n",
+            Self::Csv => b"\"this export failed and is incomplete\n",
+            Self::Rdb => b"",
+        }
+    }
+}
+
+/// What is exported, and how.
+pub struct Options {
+    pub format: Format,
+    pub span: Span,
+    pub skips_tagged: bool,
+    /// An omission is counted, instead of stopping the export.
+    pub allows_omissions: bool,
+    pub spool_dir: PathBuf,
+}
+
+/// What an export has written. A Redis value counts as one key.
+#[derive(Debug, Default)]
+pub struct Summary {
+    pub keys: u64,
+    /// The keys that were written as the records of a Redis value.
+    pub stored_values: u64,
+    pub omissions: u64,
+    pub first_omission: Option<Omission>,
+}
+
+/// Computes the checksum of an RDB file while it is written.
+struct Output<'a> {
+    to: &'a mut dyn Write,
+    checksum: Option<FileChecksum>,
+}
+
+impl Write for Output<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.to.write_all(bytes)?;
+        if let Some(checksum) = &mut self.checksum {
+            checksum.update(bytes);
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.to.flush()
+    }
+}
+
+struct Export<'a> {
+    table: &'a Table,
+    selection: Selection,
+    options: &'a Options,
+    out: Output<'a>,
+    summary: Summary,
+}
+
+/// Why a Redis value was not written.
+#[derive(Debug, thiserror::Error)]
+enum ValueError {
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Write(#[from] io::Error),
+}
+
+/// Writes the selected records.
+pub fn write_records<'a>(
+    table: &'a Table,
+    options: &'a Options,
+    to: &'a mut dyn Write,
+    on_progress: OnProgress<'a>,
+) -> LocalBoxFuture<'a, Result<Summary, Error>> {
+    Box::pin(export_records(table, options, to, on_progress))
+}
+
+async fn export_records(
+    table: &Table,
+    options: &Options,
+    to: &mut dyn Write,
+    on_progress: OnProgress<'_>,
+) -> Result<Summary, Error> {
+    let selection = Selection::new(table.clone(), options.span.clone(), options.skips_tagged)?;
+    let mut scan = selection.scan(false, false, PAGE_LEN)?;
+    let out = Output { to, checksum: (options.format == Format::Rdb).then(FileChecksum::default) };
+    let (mut export, mut bytes) = (Export { table, selection, options, out, summary: Summary::default() }, 0);
+    match options.format {
+        Format::Jsonl => {}
+        Format::Csv => writeln!(export.out, "{}", csv::COLUMNS.join(","))?,
+        Format::Rdb => export.out.write_all(undb_rdb::FILE_START)?,
+    }
+    while let Some(page) = scan.next_page().await? {
+        for (at, (key, record)) in page.iter().enumerate() {
+            match RedisPart::of(key, record.kind) {
+                None => export.write_key(key, record.clone(), &page[at + 1..]).await?,
+                // A bulk import loads records as they are, so it needs the registry of collections.
+                Some(RedisPart::Registry) => export.out.write_all(&line(options.format, key, record))?,
+                Some(RedisPart::Field(_) | RedisPart::Page(_)) => {}
+            }
+        }
+        bytes += page.iter().map(stored_bytes).sum::<u64>();
+        on_progress(bytes, export.summary.keys);
+    }
+    if scan.is_search_denied {
+        export.omit(Omission::TaggedKeys)?;
+    }
+    if let Some(checksum) = export.out.checksum.take() {
+        export.out.write_all(&checksum.end())?;
+    }
+    Ok(export.summary)
+}
+
+/// Returns the line of a record in a text format. An RDB file has no stored records.
+fn line(format: Format, key: &Key, record: &Record) -> Vec<u8> {
+    match format {
+        Format::Jsonl => format!("{}\n", record_json(key, record, true)).into(),
+        Format::Csv => csv::encode(key, record).into(),
+        Format::Rdb => Vec::new(),
+    }
+}
+
+fn expiry(record: &Record) -> Option<u64> {
+    Some(record.expire_at_ms).filter(|at_ms| *at_ms != 0)
+}
+
+impl Export<'_> {
+    fn omit(&mut self, omission: Omission) -> Result<(), Error> {
+        if !self.options.allows_omissions {
+            return Err(Error::Incomplete(omission));
+        }
+        self.summary.omissions += 1;
+        self.summary.first_omission.get_or_insert(omission);
+        Ok(())
+    }
+
+    async fn write_key(
+        &mut self,
+        key: &Key,
+        mut record: Record,
+        mut following: &[(Key, Record)],
+    ) -> Result<(), Error> {
+        let (name, is_rdb) = (self.selection.name(key), self.options.format == Format::Rdb);
+        let shown = || format!("{:.200}", escaped(&name.hash));
+        if is_rdb && !name.sort.is_empty() {
+            return self.omit(Omission::SortKey(shown()));
+        }
+        // Redis refuses a file that has a name twice.
+        if is_rdb && self.table.hash_tags() {
+            let tagged = stored_key(name.clone());
+            if tagged != *key && self.table.meta(tagged).await?.is_some() {
+                return self.omit(Omission::SameName(shown()));
+            }
+        }
+        for _ in 0..READ_ATTEMPTS {
+            let loses_kind = if is_redis_top(key, record.kind, &record.value) {
+                match self.write_value(key, &name, record, following).await {
+                    Ok(loses_kind) => loses_kind,
+                    Err(ValueError::Write(error)) => return Err(error.into()),
+                    Err(ValueError::Read(ReadError::Table(error))) => return Err(error.into()),
+                    Err(ValueError::Read(ReadError::Corrupt)) => {
+                        return self.omit(Omission::Corrupt(shown()));
+                    }
+                    Err(ValueError::Read(ReadError::Changed)) => {
+                        let Some(current) = self.table.get(key).await? else { return Ok(()) };
+                        (record, following) = (current, &[]);
+                        continue;
+                    }
+                }
+            } else if is_rdb {
+                let string = Value::String(record.value.clone());
+                let parts = KeyEncoder::default().finish(&name.hash, expiry(&record), &string);
+                parts.iter().try_for_each(|part| self.out.write_all(part))?;
+                record.kind != 0
+            } else {
+                self.out.write_all(&line(self.options.format, key, &record))?;
+                false
+            };
+            self.summary.keys += 1;
+            return if loses_kind { self.omit(Omission::Kind(shown())) } else { Ok(()) };
+        }
+        self.omit(Omission::Changing(shown()))
+    }
+
+    /// Writes a Redis value once all of it has been read. Returns true if the format loses its content type.
+    async fn write_value(
+        &mut self,
+        key: &Key,
+        name: &Key,
+        top: Record,
+        following: &[(Key, Record)],
+    ) -> Result<bool, ValueError> {
+        let (format, mut encoder) = (self.options.format, KeyEncoder::default());
+        let mut reader = ValueReader::new(self.table, key.clone(), top, following)?;
+        let mut spool =
+            BufWriter::new(tempfile::spooled_tempfile_in(SPOOL_MEMORY_BYTES, &self.options.spool_dir));
+        while let Some(batch) = reader.next_batch().await? {
+            match format {
+                Format::Rdb => {
+                    batch.pieces.iter().try_for_each(|piece| spool.write_all(&encoder.piece(piece)))?
+                }
+                _ => batch
+                    .records
+                    .iter()
+                    .try_for_each(|(key, record)| spool.write_all(&line(format, key, record)))?,
+            }
+        }
+        let has_content_type = reader.has_content_type();
+        let (top, pieces) = reader.finish().await?;
+        let [before, after] = if format == Format::Rdb {
+            let (last, earlier) = pieces.split_last().ok_or(ReadError::Corrupt)?;
+            earlier.iter().try_for_each(|piece| spool.write_all(&encoder.piece(piece)))?;
+            encoder.finish(&name.hash, expiry(&top), last)
+        } else {
+            self.summary.stored_values += 1;
+            [line(format, key, &top), Vec::new()]
+        };
+        let mut spool = spool.into_inner().map_err(io::IntoInnerError::into_error)?;
+        spool.rewind()?;
+        self.out.write_all(&before)?;
+        io::copy(&mut spool, &mut self.out)?;
+        self.out.write_all(&after)?;
+        Ok(has_content_type && format == Format::Rdb)
+    }
+}

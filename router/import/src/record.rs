@@ -1,0 +1,118 @@
+//! A line of `undb export` or `undb kv scan --json`, back to the record that it was. Pure.
+
+use super::reader::Cells;
+use super::row::{Rejected, Row};
+use serde::Deserialize;
+use undb_sdk::{Expiry, Key, PutOptions};
+use undb_terminal::bytes_text::from_base64;
+
+/// What `kv::io::record_json` prints. A field that a newer build added is refused: left out, it would be lost.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "an object")]
+struct Printed {
+    key: Option<String>,
+    key_base64: Option<String>,
+    sort_key: Option<String>,
+    sort_key_base64: Option<String>,
+    value: Option<String>,
+    value_base64: Option<String>,
+    /// In place of the value, after a scan with --keys-only.
+    value_len: Option<u64>,
+    /// The new record gets one of its own.
+    #[serde(rename = "version")]
+    _version: u64,
+    #[serde(default)]
+    expire_at_ms: u64,
+    #[serde(default)]
+    kind: u32,
+}
+
+/// The record of a line, with everything but its version.
+pub fn row(line: u64, text: &[u8]) -> Result<Row, Rejected> {
+    parse(line, text).map_err(|reason| Rejected { line, reason, row: text.to_vec() })
+}
+
+fn parse(line: u64, text: &[u8]) -> Result<Row, String> {
+    let printed: Printed =
+        serde_json::from_slice(text).map_err(|e| format!("not a record from `undb kv scan --json`: {e}"))?;
+    if printed.value_len.is_some() {
+        return Err("the record has no value; scan without --keys-only".into());
+    }
+    let hash = bytes("key", printed.key, printed.key_base64)?.ok_or("no field `key`")?;
+    let sort = bytes("sort_key", printed.sort_key, printed.sort_key_base64)?.unwrap_or_default();
+    let value = bytes("value", printed.value, printed.value_base64)?.ok_or("no field `value`")?;
+    Ok(stored(line, Key::new(hash, sort), value.into(), printed.expire_at_ms, printed.kind))
+}
+
+/// The record of a row that `undb export` has written as CSV.
+pub fn csv_row(cells: &Cells) -> Result<Row, String> {
+    cells.check_width(crate::export::csv::COLUMNS.len())?;
+    let (key, record) = crate::export::csv::decode(cells.iter())?;
+    Ok(stored(cells.line(), key, record.value, record.expire_at_ms, record.kind))
+}
+
+fn stored(line: u64, key: Key, value: bytes::Bytes, expire_at_ms: u64, kind: u32) -> Row {
+    let expiry = match expire_at_ms {
+        // The pages of a Redis collection must not expire before its top record, whose TTL can be extended.
+        0 if undb_types::redis_kind::is_internal(kind) => Expiry::Forever,
+        0 => Expiry::Never,
+        at_ms => Expiry::AtMs(at_ms),
+    };
+    Row { line, key, value, options: PutOptions::new().expiry(expiry).kind(kind) }
+}
+
+/// A field that `bytes_text::put_bytes` wrote; `None`: it is not there.
+fn bytes(name: &str, text: Option<String>, base64: Option<String>) -> Result<Option<Vec<u8>>, String> {
+    match (text, base64) {
+        (Some(text), None) => Ok(Some(text.into_bytes())),
+        (None, Some(text)) => from_base64(&text).map(Some).map_err(|e| format!("field `{name}_base64`: {e}")),
+        (None, None) => Ok(None),
+        (Some(_), Some(_)) => Err(format!("both `{name}` and `{name}_base64` are set")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::export::record_json;
+    use undb_sdk::Record;
+
+    #[test]
+    fn what_a_scan_prints_comes_back_as_it_was() {
+        let texts: [&'static [u8]; 4] = [b"plain", "grün\t\"\\\u{0}\n".as_bytes(), b"\xff\x00\x01", b""];
+        let mut line = 0;
+        for (hash, sort) in texts.iter().flat_map(|hash| texts.iter().map(move |sort| (*hash, *sort))) {
+            for (value, expire_at_ms, kind) in
+                [(texts[0], 0, 0), (texts[2], 1_790_000_000_123, 1), (sort, 1, 17)]
+            {
+                line += 1;
+                let key = Key::new(hash, sort);
+                let value_len = u32::try_from(value.len()).expect("short");
+                let record = Record { value: value.into(), version: line, expire_at_ms, kind, value_len };
+                let expiry = if expire_at_ms == 0 { Expiry::Never } else { Expiry::AtMs(expire_at_ms) };
+                let options = PutOptions::new().expiry(expiry).kind(kind);
+                let wanted = Row { line, key: key.clone(), value: record.value.clone(), options };
+                assert_eq!(row(line, record_json(&key, &record, true).to_string().as_bytes()), Ok(wanted));
+            }
+        }
+    }
+
+    #[test]
+    fn what_would_come_back_in_part_is_refused() {
+        let record = Record { value_len: 7, version: 3, ..Record::default() };
+        let without_value = record_json(&Key::new("k", ""), &record, false).to_string();
+        for (text, why) in [
+            (&without_value[..], "scan without --keys-only"),
+            (r#"{"key":"k","value":"v","version":1,"colour":"red"}"#, "unknown field `colour`"),
+            (r#"{"key":"k","value":"v"}"#, "missing field `version`"),
+            (r#"{"value":"v","version":1}"#, "no field `key`"),
+            (r#"{"key":"k","value":"v","value_base64":"dg==","version":1}"#, "both `value`"),
+            (r#"{"key":"k","value_base64":"%","version":1}"#, "not base64"),
+            ("{", "not a record from `undb kv scan --json`"),
+        ] {
+            let rejected = row(9, text.as_bytes()).expect_err(text);
+            assert!(rejected.reason.contains(why) && rejected.line == 9, "{text}: {}", rejected.reason);
+            assert_eq!(rejected.row, text.as_bytes());
+        }
+    }
+}

@@ -1,0 +1,366 @@
+//! The files of an import, read one after the other on a thread of their own and cut into batches.
+
+use super::checkpoint::{Checkpoint, Position};
+use super::reader::json::{self, Objects};
+use super::reader::{Options, Sheet, Text, Wanted, bytes};
+use super::row::{CSV_ROW_BYTES_MAX, CsvColumns, JSON_ROW_BYTES_MAX, Rejected, Row, Rows};
+use super::tally::{SeenKeys, Tally};
+use super::{Format, record, redis_values};
+use crate::export::csv;
+use crate::failure::{Failure, Outcome};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use tokio::sync::mpsc;
+use undb_sdk::{Key, Partitioning};
+use undb_terminal::output;
+use undb_types::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+const BATCH_ROWS_MAX: usize = 500;
+const BATCH_BYTES_MAX: usize = 1 << 20;
+const QUEUE_BATCHES: usize = 4;
+pub const NEEDS_KEY: &str = "a CSV import needs a key column; give --key COLUMN";
+
+/// What is imported, and how.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    pub files: Vec<PathBuf>,
+    pub format: Option<Format>,
+    pub options: Options,
+    pub rows: Rows,
+    /// The path of the array that has the rows of a JSON file.
+    pub rows_path: Option<String>,
+    pub partitioning: Partitioning,
+    /// Keys with a Redis hash tag are stored where proxies look for them.
+    pub uses_hash_tags: bool,
+    /// The rows have stored keys and the table has literal keys, so a key that was stored under its tag gets its name back.
+    pub restores_names: bool,
+}
+
+/// Consecutive rows of one file.
+#[derive(Debug, Default)]
+pub struct Batch {
+    pub seq: u64,
+    /// The index of the file in the plan.
+    pub file: usize,
+    pub rows: Vec<Row>,
+    pub rejected: Vec<Rejected>,
+    /// The number of rows in both lists.
+    pub row_count: u64,
+    pub end: Position,
+}
+
+/// What the summary says about the input.
+#[derive(Clone, Debug, Default)]
+pub struct Findings {
+    pub replaced: Tally,
+    pub tagged: Tally,
+    pub warnings: Vec<String>,
+}
+
+/// Where rows come from.
+pub struct Source {
+    plan: Plan,
+    total_bytes: Option<u64>,
+    /// The open file and its index in the plan.
+    reader: Reader,
+    file: usize,
+    is_first_row: bool,
+    /// The decoded length of the files before the open one.
+    earlier_bytes: u64,
+    position: Position,
+    seen: SeenKeys,
+    findings: Findings,
+    published: Arc<OnceLock<Findings>>,
+}
+
+enum Reader {
+    Csv(Box<Sheet>, CsvColumns),
+    /// The CSV of `undb export`.
+    Exported(Box<Sheet>),
+    Json(Objects),
+}
+
+impl Source {
+    /// Opens the first file, and checks the start of each other file that is not a pipe.
+    pub fn open(plan: Plan) -> Outcome<Self> {
+        let first =
+            plan.files.first().ok_or_else(|| Failure::usage("missing input: give FILE, or - for stdin"))?;
+        let reader = Reader::open(&plan, first)?;
+        let mut total_bytes = reader.text().total_bytes();
+        for path in &plan.files[1..] {
+            let len =
+                if bytes::is_stream(path) { None } else { Reader::open(&plan, path)?.text().total_bytes() };
+            total_bytes = total_bytes.zip(len).map(|(total, len)| total + len);
+        }
+        Ok(Self {
+            plan,
+            total_bytes,
+            reader,
+            file: 0,
+            is_first_row: true,
+            earlier_bytes: 0,
+            position: Position::default(),
+            seen: SeenKeys::default(),
+            findings: Findings::default(),
+            published: Arc::default(),
+        })
+    }
+
+    /// The length of all files, if it is known.
+    pub fn total_bytes(&self) -> Option<u64> {
+        self.total_bytes
+    }
+
+    /// Returns true if the input is the output of a scan.
+    pub fn has_scanned_records(&self) -> bool {
+        matches!(self.plan.rows, Rows::Records)
+    }
+
+    /// Holds the findings once the last batch has been received.
+    pub fn findings(&self) -> Arc<OnceLock<Findings>> {
+        self.published.clone()
+    }
+
+    /// Reads the rows that a checkpoint covers. Returns false if they are not the rows that it was written for.
+    pub fn skip_to(&mut self, checkpoint: &Checkpoint) -> Outcome<bool> {
+        for _ in 0..checkpoint.rows {
+            if self.next_row()?.is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(self.position.digest == checkpoint.digest)
+    }
+
+    /// Reads on a thread until the end, an error, or the receiver goes.
+    pub fn batches(self) -> mpsc::Receiver<Outcome<Batch>> {
+        let (sender, receiver) = mpsc::channel(QUEUE_BATCHES);
+        tokio::task::spawn_blocking(move || {
+            // A panic must not look like the end of the file.
+            let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.send_all(&sender)));
+            if let Err(failure) = result.unwrap_or_else(|_| Err(Failure::internal("the reader has panicked")))
+            {
+                let _nobody_listens = sender.blocking_send(Err(failure));
+            }
+        });
+        receiver
+    }
+
+    fn send_all(mut self, sender: &mpsc::Sender<Outcome<Batch>>) -> Outcome<()> {
+        let mut cutter = Cutter { sender, batch: Batch::default(), bytes: 0, open_value: None };
+        while let Some(row) = self.next_row()? {
+            if !cutter.push(row, self.file, self.position) {
+                return Ok(());
+            }
+        }
+        cutter.send();
+        self.findings.warnings.extend(self.seen.caveat("keys"));
+        self.published.get_or_init(|| self.findings);
+        Ok(())
+    }
+
+    fn next_row(&mut self) -> Outcome<Option<Result<Row, Rejected>>> {
+        while !self.reader.advance()? {
+            if let Reader::Csv(sheet, _) = &mut self.reader {
+                self.findings.warnings.extend(sheet.take_warnings());
+            }
+            let Some(path) = self.plan.files.get(self.file + 1) else { return Ok(None) };
+            self.earlier_bytes += self.reader.text().offset();
+            (self.reader, self.file, self.is_first_row) =
+                (Reader::open(&self.plan, path)?, self.file + 1, true);
+        }
+        let (line, raw) = self.reader.row();
+        let row = match (&self.reader, &self.plan.rows) {
+            (Reader::Csv(sheet, columns), Rows::Mapped(mapping)) => mapping.csv_row(columns, sheet.row()),
+            (Reader::Exported(sheet), _) => record::csv_row(sheet.row()),
+            (_, Rows::Mapped(mapping)) => mapping.json_row(line, raw),
+            (_, Rows::Records) => record::row(line, raw).map_err(|rejected| rejected.reason),
+        };
+        if std::mem::take(&mut self.is_first_row) {
+            self.check_first(&row)?;
+            if let Reader::Csv(sheet, _) = &self.reader {
+                self.position.include(0, sheet.signature().as_bytes());
+            }
+        }
+        self.position.include(line, raw);
+        if row.as_ref().is_ok_and(|row| redis_values::top_key(row).is_some()) {
+            // The checkpoint of an earlier release can be in the middle of a value, so it must not match.
+            self.position.include(0, b"whole values");
+        }
+        self.position.offset = self.earlier_bytes + self.reader.text().offset();
+        let place = || format!("{}:{line}", self.reader.text().name());
+        let row = row.map(|mut row| {
+            if self.plan.uses_hash_tags {
+                row.key = undb_redis::stored_key(row.key);
+                if !row.key.sort.is_empty() {
+                    self.findings.tagged.add(place);
+                }
+            } else if self.plan.restores_names {
+                row.key = undb_redis::client_key(row.key);
+            }
+            row
+        });
+        let row = row.and_then(|row| check_sizes(&row, self.plan.partitioning).map(|()| row));
+        if let Ok(row) = &row
+            && self.seen.insert(xxh3_64_with_seed(&row.key.sort, xxh3_64(&row.key.hash)))
+        {
+            self.findings.replaced.add(place);
+        }
+        Ok(Some(row.map_err(|reason| Rejected::new(line, reason, raw))))
+    }
+
+    /// The first row tells a file that was taken for another sort of file; better to say it once than of every row.
+    fn check_first(&self, row: &Result<Row, String>) -> Outcome<()> {
+        let (line, raw) = self.reader.row();
+        match (&self.plan.rows, row) {
+            _ if matches!(self.reader, Reader::Exported(_)) => Ok(()),
+            (Rows::Mapped(_), _) if matches!(&self.reader, Reader::Csv(sheet, _) if sheet.names() == csv::COLUMNS) =>
+            {
+                output::note(
+                    "warning: this looks like the output of `undb export`; omit --key, --sort-key and --value to \
+                     remove its apostrophes and decode its base64",
+                );
+                Ok(())
+            }
+            (Rows::Records, Err(reason)) => Err(self
+                .reader
+                .text()
+                .invalid(line, format!("{reason}; for any other file give --key COLUMN"))),
+            (Rows::Mapped(_), Ok(_)) if record::row(1, raw).is_ok() => {
+                output::note(
+                    "warning: this looks like the output of `undb kv scan --json`; omit --key, --sort-key \
+                     and --value to preserve expiry times and record kinds",
+                );
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Reader {
+    fn open(plan: &Plan, path: &Path) -> Outcome<Self> {
+        let mut text = Text::open(path, plan.options.encoding)?;
+        let is_json = json::is_json(text.sample()?);
+        let format = plan.format.or_else(|| Format::of_name(path));
+        let is_csv = format.map_or(!is_json, |format| format == Format::Csv);
+        if matches!(plan.rows, Rows::Records) && csv::has_header(text.sample()?) {
+            let options = Options { header: Some(true), nulls: Some(Vec::new()), ..plan.options.clone() };
+            let wanted = Wanted {
+                columns: csv::COLUMNS.map(Into::into).into(),
+                is_whole_row: false,
+                row_bytes_max: CSV_ROW_BYTES_MAX,
+            };
+            return Ok(Self::Exported(Box::new(Sheet::open(text, &options, &wanted)?)));
+        } else if matches!(plan.rows, Rows::Records) && format == Some(Format::Csv) {
+            return Err(Failure::usage(NEEDS_KEY));
+        }
+        let (Rows::Mapped(mapping), true) = (&plan.rows, is_csv) else {
+            let objects = Objects::open(text, JSON_ROW_BYTES_MAX)?;
+            return Ok(Self::Json(objects.with_rows_at(plan.rows_path.clone())));
+        };
+        if plan.rows_path.is_some() {
+            return Err(Failure::usage(format!("--rows applies only to JSON, but {} is CSV", text.name())));
+        }
+        let opened = Sheet::open(text, &plan.options, &mapping.wanted()).and_then(|sheet| {
+            let columns = mapping.csv_columns(&sheet).map_err(Failure::invalid)?;
+            Ok(Self::Csv(Box::new(sheet), columns))
+        });
+        opened.map_err(|failure| match is_json {
+            true => Failure::invalid(format!(
+                "{} looks like JSON, not CSV; use --format jsonl",
+                bytes::name(path)
+            )),
+            false => failure,
+        })
+    }
+
+    fn text(&self) -> &Text {
+        match self {
+            Self::Csv(sheet, _) | Self::Exported(sheet) => sheet.text(),
+            Self::Json(objects) => objects.text(),
+        }
+    }
+
+    fn advance(&mut self) -> Outcome<bool> {
+        match self {
+            Self::Csv(sheet, _) | Self::Exported(sheet) => sheet.advance(),
+            Self::Json(objects) => objects.advance(),
+        }
+    }
+
+    /// The line and the text of the current row.
+    fn row(&self) -> (u64, &[u8]) {
+        match self {
+            Self::Csv(sheet, _) | Self::Exported(sheet) => (sheet.row().line(), sheet.row().raw()),
+            Self::Json(objects) => (objects.line(), objects.object()),
+        }
+    }
+}
+
+/// Rejects here what the table would reject, while the text of the row is still available.
+fn check_sizes(row: &Row, partitioning: Partitioning) -> Result<(), String> {
+    if row.value.len() > VALUE_BYTES_MAX {
+        return Err(format!("the value has {} bytes; the limit is {VALUE_BYTES_MAX}", row.value.len()));
+    }
+    // Encoding at most doubles a key and adds a few bytes, so a short key needs no check.
+    if row.key.hash.len() + row.key.sort.len() > KEY_BYTES_MAX / 4 {
+        row.key.encode(partitioning).map_err(|error| error.to_string())?;
+    }
+    Ok(())
+}
+
+/// Collects rows into batches.
+struct Cutter<'a> {
+    sender: &'a mpsc::Sender<Outcome<Batch>>,
+    batch: Batch,
+    bytes: usize,
+    /// The top record's key of the Redis value whose records are being read. A batch never ends inside a value.
+    open_value: Option<Key>,
+}
+
+impl Cutter<'_> {
+    /// False: nobody listens any more.
+    fn push(&mut self, row: Result<Row, Rejected>, file: usize, end: Position) -> bool {
+        let mut is_boundary = false;
+        if let Ok(row) = &row {
+            let is_inside = |top: &Key| row.key.hash == top.hash && row.key.sort.starts_with(&top.sort);
+            if !self.open_value.as_ref().is_some_and(is_inside) {
+                (is_boundary, self.open_value) = (true, redis_values::top_key(row));
+            }
+        }
+        if (file != self.batch.file || (is_boundary && self.is_full())) && !self.send() {
+            return false;
+        }
+        (self.batch.file, self.batch.end) = (file, end);
+        self.batch.row_count += 1;
+        match row {
+            Ok(row) => {
+                self.bytes += row.key.hash.len() + row.key.sort.len() + row.value.len();
+                self.batch.rows.push(row);
+            }
+            Err(rejected) => {
+                self.bytes += rejected.row.len();
+                self.batch.rejected.push(rejected);
+            }
+        }
+        self.open_value.is_some() || !self.is_full() || self.send()
+    }
+
+    fn is_full(&self) -> bool {
+        self.batch.row_count as usize >= BATCH_ROWS_MAX || self.bytes >= BATCH_BYTES_MAX
+    }
+
+    fn send(&mut self) -> bool {
+        if self.batch.row_count == 0 {
+            return true;
+        }
+        let next = Batch { seq: self.batch.seq + 1, ..Batch::default() };
+        let batch = std::mem::replace(&mut self.batch, next);
+        self.bytes = 0;
+        self.sender.blocking_send(Ok(batch)).is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests;
