@@ -17,6 +17,9 @@ pub struct StoreLog(Log);
 fn log_error(error: LogError) -> EngineError {
     match error {
         LogError::DiskFull { .. } => EngineError::DiskFull { what: "writing the log".into() },
+        LogError::Io { .. } if undb_vfs::is_shortage(&error) => {
+            EngineError::Io { what: format!("log: {error}"), source: error.into() }
+        }
         other => EngineError::Log(other.to_string()),
     }
 }

@@ -42,9 +42,20 @@ pub enum RaftError {
     /// The group has stopped, for example because its log cannot be written. A person must act.
     #[error("the group has stopped: {0}")]
     Fatal(String),
+    /// The group could not be opened for lack of disk space or file descriptors. A later attempt may succeed.
+    #[error("the group has stopped: {0}")]
+    Shortage(String),
 }
 
 impl RaftError {
+    /// Classifies an error that has kept a group from opening.
+    pub(crate) fn of_start<E: std::error::Error + 'static>(error: E) -> Self {
+        match crate::shortage::is_shortage(&error) {
+            true => RaftError::Shortage(error.to_string()),
+            false => RaftError::Fatal(error.to_string()),
+        }
+    }
+
     /// The error as it crosses the wire; what a caller does about it follows from the code.
     pub fn wire(&self) -> v1::Error {
         let code = match self {
@@ -55,7 +66,7 @@ impl RaftError {
             RaftError::Deadline(_) => ErrorCode::DeadlineExceeded,
             RaftError::Refused(_) => ErrorCode::Conflict,
             RaftError::Closed => ErrorCode::ShardNotFound,
-            RaftError::Fatal(_) => ErrorCode::Internal,
+            RaftError::Fatal(_) | RaftError::Shortage(_) => ErrorCode::Internal,
         };
         let mut error = wire_error(code, self.to_string());
         match self {

@@ -64,6 +64,12 @@ impl Group {
         if is_running { None } else { self.status().fatal }
     }
 
+    /// Returns true if the group has stopped for lack of disk space or file descriptors.
+    pub fn has_stopped_for_shortage(&self) -> bool {
+        let metrics = self.inner.metrics.borrow_watched();
+        metrics.running_state.as_ref().is_err_and(|fatal| crate::shortage::is_shortage(fatal))
+    }
+
     /// What a proposal would be told, if it follows another replica. Does not wake the group.
     pub fn redirect(&self) -> Option<RaftError> {
         let metrics = self.inner.metrics.borrow_watched();

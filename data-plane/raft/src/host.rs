@@ -238,7 +238,7 @@ impl Host {
 
     async fn start_group(&self, group: GroupId, machine: Arc<dyn Machine>) -> Result<Group, RaftError> {
         let options = &self.inner.options;
-        let fatal = |e: io::Error| RaftError::Fatal(e.to_string());
+        let fatal = RaftError::of_start::<io::Error>;
         let applying = self.inner.applying.clone();
         let shared = blocking(move || Shared::new(machine, applying)).await.map_err(fatal)?;
         cut_conflicting_tail(&options.log, group, shared.applied()).await.map_err(fatal)?;
@@ -272,7 +272,7 @@ impl Host {
                 machine(),
             )))
         };
-        let raft = match start().await.map_err(|e| RaftError::Fatal(e.to_string())) {
+        let raft = match start().await.map_err(|e| log.start_error(e)) {
             Ok(raft) => raft,
             Err(error) => {
                 if !forget_durable(&options.log, group, &shared).await.map_err(fatal)? {
@@ -280,7 +280,7 @@ impl Host {
                 }
                 tracing::warn!(%group, %error, "log is unreadable; continuing without the entries that \
                                                 are already applied");
-                start().await.map_err(|e| RaftError::Fatal(e.to_string()))?
+                start().await.map_err(|e| log.start_error(e))?
             }
         };
         log.note_started();
@@ -334,8 +334,7 @@ impl Host {
             (members.effective().voter_ids().eq([replica]), committed)
         };
         // Its answer also means that the status is there from here on.
-        let (alone, committed) =
-            raft.with_raft_state(voters).await.map_err(|e| RaftError::Fatal(e.to_string()))?;
+        let (alone, committed) = raft.with_raft_state(voters).await.map_err(RaftError::of_start)?;
         if !returning {
             return Ok(None);
         }
@@ -344,7 +343,7 @@ impl Host {
         }
         if alone && committed {
             // Nobody else can lead.
-            raft.trigger().elect(false).await.map_err(|e| RaftError::Fatal(e.to_string()))?;
+            raft.trigger().elect(false).await.map_err(RaftError::of_start)?;
             let mut memory = pulse.memory();
             memory.may_stand = true;
             memory.note_stood(Instant::now(), 0.0);

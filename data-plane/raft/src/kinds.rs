@@ -40,7 +40,8 @@ impl fmt::Display for Member {
 
 openraft::declare_raft_types!(
     /// Ids, votes and log ids carry (term, replica), totally ordered.
-    pub Kinds: D = Command, R = Bytes, NodeId = u64, Node = Member, AsyncRuntime = crate::runtime::Runtime
+    pub Kinds: D = Command, R = Bytes, NodeId = u64, Node = Member, AsyncRuntime = crate::runtime::Runtime,
+        ErrorSource = crate::shortage::StorageCause
 );
 
 pub(crate) type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;

@@ -57,6 +57,7 @@ mod pulse;
 mod recovery;
 mod room;
 mod runtime;
+mod shortage;
 mod state_machine;
 mod status;
 mod storage;

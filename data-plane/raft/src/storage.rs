@@ -10,7 +10,7 @@
 //! openraft's reads (the state machine, the network) reads those again, when there is memory for them.
 
 use crate::codec;
-use crate::error::log_io;
+use crate::error::{RaftError, log_io};
 use crate::kinds::{Command, Entry, Kinds, LogId, Vote, from_raft, to_raft};
 use crate::room::{self, is_full};
 use bytes::Bytes;
@@ -73,17 +73,34 @@ pub(crate) struct GroupLog {
     /// A hollow entry could not be read. From then on openraft reads those for followers whole, and so learns of it.
     has_failed: Arc<AtomicBool>,
     has_started: Arc<AtomicBool>,
+    /// A read has failed for lack of file descriptors.
+    has_met_shortage: Arc<AtomicBool>,
 }
 
 impl GroupLog {
     pub fn new(log: Log, queue: Queue, group: GroupId) -> Self {
-        Self { log, queue, group, has_failed: Arc::default(), has_started: Arc::default() }
+        Self {
+            log,
+            queue,
+            group,
+            has_failed: Arc::default(),
+            has_started: Arc::default(),
+            has_met_shortage: Arc::default(),
+        }
     }
 
     /// Until then the entries that openraft looks at one by one are verified. Rot that a start meets is purged, where the state
     /// holds the entry anyway; a leader that meets it stops.
     pub fn note_started(&self) {
         self.has_started.store(true, Ordering::Relaxed);
+    }
+
+    /// Classifies a failed start. While openraft searches the log for changes of leader, it keeps only the text of a failed read.
+    pub fn start_error(&self, error: impl std::error::Error + 'static) -> RaftError {
+        match self.has_met_shortage.load(Ordering::Relaxed) {
+            true => RaftError::Shortage(error.to_string()),
+            false => RaftError::of_start(error),
+        }
     }
 
     /// True when the log goes on behind this very entry; behind none: when it still has its first one.
@@ -175,7 +192,13 @@ impl GroupLog {
         let (log, group) = (self.log.clone(), self.group);
         let entries = match log.read_cached(group, start..end, bytes_max) {
             Some(entries) => entries,
-            None => blocking(move || log.read(group, start..end, bytes_max).map_err(log_io)).await?,
+            None => {
+                let read = blocking(move || log.read(group, start..end, bytes_max).map_err(log_io)).await;
+                if read.as_ref().is_err_and(|error| undb_vfs::is_shortage(error)) {
+                    self.has_met_shortage.store(true, Ordering::Relaxed);
+                }
+                read?
+            }
         };
         decode(entries)
     }

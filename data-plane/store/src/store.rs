@@ -11,8 +11,9 @@ use crate::kv::locks::LockQueue;
 use crate::kv::writer::{Writer, WriterParts};
 use crate::meters::Meters;
 use crate::parts::{Home, Intake, Lifecycle, Names, Shards};
-use crate::replica::machine::{Care, ShardMachine};
+use crate::replica::machine::{Care, ShardMachine, to_io};
 use crate::replica::{Open, Replica};
+use std::io;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 use undb_engine::Engine;
@@ -21,7 +22,7 @@ use undb_engine::tree::EngineKind;
 use undb_log::Log;
 use undb_proto::v1::ErrorCode;
 use undb_proto::{v1, wire_error};
-use undb_raft::{Barrier, Host};
+use undb_raft::{Barrier, Host, RaftError};
 use undb_runtime::Clock;
 use undb_types::{GroupId, KeyRange, ReplicaId, ShardId};
 
@@ -155,9 +156,9 @@ impl Store {
         }
         let replica = match self.open_parts(&descriptor).await {
             Ok(open) => Replica::open(descriptor, range, open),
-            Err(why) => {
+            Err(OpenError { why, is_shortage }) => {
                 tracing::error!(group = %descriptor.group(), why, "failed to open a replica");
-                let passes = self.intake.disk.is_full() || may_pass(&why);
+                let passes = self.intake.disk.is_full() || is_shortage;
                 let replica = Replica::faulty(descriptor, range, why);
                 replica.set_retry(passes);
                 replica
@@ -167,9 +168,9 @@ impl Store {
     }
 
     /// Tree, machine, group and the paths to them.
-    pub async fn open_parts(self: &Arc<Self>, descriptor: &Descriptor) -> Result<Open, String> {
+    pub async fn open_parts(self: &Arc<Self>, descriptor: &Descriptor) -> Result<Open, OpenError> {
         if let Some(why) = &descriptor.set_aside {
-            return Err(why.clone());
+            return Err(why.clone().into());
         }
         let id = descriptor.group();
         let kind = engine_kind(&descriptor.engine, &self.config)?;
@@ -189,16 +190,16 @@ impl Store {
         let asked = Box::new(move || notes.note(id.shard.0));
         let witness = Witness::new(self.shards.slices.clone(), &self.config.compare, asked);
         let machine = tokio::task::spawn_blocking(move || {
-            let tree = engine.open_tree(id, kind, threshold).map_err(|e| e.to_string())?;
+            let tree = engine.open_tree(id, kind, threshold).map_err(|e| to_io(e.into()))?;
             // IMPORTANT: before its group runs. Its own log does not have what it has inherited.
             if is_heir && tree.durable().is_none() {
-                tree.flush().map_err(|e| e.to_string())?;
+                tree.flush().map_err(|e| to_io(e.into()))?;
             }
-            let shard = Shard::open_with_history(tree, options, history).map_err(|e| e.to_string())?;
-            ShardMachine::open(shard, user_bytes, care, witness).map_err(|e| e.to_string())
+            let shard = Shard::open_with_history(tree, options, history).map_err(to_io)?;
+            ShardMachine::open(shard, user_bytes, care, witness)
         });
         let machine = Arc::new(machine.await.map_err(|e| e.to_string())??);
-        let group = self.host.open(id, machine.clone()).await.map_err(|e| e.to_string())?;
+        let group = self.host.open(id, machine.clone()).await?;
         let limits = &self.config.limits;
         let locks = LockQueue::new(machine.clone(), self.meters.clone(), self.lifecycle.closing.clone());
         let parts = WriterParts {
@@ -302,10 +303,29 @@ fn version_of(shard: &v1::Shard) -> u64 {
     shard.epoch.map_or(0, |epoch| epoch.version)
 }
 
-/// True for faults that end by themselves: no space, no descriptors.
-pub fn may_pass(why: &str) -> bool {
-    let texts = ["disk full", "no space left", "No space left", "quota exceeded", "Too many open files"];
-    texts.iter().any(|text| why.contains(text))
+/// Why a replica could not be opened.
+pub struct OpenError {
+    pub why: String,
+    /// True if disk space or file descriptors have run out, so that a later attempt may succeed.
+    pub is_shortage: bool,
+}
+
+impl From<String> for OpenError {
+    fn from(why: String) -> Self {
+        Self { why, is_shortage: false }
+    }
+}
+
+impl From<io::Error> for OpenError {
+    fn from(error: io::Error) -> Self {
+        Self { why: error.to_string(), is_shortage: undb_vfs::is_shortage(&error) }
+    }
+}
+
+impl From<RaftError> for OpenError {
+    fn from(error: RaftError) -> Self {
+        Self { why: error.to_string(), is_shortage: matches!(error, RaftError::Shortage(_)) }
+    }
 }
 
 /// The tree of the engine that users write as `name` (empty: the default), or why this store cannot have it.

@@ -170,6 +170,20 @@ pub fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
+/// True when an error, or one of its causes, says that disk space or file descriptors have run out. Neither is damage.
+pub fn is_shortage(error: &(dyn std::error::Error + 'static)) -> bool {
+    let shared = || error.downcast_ref::<Arc<io::Error>>().map(Arc::as_ref);
+    match error.downcast_ref::<io::Error>().or_else(shared) {
+        // The `source` of an `io::Error` skips the error that it wraps.
+        Some(error) => {
+            is_disk_full(error)
+                || is_out_of_descriptors(error)
+                || error.get_ref().is_some_and(|inner| is_shortage(inner))
+        }
+        None => error.source().is_some_and(is_shortage),
+    }
+}
+
 /// True when an error says that the disk does not give these bytes any more: a bad sector, a checksum of the file
 /// system, or the header of an encrypted file. What else lies on the disk may be as good as before.
 pub fn is_unreadable(error: &io::Error) -> bool {

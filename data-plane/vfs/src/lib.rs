@@ -50,7 +50,8 @@ pub use counters::{ClassCounters, Counters};
 pub use device::{DeviceAccess, DeviceFs, DeviceOptions};
 pub use encrypted::{DataKeys, EncryptedFs, KeyError, KeyId, MasterKeys, WrappedKeys, is_encrypted};
 pub use fs::{
-    Advice, DiskId, File, Fs, Locked, OpenHow, Space, is_disk_full, is_out_of_descriptors, is_unreadable,
+    Advice, DiskId, File, Fs, Locked, OpenHow, Space, is_disk_full, is_out_of_descriptors, is_shortage,
+    is_unreadable,
 };
 pub use many::{Located, Part, read_many};
 pub use mounted::MountedFs;

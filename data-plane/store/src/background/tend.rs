@@ -9,7 +9,7 @@ use crate::directory::ReplicaState;
 use crate::error::StoreError;
 use crate::replica::machine::panic_message;
 use crate::replica::{Open, Replica};
-use crate::store::{Store, log_is_empty, may_pass};
+use crate::store::{Store, log_is_empty};
 use foldhash::HashMap;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -131,7 +131,7 @@ impl Store {
             return Next { is_unfinished: replica.may_pass(), ..Next::default() };
         };
         if let Some(why) = &open.group.fatal() {
-            Box::pin(self.restart(replica, why)).await;
+            Box::pin(self.restart(replica, why, open.group.has_stopped_for_shortage())).await;
             return UNFINISHED;
         }
         // Clients learn of a new leader from control.
@@ -167,12 +167,12 @@ impl Store {
     }
 
     /// A group has stopped.
-    async fn restart(self: &Arc<Self>, replica: &Arc<Replica>, why: &str) {
+    async fn restart(self: &Arc<Self>, replica: &Arc<Replica>, why: &str, is_shortage: bool) {
         if let Some(poison) = self.poisoned() {
             return self.fail(StoreError::Poisoned(poison));
         }
         // A full disk is no damage: the replica comes back when there is room.
-        replica.set_retry(self.intake.disk.is_full() || may_pass(why));
+        replica.set_retry(self.intake.disk.is_full() || is_shortage);
         // As after a restart of the process, most that stops a group is over when it begins anew.
         if replica.may_reopen() && !self.lifecycle.is_stopping() {
             tracing::warn!(group = %replica.id, why, "group stopped; opening it again");
@@ -229,7 +229,7 @@ impl Store {
         let descriptor = replica.descriptor.lock().clone();
         self.host.close(replica.id).await.map_err(|e| e.to_string())?;
         let done = meanwhile.await;
-        replica.reopen(self.open_parts(&descriptor).await?);
+        replica.reopen(self.open_parts(&descriptor).await.map_err(|error| error.why)?);
         self.shards.notes.note(replica.id.shard.0);
         tracing::info!(group = %replica.id, "replica serves again");
         done.map_err(|e| e.to_string())

@@ -436,7 +436,7 @@ pub fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "no message".into())
 }
 
-fn to_io(error: ShardError) -> io::Error {
+pub(crate) fn to_io(error: ShardError) -> io::Error {
     match error {
         ShardError::Engine(EngineError::DiskFull { .. }) => io::Error::new(io::ErrorKind::StorageFull, error),
         other => io::Error::other(other),

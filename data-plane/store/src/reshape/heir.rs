@@ -163,9 +163,9 @@ impl Store {
         }
         match self.open_parts(&descriptor).await {
             Ok(open) => heir.reopen(open),
-            Err(why) => {
-                heir.set_retry(self.intake.disk.is_full() || crate::store::may_pass(&why));
-                self.quarantine(heir, &why);
+            Err(error) => {
+                heir.set_retry(self.intake.disk.is_full() || error.is_shortage);
+                self.quarantine(heir, &error.why);
             }
         }
         self.shards.notes.note(heir.id.shard.0);
