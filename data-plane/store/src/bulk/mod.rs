@@ -146,6 +146,9 @@ impl Store {
         if answer != entry::YES {
             return Err(busy("something else was written to the shard first", 200));
         }
+        // Whoever has loaded a table looks at its size next, and cluster control knows that only from heartbeats.
+        self.shards.notes.note(name.shard);
+        self.lifecycle.beat_now.notify_one();
         tracing::info!(group = %replica.id, keys = load.keys, bytes = load.bytes, "bulk load installed");
         Ok(())
     }
