@@ -134,14 +134,20 @@ fn next_step(code: ErrorCode) -> &'static str {
     }
 }
 
+/// Returns true if a message already names a flag, a command, or a disk that is not a store's. Servers put such advice only in
+/// the text. This decides whether a hint is added, and never an exit code.
+fn has_own_advice(code: ErrorCode, message: &str) -> bool {
+    (code == ErrorCode::DiskFull && message.contains("metadata"))
+        || message.contains("-file")
+        || message.contains("undb ")
+}
+
 impl From<undb_sdk::Error> for Failure {
     fn from(error: undb_sdk::Error) -> Self {
         let code = error.code();
         let message = error.to_string();
         let next = match &error {
-            // It names the disk itself, which is none of a store's.
-            _ if code == ErrorCode::DiskFull && message.contains("metadata") => "",
-            _ if message.contains("-file") || message.contains("undb ") => "",
+            _ if has_own_advice(code, &message) => "",
             undb_sdk::Error::Unreachable { .. } => {
                 "; check --endpoint. To start a local cluster, run `undb dev` and use the address that \
                  it prints as `api`"

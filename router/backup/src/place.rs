@@ -280,8 +280,7 @@ impl Place {
         };
         if !self.needs_checksums.load(Ordering::Relaxed) {
             match self.store.put_opts(path, file.clone(), mode.clone().into()).await {
-                // The library has no error kind for this status.
-                Err(error) if error.to_string().contains("400 Bad Request") => {}
+                Err(error) if is_bad_request(&error) => {}
                 uploaded => return uploaded.map(drop),
             }
         }
@@ -322,7 +321,7 @@ impl Place {
     fn failed(&self, error: &object_store::Error) -> Error {
         let mut said = error.to_string();
         // The HTTP client says only that a request has failed. Why, its last cause knows.
-        let mut cause: &dyn std::error::Error = error;
+        let mut cause: &(dyn std::error::Error + 'static) = error;
         while let Some(below) = cause.source() {
             cause = below;
         }
@@ -340,13 +339,21 @@ impl Place {
              GOOGLE_TIMEOUT or AZURE_TIMEOUT (default 10m)"
         } else if self.is_bucket() {
             "; check the bucket name and the settings that `undb backup --help` lists"
-        } else if said.contains("No space left") {
+        } else if cause
+            .downcast_ref::<std::io::Error>()
+            .is_some_and(|e| e.kind() == std::io::ErrorKind::StorageFull)
+        {
             "; free space with `undb backup prune` or `undb backup delete`"
         } else {
             ""
         };
         Error::Storage { place: self.name.clone(), why: format!("{said}{next}") }
     }
+}
+
+/// The library has no error kind for this status, and keeps the error that holds it private, so only the text identifies it.
+fn is_bad_request(error: &object_store::Error) -> bool {
+    error.to_string().contains("400 Bad Request")
 }
 
 async fn seal(path: &Path, body: Body, key: Option<DataKey>, key_id: &str) -> Result<Vec<u8>> {

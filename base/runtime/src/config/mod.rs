@@ -33,11 +33,16 @@ pub fn load<T: DeserializeOwned>(path: impl AsRef<Path>) -> Result<T, RuntimeErr
     }
 }
 
+/// Serde gives this error no kind, so only its text identifies it.
+fn is_unknown_field(error: &toml::de::Error) -> bool {
+    error.message().starts_with("unknown field")
+}
+
 /// Without what this build does not know. Each round takes one setting out, so it ends.
 fn parse_known<T: DeserializeOwned>(mut text: String, path: &Path) -> Result<T, RuntimeError> {
     loop {
         let Err(error) = toml::from_str::<T>(&text) else { break };
-        let unknown = error.span().filter(|_| error.message().starts_with("unknown field"));
+        let unknown = error.span().filter(|_| is_unknown_field(&error));
         let Some(unknown) = unknown.and_then(|span| setting_at(&text, span.start)) else { break };
         tracing::warn!(
             setting = text[unknown.clone()].lines().next(),
