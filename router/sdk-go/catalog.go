@@ -18,10 +18,8 @@ import (
 const (
 	// A repeated request recognizes the table that it has created by this annotation.
 	creationIDAnnotation = "undb.io/creation-id"
-	// A mark needs a token of at least 2, even if it sets no fence.
-	unusedRestoreFence = 2
-	createTimeout      = time.Minute
-	readyPoll          = 100 * time.Millisecond
+	createTimeout        = time.Minute
+	readyPoll            = 100 * time.Millisecond
 )
 
 // TableOptions are the settings of a new table. The zero value is a range table with one shard and three replicas.
@@ -32,6 +30,9 @@ type TableOptions struct {
 	Shards int
 	// SplitKeys are the keys at which the shards of a range table begin, in ascending order.
 	SplitKeys []string
+	// LiteralKeys stores every key under its own name, so that the SDKs, Redis, HTTP and the command line address the same
+	// records. A hash tag then does not keep keys in one shard. It needs cluster level 4, and cannot be changed later.
+	LiteralKeys bool
 	// Replicas is the number of replicas of each shard: 1, 3, 5 or 7.
 	Replicas int
 	// StoreCluster is the StoreCluster that stores the table.
@@ -71,6 +72,7 @@ type tableObject struct {
 	Spec struct {
 		StoreCluster string `json:"storeCluster,omitzero"`
 		TTLSeconds   int64  `json:"ttlSeconds,omitzero"`
+		LiteralKeys  bool   `json:"literalKeys,omitzero"`
 		Partitioning struct {
 			Type      string   `json:"type,omitzero"`
 			Shards    int      `json:"shards,omitzero"`
@@ -88,7 +90,7 @@ type tableObject struct {
 		} `json:"changes,omitzero"`
 	} `json:"spec"`
 	Status struct {
-		Ready                                     bool
+		Ready, LiteralKeys                        bool
 		Reason                                    string
 		TableID                                   uint64
 		Shards, Replication, ShardsWithOldOptions int
@@ -109,7 +111,7 @@ func (o *TableOptions) object(name, creationID string) (string, error) {
 		spec.Quota.Bytes = o.QuotaBytes
 	}
 	spec.Partitioning.Shards, spec.Partitioning.SplitKeys = o.Shards, o.SplitKeys
-	spec.Replication.Factor, spec.StoreCluster = o.Replicas, o.StoreCluster
+	spec.Replication.Factor, spec.StoreCluster, spec.LiteralKeys = o.Replicas, o.StoreCluster, o.LiteralKeys
 	spec.TTLSeconds, spec.Changes.RetentionSeconds = int64(o.TTL/time.Second), int64(o.Changes/time.Second)
 	text, err := json.Marshal(object)
 	return string(text), err
@@ -140,8 +142,7 @@ func (c *Client) CreateTable(ctx context.Context, name string, options TableOpti
 	}
 	found, err := c.findTable(ctx, name)
 	if errors.Is(err, ErrTableNotFound) {
-		// With this mark, an apply leaves an existing table unchanged. The object names no backup, so it gets no fence.
-		request := &pb.ApplyRequest{ObjectJson: object, Restore: &pb.RestoreMark{Fence: unusedRestoreFence}}
+		request := &pb.ApplyRequest{ObjectJson: object, CreateOnly: true}
 		if err = c.administer(ctx, "Apply", request, &pb.ApplyResponse{}); err == nil || codeOf(err) == pb.ErrorCode_ALREADY_EXISTS {
 			found, err = c.findTable(ctx, name)
 		}
@@ -150,7 +151,12 @@ func (c *Client) CreateTable(ctx context.Context, name string, options TableOpti
 	if err != nil {
 		return nil, err
 	}
-	if found.Metadata.Annotations[creationIDAnnotation] != creationID && !options.IfNotExists {
+	isCreated := found.Metadata.Annotations[creationIDAnnotation] == creationID
+	if isCreated && options.LiteralKeys && !found.Status.LiteralKeys {
+		return nil, newError(pb.ErrorCode_NOT_SUPPORTED,
+			"literal keys need cluster level 4, and this older control plane has created table %q without them; delete the table, and upgrade the cluster", name)
+	}
+	if !isCreated && !options.IfNotExists {
 		return nil, newError(pb.ErrorCode_ALREADY_EXISTS, "table %q exists, and was not changed; set IfNotExists, or change it with `undb apply`", name)
 	}
 	return c.openWhenReady(ctx, name)

@@ -17,7 +17,7 @@ const taggedMark = "\x02"
 // without Tagged are different records, which the result does not see.
 //
 // A tag can put a key anywhere. [Between], and a [Prefix] that lacks a whole tag, therefore read the keys of the whole table, and
-// return records in their stored order. In a table from before hash tags, Tagged changes nothing.
+// return records in their stored order. In a table with literal keys, Tagged changes nothing.
 func (t *Table) Tagged() *Table {
 	tagged := *t
 	tagged.wantsTags = true

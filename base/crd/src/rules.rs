@@ -155,6 +155,7 @@ pub(super) const RULES: &[Rule] = &[
     rule(TB, "spec.partitioning", "self.type != 'hash' || !has(self.splitKeys) || self.splitKeys.size() == 0", "splitKeys applies only to range partitioning; set shards, or type: range").field(".splitKeys"),
     rule(TB, "spec.partitioning", "self.type != 'range' || !has(self.shards)", "shards applies only to hash partitioning; set splitKeys, or type: hash").field(".shards"),
     rule(TB, "spec.partitioning.splitKeys", "self.isSorted()", "the keys are not in byte order; sort them"),
+    rule(TB, "spec.literalKeys", "self == oldSelf", "the naming of a Table's keys cannot be changed; create another Table and import into it"),
     rule(TB, "spec.quota", "!has(self.bytes) || quantity(string(self.bytes)).compareTo(quantity('1')) >= 0", "0 would reject every write; omit the field for no limit").field(".bytes"),
     rule(TB, "spec.quota", "!has(self.bytesPerSecond) || quantity(string(self.bytesPerSecond)).compareTo(quantity('1')) >= 0", "0 would reject every request; omit the field for no limit").field(".bytesPerSecond"),
     rule(TB, "spec.quota", "!has(self.softBytes) || !has(self.bytes) || quantity(string(self.softBytes)).compareTo(quantity(string(self.bytes))) <= 0", "softBytes must not exceed bytes, or the warning would come after writes are rejected").field(".softBytes"),

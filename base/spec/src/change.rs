@@ -149,6 +149,8 @@ fn table(diff: &mut Diff, old: &TableSpec, new: &TableSpec) {
         layout(new),
         "a table's partitioning is fixed; create another table and import into it",
     );
+    // A spec may omit the naming, so cluster control compares this field with the table itself.
+    diff.allow("spec.literalKeys", or_unset(old.literal_keys), or_unset(new.literal_keys));
     diff.allow("spec.ttlSeconds", old.ttl_seconds, new.ttl_seconds);
     let retention =
         |spec: &TableSpec| or_unset(spec.changes.as_ref().map(|changes| changes.retention_seconds));

@@ -42,7 +42,7 @@ pub struct TableLinkSpec {
     /// A change that is further ahead of this site's clock waits. Default: 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_clock_skew_seconds: Option<u32>,
-    /// Links the table even if it predates support for Redis hash tags at only some sites. Default: false.
+    /// Links the table even if it has literal keys at only some sites. Default: false.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ignore_hash_tags: bool,
     /// Kubernetes only. The ControlPlane to use. Default: the oldest in the namespace.

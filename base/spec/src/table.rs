@@ -38,6 +38,11 @@ pub struct TableSpec {
     /// How keys are distributed across shards. Immutable.
     #[serde(default)]
     pub partitioning: PartitioningSpec,
+    /// Stores every key under its own name, so that all clients address the same records. Otherwise Redis and HTTP
+    /// store a key with a `{hash tag}` under that tag. Immutable. Default: false for a new table; an existing table keeps
+    /// its naming.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub literal_keys: Option<bool>,
     /// TTL of records that set none of their own. 0 means that they never expire.
     #[serde(default)]
     pub ttl_seconds: u64,
@@ -75,6 +80,7 @@ impl Default for TableSpec {
             store_cluster: default_store_cluster(),
             replication: ReplicationSpec::default(),
             partitioning: PartitioningSpec::default(),
+            literal_keys: None,
             ttl_seconds: 0,
             quota: None,
             deletion_policy: DeletionPolicy::default(),

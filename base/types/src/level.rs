@@ -61,6 +61,8 @@ pub enum Feature {
     PagedStrings,
     /// Transactions across shards: their log commands, locks and commit records.
     Transactions,
+    /// New tables without hash tags. An older control process would create them with hash tags.
+    LiteralKeys,
 }
 
 impl Feature {
@@ -92,6 +94,7 @@ impl Feature {
             Self::LargeHashes => 4,
             Self::PagedStrings => 4,
             Self::Transactions => 4,
+            Self::LiteralKeys => 4,
         }
     }
 

@@ -112,7 +112,7 @@ async fn apply_table(address: impl ToString + Copy, name: &str) {
         "apiVersion": "undb.io/v1alpha1", "kind": "Table", "metadata": {"name": name}, "spec": {},
     });
     eventually("the table applied", || async {
-        let request = v1::ApplyRequest { object_json: object.to_string(), dry_run: false, restore: None };
+        let request = v1::ApplyRequest { object_json: object.to_string(), ..Default::default() };
         let answer = AdminClient::new(channel(address)).apply(request).await.map_err(|e| e.to_string())?;
         answer.into_inner().error.map_or(Ok(()), |e| Err(e.message))
     })

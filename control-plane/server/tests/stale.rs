@@ -28,7 +28,7 @@ async fn create(running: &Running, name: &str, shards: usize) {
         "spec": {"partitioning": {"type": "hash", "shards": shards}},
     });
     eventually("a table", || async {
-        let request = v1::ApplyRequest { object_json: table.to_string(), dry_run: false, restore: None };
+        let request = v1::ApplyRequest { object_json: table.to_string(), ..Default::default() };
         let answer = admin(running).apply(request).await.map_err(|e| e.to_string())?.into_inner();
         answer.error.map_or(Ok(()), |error| Err(error.message))
     })

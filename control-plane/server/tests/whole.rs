@@ -39,7 +39,7 @@ async fn get(client: &mut AdminClient<Channel>, kind: &str, name: &str) -> Resul
 }
 
 async fn apply(client: &mut AdminClient<Channel>, object: Value) -> Result<v1::ApplyResponse, v1::Error> {
-    let request = v1::ApplyRequest { object_json: object.to_string(), dry_run: false, restore: None };
+    let request = v1::ApplyRequest { object_json: object.to_string(), ..Default::default() };
     let answer = client.apply(request).await.expect("an answer").into_inner();
     match answer.error {
         Some(error) => Err(error),

@@ -135,7 +135,7 @@ pub struct TableDone {
     /// Of all its parts.
     #[prost(message, required, tag = "3")]
     pub size: Size,
-    /// How proxies had laid out the keys of Redis; no spec says that.
+    /// False if the table had literal keys. Its spec may not say so.
     #[prost(bool, tag = "4")]
     pub hash_tags: bool,
     /// A restore to a later time needs the changes from this time on. It is 0 if the table did not record its changes.

@@ -9,6 +9,7 @@ use undb_proto::v1::{self, tickets_client::TicketsClient};
 use undb_runtime::{Clock, Credentials, rpc};
 
 use crate::error::has_no_answer;
+use crate::route::{ExpectedPort, PortCheck};
 use crate::{Error, Options, Result};
 
 /// The admin calls. Each tries all endpoints until its time is over; all are idempotent.
@@ -51,12 +52,12 @@ impl Admin {
 
     /// Creates or changes one object, given as JSON {apiVersion, kind, metadata, spec}.
     pub async fn apply(&self, object_json: impl Into<String>, dry_run: bool) -> Result<ApplyOutcome> {
-        let object_json = object_json.into();
-        let response = call!(
-            self,
-            apply,
-            v1::ApplyRequest { object_json: object_json.clone(), dry_run, restore: None }
-        )?;
+        self.send_apply(v1::ApplyRequest { object_json: object_json.into(), dry_run, ..Default::default() })
+            .await
+    }
+
+    pub(crate) async fn send_apply(&self, request: v1::ApplyRequest) -> Result<ApplyOutcome> {
+        let response = call!(self, apply, request.clone())?;
         Ok(ApplyOutcome { result: response.result, warnings: response.warnings })
     }
 
@@ -68,8 +69,8 @@ impl Admin {
         mark: v1::RestoreMark,
         dry_run: bool,
     ) -> Result<()> {
-        let request = v1::ApplyRequest { object_json, dry_run, restore: Some(mark) };
-        call!(self, apply, request.clone()).map(drop)
+        let request = v1::ApplyRequest { object_json, dry_run, restore: Some(mark), create_only: false };
+        self.send_apply(request).await.map(drop)
     }
 
     /// Objects of a kind (tables, stores, shards, storeclusters) as JSON. An empty name: all; `table`
@@ -321,6 +322,7 @@ impl Admin {
         let deadline = Instant::now() + self.timeout;
         let mut last = None;
         let mut attempt: usize = 0;
+        let mut port_check = PortCheck::new(ExpectedPort::Access);
         loop {
             let endpoint = &self.endpoints[attempt % self.endpoints.len()];
             let channel = rpc::auth_channel(endpoint, self.credentials.clone())
@@ -340,10 +342,8 @@ impl Admin {
                 return Err(error);
             }
             attempt += 1;
-            if unreachable && attempt == self.endpoints.len() {
-                crate::route::ExpectedPort::Access
-                    .check(&self.endpoints, &self.credentials, deadline)
-                    .await?;
+            if unreachable && attempt.is_multiple_of(self.endpoints.len()) {
+                port_check.run(&self.endpoints, &self.credentials, deadline).await?;
             }
             // Nobody listening anywhere is told soon; a cluster in an election is waited for.
             if unreachable && attempt >= self.endpoints.len() * UNREACHABLE_ROUNDS_MAX {

@@ -2,13 +2,13 @@
 //!
 //! Each call consists of steps that are safe to repeat. [`Admin`] runs them, either in this process or in the proxy behind a gateway.
 
-use crate::{Admin, Client, Error, ErrorCode, Kind, RestoreMark, Result, Table};
+use crate::{Admin, Client, Error, ErrorCode, Kind, Result, Table};
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use undb_gateway::v1 as gw;
-use undb_types::RESTORE_INSPECTION;
+use undb_proto::v1;
 
 /// The annotation by which a repeated request recognizes the table that it has created.
 const CREATION_ID: &str = "undb.io/creation-id";
@@ -50,6 +50,13 @@ impl TableOptions {
         self
     }
 
+    /// Stores every key under its own name, so that the SDKs, Redis, HTTP and the command line address the same records.
+    /// A hash tag then does not keep keys in one shard. This needs cluster level 4, and cannot be changed later.
+    pub fn literal_keys(mut self) -> Self {
+        self.settings.literal_keys = true;
+        self
+    }
+
     /// Sets the number of replicas of each shard: 1, 3, 5 or 7.
     pub fn replicas(mut self, replicas: u32) -> Self {
         self.settings.replicas = Some(replicas);
@@ -88,15 +95,20 @@ impl TableOptions {
         Self { wait: Some(wait), ..self }
     }
 
-    fn to_settings(&self) -> Result<gw::TableSettings> {
+    fn to_request(&self, table: &str) -> Result<gw::CreateTableRequest> {
         let seconds = |time: Duration| match time.subsec_nanos() {
             0 => Ok(time.as_secs()),
             _ => Err(Error::invalid(format!("the times of a table must be whole seconds, not {time:?}"))),
         };
-        Ok(gw::TableSettings {
+        let settings = gw::TableSettings {
             ttl_seconds: seconds(self.ttl)?,
             change_retention_seconds: self.change_retention.map(seconds).transpose()?,
             ..self.settings.clone()
+        };
+        Ok(gw::CreateTableRequest {
+            table: table.into(),
+            settings: Some(settings),
+            creation_id: creation_id(),
         })
     }
 }
@@ -129,18 +141,15 @@ impl Client {
     /// table remains.
     pub fn create_table<'a>(&'a self, name: &'a str, options: TableOptions) -> BoxFuture<'a, Result<Table>> {
         Box::pin(async move {
-            let request = gw::CreateTableRequest {
-                table: name.into(),
-                settings: Some(options.to_settings()?),
-                creation_id: format!("{:032x}", rand::random::<u128>()),
-            };
+            let (request, timeout) = (options.to_request(name)?, self.core.options.timeouts.admin);
             let is_created = match self.find_table(name).await {
                 Ok(_) => false,
                 Err(Error::TableNotFound { .. }) => match &self.core.gateway {
-                    Some(gateway) => gateway.create_table(&request, self.core.options.timeouts.admin).await,
-                    None => self.admin().create_table(&request).await,
-                }
-                .map_err(unknown_outcome)?,
+                    Some(gateway) => {
+                        gateway.create_table(&request, timeout).await.map_err(unknown_outcome)?
+                    }
+                    None => self.admin().create_table(&request).await?,
+                },
                 Err(error) => return Err(error),
             };
             if !is_created && !options.if_not_exists {
@@ -172,10 +181,12 @@ impl Client {
         let request =
             gw::DeleteTableRequest { table: name.into(), table_id: self.find_table(name).await?.id, now };
         match &self.core.gateway {
-            Some(gateway) => gateway.delete_table(&request, self.core.options.timeouts.admin).await,
-            None => self.admin().delete_table(&request).await,
+            Some(gateway) => gateway
+                .delete_table(&request, self.core.options.timeouts.admin)
+                .await
+                .map_err(unknown_outcome)?,
+            None => self.admin().delete_table(&request).await?,
         }
-        .map_err(unknown_outcome)?;
         self.core.close_table(name);
         Ok(())
     }
@@ -230,6 +241,10 @@ fn require_name(name: &str) -> Result<()> {
     if name.is_empty() { Err(Error::invalid("the table name must not be empty")) } else { Ok(()) }
 }
 
+fn creation_id() -> String {
+    format!("{:032x}", rand::random::<u128>())
+}
+
 /// An administrative call that has run out of time or lost its connection may still have taken effect.
 fn unknown_outcome(error: Error) -> Error {
     if error.kind() == Kind::Retry { Error::Ambiguous { reason: error.to_string() } } else { error }
@@ -246,6 +261,9 @@ fn spec(settings: &gw::TableSettings) -> Value {
     }
     if !settings.split_keys.is_empty() {
         spec["partitioning"]["splitKeys"] = json!(settings.split_keys);
+    }
+    if settings.literal_keys {
+        spec["literalKeys"] = true.into();
     }
     if let Some(factor) = settings.replicas {
         spec["replication"]["factor"] = factor.into();
@@ -277,7 +295,7 @@ fn describe(object: &Value) -> gw::TableInfo {
 }
 
 /// The calls of the gateway on tables, as its `.proto` file describes them.
-#[doc(hidden)] // For proxies.
+#[doc(hidden)] // For proxies and the command line.
 impl Admin {
     pub async fn list_tables(&self, name: &str) -> Result<Vec<gw::TableInfo>> {
         let mut tables: Vec<_> = self.table_objects(name).await?.iter().map(describe).collect();
@@ -287,30 +305,62 @@ impl Admin {
 
     /// Returns true if a request with this creation id has created the table.
     pub async fn create_table(&self, request: &gw::CreateTableRequest) -> Result<bool> {
-        let gw::CreateTableRequest { table, settings, creation_id } = request;
+        Ok(self.create_if_absent(request, false).await?.is_some())
+    }
+
+    /// Creates a table without waiting for it. Returns the control plane's warnings, or `None` if the table exists.
+    pub fn create_table_with<'a>(
+        &'a self,
+        name: &'a str,
+        options: &'a TableOptions,
+        dry_run: bool,
+    ) -> BoxFuture<'a, Result<Option<Vec<String>>>> {
+        Box::pin(async move { self.create_if_absent(&options.to_request(name)?, dry_run).await })
+    }
+
+    async fn create_if_absent(
+        &self,
+        request: &gw::CreateTableRequest,
+        dry_run: bool,
+    ) -> Result<Option<Vec<String>>> {
+        let (table, settings) = (&request.table, request.settings.clone().unwrap_or_default());
         require_name(table)?;
-        crate::op::check_max("bytes of a creation id", creation_id.len(), CREATION_ID_BYTES_MAX)?;
-        let id = if creation_id.is_empty() {
-            format!("{:032x}", rand::random::<u128>())
-        } else {
-            creation_id.clone()
-        };
-        let mut found = self.table_objects(table).await?;
+        crate::op::check_max("bytes of a creation id", request.creation_id.len(), CREATION_ID_BYTES_MAX)?;
+        let id = if request.creation_id.is_empty() { creation_id() } else { request.creation_id.clone() };
+        // A control plane from before cluster level 4 ignores `create_only`, so there only this lookup protects the table.
+        let (mut found, mut warnings) = (self.table_objects(table).await?, Vec::new());
         if found.is_empty() {
             let object = json!({
                 "apiVersion": "undb.io/v1alpha1", "kind": "Table",
                 "metadata": {"name": table, "annotations": {CREATION_ID: id}},
-                "spec": spec(&settings.clone().unwrap_or_default()),
+                "spec": spec(&settings),
             });
-            // With this mark, an apply leaves an existing table unchanged. The object names no backup, so it gets no fence.
-            // A control plane from before cluster level 4 ignores the mark, so there only the lookup protects the table.
-            let only_creates = RestoreMark { fence: RESTORE_INSPECTION + 1, ..RestoreMark::default() };
-            match self.mark_restore(object.to_string(), only_creates, false).await {
-                Err(error) if error.code() != ErrorCode::AlreadyExists => return Err(unknown_outcome(error)),
-                _ => found = self.table_objects(table).await.map_err(unknown_outcome)?,
+            let apply = v1::ApplyRequest {
+                object_json: object.to_string(),
+                dry_run,
+                restore: None,
+                create_only: true,
+            };
+            let applied = self.send_apply(apply).await;
+            if dry_run {
+                return applied.map(|outcome| (outcome.result == "created").then_some(outcome.warnings));
             }
+            match applied {
+                Ok(outcome) => warnings = outcome.warnings,
+                Err(error) if error.code() == ErrorCode::AlreadyExists => {}
+                Err(error) => return Err(unknown_outcome(error)),
+            }
+            found = self.table_objects(table).await.map_err(unknown_outcome)?;
         }
-        Ok(found.iter().any(|object| object["metadata"]["annotations"][CREATION_ID] == id))
+        let own = found.iter().find(|object| object["metadata"]["annotations"][CREATION_ID] == id);
+        if settings.literal_keys && own.is_some_and(|object| object["status"]["literalKeys"] != true) {
+            let message = format!(
+                "literal keys need cluster level 4, and this older control plane has created table {table:?} without them; \
+                 delete the table, and upgrade the cluster"
+            );
+            return Err(Error::Rejected { code: ErrorCode::NotSupported, message });
+        }
+        Ok(own.map(|_| warnings))
     }
 
     pub async fn delete_table(&self, request: &gw::DeleteTableRequest) -> Result<()> {

@@ -119,7 +119,7 @@ impl Table {
     /// bulk loads and exports still use the stored keys.
     ///
     /// A tag can put a key anywhere. [`Span::Between`], and a prefix that lacks a whole tag, therefore read the keys of the whole
-    /// table, and return records in their stored order. In a table from before hash tags, this changes nothing.
+    /// table, and return records in their stored order. In a table with literal keys, this changes nothing.
     pub fn tagged(&self) -> Self {
         Self { uses_tags: self.hash_tags(), ..self.clone() }
     }

@@ -95,7 +95,8 @@ impl Table {
         self.route.current().partitioning
     }
 
-    /// True when proxies keep keys of one hash tag under one hash key: those of a table never change that.
+    /// Returns true if Redis and HTTP store a key with a hash tag under that tag, and false if the table has
+    /// [literal keys](crate::TableOptions::literal_keys). This never changes for a table.
     pub fn hash_tags(&self) -> bool {
         self.route.current().hash_tags
     }

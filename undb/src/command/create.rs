@@ -5,13 +5,15 @@ use super::kv::io::duration;
 use crate::connect::Connect;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
-use serde_json::{Value, json};
 use std::time::Duration;
+use undb_sdk::TableOptions;
+use undb_spec::ByteSize;
 
 const EXAMPLES: &str = "\
 Examples:
   undb create table orders                        keys in order, three replicas
   undb create table social --shards 8             a hash table, as a graph needs
+  undb create table shop --literal-keys           for both Redis clients and the SDKs
   undb create table sessions --ttl 30m --quota 10Gi
   undb create table config --changes 1d --if-not-exists        for `undb kv watch`
 
@@ -39,21 +41,24 @@ pub struct Args {
     /// Keys at which the shards of a range table begin, in ascending order
     #[arg(long, value_name = "KEY,...", value_delimiter = ',', conflicts_with = "shards")]
     split_keys: Vec<String>,
+    /// Store every key under its own name, even with a {hash tag}, so that all clients address the same records
+    #[arg(long)]
+    literal_keys: bool,
     /// Replicas of each shard: 1, 3, 5 or 7 [default: 3]
     #[arg(long, value_name = "N")]
     replicas: Option<u32>,
     /// StoreCluster that stores the table [default: default]
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     store_cluster: Option<String>,
     /// Time to live of records that set none, such as 30s, 10m, 2h or 7d
     #[arg(long, value_name = "TIME", value_parser = whole_seconds)]
-    ttl: Option<u64>,
+    ttl: Option<Duration>,
     /// Size at which writes are rejected, such as 500Mi or 10Gi
     #[arg(long, value_name = "SIZE")]
-    quota: Option<String>,
+    quota: Option<ByteSize>,
     /// Record the table's changes, and keep them for this long, at least 1h
     #[arg(long, value_name = "TIME", value_parser = whole_seconds)]
-    changes: Option<u64>,
+    changes: Option<Duration>,
     /// Succeed if the table exists, whatever its settings are
     #[arg(long)]
     if_not_exists: bool,
@@ -70,10 +75,10 @@ pub struct Args {
     connect: Connect,
 }
 
-fn whole_seconds(text: &str) -> Result<u64, String> {
+fn whole_seconds(text: &str) -> Result<Duration, String> {
     let time = duration(text)?;
     (time.subsec_nanos() == 0)
-        .then_some(time.as_secs())
+        .then_some(time)
         .ok_or_else(|| "the time must be a whole number of seconds".into())
 }
 
@@ -83,28 +88,20 @@ pub async fn run(Command::Table(args): Command) -> Outcome {
     if name.is_empty() {
         return Err(Failure::usage("the name of the table is empty"));
     }
-    let found = match admin.get("tables", name, "").await {
-        Err(error) if error.code() == undb_sdk::ErrorCode::TableNotFound => Vec::new(),
-        found => found?,
-    };
-    if found.is_empty() {
-        let object = json!({"apiVersion": undb_spec::API_VERSION, "kind": "Table", "metadata": {"name": name}, "spec": spec(&args)});
-        let done = admin.apply(object.to_string(), args.dry_run).await?;
-        done.warnings
-            .iter()
-            .for_each(|warning| output::note(format_args!("warning: table/{name}: {warning}")));
-        output::line(format!(
-            "table/{name} {}{}",
-            done.result,
-            if args.dry_run { " (dry run)" } else { "" }
-        ))?;
-    } else if args.if_not_exists {
-        output::line(format!("table/{name} exists"))?;
-    } else {
-        let message = format!(
-            "table {name} exists, and was not changed; add --if-not-exists, or change it with `undb apply`"
-        );
-        return Err(Failure::new(Exit::Condition, message));
+    match admin.create_table_with(name, &args.options()?, args.dry_run).await? {
+        Some(warnings) => {
+            warnings
+                .iter()
+                .for_each(|warning| output::note(format_args!("warning: table/{name}: {warning}")));
+            output::line(format!("table/{name} created{}", if args.dry_run { " (dry run)" } else { "" }))?;
+        }
+        None if args.if_not_exists => output::line(format!("table/{name} exists"))?,
+        None => {
+            let message = format!(
+                "table {name} exists, and was not changed; add --if-not-exists, or change it with `undb apply`"
+            );
+            return Err(Failure::new(Exit::Condition, message));
+        }
     }
     if args.dry_run || args.no_wait {
         return Ok(Exit::Ok);
@@ -112,52 +109,32 @@ pub async fn run(Command::Table(args): Command) -> Outcome {
     wait_until_usable(&args.connect, std::slice::from_ref(name), Duration::from_secs(args.wait)).await
 }
 
-/// Returns only the fields that were given, so that the cluster supplies the defaults and validates the rest.
-fn spec(args: &Args) -> Value {
-    let mut spec = json!({});
-    let mut set = |path: &[&str], value: Option<Value>| {
-        if let Some(value) = value {
-            *path.iter().fold(&mut spec, |object, name| &mut object[*name]) = value;
+impl Args {
+    fn options(&self) -> Outcome<TableOptions> {
+        let mut options = TableOptions::new().split_keys(&self.split_keys).ttl(self.ttl.unwrap_or_default());
+        match (self.partitioning.as_deref(), self.shards) {
+            (Some("range"), Some(_)) => {
+                return Err(Failure::usage("--shards applies only to a hash table; use --split-keys"));
+            }
+            (_, Some(shards)) => options = options.shards(shards),
+            (Some("hash"), None) => options = options.hashed(),
+            (_, None) => {}
         }
-    };
-    set(
-        &["partitioning", "type"],
-        args.partitioning.as_deref().or(args.shards.map(|_| "hash")).map(Value::from),
-    );
-    set(&["partitioning", "shards"], args.shards.map(Value::from));
-    set(&["partitioning", "splitKeys"], (!args.split_keys.is_empty()).then(|| json!(args.split_keys)));
-    set(&["replication", "factor"], args.replicas.map(Value::from));
-    set(&["storeCluster"], args.store_cluster.as_deref().map(Value::from));
-    set(&["ttlSeconds"], args.ttl.map(Value::from));
-    set(&["quota", "bytes"], args.quota.as_deref().map(Value::from));
-    set(&["changes", "retentionSeconds"], args.changes.map(Value::from));
-    spec
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use clap::Parser;
-
-    #[derive(Parser)]
-    struct Typed {
-        #[command(flatten)]
-        args: Args,
-    }
-
-    #[test]
-    fn flags_become_the_fields_of_a_table() {
-        let parse = |line: &str| Typed::try_parse_from(line.split(' ')).map(|typed| spec(&typed.args));
-        assert_eq!(parse("table t").expect("valid"), json!({}));
-        let all =
-            parse("table t --shards 4 --replicas 1 --store-cluster ssd --ttl 2m --quota 1Ki --changes 1h");
-        let all: undb_spec::TableSpec = serde_json::from_value(all.expect("valid")).expect("a spec");
-        assert_eq!(
-            (all.partitioning.shards, all.replication.factor, &all.store_cluster[..]),
-            (Some(4), 1, "ssd")
-        );
-        assert_eq!((all.ttl_seconds, all.change_retention_ms()), (120, 3_600_000));
-        assert_eq!(all.quota.and_then(|quota| quota.bytes).map(|size| size.bytes()), Some(1024));
-        assert!(parse("table t --ttl 500ms").is_err());
+        if self.literal_keys {
+            options = options.literal_keys();
+        }
+        if let Some(replicas) = self.replicas {
+            options = options.replicas(replicas);
+        }
+        if let Some(name) = &self.store_cluster {
+            options = options.store_cluster(name);
+        }
+        if let Some(quota) = self.quota {
+            options = options.quota_bytes(quota.bytes());
+        }
+        if let Some(retention) = self.changes {
+            options = options.changes(retention);
+        }
+        Ok(options)
     }
 }

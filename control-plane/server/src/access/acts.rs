@@ -451,7 +451,7 @@ mod tests {
         let metadata = serde_json::json!({"name": "t", "annotations": {(undb_spec::RESTORING): "b1"}});
         let object = serde_json::json!({"kind": "Table", "metadata": metadata});
         let object_json = format!("{object}{}", " ".repeat(OBJECT_BYTES_MAX));
-        let act = v1::ApplyRequest { object_json, dry_run: false, restore: None }.act();
+        let act = v1::ApplyRequest { object_json, ..Default::default() }.act();
         assert_eq!(act.as_deref(), Some("apply table t, to restore backup b1"));
     }
 
@@ -460,7 +460,7 @@ mod tests {
         let twice = r#"{"undb.io/restoring": "b1", "undb.io/restoring": ""}"#;
         let object_json =
             format!(r#"{{"kind": "Table", "metadata": {{"name": "t", "annotations": {twice}}}}}"#);
-        let act = v1::ApplyRequest { object_json, dry_run: false, restore: None }.act();
+        let act = v1::ApplyRequest { object_json, ..Default::default() }.act();
         assert_eq!(act.as_deref(), Some("apply table t, to end its restore"));
     }
 

@@ -3,7 +3,7 @@
 use super::kind::Kind;
 use super::migrations::ATTEMPTS_MAX;
 use super::shared::Control;
-use super::table_spec::parse_stored;
+use super::table_spec::{check_key_naming, parse_stored, require_features};
 use super::usage::system;
 use super::{describe, explain, gate, health, restoring};
 use tonic::{Request, Response, Status};
@@ -46,6 +46,8 @@ impl Control {
         let (mut warnings, dry_run) = (parsed.warnings, request.dry_run);
         if let Object::Table(object) = &parsed.object {
             self.warn_of_table(object, &mut warnings);
+        } else if request.create_only {
+            return Err(wire_error(ErrorCode::InvalidArgument, "create_only applies only to a Table"));
         }
         if let Object::RouterGroup(object) = &parsed.object {
             self.warn_of_router_group(object, &mut warnings);
@@ -60,6 +62,9 @@ impl Control {
                 Object::RouterGroup(object) => self.apply_router_group(epoch, object, dry_run).await,
                 Object::Table(object) => match &request.restore {
                     Some(step) => self.apply_restore_mark(epoch, object, step, dry_run).await,
+                    None if request.create_only => {
+                        self.apply_table_if_absent(epoch, object, dry_run).await.map(Applied::word)
+                    }
                     None => self.apply_table(epoch, object, dry_run).await.map(Applied::word),
                 },
                 Object::Tenant(object) => break self.apply_tenant(object, dry_run).await?,
@@ -136,26 +141,11 @@ impl Control {
         dry_run: bool,
     ) -> Result<Applied, v1::Error> {
         let state = self.0.meta.state();
-        // An older control process could not read the table's spec any more.
-        if object.spec.quota.as_ref().is_some_and(|q| q.soft_bytes.is_some() || q.bytes_per_second.is_some())
-        {
-            state.require(undb_meta::Feature::Motion, "spec.quota.softBytes or bytesPerSecond")?;
-        }
-        if object.spec.changes.is_some() {
-            state.require(undb_meta::Feature::Changes, "spec.changes")?;
-        }
-        if object.spec.split_policy.is_some() {
-            state.require(undb_meta::Feature::SplitHolds, "spec.splitPolicy")?;
-        }
         let Some(known) = state.live_table(object.name()) else {
-            let object = &self.place_if_system(object)?;
-            // Also for a dry run: it must be refused for the same reasons as the real call.
-            self.first_record(object)?;
-            if !dry_run {
-                self.create_table(epoch, object).await?;
-            }
-            return Ok(Applied::Created);
+            return self.apply_new_table(epoch, object, 0, dry_run).await;
         };
+        require_features(&state, object)?;
+        check_key_naming(known, object)?;
         system::check_marker(known, object)?;
         let object = &restoring::carried_over(known, object, self.now().wall_ms);
         let fence = restoring::kept_fence(known, object);
@@ -181,6 +171,34 @@ impl Control {
         }
         self.alter(epoch, self.altered_record(known, object)?, dry_run).await?;
         Ok(applied)
+    }
+
+    async fn apply_table_if_absent(
+        &self,
+        epoch: u64,
+        object: &Table,
+        dry_run: bool,
+    ) -> Result<Applied, v1::Error> {
+        let exists = self.0.meta.state().live_table(object.name()).is_some();
+        if exists { Ok(Applied::Unchanged) } else { self.apply_new_table(epoch, object, 0, dry_run).await }
+    }
+
+    /// Creates a table, and never changes one that has appeared meanwhile. A `fence` other than 0 reserves the table for a restore.
+    pub(super) async fn apply_new_table(
+        &self,
+        epoch: u64,
+        object: &Table,
+        fence: u64,
+        dry_run: bool,
+    ) -> Result<Applied, v1::Error> {
+        require_features(&self.0.meta.state(), object)?;
+        let object = &self.place_if_system(object)?;
+        // Also for a dry run: it must be refused for the same reasons as the real call.
+        self.first_record(object)?;
+        if !dry_run {
+            self.create_fenced_table(epoch, object, fence).await?;
+        }
+        Ok(Applied::Created)
     }
 
     /// `record` has the revision of the one that it was made from.

@@ -151,6 +151,9 @@ fn table(view: &View<'_>, record: &v1::TableRecord) -> Value {
     if let fence @ 1.. = undb_meta::restore_fence(record) {
         status["restoreFence"] = fence.to_string().into();
     }
+    if !record.hash_tags {
+        status["literalKeys"] = true.into();
+    }
     if behind > 0 {
         status["shardsWithOldOptions"] = behind.into();
     }

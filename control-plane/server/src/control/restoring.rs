@@ -36,10 +36,7 @@ impl Control {
         let fence = if backup.is_some() && state.allows(Feature::RestoreFence) { step.fence } else { 0 };
         let known = match (state.live_table(name), step.table_id) {
             (None, 0) => {
-                self.apply_table(epoch, object, true).await?;
-                if !dry_run {
-                    self.create_fenced_table(epoch, &self.place_if_system(object)?, fence).await?;
-                }
+                self.apply_new_table(epoch, object, fence, dry_run).await?;
                 return Ok("created");
             }
             (Some(_), 0) => return Ok("unchanged"),

@@ -63,8 +63,7 @@ impl Control {
             min_available: spec.replication.min_available(),
             partitioning,
             store_cluster: spec.store_cluster.clone(),
-            // Only for new tables: in older ones proxies have put keys with tags under other hash keys.
-            hash_tags: true,
+            hash_tags: spec.literal_keys != Some(true),
             split_policy: split_policy(table).into(),
             options: Some(v1::TableOptions {
                 name: table.name().into(),
@@ -128,6 +127,39 @@ impl Control {
             || wanted.options != known.options
             || may_move && wanted.replication != known.replication
     }
+}
+
+/// Refuses fields that an older control process could not read, or would ignore.
+pub(super) fn require_features(state: &State, table: &Table) -> Result<(), v1::Error> {
+    let spec = &table.spec;
+    if spec.quota.as_ref().is_some_and(|q| q.soft_bytes.is_some() || q.bytes_per_second.is_some()) {
+        state.require(Feature::Motion, "spec.quota.softBytes or bytesPerSecond")?;
+    }
+    if spec.changes.is_some() {
+        state.require(Feature::Changes, "spec.changes")?;
+    }
+    if spec.split_policy.is_some() {
+        state.require(Feature::SplitHolds, "spec.splitPolicy")?;
+    }
+    if spec.literal_keys.is_some() {
+        state.require(Feature::LiteralKeys, "spec.literalKeys")?;
+    }
+    Ok(())
+}
+
+/// Refuses a spec that contradicts the naming of an existing table. The record decides, because the stored spec lacks the field
+/// if the first release created the table, or if the metadata was rebuilt from the stores.
+pub(super) fn check_key_naming(known: &v1::TableRecord, table: &Table) -> Result<(), v1::Error> {
+    let is_literal = !known.hash_tags;
+    if table.spec.literal_keys.is_none_or(|wanted| wanted == is_literal) {
+        return Ok(());
+    }
+    let message = format!(
+        "spec.literalKeys: cannot be changed from {is_literal} to {}; the naming of a table's keys is fixed, so omit the \
+         field, or create another table and import into it",
+        !is_literal
+    );
+    Err(wire_error(ErrorCode::InvalidArgument, message))
 }
 
 /// The record with all of a Table but its StoreCluster.

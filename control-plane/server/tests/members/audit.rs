@@ -31,11 +31,8 @@ async fn the_first_act_is_written_down_and_no_header_keeps_one_out() {
         ..Default::default()
     };
     eventually("the table applied", || async {
-        let mut request = tonic::Request::new(v1::ApplyRequest {
-            object_json: object.to_string(),
-            dry_run: false,
-            restore: None,
-        });
+        let mut request =
+            tonic::Request::new(v1::ApplyRequest { object_json: object.to_string(), ..Default::default() });
         request.metadata_mut().insert("undb-passed-on", MetadataValue::from_static("yes"));
         request
             .metadata_mut()

@@ -225,7 +225,7 @@ impl Restoring<'_> {
                 done.name
             )));
         };
-        let mut object = target::adapted(stored, self.wanted);
+        let mut object = target::adapted(stored, done, self.wanted);
         let (changes, consistency) = match self.wanted.time_ms {
             Some(time_ms) => {
                 let (changes, consistency) =
@@ -261,8 +261,8 @@ impl Restoring<'_> {
         target::check_keys(table, object)?;
         if table.hash_tags() != done.hash_tags && !self.wanted.ignores_hash_tags {
             return Err(Error::Invalid(format!(
-                "table {} places Redis keys with a {{tag}} differently from the table in the backup, so \
-                 proxies would not find them; if there are no such keys, add --ignore-hash-tags",
+                "table {} and the table in the backup differ in spec.literalKeys, so proxies would not find keys with a \
+                 {{tag}}; restore under another name with --as, or add --ignore-hash-tags if there are no such keys",
                 table.name()
             )));
         }
@@ -343,6 +343,9 @@ impl Restoring<'_> {
             ));
         }
         let table = self.open(name).await?.0.with_restore_fence(fenced.fence());
+        if fenced.fence() != 0 {
+            self.pacer.patiently(|| self.fence.stamp_versions(&table)).await?;
+        }
         let tally = tokio::select! {
             tally = self.fill(&table, &seen, done, changes) => tally?,
             error = self.fence.lost(&seen) => return Err(error),

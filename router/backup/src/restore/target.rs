@@ -23,7 +23,7 @@ const SHARDS_MAX: u32 = 1024;
 const SPLIT_KEY_CHARS_MAX: usize = 256;
 
 /// The Table of a backup, without what tied it to where it was.
-pub(super) fn adapted(stored: TableObject, wanted: &Restore) -> TableObject {
+pub(super) fn adapted(stored: TableObject, done: &TableDone, wanted: &Restore) -> TableObject {
     let Metadata { name, labels, .. } = stored.metadata;
     let mut object = TableObject::new(TableObject::KIND, wanted.name.as_ref().unwrap_or(&name), stored.spec);
     object.metadata.labels = labels;
@@ -31,6 +31,13 @@ pub(super) fn adapted(stored: TableObject, wanted: &Restore) -> TableObject {
     // A table without them would be another one, and nobody be told.
     object.newer = stored.newer;
     object.spec.control_plane_ref = None;
+    // The spec of a table can omit its naming.
+    if !done.hash_tags && !wanted.ignores_hash_tags {
+        object.spec.literal_keys = Some(true);
+    } else if done.hash_tags && object.spec.literal_keys == Some(true) {
+        // An older control plane has saved the field without applying it.
+        object.spec.literal_keys = None;
+    }
     if let Some(store_cluster) = &wanted.store_cluster {
         object.spec.store_cluster = store_cluster.clone();
     }

@@ -175,10 +175,12 @@ func (x *DiscoverResponse) GetGroups() *RouterGroups {
 
 // One object as JSON: {apiVersion, kind, metadata, spec}.
 type ApplyRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ObjectJson    string                 `protobuf:"bytes,1,opt,name=object_json,json=objectJson,proto3" json:"object_json,omitempty"`
-	DryRun        bool                   `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	Restore       *RestoreMark           `protobuf:"bytes,30,opt,name=restore,proto3" json:"restore,omitempty"`
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	ObjectJson string                 `protobuf:"bytes,1,opt,name=object_json,json=objectJson,proto3" json:"object_json,omitempty"`
+	DryRun     bool                   `protobuf:"varint,2,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	Restore    *RestoreMark           `protobuf:"bytes,30,opt,name=restore,proto3" json:"restore,omitempty"`
+	// Only for a Table. An existing table stays as it is, and the result is `unchanged`. Older builds ignore this field.
+	CreateOnly    bool `protobuf:"varint,31,opt,name=create_only,json=createOnly,proto3" json:"create_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -232,6 +234,13 @@ func (x *ApplyRequest) GetRestore() *RestoreMark {
 		return x.Restore
 	}
 	return nil
+}
+
+func (x *ApplyRequest) GetCreateOnly() bool {
+	if x != nil {
+		return x.CreateOnly
+	}
+	return false
 }
 
 // Makes the apply of a Table a step of a restore. An existing table keeps its spec, and takes only the annotation
@@ -632,12 +641,14 @@ const file_undb_v1_access_proto_rawDesc = "" +
 	"ttlSeconds\x12\x16\n" +
 	"\x06ticket\x18d \x01(\fR\x06ticket\x12-\n" +
 	"\x06groups\x18x \x01(\v2\x15.undb.v1.RouterGroupsR\x06groupsB\b\n" +
-	"\x06_error\"x\n" +
+	"\x06_error\"\x99\x01\n" +
 	"\fApplyRequest\x12\x1f\n" +
 	"\vobject_json\x18\x01 \x01(\tR\n" +
 	"objectJson\x12\x17\n" +
 	"\adry_run\x18\x02 \x01(\bR\x06dryRun\x12.\n" +
-	"\arestore\x18\x1e \x01(\v2\x14.undb.v1.RestoreMarkR\arestore\"p\n" +
+	"\arestore\x18\x1e \x01(\v2\x14.undb.v1.RestoreMarkR\arestore\x12\x1f\n" +
+	"\vcreate_only\x18\x1f \x01(\bR\n" +
+	"createOnly\"p\n" +
 	"\vRestoreMark\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12\x14\n" +
 	"\x05fence\x18\x02 \x01(\x04R\x05fence\x12\x18\n" +

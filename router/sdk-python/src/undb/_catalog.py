@@ -29,6 +29,8 @@ class TableOptions(TypedDict, total=False):
     """Makes it a hash table with this many shards. The default is 8."""
     split_keys: Sequence[str]
     """The keys at which the shards of a range table begin, in ascending order."""
+    literal_keys: bool
+    """Stores every key under its own name, so that all clients address the same records. It needs cluster level 4."""
     replicas: int
     """The replicas of each shard: 1, 3, 5 or 7."""
     store_cluster: str
@@ -80,6 +82,7 @@ def _settings(options: TableOptions) -> pb.TableSettings:
         hashed=options.get("hashed", False),
         shards=options.get("shards"),
         split_keys=options.get("split_keys"),
+        literal_keys=options.get("literal_keys", False),
         replicas=options.get("replicas"),
         store_cluster=options.get("store_cluster"),
         ttl_seconds=_seconds(options.get("ttl", 0), "ttl"),

@@ -61,7 +61,7 @@ pub struct Args {
     /// Do not verify the backup first; corruption then stops the restore partway
     #[arg(long)]
     no_verify: bool,
-    /// Restore even if only one of the two tables predates support for Redis hash tags
+    /// Restore even if only one of the two tables has literal keys
     #[arg(long)]
     ignore_hash_tags: bool,
     #[command(flatten)]

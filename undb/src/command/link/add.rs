@@ -49,7 +49,7 @@ pub struct Args {
     /// StoreCluster of a table that is created [default: as at this site]
     #[arg(long, value_name = "NAME", help_heading = "Link")]
     store_cluster: Option<String>,
-    /// Link a table that predates support for Redis hash tags
+    /// Link the table even if it has literal keys at only one of the two sites
     #[arg(long, help_heading = "Link")]
     ignore_hash_tags: bool,
     #[command(flatten)]
@@ -110,8 +110,7 @@ pub async fn run(args: Args) -> Outcome {
         let (name, spec) = (link.object.name(), &link.object.spec);
         let has_ended = |status: &LinkProgress| status.ready || status.phase == "Paused";
         let unaware = |status: &LinkProgress| {
-            let refuses =
-                |peer: &&PeerProgress| peer.site != spec.site && peer.reason.starts_with(undb_link::UNLISTED);
+            let refuses = |peer: &&PeerProgress| peer.site != spec.site && is_unlisted(peer);
             status.peers.iter().find(refuses).map(|peer| peer.site.clone())
         };
         // A refusal from before this command may still be in the status.
@@ -140,6 +139,11 @@ pub async fn run(args: Args) -> Outcome {
     let mut failures = Vec::new();
     let done = for_each(plans.iter().map(await_copy), &mut failures).await;
     conclude(done.len(), failures)
+}
+
+/// Returns true if the peer does not list this site. Released links give that refusal no code, so only its text identifies it.
+fn is_unlisted(peer: &PeerProgress) -> bool {
+    peer.reason.starts_with(undb_link::UNLISTED)
 }
 
 fn at_other_site(mut failure: Failure) -> Failure {
@@ -182,28 +186,34 @@ impl Args {
         };
         let is_resumed = known.is_some_and(|link| link.object.spec.site_named(&self.to_site).is_some())
             && links(&sides[1].admin, link.object.name()).await.is_ok();
+        let has_tags = sides[0].connect.client().await?.table(&name).await?.hash_tags();
         if other_table.is_null() {
             other_table = json!({"apiVersion": table["apiVersion"], "kind": "Table", "metadata": {"name": name}, "spec": table["spec"]});
             if let Some(store_cluster) = &self.store_cluster {
                 other_table["spec"]["storeCluster"] = store_cluster.as_str().into();
             }
+            // The spec of a table can omit its naming.
+            if !has_tags && !self.ignore_hash_tags {
+                other_table["spec"]["literalKeys"] = true.into();
+            }
         } else if other_table["spec"]["partitioning"]["type"] != table["spec"]["partitioning"]["type"] {
             return Err(Failure::invalid(format!(
                 "table {name} has another type of partitioning at the other site; delete it there"
             )));
-        } else if !is_resumed {
+        } else {
             let other = sides[1].connect.client().await?.table(&name).await?.at_this_site();
-            if other.scan(undb_sdk::ScanOptions::all().keys_only().page_len(1))?.next().await?.is_some() {
+            if other.hash_tags() != has_tags && !self.ignore_hash_tags {
+                return Err(Failure::invalid(format!(
+                    "table {name} has literal keys at only one of the two sites, so Redis and HTTP clients would not find \
+                     keys with a {{tag}}; delete it at the other site, or add --ignore-hash-tags if there are no such keys"
+                )));
+            }
+            let first_key = undb_sdk::ScanOptions::all().keys_only().page_len(1);
+            if !is_resumed && other.scan(first_key)?.next().await?.is_some() {
                 return Err(Failure::invalid(format!(
                     "table {name} has records at the other site; delete the table there first"
                 )));
             }
-        }
-        if !self.ignore_hash_tags && !sides[0].connect.client().await?.table(&name).await?.hash_tags() {
-            return Err(Failure::invalid(format!(
-                "table {name} predates Redis hash tags, so proxies at the other site would not find keys with a {{tag}}; if \
-                 there are no such keys, add --ignore-hash-tags"
-            )));
         }
         for (side, table) in sides.iter().zip([&mut table, &mut other_table]) {
             table.as_object_mut().map(|fields| fields.remove("status"));

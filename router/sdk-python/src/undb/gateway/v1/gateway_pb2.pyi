@@ -581,7 +581,7 @@ class WatchResponse(_message.Message):
     def __init__(self, events: _Optional[_Iterable[_Union[WatchResponse.Event, _Mapping]]] = ..., cursor: _Optional[str] = ..., watermark_ms: _Optional[int] = ...) -> None: ...
 
 class TableSettings(_message.Message):
-    __slots__ = ("hashed", "shards", "split_keys", "replicas", "store_cluster", "ttl_seconds", "quota_bytes", "change_retention_seconds")
+    __slots__ = ("hashed", "shards", "split_keys", "replicas", "store_cluster", "ttl_seconds", "quota_bytes", "change_retention_seconds", "literal_keys")
     HASHED_FIELD_NUMBER: _ClassVar[int]
     SHARDS_FIELD_NUMBER: _ClassVar[int]
     SPLIT_KEYS_FIELD_NUMBER: _ClassVar[int]
@@ -590,6 +590,7 @@ class TableSettings(_message.Message):
     TTL_SECONDS_FIELD_NUMBER: _ClassVar[int]
     QUOTA_BYTES_FIELD_NUMBER: _ClassVar[int]
     CHANGE_RETENTION_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    LITERAL_KEYS_FIELD_NUMBER: _ClassVar[int]
     hashed: bool
     shards: int
     split_keys: _containers.RepeatedScalarFieldContainer[str]
@@ -598,7 +599,8 @@ class TableSettings(_message.Message):
     ttl_seconds: int
     quota_bytes: int
     change_retention_seconds: int
-    def __init__(self, hashed: bool = ..., shards: _Optional[int] = ..., split_keys: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., store_cluster: _Optional[str] = ..., ttl_seconds: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., change_retention_seconds: _Optional[int] = ...) -> None: ...
+    literal_keys: bool
+    def __init__(self, hashed: bool = ..., shards: _Optional[int] = ..., split_keys: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., store_cluster: _Optional[str] = ..., ttl_seconds: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., change_retention_seconds: _Optional[int] = ..., literal_keys: bool = ...) -> None: ...
 
 class CreateTableRequest(_message.Message):
     __slots__ = ("table", "settings", "creation_id")
