@@ -1,7 +1,7 @@
 //! Where the keys of Redis lie in a table, so that those with one hash tag share a shard for ever.
 //!
 //! `undb_sdk::hash_tags` defines the stored form of a key. The sort key is what the commands keep under a key (see
-//! `command::model`): empty for a string, 01... for a field of a hash. Tables from before hash tags store every key under its
+//! `command::model`): empty for a string, 01... for a field of a hash. Tables with literal keys store every key under its
 //! own name.
 
 use crate::Failure;

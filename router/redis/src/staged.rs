@@ -508,11 +508,11 @@ impl Staged {
 
     /// Returns a number for the shard of each key.
     fn shards_of(&self, keys: &[Key]) -> Vec<usize> {
-        if same_slot(keys.iter().map(|key| &key.hash)) {
-            vec![0; keys.len()]
-        } else {
-            self.table.shards(keys)
-        }
+        let have_one_hash_key = match self.table.untagged() {
+            Some(_) => same_slot(keys.iter().map(|key| &key.hash)),
+            None => keys.windows(2).all(|pair| pair[0].hash == pair[1].hash),
+        };
+        if have_one_hash_key { vec![0; keys.len()] } else { self.table.shards(keys) }
     }
 
     /// Sends it all.

@@ -220,9 +220,11 @@ pub(super) async fn write(
         let checked =
             mutations.iter().try_for_each(|mutation| mutation.key().encode(table.partitioning()).map(drop));
         checked.map_err(Failure::from)?;
-        return Err(bad(
-            "the keys of a batch must be in one shard; keys with the same hash tag always are, as in {user:1}:name and {user:1}:age; for other keys, use /v1/commit",
-        ));
+        return Err(bad(if table.hash_tags() {
+            "the keys of a batch must be in one shard; keys with the same hash tag always are, as in {user:1}:name and {user:1}:age; for other keys, use /v1/commit"
+        } else {
+            "the keys of a batch must be in one shard, and a hash tag does not ensure that in a table with literal keys; use /v1/commit"
+        }));
     }
     idempotent::write(shared, who, table, mutations.into_iter().collect(), key).await.map_err(refusal)
 }

@@ -46,12 +46,14 @@ pub async fn get_each(cx: Context, keys: Vec<Bytes>) -> Vec<Reply> {
 pub async fn mget(cx: Context, args: Vec<Bytes>) -> Outcome {
     let keys = &args[1..];
     let tops = || keys.iter().map(top).collect::<Vec<_>>();
-    let found = if keys.len() > 1 && same_slot(keys) {
-        cx.view(&tops()).await?
-    } else if let Some(found) = cx.snapshot(keys, true).await? {
-        found
-    } else {
-        return values(&cx, keys, cx.records(keys, top, true).await?).await;
+    let have_one_tag = keys.len() > 1 && same_slot(keys);
+    // In a table with literal keys, a common tag does not put the keys into one shard.
+    let share_shard = have_one_tag && cx.keys.untagged().is_some();
+    let snapshot = if share_shard { None } else { cx.snapshot(keys, true).await? };
+    let found = match snapshot {
+        Some(found) => found,
+        None if have_one_tag => cx.view(&tops()).await?,
+        None => return values(&cx, keys, cx.records(keys, top, true).await?).await,
     };
     let needs_transaction = !cx.is_staged()
         && keys.len() <= LARGE_BATCH_LEN_MAX

@@ -26,7 +26,7 @@ pub enum Queued {
     Run(&'static Command, Vec<Bytes>),
 }
 
-/// True when all keys share a hash tag, or are the same, and so share a shard for ever.
+/// Returns true if all keys share a hash tag, or are the same. Unless the table has literal keys, they then always share a shard.
 pub fn same_slot<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> bool {
     let mut slots = keys.into_iter().map(|key| slot(key));
     let first = slots.next();
