@@ -269,7 +269,11 @@ impl AdminCalls for Client {
                 let bytes = bytes::Bytes::from([cluster.text.as_bytes(), b"\\\xff"].concat());
                 let record = v1::Record { value: bytes.clone(), ..Default::default() };
                 let key = undb_sdk::Key::new(bytes.clone(), bytes.clone());
-                Ok(RecordPage { records: vec![(key, record.into())], next: Some(bytes) })
+                Ok(RecordPage {
+                    records: vec![(key, record.into())],
+                    next: Some(bytes),
+                    lacks_tagged_keys: false,
+                })
             },
         ))
     }

@@ -1,16 +1,23 @@
 //! Scans a selection: first the span's own range, and then the keys that a hash tag has put elsewhere.
+//!
+//! A cursor is one byte that names the part, followed by the SDK's cursor in that part.
 
 use super::Selection;
+use bytes::Bytes;
 use std::collections::VecDeque;
-use undb_sdk::{ErrorCode, Key, Record, Result, Scan, ScanOptions, Span};
+use undb_sdk::{Error, ErrorCode, Key, Record, Result, Scan, ScanOptions, Span};
+use undb_types::encode_key;
 
 const SEARCH_PAGE_LEN: u32 = 10_000;
 const PAGE_BYTES: usize = 1 << 20;
+const IN_OWN_RANGE: u8 = b'r';
+const IN_SEARCH: u8 = b's';
 
 /// A scan of a selection. It returns stored keys.
 pub struct SelectionScan {
     selection: Selection,
-    own_range: Scan,
+    /// It is absent if the scan was resumed in its search.
+    own_range: Option<Scan>,
     /// Reads no values, because few of its keys match.
     search: Option<Scan>,
     /// The matches of the search that have not been returned.
@@ -26,15 +33,45 @@ pub struct SelectionScan {
 impl Selection {
     /// Begins a scan whose pages have at most `page_len` records.
     pub fn scan(&self, reverse: bool, keys_only: bool, page_len: u32) -> Result<SelectionScan> {
-        let open = |span: Span, keys_only: bool, page_len: u32| {
+        self.open_scan(reverse, keys_only, page_len, None, None)
+    }
+
+    /// Continues a forward scan with values at a [`SelectionScan::cursor`].
+    pub fn resume_scan(&self, cursor: &Bytes, page_len: u32) -> Result<SelectionScan> {
+        match cursor.first() {
+            Some(&IN_OWN_RANGE) => self.open_scan(false, false, page_len, Some(cursor.slice(1..)), None),
+            Some(&IN_SEARCH) => {
+                let scan = self.open_scan(false, false, page_len, None, Some(cursor.slice(1..)))?;
+                Ok(SelectionScan { own_range: None, ..scan })
+            }
+            _ => Err(Error::Rejected {
+                code: ErrorCode::InvalidArgument,
+                message: "the cursor is invalid; start again without it".into(),
+            }),
+        }
+    }
+
+    fn open_scan(
+        &self,
+        reverse: bool,
+        keys_only: bool,
+        page_len: u32,
+        own_range_from: Option<Bytes>,
+        search_from: Option<Bytes>,
+    ) -> Result<SelectionScan> {
+        let open = |span: Span, keys_only: bool, page_len: u32, from: Option<Bytes>| {
             let options = ScanOptions::over(span).page_len(page_len);
+            let options = if let Some(from) = from { options.resume(from) } else { options };
             let options = if reverse { options.reverse() } else { options };
             self.table.scan(if keys_only { options.keys_only() } else { options })
         };
         Ok(SelectionScan {
             selection: self.clone(),
-            own_range: open(self.span.clone(), keys_only, page_len)?,
-            search: self.search_span().map(|span| open(span, true, SEARCH_PAGE_LEN)).transpose()?,
+            own_range: Some(open(self.span.clone(), keys_only, page_len, own_range_from)?),
+            search: self
+                .search_span()
+                .map(|span| open(span, true, SEARCH_PAGE_LEN, search_from))
+                .transpose()?,
             matches: VecDeque::new(),
             keys_only,
             page_len: page_len.max(1) as usize,
@@ -45,9 +82,24 @@ impl Selection {
 }
 
 impl SelectionScan {
+    /// Returns where the next page of a forward scan begins, or `None` at its end.
+    pub fn cursor(&self) -> Option<Bytes> {
+        let (part, position) = match (self.own_range.as_ref().and_then(Scan::cursor), self.matches.front()) {
+            (Some(position), _) => (IN_OWN_RANGE, position),
+            (None, Some((key, _))) => {
+                (IN_SEARCH, encode_key(self.selection.table.partitioning(), &key.hash, &key.sort))
+            }
+            (None, None) if self.is_search_denied => return None,
+            (None, None) => (IN_SEARCH, self.search.as_ref()?.cursor()?),
+        };
+        Some([&[part], &position[..]].concat().into())
+    }
+
     /// Returns the next page, which can be empty, or `None` at the end.
     pub async fn next_page(&mut self) -> Result<Option<Vec<(Key, Record)>>> {
-        if let Some(mut page) = self.own_range.next_page().await? {
+        if let Some(own_range) = &mut self.own_range
+            && let Some(mut page) = own_range.next_page().await?
+        {
             page.retain(|(key, _)| self.selection.contains(key));
             return Ok(Some(page));
         }

@@ -3,31 +3,35 @@
 //! Each read logs in again and nothing is cached, so a revoked right ends at once and no value stays in memory.
 
 use bytes::Bytes;
-use undb_sdk::{Client, Key, Options, Record, Result, ScanOptions, Span, TlsOptions};
+use std::time::{Duration, Instant};
+use undb_redis::Selection;
+use undb_sdk::{Client, Key, Options, Record, Result, Span, TlsOptions};
 
 const PAGE_RECORDS: usize = 50;
 const PAGE_BYTES: usize = 1 << 20;
-/// A scan returns at least one page for each shard, even if the shard is empty.
-const CALLS_MAX: usize = 64;
+/// A page ends after this time, because empty shards and a search for keys with a hash tag can take many calls.
+const READ_FOR: Duration = Duration::from_secs(1);
 
 /// The records that a viewer asks for.
 #[derive(Clone, Debug)]
 pub struct RecordQuery {
     /// The name of the table.
     pub table: String,
-    /// The keys.
+    /// The names of the keys.
     pub span: Span,
     /// The `next` of the previous page.
     pub cursor: Option<Bytes>,
 }
 
-/// One page of records, in the table's order.
+/// One page of records, in the order of `undb kv scan`.
 #[derive(Clone, Debug, Default)]
 pub struct RecordPage {
-    /// The keys and their records.
+    /// The names of the keys, and their records.
     pub records: Vec<(Key, Record)>,
     /// Where the next page begins, if there may be one.
     pub next: Option<Bytes>,
+    /// The viewer may not read all places where a hash tag could have put a matching key.
+    pub lacks_tagged_keys: bool,
 }
 
 pub(super) async fn read(mut options: Options, query: RecordQuery) -> Result<RecordPage> {
@@ -36,21 +40,21 @@ pub(super) async fn read(mut options: Options, query: RecordQuery) -> Result<Rec
         (files.cert_file, files.key_file) = (None, None);
     }
     let table = Client::connect(options).await?.table(&query.table).await?.at_this_site();
-    let mut page = RecordPage { records: Vec::new(), next: query.cursor };
-    for _ in 0..CALLS_MAX {
+    let selection = Selection::new(table, query.span, false)?;
+    let (mut page, began) = (RecordPage { next: query.cursor, ..RecordPage::default() }, Instant::now());
+    loop {
         let wanted = (PAGE_RECORDS - page.records.len()) as u32;
-        let mut options =
-            ScanOptions::over(query.span.clone()).page_len(wanted).page_bytes(PAGE_BYTES as u32);
-        if let Some(cursor) = page.next.take() {
-            options = options.resume(cursor);
-        }
-        let mut scan = table.scan(options)?;
-        page.records.extend(scan.next_page().await?.unwrap_or_default());
-        page.next = scan.cursor();
+        let mut scan = match &page.next {
+            Some(cursor) => selection.resume_scan(cursor, wanted)?,
+            None => selection.scan(false, false, wanted)?,
+        };
+        let found = scan.next_page().await?.unwrap_or_default();
+        page.records.extend(found.into_iter().map(|(stored, record)| (selection.name(&stored), record)));
+        (page.next, page.lacks_tagged_keys) = (scan.cursor(), scan.is_search_denied);
         let bytes: usize = page.records.iter().map(|(_, record)| record.value.len()).sum();
-        if page.next.is_none() || page.records.len() >= PAGE_RECORDS || bytes >= PAGE_BYTES {
-            break;
+        let is_full = page.records.len() >= PAGE_RECORDS || bytes >= PAGE_BYTES;
+        if page.next.is_none() || is_full || began.elapsed() >= READ_FOR {
+            return Ok(page);
         }
     }
-    Ok(page)
 }

@@ -111,7 +111,7 @@ fn render(params: &Params, page: &RecordPage) -> (Markup, serde_json::Value) {
     let has_sort_keys = rows.iter().any(|row| !row.sort_key.is_empty());
     let html = html! {
         @if rows.is_empty() {
-            (empty(if next.is_some() { "The shards read so far have no such records." } else { "There are no such records." }))
+            (empty(if next.is_some() { "The keys read so far include no such records." } else { "There are no such records." }))
         } @else {
             div.scroll tabindex="0" role="region" aria-label="records" {
                 table.records {
@@ -134,6 +134,9 @@ fn render(params: &Params, page: &RecordPage) -> (Markup, serde_json::Value) {
                 }
             }
         }
+        @if page.lacks_tagged_keys {
+            p.muted { "Keys with a hash tag may be missing, because finding them needs the right to read the whole table." }
+        }
         nav.pager aria-label="Pages" {
             span.muted {}
             @if params.get("from").is_some() { a.button href=(params.link(&[("from", "")])) { "First" } }
@@ -144,5 +147,5 @@ fn render(params: &Params, page: &RecordPage) -> (Markup, serde_json::Value) {
             }
         }
     };
-    (html, json!({"rows": rows, "next": next}))
+    (html, json!({"rows": rows, "next": next, "lacksTaggedKeys": page.lacks_tagged_keys}))
 }
