@@ -5,11 +5,11 @@
 /// Version 1 of the service.
 pub mod v1 {
     #![allow(clippy::all, missing_docs)]
-    tonic::include_proto!("undb.gateway.v1");
+    include!("../generated/undb.gateway.v1.rs");
 }
 
 /// The encoded `FileDescriptorSet` of the service.
-pub const DESCRIPTOR: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptor.bin"));
+pub const DESCRIPTOR: &[u8] = include_bytes!("../generated/descriptor.bin");
 
 /// The trailer with the code of an error.
 pub const ERROR_CODE_TRAILER: &str = "undb-error-code";

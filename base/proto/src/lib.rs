@@ -6,7 +6,7 @@
 /// Version 1 of every contract.
 pub mod v1 {
     #![allow(clippy::all, missing_docs)]
-    tonic::include_proto!("undb.v1");
+    include!("../generated/undb.v1.rs");
 }
 
 mod convert;

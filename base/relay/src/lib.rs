@@ -22,7 +22,7 @@ mod values;
 /// Version 1 of the protocol. Fields may be added, but never changed or reused.
 pub mod v1 {
     #![allow(clippy::all, missing_docs)]
-    tonic::include_proto!("undb.relay.v1");
+    include!("../generated/undb.relay.v1.rs");
 }
 
 pub use hub::{Hub, Member};

@@ -17,10 +17,18 @@
 //! Where to look: an order of ending -> `shutdown`; a lost task -> `tasks`; a metric -> `admin`;
 //! a connection that does not heal -> `rpc::channel`; one that is refused -> `listen`; a certificate ->
 //! `tls`.
+//!
+//! The default feature `server` enables the modules that need a web server, a metrics exporter, a log formatter or a TOML
+//! parser. The SDK turns it off.
 
+// The remaining modules have private helpers that only those modules call.
+#![cfg_attr(not(feature = "server"), allow(dead_code, unused_imports))]
+
+#[cfg(feature = "server")]
 pub mod admin;
 pub mod backoff;
 mod clock;
+#[cfg(feature = "server")]
 pub mod config;
 mod credentials;
 mod error;
@@ -29,9 +37,11 @@ mod memory;
 mod private;
 pub mod process;
 pub mod rpc;
+#[cfg(feature = "server")]
 mod running;
 mod shutdown;
 mod tasks;
+#[cfg(feature = "server")]
 pub mod telemetry;
 pub mod tls;
 mod token;
@@ -46,6 +56,7 @@ pub use credentials::{CallCheck, Checks, Credentials, RoleTokens};
 pub use error::RuntimeError;
 pub use memory::memory_bytes;
 pub use private::{close_directory, make_files_private};
+#[cfg(feature = "server")]
 pub use running::{Role, Running};
 pub use shutdown::Shutdown;
 pub use tasks::{TaskFailure, Tasks};

@@ -15,22 +15,33 @@
 //!
 //! Where to look: how many -> `slots`; how long -> `connection`; how fast -> `pace`; HTTP -> `http`.
 
+#[cfg(feature = "server")]
 mod connection;
 mod descriptors;
+#[cfg(feature = "server")]
 mod handshake;
+#[cfg(feature = "server")]
 pub mod http;
+#[cfg(feature = "server")]
 mod in_progress;
+#[cfg(feature = "server")]
 mod listener;
 mod pace;
+mod peer;
+#[cfg(feature = "server")]
 mod plain;
 mod slots;
+#[cfg(feature = "server")]
 mod unread;
 mod unused;
 
-pub use connection::{Connection, Peer};
+#[cfg(feature = "server")]
+pub use connection::Connection;
 pub use descriptors::raise_descriptor_limit;
+#[cfg(feature = "server")]
 pub use listener::Listener;
 pub use pace::Pace;
+pub use peer::Peer;
 pub use slots::{Full, Standing, descriptors_beside_listeners};
 pub use unused::unused_address;
 

@@ -3,20 +3,26 @@
 
 mod channel;
 mod frames;
+#[cfg(feature = "server")]
 pub mod framing;
 mod halves;
 mod keep_alive;
 mod leader;
+#[cfg(feature = "server")]
 mod serve;
+#[cfg(feature = "server")]
 pub mod spliced;
+#[cfg(feature = "server")]
 mod unfinished;
 
 pub use channel::{AuthChannel, auth_channel, channel, channel_over, patient_channel, patient_channel_with};
 pub use halves::Halves;
 pub use keep_alive::TransferProgress;
 pub use leader::Leader;
+#[cfg(feature = "server")]
 pub use serve::{bind, serve, serve_over};
 
+#[cfg(feature = "server")]
 pub use tonic::service::Routes;
 pub use tonic::transport::Channel;
 
