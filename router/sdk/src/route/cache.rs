@@ -3,9 +3,12 @@
 //! deleted at any time. A sled database with `discovery` and `route/TABLE`; one process each.
 //!
 //! With `ticket/OWNER TABLE` and a proxy's `trust` in it, it opens tables: only its owner can read it.
+//!
+//! The format stays sled's, because an upgraded program must be able to start from the cache that an earlier release wrote.
 
 use bytes::Bytes;
 use prost::Message;
+use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
@@ -40,7 +43,8 @@ impl Cache {
                     return Self(Some(db));
                 }
                 // A client of this process that was just dropped has it open until its last call has ended.
-                Err(error) if tries < LOCKED_TRIES && error.to_string().contains("lock") => {
+                // sled reports its lock with the kind `Other`, which no error of the operating system has.
+                Err(sled::Error::Io(error)) if tries < LOCKED_TRIES && error.kind() == ErrorKind::Other => {
                     tries += 1;
                     tokio::time::sleep(LOCKED_PAUSE).await;
                 }
