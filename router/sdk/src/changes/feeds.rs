@@ -9,6 +9,7 @@
 //! - A feed reads only shards that each of its members would read, so an outage of another shard stops no member's watermark.
 //! - A feed ends with its last member.
 
+use super::openings::Openings;
 use super::reader::Reader;
 use super::{ChangeBatch, ChangeCursor, ChangeEvent};
 use crate::Table;
@@ -17,13 +18,11 @@ use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
 use std::hash::Hash;
 use std::sync::Arc;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use undb_types::{KeyRange, Positions, encode_key};
 
-/// The most streams of a table that are being opened at a time.
-const OPENINGS_MAX: usize = 256;
 /// A member with more than this in its inbox gets no further batch.
 const INBOX_BYTES_MAX: usize = 1 << 20;
 /// What an event counts for in addition to its key and value.
@@ -44,7 +43,7 @@ type MemberId = u64;
 
 pub(super) struct Feeds {
     pub table: Table,
-    pub openings: Semaphore,
+    pub openings: Arc<Openings>,
     /// Leaf lock.
     state: Mutex<State>,
 }
@@ -146,13 +145,16 @@ impl Membership {
         self.advance(positions, |member| Some(std::mem::take(&mut member.inbox)))
     }
 
-    /// Advances the positions and returns the watermark, unless events are waiting. `next` then returns only for events.
-    pub fn poll_progress(&self, positions: &mut Positions) -> Option<u64> {
-        let empty_inbox = |member: &mut Member| {
+    /// Makes `next` return only for events.
+    pub fn wake_only_for_events(&self) {
+        if let Some(member) = self.feeds.state.lock().members.get_mut(&self.id) {
             member.polls_progress = true;
-            member.inbox.events.is_empty().then(Inbox::default)
-        };
-        self.advance(positions, empty_inbox)?.1
+        }
+    }
+
+    /// Advances the positions and returns the watermark, unless events are waiting.
+    pub fn poll_progress(&self, positions: &mut Positions) -> Option<u64> {
+        self.advance(positions, |member| member.inbox.events.is_empty().then(Inbox::default))?.1
     }
 
     /// The inbox and the feed's positions are read under one lock, so that the positions cover no later event.
@@ -181,7 +183,7 @@ impl Membership {
 
 impl Feeds {
     pub fn new(table: Table) -> Self {
-        Self { table, openings: Semaphore::new(OPENINGS_MAX), state: Mutex::default() }
+        Self { table, openings: Arc::default(), state: Mutex::default() }
     }
 
     /// Joins a feed that covers a range. The member gets the changes after the returned positions.
@@ -441,7 +443,7 @@ pub(super) fn shards_touched(table: &Table, range: &KeyRange) -> usize {
 }
 
 /// Returns all keys of those shards.
-fn shard_bounds(table: &Table, range: &KeyRange) -> KeyRange {
+pub(super) fn shard_bounds(table: &Table, range: &KeyRange) -> KeyRange {
     let routes = table.route.current();
     hull(&routes.locate(&range.start).range, &routes.locate_before(&range.end).range)
 }

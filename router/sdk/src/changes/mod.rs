@@ -9,6 +9,7 @@
 //! feeds.rs     the readers that the narrow streams of a table share
 //! locate.rs    finds a shard's leader and the bounds of its stream
 //! narrow.rs    a stream that alternates between catching up and following a feed
+//! openings.rs  the requests that narrow streams share when they open together
 //! reader.rs    keeps one subscription for each part of the key range
 //! ```
 
@@ -19,6 +20,7 @@ mod cut;
 mod feeds;
 mod locate;
 mod narrow;
+mod openings;
 mod reader;
 
 pub(crate) use calls::ChangeCalls;
@@ -29,7 +31,9 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use locate::{LOCATING_MAX, Located};
 use narrow::NarrowStream;
+use openings::Openings;
 use reader::Reader;
+use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use undb_proto::v1;
@@ -207,17 +211,18 @@ impl Table {
         let source = if is_narrow && permit.is_none() {
             Source::Shared(Box::new(NarrowStream::open(self, &range, from).await?))
         } else {
-            let cursor = self.first_cursor(&range, from).await?;
+            let cursor = self.first_cursor(&range, from, None).await?;
             Source::Stores(Box::new(Reader::new(self.clone(), cursor, false)), permit)
         };
         Ok(ChangeStream { source, selection })
     }
 
-    /// Returns the cursor at which a stream begins, if all its shards can serve it.
+    /// Returns the cursor at which a stream begins, if all its shards can serve it. With `openings`, it shares its requests.
     fn first_cursor<'a>(
         &'a self,
         range: &'a KeyRange,
         from: &'a ChangesFrom,
+        openings: Option<&'a Arc<Openings>>,
     ) -> BoxFuture<'a, Result<ChangeCursor>> {
         Box::pin(async move {
             let cluster_id = self.core.discovery.load().cluster_id.clone();
@@ -227,13 +232,17 @@ impl Table {
                 saved.check_matches(&cursor)?;
                 cursor = saved.clone();
             }
-            for shard in self.locate_all(range, true).await? {
+            let shards = match openings {
+                Some(openings) => openings.locate(self, range).await?,
+                None => Arc::new(self.locate_all(range, true).await?),
+            };
+            for shard in shards.iter().filter(|shard| !shard.range.intersect(range).is_empty()) {
                 let store = shard.header.store_id;
                 if shard.bounds.is_full && !self.core.change_calls.is_open(store) {
                     let message = format!("store {store} has too many readers of changes; close some");
                     return Err(Error::Unavailable { code: ErrorCode::ServerBusy, message });
                 }
-                start(&mut cursor.positions, &shard, from)?;
+                start(&mut cursor.positions, shard, from)?;
             }
             Ok(cursor)
         })

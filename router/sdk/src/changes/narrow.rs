@@ -22,7 +22,6 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
 use undb_types::KeyRange;
 
 /// A stream is narrow if it reads at most this many shards when it is opened.
@@ -33,8 +32,6 @@ const OWN_READERS_MAX: usize = 32;
 const CATCH_UPS_MAX: usize = 64;
 /// The memory for the events that wait for all streams of a client.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
-/// An opening that takes longer, as when its shard is unavailable, no longer delays other openings.
-const OPENING_TURN: Duration = Duration::from_secs(1);
 /// The first turn of a catch-up. Each turn that was too short doubles the next, so that even a slow connection makes progress.
 const CATCH_UP_TURN_MIN: Duration = Duration::from_secs(2);
 const CATCH_UP_TURN_MAX: Duration = Duration::from_secs(64);
@@ -110,21 +107,15 @@ pub(super) struct NarrowStream {
     watermark_ms: Option<u64>,
     phase: Phase,
     next_turn: Duration,
+    /// The caller asks for progress, so a feed need not wake the stream for it.
+    polls_progress: bool,
 }
 
 impl NarrowStream {
-    /// Streams that are opened together wait for their turns, so that they do not overload the stores.
     pub async fn open(table: &Table, range: &KeyRange, from: &ChangesFrom) -> Result<Self> {
         let sharing = &table.core.change_calls.sharing;
-        let queue = sharing.feeds_of(table, table.id());
-        let turn = queue.openings.acquire().await;
-        let mut opening = table.first_cursor(range, from);
-        let opened = timeout(OPENING_TURN, &mut opening).await;
-        drop(turn);
-        let cursor = match opened {
-            Ok(cursor) => cursor?,
-            Err(_) => opening.await?,
-        };
+        let feeds = sharing.feeds_of(table, table.id());
+        let cursor = table.first_cursor(range, from, Some(&feeds.openings)).await?;
         Ok(Self {
             // The table may have been created again in the meantime.
             feeds: sharing.feeds_of(table, cursor.table_id),
@@ -132,6 +123,7 @@ impl NarrowStream {
             watermark_ms: None,
             phase: Phase::Detached,
             next_turn: CATCH_UP_TURN_MIN,
+            polls_progress: false,
         })
     }
 
@@ -144,7 +136,9 @@ impl NarrowStream {
     }
 
     pub fn poll_progress(&mut self) {
+        self.polls_progress = true;
         if let Phase::Member(membership) = &self.phase {
+            membership.wake_only_for_events();
             self.watermark_ms = self.watermark_ms.max(membership.poll_progress(&mut self.cursor.positions));
         }
     }
@@ -164,6 +158,9 @@ impl NarrowStream {
                     }
                     Ok(CatchUpStep::Joined(membership)) => {
                         self.next_turn = CATCH_UP_TURN_MIN;
+                        if self.polls_progress {
+                            membership.wake_only_for_events();
+                        }
                         Phase::Member(membership)
                     }
                     Ok(CatchUpStep::TurnEnded) => {
