@@ -1,13 +1,16 @@
 //! What every proxy has between its clients and the SDK, whichever protocol it speaks.
 //!
-//! **What it does.** Finds the cluster; says whose a secret is, and what that user may do now.
+//! **What it does.** Finds the cluster; says whose a secret is, and what that user may do now; counts the memory
+//! that is held for clients.
 //! **What it never does.** Speaks a client's protocol; reads or writes a table.
 
 mod error;
+mod memory;
 mod sites;
 mod users;
 
 pub use error::{Refusal, StartError};
+pub use memory::{MemoryPool, Reservation};
 pub use sites::OtherSite;
 pub use users::{User, Users, is_of_user};
 

@@ -14,7 +14,7 @@
 
 use crate::Failure;
 use crate::resp::{Parser, Protocol, Reply, bytes_of};
-use crate::room::{Held, Precedence, Room, SMALL_BYTES_MAX, Unwritten, too_slow_for_others};
+use crate::room::{Precedence, Room, SMALL_BYTES_MAX, Unwritten, too_slow_for_others};
 use crate::seat::{Seat, rate_of};
 use crate::server::{Counted, Shared};
 use crate::session::{Found, Session, Step};
@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
+use undb_front::Reservation;
 use undb_runtime::Shutdown;
 use undb_runtime::listen::{Pace, Peer, Standing};
 use undb_types::VALUE_BYTES_MAX;
@@ -117,8 +118,10 @@ pub struct Connection<S> {
     answer_bytes: usize,
     /// What the output has taken since it was empty: the client may read all but the last byte.
     output_bytes: usize,
-    /// Of the shared count.
-    held: Held,
+    /// Commands that come in or run.
+    held_commands: Reservation,
+    /// Answers that were not read, what is watched, and what waits for EXEC.
+    held_kept: Reservation,
     /// Among the clients, once it has shown who it is.
     counted: Option<Counted>,
     /// Of the large command that comes in or runs.
@@ -139,6 +142,7 @@ impl<S: Stream> Connection<S> {
     /// A client that has just come.
     pub fn new(stream: S, peer: Option<Peer>, session: Session, shared: Arc<Shared>) -> Self {
         let (reader, writer) = tokio::io::split(stream);
+        let (held_commands, held_kept) = (shared.room.reserve_commands(0), shared.room.reserve_kept(0));
         Self {
             reader,
             writer,
@@ -164,7 +168,8 @@ impl<S: Stream> Connection<S> {
             has_more: false,
             answer_bytes: ANSWER_BYTES_GUESS,
             output_bytes: 0,
-            held: Held::default(),
+            held_commands,
+            held_kept,
             counted: None,
             precedence: None,
             entering: None,
@@ -330,7 +335,8 @@ impl<S: Stream> Connection<S> {
     }
 
     fn keep_to_tenants_memory(&mut self) {
-        if let Err(last) = self.seat.hold(self.held.commands + self.held.kept + self.session.message_bytes())
+        let bytes = self.held_commands.bytes() + self.held_kept.bytes() + self.session.message_bytes();
+        if let Err(last) = self.seat.hold(bytes)
             && !self.is_ending
         {
             self.turn_away(last);
@@ -602,7 +608,7 @@ impl<S: Stream> Connection<S> {
         let before = self.output.len();
         let mut refused = refused.map(|failure| Reply::Error(failure.0));
         if !write && refused.is_none() && bytes > SMALL_ANSWER_BYTES {
-            refused = self.seat.refuse(self.held.commands + before, bytes);
+            refused = self.seat.refuse(self.held_commands.bytes() + before, bytes);
         }
         match refused {
             Some(refusal) => refusal.write(protocol, &mut self.output),
@@ -635,10 +641,8 @@ impl<S: Stream> Connection<S> {
     }
 
     fn count_held(&mut self) {
-        let commands = self.input.len() + self.running_bytes;
-        let held = Held { commands, kept: self.output_bytes + self.session.kept_bytes() };
-        self.shared.room.hold(held, self.held);
-        self.held = held;
+        self.held_commands.resize(self.input.len() + self.running_bytes);
+        self.held_kept.resize(self.output_bytes + self.session.kept_bytes());
     }
 
     /// Checked now and then: half of a large command takes room that others wait for.
@@ -650,12 +654,6 @@ impl<S: Stream> Connection<S> {
             metrics::counter!(HALF_COMMANDS).increment(1);
         }
         given_up
-    }
-}
-
-impl<S> Drop for Connection<S> {
-    fn drop(&mut self) {
-        self.shared.room.hold(Held::default(), self.held);
     }
 }
 

@@ -3,6 +3,9 @@
 //! A watcher has one response at a time in the proxy's memory, and takes no events from its stream until that response has left.
 //! Large responses also share a budget, so that a change which thousands of watchers receive is not copied for all of them at
 //! once. A response that its client does not take soon returns its share. From then on, only the proxy's `Room` counts it.
+//!
+//! Idle watchers share a rate of progress messages. Without that limit, thousands of them could keep the proxy so busy that new
+//! streams never catch up.
 
 use crate::Failure;
 use crate::room::Room;
@@ -11,6 +14,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
+use undb_front::{MemoryPool, Reservation};
 use undb_sdk::ErrorCode;
 
 /// A proxy serves one watcher for each of this many bytes of its memory limit, up to `WATCHERS_MAX`.
@@ -30,17 +34,23 @@ const WAITING_BYTES_MAX: u64 = 256 << 20;
 const WAITING_TIMEOUT: Duration = Duration::from_secs(10);
 /// A client that takes nothing for this long loses its stream.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The shortest time between two progress messages of a watcher.
+pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// The most progress messages that all idle watchers together get in that time.
+const IDLE_PROGRESS_MESSAGES_MAX: u32 = 2000;
 
 /// A response's share of the budget, which its watcher can take back.
-type BudgetShare = Mutex<Option<OwnedSemaphorePermit>>;
+type BudgetShare = Mutex<Option<Reservation>>;
 
 /// What all watchers of a proxy share.
 pub struct WatcherLimits {
     watchers_max: usize,
     watchers: Arc<Semaphore>,
     wide_watchers: Arc<Semaphore>,
-    response_bytes: Arc<Semaphore>,
-    waiting_bytes: Semaphore,
+    responses: Arc<MemoryPool>,
+    /// Responses get their shares in the order in which they lock this.
+    response_queue: tokio::sync::Mutex<()>,
+    waiting_responses: Arc<MemoryPool>,
 }
 
 /// Counts one watcher until it is dropped.
@@ -69,11 +79,19 @@ impl WatcherLimits {
             watchers_max,
             watchers: Arc::new(Semaphore::new(watchers_max)),
             wide_watchers: Arc::new(Semaphore::new(WIDE_WATCHERS_MAX)),
-            response_bytes: Arc::new(Semaphore::new(RESPONSES_BYTES_MAX)),
-            waiting_bytes: Semaphore::new(
-                (memory_bytes / 4).clamp(WAITING_BYTES_MIN, WAITING_BYTES_MAX) as usize
+            // The last response is admitted while the pool is still within its limit.
+            responses: MemoryPool::new(RESPONSES_BYTES_MAX - RESPONSE_SHARE_BYTES_MAX),
+            response_queue: tokio::sync::Mutex::default(),
+            waiting_responses: MemoryPool::new(
+                (memory_bytes / 4).clamp(WAITING_BYTES_MIN, WAITING_BYTES_MAX) as usize,
             ),
         }
+    }
+
+    /// Returns the time after which a watcher without changes gets its next progress message.
+    pub fn idle_progress_interval(&self) -> Duration {
+        let watchers = (self.watchers_max - self.watchers.available_permits()) as u32;
+        PROGRESS_INTERVAL.max(PROGRESS_INTERVAL * watchers / IDLE_PROGRESS_MESSAGES_MAX)
     }
 
     /// Admits a watcher before its stream is opened.
@@ -111,15 +129,18 @@ impl WatcherLimits {
         let full = || {
             busy("this proxy holds too much data that its clients have not read; resume from the last cursor")
         };
-        if room.is_short() {
+        let _waiting = self.waiting_responses.reserve(bytes);
+        if room.is_short() || self.waiting_responses.is_over_limit() {
             return Err(full());
         }
-        let _waiting =
-            self.waiting_bytes.try_acquire_many(bytes.try_into().unwrap_or(u32::MAX)).map_err(|_| full())?;
-        let share =
-            self.response_bytes.clone().acquire_many_owned(bytes.min(RESPONSE_SHARE_BYTES_MAX) as u32);
-        let share = timeout(WAITING_TIMEOUT, share).await.map_err(|_| full())?;
-        *response.share.lock() = share.ok();
+        let share = async {
+            let _first = self.response_queue.lock().await;
+            self.responses.until_within_limit().await;
+            self.responses.reserve(bytes.min(RESPONSE_SHARE_BYTES_MAX))
+        };
+        // The box keeps the state of this wait out of every idle watcher.
+        let share = Box::pin(timeout(WAITING_TIMEOUT, share)).await.map_err(|_| full())?;
+        *response.share.lock() = Some(share);
         Ok(())
     }
 }
@@ -154,6 +175,16 @@ impl Drop for WatcherPermit {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn idle_watchers_share_a_rate_of_progress_messages() {
+        let limits = WatcherLimits::new(u64::MAX);
+        let interval_ms = |count: usize| {
+            let _watchers: Vec<_> = (0..count).map(|_| limits.admit().expect("admitted")).collect();
+            limits.idle_progress_interval().as_millis()
+        };
+        assert_eq!([10_000, 2000, 1].map(interval_ms), [5000, 1000, 1000]);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn stalled_watchers_hold_the_budget_only_briefly_and_never_delay_small_responses() {

@@ -2,8 +2,8 @@
 
 use crate::Failure;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use tokio::sync::{Mutex, Notify, OwnedMutexGuard};
+use tokio::sync::{Mutex, OwnedMutexGuard};
+use undb_front::{MemoryPool, Reservation};
 use undb_runtime::listen::Pace;
 use undb_sdk::ErrorCode;
 use undb_types::VALUE_BYTES_MAX;
@@ -16,15 +16,6 @@ const KEPT_BYTES_MAX: u64 = 256 << 20;
 const BYTES_MIN: u64 = 2 * VALUE_BYTES_MAX as u64;
 /// What a connection may always hold.
 pub const SMALL_BYTES_MAX: usize = 1 << 20;
-
-/// Bytes that a connection holds for its client.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Held {
-    /// Commands that come in or run.
-    pub commands: usize,
-    /// Answers that were not read, what is watched, and what waits for EXEC.
-    pub kept: usize,
-}
 
 /// The right to come in whole while room is short. One large command at a time has it, until it has ended: if all waited
 /// for room, each with half a command, there would never be any.
@@ -42,13 +33,10 @@ pub fn too_slow_for_others() -> String {
 /// The counts of all connections.
 #[derive(Debug)]
 pub struct Room {
-    commands: AtomicUsize,
-    kept: AtomicUsize,
-    all_max: usize,
-    kept_max: usize,
+    all: Arc<MemoryPool>,
+    /// The part of `all` for answers that were not read, what is watched, and what waits for EXEC.
+    kept: Arc<MemoryPool>,
     precedence: Arc<Mutex<()>>,
-    /// Told when much is given back at once.
-    freed: Notify,
 }
 
 impl Room {
@@ -56,114 +44,79 @@ impl Room {
     pub fn new(memory_bytes: u64) -> Self {
         let bounded =
             |part: u64, most: u64| usize::try_from(part.clamp(BYTES_MIN, most)).unwrap_or(usize::MAX);
-        Self {
-            commands: AtomicUsize::new(0),
-            kept: AtomicUsize::new(0),
-            // A command that runs is here twice: its words, and the request that is made of them.
-            all_max: bounded(memory_bytes / 4, ALL_BYTES_MAX),
-            kept_max: bounded(memory_bytes / 8, KEPT_BYTES_MAX),
-            precedence: Arc::default(),
-            freed: Notify::new(),
-        }
+        // A command that runs is here twice: its words, and the request that is made of them.
+        let all = MemoryPool::new(bounded(memory_bytes / 4, ALL_BYTES_MAX));
+        Self { kept: all.part(bounded(memory_bytes / 8, KEPT_BYTES_MAX)), all, precedence: Arc::default() }
     }
 
-    /// A connection holds `now` for its client, and held `before`.
-    pub fn hold(&self, now: Held, before: Held) {
-        for (all, now, before) in
-            [(&self.commands, now.commands, before.commands), (&self.kept, now.kept, before.kept)]
-        {
-            if now != before {
-                // Wraps where it holds less, and so subtracts.
-                all.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
-            }
-        }
-        self.tell_freed((before.commands + before.kept).saturating_sub(now.commands + now.kept));
+    /// Counts commands that come in or run.
+    pub fn reserve_commands(&self, bytes: usize) -> Reservation {
+        self.all.reserve(bytes)
     }
 
-    fn tell_freed(&self, bytes: usize) {
-        if bytes >= SMALL_BYTES_MAX {
-            self.freed.notify_waiters();
-        }
+    /// Counts memory that stays for as long as its client likes.
+    pub fn reserve_kept(&self, bytes: usize) -> Reservation {
+        self.kept.reserve(bytes)
     }
 
     /// For a large command of which more would come: waits until there is room, or until it may come in all the same.
     pub async fn enter(&self) -> Option<Precedence> {
-        let mut precedence = std::pin::pin!(self.precedence.clone().lock_owned());
-        loop {
-            // IMPORTANT: before the look, or what is freed between the two wakes nobody.
-            let freed = self.freed.notified();
-            if !self.is_short() {
-                return None;
-            }
-            tokio::select! {
-                precedence = &mut precedence => return Some(precedence),
-                () = freed => {}
-            }
+        tokio::select! {
+            biased;
+            () = self.all.until_within_limit() => None,
+            precedence = self.precedence.clone().lock_owned() => Some(precedence),
         }
     }
 
     /// What all connections hold now.
     pub fn bytes(&self) -> usize {
-        self.commands.load(Ordering::Relaxed).saturating_add(self.kept.load(Ordering::Relaxed))
+        self.all.bytes()
     }
 
     /// True while each connection gets little room.
     pub fn is_short(&self) -> bool {
-        self.bytes() > self.all_max
+        self.all.is_over_limit()
     }
 
     /// What the answers to one connection may hold, so that alone it is refused none.
     pub fn answers_max(&self) -> usize {
-        self.kept_max / 4 * 3
+        self.kept.limit() / 4 * 3
     }
 
     /// Refuses what would be kept for a client while much is kept for all. There is always room for a little.
     pub fn check(&self, bytes: usize) -> Result<(), Failure> {
-        self.judge(bytes, self.kept.load(Ordering::Relaxed).saturating_add(bytes))
-    }
-
-    fn judge(&self, bytes: usize, kept: usize) -> Result<(), Failure> {
-        if bytes <= SMALL_BYTES_MAX || kept <= self.kept_max {
-            return Ok(());
-        }
-        let max = self.kept_max >> 20;
-        let message = format!(
-            "OOM this proxy keeps at most {max} MiB of unread replies and open transactions across all its \
-             clients; request less than 1 MiB at a time, or try again later"
-        );
-        Err(Failure(message.into(), ErrorCode::ServerBusy))
+        judge(&self.kept, bytes, self.kept.bytes().saturating_add(bytes))
     }
 
     /// Counts an answer until it is dropped.
-    pub fn unwritten(self: &Arc<Self>, bytes: usize) -> Unwritten {
-        self.kept.fetch_add(bytes, Ordering::Relaxed);
-        Unwritten { room: self.clone(), bytes: AtomicUsize::new(bytes) }
+    pub fn unwritten(&self, bytes: usize) -> Unwritten {
+        Unwritten(self.reserve_kept(bytes))
     }
+}
+
+/// Refuses a large answer if the pool's `total` with it exceeds the limit.
+fn judge(kept: &MemoryPool, bytes: usize, total: usize) -> Result<(), Failure> {
+    if bytes <= SMALL_BYTES_MAX || total <= kept.limit() {
+        return Ok(());
+    }
+    let max = kept.limit() >> 20;
+    let message = format!(
+        "OOM this proxy keeps at most {max} MiB of unread replies and open transactions across all its \
+         clients; request less than 1 MiB at a time, or try again later"
+    );
+    Err(Failure(message.into(), ErrorCode::ServerBusy))
 }
 
 /// Bytes of an answer that were read from the table and are not in the output yet. They count like answers that the client
 /// has not read: of many large ones at a time, most of the memory is here.
 #[derive(Debug)]
-pub struct Unwritten {
-    room: Arc<Room>,
-    bytes: AtomicUsize,
-}
+pub struct Unwritten(Reservation);
 
 impl Unwritten {
     /// It has so many now. Refused while much is kept for all; there is always room for a little.
     pub fn grow_to(&self, bytes: usize) -> Result<(), Failure> {
-        let more = bytes.wrapping_sub(self.bytes.swap(bytes, Ordering::Relaxed));
-        // Wraps where it has less, and so subtracts.
-        let kept = self.room.kept.fetch_add(more, Ordering::Relaxed).wrapping_add(more);
-        self.room.judge(bytes, kept)
-    }
-}
-
-impl Drop for Unwritten {
-    fn drop(&mut self) {
-        let bytes = *self.bytes.get_mut();
-        self.room.kept.fetch_sub(bytes, Ordering::Relaxed);
-        self.room.tell_freed(bytes);
+        self.0.resize(bytes);
+        judge(self.0.pool(), bytes, self.0.pool().bytes())
     }
 }
 
@@ -171,35 +124,27 @@ impl Drop for Unwritten {
 #[derive(Debug)]
 pub struct Incoming {
     room: Arc<Room>,
-    held: Held,
+    held: Reservation,
     precedence: Option<Precedence>,
 }
 
 impl Incoming {
     /// One of which nothing has come yet.
     pub fn new(room: &Arc<Room>) -> Self {
-        Self { room: room.clone(), held: Held::default(), precedence: None }
+        Self { room: room.clone(), held: room.reserve_commands(0), precedence: None }
     }
 
     /// True while it is large, and room is short.
     pub fn holds_up_others(&self) -> bool {
-        self.held.commands > SMALL_BYTES_MAX && self.room.is_short()
+        self.held.bytes() > SMALL_BYTES_MAX && self.room.is_short()
     }
 
     /// It has so many bytes now. Waits while there is no room for more of it.
     pub async fn grow_to(&mut self, bytes: usize) {
-        let now = Held { commands: bytes, kept: 0 };
-        self.room.hold(now, self.held);
-        self.held = now;
+        self.held.resize(bytes);
         if self.precedence.is_none() && self.holds_up_others() {
             self.precedence = self.room.enter().await;
         }
-    }
-}
-
-impl Drop for Incoming {
-    fn drop(&mut self) {
-        self.room.hold(Held::default(), self.held);
     }
 }
 
@@ -209,10 +154,10 @@ mod tests {
 
     #[test]
     fn a_small_container_keeps_little_for_its_clients() {
-        let kept_max = |memory_bytes| Room::new(memory_bytes).kept_max >> 20;
+        let kept_max = |memory_bytes| Room::new(memory_bytes).kept.limit() >> 20;
         assert_eq!([kept_max(512 << 20), kept_max(64 << 30)], [64, 256]);
         assert_eq!(Room::new(1).check(VALUE_BYTES_MAX + 100), Ok(()), "the largest value passes everywhere");
-        let room = Arc::new(Room::new(512 << 20));
+        let room = Room::new(512 << 20);
         let answer = room.unwritten(60 << 20);
         let refused = room.check(10 << 20).expect_err("too much").0;
         assert!(refused.starts_with("OOM this proxy keeps at most 64 MiB"), "{refused}");

@@ -4,29 +4,12 @@
 use crate::error::{Code, Result};
 use bytes::{Bytes, BytesMut};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use undb_front::{MemoryPool, Reservation};
 use undb_graph_model::{Error, Limit};
 use undb_sdk::groups::Pass;
 
 /// Up to here a thing counts as small. An eighth of the room is for those alone, and tenants have them free.
 const LITTLE_BYTES: usize = 64 << 10;
-
-/// One for a process.
-pub struct Room {
-    bytes_max: usize,
-    bytes: AtomicUsize,
-}
-
-impl Room {
-    pub fn new(bytes_max: usize) -> Arc<Self> {
-        Arc::new(Self { bytes_max, bytes: AtomicUsize::new(0) })
-    }
-
-    /// Nothing yet. `seat` is that of the connection whose tenant pays too.
-    pub fn share(self: &Arc<Self>, seat: Option<Arc<Seat>>) -> Held {
-        Held { room: self.clone(), seat, bytes: 0 }
-    }
-}
 
 /// What one connection or HTTP request of a tenant holds in all.
 pub struct Seat(parking_lot::Mutex<(Pass, usize)>);
@@ -43,26 +26,29 @@ impl Seat {
     }
 }
 
-/// A share of the room; given back when it is dropped.
+/// A reservation that also counts for a tenant, and that is refused when the proxy's memory is full.
 pub struct Held {
-    room: Arc<Room>,
+    reservation: Reservation,
     seat: Option<Arc<Seat>>,
-    bytes: usize,
 }
 
 impl Held {
+    /// Nothing yet. `seat` is that of the connection whose tenant pays too.
+    pub fn new(room: &Arc<MemoryPool>, seat: Option<Arc<Seat>>) -> Self {
+        Self { reservation: room.reserve(0), seat }
+    }
+
     /// It holds so much now. After an error the caller drops what it is for.
     pub fn set(&mut self, bytes: usize) -> Result<()> {
-        let before = std::mem::replace(&mut self.bytes, bytes);
+        let before = self.reservation.bytes();
         if bytes == before {
             return Ok(());
         }
-        // Wraps where it holds less, and so subtracts.
-        let more = bytes.wrapping_sub(before);
-        let used = self.room.bytes.fetch_add(more, Ordering::Relaxed).wrapping_add(more);
+        self.reservation.resize(bytes);
+        let (used, limit) = (self.reservation.pool().bytes(), self.reservation.pool().limit());
         metrics::gauge!("undb_graph_held_bytes").set(used as f64);
         self.seat.as_ref().map_or(Ok(()), |seat| seat.change(before, bytes))?;
-        let max = if bytes <= LITTLE_BYTES { self.room.bytes_max } else { self.room.bytes_max / 8 * 7 };
+        let max = if bytes <= LITTLE_BYTES { limit } else { limit / 8 * 7 };
         if bytes < before || used <= max {
             Ok(())
         } else if bytes > max {
@@ -121,14 +107,14 @@ mod tests {
 
     #[test]
     fn large_things_leave_room_for_small_ones_and_give_it_back_with_their_last_byte() {
-        let room = Room::new(8 << 20);
-        let code = |bytes| room.share(None).set(bytes).err().map(|failure| failure.code);
-        let mut answer = Buffer::new(room.share(None), u64::MAX);
+        let room = MemoryPool::new(8 << 20);
+        let code = |bytes| Held::new(&room, None).set(bytes).err().map(|failure| failure.code);
+        let mut answer = Buffer::new(Held::new(&room, None), u64::MAX);
         answer.bytes.resize(7 << 20, 0);
         answer.account().expect("room");
         let last = answer.finish().slice(..1);
         assert_eq!([1000, 1 << 20, 8 << 20].map(code), [None, Some(Code::BUSY), Some(Code::TOO_LARGE)]);
         drop(last);
-        assert_eq!((code(1 << 20), room.bytes.load(Ordering::Relaxed)), (None, 0));
+        assert_eq!((code(1 << 20), room.bytes()), (None, 0));
     }
 }

@@ -3,7 +3,7 @@
 use crate::Config;
 use crate::error::{Code, Failure, Result};
 use crate::retry::{ConflictQueues, Retries};
-use crate::room::{Held, Room, Seat};
+use crate::room::{Held, Seat};
 use crate::threads::{TENANT_THREADS_MAX, THREADS_MAX, Threads};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 use undb_access::Verb;
 use undb_cypher::Statement;
-use undb_front::{Refusal, User, Users};
+use undb_front::{MemoryPool, Refusal, User, Users};
 use undb_graph::{Budget, GraphTable, Reader, Settings, Shared, SharedOptions, TurnKeys};
 use undb_graph_model::{Changes, ReadSet};
 use undb_runtime::trace::{self, Span, with_trace_context};
@@ -75,7 +75,7 @@ pub struct Service {
     pub config: Config,
     pub token: TokenCheck,
     pub door: Arc<Door>,
-    pub room: Arc<Room>,
+    pub room: Arc<MemoryPool>,
     pub tasks: Tasks,
     pub conflict_queues: ConflictQueues,
     users: Arc<Users>,
@@ -102,7 +102,7 @@ impl Service {
         let service = Arc::new(Self {
             token,
             door,
-            room: Room::new(usize::try_from(memory / 2).unwrap_or(usize::MAX)),
+            room: MemoryPool::new(usize::try_from(memory / 2).unwrap_or(usize::MAX)),
             tasks: tasks.clone(),
             conflict_queues: ConflictQueues::default(),
             users: Users::start(client.deputy(), tasks),
@@ -143,7 +143,7 @@ impl Service {
     }
 
     pub fn share(&self, caller: &Caller) -> Held {
-        self.room.share(caller.seat.clone())
+        Held::new(&self.room, caller.seat.clone())
     }
 
     /// Refuses unless the caller's ticket opens the whole table now. Prefixes mean nothing in a graph.

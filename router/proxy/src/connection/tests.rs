@@ -243,7 +243,7 @@ async fn large_answers_are_refused_while_clients_leave_much_unread() {
     // The value must be one record.
     client.memory.is_at_level_3.store(true, Ordering::Relaxed);
     assert_eq!(client.ask("SETRANGE k 2000000 x").await, ":2000001");
-    client.shared.room.hold(Held { commands: 0, kept: 255 << 20 }, Held::default());
+    let _others = client.shared.room.reserve_kept(255 << 20);
     connection.input.extend_from_slice(b"GET k\r\nSTRLEN k\r\nGETDEL k\r\n");
     connection.has_more = true;
     connection.take_commands();
@@ -320,7 +320,7 @@ async fn who_does_not_give_the_token_is_given_little_and_not_waited_for() {
 #[tokio::test(start_paused = true)]
 async fn large_writes_of_many_clients_all_come_in_though_room_is_short() {
     let shared = Client::new(None).shared;
-    shared.room.hold(Held { commands: 3 << 30, kept: 0 }, Held::default());
+    let _others = shared.room.reserve_commands(3 << 30);
     // It sends half of its value, and nothing more.
     let mut silent = come(&shared);
     let half = set("half", &"x".repeat(4 << 20));
@@ -370,7 +370,7 @@ async fn guessing_the_token_becomes_slower_and_ends() {
 /// A proxy whose room is short, and stays so.
 fn short_of_room() -> Arc<Shared> {
     let shared = Client::new(None).shared;
-    shared.room.hold(Held { commands: 3 << 30, kept: 0 }, Held::default());
+    std::mem::forget(shared.room.reserve_commands(3 << 30));
     shared
 }
 
@@ -430,7 +430,7 @@ async fn waiting_for_room_costs_a_client_neither_its_time_nor_its_place() {
 #[tokio::test]
 async fn a_large_command_has_no_precedence_while_it_waits_for_its_client_to_read() {
     let (mut connection, client) = sent("");
-    client.shared.room.hold(Held { commands: 3 << 30, kept: 0 }, Held::default());
+    let _others = client.shared.room.reserve_commands(3 << 30);
     connection.precedence = client.shared.room.enter().await;
     connection.output = BytesMut::zeroed(WAITING_BYTES_MAX);
     connection.input.extend_from_slice(set("k", &"x".repeat(2 << 20)).as_bytes());

@@ -114,7 +114,6 @@ impl AsRef<[u8]> for Sent {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::room::Held;
     use crate::tests::Client;
     use axum::Router;
     use axum::extract::Request;
@@ -145,7 +144,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn many_large_values_come_in_one_after_the_other_while_room_is_short() {
         let shared = Client::new(None).shared;
-        shared.room.hold(Held { commands: 3 << 30, kept: 0 }, Held::default());
+        let _others = shared.room.reserve_commands(3 << 30);
         let router = super::super::router(shared.clone(), Router::new());
         let half = stream::iter([Ok::<_, std::io::Error>(vec![0u8; LARGE])]).chain(stream::pending());
         let silent = router.clone().oneshot(request("PUT", Body::from_stream(half)));

@@ -177,14 +177,13 @@ async fn what_is_read_for_an_answer_counts_before_it_is_written() {
     let large = "x".repeat(2 << 20);
     client.ask_long(&format!("MSET {{t}}a {large} {{t}}b y")).await;
     client.ask_long(&format!("HSET h f {large} g y")).await;
-    let kept = crate::room::Held { commands: 0, kept: 255 << 20 };
-    client.shared.room.hold(kept, crate::room::Held::default());
+    let kept = client.shared.room.reserve_kept(255 << 20);
     for line in ["MGET {t}a {t}b", "MGET {t}a other", "HMGET h f g", "HGETALL h"] {
         let refused = client.ask(line).await;
         assert!(refused.starts_with("-OOM this proxy keeps at most 256 MiB"), "{line}: {refused:.100}");
     }
     client.expect(&[("HMGET h g g", "*2 $1 y $1 y")]).await;
-    assert_eq!(client.shared.room.bytes(), kept.kept, "what was refused is not held");
+    assert_eq!(client.shared.room.bytes(), kept.bytes(), "what was refused is not held");
 }
 
 #[tokio::test]

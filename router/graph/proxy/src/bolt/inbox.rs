@@ -2,7 +2,7 @@
 //! connection is seen at once.
 
 use crate::error::{Code, Result};
-use crate::room::{Held, Room};
+use crate::room::Held;
 use crate::service::Caller;
 use boltr::message::ClientMessage;
 use boltr::message::decode::decode_client_message;
@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout_at};
+use undb_front::MemoryPool;
 
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
 const MESSAGE_WITHIN: Duration = Duration::from_secs(60);
@@ -113,7 +114,7 @@ impl Inbox {
 }
 
 /// An inbox, and what fills it until the connection ends.
-pub fn open(mut from: impl AsyncRead + Unpin, room: Arc<Room>) -> (Inbox, impl Future<Output = ()>) {
+pub fn open(mut from: impl AsyncRead + Unpin, room: Arc<MemoryPool>) -> (Inbox, impl Future<Output = ()>) {
     let (sender, queue) = mpsc::channel(QUEUE_LEN_MAX);
     let (count_reset, resets) = watch::channel(0);
     let (caller, known) = watch::channel(None);
@@ -150,7 +151,7 @@ impl Speaker {
 /// The outer error ends the connection; the inner one is told to the client first.
 async fn read(
     from: &mut (impl AsyncRead + Unpin),
-    room: &Arc<Room>,
+    room: &Arc<MemoryPool>,
     speaker: &mut Speaker,
 ) -> std::io::Result<Result<Message>> {
     let mut len = 0;
@@ -158,7 +159,7 @@ async fn read(
     while len == 0 {
         len = usize::from(from.read_u16().await?);
     }
-    let mut held = room.share(None);
+    let mut held = Held::new(room, None);
     let (mut bytes, deadline) = (Vec::new(), Instant::now() + MESSAGE_WITHIN);
     while len > 0 {
         let at = bytes.len();
@@ -166,7 +167,7 @@ async fn read(
             return Ok(Err(Code::TOO_LARGE.says("a message can have at most 16 MiB; send it in parts")));
         }
         // Anew for each chunk: a message may begin before the login that says whose it is.
-        held = room.share(speaker.known.borrow().as_ref().and_then(|caller| caller.seat.clone()));
+        held = Held::new(room, speaker.known.borrow().as_ref().and_then(|caller| caller.seat.clone()));
         bytes.resize(at + len, 0);
         if let Err(failure) = held.set(bytes.capacity()) {
             return Ok(Err(failure));

@@ -158,7 +158,7 @@ impl Session {
 
     async fn decode_and_answer(&mut self, message: Message, inbox: &mut Inbox) -> Result<Reply> {
         let Some(caller) = self.caller.clone() else {
-            let message = message.decode(STRANGER_VALUES_MAX, &mut self.service.room.share(None))?;
+            let message = message.decode(STRANGER_VALUES_MAX, &mut Held::new(&self.service.room, None))?;
             return self.answer_stranger(message).await;
         };
         if message.is_reset() {
