@@ -19,8 +19,6 @@ use undb_runtime::rpc::framing;
 use undb_sdk::{ChangeStream, ChangesFrom, Error, ErrorCode};
 use undb_types::KeyRange;
 
-/// A response without events shows clients and load balancers that the stream is alive.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// A response ends with the first batch that takes it past this size.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Every response carries the cursor, which grows with the number of shards. Responses are spaced out by this much for each
@@ -58,9 +56,12 @@ pub(super) async fn open(
     caller: Arc<Caller>,
     request: gw::WatchRequest,
 ) -> Result<Response<Responses<gw::WatchResponse>>> {
-    let (table, span) = (caller.open(&request.table).await?, wire::span_from_wire(request.span));
+    // Thousands of calls can wait here together. The copy frees the 8 KiB buffer into which the request was read, and the boxes
+    // free the state of a login.
+    let span = request.span.map(|span| gw::Span::decode(span.encode_to_vec().as_slice()).unwrap_or(span));
+    let (table, span) = (Box::pin(caller.open(&request.table)).await?, wire::span_from_wire(span));
     let range = span.encode(table.partitioning())?;
-    caller.allow_range(table.name(), Verb::Read, &range).await?;
+    Box::pin(caller.allow_range(table.name(), Verb::Read, &range)).await?;
     let from = match request.start {
         None | Some(Start::FromStart(false)) => ChangesFrom::Now,
         Some(Start::FromStart(true)) => ChangesFrom::Start,
@@ -105,9 +106,11 @@ impl Watch {
             self.send(response, permit).await?;
             permit = self.permit.next_response().await.ok_or_else(stalled)?;
             let (sent, mut bytes) = (Instant::now(), 0);
+            // A response without events shows clients and load balancers that the stream is alive.
+            let idle_pause = pause.max(self.caller.shared.watchers.idle_progress_interval());
             while bytes < RESPONSE_BYTES_MAX {
                 let has_news = !events.is_empty() || watermark.is_some() != stream.watermark_ms().is_some();
-                let due = sent + if has_news { pause } else { pause.max(PROGRESS_INTERVAL) };
+                let due = sent + if has_news { pause } else { idle_pause };
                 if Instant::now() >= due {
                     break;
                 }

@@ -6,7 +6,7 @@ use crate::Failure;
 use crate::selection::{Selection, SelectionWatch, WatchStart};
 use crate::server::Shared;
 use crate::users::Who;
-use crate::watchers::{ResponsePermit, STALL_TIMEOUT, WatcherPermit};
+use crate::watchers::{PROGRESS_INTERVAL, ResponsePermit, STALL_TIMEOUT, WatcherPermit};
 use axum::body::{Body, to_bytes};
 use axum::extract::{Extension, Path, Query, State};
 use axum::http::header;
@@ -18,7 +18,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::{MissedTickBehavior, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use undb_sdk::{ChangeBatch, ChangeEvent, ChangeKind, ChangesFrom, ErrorCode, Span};
 use undb_types::redis_kind;
@@ -26,8 +26,6 @@ use undb_types::redis_kind;
 /// Enough for the cursor of 100,000 shards.
 const CURSOR_BYTES_MAX: usize = 4 << 20;
 const CURSOR_TIMEOUT: Duration = Duration::from_secs(30);
-/// A progress line also shows clients and load balancers that the stream is alive.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The usual length of a line without its key and value.
 const LINE_BYTES: usize = 100;
 
@@ -103,6 +101,14 @@ struct Sender {
     permit: WatcherPermit,
 }
 
+/// The last progress line. Such lines carry the cursor, and show clients and load balancers that the stream is alive.
+struct Progress {
+    sent: Instant,
+    has_watermark: bool,
+    /// When the next line is due. A change or the first watermark brings that forward.
+    due: Instant,
+}
+
 /// Lines that count as a response until they have left the process.
 struct CountedLines {
     lines: Bytes,
@@ -129,18 +135,21 @@ impl Sender {
     }
 
     async fn send_all(&self, mut stream: SelectionWatch) -> Result<(), Failure> {
-        let mut progress = tokio::time::interval(PROGRESS_INTERVAL);
-        progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        self.send_progress(&mut stream, self.next_response().await?).await?;
-        progress.reset();
+        let mut progress = self.send_progress(&mut stream, self.next_response().await?).await?;
         while self.query.follow != Some(false) || stream.watermark_ms().is_none() {
             let permit = self.next_response().await?;
             tokio::select! {
-                _ = progress.tick() => self.send_progress(&mut stream, permit).await?,
-                batch = stream.next() => self.send_batch(batch?, permit).await?,
+                () = sleep_until(progress.due) => progress = self.send_progress(&mut stream, permit).await?,
+                batch = stream.next() => {
+                    let batch = batch?;
+                    if !batch.events.is_empty() || progress.has_watermark != stream.watermark_ms().is_some() {
+                        progress.due = progress.sent + PROGRESS_INTERVAL;
+                    }
+                    self.send_batch(batch, permit).await?;
+                }
             }
         }
-        self.send_progress(&mut stream, self.next_response().await?).await
+        self.send_progress(&mut stream, self.next_response().await?).await.map(drop)
     }
 
     async fn next_response(&self) -> Result<ResponsePermit, Failure> {
@@ -151,10 +160,12 @@ impl Sender {
         &self,
         stream: &mut SelectionWatch,
         permit: ResponsePermit,
-    ) -> Result<(), Failure> {
+    ) -> Result<Progress, Failure> {
         stream.poll_progress();
-        let line = progress_line(stream);
-        self.send(line.len(), || line, permit).await
+        let (line, has_watermark) = (progress_line(stream), stream.watermark_ms().is_some());
+        self.send(line.len(), || line, permit).await?;
+        let sent = Instant::now();
+        Ok(Progress { sent, has_watermark, due: sent + self.shared.watchers.idle_progress_interval() })
     }
 
     async fn send_batch(&self, mut batch: ChangeBatch, permit: ResponsePermit) -> Result<(), Failure> {
@@ -176,8 +187,8 @@ impl Sender {
         permit: ResponsePermit,
     ) -> Result<(), Failure> {
         self.shared.watchers.admit_response(&permit, bytes, &self.shared.room).await?;
-        // The user's rights can be revoked while the stream runs.
-        self.who.may_read_all(&self.name, self.read_prefix.as_bytes()).await?;
+        // The user's rights can be revoked while the stream runs. The box keeps the state of a login out of every idle watcher.
+        Box::pin(self.who.may_read_all(&self.name, self.read_prefix.as_bytes())).await?;
         let lines = super::body::sent(lines().into(), &Arc::new(self.shared.room.unwritten(0)))?;
         // The channel has room, because the previous lines have left.
         self.lines
