@@ -1,8 +1,10 @@
 //! The change streams of one client share a call to each store, and narrow ones also share subscriptions.
 
 use crate::backup::world::{PATIENCE, World, key, put};
+use crate::harness::store::{healthy, start_cluster, stop};
 use crate::harness::{Dev, Poll, eventually, http, until};
 use bytes::Bytes;
+use futures::FutureExt;
 use futures::future::{join_all, try_join_all};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +34,7 @@ async fn next_keys(stream: &mut ChangeStream, count: usize) -> Vec<Key> {
     keys
 }
 
-async fn connect(dev: &Dev, token: Option<&str>) -> Client {
+async fn connect(api: &str, token: Option<&str>) -> Client {
     let timeouts = Timeouts {
         connect: PATIENCE,
         read: PATIENCE,
@@ -40,7 +42,7 @@ async fn connect(dev: &Dev, token: Option<&str>) -> Client {
         admin: PATIENCE,
         ..Timeouts::default()
     };
-    Client::connect(Options::new([dev.api.clone()]).timeouts(timeouts).token(token.map(Into::into)))
+    Client::connect(Options::new([api.to_owned()]).timeouts(timeouts).token(token.map(Into::into)))
         .await
         .expect("connected")
 }
@@ -51,7 +53,7 @@ async fn a_thousand_streams_share_a_call_and_a_stalled_stream_delays_no_other() 
     const RECORDS: u32 = 80;
     let dir = tempfile::tempdir().expect("temp dir");
     let dev = Dev::start_at(dir.path(), ["127.0.0.1:0"; 3], &["--stores", "1"]);
-    let world = World { client: connect(&dev, None).await, dev, dir };
+    let world = World { client: connect(&dev.api, None).await, dev, dir };
     let spec = json!({"replication": {"factor": 1}, "changes": {}, "partitioning": {"type": "range"}});
     let (small, large) = (world.table("small", spec.clone()).await, world.table("large", spec).await);
 
@@ -60,6 +62,8 @@ async fn a_thousand_streams_share_a_call_and_a_stalled_stream_delays_no_other() 
     for n in 0..RECORDS {
         put(&large, n..n + 1, 0, 128 << 10).await;
     }
+    let sent = sent_changes(&world.dev).await;
+    assert!(sent < RECORDS as usize / 2, "the stalled stream was sent {sent} records");
 
     let open = (0..STREAMS).map(|_| small.changes(Span::All, ChangesFrom::Now));
     let mut streams = futures::future::try_join_all(open).await.expect("opened");
@@ -71,8 +75,6 @@ async fn a_thousand_streams_share_a_call_and_a_stalled_stream_delays_no_other() 
     };
     all_receive(&mut streams, "first").await;
     await_gauge(&world.dev, "undb_store_change_readers", "1").await;
-    let sent = sent_changes(&world.dev).await - STREAMS;
-    assert!(sent < RECORDS as usize / 2, "the stalled stream was sent {sent} records");
     let keys = next_keys(&mut stalled, RECORDS as usize).await;
     assert_eq!(BTreeSet::from_iter(keys).len(), RECORDS as usize, "every change arrives once");
 
@@ -98,7 +100,7 @@ async fn a_user_reads_several_tables_in_one_call() {
         ["127.0.0.1:0"; 3],
         &["--stores", "1", "--token-file", &token_file],
     );
-    let world = World { client: connect(&dev, Some("token-of-admins")).await, dev, dir };
+    let world = World { client: connect(&dev.api, Some("token-of-admins")).await, dev, dir };
     let apply = |kind: &str, name: &str, spec: serde_json::Value| {
         let object =
             json!({"apiVersion": "undb.io/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": spec});
@@ -114,7 +116,7 @@ async fn a_user_reads_several_tables_in_one_call() {
     }
     world.dev.good(&["access", "add-user", "ann", "--tenant", "shop", "--token-file", &token_file]);
     let token = world.dev.good(&["access", "token", "ann", "--token-file", &token_file]);
-    let (user, mut streams) = (connect(&world.dev, Some(token.trim())).await, Vec::new());
+    let (user, mut streams) = (connect(&world.dev.api, Some(token.trim())).await, Vec::new());
     for name in ["a", "b"] {
         let table = user.table(name).await.expect("a table");
         let mut stream = table.changes(Span::All, ChangesFrom::Start).await.expect("opened");
@@ -130,6 +132,12 @@ const COUNTERS: u32 = 60;
 
 fn one_key(name: impl Into<Bytes>) -> Span {
     Span::Within(name.into(), Bytes::new())
+}
+
+/// Returns streams that make all further narrow streams of the client share feeds.
+async fn use_up_own_readers(table: &Table) -> Vec<ChangeStream> {
+    let unread = (0..OWN_READERS).map(|_| table.changes(one_key("unread"), ChangesFrom::Now));
+    try_join_all(unread).await.expect("opened")
 }
 
 async fn sent_changes(dev: &Dev) -> usize {
@@ -193,6 +201,18 @@ impl Fleet {
         tokio::time::timeout(PATIENCE, read).await.expect("the changes arrive");
     }
 
+    /// Writes and reads for as long as a disturbance lasts, and once more after it.
+    async fn work_during(&mut self, disturbance: impl Future<Output = ()>) {
+        let disturbance = disturbance.shared();
+        let work = async {
+            while disturbance.peek().is_none() {
+                self.increment_and_read().await;
+            }
+            self.increment_and_read().await;
+        };
+        tokio::join!(work, disturbance.clone());
+    }
+
     /// Closes all streams, and resumes them at once after two further increments.
     async fn resume_through(&mut self, table: &Table) {
         let saved = |one: CounterWatcher| (one.span, one.stream.cursor().to_string(), one.values);
@@ -213,11 +233,10 @@ async fn narrow_streams_share_subscriptions_and_each_gets_exactly_its_changes() 
     const UNWATCHED_WRITES: usize = 40;
     let dir = tempfile::tempdir().expect("temp dir");
     let dev = Dev::start_at(dir.path(), ["127.0.0.1:0"; 3], &["--stores", "1"]);
-    let mut world = World { client: connect(&dev, None).await, dev, dir };
+    let mut world = World { client: connect(&dev.api, None).await, dev, dir };
     let mut spec = json!({"replication": {"factor": 1}, "changes": {}, "partitioning": {"type": "range"}});
     let table = world.table("t", spec.clone()).await;
-    let unread = (0..OWN_READERS).map(|_| table.changes(one_key("unread"), ChangesFrom::Now));
-    let _unread = try_join_all(unread).await.expect("opened");
+    let _unread = use_up_own_readers(&table).await;
 
     let mut fleet = Fleet::open(&table).await;
     fleet.increment().await;
@@ -239,11 +258,12 @@ async fn narrow_streams_share_subscriptions_and_each_gets_exactly_its_changes() 
     assert_eq!(values, Vec::from_iter(0..LARGE_WRITES));
     drop(slow);
 
-    // The client soon stops reading a busy key between the watched ones.
+    // The client soon stops reading busy keys between the watched ones. They differ, so that even a slow disk takes them at once.
     let poll = Poll::new("the store to send only the watched changes");
     loop {
         let before = sent_changes(&world.dev).await;
-        let unwatched = (0..UNWATCHED_WRITES).map(|_| table.put("k00030-busy", vec![0_u8; 32 << 10]));
+        let unwatched =
+            (0..UNWATCHED_WRITES).map(|n| table.put(format!("k00030-busy-{n}"), vec![0_u8; 32 << 10]));
         try_join_all(unwatched).await.expect("written");
         fleet.increment_and_read().await;
         match sent_changes(&world.dev).await - before {
@@ -283,12 +303,59 @@ async fn narrow_streams_share_subscriptions_and_each_gets_exactly_its_changes() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn shared_watchers_get_each_change_once_during_a_split_and_a_failover() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let (control, _, mut stores) = start_cluster(dir.path(), 600_000, 3).await;
+    let spec = json!({"changes": {}, "partitioning": {"type": "range"}});
+    let object =
+        json!({"apiVersion": "undb.io/v1alpha1", "kind": "Table", "metadata": {"name": "t"}, "spec": spec});
+    let client = connect(&control.address.to_string(), None).await;
+    let admin = client.admin();
+    healthy(&admin).await;
+    admin.apply(object.to_string(), false).await.expect("applied");
+    let table = eventually("the table", async || client.table("t").await.map_err(|e| e.to_string())).await;
+    let _unread = use_up_own_readers(&table).await;
+    let mut fleet = Fleet::open(&table).await;
+    fleet.increment_and_read().await;
+
+    let shards = async || -> Result<Vec<serde_json::Value>, String> {
+        let found = admin.get("shards", "", "t").await.map_err(|error| error.to_string())?;
+        Ok(found.iter().map(|json| serde_json::from_str(json).expect("JSON")).collect())
+    };
+    // The order is repeated, because an election can make cluster control abandon it.
+    let split = eventually("the split", async || match &shards().await?[..] {
+        [only] => {
+            let id = only["metadata"]["name"].as_str().and_then(|id| id.parse().ok()).expect("an ID");
+            Err(format!("{:?}", admin.split_shard(id, Some("k00005".into())).await))
+        }
+        [] => Err("the table has no shards".into()),
+        _ => Ok(()),
+    });
+    fleet.work_during(split).await;
+
+    healthy(&admin).await;
+    let leader = eventually("a leader", async || {
+        let shards = shards().await?;
+        let leader = shards.last().and_then(|shard| shard["status"]["leader"]["store"].as_u64());
+        stores.iter().position(|store| Some(store.store_id) == leader).ok_or(format!("{shards:?}"))
+    })
+    .await;
+    fleet.work_during(stop(stores.remove(leader))).await;
+
+    // Streams that open together share their requests, and must not get the changes from before.
+    let mut late = Fleet::open(&table).await;
+    late.value = fleet.value;
+    late.watchers.iter_mut().flat_map(|one| one.values.values_mut()).for_each(|value| *value = fleet.value);
+    late.increment_and_read().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_gateway_serves_a_fleet_of_watchers_and_limits_only_wide_ones() {
     const WIDE_MAX: usize = 32;
     let dir = tempfile::tempdir().expect("temp dir");
     let gateway = undb_runtime::listen::unused_address().expect("a free port").to_string();
     let dev = Dev::start_at(dir.path(), ["127.0.0.1:0"; 3], &["--stores", "1", "--grpc", &gateway]);
-    let world = World { client: connect(&dev, None).await, dev, dir };
+    let world = World { client: connect(&dev.api, None).await, dev, dir };
     let spec =
         |partitioning| json!({"replication": {"factor": 1}, "changes": {}, "partitioning": partitioning});
     let direct = world.table("t", spec(json!({"type": "range", "splitKeys": ["k00005"]}))).await;

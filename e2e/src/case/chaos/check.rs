@@ -26,7 +26,8 @@ pub async fn everything(world: &World) -> Result {
     let paused_ms = now_ms();
     try_join_all(world.tables.iter().map(|table| copies(world, table))).await?;
     let values = world.load.subjects.iter().map(|subject| value(world, subject));
-    tokio::try_join!(try_join_all(values), world.mirror.check(world))?;
+    tokio::try_join!(try_join_all(values), world.mirror.check(world), world.watchers.check(world))?;
+    world.is_forced.set(false);
     world.checked_ms.set(paused_ms);
     if world.load.ledger.is_started.get() {
         try_join_all(world.sites.iter().map(no_locks)).await?;

@@ -12,8 +12,6 @@ use undb_sdk::{ChangeEvent, ChangeKind, ChangesFrom, ErrorCode, Span};
 pub struct Mirror {
     records: RefCell<Records>,
     watermark_ms: Cell<u64>,
-    /// Only a forced operation may invalidate the cursor.
-    pub may_expire: Cell<bool>,
 }
 
 fn source(world: &World) -> Option<usize> {
@@ -44,7 +42,7 @@ impl Mirror {
             match stream.next().await {
                 Ok(batch) => batch.events.into_iter().for_each(|event| self.apply(event)),
                 Err(error) => {
-                    let is_expected = error.code() == ErrorCode::CursorExpired && self.may_expire.get();
+                    let is_expected = error.code() == ErrorCode::CursorExpired && world.is_forced.get();
                     return ensure(is_expected, || format!("the mirror's change stream has ended: {error}"));
                 }
             }
@@ -70,7 +68,6 @@ impl Mirror {
         let (before, time_ms) = (scan(world, site, DATA).await?, now_ms());
         let has_passed = async || (self.watermark_ms.get() > time_ms).then_some(()).ok_or("it is behind");
         eventually("the mirror's watermark", has_passed).await?;
-        self.may_expire.set(false);
         let copy = self.records.borrow().clone();
         compare_copy("the mirror's watermark is current", &before, &copy, &scan(world, site, DATA).await?)
     }

@@ -100,6 +100,7 @@ async fn supervise(plan: Plan, schedule: impl AsyncFnOnce(&World) -> Result<Stri
         tokio::select! {
             failure = world.load.run(&world).boxed_local() => Err(failure),
             failure = world.mirror.run(&world).boxed_local() => Err(failure),
+            failure = world.watchers.run(&world).boxed_local() => Err(failure),
             failure = check::watch_processes(&world).boxed_local() => Err(failure),
             figure = schedule(&world).boxed_local() => figure,
         }

@@ -5,7 +5,7 @@ use super::mirror::Mirror;
 use super::plan::{Layout, Plan, TRANSACTIONS};
 use super::site::{STORE_CLUSTER, Site, manifest};
 use super::wan::Wan;
-use super::workload::{Client, Load, ledger};
+use super::workload::{Client, Load, Watchers, ledger};
 use super::{CASE, Result, eventually};
 use crate::harness::{HarnessError, apply};
 use futures::future::try_join_all;
@@ -34,9 +34,12 @@ pub struct World {
     pub owes_cut: Cell<bool>,
     /// Every site has the level of transactions. This changes only between rounds.
     pub has_transactions: Cell<bool>,
+    /// A forced operation has begun since the last check. Only then may a change stream lose its cursor.
+    pub is_forced: Cell<bool>,
     pub wan: Wan,
     pub load: Load,
     pub mirror: Mirror,
+    pub watchers: Watchers,
     pub journal: Rc<Journal>,
     clients: BTreeMap<(usize, &'static str), Client>,
     dir: TempDir,
@@ -51,8 +54,18 @@ impl World {
         let mut tables = vec![DATA];
         tables.extend(plan.workloads.contains(&GRAPH).then_some(GRAPH));
         tables.extend(plan.workloads.contains(&TRANSACTIONS).then_some(LEDGER));
-        let (sites, primary, checked_ms, owes_cut, has_transactions, wan, mirror, clients) =
-            Default::default();
+        let (
+            sites,
+            primary,
+            checked_ms,
+            owes_cut,
+            has_transactions,
+            is_forced,
+            wan,
+            mirror,
+            watchers,
+            clients,
+        ) = Default::default();
         Ok(Self {
             plan,
             sites,
@@ -61,9 +74,11 @@ impl World {
             checked_ms,
             owes_cut,
             has_transactions,
+            is_forced,
             wan,
             load,
             mirror,
+            watchers,
             journal,
             clients,
             dir,

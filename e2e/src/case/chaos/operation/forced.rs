@@ -34,7 +34,7 @@ pub async fn failover(world: &World, round: &Round, rng: &mut StdRng) -> Result 
     world.sites[old].kill(&crashed).await;
     let paused = world.load.pause(|_| true).await;
     let stopped_ms = now_ms();
-    world.mirror.may_expire.set(true);
+    world.is_forced.set(true);
 
     let (mut watermarks, mut refused) = (BTreeMap::new(), Vec::new());
     for table in &world.tables {
@@ -136,7 +136,7 @@ pub async fn recover_shards(world: &World, round: &Round, rng: &mut StdRng) -> R
     site.kill(behind).await;
     world.load.burst().await?;
     tokio::time::sleep(Duration::from_millis(rng.random_range(1000..6000))).await;
-    world.mirror.may_expire.set(true);
+    world.is_forced.set(true);
     site.destroy(lost).await?;
     world.journal.note(format_args!("{behind:?} is behind, and {lost:?} are lost"));
     site.revive(behind).await?;

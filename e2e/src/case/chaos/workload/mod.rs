@@ -13,9 +13,11 @@ mod records;
 mod register;
 mod scripts;
 mod timeline;
+mod watchers;
 
 pub use client::Client;
 pub use load::Load;
+pub use watchers::Watchers;
 
 use super::journal::clock;
 use super::plan::Plan;
@@ -54,6 +56,7 @@ pub const WORKLOADS: &[Workload] = &[
     Workload { name: "scripts", share: 0.7, subjects: scripts::queues },
     Workload { name: "own-writes", share: 0.5, subjects: scripts::own_writes },
     Workload { name: "locks", share: 1.0, subjects: locks::subjects },
+    Workload { name: watchers::NAME, share: 1.0, subjects: watchers::subjects },
     Workload { name: GRAPH, share: GRAPH_SHARE, subjects: graph::subjects },
 ];
 
@@ -117,6 +120,10 @@ pub trait Model {
     fn restart(&self, state: State);
     /// Notes that a forced operation may have lost acknowledged writes of the subject's table.
     fn note_forced_operation(&self) {}
+    /// Returns the IDs of the writes that were acknowledged since the last call, if the subject has only one writer.
+    fn take_acknowledged(&self) -> Vec<u64> {
+        Vec::new()
+    }
 }
 
 pub struct Subject {

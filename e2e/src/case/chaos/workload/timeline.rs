@@ -43,14 +43,15 @@ pub struct Timeline<V: Value> {
     current: RefCell<BTreeMap<State, u64>>,
     past: RefCell<Vec<(State, Period)>>,
     last_id: Cell<u64>,
+    acknowledged: RefCell<Vec<u64>>,
     /// After an error, the client reads until the value is available, which keeps unknown outcomes few.
     has_failed: Cell<bool>,
 }
 
 impl<V: Value> Timeline<V> {
     pub fn new(value: V) -> Self {
-        let (candidates, current, past, last_id, has_failed) = Default::default();
-        let timeline = Self { value, candidates, current, past, last_id, has_failed };
+        let (candidates, current, past, last_id, acknowledged, has_failed) = Default::default();
+        let timeline = Self { value, candidates, current, past, last_id, acknowledged, has_failed };
         timeline.restart(State::new());
         timeline
     }
@@ -117,7 +118,9 @@ impl<V: Value> Timeline<V> {
         if !matches!(reply, Err(CallError::Ambiguous(_))) {
             self.resolve(id, reply.is_ok());
         }
-        reply.map(|()| true)
+        reply?;
+        self.acknowledged.borrow_mut().push(id);
+        Ok(true)
     }
 }
 
@@ -147,6 +150,10 @@ impl<V: Value> Model for Timeline<V> {
 
     fn note_forced_operation(&self) {
         self.value.note_forced_operation();
+    }
+
+    fn take_acknowledged(&self) -> Vec<u64> {
+        self.acknowledged.take()
     }
 }
 
