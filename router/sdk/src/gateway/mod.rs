@@ -28,7 +28,7 @@ pub(crate) use table::Described;
 pub(crate) use watch::Watch;
 
 use crate::retry::{Budget, backoff, settles_doubt};
-use crate::route::ExpectedPort;
+use crate::route::{ExpectedPort, PortCheck};
 use crate::time::ClusterTime;
 use crate::{Error, ErrorCode, Kind, Options, Result};
 use parking_lot::Mutex;
@@ -150,6 +150,7 @@ impl Gateway {
     /// Describes the cluster, and stops early if the endpoints are the ports of other protocols.
     async fn greet(&self, options: &Options, credentials: &Credentials) -> Result<gw::DescribeResponse> {
         let mut retries = self.retries(options.timeouts.connect);
+        let mut port_check = PortCheck::new(ExpectedPort::Gateway);
         loop {
             let failure = match retries.attempt(|endpoint| endpoint.describe("")).await {
                 Ok(described) => {
@@ -158,9 +159,9 @@ impl Gateway {
                 }
                 Err(failure) => failure,
             };
-            let has_tried_all = retries.round as usize + 1 == self.endpoints.len();
+            let has_tried_all = (retries.round as usize + 1).is_multiple_of(self.endpoints.len());
             if has_tried_all && matches!(failure, Failure::Lost { .. }) {
-                ExpectedPort::Gateway.check(&options.endpoints, credentials, retries.deadline).await?;
+                port_check.run(&options.endpoints, credentials, retries.deadline).await?;
             }
             retries.pause(failure).await?;
         }

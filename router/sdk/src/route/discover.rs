@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use undb_proto::v1::{self, ErrorCode, access_client::AccessClient, router_client::RouterClient};
 use undb_runtime::{Credentials, backoff, rpc};
 
-use super::ExpectedPort;
+use super::{ExpectedPort, PortCheck};
 use crate::client::Core;
 use crate::login::showing;
 use crate::{Error, Options, Result};
@@ -53,7 +53,7 @@ pub(crate) async fn discover(
     if options.endpoints.is_empty() {
         return Err(Error::invalid("no endpoint given; give HOST:PORT of an access address"));
     }
-    let mut round = 0;
+    let (mut round, mut port_check) = (0, PortCheck::new(ExpectedPort::Access));
     loop {
         let mut asked: FuturesUnordered<_> =
             options.endpoints.iter().map(|endpoint| discover_at(endpoint, options, credentials)).collect();
@@ -68,9 +68,7 @@ pub(crate) async fn discover(
                 Err(error) => cause = error.to_string(),
             }
         }
-        if round == 0 {
-            ExpectedPort::Access.check(&options.endpoints, credentials, deadline).await?;
-        }
+        port_check.run(&options.endpoints, credentials, deadline).await?;
         let pause = backoff::delay(Duration::from_millis(50), Duration::from_secs(1), round, rand::random());
         round += 1;
         if Instant::now() + pause >= deadline {

@@ -16,4 +16,4 @@ pub(crate) use group::take_groups;
 pub(crate) use live::LiveRoute;
 pub(crate) use subscribe::subscribe;
 pub(crate) use table::{RouteTable, ShardRoute, pick};
-pub(crate) use wrong_port::ExpectedPort;
+pub(crate) use wrong_port::{ExpectedPort, PortCheck};
