@@ -57,11 +57,10 @@ pub struct Args {
 
 /// Sends it and prints what comes back.
 pub async fn run(args: Args) -> Outcome {
-    let own = <Args as clap::Args>::augment_args(clap::Command::new("resp"));
-    let is_own = |name: &&str| own.get_arguments().any(|flag| flag.get_long() == Some(name));
-    if let Some(name) = args.command.iter().filter_map(|word| super::kv::io::flag_name(word)).find(is_own) {
+    if let Some(name) = args.command.iter().find_map(|word| super::kv::io::flag_name(word)) {
         return Err(Failure::usage(format!(
-            "`--{name}` must come before the Redis command. To send it as data, put `--` before the command"
+            "`--{name}` looks like a flag. Flags come before the Redis command; see --help. To send it as data, put `--` \
+             before the command"
         )));
     }
     let endpoint = std::env::var("UNDB_ENDPOINT").unwrap_or_default();
@@ -159,6 +158,7 @@ fn refused(proxy: &str, error: &RedisError) -> Failure {
             Failure::new(Exit::Denied, format!("{words}; give --token-file FILE or set UNDB_TOKEN"))
         }
         Some(code) => Failure::invalid(format!("{code} {words}")),
+        None if error.kind() == ErrorKind::Parse => unreachable(format!("{proxy} is not a Redis port")),
         None => unreachable(format!("{proxy}: {words}")),
     }
 }
