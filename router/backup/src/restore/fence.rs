@@ -6,7 +6,7 @@ use crate::table_state::TableState;
 use crate::{Error, Result};
 use serde_json::Value;
 use std::time::{Duration, Instant};
-use undb_sdk::{Client, ErrorCode, RestoreMark};
+use undb_sdk::{Client, ErrorCode, RestoreMark, Table};
 use undb_spec::{Object, RESTORING, Table as TableObject};
 use undb_types::RESTORE_INSPECTION;
 
@@ -75,6 +75,15 @@ impl<'a> Fence<'a> {
             }
             tokio::time::sleep(POLL_INTERVAL.max(began.elapsed() / 10)).await;
         }
+    }
+
+    /// Makes the versions of a fenced table timestamps, so that they exceed those of the table that was backed up.
+    ///
+    /// Otherwise they would start again at 1: a fencing token would go back, and a client's old version could match a new value.
+    /// A shard that has had a backup lease stamps its versions from then on.
+    pub async fn stamp_versions(&self, table: &Table) -> Result<()> {
+        table.renew_backup_lease(self.token).await?;
+        Ok(table.end_backup_lease(self.token).await?)
     }
 
     /// Fails if the table is no longer reserved for this restore.
