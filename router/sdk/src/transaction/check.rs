@@ -5,7 +5,7 @@ use crate::many::{SPLIT_ROUNDS_MAX, splitting};
 use crate::own_writes::Touched;
 use crate::route::ShardRoute;
 use crate::table::{ValueWanted, unfit};
-use crate::{Commit, Consistency, Error, ErrorCode, Key, Record, Result, Table, VIEW_KEYS_MAX};
+use crate::{Commit, Consistency, Error, ErrorCode, Key, Record, Result, Span, Table, VIEW_KEYS_MAX};
 use bytes::{Buf, BufMut, Bytes};
 use futures::future::{BoxFuture, join_all};
 use prost::Message;
@@ -119,6 +119,14 @@ impl Table {
     ) -> Result<Vec<(Option<Record>, Check)>> {
         let keys = keys.into_iter().map(Into::into).collect();
         Ok(self.read_checked(keys, ValueWanted::No).await?.0)
+    }
+
+    /// Returns the check that a span of stored keys in one shard is empty, without reading it. A commit can rely on it, but
+    /// [`Table::unchanged`] cannot confirm it, because it names no moment since which it has held.
+    #[doc(hidden)] // For proxies.
+    pub fn empty_check(&self, span: &Span) -> Result<Check> {
+        let KeyRange { start, end } = span.encode(self.partitioning())?;
+        Ok(Check::new(self.id(), self.link_term(), v1::Check { start, end, ..Default::default() }))
     }
 
     pub(super) fn read_checked(

@@ -8,6 +8,7 @@ use futures::future::join_all;
 use undb_cypher::{Parameters, Statement, Value};
 use undb_graph::{Budget, GraphTable, Settings};
 use undb_graph_model::{Changes, Error, ReadSet, Recorder, Result, SchemaFault, Transaction};
+use undb_sdk::{Key, TurnMode};
 
 use super::records::Records;
 use super::stall::{self, Run};
@@ -172,6 +173,13 @@ async fn commit_stalling(graph: &GraphTable, writes: usize, text: &str) -> Run<R
         .await
 }
 
+/// Commits with a turn, as a repeated statement does. It then takes no turn at a label, so that other scans can overtake it.
+pub async fn commit_unqueued(graph: &GraphTable, changes: &Changes, reads: &ReadSet) -> Result<()> {
+    let unused = [Key::new(&b"unused"[..], vec![0])];
+    let turn = graph.table().take_turn(&unused, TurnMode::Exclusive).await.ok().flatten();
+    graph.commit_in_turn(changes, reads, turn).await
+}
+
 pub async fn reset(graph: &GraphTable) {
     for text in [CLEAR, TWO_NODES] {
         execute(graph, text).await.expect(text);
@@ -254,7 +262,9 @@ async fn race_through_the_stores(race: &Race) {
         let crowd = "MATCH (a:N {id: 1}), (b:N {id: 2}) CREATE (a)-[:OTHER]->(b)";
         execute(&graph, crowd).await.expect(crowd);
     }
-    let Run::Stalled(first) = commit_stalling(&graph, 0, race.first).await else { panic!("{}", race.name) };
+    let (changes, reads, _) = run(&graph, race.first).await;
+    let commit = |graph: GraphTable| async move { commit_unqueued(&graph, &changes, &reads).await };
+    let Run::Stalled(first) = stall::before(&graph, 0, commit).await else { panic!("{}", race.name) };
     assert_eq!(execute(&graph, race.second).await, Ok(()), "{}", race.name);
     let outcome = first.wake().await;
     if race.name == "create-unique" {

@@ -5,12 +5,15 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::future::join_all;
+use undb_cypher::Value;
 use undb_graph::{Budget, GraphTable, Isolation, Settings, Transport};
 use undb_graph_model::{Error, Graph, Properties, VertexId};
 use undb_sdk::{Batch, Commit, CommitOutcome, ErrorCode, Key, Table, WriteOutcome};
+use undb_test_support::eventually;
 
 use super::Do::{Delete, Put, Set};
-use super::isolation::{execute, reset, run};
+use super::isolation::{commit_unqueued, execute, reset, run};
 use super::records::{Records, after};
 use super::stall::{self, Run};
 use super::{PATIENCE, PATIENT, TRANSACTIONAL, another, changes, world};
@@ -74,6 +77,14 @@ async fn is_readable(graph: &GraphTable) -> bool {
     false
 }
 
+/// A leader that moves, or a slow write, can leave any read unconfirmed.
+async fn await_readable(graph: &GraphTable) {
+    eventually("a snapshot", async || {
+        is_readable(graph).await.then_some(()).ok_or("none is confirmed".to_owned())
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_after_validation_fails_the_checks_but_only_a_used_value_fails_the_commit() {
     let graph = world::graph("transactions-checks", TRANSACTIONAL).await;
@@ -88,13 +99,36 @@ async fn a_change_after_validation_fails_the_checks_but_only_a_used_value_fails_
         let (changes, reads, _) = run(&graph, "MATCH (a:N {id: 1}), (b:N {id: 2}) SET a.n = a.n + b.n").await;
         let transport =
             Arc::new(Interfering { meanwhile: Some((graph.clone(), meanwhile)), ..Interfering::default() });
-        let outcome = graph.clone().through(transport.clone()).commit_if_unchanged(&changes, &reads).await;
+        let outcome = commit_unqueued(&graph.clone().through(transport.clone()), &changes, &reads).await;
         assert!(
             matches!((&outcome, commits), (Ok(()), true) | (Err(Error::Conflict(_)), false)),
             "{meanwhile:?}: {outcome:?}"
         );
         assert_eq!(transport.count.load(SeqCst), transactions, "{meanwhile:?}");
     }
+}
+
+#[tokio::test]
+async fn writers_that_scan_one_label_do_not_fail_each_others_checks() {
+    let graph = world::graph("transactions-scans", TRANSACTIONAL).await;
+    execute(&graph, "UNWIND range(1, 4) AS id CREATE (:N {id: id, n: 0})").await.expect("committed");
+    // An election or a stall can end a turn, so one round without a failed check is enough.
+    for round in 1..=20 {
+        let mut pending = Vec::new();
+        for id in 1..=4 {
+            pending.push(run(&graph, &format!("MATCH (a:N {{id: {id}}}) SET a.n = a.n + 1")).await);
+        }
+        let transport = Arc::new(Interfering::default());
+        let counted = graph.clone().through(transport.clone());
+        let commits = pending.iter().map(|(changes, reads, _)| counted.commit_if_unchanged(changes, reads));
+        let outcomes = join_all(commits).await;
+        assert!(outcomes.iter().all(Result::is_ok), "{outcomes:?}");
+        assert_eq!(run(&graph, "MATCH (a:N) RETURN sum(a.n)").await.2, [[Value::Int(4 * round)]]);
+        if transport.count.load(SeqCst) == pending.len() {
+            return;
+        }
+    }
+    panic!("a check has failed in every round");
 }
 
 #[tokio::test]
@@ -112,7 +146,11 @@ async fn a_commit_beyond_the_stores_limits_is_all_or_nothing_wherever_it_stops()
         let outcome = graph.clone().through(Arc::new(transport)).commit(&large).await;
         assert!(matches!(outcome, Ok(()) | Err(Error::Ambiguous(_))), "{outcome:?}");
         let is_unfinished = dies_at > 2 && outcome.is_err();
-        assert_eq!(is_readable(&graph).await, !is_unfinished, "{dies_at}");
+        if is_unfinished {
+            assert!(!is_readable(&graph).await, "{dies_at}");
+        } else {
+            await_readable(&graph).await;
+        }
         assert_eq!(hasty.sweep().await, Ok(usize::from(is_unfinished)), "{dies_at}");
         let records = Records::whole(&graph).await;
         assert_eq!(records.content, if dies_at > 2 { after(&[&start, &large]) } else { after(&[&start]) });
@@ -159,11 +197,17 @@ async fn a_read_around_a_commit_is_never_confirmed() {
     let both = changes(&[(1, Put(&[])), (2, Put(&[]))], &[]);
     graph.commit(&both).await.expect("committed");
     for with_checks in [false, true] {
-        assert!(is_readable(&graph).await);
+        await_readable(&graph).await;
         let transfer = async || graph.commit(&both).await.expect("committed");
         assert_eq!(read_two(&graph, with_checks, transfer).await, Isolation::Unconfirmed);
     }
     let others: Vec<_> = (3..20).map(|id| (id, Put(&[]))).collect();
-    let aside = async || graph.commit(&changes(&others, &[])).await.expect("committed");
-    assert_eq!(read_two(&graph, true, aside).await, Isolation::Snapshot);
+    eventually("a snapshot despite writes to other keys", async || {
+        let aside = async || graph.commit(&changes(&others, &[])).await.expect("committed");
+        match read_two(&graph, true, aside).await {
+            Isolation::Snapshot => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await;
 }

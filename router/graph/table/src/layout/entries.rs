@@ -13,6 +13,8 @@ use crate::error::damaged;
 
 const OF_LABEL: u8 = b'l';
 const OF_VALUE: u8 = b'x';
+/// No record has this sort key.
+const NO_RECORD: u8 = 0;
 const LABEL_BUCKETS: u64 = 64;
 const VALUE_BUCKETS: u64 = 16;
 
@@ -47,6 +49,11 @@ pub(crate) fn value_group(entry: &Key) -> Bytes {
 
 pub(crate) fn label_entry(label: Option<&str>, id: &VertexId) -> Key {
     Key::new(label_hash(label, xxh3_64(&home(id)) % LABEL_BUCKETS), with_id(vec![ENTRY], id))
+}
+
+/// The key that stands for a label in a turn. Nothing is stored there, so that turn holds up no write.
+pub(crate) fn label_turn_key(label: Option<&str>) -> Key {
+    Key::new(label_hash(label, 0), vec![NO_RECORD])
 }
 
 pub(crate) fn value_entry(index: &Index, value: &Value, id: &VertexId) -> Key {

@@ -34,7 +34,9 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::error::damaged;
 
 pub use catalog::{Index, IndexState};
-pub(crate) use entries::{digest_spans, index_spans, is_ready_entry, label_entry, value_entry, value_group};
+pub(crate) use entries::{
+    digest_spans, index_spans, is_ready_entry, label_entry, label_turn_key, value_entry, value_group,
+};
 pub use entries::{entry_vertex, label_spans, value_spans};
 
 pub const LABELS: u8 = 1;

@@ -4,6 +4,8 @@
 //! checks hold later, their records have not changed in between. The query can still see a record that came and went, so
 //! each row must be among the checked records. Its answer is then the answer at any later moment at which the checks hold.
 //!
+//! A commit with writes does not read a range of entries that it has found empty. It only checks that the range is empty.
+//!
 //! Both records of a vertex are always written together, so the check of its labels also covers its properties.
 
 use std::collections::{HashMap, HashSet};
@@ -18,7 +20,7 @@ use crate::GraphTable;
 use crate::layout::{self, PROPERTIES};
 
 pub(crate) const CHECKED_RECORDS_MAX: usize = 50_000;
-/// Each range costs a request.
+/// A range can cost a request.
 const CHECKED_RANGES_MAX: usize = 4096;
 const SCANS_AT_ONCE: usize = 64;
 const PAGE_LEN: u32 = 2000;
@@ -41,6 +43,8 @@ struct State {
     scans: usize,
     /// A read has seen something else than its check.
     is_outdated: bool,
+    /// The checks are for a commit with writes, which passes through the shards' logs in any case.
+    has_writes: bool,
 }
 
 impl State {
@@ -95,6 +99,23 @@ fn is_covered_by_labels(key: &Key) -> bool {
 }
 
 impl Checks {
+    pub fn for_commit(has_writes: bool) -> Self {
+        Self(Mutex::new(State { has_writes, ..State::default() }))
+    }
+
+    /// Returns true if it is worth looking for empty ranges among this many. Their checks can be confirmed only through
+    /// the log, which a commit without writes otherwise avoids.
+    pub fn wants_empty_ranges(&self, len: usize) -> bool {
+        let state = self.0.lock();
+        state.has_writes && len > 0 && state.scans + len <= CHECKED_RANGES_MAX
+    }
+
+    pub fn add_empty_range(&self, check: Check) {
+        let mut state = self.0.lock();
+        state.scans += 1;
+        state.add_page(Vec::new(), check);
+    }
+
     /// Returns true if the checks do not vouch for the reads, even if they hold.
     pub fn is_outdated(&self) -> bool {
         self.0.lock().is_outdated
@@ -207,6 +228,16 @@ mod tests {
         let gets =
             versions.map(|version| is_outdated_after(&|state| state.add_point(labels(1), version, check())));
         assert_eq!(gets, [false, true, true]);
+    }
+
+    #[test]
+    fn only_a_commit_with_writes_skips_empty_ranges_and_only_within_the_limit() {
+        assert!(!Checks::for_commit(false).wants_empty_ranges(1));
+        let checks = Checks::for_commit(true);
+        assert!(checks.wants_empty_ranges(CHECKED_RANGES_MAX));
+        checks.add_empty_range(check());
+        assert!(!checks.wants_empty_ranges(CHECKED_RANGES_MAX));
+        assert_eq!(checks.take(), Some(vec![check()]));
     }
 
     #[test]

@@ -146,6 +146,11 @@ pub(crate) fn entry_spans(lookup: &Lookup, indexes: &[Index]) -> Vec<Span> {
     by_value.unwrap_or_else(|| layout::label_spans(lookup.labels.first().map(|label| &**label)))
 }
 
+/// Returns true if one of the indexes spares the lookup a scan.
+pub(crate) fn is_served_by(lookup: &Lookup, indexes: &[Index]) -> bool {
+    indexes.iter().any(|index| value_for(lookup, index).is_some())
+}
+
 /// The value by which `index` serves `lookup`, if it does.
 fn value_for<'a>(lookup: &'a Lookup, index: &Index) -> Option<&'a Value> {
     let serves = index.state == IndexState::Ready && lookup.labels.contains(&index.label);

@@ -30,7 +30,7 @@ use crate::GraphTable;
 use meter::Meter;
 
 pub(crate) use checks::{CHECKED_RECORDS_MAX, Checks};
-pub(crate) use find::entry_spans;
+pub(crate) use find::{entry_spans, is_served_by};
 pub use meter::{Budget, Statistics};
 pub use shared::{Shared, SharedOptions};
 pub use snapshot::Isolation;

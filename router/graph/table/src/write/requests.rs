@@ -1,5 +1,7 @@
 //! Many small writes and reads as few requests.
 
+use std::collections::BTreeMap;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
@@ -244,6 +246,21 @@ impl GraphTable {
             .filter(|(_, found)| !found.rows.is_empty() || found.next.is_some())
             .map(|(span, _)| span)
             .collect())
+    }
+
+    /// Returns the spans that must be read. The commit checks that the others are empty, which saves a request for each.
+    pub(super) async fn skip_empty(&self, spans: Vec<Span>) -> Result<Vec<Span>> {
+        let Some(checks) = self.checks.as_ref().filter(|checks| checks.wants_empty_ranges(spans.len()))
+        else {
+            return Ok(spans);
+        };
+        let occupied: BTreeMap<usize, Span> = self.occupied(spans.clone()).await?.into_iter().collect();
+        for (number, span) in spans.iter().enumerate() {
+            if !occupied.contains_key(&number) {
+                checks.add_empty_range(self.table.empty_check(span).map_err(from_sdk)?);
+            }
+        }
+        Ok(occupied.into_values().collect())
     }
 
     /// The first records of a span, without their values.

@@ -16,11 +16,11 @@ use undb_graph_model::{Changes, Error, ReadSet, Result};
 use undb_sdk::{Check, Commit, ErrorCode, Key, Mutation, Turn};
 
 use super::catalog::View;
-use super::check;
 use super::requests::{Piece, put};
 use super::resolve::{self, Found, Resolved};
 use super::turn::TurnKeys;
 use super::validate::Validator;
+use super::{check, is_empty};
 use crate::GraphTable;
 use crate::error::{from_sdk, recreated};
 use crate::layout::catalog::{Protocol, lock_key};
@@ -61,6 +61,11 @@ impl GraphTable {
         // When the first wait for the graph's lock ended.
         let mut resumed = None;
         let mut is_optimistic = read_len(reads) <= CHECKED_RECORDS_MAX;
+        // IMPORTANT: the holder of a turn at vertices must not wait for labels, whose holder may be waiting for those vertices.
+        let mut label_turn = None;
+        if is_optimistic && turn.is_none() {
+            label_turn = self.take_label_turn(changes, reads).await;
+        }
         while is_optimistic {
             let outcome = self.attempt(changes, reads, turn.take(), began_ms).await?;
             match outcome {
@@ -80,10 +85,13 @@ impl GraphTable {
             is_optimistic = conflicts < CONFLICTS_MAX && (conflicts == 1 || tried_for < OPTIMISTIC_FOR);
             if is_optimistic && outcome == Outcome::Conflict {
                 self.check_time(first)?;
+                if label_turn.is_none() {
+                    label_turn = self.take_label_turn(changes, reads).await;
+                }
                 turn = self.take_turn(&TurnKeys::of(changes, reads)).await;
             }
         }
-        drop(turn);
+        drop((turn, label_turn));
         self.commit_exclusively(changes, reads, first).await
     }
 
@@ -94,7 +102,7 @@ impl GraphTable {
         turn: Option<Turn>,
         began_ms: u64,
     ) -> Result<Outcome> {
-        let checks = Arc::new(Checks::default());
+        let checks = Arc::new(Checks::for_commit(!is_empty(changes)));
         let graph = self.checking(checks.clone());
         let (view, lock) = try_join(graph.transactional_view(), graph.metas_of(vec![lock_key()])).await?;
         if !lock.is_empty() {

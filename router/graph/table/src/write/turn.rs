@@ -1,4 +1,4 @@
-//! Turns at busy vertices (docs/internals/turns.md). They give fairness, and no guarantee depends on them.
+//! Turns at busy vertices and at scanned labels (docs/internals/turns.md). They give fairness, and no guarantee depends on them.
 
 use std::collections::BTreeSet;
 
@@ -6,14 +6,15 @@ use undb_graph_model::{Changes, Direction, ReadSet, VertexChange, VertexId};
 use undb_sdk::{Key, Turn, TurnMode};
 
 use crate::GraphTable;
-use crate::layout::{self, Side};
+use crate::layout::{self, Index, Side};
+use crate::read::is_served_by;
 
 /// A larger transaction takes no turn, because it would hold up too many others.
 const KEYS_MAX: usize = 256;
 
 /// The key prefixes at which a transaction that has lost a conflict should take a turn.
 ///
-/// A turn covers only vertices and their edges, and always all of those that its holder writes. Two holders therefore
+/// This turn covers only vertices and their edges, and always all of those that its holder writes. Two holders therefore
 /// never wait for each other when they commit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TurnKeys(Vec<Key>);
@@ -46,6 +47,29 @@ impl TurnKeys {
         }
         Self(keys.into_iter().collect())
     }
+
+    /// The labels that a transaction scans without an index, and in which it also creates a vertex or changes one that it
+    /// has found. A scan checks every vertex of its label, so only one of several concurrent such commits could succeed.
+    fn of_labels(changes: &Changes, reads: &ReadSet, indexes: &[Index]) -> Self {
+        if changes.vertices.len().max(reads.vertices.len()) > KEYS_MAX {
+            return Self::default();
+        }
+        let mut keys = BTreeSet::new();
+        for read in reads.vertices.values() {
+            let label = read.lookup.labels.first();
+            let is_in_scan = |(id, change): (&VertexId, &VertexChange)| match change {
+                VertexChange::Put { labels, .. } => label.is_none_or(|label| labels.contains(label)),
+                VertexChange::Update { .. } | VertexChange::Delete => read.digests.contains_key(id),
+            };
+            if read.is_complete
+                && !is_served_by(&read.lookup, indexes)
+                && changes.vertices.iter().any(is_in_scan)
+            {
+                keys.insert(layout::label_turn_key(label.map(|label| &**label)));
+            }
+        }
+        Self(keys.into_iter().collect())
+    }
 }
 
 impl GraphTable {
@@ -56,12 +80,20 @@ impl GraphTable {
         }
         self.table.take_turn(&keys.0, TurnMode::Exclusive).await.ok().flatten()
     }
+
+    /// Waits for the other commits that scan and change the same labels. The caller keeps the turn until its commit is
+    /// answered. The commit does not carry it, because a Prepare would end it before the other shards have the writes.
+    pub(super) async fn take_label_turn(&self, changes: &Changes, reads: &ReadSet) -> Option<Turn> {
+        let view = self.view_to_write().await.ok()?;
+        self.take_turn(&TurnKeys::of_labels(changes, reads, &view.catalog.indexes)).await
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use undb_graph_model::{EdgeChange, EdgeId, Fields};
+    use crate::IndexState;
+    use undb_graph_model::{Digest, EdgeChange, EdgeId, Fields, Lookup, Value, VertexRead};
 
     #[test]
     fn a_turn_covers_all_existing_vertices_that_are_written_or_nothing() {
@@ -76,5 +108,40 @@ mod tests {
         assert_eq!(TurnKeys::of(&changes, &ReadSet::default()), TurnKeys(wanted));
         changes.edges.extend((0..KEYS_MAX as i64).map(edge));
         assert_eq!(TurnKeys::of(&changes, &ReadSet::default()), TurnKeys::default());
+    }
+
+    #[test]
+    fn only_a_transaction_that_changes_what_it_scans_queues_for_the_label() {
+        let queues = |id: i64, change: VertexChange, is_complete: bool, indexes: &[Index]| {
+            let equal = vec![("id".into(), Value::Int(1))];
+            let lookup = Lookup { labels: vec!["N".into()], equal, ..Lookup::default() };
+            let digests = [(VertexId::Int(1), Digest::ABSENT)].into();
+            let mut reads = ReadSet::default();
+            reads.vertices.insert(0, VertexRead { lookup, digests, is_complete });
+            let changes = Changes { vertices: [(VertexId::Int(id), change)].into(), ..Changes::default() };
+            TurnKeys::of_labels(&changes, &reads, indexes).0 == [layout::label_turn_key(Some("N"))]
+        };
+        let create = |label: &str| VertexChange::Put {
+            labels: vec![label.into()],
+            properties: Fields::new(),
+            is_new: true,
+        };
+        assert!(queues(1, VertexChange::Delete, true, &[]));
+        assert!(queues(2, create("N"), true, &[]));
+        assert!(!queues(2, VertexChange::Delete, true, &[]), "the scan has not found it");
+        assert!(!queues(2, create("Other"), true, &[]));
+        assert!(
+            !queues(1, VertexChange::Delete, false, &[]),
+            "only the vertices that were found are checked"
+        );
+        let index = Index {
+            id: 1,
+            name: "ids".into(),
+            label: "N".into(),
+            property: "id".into(),
+            state: IndexState::Ready,
+            is_unique: false,
+        };
+        assert!(!queues(1, VertexChange::Delete, true, &[index]));
     }
 }

@@ -156,6 +156,7 @@ impl GraphTable {
 
     /// Returns `None` if the spans have more than `len_max` entries.
     async fn entry_groups(&self, spans: Vec<Span>, len_max: usize) -> Result<Option<Groups>> {
+        let spans = self.skip_empty(spans).await?;
         let (mut pages, mut groups, mut len) = (KeyPages::new(spans), Groups::new(), 0);
         while let Some(entries) = pages.next(self).await? {
             len += entries.len();

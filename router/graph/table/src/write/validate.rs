@@ -109,7 +109,8 @@ impl<'a> Validator<'a> {
     async fn check_vertices(&self, read: &VertexRead) -> Result<()> {
         let mut unlisted: BTreeSet<&VertexId> = read.digests.keys().collect();
         if read.is_complete {
-            let mut pages = KeyPages::new(entry_spans(&read.lookup, self.indexes));
+            let spans = self.graph.skip_empty(entry_spans(&read.lookup, self.indexes)).await?;
+            let mut pages = KeyPages::new(spans);
             while let Some(entries) = pages.next(self.graph).await? {
                 let ids: Vec<VertexId> = entries.iter().map(layout::entry_vertex).collect::<Result<_>>()?;
                 self.compare_vertices(read, &ids).await?;
