@@ -89,14 +89,15 @@ async fn all_tables_go_into_another_cluster_with_their_specs_expiries_and_redis_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_increment_writes_what_has_changed_and_each_backup_stands_without_the_others() {
-    let (world, (_, place)) = (World::start().await, memory());
-    let table = world.table("t", json!({"partitioning": {"type": "hash", "shards": 2}})).await;
+    let (world, (_, place)) = (World::shared().await, memory());
+    let table =
+        world.table("backup-increments", json!({"partitioning": {"type": "hash", "shards": 2}})).await;
     put(&table, 0..1000, 0, 1000).await;
     let back_up = async |is_full: bool| {
-        let wanted = Wanted { tables: vec!["t".into()], is_full, chunk_bytes: 64 << 10 };
+        let wanted = Wanted { tables: vec!["backup-increments".into()], is_full, chunk_bytes: 64 << 10 };
         let id = undb_backup::begin(&world.client, &place, &wanted).await.expect("begun");
         let size = world.finish(&place, &id).await.expect("taken").size();
-        (id, size.written_bytes, world.content("t").await)
+        (id, size.written_bytes, world.content("backup-increments").await)
     };
     let (first, unchanged) = (back_up(false).await, back_up(false).await);
     // Scattered: most chunks have one of them.
@@ -114,16 +115,21 @@ async fn an_increment_writes_what_has_changed_and_each_backup_stands_without_the
         "{written:?}"
     );
     undb_backup::delete(&place, &[unchanged.0, full.0]).await.expect("deleted");
-    assert!(world.restored(&place, &first.0, "first").await == first.2);
+    assert!(world.restored(&place, &first.0, "backup-first").await == first.2);
     undb_backup::delete(&place, &[first.0]).await.expect("deleted");
-    assert!(changed.2.len() == 999 && world.restored(&place, &changed.0, "changed").await == changed.2);
+    assert!(
+        changed.2.len() == 999 && world.restored(&place, &changed.0, "backup-changed").await == changed.2
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_changes_no_record_and_fills_in_only_beside_those_of_its_backup() {
-    let (world, (_, place)) = (World::start().await, memory());
-    let table = world.filled("t", 2, 100).await;
-    let (id, content) = (world.back_up(&place, "t").await.expect("taken").id, world.content("t").await);
+    let (world, (_, place)) = (World::shared().await, memory());
+    let table = world.filled("backup-filled-in", 2, 100).await;
+    let (id, content) = (
+        world.back_up(&place, "backup-filled-in").await.expect("taken").id,
+        world.content("backup-filled-in").await,
+    );
     let resumed = Restore { resumes: true, ..Restore::default() };
     for n in [0, 1, 50, 99] {
         table.delete(key(n)).await.expect("deleted");
@@ -131,27 +137,31 @@ async fn a_restore_changes_no_record_and_fills_in_only_beside_those_of_its_backu
     // Another value, and keys that the backup does not have.
     for n in [7, 100, 101, 102] {
         put(&table, n..n + 1, 1, 100).await;
-        let before = world.content("t").await;
+        let before = world.content("backup-filled-in").await;
         for wanted in [&Restore::default(), &resumed] {
             let refused = world.restore(&place, &id, wanted).await;
             assert!(matches!(refused, Err(Error::Occupied { .. })), "{n}: {refused:?}");
         }
-        assert!(world.content("t").await == before, "{n}");
+        assert!(world.content("backup-filled-in").await == before, "{n}");
         table.delete(key(n)).await.expect("deleted");
     }
     let refused = world.restore(&place, &id, &resumed).await.expect_err("its records were deleted");
     assert!(refused.to_string().contains("no unfinished restore"), "{refused}");
     // An older release leaves the mark without a fence.
-    world.mark_restoring("t", &id).await;
+    world.mark_restoring("backup-filled-in", &id).await;
     let tally = world.restore(&place, &id, &resumed).await.expect("filled in")[0].tally;
-    assert!((tally.written, tally.found) == (5, 95) && world.content("t").await == content, "{tally:?}");
-    let refused = world.restore(&place, &id, &named("default")).await.expect_err("a range table");
+    assert!(
+        (tally.written, tally.found) == (5, 95) && world.content("backup-filled-in").await == content,
+        "{tally:?}"
+    );
+    world.table("backup-ranged", json!({})).await;
+    let refused = world.restore(&place, &id, &named("backup-ranged")).await.expect_err("a range table");
     assert!(refused.to_string().contains("different partitioning type"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_has_expired_since_is_left_out_and_a_table_that_goes_meanwhile_is_named() {
-    let (world, (_, place)) = (World::start().await, memory());
+    let (world, (_, place)) = (World::single_store().await, memory());
     let table = world.filled("t", 1, 10).await;
     world.filled("goes", 1, 10).await;
     let all = undb_backup::begin(&world.client, &place, &Wanted::default()).await.expect("begun");
@@ -184,7 +194,7 @@ async fn what_has_expired_since_is_left_out_and_a_table_that_goes_meanwhile_is_n
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_that_cannot_be_read_is_named_and_the_others_are_restored() {
-    let world = World::start().await;
+    let world = World::single_store().await;
     let place = world.dir.path().join("backups").display().to_string();
     world.filled("t", 1, 10).await;
     // More copies than there are stores: it is never placed.
@@ -207,11 +217,11 @@ async fn a_table_that_cannot_be_read_is_named_and_the_others_are_restored() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_of_format_version_1_is_restored_for_ever() {
     let place = Place::open(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/backup/golden-v1")).expect("there");
-    let (world, backups) = (World::start().await, undb_backup::list(&place).await.expect("listed"));
+    let (world, backups) = (World::shared().await, undb_backup::list(&place).await.expect("listed"));
     assert_eq!(verify(&place, &backups[1].id).await.expect("good").size().records, 4);
     let done = verify(&place, &backups[1].id).await.expect("good");
     assert!(done.cut().why_not().is_some_and(|why| why.contains("an older undb")), "{}", done.cut());
-    let content = world.restored(&place, &backups[1].id, "golden").await;
+    let content = world.restored(&place, &backups[1].id, "backup-golden").await;
     let found: Vec<_> =
         content.iter().map(|(key, (value, kind, _))| (&key.hash[..], value.len(), *kind)).collect();
     assert_eq!(found, [(&b"changed"[..], 3, 0), (b"hash", 17, 1), (b"hash", 5, 2), (b"kept", 1000, 0)]);

@@ -1,7 +1,7 @@
 //! A real store that comes later gets its share of data and of leaders by itself, and says what it has. A busy shard is split.
 
+use crate::harness::connect;
 use crate::harness::store::{eventually, healthy, start_cluster, start_store, start_tuned};
-use undb_sdk::{Client, Options};
 use undb_server::control::Tuning;
 
 const TABLE: &str = r#"{"apiVersion": "undb.io/v1alpha1", "kind": "Table", "metadata": {"name": "t"},
@@ -16,7 +16,7 @@ async fn a_new_store_gets_its_share_of_the_bytes() {
     assert_eq!(healthy(&admin).await.level, undb_types::LEVEL, "a new cluster has it from the start");
     admin.apply(TABLE, false).await.expect("applied");
     healthy(&admin).await;
-    let client = Client::connect(Options::new([api.clone()])).await.expect("connected");
+    let client = connect(&api).await;
     let table = eventually("the table", async || client.table("t").await.map_err(|e| e.to_string())).await;
     let value = |n: usize| vec![n as u8; 16 << 10];
     let puts = (0..KEYS).map(|n| (format!("k{n}").into(), value(n).into(), Default::default()));
@@ -47,7 +47,7 @@ async fn a_busy_shard_is_split_among_the_keys_that_are_asked_for_and_not_in_the_
     let tuning = Tuning { split_requests_per_s: 20, split_load_after_ms: 1, ..Tuning::default() };
     let (control, admin, _stores) = start_tuned(dir.path(), tuning, 3).await;
     healthy(&admin).await;
-    let client = Client::connect(Options::new([control.address.to_string()])).await.expect("connected");
+    let client = connect(&control.address.to_string()).await;
     let open = async || client.table("default").await.map_err(|e| e.to_string());
     let table = eventually("the table", open).await;
     for n in 0..10 {

@@ -21,7 +21,9 @@ fn a_load_on_a_table_of_so_many_shards_ends_by_its_duration() {
 }
 
 /// The generator's two ways in, and the two ways of asking, share no code that decides an answer.
+/// In the gate, `graph::reads` and `graph::import` compare such answers with a model.
 #[test]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
 fn a_loaded_network_read_directly_and_an_imported_one_asked_in_cypher_give_the_same_answers() {
     let dir = tempfile::tempdir().expect("temp dir");
     let dev = Dev::start(&dir.path().join("data"));
@@ -80,7 +82,9 @@ fn a_loaded_network_read_directly_and_an_imported_one_asked_in_cypher_give_the_s
     dev.stop();
 }
 
+/// In the gate, the tests of the index and the engine compact and crash.
 #[test]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
 fn the_check_asks_for_a_compaction_which_leaves_one_run_and_the_same_answers_after_a_kill() {
     let dir = tempfile::tempdir().expect("temp dir");
     let data = dir.path().join("data");

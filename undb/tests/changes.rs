@@ -88,7 +88,9 @@ async fn last_error(stream: &mut ChangeStream) -> undb_sdk::Error {
 }
 
 /// A watermark once stuck after a merge in TiCDC (pingcap/tiflow#10157).
+/// In the gate, the engine's `trees::changes::` tests and the mirror of `chaos` cover these events.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
 async fn a_stream_continues_across_a_bulk_load_splits_merges_a_pause_and_a_crash() {
     let mut world = World::start().await;
     let table = world.table("t", json!({"changes": {}, "partitioning": {"splitKeys": ["x"]}})).await;

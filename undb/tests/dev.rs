@@ -212,6 +212,17 @@ fn objects(dev: &Dev) {
     }
     let status = dev.run(&["status"]).text();
     assert!(status.contains("(cluster version") && status.contains("lively (normal operation)"), "{status}");
+    let build = format!("{} (commit {})", env!("CARGO_PKG_VERSION"), env!("BUILD_COMMIT"));
+    assert_eq!(undb(&["--version"]).text(), format!("undb {build}\n"));
+    // Reports arrive every few seconds.
+    harness::until("the stores' build", || {
+        dev.run(&["status"]).text().contains(&format!("version   {build}\n"))
+    });
+    harness::until("the stores' commit", || {
+        let listed = dev.run(&["status", "processes"]).text();
+        listed.lines().filter(|line| line.starts_with("store") && line.contains(env!("BUILD_COMMIT"))).count()
+            == 3
+    });
     let yaml = dev.good(&["get", "table", "sessions", "-o", "yaml"]);
     assert!(undb_spec::parse_yaml(&yaml, "get").is_ok(), "{yaml}");
     assert_eq!(dev.run(&["get", "table", "nothing"]).code, 5);

@@ -64,7 +64,9 @@ fn graph_deletes_use_the_reserve(dev: &Dev, disk: &Path) {
     assert_eq!(cypher(dev, "MATCH (n:Old) RETURN count(n)").1["rows"][0][0], 0);
 }
 
+/// In the gate, the store's `durability::` and `tiers::` tests fill disks.
 #[test]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
 fn a_full_disk_refuses_writes_in_words_loses_nothing_and_is_over_when_there_is_room() {
     let dir = tempfile::tempdir().expect("temp dir");
     let disk = match SmallDisk::mount(dir.path(), DISK_BYTES) {

@@ -27,10 +27,16 @@ impl Cluster {
 
     /// Of the only shard.
     async fn leading(&self) -> usize {
-        let status = healthy(&self.admin).await;
-        let led = status.stores.iter().find(|s| s.leaders > 0).and_then(|s| s.store.as_ref());
-        let id = led.expect("a healthy table has a leader").store_id;
-        self.ids.iter().position(|known| *known == id).expect("one of ours")
+        eventually("a leader", async || self.leader().ok_or("no store leads".into())).await
+    }
+
+    /// Asks the running stores themselves, because the status can be a heartbeat behind.
+    fn leader(&self) -> Option<usize> {
+        let leads = |store: &undb_store::Running| {
+            let replicas: serde_json::Value = store.replicas_page()().parse().expect("JSON");
+            replicas[0]["is_leader"] == true
+        };
+        self.stores.iter().position(|store| store.as_ref().is_some_and(leads))
     }
 
     async fn acquire(&self, store: usize, ttl_ms: u64) -> v1::DisruptionResponse {
@@ -93,7 +99,9 @@ impl Cluster {
     }
 }
 
+/// In the gate, the server's `gate::` tests and the case `k8s-short` take these leases.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
 async fn one_store_after_the_other_may_be_restarted_and_never_two() {
     let mut cluster = Cluster::start().await;
     let first = cluster.leading().await;
@@ -158,14 +166,7 @@ async fn a_store_that_ends_hands_its_leader_over_and_without_peers_it_ends_in_ti
     let mut cluster = Cluster::start().await;
     let first = cluster.leading().await;
     cluster.stop_store(first).await;
-    let page = cluster.stores[(first + 1) % 3].as_ref().expect("it runs").replicas_page();
-    let replicas: serde_json::Value = serde_json::from_str(&page()).expect("JSON");
-    let leader = replicas[0]["leader"].as_u64().expect("a number");
-    let own = |n: usize| {
-        let page = cluster.stores[n].as_ref().map(|s| s.replicas_page()());
-        page.is_some_and(|p| p.contains(&format!("\"replica\":{leader},\"term\"")))
-    };
-    assert!(leader > 0 && (own(0) || own(1) || own(2)), "a store that runs leads: {replicas}");
+    assert!(cluster.leader().is_some(), "a store that runs leads");
     cluster.stop_store((first + 1) % 3).await;
     cluster.stop_store((first + 2) % 3).await;
     cluster.control.stop().await.expect("an orderly end");

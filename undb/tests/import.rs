@@ -1,11 +1,11 @@
 //! `undb import` while its cluster goes away, with `--bulk`, and with files as people save them.
 
 use crate::harness;
-use crate::harness::{Dev, command};
+use crate::harness::{Dev, command, shared};
 use std::io::{Read, Write};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
-use undb_sdk::{BulkRecord, Client, Key, Options};
+use undb_sdk::{BulkRecord, Key};
 
 /// More than one batch, so that the first is written before the input ends.
 const ROWS: usize = 1_200;
@@ -47,8 +47,8 @@ fn an_import_without_its_cluster_says_so_soon_and_gives_up_when_it_was_told_to()
 #[test]
 fn a_bulk_import_fills_empty_shards_may_be_repeated_and_leaves_other_records_alone() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let dev = Dev::start(&dir.path().join("data"));
-    let table = "apiVersion: undb.io/v1alpha1\nkind: Table\nmetadata: {name: t}\nspec: {partitioning: {type: hash, shards: 3}}\n";
+    let dev = shared::dev();
+    let table = "apiVersion: undb.io/v1alpha1\nkind: Table\nmetadata: {name: import-bulk}\nspec: {partitioning: {type: hash, shards: 3}}\n";
     assert_eq!(dev.run_fed(&["apply", "-f", "-"], table.as_bytes()).code, 0);
     let import = |value: &str| {
         // Each key twice, and one row without any.
@@ -59,7 +59,7 @@ fn a_bulk_import_fills_empty_shards_may_be_repeated_and_leaves_other_records_alo
             "import",
             "--bulk",
             "--table",
-            "t",
+            "import-bulk",
             "--key",
             "id",
             "--value",
@@ -73,31 +73,32 @@ fn a_bulk_import_fills_empty_shards_may_be_repeated_and_leaves_other_records_alo
     assert_eq!(again.stderr.matches("is already loaded").count(), 3, "{}", again.stderr);
     let other = import("b");
     assert!(other.code == 6 && other.stderr.contains("has other records"), "{}", other.stderr);
-    assert_eq!(dev.good(&["kv", "get", "k7", "--table", "t"]), format!("a{}", ROWS + 7));
-    assert_eq!(dev.good(&["kv", "scan", "--count", "--table", "t"]).trim(), ROWS.to_string());
+    assert_eq!(dev.good(&["kv", "get", "k7", "--table", "import-bulk"]), format!("a{}", ROWS + 7));
+    assert_eq!(dev.good(&["kv", "scan", "--count", "--table", "import-bulk"]).trim(), ROWS.to_string());
 }
 
 #[test]
 fn a_bulk_import_beyond_the_quota_loads_nothing_and_one_with_another_ttl_is_not_called_done() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let dev = Dev::start(&dir.path().join("data"));
+    let dev = shared::dev();
     let apply = |more: &str| {
         let spec = format!("{{partitioning: {{type: hash, shards: 3}}, {more}}}");
-        let table =
-            format!("apiVersion: undb.io/v1alpha1\nkind: Table\nmetadata: {{name: t}}\nspec: {spec}\n");
+        let table = format!(
+            "apiVersion: undb.io/v1alpha1\nkind: Table\nmetadata: {{name: import-quota}}\nspec: {spec}\n"
+        );
         assert_eq!(dev.run_fed(&["apply", "-f", "-"], table.as_bytes()).code, 0);
     };
     let file = dir.path().join("rows.jsonl").display().to_string();
     std::fs::write(&file, (0..ROWS).map(|n| format!("{{\"id\":\"{n:050}\"}}\n")).collect::<String>())
         .expect("written");
     let import = |more: &[&str]| {
-        dev.run(&[&["import", "--bulk", "--table", "t", "--key", "id", &file], more].concat())
+        dev.run(&[&["import", "--bulk", "--table", "import-quota", "--key", "id", &file], more].concat())
     };
     // Each shard's rows fit by themselves.
     apply("quota: {bytes: 100k}");
     let ran = import(&[]);
     assert!(ran.code == 6 && ran.stderr.contains("nothing was loaded"), "{}", ran.stderr);
-    assert_eq!(dev.good(&["kv", "scan", "--count", "--table", "t"]).trim(), "0");
+    assert_eq!(dev.good(&["kv", "scan", "--count", "--table", "import-quota"]).trim(), "0");
     apply("quota: {bytes: 100M}");
     harness::until("the higher quota", || import(&["--ttl", "1h"]).code == 0);
     assert_eq!(import(&["--ttl", "1h"]).code, 0);
@@ -115,7 +116,7 @@ fn loads_of_all_shards_at_once_keep_to_the_quota_of_a_table_that_is_new() {
     let table = format!("apiVersion: undb.io/v1alpha1\nkind: Table\nmetadata: {{name: t}}\nspec: {spec}\n");
     assert_eq!(dev.run_fed(&["apply", "-f", "-"], table.as_bytes()).code, 0);
     let loading = async {
-        let client = Client::connect(Options::new([dev.api.as_str()])).await.expect("connected");
+        let client = harness::connect(&dev.api).await;
         let table = client.table("t").await.expect("there");
         // Each fits by itself, and no two do.
         let load = async |key: &str| {

@@ -3,7 +3,7 @@
 #[path = "../../router/rdb/tests/redis_server.rs"]
 pub mod redis_server;
 
-use crate::harness::{Dev, until};
+use crate::harness::{Dev, shared, until};
 use redis::Value;
 use redis_server::{RedisServer, call, content, keys_of_every_type, run};
 use std::io::{Read, Write};
@@ -111,9 +111,9 @@ fn a_replica_that_has_never_synchronized_is_refused() {
         return;
     };
     let dir = tempfile::tempdir().expect("temp dir");
-    let dev = Dev::start_at(&dir.path().join("data"), ["127.0.0.1:0"; 3], &["--stores", "1"]);
     let rejected = dir.path().join("rejected.jsonl").display().to_string();
-    let refused = dev.run(&["import", "--rejected", &rejected, &format!("redis://127.0.0.1:{port}")]);
+    let refused =
+        shared::dev().run(&["import", "--rejected", &rejected, &format!("redis://127.0.0.1:{port}")]);
     assert!(refused.code == 3 && refused.says("has not finished synchronizing"), "{refused}");
 }
 
@@ -185,7 +185,8 @@ fn a_cluster_replica_a_lost_connection_and_a_pinned_certificate_do_not_stop_an_i
     };
     primary.run("CLUSTER ADDSLOTSRANGE 0 16383");
     replica.run(&format!("CLUSTER MEET 127.0.0.1 {primary_port} {primary_bus}"));
-    let dev = Dev::start_at(&dir.path().join("data"), ["127.0.0.1:0"; 3], &["--stores", "1"]);
+    let dev = shared::dev();
+    dev.good(&["create", "table", "import-redis"]);
     let id: String = redis::from_redis_value(primary.run("CLUSTER MYID")).expect("an id");
     until("the replica knows its primary", || replica.call(&["CLUSTER", "REPLICATE", &id]) == Value::Okay);
     until("the primary takes writes", || primary.call(&["SET", "a", "1"]) == Value::Okay);
@@ -193,7 +194,9 @@ fn a_cluster_replica_a_lost_connection_and_a_pinned_certificate_do_not_stop_an_i
     until("the replica has the key", || replica.call(&["EXISTS", "a"]) == Value::Int(1));
 
     let rejected = path("rejected.jsonl");
-    let import = |args: &[&str]| dev.run(&[&["import", "--rejected", &rejected][..], args].concat());
+    let import = |args: &[&str]| {
+        dev.run(&[&["import", "--table", "import-redis", "--rejected", &rejected][..], args].concat())
+    };
     let interrupted = import(&[&format!("redis://{}", forwarder_that_hangs_up_once(&port))]);
     assert!(interrupted.code == 0 && interrupted.says("1 key imported"), "{interrupted}");
     let url = format!("rediss://127.0.0.1:{tls_port}");

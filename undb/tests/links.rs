@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use undb_runtime::listen::unused_address;
 use undb_sdk::{
-    Batch, BulkRecord, Client, Consistency, ErrorCode, Expect, Key, Mutation, Options, PutOptions, Table,
-    Timeouts,
+    Batch, BulkRecord, Client, Consistency, ErrorCode, Expect, Key, LockOptions, Mutation, Options,
+    PutOptions, Table, Timeouts,
 };
 
 /// Two sites with one store each, whose proxies know each other.
@@ -105,7 +105,7 @@ async fn beside(world: &World, args: &[&str]) -> String {
 async fn a_standby_takes_over_a_hold_on_splits_and_never_has_a_top_record_without_its_pages() {
     const PAGES: u64 = 150;
     let [east, west] = sites().await;
-    let table = east.table("t", json!({"replication": {"factor": 1}})).await;
+    let table = east.table("t", json!({"replication": {"factor": 1}, "literalKeys": true})).await;
     let page = |generation: u64, id: u64| Key::new("jobs", format!("\x03{generation}/{id:03}"));
     // As a proxy stores a list: the top record names the pages, and a write replaces all of them.
     let write_list = async |generation: u64| {
@@ -132,6 +132,7 @@ async fn a_standby_takes_over_a_hold_on_splits_and_never_has_a_top_record_withou
     let _east = east.dev.restart(&east.dir.path().join("data"));
     beside(&west, &["link", "resume", "t"]).await;
     let standby = west.client.table("t").await.expect("a table").at_this_site();
+    assert!(!standby.hash_tags(), "the standby has the naming of the primary");
     let (began, mut generation) = (std::time::Instant::now(), 1);
     while generation == 1 {
         assert!(began.elapsed() < PATIENCE, "{}", link(&west, "t"));
@@ -210,10 +211,17 @@ async fn a_standby_is_filled_switched_to_failed_over_to_and_repaired() {
         }
     };
     let switch = async {
+        let long = || LockOptions::new().ttl(Duration::from_secs(3600));
+        let lock = client.lock("job", long()).await.expect("acquired");
         assert!(beside(&east, &["link", "switch", "t", "--to", "west"]).await.contains("epoch 2"));
         let swapped =
             client.compare_and_set(key(4), Expect::Version(token.expect("there").version), "swapped").await;
         assert!(swapped.expect("written").is_applied());
+        let earlier_token = lock.token();
+        lock.release().await.expect("the lock has outlasted the switchover");
+        let next = client.lock("job", long()).await.expect("acquired");
+        assert!(next.token() > earlier_token);
+        next.release().await.expect("released");
         east.client.admin().apply(first_manifest.to_string(), false).await.expect("applied");
         assert_eq!(
             table.put("k", "v").await.expect_err("an old manifest opens nothing").code(),

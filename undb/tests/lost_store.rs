@@ -85,6 +85,9 @@ async fn below_the_level_a_lost_store_is_replaced_though_metadata_changes_while_
     let admin = Admin::new(&Options::new([control.clone()])).expect("an address");
     let status = healthy(&admin).await;
     assert_eq!(status.level, 0);
+    let literal = undb_sdk::TableOptions::new().literal_keys();
+    let refused = admin.create_table_with("literal", &literal, true).await.expect_err("below level 4");
+    assert!(refused.to_string().contains("spec.literalKeys needs cluster level 4"), "{refused}");
     let id_at = |at: usize| {
         let mut records = status.stores.iter().filter_map(|s| s.store.as_ref());
         records.find(|store| store.address == stores[at]).expect("registered").store_id

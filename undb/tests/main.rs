@@ -22,6 +22,8 @@ mod inspect;
 mod limits;
 mod link_disasters;
 mod links;
+mod literal_keys;
+mod locks;
 mod lost_quorum;
 mod lost_store;
 mod moving;

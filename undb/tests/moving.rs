@@ -103,7 +103,9 @@ fn a_table_moves_pauses_and_comes_back_and_only_its_spec_says_where_it_belongs()
     assert!(!ttl("k").starts_with('3'), "{}", ttl("k"));
 }
 
+/// In the gate, the test above moves a table, and the engine's `conformance::` tests move a shard between all engines.
 #[test]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
 fn a_table_moves_onto_devices_splits_there_and_comes_back_to_file_systems() {
     let (temp, mut roles) = (tempfile::tempdir().expect("temp dir"), Roles::new());
     let dev = Dev::start(&temp.path().join("data"));

@@ -90,7 +90,9 @@ impl Cluster {
     }
 }
 
+/// In the gate, the server's `members::recover::` tests lose the same disks.
 #[test]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
 fn tables_outlive_the_disks_of_most_metadata_members() {
     let mut cluster = Cluster::start();
     cluster.apply("users");

@@ -11,7 +11,9 @@ spec:
   partitioning: {type: hash, shards: 6}
 ";
 
+/// In the gate, `workers.rs` drains and removes a store, and the `plan_stores::` tests of metadata cover each step.
 #[test]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
 fn replicas_move_and_stores_are_drained_and_removed_while_data_stays() {
     let dir = tempfile::tempdir().expect("temp dir");
     let dev = Dev::start_at(&dir.path().join("data"), ["127.0.0.1:0"; 3], &["--stores", "4"]);

@@ -1,9 +1,9 @@
-//! Transactions across shards and tables, through the SDK and Redis. All tests share one cluster with the tests of graphs.
+//! Transactions across shards and tables, through the SDK and Redis. All tests use the shared cluster.
 
 mod redis;
 
-use crate::graph::world::{PATIENCE, client, dev, table_with};
-use crate::harness::eventually;
+use crate::harness::shared::{client, dev, table_with};
+use crate::harness::{PATIENCE, eventually};
 use futures::future::{join, join_all};
 use serde_json::json;
 use std::cell::Cell;

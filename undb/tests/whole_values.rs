@@ -183,11 +183,17 @@ fn a_flag_is_no_value(dev: &Dev) {
         assert!(ran.code == 2 && ran.stderr.contains("unknown flag"), "{command}: {}", ran.stderr);
     }
     assert_eq!(undb(&["resp", "--proxy", &dev.resp, "del", "config", "--table", "other"]).code, 2);
+    assert_eq!(undb(&["resp", "--proxy", &dev.resp, "del", "config", "--dry-run"]).code, 2);
     assert_eq!(kv(dev, "get config"), "old");
     for value in ["-5", "-abc", "-", "---", "-- comment", "-----BEGIN CERTIFICATE-----", "--a sentence"] {
         dev.good(&["kv", "put", "config", value]);
         assert_eq!(kv(dev, "get config"), value);
     }
+    assert!(dev.run(&["kv", "put", "config", "-if-absent"]).stderr.contains("looks like a flag"));
+    redis(dev, "hset basket apples 1");
+    let ran = dev.run(&["kv", "get", "basket", "--sort-key", "apples"]);
+    assert!(ran.code == 1 && ran.stderr.contains("not one of its fields"), "{}", ran.stderr);
+    redis(dev, "del basket");
     assert!(dev.run_fed(&["kv", "put", "config", "-"], b"").stderr.contains("--file -"));
     assert_eq!(undb(&["kv", "put", "--endpoint", &dev.api, "config", "--", "--flag"]).code, 0);
     assert_eq!(redis(dev, "-- getset config --table"), "--flag");

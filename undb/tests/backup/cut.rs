@@ -2,11 +2,12 @@
 
 use crate::backup::stepped::{Stepped, Stop};
 use crate::backup::world::{PATIENCE, World, key, memory, named};
+use crate::harness::{Poll, must};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 use std::convert::Infallible;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use undb_backup::{Consistency, Pace, Place, Restore, TimeBasis, Wanted};
 use undb_runtime::{Clock, Shutdown};
 use undb_sdk::{Error, ErrorCode, Table, Transaction};
@@ -69,9 +70,10 @@ async fn restored_total(
     id: &str,
     tables: &[Table; 2],
     time_ms: Option<u64>,
+    suffix: &str,
 ) -> (i64, Consistency) {
     let restore = async |table: &Table| {
-        let name = format!("{}-{}", table.name(), time_ms.unwrap_or(0));
+        let name = format!("{}-{suffix}", table.name());
         let wanted = Restore { tables: vec![table.name().into()], shards: Some(1), time_ms, ..named(&name) };
         let restored = world.restore(place, id, &wanted).await.expect("restored").remove(0);
         let total: i64 = world.content(&name).await.values().map(|(value, ..)| number(value)).sum();
@@ -107,7 +109,7 @@ async fn plain_backup(world: &World) {
     let done = during_transfers(world, &tables, taking).await.expect("stopped").0.expect("taken");
     assert!(done.cut().time_ms().is_some(), "{}", done.cut());
     assert!(done.tables.iter().all(|table| table.changes_from_ms == 0), "{done:?}");
-    assert_eq!(restored_total(world, &place, &id, &tables, None).await, (TOTAL, done.cut()));
+    assert_eq!(restored_total(world, &place, &id, &tables, None, "restored").await, (TOTAL, done.cut()));
 }
 
 async fn restores_to_times(world: &World) {
@@ -120,30 +122,40 @@ async fn restores_to_times(world: &World) {
     let stop = Shutdown::new(PATIENCE);
     let following =
         undb_backup::follow(&world.client, &place, &names, Duration::from_millis(200), &pace, &stop);
-    let work = async {
+    let back_up = async {
         let id = begin(world, &place, &tables).await;
         world.finish(&place, &id).await.expect("taken");
-        let (began, from_ms) = (Instant::now(), Clock::real().now_ms() + 200);
+        let from_ms = Clock::real().now_ms() + 200;
         let times = [from_ms, from_ms + 130, from_ms + 470];
         for time_ms in [times[0], times[2] + 500] {
-            while undb_backup::backup_for_time(&place, &names, time_ms, TimeBasis::Exact).await.is_err() {
-                assert!(began.elapsed() < PATIENCE, "{time_ms} cannot be restored");
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
+            let find = async || undb_backup::backup_for_time(&place, &names, time_ms, TimeBasis::Exact).await;
+            must(Poll::new(format!("time {time_ms} to be restorable")).run(find).await);
         }
-        stop.begin();
         (id, times)
     };
-    let (followed, (id, times)) =
-        during_transfers(world, &tables, async { tokio::join!(following, work) }).await;
-    followed.expect("followed");
-    let restores = times.map(|time_ms| restored_total(world, &place, &id, &tables, Some(time_ms)));
-    let expected = times.map(|time_ms| (TOTAL, Consistency::Cut { time_ms }));
-    assert_eq!(futures::future::join_all(restores).await, expected);
+    // A follower that is slow to close a cut saves its file as pending. A restore then claims no cut until a later file is closed.
+    let restore = async |id: &str, time_ms: u64| {
+        let poll = Poll::new(format!("a cut at {time_ms}"));
+        for attempt in 0.. {
+            let suffix = format!("{time_ms}-{attempt}");
+            match restored_total(world, &place, id, &tables, Some(time_ms), &suffix).await {
+                (total, cut @ Consistency::Cut { .. }) => {
+                    return assert_eq!((total, cut), (TOTAL, Consistency::Cut { time_ms }));
+                }
+                (_, other) => must(poll.pause(other).await),
+            }
+        }
+    };
+    let work = async {
+        let (id, times) = during_transfers(world, &tables, back_up).await;
+        futures::future::join_all(times.map(|time_ms| restore(&id, time_ms))).await;
+        stop.begin();
+    };
+    tokio::join!(following, work).0.expect("followed");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_and_restores_to_a_time_during_transfers_have_the_exact_total() {
-    let world = World::start().await;
+    let world = World::single_store().await;
     tokio::join!(Box::pin(plain_backup(&world)), Box::pin(restores_to_times(&world)));
 }

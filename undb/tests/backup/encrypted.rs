@@ -24,15 +24,15 @@ fn with(place: &Place, keys: &[&String]) -> Place {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_key_writes_no_chunk_again_and_the_old_one_goes_with_its_backups() {
-    let (world, (store, plain)) = (World::start().await, memory());
-    let table = world.filled("t", 2, 200).await;
+    let (world, (store, plain)) = (World::shared().await, memory());
+    let table = world.filled("backup-rotated", 2, 200).await;
     let (old, new) = (new_key(), new_key());
     let (of_old, of_both, of_new) =
         (with(&plain, &[&old]), with(&plain, &[&new, &old]), with(&plain, &[&new]));
 
-    let open = world.back_up(&plain, "t").await.expect("taken");
+    let open = world.back_up(&plain, "backup-rotated").await.expect("taken");
     let in_the_clear = files(&store).await;
-    let first = world.back_up(&of_old, "t").await.expect("taken");
+    let first = world.back_up(&of_old, "backup-rotated").await.expect("taken");
     assert!(first.size().written_bytes > 20_000, "it has shared plain chunks: {:?}", first.size());
     for path in files(&store).await.iter().filter(|path| !in_the_clear.contains(path)) {
         let file = store.get(path).await.expect("there").bytes().await.expect("read");
@@ -41,10 +41,13 @@ async fn a_new_key_writes_no_chunk_again_and_the_old_one_goes_with_its_backups()
         assert!(!is_as_plain || matches!(path.filename(), Some("head" | "done")), "{path} is its checksum");
     }
     verify(&of_old, &open.id).await.expect("a key does not hide plain backups");
-    assert!(matches!(world.begin(&plain, "t").await, Err(Error::Locked { .. })), "the key was forgotten");
+    assert!(
+        matches!(world.begin(&plain, "backup-rotated").await, Err(Error::Locked { .. })),
+        "the key was forgotten"
+    );
 
     put(&table, 7..8, 1, 100).await;
-    let second = world.back_up(&of_both, "t").await.expect("taken");
+    let second = world.back_up(&of_both, "backup-rotated").await.expect("taken");
     assert!(second.size().written_bytes < first.size().written_bytes / 2, "{:?}", second.size());
     assert!(!format!("{second:?} {of_both:?}").contains("secret"));
     assert!(matches!(verify(&of_old, &second.id).await, Err(Error::Locked { .. })));
@@ -53,11 +56,14 @@ async fn a_new_key_writes_no_chunk_again_and_the_old_one_goes_with_its_backups()
     assert!(matches!(refused, Err(Error::Locked { .. })) && files(&store).await == before, "{refused:?}");
     let freed = undb_backup::prune(&of_both, &Policy::default()).await.expect("pruned");
     assert_eq!(freed.backups, [open.id, first.id]);
-    assert!(world.restored(&of_new, &second.id, "again").await == world.content("t").await);
+    assert!(
+        world.restored(&of_new, &second.id, "backup-rotated-again").await
+            == world.content("backup-rotated").await
+    );
 
     // All keys are lost: backups go on with another, and what is locked can be given up.
     let of_other = with(&plain, &[&new_key()]);
-    let third = world.back_up(&of_other, "t").await.expect("taken");
+    let third = world.back_up(&of_other, "backup-rotated").await.expect("taken");
     undb_backup::delete(&of_other, &[second.id]).await.expect("deleted");
     assert!(files(&store).await.iter().all(|path| path.as_ref().starts_with(&third.id)));
     verify(&of_other, &third.id).await.expect("good");
@@ -65,9 +71,9 @@ async fn a_new_key_writes_no_chunk_again_and_the_old_one_goes_with_its_backups()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn damage_is_never_taken_for_a_wrong_key_and_a_plain_head_gets_no_records() {
-    let (world, (before, plain), key) = (World::start().await, memory(), new_key());
-    world.filled("t", 1, 40).await;
-    let id = world.back_up(&with(&plain, &[&key]), "t").await.expect("taken").id;
+    let (world, (before, plain), key) = (World::shared().await, memory(), new_key());
+    world.filled("backup-damaged", 1, 40).await;
+    let id = world.back_up(&with(&plain, &[&key]), "backup-damaged").await.expect("taken").id;
     let mut needed = files(&before).await;
     needed.retain(|path| !path.as_ref().contains("/parts/"));
     let read = async |at: usize| {
@@ -107,22 +113,22 @@ async fn damage_is_never_taken_for_a_wrong_key_and_a_plain_head_gets_no_records(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_command_takes_the_key_file_and_says_which_key_it_lacks() {
-    let world = World::start().await;
-    world.filled("t", 1, 10).await;
+    let world = World::shared().await;
+    world.filled("backup-locked", 1, 10).await;
     let [place, keys, other] =
         ["place", "keys", "other"].map(|name| world.dir.path().join(name).display().to_string());
     let new_key =
         |file: &str| undb(&["key", "new", file]).text().split(' ').nth(1).expect("its id").to_owned();
     let (key, flag) = (new_key(&keys), format!("--encryption-key-file={keys}"));
     new_key(&other);
-    world.dev.good(&["backup", "create", &place, "--table", "t", &flag]);
+    world.dev.good(&["backup", "create", &place, "--table", "backup-locked", &flag]);
     let backup = listed(&place).remove(0);
     assert!(backup["state"] == "locked" && backup["key"] == key.as_str(), "{backup}");
     let (id, shown) =
         (backup["id"].as_str().expect("an id"), undb(&["backup", "list", &place, &flag]).text());
     assert!(shown.contains("whole") && shown.contains(&key), "{shown}");
 
-    let restore = ["restore", &place, id, "--as", "again", "--endpoint", &world.dev.api];
+    let restore = ["restore", &place, id, "--as", "backup-unlocked", "--endpoint", &world.dev.api];
     let commands: [&[&str]; 3] =
         [&restore, &["backup", "verify", &place], &["backup", "prune", &place, "--keep-last", "1"]];
     for args in commands {
@@ -134,22 +140,22 @@ async fn each_command_takes_the_key_file_and_says_which_key_it_lacks() {
         let ran = undb(&[args, &[flag.as_str()]].concat());
         assert_eq!(ran.code, 0, "{args:?}: {}", ran.stderr);
     }
-    assert!(world.content("again").await == world.content("t").await);
+    assert!(world.content("backup-unlocked").await == world.content("backup-locked").await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_with_a_key_takes_no_plain_backup() {
-    let world = World::start().await;
-    world.filled("t", 1, 10).await;
+    let world = World::shared().await;
+    world.filled("backup-plain", 1, 10).await;
     let [place, keys] = ["place", "keys"].map(|name| world.dir.path().join(name).display().to_string());
     std::fs::write(&keys, new_key()).expect("written");
-    world.dev.good(&["backup", "create", &place, "--table", "t"]);
+    world.dev.good(&["backup", "create", &place, "--table", "backup-plain"]);
     let backup = listed(&place).remove(0);
     let id = backup["id"].as_str().expect("an id");
-    let restore = ["restore", &place, id, "--as", "again", "--endpoint", &world.dev.api];
+    let restore = ["restore", &place, id, "--as", "backup-never", "--endpoint", &world.dev.api];
     let ran = undb(&[&restore[..], &["--encryption-key-file", &keys]].concat());
     assert!(ran.code != 0 && ran.stderr.contains("is not encrypted"), "{} {}", ran.code, ran.stderr);
-    assert!(world.client.table("again").await.is_err(), "a table was made");
+    assert!(world.client.table("backup-never").await.is_err(), "a table was made");
 }
 
 /// Written by the first build that encrypted: an increment, whose base had another key and was deleted since. It must never change.

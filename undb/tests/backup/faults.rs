@@ -12,7 +12,7 @@ use undb_backup::{Error, Place, Policy, Restore, State};
 
 /// Table `t`, two backups of it that share chunks, and writes since the second.
 async fn two_backups() -> (World, Arc<InMemory>, [String; 2]) {
-    let (world, (store, place)) = (World::start().await, memory());
+    let (world, (store, place)) = (World::single_store().await, memory());
     let table = world.filled("t", 2, 80).await;
     let first = world.back_up(&place, "t").await.expect("taken").id;
     put(&table, [3, 40].into_iter(), 1, 100).await;
@@ -123,7 +123,7 @@ async fn a_prune_that_stands_still_or_is_cut_off_at_any_step_damages_no_other_ba
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_that_is_deleted_while_it_runs_never_says_that_it_is_whole() {
-    let (world, (store, place)) = (World::start().await, memory());
+    let (world, (store, place)) = (World::single_store().await, memory());
     world.filled("t", 1, 40).await;
     let id = [world.begin(&place, "t").await.expect("begun")];
     undb_backup::prune(&place, &Policy::default()).await.expect("pruned");
@@ -191,7 +191,7 @@ async fn good_backups_are_not_pruned_for_a_damaged_one_and_the_next_does_not_inh
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_that_is_cut_off_at_any_step_goes_on_only_when_told_to() {
-    let (world, (store, place)) = (World::start().await, memory());
+    let (world, (store, place)) = (World::single_store().await, memory());
     world.filled("t", 2, 50).await;
     let (id, content) = (world.back_up(&place, "t").await.expect("taken").id, world.content("t").await);
     let pace = undb_backup::Pace { parallel: 1, ..Default::default() };
@@ -251,7 +251,7 @@ async fn a_backup_that_is_resumed_takes_again_what_has_gone_since() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_beyond_its_quota_is_refused_before_anything_is_made() {
-    let (world, (store, place)) = (World::start().await, memory());
+    let (world, (store, place)) = (World::single_store().await, memory());
     put(&world.table("t", json!({})).await, 0..40, 0, 100).await;
     let id = world.back_up(&place, "t").await.expect("taken").id;
     // How far a real table gets beyond its quota depends on timing.
@@ -294,7 +294,7 @@ async fn neither_an_increment_nor_a_resumed_backup_builds_on_a_rotten_file() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_is_not_whole_in_a_place_that_does_not_give_back_what_it_took() {
-    let (world, (store, place)) = (World::start().await, memory());
+    let (world, (store, place)) = (World::single_store().await, memory());
     world.filled("t", 1, 1).await;
     let id = world.begin(&place, "t").await.expect("begun");
     // Between the write of its only chunk and the answer.

@@ -104,7 +104,7 @@ async fn a_half_restored_table_refuses_clients_backups_and_links_and_keeps_its_s
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_table_is_fenced_from_its_creation_and_an_abandoned_restore_releases_everything() {
-    let (world, (store, place)) = (World::start().await, memory());
+    let (world, (store, place)) = (World::single_store().await, memory());
     world.filled("t", 4, 90).await;
     let id = world.back_up(&place, "t").await.expect("taken").id;
     let eager = async {

@@ -9,7 +9,7 @@ const SECOND: &str = "20270102-000000-00000002";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_order_given_twice_is_carried_out_once_and_a_check_refuses_a_table_in_use() {
-    let world = World::start().await;
+    let world = World::single_store().await;
     let table = world.filled("t", 2, 50).await;
     let [dir, file] = ["place", "report"].map(|name| world.dir.path().join(name).display().to_string());
     let job = |id: &str, work: Work| {

@@ -57,17 +57,16 @@ async fn an_export_has_its_moment_though_all_is_overwritten_split_deleted_and_me
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_keeps_few_views_and_one_ends_with_its_reader() {
-    let world = World::start().await;
+    let world = World::single_store().await;
     let table = large_table(&world).await;
     let mut open = Vec::new();
-    // Four on each store that leads it meanwhile.
     let refusal = loop {
         match table.export(&KeyRange::all()).await {
             Ok(export) => open.push(export),
             Err(error) if error.code() == ErrorCode::ServerBusy => break error,
             Err(error) => assert_eq!(error.kind(), undb_sdk::Kind::Retry, "{error}"),
         }
-        assert!(open.len() <= 12);
+        assert!(open.len() <= 4);
     };
     assert!(open.len() >= 4 && refusal.to_string().contains("too many exports"), "{refusal}");
     assert!(table.get(key(1)).await.expect("others are served").is_some());
@@ -81,7 +80,7 @@ async fn a_store_keeps_few_views_and_one_ends_with_its_reader() {
     let pace = Pace { retry_for: Duration::ZERO, listener: Arc::new(listener), ..Pace::default() };
     let id = world.begin(&place, "t").await.expect("begun");
     let release = async {
-        let _leader_has_moved = tokio::time::timeout(PATIENCE, queued.recv()).await;
+        tokio::time::timeout(PATIENCE, queued.recv()).await.expect("the backup is queued");
         tokio::time::sleep(Duration::from_secs(2)).await;
         drop(open);
     };
@@ -91,7 +90,7 @@ async fn a_store_keeps_few_views_and_one_ends_with_its_reader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_during_splits_and_merges_has_every_row_exactly_once() {
-    let (world, (empty, _)) = (World::start().await, memory());
+    let (world, (empty, _)) = (World::single_store().await, memory());
     let table = world.table("t", json!({"partitioning": {"splitKeys": ["k00040", "k00080"]}})).await;
     put(&table, 0..120, 0, 100).await;
     let (content, pace) = (world.content("t").await, Pace { parallel: 1, ..Pace::default() });

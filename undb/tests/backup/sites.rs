@@ -1,12 +1,11 @@
 //! Backups and point-in-time restores at a site that receives a table through a link, and of tables that come and go.
 
 use crate::backup::times::Follower;
-use crate::harness::{Dev, Poll, Result, Site, command, eventually};
+use crate::harness::{Dev, Poll, Result, Site, command, connect, eventually};
 use serde_json::{Value, json};
 use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
-use undb_sdk::{Client, Options};
 use undb_spec::job::{Order, Target, Work};
 
 fn start(name: &'static str, dir: &Path) -> Result<(Dev, Site)> {
@@ -27,7 +26,7 @@ fn follow(site: &Site, dir: &Path) -> Follower {
 
 /// Writes records, and returns a time after that.
 async fn write(site: &Site, table: &str, keys: Range<u32>, len: usize) -> u64 {
-    let client = Client::connect(Options::new([&site.api])).await.expect("connected");
+    let client = connect(&site.api).await;
     let table =
         eventually("a route", async || client.table(table).await.map_err(|error| error.to_string())).await;
     crate::backup::world::put(&table, keys, 0, len).await;
@@ -64,7 +63,9 @@ async fn count_at(site: &Site, table: &str, time_ms: u64, flags: &str) -> Result
     Ok(site.records(&format!("{table}-{time_ms}")).await?.len())
 }
 
+/// In the gate, the tests of `undb_backup::changes::link` decide these times. `chaos` restores at every site.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
 async fn a_linked_copy_is_backed_up_only_if_complete_and_restored_only_to_times_that_it_covers() -> Result<()>
 {
     let dir = tempfile::tempdir().expect("temp dir");

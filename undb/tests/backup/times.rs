@@ -91,7 +91,9 @@ async fn change(world: &World, table: &Table, round: u32) -> (u64, Content) {
     moment
 }
 
+/// In the gate, `cut.rs` restores to times. `chaos` adds faults.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
 async fn a_table_is_restored_to_each_exact_time_and_other_times_are_refused() {
     let mut world = World::start().await;
     let [dir, keys] = ["place", "keys"].map(|name| world.dir.path().join(name).display().to_string());

@@ -1,6 +1,6 @@
 //! `undb dev`, a client of it, and what all tests of backups do with them.
 
-use crate::harness::Dev;
+use crate::harness::{Dev, connect, shared};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use object_store::ObjectStore;
@@ -9,12 +9,13 @@ use object_store::path::Path;
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 use serde_json::{Value, json};
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use undb_backup::format::Done;
 use undb_backup::{Pace, Place, Restore, Restored, Wanted};
-use undb_sdk::{Client, Expiry, Key, Options, PutOptions, ScanOptions, Table, Timeouts};
+use undb_sdk::{Client, Expiry, Key, PutOptions, ScanOptions, Table};
 
 pub const PATIENCE: Duration = Duration::from_secs(90);
 /// In the year 2286.
@@ -23,30 +24,48 @@ pub const FAR_MS: u64 = 10_000_000_000_000;
 /// Value, kind and expiry of each key.
 pub type Content = BTreeMap<Key, (Bytes, u32, u64)>;
 
-pub struct World {
-    pub dev: Dev,
+pub struct World<D = Dev> {
+    pub dev: D,
     pub client: Client,
     pub dir: tempfile::TempDir,
 }
 
 impl World {
+    /// Starts a cluster with three stores.
     pub async fn start() -> World {
-        let dir = tempfile::tempdir().expect("temp dir");
-        let dev = Dev::start(&dir.path().join("data"));
-        let timeouts = Timeouts {
-            connect: PATIENCE,
-            read: PATIENCE,
-            write: PATIENCE,
-            admin: PATIENCE,
-            ..Timeouts::default()
-        };
-        let client =
-            Client::connect(Options::new([dev.api.clone()]).timeouts(timeouts)).await.expect("connected");
-        World { dev, client, dir }
+        Self::start_with(&[]).await
     }
 
-    /// A new one, once it is ready.
-    pub async fn table(&self, name: &str, spec: Value) -> Table {
+    /// Starts a cluster with one store, which is cheaper and whose leaders never move.
+    pub async fn single_store() -> World {
+        Self::start_with(&["--stores", "1"]).await
+    }
+
+    async fn start_with(flags: &[&str]) -> World {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let dev = Dev::start_at(&dir.path().join("data"), ["127.0.0.1:0"; 3], flags);
+        World { client: connect(&dev.api).await, dev, dir }
+    }
+}
+
+impl World<&'static Dev> {
+    /// Uses the shared cluster. There, the restores of other tests add to the steps that a `Stepped` counts.
+    pub async fn shared() -> Self {
+        World {
+            dev: shared::dev(),
+            client: shared::client().await,
+            dir: tempfile::tempdir().expect("temp dir"),
+        }
+    }
+}
+
+impl<D: Borrow<Dev>> World<D> {
+    /// Creates a table, and waits until it is ready. Unless `spec` says otherwise, it is replicated like the table `default`.
+    pub async fn table(&self, name: &str, mut spec: Value) -> Table {
+        if spec["replication"].is_null() {
+            spec["replication"] =
+                self.object("default").await.expect("a table")["spec"]["replication"].take();
+        }
         self.apply(json!({"name": name}), spec).await;
         let began = Instant::now();
         loop {
@@ -134,13 +153,10 @@ impl World {
 
     /// `undb split shard` or `undb merge shard`, until it has happened. Gives what it has said.
     pub async fn reshape(&self, args: &[&str]) -> String {
-        let began = Instant::now();
+        let (began, dev): (_, &Dev) = (Instant::now(), self.dev.borrow());
         loop {
-            let args: Vec<String> = args
-                .iter()
-                .chain(&["--endpoint", self.dev.api.as_str()])
-                .map(|arg| arg.to_string())
-                .collect();
+            let args: Vec<String> =
+                args.iter().chain(&["--endpoint", dev.api.as_str()]).map(|arg| arg.to_string()).collect();
             let run = move || crate::harness::undb(&args.iter().map(String::as_str).collect::<Vec<_>>());
             let ran = tokio::task::spawn_blocking(run).await.expect("it ran");
             if ran.code == 0 {

@@ -1,27 +1,27 @@
 //! What commands do and say when something beside them is broken: a pipe, a file.
 
-use crate::harness::{Dev, command, undb, until};
+use crate::harness::{Dev, command, shared, undb, until};
 
 #[test]
 fn a_closed_pipe_cuts_no_command_short_and_hides_no_exit_code() {
     let dir = tempfile::tempdir().expect("temp dir");
     let [file, place] = ["tables.yaml", "backups"].map(|name| dir.path().join(name).display().to_string());
-    let dev = Dev::start(&dir.path().join("data"));
+    let dev = shared::dev();
     let unread = |args: &[&str]| {
         let (reader, writer) = std::io::pipe().expect("a pipe");
         drop(reader);
         let ran = command().args(args).env("UNDB_ENDPOINT", &dev.api).stdout(writer).output();
         ran.expect("the binary runs").status.code()
     };
-    let tables = ["first", "second"].map(|name| {
+    let tables = ["pipe-first", "pipe-second"].map(|name| {
         format!("apiVersion: undb.io/v1alpha1\nkind: Table\nmetadata: {{name: {name}}}\nspec: {{}}\n")
     });
     std::fs::write(&file, tables.join("---\n")).expect("written");
     assert_eq!(unread(&["apply", "-f", &file]), Some(0));
-    dev.good(&["kv", "put", "--table", "second", "a", "b"]);
-    assert_eq!(unread(&["kv", "scan", "--table", "second"]), Some(0));
+    dev.good(&["kv", "put", "--table", "pipe-second", "a", "b"]);
+    assert_eq!(unread(&["kv", "scan", "--table", "pipe-second"]), Some(0));
 
-    dev.good(&["backup", "create", &place, "--table", "second"]);
+    dev.good(&["backup", "create", &place, "--table", "pipe-second"]);
     let folder = std::fs::read_dir(&place).expect("made").next().expect("a backup").expect("listed");
     let id = folder.file_name().into_string().expect("text");
     assert_eq!(unread(&["backup", "verify", &place, &id, "none"]), Some(5));

@@ -1,5 +1,6 @@
 //! The shared test harness, and servers that run inside the test's own process.
 
+pub mod shared;
 pub mod store;
 
 pub mod roles {
@@ -7,3 +8,17 @@ pub mod roles {
 }
 
 pub use undb_test_support::*;
+
+use undb_sdk::{Client, Options, Timeouts};
+
+/// Connects with timeouts that allow for a loaded machine.
+pub async fn connect(api: &str) -> Client {
+    let timeouts = Timeouts {
+        connect: PATIENCE,
+        read: PATIENCE,
+        write: PATIENCE,
+        admin: PATIENCE,
+        ..Timeouts::default()
+    };
+    Client::connect(Options::new([api]).timeouts(timeouts)).await.expect("connected")
+}

@@ -93,7 +93,9 @@ fn assert_replicates(table: &str, key: &str, from: impl Fn(&[&str]) -> Ran, to: 
     });
 }
 
+/// In the gate, the `plan_restored::` tests of metadata adopt these roles. `chaos` recovers the metadata of linked sites.
 #[test]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
 fn linked_tables_keep_their_roles_under_outdated_metadata_and_are_linked_again() {
     let mut east = Cluster::configured();
     east.start_all(&CONTROL_PLANE);

@@ -1,6 +1,6 @@
 //! Redis commands on keys without hash tags, in a table with eight shards.
 
-use crate::graph::world::{client, dev, table};
+use crate::harness::shared::{client, dev, table};
 use crate::harness::{RedisClient, must};
 use futures::future::{join, join_all};
 use std::cell::Cell;

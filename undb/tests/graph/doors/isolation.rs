@@ -130,9 +130,13 @@ fn a_read_sees_no_half_of_a_transfer_unless_it_says_so() {
     for (what, body) in
         [("cypher", json!({"query": SUM, "snapshot": true})), ("vertices", json!({"ids": [1]}))]
     {
-        let (status, answer) =
-            post(&world::dev().graph_http, &format!("{TABLE}/{what}"), JSON, &body.to_string());
-        assert_eq!((status, &answer["snapshot"]), (200, &json!(true)), "{answer}");
+        // A read during which a leader changes is not confirmed.
+        crate::harness::until("a confirmed read", || {
+            let (status, answer) =
+                post(&world::dev().graph_http, &format!("{TABLE}/{what}"), JSON, &body.to_string());
+            assert_eq!(status, 200, "{answer}");
+            answer["snapshot"] == true
+        });
     }
 }
 

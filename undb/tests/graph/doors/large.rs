@@ -8,7 +8,9 @@ fn ask(table: &str, request: &Value) -> Value {
     post(&world::dev().graph_http, &format!("{table}/cypher"), JSON, &request.to_string()).1
 }
 
+/// In the gate, Cypher's `aggregates_and_top_rows_hold_only_a_batch` checks this without stores.
 #[test]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
 fn a_count_and_a_top_row_fit_a_small_byte_budget_and_a_sort_of_everything_does_not() {
     const TABLE: &str = "doors-count";
     make_table(TABLE);

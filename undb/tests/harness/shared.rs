@@ -1,0 +1,49 @@
+//! The cluster for tests that break nothing. Each test creates tables with names of its own.
+//!
+//! A test needs its own cluster if it stops or reconfigures a process, changes users or settings, or looks at all tables or at
+//! the metrics. Leaders can move at any time here, because other tests create tables.
+
+use super::{Dev, Poll, connect, must};
+use serde_json::{Value, json};
+use std::process::Child;
+use std::sync::LazyLock;
+use undb_sdk::{Client, Table};
+
+/// Starts the cluster at its first use. It is killed when this program exits.
+pub fn dev() -> &'static Dev {
+    static DEV: LazyLock<(Dev, Child)> = LazyLock::new(|| {
+        let dir = tempfile::tempdir().expect("temp dir").keep();
+        let mut dev = Dev::start(&dir.join("data"));
+        let tie = dev.tie_to_process(&dir);
+        (dev, tie)
+    });
+    &DEV.0
+}
+
+/// Returns a new client, because a client lives no longer than the runtime of its test.
+pub async fn client() -> Client {
+    connect(&dev().api).await
+}
+
+/// A new hash table, once it is ready.
+pub async fn table(name: &str, shards: u32) -> Table {
+    table_with(name, json!({"partitioning": {"type": "hash", "shards": shards}})).await
+}
+
+pub async fn table_with(name: &str, spec: Value) -> Table {
+    let client = client().await;
+    let object =
+        json!({"apiVersion": "undb.io/v1alpha1", "kind": "Table", "metadata": {"name": name}, "spec": spec});
+    client.admin().apply(object.to_string(), false).await.expect("applied");
+    let is_ready =
+        |text: &String| serde_json::from_str::<Value>(text).is_ok_and(|it| it["status"]["ready"] == true);
+    let poll = Poll::new(format!("table {name}"));
+    loop {
+        if client.admin().get("tables", name, "").await.is_ok_and(|found| found.iter().any(is_ready))
+            && let Ok(table) = client.table(name).await
+        {
+            return table;
+        }
+        must(poll.pause("it is not ready").await);
+    }
+}
