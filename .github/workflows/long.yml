@@ -1,4 +1,4 @@
-# Runs the long form of every end-to-end case each night. .ci/cases.txt lists them.
+# Runs the slow tests and the long form of every end-to-end case each night. .ci/cases.txt lists the cases.
 name: long
 on:
   schedule:
@@ -12,7 +12,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [local, chaos, kubernetes]
+        part: [tests, local, chaos, kubernetes]
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     env:

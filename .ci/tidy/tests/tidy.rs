@@ -4,8 +4,12 @@
 mod cases;
 #[path = "tidy/compat.rs"]
 mod compat;
+#[path = "tidy/error_text.rs"]
+mod error_text;
 #[path = "tidy/monitoring.rs"]
 mod monitoring;
+#[path = "tidy/sdk.rs"]
+mod sdk;
 
 use serde_json::Value;
 use std::collections::HashMap;
@@ -13,6 +17,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const FILE_LINES_MAX: usize = 800;
+/// The only way to leave a test out of the everyday command.
+const SLOW_TEST: &str = r#"#[ignore = "slow: runs with --ignored, and in the scheduled run"]"#;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
@@ -69,12 +75,12 @@ fn libraries_stay_where_the_architecture_puts_them() {
         ("sqlx", &["undb-server"]),
         ("lsm-tree", &["undb-engine"]),
         ("sled", &["undb-engine", "undb-sdk", "undb-bench"]),
-        ("clap", &["undb", "undb-bench", "undb-load", "undb-e2e", "undb-operator"]),
+        ("clap", &["undb", "undb-import", "undb-bench", "undb-load", "undb-e2e", "undb-operator"]),
         // Others take connections from the shell; the webhook has certificates of its own, and e2e plays strangers.
         // The HTTP client of object stores must be told its provider.
         ("rustls", &["undb-runtime", "undb-operator", "undb-backup"]),
         // The import from Redis accepts a pinned certificate, which no role does.
-        ("tokio-rustls", &["undb-runtime", "undb-e2e", "undb"]),
+        ("tokio-rustls", &["undb-runtime", "undb-e2e", "undb-import"]),
         ("rcgen", &["undb-operator", "undb-e2e", "undb-test-support"]),
         ("aes", &["undb-vfs"]),
         ("ring", &["undb-vfs", "undb-backup", "undb-access", "undb-keys", "undb-link"]),
@@ -136,7 +142,7 @@ fn files(extension: &str) -> Vec<PathBuf> {
         for entry in std::fs::read_dir(folder).expect("a folder of the workspace") {
             let path = entry.expect("entry").path();
             let name = path.file_name().unwrap_or_default().to_string_lossy().to_string();
-            if path.is_dir() && !name.starts_with('.') && !name.starts_with("target") {
+            if path.is_dir() && !name.starts_with('.') && !name.starts_with("target") && name != "generated" {
                 folders.push(path);
             } else if path.extension().is_some_and(|e| e == extension) {
                 found.push(path);
@@ -156,6 +162,7 @@ fn files_stay_short_and_begin_with_what_they_are() {
         assert!(lines <= FILE_LINES_MAX, "{} has {lines} lines, at most {FILE_LINES_MAX}", path.display());
         let first = text.lines().find(|l| !l.starts_with("#!")).unwrap_or_default();
         assert!(first.starts_with("//!"), "{} does not say what it is", path.display());
+        let text = text.replace(SLOW_TEST, "");
         for word in ["todo!(", "unimplemented!(", "#[ignore"] {
             assert!(!text.contains(word), "{} contains {word}", path.display());
         }
@@ -224,9 +231,8 @@ fn unowned_spawns(source: &str) -> Vec<usize> {
     (0..lines.len()).filter(is_unowned).map(|at| at + 1).collect()
 }
 
-/// `Tasks` reports a panic, and joins what it spawned; what `tokio::spawn` starts is lost in silence.
-#[test]
-fn a_task_outside_of_tasks_says_why() {
+/// Returns the path in the workspace and the text of each source that is not a test or a benchmark.
+fn product_sources() -> Vec<(PathBuf, String)> {
     let files = files("rs");
     let mut exempt: Vec<PathBuf> = files.iter().flat_map(|path| test_modules(path)).collect();
     exempt.extend(["e2e", "bench", "test-support"].map(|name| root().join(name)));
@@ -236,7 +242,16 @@ fn a_task_outside_of_tasks_says_why() {
         if name.iter().any(|part| part == "tests") || exempt.iter().any(|exempt| module.starts_with(exempt)) {
             continue;
         }
-        let source = std::fs::read_to_string(path).expect("readable source");
+        found.push((name.to_owned(), std::fs::read_to_string(path).expect("readable source")));
+    }
+    found
+}
+
+/// `Tasks` reports a panic, and joins what it spawned; what `tokio::spawn` starts is lost in silence.
+#[test]
+fn a_task_outside_of_tasks_says_why() {
+    let mut found = Vec::new();
+    for (name, source) in product_sources() {
         found.extend(unowned_spawns(&source).iter().map(|line| format!("{}:{line}", name.display())));
     }
     assert!(found.is_empty(), "take `Tasks::spawn`, or say `// Detached: WHY` above: {found:#?}");

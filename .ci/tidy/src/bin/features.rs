@@ -129,7 +129,7 @@ fn update() -> Result<()> {
         }
         if let Some(own) = found.keys().find(|library| library.name.starts_with("undb")) {
             return Err(
-                format!("{} is built with different features; split it into two crates", own.name).into()
+                format!("{} is built with different features; give the package that lacks them a dev-dependency on it", own.name).into()
             );
         }
         pinned.extend(found.clone());

@@ -1,4 +1,4 @@
-//! Checks that a scheduled workflow runs every end-to-end case.
+//! Checks that a scheduled workflow runs every end-to-end case and the slow tests.
 
 use super::root;
 use serde_json::{Value, json};
@@ -60,7 +60,7 @@ fn every_case_is_in_the_scheduled_run() {
     let workflow: Value = serde_yaml::from_str(&read(".github/workflows/long.yml")).expect("a workflow");
     assert!(workflow["on"]["schedule"][0]["cron"].is_string(), "long.yml has no schedule");
     let job = &workflow["jobs"]["cases"];
-    assert_eq!(job["strategy"]["matrix"]["part"], json!(["local", "chaos", "kubernetes"]));
+    assert_eq!(job["strategy"]["matrix"]["part"], json!(["tests", "local", "chaos", "kubernetes"]));
     assert!(job["steps"].to_string().contains(".ci/run --long ${{ matrix.part }}"));
 }
 
