@@ -25,6 +25,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
+#[cfg(feature = "server")]
 use tonic::transport::server::Connected;
 
 /// hyper's own ping timeout on a [`KeepAliveStream`]. It is longer than a full window takes on any usable network.
@@ -293,6 +294,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for KeepAliveStream<S> {
     }
 }
 
+#[cfg(feature = "server")]
 impl<S: Connected> Connected for KeepAliveStream<S> {
     type ConnectInfo = S::ConnectInfo;
 
