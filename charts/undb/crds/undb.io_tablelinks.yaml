@@ -78,7 +78,7 @@ spec:
                 - name
                 type: object
               ignoreHashTags:
-                description: "Links the table even if it predates support for Redis hash tags at only some sites. Default: false."
+                description: "Links the table even if it has literal keys at only some sites. Default: false."
                 type: boolean
               maxClockSkewSeconds:
                 description: "A change that is further ahead of this site's clock waits. Default: 5."

@@ -98,6 +98,17 @@ spec:
                 - Retain
                 - Delete
                 type: string
+              literalKeys:
+                description: |-
+                  Stores every key under its own name, so that all clients address the same records. Otherwise Redis and HTTP
+                  store a key with a `{hash tag}` under that tag. Immutable. Default: false for a new table; an existing table keeps
+                  its naming.
+                type: boolean
+                x-kubernetes-validations:
+                - message: >-
+                    the naming of a Table's keys cannot be changed; create another Table and import
+                    into it
+                  rule: self == oldSelf
               partitioning:
                 default:
                   type: range
