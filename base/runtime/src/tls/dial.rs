@@ -81,7 +81,7 @@ impl Dialer {
     }
 }
 
-impl tower::Service<axum::http::Uri> for Dialer {
+impl tower::Service<tonic::transport::Uri> for Dialer {
     type Response = TokioIo<TlsStream<TcpStream>>;
     type Error = DialError;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, DialError>> + Send>>;
@@ -90,7 +90,7 @@ impl tower::Service<axum::http::Uri> for Dialer {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, _: axum::http::Uri) -> Self::Future {
+    fn call(&mut self, _: tonic::transport::Uri) -> Self::Future {
         let dialer = self.clone();
         Box::pin(async move { dialer.dial(First::Server).await.map(TokioIo::new) })
     }
