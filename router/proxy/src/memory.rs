@@ -76,7 +76,7 @@ fn encode_transaction(batch: Batch) -> Result<Vec<v1::Mutation>, Failure> {
     let value_len = |one: &v1::Mutation| if let Some(Op::Put(put)) = &one.op { put.value.len() } else { 0 };
     let bytes: usize = mutations.iter().map(|one| one.key.len() + value_len(one)).sum();
     if mutations.len() > TRANSACTION_RECORDS_MAX || bytes > TRANSACTION_BYTES_MAX {
-        return Err(Failure("ERR the transaction is too large".into(), ErrorCode::TooLarge));
+        return Err(Failure("ERR the transaction is too large".into(), ErrorCode::TooLarge, None));
     }
     Ok(mutations)
 }
@@ -111,7 +111,7 @@ impl Memory {
         self.count_write()?;
         let grows = |op: &Op| matches!(op, Op::Increment(_)) || matches!(op, Op::Put(put) if !put.overdraws);
         if self.is_full.load(Ordering::Relaxed) && mutations.iter().filter_map(|m| m.op.as_ref()).any(grows) {
-            return Err(Failure("TABLE_FULL the table is full".into(), ErrorCode::TableFull));
+            return Err(Failure("TABLE_FULL the table is full".into(), ErrorCode::TableFull, None));
         }
         let mut state = self.records.lock();
         let mut seen = std::collections::HashSet::new();
@@ -157,7 +157,11 @@ impl Memory {
 
     fn admit_transaction(&self) -> Result<(), Failure> {
         if self.is_at_level_3.load(Ordering::Relaxed) || self.refuses_transactions.load(Ordering::Relaxed) {
-            return Err(Failure("NOT_SUPPORTED transactions need level 4".into(), ErrorCode::NotSupported));
+            return Err(Failure(
+                "NOT_SUPPORTED transactions need level 4".into(),
+                ErrorCode::NotSupported,
+                None,
+            ));
         }
         Ok(())
     }
@@ -270,7 +274,11 @@ impl Keyspace for Memory {
 
     fn get(&self, keys: Vec<Key>, values: bool) -> Answer<'_, Vec<Option<Record>>> {
         if self.unavailable.lock().as_ref().is_some_and(|lost| keys.iter().any(|key| key.hash == *lost)) {
-            return Box::pin(ready(Err(Failure("UNAVAILABLE no leader".into(), ErrorCode::Unavailable))));
+            return Box::pin(ready(Err(Failure(
+                "UNAVAILABLE no leader".into(),
+                ErrorCode::Unavailable,
+                None,
+            ))));
         }
         self.gets.fetch_add(1, Ordering::Relaxed);
         self.keys_max.fetch_max(keys.len(), Ordering::Relaxed);

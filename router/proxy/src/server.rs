@@ -132,7 +132,7 @@ impl Shared {
             let message = format!(
                 "NOPERM this proxy does not serve the table {name:?}; it is not in its setting `tables`"
             );
-            return Err(Failure(message.into(), ErrorCode::PermissionDenied));
+            return Err(Failure(message.into(), ErrorCode::PermissionDenied, None));
         }
         self.open_whole(who, name).await
     }

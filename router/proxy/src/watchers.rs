@@ -68,7 +68,7 @@ pub struct ResponsePermit {
 }
 
 fn busy(message: &str) -> Failure {
-    Failure(format!("BUSY {message}").into(), ErrorCode::ServerBusy)
+    Failure(format!("BUSY {message}").into(), ErrorCode::ServerBusy, None)
 }
 
 impl WatcherLimits {

@@ -135,6 +135,7 @@ async fn in_order(cx: &Context, writes: &[&Write]) -> Vec<Reply> {
             | Err(Failure(
                 _,
                 ErrorCode::InvalidArgument | ErrorCode::TooLarge | ErrorCode::PermissionDenied,
+                _,
             )) => {
                 at_once = next.len() / 2;
                 continue;

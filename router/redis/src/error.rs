@@ -1,12 +1,14 @@
 //! Why a command fails, as Redis would say it.
 
 use std::borrow::Cow;
+use std::time::Duration;
 use undb_front::Refusal;
 use undb_sdk::ErrorCode;
 
-/// The text of an error reply, its code word first; and the code that other protocols go by.
+/// The text of an error reply, its code word first; and the code that other protocols go by. The last field is the time after
+/// which a quota admits the request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure(pub Cow<'static, str>, pub ErrorCode);
+pub struct Failure(pub Cow<'static, str>, pub ErrorCode, pub Option<Duration>);
 
 const INVALID: ErrorCode = ErrorCode::InvalidArgument;
 
@@ -15,38 +17,43 @@ impl Failure {
     pub const WRONG_TYPE: Failure = Failure(
         Cow::Borrowed("WRONGTYPE Operation against a key holding the wrong kind of value"),
         ErrorCode::WrongKind,
+        None,
     );
     /// A number was expected.
     pub const NOT_AN_INTEGER: Failure =
-        Failure(Cow::Borrowed("ERR value is not an integer or out of range"), INVALID);
+        Failure(Cow::Borrowed("ERR value is not an integer or out of range"), INVALID, None);
     /// A number was expected.
-    pub const NOT_A_FLOAT: Failure = Failure(Cow::Borrowed("ERR value is not a valid float"), INVALID);
+    pub const NOT_A_FLOAT: Failure = Failure(Cow::Borrowed("ERR value is not a valid float"), INVALID, None);
     /// The sum leaves the range of an i64.
     pub const OVERFLOW: Failure =
-        Failure(Cow::Borrowed("ERR increment or decrement would overflow"), INVALID);
+        Failure(Cow::Borrowed("ERR increment or decrement would overflow"), INVALID, None);
     /// The words make no sense together.
-    pub const SYNTAX: Failure = Failure(Cow::Borrowed("ERR syntax error"), INVALID);
+    pub const SYNTAX: Failure = Failure(Cow::Borrowed("ERR syntax error"), INVALID, None);
     /// Somebody else kept changing the same key.
     pub const CONTENDED: Failure = Failure(
         Cow::Borrowed("BUSY the key was changed concurrently on every attempt, try again"),
         ErrorCode::ServerBusy,
+        None,
     );
     /// A user's ticket does not open a key for that.
     pub const NO_PERMISSION: Failure = Failure(
         Cow::Borrowed("NOPERM this user has no permissions to access one of the keys used as arguments"),
         ErrorCode::PermissionDenied,
+        None,
     );
     /// A user's token is none, or no more.
     pub const LOGGED_OUT: Failure = Failure(
         Cow::Borrowed("NOAUTH the token is wrong, revoked or expired; authenticate with another token"),
         ErrorCode::Unauthenticated,
+        None,
     );
     /// RENAME of nothing.
-    pub const NO_SUCH_KEY: Failure = Failure(Cow::Borrowed("ERR no such key"), INVALID);
+    pub const NO_SUCH_KEY: Failure = Failure(Cow::Borrowed("ERR no such key"), INVALID, None);
     /// It concerns more than the keys that it names.
     pub const NOT_IN_MULTI: Failure = Failure(
         Cow::Borrowed("ERR this command affects the whole table and is not possible inside MULTI"),
         INVALID,
+        None,
     );
     /// Below cluster level 4, only keys of one shard can be changed together.
     pub const CROSS_SLOT: Failure = Failure(
@@ -55,22 +62,25 @@ impl Failure {
              level 4; finish the upgrade, or give them the same hash tag, as in {user:1}:name and {user:1}:age",
         ),
         INVALID,
+        None,
     );
 
     /// SCRIPT KILL has ended the script.
     pub const SCRIPT_KILLED: Failure =
-        Failure(Cow::Borrowed("ERR Script killed by user with SCRIPT KILL..."), INVALID);
+        Failure(Cow::Borrowed("ERR Script killed by user with SCRIPT KILL..."), INVALID, None);
     /// A collection's records do not fit together.
     pub const CORRUPT_COLLECTION: Failure = Failure(
         Cow::Borrowed(
             "ERR the value of this key is corrupt or incomplete; restore the table from a backup, or delete the key",
         ),
         INVALID,
+        None,
     );
     /// The task that ran a command has ended without a result.
     pub const INTERRUPTED: Failure = Failure(
         Cow::Borrowed("AMBIGUOUS the command was interrupted, and may or may not have been applied"),
         ErrorCode::Ambiguous,
+        None,
     );
 
     /// A command has too few or too many arguments.
@@ -83,18 +93,12 @@ impl Failure {
 
     /// An error of the command.
     pub fn new(text: impl Into<Cow<'static, str>>) -> Self {
-        Self(text.into(), INVALID)
+        Self(text.into(), INVALID, None)
     }
 
     /// Returns the text without the code word that Redis wants first.
     pub fn message(&self) -> &str {
         self.0.split_once(' ').map_or(&self.0[..], |(_, message)| message)
-    }
-
-    /// After how long a quota lets it pass. Redis has only the text to say that in, so it is read from there.
-    pub fn retry_after_ms(&self) -> Option<u64> {
-        let (_, end) = self.0.rsplit_once("try again in ").filter(|_| self.1 == ErrorCode::QuotaExceeded)?;
-        end.strip_suffix(" ms")?.parse().ok()
     }
 
     /// More data than one client may have in the proxy's memory.
@@ -109,7 +113,9 @@ impl From<Refusal> for Failure {
         match refusal {
             Refusal::LoggedOut => Self::LOGGED_OUT,
             Refusal::Denied(_) => Self::NO_PERMISSION,
-            Refusal::NotKnown(_) => Self(format!("UNAVAILABLE {refusal}").into(), ErrorCode::Unavailable),
+            Refusal::NotKnown(_) => {
+                Self(format!("UNAVAILABLE {refusal}").into(), ErrorCode::Unavailable, None)
+            }
             Refusal::Cluster(error) => error.into(),
         }
     }
@@ -128,6 +134,10 @@ impl From<undb_sdk::Error> for Failure {
             // The code first, so that a client can act on it: AMBIGUOUS, UNAVAILABLE, DISK_FULL ...
             _ => format!("{} {error}", error.code_name()),
         };
-        Failure(text.into(), error.code())
+        let retry_after = match error {
+            undb_sdk::Error::QuotaExceeded { retry_after, .. } => Some(retry_after),
+            _ => None,
+        };
+        Failure(text.into(), error.code(), retry_after)
     }
 }

@@ -83,7 +83,7 @@ impl Importer {
         Box::pin(async move {
             let strings = match self.write_strings(keys).await {
                 // One of the strings is at fault. Writing them separately shows which.
-                Err(Failure(_, ErrorCode::TooLarge | ErrorCode::InvalidArgument)) => None,
+                Err(Failure(_, ErrorCode::TooLarge | ErrorCode::InvalidArgument, _)) => None,
                 written => Some(written),
             };
             let mut writes = Vec::with_capacity(keys.len());

@@ -109,7 +109,11 @@ pub trait Keyspace: Send + Sync + 'static {
     /// Like `table`, for calls that only a cluster can serve.
     fn sdk_table(&self) -> Result<undb_sdk::Table, Failure> {
         let unsupported = || {
-            Failure("ERR this table does not support the request".into(), undb_sdk::ErrorCode::NotSupported)
+            Failure(
+                "ERR this table does not support the request".into(),
+                undb_sdk::ErrorCode::NotSupported,
+                None,
+            )
         };
         self.table().ok_or_else(unsupported)
     }

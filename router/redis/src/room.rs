@@ -104,7 +104,7 @@ fn judge(kept: &MemoryPool, bytes: usize, total: usize) -> Result<(), Failure> {
         "OOM this proxy keeps at most {max} MiB of unread replies and open transactions across all its \
          clients; request less than 1 MiB at a time, or try again later"
     );
-    Err(Failure(message.into(), ErrorCode::ServerBusy))
+    Err(Failure(message.into(), ErrorCode::ServerBusy, None))
 }
 
 /// Bytes of an answer that were read from the table and are not in the output yet. They count like answers that the client

@@ -578,7 +578,7 @@ impl Staged {
                 let watched = keys.get(index).is_some_and(|key| self.watched.contains_key(key));
                 return Ok(if watched { Committed::Lost } else { Committed::Again });
             }
-            Err(Failure(_, ErrorCode::WrongKind)) if is_guarded => return Ok(Committed::Again),
+            Err(Failure(_, ErrorCode::WrongKind, _)) if is_guarded => return Ok(Committed::Again),
             Err(failure) => return Err(failure),
         }
         self.remove_dropped(dropped).await;

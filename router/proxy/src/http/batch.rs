@@ -241,12 +241,12 @@ pub(super) fn refusal(failed: WriteError) -> Refused {
         WriteError::Failed(error, None)
             if matches!(error.code(), ErrorCode::NotAnInteger | ErrorCode::Overflow) =>
         {
-            Failure(format!("ERR {error}").into(), error.code()).into()
+            Failure(format!("ERR {error}").into(), error.code(), None).into()
         }
         WriteError::Failed(error, None) if error.code() == ErrorCode::WrongKind => {
             let message = "WRONGTYPE a mutation does not apply to the kind of value that its key holds, such as a Redis \
                            hash, so nothing was written; change that key with a Redis client, or replace it with a put";
-            Failure(message.into(), ErrorCode::WrongKind).into()
+            Failure(message.into(), ErrorCode::WrongKind, None).into()
         }
         WriteError::Failed(error, None) => Failure::from(error).into(),
     }

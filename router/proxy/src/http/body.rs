@@ -76,7 +76,7 @@ pub fn too_large() -> Refused {
 
 fn no_room() -> Refused {
     let message = "BUSY this proxy has no memory left for receiving large values; try again later";
-    Failure(message.into(), ErrorCode::ServerBusy).into()
+    Failure(message.into(), ErrorCode::ServerBusy, None).into()
 }
 
 fn too_slow() -> Refused {

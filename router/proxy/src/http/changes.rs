@@ -238,6 +238,7 @@ fn stalled() -> Failure {
     Failure(
         "ERR the client has stopped reading; resume from the last cursor".into(),
         ErrorCode::DeadlineExceeded,
+        None,
     )
 }
 

@@ -122,7 +122,7 @@ async fn authorize(State(shared): State<Arc<Shared>>, mut request: Request, next
             request.extensions_mut().insert(who);
             let_in(request, next).await
         }
-        Err(failure @ Failure(_, ErrorCode::Unauthenticated)) => {
+        Err(failure @ Failure(_, ErrorCode::Unauthenticated, _)) => {
             ([(header::WWW_AUTHENTICATE, "Bearer")], Refused::from(failure)).into_response()
         }
         Err(failure) => Refused::from(failure).into_response(),
@@ -154,7 +154,7 @@ struct Refused(Box<Response>);
 impl From<Failure> for Refused {
     fn from(failure: Failure) -> Self {
         let retry_after =
-            failure.retry_after_ms().map(|ms| [(header::RETRY_AFTER, ms.div_ceil(1000).to_string())]);
+            failure.2.map(|wait| [(header::RETRY_AFTER, wait.as_millis().div_ceil(1000).to_string())]);
         let code = failure.1;
         let status = match (code, code.kind()) {
             (ErrorCode::TableNotFound | ErrorCode::NotFound, _) => StatusCode::NOT_FOUND,

@@ -63,7 +63,7 @@ fn is_documented(method: &str, path: &str, status: StatusCode) -> bool {
 #[test]
 fn the_openapi_file_has_every_answer_that_a_cluster_can_cause() {
     for code in (1..100).filter_map(|number| ErrorCode::try_from(number).ok()) {
-        let Refused(answer) = Failure("ERR x".into(), code).into();
+        let Refused(answer) = Failure("ERR x".into(), code, None).into();
         let of = |method| is_documented(method, K, answer.status());
         let of_changes = is_documented("GET", "/v1/tables/{table}/changes", answer.status());
         assert!(of("GET") || of("PUT") || of_changes, "{code:?}: {}", answer.status());

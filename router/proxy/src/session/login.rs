@@ -71,7 +71,7 @@ impl Session {
                 users.note_stranger(from, "the token belongs to another user");
                 Err(Failure::LOGGED_OUT)
             });
-            if matches!(user, Err(Failure(_, ErrorCode::Unauthenticated))) {
+            if matches!(user, Err(Failure(_, ErrorCode::Unauthenticated, _))) {
                 tokio::time::sleep(wait).await;
             }
             Found::User(args, user)
@@ -82,7 +82,7 @@ impl Session {
     pub(super) fn looked_up(&mut self, args: Args, user: Result<Arc<User>, Failure>) -> Reply {
         match user {
             Ok(user) => self.auth_or_hello(&args, given(&args).map(|(_, secret)| Proven(secret, user))),
-            Err(Failure(_, ErrorCode::Unauthenticated)) => self.wrong_password(),
+            Err(Failure(_, ErrorCode::Unauthenticated, _)) => self.wrong_password(),
             // Not WRONGPASS: a client would give up for good.
             Err(failure) => Reply::Error(failure.0),
         }

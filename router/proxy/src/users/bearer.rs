@@ -22,10 +22,11 @@ impl Shared {
         let from = peer.map(|peer| peer.address.ip());
         let sent = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
         let sent = sent.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default();
-        let unauthenticated = |message: &'static str| Failure(message.into(), ErrorCode::Unauthenticated);
+        let unauthenticated =
+            |message: &'static str| Failure(message.into(), ErrorCode::Unauthenticated, None);
         match self.users_for(sent) {
             Some(users) => match users.log_in(sent, from).await.map_err(Failure::from) {
-                Err(Failure(_, ErrorCode::Unauthenticated)) => {}
+                Err(Failure(_, ErrorCode::Unauthenticated, _)) => {}
                 user => return Ok(Who { user: Some(user?), from }),
             },
             None if self.token.matches(sent) => return Ok(Who { user: None, from }),

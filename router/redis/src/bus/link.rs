@@ -104,7 +104,7 @@ impl Link {
         };
         let answer = timeout(within, call).await.unwrap_or_else(|_| Err(self.unreachable(within)))?;
         if !answer.refusal.is_empty() {
-            return Err(Failure(format!("BUSY {}", answer.refusal).into(), ErrorCode::ServerBusy));
+            return Err(Failure(format!("BUSY {}", answer.refusal).into(), ErrorCode::ServerBusy, None));
         }
         Ok(answer)
     }
@@ -128,7 +128,7 @@ impl Link {
              {waited:?}; see `undb status`",
             self.table
         );
-        Failure(message.into(), ErrorCode::Unavailable)
+        Failure(message.into(), ErrorCode::Unavailable, None)
     }
 
     async fn run(self: Arc<Self>) {

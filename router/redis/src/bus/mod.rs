@@ -140,6 +140,7 @@ impl Bus {
             true => Failure(
                 "NOPERM this user has no permissions to access one of the channels used as arguments".into(),
                 failure.1,
+                None,
             ),
             false => failure,
         })

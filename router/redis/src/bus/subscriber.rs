@@ -236,5 +236,5 @@ fn no_room() -> Failure {
         "OOM the table's relay has no room for the subscription: its memory is full, or the table has {PATTERNS_MAX} \
          patterns; unsubscribe from others first"
     );
-    Failure(message.into(), ErrorCode::ServerBusy)
+    Failure(message.into(), ErrorCode::ServerBusy, None)
 }

@@ -48,7 +48,7 @@ impl LevelCache {
         feature: Feature,
         result: Result<T, Failure>,
     ) -> Option<Result<T, Failure>> {
-        if !matches!(result, Err(Failure(_, ErrorCode::NotSupported))) {
+        if !matches!(result, Err(Failure(_, ErrorCode::NotSupported, _))) {
             return Some(result);
         }
         let valid_until = Instant::now() + REFRESH_INTERVAL;

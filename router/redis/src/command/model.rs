@@ -300,7 +300,7 @@ impl Context {
                 // They lie in several shards: a table without hash tags, or one that is just being split.
                 Ok((_, false)) => {}
                 // A store reads so many bytes for one request.
-                Err(Failure(_, ErrorCode::TooLarge)) => {}
+                Err(Failure(_, ErrorCode::TooLarge, _)) => {}
                 Err(failure) => return Err(failure),
             }
         }
@@ -333,7 +333,7 @@ impl Context {
             let next = of[found.len()..].iter().take(at_once).map(&key).collect();
             let part = match self.keys.get(next, values).await {
                 // A store reads so many bytes for one request.
-                Err(Failure(_, ErrorCode::TooLarge)) if at_once > 1 => {
+                Err(Failure(_, ErrorCode::TooLarge, _)) if at_once > 1 => {
                     at_once /= 4;
                     continue;
                 }

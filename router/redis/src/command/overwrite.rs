@@ -53,7 +53,7 @@ impl Context {
             guarded = self.collections.level.unless_refused(Feature::KindGuards, write.await);
         }
         let written = match guarded {
-            Some(Err(Failure(_, ErrorCode::WrongKind))) => {
+            Some(Err(Failure(_, ErrorCode::WrongKind, _))) => {
                 Box::pin(self.overwrite_hashes(keys, mutations())).await
             }
             Some(written) => written,
@@ -74,7 +74,7 @@ impl Context {
         match self.overwrite_keys(keys, mutations).await {
             Ok(WriteOutcome::Applied(changes)) => Ok(Some(changes)),
             Ok(WriteOutcome::ConditionFailed { .. }) => Err(Failure::CONTENDED),
-            Err(Failure(_, ErrorCode::TooLarge | ErrorCode::InvalidArgument)) => {
+            Err(Failure(_, ErrorCode::TooLarge | ErrorCode::InvalidArgument, _)) => {
                 // A key or value that no part could hold must not leave the other parts written.
                 for mutation in mutations() {
                     mutation.map_key(placed).encode(Partitioning::Hash)?;
@@ -103,10 +103,10 @@ impl Context {
                     }
                     Ok(WriteOutcome::ConditionFailed { .. }) => return Err(Failure::CONTENDED),
                     Err(failure) if keys.len() == 1 || self.is_staged() => return Err(failure),
-                    Err(Failure(_, ErrorCode::InvalidArgument | ErrorCode::TooLarge)) if is_one_shard => {
+                    Err(Failure(_, ErrorCode::InvalidArgument | ErrorCode::TooLarge, _)) if is_one_shard => {
                         groups = (0..keys.len()).map(|index| 2 * index / keys.len()).collect();
                     }
-                    Err(Failure(_, ErrorCode::InvalidArgument | ErrorCode::TooLarge)) => {}
+                    Err(Failure(_, ErrorCode::InvalidArgument | ErrorCode::TooLarge, _)) => {}
                     Err(failure) => return Err(failure),
                 }
             }

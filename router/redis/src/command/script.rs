@@ -179,6 +179,7 @@ async fn check_may_disturb_others(cx: &Context) -> Result<(), Failure> {
         ErrorCode::PermissionDenied => Failure(
             "NOPERM SCRIPT FLUSH and SCRIPT KILL need the right to write the whole table".into(),
             failure.1,
+            None,
         ),
         _ => failure,
     })

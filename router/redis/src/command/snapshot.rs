@@ -31,10 +31,10 @@ impl Context {
         let found = self.keys.get_atomic(tops.clone(), values).await;
         match self.collections.level.unless_refused(Feature::Transactions, found) {
             Some(Ok(found)) => self.count(value_bytes(&found)).map(|()| Some(found)),
-            Some(Err(Failure(_, ErrorCode::TooLarge))) if values => {
+            Some(Err(Failure(_, ErrorCode::TooLarge, _))) if values => {
                 Box::pin(self.view(&tops)).await.map(Some)
             }
-            None | Some(Err(Failure(_, ErrorCode::TooLarge))) => Ok(None),
+            None | Some(Err(Failure(_, ErrorCode::TooLarge, _))) => Ok(None),
             Some(Err(failure)) => Err(failure),
         }
     }

@@ -143,7 +143,7 @@ impl Staged {
             let (part, behind) = rest.split_at(rest.len().min(at_once));
             let keys = part.iter().map(|index| ids[*index].key(key)).collect();
             let records = match self.noted(self.table.get(keys, true).await) {
-                Err(Failure(_, ErrorCode::TooLarge)) if at_once > 1 => {
+                Err(Failure(_, ErrorCode::TooLarge, _)) if at_once > 1 => {
                     at_once = at_once.div_ceil(4);
                     continue;
                 }
@@ -249,7 +249,7 @@ impl Staged {
                  fewer keys or fields",
                 records.len()
             );
-            return Err(Failure(message.into(), ErrorCode::TooLarge));
+            return Err(Failure(message.into(), ErrorCode::TooLarge, None));
         }
         let changes = std::mem::take(&mut self.state.lock().pages);
         // A commit that only shortens collections may exceed a quota, so that a full table can be emptied.
