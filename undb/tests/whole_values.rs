@@ -185,6 +185,9 @@ fn a_flag_is_no_value(dev: &Dev) {
     assert_eq!(undb(&["resp", "--proxy", &dev.resp, "del", "config", "--table", "other"]).code, 2);
     assert_eq!(undb(&["resp", "--proxy", &dev.resp, "del", "config", "--dry-run"]).code, 2);
     assert_eq!(kv(dev, "get config"), "old");
+    let ran = undb(&["resp", "--proxy", &dev.resp, "set", "config", "--verbose"]);
+    assert!(ran.code == 0 && ran.stderr.contains("is sent as data"), "{}", ran.stderr);
+    assert_eq!(kv(dev, "get config"), "--verbose");
     for value in ["-5", "-abc", "-", "---", "-- comment", "-----BEGIN CERTIFICATE-----", "--a sentence"] {
         dev.good(&["kv", "put", "config", value]);
         assert_eq!(kv(dev, "get config"), value);

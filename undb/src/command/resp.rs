@@ -55,14 +55,26 @@ pub struct Args {
     credentials: Credentials,
 }
 
+/// Refuses a word of the Redis command that was clearly meant as a flag. Programs may send other such words as data.
+fn check_flags_in(command: &[OsString]) -> Outcome<()> {
+    const FLAGS_OF_OTHER_COMMANDS: [&str; 5] = ["dry-run", "endpoint", "help", "json", "yes"];
+    let own = <Args as clap::Args>::augment_args(clap::Command::new("resp"));
+    for name in command.iter().filter_map(|word| super::kv::io::flag_name(word)) {
+        let advice =
+            "Flags come before the Redis command; see --help. If it is data, put `--` before the command";
+        if FLAGS_OF_OTHER_COMMANDS.contains(&name)
+            || own.get_arguments().any(|flag| flag.get_long() == Some(name))
+        {
+            return Err(Failure::usage(format!("`--{name}` looks like a flag. {advice}")));
+        }
+        output::note(format_args!("warning: `--{name}` looks like a flag, but is sent as data. {advice}"));
+    }
+    Ok(())
+}
+
 /// Sends it and prints what comes back.
 pub async fn run(args: Args) -> Outcome {
-    if let Some(name) = args.command.iter().find_map(|word| super::kv::io::flag_name(word)) {
-        return Err(Failure::usage(format!(
-            "`--{name}` looks like a flag. Flags come before the Redis command; see --help. To send it as data, put `--` \
-             before the command"
-        )));
-    }
+    check_flags_in(&args.command)?;
     let endpoint = std::env::var("UNDB_ENDPOINT").unwrap_or_default();
     if may_be_another_cluster(&args.proxy, &endpoint) {
         output::note(format_args!(
