@@ -82,7 +82,12 @@ impl<'a> Fence<'a> {
     /// Otherwise they would start again at 1: a fencing token would go back, and a client's old version could match a new value.
     /// A shard that has had a backup lease stamps its versions from then on.
     pub async fn stamp_versions(&self, table: &Table) -> Result<()> {
-        table.renew_backup_lease(self.token).await?;
+        if !table.renew_backup_lease(self.token).await? {
+            return Err(Error::unavailable(format!(
+                "a store of table {} is short of disk space, or has not learned the cluster's level; see `undb status`",
+                table.name()
+            )));
+        }
         Ok(table.end_backup_lease(self.token).await?)
     }
 

@@ -9,10 +9,12 @@ use undb_proto::v1::ChangeBoundsRequest;
 use undb_types::{KeyRange, Positions};
 
 impl Table {
-    /// Starts or renews a lease, under which every shard records its changes. Stores below level 4 ignore it.
+    /// Starts or renews a lease, under which every shard records its changes. Returns false if a shard records none,
+    /// because its store is below level 4 or short of disk space.
     #[doc(hidden)]
-    pub async fn renew_backup_lease(&self, backup_lease: u64) -> Result<()> {
-        self.ask_every_shard(ChangeBoundsRequest { backup_lease, ..Default::default() }).await.map(drop)
+    pub async fn renew_backup_lease(&self, backup_lease: u64) -> Result<bool> {
+        let shards = self.ask_every_shard(ChangeBoundsRequest { backup_lease, ..Default::default() }).await?;
+        Ok(shards.iter().all(|shard| shard.bounds.is_tracked || shard.bounds.is_leased))
     }
 
     /// Ends a lease before it expires.
