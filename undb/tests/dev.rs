@@ -216,7 +216,7 @@ fn objects(dev: &Dev) {
     assert_eq!(undb(&["--version"]).text(), format!("undb {build}\n"));
     // Reports arrive every few seconds.
     harness::until("the stores' build", || {
-        dev.run(&["status"]).text().contains(&format!("version   {build}\n"))
+        dev.run(&["status"]).text().contains(&format!("version   {build}: "))
     });
     harness::until("the stores' commit", || {
         let listed = dev.run(&["status", "processes"]).text();

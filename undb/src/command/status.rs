@@ -134,14 +134,11 @@ fn role_counts<'a>(processes: impl IntoIterator<Item = (&'a String, &'a u32)>) -
     output::one_line(&Vec::from_iter(counts).join(", "))
 }
 
-/// Returns one line for each build that runs. If there are several, each line also counts its processes.
+/// Returns one line for each build that runs. It counts the processes, because those of the first three releases do not report.
 fn version_lines(builds: &[v1::BuildStatus]) -> String {
     let line = |build: &v1::BuildStatus| {
         let name = output::one_line(&format!("{} (commit {})", build.version, build.commit));
-        match builds.len() {
-            1 => format!("version   {name}\n"),
-            _ => format!("version   {name}: {}\n", role_counts(&build.processes)),
-        }
+        format!("version   {name}: {}\n", role_counts(&build.processes))
     };
     builds.iter().map(line).collect()
 }
@@ -260,7 +257,6 @@ mod tests {
             build("1.0.0", "ffffffff", &[("store", 2)]),
             build("1.0.1", "0123abcd", &[("store", 1), ("meta", 3)]),
         ];
-        assert_eq!(version_lines(&builds[1..]), "version   1.0.1 (commit 0123abcd)\n");
         assert_eq!(
             version_lines(&builds),
             "version   1.0.0 (commit ffffffff): 2 store\nversion   1.0.1 (commit 0123abcd): 3 meta, 1 store\n"
