@@ -22,6 +22,7 @@ use std::time::Duration;
 use undb_crd::{Table, TableSpec, TableStatus};
 use undb_sdk::ErrorCode;
 use undb_spec::{ControlPlaneRef, DeletionPolicy};
+use undb_types::Feature;
 
 /// What a pass has learnt.
 #[derive(Default)]
@@ -260,6 +261,13 @@ async fn keep(ctx: &Ctx, seen: &Seen<'_, Tables>, control: &dyn ControlApi) -> R
     } else if table.status.as_ref().is_some_and(|status| status.table_id.is_some()) {
         // The operator cannot tell a deletion from a loss of metadata that it has not observed.
         return Err(Error::TableLost(name.clone()));
+    } else if table.spec.literal_keys == Some(true) {
+        // An older control plane would accept the field, and create the table with hash tags.
+        let level = control.status().await?.level;
+        if level < Feature::LiteralKeys.level() {
+            let message = Feature::LiteralKeys.refusal("spec.literalKeys", level);
+            return Err(undb_sdk::Error::Rejected { code: ErrorCode::NotSupported, message }.into());
+        }
     }
     declared::apply(ctx, control, table, seen.desired).await?;
     shown_by(control, name).await

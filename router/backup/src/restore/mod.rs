@@ -28,6 +28,7 @@ use futures::future::LocalBoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use undb_sdk::{Client, Table};
 use undb_spec::{Object, Table as TableObject};
+use undb_types::Feature;
 
 /// What is to be restored, and as what.
 #[derive(Clone, Debug, Default)]
@@ -240,6 +241,16 @@ impl Restoring<'_> {
             let parts = read::parts(self.place, done).await?;
             target::partition(self.place, done, &parts, self.wanted.shards, &mut object.spec.partitioning)
                 .await?;
+            // An older control plane would accept the field and ignore it. A user may lack the right to read the status.
+            if object.spec.literal_keys == Some(true)
+                && let Ok(status) = self.client.admin().status().await
+                && status.level < Feature::LiteralKeys.level()
+            {
+                let refusal = Feature::LiteralKeys.refusal("a table with literal keys", status.level);
+                return Err(Error::Invalid(format!(
+                    "{refusal}, or add --ignore-hash-tags if no key has a {{tag}}"
+                )));
+            }
             // What the cluster will refuse, it says now and not after hours of reading.
             self.pacer.patiently(|| self.fence.create(&object, true)).await?;
             return Ok(Plan { done, object, found: None, changes, consistency });
