@@ -43,7 +43,7 @@ type TableOptions struct {
 	QuotaBytes int64
 	// Changes records the table's changes, and keeps them for this long, which must be at least an hour.
 	Changes time.Duration
-	// IfNotExists accepts an existing table, whatever its settings are.
+	// IfNotExists accepts an existing table, whatever its settings are, unless it lacks the LiteralKeys that are requested.
 	IfNotExists bool
 }
 
@@ -155,6 +155,10 @@ func (c *Client) CreateTable(ctx context.Context, name string, options TableOpti
 	if isCreated && options.LiteralKeys && !found.Status.LiteralKeys {
 		return nil, newError(pb.ErrorCode_NOT_SUPPORTED,
 			"literal keys need cluster level 4, and this older control plane has created table %q without them; delete the table, and upgrade the cluster", name)
+	}
+	if options.LiteralKeys && !found.Status.LiteralKeys {
+		return nil, newError(pb.ErrorCode_ALREADY_EXISTS,
+			"table %q exists without literal keys, and its naming cannot be changed; create a table with another name", name)
 	}
 	if !isCreated && !options.IfNotExists {
 		return nil, newError(pb.ErrorCode_ALREADY_EXISTS, "table %q exists, and was not changed; set IfNotExists, or change it with `undb apply`", name)

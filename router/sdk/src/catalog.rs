@@ -85,7 +85,7 @@ impl TableOptions {
         Self { change_retention: Some(retention), ..self }
     }
 
-    /// Accepts an existing table, whatever its settings are.
+    /// Accepts an existing table, whatever its settings are, unless it lacks the [literal keys](Self::literal_keys) that are requested.
     pub fn if_not_exists(self) -> Self {
         Self { if_not_exists: true, ..self }
     }
@@ -158,7 +158,11 @@ impl Client {
                 );
                 return Err(Error::Rejected { code: ErrorCode::AlreadyExists, message });
             }
-            self.open_when_ready(name, options.wait.unwrap_or(READY_WITHIN)).await
+            let table = self.open_when_ready(name, options.wait.unwrap_or(READY_WITHIN)).await?;
+            if options.settings.literal_keys && table.hash_tags() {
+                return Err(lacks_literal_keys(name));
+            }
+            Ok(table)
         })
     }
 
@@ -235,6 +239,13 @@ impl Client {
             sleep(READY_POLL).await;
         }
     }
+}
+
+fn lacks_literal_keys(table: &str) -> Error {
+    let message = format!(
+        "table {table:?} exists without literal keys, and its naming cannot be changed; create a table with another name"
+    );
+    Error::Rejected { code: ErrorCode::AlreadyExists, message }
 }
 
 fn require_name(name: &str) -> Result<()> {
@@ -359,6 +370,9 @@ impl Admin {
                  delete the table, and upgrade the cluster"
             );
             return Err(Error::Rejected { code: ErrorCode::NotSupported, message });
+        }
+        if settings.literal_keys && found.iter().any(|object| object["status"]["literalKeys"] != true) {
+            return Err(lacks_literal_keys(table));
         }
         Ok(own.map(|_| warnings))
     }

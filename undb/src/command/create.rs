@@ -88,7 +88,13 @@ pub async fn run(Command::Table(args): Command) -> Outcome {
     if name.is_empty() {
         return Err(Failure::usage("the name of the table is empty"));
     }
-    match admin.create_table_with(name, &args.options()?, args.dry_run).await? {
+    let created = match admin.create_table_with(name, &args.options()?, args.dry_run).await {
+        Err(error) if error.code() == undb_sdk::ErrorCode::AlreadyExists => {
+            return Err(Failure::new(Exit::Condition, error.to_string()));
+        }
+        created => created?,
+    };
+    match created {
         Some(warnings) => {
             warnings
                 .iter()

@@ -41,7 +41,7 @@ class TableOptions(TypedDict, total=False):
     changes: Duration
     """Records the table's changes, and keeps them for this long, which must be at least an hour."""
     if_not_exists: bool
-    """Accepts an existing table, whatever its settings are."""
+    """Accepts an existing table, whatever its settings are, unless it lacks the requested `literal_keys`."""
     wait: float
     """The seconds to wait until the table is ready. The default is 60."""
 
@@ -129,6 +129,11 @@ def create_table(gateways: Gateways, name: str, options: TableOptions) -> Operat
             message = f"table {name!r} exists, but is not ready yet: {reason}"
             raise errors.UnavailableError("DEADLINE_EXCEEDED", f"{message}; `undb describe table {name}` shows more")
         yield _READY_POLL
+    if options.get("literal_keys") and not is_created:
+        described = yield from repeatable(gateways, gateways.timeout, "Describe", pb.DescribeRequest(table=name))
+        if described.hash_tags:
+            message = f"table {name!r} exists without literal keys, and its naming cannot be changed"
+            raise errors.TableExistsError("ALREADY_EXISTS", f"{message}; create a table with another name")
 
 
 def _why_unusable(gateways: Gateways, name: str) -> Operation[str | None]:
