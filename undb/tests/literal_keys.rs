@@ -29,6 +29,8 @@ async fn all_interfaces_address_the_same_records() {
     let tagged = must(RedisClient::connect(&world.dev.resp, "default").await);
     must(tagged.run("HSET cart:{7} apples 3").await);
     an_import_converts_tagged_keys(&world).await;
+    an_import_converts_back_and_rejects_a_second_form(&world).await;
+    an_existing_table_must_have_the_requested_naming(&world).await;
     the_console_selects_by_name(&world, &tagged).await;
 }
 
@@ -109,6 +111,44 @@ async fn an_import_converts_tagged_keys(world: &World) {
     assert_eq!(names(&converted).await, ["cart:{7}"; 2], "a header and a field");
     let redis = must(RedisClient::connect(&world.dev.resp, "converted").await);
     assert_eq!(must(redis.query::<String>("HGET cart:{7} apples").await), "3");
+}
+
+async fn an_import_converts_back_and_rejects_a_second_form(world: &World) {
+    let path = |name: &str| world.dir.path().join(name).display().to_string();
+    let ordinary =
+        world.client.create_table("ordinary", TableOptions::new().replicas(1)).await.expect("created");
+    let redis = must(RedisClient::connect(&world.dev.resp, "ordinary").await);
+    for file in ["converted.jsonl", "converted.csv"].map(path) {
+        must(redis.run("DEL cart:{7}").await);
+        world.dev.good(&["export", "--table", "converted", &file]);
+        world.dev.good(&["import", "--table", "ordinary", &file]);
+        assert_eq!(must(redis.query::<String>("HGET cart:{7} apples").await), "3", "{file}");
+    }
+
+    // The tag `7` sorts before the literal keys, and the tag `z` after them.
+    must(redis.run("HSET cart:{z} pears 4").await);
+    for name in ["cart:{7}", "cart:{z}"] {
+        ordinary.put(name, "literal").await.expect("written");
+    }
+    let file = path("ordinary.jsonl");
+    world.dev.good(&["export", "--table", "ordinary", &file]);
+    let ran = world.dev.run(&["import", "--table", "converted", &file]);
+    assert!(ran.code == 10 && ran.says("3 rows rejected") && ran.says("`cart:{7}`"), "{}", ran.stderr);
+    let converted = must(RedisClient::connect(&world.dev.resp, "converted").await);
+    assert_eq!(must(converted.query::<String>("HGET cart:{7} apples").await), "3");
+    assert_eq!(must(converted.query::<String>("GET cart:{z}").await), "literal");
+}
+
+async fn an_existing_table_must_have_the_requested_naming(world: &World) {
+    assert_eq!(
+        run(world, "create table converted --literal-keys --if-not-exists --no-wait"),
+        "table/converted exists"
+    );
+    let ran = world.dev.run(&["create", "table", "ordinary", "--literal-keys", "--if-not-exists"]);
+    assert!(ran.code == 7 && ran.says("exists without literal keys"), "{}", ran.stderr);
+    let options = TableOptions::new().literal_keys().if_not_exists();
+    let created = world.client.create_table("ordinary", options).await;
+    assert_eq!(created.map(drop).map_err(|error| error.code()), Err(ErrorCode::AlreadyExists));
 }
 
 /// The table `default` stores keys under their tags. The matches fill more than one page.

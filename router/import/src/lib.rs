@@ -27,6 +27,7 @@ mod from_redis;
 pub mod graph;
 mod ledger;
 mod load;
+mod naming;
 mod overwrite;
 mod reader;
 mod record;

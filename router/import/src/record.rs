@@ -2,6 +2,7 @@
 
 use super::reader::Cells;
 use super::row::{Rejected, Row};
+use crate::export::{LITERAL, NAMING, csv};
 use serde::Deserialize;
 use undb_sdk::{Expiry, Key, PutOptions};
 use undb_terminal::bytes_text::from_base64;
@@ -25,14 +26,16 @@ struct Printed {
     expire_at_ms: u64,
     #[serde(default)]
     kind: u32,
+    #[serde(default)]
+    naming: String,
 }
 
-/// The record of a line, with everything but its version.
-pub fn row(line: u64, text: &[u8]) -> Result<Row, Rejected> {
+/// The record of a line, with everything but its version, and whether its table had literal keys.
+pub fn row(line: u64, text: &[u8]) -> Result<(Row, bool), Rejected> {
     parse(line, text).map_err(|reason| Rejected { line, reason, row: text.to_vec() })
 }
 
-fn parse(line: u64, text: &[u8]) -> Result<Row, String> {
+fn parse(line: u64, text: &[u8]) -> Result<(Row, bool), String> {
     let printed: Printed =
         serde_json::from_slice(text).map_err(|e| format!("not a record from `undb kv scan --json`: {e}"))?;
     if printed.value_len.is_some() {
@@ -41,14 +44,24 @@ fn parse(line: u64, text: &[u8]) -> Result<Row, String> {
     let hash = bytes("key", printed.key, printed.key_base64)?.ok_or("no field `key`")?;
     let sort = bytes("sort_key", printed.sort_key, printed.sort_key_base64)?.unwrap_or_default();
     let value = bytes("value", printed.value, printed.value_base64)?.ok_or("no field `value`")?;
-    Ok(stored(line, Key::new(hash, sort), value.into(), printed.expire_at_ms, printed.kind))
+    let row = stored(line, Key::new(hash, sort), value.into(), printed.expire_at_ms, printed.kind);
+    Ok((row, is_literal(printed.naming.as_bytes())?))
 }
 
-/// The record of a row that `undb export` has written as CSV.
-pub fn csv_row(cells: &Cells) -> Result<Row, String> {
-    cells.check_width(crate::export::csv::COLUMNS.len())?;
-    let (key, record) = crate::export::csv::decode(cells.iter())?;
-    Ok(stored(cells.line(), key, record.value, record.expire_at_ms, record.kind))
+/// The record of a row that `undb export` has written as CSV, and whether its table had literal keys.
+pub fn csv_row(cells: &Cells, header_width: usize) -> Result<(Row, bool), String> {
+    cells.check_width(header_width)?;
+    let (key, record) = csv::decode(cells.iter())?;
+    let row = stored(cells.line(), key, record.value, record.expire_at_ms, record.kind);
+    Ok((row, is_literal(cells.get(csv::COLUMNS.len()).unwrap_or_default())?))
+}
+
+fn is_literal(naming: &[u8]) -> Result<bool, String> {
+    match String::from_utf8_lossy(naming).trim() {
+        "" => Ok(false),
+        LITERAL => Ok(true),
+        other => Err(format!("`{NAMING}` is `{other:.40}`, but can only be `{LITERAL}` or empty")),
+    }
 }
 
 fn stored(line: u64, key: Key, value: bytes::Bytes, expire_at_ms: u64, kind: u32) -> Row {
@@ -92,7 +105,10 @@ mod tests {
                 let expiry = if expire_at_ms == 0 { Expiry::Never } else { Expiry::AtMs(expire_at_ms) };
                 let options = PutOptions::new().expiry(expiry).kind(kind);
                 let wanted = Row { line, key: key.clone(), value: record.value.clone(), options };
-                assert_eq!(row(line, record_json(&key, &record, true).to_string().as_bytes()), Ok(wanted));
+                assert_eq!(
+                    row(line, record_json(&key, &record, true).to_string().as_bytes()),
+                    Ok((wanted, false))
+                );
             }
         }
     }
@@ -104,6 +120,7 @@ mod tests {
         for (text, why) in [
             (&without_value[..], "scan without --keys-only"),
             (r#"{"key":"k","value":"v","version":1,"colour":"red"}"#, "unknown field `colour`"),
+            (r#"{"key":"k","value":"v","version":1,"naming":"new"}"#, "`naming` is `new`"),
             (r#"{"key":"k","value":"v"}"#, "missing field `version`"),
             (r#"{"value":"v","version":1}"#, "no field `key`"),
             (r#"{"key":"k","value":"v","value_base64":"dg==","version":1}"#, "both `value`"),

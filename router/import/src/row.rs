@@ -161,10 +161,14 @@ impl Mapping {
         for (index, name) in self.columns.iter().enumerate() {
             if name.contains('.') && fields[index].or(fields[self.columns.len() + index]).is_none() {
                 fields[index] = json::at_path(text, name)?;
+                if is_array(fields[index]) && self.is_in_key(name) {
+                    return Err(format!(
+                        "field `{name}` is an array, which cannot be a key; name an item of it, such as `{name}.0`"
+                    ));
+                }
             }
-            let is_in_key = |piece: &Piece| matches!(piece, Piece::Column(column) if column == name);
             if let Some(object) = fields[index].map(RawValue::get).filter(|json| json.starts_with('{'))
-                && self.key.pieces.iter().any(is_in_key)
+                && self.is_in_key(name)
             {
                 let inner = object.split('"').nth(1).unwrap_or("FIELD");
                 return Err(format!(
@@ -176,6 +180,17 @@ impl Mapping {
             json_column(&self.columns[index], fields[index], fields[self.columns.len() + index])
         };
         self.row(line, column, || text.to_vec())
+    }
+
+    /// Returns a top-level field of the key that is an array. Earlier releases accept such a key, so it is not refused.
+    pub fn array_in_key(&self, text: &[u8]) -> Option<&str> {
+        let fields = json::fields(text, &self.json_fields).ok()?;
+        let mut named = self.columns.iter().zip(fields);
+        named.find(|(name, field)| is_array(*field) && self.is_in_key(name)).map(|(name, _)| name.as_str())
+    }
+
+    fn is_in_key(&self, name: &str) -> bool {
+        self.key.pieces.iter().any(|piece| matches!(piece, Piece::Column(column) if column == name))
     }
 
     /// A row of CSV.
@@ -208,6 +223,10 @@ impl Mapping {
         let key = Key::new(hash, sort.unwrap_or_default().0);
         Ok(Row { line, key, value: value.into(), options: PutOptions::new().expiry(self.expiry) })
     }
+}
+
+fn is_array(field: Option<&RawValue>) -> bool {
+    field.is_some_and(|json| json.get().starts_with('['))
 }
 
 /// Returns the filled template, and whether any of its columns has content.
@@ -315,6 +334,7 @@ mod tests {
             assert_eq!(key(missing), Err(format!("no field `{missing}`")));
         }
         assert!(key("user/{_id}").expect_err("an object").contains("such as `_id.$oid`"));
+        assert!(key("Item.x.y").expect_err("an array").contains("such as `Item.x.y.0`"));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The files of an import, read one after the other on a thread of their own and cut into batches.
 
 use super::checkpoint::{Checkpoint, Position};
+use super::naming::SeenForms;
 use super::reader::json::{self, Objects};
 use super::reader::{Options, Sheet, Text, Wanted, bytes};
 use super::row::{CSV_ROW_BYTES_MAX, CsvColumns, JSON_ROW_BYTES_MAX, Rejected, Row, Rows};
@@ -19,6 +20,9 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 const BATCH_ROWS_MAX: usize = 500;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 const QUEUE_BATCHES: usize = 4;
+const MOVED_TO_TAGS: &str = "the input is from a table with literal keys, so its keys with a hash tag are now stored under their \
+                             tag. Redis, HTTP and tagged tables find them there; to read them with any SDK call, import into a \
+                             table that was created with --literal-keys";
 pub const NEEDS_KEY: &str = "a CSV import needs a key column; give --key COLUMN";
 
 /// What is imported, and how.
@@ -58,6 +62,14 @@ pub struct Findings {
     pub warnings: Vec<String>,
 }
 
+impl Findings {
+    fn warn_once(&mut self, warning: &str) {
+        if !self.warnings.iter().any(|earlier| earlier == warning) {
+            self.warnings.push(warning.to_owned());
+        }
+    }
+}
+
 /// Where rows come from.
 pub struct Source {
     plan: Plan,
@@ -70,6 +82,7 @@ pub struct Source {
     earlier_bytes: u64,
     position: Position,
     seen: SeenKeys,
+    forms: SeenForms,
     findings: Findings,
     published: Arc<OnceLock<Findings>>,
 }
@@ -102,6 +115,7 @@ impl Source {
             earlier_bytes: 0,
             position: Position::default(),
             seen: SeenKeys::default(),
+            forms: SeenForms::default(),
             findings: Findings::default(),
             published: Arc::default(),
         })
@@ -171,11 +185,23 @@ impl Source {
         }
         let (line, raw) = self.reader.row();
         let row = match (&self.reader, &self.plan.rows) {
-            (Reader::Csv(sheet, columns), Rows::Mapped(mapping)) => mapping.csv_row(columns, sheet.row()),
-            (Reader::Exported(sheet), _) => record::csv_row(sheet.row()),
-            (_, Rows::Mapped(mapping)) => mapping.json_row(line, raw),
+            (Reader::Csv(sheet, columns), Rows::Mapped(mapping)) => {
+                mapping.csv_row(columns, sheet.row()).map(|row| (row, false))
+            }
+            (Reader::Exported(sheet), _) => record::csv_row(sheet.row(), sheet.names().len()),
+            (_, Rows::Mapped(mapping)) => mapping.json_row(line, raw).map(|row| (row, false)),
             (_, Rows::Records) => record::row(line, raw).map_err(|rejected| rejected.reason),
         };
+        let is_from_literal_table = matches!(row, Ok((_, true)));
+        let row = row.map(|(row, _)| row);
+        if let (Reader::Json(_), Rows::Mapped(mapping), Ok(row)) = (&self.reader, &self.plan.rows, &row)
+            && row.key.hash.contains(&b'[')
+            && let Some(name) = mapping.array_in_key(raw)
+        {
+            self.findings.warn_once(&format!(
+                "field `{name}` is an array, so its JSON text is in the key; to use an item, name it, such as `{name}.0`"
+            ));
+        }
         if std::mem::take(&mut self.is_first_row) {
             self.check_first(&row)?;
             if let Reader::Csv(sheet, _) = &self.reader {
@@ -189,16 +215,24 @@ impl Source {
         }
         self.position.offset = self.earlier_bytes + self.reader.text().offset();
         let place = || format!("{}:{line}", self.reader.text().name());
-        let row = row.map(|mut row| {
+        let row = row.and_then(|mut row| {
             if self.plan.uses_hash_tags {
                 row.key = undb_redis::stored_key(row.key);
                 if !row.key.sort.is_empty() {
                     self.findings.tagged.add(place);
                 }
-            } else if self.plan.restores_names {
+            } else if self.plan.restores_names && !is_from_literal_table {
+                self.forms.admit(&row)?;
                 row.key = undb_redis::client_key(row.key);
+            } else if is_from_literal_table && !self.plan.restores_names {
+                self.forms.admit(&row)?;
+                let stored = undb_redis::stored_key(row.key.clone());
+                if stored != row.key {
+                    self.findings.warn_once(MOVED_TO_TAGS);
+                }
+                row.key = stored;
             }
-            row
+            Ok(row)
         });
         let row = row.and_then(|row| check_sizes(&row, self.plan.partitioning).map(|()| row));
         if let Ok(row) = &row
@@ -214,7 +248,7 @@ impl Source {
         let (line, raw) = self.reader.row();
         match (&self.plan.rows, row) {
             _ if matches!(self.reader, Reader::Exported(_)) => Ok(()),
-            (Rows::Mapped(_), _) if matches!(&self.reader, Reader::Csv(sheet, _) if sheet.names() == csv::COLUMNS) =>
+            (Rows::Mapped(_), _) if matches!(&self.reader, Reader::Csv(sheet, _) if csv::has_header(sheet.names().join(",").as_bytes())) =>
             {
                 output::note(
                     "warning: this looks like the output of `undb export`; omit --key, --sort-key and --value to \

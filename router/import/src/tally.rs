@@ -28,6 +28,11 @@ impl SeenKeys {
         is_known
     }
 
+    /// Returns true if the key is known to have been inserted.
+    pub fn contains(&self, hash: u64) -> bool {
+        self.hashes.contains(&hash)
+    }
+
     /// True if the key is certain not to have been inserted.
     pub fn lacks(&self, hash: u64) -> bool {
         !self.is_incomplete && !self.hashes.contains(&hash)

@@ -1,8 +1,9 @@
 //! A record as a row of CSV, and back.
 //!
 //! A cell that a spreadsheet could take for a formula, a number, a date or a truth value begins with an apostrophe, which is
-//! removed on import. The last column names the columns that are in base64.
+//! removed on import. The column `base64` names the columns that are in base64.
 
+use super::NAMING;
 use undb_sdk::{Key, Record};
 use undb_terminal::bytes_text::{from_base64, to_base64};
 
@@ -14,7 +15,9 @@ const MONTHS: [&str; 12] =
 pub fn has_header(text: &[u8]) -> bool {
     let line = text.split(|byte| matches!(byte, b'\r' | b'\n')).next().unwrap_or_default();
     let line = String::from_utf8_lossy(line);
-    line.trim_start_matches('\u{feff}').split([',', ';', '\t']).map(|name| name.trim_matches('"')).eq(COLUMNS)
+    let names =
+        line.trim_start_matches('\u{feff}').split([',', ';', '\t']).map(|name| name.trim_matches('"'));
+    names.clone().eq(COLUMNS) || names.eq(COLUMNS.into_iter().chain([NAMING]))
 }
 
 /// Returns true if a spreadsheet shows this text as it is.

@@ -20,6 +20,10 @@ pub use destination::Destination;
 pub use json::record_json;
 pub use records::{Format, Options, write_records};
 
+/// The field, or the additional CSV column, that is [`LITERAL`] in each record of a table with literal keys.
+pub(crate) const NAMING: &str = "naming";
+pub(crate) const LITERAL: &str = "literal";
+
 /// Is told how many bytes of the table have been read, and how many keys or elements have been written.
 pub type OnProgress<'a> = &'a dyn Fn(u64, u64);
 

@@ -3,7 +3,7 @@
 //! The scan skips the fields and pages of Redis values. Each value is instead read from its top record into a spool, so that it
 //! can start over when a write interferes, and so that its length is known before its elements are written.
 
-use super::{Error, Omission, OnProgress, csv, record_json, stored_bytes};
+use super::{Error, LITERAL, NAMING, Omission, OnProgress, csv, record_json, stored_bytes};
 use futures::future::LocalBoxFuture;
 use std::io::{self, BufWriter, Seek, Write};
 use std::path::PathBuf;
@@ -116,7 +116,8 @@ async fn export_records(
     let (mut export, mut bytes) = (Export { table, selection, options, out, summary: Summary::default() }, 0);
     match options.format {
         Format::Jsonl => {}
-        Format::Csv => writeln!(export.out, "{}", csv::COLUMNS.join(","))?,
+        Format::Csv if table.hash_tags() => writeln!(export.out, "{}", csv::COLUMNS.join(","))?,
+        Format::Csv => writeln!(export.out, "{},{NAMING}", csv::COLUMNS.join(","))?,
         Format::Rdb => export.out.write_all(undb_rdb::FILE_START)?,
     }
     while let Some(page) = scan.next_page().await? {
@@ -124,7 +125,9 @@ async fn export_records(
             match RedisPart::of(key, record.kind) {
                 None => export.write_key(key, record.clone(), &page[at + 1..]).await?,
                 // A bulk import loads records as they are, so it needs the registry of collections.
-                Some(RedisPart::Registry) => export.out.write_all(&line(options.format, key, record))?,
+                Some(RedisPart::Registry) => {
+                    export.out.write_all(&line(options.format, table, key, record))?
+                }
                 Some(RedisPart::Field(_) | RedisPart::Page(_)) => {}
             }
         }
@@ -141,10 +144,17 @@ async fn export_records(
 }
 
 /// Returns the line of a record in a text format. An RDB file has no stored records.
-fn line(format: Format, key: &Key, record: &Record) -> Vec<u8> {
+fn line(format: Format, table: &Table, key: &Key, record: &Record) -> Vec<u8> {
     match format {
-        Format::Jsonl => format!("{}\n", record_json(key, record, true)).into(),
-        Format::Csv => csv::encode(key, record).into(),
+        Format::Jsonl => {
+            let mut object = record_json(key, record, true);
+            if !table.hash_tags() {
+                object[NAMING] = LITERAL.into();
+            }
+            format!("{object}\n").into()
+        }
+        Format::Csv if table.hash_tags() => csv::encode(key, record).into(),
+        Format::Csv => format!("{},{LITERAL}\n", csv::encode(key, record).trim_end_matches('\n')).into(),
         Format::Rdb => Vec::new(),
     }
 }
@@ -202,7 +212,7 @@ impl Export<'_> {
                 parts.iter().try_for_each(|part| self.out.write_all(part))?;
                 record.kind != 0
             } else {
-                self.out.write_all(&line(self.options.format, key, &record))?;
+                self.out.write_all(&line(self.options.format, self.table, key, &record))?;
                 false
             };
             self.summary.keys += 1;
@@ -231,7 +241,7 @@ impl Export<'_> {
                 _ => batch
                     .records
                     .iter()
-                    .try_for_each(|(key, record)| spool.write_all(&line(format, key, record)))?,
+                    .try_for_each(|(key, record)| spool.write_all(&line(format, self.table, key, record)))?,
             }
         }
         let has_content_type = reader.has_content_type();
@@ -242,7 +252,7 @@ impl Export<'_> {
             encoder.finish(&name.hash, expiry(&top), last)
         } else {
             self.summary.stored_values += 1;
-            [line(format, key, &top), Vec::new()]
+            [line(format, self.table, key, &top), Vec::new()]
         };
         let mut spool = spool.into_inner().map_err(io::IntoInnerError::into_error)?;
         spool.rewind()?;

@@ -387,3 +387,11 @@ fn exported_csv_gives_its_records_back() {
     let failed = [content.as_bytes(), crate::export::Format::Csv.failure_mark()].concat();
     assert!(import("a.csv", failed, "")[0].contains("a quote is never closed"));
 }
+
+#[test]
+fn an_array_in_a_key_gets_one_warning() {
+    let rows = "{\"t\":\"[0]\",\"v\":0}\n{\"t\":[1],\"v\":1}\n{\"t\":[2],\"v\":2}\n";
+    let lines = import("a.jsonl", rows, "--key t --value v");
+    assert_eq!(lines[..3], ["[0]=0", "[1]=1", "[2]=2"]);
+    assert!(lines.len() == 4 && lines[3].starts_with("field `t` is an array"), "{lines:?}");
+}
