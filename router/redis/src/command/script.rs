@@ -193,7 +193,7 @@ async fn function(_cx: Context, _args: Vec<Bytes>) -> Outcome {
 impl From<undb_script::Error> for Failure {
     fn from(error: undb_script::Error) -> Self {
         match error {
-            undb_script::Error::Busy => Self(format!("BUSY {error}").into(), ErrorCode::ServerBusy),
+            undb_script::Error::Busy => Self(format!("BUSY {error}").into(), ErrorCode::ServerBusy, None),
             _ => Self::new(format!("ERR {error}")),
         }
     }
