@@ -186,24 +186,8 @@ async fn a_member_that_comes_after_a_load_gets_it_by_a_snapshot() {
     assert_eq!(commit(&cluster, 1).await, Ok(()));
     until_files_are_gone(&cluster).await;
     cluster.create(3, 104, false).await.expect("created");
-    add_learner(&cluster).await;
+    cluster.add_learner().await;
     assert_eq!(equal_records(&cluster).await.len(), KEYS);
-}
-
-/// Replica 104, on the fourth store.
-async fn add_learner(cluster: &Cluster) {
-    let role = v1::Role::Learner as i32;
-    let learner = v1::Replica { replica_id: 104, store_id: cluster.nodes[3].store_id, role };
-    loop {
-        let (leader, shard_id) = (cluster.leader().await, cluster.shard.shard_id);
-        let replicas = [cluster.shard.replicas.clone(), vec![learner]].concat();
-        let authority = cluster.authority(cluster.nodes[leader].store_id);
-        let request = v1::ChangeMembersRequest { authority, shard_id, expected: None, replicas };
-        match cluster.admin(leader).change_members(request).await.expect("an answer").into_inner().error {
-            Some(error) if error.code() == ErrorCode::ServerBusy => cluster.control.next_heartbeat().await,
-            error => return assert_eq!(error, None),
-        }
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -212,7 +196,7 @@ async fn a_member_that_comes_right_behind_a_load_never_meets_its_entry() {
     cluster.create(3, 104, false).await.expect("created");
     stage_everywhere(&cluster, 1).await;
     assert_eq!(commit(&cluster, 1).await, Ok(()));
-    add_learner(&cluster).await;
+    cluster.add_learner().await;
     let is_over = |r: &&v1::ReplicaReport| r.live_keys > 0 || !r.fault.is_empty();
     let fault = |c: &State| {
         c.report(cluster.nodes[3].store_id, cluster.shard.shard_id).filter(is_over).map(|r| r.fault.clone())

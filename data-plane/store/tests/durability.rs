@@ -12,8 +12,8 @@ use undb_store::{Config, Env, StoreError, start_with};
 async fn everything_acknowledged_is_there_after_all_stores_restarted() {
     let mut cluster = Cluster::start(3).await;
     let caller = cluster.caller();
-    for i in 0..40 {
-        caller.put(&format!("k{i}"), vec![i; 3000]).await.expect("written");
+    for i in 0..40u8 {
+        caller.put_once(&format!("k{i}"), vec![i; 3000], u64::from(i) + 1).await.expect("written");
     }
     for i in 0..3 {
         cluster.down(i).await;
@@ -237,7 +237,7 @@ async fn a_damaged_value_is_fetched_from_another_replica_and_costs_nothing_else(
     );
     cluster.control.next_heartbeat().await;
     cluster.control.next_heartbeat().await;
-    let report = cluster.control.state.lock().report(store, 11).cloned().expect("it reports");
+    let report = cluster.control.wait("its report", |control| control.report(store, 11).cloned()).await;
     assert_eq!(report.fault, "", "its other values are whole");
     // Mended for good. Alone it has no quorum to serve a read, so it is the others' copies that go.
     for node in cluster.nodes.iter().filter(|node| node.store_id != store) {

@@ -331,7 +331,6 @@ async fn a_merge_that_meets_a_rotten_value_costs_no_replica() {
     let value = vec![0xA7u8; 100_000];
     cluster.caller().put_once("k", value.clone(), 1).await.expect("written");
     cluster.wait_for_keys(1).await;
-    let leader = cluster.leader().await;
     let replica = |r: &v1::Replica| v1::Replica { replica_id: r.replica_id + 100, ..*r };
     let (range, replicas) = (
         Some(v1::KeyRange { start: "m".into(), end: "".into() }),
@@ -341,7 +340,7 @@ async fn a_merge_that_meets_a_rotten_value_costs_no_replica() {
     for i in 0..3 {
         cluster.reshape(i, 11, 1, Step::Prepare(heir.clone())).await.expect("prepared");
     }
-    cluster.reshape(leader, 11, 1, Step::Split(heir)).await.expect("split");
+    let leader = cluster.split(&heir).await;
     let store_id = cluster.control.wait("a leader", |control| control.leader(12)).await;
     let (path, at) = place_in_log(&cluster, leader, &value[..1000]).await;
     cluster.nodes[leader].fs.flip(&path, at + 50_000, 1).expect("flipped");

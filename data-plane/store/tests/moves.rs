@@ -38,17 +38,7 @@ async fn fill(cluster: &Cluster, count: u64) {
 async fn add_learner(cluster: &mut Cluster, engine: &str) {
     cluster.table.engine = engine.into();
     cluster.create(3, LEARNER, false).await.expect("created");
-    let mut replicas = cluster.shard.replicas.clone();
-    let (store_id, role) = (cluster.nodes[3].store_id, v1::Role::Learner as i32);
-    replicas.push(v1::Replica { replica_id: LEARNER, store_id, role });
-    let leader = cluster.leader().await;
-    let authority = cluster.authority(cluster.nodes[leader].store_id);
-    let request =
-        v1::ChangeMembersRequest { authority, shard_id: cluster.shard.shard_id, expected: None, replicas };
-    assert_eq!(
-        cluster.admin(leader).change_members(request).await.expect("an answer").into_inner().error,
-        None
-    );
+    cluster.add_learner().await;
 }
 
 /// Asks as control does: again whenever the leader knows of none.
@@ -304,10 +294,17 @@ async fn garbage_collection_moves_the_values_of_a_copy_in_the_trash_and_loses_no
 }
 
 async fn set_ttl(cluster: &Cluster, revision: u64, ttl_ms: u64) {
-    let leader = cluster.leader().await;
-    let (authority, shard_id) = (cluster.authority(cluster.nodes[leader].store_id), cluster.shard.shard_id);
-    let request = v1::SetOptionsRequest { authority, shard_id, revision, ttl_ms, ..Default::default() };
-    assert_eq!(cluster.admin(leader).set_options(request).await.expect("an answer").into_inner().error, None);
+    let began = tokio::time::Instant::now();
+    loop {
+        let leader = cluster.leader().await;
+        let (authority, shard_id) =
+            (cluster.authority(cluster.nodes[leader].store_id), cluster.shard.shard_id);
+        let request = v1::SetOptionsRequest { authority, shard_id, revision, ttl_ms, ..Default::default() };
+        let answer = cluster.admin(leader).set_options(request).await.expect("an answer").into_inner();
+        let Some(error) = answer.error else { return };
+        assert!(support::is_transient(&error) && began.elapsed() < support::PATIENCE, "{error:?}");
+        cluster.control.next_heartbeat().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -334,7 +331,7 @@ async fn a_changed_ttl_reaches_a_replica_that_was_away_and_one_that_comes_by_sna
         cluster.down(i).await;
         cluster.up(i).await.expect("it starts again");
     }
-    caller.put("after", "x").await.expect("written");
+    caller.put_once("after", "x", 101).await.expect("written");
     assert_eq!(caller.get("after").await.expect("there").expire_at_ms, START_MS + 5000);
     assert_eq!(caller.get("before").await.expect("there").expire_at_ms, 0);
     assert_eq!(compare(&cluster, 1).await.state(), ComparisonState::ComparisonEqual);

@@ -187,7 +187,7 @@ async fn a_replica_that_missed_a_split_keeps_the_right_half_only_if_it_is_told_t
             cluster.reshape(i, SHARD, 1, Step::Prepare(heir.clone())).await.expect("prepared");
         }
         cluster.crash(survivor, 1).await;
-        cluster.reshape(cluster.leader().await, SHARD, 1, Step::Split(heir)).await.expect("split");
+        cluster.split(&heir).await;
         lose_others(&mut cluster, survivor).await;
 
         let order =

@@ -48,7 +48,7 @@ async fn prepared(cluster: &Cluster) {
 }
 
 async fn split(cluster: &Cluster) {
-    cluster.reshape(leader(cluster, LEFT).await, LEFT, 1, Step::Split(heir(cluster))).await.expect("split");
+    cluster.split(&heir(cluster)).await;
 }
 
 /// Waits until the replica on a store has so many keys, and runs.

@@ -213,7 +213,7 @@ async fn a_replica_moves_to_a_fourth_store_and_the_old_copy_goes_only_by_order()
     let mut cluster = Cluster::start(4).await;
     let caller = cluster.caller();
     for i in 0..50 {
-        caller.put(&format!("k{i}"), vec![7; 2000]).await.expect("written");
+        caller.put_once(&format!("k{i}"), vec![7; 2000], i + 1).await.expect("written");
     }
     let leader = cluster.leader().await;
     let leaving = (leader + 1) % 3;
@@ -258,7 +258,7 @@ async fn a_replica_moves_to_a_fourth_store_and_the_old_copy_goes_only_by_order()
     // The new copy counts: with it and the leader's the shard goes on.
     let third = (0..3).find(|i| *i != leader && *i != leaving).expect("one of three");
     cluster.down(third).await;
-    caller.put("after", "1").await.expect("two of three are up");
+    caller.put_once("after", "1", 51).await.expect("two of three are up");
     assert_eq!(caller.get("k49").await.expect("there").value.len(), 2000);
 }
 

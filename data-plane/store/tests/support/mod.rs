@@ -52,6 +52,13 @@ enum Disk {
     Simulated(Option<u64>),
 }
 
+/// Returns true if an election or a lagging follower explains why an idempotent order failed.
+pub fn is_transient(error: &v1::Error) -> bool {
+    use v1::ErrorCode::{Ambiguous, DeadlineExceeded, NotLeader, ServerBusy};
+    matches!(error.code(), Ambiguous | DeadlineExceeded | NotLeader | ServerBusy)
+        || error.rule() == v1::Rule::NoQuorum
+}
+
 impl Cluster {
     /// `count` stores, and one shard of all keys on the first three.
     pub async fn start(count: usize) -> Cluster {
@@ -270,6 +277,41 @@ impl Cluster {
         };
         let answer = self.admin(i).reshape(request).await.expect("an answer").into_inner();
         answer.error.clone().map_or(Ok(answer), Err)
+    }
+
+    /// Splits the shard, whose replicas are prepared, and returns the node that led the split. The order is repeated
+    /// after an election, and after the conflict that a leader reports when a follower takes a second to answer.
+    pub async fn split(&self, heir: &v1::Shard) -> usize {
+        use v1::ErrorCode::{Conflict, NotLeader, ServerBusy};
+        let began = std::time::Instant::now();
+        loop {
+            let (leader, step) = (self.leader().await, v1::reshape_request::Step::Split(heir.clone()));
+            let Err(error) = self.reshape(leader, self.shard.shard_id, 1, step).await else { return leader };
+            let may_retry = matches!(error.code(), Conflict | NotLeader | ServerBusy);
+            assert!(may_retry && began.elapsed() < PATIENCE, "the shard is not split: {error:?}");
+            self.control.next_heartbeat().await;
+        }
+    }
+
+    /// Adds replica 104, on the fourth store, as a learner.
+    pub async fn add_learner(&self) {
+        let (store_id, role) = (self.nodes[3].store_id, v1::Role::Learner as i32);
+        let (shard_id, began) = (self.shard.shard_id, std::time::Instant::now());
+        let mut replicas = self.shard.replicas.clone();
+        replicas.push(v1::Replica { replica_id: 104, store_id, role });
+        loop {
+            let leader = self.leader().await;
+            let authority = self.authority(self.nodes[leader].store_id);
+            let request =
+                v1::ChangeMembersRequest { authority, shard_id, expected: None, replicas: replicas.clone() };
+            let answer = self.admin(leader).change_members(request).await.expect("an answer").into_inner();
+            let Some(error) = answer.error else { return };
+            assert!(
+                is_transient(&error) && began.elapsed() < PATIENCE,
+                "the learner is not added: {error:?}"
+            );
+            self.control.next_heartbeat().await;
+        }
     }
 
     /// The record of each number, four at a time. Waits where values move on more slowly than they come.

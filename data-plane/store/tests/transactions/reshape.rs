@@ -5,6 +5,7 @@ use super::client::{
 };
 use super::gate::{Gate, Point};
 use crate::support::caller::put;
+use crate::support::control::State;
 use crate::support::{Cluster, PATIENCE};
 use parking_lot::Mutex;
 use undb_proto::v1::commit_response::Outcome;
@@ -100,6 +101,14 @@ async fn replicas_that_are_copied_from_a_locked_shard_finish_its_transaction() {
         assert!(began.elapsed() < PATIENCE, "the members do not change: {error:?}");
         cluster.control.next_heartbeat().await;
     };
+    // A change of members completes without its slowest replica, so a copy may still be empty.
+    let conf = participant.epoch.expect("an epoch").conf;
+    for node in &cluster.nodes[2..] {
+        let has_applied = |state: &State| {
+            (state.report(node.store_id, 22)?.shard.as_ref()?.epoch?.conf >= conf).then_some(())
+        };
+        cluster.control.wait("each copy to apply the change of members", has_applied).await;
+    }
 
     // The replica that prepared the part is lost, so only the copies have its value.
     assert!(unfinished(&cluster, 1, &participant).await.is_some());
