@@ -58,15 +58,10 @@ async fn filled(tune: fn(&mut Config)) -> Cluster {
         caller.put_once(&format!("k{key:02}"), vec![1; 4000], key + 1).await.expect("written");
     }
     for i in 0..3 {
-        report(&cluster, i, |report| report.live_keys == 40).await;
+        cluster.report(i, |report| report.live_keys == 40).await;
         until(&cluster, "progress on the disk", || progress(&cluster, i).is_some()).await;
     }
     cluster
-}
-
-async fn report(cluster: &Cluster, i: usize, is: impl Fn(&v1::ReplicaReport) -> bool) {
-    let (store, shard) = (cluster.nodes[i].store_id, cluster.shard.shard_id);
-    cluster.control.wait("a report", |state| state.report(store, shard).filter(|r| is(r)).map(drop)).await;
 }
 
 /// Changes a record of one replica behind the back of its log, as a bug would: every checksum on the disk is right.
@@ -87,7 +82,7 @@ async fn diverge(cluster: &mut Cluster, i: usize, change: fn(Row) -> TreeOp) {
     drop((tree, engine));
     log.close();
     cluster.up_on(i, None).await.expect("it starts again");
-    report(cluster, i, |report| !report.catching_up).await;
+    cluster.report(i, |report| !report.catching_up).await;
 }
 
 fn other_value(row: Row) -> TreeOp {
@@ -99,10 +94,10 @@ fn lost(row: Row) -> TreeOp {
 }
 
 async fn assert_only_one_is_set_aside(cluster: &Cluster, i: usize) {
-    report(cluster, i, |report| report.fault.contains("differ")).await;
+    cluster.report(i, |report| report.fault.contains("differ")).await;
     assert!(cluster.caller().get(LAST).await.expect("there").value == vec![1; 4000]);
     for other in (0..3).filter(|other| *other != i) {
-        report(cluster, other, |report| report.fault.is_empty()).await;
+        cluster.report(other, |report| report.fault.is_empty()).await;
     }
 }
 
@@ -161,7 +156,7 @@ async fn a_follower_with_another_value_is_set_aside_also_after_its_restart_until
         .control
         .wait("two refusals of the gate", |state| state.denied_stops.filter(|count| *count >= 2))
         .await;
-    report(&cluster, follower, |report| report.fault.is_empty() && report.catching_up).await;
+    cluster.report(follower, |report| report.fault.is_empty() && report.catching_up).await;
     cluster.control.state.lock().denied_stops = None;
     assert_only_one_is_set_aside(&cluster, follower).await;
     assert!(metric(DIFFERENCES, &["follower"]) > 0);
@@ -172,7 +167,7 @@ async fn a_follower_with_another_value_is_set_aside_also_after_its_restart_until
     cluster.down(follower).await;
     cluster.tune = |_| {};
     cluster.up_on(follower, None).await.expect("it starts again");
-    report(&cluster, follower, |report| report.fault.is_empty() && !report.catching_up).await;
+    cluster.report(follower, |report| report.fault.is_empty() && !report.catching_up).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -190,7 +185,7 @@ async fn by_default_two_wrong_replicas_are_an_alarm_and_do_not_cost_the_good_one
         metric(DIFFERENCES, &["two wrong"]) >= 3
     })
     .await;
-    report(&cluster, 2, |report| report.fault.is_empty() && report.live_keys == 40).await;
+    cluster.report(2, |report| report.fault.is_empty() && report.live_keys == 40).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -237,7 +237,7 @@ async fn a_damaged_value_is_fetched_from_another_replica_and_costs_nothing_else(
     );
     cluster.control.next_heartbeat().await;
     cluster.control.next_heartbeat().await;
-    let report = cluster.control.wait("its report", |control| control.report(store, 11).cloned()).await;
+    let report = cluster.report(damaged, |_| true).await;
     assert_eq!(report.fault, "", "its other values are whole");
     // Mended for good. Alone it has no quorum to serve a read, so it is the others' copies that go.
     for node in cluster.nodes.iter().filter(|node| node.store_id != store) {

@@ -15,11 +15,6 @@ use undb_vfs::OsFs;
 const LEARNER: u64 = 104;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-async fn report(cluster: &Cluster, i: usize, is: impl Fn(&v1::ReplicaReport) -> bool) -> v1::ReplicaReport {
-    let (store, shard) = (cluster.nodes[i].store_id, cluster.shard.shard_id);
-    cluster.control.wait("a report", |state| state.report(store, shard).filter(|r| is(r)).cloned()).await
-}
-
 async fn trash_bytes(cluster: &Cluster, i: usize, is: impl Fn(u64) -> bool) {
     let store = cluster.nodes[i].store_id;
     let found =
@@ -47,7 +42,7 @@ async fn compare(cluster: &Cluster, attempt: u64) -> v1::Comparison {
     loop {
         assert!(began.elapsed() < support::PATIENCE, "no comparison ends");
         let leader = cluster.leader().await;
-        let said = report(cluster, leader, |_| true).await;
+        let said = cluster.report(leader, |_| true).await;
         match said.comparison.filter(|found| found.attempt == attempt) {
             Some(found) if found.state() != ComparisonState::ComparisonRunning => return found,
             Some(_) => {}
@@ -84,7 +79,7 @@ fn group(cluster: &Cluster, replica: u64) -> GroupId {
 /// The replica of store `i`, which has `count` records.
 async fn destroy(cluster: &Cluster, i: usize, count: u64, trash: Duration) {
     let epoch =
-        report(cluster, i, |report| report.live_keys == count).await.shard.and_then(|shard| shard.epoch);
+        cluster.report(i, |report| report.live_keys == count).await.shard.and_then(|shard| shard.epoch);
     let request = v1::DestroyReplicaRequest {
         authority: cluster.authority(cluster.nodes[i].store_id),
         shard_id: cluster.shard.shard_id,
@@ -105,7 +100,7 @@ async fn a_learner_of_another_engine_is_found_equal_and_one_that_lacks_a_record_
         caller.put_once(&format!("k{key}"), vec![1; 1 << 20], key + 1).await.expect("written");
     }
     add_learner(&mut cluster, "lsm").await;
-    report(&cluster, 3, |report| report.live_keys == 10).await;
+    cluster.report(3, |report| report.live_keys == 10).await;
     let found = compare(&cluster, 1).await;
     assert_eq!((found.state(), found.records), (ComparisonState::ComparisonEqual, 10));
 
@@ -149,7 +144,7 @@ async fn a_copy_that_outlasts_the_retained_log_catches_up_with_a_shard_that_is_w
     // Each snapshot is far behind when it arrives. Only the log can bring the learner close to a leader that goes on writing.
     let began = tokio::time::Instant::now();
     for sequence in 65.. {
-        let leader = report(&cluster, cluster.leader().await, |_| true).await;
+        let leader = cluster.report(cluster.leader().await, |_| true).await;
         overwrite(sequence).await;
         cluster.control.next_heartbeat().await;
         if applied() + 2 >= leader.last_index {
@@ -324,7 +319,7 @@ async fn a_changed_ttl_reaches_a_replica_that_was_away_and_one_that_comes_by_sna
     cluster.up(away).await.expect("it starts again");
     add_learner(&mut cluster, "sled").await;
     for i in 0..4 {
-        report(&cluster, i, |report| report.options_revision == 7 && report.live_keys == 101).await;
+        cluster.report(i, |report| report.options_revision == 7 && report.live_keys == 101).await;
     }
     // Nobody tells them again, and whoever leads next was made without a TTL.
     for i in 0..3 {

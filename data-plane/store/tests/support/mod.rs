@@ -339,13 +339,16 @@ impl Cluster {
         self.nodes.iter().position(|n| n.store_id == store).expect("one of the nodes")
     }
 
+    /// Waits until a node's report of its replica meets a condition, and returns that report.
+    pub async fn report(&self, i: usize, is: impl Fn(&v1::ReplicaReport) -> bool) -> v1::ReplicaReport {
+        let (store, shard) = (self.nodes[i].store_id, self.shard.shard_id);
+        self.control.wait("a report", |state| state.report(store, shard).filter(|r| is(r)).cloned()).await
+    }
+
     /// Waits until each of the three voters reports this many live keys.
     pub async fn wait_for_keys(&self, live_keys: u64) {
-        for node in self.nodes.iter().take(3) {
-            let has_them = |state: &control::State| {
-                (state.report(node.store_id, self.shard.shard_id)?.live_keys == live_keys).then_some(())
-            };
-            self.control.wait("every replica to apply the writes", has_them).await;
+        for i in 0..3 {
+            self.report(i, |report| report.live_keys == live_keys).await;
         }
     }
 
