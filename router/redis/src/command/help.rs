@@ -241,7 +241,7 @@ const GROUPS: &[Group] = &[
             (
                 "xreadgroup",
                 "GROUP group consumer [COUNT n] [BLOCK ms] [NOACK] STREAMS key ... id ...",
-                "See `XREAD`. A consumer's idle time can be up to a second too high.",
+                "A consumer's idle time can be up to a second too high.",
             ),
             ("xgroup", "CREATE|SETID|DESTROY|CREATECONSUMER|DELCONSUMER|HELP ...", ""),
             ("xack", "key group id ...", ""),
