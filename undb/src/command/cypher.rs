@@ -4,7 +4,7 @@ use crate::bytes_text::counted;
 use crate::connect::{Credentials, seconds};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
-use reqwest::{Certificate, Client, Identity, Url};
+use reqwest::{Certificate, Client, Identity, StatusCode, Url};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -16,6 +16,7 @@ const DEFAULT_PROXY: &str = "127.0.0.1:7382";
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 /// The limit of the proxy.
 const REQUEST_BYTES_MAX: u64 = 4 << 20;
+const CHECK_ADDRESS: &str = "check that --graph-proxy is the HTTP address of a graph proxy (port 7382 by default), and whether it uses TLS";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -155,14 +156,16 @@ fn table(answer: &Answer) -> String {
 
 async fn send(args: &Args, request: &Value) -> Outcome<bytes::Bytes> {
     let (client, url) = client(args)?;
-    let mut post = client.post(url).header("content-type", "application/json").body(request.to_string());
+    let mut post =
+        client.post(url.clone()).header("content-type", "application/json").body(request.to_string());
     if let Some(token) = args.credentials.token()? {
         post = post.bearer_auth(token);
     }
+    require_http(args, &client, url).await?;
     let response = post.send().await.map_err(|error| unanswered(args, &error))?;
-    let is_success = response.status().is_success();
+    let status = response.status();
     let body = response.bytes().await.map_err(|error| unanswered(args, &error))?;
-    if is_success {
+    if status.is_success() {
         return Ok(body);
     }
     let Refusal { code, message } = serde_json::from_slice(&body).map_err(|_| not_a_graph_proxy(args))?;
@@ -174,10 +177,26 @@ async fn send(args: &Args, request: &Value) -> Outcome<bytes::Bytes> {
         "AMBIGUOUS" => (Exit::Ambiguous, ""),
         "NOT_SUPPORTED" => (Exit::Unsupported, ""),
         "INTERNAL" => (Exit::Internal, ""),
+        // The HTTP API for keys gives this answer to a path that it does not serve.
+        "INVALID_ARGUMENT" if status == StatusCode::NOT_FOUND => return Err(not_a_graph_proxy(args)),
         "INVALID_ARGUMENT" | "TOO_LARGE" | "BUDGET_SPENT" => (Exit::Invalid, ""),
         _ => (Exit::Invalid, "; check that --graph-proxy is the HTTP address of a graph proxy"),
     };
     Err(Failure::new(exit, format!("{code}: {message}{hint}")))
+}
+
+/// Fails unless the address answers an HTTP request that changes nothing. After the statement is sent, a port with another
+/// protocol could not be told from a proxy that has applied the statement and then failed.
+async fn require_http(args: &Args, client: &Client, mut url: Url) -> Outcome<()> {
+    url.set_path("/healthz");
+    // The statement gets a new connection, because a proxy may close one that has not sent a token.
+    let response = client.head(url).header("connection", "close").send().await;
+    response.map(drop).map_err(|error| {
+        let (address, cause) = (&args.graph_proxy, root_cause(&error));
+        let message =
+            format!("{address} did not answer an HTTP request ({cause}), so the statement was not sent; {CHECK_ADDRESS}");
+        Failure::new(Exit::Unavailable, message)
+    })
 }
 
 fn client(args: &Args) -> Outcome<(Client, Url)> {
@@ -225,16 +244,14 @@ fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
 
 fn unanswered(args: &Args, error: &reqwest::Error) -> Failure {
     let cause = format!("{}: {}", args.graph_proxy, root_cause(error));
-    let check = "check that --graph-proxy is the HTTP address of a graph proxy, and whether it uses TLS";
     if error.is_connect() || error.is_builder() || args.read_only {
-        return Failure::new(Exit::Unavailable, format!("{cause}; {check}"));
+        return Failure::new(Exit::Unavailable, format!("{cause}; {CHECK_ADDRESS}"));
     }
-    Failure::new(Exit::Ambiguous, format!("{cause}; the statement may or may not have been applied; {check}"))
+    Failure::new(Exit::Ambiguous, format!("{cause}; the statement may or may not have been applied"))
 }
 
 fn not_a_graph_proxy(args: &Args) -> Failure {
-    let message =
-        format!("{} did not answer like a graph proxy; its HTTP port is 7382 by default", args.graph_proxy);
+    let message = format!("{} did not answer like a graph proxy; {CHECK_ADDRESS}", args.graph_proxy);
     Failure::new(Exit::Unavailable, message)
 }
 

@@ -125,6 +125,15 @@ fn cypher(table: &str, args: &[&str]) -> Ran {
     harness::undb(&[&["cypher", "--graph-proxy", &world::dev().graph_http, "--table", table], args].concat())
 }
 
+#[test]
+fn cypher_reports_a_port_that_is_not_a_graph_proxy_as_unavailable() {
+    let dev = world::dev();
+    for address in [&dev.resp, &dev.http, &dev.api, &dev.bolt] {
+        let ran = harness::undb(&["cypher", "--graph-proxy", address.as_str(), "RETURN 1"]);
+        assert!(ran.code == 3 && ran.says("the HTTP address of a graph proxy"), "{address}: {ran}");
+    }
+}
+
 fn exported_graph(table: &str, file: &Path) -> BTreeSet<String> {
     world::dev().good(&["export", "graph", "--table", table, &file.display().to_string()]);
     std::fs::read_to_string(file).expect("written").lines().map(str::to_owned).collect()
