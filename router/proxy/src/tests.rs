@@ -121,6 +121,18 @@ async fn strings_behave_as_in_redis() {
         .await;
 }
 
+#[test]
+fn a_common_tag_is_a_common_hash_key_unless_the_table_has_literal_keys() {
+    let (tagged, literal) = (Tagged(Arc::new(Memory::default())), Memory::default());
+    for (names, with_tags, with_literal_keys) in
+        [(["a{t}", "b{t}"], true, false), (["a{t}", "a{t}"], true, true), (["a{t}", "a{u}"], false, false)]
+    {
+        let keys = names.map(|name| Bytes::from_static(name.as_bytes()));
+        assert_eq!(crate::command::same_hash_key(&tagged, &keys), with_tags, "{names:?}");
+        assert_eq!(crate::command::same_hash_key(&literal, &keys), with_literal_keys, "{names:?}");
+    }
+}
+
 #[tokio::test]
 async fn numbers_behave_as_in_redis() {
     let mut client = Client::new(None);

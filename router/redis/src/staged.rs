@@ -32,7 +32,7 @@ pub use registration::Registration;
 use crate::Failure;
 use crate::bus::Topic;
 use crate::collection::len_of;
-use crate::command::{ANSWER_BYTES_MAX, Hash, KIND_HASH, same_slot, top, unless_hash};
+use crate::command::{ANSWER_BYTES_MAX, Hash, KIND_HASH, same_hash_key, top, unless_hash};
 use crate::keyspace::{Answer, CheckedKeys, Fields, Found, Keyspace, Scope, Walk, Walked};
 use crate::semantics::{changed, holds};
 use bytes::Bytes;
@@ -508,10 +508,7 @@ impl Staged {
 
     /// Returns a number for the shard of each key.
     fn shards_of(&self, keys: &[Key]) -> Vec<usize> {
-        let have_one_hash_key = match self.table.untagged() {
-            Some(_) => same_slot(keys.iter().map(|key| &key.hash)),
-            None => keys.windows(2).all(|pair| pair[0].hash == pair[1].hash),
-        };
+        let have_one_hash_key = same_hash_key(&*self.table, keys.iter().map(|key| &key.hash));
         if have_one_hash_key { vec![0; keys.len()] } else { self.table.shards(keys) }
     }
 

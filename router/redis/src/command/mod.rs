@@ -56,7 +56,7 @@ pub use string::get_each;
 pub use subcommands::{help_reply, subcommand, unknown_subcommand};
 pub use table::{Command, Flag, Mode, Run, command, commands};
 pub use text::whole;
-pub use transaction::{Queued, RunTable, exec, same_slot, watch};
+pub use transaction::{Queued, RunTable, exec, same_hash_key, same_slot, watch};
 
 use crate::bus::Bus;
 use crate::collection::PageCache;

@@ -5,7 +5,7 @@ use super::model::{Item, is_paged_string, is_text, top};
 use super::number::rewrite;
 use super::set::expiry_word;
 use super::text::{READ_BYTES_MAX, STRING_BYTES_MAX, StringEditor, check_len};
-use super::transaction::same_slot;
+use super::transaction::{same_hash_key, same_slot};
 use super::{Context, Outcome};
 use crate::Failure;
 use crate::resp::Reply;
@@ -47,8 +47,7 @@ pub async fn mget(cx: Context, args: Vec<Bytes>) -> Outcome {
     let keys = &args[1..];
     let tops = || keys.iter().map(top).collect::<Vec<_>>();
     let have_one_tag = keys.len() > 1 && same_slot(keys);
-    // In a table with literal keys, a common tag does not put the keys into one shard.
-    let share_shard = have_one_tag && cx.keys.untagged().is_some();
+    let share_shard = have_one_tag && same_hash_key(&*cx.keys, keys);
     let snapshot = if share_shard { None } else { cx.snapshot(keys, true).await? };
     let found = match snapshot {
         Some(found) => found,

@@ -5,6 +5,7 @@ use super::job::Job;
 use super::{ANSWER_BYTES_MAX, Command, Context, Outcome};
 use crate::Failure;
 use crate::bus::Topic;
+use crate::keyspace::Keyspace;
 use crate::layout::slot;
 use crate::resp::Reply;
 use crate::room::Room;
@@ -31,6 +32,17 @@ pub fn same_slot<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> bool {
     let mut slots = keys.into_iter().map(|key| slot(key));
     let first = slots.next();
     slots.all(|slot| Some(slot) == first)
+}
+
+/// Returns true if `table` stores all keys under one hash key, so that no split can separate them. In a table with literal
+/// keys, a common hash tag is not enough.
+pub fn same_hash_key<'a>(table: &dyn Keyspace, keys: impl IntoIterator<Item = &'a Bytes>) -> bool {
+    if table.untagged().is_some() {
+        return same_slot(keys);
+    }
+    let mut keys = keys.into_iter();
+    let first = keys.next();
+    keys.all(|key| Some(key) == first)
 }
 
 /// Refuses too many keys before the command opens them one after the other.
