@@ -241,7 +241,8 @@ impl Restoring<'_> {
             let parts = read::parts(self.place, done).await?;
             target::partition(self.place, done, &parts, self.wanted.shards, &mut object.spec.partitioning)
                 .await?;
-            // An older control plane would accept the field and ignore it. A user may lack the right to read the status.
+            // An older control plane would accept the field and ignore it. A user may lack the right to read the status,
+            // so `carry_out` also checks the naming of the new table before it writes a record.
             if object.spec.literal_keys == Some(true)
                 && let Ok(status) = self.client.admin().status().await
                 && status.level < Feature::LiteralKeys.level()
@@ -332,6 +333,14 @@ impl Restoring<'_> {
                 confirmed().await?;
                 let (table, state) = self.open(name).await?;
                 let found = self.look_at(&table, state, &object, done, changes).await?;
+                // `look_at` accepts this difference only with --ignore-hash-tags.
+                if object.spec.literal_keys == Some(true) && table.hash_tags() {
+                    self.pacer.warn(format!(
+                        "table {name} was created without literal keys, although the table in the backup has them; \
+                         to keep them, restore into a new table in a cluster at level {} or higher",
+                        Feature::LiteralKeys.level()
+                    ));
+                }
                 // Its owner may have created it while the backup was verified, and so without the fence.
                 if let Found::Fillable(seen) = &found {
                     self.claim(seen).await?;
