@@ -3,7 +3,7 @@
 use super::{code, product_lines, product_sources};
 
 /// The functions that must read a text, each with the reason.
-const READERS: [(&str, &str); 13] = [
+const READERS: [(&str, &str); 12] = [
     ("base/runtime/src/config/mod.rs: is_unknown_field", "serde has no error kinds"),
     (
         "control-plane/server/src/meta/cold/postgres.rs: explain",
@@ -23,7 +23,6 @@ const READERS: [(&str, &str); 13] = [
         "router/graph/cypher/src/syntax/mod.rs: misspelling",
         "the parser has one code for all unexpected tokens",
     ),
-    ("undb/src/command/bench/graph.rs: is_unauthorized", "it only selects a hint"),
     ("undb/src/command/link/add.rs: is_unlisted", "released links give this refusal no code of its own"),
     ("undb/src/exit.rs: has_own_advice", "it only keeps a hint from being repeated"),
 ];

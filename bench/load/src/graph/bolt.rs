@@ -38,6 +38,22 @@ pub struct BoltOptions {
     pub user: Option<(String, String)>,
 }
 
+/// Why a statement failed.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct BoltFailure {
+    message: String,
+    /// The server's status code, if the server refused the request.
+    code: Option<String>,
+}
+
+impl BoltFailure {
+    /// Returns true if the server refused the credentials, or needs some.
+    pub fn is_unauthorized(&self) -> bool {
+        self.code.as_deref() == Some("Neo.ClientError.Security.Unauthorized")
+    }
+}
+
 /// A server, and as many connections to it as were needed at once.
 pub struct Bolt {
     options: BoltOptions,
@@ -68,13 +84,28 @@ impl Bolt {
         Ok(rows)
     }
 
-    /// Gives the summary. A connection on which anything has failed is not used again.
+    /// Checks that the server accepts the credentials and runs a statement.
+    pub async fn ping(&self) -> Result<(), BoltFailure> {
+        self.request("RETURN 1", HashMap::new(), &mut |_| {}).await.map(drop)
+    }
+
+    /// Passes each row to `each`, and returns the summary.
     pub(super) async fn stream(
         &self,
         text: &str,
         parameters: BoltDict,
         each: &mut Each<'_>,
     ) -> Result<BoltDict, TargetError> {
+        self.request(text, parameters, each).await.map_err(|failure| TargetError(failure.message))
+    }
+
+    /// Returns the summary. A connection on which anything has failed is not used again.
+    async fn request(
+        &self,
+        text: &str,
+        parameters: BoltDict,
+        each: &mut Each<'_>,
+    ) -> Result<BoltDict, BoltFailure> {
         let idle = self.idle.lock().pop();
         let asked = async {
             let mut connection = match idle {
@@ -92,8 +123,15 @@ impl Bolt {
         };
         let address = &self.options.address;
         match tokio::time::timeout(PATIENCE, asked).await {
-            Ok(summary) => summary.map_err(|error| TargetError(format!("Bolt at {address}: {error}"))),
-            Err(_) => Err(TargetError(format!("Bolt at {address}: no answer within {PATIENCE:?}"))),
+            Ok(summary) => summary.map_err(|error| {
+                let message = format!("Bolt at {address}: {error}");
+                let code = if let BoltError::Query { code, .. } = error { Some(code) } else { None };
+                BoltFailure { message, code }
+            }),
+            Err(_) => {
+                let message = format!("Bolt at {address}: no answer within {PATIENCE:?}");
+                Err(BoltFailure { message, code: None })
+            }
         }
     }
 }

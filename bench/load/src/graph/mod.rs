@@ -16,7 +16,7 @@ mod question;
 mod scan;
 mod social;
 
-pub use bolt::{Bolt, BoltOptions};
+pub use bolt::{Bolt, BoltFailure, BoltOptions};
 pub use check::{Doubt, check};
 pub use csv::Written;
 pub use direct::Direct;

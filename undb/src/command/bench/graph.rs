@@ -213,17 +213,12 @@ async fn doubts(args: &Args) -> Outcome<Vec<String>> {
     Ok(doubts)
 }
 
-/// The load generator passes on only the text of a Bolt error, which includes the server's code. This only selects a hint.
-fn is_unauthorized(error: &undb_load::TargetError) -> bool {
-    error.0.contains("Security.Unauthorized")
-}
-
 async fn connect_bolt(args: &Args, address: &str) -> Outcome<Bolt> {
     let token = args.connect.credentials.token()?.unwrap_or_default();
     let user = args.bolt_user.clone().map(|name| (name, token));
     let bolt = Bolt::new(BoltOptions { address: address.into(), database: Some(args.table.clone()), user });
-    if let Err(error) = bolt.execute("RETURN 1").await {
-        let lacks_user = args.bolt_user.is_none() && is_unauthorized(&error);
+    if let Err(error) = bolt.ping().await {
+        let lacks_user = args.bolt_user.is_none() && error.is_unauthorized();
         let hint = if lacks_user { "; the token is sent only with --bolt-user, such as neo4j" } else { "" };
         return Err(Failure::new(Exit::Unavailable, format!("{error}{hint}")));
     }
