@@ -26,7 +26,15 @@ pub async fn run(run: Run) -> Result<String, Failure> {
     let west = east.beside(NAMES[1]);
     let result = play([&east, &west], run).await;
     let result = if result.is_ok() { result } else { west.finish(result).await };
-    east.finish(result).await
+    let west = east.beside(NAMES[1]);
+    let result = east.finish(result).await;
+    // Later cases refuse to reinstall while another namespace has UNDB's objects. The logs of both sites are already saved.
+    if result.is_err()
+        && let Err(error) = west.clear_namespace().await
+    {
+        west.steps.say(format_args!("cannot delete namespace {}: {error}", west.kube.namespace));
+    }
+    result
 }
 
 async fn play(sites: [&Stage; 2], run: Run) -> Result<String, Failure> {
