@@ -152,7 +152,7 @@ pub enum Case {
     MemoryShards,
     /// Moves a 2 GB table (33 MB times --seconds) from sled stores to separated stores under load. Checks that no request fails and the checksums match
     Move,
-    /// Kills, pauses and partitions the source, the target, control and the metadata leader at each step of a table move (120 faults; 4 if --seconds is below 60). Checks linearizability and a single outcome
+    /// Kills, pauses and partitions the source, the target, control and the metadata leader at each step of a table move (132 faults; 4 if --seconds is below 60). Checks linearizability and a single outcome
     MoveFaults,
     /// Loads a one-shard table (6 MiB times --seconds) until it has split ten times, while stores grow from 3 to 5. Checks that no request fails and the stores' sizes end within 15%
     Grow,
