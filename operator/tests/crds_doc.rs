@@ -169,7 +169,6 @@ fn fields() -> String {
 
 fn wrong() -> String {
     let folder = root().join("e2e/manifests/wrong");
-    // Most messages begin with their field, so the rows are ordered by kind and field.
     let mut messages = std::collections::BTreeSet::new();
     for entry in std::fs::read_dir(folder).expect("there") {
         let text = std::fs::read_to_string(entry.expect("entry").path()).expect("text");
