@@ -1,6 +1,6 @@
 //! Redis commands on keys without hash tags, in a table with eight shards.
 
-use crate::harness::shared::{client, dev, table};
+use crate::harness::shared::{client, dev, reserve_for_load, table};
 use crate::harness::{RedisClient, must};
 use futures::future::{join, join_all};
 use std::cell::Cell;
@@ -17,6 +17,7 @@ async fn connect(table: &Table) -> RedisClient {
 
 #[tokio::test]
 async fn commands_on_several_keys_are_atomic_across_shards_and_hold_no_splits() {
+    let _load = reserve_for_load().await;
     let table = table("transactions-redis", 8).await;
     let keys = |prefix: &str| {
         let keys = undb_load::key_of_each_shard(&table, prefix);
