@@ -56,6 +56,20 @@ impl RedisClient {
         command(line).query_async(&mut self.0.clone()).await.map_err(failed(line))
     }
 
+    /// Like `query` for an idempotent command, but repeats it after a timeout. A proxy allows ten seconds, which a contended
+    /// command can exceed in an unoptimised cluster on a busy machine.
+    pub async fn query_patiently<T: FromRedisValue>(&self, line: &str) -> Result<T> {
+        let poll = Poll::new(format!("a reply to {line:.80}"));
+        loop {
+            match command(line).query_async(&mut self.0.clone()).await {
+                Err(error) if matches!(error.code(), Some("AMBIGUOUS" | "DEADLINE_EXCEEDED")) => {
+                    poll.pause(error).await?
+                }
+                reply => return reply.map_err(failed(line)),
+            }
+        }
+    }
+
     /// Runs a command, and ignores its reply unless that is an error.
     pub async fn run(&self, line: &str) -> Result<()> {
         self.query(line).await

@@ -2,7 +2,7 @@
 
 mod redis;
 
-use crate::harness::shared::{client, dev, reserve_for_load, table_with};
+use crate::harness::shared::{client, dev, table_with};
 use crate::harness::{PATIENCE, eventually};
 use futures::future::{join, join_all};
 use serde_json::json;
@@ -90,7 +90,6 @@ async fn run_bank(client: &Client, accounts: &[Account<'_>], goes_on: impl Fn(us
 
 #[tokio::test]
 async fn transfers_across_shards_and_tables_keep_the_total_for_every_reader() {
-    let _load = reserve_for_load().await;
     let client = client().await;
     let (east, west) = join(two_shards(&client, "east"), two_shards(&client, "west")).await;
     run_bank(&client, &[(&east, "a"), (&east, "z"), (&west, "a"), (&west, "z")], |round| round < 8).await;
@@ -107,7 +106,6 @@ async fn shard_ids(admin: &Admin, table: &Table) -> Result<Vec<u64>, String> {
 
 #[tokio::test]
 async fn a_split_and_a_merge_complete_under_steady_transactions() {
-    let _load = reserve_for_load().await;
     let client = client().await;
     let (table, admin, is_reshaped) =
         (two_shards(&client, "reshaped").await, client.admin(), Cell::new(false));
@@ -211,7 +209,6 @@ async fn a_transaction_past_a_limit_or_with_a_failed_condition_is_refused_whole(
 async fn a_hot_key_starves_neither_transactions_nor_plain_writers() {
     const CLIENTS: [&str; 4] = ["a", "b", "c", "d"];
     const ROUNDS: i64 = 4;
-    let _load = reserve_for_load().await;
     let client = client().await;
     let (table, is_over) = (two_shards(&client, "hot-key").await, Cell::new(false));
     // The hot key is outside the home of each transaction.

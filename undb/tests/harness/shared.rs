@@ -7,7 +7,6 @@ use super::{Dev, Poll, connect, must};
 use serde_json::{Value, json};
 use std::process::Child;
 use std::sync::LazyLock;
-use tokio::sync::{Mutex, MutexGuard};
 use undb_sdk::{Client, Table};
 
 /// Starts the cluster at its first use. It is killed when this program exits.
@@ -19,13 +18,6 @@ pub fn dev() -> &'static Dev {
         (dev, tie)
     });
     &DEV.0
-}
-
-/// Waits until no other test keeps the cluster busy. Hold the guard in a test whose clients compete for keys without a pause:
-/// several such tests at once can slow an unoptimised cluster down until requests time out.
-pub async fn reserve_for_load() -> MutexGuard<'static, ()> {
-    static LOAD: Mutex<()> = Mutex::const_new(());
-    LOAD.lock().await
 }
 
 /// Returns a new client, because a client lives no longer than the runtime of its test.

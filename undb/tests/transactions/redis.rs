@@ -1,6 +1,6 @@
 //! Redis commands on keys without hash tags, in a table with eight shards.
 
-use crate::harness::shared::{client, dev, reserve_for_load, table};
+use crate::harness::shared::{client, dev, table};
 use crate::harness::{RedisClient, must};
 use futures::future::{join, join_all};
 use std::cell::Cell;
@@ -17,7 +17,6 @@ async fn connect(table: &Table) -> RedisClient {
 
 #[tokio::test]
 async fn commands_on_several_keys_are_atomic_across_shards_and_hold_no_splits() {
-    let _load = reserve_for_load().await;
     let table = table("transactions-redis", 8).await;
     let keys = |prefix: &str| {
         let keys = undb_load::key_of_each_shard(&table, prefix);
@@ -39,7 +38,7 @@ async fn read_during(table: &Table, keys: &[String], writes: impl Future, check:
     let (reader, is_over) = (connect(table).await, Cell::new(false));
     let read = async {
         while !is_over.get() {
-            check(&must(reader.query::<Vec<i64>>(&format!("MGET {}", keys.join(" "))).await));
+            check(&must(reader.query_patiently::<Vec<i64>>(&format!("MGET {}", keys.join(" "))).await));
         }
     };
     let write = async {
@@ -59,7 +58,7 @@ async fn mget_never_sees_part_of_an_mset(table: &Table, keys: &[String]) {
     let writer = async |first: i64| {
         let redis = connect(table).await;
         for value in first..first + ROUNDS {
-            must(redis.run(&mset(keys, value)).await);
+            must(redis.query_patiently::<()>(&mset(keys, value)).await);
         }
     };
     let check = |seen: &[i64]| assert!(seen.iter().all(|value| *value == seen[0]), "MGET returns {seen:?}");
