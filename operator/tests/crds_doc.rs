@@ -1,4 +1,4 @@
-//! The tables of docs/reference/crds.md are generated from the definitions and from the wrong manifests.
+//! The tables of docs/reference/crds.md are generated from the definitions.
 //! `UPDATE=1 cargo test -p undb-operator` regenerates them.
 
 use serde_json::Value;
@@ -109,29 +109,44 @@ fn kinds() -> String {
     out
 }
 
-/// Collects the rules at and below `path` that compare an object with its previous state, as fields by message.
-fn transition_rules(path: &str, of: &Value, found: &mut BTreeMap<String, Vec<String>>) {
+/// Collects the wanted validation rules at and below `path`, as fields by message.
+fn find_rules(
+    path: &str,
+    of: &Value,
+    is_wanted: fn(&str) -> bool,
+    found: &mut BTreeMap<String, Vec<String>>,
+) {
     for validation in of["x-kubernetes-validations"].as_array().into_iter().flatten() {
         let text = |name: &str| validation[name].as_str().unwrap_or_default();
-        if text("rule").contains("oldSelf") {
-            let field = format!("{path}{}", text("fieldPath"));
+        if is_wanted(text("rule")) {
+            let mut field = format!("{path}{}", text("fieldPath"));
+            // Kubernetes allows a rule for the name only at the root of the object.
+            if field.is_empty() {
+                assert!(text("rule").contains("self.metadata.name"), "set fieldPath in {validation}");
+                field = "metadata.name".into();
+            }
             let fields = found.entry(text("message").to_owned()).or_default();
             fields.push(format!("`{}`", field.trim_start_matches('.')));
         }
     }
     for (name, field) in of["properties"].as_object().into_iter().flatten() {
-        transition_rules(&format!("{path}.{name}"), field, found);
+        find_rules(&format!("{path}.{name}"), field, is_wanted, found);
     }
     if let Some(items) = of.get("items") {
-        transition_rules(&format!("{path}[]"), items, found);
+        find_rules(&format!("{path}[]"), items, is_wanted, found);
     }
 }
 
-fn immutable_fields() -> String {
+/// Whether a rule compares an object with its previous state.
+fn is_transition(rule: &str) -> bool {
+    rule.contains("oldSelf")
+}
+
+fn rules(is_wanted: fn(&str) -> bool) -> String {
     let mut out = String::from("\n| Kind | Field | Rule |\n|---|---|---|\n");
     for kind in KINDS {
         let mut found = BTreeMap::new();
-        transition_rules("", &undb_crd::crds::schema(kind).expect("a kind of ours"), &mut found);
+        find_rules("", &undb_crd::crds::schema(kind).expect("a kind of ours"), is_wanted, &mut found);
         let mut lines =
             Vec::from_iter(found.into_iter().map(|(message, fields)| (fields.join(", "), message)));
         lines.sort();
@@ -167,22 +182,6 @@ fn fields() -> String {
     out
 }
 
-fn wrong() -> String {
-    let folder = root().join("e2e/manifests/wrong");
-    let mut messages = std::collections::BTreeSet::new();
-    for entry in std::fs::read_dir(folder).expect("there") {
-        let text = std::fs::read_to_string(entry.expect("entry").path()).expect("text");
-        let kind = text.lines().rev().find_map(|line| line.strip_prefix("kind: ")).expect("a kind");
-        let answer = text.lines().next().unwrap_or_default().trim_start_matches("# refused: ");
-        messages.insert((kind.to_owned(), answer.to_owned()));
-    }
-    let mut out = String::from("\n| Kind | Message |\n|---|---|\n");
-    for (kind, message) in messages {
-        let _ = writeln!(out, "| {kind} | {} |", escaped(&message));
-    }
-    out
-}
-
 fn between(text: &str, mark: &str, content: &str) -> String {
     let (begin, end) = (format!("<!-- {mark}: begin -->\n"), format!("<!-- {mark}: end -->"));
     let (before, rest) = text.split_once(&begin).expect("the mark is in the document");
@@ -194,8 +193,12 @@ fn between(text: &str, mark: &str, content: &str) -> String {
 fn the_documented_fields_and_refusals_are_those_of_the_code() {
     let path = root().join("docs/reference/crds.md");
     let text = std::fs::read_to_string(&path).expect("committed");
-    let tables =
-        [("kinds", kinds()), ("immutable", immutable_fields()), ("fields", fields()), ("wrong", wrong())];
+    let tables = [
+        ("kinds", kinds()),
+        ("immutable", rules(is_transition)),
+        ("fields", fields()),
+        ("validation", rules(|rule| !is_transition(rule))),
+    ];
     let made = tables.iter().fold(text.clone(), |page, (mark, table)| between(&page, mark, table));
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(&path, &made).expect("written");
