@@ -16,7 +16,8 @@ use undb_types::{Partitioning, encode_key};
 use v1::kv_request::Op;
 use v1::kv_response::Result as Answer;
 
-type Waiting = Arc<Mutex<HashMap<u64, oneshot::Sender<v1::KvResponse>>>>;
+/// It is `None` once the responses have ended. The session can accept requests for a moment longer, but answers none of them.
+type Waiting = Arc<Mutex<Option<HashMap<u64, oneshot::Sender<v1::KvResponse>>>>>;
 
 struct Session {
     requests: mpsc::Sender<v1::KvRequests>,
@@ -45,18 +46,18 @@ impl Session {
             .max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);
         let answered = client.session(ReceiverStream::new(outbound)).await.map_err(|e| e.to_string())?;
         let mut inbound = answered.into_inner();
-        let waiting = Waiting::default();
+        let waiting = Waiting::new(Mutex::new(Some(HashMap::new())));
         let answers = waiting.clone();
         tokio::spawn(async move {
             while let Ok(Some(message)) = inbound.message().await {
                 for response in message.responses {
-                    if let Some(caller) = answers.lock().remove(&response.id) {
+                    if let Some(caller) = answers.lock().as_mut().and_then(|all| all.remove(&response.id)) {
                         let _gone = caller.send(response);
                     }
                 }
             }
             // Dropping the senders tells the callers that the session broke.
-            answers.lock().clear();
+            *answers.lock() = None;
         });
         Ok(Session { requests, waiting })
     }
@@ -104,7 +105,10 @@ impl Caller {
         };
         let id = self.inner.ids.fetch_add(1, Ordering::Relaxed);
         let (sender, answer) = oneshot::channel();
-        session.waiting.lock().insert(id, sender);
+        match &mut *session.waiting.lock() {
+            Some(waiting) => drop(waiting.insert(id, sender)),
+            None => drop(sender),
+        }
         let request = v1::KvRequest { id, header: Some(header), op: Some(encoded(op)) };
         let sent = session.requests.send(v1::KvRequests { requests: vec![request] }).await;
         let answer = match sent {
@@ -167,7 +171,11 @@ impl Caller {
                 | ErrorCode::Splitting => {}
                 _ => return Err(error),
             }
-            assert!(started.elapsed() < PATIENCE, "no answer to {op:?}; store {store} said {error:?}");
+            assert!(
+                started.elapsed() < PATIENCE,
+                "no answer to {op:?}; store {store} said {error:?}; the stores report {:?}",
+                self.inner.control.state.lock().heartbeats
+            );
             self.inner.control.next_heartbeat().await;
         }
     }
