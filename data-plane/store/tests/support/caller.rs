@@ -2,26 +2,23 @@
 
 use super::{FakeControl, PATIENCE};
 use bytes::Bytes;
-use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use undb_proto::v1;
 use undb_proto::v1::ErrorCode;
 use undb_proto::v1::kv_client::KvClient;
-use undb_runtime::rpc;
+use undb_runtime::{Waiters, rpc};
 use undb_types::{Partitioning, encode_key};
 use v1::kv_request::Op;
 use v1::kv_response::Result as Answer;
 
-/// It is `None` once the responses have ended. The session can accept requests for a moment longer, but answers none of them.
-type Waiting = Arc<Mutex<Option<HashMap<u64, oneshot::Sender<v1::KvResponse>>>>>;
-
 struct Session {
     requests: mpsc::Sender<v1::KvRequests>,
-    waiting: Waiting,
+    /// A caller receives `None` if the session breaks.
+    waiting: Arc<Waiters<Option<v1::KvResponse>>>,
 }
 
 #[derive(Clone)]
@@ -46,18 +43,15 @@ impl Session {
             .max_decoding_message_size(rpc::MESSAGE_BYTES_MAX);
         let answered = client.session(ReceiverStream::new(outbound)).await.map_err(|e| e.to_string())?;
         let mut inbound = answered.into_inner();
-        let waiting = Waiting::new(Mutex::new(Some(HashMap::new())));
+        let waiting = Arc::new(Waiters::default());
         let answers = waiting.clone();
         tokio::spawn(async move {
             while let Ok(Some(message)) = inbound.message().await {
                 for response in message.responses {
-                    if let Some(caller) = answers.lock().as_mut().and_then(|all| all.remove(&response.id)) {
-                        let _gone = caller.send(response);
-                    }
+                    answers.answer(response.id, Some(response));
                 }
             }
-            // Dropping the senders tells the callers that the session broke.
-            *answers.lock() = None;
+            answers.end(|| None);
         });
         Ok(Session { requests, waiting })
     }
@@ -104,16 +98,14 @@ impl Caller {
             }
         };
         let id = self.inner.ids.fetch_add(1, Ordering::Relaxed);
-        let (sender, answer) = oneshot::channel();
-        match &mut *session.waiting.lock() {
-            Some(waiting) => drop(waiting.insert(id, sender)),
-            None => drop(sender),
-        }
+        let answer = session.waiting.wait(id);
         let request = v1::KvRequest { id, header: Some(header), op: Some(encoded(op)) };
         let sent = session.requests.send(v1::KvRequests { requests: vec![request] }).await;
-        let answer = match sent {
-            Ok(()) => tokio::time::timeout(PATIENCE, answer).await.ok().and_then(|a| a.ok()),
-            Err(_) => None,
+        let answer = match (sent, answer) {
+            (Ok(()), Some(answer)) => {
+                tokio::time::timeout(PATIENCE, answer).await.ok().and_then(|a| a.ok()?)
+            }
+            _ => None,
         };
         if answer.is_none() {
             self.inner.sessions.lock().await.remove(&address);
