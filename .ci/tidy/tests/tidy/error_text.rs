@@ -3,8 +3,17 @@
 use super::{code, product_lines, product_sources};
 
 /// The functions that must read a text, each with the reason.
-const READERS: [(&str, &str); 12] = [
+const READERS: [(&str, &str); 18] = [
     ("base/runtime/src/config/mod.rs: is_unknown_field", "serde has no error kinds"),
+    ("base/spec/src/advice.rs: advised", "serde has no error kinds; it only selects a hint"),
+    ("base/spec/src/advice.rs: missing", "serde names a missing field only in its text"),
+    ("base/spec/src/parse.rs: problem", "serde has no error kinds; it only selects a hint"),
+    ("base/spec/src/wording.rs: rewritten", "it rewords serde's message"),
+    ("base/spec/src/wording.rs: yaml_cause", "it rewords serde's message"),
+    (
+        "control-plane/server/src/control/describe.rs: short_words",
+        "the first word of a condition is its code",
+    ),
     (
         "control-plane/server/src/meta/cold/postgres.rs: explain",
         "PgBouncer names the parameter only in its text",
@@ -29,7 +38,7 @@ const READERS: [(&str, &str); 12] = [
 
 /// Returns true if a line searches an error's text for a literal or a constant. It knows such a text only by its usual names.
 fn searches_error_text(line: &str) -> bool {
-    const TEXTS: [&str; 10] = [
+    const TEXTS: [&str; 12] = [
         "to_string()",
         "message()",
         "message",
@@ -40,6 +49,8 @@ fn searches_error_text(line: &str) -> bool {
         "cause",
         "said",
         "fault",
+        "words",
+        "condition",
     ];
     [".contains(", ".starts_with(", ".ends_with(", ".strip_prefix(", ".split_once("].iter().any(|search| {
         line.match_indices(search).any(|(at, _)| {
