@@ -110,14 +110,14 @@ fn a_bulk_import_beyond_the_quota_loads_nothing_and_one_with_another_ttl_is_not_
 
 #[test]
 fn loads_of_all_shards_at_once_keep_to_the_quota_of_a_table_that_is_new() {
-    let dir = tempfile::tempdir().expect("temp dir");
-    let dev = Dev::start(&dir.path().join("data"));
+    let dev = shared::dev();
     let spec = "{partitioning: {type: range, splitKeys: [b, c]}, quota: {bytes: 100k}}";
-    let table = format!("apiVersion: undb.io/v1alpha1\nkind: Table\nmetadata: {{name: t}}\nspec: {spec}\n");
+    let table =
+        format!("apiVersion: undb.io/v1alpha1\nkind: Table\nmetadata: {{name: loads}}\nspec: {spec}\n");
     assert_eq!(dev.run_fed(&["apply", "-f", "-"], table.as_bytes()).code, 0);
     let loading = async {
         let client = harness::connect(&dev.api).await;
-        let table = client.table("t").await.expect("there");
+        let table = client.table("loads").await.expect("there");
         // Each fits by itself, and no two do.
         let load = async |key: &str| {
             let key = Key::from(key).encode(table.partitioning())?;
@@ -139,27 +139,28 @@ fn loads_of_all_shards_at_once_keep_to_the_quota_of_a_table_that_is_new() {
 #[test]
 fn a_bulk_import_goes_on_in_a_shard_that_was_merged_of_a_loaded_and_an_empty_one() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let dev = Dev::start(&dir.path().join("data"));
+    let dev = shared::dev();
     let spec = "{partitioning: {type: range, splitKeys: [b, c]}}";
-    let table = format!("apiVersion: undb.io/v1alpha1\nkind: Table\nmetadata: {{name: t}}\nspec: {spec}\n");
+    let table =
+        format!("apiVersion: undb.io/v1alpha1\nkind: Table\nmetadata: {{name: rejoined}}\nspec: {spec}\n");
     assert_eq!(dev.run_fed(&["apply", "-f", "-"], table.as_bytes()).code, 0);
     let import = |shards: &str| {
         let rows = shards.chars().flat_map(|c| (0..ROWS).map(move |n| format!("{{\"id\":\"{c}{n}\"}}\n")));
         let file = dir.path().join("rows.jsonl").display().to_string();
         std::fs::write(&file, rows.collect::<String>()).expect("written");
-        dev.run(&["import", "--bulk", "--ttl", "1h", "--table", "t", "--key", "id", &file])
+        dev.run(&["import", "--bulk", "--ttl", "1h", "--table", "rejoined", "--key", "id", &file])
     };
     // As a run leaves it that is interrupted behind its first shard.
     assert_eq!(import("a").code, 0);
-    let shards = dev.good(&["get", "shards", "--table", "t"]);
+    let shards = dev.good(&["get", "shards", "--table", "rejoined"]);
     let second = shards.lines().nth(2).and_then(|line| line.split_whitespace().next()).expect("three shards");
     dev.good(&["merge", "shard", second]);
     let rest = import("abc");
     assert!(rest.code == 0 && rest.stderr.contains("1200 more written"), "{}", rest.stderr);
-    assert_eq!(dev.good(&["kv", "scan", "--count", "--table", "t"]).trim(), (3 * ROWS).to_string());
+    assert_eq!(dev.good(&["kv", "scan", "--count", "--table", "rejoined"]).trim(), (3 * ROWS).to_string());
     assert_eq!(import("abc").stderr.matches("is already loaded").count(), 2);
     // A record behind its last row is somebody else's.
-    dev.good(&["kv", "put", "cz", "theirs", "--table", "t"]);
+    dev.good(&["kv", "put", "cz", "theirs", "--table", "rejoined"]);
     assert_eq!(import("abcd").code, 6);
 }
 
