@@ -8,7 +8,7 @@ import sys
 import tarfile
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from http.cookiejar import CookieJar
 from pathlib import Path
 from urllib.error import HTTPError
@@ -21,9 +21,14 @@ PLUGIN = [sys.executable, str(HERE.parent / "kubectl-undb")]
 TOKENS = {"token": "CANARY-client-token", "admin-token": "CANARY-admin-token"}
 
 
-def free_address() -> str:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return f"127.0.0.1:{server.getsockname()[1]}"
+def await_addresses(output: Iterable[bytes]) -> dict[str, str]:
+    """Reads the output of `undb dev` until it is ready, and returns the addresses that it printed."""
+    addresses: dict[str, str] = {}
+    for line in output:
+        addresses.update(re.findall(r"(api|redis|console):? (?:http://)?(127\.0\.0\.1:\d+)", line.decode()))
+        if line.startswith(b"ready"):
+            return addresses
+    pytest.fail("undb dev ended before it was ready")
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -33,12 +38,11 @@ def database(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
         (directory / name).write_text(token)
     (directory / "kubectl").write_text(f'#!/bin/sh\nexec "{sys.executable}" -S "{HERE}/fake_kubectl.py" "$@"\n')
     (directory / "kubectl").chmod(0o755)
-    addresses = {name: free_address() for name in ("api", "resp", "http", "console")}
-    flags = [f"--{name}={address}" for name, address in addresses.items()]
+    flags = [f"--{name}=127.0.0.1:0" for name in ("api", "resp", "http", "console")]
     command = [os.environ["UNDB_BIN"], "dev", *flags, "--token-file=token", "--admin-token-file=admin-token"]
     with subprocess.Popen(command, cwd=directory, stdout=subprocess.PIPE) as dev, pytest.MonkeyPatch.context() as patch:
         try:
-            assert any(line.startswith(b"ready") for line in dev.stdout or ())
+            addresses = await_addresses(dev.stdout or ())
             patch.setenv("PATH", str(directory), prepend=os.pathsep)
             patch.setenv("FAKE_DIRECTORY", str(directory))
             for name, address in addresses.items():
@@ -129,7 +133,7 @@ def test_a_bundle_has_no_hot_key_and_no_shard_bound(tmp_path: Path) -> None:
     spec = "{partitioning: {type: range, splitKeys: [CANARY-split]}}"
     table = f"{{apiVersion: undb.io/v1alpha1, kind: Table, metadata: {{name: ranges}}, spec: {spec}}}"
     assert plugin("apply", "-f", "-", stdin=table.encode()).returncode == 0
-    host, _, port = os.environ["FAKE_RESP"].partition(":")
+    host, _, port = os.environ["FAKE_REDIS"].partition(":")
     done = threading.Event()
 
     def read_one_key() -> None:
