@@ -2,6 +2,7 @@
 
 use crate::harness;
 use crate::harness::{Dev, command, shared};
+use serde_json::json;
 use std::io::{Read, Write};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -108,42 +109,32 @@ fn a_bulk_import_beyond_the_quota_loads_nothing_and_one_with_another_ttl_is_not_
     }
 }
 
-#[test]
-fn loads_of_all_shards_at_once_keep_to_the_quota_of_a_table_that_is_new() {
-    let dev = shared::dev();
-    let spec = "{partitioning: {type: range, splitKeys: [b, c]}, quota: {bytes: 100k}}";
-    let table =
-        format!("apiVersion: undb.io/v1alpha1\nkind: Table\nmetadata: {{name: loads}}\nspec: {spec}\n");
-    assert_eq!(dev.run_fed(&["apply", "-f", "-"], table.as_bytes()).code, 0);
-    let loading = async {
-        let client = harness::connect(&dev.api).await;
-        let table = client.table("loads").await.expect("there");
-        // Each fits by itself, and no two do.
-        let load = async |key: &str| {
-            let key = Key::from(key).encode(table.partitioning())?;
-            let mut loader = table.loader(&key).await?;
-            loader.add(BulkRecord { key, value: vec![0; 70_000].into(), ..Default::default() }).await?;
-            loader.commit(None).await
-        };
-        let at_once = futures::future::join_all(["a", "b", "c"].map(load)).await;
-        // They may have been in each other's way.
-        let mut loaded = at_once.iter().flatten().count();
-        for key in ["a", "b", "c"] {
-            loaded += usize::from(load(key).await.is_ok());
-        }
-        loaded
+#[tokio::test]
+async fn loads_of_all_shards_at_once_keep_to_the_quota_of_a_table_that_is_new() {
+    let spec =
+        json!({"partitioning": {"type": "range", "splitKeys": ["b", "c"]}, "quota": {"bytes": "100k"}});
+    let table = shared::table_with("loads", spec).await;
+    // Each fits by itself, and no two do.
+    let load = async |key: &str| {
+        let key = Key::from(key).encode(table.partitioning())?;
+        let mut loader = table.loader(&key).await?;
+        loader.add(BulkRecord { key, value: vec![0; 70_000].into(), ..Default::default() }).await?;
+        loader.commit(None).await
     };
-    assert_eq!(tokio::runtime::Runtime::new().expect("a runtime").block_on(loading), 1);
+    let at_once = futures::future::join_all(["a", "b", "c"].map(load)).await;
+    // They may have been in each other's way.
+    let mut loaded = at_once.iter().flatten().count();
+    for key in ["a", "b", "c"] {
+        loaded += usize::from(load(key).await.is_ok());
+    }
+    assert_eq!(loaded, 1);
 }
 
-#[test]
-fn a_bulk_import_goes_on_in_a_shard_that_was_merged_of_a_loaded_and_an_empty_one() {
+#[tokio::test]
+async fn a_bulk_import_goes_on_in_a_shard_that_was_merged_of_a_loaded_and_an_empty_one() {
     let dir = tempfile::tempdir().expect("temp dir");
     let dev = shared::dev();
-    let spec = "{partitioning: {type: range, splitKeys: [b, c]}}";
-    let table =
-        format!("apiVersion: undb.io/v1alpha1\nkind: Table\nmetadata: {{name: rejoined}}\nspec: {spec}\n");
-    assert_eq!(dev.run_fed(&["apply", "-f", "-"], table.as_bytes()).code, 0);
+    shared::table_with("rejoined", json!({"partitioning": {"type": "range", "splitKeys": ["b", "c"]}})).await;
     let import = |shards: &str| {
         let rows = shards.chars().flat_map(|c| (0..ROWS).map(move |n| format!("{{\"id\":\"{c}{n}\"}}\n")));
         let file = dir.path().join("rows.jsonl").display().to_string();
