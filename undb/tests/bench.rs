@@ -1,11 +1,12 @@
 //! `undb bench` against a cluster.
 
-use crate::harness::{Dev, shared, until};
+use crate::harness::{Dev, until};
 use serde_json::Value;
 
 #[test]
 fn a_load_on_a_table_of_so_many_shards_ends_by_its_duration() {
-    let dev = shared::dev();
+    let dir = tempfile::tempdir().expect("temp dir");
+    let dev = Dev::start(&dir.path().join("data"));
     let load = "bench kv --workload load --keys 1000000000 --value-size 10 --duration 1 --shards 3 --json";
     // The second time the table is there.
     for _ in 0..2 {
@@ -16,6 +17,7 @@ fn a_load_on_a_table_of_so_many_shards_ends_by_its_duration() {
     }
     let shards = dev.good(&["get", "shards", "--table", "bench-3"]);
     assert_eq!(shards.lines().filter(|line| line.contains("bench-3")).count(), 3, "{shards}");
+    dev.stop();
 }
 
 /// The generator's two ways in, and the two ways of asking, share no code that decides an answer.
