@@ -1,11 +1,14 @@
 //! Programs written for a release keep working, and its data opens (compat/README.md).
 
+mod level_4;
 #[path = "../../compat/tests/lists.rs"]
 mod lists;
 #[path = "../../compat/4008654c/sdk.rs"]
 mod sdk_4008654c;
 #[path = "../../compat/45de420/sdk.rs"]
 mod sdk_45de420;
+#[path = "../../compat/868feb2e/sdk.rs"]
+mod sdk_868feb2e;
 #[path = "../../compat/b40cdce1/sdk.rs"]
 mod sdk_b40cdce1;
 
@@ -46,7 +49,11 @@ async fn the_program_for_each_released_sdk_runs() {
     tokio::spawn(sdk_45de420::run(dev.api.clone())).await.expect("no panic").expect("45de420");
     tokio::spawn(sdk_4008654c::run(dev.api.clone())).await.expect("no panic").expect("4008654c");
     create_tracked_table(&dev);
-    tokio::spawn(sdk_b40cdce1::run(dev.api.clone(), gateway)).await.expect("no panic").expect("b40cdce1");
+    tokio::spawn(sdk_b40cdce1::run(dev.api.clone(), gateway.clone()))
+        .await
+        .expect("no panic")
+        .expect("b40cdce1");
+    tokio::spawn(sdk_868feb2e::run(dev.api.clone(), gateway)).await.expect("no panic").expect("868feb2e");
 }
 
 #[test]
@@ -176,6 +183,7 @@ fn the_data_directory_of_each_release_opens_with_every_record() {
         let dev = Dev::start(&data);
         until("a healthy cluster", || dev.run(&["status"]).code == 0);
         assert_same_records(&dev, &release, fixture.path(), None);
+        level_4::assert_keys_and_locks(&dev, &release, fixture.path());
         for table in ["default", "ranged", "hashed", "sled"] {
             assert_eq!(dev.good(&["kv", "incr", "counter", "--table", table]).trim(), "3", "{release}");
         }
@@ -196,6 +204,7 @@ fn the_backup_of_each_release_restores_every_record() {
         dev.good(&["restore", &fixture.path().join("backup").to_string_lossy(), "latest"]);
         // Restored records get new versions.
         assert_same_records(&dev, &release, fixture.path(), Some("version"));
+        level_4::assert_keys_and_locks(&dev, &release, fixture.path());
         if has_level_3(&release) {
             let followed = fixture.path().join("followed");
             let read = |name| std::fs::read_to_string(followed.join(name)).expect("text");
