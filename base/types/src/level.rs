@@ -6,7 +6,7 @@
 
 /// Of this build. Whoever adds a log command, a record of metadata or a format on a disk after a release raises it by
 /// one, and adds a [`Feature`].
-pub const LEVEL: u32 = 4;
+pub const LEVEL: u32 = 5;
 
 /// Something that older builds cannot read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +63,8 @@ pub enum Feature {
     Transactions,
     /// New tables without hash tags. An older control process would create them with hash tags.
     LiteralKeys,
+    /// Metadata records how far the log of each store has been written.
+    LogMarks,
 }
 
 impl Feature {
@@ -95,6 +97,7 @@ impl Feature {
             Self::PagedStrings => 4,
             Self::Transactions => 4,
             Self::LiteralKeys => 4,
+            Self::LogMarks => 5,
         }
     }
 
