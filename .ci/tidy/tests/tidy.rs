@@ -303,7 +303,7 @@ fn every_function_that_the_map_names_is_there() {
 
 #[test]
 fn every_test_that_a_scenario_names_is_there() {
-    assert_functions_are_there("docs/internals/testing.md");
+    assert_functions_are_there("test-support/scenarios.md");
 }
 
 #[test]
