@@ -2,7 +2,7 @@
 
 use super::process::{Env, Process};
 use super::roles::{self, Addresses, Port, Role, Tokens};
-use super::{Certificates, HarnessError, Result, binary, temp_dir};
+use super::{Certificates, Clocks, DiskCopy, HarnessError, Result, binary, temp_dir};
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
@@ -26,12 +26,16 @@ pub struct Setup<'a> {
     pub tls: Option<&'a Certificates>,
     /// StoreClusters that are applied before the stores start.
     pub store_clusters: &'a [String],
+    /// The token and the TLS settings with which the StoreClusters are applied. Their endpoints are ignored.
+    pub credentials: Option<&'a undb_sdk::Options>,
     /// The `undb` to run instead of [`binary`].
     pub program: Option<&'a Path>,
     /// The directory in which the cluster's own directory is created.
     pub parent_dir: Option<&'a Path>,
     /// Leaves out the Redis and HTTP proxy.
     pub without_proxy: bool,
+    /// Gives every process a clock of its own under its name, including the processes that are added later.
+    pub clocks: Option<&'a Clocks>,
 }
 
 /// Where a graph proxy serves.
@@ -49,6 +53,7 @@ pub struct Cluster {
     ports: Vec<Port>,
     tokens: Option<Tokens>,
     program: PathBuf,
+    clocks: Option<Clocks>,
     dir: TempDir,
 }
 
@@ -123,7 +128,7 @@ impl Cluster {
         setup: Setup<'_>,
         prepare: impl Fn(&mut Role) -> Result<Env>,
     ) -> Result<Cluster> {
-        let Setup { tls, store_clusters, program, parent_dir, without_proxy } = setup;
+        let Setup { tls, store_clusters, credentials, program, parent_dir, without_proxy, clocks } = setup;
         let program = program.map_or_else(binary, |program| Ok(program.into()))?;
         let dir = temp_dir(parent_dir)?;
         let to = Addresses::pick(shape.members)?;
@@ -150,17 +155,20 @@ impl Cluster {
         let prepared = |role: &mut Role| {
             role.limits.extend(shape.descriptors.map(|descriptors| format!("ulimit -n {descriptors}")));
             let env = prepare(role)?;
-            Ok(role.process(&program, dir.path())?.env(env))
+            Ok(role.process(&program, dir.path())?.env(env).env(clock_env(clocks, &role.name)?))
         };
         let processes = all.iter_mut().map(prepared).collect::<Result<Vec<_>>>()?;
         let ports = all.iter().flat_map(Role::ports).collect();
-        let mut cluster = Cluster { processes, addresses: to, ports, tokens: shape.tokens, program, dir };
+        let (tokens, clocks) = (shape.tokens, clocks.cloned());
+        let mut cluster = Cluster { processes, addresses: to, ports, tokens, program, clocks, dir };
         let waits = |process: &Process| !store_clusters.is_empty() && process.name.starts_with("store");
         for process in cluster.processes.iter_mut().filter(|process| !waits(process)) {
             process.start()?;
         }
+        let mut options = credentials.cloned().unwrap_or_else(|| undb_sdk::Options::new([""]));
+        options.endpoints = vec![cluster.endpoint().into()];
         for object in store_clusters {
-            super::apply(&undb_sdk::Options::new([cluster.endpoint()]), object).await?;
+            super::apply(&options, object).await?;
         }
         cluster.wait_ready().await?;
         Ok(cluster)
@@ -180,12 +188,41 @@ impl Cluster {
 
     /// Starts another process, and waits until it is ready.
     pub async fn add(&mut self, role: &Role) -> Result<()> {
-        let mut started = role.process(&self.program, self.dir.path())?;
+        let env = clock_env(self.clocks.as_ref(), &role.name)?;
+        let mut started = role.process(&self.program, self.dir.path())?.env(env);
         started.start()?;
         started.wait_ready().await?;
         self.ports.extend(role.ports());
         self.processes.push(started);
         Ok(())
+    }
+
+    /// Copies the directory of a store or a metadata member. A running process is frozen meanwhile.
+    pub async fn copy_disk(&mut self, name: &str) -> Result<DiskCopy> {
+        let dir = self.dir.path().join(name);
+        let process = self.process(name)?;
+        if !process.is_running() {
+            return DiskCopy::take(dir);
+        }
+        process.freeze().await?;
+        let copy = DiskCopy::take(dir);
+        process.thaw()?;
+        copy
+    }
+
+    /// Returns the process `clone`, which has the settings of `store`, its own address, and `disk` as its directory. It has not
+    /// started yet, and the cluster does not own it.
+    pub fn clone_store(&self, store: &str, disk: &DiskCopy, clone: &str) -> Result<Process> {
+        let dir = self.dir.path();
+        let config = std::fs::read_to_string(dir.join(format!("{store}.toml")));
+        let config = config.map_err(HarnessError::io("reading a configuration"))?;
+        let is_own = |line: &&str| ["dir =", "listen =", "advertise ="].iter().any(|it| line.starts_with(it));
+        let shared: Vec<&str> = config.lines().filter(|line| !is_own(line)).collect();
+        let mut role = Role { name: clone.into(), ..roles::store(&self.addresses, dir, 0)? };
+        role.config =
+            format!("dir = {:?}\nlisten = {:?}\n{}\n", dir.join(clone), role.listen, shared.join("\n"));
+        disk.write_to(&dir.join(clone))?;
+        role.process(&self.program, dir)
     }
 
     /// Starts another proxy, in a cluster without tokens and TLS, and returns its Redis address.
@@ -315,4 +352,8 @@ impl Cluster {
         }
         found
     }
+}
+
+fn clock_env(clocks: Option<&Clocks>, name: &str) -> Result<Env> {
+    clocks.map_or(Ok(Env::new()), |clocks| clocks.env(name))
 }

@@ -1,10 +1,10 @@
-//! A small file system that a test can fill. It needs root, mkfs.ext4 and loop devices.
+//! Faults of disks: a small file system that a test can fill, and older copies of a directory.
 
-use crate::{HarnessError, Ran, Result};
+use crate::{HarnessError, Ran, Result, temp_dir};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A mounted file system, which is unmounted when it is dropped.
+/// A mounted file system, which is unmounted when it is dropped. It needs root, mkfs.ext4 and loop devices.
 pub struct SmallDisk {
     /// The mount point.
     pub at: PathBuf,
@@ -24,7 +24,9 @@ impl SmallDisk {
 
     /// Allocates a file that leaves only `free_bytes` available.
     pub fn fill(&self, free_bytes: u64) -> Result<()> {
-        let script = r#"fallocate --length $(($(stat --file-system --format '%a * %S' .) - $0)) filler"#;
+        // An allocation of the very last block fails, but keeps what it has allocated.
+        let script = r#"available() { echo $(($(stat --file-system --format '%a * %S' .))); }
+            fallocate --length $(($(available) - $0)) filler || [ "$(available)" -le "$0" ]"#;
         run(Command::new("sh").args(["-c", script, &free_bytes.to_string()]).current_dir(&self.at))
     }
 
@@ -39,6 +41,38 @@ impl Drop for SmallDisk {
         // The unmount is lazy, so that a process that a failed test left behind cannot block it.
         let _reported_by_the_next_mount = run(Command::new("umount").arg("-l").arg(&self.at));
     }
+}
+
+/// A copy of a process's directory, like a snapshot of its volume. It is deleted when it is dropped.
+pub struct DiskCopy {
+    original: PathBuf,
+    copy: tempfile::TempDir,
+}
+
+impl DiskCopy {
+    /// Copies a directory. Its process must be stopped or frozen, so that the copy is from one moment.
+    pub fn take(dir: impl Into<PathBuf>) -> Result<Self> {
+        let (original, copy) = (dir.into(), temp_dir(None)?);
+        copy_contents(&original, copy.path())?;
+        Ok(Self { original, copy })
+    }
+
+    /// Replaces the contents of the original directory with the copy. Its process must be stopped.
+    pub fn put_back(&self) -> Result<()> {
+        self.write_to(&self.original)
+    }
+
+    /// Replaces the contents of any directory with the copy, and creates the directory if it is missing.
+    pub fn write_to(&self, dir: &Path) -> Result<()> {
+        std::fs::create_dir_all(dir).map_err(HarnessError::io("creating a directory"))?;
+        // The directory itself stays, because it may be a mount point.
+        run(Command::new("find").arg(dir.join(".")).args(["-mindepth", "1", "-delete"]))?;
+        copy_contents(self.copy.path(), dir)
+    }
+}
+
+fn copy_contents(from: &Path, to: &Path) -> Result<()> {
+    run(Command::new("cp").arg("-a").arg(from.join(".")).arg(to))
 }
 
 fn run(command: &mut Command) -> Result<()> {

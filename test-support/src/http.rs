@@ -29,7 +29,7 @@ impl HttpResponse {
 
 /// Sends a request such as `GET /readyz` with an optional JSON body. Returns the response's body if its status is 2xx.
 pub async fn http(address: &str, request: &str, json: &str) -> Result<String> {
-    match http_response(address, request, json).await? {
+    match http_response(address, request, json, None).await? {
         HttpResponse { status: 200..300, body, .. } => Ok(body),
         HttpResponse { head, body, .. } => {
             Err(HarnessError::Other(format!("{request} at {address}: {head}\n\n{body}")))
@@ -37,12 +37,18 @@ pub async fn http(address: &str, request: &str, json: &str) -> Result<String> {
     }
 }
 
-/// Like [`http`], but returns a response with any status.
-pub async fn http_response(address: &str, request: &str, json: &str) -> Result<HttpResponse> {
+/// Like [`http`], but sends a token if there is one, and returns a response with any status.
+pub async fn http_response(
+    address: &str,
+    request: &str,
+    json: &str,
+    token: Option<&str>,
+) -> Result<HttpResponse> {
     let exchange = async {
         let mut stream = TcpStream::connect(address).await?;
         // With HTTP/1.0, the response is not chunked, and ends with the connection.
-        let head = format!("{request} HTTP/1.0\r\nHost: {address}\r\nContent-Type: application/json");
+        let mut head = format!("{request} HTTP/1.0\r\nHost: {address}\r\nContent-Type: application/json");
+        head.extend(token.map(|token| format!("\r\nAuthorization: Bearer {token}")));
         stream
             .write_all(format!("{head}\r\nContent-Length: {}\r\n\r\n{json}", json.len()).as_bytes())
             .await?;

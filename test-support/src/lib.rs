@@ -9,11 +9,14 @@
 //! | Wait for a condition | [`Poll`], or [`until`] and [`eventually`], which panic |
 //! | Operate a link, and compare Redis values | [`Site`], [`RedisClient`] |
 //! | Partition the network, or fill a disk | [`Network`], [`SmallDisk`] |
+//! | Give a process a wrong clock | [`Clocks`], with [`Setup::clocks`] or [`Roles::with_clocks`] |
+//! | Put an older copy of a disk back, or clone a store | [`DiskCopy`], [`Cluster::clone_store`] |
 //!
 //! A process is killed when its owner is dropped. This crate knows only the binary, its configuration and the SDK.
 
 mod certificates;
 mod cli;
+mod clocks;
 mod cluster;
 mod custom_roles;
 mod dev;
@@ -31,10 +34,11 @@ mod table;
 
 pub use certificates::Certificates;
 pub use cli::{Ran, binary, command, command_for, undb, undb_fed};
+pub use clocks::Clocks;
 pub use cluster::{Cluster, GraphProxy, Setup, Shape};
 pub use custom_roles::Roles;
 pub use dev::{Dev, TempDev};
-pub use disk::SmallDisk;
+pub use disk::{DiskCopy, SmallDisk};
 pub use http::{HttpResponse, http, http_response};
 pub use locks::LockLifetime;
 pub use network::Network;

@@ -116,6 +116,14 @@ impl Process {
         self.ended().map_or(Ok(()), |status| Err(self.failed(&format!("ended with {status}"))))
     }
 
+    /// Blocks until the process has exited, and returns its exit status.
+    pub fn wait_for_exit(&mut self) -> Result<ExitStatus> {
+        let exited = || self.exit_status().ok_or_else(|| self.failed("does not end"));
+        let status = Poll::new("a process to exit").run_blocking(exited)?;
+        self.child = None;
+        Ok(status)
+    }
+
     /// Returns everything that the process has printed, including its earlier runs.
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
@@ -163,7 +171,8 @@ impl Process {
         self.exit_status().map(|status| status.to_string())
     }
 
-    fn exit_status(&mut self) -> Option<ExitStatus> {
+    /// Returns the exit status of a process that has exited without being killed or stopped.
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.as_mut()?.try_wait().ok()?
     }
 
@@ -190,10 +199,7 @@ impl Process {
     /// Like `stop`, but blocks the thread, and returns the exit status.
     pub fn stop_blocking(&mut self) -> Result<ExitStatus> {
         self.signal("TERM")?;
-        let exited = || self.exit_status().ok_or_else(|| self.failed("does not end"));
-        let status = Poll::new("a graceful shutdown").run_blocking(exited)?;
-        self.child = None;
-        Ok(status)
+        self.wait_for_exit()
     }
 
     /// SIGSTOP, and waits until it stands. Its clocks go on, and the kernel takes what is sent to it.

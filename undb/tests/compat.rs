@@ -278,7 +278,7 @@ fn the_links_and_cursors_of_each_release_resume() {
 fn clock_of(sites: &Path) -> [(&'static str, PathBuf); 2] {
     let (library, offset) = (sites.join("clock.so"), sites.join("clock-offset"));
     if cfg!(target_os = "linux") {
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/../e2e/src/case/clocks/clock.c");
+        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/../test-support/src/clock.c");
         let built =
             Command::new("cc").args(["-shared", "-fPIC", source, "-ldl", "-o"]).arg(&library).status();
         assert!(built.expect("the C compiler runs").success());

@@ -1,9 +1,8 @@
 //! Change streams under two conditions that have broken other systems: leaders whose clocks differ, and a reader that is
 //! interrupted again and again while it catches up.
 
-use super::clocks::wrong::Clocks;
 use super::{Failure, Run, ask_until, say};
-use crate::harness::{Cluster, HarnessError, Shape, apply, hash_table};
+use crate::harness::{Clocks, Cluster, HarnessError, Shape, apply, hash_table};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -5,16 +5,13 @@
 //! record and no table may go early, and in the end what has a short life is over in time: time goes on.
 //! A metadata member is also started anew while its clock is wrong, for another one to lead.
 
-pub(super) mod wrong;
-
 use super::{Failure, Run, say};
-use crate::harness::{Cluster, HarnessError, Shape, apply, wait_for_table};
+use crate::harness::{Clocks, Cluster, HarnessError, Shape, apply, wait_for_table};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use undb_sdk::{Client, Options, PutOptions, Table};
-use wrong::Clocks;
 
 const CASE: &str = "clocks";
 const SHAPE: Shape = Shape { members: 3, stores: 3, tokens: None, descriptors: None };

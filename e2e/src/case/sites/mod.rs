@@ -11,9 +11,10 @@ mod failover;
 mod switchover;
 mod wan;
 
-use super::clocks::wrong::Clocks;
 use super::{Failure, Run, ask_until, say};
-use crate::harness::{Certificates, Cluster, HarnessError, Shape, Tokens, apply, binary, wait_for_table};
+use crate::harness::{
+    Certificates, Clocks, Cluster, HarnessError, Shape, Tokens, apply, binary, wait_for_table,
+};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
