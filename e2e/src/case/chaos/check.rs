@@ -16,6 +16,8 @@ use undb_sdk::{Key, Record, ScanOptions};
 const SHOWN_MAX: usize = 5;
 /// Sites expire a record independently, so a record is not compared this close to its expiry.
 const EXPIRY_MARGIN_MS: u64 = 5000;
+/// The product's time may be this far ahead of the test's.
+const AHEAD_MS_MAX: u64 = 5000;
 
 pub type Records = BTreeMap<Key, Record>;
 
@@ -24,7 +26,8 @@ pub async fn everything(world: &World) -> Result {
     try_join_all(world.sites.iter().map(Site::await_health)).await?;
     let _paused = world.load.pause(|_| true).await;
     let paused_ms = now_ms();
-    try_join_all(world.tables.iter().map(|table| copies(world, table))).await?;
+    let copied = try_join_all(world.tables.iter().map(|table| copies(world, table)));
+    tokio::try_join!(copied, try_join_all(world.sites.iter().map(replicas_catch_up)))?;
     let values = world.load.subjects.iter().map(|subject| value(world, subject));
     tokio::try_join!(try_join_all(values), world.mirror.check(world), world.watchers.check(world))?;
     world.is_forced.set(false);
@@ -33,6 +36,46 @@ pub async fn everything(world: &World) -> Result {
         try_join_all(world.sites.iter().map(no_locks)).await?;
     }
     world.sites.iter().try_for_each(no_panics)
+}
+
+/// A site that reports health must have no replica or metadata member that stays behind its leader.
+async fn replicas_catch_up(site: &Site) -> Result {
+    // Background work keeps writing, so they need not all be current at the same moment.
+    let mut current = BTreeSet::new();
+    eventually(
+        &format!("every replica to catch up after site {} has reported health", site.name),
+        async || {
+            let mut behind = Vec::new();
+            let mut note = |name: String, is_current: bool, state: String| match is_current {
+                true => drop(current.insert(name)),
+                false if current.contains(&name) => {}
+                false => behind.push(format!("{name}: {state}")),
+            };
+            for shard in site.objects("shards", "", "").await? {
+                for replica in shard["status"]["replicas"].as_array().into_iter().flatten() {
+                    let is_current =
+                        replica["lagEntries"] == 0 && replica["answers"] == true && replica["fault"] == "";
+                    let name = format!("replica {} of table {}", replica["replica"], shard["spec"]["table"]);
+                    note(name, is_current, replica.to_string());
+                }
+            }
+            for member in site.admin.meta_members().await.map_err(|error| error.to_string())?.members {
+                note(
+                    format!("metadata member {}", member.member_id),
+                    member.behind_entries == 0,
+                    format!("{member:?}"),
+                );
+            }
+            if behind.is_empty() { Ok(()) } else { Err(behind.join("; ")) }
+        },
+    )
+    .await
+}
+
+/// The product must not vouch for a time that has not come yet.
+pub fn not_in_future(what: &str, time_ms: u64) -> Result {
+    let ahead_ms = time_ms.saturating_sub(now_ms());
+    ensure(ahead_ms <= AHEAD_MS_MAX, || format!("{what} is {} s in the future", ahead_ms / 1000))
 }
 
 /// Checks a subject whose clients are paused, and lets its model continue from its state.
@@ -69,11 +112,12 @@ async fn copies(world: &World, table: &'static str) -> Result {
     let primary = world.primary.get();
     let (before, time_ms) = (scan(world, primary, table).await?, now_ms());
     for site in &world.sites {
-        eventually(&format!("link {table} at site {} to catch up", site.name), async || {
+        let link = eventually(&format!("link {table} at site {} to catch up", site.name), async || {
             let link = site.link(table).await?;
-            if is_current(world, &link, time_ms) { Ok(()) } else { Err(link.to_string()) }
+            if is_current(world, &link, time_ms) { Ok(link) } else { Err(link.to_string()) }
         })
         .await?;
+        not_in_future(&format!("the watermark of link {table} at site {}", site.name), watermark_ms(&link))?;
     }
     for site in world.others(primary) {
         let claim = format!(

@@ -1,9 +1,9 @@
 //! What goes wrong during an operation. No fault alone may lose an acknowledged write.
 
-use super::plan::{Fault, FaultKind, name};
+use super::plan::{Fault, FaultKind, name, rng_for};
 use super::wan::Condition;
 use super::world::{DATA, World};
-use super::{PATIENCE, Result, eventually};
+use super::{PATIENCE, Result, disaster, eventually};
 use crate::case::kill9::value::encode;
 use futures::future::join_all;
 use std::time::Duration;
@@ -79,6 +79,15 @@ pub async fn inject(world: &World, fault: &Fault, has_begun: &Notify) -> Result 
             }
             endure(process_id.is_some()).await;
             site.network.heal();
+        }
+        FaultKind::OldDisk
+        | FaultKind::OldMetaDisk
+        | FaultKind::ClonedStore
+        | FaultKind::ClockJump
+        | FaultKind::SiteClockJump
+        | FaultKind::FullDisks => {
+            let rng = &mut rng_for(world.plan.seed, &format!("{fault:?}"));
+            disaster::inject(world, fault, rng, endure(true)).await?;
         }
         FaultKind::WanCut => {
             let _cut = world.wan.impair(Condition::Cut(fault.site));

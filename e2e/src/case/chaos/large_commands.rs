@@ -17,7 +17,7 @@ use std::cell::Cell;
 use std::ops::Range;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
-use undb_sdk::{Options, Span, Table};
+use undb_sdk::{Span, Table};
 
 /// The name of this step for `--without`, and of its table.
 pub const NAME: &str = "large-commands";
@@ -180,7 +180,7 @@ impl Trial {
         let prefix = if is_tagged { format!("{{{name}}}") } else { name.clone() };
         let [rehearsed, keys] = ["rehearsed", "killed"]
             .map(|run| ["source", "target"].map(|role| format!("{prefix}:{run}:{role}")));
-        let client = RedisClient::connect(&site.addresses["proxy"], NAME).await?;
+        let client = RedisClient::connect(&site.redis_address(), NAME).await?;
         script.prepare(&client, &rehearsed).await?;
         script.prepare(&client, &keys).await?;
         let (before, lines) = (read(&client, &keys).await?, script.lines(&rehearsed));
@@ -202,7 +202,7 @@ impl Trial {
 
     async fn check(&self, site: &Site, is_acknowledged: bool) -> Result {
         let Self { name, keys, before, after, .. } = self;
-        let client = RedisClient::connect(&site.addresses["proxy"], NAME).await?;
+        let client = RedisClient::connect(&site.redis_address(), NAME).await?;
         let outcome = if is_acknowledged { "acknowledged" } else { "interrupted" };
         let found = read(&client, keys).await;
         let found = found.map_err(|error| Failure::Found(format!("after {name} was {outcome}: {error}")))?;
@@ -262,7 +262,7 @@ pub async fn run(world: &World, is_full: bool) -> Result {
     });
     let object = manifest("Table", NAME, spec);
     eventually("a new table", async || site.admin.apply(&object, false).await).await?;
-    let table = wait_for_table(&Options::new([site.endpoint()]), NAME).await?;
+    let table = wait_for_table(&site.options, NAME).await?;
     let (mut rng, mut interrupted) = (rng_for(world.plan.seed, NAME), 0);
     for command in COMMANDS {
         let count = kill_during(site, &table, command, if is_full { FULL } else { SHORT }, &mut rng).await?;
@@ -274,7 +274,7 @@ pub async fn run(world: &World, is_full: bool) -> Result {
     ensure(parts > 0, || "the large values have no fields or pages".into())?;
 
     // Once their values are deleted, all remaining parts must be known to the collector.
-    let client = RedisClient::connect(&site.addresses["proxy"], NAME).await?;
+    let client = RedisClient::connect(&site.redis_address(), NAME).await?;
     for key in client.query::<Vec<String>>("KEYS *").await? {
         client.run(&format!("DEL {key}")).await?;
     }

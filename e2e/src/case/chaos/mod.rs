@@ -4,11 +4,13 @@
 //! plan.rs            what a seed chooses; no I/O
 //! site.rs            the processes and the command line of one site
 //! wan.rs             the network between the sites
+//! tls.rs             the certificates and tokens of a run with TLS
 //! world.rs           all sites, their tables and links
 //! workload/          the clients, and the model of what each value held at which time
 //! mirror.rs          a copy of the table that a change stream maintains
 //! operation/         what an administrator does, and what each operation promises
 //! fault.rs           what goes wrong meanwhile
+//! disaster.rs        the faults of disks and clocks
 //! large_commands.rs  the last step, which kills a proxy during large Redis commands
 //! check.rs           the comparisons of the product with the model
 //! transactions.rs    the case `transactions`, which runs one workload with a fixed schedule
@@ -20,6 +22,7 @@
 //! Everything runs in one task, so shared state needs no locks.
 
 mod check;
+mod disaster;
 mod fault;
 mod journal;
 mod large_commands;
@@ -27,6 +30,7 @@ mod mirror;
 mod operation;
 mod plan;
 mod site;
+mod tls;
 pub mod transactions;
 mod wan;
 mod workload;
@@ -36,7 +40,9 @@ use super::upgrade::before::{self, LATEST_RELEASE};
 use super::{Failure, Run, ask_until};
 use clap::builder::PossibleValuesParser;
 use futures::FutureExt;
+use futures::future::try_join_all;
 use plan::{Operation, Plan, Round, TRANSACTIONS};
+use site::Site;
 use std::cell::Cell;
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
@@ -63,6 +69,9 @@ pub struct Options {
     /// Leave out these workloads, operations or faults. The seed's other choices stay the same
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = PossibleValuesParser::new(plan::names()))]
     without: Vec<String>,
+    /// Make these occasional choices in the first round, whatever the seed and --without say
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = PossibleValuesParser::new(plan::occasional_names()))]
+    with: Vec<String>,
     /// Start with this older `undb` binary, and upgrade one site after the other
     #[arg(long, value_name = "FILE")]
     upgrade_from: Option<PathBuf>,
@@ -87,7 +96,9 @@ pub async fn run(run: Run, options: &Options) -> Result<String> {
     let plan = Plan::new(run.seed, options.clone());
     let rounds_min = run.duration.as_secs().div_ceil(SECONDS_PER_ROUND) as usize + plan.upgrade_rounds();
     if options.plan {
-        return Ok((0..rounds_min).fold(plan.to_string(), |text, n| format!("{text}\n  {}", plan.round(n))));
+        let rounds = (0..rounds_min)
+            .flat_map(|number| [plan.round(number)].into_iter().chain(plan.extra_rounds(number)));
+        return Ok(rounds.fold(plan.to_string(), |text, round| format!("{text}\n  {round}")));
     }
     supervise(plan, async |world| rounds(world, rounds_min, run.duration).await).await
 }
@@ -123,6 +134,7 @@ async fn rounds(world: &World, rounds_min: usize, duration: Duration) -> Result<
         }
         count += 1;
         world.journal.note(format_args!("round {count}: {round}"));
+        world.tls.iter().try_for_each(|tls| tls.renew())?;
         play(world, &round).await?;
         world.load.await_progress().await?;
         check::everything(world).boxed_local().await?;
@@ -130,9 +142,18 @@ async fn rounds(world: &World, rounds_min: usize, duration: Duration) -> Result<
             world
                 .journal
                 .note("the backup was not a consistent cut, so the round is repeated without faults");
-            play(world, &Round { number: round.number + REPEATED_ROUND, faults: Vec::new(), ..round })
-                .await?;
+            let (number, faults, prelude) = (round.number + REPEATED_ROUND, Vec::new(), Vec::new());
+            play(world, &Round { number, faults, prelude, ..round }).await?;
             check::everything(world).boxed_local().await?;
+        }
+        for extra in world.plan.extra_rounds(round.number) {
+            world.journal.note(format_args!("after round {count}: {extra}"));
+            play(world, &extra).await?;
+            world.load.await_progress().await?;
+            check::everything(world).boxed_local().await?;
+        }
+        if let Some(tls) = &world.tls {
+            try_join_all(world.sites.iter().map(|site| tls.await_renewal(site))).await?;
         }
         start_transactions(world).await?;
     }
@@ -191,6 +212,11 @@ async fn conclude_transactions(world: &World) -> Result {
 
 /// Runs the operation, and one fault after the other for as long as it lasts.
 async fn play(world: &World, round: &Round) -> Result {
+    for fault in &round.prelude {
+        fault::inject(world, fault, &tokio::sync::Notify::new()).boxed_local().await?;
+        try_join_all(world.sites.iter().map(Site::await_health)).await?;
+        world.load.await_progress().await?;
+    }
     let _paused = world.load.pause(|subject| !operation::tolerates(world, round, subject)).await;
     let (has_begun, is_over) = (tokio::sync::Notify::new(), Cell::new(false));
     let operate = async {

@@ -1,6 +1,9 @@
 //! What a seed chooses. `--without` filters the choices after they are made, so that it changes no other choice.
+//!
+//! The *occasional* choices are too slow for every run. Each is made by one of every few consecutive seeds, and is added to the
+//! seed's other choices.
 
-use super::workload::WORKLOADS;
+use super::workload::{WORKLOADS, msets};
 use super::{Options, large_commands};
 use clap::ValueEnum;
 use rand::rngs::StdRng;
@@ -17,7 +20,30 @@ pub const REPLAY: &str = "replay";
 pub const SMALL_CATCH_UP: &str = "small-catch-up";
 /// Some rounds begin with a burst of writes.
 pub const OVERLOAD: &str = "overload";
+/// Stands for all occasional choices in `--without`.
+pub const OCCASIONAL: &str = "occasional";
+/// Before a failover, one store of the primary dies under heavy load, and the rest of its site a moment later.
+pub const STAGGERED_CRASH: &str = "staggered-crash";
+/// The sites use TLS and tokens, and their certificate is renewed in every round.
+const TLS: &str = "tls";
+const LITERAL_KEYS: &str = "literal-keys";
 const FAULTS_PER_ROUND: usize = 3;
+/// One of this many seeds makes each occasional choice.
+const SEEDS_PER_OCCASION: u64 = 4;
+/// An occasional choice recurs after this many rounds. A run of two minutes has at least as many.
+const ROUNDS_PER_OCCASION: usize = 4;
+
+/// The occasional faults.
+const DISASTERS: [FaultKind; 6] = [
+    FaultKind::OldDisk,
+    FaultKind::OldMetaDisk,
+    FaultKind::ClonedStore,
+    FaultKind::ClockJump,
+    FaultKind::SiteClockJump,
+    FaultKind::FullDisks,
+];
+/// The occasional operations. Each has an extra round.
+const EXTRA_OPERATIONS: [Operation; 2] = [Operation::TableMove, Operation::Recreate];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Operation {
@@ -32,6 +58,8 @@ pub enum Operation {
     Backup,
     RestoreAt,
     Upgrade,
+    TableMove,
+    Recreate,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -50,6 +78,18 @@ pub enum FaultKind {
     WanCut,
     /// A site misses many writes, and then catches up over a slow network.
     Backlog,
+    /// A store returns with an older copy of its disk.
+    OldDisk,
+    /// A metadata member returns with an older copy of its disk.
+    OldMetaDisk,
+    /// A copy of a store starts at another address.
+    ClonedStore,
+    /// The wall clock of one process jumps, and is corrected.
+    ClockJump,
+    /// The wall clocks of all processes of a site jump, and are corrected.
+    SiteClockJump,
+    /// All stores of a site crash and restart while their disks are full.
+    FullDisks,
 }
 
 /// The partitioning of the table with the key-value and Redis workloads.
@@ -93,7 +133,7 @@ pub struct Fault {
     pub duration: Duration,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Round {
     pub number: usize,
     /// `None` if `--without` names it.
@@ -102,6 +142,9 @@ pub struct Round {
     /// The operation begins this long after the first fault, or else before it.
     pub fault_lead: Option<Duration>,
     pub faults: Vec<Fault>,
+    /// These faults occur first, and the sites are healthy again before the operation begins.
+    pub prelude: Vec<Fault>,
+    pub has_staggered_crash: bool,
     /// The seed of the operation's own choices.
     pub seed: u64,
 }
@@ -118,8 +161,15 @@ pub fn names() -> Vec<&'static str> {
         .iter()
         .map(|workload| workload.name)
         .chain([MIRROR, TRANSACTIONS, REPLAY, SMALL_CATCH_UP, OVERLOAD, large_commands::NAME])
+        .chain([OCCASIONAL, STAGGERED_CRASH, TLS, LITERAL_KEYS])
         .chain(choices)
         .collect()
+}
+
+/// Returns everything that `--with` accepts.
+pub fn occasional_names() -> Vec<&'static str> {
+    let choices = DISASTERS.iter().map(name).chain(EXTRA_OPERATIONS.iter().map(name));
+    choices.map(|name| &*name.leak()).chain([STAGGERED_CRASH, TLS, LITERAL_KEYS]).collect()
 }
 
 fn pick<T: Clone>(rng: &mut StdRng, choices: &[T]) -> T {
@@ -165,21 +215,82 @@ impl Plan {
         let workloads = workloads
             .filter(|(name, share)| is_chosen(name, *share) && !options.without.iter().any(|it| it == name))
             .map(|(name, _)| name)
-            // The proxy of the latest release does not read its own writes at a secondary site.
-            .filter(|name| *name != "own-writes" || options.upgrade_from.is_none())
-            // The locks use the table of the transactions.
-            .filter(|name| *name != "locks" || !options.without.iter().any(|it| it == TRANSACTIONS))
+            // Below level 4, a proxy does not read its own writes at a secondary site.
+            .filter(|name| *name != "own-writes" || options.upgrade_from.is_none() || options.upgrade)
+            // These workloads use the table of the transactions.
+            .filter(|name| {
+                !["locks", msets::NAME].contains(name) || !options.without.iter().any(|it| it == TRANSACTIONS)
+            })
             .collect();
-        let kinds = FaultKind::value_variants().iter().copied();
+        let kinds = FaultKind::value_variants().iter().copied().filter(|kind| !DISASTERS.contains(kind));
         let fault_kinds =
             kinds.filter(|kind| *kind == FaultKind::Kill || is_chosen(&name(kind), 0.7)).collect();
         Self { seed, options, sites, is_active, layout, workloads, fault_kinds }
     }
 
-    /// Older binaries lack the setting.
+    /// `--upgrade` starts with the latest release, but `--upgrade-from` can name any release.
+    pub fn may_start_below_level_4(&self) -> bool {
+        self.options.upgrade_from.is_some() && !self.options.upgrade
+    }
+
+    fn is_forced(&self, name: &str) -> bool {
+        self.options.with.iter().any(|with| with == name)
+    }
+
+    fn allows_occasional(&self, name: &str) -> bool {
+        self.allows(name) && self.allows(OCCASIONAL) && !self.may_start_below_level_4()
+    }
+
+    fn has_occasional(&self, name: &str) -> bool {
+        let turn = rng_for(self.seed / SEEDS_PER_OCCASION, name).random_range(0..SEEDS_PER_OCCASION);
+        self.is_forced(name) || (self.allows_occasional(name) && self.seed % SEEDS_PER_OCCASION == turn)
+    }
+
+    /// Returns whether an occasional choice occurs in a round. None occurs before all sites are upgraded.
+    fn is_due(&self, name: &str, round: usize) -> bool {
+        let drawn = rng_for(self.seed, &format!("round of {name}")).random_range(0..ROUNDS_PER_OCCASION);
+        let first = if self.is_forced(name) { 0 } else { drawn };
+        self.has_occasional(name)
+            && round.checked_sub(self.upgrade_rounds()).is_some_and(|nth| nth % ROUNDS_PER_OCCASION == first)
+    }
+
+    pub fn has_tls(&self) -> bool {
+        self.has_occasional(TLS)
+    }
+
+    pub fn has_literal_keys(&self) -> bool {
+        self.has_occasional(LITERAL_KEYS)
+    }
+
+    fn occasional_site(&self, name: &str) -> Option<usize> {
+        let site = rng_for(self.seed, &format!("site of {name}")).random_range(0..self.sites.len());
+        self.has_occasional(name).then_some(site)
+    }
+
+    /// Returns the site of an occasional fault, if the seed has that fault.
+    pub fn disaster_site(&self, kind: FaultKind) -> Option<usize> {
+        let site = self.occasional_site(&name(&kind))?;
+        // An old disk must not have the only replica.
+        if kind == FaultKind::OldDisk {
+            self.sites.iter().position(|site| site.factor > 1)
+        } else {
+            Some(site)
+        }
+    }
+
+    pub fn table_move_site(&self) -> Option<usize> {
+        self.occasional_site(&name(&Operation::TableMove))
+    }
+
+    /// Returns the number of a site's metadata members. An old disk must not have the only copy of the metadata.
+    pub fn members(&self, site: usize) -> u64 {
+        if self.disaster_site(FaultKind::OldMetaDisk) == Some(site) { 3 } else { self.sites[site].members }
+    }
+
+    /// Binaries below level 4 lack the setting.
     pub fn has_small_catch_up(&self) -> bool {
         self.allows(SMALL_CATCH_UP)
-            && self.options.upgrade_from.is_none()
+            && !self.may_start_below_level_4()
             && rng_for(self.seed, SMALL_CATCH_UP).random_bool(0.3)
     }
 
@@ -187,7 +298,7 @@ impl Plan {
         self.allows(OVERLOAD) && rng_for(self.seed, &format!("{OVERLOAD} {round}")).random_bool(0.3)
     }
 
-    /// The proxies of the latest release leak records, so every site must have been upgraded.
+    /// The proxies of older releases leak records, so every site must have been upgraded.
     pub fn has_large_commands(&self) -> bool {
         self.allows(large_commands::NAME)
             && (self.options.upgrade_from.is_none() || self.allows(&name(&Operation::Upgrade)))
@@ -213,7 +324,67 @@ impl Plan {
         let mut round = self.draw_round(number, primary);
         round.operation = round.operation.filter(|operation| self.allows(&name(operation)));
         round.faults.retain(|fault| self.allows(&name(&fault.kind)));
+        round.has_staggered_crash = round.operation == Some(Operation::Failover)
+            && (self.is_forced(STAGGERED_CRASH)
+                || (self.allows_occasional(STAGGERED_CRASH)
+                    && rng_for(self.seed, &format!("{STAGGERED_CRASH} {number}")).random_bool(0.65)));
+        let due = DISASTERS.into_iter().filter(|kind| self.is_due(&name(kind), number));
+        round.prelude = due.filter_map(|kind| self.draw_disaster(kind, number)).collect();
+        if let Some(disaster) =
+            round.prelude.pop_if(|last| may_overlap(last.kind, round.operation, &round.faults))
+        {
+            round.fault_lead = round.fault_lead.map(|lead| lead.min(disaster.duration / 2));
+            round.faults.insert(0, disaster);
+        }
         round
+    }
+
+    /// Returns the rounds with occasional operations that follow a round.
+    pub fn extra_rounds(&self, number: usize) -> Vec<Round> {
+        let draw = |operation: Operation| {
+            let site = self.occasional_site(&name(&operation))?;
+            let rng = &mut rng_for(self.seed, &format!("{} {number}", name(&operation)));
+            // Only faults that can be repeated are drawn, so the primary makes no difference.
+            let mut faults: Vec<Fault> =
+                (0..FAULTS_PER_ROUND).map(|_| self.draw_fault(rng, operation, site, site, false)).collect();
+            faults[0].delay /= 10;
+            for fault in
+                faults.iter_mut().filter(|fault| fault.site == site && fault.process.starts_with("store"))
+            {
+                if operation == Operation::TableMove && rng.random() {
+                    fault.process = "spare-1".into();
+                }
+            }
+            faults.retain(|fault| self.allows(&name(&fault.kind)));
+            Some(Round {
+                number,
+                operation: Some(operation),
+                site,
+                faults,
+                seed: rng.random(),
+                ..Round::default()
+            })
+        };
+        let due = EXTRA_OPERATIONS.into_iter().filter(|operation| self.is_due(&name(operation), number));
+        due.filter_map(draw).collect()
+    }
+
+    fn draw_disaster(&self, kind: FaultKind, round: usize) -> Option<Fault> {
+        let (site, rng) =
+            (self.disaster_site(kind)?, &mut rng_for(self.seed, &format!("{} {round}", name(&kind))));
+        let member = format!("meta-{}", rng.random_range(1..=self.members(site)));
+        let process = match kind {
+            FaultKind::SiteClockJump | FaultKind::FullDisks => String::new(),
+            FaultKind::OldMetaDisk => member,
+            FaultKind::ClockJump if rng.random_bool(0.4) => {
+                let link = if self.sites.len() > 1 { "link" } else { "control" };
+                pick(rng, &[&member, "control", "router", "access", "proxy", link]).into()
+            }
+            _ => format!("store-{}", rng.random_range(1..=self.sites[site].stores)),
+        };
+        // This is longer than an election.
+        let duration = Duration::from_millis(rng.random_range(5000..9000));
+        Some(Fault { kind, site, process, delay: Duration::ZERO, duration })
     }
 
     fn draw_round(&self, number: usize, primary: usize) -> Round {
@@ -235,7 +406,15 @@ impl Plan {
         // A backlog takes longer to build up than most operations last.
         let fault_leads = rng.random_bool(0.5) || faults[0].kind == FaultKind::Backlog;
         let fault_lead = fault_leads.then(|| faults[0].duration.mul_f64(rng.random_range(0.0..0.7)));
-        Round { number, operation: Some(operation), site, fault_lead, faults, seed: rng.random() }
+        Round {
+            number,
+            operation: Some(operation),
+            site,
+            fault_lead,
+            faults,
+            seed: rng.random(),
+            ..Round::default()
+        }
     }
 
     fn weight(&self, operation: Operation, site: usize, primary: usize) -> u32 {
@@ -293,6 +472,23 @@ impl Plan {
     }
 }
 
+/// Returns whether an occasional fault can be the first of a round's faults. Otherwise it precedes the round.
+fn may_overlap(kind: FaultKind, operation: Option<Operation>, faults: &[Fault]) -> bool {
+    // These two are safe only as the first fault.
+    if faults.iter().any(|fault| matches!(fault.kind, FaultKind::LostDisk | FaultKind::Backlog)) {
+        return false;
+    }
+    match operation {
+        None | Some(Operation::Split | Operation::Merge | Operation::Move | Operation::Verify) => true,
+        // These commands rightly fail on full disks.
+        Some(Operation::Switchover | Operation::Backup | Operation::RestoreAt) => {
+            kind != FaultKind::FullDisks
+        }
+        // The other operations stop the processes that could expose an old disk or a wrong clock.
+        Some(_) => false,
+    }
+}
+
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let link = match (self.sites.len(), self.is_active) {
@@ -307,9 +503,12 @@ impl fmt::Display for Plan {
             self.layout,
             self.workloads.join(" ")
         )?;
-        if self.has_small_catch_up() {
-            write!(f, ", {SMALL_CATCH_UP}")?;
-        }
+        let settings = [
+            (SMALL_CATCH_UP, self.has_small_catch_up()),
+            (TLS, self.has_tls()),
+            (LITERAL_KEYS, self.has_literal_keys()),
+        ];
+        settings.iter().filter(|(_, is_on)| *is_on).try_for_each(|(name, _)| write!(f, ", {name}"))?;
         self.sites.iter().zip(SITE_NAMES).try_for_each(|(site, name)| write!(f, "\n  {name}: {site:?}"))
     }
 }
@@ -318,6 +517,10 @@ impl fmt::Display for Round {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let operation = self.operation.as_ref().map_or("no operation".into(), name);
         let faults: Vec<String> = self.faults.iter().map(Fault::to_string).collect();
+        self.prelude.iter().try_for_each(|fault| write!(f, "{fault}, then "))?;
+        if self.has_staggered_crash {
+            write!(f, "{STAGGERED_CRASH}, then ")?;
+        }
         write!(f, "{operation} at {}, with [{}]", SITE_NAMES[self.site], faults.join(", "))
     }
 }
@@ -333,27 +536,65 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
+    /// Returns the choices that are certain to occur in a run of two minutes.
+    fn choices(plan: &Plan) -> BTreeSet<String> {
+        let mut seen: BTreeSet<String> = plan.workloads.iter().map(|name| name.to_string()).collect();
+        seen.extend(plan.has_small_catch_up().then(|| SMALL_CATCH_UP.into()));
+        seen.extend(plan.has_overload(0).then(|| OVERLOAD.into()));
+        seen.extend(plan.has_tls().then(|| TLS.into()));
+        seen.extend(plan.has_literal_keys().then(|| LITERAL_KEYS.into()));
+        for round in
+            (0..4).flat_map(|number| plan.extra_rounds(number).into_iter().chain([plan.round(number)]))
+        {
+            let faults = round.prelude.iter().chain(&round.faults[..1]);
+            seen.extend(round.operation.iter().map(name).chain(faults.map(|fault| name(&fault.kind))));
+            seen.extend(round.has_staggered_crash.then(|| STAGGERED_CRASH.into()));
+        }
+        seen
+    }
+
     #[test]
     fn thirty_seeds_make_every_choice() {
-        let mut seen = BTreeSet::from([REPLAY, large_commands::NAME].map(String::from));
+        let mut seen = BTreeSet::from([REPLAY, OCCASIONAL, large_commands::NAME].map(String::from));
         for seed in 0..30 {
             let upgrade_from = (seed == 0).then(Default::default);
-            let plan = Plan::new(seed, Options { upgrade_from, ..Options::default() });
-            seen.extend(plan.workloads.iter().map(|name| name.to_string()));
-            seen.extend(plan.has_small_catch_up().then(|| SMALL_CATCH_UP.into()));
-            seen.extend(plan.has_overload(0).then(|| OVERLOAD.into()));
-            for round in (0..4).map(|number| plan.round(number)) {
-                seen.extend(round.operation.iter().map(name).chain([name(&round.faults[0].kind)]));
-            }
+            seen.extend(choices(&Plan::new(seed, Options { upgrade_from, ..Options::default() })));
         }
         assert_eq!(seen, names().into_iter().map(String::from).collect());
     }
 
     #[test]
-    fn leaving_out_a_choice_changes_no_other() {
-        let without = ["failover", "kill", "graph"].map(String::from).to_vec();
+    fn each_occasional_choice_occurs_in_five_of_any_thirty_consecutive_seeds() {
+        let seeds: Vec<_> = (0..1000).map(|seed| choices(&Plan::new(seed, Options::default()))).collect();
+        for name in occasional_names() {
+            for (first, window) in seeds.windows(30).enumerate() {
+                let count = window.iter().filter(|choices| choices.contains(name)).count();
+                assert!(count >= 5, "{name} occurs in {count} of the 30 seeds from {first}");
+            }
+        }
+    }
+
+    #[test]
+    fn occasional_choices_can_be_left_out_and_forced() {
+        let occasional = |seed, with: &[&str]| {
+            let (without, with) =
+                (vec![OCCASIONAL.into()], with.iter().map(|name| name.to_string()).collect());
+            let choices = choices(&Plan::new(seed, Options { without, with, ..Options::default() }));
+            occasional_names().into_iter().filter(|name| choices.contains(*name)).collect::<Vec<_>>()
+        };
         for seed in 0..30 {
-            let full = Plan::new(seed, Options::default());
+            assert_eq!(occasional(seed, &[]), [""; 0]);
+            for name in occasional_names().into_iter().filter(|name| *name != STAGGERED_CRASH) {
+                assert_eq!(occasional(seed, &[name]), [name]);
+            }
+        }
+    }
+
+    #[test]
+    fn leaving_out_a_choice_changes_no_other() {
+        let without = [OCCASIONAL, "failover", "kill", "graph"].map(String::from).to_vec();
+        for seed in 0..30 {
+            let full = Plan::new(seed, Options { without: without[..1].into(), ..Options::default() });
             let reduced = Plan::new(seed, Options { without: without.clone(), ..Options::default() });
             assert!(full.workloads.iter().filter(|name| **name != "graph").eq(&reduced.workloads));
             let mut expected = full.round(3);

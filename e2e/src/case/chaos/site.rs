@@ -2,10 +2,12 @@
 
 use super::journal::Journal;
 use super::plan::{FaultKind, Plan, SITE_NAMES};
+use super::tls::{TOKENS, Tls};
 use super::{PATIENCE, POLL, Result, ensure, eventually};
 use crate::case::Failure;
 use crate::harness::{
-    Cluster, Env, HarnessError, Network, Process, Role, Setup, Shape, binary, unused_address,
+    Clocks, Cluster, Env, HarnessError, Network, Process, Role, Setup, Shape, SmallDisk, apply, binary,
+    roles, unused_address,
 };
 use serde_json::{Value, json};
 use std::cell::RefCell;
@@ -18,6 +20,9 @@ use tokio::sync::{MappedMutexGuard, Mutex, MutexGuard};
 use undb_sdk::{Admin, Options};
 
 pub const STORE_CLUSTER: &str = "main";
+/// Tables move to this StoreCluster and back. Its processes are named `spare-N`.
+pub const SPARE_STORE_CLUSTER: &str = "spare";
+const SMALL_DISK_BYTES: u64 = 2 << 30;
 /// The exit codes for "unavailable", "a condition was not met" and "unknown outcome".
 const RETRYABLE_EXITS: [i32; 3] = [3, 7, 8];
 pub const EXIT_NOT_FOUND: i32 = 5;
@@ -32,6 +37,13 @@ pub struct Site {
     pub cluster: Mutex<Cluster>,
     pub network: Network,
     pub admin: Admin,
+    /// How an administrator's SDK client connects.
+    pub options: Options,
+    /// It exists if the plan has a clock jump at this site.
+    pub clocks: Option<Clocks>,
+    /// The file system of each store, if the plan fills them.
+    pub disks: BTreeMap<String, SmallDisk>,
+    tls: Option<Rc<Tls>>,
     pub dir: PathBuf,
     /// The address of each process, by its name.
     pub addresses: BTreeMap<String, String>,
@@ -58,7 +70,13 @@ pub fn manifest(kind: &str, name: &str, spec: Value) -> String {
 
 impl Site {
     /// Files that survive the loss of a disk are in `safe_dir`.
-    pub async fn start(plan: &Plan, number: usize, safe_dir: &Path, journal: Rc<Journal>) -> Result<Self> {
+    pub async fn start(
+        plan: &Plan,
+        number: usize,
+        safe_dir: &Path,
+        tls: Option<Rc<Tls>>,
+        journal: Rc<Journal>,
+    ) -> Result<Self> {
         let (own, name, network) = (&plan.sites[number], SITE_NAMES[number], Network::default());
         let program = plan.options.upgrade_from.clone().map_or_else(binary, Ok)?;
         let keys = safe_dir.join(format!("{name}.keys"));
@@ -67,6 +85,14 @@ impl Site {
             let made = made.map_err(HarnessError::io("running undb"))?;
             ensure(made.status.success(), || format!("undb key new: {made:?}"))?;
         }
+        let has = |kind| plan.disaster_site(kind) == Some(number);
+        let clocks =
+            (has(FaultKind::ClockJump) || has(FaultKind::SiteClockJump)).then(Clocks::build).transpose()?;
+        let disks = if has(FaultKind::FullDisks) {
+            mount_disks(name, own.stores, safe_dir)?
+        } else {
+            BTreeMap::new()
+        };
         let (addresses, gateway) = (RefCell::new(BTreeMap::new()), unused_address()?);
         let configure = |role: &mut Role| {
             addresses.borrow_mut().insert(role.name.clone(), role.listen.clone());
@@ -88,8 +114,14 @@ impl Site {
                 "proxy" => role.config += &format!("tables = [\"data\", \"*\"]\ngrpc = {gateway:?}\n"),
                 "link" if plan.has_small_catch_up() => role.config += "catch_up_bytes = 1048576\n",
                 "store" => {
-                    role.config +=
-                        &format!("store_cluster = {STORE_CLUSTER:?}\n[raft]\nreads = {:?}\n", own.reads);
+                    if let Some(disk) = disks.get(&role.name) {
+                        let others = role.config.lines().filter(|line| !line.starts_with("dir ="));
+                        let others = others.collect::<Vec<_>>().join("\n");
+                        role.config = format!("dir = {:?}\n{others}\n", disk.at.join("data"));
+                    }
+                    let class =
+                        if role.name.starts_with("spare") { SPARE_STORE_CLUSTER } else { STORE_CLUSTER };
+                    role.config += &format!("store_cluster = {class:?}\n[raft]\nreads = {:?}\n", own.reads);
                     role.config += RELAXED_TIMING;
                     if own.has_small_log {
                         role.config += "[log]\nsegment_bytes = 1048576\nretained_bytes_per_shard = 4194304\ntail_entries = 50\n";
@@ -97,6 +129,7 @@ impl Site {
                 }
                 _ => {}
             }
+            tls.iter().for_each(|tls| tls.add_to(role));
         };
         let prepare = |role: &mut Role| {
             configure(role);
@@ -105,25 +138,48 @@ impl Site {
             }
             Ok(Env::new())
         };
-        let shape = Shape { members: own.members, stores: own.stores, tokens: None, descriptors: None };
+        let shape =
+            Shape { members: plan.members(number), stores: own.stores, tokens: None, descriptors: None };
         let spec = json!({"replicas": own.stores, "engine": {"type": own.engine}});
         let store_clusters = &[manifest("StoreCluster", STORE_CLUSTER, spec)];
-        let setup =
-            Setup { store_clusters, program: Some(&program), parent_dir: Some(safe_dir), ..Setup::default() };
-        let mut cluster = Cluster::launch(shape, setup, prepare).await?;
+        let options =
+            |endpoint: &str| tls.iter().fold(Options::new([endpoint]), |plain, tls| tls.secure(plain));
+        let setup = Setup {
+            store_clusters,
+            credentials: Some(&options("")),
+            program: Some(&program),
+            parent_dir: Some(safe_dir),
+            clocks: clocks.as_ref(),
+            ..Setup::default()
+        };
+        let mut cluster = Cluster::launch(shape, setup, &prepare).await?;
+        let (dir, options) = (cluster.dir().to_owned(), options(cluster.endpoint()));
+        if plan.table_move_site() == Some(number) {
+            let engine = if own.engine == "separated" { "lsm" } else { "separated" };
+            let spec = json!({"replicas": own.factor, "engine": {"type": engine}});
+            apply(&options, &manifest("StoreCluster", SPARE_STORE_CLUSTER, spec)).await?;
+            for nth in 1..=own.factor {
+                let mut spare = roles::store(cluster.addresses(), &dir, nth)?;
+                let spare_name = format!("spare-{nth}");
+                (spare.config, spare.name) = (spare.config.replace(&spare.name, &spare_name), spare_name);
+                prepare(&mut spare)?;
+                cluster.add(&spare).await?;
+            }
+        }
         if plan.workloads.contains(&"graph") {
             cluster.add_graph("graph", &configure).await?;
         }
         if plan.sites.len() > 1 {
-            let mut link = crate::harness::roles::plain_link(cluster.addresses())?;
+            let mut link = roles::plain_link(cluster.addresses())?;
             configure(&mut link);
             cluster.add(&link).await?;
         }
-        let admin = Admin::new(&Options::new([cluster.endpoint()]))
-            .map_err(HarnessError::client("reaching the admin API"))?;
-        let (dir, addresses) = (cluster.dir().to_owned(), addresses.into_inner());
-        std::os::unix::fs::symlink(&dir, safe_dir.join(name))
-            .map_err(HarnessError::io("linking a directory"))?;
+        let admin = Admin::new(&options).map_err(HarnessError::client("reaching the admin API"))?;
+        let addresses = addresses.into_inner();
+        let links = disks.iter().map(|(store, disk)| (disk.at.join("data"), dir.join(store)));
+        for (target, link) in links.chain([(dir.clone(), safe_dir.join(name))]) {
+            std::os::unix::fs::symlink(target, link).map_err(HarnessError::io("linking a directory"))?;
+        }
         Ok(Self {
             name,
             http: cluster.http().into(),
@@ -131,6 +187,10 @@ impl Site {
             cluster: cluster.into(),
             network,
             admin,
+            options,
+            clocks,
+            disks,
+            tls,
             dir,
             addresses,
             program: program.into(),
@@ -141,8 +201,9 @@ impl Site {
 
     /// Restarts the proxies, so that they follow the primary to these sites.
     pub async fn introduce(&self, others: &[&Site]) -> Result {
+        let fields = self.tls.as_deref().map(Tls::site_fields).unwrap_or_default();
         let entries: Vec<String> =
-            others.iter().map(|site| format!("{{endpoints = [{:?}]}}", site.endpoint())).collect();
+            others.iter().map(|site| format!("{{endpoints = [{:?}]{fields}}}", site.endpoint())).collect();
         let proxies = [self.processes("proxy"), self.processes("graph")].concat();
         for name in &proxies {
             let file = self.dir.join(format!("{name}.toml"));
@@ -158,6 +219,21 @@ impl Site {
 
     pub fn endpoint(&self) -> &str {
         &self.addresses["access"]
+    }
+
+    /// Returns the token that the clients of the proxies need.
+    pub fn client_token(&self) -> Option<&'static str> {
+        self.tls.as_ref().map(|_| TOKENS.client)
+    }
+
+    /// Returns the proxy's Redis address as a part of a URL, which includes the token.
+    pub fn redis_address(&self) -> String {
+        self.client_token().map(|token| format!(":{token}@")).unwrap_or_default() + &self.addresses["proxy"]
+    }
+
+    /// Returns the environment that a process needs when it is started with another binary.
+    pub fn env(&self, name: &str) -> Result<Env> {
+        Ok(self.clocks.as_ref().map(|clocks| clocks.env(name)).transpose()?.unwrap_or_default())
     }
 
     /// Returns the names of the processes that begin with `prefix`.
@@ -198,7 +274,12 @@ impl Site {
     /// Kills processes as [`Self::kill`] does, and deletes their data.
     pub async fn destroy(&self, names: &[String]) -> Result {
         self.kill(names).await;
-        let removed = names.iter().try_for_each(|name| std::fs::remove_dir_all(self.dir.join(name)));
+        // The directory may be a link to a small disk.
+        let remove = |name| {
+            let link = self.dir.join(name);
+            std::fs::remove_dir_all(link.read_link().unwrap_or(link))
+        };
+        let removed = names.iter().try_for_each(remove);
         Ok(removed.map_err(HarnessError::io("removing a data directory"))?)
     }
 
@@ -239,6 +320,7 @@ impl Site {
         let mut command = Command::new(&*self.program.borrow());
         command.args(words.split_whitespace()).current_dir(&self.dir).kill_on_drop(true);
         command.env("UNDB_ENDPOINT", self.endpoint()).env("UNDB_LINK_SECRETS", &self.dir);
+        command.envs(self.tls.iter().flat_map(|tls| tls.env()));
         command
     }
 
@@ -275,6 +357,19 @@ impl Site {
     pub async fn run(&self, words: &str) -> Result {
         self.run_or(words, |_| false).await.map(drop)
     }
+}
+
+fn mount_disks(site: &str, stores: u64, dir: &Path) -> Result<BTreeMap<String, SmallDisk>> {
+    let mount = |nth| {
+        let disk =
+            SmallDisk::mount(&dir.join(format!("{site}-disk-{nth}")), SMALL_DISK_BYTES).map_err(|error| {
+                Failure::Missing(format!(
+                    "full disks need root; run as root, or add --without full-disks: {error}"
+                ))
+            })?;
+        Ok((format!("store-{nth}"), disk))
+    };
+    (1..=stores).map(mount).collect()
 }
 
 /// Returns the time before which a link claims to have every write of the other sites.

@@ -2,7 +2,9 @@
 //!
 //! Every store leads shards, so each kill meets the homes of some transactions and the participants of others.
 
-use super::plan::{Fault, FaultKind, Layout, Operation, Plan, Round, SitePlan, TRANSACTIONS, rng_for};
+use super::plan::{
+    Fault, FaultKind, Layout, OCCASIONAL, Operation, Plan, Round, SitePlan, TRANSACTIONS, rng_for,
+};
 use super::world::{DATA, LEDGER, World};
 use super::{Options, Result, check, ensure, eventually, fault, play, start_transactions, supervise};
 use crate::case::{Failure, Run};
@@ -33,7 +35,7 @@ pub async fn run(run: Run) -> Result<String> {
     };
     let plan = Plan {
         seed: run.seed,
-        options: Options::default(),
+        options: Options { without: vec![OCCASIONAL.into()], ..Options::default() },
         sites: vec![site],
         is_active: false,
         layout: Layout::Hash,
@@ -54,8 +56,7 @@ async fn schedule(world: &World, duration: Duration) -> Result<String> {
     ensure(duration <= LOCK_LIFETIME_MAX, || format!("locks outlived their killed home by {duration:.1?}"))?;
     for (number, operation) in [Operation::Backup, Operation::RestoreAt].into_iter().enumerate() {
         let (operation, seed) = (Some(operation), world.plan.seed);
-        play(world, &Round { number, operation, site: 0, fault_lead: None, faults: Vec::new(), seed })
-            .await?;
+        play(world, &Round { number, operation, seed, ..Round::default() }).await?;
     }
     check::everything(world).boxed_local().await?;
     Ok(format!(

@@ -2,10 +2,11 @@
 
 use super::journal::Journal;
 use super::mirror::Mirror;
-use super::plan::{Layout, Plan, TRANSACTIONS};
+use super::plan::{FaultKind, Layout, Plan, TRANSACTIONS};
 use super::site::{STORE_CLUSTER, Site, manifest};
+use super::tls::Tls;
 use super::wan::Wan;
-use super::workload::{Client, Load, Watchers, ledger};
+use super::workload::{Client, Load, Watchers, allow_full_disks, ledger};
 use super::{CASE, Result, eventually};
 use crate::harness::{HarnessError, apply};
 use futures::future::try_join_all;
@@ -14,7 +15,6 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use tempfile::TempDir;
-use undb_sdk::Options;
 
 /// The table of the key-value and Redis workloads.
 pub const DATA: &str = "data";
@@ -41,6 +41,7 @@ pub struct World {
     pub mirror: Mirror,
     pub watchers: Watchers,
     pub journal: Rc<Journal>,
+    pub tls: Option<Rc<Tls>>,
     clients: BTreeMap<(usize, &'static str), Client>,
     dir: TempDir,
 }
@@ -51,6 +52,8 @@ impl World {
         let dir = dir.map_err(HarnessError::io("making a directory"))?;
         let (journal, load) = (Rc::new(Journal::create(dir.path())?), Load::new(&plan, dir.path()));
         journal.note(&plan);
+        let tls = plan.has_tls().then(|| Tls::create(dir.path())).transpose()?.map(Rc::new);
+        allow_full_disks(plan.disaster_site(FaultKind::FullDisks).is_some());
         let mut tables = vec![DATA];
         tables.extend(plan.workloads.contains(&GRAPH).then_some(GRAPH));
         tables.extend(plan.workloads.contains(&TRANSACTIONS).then_some(LEDGER));
@@ -80,6 +83,7 @@ impl World {
             mirror,
             watchers,
             journal,
+            tls,
             clients,
             dir,
         })
@@ -90,7 +94,8 @@ impl World {
             self.load.ledger.build_checker().await?;
         }
         let numbers = 0..self.plan.sites.len();
-        let start = |site| Site::start(&self.plan, site, self.dir.path(), self.journal.clone());
+        let start =
+            |site| Site::start(&self.plan, site, self.dir.path(), self.tls.clone(), self.journal.clone());
         self.sites = try_join_all(numbers.clone().map(start)).await?;
         try_join_all(numbers.clone().map(|site| self.create_tables(site))).await?;
         for site in numbers {
@@ -119,10 +124,13 @@ impl World {
                 (LEDGER, _) => json!({"type": "hash", "shards": ledger::SHARDS}),
                 _ => json!({"type": "hash", "shards": plan.shards}),
             };
-            let spec = json!({
+            let mut spec = json!({
                 "storeCluster": STORE_CLUSTER, "replication": {"factor": plan.factor}, "partitioning": partitioning,
                 "changes": {},
             });
+            if self.plan.has_literal_keys() && *table != GRAPH {
+                spec["literalKeys"] = true.into();
+            }
             let object = manifest("Table", table, spec);
             eventually("a new table", async || site.admin.apply(&object, false).await).await?;
         }
@@ -134,13 +142,16 @@ impl World {
         for (to, other) in self.sites.iter().enumerate() {
             let endpoint = self.wan.relay(number, to, other.addresses["link"].clone()).await?;
             entries.push(json!({"name": other.name, "id": to + 1, "endpoint": endpoint}));
+            if self.tls.is_some() {
+                entries[to]["secretName"] = other.name.into();
+            }
         }
         for table in &self.tables {
             let spec = json!({
                 "table": table, "site": site.name, "primary": {"site": self.sites[0].name, "epoch": 1},
                 "mode": if self.plan.is_active { "Active" } else { "Standby" }, "sites": entries,
             });
-            apply(&Options::new([site.endpoint()]), &manifest("TableLink", table, spec)).await?;
+            apply(&site.options, &manifest("TableLink", table, spec)).await?;
         }
         site.introduce(&self.others(number).map(|other| &self.sites[other]).collect::<Vec<_>>()).await
     }
@@ -152,7 +163,7 @@ impl World {
     /// Opens a table at a site, with a client that can follow the primary to the other sites.
     pub async fn connect(&self, site: usize, table: &str) -> Result<Client> {
         let options = |site: usize| {
-            let mut options = Options::new([self.sites[site].endpoint()]);
+            let mut options = self.sites[site].options.clone();
             // On a busy machine, quick retries would only add load.
             options.timeouts.attempt *= 3;
             options

@@ -17,6 +17,7 @@ use std::time::Duration;
 use undb_proto::v1::change_plan_request::Change;
 use undb_proto::v1::{self, DisruptionKind, DisruptionPhase, StatusResponse, StoreAction};
 use undb_sdk::{Admin, Options};
+use undb_types::Feature;
 
 const CASE: &str = "upgrade";
 const SHAPE: Shape = Shape { members: 3, stores: 4, tokens: None, descriptors: None };
@@ -28,9 +29,8 @@ const ORDER: [&str; 11] = [
     "store-3",
 ];
 const LEFT: usize = 3;
-const RELEASE: &str = "4008654c";
-/// The level of that release.
-const LEVEL_BEFORE: u32 = 2;
+/// The second one is the oldest release to which a cluster can be rolled back.
+const RELEASES: [&str; 2] = [before::LATEST_RELEASE, "4008654c"];
 const HOLD: &str = "UNDB_HOLD_LEVEL";
 const PATIENCE: Duration = Duration::from_secs(120);
 /// Longer than the level waits after an election in metadata.
@@ -42,6 +42,7 @@ struct Stage<'a> {
     admin: Admin,
     load: Load,
     old: PathBuf,
+    old_level: u32,
     new: PathBuf,
     requests: u64,
     tables: u32,
@@ -49,7 +50,17 @@ struct Stage<'a> {
 
 /// Runs the case; it takes what it takes.
 pub async fn run(run: Run) -> Result<String, Failure> {
-    let old = before::program(RELEASE)?;
+    let mut programs = RELEASES.into_iter().map(before::program).collect::<Result<Vec<_>, _>>()?;
+    // The environment can name one binary for all releases.
+    programs.dedup();
+    let mut figures = Vec::new();
+    for old in programs {
+        figures.push(upgrade_from(old, run).await?);
+    }
+    Ok(figures.join("; "))
+}
+
+async fn upgrade_from(old: PathBuf, run: Run) -> Result<String, Failure> {
     let mut cluster = Cluster::start_changed(SHAPE, |role| {
         role.program = Some(old.clone());
         if role.role == "control" {
@@ -66,13 +77,16 @@ async fn work(cluster: &mut Cluster, old: PathBuf, seed: u64) -> Result<String, 
     let admin = Admin::new(&options).map_err(HarnessError::client("reaching the admin API"))?;
     apply(&options, &table(TABLE, json!({"partitioning": {"type": "hash", "shards": 4}}))).await?;
     let load = Load::fill(wait_for_table(&options, TABLE).await?, "k", BYTES, seed).await?;
-    let mut stage = Stage { cluster, options, admin, load, old, new: binary()?, requests: 0, tables: 0 };
+    let mut stage =
+        Stage { cluster, options, admin, load, old, old_level: 0, new: binary()?, requests: 0, tables: 0 };
+    stage.old_level = stage.until("the old level", |s| s.level > 0 && s.level == s.level_wanted).await?.level;
     stage.mixed().await?;
     stage.held_and_taken_back().await?;
     stage.upgraded().await?;
     stage.no_old_one_starts().await?;
     Ok(format!(
-        "mixed, taken back and upgraded to level {}; {} requests, 0 failed",
+        "mixed, taken back and upgraded from level {} to {}; {} requests, 0 failed",
+        stage.old_level,
         undb_types::LEVEL,
         stage.requests
     ))
@@ -81,7 +95,6 @@ async fn work(cluster: &mut Cluster, old: PathBuf, seed: u64) -> Result<String, 
 impl Stage<'_> {
     /// Old and new replicas share their groups in both proportions, through crashes, leadership transfers, snapshots and splits.
     async fn mixed(&mut self) -> Result<(), Failure> {
-        self.until("the old level", |s| s.level == LEVEL_BEFORE).await?;
         let waves: [&[&str]; 3] =
             [&["meta-1", "store-1"], &ORDER[1..ORDER.len() - LEFT], &ORDER[ORDER.len() - LEFT..]];
         for (number, wave) in waves.into_iter().enumerate() {
@@ -122,14 +135,14 @@ impl Stage<'_> {
         let names = |s: &StatusResponse, who: &str| s.level_holders.iter().any(|holder| holder.contains(who));
         let old_ones = ["store", "metadata member 3 is at level", "control, router or access"];
         self.until("who holds the level back", |s| old_ones.iter().all(|who| names(s, who))).await?;
-        self.plans_are_refused().await
+        self.stays_at_the_old_level().await
     }
 
     async fn held_and_taken_back(&mut self) -> Result<(), Failure> {
         self.until("nothing but the hold", |s| matches!(&s.level_holders[..], [only] if only.contains(HOLD)))
             .await?;
         self.serve(WOULD_RISE_WITHIN).await?;
-        self.plans_are_refused().await?;
+        self.stays_at_the_old_level().await?;
         say(CASE, "taking every process back");
         let back: Vec<&str> = ORDER.into_iter().rev().collect();
         self.restart(&back, &self.old.clone(), &Env::new()).await?;
@@ -191,12 +204,14 @@ impl Stage<'_> {
         self.admin.change_plan("plan", Change::Propose(proposal)).await.map_err(|error| error.to_string())
     }
 
-    async fn plans_are_refused(&self) -> Result<(), Failure> {
-        match self.propose_a_plan().await {
-            Err(said) if said.contains("`undb status`") => {}
-            other => return Err(Failure::Found(format!("a plan below its level: {other:?}"))),
+    async fn stays_at_the_old_level(&self) -> Result<(), Failure> {
+        if self.old_level < Feature::Plans.level() {
+            match self.propose_a_plan().await {
+                Err(said) if said.contains("`undb status`") => {}
+                other => return Err(Failure::Found(format!("a plan below its level: {other:?}"))),
+            }
         }
-        self.until("the old level", |s| s.level == LEVEL_BEFORE).await.map(drop)
+        self.until("the old level", |s| s.level == self.old_level).await.map(drop)
     }
 
     /// Replicas move, and are destroyed, with old and new stores on both ends.

@@ -5,7 +5,7 @@ use crate::case::chaos::plan::Round;
 use crate::case::chaos::site::{EXIT_NOT_FOUND, Output, Site, watermark_ms};
 use crate::case::chaos::workload::{Atomicity, Period};
 use crate::case::chaos::world::{GRAPH, LEDGER, World};
-use crate::case::chaos::{POLL, Result, ensure, eventually, now_ms};
+use crate::case::chaos::{POLL, Result, check, ensure, eventually, now_ms};
 use crate::harness::HarnessError;
 use futures::future::try_join_all;
 use rand::Rng;
@@ -74,7 +74,7 @@ pub async fn restore_at(world: &World, round: &Round, rng: &mut StdRng) -> Resul
     for table in &world.tables {
         // No time is exact while writes of other sites are on their way.
         let paused = world.load.pause(|_| receives_writes(world, round.site)).await;
-        let time_ms = eventually("a time that can be restored", async || {
+        let (time_ms, last_ms) = eventually("a time that can be restored", async || {
             // It exits if a fault keeps it from starting.
             if !matches!(follower.try_wait(), Ok(None)) {
                 follower = follow().map_err(|error| error.to_string())?;
@@ -84,11 +84,14 @@ pub async fn restore_at(world: &World, round: &Round, rng: &mut StdRng) -> Resul
             let listed = listed.map_err(|failure| failure.to_string())?.text;
             let period = restorable(&listed, table).find(|period| period.to_ms > backed_up_ms + 1000);
             period
-                .map(|period| rng.random_range(period.from_ms.max(backed_up_ms)..=period.to_ms))
+                .map(|period| {
+                    (rng.random_range(period.from_ms.max(backed_up_ms)..=period.to_ms), period.to_ms)
+                })
                 .ok_or(listed)
         })
         .await?;
         drop(paused);
+        check::not_in_future(&format!("the last restorable time of {table}"), last_ms)?;
         world.load.await_progress().await?;
         world.journal.note(format_args!("table {table} can be restored to {}", clock(time_ms)));
         let period = Period { from_ms: time_ms - CLOCK_ERROR_MS, to_ms: time_ms + CLOCK_ERROR_MS };

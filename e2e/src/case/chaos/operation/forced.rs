@@ -4,12 +4,12 @@ use super::planned::stores_of;
 use super::rejoin::{Fork, rejoin};
 use crate::case::Failure;
 use crate::case::chaos::journal::clock;
-use crate::case::chaos::plan::Round;
+use crate::case::chaos::plan::{Round, STAGGERED_CRASH};
 use crate::case::chaos::site::{Output, Site};
 use crate::case::chaos::wan::Condition;
-use crate::case::chaos::workload::{Period, Subject};
+use crate::case::chaos::workload::{Atomicity, Period, Subject};
 use crate::case::chaos::world::{DATA, GRAPH, LEDGER, World};
-use crate::case::chaos::{Result, ensure, eventually, now_ms};
+use crate::case::chaos::{Result, check, ensure, eventually, now_ms};
 use futures::future::try_join_all;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -20,18 +20,24 @@ use undb_proto::v1::{RecoveryOutcome, ShardRecovery};
 use undb_sdk::Key;
 use undb_types::{KeyRange, LinkRole};
 
-/// The primary is cut off, takes some more writes, and may crash. Another site takes over, and the old primary returns.
+/// The primary crashes in stages, or it is cut off, takes some more writes, and may crash. Another site takes over, and the old primary returns.
 pub async fn failover(world: &World, round: &Round, rng: &mut StdRng) -> Result {
     let (old, new) = (world.primary.get(), &world.sites[round.site]);
+    let mut crashed = Vec::new();
+    if round.has_staggered_crash {
+        crashed = world.load.rush(crash_one_store_first(world, &world.sites[old], rng)).await;
+    }
     let cut = world.wan.impair(Condition::Cut(old));
     world.journal.note(format_args!("site {} is cut off", world.sites[old].name));
-    match rng.random_range(0..4) {
-        0 => {}
-        1 => world.load.burst().await?,
-        _ => world.load.await_progress().await?,
+    if crashed.is_empty() {
+        match rng.random_range(0..4) {
+            0 => {}
+            1 => world.load.burst().await?,
+            _ => world.load.await_progress().await?,
+        }
+        crashed = if rng.random() { world.sites[old].processes("") } else { Vec::new() };
+        world.sites[old].kill(&crashed).await;
     }
-    let crashed = if rng.random() { world.sites[old].processes("") } else { Vec::new() };
-    world.sites[old].kill(&crashed).await;
     let paused = world.load.pause(|_| true).await;
     let stopped_ms = now_ms();
     world.is_forced.set(true);
@@ -41,6 +47,7 @@ pub async fn failover(world: &World, round: &Round, rng: &mut StdRng) -> Result 
         match world.journal.operation("failover", force_primary(new, table)).await? {
             Some(watermark_ms) => {
                 world.journal.note(format_args!("table {table} has the watermark {}", clock(watermark_ms)));
+                check::not_in_future(&format!("the watermark of the failover of {table}"), watermark_ms)?;
                 watermarks.insert(*table, watermark_ms);
             }
             None => {
@@ -58,9 +65,8 @@ pub async fn failover(world: &World, round: &Round, rng: &mut StdRng) -> Result 
 
     let _waiting = world.load.pause(|subject| refused.contains(&subject.table)).await;
     let kept_ms = |subject: &Subject| watermarks.get(subject.table).copied();
-    let fork =
-        Fork::check(world, old, Period { from_ms: stopped_ms, to_ms: stopped_ms }, "the failover", kept_ms)
-            .await?;
+    let lost = Period { from_ms: stopped_ms, to_ms: stopped_ms };
+    let fork = Fork::check(world, old, lost, ("the failover", Atomicity::Whole), kept_ms).await?;
 
     // Some subjects get newer writes, which nothing may revert. The lost writes of the others can be replayed.
     let _untouched = world.load.pause(|_| rng.random()).await;
@@ -78,6 +84,21 @@ pub async fn failover(world: &World, round: &Round, rng: &mut StdRng) -> Result 
     await_demotion(world, old).await?;
     drop(stranded);
     rejoin(world, round, Some(&fork)).await
+}
+
+/// Kills one store, and the rest of its site a moment later, so that the other shards replicate for longer. Returns all names.
+async fn crash_one_store_first(world: &World, site: &Site, rng: &mut StdRng) -> Vec<String> {
+    let stores = site.processes("store");
+    let first = &stores[rng.random_range(0..stores.len())];
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    world.journal.note(format_args!("  fault: {STAGGERED_CRASH} {} {first}", site.name));
+    site.kill(std::slice::from_ref(first)).await;
+    tokio::time::sleep(Duration::from_millis(rng.random_range(300..1500))).await;
+    let mut names = site.processes("");
+    names.retain(|name| name != first);
+    site.kill(&names).await;
+    names.push(first.clone());
+    names
 }
 
 /// The old primary takes writes until it hears of the failover. Such a write must be merged, or saved by the repair.
@@ -166,7 +187,7 @@ pub async fn recover_shards(world: &World, round: &Round, rng: &mut StdRng) -> R
     // Another site has whatever had reached it.
     let (other, reached) =
         ((round.site + 1) % world.sites.len(), Period { from_ms: world.checked_ms.get(), to_ms: stopped_ms });
-    let fork = Fork::check(world, other, reached, "the recovery", kept_ms).await?;
+    let fork = Fork::check(world, other, reached, ("the recovery", Atomicity::PerShard), kept_ms).await?;
     let _untouched = world.load.pause(|_| rng.random()).await;
     drop(paused);
     world.load.burst().await?;

@@ -4,6 +4,7 @@ mod backup;
 mod forced;
 mod planned;
 mod rejoin;
+mod tables;
 
 use super::Result;
 use super::plan::{Operation, Round, name};
@@ -28,6 +29,8 @@ pub async fn run(world: &World, round: &Round) -> Result {
         Operation::Verify => planned::verify(world, site).boxed_local(),
         Operation::Upgrade => planned::upgrade(world, site).boxed_local(),
         Operation::MetadataRecovery => forced::recover_metadata(world, site).boxed_local(),
+        Operation::TableMove => tables::move_tables(world, round).boxed_local(),
+        Operation::Recreate => tables::recreate(world, round, rng).boxed_local(),
         // These record their steps in the journal themselves.
         Operation::Failover => return forced::failover(world, round, rng).boxed_local().await,
         Operation::ShardRecovery => return forced::recover_shards(world, round, rng).boxed_local().await,

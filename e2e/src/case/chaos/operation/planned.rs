@@ -5,14 +5,14 @@ use crate::case::chaos::site::Site;
 use crate::case::chaos::world::{DATA, LEDGER, World};
 use crate::case::chaos::{Result, eventually};
 use crate::case::growing::is_at_rest;
-use crate::harness::{Env, binary};
+use crate::harness::binary;
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use serde_json::Value;
 
 /// Returns the shards of a table in key order, unless one of them is changing.
-async fn settled_shards(site: &Site, table: &str) -> Result<Vec<Value>, String> {
+pub async fn settled_shards(site: &Site, table: &str) -> Result<Vec<Value>, String> {
     let shards = site.objects("shards", "", table).await?;
     match shards.iter().find(|shard| !is_at_rest(shard)) {
         Some(shard) => Err(shard.to_string()),
@@ -134,17 +134,21 @@ pub async fn upgrade(world: &World, number: usize) -> Result {
     for other in world.others(number) {
         upgrade_process(&world.sites[other], "proxy").await?;
     }
-    let roles = ["meta", "control", "router", "access", "store", "link", "proxy"];
+    let roles = ["meta", "control", "router", "access", "store", "spare", "link", "proxy"];
     for name in roles.map(|role| site.processes(role)).concat() {
         upgrade_process(site, &name).await?;
     }
     site.program.replace(program.clone());
     // A new graph proxy raises the graph's format, which a site below level 4 could not write after a switchover.
-    if world.sites.iter().all(|site| *site.program.borrow() == program) {
-        for site in &world.sites {
-            for name in site.processes("graph") {
-                upgrade_process(site, &name).await?;
-            }
+    let is_last = world.sites.iter().all(|site| *site.program.borrow() == program);
+    let sites = match world.plan.may_start_below_level_4() {
+        true if is_last => &world.sites[..],
+        true => &[],
+        false => std::slice::from_ref(site),
+    };
+    for site in sites {
+        for name in site.processes("graph") {
+            upgrade_process(site, &name).await?;
         }
     }
     Ok(())
@@ -157,7 +161,7 @@ async fn upgrade_process(site: &Site, name: &str) -> Result {
     };
     let mut process = eventually(&format!("{name} before its upgrade"), &ready).await?;
     process.stop().await?;
-    process.start_as(&binary()?, Env::new())?;
+    process.start_as(&binary()?, site.env(name)?)?;
     drop(process);
     eventually(&format!("{name} after its upgrade"), &ready).await.map(drop)
 }

@@ -37,7 +37,7 @@ impl<'a> Fork<'a> {
         world: &'a World,
         loser: usize,
         lost: Period,
-        operation: &str,
+        (operation, atomicity): (&str, Atomicity),
         kept_ms: impl Fn(&Subject) -> Option<u64>,
     ) -> Result<Self> {
         let (primary, claim) = (world.primary.get(), format!("{operation} has reported what it may lose"));
@@ -45,7 +45,7 @@ impl<'a> Fork<'a> {
         let survivors = try_join_all(forced.map(async |(subject, kept_ms)| -> Result<_> {
             subject.conclude(None)?;
             let client = world.client(primary, subject.table);
-            let state = subject.expect(client, Period::since(kept_ms), &claim, Atomicity::PerShard).await?;
+            let state = subject.expect(client, Period::since(kept_ms), &claim, atomicity).await?;
             subject.model.restart(state.clone());
             subject.model.note_forced_operation();
             Ok((subject, state))

@@ -8,9 +8,21 @@ use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Cmd, FromRedisValue, Pipeline, RedisError};
 use std::cell::RefCell;
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::OnceCell;
 use undb_load::graph::{Bolt, BoltOptions};
 use undb_sdk::{ErrorCode, Kind, Options, Table};
+
+/// Only a run that fills disks may see writes refused for that reason.
+static ALLOWS_FULL_DISKS: AtomicBool = AtomicBool::new(false);
+
+pub fn allow_full_disks(allows: bool) {
+    ALLOWS_FULL_DISKS.store(allows, Ordering::Relaxed);
+}
+
+fn may_be_full() -> bool {
+    ALLOWS_FULL_DISKS.load(Ordering::Relaxed)
+}
 
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
@@ -35,7 +47,10 @@ impl From<undb_sdk::Error> for CallError {
     fn from(error: undb_sdk::Error) -> Self {
         if error.is_ambiguous() {
             Self::Ambiguous(error.to_string())
-        } else if error.kind() == Kind::Retry || error.code() == ErrorCode::NotPrimary {
+        } else if error.kind() == Kind::Retry
+            || error.code() == ErrorCode::NotPrimary
+            || (error.code() == ErrorCode::DiskFull && may_be_full())
+        {
             Self::Refused(error.to_string())
         } else {
             Self::Wrong(error.to_string())
@@ -65,6 +80,7 @@ pub struct Client {
     pub table: Table,
     /// The same table, with all calls served by its primary.
     pub primary: Table,
+    token: Option<&'static str>,
     http_address: String,
     gateway_address: String,
     gateway: OnceCell<(undb_sdk::Client, Table)>,
@@ -76,16 +92,19 @@ pub struct Client {
 impl Client {
     pub fn new(sdk: undb_sdk::Client, options: Options, table: Table, site: &Site) -> Self {
         let address = site.addresses.get("graph").cloned().unwrap_or_default();
+        let (token, database) = (site.client_token(), Some(table.name().into()));
+        let user = token.map(|token| ("neo4j".into(), token.into()));
         Self {
+            token,
             sdk,
             options,
             primary: table.at_primary(),
             http_address: site.http.clone(),
             gateway_address: site.gateway.clone(),
             gateway: OnceCell::new(),
-            redis_url: format!("redis://{}", site.addresses["proxy"]),
+            redis_url: format!("redis://{}", site.redis_address()),
             idle: RefCell::default(),
-            bolt: Bolt::new(BoltOptions { address, database: Some(table.name().into()), user: None }),
+            bolt: Bolt::new(BoltOptions { address, database, user }),
             table,
         }
     }
@@ -93,7 +112,9 @@ impl Client {
     /// Returns a client of the proxy's gateway, and its handle of the table.
     pub async fn gateway(&self) -> Reply<&(undb_sdk::Client, Table)> {
         let connect = async || {
-            let client = undb_sdk::Client::connect(Options::gateway([self.gateway_address.as_str()])).await?;
+            let options =
+                Options::gateway([self.gateway_address.as_str()]).token(self.token.map(String::from));
+            let client = undb_sdk::Client::connect(options).await?;
             client.table(self.table.name()).await.map(|table| (client, table.at_primary()))
         };
         self.gateway.get_or_try_init(connect).await.map_err(|error| CallError::Refused(error.to_string()))
@@ -102,13 +123,15 @@ impl Client {
     /// Sends a request to the proxy. Unless it reports a fault, the response must have one of the `expected` statuses.
     pub async fn http(&self, request: &str, json: &str, expected: &[u16]) -> Reply<HttpResponse> {
         let sent =
-            tokio::time::timeout(PATIENCE, http_response(&self.http_address, request, json, None)).await;
+            tokio::time::timeout(PATIENCE, http_response(&self.http_address, request, json, self.token))
+                .await;
         let sent = sent.map_err(|_| CallError::Wrong(format!("{request} hangs")))?;
         let response = sent.map_err(|error| CallError::Ambiguous(error.to_string()))?;
         let text = format!("{request} has the status {}: {}", response.status, response.body);
         match response.status {
             status if expected.contains(&status) => Ok(response),
             421 | 429 | 503 => Err(CallError::Refused(text)),
+            507 if may_be_full() => Err(CallError::Refused(text)),
             504 => Err(CallError::Ambiguous(text)),
             _ => Err(CallError::Wrong(text)),
         }

@@ -10,6 +10,7 @@ use crate::case::chaos::{POLL, Result, eventually};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use rand::Rng;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::rc::Rc;
@@ -23,6 +24,7 @@ pub struct Load {
     pub subjects: Vec<Subject>,
     pub ledger: Rc<Ledger>,
     hurry: Notify,
+    is_rushing: Cell<bool>,
 }
 
 /// The clients continue when this is dropped.
@@ -51,7 +53,7 @@ impl Load {
         if plan.workloads.contains(&TRANSACTIONS) {
             subjects.push(Subject { workload: TRANSACTIONS, ..ledger.subject() });
         }
-        Self { subjects, ledger, hurry: Notify::new() }
+        Self { subjects, ledger, hurry: Notify::new(), is_rushing: false.into() }
     }
 
     /// Ends the pause with which the clients of the ledger's table begin.
@@ -76,11 +78,14 @@ impl Load {
         loop {
             // A slow machine gets less load.
             let wait = (subject.pace + BACKOFF_MAX.min(4 * latency)).mul_f64(rng.random_range(0.0..2.0));
+            let rushes = || self.is_rushing.get() && subject.table == LEDGER && subject.pauses.get() == 0;
             let hurried = async {
-                while !subject.owes_a_write() {
+                while !subject.owes_a_write() && !rushes() {
                     self.hurry.notified().await;
                 }
-                sleep(POLL / 3).await;
+                if !rushes() {
+                    sleep(POLL / 3).await;
+                }
             };
             let _waited = timeout(wait, hurried).await;
             if subject.pauses.get() > 0 {
@@ -116,6 +121,15 @@ impl Load {
             sleep(POLL / 10).await;
         }
         pause
+    }
+
+    /// Lets the clients of the ledger's table call without any pause during `work`, so that many commits are in flight.
+    pub async fn rush<T>(&self, work: impl Future<Output = T>) -> T {
+        self.is_rushing.set(true);
+        self.hurry.notify_waiters();
+        let result = work.await;
+        self.is_rushing.set(false);
+        result
     }
 
     /// Writes to every subject that is not paused.

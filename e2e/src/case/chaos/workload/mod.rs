@@ -9,13 +9,14 @@ mod graph;
 pub mod ledger;
 mod load;
 mod locks;
+pub mod msets;
 mod records;
 mod register;
 mod scripts;
 mod timeline;
 mod watchers;
 
-pub use client::Client;
+pub use client::{Client, allow_full_disks};
 pub use load::Load;
 pub use watchers::Watchers;
 
@@ -45,6 +46,7 @@ pub const WORKLOADS: &[Workload] = &[
     Workload { name: "registers", share: 0.7, subjects: register::subjects },
     Workload { name: "counters", share: 0.6, subjects: records::counters },
     Workload { name: "ttls", share: 0.6, subjects: records::leases },
+    Workload { name: "relative-ttls", share: 1.0, subjects: records::sessions },
     Workload { name: "batches", share: 0.5, subjects: records::batches },
     Workload { name: "strings", share: 0.5, subjects: |_| collections::subjects(Kind::String) },
     Workload { name: "paged-strings", share: 0.5, subjects: |_| collections::subjects(Kind::PagedString) },
@@ -56,6 +58,7 @@ pub const WORKLOADS: &[Workload] = &[
     Workload { name: "scripts", share: 0.7, subjects: scripts::queues },
     Workload { name: "own-writes", share: 0.5, subjects: scripts::own_writes },
     Workload { name: "locks", share: 1.0, subjects: locks::subjects },
+    Workload { name: msets::NAME, share: 1.0, subjects: msets::subjects },
     Workload { name: watchers::NAME, share: 1.0, subjects: watchers::subjects },
     Workload { name: GRAPH, share: GRAPH_SHARE, subjects: graph::subjects },
 ];

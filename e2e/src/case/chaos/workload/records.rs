@@ -8,6 +8,7 @@ use crate::case::chaos::plan::Plan;
 use crate::case::kill9::value::{decode, encode};
 use rand::Rng;
 use rand::rngs::StdRng;
+use std::time::Duration;
 use undb_sdk::{Batch, Expiry, Key, Mutation, PutOptions, Record};
 
 const DOCUMENTS: usize = 60;
@@ -15,6 +16,7 @@ const DOCUMENTS: usize = 60;
 const DOCUMENT_BYTES: [usize; 3] = [100, 8000, 40_000];
 /// The clock by which stores expire records may differ from the test's by this much.
 const EXPIRY_ERROR_MS: u64 = 2000;
+const SESSION_TTL_MS: u64 = 3_600_000;
 const BATCH_RECORDS: usize = 6;
 
 /// Returns the ID from which an intact value was generated.
@@ -166,6 +168,47 @@ impl Value for Lease {
             format!("at {called_ms}, the record that must expire at {deadline:?} has the expiry {expiry:?}")
         })?;
         Ok(Vec::from_iter(deadline))
+    }
+}
+
+/// A record whose TTL the store turns into a deadline. It outlives the run. The state is the time at which its write began.
+struct Session {
+    key: String,
+}
+
+pub fn sessions(_: &Plan) -> Vec<Subject> {
+    // The first letters spread them over the shards of a range table.
+    let keys = ["a", "e", "m", "z"].map(|letter| format!("{letter}-session"));
+    keys.into_iter().map(|key| Subject::new(&key.clone(), 4000, Timeline::new(Session { key }))).collect()
+}
+
+impl Value for Session {
+    type Write = u64;
+
+    fn choose(&self, _: &State, _: u64, _: &mut StdRng) -> u64 {
+        now_ms()
+    }
+
+    fn apply(&self, state: &mut State, called_ms: &u64) {
+        *state = vec![*called_ms];
+    }
+
+    async fn write(&self, client: &Client, called_ms: &u64) -> Reply {
+        let options = PutOptions::new().ttl(Duration::from_millis(SESSION_TTL_MS));
+        Ok(client.primary.put_with(&self.key, encode(*called_ms, 0), options).await.map(drop)?)
+    }
+
+    async fn read(&self, client: &Client) -> Reply<State> {
+        let Some(record) = client.primary.get(&self.key).await? else { return Ok(State::new()) };
+        let called_ms = id_of(&record)?;
+        let began_ms = record.expire_at_ms.saturating_sub(SESSION_TTL_MS);
+        require((called_ms - EXPIRY_ERROR_MS..now_ms() + EXPIRY_ERROR_MS).contains(&began_ms), || {
+            format!(
+                "it was written at {called_ms} with a TTL of an hour, but expires at {}",
+                record.expire_at_ms
+            )
+        })?;
+        Ok(vec![called_ms])
     }
 }
 

@@ -4,7 +4,7 @@
 //! must match a candidate, and removes the others. This is a linearizability check that runs while the history grows.
 
 use super::client::{CallError, Client, Reply, require};
-use super::{Model, Period, State, abridged};
+use super::{Atomicity, Model, Period, State, abridged};
 use crate::case::chaos::now_ms;
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
@@ -20,6 +20,8 @@ pub const IDS_PER_WRITE: u64 = 1000;
 /// What a workload implements.
 pub trait Value {
     type Write: Clone + Debug + Ord;
+    /// Each number of its state is a record that may be in a shard of its own. 0 stands for an absent record.
+    const SPANS_SHARDS: bool = false;
 
     /// Chooses a write. It must be valid in any state, because `likely` can be out of date.
     fn choose(&self, likely: &State, id: u64, rng: &mut StdRng) -> Self::Write;
@@ -142,6 +144,21 @@ impl<V: Value> Model for Timeline<V> {
         let (past, current) =
             (self.past.borrow(), self.current.borrow().get(state).copied().map(Period::since));
         past.iter().filter(|(held, _)| held == state).map(|(_, period)| *period).chain(current).collect()
+    }
+
+    fn check_held(&self, state: &State, period: Period, atomicity: Atomicity) -> Option<Result<(), String>> {
+        if !V::SPANS_SHARDS || atomicity == Atomicity::Whole || state.is_empty() {
+            return None;
+        }
+        let (past, current) = (self.past.borrow(), self.current.borrow());
+        let all = past.iter().map(|(held, when)| (held, *when));
+        let all = all.chain(current.iter().map(|(held, since_ms)| (held, Period::since(*since_ms))));
+        let held: Vec<&State> = all.filter(|(_, when)| when.overlaps(period)).map(|(held, _)| held).collect();
+        let is_held = |nth: &usize| held.iter().any(|held| *held.get(*nth).unwrap_or(&0) == state[*nth]);
+        let wrong = (0..state.len()).find(|nth| !is_held(nth));
+        Some(
+            wrong.map_or(Ok(()), |nth| Err(format!("record {nth} of {state:?} did not have its value then"))),
+        )
     }
 
     fn restart(&self, state: State) {

@@ -3,7 +3,7 @@
 use super::history::Call;
 use super::intent::{Effects, Intent, Name, Values, all_keys};
 use crate::case::chaos::workload::client::{CallError, Client, Reply, require};
-use crate::case::chaos::workload::locks;
+use crate::case::chaos::workload::{locks, msets};
 use redis::aio::MultiplexedConnection;
 use redis::{cmd, pipe};
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use undb_sdk::{Batch, Commit, Expect, Key, Mutation, Record, ScanOptions, Table, Transaction};
 
 /// It is far above the number of records.
-const SCAN_LIMIT: usize = 100;
+const SCAN_LIMIT: usize = 200;
 
 /// Reads the first ARGV[1] keys, and writes the others if the former have the expected values. It returns what it has read, with an
 /// empty string for an absent key. If ARGV[2] is a pattern, only KEYS tells it which keys are absent.
@@ -76,7 +76,10 @@ pub fn numbers(keys: &[Name], records: Vec<Option<Record>>) -> Reply<Values> {
 /// Returns the values of all keys, from the names and values that a scan of the table has found.
 fn scanned<'a>(found: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Reply<Values> {
     let mut values: Values = all_keys().into_iter().map(|key| (key, None)).collect();
-    for (name, text) in found.filter(|(name, _)| !name.starts_with(locks::KEY_PREFIX.as_bytes())) {
+    let is_own = |name: &[u8]| {
+        ![locks::KEY_PREFIX, msets::KEY_PREFIX].iter().any(|it| name.starts_with(it.as_bytes()))
+    };
+    for (name, text) in found.filter(|(name, _)| is_own(name)) {
         let name = String::from_utf8_lossy(name);
         let value = values.get_mut(&*name).filter(|value| value.is_none());
         let unexpected = || CallError::Wrong(format!("a scan returns {name:?} twice, or nobody wrote it"));
