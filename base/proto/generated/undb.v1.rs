@@ -5699,6 +5699,21 @@ pub struct ProcessReport {
     /// That its program was built from, or `unknown`.
     #[prost(string, tag = "16")]
     pub commit: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "17")]
+    pub concerns: ::prost::alloc::vec::Vec<ProcessConcern>,
+}
+/// A condition of a process that needs an administrator. It ends with the first report that omits it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProcessConcern {
+    /// The verdict has one line for each role and kind.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// What is wrong, and what to do.
+    #[prost(string, tag = "2")]
+    pub message: ::prost::alloc::string::String,
+    /// False for a warning.
+    #[prost(bool, tag = "3")]
+    pub is_problem: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProcessReportResponse {

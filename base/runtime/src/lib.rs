@@ -28,6 +28,7 @@
 pub mod admin;
 pub mod backoff;
 mod clock;
+mod concerns;
 #[cfg(feature = "server")]
 pub mod config;
 mod credentials;
@@ -52,6 +53,7 @@ mod watch;
 
 pub use backoff::Backoff;
 pub use clock::{Clock, thread_cpu_time};
+pub use concerns::{Concern, Concerns, RaisedConcern};
 pub use credentials::{CallCheck, Checks, Credentials, RoleTokens};
 pub use error::RuntimeError;
 pub use memory::memory_bytes;

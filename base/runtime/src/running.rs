@@ -1,7 +1,7 @@
 //! The handle of a role that was started: the same for the control plane, a store and a proxy.
 
 use crate::admin::Readiness;
-use crate::{TaskFailure, Tasks};
+use crate::{Concerns, TaskFailure, Tasks};
 use std::ops::Deref;
 
 /// What differs between roles that run: their addresses and ids, and why they may end.
@@ -20,11 +20,18 @@ pub struct Running<R> {
     tasks: Tasks,
     /// For `/readyz`.
     pub readiness: Readiness,
+    /// For the health verdict.
+    pub concerns: Concerns,
 }
 
 impl<R: Role> Running<R> {
     pub fn new(role: R, tasks: Tasks, readiness: Readiness) -> Self {
-        Self { role, tasks, readiness }
+        Self { role, tasks, readiness, concerns: Concerns::default() }
+    }
+
+    /// Sets the concerns of a role that has any.
+    pub fn with_concerns(self, concerns: Concerns) -> Self {
+        Self { concerns, ..self }
     }
 
     /// Begins the shutdown of its tasks, and does not wait.

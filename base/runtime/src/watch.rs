@@ -7,7 +7,7 @@
 //!                `---> bad: the old one stays, an error and a metric say so, once
 //! ```
 
-use crate::RuntimeError;
+use crate::{Concern, Concerns, RaisedConcern, RuntimeError};
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -36,7 +36,7 @@ pub(crate) struct Watch {
     what: &'static str,
     failures: metrics::Counter,
     // Leaf lock. The last problem that was logged, so that it is logged once.
-    problem: Mutex<Option<String>>,
+    problem: Mutex<Option<(String, RaisedConcern)>>,
 }
 
 impl Watch {
@@ -61,13 +61,20 @@ impl Watch {
             Err(error) => {
                 self.failures.increment(1);
                 let error = error.to_string();
-                if problem.as_ref() != Some(&error) {
+                if problem.as_ref().is_none_or(|(known, _)| *known != error) {
                     tracing::error!(
                         what = self.what,
                         error,
+                        in_status = true,
                         "reload failed; the previous version stays in use"
                     );
-                    *problem = Some(error);
+                    let message = format!(
+                        "cannot reload its {}, and keeps using the previous version; correct the file before the \
+                         process restarts ({error})",
+                        self.what
+                    );
+                    *problem =
+                        Some((error, Concerns::of_process().raise(Concern::warning(self.what, message))));
                 }
             }
         }

@@ -19,12 +19,17 @@ use undb_proto::v1::health_client::HealthClient;
 use undb_proto::v1::health_server::{Health, HealthServer};
 use undb_runtime::admin::Readiness;
 use undb_runtime::rpc::{AuthChannel, Routes, auth_channel};
-use undb_runtime::{CallCheck, Credentials, RoleTokens, RuntimeError, Shutdown, Tls, TlsFiles};
+use undb_runtime::{
+    CallCheck, Concern, Concerns, Credentials, RoleTokens, RuntimeError, Shutdown, Tls, TlsFiles,
+};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const REPORT_BYTES_MAX: usize = 128 << 10;
+/// Of one process.
+pub(crate) const CONCERNS_MAX: usize = 12;
+pub(crate) const CONCERN_CHARS_MAX: usize = 500;
 
 /// A process that does not follow metadata, or one part of `undb dev`.
 #[derive(Clone, Default)]
@@ -43,12 +48,21 @@ pub struct Process {
     pub is_embedded: bool,
     /// Its readiness checks.
     pub readiness: Readiness,
+    /// The concerns of its role.
+    pub concerns: Concerns,
 }
 
 impl Process {
     /// Reports to any of `endpoints`, which are access or control processes, until `shutdown` begins.
     pub fn start_reporting(self, endpoints: Vec<String>, credentials: Credentials, shutdown: &Shutdown) {
-        let reporting = self.report_forever(endpoints, Reporter::new(credentials));
+        let reporting = {
+            let mut reporter = Reporter::new(credentials, self.concerns.clone());
+            // The parts of `undb dev` share one process, whose concerns only one of them reports.
+            if self.is_embedded && self.role != "control" {
+                reporter.of_process = Concerns::default();
+            }
+            self.report_forever(endpoints, reporter)
+        };
         // Detached: it holds nothing that must be released, and ends with the shutdown.
         tokio::spawn(shutdown.token().run_until_cancelled_owned(reporting));
     }
@@ -87,7 +101,8 @@ pub(crate) fn start_in_control_plane(
     identity: v1::ProcessReport,
     holder: impl Fn() -> String + Send + 'static,
 ) {
-    let (readiness, mut reporter) = (shell.readiness.clone(), Reporter::new(shell.credentials.clone()));
+    let readiness = shell.readiness.clone();
+    let mut reporter = Reporter::new(shell.credentials.clone(), shell.concerns.clone());
     shell.tasks.spawn_until_end("report", async move {
         loop {
             let (not_ready, targets) = (readiness.check().err().unwrap_or_default(), vec![holder()]);
@@ -117,17 +132,33 @@ pub(crate) fn describe(role: &str, address: &str) -> v1::ProcessReport {
 /// Sends reports over one connection, for as long as that connection works.
 pub(crate) struct Reporter {
     credentials: Credentials,
+    of_role: Concerns,
+    of_process: Concerns,
     connection: Option<(String, HealthClient<AuthChannel>)>,
 }
 
 impl Reporter {
-    pub fn new(credentials: Credentials) -> Self {
-        Self { credentials, connection: None }
+    pub fn new(credentials: Credentials, of_role: Concerns) -> Self {
+        Self { credentials, of_role, of_process: Concerns::of_process(), connection: None }
+    }
+
+    async fn concerns(&self) -> Vec<v1::ProcessConcern> {
+        let (of_role, of_process) = (self.of_role.clone(), self.of_process.clone());
+        let listed = tokio::task::spawn_blocking(move || [of_role.list(), of_process.list()].concat()).await;
+        let mut all = listed.unwrap_or_default();
+        all.sort_by_key(|concern| !concern.is_problem);
+        let to_wire = |concern: Concern| v1::ProcessConcern {
+            kind: concern.kind.into(),
+            message: concern.message.chars().take(CONCERN_CHARS_MAX).collect(),
+            is_problem: concern.is_problem,
+        };
+        all.into_iter().take(CONCERNS_MAX).map(to_wire).collect()
     }
 
     /// Sends a report, and waits until the next is due. That is sooner after a failure, so that recovery shows quickly.
     pub async fn send_and_pause(&mut self, targets: Vec<String>, mut report: v1::ProcessReport) {
         report.uptime_ms = u64::try_from(undb_runtime::process::uptime().as_millis()).unwrap_or(u64::MAX);
+        report.concerns = self.concerns().await;
         let is_settled = self.send(targets, &report).await && report.probe_failure.is_none();
         tokio::time::sleep(if is_settled { REPORT_INTERVAL } else { RETRY_INTERVAL }).await;
     }

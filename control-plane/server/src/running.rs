@@ -34,6 +34,7 @@ impl Role for ServerRole {
 pub(crate) struct Shell {
     pub tasks: Tasks,
     pub readiness: Readiness,
+    pub concerns: undb_runtime::Concerns,
     /// Shown to others.
     pub credentials: Credentials,
     /// For what clients call.
@@ -77,6 +78,7 @@ impl Bound {
         let shell = Shell {
             tasks: Tasks::new(shutdown),
             readiness: Readiness::default(),
+            concerns: undb_runtime::Concerns::default(),
             check: checks.client,
             admin: checks.admin,
             internal: checks.internal,
@@ -92,7 +94,7 @@ impl Bound {
         let tls = shell.credentials.tls.clone();
         let serving = rpc::serve_over(listener, tls, routes, shell.tasks.shutdown().clone());
         shell.tasks.spawn_critical("rpc", serving);
-        Running::new(ServerRole { address }, shell.tasks, shell.readiness)
+        Running::new(ServerRole { address }, shell.tasks, shell.readiness).with_concerns(shell.concerns)
     }
 }
 

@@ -4,6 +4,7 @@ use crate::support::{channel, eventually, shutdown, tuning};
 use serde_json::json;
 use undb_proto::v1::{self, health_client::HealthClient};
 use undb_runtime::listen::unused_address;
+use undb_runtime::{Concern, Concerns};
 use undb_sdk::{Admin, Options};
 use undb_server::report::{self, Process};
 use undb_server::{access, control, meta, routing};
@@ -56,7 +57,8 @@ async fn a_stopped_role_is_missed_after_a_restart_of_control_until_it_is_retired
 
     let as_client = report::credentials(Some(&client_token), None, None).expect("readable");
     let proxy_end = shutdown();
-    Process { role: "proxy", ..Process::default() }.start_reporting(
+    let concerns = Concerns::default();
+    Process { role: "proxy", concerns: concerns.clone(), ..Process::default() }.start_reporting(
         vec![at_access.clone()],
         as_client.clone(),
         &proxy_end,
@@ -70,6 +72,10 @@ async fn a_stopped_role_is_missed_after_a_restart_of_control_until_it_is_retired
         }
     })
     .await;
+    let raised = concerns.raise(Concern::problem("expired certificate", "renew it"));
+    expect_subjects(&admin, &["expired certificate (proxy)"]).await;
+    drop(raised);
+    expect_subjects(&admin, &[]).await;
     let as_router = v1::ProcessReport { role: "router".into(), ..Default::default() };
     let with_client_token = undb_runtime::rpc::auth_channel(&at_access, as_client).expect("an address");
     let refused = HealthClient::new(with_client_token).report(as_router).await.expect_err("only proxies may");

@@ -199,6 +199,8 @@ pub struct Lifecycle {
     pub closing: CancellationToken,
     /// Why the store ends; the first reason stays.
     pub fatal: Mutex<Option<StoreError>>,
+    /// The conditions that need an administrator, for the health verdict.
+    pub concerns: undb_runtime::Concerns,
 }
 
 impl Lifecycle {
@@ -215,6 +217,7 @@ impl Lifecycle {
             is_slow: AtomicBool::new(false),
             closing: CancellationToken::new(),
             fatal: Mutex::new(None),
+            concerns: undb_runtime::Concerns::default(),
         }
     }
 

@@ -181,8 +181,9 @@ fn running(store: Arc<Store>) -> Running {
         store: store.clone(),
     };
     let (tasks, readiness) = (store.lifecycle.tasks.clone(), Readiness::default());
+    let concerns = store.lifecycle.concerns.clone();
     readiness.register("store", move || store.readiness());
-    Running::new(role, tasks, readiness)
+    Running::new(role, tasks, readiness).with_concerns(concerns)
 }
 
 /// Returns the configuration too, cut to the disks that were found.

@@ -6,6 +6,7 @@ use super::handshake::{Certificates, handshake};
 use super::slots::{Limits, Slot, Slots};
 use super::{Reason, Speaks, count};
 use crate::tls::Tls;
+use crate::{Concern, Concerns};
 use rustls::ServerConfig;
 use std::io;
 use std::net::SocketAddr;
@@ -17,6 +18,8 @@ use tokio::time::Instant;
 
 const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
 const LOG_AGAIN: Duration = Duration::from_secs(10);
+const OUT_OF_DESCRIPTORS: &str =
+    "cannot accept connections: out of file descriptors; raise the hard limit of open files";
 /// A peer that went away without a word is found out after two minutes, however long it may be idle.
 const KEEP_ALIVE_IDLE: Duration = Duration::from_secs(60);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
@@ -112,8 +115,9 @@ impl Listener {
         let pushed_out = self.slots.push_out();
         if self.logged.is_none_or(|at| at.elapsed() > LOG_AGAIN) {
             self.logged = Some(Instant::now());
-            tracing::error!(%error, pushed_out, "cannot accept connections: out of file descriptors; \
-                                                 raise the hard limit of open files");
+            tracing::error!(%error, pushed_out, in_status = true, "{OUT_OF_DESCRIPTORS}");
+            Concerns::of_process()
+                .note(Concern::warning("file descriptors", OUT_OF_DESCRIPTORS), 6 * LOG_AGAIN);
         }
         tokio::time::sleep(ACCEPT_AGAIN).await;
     }

@@ -89,15 +89,10 @@ impl Identity {
         self.not_after.is_some_and(|end| end < now_seconds())
     }
 
-    /// Tells the metric when the certificate ends, and the log when it has.
+    /// Tells the metric when the certificate ends.
     pub fn report(&self) {
         let Some(end) = self.not_after else { return };
         metrics::gauge!("undb_tls_certificate_expiry_seconds").set(end as f64);
-        if self.has_expired() {
-            let file = self.name();
-            tracing::error!(file = %file.display(), "the certificate has expired, or one of its CAs has, so peers \
-                                                     reject it; renew it");
-        }
     }
 }
 

@@ -21,8 +21,8 @@ pub use dial::{DialError, connect};
 pub use validity::chain_expiry;
 pub(crate) use validity::common_name;
 
-use crate::RuntimeError;
 use crate::watch::{self, Watch};
+use crate::{Concern, Concerns, RaisedConcern, RuntimeError};
 use identity::Identity;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -92,6 +92,8 @@ struct Inner {
     // Leaf lock, held for a clone.
     now: Mutex<Arc<Identity>>,
     watch: Watch,
+    /// Set while the certificate in use has expired. Taken before `now`.
+    expired: Mutex<Option<RaisedConcern>>,
 }
 
 impl std::fmt::Debug for Tls {
@@ -109,11 +111,14 @@ impl Tls {
         identity.report();
         let is_in_files = matches!(options, TlsOptions::Files(_));
         let watch = Watch::new("tls certificates", "undb_tls_reload_failures_total");
-        let tls = Self(Arc::new(Inner { options, now: Mutex::new(Arc::new(identity)), watch }));
+        let (now, expired) = (Mutex::new(Arc::new(identity)), Mutex::default());
+        let tls = Self(Arc::new(Inner { options, now, watch, expired }));
+        tls.check_expiry();
         if is_in_files {
             watch::keep(&tls.0, |inner| {
                 let tls = Tls(inner);
                 tls.0.watch.report(tls.reload());
+                tls.check_expiry();
             });
         }
         Ok(tls)
@@ -157,6 +162,20 @@ impl Tls {
         next.report();
         *self.0.now.lock() = Arc::new(next);
         Ok(true)
+    }
+
+    fn check_expiry(&self) {
+        const EXPIRED: &str =
+            "the certificate has expired, or one of its CAs has, so peers reject it; renew it";
+        let (mut expired, identity) = (self.0.expired.lock(), self.now());
+        if !identity.has_expired() {
+            *expired = None;
+        } else if expired.is_none() {
+            let file = identity.name();
+            tracing::error!(file = %file.display(), in_status = true, "{EXPIRED}");
+            let concern = Concern::problem("expired certificate", format!("{EXPIRED} ({})", file.display()));
+            *expired = Some(Concerns::of_process().raise(concern));
+        }
     }
 
     /// What the next handshake uses.

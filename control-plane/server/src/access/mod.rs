@@ -97,7 +97,14 @@ pub fn start(config: Config, shutdown: Shutdown) -> BoxFuture<'static, Result<Ru
         let routes = add_to(Routes::default(), config, &callers, shell)
             .add_service(callers.before(admin, &shell.admin));
         let routes = crate::report::add_to(routes, forwarder, &callers, shell);
-        let probing = probe::keep(identity, routers, meta, credentials, shell.readiness.clone());
+        let probing = probe::keep(
+            identity,
+            routers,
+            meta,
+            credentials,
+            shell.readiness.clone(),
+            shell.concerns.clone(),
+        );
         shell.tasks.spawn_until_end("access-probe", probing);
         Ok(bound.serve(routes))
     })

@@ -30,8 +30,9 @@ pub(super) async fn keep(
     meta: MetaClient,
     credentials: Credentials,
     readiness: Readiness,
+    concerns: undb_runtime::Concerns,
 ) {
-    let mut reporter = Reporter::new(credentials.clone());
+    let mut reporter = Reporter::new(credentials.clone(), concerns);
     // Until the first success there is no evidence that clients work, so the first failure counts.
     let mut failures = FAILURES_MIN;
     loop {

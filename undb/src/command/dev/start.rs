@@ -114,7 +114,7 @@ pub async fn start(args: &Args, addresses: &Addresses, directory: &Directory) ->
     let (resp, http, grpc) = (proxy.resp.clone(), proxy.http.clone(), proxy.grpc.clone().unwrap_or_default());
     let proxy =
         Part::new("proxy".into(), shutdown, async move { proxy.join().await.map_err(Failure::local) });
-    let of_control = ["meta", "control", "router", "access"].map(|role| (role, &api, &control));
+    let of_control = ["meta", "router", "access"].map(|role| (role, &api, &control));
     let others = [
         ("proxy", &resp, &proxy),
         ("graph", &bolt, &graph),
@@ -249,6 +249,8 @@ async fn start_control(
     let (checks, known) = (running.readiness.clone(), running.readiness.clone());
     readiness.register("control plane", move || control_is_ready(&known));
     let api = addresses.api_advertise.clone().unwrap_or_else(|| running.address.to_string());
+    let (address, concerns) = (api.clone(), running.concerns.clone());
+    report_part(args, &api, Process { role: "control", address, concerns, ..Process::default() }, &shutdown)?;
     let part =
         Part::new(
             "control plane".into(),
@@ -330,7 +332,14 @@ async fn start_store(
     report_part(
         args,
         api,
-        Process { role: "store", address, store_id, requests, ..Process::default() },
+        Process {
+            role: "store",
+            address,
+            store_id,
+            requests,
+            concerns: running.concerns.clone(),
+            ..Process::default()
+        },
         &shutdown,
     )?;
     let (part, end) = (name.clone(), shutdown.clone());

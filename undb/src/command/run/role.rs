@@ -137,8 +137,14 @@ async fn store(
         credentials.bearer = Tokens::fixed(&config.token).into();
     }
     let requests = Some(std::sync::Arc::new(running.request_stats()) as _);
-    Process { store_id: running.store_id, requests, ..process(Role::Store, &running.address, readiness) }
-        .start_reporting(config.control, credentials, shutdown);
+    let concerns = running.concerns.clone();
+    Process {
+        store_id: running.store_id,
+        requests,
+        concerns,
+        ..process(Role::Store, &running.address, readiness)
+    }
+    .start_reporting(config.control, credentials, shutdown);
     running.join().await.map_err(store_failed)
 }
 

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! heartbeats of stores ----> census --> shards, placement --+
-//! reports of processes ----> roster ------------------------+--> status::answer --> StatusResponse
+//! reports of processes ----> roster --> concerns -----------+--> status::answer --> StatusResponse
 //! events in metadata ------> ledger --> backups ------------+
 //! ```
 //!
@@ -13,6 +13,7 @@
 //! - Only an administrator retires a role. A graceful stop of its last process is an outage like any other.
 
 mod backups;
+mod concerns;
 mod ledger;
 mod objects;
 pub(super) mod placement;
@@ -105,6 +106,9 @@ impl Control {
             if !ledger::is_available(&state) {
                 warnings.extend(roster.silence_warnings(now_ms));
             }
+            let (reported_problems, reported_warnings) = concerns::lines(&roster, now_ms);
+            others.extend(reported_problems);
+            warnings.extend(reported_warnings);
             drop(roster);
             others.extend(self.reused_id_problem().map(|line| Cause::Store.problem("reused store ID", line)));
             others.extend(super::links::problems(&state, &self.0.links.lock()));

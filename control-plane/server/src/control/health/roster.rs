@@ -3,6 +3,7 @@
 //! A role is down when *none* of its processes reports, so restarts, new addresses and scaling change nothing.
 
 use super::problem::{Cause, span};
+use crate::report::{CONCERN_CHARS_MAX, CONCERNS_MAX};
 use std::collections::{BTreeMap, BTreeSet};
 use undb_meta::DEFAULT_NAME;
 use undb_proto::v1::{self, ErrorCode, ProbeStep};
@@ -15,6 +16,7 @@ const FORGET_AFTER_MS: u64 = 600_000;
 const LISTENING_GAP_MS: u64 = 5_000;
 const PROCESSES_PER_ROLE_MAX: usize = 5_000;
 const TEXT_CHARS_MAX: usize = 250;
+const KIND_CHARS_MAX: usize = 80;
 
 /// A process's latest report.
 pub(super) struct Reported {
@@ -69,7 +71,12 @@ impl Roster {
         } = &mut report;
         let failure = probe_failure.as_mut().map(|failure| &mut failure.message);
         for text in [group, host, address, node, version, commit, not_ready].into_iter().chain(failure) {
-            *text = text.chars().take(TEXT_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect();
+            make_one_line(text, TEXT_CHARS_MAX);
+        }
+        report.concerns.truncate(CONCERNS_MAX);
+        for concern in &mut report.concerns {
+            make_one_line(&mut concern.kind, KIND_CHARS_MAX);
+            make_one_line(&mut concern.message, CONCERN_CHARS_MAX);
         }
         let (processes, key) =
             (self.processes.entry(role).or_default(), (report.host.clone(), report.address.clone()));
@@ -221,6 +228,10 @@ impl Roster {
             ..role.problem(subject, message)
         }
     }
+}
+
+fn make_one_line(text: &mut String, chars_max: usize) {
+    *text = text.chars().take(chars_max).map(|c| if c.is_control() { ' ' } else { c }).collect();
 }
 
 fn failed_probe((step, why): (ProbeStep, &str)) -> v1::HealthProblem {
