@@ -6,6 +6,8 @@
 //!   that jumps, ours or another's, does not move it.
 //! - A store that was heard counts until this process ends, however long it is silent: a leader that was cut
 //!   off must not fall back to its own clock, since what it proposes then is committed when it is back.
+//! - The exception is a step of this store's own time. The clock ignores jumps, so a step is a correction that the cluster has
+//!   confirmed, or the end of a suspension. Readings from before it no longer count.
 //! - Whoever leads has heard from a quorum since its start: it was elected by answers, and each answer comes
 //!   with its sender's time.
 
@@ -47,6 +49,8 @@ pub(crate) struct Neighbours {
 struct Report {
     /// Its wall clock less our monotonic one, in ms: both go on while it is silent.
     offset_ms: i64,
+    /// The same for this store's own time, when the report arrived.
+    own_offset_ms: i64,
     disk_scarce: bool,
     sync_us: u64,
     protocol: u32,
@@ -58,6 +62,7 @@ fn signed(ms: u64) -> i64 {
 
 impl Neighbours {
     pub fn new(store: u64, clock: Clock) -> Self {
+        clock.resist_jumps();
         let (disk, any_scarce) = (AtomicU8::new(DiskRoom::Enough as u8), AtomicBool::new(false));
         Self { store, clock, disk, sync_us: AtomicU64::new(0), any_scarce, reports: Mutex::default() }
     }
@@ -82,10 +87,12 @@ impl Neighbours {
     /// Takes what another says; an older build says nothing.
     pub fn hear(&self, news: Option<&StoreNews>) {
         let Some(news) = news.filter(|news| news.store != self.store && news.now_ms != 0) else { return };
-        let offset_ms = signed(news.now_ms).saturating_sub(self.monotonic_ms());
+        let monotonic_ms = self.monotonic_ms();
+        let offset_ms = signed(news.now_ms).saturating_sub(monotonic_ms);
+        let own_offset_ms = signed(self.clock.now_ms()).saturating_sub(monotonic_ms);
         let mut reports = self.reports.lock();
         let StoreNews { store, disk_scarce, sync_us, protocol, .. } = *news;
-        reports.insert(store, Report { offset_ms, disk_scarce, sync_us, protocol });
+        reports.insert(store, Report { offset_ms, own_offset_ms, disk_scarce, sync_us, protocol });
         self.any_scarce.store(reports.values().any(|store| store.disk_scarce), Ordering::Relaxed);
     }
 
@@ -95,7 +102,12 @@ impl Neighbours {
         let own = signed(self.clock.now_ms());
         let mut says: Vec<i64> = {
             let reports = self.reports.lock();
-            reports.values().map(|store| store.offset_ms.saturating_add(monotonic_ms)).chain([own]).collect()
+            // A step within the tolerance can go from one end of it to the other.
+            let is_current = |store: &&Report| {
+                store.own_offset_ms.saturating_add(monotonic_ms).abs_diff(own) <= 2 * Clock::OFFSET_MS_MAX
+            };
+            let current = reports.values().filter(is_current);
+            current.map(|store| store.offset_ms.saturating_add(monotonic_ms)).chain([own]).collect()
         };
         // Descending: so many stores, and one more, say that it is at least as late.
         let majority = says.len() / 2;
@@ -173,6 +185,26 @@ mod tests {
         // Silence does not stop its time.
         clock.advance(Duration::from_secs(3600));
         assert_eq!(stores.now_ms(), NOW + 3_600_000);
+    }
+
+    #[test]
+    fn a_store_without_peers_ignores_a_jump() {
+        let clock = Clock::manual(NOW);
+        let stores = Neighbours::new(1, clock.clone());
+        clock.set_wall_ms(NOW + YEAR);
+        assert_eq!(stores.now_ms(), NOW);
+    }
+
+    #[test]
+    fn silent_stores_do_not_undo_a_correction_that_the_cluster_has_confirmed() {
+        let clock = Clock::manual(NOW + YEAR);
+        let stores = Neighbours::new(1, clock.clone());
+        stores.hear(news(2, NOW + YEAR).as_ref());
+        stores.hear(news(3, NOW + YEAR).as_ref());
+        clock.set_wall_ms(NOW);
+        assert_eq!(stores.now_ms(), NOW + YEAR);
+        clock.confirm(NOW);
+        assert_eq!(stores.now_ms(), NOW);
     }
 
     #[test]

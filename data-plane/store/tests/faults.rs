@@ -90,6 +90,7 @@ async fn after_clocks_that_were_ahead_are_set_right_an_id_behind_what_was_forgot
     cluster.clock.advance(Duration::from_millis(HOUR_MS));
     caller.put("other", "v").await.expect("written");
     cluster.clock.set_wall_ms(START_MS);
+    cluster.clock.confirm(START_MS);
     let refused = caller.write(vec![count()], id(2, START_MS)).await.expect_err("too old");
     assert_eq!((refused.code(), refused.watermark_ms), (ErrorCode::TooOld, START_MS + HOUR_MS));
     // An hour ahead of the stores, but not of the shard.
