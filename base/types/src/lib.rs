@@ -38,7 +38,7 @@ pub use log_id::{Epoch, GroupId, LogId};
 pub use partition::{PARTITIONS, partition_of, partitions_in};
 pub use positions::{POSITION_SPANS_MAX, Positions};
 pub use rate_limit::RateLimit;
-pub use stamp::{STAMP_MAX, first_stamp_at, next_stamp, stamp_time_ms};
+pub use stamp::{SHARD_AHEAD_MS_MAX, STAMP_MAX, first_stamp_at, next_stamp, stamp_time_ms};
 pub use text::counted;
 
 /// The token with which a restore reads a table under any fence. The tokens of real fences are higher.

@@ -12,6 +12,10 @@ const TIME_MS_MAX: u64 = (1 << 42) - 1;
 /// The highest stamp.
 pub const STAMP_MAX: u64 = (1 << 53) - 1;
 
+/// A shard is *ahead* if its time or its stamps exceed the cluster's time by more than this. It leaves room for two stores and a
+/// linked site, each of whose clocks may be five seconds off.
+pub const SHARD_AHEAD_MS_MAX: u64 = 15_000;
+
 /// Returns the lowest stamp of a millisecond.
 pub fn first_stamp_at(time_ms: u64) -> u64 {
     time_ms.min(TIME_MS_MAX) << TIME_SHIFT

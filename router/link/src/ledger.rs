@@ -4,7 +4,7 @@
 //! command makes its shard's mark unsettled, and the marks advance when all commands have been applied.
 
 use crate::collections::phases;
-use crate::site::{Linked, Site};
+use crate::site::{Linked, Site, advance_watermark_ms};
 use crate::staging::{Group, Reached};
 use crate::{Error, Result, bookmarks};
 use std::collections::HashMap;
@@ -185,7 +185,7 @@ impl Ledger {
         if let Some(reached) = &mut reached {
             let is_withheld = !group.is_complete && self.watermark_ms() == 0;
             reached.watermark_ms =
-                if is_withheld { 0 } else { reached.watermark_ms.max(self.watermark_ms()) };
+                if is_withheld { 0 } else { advance_watermark_ms(self.watermark_ms(), reached.watermark_ms) };
         }
         let is_fragile = is_fragile && !self.is_first_copy();
         if group.is_complete && (self.is_unsettled || self.watermark_ms() == 0) {

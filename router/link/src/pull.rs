@@ -5,7 +5,7 @@ use crate::channels::Traffic;
 use crate::ledger::{Ledger, TOO_OLD, table_marks};
 use crate::peer::Peer;
 use crate::records::{is_graph, read_some, unpack, writer_of};
-use crate::site::{Linked, Site, now_ms};
+use crate::site::{Linked, Site, advance_watermark_ms, now_ms};
 use crate::staging::{Group, Reached, Staging};
 use crate::{Error, Result};
 use futures::{FutureExt, StreamExt};
@@ -306,7 +306,8 @@ impl Pull {
             return Ok(());
         };
         let newest = group.records.iter().map(|record| record.version).max().unwrap_or(0);
-        self.stop.run_until_cancelled(self.await_time(stamp_time_ms(newest))).await;
+        let watermark_ms = group.reached.as_ref().map_or(0, |reached| reached.watermark_ms);
+        self.stop.run_until_cancelled(self.await_time(stamp_time_ms(newest).max(watermark_ms))).await;
         let latest = latest_changes(&self.table, &group.records).await?;
         let writing = self.inbound.writing.read().await;
         if self.stop.is_cancelled() {
@@ -335,8 +336,11 @@ impl Pull {
     fn publish(&self, ledger: &Ledger) {
         let mut progress = self.progress();
         progress.positions = ledger.reached.as_ref().map(|reached| reached.cursor.positions().clone());
-        progress.watermark_ms =
-            if ledger.reached.is_some() { progress.watermark_ms.max(ledger.watermark_ms()) } else { 0 };
+        progress.watermark_ms = if ledger.reached.is_some() {
+            advance_watermark_ms(progress.watermark_ms, ledger.watermark_ms())
+        } else {
+            0
+        };
         progress.is_unsettled = ledger.is_unsettled;
     }
 
@@ -359,7 +363,7 @@ impl Pull {
         progress.conflicts += conflicts;
     }
 
-    /// Holds back a change from the future, which would drag this site's stamps along.
+    /// Holds back a change from the future, which would drag this site's stamps along, and a watermark that cannot be true yet.
     async fn await_time(&self, time_ms: u64) {
         loop {
             let skew_seconds =

@@ -3,7 +3,7 @@
 use crate::channels::Traffic;
 use crate::peer::{Greeting, Peer, printable};
 use crate::pull::{Inbound, Progress, Pull};
-use crate::site::{Linked, Site, now_ms};
+use crate::site::{Linked, Site, credible_watermark_ms, now_ms};
 use crate::{Result, steps};
 use parking_lot::MappedMutexGuard;
 use std::sync::Arc;
@@ -171,6 +171,7 @@ impl Remote {
         let their_now_ms = other.map_or_else(now_ms, |other| {
             other.state.now_ms.saturating_add(other.heard.elapsed().as_millis() as u64)
         });
+        let watermark_ms = credible_watermark_ms(watermark_ms, their_now_ms);
         let theirs = other.and_then(|other| other.state.report.clone()).unwrap_or_default();
         v1::PeerReport {
             site: self.site.name.clone(),

@@ -127,6 +127,16 @@ pub(crate) fn now_ms() -> u64 {
     Clock::real().now_ms()
 }
 
+/// Returns 0, which means unknown, for a watermark that a wrong clock has put after `now_ms`. It would cover missing writes.
+pub(crate) fn credible_watermark_ms(watermark_ms: u64, now_ms: u64) -> u64 {
+    if watermark_ms > now_ms.saturating_add(undb_types::SHARD_AHEAD_MS_MAX) { 0 } else { watermark_ms }
+}
+
+/// Returns the later of two watermarks, except that a new one replaces one that is in the future.
+pub(crate) fn advance_watermark_ms(old_ms: u64, new_ms: u64) -> u64 {
+    if new_ms == 0 { old_ms } else { new_ms.max(credible_watermark_ms(old_ms, now_ms())) }
+}
+
 /// Returns a time that is after the start of every shard's change stream, and not after the position of any later change.
 pub(crate) async fn present_ms(table: &Table) -> Result<u64> {
     table.change_bounds(&KeyRange::all(), false).await?;
@@ -331,4 +341,19 @@ fn publish(link: &watch::Sender<Arc<Linked>>, next: Arc<Linked>) {
         }
         is_newer
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_watermark_in_the_future_is_not_reported_and_gives_way_to_a_true_one() {
+        let (true_ms, future_ms) = (now_ms(), now_ms() + 3_600_000);
+        assert_eq!(credible_watermark_ms(future_ms, true_ms), 0);
+        assert_eq!(credible_watermark_ms(true_ms + 1_000, true_ms), true_ms + 1_000);
+        assert_eq!(advance_watermark_ms(future_ms, true_ms), true_ms);
+        assert_eq!(advance_watermark_ms(true_ms, true_ms - 1_000), true_ms);
+        assert_eq!(advance_watermark_ms(true_ms, 0), true_ms);
+    }
 }

@@ -6,7 +6,7 @@ use crate::peer::Greeting;
 use crate::pull::Inbound;
 use crate::remote::Remote;
 use crate::serve::seal;
-use crate::site::{Linked, Site, present_ms};
+use crate::site::{Linked, Site, credible_watermark_ms, now_ms, present_ms};
 use std::time::Duration;
 use tokio::time::Instant;
 use undb_proto::v1::change_link_request::Change;
@@ -205,7 +205,8 @@ fn open(linked: &Linked, remotes: &[Remote], term_age: Duration) -> Step {
 fn failover_watermark_ms(linked: &Linked, remotes: &[Remote], marks: &LinkMarks) -> u64 {
     let former = remotes.iter().filter(|remote| linked.record.former_primaries & 1 << remote.site.id != 0);
     let marked_ms = |remote: &Remote| marks.sites.get(&remote.site.id).map_or(0, |mark| mark.watermark_ms);
-    former.map(|remote| remote.progress().watermark_ms.max(marked_ms(remote))).min().unwrap_or(0)
+    let watermarks = former.map(|remote| remote.progress().watermark_ms.max(marked_ms(remote)));
+    watermarks.map(|watermark_ms| credible_watermark_ms(watermark_ms, now_ms())).min().unwrap_or(0)
 }
 
 fn is_forced(linked: &Linked) -> bool {

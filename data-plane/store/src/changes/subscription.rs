@@ -167,7 +167,12 @@ impl<'a> Subscription<'a> {
         pass_barrier(&self.open, deadline).await?;
         // IMPORTANT: the locks before the clock. A prepared transaction may have been acknowledged, and is not in the stream yet.
         let locks = self.shard().locks();
-        let resolved_ms = locks.iter().map(|lock| lock.prepared_ms.saturating_sub(1)).fold(time_ms, u64::min);
+        // A shard that is ahead does not know when it took a lock, so it sends no watermark while it has one.
+        let is_credible =
+            |prepared_ms: u64| prepared_ms <= time_ms.saturating_add(undb_types::SHARD_AHEAD_MS_MAX);
+        let before_lock =
+            |prepared_ms: u64| if is_credible(prepared_ms) { prepared_ms.saturating_sub(1) } else { 0 };
+        let resolved_ms = locks.iter().map(|lock| before_lock(lock.prepared_ms)).fold(time_ms, u64::min);
         let Some(tracking) = self.shard().tracking() else { return Ok(()) };
         self.watermark = Some(Watermark { time_ms: resolved_ms, clock: tracking.clock });
         if time_ms.saturating_sub(stamp_time_ms(tracking.clock)) > TICK_INTERVAL_MS {

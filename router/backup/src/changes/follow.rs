@@ -29,6 +29,8 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a save waits for its cut, and how much longer for each shard.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const CLOSE_TIMEOUT_PER_SHARD: Duration = Duration::from_micros(100);
+/// The cluster's time has been corrected if it gains this much on the follower's monotonic clock between two saves.
+const TIME_STEP_MS_MIN: u64 = 60_000;
 const STALL_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Saves the changes of the named tables, or of all that record them, at least once in each `period`, until `stop` begins.
@@ -118,6 +120,10 @@ struct Open {
     arrivals_ms: Option<(u64, u64)>,
     /// The state of the link at the last save.
     sampled: Option<CopyState>,
+    /// The cluster's time at the last save.
+    saved_at: Option<(Instant, u64)>,
+    /// Whether the last save found a wrong clock.
+    has_wrong_clock: bool,
 }
 
 impl Follower<'_> {
@@ -206,7 +212,16 @@ impl Follower<'_> {
     fn begin(&self, table: Table, stream: ChangeStream, sequence: u64, from_ms: u64) -> Open {
         self.pacer.say(format!("following table {} from {}", table.name(), time_text(from_ms)));
         let segment = segment_at(&stream, sequence, from_ms);
-        Open { table, stream, segment, bytes: 0, arrivals_ms: None, sampled: None }
+        Open {
+            table,
+            stream,
+            segment,
+            bytes: 0,
+            arrivals_ms: None,
+            sampled: None,
+            saved_at: None,
+            has_wrong_clock: false,
+        }
     }
 
     async fn copy(&self, mut open: Open, source: &Source) -> Result<()> {
@@ -268,10 +283,7 @@ impl Open {
         self.segment.coalesced_ms =
             self.segment.coalesced_ms.max(newest_ms.map_or(0, |newest_ms| newest_ms + 1));
         if let Some(newest_ms) = newest_ms.filter(|newest_ms| *newest_ms > name.to_ms) {
-            if name.gap_to_ms == 0 {
-                name.gap_from_ms = name.to_ms;
-            }
-            name.gap_to_ms = name.gap_to_ms.max(newest_ms + 1);
+            name.add_gap(name.to_ms, newest_ms + 1);
         }
         let (site, is_only_writer) = self.table.link_site();
         // A coalesced change may have replaced an arrival at any time since the watermark.
@@ -372,9 +384,38 @@ impl Open {
             .await
     }
 
+    /// A restore selects changes by their stamps. It is wrong for the times in which a shard's stamps are ahead, and for those that
+    /// a correction of the cluster's time has skipped.
+    fn leave_out_wrong_times(&mut self, follower: &Follower<'_>) {
+        let (cluster_ms, name) = (self.table.now_ms(), &mut self.segment.name);
+        let before = std::mem::replace(&mut self.saved_at, cluster_ms.map(|now_ms| (Instant::now(), now_ms)));
+        let expected_ms = before.map(|(at, then_ms)| then_ms + at.elapsed().as_millis() as u64);
+        let stepped_to_ms =
+            cluster_ms.filter(|now_ms| expected_ms.is_some_and(|ms| *now_ms > ms + TIME_STEP_MS_MIN));
+        // A delayed response makes the cluster's time seem early, so this machine's clock must agree.
+        let now_ms = cluster_ms.unwrap_or(0).max(Clock::real().now_ms());
+        let ahead_ms = Some(name.last_ms).filter(|last_ms| *last_ms > now_ms + Clock::OFFSET_MS_MAX);
+        let until_ms = ahead_ms.max(stepped_to_ms);
+        let is_new = !std::mem::replace(&mut self.has_wrong_clock, until_ms.is_some());
+        let Some(until_ms) = until_ms else { return };
+        name.add_gap(name.from_ms.min(now_ms), until_ms + 1);
+        if is_new {
+            follower.pacer.warn(format!(
+                "table {} cannot be restored to the times from {} to {}, because a clock was wrong; see `undb status`",
+                self.table.name(),
+                time_text(name.gap_from_ms),
+                time_text(until_ms)
+            ));
+        }
+    }
+
     async fn save(&mut self, follower: &Follower<'_>, source: &Source) -> Result<()> {
+        let newest_change = self.segment.changes.iter().map(|change| stamp_time_ms(change.position));
+        self.segment.name.last_ms =
+            newest_change.fold(self.segment.name.to_ms.max(last_position_ms(&self.stream)), u64::max);
+        self.leave_out_wrong_times(follower);
         let name = self.segment.name;
-        if self.segment.changes.is_empty() && name.to_ms == name.from_ms {
+        if self.segment.changes.is_empty() && name.to_ms == name.from_ms && !self.has_wrong_clock {
             return Ok(());
         }
         let mut next = segment_at(&self.stream, name.sequence + 1, name.to_ms);
@@ -383,9 +424,6 @@ impl Open {
             self.segment.set_closure(Closure::Unsupported);
         }
         self.segment.after = next.before.clone();
-        let newest_change = self.segment.changes.iter().map(|change| stamp_time_ms(change.position));
-        self.segment.name.last_ms =
-            newest_change.fold(name.to_ms.max(last_position_ms(&self.stream)), u64::max);
         self.save_sample(follower, source).await?;
         source.write(follower.place, &self.segment).await?;
         (self.segment, self.bytes) = (next, 0);

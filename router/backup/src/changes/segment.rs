@@ -42,11 +42,19 @@ pub(super) struct Name {
     /// Neither the watermark nor any position in the segment is later.
     #[prost(uint64, tag = "4")]
     pub last_ms: u64,
-    /// The follower was behind, so the times strictly between these two cannot be restored. Both are 0 otherwise.
+    /// The follower was behind or a clock was wrong, so the times strictly between these two cannot be restored. Both are 0 otherwise.
     #[prost(uint64, tag = "5")]
     pub gap_from_ms: u64,
     #[prost(uint64, tag = "6")]
     pub gap_to_ms: u64,
+}
+
+impl Name {
+    /// Widens the gap, so that it includes the times strictly between these two.
+    pub fn add_gap(&mut self, from_ms: u64, to_ms: u64) {
+        self.gap_from_ms = if self.gap_to_ms == 0 { from_ms } else { self.gap_from_ms.min(from_ms) };
+        self.gap_to_ms = self.gap_to_ms.max(to_ms);
+    }
 }
 
 /// The changes between two cursors.
@@ -114,6 +122,8 @@ pub(super) struct SegmentFile {
     pub name: Name,
     pub path: Path,
     pub bytes: u64,
+    /// When the file was written, by the clock of the storage.
+    pub stored_ms: u64,
 }
 
 /// What a listing shows of one table's folder.
@@ -245,7 +255,8 @@ async fn list_below(place: &Place, folder: &Path) -> Result<BTreeMap<Source, Tab
         let table = found.entry(Source { cluster_id: cluster_id.into(), table_id }).or_default();
         if let Some([sequence, from_ms, to_ms, last_ms, gap_from_ms, gap_to_ms]) = numbers(name, "") {
             let name = Name { sequence, from_ms, to_ms, last_ms, gap_from_ms, gap_to_ms };
-            table.segments.push(SegmentFile { name, path: file.location, bytes: file.size });
+            let stored_ms = u64::try_from(file.last_modified.timestamp_millis()).unwrap_or(0);
+            table.segments.push(SegmentFile { name, path: file.location, bytes: file.size, stored_ms });
         } else if let Some([created_ms]) = numbers(name, CREATED) {
             table.created_ms = Some(created_ms.min(table.created_ms.unwrap_or(u64::MAX)));
         } else if let Some([dropped_ms]) = numbers(name, DROPPED) {

@@ -10,6 +10,9 @@ use chrono::{DateTime, SecondsFormat};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+/// The storage's clock may be this far behind, as S3 allows.
+const STORAGE_CLOCK_ERROR_MS: u64 = 15 * 60_000;
+
 /// Times in milliseconds since 1970.
 type Times = RangeInclusive<u64>;
 
@@ -40,7 +43,15 @@ pub(super) fn times_from(table: &TableDone, files: &TableFiles, basis: TimeBasis
 }
 
 fn names(files: &TableFiles) -> Vec<Name> {
-    files.segments.iter().map(|file| file.name).collect()
+    files.segments.iter().map(|file| checked(file.name, file.stored_ms)).collect()
+}
+
+/// A segment with a time after its own creation comes from a clock that was ahead, even if its follower could not tell.
+fn checked(mut name: Name, stored_ms: u64) -> Name {
+    if stored_ms > 0 && name.last_ms > stored_ms.saturating_add(STORAGE_CLOCK_ERROR_MS) {
+        name.add_gap(name.from_ms.min(stored_ms), name.last_ms.saturating_add(1));
+    }
+    name
 }
 
 /// Explains why a time cannot be restored, if the table's link is the reason.
@@ -66,7 +77,8 @@ fn saved_times(table: &TableDone, names: &[Name]) -> Vec<Times> {
     }
     let Some(end_ms) = end_ms.filter(|_| table.changes_from_ms > 0) else { return Vec::new() };
     let gaps = names.iter().map(|name| (name.gap_from_ms, name.gap_to_ms)).collect();
-    without_gaps(table.last_moment_ms + 1..=end_ms, gaps)
+    // The backup's positions are later than its moment only if the shards were ahead of the time.
+    without_gaps((table.last_moment_ms + 1).max(table.changes_from_ms)..=end_ms, gaps)
 }
 
 /// Removes the times that lie strictly inside any gap.
@@ -195,7 +207,8 @@ pub(super) fn unreachable_time(table: &str, time_ms: u64, times: &[Times], advic
     let next = match (earlier.map(time_text), later.map(time_text)) {
         (Some(earlier), Some(later)) => {
             format!(
-                "not all changes around that time were saved; the nearest exact times are {earlier} and {later}"
+                "not all changes around that time were saved, or a clock was wrong; the nearest exact times are \
+                 {earlier} and {later}"
             )
         }
         (Some(earlier), None) => format!("the latest time that can be restored is {earlier}"),
@@ -235,6 +248,19 @@ mod tests {
         for unconnected in [(0, 0), (5, 12), (45, 55), (35, 41), (61, 62)] {
             assert!(times(unconnected, &segments).is_empty(), "{unconnected:?}");
         }
+    }
+
+    #[test]
+    fn the_times_that_a_clock_has_jumped_over_are_left_out() {
+        const AHEAD: u64 = 8 * 3_600_000;
+        let table = TableDone { changes_from_ms: 10, last_moment_ms: 10, ..TableDone::default() };
+        let names = [(10, 20, 21), (20, AHEAD + 30, 31), (AHEAD + 30, AHEAD + 30, 41)].map(
+            |(from_ms, to_ms, stored_ms)| {
+                checked(Name { from_ms, to_ms, last_ms: to_ms, ..Name::default() }, stored_ms)
+            },
+        );
+        assert_eq!(saved_times(&table, &names), [11..=20]);
+        assert_eq!(times((AHEAD, 10), &[[AHEAD, AHEAD + 5, 0, 0]]), [AHEAD..=AHEAD + 5]);
     }
 
     #[test]
