@@ -1347,6 +1347,9 @@ pub struct StepRequest {
     /// As in CommitRequest.
     #[prost(uint64, tag = "5")]
     pub began_ms: u64,
+    /// For a Prepare: the time of the home's next stamp.
+    #[prost(uint64, tag = "70")]
+    pub home_time_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StepResponse {
@@ -3194,6 +3197,9 @@ pub struct SetOptionsRequest {
     pub link: ::core::option::Option<LinkRole>,
     #[prost(uint64, tag = "30")]
     pub restore_fence: u64,
+    /// As in TableRecord.
+    #[prost(uint64, tag = "70")]
+    pub version_floor: u64,
 }
 /// The options that a shard has applied. Restored metadata recovers them from here.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3431,6 +3437,12 @@ pub struct ReplicaReport {
     /// the one that it has; none: no quota
     #[prost(message, optional, tag = "91")]
     pub share: ::core::option::Option<ShardShare>,
+    /// The replicated time, by which records expire.
+    #[prost(uint64, tag = "70")]
+    pub time_ms: u64,
+    /// The clock from which versions are taken, or at most 1 if they are not stamps.
+    #[prost(uint64, tag = "71")]
+    pub stamp: u64,
     /// Only from a leader, and only while it has had a lock or a commit record for over a second.
     #[prost(message, optional, tag = "92")]
     pub locks: ::core::option::Option<LockReport>,
@@ -9260,6 +9272,9 @@ pub struct TableRecord {
     pub has_split_hold: bool,
     #[prost(enumeration = "SplitPolicy", tag = "55")]
     pub split_policy: i32,
+    /// Unless it is 0, the shards use stamps above it as versions, because another table has had this name. Level 5.
+    #[prost(uint64, tag = "70")]
+    pub version_floor: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShardRecord {
@@ -9407,7 +9422,7 @@ pub struct MoveWhy {
     #[prost(uint64, tag = "4")]
     pub bytes: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClusterRecord {
     #[prost(string, tag = "1")]
     pub cluster_id: ::prost::alloc::string::String,
@@ -9432,6 +9447,24 @@ pub struct ClusterRecord {
     pub unforced_since_ms: u64,
     #[prost(uint32, tag = "63")]
     pub unforced: u32,
+    /// Level 5.
+    #[prost(message, repeated, tag = "70")]
+    pub deleted_names: ::prost::alloc::vec::Vec<DeletedName>,
+    /// Tables were deleted whose names are not in `deleted_names`.
+    #[prost(bool, tag = "71")]
+    pub has_unlisted_names: bool,
+}
+/// The versions that deleted tables have used under one name.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeletedName {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Of the table that was deleted last.
+    #[prost(uint64, tag = "2")]
+    pub table_id: u64,
+    /// No version was above both this and the stamp of the present time.
+    #[prost(uint64, tag = "3")]
+    pub version_floor: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MetaImage {
@@ -9501,7 +9534,7 @@ pub struct MetaCommand {
     pub share: ::core::option::Option<Share>,
     #[prost(
         oneof = "meta_command::Op",
-        tags = "10, 11, 12, 13, 14, 15, 120, 16, 17, 18, 19, 20, 21, 22, 23, 80, 24, 25, 26, 27, 28, 29, 30, 31, 40, 60, 61, 62, 50, 51, 52, 53, 54, 55, 100, 101, 32, 33, 34"
+        tags = "10, 11, 12, 13, 14, 15, 120, 16, 17, 18, 19, 20, 21, 22, 23, 80, 24, 25, 26, 27, 28, 29, 30, 31, 40, 60, 61, 62, 50, 51, 52, 53, 54, 55, 100, 101, 32, 33, 34, 70"
     )]
     pub op: ::core::option::Option<meta_command::Op>,
 }
@@ -9587,6 +9620,8 @@ pub mod meta_command {
         ChangeLink(super::ChangeLinkRequest),
         #[prost(message, tag = "34")]
         HoldSplits(super::HoldSplitsRequest),
+        #[prost(message, tag = "70")]
+        ResetVersions(super::ResetVersions),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9717,9 +9752,18 @@ pub struct DeleteTable {
     /// is live: a member that knows no ids must refuse, and not delete the live one instead.
     #[prost(uint64, tag = "4")]
     pub table_id: u64,
+    /// As in DeletedName. It is 0 below level 5.
+    #[prost(uint64, tag = "70")]
+    pub version_floor: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UndeleteTable {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+/// The next table of this name takes its versions from the present time, even if a deleted one was ahead. Level 5.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResetVersions {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }

@@ -63,6 +63,8 @@ pub enum Feature {
     Transactions,
     /// New tables without hash tags. An older control process would create them with hash tags.
     LiteralKeys,
+    /// Metadata remembers the versions of deleted tables, so that a later table with the same name continues above them.
+    VersionFloors,
     /// Metadata records how far the log of each store has been written.
     LogMarks,
 }
@@ -97,6 +99,7 @@ impl Feature {
             Self::PagedStrings => 4,
             Self::Transactions => 4,
             Self::LiteralKeys => 4,
+            Self::VersionFloors => 5,
             Self::LogMarks => 5,
         }
     }

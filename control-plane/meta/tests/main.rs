@@ -16,3 +16,4 @@ mod plan_scenarios;
 mod plan_spreads_tables;
 mod plan_stores;
 mod random_commands;
+mod version_floors;

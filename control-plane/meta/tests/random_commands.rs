@@ -128,9 +128,10 @@ fn op() -> impl Strategy<Value = Op> {
         1 => (table_record(), 0..60_u64).prop_map(|(table, expected_revision)| Op::AlterTable(v1::AlterTable {
             table: Some(table), expected_revision, shrinks: false
         })),
-        1 => ("[ab]", any::<bool>()).prop_map(|(name, now)| Op::DeleteTable(v1::DeleteTable {
-            name, now, ..Default::default()
+        1 => ("[ab]", any::<bool>(), 0..3_u64).prop_map(|(name, now, version_floor)| Op::DeleteTable(v1::DeleteTable {
+            name, now, version_floor, ..Default::default()
         })),
+        1 => "[ab]".prop_map(|name| Op::ResetVersions(v1::ResetVersions { name })),
         1 => "[ab]".prop_map(|name| Op::UndeleteTable(v1::UndeleteTable { name })),
         1 => (1..40_u64, any_state(), 0..60_u64).prop_map(|(table_id, state, expected_revision)| Op::SetTableState(
             v1::SetTableState { table_id, state, condition: String::new(), expected_revision }
@@ -511,8 +512,9 @@ fn the_first_format_stays_readable() {
 fn a_table_is_deleted_by_its_id_and_never_the_older_one_of_its_name() {
     let mut state = begun();
     let named = |state: &State| state.live_table("t").expect("live").table_id;
-    let delete =
-        |table_id| Op::DeleteTable(v1::DeleteTable { name: "t".into(), now: true, table_id, clock_ms: 0 });
+    let delete = |table_id| {
+        Op::DeleteTable(v1::DeleteTable { name: "t".into(), now: true, table_id, ..Default::default() })
+    };
     table(&mut state, "t", "x").expect("new");
     let kept = named(&state);
     apply(&mut state, 10, Op::DeleteTable(v1::DeleteTable { name: "t".into(), ..Default::default() }))

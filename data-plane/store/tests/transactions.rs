@@ -2,6 +2,8 @@
 
 #[path = "transactions/client.rs"]
 pub mod client;
+#[path = "transactions/clocks.rs"]
+mod clocks;
 #[path = "transactions/failures.rs"]
 mod failures;
 #[path = "transactions/gate.rs"]

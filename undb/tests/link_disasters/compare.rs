@@ -155,8 +155,8 @@ async fn a_graph_write_follows_what_it_has_read(stage: &Stage<'_>) -> Result<()>
     };
     let before = versions().await;
 
-    // A tombstone from a site with a fast clock moves the clock of one shard.
-    let ahead_ms = undb_runtime::Clock::real().now_ms() + 600_000;
+    // A tombstone from a site with a fast clock moves the clock of one shard, as far as other shards may follow it.
+    let ahead_ms = undb_runtime::Clock::real().now_ms() + undb_types::SHARD_AHEAD_MS_MAX - 1_000;
     let tombstone = v1::SiteRecord {
         key: encode_key(handle.partitioning(), b"unrelated", b""),
         version: first_stamp_at(ahead_ms) | 2,

@@ -51,7 +51,12 @@ impl State {
         }
         self.cluster.level_coming = self.cluster.level_coming.max(op.level);
         if op.kept {
+            let listed_names = self.allows(Feature::VersionFloors);
             self.cluster.level = op.level;
+            if !listed_names && self.allows(Feature::VersionFloors) {
+                let has_deleted = self.tables().any(|table| table.state() == v1::TableState::TableDeleted);
+                self.cluster.has_unlisted_names = has_deleted || !self.purged_shards.is_empty();
+            }
         }
         let stores = self.give_roll_groups();
         Ok((v1::MetaResult::default(), v1::MetaChange { stores, ..self.cluster_change() }))

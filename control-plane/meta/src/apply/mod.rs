@@ -19,6 +19,7 @@ mod shard;
 mod splits;
 mod store;
 mod table;
+mod versions;
 mod workers;
 
 use crate::{Applied, Reject, State};
@@ -85,6 +86,7 @@ impl State {
             Op::ChangePlan(op) => self.change_plan(op),
             Op::ChangeLink(op) => self.change_link(op),
             Op::HoldSplits(op) => self.hold_splits(op),
+            Op::ResetVersions(op) => self.reset_versions(op),
         }
     }
 

@@ -49,6 +49,7 @@ impl State {
             // Shards begin to record changes when they are sent their options.
             table.options_revision = revision;
         }
+        self.inherit_version_floor(&mut table);
         table.revision = revision;
         table.created_at_ms = self.now_ms;
         (table.deleted_at_ms, table.purge_after_ms, table.deleted_clock_ms) = (0, 0, 0);
@@ -152,8 +153,12 @@ impl State {
         if already {
             return unchanged(table_result(known));
         }
+        let is_recorded =
+            known.state() != TableState::TableDeleted && self.record_deleted_name(&known, op.version_floor);
         let state = TableState::TableDeleted as i32;
-        self.finish_table(v1::TableRecord { state, deleted_at_ms, purge_after_ms, deleted_clock_ms, ..known })
+        let deleted = v1::TableRecord { state, deleted_at_ms, purge_after_ms, deleted_clock_ms, ..known };
+        let (result, change) = self.finish_table(deleted)?;
+        Ok((result, v1::MetaChange { cluster: is_recorded.then(|| self.cluster.clone()), ..change }))
     }
 
     pub(super) fn undelete_table(&mut self, op: v1::UndeleteTable) -> Done {
@@ -168,11 +173,12 @@ impl State {
             );
             return Err(Reject::new(ErrorCode::AlreadyExists, message));
         }
-        let known = self.deleted_table(&op.name).cloned().ok_or_else(|| not_found(&op.name))?;
+        let mut known = self.deleted_table(&op.name).cloned().ok_or_else(|| not_found(&op.name))?;
         if self.now_ms >= known.purge_after_ms || known.purging {
             let message = format!("table {} is being purged and cannot be recovered", op.name);
             return Err(Reject::new(ErrorCode::TableNotFound, message));
         }
+        self.inherit_version_floor(&mut known);
         // READY follows when its shards answer: it may have been deleted while it was created.
         let state = TableState::TableCreating as i32;
         let (deleted_at_ms, purge_after_ms, deleted_clock_ms) = (0, 0, 0);

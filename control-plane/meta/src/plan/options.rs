@@ -33,6 +33,7 @@ impl Planner<'_> {
                 change_retention_ms,
                 restore_fence: crate::restore_fence(table),
                 link: role_of(table),
+                version_floor: table.version_floor,
             };
             let reason = format!("the options of table {} have changed", table.name);
             self.push(Action::SetOptions { store_id: leader.store_id, request }, reason);

@@ -33,13 +33,14 @@ impl Planner<'_> {
                 continue;
             }
             let created = !state.has_new_shards(table.table_id);
-            // A ready table has a route, so the fence of a restore must reach every shard first.
-            let lacks_fence = |id| crate::restore_fence(table) != 0 && self.view.lacks_options(table, id);
+            // A ready table has a route, so the fence of a restore and the version floor must reach every shard first.
+            let needs_options = crate::restore_fence(table) != 0 || table.version_floor != 0;
+            let lacks_options = |id| needs_options && self.view.lacks_options(table, id);
             let led = || {
                 state
                     .shards_of_table(table.table_id)
                     .map(|shard| shard_of(shard).shard_id)
-                    .all(|id| self.view.leader(id).is_some() && !lacks_fence(id))
+                    .all(|id| self.view.leader(id).is_some() && !lacks_options(id))
             };
             // Once ready a table stays so: a shard without leader is a matter of seconds, and of status.
             let ready = created && (table.state() == TableState::TableReady || led());

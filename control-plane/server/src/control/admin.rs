@@ -296,7 +296,8 @@ impl Control {
             // IMPORTANT: metadata of an older build goes by the name, and would delete the live table.
             let live = state.live_table(name).filter(|t| t.table_id == table_id);
             let name = live.map(|t| t.name.clone()).unwrap_or_default();
-            let op = v1::DeleteTable { name, now, clock_ms, table_id };
+            let version_floor = self.view(&state, |view| super::clocks::version_floor(view, table_id));
+            let op = v1::DeleteTable { name, now, clock_ms, table_id, version_floor };
             let result = self.0.meta.propose(epoch, Op::DeleteTable(op)).await.map_err(v1::Error::from)?;
             self.0.reports.stirred.notify_one();
             let table = result.table.unwrap_or_default();

@@ -5,6 +5,7 @@
 //! After `update` it is what a new one would be. So an entry may depend only on what `changes` watches: records, reports, nodes,
 //! and which stores are fresh; never on the time.
 
+use super::clocks::ShardClocks;
 use super::describe::{Health, health};
 use super::health::placement::{self, FailureDomain, Nodes};
 use super::health::shards::Damage;
@@ -40,6 +41,7 @@ pub(super) struct Counted {
     pub classes_left: BTreeSet<String>,
     pub health: Health,
     pub damage: Damage,
+    pub clocks: ShardClocks,
     /// The zones and nodes that hold a majority of one of its shards.
     pub majorities: BTreeSet<FailureDomain>,
     pub notes: Vec<String>,
@@ -122,6 +124,7 @@ impl Counted {
             class: table.store_cluster.clone(),
             classes_left: classes_left(view, table),
             damage: Damage::of(view, table, &health),
+            clocks: ShardClocks::of(view, table.table_id),
             majorities: placement::majorities(view, table, nodes),
             notes: restoring.into_iter().chain(usage.notes(view, table)).collect(),
             usage: usage.into_row(table, &health),

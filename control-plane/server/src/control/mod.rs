@@ -15,6 +15,7 @@
 
 mod admin;
 mod census;
+mod clocks;
 mod compact;
 mod config;
 mod describe;

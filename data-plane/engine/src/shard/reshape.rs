@@ -32,7 +32,7 @@ use crate::tree::{Applied, Item, Row, Split, TREE_KEY_BYTES_MAX, Tree, TreeBatch
 use bytes::{BufMut, Bytes};
 use std::cell::Cell;
 use std::sync::Arc;
-use undb_types::{KeyRange, LogId, VALUE_BYTES_MAX, merge_bytes};
+use undb_types::{KeyRange, LogId, VALUE_BYTES_MAX, merge_bytes, stamp_time_ms};
 
 const EXPORT_FORMAT_VERSION: u8 = 1;
 const TRACKED_EXPORT_FORMAT_VERSION: u8 = 2;
@@ -408,7 +408,7 @@ pub fn check_export(export: &Bytes, range: &KeyRange) -> Result<u64> {
         ));
     }
     let fits = rows.is_sorted_by(|a, b| a.key < b.key) && rows.iter().all(|row| range.contains(&row.key));
-    fits.then_some(now_ms.max(forgotten_ms))
+    fits.then_some(now_ms.max(forgotten_ms).max(stamp_time_ms(top)))
         .ok_or_else(|| ShardError::Snapshot("an export has keys of another range".into()))
 }
 

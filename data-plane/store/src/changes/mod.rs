@@ -38,8 +38,6 @@ const SCANS_MAX: usize = 2;
 /// The histories get this fraction of the memory limit, up to `HISTORY_BYTES_MAX`.
 const HISTORY_SHARE: u64 = 16;
 const HISTORY_BYTES_MAX: u64 = 256 << 20;
-/// A cut may be this far ahead of the store's time. A shard's clock never goes back.
-const CUT_AHEAD_MS_MAX: u64 = 60_000;
 
 type Outcome<T = ()> = Result<T, v1::Error>;
 
@@ -141,10 +139,7 @@ impl Store {
     ) -> Outcome {
         self.home.level.admit(Feature::Transactions, "a consistent cut", ErrorCode::NotSupported)?;
         if open.machine.shard().resolved().position <= cut {
-            if stamp_time_ms(cut) > self.host.now_ms().saturating_add(CUT_AHEAD_MS_MAX) {
-                let message = "the cut is more than a minute ahead of this store's time; check the clocks";
-                return Err(wire_error(ErrorCode::InvalidArgument, message));
-            }
+            self.admit_time(open, stamp_time_ms(cut), "the cut")?;
             open.writer.write(TransactionCommand::RaiseClock { above: cut }.into(), deadline).await?;
         }
         open.locks.await_none_below(cut, deadline).await?;

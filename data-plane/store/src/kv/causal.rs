@@ -31,6 +31,16 @@ impl CausalOrder {
         Some(Box::new(Self { after_ms, written_ms: 0, table_id: header.table_id, shards: shards.collect() }))
     }
 
+    /// Refuses a write that would have to follow a change far in the future.
+    pub fn admit(&self, store: &Store, op: &Op) -> Result<(), v1::Error> {
+        if !matches!(op, Op::Write(_) | Op::GuardedWrite(_) | Op::Commit(_)) {
+            return Ok(());
+        }
+        // A follower may be behind its leader, to which it only redirects.
+        let mut led = self.shards.iter().filter_map(Weak::upgrade).filter(|open| open.group.leads());
+        led.try_for_each(|open| store.admit_time(&open, self.after_ms, "the write"))
+    }
+
     /// Returns the time of the latest change in these shards. It must be called after the request has run.
     pub fn clock(&self) -> v1::TableClock {
         let shards = self.shards.iter().filter_map(Weak::upgrade);

@@ -6,6 +6,7 @@ pub(crate) mod batcher;
 pub(crate) mod budget;
 mod causal;
 pub(crate) mod check;
+mod clock_bound;
 mod connection;
 mod export;
 mod kind_guards;

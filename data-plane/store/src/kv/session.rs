@@ -340,6 +340,9 @@ impl Session {
             return reply.send(Err(error));
         }
         reply.order = CausalOrder::of(&self.store, &header, caller, &op);
+        if let Some(Err(error)) = reply.order.as_ref().map(|order| order.admit(&self.store, &op)) {
+            return reply.send(Err(error));
+        }
         if let Op::Query(query) = op {
             let serve = serve_query(self.store.clone(), header, caller.clone(), query, deadline, reply);
             self.store.lifecycle.tasks.spawn("kv query", serve);

@@ -356,6 +356,8 @@ impl Replica {
             load: self.load.said(),
             share: self.load.share(),
             locks: open.transactions.report(),
+            time_ms: stats.now_ms,
+            stamp: open.machine.shard().attempt_clock(),
             voters_outgoing: half(&status, 0),
             voters_incoming: half(&status, 1),
             change_pending: status.is_leader && !status.config_committed,

@@ -13,11 +13,14 @@
 //! cannot differ by when they heard of a change. The retention of changes and the role in a link do affect what is applied, so
 //! the entry hands them to the engine, which keeps them in the shard's state.
 
-use crate::kv::wire::raft_error;
+use crate::kv::wire::{raft_error, reshaping};
 use crate::store::Store;
 use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+use undb_engine::command::{Outcome, TransactionCommand};
 use undb_engine::shard::{Tracking, TrackingOrder};
 use undb_proto::v1;
 use undb_types::LinkRole;
@@ -26,6 +29,7 @@ const MARK: u8 = 0x81;
 const FENCED_MARK: u8 = 0x82;
 /// The retention under a backup lease (`changes/lease.rs`). No table has it, because a spec gives whole seconds.
 const LEASE_RETENTION_MS: u64 = 24 * 3600 * 1000 + 1;
+const RAISE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// As of one change of the table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -145,6 +149,13 @@ impl Store {
         };
         if open.machine.options.lock().revision >= options.revision {
             return Ok(());
+        }
+        // IMPORTANT: before the options, whose revision tells cluster control that the table may be used.
+        if request.version_floor > 0 && open.machine.shard().attempt_clock() <= request.version_floor {
+            let raise = TransactionCommand::RaiseClock { above: request.version_floor };
+            if open.writer.write(raise.into(), Instant::now() + RAISE_TIMEOUT).await? != Outcome::Done {
+                return Err(reshaping());
+            }
         }
         let tracking = TrackingOrder {
             retention_ms: request.change_retention_ms,

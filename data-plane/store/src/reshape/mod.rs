@@ -132,9 +132,7 @@ impl Store {
             let latest_ms = check_export(&right.export, &theirs)
                 .map_err(|e| wire_error(ErrorCode::Corruption, e.to_string()))?;
             // Both get the later time. One that a wrong clock has put ahead would end the other's records early.
-            if latest_ms.max(left.open.machine.shard().now_ms())
-                > self.host.now_ms().saturating_add(CLOCK_SKEW_MS)
-            {
+            if latest_ms.max(left.open.latest_time_ms()) > self.host.now_ms().saturating_add(CLOCK_SKEW_MS) {
                 return Err(conflict("one of the shards has a timestamp from a clock that was ahead"));
             }
             // Above both, or clients would not take it for news.

@@ -165,7 +165,7 @@ impl Control {
             }
             Decision::Delete => {
                 let (name, table_id) = (record.name.clone(), record.table_id);
-                let op = Op::DeleteTable(v1::DeleteTable { name, table_id, now: true, clock_ms: 0 });
+                let op = Op::DeleteTable(v1::DeleteTable { name, table_id, now: true, ..Default::default() });
                 self.0.meta.propose(epoch, op).await?;
                 self.0.reports.stirred.notify_one();
                 tracing::warn!(

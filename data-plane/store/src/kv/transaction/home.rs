@@ -299,6 +299,7 @@ impl Commit {
             parts: vec![part.clone()],
             spans_tables: self.spans_tables,
             began_ms: if holds_locks { self.request.began_ms } else { 0 },
+            home_time_ms: self.store.host.now_ms().max(self.open.latest_time_ms()),
             ..route.step(command)
         };
         let origin = Origin {
@@ -311,7 +312,11 @@ impl Commit {
             Ok(response) => match outcome_of(&response) {
                 // A coordinator would send such a Prepare again, but the participant has already done all the waiting.
                 Some(Outcome::Locked(_)) => (Response::Refused, Some(Failure::Yielded)),
-                Some(outcome) => (Response::Outcome(outcome), None),
+                Some(outcome) => match self.admit_receipt(&outcome) {
+                    Ok(()) => (Response::Outcome(outcome), None),
+                    // The part is locked, and this makes the coordinator abort it.
+                    Err(error) => (Response::Unknown, Some(Failure::Error(error))),
+                },
                 None if response.must_yield => (Response::Refused, Some(Failure::Yielded)),
                 None => (Response::Unknown, None),
             },
@@ -320,6 +325,12 @@ impl Commit {
             }
         };
         Event::Prepare(number, response, failure)
+    }
+
+    /// The commit's stamp is above every receipt, and every shard of the transaction adopts it.
+    fn admit_receipt(&self, outcome: &Outcome) -> Answer<()> {
+        let Outcome::Prepared { receipt, .. } = outcome else { return Ok(()) };
+        self.store.admit_time(&self.open, stamp_time_ms(*receipt), "the transaction")
     }
 
     async fn abort(&self, number: u32, command: Command) -> Event {

@@ -22,7 +22,7 @@ use undb_proto::v1::kv_request::Op;
 use undb_proto::v1::kv_response::Result as Response;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
-use undb_types::Feature;
+use undb_types::{Feature, stamp_time_ms};
 
 /// How long an attempt that holds locks waits for a turn, whose holder may be waiting for those locks.
 pub(super) const TURN_PATIENCE: Duration = Duration::from_millis(30);
@@ -125,6 +125,9 @@ impl Store {
         let Preparation { target, open, .. } = request;
         let [sent] = &step.parts[..] else { return Err(invalid("a Prepare needs exactly one part")) };
         open.transactions.refuse_if_draining()?;
+        // A home of an older release sends only its clock.
+        let home_time_ms = step.home_time_ms.max(stamp_time_ms(prepare.attempt.id.clock));
+        self.admit_time(open, home_time_ms, "the transaction")?;
         let part = self.admit_part(target, open, sent, false, step.spans_tables)?;
         let (turn, overdraws) = (sent.turn, crate::load::only_overdraws(&sent.mutations));
         // A home sends no age with a Prepare whose attempt holds no locks.
