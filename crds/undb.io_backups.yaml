@@ -66,6 +66,11 @@ spec:
           spec:
             description: The tables to back up, and the backup location.
             properties:
+              allowInconsistent:
+                description: |-
+                  Accepts a backup that is not one consistent cut, as that of a standby or an active-active table never is. Default:
+                  such a Backup is Partial.
+                type: boolean
               bytesPerSecond:
                 description: "Rate limit for keys and values. Default: no limit."
                 maxLength: 32
@@ -311,8 +316,8 @@ spec:
                 type: integer
               phase:
                 description: |-
-                  Pending, Checking (Restore only) or Running; finally Completed, Partial (tables are missing from the backup)
-                  or Failed.
+                  Pending, Checking (Restore only) or Running; finally Completed, Partial (tables are missing from the backup,
+                  or a Backup is not a consistent cut) or Failed.
                 type: string
               pruneError:
                 description: Why the retention policy could not be applied. This backup is still valid.

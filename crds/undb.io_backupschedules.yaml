@@ -60,6 +60,11 @@ spec:
                   The spec of each Backup. Backups are stored in the directory NAMESPACE/NAME of the location, which only this
                   schedule may use.
                 properties:
+                  allowInconsistent:
+                    description: |-
+                      Accepts a backup that is not one consistent cut, as that of a standby or an active-active table never is. Default:
+                      such a Backup is Partial.
+                    type: boolean
                   bytesPerSecond:
                     description: "Rate limit for keys and values. Default: no limit."
                     maxLength: 32

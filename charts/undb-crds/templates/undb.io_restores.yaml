@@ -364,8 +364,8 @@ spec:
                 type: integer
               phase:
                 description: |-
-                  Pending, Checking (Restore only) or Running; finally Completed, Partial (tables are missing from the backup)
-                  or Failed.
+                  Pending, Checking (Restore only) or Running; finally Completed, Partial (tables are missing from the backup,
+                  or a Backup is not a consistent cut) or Failed.
                 type: string
               records:
                 description: Number of records.

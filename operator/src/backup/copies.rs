@@ -122,7 +122,7 @@ impl Index {
                 places.is_empty(),
                 "Two",
                 "a second kind of copy: no fresh Backup contains it; apply a BackupSchedule, or \
-                 check why its Backups fail",
+                 check why its Backups fail or are not consistent cuts",
             ),
             (
                 !fresh.iter().any(|entry| entry.is_elsewhere),
@@ -155,7 +155,10 @@ impl Entry {
         let (spec, status) = (&backup.spec, backup.status.as_ref()?);
         // Where not all that it lacks are named, it is unknown which it has.
         let is_known = status.lacking_count.unwrap_or(0) <= status.lacking.len() as u64;
-        if !status::has_data(&status.run) || !is_known {
+        let misses_cut = status.run.consistent == Some(false)
+            && status::phase(&status.run) == status::PARTIAL
+            && !spec.allow_inconsistent;
+        if !status::has_data(&status.run) || !is_known || misses_cut {
             return None;
         }
         let begun_ms = time_ms(status.run.started_at.as_ref()?);

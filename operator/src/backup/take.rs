@@ -111,6 +111,10 @@ impl Reconcile for Backups {
             status::follow(&mut status.run, job, AFTER_FAILURE, seen.now_ms);
         }
         if let Progress::Succeeded(report) = &job.progress {
+            let is_accepted = report.is_cut_optional || seen.subject.object.spec.allow_inconsistent;
+            if report.no_cut.is_some() && !is_accepted {
+                status.run.phase = Some(status::PARTIAL.into());
+            }
             status.run.started_at = Some(time(report.begun_ms));
             (status.written_bytes, status.written) =
                 (Some(report.written_bytes), Some(status::size(report.written_bytes)));
@@ -151,7 +155,11 @@ pub(super) fn id(backup: &Backup) -> String {
 /// With the policy of its schedule, as that is now. While a Restore reads the place, the prune is left to the next Backup.
 async fn how(ctx: &Ctx, subject: &Subject<Backup>) -> Result<Take> {
     let Subject { object: backup, namespace, .. } = subject;
-    let plain = Take { full: backup.spec.full, ..Take::default() };
+    let plain = Take {
+        full: backup.spec.full,
+        allow_inconsistent: backup.spec.allow_inconsistent,
+        ..Take::default()
+    };
     let Some(name) = backup.labels().get(LABEL_SCHEDULE) else { return Ok(plain) };
     let Some(schedule) = api::<BackupSchedule>(ctx, namespace).get_opt(name).await? else { return Ok(plain) };
     // IMPORTANT: a copy of a Backup's YAML has the label too. No place is pruned but the schedule's own.

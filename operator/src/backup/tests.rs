@@ -69,6 +69,10 @@ impl World {
         self.get::<R>(name)["status"].clone()
     }
 
+    fn inconsistent_report(&self) -> Report {
+        Report { cut_ms: None, no_cut: Some("a reason".into()), ..self.report() }
+    }
+
     fn job(&self, prefix: &str) -> Option<Value> {
         let name = self.server.names(JOBS, NS).into_iter().find(|name| name.starts_with(prefix))?;
         self.server.get(JOBS, NS, &name)
@@ -181,13 +185,21 @@ async fn a_backup_is_a_job_whose_report_becomes_its_status_and_outlives_its_cont
 }
 
 #[tokio::test]
-async fn a_backup_that_is_no_consistent_cut_is_complete_and_says_why() {
+async fn a_backup_that_is_no_consistent_cut_is_partial_unless_that_is_accepted() {
     let world = World::new();
-    world.put::<Backups>("b", on_volume());
-    world.take("b", Report { cut_ms: None, no_cut: Some("a reason".into()), ..world.report() }).await;
-    let status = world.pass::<Backups>("b").await;
-    assert!(status["phase"] == "Completed" && status["consistent"] == false, "{status}");
-    assert!(says(&status, "NOT a consistent cut: a reason"), "{status}");
+    let allowed = json!({"to": {"claimName": "backups"}, "allowInconsistent": true});
+    for (name, spec, is_cut_optional, phase, ready) in [
+        ("missed", on_volume(), false, "Partial", "False Partial"),
+        ("allowed", allowed, false, "Completed", "True Completed"),
+        ("old-level", on_volume(), true, "Completed", "True Completed"),
+    ] {
+        world.put::<Backups>(name, spec);
+        world.take(name, Report { is_cut_optional, ..world.inconsistent_report() }).await;
+        let status = world.pass::<Backups>(name).await;
+        assert!(status["phase"] == phase && status["consistent"] == false, "{status}");
+        assert_eq!(condition(&status, "Ready"), ready);
+        assert!(says(&status, "NOT a consistent cut: a reason"), "{status}");
+    }
 }
 
 #[tokio::test]

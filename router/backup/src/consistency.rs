@@ -2,6 +2,7 @@
 
 use crate::changes::time_text;
 use crate::format::{Done, TableDone};
+use std::collections::BTreeSet;
 use std::fmt;
 
 /// Whether some tables are the state of one moment.
@@ -75,6 +76,11 @@ impl Done {
     pub fn cut(&self) -> Consistency {
         let tables = self.tables.iter().map(TableDone::consistency);
         Consistency::of_all(tables).unwrap_or(Consistency::Cut { time_ms: self.ended_ms })
+    }
+
+    /// Returns the names of the tables that the backup has, but not as a part of its cut.
+    pub(crate) fn outside_cut(&self) -> BTreeSet<&str> {
+        self.tables.iter().filter(|table| table.cut_ms == 0).map(|table| table.name.as_str()).collect()
     }
 }
 

@@ -72,7 +72,7 @@ fn not_kept(backups: &[Backup], policy: &Policy, now_ms: u64) -> BTreeSet<String
     // One from a machine with a wrong clock would be the newest for years, and push out each that follows. It stays, uncounted.
     let latest_ms = now_ms.saturating_add(AHEAD_MS_MAX);
     // By what they lack: those without a table must not push out the last that has it. Nor those of a cluster that has lost all.
-    let mut alike: BTreeMap<(u32, bool, Vec<&str>), Vec<&Head>> = BTreeMap::new();
+    let mut alike: BTreeMap<_, Vec<(&Head, &Done)>> = BTreeMap::new();
     let mut whole: Vec<(&Head, &Done)> = Vec::new();
     let mut lifetimes: BTreeMap<&str, Lifetime> = BTreeMap::new();
     for backup in backups {
@@ -81,12 +81,29 @@ fn not_kept(backups: &[Backup], policy: &Policy, now_ms: u64) -> BTreeSet<String
         {
             let lacking: Vec<&str> = done.lacking.iter().map(|table| table.name.as_str()).collect();
             let rebuilds = lifetimes.entry(&head.cluster_id).or_default().rebuilds_before(head);
-            alike.entry((rebuilds, done.tables.is_empty(), lacking)).or_default().push(head);
+            alike.entry((rebuilds, done.tables.is_empty(), lacking)).or_default().push((head, done));
             whole.push((head, done));
         }
     }
-    let awaited = awaited(&whole);
-    alike.into_values().flat_map(|heads| policy.unwanted(heads)).filter(|id| !awaited.contains(id)).collect()
+    let awaited = &awaited(&whole, |_| true) | &awaited(&whole, |done| done.cut().time_ms().is_some());
+    let unwanted = alike.into_values().flat_map(|alike| unwanted_among(&alike, policy));
+    unwanted.filter(|id| !awaited.contains(id)).collect()
+}
+
+/// Applies a policy so that a backup is displaced only by backups whose cut omits no further table. A consistent cut is therefore
+/// displaced only by consistent cuts.
+fn unwanted_among(backups: &[(&Head, &Done)], policy: &Policy) -> BTreeSet<String> {
+    let omitted: Vec<BTreeSet<&str>> = backups.iter().map(|(_, done)| done.outside_cut()).collect();
+    let mut unwanted = policy.unwanted(backups.iter().map(|(head, _)| *head));
+    for omitted_max in BTreeSet::from_iter(&omitted) {
+        let rivals = backups.iter().zip(&omitted).filter(|(_, omitted)| omitted.is_subset(omitted_max));
+        let rivals: Vec<&Head> = rivals.map(|((head, _), _)| *head).collect();
+        let displaced = policy.unwanted(rivals.iter().copied());
+        for head in rivals.iter().filter(|head| !displaced.contains(&head.id)) {
+            unwanted.remove(&head.id);
+        }
+    }
+    unwanted
 }
 
 /// Notices when a cluster was replaced by one with the same ID. The new cluster's backups must not displace those of the old one,
@@ -120,20 +137,21 @@ impl Lifetime {
 }
 
 /// IMPORTANT: a table that was deleted and applied again is empty until somebody restores it. So long the last backup with records of
-/// the old one stays. `whole` is oldest first.
-fn awaited(whole: &[(&Head, &Done)]) -> BTreeSet<String> {
+/// the old one stays. `whole` is oldest first, and only backups that are `is_eligible` are returned.
+fn awaited(whole: &[(&Head, &Done)], is_eligible: fn(&Done) -> bool) -> BTreeSet<String> {
     // By cluster and name: the last backup with records, the table's id in it, and whether another table has followed.
     let mut last: BTreeMap<(&str, &str), (&str, u64, bool)> = BTreeMap::new();
     for &(head, done) in whole {
         let ids: BTreeMap<&str, u64> =
             head.tables.iter().map(|table| (table.name.as_str(), table.table_id)).collect();
+        let is_eligible = is_eligible(done);
         for table in &done.tables {
             let key = (head.cluster_id.as_str(), table.name.as_str());
             let table_id = ids.get(table.name.as_str()).copied().unwrap_or(0);
-            if table.size.records > 0 {
+            if table.size.records > 0 && is_eligible {
                 last.insert(key, (head.id.as_str(), table_id, false));
             } else if let Some((_, old_id, is_replaced)) = last.get_mut(&key) {
-                *is_replaced = *old_id != table_id;
+                *is_replaced = *old_id != table_id && table.size.records == 0;
             }
         }
     }
@@ -301,6 +319,40 @@ mod tests {
             backups.push(Backup { id, state: State::Whole(head, done) });
         }
         not_kept(&backups, &Policy::default(), 1000).into_iter().collect()
+    }
+
+    /// Each backup, oldest first, has the tables `a` and `b`. Its text names those that are outside its cut, and ends with `!` if
+    /// the tables have been recreated and are empty. Backups begin twelve hours apart.
+    fn kept(policy: Policy, backups: &[&str]) -> Vec<usize> {
+        let backup = |(at, text): (usize, &&str)| {
+            let mut head = Head { id: at.to_string(), begun_ms: at as u64 * 43_200_000, ..Head::default() };
+            let (mut done, is_recreated) = (Done::default(), u64::from(text.ends_with('!')));
+            for name in ["a", "b"] {
+                let size = Size { records: 1 - is_recreated, ..Size::default() };
+                let cut_ms = u64::from(!text.contains(name));
+                head.tables.push(TableHead {
+                    name: name.into(),
+                    table_id: is_recreated,
+                    ..TableHead::default()
+                });
+                done.tables.push(TableDone { name: name.into(), size, cut_ms, ..TableDone::default() });
+            }
+            Backup { id: head.id.clone(), state: State::Whole(head, done) }
+        };
+        let unwanted = not_kept(&Vec::from_iter(backups.iter().enumerate().map(backup)), &policy, u64::MAX);
+        (0..backups.len()).filter(|at| !unwanted.contains(&at.to_string())).collect()
+    }
+
+    #[test]
+    fn a_backup_that_is_no_cut_displaces_no_cut() {
+        let newest = Policy::default();
+        assert_eq!(kept(newest, &["", "", "a", "a"]), [1, 3]);
+        assert_eq!(kept(newest, &["ab", "a", ""]), [2], "a cut displaces every other backup");
+        assert_eq!(kept(newest, &["ab", "ab"]), [1], "a cut was never possible");
+        assert_eq!(kept(newest, &["a", "a", "ab", "ab"]), [1, 3], "table b has a cut only in the first two");
+        assert_eq!(kept(newest, &["", "ab", "!", "!"]), [0, 1, 3], "the old tables await their restore");
+        assert_eq!(kept(Policy { last: 2, ..newest }, &["", "", "", "a", "a", "a"]), [1, 2, 4, 5]);
+        assert_eq!(kept(Policy { daily: 2, ..newest }, &["", "", "", "a", "", ""]), [2, 3, 5]);
     }
 
     #[test]

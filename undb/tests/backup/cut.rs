@@ -1,16 +1,18 @@
 //! Backups and restores to a time are one consistent cut, while transactions move money between shards and tables.
 
 use crate::backup::stepped::{Stepped, Stop};
-use crate::backup::world::{PATIENCE, World, key, memory, named};
-use crate::harness::{Poll, must};
+use crate::backup::world::{PATIENCE, World, files, key, memory, named};
+use crate::harness::{Poll, eventually, must, undb, until};
+use object_store::ObjectStoreExt;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 use std::convert::Infallible;
+use std::path::Path;
 use std::time::Duration;
 use undb_backup::{Consistency, Pace, Place, Restore, TimeBasis, Wanted};
 use undb_runtime::{Clock, Shutdown};
-use undb_sdk::{Error, ErrorCode, Table, Transaction};
+use undb_sdk::{Error, ErrorCode, Table, Transaction, Ttl};
 
 const ACCOUNTS: u32 = 12;
 const BALANCE: i64 = 1000;
@@ -158,4 +160,65 @@ async fn restores_to_times(world: &World) {
 async fn backups_and_restores_to_a_time_during_transfers_have_the_exact_total() {
     let world = World::single_store().await;
     tokio::join!(Box::pin(plain_backup(&world)), Box::pin(restores_to_times(&world)));
+}
+
+/// Starts a backup of both tables, interrupts it after some shards, and copies its files to `dir`.
+async fn interrupted_backup(world: &World, tables: &[Table; 2], dir: &Path) -> String {
+    let (store, place) = memory();
+    let id = begin(world, &place, tables).await;
+    let (failing, pace) =
+        (Stepped::new(&store, 20, Stop::Fails).place(), Pace { parallel: 1, ..Pace::default() });
+    undb_backup::finish(&world.client, &failing, &id, &pace).await.expect_err("interrupted");
+    for file in files(&store).await {
+        let (path, found) = (dir.join(file.as_ref()), store.get(&file).await.expect("listed"));
+        std::fs::create_dir_all(path.parent().expect("a folder")).expect("created");
+        std::fs::write(path, found.bytes().await.expect("read")).expect("written");
+    }
+    id
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_that_misses_its_cut_exits_with_10_and_displaces_no_cut() {
+    let world = World::single_store().await;
+    let mut spec = json!({"partitioning": {"splitKeys": ["k00004", "k00008"]}, "replication": {"factor": 1}});
+    let (tables, dir) = (bank(&world, ["a", "b"], spec.clone()).await, world.dir.path().join("backups"));
+    let (dev, location) = (&world.dev, dir.display().to_string());
+    dev.good(&["backup", "create", &location, "--table", "a", "--table", "b"]);
+    let cut_ms = Clock::real().now_ms();
+    // IDs have whole seconds, and determine the order.
+    until("the next second", || Clock::real().now_ms() / 1000 > cut_ms / 1000);
+    let id = interrupted_backup(&world, &tables, &dir).await;
+
+    // A new TTL ends the recording of changes that the backup depends on.
+    spec["ttlSeconds"] = json!(86_400);
+    for table in &tables {
+        world.apply(json!({"name": table.name()}), spec.clone()).await;
+        for account in [0, 4, 8] {
+            eventually("the new TTL", async || {
+                table.put(key(account), "0").await.expect("written");
+                let ttl = table.ttl(key(account)).await.expect("read");
+                if matches!(ttl, Ttl::AtMs(_)) { Ok(()) } else { Err(format!("{ttl:?}")) }
+            })
+            .await;
+        }
+    }
+    let resumed = dev.run(&["backup", "create", &location, "--resume", &id]);
+    assert!(resumed.code == 10 && resumed.text().contains("NOT a consistent cut"), "{}", resumed.text());
+    dev.good(&["backup", "create", &location, "--resume", &id, "--allow-inconsistent"]);
+
+    let pruned = undb(&["backup", "prune", &location, "--keep-last", "1"]);
+    assert!(pruned.code == 0 && !pruned.text().contains("is deleted"), "{}{}", pruned.text(), pruned.stderr);
+    for table in ["a", "b"] {
+        dev.good(&["delete", "table", table]);
+    }
+    let restored = dev.run(&["restore", &location, "latest"]);
+    assert!(restored.code == 0 && restored.stderr.contains(&id), "{}", restored.stderr);
+    let contents = [world.content("a").await, world.content("b").await];
+    assert_eq!(
+        contents.iter().flat_map(|table| table.values()).map(|(value, ..)| number(value)).sum::<i64>(),
+        TOTAL
+    );
+    let newest =
+        dev.good(&["restore", &location, "latest", "--table", "a", "--as", "c", "--allow-inconsistent"]);
+    assert!(newest.contains(&format!("backup {id} is restored")), "{newest}");
 }

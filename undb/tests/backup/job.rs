@@ -26,8 +26,11 @@ async fn an_order_given_twice_is_carried_out_once_and_a_check_refuses_a_table_in
 
     let given_up = world.begin(&Place::open(&dir).expect("made"), "t").await.expect("begun");
     let known = vec![FIRST.to_owned(), given_up];
-    let how =
-        Take { keep: Some(KeepSpec { last: 1, ..KeepSpec::default() }), known: known.clone(), full: false };
+    let how = Take {
+        keep: Some(KeepSpec { last: 1, ..KeepSpec::default() }),
+        known: known.clone(),
+        ..Take::default()
+    };
     let (code, second) = job(SECOND, Work::Take(how));
     assert_eq!((code, second.gone, second.prune_error), (0, known, None));
     let (code, report) = job(FIRST, Work::Check(Target::default()));

@@ -100,7 +100,10 @@ async fn a_linked_copy_is_backed_up_only_if_complete_and_restored_only_to_times_
 }
 
 async fn lagging(east: &Site, west: &Site, table: &str) -> Result<()> {
-    assert!(west.good(&format!("backup create west-backups --table {table}")).await?.contains("watermark"));
+    assert_eq!(
+        west.refuses(&format!("backup create west-backups --table {table}"), "watermark").await?.code,
+        10
+    );
     let before = restorable(west, table).await?;
     west.pause(table).await?;
     let behind = write(east, table, 100..200, 10).await;
@@ -139,7 +142,7 @@ async fn lagging(east: &Site, west: &Site, table: &str) -> Result<()> {
 
 async fn failover_and_repair(east: &Site, west: &Site) -> Result<()> {
     east.good("backup create east-backups --table failed").await?;
-    west.good("backup create west-backups --table failed").await?;
+    west.good("backup create west-backups --table failed --allow-inconsistent").await?;
     west.pause("failed").await?;
     let lost = write(east, "failed", 100..110, 10).await;
     restorable(east, "failed").await?;

@@ -33,6 +33,10 @@ pub struct BackupSpec {
     /// Takes a full backup, which shares no files with earlier ones. Default: incremental.
     #[serde(default, skip_serializing_if = "is_default")]
     pub full: bool,
+    /// Accepts a backup that is not one consistent cut, as that of a standby or an active-active table never is. Default:
+    /// such a Backup is Partial.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub allow_inconsistent: bool,
     /// How long after its start the backup counts toward the ThreeTwoOne condition of its Tables. Default: two days.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fresh_for_seconds: Option<u64>,
@@ -275,8 +279,8 @@ pub struct RestoreStatus {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RunStatus {
-    /// Pending, Checking (Restore only) or Running; finally Completed, Partial (tables are missing from the backup)
-    /// or Failed.
+    /// Pending, Checking (Restore only) or Running; finally Completed, Partial (tables are missing from the backup,
+    /// or a Backup is not a consistent cut) or Failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub phase: Option<String>,
     /// Current progress or, after a failure, what to do.

@@ -320,6 +320,8 @@ impl Site {
         let mut command = Command::new(&*self.program.borrow());
         command.args(words.split_whitespace()).current_dir(&self.dir).kill_on_drop(true);
         command.env("UNDB_ENDPOINT", self.endpoint()).env("UNDB_LINK_SECRETS", &self.dir);
+        // A standby gives no cut, and neither does a site during some faults. The checks read what each restore claims.
+        command.env("UNDB_BACKUP_ALLOW_INCONSISTENT", "true");
         command.envs(self.tls.iter().flat_map(|tls| tls.env()));
         command
     }

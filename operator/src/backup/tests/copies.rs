@@ -61,6 +61,7 @@ async fn a_backup_that_may_not_have_the_table_does_not_count() {
     world.backed_up("failed", far_away(), failure("no")).await;
     world.backed_up("lower-ids", far_away(), Report { table_id_max: 8, ..world.report() }).await;
     world.backed_up("earlier", far_away(), Report { begun_ms: MADE_MS - 1000, ..world.report() }).await;
+    world.backed_up("no-cut", far_away(), world.inconsistent_report()).await;
     world.backed_up("without-it", far_away(), lacking(1, "orders")).await;
     world.backed_up("without-many", far_away(), lacking(11, "users")).await;
     assert_eq!(world.three_two_one(MINUTE).await, "False LacksTwoOne");

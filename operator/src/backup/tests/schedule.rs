@@ -274,3 +274,17 @@ async fn a_schedule_reports_each_change_to_the_verdict_until_it_is_deleted() {
     schedules.delete("s", &Default::default()).await.expect("deleted");
     assert_eq!(sweep().await, 0);
 }
+
+#[tokio::test]
+async fn a_backup_that_is_no_consistent_cut_is_reported_to_the_verdict_as_a_failure() {
+    let world = hourly();
+    world.after(Duration::ZERO).await;
+    world.take(FIRST, world.inconsistent_report()).await;
+    for _ in 0..2 {
+        world.after(Duration::ZERO).await;
+    }
+    let reports = world.control.with(|state| state.declared.get(crate::declared::BACKUP_REPORTS, ""));
+    let spec = serde_json::from_str::<Value>(&reports[0]).expect("a report")["spec"].take();
+    assert!(spec["succeededAtMs"].is_null(), "{spec}");
+    assert!(spec["error"].as_str().is_some_and(|error| error.contains("NOT a consistent cut")), "{spec}");
+}

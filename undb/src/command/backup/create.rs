@@ -1,10 +1,10 @@
 //! `undb backup create`.
 
 use super::place::Keys;
-use super::{pace, report_lacking, report_watermarks, resumable};
+use super::{AllowInconsistent, needs_cut, pace, report_lacking, report_watermarks, resumable};
 use crate::bytes_text::{counted, size, span};
 use crate::connect::Connect;
-use crate::exit::Outcome;
+use crate::exit::{Exit, Outcome};
 use crate::output;
 use std::time::Instant;
 use undb_backup::Wanted;
@@ -19,7 +19,10 @@ Examples:
 Backups are incremental: all records are read, but only changes since the table's last backup in
 the same location are written. Every file is read back before the backup counts as complete.
 Each backup can be restored or deleted independently. It is encrypted only if you pass
---encryption-key-file.";
+--encryption-key-file.
+
+The exit code is 10 if the backup lacks tables, or is not one consistent cut. A standby or an
+active-active table never gives a cut; pass --allow-inconsistent to accept that.";
 
 /// Create a backup, or resume an interrupted one
 #[derive(Debug, clap::Args)]
@@ -40,6 +43,8 @@ pub struct Args {
     /// Create a full backup that shares no files with earlier backups
     #[arg(long, conflicts_with = "resume")]
     full: bool,
+    #[command(flatten)]
+    cut: AllowInconsistent,
     #[command(flatten)]
     keys: Keys,
     #[command(flatten)]
@@ -74,7 +79,13 @@ pub async fn run(args: Args) -> Outcome {
     let how = format!("resume with `undb backup create {} --resume {id}`", args.place);
     let done = undb_backup::finish(&client, &place, &id, &args.pace.pace()).await;
     let done = done.map_err(|error| resumable(error, &how))?;
-    let (all, state) = (done.size(), if done.lacking.is_empty() { "complete" } else { "PARTIAL" });
+    let misses_cut = done.cut().why_not().is_some() && needs_cut(&client, args.cut.allow_inconsistent).await;
+    let state = match (done.lacking.is_empty(), misses_cut) {
+        (true, false) => "complete",
+        (true, true) => "INCONSISTENT",
+        (false, _) => "PARTIAL",
+    };
+    let all = done.size();
     output::line(format!(
         "backup {id} is {state} after {}: {}, {}, {}; {} written",
         span(started.elapsed().as_secs_f64()),
@@ -88,5 +99,12 @@ pub async fn run(args: Args) -> Outcome {
     }
     output::line(format!("the backup is {}", done.cut()))?;
     report_watermarks(&done.tables)?;
-    report_lacking(&done)
+    let exit = report_lacking(&done)?;
+    if misses_cut {
+        output::note(format_args!(
+            "undb: backup {id} can be restored, but can have a part of a transaction; remove the cause and take a new \
+             backup, or accept such backups with --allow-inconsistent"
+        ));
+    }
+    Ok(if misses_cut { Exit::Partial } else { exit })
 }

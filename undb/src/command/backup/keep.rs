@@ -12,6 +12,7 @@ Examples:
 
 A backup is kept if any rule keeps it, and the newest backup is always kept. Backups of different
 tables or clusters are counted separately. Hours, days and weeks without a backup do not count.
+The rules also apply to the consistent cuts alone, so other backups never displace a cut.
 Pruning is safe while backups run. It keeps unfinished backups; use `undb backup delete` for them.
 It also keeps a backup whose restore is unfinished.";
 

@@ -14,7 +14,8 @@ use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use undb_backup::format::{Done, Lacking, TableDone};
 use undb_backup::{Error, TimeBasis, time_text};
-use undb_sdk::ErrorCode;
+use undb_sdk::{Client, ErrorCode};
+use undb_types::Feature;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -32,7 +33,7 @@ AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT, AWS_ALLOW_HTTP, AWS_TIMEOUT;
 GOOGLE_SERVICE_ACCOUNT; AZURE_STORAGE_ACCOUNT_NAME and others. Profiles in ~/.aws are not read.
 Set SSL_CERT_FILE to trust a private CA.
 
-A backup is one consistent cut of all its tables. If it cannot be, the commands say so and why.
+A backup is one consistent cut of all its tables. If it cannot be, `create` exits with code 10.
 With --encryption-key-file the backup is encrypted, and every command needs that file. Without it
 the backup is NOT encrypted, even if the stores are: anyone who can read it can read every record.";
 
@@ -81,6 +82,19 @@ impl From<Error> for Failure {
         };
         Failure::new(exit, error)
     }
+}
+
+/// Lets a command treat a backup that is not a consistent cut like any other.
+#[derive(Debug, clap::Args)]
+struct AllowInconsistent {
+    /// Accept a backup that is not one consistent cut, and so can have a part of a transaction
+    #[arg(long, env = "UNDB_BACKUP_ALLOW_INCONSISTENT", value_parser = clap::builder::BoolishValueParser::new())]
+    allow_inconsistent: bool,
+}
+
+/// Returns true if a new backup has to be a consistent cut. A cluster without transactions cannot give one, and needs none.
+async fn needs_cut(client: &Client, allows_inconsistent: bool) -> bool {
+    !allows_inconsistent && client.require_level(Feature::Transactions, "a consistent cut").await.is_ok()
 }
 
 /// Names the tables that could not be read for a backup.

@@ -1,14 +1,14 @@
 //! `undb restore`.
 
 use super::place::Keys;
-use super::{pace, report_lacking, report_watermarks, resumable, time_basis};
+use super::{AllowInconsistent, pace, report_lacking, report_watermarks, resumable, time_basis};
 use crate::bytes_text::counted;
 use crate::connect::Connect;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use std::collections::BTreeMap;
 use std::time::Instant;
-use undb_backup::format::{Done, Head, Lacking};
+use undb_backup::format::{Done, Head, Lacking, TableDone};
 use undb_backup::{Backup, Consistency, Place, Restore, Restored, State, TimeBasis};
 
 const EXAMPLES: &str = "\
@@ -22,7 +22,10 @@ Examples:
 A restore never overwrites data: each table is created, or must be empty. The table refuses other
 clients until its restore has finished, and `undb get tables` shows it as not ready. Continue an
 interrupted restore with --resume and the backup's ID, or abandon it by deleting the table.
-Records keep their expiry times and get new versions.";
+Records keep their expiry times and get new versions.
+
+If the newest backup has missed its consistent cut, `latest` is the newest cut of the same tables,
+unless you pass --allow-inconsistent.";
 
 /// Restore tables from a backup into this or another cluster
 #[derive(Debug, clap::Args)]
@@ -65,6 +68,8 @@ pub struct Args {
     #[arg(long)]
     ignore_hash_tags: bool,
     #[command(flatten)]
+    cut: AllowInconsistent,
+    #[command(flatten)]
     keys: Keys,
     #[command(flatten)]
     pace: pace::Flags,
@@ -82,7 +87,7 @@ pub async fn run(args: Args) -> Outcome {
         (None, Some(time_ms)) => undb_backup::backup_for_time(&place, &args.table, time_ms, basis).await?,
         (None, None) => {
             listed = undb_backup::list(&place).await?;
-            latest(&place, &listed, &args.table)?
+            latest(&place, &listed, &args.table, args.cut.allow_inconsistent)?
         }
     };
     let (head, done) = undb_backup::find_whole(&place, &id).await?;
@@ -164,8 +169,13 @@ fn parse_time(text: &str) -> Result<u64, &'static str> {
 
 /// The ID of the newest finished backup that has these tables. An unreadable backup counts too, so that a missing key or
 /// corruption fails the restore instead of silently selecting older data.
-fn latest(place: &Place, backups: &[Backup], tables: &[String]) -> Outcome<String> {
-    let backups =
+fn latest(
+    place: &Place,
+    backups: &[Backup],
+    tables: &[String],
+    allows_inconsistent: bool,
+) -> Outcome<String> {
+    let finished =
         backups.iter().filter(|backup| matches!(backup.state, State::Whole(..) | State::Unreadable(_)));
     let has_tables = |state: &State| match state {
         State::Whole(_, done) => {
@@ -174,11 +184,20 @@ fn latest(place: &Place, backups: &[Backup], tables: &[String]) -> Outcome<Strin
         _ => true,
     };
     let with = if tables.is_empty() { String::new() } else { format!(" with {}", tables.join(" and ")) };
-    let Some((newer, found)) = backups.rev().enumerate().find(|(_, backup)| has_tables(&backup.state)) else {
+    let Some((newer, found)) = finished.rev().enumerate().find(|(_, backup)| has_tables(&backup.state))
+    else {
         let place = place.name();
         let message = format!("{place} has no finished backup{with}; see `undb backup list {place}`");
         return Err(Failure::new(Exit::NotFound, message));
     };
+    if !allows_inconsistent && let Some(cut) = earlier_cut(backups, found, tables) {
+        output::note(format_args!(
+            "warning: restoring backup {cut}, the latest consistent cut. The newer backup {} can have a part of a \
+             transaction; to restore it instead, give its ID or --allow-inconsistent",
+            found.id
+        ));
+        return Ok(cut.to_owned());
+    }
     match newer {
         0 => output::note(format_args!("the latest backup is {}", found.id)),
         _ => output::note(format_args!(
@@ -188,6 +207,29 @@ fn latest(place: &Place, backups: &[Backup], tables: &[String]) -> Outcome<Strin
         )),
     }
     Ok(found.id.clone())
+}
+
+/// If `newest` has missed its cut for the selected tables, returns the ID of the newest backup that is a cut of exactly those tables.
+/// A linked copy, and a backup of an `undb` without cuts, have missed nothing: the last cut may be arbitrarily old.
+fn earlier_cut<'a>(backups: &'a [Backup], newest: &Backup, tables: &[String]) -> Option<&'a str> {
+    let State::Whole(head, done) = &newest.state else { return None };
+    let is_selected = |name: &String| tables.is_empty() || tables.contains(name);
+    let has_missed = |table: &TableDone| !table.no_cut.is_empty() && table.link_copy.is_none();
+    if !done.tables.iter().any(|table| is_selected(&table.name) && has_missed(table)) {
+        return None;
+    }
+    let identities = |head: &Head| {
+        let selected = head.tables.iter().filter(|table| is_selected(&table.name));
+        let ids = selected.map(|table| (table.name.clone(), table.table_id, table.created_ms));
+        (head.cluster_id.clone(), ids.collect::<Vec<_>>())
+    };
+    let wanted = identities(head);
+    let is_cut = |backup: &&Backup| {
+        let State::Whole(head, done) = &backup.state else { return false };
+        let in_cut = done.tables.iter().filter(|table| is_selected(&table.name) && table.cut_ms != 0);
+        in_cut.count() == wanted.1.len() && identities(head) == wanted
+    };
+    backups.iter().rev().find(is_cut).map(|backup| backup.id.as_str())
 }
 
 /// Returns the tables that the latest backup lacks because it is only of some tables, each with the newest backup that has it.
