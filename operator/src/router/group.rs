@@ -75,6 +75,15 @@ pub(super) async fn keep(
         (Some(false), Some(reason)) if reason.starts_with(NO_ROUTER) => {
             Condition::new(SERVED, false, NO_ROUTER, reason)
         }
+        // The tenants are routed here. The condition `Ready` covers the proxies, and a Tenant may be applied later.
+        (Some(false), Some(reason)) if reason.starts_with("NoProxy") || reason.starts_with("NoTenant") => {
+            Condition::new(
+                SERVED,
+                true,
+                "Reconciled",
+                format!("all listed tenants are routed to this Router ({reason})"),
+            )
+        }
         (Some(false), Some(reason)) => Condition::new(SERVED, false, "TenantElsewhere", reason),
         _ => Condition::new(
             SERVED,

@@ -1,6 +1,6 @@
 //! What rules have stopped in this client, and what a person has let through (docs/concepts/safety-checks.md).
 //!
-//! Both go with the digests of a router: they bring the passes, and are answered with what was stopped, if anything was.
+//! The digests of a router bring the passes. What was stopped is reported to the router at once, because the client may exit soon.
 
 use parking_lot::Mutex;
 use std::time::Duration;
@@ -15,6 +15,8 @@ const PASSES_LAST: Duration = Duration::from_secs(35);
 #[derive(Debug, Default)]
 pub(crate) struct Intercepts {
     pub stops: Mutex<Stops>,
+    /// Notified for each new stop.
+    pub noted: tokio::sync::Notify,
     passes: Mutex<Option<(Instant, Vec<v1::Pass>)>>,
 }
 
@@ -24,6 +26,7 @@ impl Intercepts {
         metrics::counter!("undb_intercepted_changes_total", "place" => "client", "rule" => rule.name())
             .increment(1);
         self.stops.lock().note(Place::Client, rule, what);
+        self.noted.notify_one();
     }
 
     /// These are the passes from now on. Returns the tables of those that are new.

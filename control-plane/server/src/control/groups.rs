@@ -4,8 +4,9 @@ use super::shared::Control;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::time::Duration;
-use undb_meta::Feature;
+use undb_meta::{Feature, State};
 use undb_proto::v1::{self, ErrorCode, meta_command::Op, router_client::RouterClient};
 use undb_proto::wire_error;
 use undb_sdk::groups::named;
@@ -46,17 +47,20 @@ impl Control {
         Ok(result)
     }
 
-    /// Takes `ready` from those of these shown groups of which no router answers now.
+    /// Takes `ready` from those of these shown groups that cannot serve their tenants now.
     pub(super) async fn probe_router_groups(&self, objects: &mut [Value]) {
         let state = self.0.meta.state();
-        let mut probes = Vec::new();
+        let (mut probes, roles) = (Vec::new(), self.responding_roles(&state));
         for object in objects {
             let name = object["metadata"]["name"].as_str().unwrap_or_default();
             let Some(group) = named(state.router_groups(), name) else { continue };
+            let missing =
+                missing_part(group, &state, roles.as_ref()).filter(|_| object["status"]["ready"] == true);
             probes.push(async move {
-                if let Some(trouble) = self.trouble_of(group).await {
+                let trouble = self.trouble_of(group).await.map(|trouble| format!("NoRouter: {trouble}"));
+                if let Some(reason) = trouble.or(missing) {
                     object["status"]["ready"] = false.into();
-                    object["status"]["reason"] = format!("NoRouter: {trouble}").into();
+                    object["status"]["reason"] = reason.into();
                 }
             });
         }
@@ -124,6 +128,24 @@ impl Control {
     }
 }
 
+/// Returns why a group is not ready although its routers answer. `roles` are those that respond, if all processes report.
+fn missing_part(
+    group: &v1::RouterGroup,
+    state: &State,
+    roles: Option<&BTreeMap<String, u32>>,
+) -> Option<String> {
+    let name = &group.name;
+    let suffix = if name == undb_meta::DEFAULT_NAME { String::new() } else { format!("/{name}") };
+    let has_proxy = |roles: &BTreeMap<String, u32>| {
+        ["proxy", "graph"].iter().any(|role| roles.contains_key(&format!("{role}{suffix}")))
+    };
+    if !group.proxies.is_empty() && roles.is_some_and(|roles| !has_proxy(roles)) {
+        return Some(format!("NoProxy: no proxy with group = {name:?} responds; start one"));
+    }
+    let tenant = group.tenants.iter().find(|tenant| state.tenants().get(tenant.as_str()).is_none())?;
+    Some(format!("NoTenant: there is no tenant {tenant}; apply it, or correct spec.tenants"))
+}
+
 fn record(object: &RouterGroup) -> v1::RouterGroup {
     let (spec, limits) = (object.spec.clone(), object.spec.limits);
     v1::RouterGroup {
@@ -186,4 +208,25 @@ fn object(all: &v1::RouterGroups, group: &v1::RouterGroup, now_ms: u64) -> Value
         "tenants": tenants, "waiting": waiting, "leaving": leaving,
     });
     object
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_is_not_ready_without_its_proxies_or_its_tenants() {
+        let reason = |proxies: &[&str], tenants: &[&str], role: Option<&str>| {
+            let owned = |names: &[&str]| names.iter().map(ToString::to_string).collect();
+            let (proxies, tenants) = (owned(proxies), owned(tenants));
+            let group = v1::RouterGroup { name: "b".into(), proxies, tenants, ..Default::default() };
+            let roles = role.map(|role| BTreeMap::from([(role.to_owned(), 1)]));
+            let reason = missing_part(&group, &State::default(), roles.as_ref()).unwrap_or_default();
+            reason.split(':').next().unwrap_or_default().to_owned()
+        };
+        assert_eq!(reason(&["p:1"], &[], Some("proxy/b")), "");
+        assert_eq!(reason(&["p:1"], &[], Some("proxy")), "NoProxy");
+        assert_eq!(reason(&["p:1"], &[], None), "", "proxies of older releases do not report");
+        assert_eq!(reason(&[], &["shop"], Some("router/b")), "NoTenant");
+    }
 }

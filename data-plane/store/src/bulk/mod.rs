@@ -166,7 +166,8 @@ impl Store {
 
     /// The replica that a call means, if the call fits it.
     fn to_load(&self, header: &v1::Header, caller: &Caller) -> Outcome<Arc<Replica>> {
-        check_store(header, &self.names.cluster_id, self.names.store_id)?;
+        check_store(header, &self.names.cluster_id, self.names.store_id)
+            .inspect_err(|error| self.note_stop(error))?;
         if !self.home.level.allows(Feature::Motion) {
             let message = "a bulk load needs cluster level 2, and this store has not been told that the \
                            cluster has reached it; see `undb status`";

@@ -319,7 +319,8 @@ impl Store {
         caller: &Caller,
         range: &KeyRange,
     ) -> Outcome<Arc<Replica>> {
-        check_store(header, &self.names.cluster_id, self.names.store_id)?;
+        check_store(header, &self.names.cluster_id, self.names.store_id)
+            .inspect_err(|error| self.note_stop(error))?;
         if range.is_empty() {
             return Err(wire_error(
                 ErrorCode::InvalidArgument,

@@ -23,6 +23,8 @@ use crate::login::{Issued, showing};
 
 const SILENCE_MAX: Duration = Duration::from_secs(35);
 const REDISCOVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The shortest time between two reports that no digest has prompted.
+const REPORT_PAUSE: Duration = Duration::from_secs(10);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A router takes no more in one subscription. Of further tables the stores' refusals teach what has changed.
 const TABLES_MAX: usize = 16_384;
@@ -60,7 +62,7 @@ async fn listen(strong: Arc<Core>, core: &Weak<Core>, router: &str) -> String {
         Ok(channel) => channel,
         Err(error) => return error.to_string(),
     };
-    let tables_changed = strong.tables_changed.clone();
+    let (tables_changed, intercepts) = (strong.tables_changed.clone(), strong.intercepts.clone());
     let (requests, outgoing) = mpsc::channel(16);
     let _ = requests.try_send(request(&strong, &[]));
     let login = strong.login.clone();
@@ -85,6 +87,7 @@ async fn listen(strong: Arc<Core>, core: &Weak<Core>, router: &str) -> String {
         Err(_) => return "no answer".into(),
     };
     let mut silent_until = Instant::now() + SILENCE_MAX;
+    let mut report_from = Instant::now();
     loop {
         let mut unfit = Vec::new();
         tokio::select! {
@@ -106,6 +109,12 @@ async fn listen(strong: Arc<Core>, core: &Weak<Core>, router: &str) -> String {
                 if unfit.is_empty() { continue }
             }
             () = tables_changed.notified() => {}
+            () = async { tokio::time::sleep_until(report_from).await; intercepts.noted.notified().await } => {
+                let Some(core) = core.upgrade() else { return "client dropped".into() };
+                report_stops(&core, &client, issued.as_deref());
+                report_from = Instant::now() + REPORT_PAUSE;
+                continue;
+            }
             () = tokio::time::sleep_until(silent_until) => return "silence".into(),
         }
         let Some(core) = core.upgrade() else { return "client dropped".into() };

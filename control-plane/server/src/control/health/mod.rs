@@ -128,6 +128,11 @@ impl Control {
         status
     }
 
+    /// Counts the responding processes by role name. Returns `None` while older processes, which do not report, may run.
+    pub(super) fn responding_roles(&self, state: &State) -> Option<std::collections::BTreeMap<String, u32>> {
+        ledger::is_available(state).then(|| self.0.health.roster.lock().responding(self.monotonic_ms()))
+    }
+
     /// Returns `None` for the kinds that are not about health.
     pub(super) fn health_objects(&self, kind: &str) -> Option<Vec<Value>> {
         let (state, health, now_ms) = (self.0.meta.state(), &self.0.health, self.monotonic_ms());
