@@ -43,8 +43,8 @@ impl Guard {
                 Ok(()) => (kept, has_failed) = (now, false),
                 // It is tried again when the time moves on.
                 Err(error) if !std::mem::replace(&mut has_failed, true) => {
-                    tracing::warn!(%error, "failed to save the trust record; a restart would use an older \
-                                            one");
+                    tracing::error!(%error, "failed to save the trust record; a restart would use an older \
+                                             one");
                 }
                 Err(_) => {}
             }

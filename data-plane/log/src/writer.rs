@@ -274,8 +274,8 @@ impl Writer {
                 Err(error) if is_disk_full(&error) => error,
                 Err(error) if is_out_of_descriptors(&error) => {
                     if !std::mem::replace(&mut has_warned, true) {
-                        tracing::warn!(%error, "out of file descriptors, so log writes are waiting; raise \
-                                                the limit of open files");
+                        tracing::error!(%error, "out of file descriptors, so log writes are waiting; raise \
+                                                 the limit of open files");
                     }
                     let mut state = self.shared.state.lock();
                     if state.closing {

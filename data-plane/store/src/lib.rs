@@ -26,6 +26,7 @@ mod background;
 mod bulk;
 mod changes;
 mod compare;
+mod concerns;
 mod config;
 mod control;
 pub mod directory;

@@ -181,6 +181,7 @@ fn running(store: Arc<Store>) -> Running {
         store: store.clone(),
     };
     let (tasks, readiness) = (store.lifecycle.tasks.clone(), Readiness::default());
+    store.watch_concerns();
     let concerns = store.lifecycle.concerns.clone();
     readiness.register("store", move || store.readiness());
     Running::new(role, tasks, readiness).with_concerns(concerns)

@@ -157,7 +157,7 @@ impl Store {
         let replica = match self.open_parts(&descriptor).await {
             Ok(open) => Replica::open(descriptor, range, open),
             Err(OpenError { why, is_shortage }) => {
-                tracing::error!(group = %descriptor.group(), why, "failed to open a replica");
+                tracing::error!(group = %descriptor.group(), why, in_status = true, "failed to open a replica");
                 let passes = self.intake.disk.is_full() || is_shortage;
                 let replica = Replica::faulty(descriptor, range, why);
                 replica.set_retry(passes);
@@ -288,7 +288,7 @@ impl Store {
         }
         replica.quarantine(why);
         self.shards.notes.note(replica.id.shard.0);
-        tracing::error!(group = %replica.id, why, "replica quarantined");
+        tracing::error!(group = %replica.id, why, in_status = true, "replica quarantined");
         self.meters.quarantined.increment(1);
         let (host, id) = (self.host.clone(), replica.id);
         self.lifecycle.tasks.spawn("close group", async move {

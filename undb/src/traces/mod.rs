@@ -56,7 +56,9 @@ async fn export(
     delay: Duration,
     stopping: CancellationToken,
 ) {
-    let mut is_failing = false;
+    const CANNOT_EXPORT: &str =
+        "cannot export traces, so spans are dropped; check the collector and OTEL_EXPORTER_OTLP_ENDPOINT";
+    let (mut is_failing, mut _raised) = (false, None);
     loop {
         let is_last = stopping.run_until_cancelled(tokio::time::sleep(delay)).await.is_none();
         // Spans that arrive during these requests wait for the next round, so that batches stay large.
@@ -68,11 +70,16 @@ async fn export(
                 Ok(()) if is_failing => tracing::info!("the trace collector accepts spans again"),
                 Err(error) if !is_failing => tracing::warn!(
                     %error,
-                    "cannot export traces, so spans are dropped; check the collector and OTEL_EXPORTER_OTLP_ENDPOINT"
+                    "{CANNOT_EXPORT}"
                 ),
                 _ => {}
             }
             is_failing = sent.is_err();
+            let raise = || {
+                undb_runtime::Concerns::of_process()
+                    .raise(undb_runtime::Concern::warning("traces", CANNOT_EXPORT))
+            };
+            _raised = is_failing.then(raise);
             if is_failing {
                 trace::count_dropped("export_failed", count);
             } else {

@@ -11,7 +11,7 @@ use undb_spec::{MigrationProgress, Object, TableMigration};
 const INTERVAL: Duration = Duration::from_secs(3);
 
 pub(super) async fn keep_executing(admin: Admin, usage: Usage) {
-    let mut last_error = None;
+    let (mut last_error, mut _raised) = (None, None);
     loop {
         tokio::time::sleep(INTERVAL).await;
         // The sampler reports an outage.
@@ -22,6 +22,11 @@ pub(super) async fn keep_executing(admin: Admin, usage: Usage) {
         if error.is_some() && error != last_error {
             tracing::warn!(error, "cannot carry out capacity plans");
         }
+        _raised = error.as_ref().map(|error| {
+            let message = format!("cannot carry out capacity plans; see `undb get plans` ({error})");
+            undb_runtime::Concerns::of_process()
+                .raise(undb_runtime::Concern::warning("capacity plans", message))
+        });
         last_error = error;
     }
 }

@@ -113,7 +113,10 @@ async fn keep_saving(usage: &Usage, mut table: HistoryTable, interval: Duration)
                 if usage.latest().history_error.is_none() {
                     tracing::warn!(%error, "cannot save the usage history; the latest history is kept in memory");
                 }
-                usage.set_history_error(Some(format!("cannot save the usage history: {error}")));
+                let message = format!("cannot save the usage history: {error}");
+                let concern = undb_runtime::Concern::warning("usage history", message.clone());
+                undb_runtime::Concerns::of_process().note(concern, 2 * interval.min(RETRY_INTERVAL_MAX));
+                usage.set_history_error(Some(message));
                 tokio::time::sleep(interval.min(RETRY_INTERVAL_MAX)).await;
             }
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use undb_meta::{State, join_parts};
 use undb_proto::v1::{self, ErrorCode, watch_event::Event};
-use undb_runtime::Backoff;
+use undb_runtime::{Backoff, Concern, Concerns};
 
 /// Three keep-alives missed.
 const SILENCE_MAX: Duration = Duration::from_secs(6);
@@ -107,6 +107,10 @@ impl MetaClient {
                             theirs,
                             "rejected metadata that is older than this process has already seen"
                         );
+                        let message = "it rejects the metadata, which is older than what it has already seen; if \
+                                       metadata was replaced on purpose, restart this process";
+                        Concerns::of_process()
+                            .note(Concern::warning("older metadata", message), 2 * SILENCE_MAX);
                         return false;
                     }
                     Err(error) => {

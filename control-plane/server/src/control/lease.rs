@@ -15,6 +15,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use undb_proto::v1::{self, meta_command::Op};
+use undb_runtime::{Concern, Concerns};
 
 /// Who we are to metadata, and whether we hold it.
 pub(super) struct Lease {
@@ -141,8 +142,9 @@ pub(super) async fn keep(
                 lease.address
             );
             if lease.note_problem(problem.clone()) {
-                tracing::error!(problem, "control lease taken by another process");
+                tracing::error!(problem, in_status = true, "control lease taken by another process");
             }
+            Concerns::of_process().note(Concern::warning("shared address", problem), lease.ttl);
             lease.set(None);
             tokio::time::sleep(lease.ttl / 3).await;
             continue;

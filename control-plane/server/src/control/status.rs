@@ -55,7 +55,12 @@ pub(super) fn answer(
         healthy: causes.is_empty(),
         problems: causes.iter().map(|problem| problem.message.clone()).collect(),
         causes,
-        warnings: [placement::table_warnings(view, census), shards::stopped_class_warnings(view)].concat(),
+        warnings: [
+            placement::table_warnings(view, census),
+            shards::stopped_class_warnings(view),
+            halted_moves(view),
+        ]
+        .concat(),
         stores: store_statuses(view),
         ..Default::default()
     };
@@ -75,6 +80,18 @@ pub(super) fn answer(
         )
     }));
     status
+}
+
+/// Returns a warning for each table whose move waits for an administrator.
+fn halted_moves(view: &View<'_>) -> Vec<String> {
+    let warning = |table: &v1::TableRecord| {
+        let migration = undb_meta::migration::under_way(table).filter(|one| !one.halted.is_empty())?;
+        Some(format!(
+            "the move of table {} is halted: {}; see `undb get migrations`",
+            table.name, migration.halted
+        ))
+    };
+    view.state.tables().filter_map(warning).take(NOTES_MAX).collect()
 }
 
 fn meta_problems(
@@ -183,6 +200,29 @@ mod tests {
         let (reason, problems) = reported(&observations);
         assert!(reason.starts_with("DiskFull: "), "{reason}");
         assert_eq!(problems, [format!("store 3 at s:7400: Up, {reason}")]);
+    }
+
+    #[test]
+    fn a_halted_move_is_a_warning() {
+        let warnings = |halted: &str| {
+            let state = v1::MigrationState::MigrationRunning as i32;
+            let migration = v1::Migration { halted: halted.into(), state, ..Default::default() };
+            let table = v1::TableRecord {
+                table_id: 4,
+                name: "t".into(),
+                migrations: vec![migration],
+                ..Default::default()
+            };
+            let image = v1::MetaImage { format_version: 1, tables: vec![table], ..Default::default() };
+            let (state, seen, settings) =
+                (State::from_image(image).expect("valid"), Observations::new(0), Settings::default());
+            halted_moves(&View::new(&state, &seen, &settings, Now { monotonic_ms: 1, wall_ms: 1 }))
+        };
+        assert_eq!(warnings(""), [""; 0]);
+        assert_eq!(
+            warnings("replicas differ"),
+            ["the move of table t is halted: replicas differ; see `undb get migrations`"]
+        );
     }
 
     #[test]

@@ -52,14 +52,17 @@ pub(super) fn unlock(
 /// Has an encrypted member follow its key file while it runs, and say which key it needs.
 pub(super) fn spawn_follower(shell: &Shell, config: &Config, directory: &mut Directory) {
     if let (Some(unlocked), Some(path)) = (directory.unlocked.take(), config.encryption_key_file.clone()) {
-        shell.tasks.spawn_until_end("meta-key-file", follow(unlocked, path, directory.file.clone()));
+        shell.tasks.spawn_until_end(
+            "meta-key-file",
+            follow(unlocked, path, directory.file.clone(), shell.concerns.clone()),
+        );
     }
 }
 
 /// A key file that is gone or wrong changes nothing.
-async fn follow(mut unlocked: Unlocked, path: PathBuf, file: IdentityFile) {
+async fn follow(mut unlocked: Unlocked, path: PathBuf, file: IdentityFile, concerns: undb_runtime::Concerns) {
     let gauge = |key: &str| metrics::gauge!("undb_meta_encryption_key", "key" => key.to_owned());
-    let mut complaint = None;
+    let (mut complaint, mut _raised) = (None, None);
     loop {
         let (before, path, file) = (unlocked.key_id().to_owned(), path.clone(), file.clone());
         let looking = tokio::task::spawn_blocking(move || {
@@ -75,8 +78,20 @@ async fn follow(mut unlocked: Unlocked, path: PathBuf, file: IdentityFile) {
             tracing::info!(key, "encryption key rotated");
         }
         if let Some(error) = problem.as_deref().filter(|_| problem != complaint) {
-            tracing::error!(key, error, "failed to switch to the new key file: keep the current key");
+            tracing::error!(
+                key,
+                error,
+                in_status = true,
+                "failed to switch to the new key file: keep the current key"
+            );
         }
+        _raised = problem.as_ref().map(|error| {
+            let message = format!(
+                "cannot use its key file, and still needs key {key}; correct the file before the member \
+                 restarts ({error})"
+            );
+            concerns.raise(undb_runtime::Concern::warning("key file", message))
+        });
         complaint = problem;
         tokio::time::sleep(LOOK_EVERY).await;
     }

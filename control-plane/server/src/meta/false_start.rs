@@ -25,7 +25,7 @@ impl MetaService {
     /// Records a proof that the cluster had metadata before, and returns the error for its sender.
     pub(super) fn note_false_start(&self) -> v1::Error {
         if self.0.false_start.lock().replace(Instant::now()).is_none() {
-            tracing::error!(why = METADATA_LOST, "refusing to start a new cluster");
+            tracing::error!(why = METADATA_LOST, in_status = true, "refusing to start a new cluster");
         }
         wire_error(ErrorCode::Conflict, METADATA_LOST)
     }

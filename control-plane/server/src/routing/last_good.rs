@@ -69,7 +69,7 @@ impl LastGood {
         let written =
             made.and_then(|()| write_file_atomic(&*self.fs, path, &SEAL.wrap(&file.encode_to_vec())));
         if let Err(error) = written {
-            tracing::warn!(%error, path = %path.display(), "failed to save the last good routes");
+            tracing::error!(%error, path = %path.display(), "failed to save the last good routes");
         }
     }
 }

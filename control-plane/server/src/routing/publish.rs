@@ -310,7 +310,7 @@ fn chosen(known: Option<&Arc<v1::TableRoute>>, new: v1::TableRoute, stops: &Stop
         // Also one without shards: no person can let a route through that leaves keys without one.
         stops.note(Rule::Hole, &format!("the shards of table {} do not cover its whole key range", new.name));
         count_refused("hole");
-        tracing::error!(table = new.name, "rejected a route with a gap in its key ranges");
+        tracing::error!(table = new.name, in_status = true, "rejected a route with a gap in its key ranges");
         return known.clone();
     }
     Arc::new(new)

@@ -66,9 +66,10 @@ impl Store {
         let began = Instant::now();
         let step = self.on_thread(|store| {
             let step = store.engine.compress_step(store.clock.now_ms());
-            step.inspect_err(
-                |error| tracing::warn!(store = store.names.store_id, %error, "compression step failed"),
-            )
+            step.inspect_err(|error| {
+                tracing::warn!(store = store.names.store_id, %error, "compression step failed");
+                store.note_failure("compression", error);
+            })
             .ok()
         });
         match step.await {
@@ -90,6 +91,7 @@ impl Store {
             }
             Err(error) => {
                 tracing::warn!(store = self.names.store_id, %error, "garbage collection step failed");
+                self.note_failure("garbage collection", &error);
                 // It moved nothing, so writers are let go.
                 GcReport::default()
             }

@@ -60,6 +60,7 @@ impl Store {
         let measured = tokio::task::spawn_blocking(move || store.measure_disks()).await;
         if let Err(error) = measured.unwrap_or_else(|error| Err(error.into())) {
             tracing::warn!(%error, "failed to measure free disk space");
+            self.note_failure("measuring free disk space", &error);
         }
         metrics::gauge!("undb_store_request_memory_bytes", "store" => self.names.label.clone())
             .set(self.intake.budget.used() as f64);
@@ -164,6 +165,7 @@ impl Store {
             } else {
                 tracing::warn!(store = self.names.store_id, %error, "background maintenance of the engine \
                                                                      failed");
+                self.note_failure("maintenance of the index", &error);
             }
             true
         })

@@ -70,12 +70,14 @@ pub fn beside_cache_tier(tier: Option<&Cache>, limit_bytes: u64) -> u64 {
     limit_bytes - tier.map_or(0, Cache::file_memory_bytes).min(limit_bytes / 8 * 7)
 }
 
+const MEMORY_IS_SHORT: &str = "memory may run out under load; raise the limit, or add stores";
+
 impl Store {
     /// Makes the budgets follow the replicas, files and clients that come and go.
     pub(crate) async fn keep_within_memory(self: Arc<Self>) {
         let limit_bytes = beside_cache_tier(self.home.cache.as_deref(), undb_runtime::memory_bytes());
         let request_ids = Arc::new(Mutex::new(RequestIdBudget::new(&self)));
-        let mut before = None;
+        let (mut before, mut _shortage) = (None, None);
         loop {
             let request_ids = request_ids.clone();
             let reserving = self.on_thread(move |store| {
@@ -88,6 +90,10 @@ impl Store {
             if before.replace(budgets) != Some(budgets) {
                 // A cache that shrinks may free a million values.
                 self.on_thread(move |store| store.set_budgets(budgets, replicas)).await;
+                let raise = || {
+                    self.lifecycle.concerns.raise(undb_runtime::Concern::warning("memory", MEMORY_IS_SHORT))
+                };
+                _shortage = (budgets.lacking_bytes > 0).then(raise);
             }
             if self.lifecycle.closing.run_until_cancelled(tokio::time::sleep(LOOKS_EVERY)).await.is_none() {
                 return;
@@ -115,11 +121,7 @@ impl Store {
             .set((engine_bytes + request_bytes + log_bytes) as f64);
         metrics::gauge!("undb_store_memory_lacking_bytes", &labels).set(lacking_bytes as f64);
         if lacking_bytes > 0 {
-            tracing::warn!(
-                replicas,
-                lacking_bytes,
-                "memory may run out under load; raise the limit, or add stores"
-            );
+            tracing::warn!(replicas, lacking_bytes, "{MEMORY_IS_SHORT}");
         } else if request_bytes < self.config.request_memory_bytes {
             tracing::info!(
                 replicas,

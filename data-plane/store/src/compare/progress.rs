@@ -15,6 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const NAME: &str = "compared.json";
+const ARE_LATE: &str = "consistency checks are more than one interval late; if all replicas are up and equal, raise \
+                        compare.bytes_per_s or compare.interval_ms, or add stores";
 const FORMAT_VERSION: u32 = 1;
 /// A shard is due after one interval, and late if its comparison has not finished within the next.
 const LATE_AFTER_INTERVALS: u64 = 2;
@@ -97,11 +99,13 @@ impl Store {
     /// For ever: writes the progress down when it has changed, and shows how old it is.
     pub(super) async fn keep_progress(self: &Arc<Self>, every: Duration) {
         let (mut known, mut is_written) = (Known::new(self), true);
-        let mut was_late = false;
+        let mut lateness = None;
         loop {
             tokio::time::sleep(every).await;
             is_written &= !known.refresh(self);
-            was_late = self.publish_progress(&known, was_late);
+            let raise =
+                || self.lifecycle.concerns.raise(undb_runtime::Concern::warning("late checks", ARE_LATE));
+            lateness = self.publish_progress(&known, lateness.is_some()).then(raise);
             if is_written {
                 continue;
             }
@@ -128,13 +132,7 @@ impl Store {
         metrics::gauge!("undb_store_compare_late_shards", &labels).set(shards as f64);
         metrics::gauge!("undb_store_compare_limit_bytes", &labels).set(bytes_per_s as f64);
         if shards > 0 && !was_late {
-            tracing::warn!(
-                shards,
-                led_bytes,
-                bytes_per_s,
-                "consistency checks are more than one interval late; if all replicas are up and equal, raise \
-                 compare.bytes_per_s or compare.interval_ms, or add stores"
-            );
+            tracing::warn!(shards, led_bytes, bytes_per_s, "{ARE_LATE}");
         }
         shards > 0
     }

@@ -121,6 +121,7 @@ impl Store {
                     tracing::error!(
                         shard = replica.id.shard.0,
                         difference,
+                        in_status = true,
                         "replica checksums differ; halting the table's move"
                     );
                     self.differences().increment(1);

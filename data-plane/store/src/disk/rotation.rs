@@ -13,7 +13,7 @@ impl Store {
     /// A key file that is gone or wrong changes nothing.
     pub(crate) async fn follow_key_file(self: Arc<Self>, path: PathBuf) {
         let gauge = |key: String| metrics::gauge!("undb_store_encryption_key", "store" => self.names.label.clone(), "key" => key);
-        let (mut shown, mut complaint) = (None, None);
+        let (mut shown, mut complaint, mut _raised) = (None, None, None);
         loop {
             let (store, path) = (self.clone(), path.clone());
             let looked = tokio::task::spawn_blocking(move || store.look_at_key_file(&path)).await;
@@ -28,9 +28,17 @@ impl Store {
                     store = self.names.store_id,
                     key,
                     error,
+                    in_status = true,
                     "failed to switch to the new key file: keep the current key"
                 );
             }
+            _raised = problem.as_ref().map(|error| {
+                let message = format!(
+                    "cannot use its key file, and still needs key {key}; correct the file before the store \
+                     restarts ({error})"
+                );
+                self.lifecycle.concerns.raise(undb_runtime::Concern::warning("key file", message))
+            });
             complaint = problem;
             tokio::select! {
                 () = tokio::time::sleep(LOOK_EVERY) => {}

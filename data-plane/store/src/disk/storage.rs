@@ -82,7 +82,7 @@ impl Directory {
         let cache = match config.cache_bytes(&fs, dir).and_then(create) {
             Ok(cache) => self.cache.insert(cache).clone(),
             Err(error) => {
-                tracing::error!(dir = %dir.display(), %error, "running without the cache tier: correct storage.cache and restart");
+                tracing::error!(dir = %dir.display(), %error, in_status = true, "running without the cache tier: correct storage.cache and restart");
                 return;
             }
         };

@@ -173,7 +173,7 @@ impl Store {
         match tokio::task::spawn_blocking(move || engine.mend(id, &values, now_ms)).await {
             Ok(Ok(mended)) => mended,
             Ok(Err(error)) => {
-                tracing::warn!(group = %id, %error, "failed to write the values fetched from other replicas");
+                tracing::error!(group = %id, %error, "failed to write the values fetched from other replicas");
                 0
             }
             Err(_panicked) => 0,

@@ -23,7 +23,7 @@ impl Store {
                 self.shards.tombstones.lock().insert(id);
                 continue;
             }
-            tracing::error!(group = %id, why, "replica descriptor is corrupted; the replica is \
+            tracing::error!(group = %id, why, in_status = true, "replica descriptor is corrupted; the replica is \
                                                quarantined, and its data is kept");
             self.meters.quarantined.increment(1);
             let replica = Arc::new(Replica::faulty(Descriptor::unknown(id), KeyRange::all(), why));

@@ -53,7 +53,7 @@ pub(super) async fn connect(mut options: AnyConnectOptions) -> Result<AnyConnect
 fn warn_of_channel_binding() {
     static WARNED: Once = Once::new();
     WARNED.call_once(|| {
-        tracing::warn!(
+        tracing::error!(
             "channel_binding=require in cold_backup_url is not supported and has no effect; use \
              sslmode=verify-full to authenticate the server"
         );
