@@ -164,7 +164,7 @@ pub enum Case {
     GraphTables,
     /// Has Prometheus scrape a cluster with the shipped rules, for about 10 minutes. Checks that a rolling update fires no alert, that faults page in time, and that every dashboard query returns data
     Monitoring,
-    /// Runs this version with release 4008654c (UNDB_BEFORE_BIN, or built from UNDB_BEFORE_REVISION): mixed, rolled back, then upgraded. Checks that no request fails
+    /// Runs this version with release 868feb2e, and then with 4008654c (UNDB_BEFORE_BIN, or built from UNDB_BEFORE_REVISION): mixed, rolled back, then upgraded. Checks that no request fails
     Upgrade,
     /// Kubernetes: runs `helm install` on an empty cluster, waits until it is ready, and runs `helm test`
     K8sInstall,
