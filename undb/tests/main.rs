@@ -27,6 +27,7 @@ mod locks;
 mod lost_quorum;
 mod lost_store;
 mod moving;
+mod older_disk;
 mod own_writes;
 mod planner;
 mod plans;

@@ -76,6 +76,16 @@ pub struct Error {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Empty {}
+/// A position that a process's log has made durable. Marks of one log are ordered by `run`, and then by `frame`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogMark {
+    #[prost(uint64, tag = "1")]
+    pub run: u64,
+    #[prost(fixed64, tag = "2")]
+    pub run_id: u64,
+    #[prost(uint64, tag = "3")]
+    pub frame: u64,
+}
 /// A site's part in a linked table (undb_types::LinkRole).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LinkRole {
@@ -2547,6 +2557,18 @@ pub struct RaftBatch {
     /// absent from older builds
     #[prost(message, optional, tag = "2")]
     pub news: ::core::option::Option<StoreNews>,
+    /// Absent until the sender has checked a batch from the receiver.
+    #[prost(message, optional, tag = "3")]
+    pub marks: ::core::option::Option<LogMarks>,
+}
+/// These let a process find out that its disk is an older copy.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogMarks {
+    #[prost(message, optional, tag = "1")]
+    pub sender: ::core::option::Option<LogMark>,
+    /// The latest that the sender has seen.
+    #[prost(message, optional, tag = "2")]
+    pub receiver: ::core::option::Option<LogMark>,
 }
 /// What a store says of itself to every other that it speaks with.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2620,7 +2642,7 @@ pub mod raft_message {
         Ask(::prost::bytes::Bytes),
         #[prost(bytes, tag = "13")]
         AskReply(::prost::bytes::Bytes),
-        /// how far is your log?
+        /// how far is your log? A leader that refills the replica adds what it has acknowledged.
         #[prost(bytes, tag = "14")]
         Position(::prost::bytes::Bytes),
         #[prost(bytes, tag = "15")]
@@ -3446,6 +3468,21 @@ pub struct ReplicaReport {
     /// Only from a leader, and only while it has had a lock or a commit record for over a second.
     #[prost(message, optional, tag = "92")]
     pub locks: ::core::option::Option<LockReport>,
+    /// It has lost writes that it acknowledged, and does not vote until a leader has refilled it.
+    #[prost(bool, tag = "100")]
+    pub has_forgotten: bool,
+    /// It has committed entries that its leader lacks, and refuses to overwrite them.
+    #[prost(bool, tag = "101")]
+    pub has_diverged: bool,
+    /// The checksums of all other replicas agree against its own.
+    #[prost(bool, tag = "102")]
+    pub is_outvoted: bool,
+    /// Its `fault` is that it was stopped for that reason.
+    #[prost(bool, tag = "103")]
+    pub is_set_aside: bool,
+    /// Only from a leader: its last comparison found a difference.
+    #[prost(bool, tag = "104")]
+    pub has_differing_checksums: bool,
 }
 /// The unfinished transactions of a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -9504,6 +9541,8 @@ pub struct MetaImage {
     pub rights: ::core::option::Option<Rights>,
     #[prost(message, repeated, tag = "13")]
     pub plans: ::prost::alloc::vec::Vec<PlanRecord>,
+    #[prost(message, repeated, tag = "40")]
+    pub log_marks: ::prost::alloc::vec::Vec<StoreLogMark>,
 }
 /// The body of a member's image file and of its snapshots.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -9534,7 +9573,7 @@ pub struct MetaCommand {
     pub share: ::core::option::Option<Share>,
     #[prost(
         oneof = "meta_command::Op",
-        tags = "10, 11, 12, 13, 14, 15, 120, 16, 17, 18, 19, 20, 21, 22, 23, 80, 24, 25, 26, 27, 28, 29, 30, 31, 40, 60, 61, 62, 50, 51, 52, 53, 54, 55, 100, 101, 32, 33, 34, 70"
+        tags = "10, 11, 12, 13, 14, 15, 120, 16, 17, 18, 19, 20, 21, 22, 23, 80, 24, 25, 26, 27, 28, 29, 30, 31, 40, 60, 61, 62, 50, 51, 52, 53, 54, 55, 100, 101, 32, 33, 34, 45, 70"
     )]
     pub op: ::core::option::Option<meta_command::Op>,
 }
@@ -9620,9 +9659,24 @@ pub mod meta_command {
         ChangeLink(super::ChangeLinkRequest),
         #[prost(message, tag = "34")]
         HoldSplits(super::HoldSplitsRequest),
+        #[prost(message, tag = "45")]
+        RecordLogMarks(super::RecordLogMarks),
         #[prost(message, tag = "70")]
         ResetVersions(super::ResetVersions),
     }
+}
+/// Records how far the logs of stores have been written. A mark never moves back.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecordLogMarks {
+    #[prost(message, repeated, tag = "1")]
+    pub marks: ::prost::alloc::vec::Vec<StoreLogMark>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoreLogMark {
+    #[prost(uint64, tag = "1")]
+    pub store_id: u64,
+    #[prost(message, optional, tag = "2")]
+    pub mark: ::core::option::Option<LogMark>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InitCluster {
@@ -10064,6 +10118,8 @@ pub struct MetaChange {
     /// by number
     #[prost(uint64, repeated, tag = "15")]
     pub deleted_plans: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "40")]
+    pub log_marks: ::prost::alloc::vec::Vec<StoreLogMark>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MetaStatusResponse {
@@ -11580,6 +11636,27 @@ pub mod mirrors_server {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecallStoreRequest {
+    #[prost(string, tag = "1")]
+    pub cluster_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub uuid: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecallStoreResponse {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    /// With NOT_LEADER.
+    #[prost(string, tag = "2")]
+    pub owner_address: ::prost::alloc::string::String,
+    /// Where the store is registered, or empty.
+    #[prost(string, tag = "3")]
+    pub address: ::prost::alloc::string::String,
+    /// Also with NOT_LEADER, as far as this process knows.
+    #[prost(message, optional, tag = "4")]
+    pub log_mark: ::core::option::Option<LogMark>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LocateKeyRequest {
     #[prost(string, tag = "1")]
     pub cluster_id: ::prost::alloc::string::String,
@@ -11650,6 +11727,9 @@ pub struct RegisterStoreRequest {
     /// of its build
     #[prost(uint32, tag = "60")]
     pub level: u32,
+    /// Its directory is older than what cluster control has seen of this store.
+    #[prost(bool, tag = "23")]
+    pub is_rolled_back: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegisterStoreResponse {
@@ -11701,6 +11781,9 @@ pub struct HeartbeatRequest {
     /// its wall clock: what is deleted by time waits for most of them
     #[prost(uint64, tag = "22")]
     pub clock_ms: u64,
+    /// Absent until the store has checked the mark that cluster control has.
+    #[prost(message, optional, tag = "30")]
+    pub log_mark: ::core::option::Option<LogMark>,
     /// by which the next one may build on this one; 0: it will not
     #[prost(uint64, tag = "23")]
     pub number: u64,
@@ -11763,6 +11846,9 @@ pub struct HeartbeatResponse {
     /// the reports of this heartbeat are kept; 0: none are
     #[prost(uint64, tag = "7")]
     pub kept_number: u64,
+    /// The latest that the store has reported. Only from the holder of the control lease.
+    #[prost(message, optional, tag = "30")]
+    pub log_mark: ::core::option::Option<LogMark>,
     /// as in ClusterRecord
     #[prost(uint32, tag = "60")]
     pub level: u32,
@@ -12124,6 +12210,31 @@ pub mod control_client {
             req.extensions_mut().insert(GrpcMethod::new("undb.v1.Control", "LocateKey"));
             self.inner.unary(req, path, codec).await
         }
+        /// Tells a store that is starting what the cluster has last seen of it. It changes nothing.
+        pub async fn recall_store(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecallStoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecallStoreResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/undb.v1.Control/RecallStore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("undb.v1.Control", "RecallStore"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -12204,6 +12315,14 @@ pub mod control_server {
             request: tonic::Request<super::LocateKeyRequest>,
         ) -> std::result::Result<
             tonic::Response<super::LocateKeyResponse>,
+            tonic::Status,
+        >;
+        /// Tells a store that is starting what the cluster has last seen of it. It changes nothing.
+        async fn recall_store(
+            &self,
+            request: tonic::Request<super::RecallStoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecallStoreResponse>,
             tonic::Status,
         >;
     }
@@ -12625,6 +12744,51 @@ pub mod control_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LocateKeySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/undb.v1.Control/RecallStore" => {
+                    #[allow(non_camel_case_types)]
+                    struct RecallStoreSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::RecallStoreRequest>
+                    for RecallStoreSvc<T> {
+                        type Response = super::RecallStoreResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RecallStoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::recall_store(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RecallStoreSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -106,6 +106,7 @@ impl State {
             disruption_leases: self.disruption_leases.values().cloned().collect(),
             replica_moves: self.replica_moves.values().copied().collect(),
             plans: self.plans.values().cloned().collect(),
+            log_marks: self.log_marks.values().copied().collect(),
         }
     }
 
@@ -139,6 +140,7 @@ impl State {
             purged_shards: image.purged_shards.into_iter().collect(),
             disruption_leases: image.disruption_leases.into_iter().map(|l| (l.lease_id, l)).collect(),
             replica_moves: image.replica_moves.into_iter().map(|m| (m.shard_id, m)).collect(),
+            log_marks: image.log_marks.into_iter().map(|mark| (mark.store_id, mark)).collect(),
             plans: image.plans.into_iter().map(|plan| (plan.number, plan)).collect(),
         })
     }

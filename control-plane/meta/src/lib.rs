@@ -55,6 +55,7 @@ mod room;
 pub mod splits;
 mod state;
 
+pub use apply::log_marks::is_later_mark;
 pub use apply::{DECISION_MS_MAX, GIVEN_UP, era, is_reshaping};
 pub use error::{ImageError, Reject};
 pub use id_map::IdMap;

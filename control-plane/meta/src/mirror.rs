@@ -47,6 +47,9 @@ impl State {
             self.replica_moves.remove(&shard_id);
         }
         self.absorb_plans(change.plans, &change.deleted_plans);
+        for mark in change.log_marks {
+            self.log_marks.insert(mark.store_id, mark);
+        }
         if let Some(lease) = change.control_lease {
             self.control_lease = lease;
         }

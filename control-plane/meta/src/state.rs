@@ -30,6 +30,8 @@ pub struct State {
     pub(crate) replica_moves: IdMap<v1::ReplicaMove>,
     /// Capacity plans, by number. The cold backup leaves them out, so no old approval outlives a rebuild.
     pub(crate) plans: IdMap<v1::PlanRecord>,
+    /// By store. The cold backup leaves them out, because they change all the time.
+    pub(crate) log_marks: IdMap<v1::StoreLogMark>,
 }
 
 /// What an accepted command did.

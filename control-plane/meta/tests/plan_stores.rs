@@ -427,14 +427,14 @@ fn a_lost_copy_is_made_again_while_another_store_of_its_shard_is_under_a_lease()
 /// A replica whose files somebody deleted: its store lives, and nobody else would ever notice.
 #[test]
 fn a_copy_that_its_living_store_does_not_have_any_more_is_made_again() {
-    let mut run = begun(12, 4, 4);
-    let (id, store_id) = (run.shard_ids()[0], run.ids()[0]);
-    let on = |r: &&v1::Replica| r.store_id == store_id;
-    let shard = run.world.groups[&id].shard.clone();
-    let Some(gone) = shard.replicas.iter().find(on).map(|r| r.replica_id) else { return };
-    run.store(store_id).replicas.remove(&gone);
-    run.settle(100);
-    run.assert_settled(12);
+    // With three stores, only the same store can take the new replica.
+    for stores in [3, 4] {
+        let mut run = begun(12, stores, 4);
+        let gone = run.world.groups[&run.shard_ids()[0]].shard.replicas[0];
+        run.store(gone.store_id).replicas.remove(&gone.replica_id);
+        run.settle(100);
+        run.assert_settled(12);
+    }
 }
 
 impl Run {

@@ -40,6 +40,7 @@
 //! - `reserve`: space held back (`reserve.rs`). Removed when a write finds no room; made again when there is
 //!   room for it and two frames more.
 //! - `UNCONFIRMED`, `FORGOTTEN`, `FORGOTTEN_VOTES`: groups whose log may have lost something (`unconfirmed.rs`).
+//! - `RUNS`, `RUNS.copy`: the history by which an older copy of the disk is recognized (`history.rs`).
 //!
 //! An open reads the header of every segment, the footers back to the oldest live entry, frame heads (not payloads) of
 //! segments with entries above some group's purge floor, and every byte of the last segment after a crash.
@@ -61,6 +62,7 @@ pub mod format;
 mod frame;
 mod gather;
 mod group;
+mod history;
 pub mod inspect;
 mod lock;
 mod log;
@@ -84,5 +86,6 @@ pub use entry::{
 };
 pub use error::LogError;
 pub use files::OPEN_FILE_BYTES;
+pub use history::{LogHistory, LogMark};
 pub use log::Log;
 pub use options::LogOptions;

@@ -1,5 +1,6 @@
 //! The log's face.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -58,6 +59,18 @@ impl Log {
 
     fn state_mut(&self) -> MutexGuard<'_, State> {
         self.0.shared.state.lock()
+    }
+
+    pub(crate) fn files(&self) -> &Files {
+        &self.0.shared.files
+    }
+
+    pub(crate) fn inherited_frame(&self) -> u64 {
+        self.state_mut().inherited_seq
+    }
+
+    pub(crate) fn durable_frame(&self) -> u64 {
+        self.state_mut().durable_seq
     }
 
     /// Groups that have a state or entries, ascending.
@@ -214,6 +227,14 @@ impl Log {
     /// rotted when it was opened. It is unconfirmed too; but no quorum makes up for what only this log may have had.
     pub fn has_forgotten(&self, group: GroupId) -> bool {
         self.0.shared.unconfirmed.lock().has_forgotten(group)
+    }
+
+    /// Records that these groups [have forgotten](Log::has_forgotten) entries, because another process has proved it. They
+    /// count as such even after an error, but only until the log is closed.
+    pub fn mark_forgotten(&self, groups: &BTreeSet<GroupId>) -> Result<(), LogError> {
+        let Files { fs, dir, .. } = self.files();
+        let added = self.0.shared.unconfirmed.lock().add_forgotten(&**fs, dir, groups);
+        added.map_err(LogError::io("record the lost entries of", dir))
     }
 
     /// The same for its last vote, which may have rotted also where all its entries are there.

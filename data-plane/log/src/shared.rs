@@ -114,7 +114,7 @@ fn take_lock(fs: &dyn Fs, dir: &Path) -> Result<Box<dyn Send + Sync>, LogError> 
 }
 
 /// A random number without a dependency: the standard library seeds its hashers with one.
-fn random_id() -> u64 {
+pub(crate) fn random_id() -> u64 {
     use std::hash::{BuildHasher, Hasher};
     std::hash::RandomState::new().build_hasher().finish()
 }

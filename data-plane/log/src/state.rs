@@ -52,6 +52,8 @@ pub(crate) struct State {
     /// Payload bytes of a commit, on average over the last main segment.
     pub commit_bytes: u64,
     pub durable_seq: u64,
+    /// The last frame that was found when the log was opened.
+    pub inherited_seq: u64,
 
     queue: VecDeque<Job>,
     pub gather: Gather,
@@ -161,6 +163,7 @@ impl State {
             mix: cold::Mix::default(),
             commit_bytes: 0,
             durable_seq: next_seq - 1,
+            inherited_seq: next_seq - 1,
             queue: VecDeque::new(),
             gather: Gather::default(),
             in_flight: Vec::new(),

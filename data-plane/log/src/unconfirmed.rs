@@ -50,9 +50,12 @@ struct GroupList {
 impl Unconfirmed {
     /// What an earlier run left; `known` are the groups that the log has.
     pub fn read(fs: &dyn Fs, dir: &Path, known: &BTreeSet<GroupId>) -> io::Result<Self> {
-        let all = GroupList::read(fs, dir, UNCONFIRMED, known)?;
-        let forgotten = GroupList::read(fs, dir, FORGOTTEN, known)?;
-        Ok(Self { all, forgotten, forgotten_votes: GroupList::read(fs, dir, FORGOTTEN_VOTES, known)? })
+        let mut all = GroupList::read(fs, dir, UNCONFIRMED, known)?;
+        let mut forgotten_votes = GroupList::read(fs, dir, FORGOTTEN_VOTES, known)?;
+        all.groups.retain(|group| known.contains(group));
+        forgotten_votes.groups.retain(|group| known.contains(group));
+        // A group that the log does not know can have forgotten everything that it wrote.
+        Ok(Self { all, forgotten: GroupList::read(fs, dir, FORGOTTEN, known)?, forgotten_votes })
     }
 
     /// Adds groups, durably. `forgotten` are some of them.
@@ -65,6 +68,11 @@ impl Unconfirmed {
     ) -> io::Result<()> {
         self.all.add(fs, dir, groups)?;
         self.forgotten.add(fs, dir, forgotten)
+    }
+
+    /// Adds groups to the second list, durably.
+    pub fn add_forgotten(&mut self, fs: &dyn Fs, dir: &Path, groups: &BTreeSet<GroupId>) -> io::Result<()> {
+        self.forgotten.add(fs, dir, groups)
     }
 
     /// Adds groups to the third list, durably.
@@ -106,7 +114,7 @@ impl GroupList {
             return Ok(Self { file, groups: BTreeSet::new(), in_file: 0 });
         }
         let groups = decode(&read_file(fs, &path)?).unwrap_or_else(|| known.clone());
-        Ok(Self { file, in_file: groups.len(), groups: groups.intersection(known).copied().collect() })
+        Ok(Self { file, in_file: groups.len(), groups })
     }
 
     fn add(&mut self, fs: &dyn Fs, dir: &Path, groups: &BTreeSet<GroupId>) -> io::Result<()> {

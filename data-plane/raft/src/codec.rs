@@ -213,6 +213,8 @@ struct WirePosition {
     voted_for: u64,
     #[prost(message, optional, tag = "5")]
     membership: Option<WireMembership>,
+    #[prost(bool, tag = "6")]
+    has_forgotten: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -558,6 +560,7 @@ pub(crate) fn encode_position(answer: &Answer) -> Bytes {
         last: last.as_ref().map(log_id_out),
         in_doubt,
         voted_for: answer.voted_for,
+        has_forgotten: answer.has_forgotten,
         membership,
     })
 }
@@ -566,7 +569,7 @@ pub(crate) fn decode_position(bytes: Bytes) -> Result<Answer, CodecError> {
     let wire: WirePosition = unseal("position", bytes)?;
     let position = Position { term: wire.term, last: wire.last.map(log_id_in), in_doubt: wire.in_doubt };
     let membership = membership_in(wire.membership.unwrap_or_default())?;
-    Ok(Answer { position, voted_for: wire.voted_for, membership })
+    Ok(Answer { position, voted_for: wire.voted_for, membership, has_forgotten: wire.has_forgotten })
 }
 
 pub(crate) fn encode_snapshot_reply(reply: &SnapshotResponse<Kinds>) -> Bytes {

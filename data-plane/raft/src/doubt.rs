@@ -25,7 +25,10 @@
 //!   those who are there has lost it, and that is what the rule above puts up with for a voter that never came. After
 //!   the same time the quorum is asked anew, and what the other had said of its log is forgotten. What it said of its
 //!   term is not: a vote in that one may be what was lost.
+//! - If the voters that have forgotten entries form a quorum, they may have been the only ones with a committed entry. Even the
+//!   longest log can then lack it, so they elect no leader until an administrator accepts the loss.
 
+mod evidence;
 mod recall;
 
 use crate::codec;
@@ -38,6 +41,9 @@ use crate::{GroupStatus, Member};
 use futures::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::VoteRequest;
+use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
+use std::task::Wake;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use undb_log::{Log, LogError};
@@ -48,10 +54,9 @@ use undb_types::GroupId;
 const GRACE: u32 = 15;
 
 /// What a person can do where the rule for a lost disk does not hold.
-const WAITS_FOR_ALL: &str = "cannot elect a leader: this replica may have lost acknowledged writes to log \
-                             corruption, and an unreachable voter may have the only copy. Bring that voter \
-                             back. If it is lost for good, stop this store and delete the file FORGOTTEN \
-                             in its log directory; those writes are then lost";
+const WAITS_FOR_ALL: &str = "cannot elect a leader: this replica has lost writes that it acknowledged, and no reachable \
+                             voter is known to have them. Start the other voters, or see \
+                             docs/operate/runbooks/restored-volume.md";
 
 /// How far a replica is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -72,6 +77,8 @@ pub(crate) struct Answer {
     pub voted_for: u64,
     /// The newest that it knows.
     pub membership: StoredMembership,
+    /// It has certainly lost entries that it acknowledged.
+    pub has_forgotten: bool,
 }
 
 /// A leader, and where its log ended when it was asked after this replica had started: what this replica had
@@ -107,12 +114,15 @@ pub(crate) struct Doubt {
     pub has_forgotten: bool,
     /// The same of `Log::has_forgotten_vote`.
     has_forgotten_vote: bool,
+    /// A leader has tried to replace entries that this replica knows to be committed.
+    has_diverged: AtomicBool,
 }
 
 impl Doubt {
     pub fn new(in_doubt: bool) -> Self {
         let state = if in_doubt { State::Recalling } else { State::Sound };
-        Self { state: watch::Sender::new(state), has_forgotten: false, has_forgotten_vote: false }
+        let (state, has_diverged) = (watch::Sender::new(state), AtomicBool::new(false));
+        Self { state, has_forgotten: false, has_forgotten_vote: false, has_diverged }
     }
 
     /// As the log says. IMPORTANT: not on a thread that serves everybody. The log answers once it has written down that
@@ -187,7 +197,8 @@ pub(crate) fn own_answer(group: &Group) -> Answer {
     let metrics = group.inner.metrics.borrow_watched();
     let vote = metrics.vote.leader_id();
     let voted_for = if vote.term == position.term { vote.node_id } else { 0 };
-    Answer { position, voted_for, membership: (*metrics.membership_config).clone() }
+    let membership = (*metrics.membership_config).clone();
+    Answer { position, voted_for, membership, has_forgotten: group.has_forgotten() }
 }
 
 /// Ends the doubt about a group's log. Returns when it is over or the group is closed.
@@ -236,7 +247,7 @@ pub(crate) async fn settle(group: Group) {
                 inner.doubt.bind(least);
                 due = Instant::now() + grace;
             } else if silent && inner.doubt.has_forgotten && !std::mem::replace(&mut is_told, true) {
-                tracing::error!(group = %inner.id, "{WAITS_FOR_ALL}");
+                tracing::error!(group = %inner.id, in_status = true, "{WAITS_FOR_ALL}");
             }
         }
         inner.doubt.look_again();
@@ -254,6 +265,8 @@ async fn confirm(group: &Group, status: &GroupStatus) -> bool {
         return false;
     }
     group.inner.doubt.state.send_replace(State::Sound);
+    // The owner reports a replica again only after its group was awake.
+    group.inner.pulse.wake_by_ref();
     tracing::info!(group = %id, "log confirmed");
     true
 }
@@ -302,9 +315,13 @@ async fn ask_one(group: &Group, replica: u64, member: &Member) -> Option<Answer>
 /// The furthest of all voters, this one included; none: not all have answered.
 async fn ask(group: &Group, status: &GroupStatus, quorum_is_enough: bool) -> Option<Position> {
     let others = status.voters.iter().filter(|(id, _)| **id != status.replica);
-    let asked = others.map(|(id, member)| ask_one(group, *id, member));
-    let answers: Vec<Position> =
-        join_all(asked).await.into_iter().flatten().map(|one| one.position).collect();
+    let asked = others.map(|(id, member)| async move { Some((*id, ask_one(group, *id, member).await?)) });
+    let answers: Vec<(u64, Answer)> = join_all(asked).await.into_iter().flatten().collect();
+    let forgetful = answers.iter().filter(|(_, answer)| answer.has_forgotten).map(|(id, _)| *id);
+    if is_quorum(status, &forgetful.chain(group.has_forgotten().then_some(status.replica)).collect()) {
+        return None;
+    }
+    let answers: Vec<Position> = answers.into_iter().map(|(_, answer)| answer.position).collect();
     let further = |far: Position, one: Position| Position {
         term: far.term.max(one.term),
         last: far.last.max(one.last),
@@ -312,6 +329,11 @@ async fn ask(group: &Group, status: &GroupStatus, quorum_is_enough: bool) -> Opt
     };
     is_enough(status, answers.len(), quorum_is_enough)
         .then(|| answers.into_iter().fold(position(group), further))
+}
+
+/// Returns true if these replicas are a majority of the voters, or of either half of a joint configuration.
+fn is_quorum(status: &GroupStatus, replicas: &BTreeSet<u64>) -> bool {
+    status.configs.iter().any(|voters| voters.intersection(replicas).count() > voters.len() / 2)
 }
 
 /// True when so many others make all voters, or a quorum. IMPORTANT: this replica stands for itself only if it is a voter

@@ -338,10 +338,7 @@ impl Host {
         if !returning {
             return Ok(None);
         }
-        if alone && doubt.has_forgotten {
-            return Err(RaftError::Fatal(LOST_ALONE.into()));
-        }
-        if alone && committed {
+        if alone && committed && !doubt.has_forgotten {
             // Nobody else can lead.
             raft.trigger().elect(false).await.map_err(RaftError::of_start)?;
             let mut memory = pulse.memory();
@@ -410,11 +407,6 @@ impl Host {
         self.inner.awake.clear();
     }
 }
-
-/// Why a replica without others does not serve with what is left.
-const LOST_ALONE: &str = "part of the log is corrupted, so this replica may have lost writes, and there is \
-                          no other replica. To continue without those writes, stop the store and delete \
-                          the file FORGOTTEN in its log directory";
 
 /// Who has taken an entry has acknowledged its leader, whatever has become of the vote that said so.
 async fn keep_known_vote(log: &Log, group: GroupId) -> io::Result<()> {

@@ -26,6 +26,7 @@
 //! - A replica whose log may have lost acknowledged entries gives no vote that could cost them (`doubt.rs`), and its
 //!   leader sends them again (`transport/network/refill.rs`). It follows no leader before it has asked which vote it may
 //!   have lost (`doubt/recall.rs`).
+//! - A host whose disk is older than what a peer has seen of it handles no message of that peer (`rollback.rs`).
 //! - A replica that was forced to continue alone refuses its previous members (`recovery.rs`).
 //! - All tasks of a group run on one driver, which wakes the log's writer and each link once per turn (`driver/`).
 //! - A group without work sleeps: it has no timer and sends nothing (`pulse/`).
@@ -55,6 +56,7 @@ mod neighbours;
 mod pause;
 mod pulse;
 mod recovery;
+mod rollback;
 mod room;
 mod runtime;
 mod shortage;
@@ -76,5 +78,6 @@ pub use members::first_membership;
 pub use neighbours::DiskRoom;
 pub use pulse::Changes;
 pub use recovery::{RecoveryPoint, generation_of};
+pub use rollback::{ReplicaOwner, is_rolled_back};
 pub use status::{GroupStatus, GroupWatch, PeerStatus};
 pub use transport::{CopyRate, CopyWork, Foreground, Service};

@@ -346,8 +346,10 @@ async fn the_only_replica_does_not_serve_with_a_log_that_has_lost_entries_until_
     let (last, _) = cluster.put(SHARD, Op::Put("kept".into(), 7)).await;
     rot_synced_entry(&mut cluster, 1, last.index).await;
     cluster.start_store(1).await;
-    let refused = cluster.try_open(1, group(SHARD, 1)).await.expect_err("it is the only one");
-    assert!(refused.to_string().contains("delete the file FORGOTTEN"), "{refused}");
+    let (alone, patience) = (cluster.open(1, group(SHARD, 1)).await, 3 * cluster.timing.election_max);
+    let elected = alone.watch().wait_for("nobody leads", patience, |s| s.is_leader).await;
+    assert!(matches!(elected, Err(RaftError::Deadline(_))) && alone.has_forgotten(), "{elected:?}");
+    drop(alone);
     cluster.stop_store(1).await;
     std::fs::remove_file(cluster.dir.path().join("store-1/FORGOTTEN")).expect("it is there");
     cluster.start_store(1).await;

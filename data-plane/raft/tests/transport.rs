@@ -20,7 +20,7 @@ async fn exchange(address: &str, messages: Vec<RaftMessage>) -> BTreeMap<u64, Bo
     let mut client = RaftTransportClient::new(rpc::channel(address).expect("an address"));
     let len = messages.len();
     let (tx, rx) = tokio::sync::mpsc::channel(1);
-    tx.send(RaftBatch { messages, news: None }).await.expect("queued");
+    tx.send(RaftBatch { messages, ..Default::default() }).await.expect("queued");
     let stream = client.exchange(tokio_stream::wrappers::ReceiverStream::new(rx)).await.expect("answers");
     let answers =
         stream.into_inner().flat_map(|batch| futures::stream::iter(batch.expect("a batch").messages));
@@ -141,7 +141,7 @@ async fn a_replica_that_stands_still_does_not_stop_the_others_of_its_store() {
     for round in 0..100 {
         let mut messages: Vec<_> = (1..=100).map(|id| ask(id, stuck.0, 2, 1, "test", vote())).collect();
         messages.push(ask(1000 + round, SHARD.0, 1, 1, "test", vote()));
-        tx.send(RaftBatch { messages, news: None }).await.expect("taken");
+        tx.send(RaftBatch { messages, ..Default::default() }).await.expect("taken");
         let served = async {
             while let Some(batch) = answers.next().await {
                 let batch = batch.expect("a batch").messages;

@@ -37,6 +37,11 @@ pub enum StoreError {
     #[error("{} was removed from the cluster permanently{detail}: to start a new store here, delete or \
              rename the directory {}", named(*store_id), path.display())]
     Removed { store_id: u64, detail: String, path: PathBuf },
+    /// Another process runs as this store, or did when this directory was last started.
+    #[error("{} is a copy of the directory of store {store_id}, and was started while that store was running \
+             elsewhere: delete or rename the directory. If the other directory is lost for good, delete the file \
+             DUPLICATE in this one, and see docs/operate/runbooks/restored-volume.md", path.display())]
+    Duplicate { store_id: u64, path: PathBuf },
     /// Cluster control refused the registration.
     #[error("cluster control refused this store: {0}")]
     Refused(String),
@@ -93,7 +98,9 @@ impl StoreError {
             | Self::WrongTier { .. }
             | Self::WrongKey { .. }
             | Self::Listen { .. } => 10,
-            Self::OtherCluster { .. } | Self::Removed { .. } | Self::Refused(_) => 11,
+            Self::OtherCluster { .. } | Self::Removed { .. } | Self::Duplicate { .. } | Self::Refused(_) => {
+                11
+            }
             Self::NewerFormat { .. } | Self::UnknownLayout { .. } => 12,
             Self::IdentityMissing { .. } | Self::Corrupt { .. } | Self::Damaged { .. } => 13,
             Self::Poisoned(_) => 14,

@@ -31,7 +31,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tonic::service::interceptor::InterceptedService;
 use undb_engine::{Engine, EngineError, EngineOptions};
-use undb_log::{Log, LogError, LogOptions};
+use undb_log::{Log, LogError, LogHistory, LogOptions};
 use undb_proto::v1::bulk_server::BulkServer;
 use undb_proto::v1::inventory_server::InventoryServer;
 use undb_proto::v1::quotas_server::QuotasServer;
@@ -121,7 +121,7 @@ pub fn start_with(
         let checks = Checks::new(&tokens, tls.as_ref());
         let credentials = Credentials::new(tokens.shown(), tls.clone());
         let shutdown = shutdown.child();
-        let (config, budgets, mut directory, log, engine) = open_disk(config, &env).await?;
+        let (config, budgets, mut directory, log, history, engine) = open_disk(config, &env).await?;
         let listener = listen(&config.listen).await?;
         checks.refuse_open(&listener, "listen").map_err(refuse)?;
         let address = advertised(&config, &listener)?;
@@ -129,9 +129,13 @@ pub fn start_with(
         let (fs, dir) = (directory.fs.clone(), directory.path.clone());
         let addresses = tokio::task::spawn_blocking(move || Addresses::read(&*fs, &dir)).await;
         let addresses = Arc::new(addresses.map_err(|e| StoreError::Internal(e.to_string()))?);
+        let recalled = control.recall(&directory.identity).await;
+        let is_elsewhere = recalled.address.is_some_and(|registered| registered != address);
         // IMPORTANT: before a replica is opened. A copy of a directory has the votes of another store, which control asks.
-        if !directory.identity.registered() || directory.identity.has_moved(&address) {
-            directory = register_first(&config, directory, &control, &address, &shutdown).await?;
+        if !directory.identity.registered() || directory.identity.has_moved(&address) || is_elsewhere {
+            let is_rolled_back = undb_raft::is_rolled_back(&history, recalled.log_mark);
+            directory =
+                register_first(&config, directory, &control, &address, is_rolled_back, &shutdown).await?;
         }
         let identity = directory.identity.clone();
         let raft = &config.raft;
@@ -153,10 +157,12 @@ pub fn start_with(
         };
         let host =
             Host::start_with(host_options, env.clock.clone()).map_err(|e| StoreError::Raft(e.to_string()))?;
+        host.guard_against_rollback(history);
         let store = Arc::new(assemble(
             config, budgets, env, directory, log, engine, host, addresses, address, shutdown,
         )?);
         let found = store.find_replicas().await?;
+        store.check_before_opening(recalled.log_mark, &found).await;
         let ended = serve(&store, listener, tls, checks);
         if let Err(error) = store.open_found(found).await {
             store.lifecycle.shutdown.begin();
@@ -191,7 +197,7 @@ fn running(store: Arc<Store>) -> Running {
 async fn open_disk(
     mut config: Config,
     env: &Env,
-) -> Result<(Config, Budgets, Directory, Log, Arc<Engine>), StoreError> {
+) -> Result<(Config, Budgets, Directory, Log, LogHistory, Arc<Engine>), StoreError> {
     let (fs, memory_bytes) = (env.fs.clone(), undb_runtime::memory_bytes());
     let EngineConfig { cache, disk_bytes_per_s, .. } = config.engine;
     let page_cache = match cache {
@@ -204,6 +210,7 @@ async fn open_disk(
     let opened = tokio::task::spawn_blocking(move || {
         let key_file = config.encryption_key_file.as_deref().map(KeyFile::read).transpose()?;
         let mut directory = Directory::open(fs, &config.dir)?;
+        directory.refuse_duplicate()?;
         directory.unlock(key_file.as_ref())?;
         directory.attach(&config.storage, options)?;
         let descriptors = directory.replicas().read_all()?.whole;
@@ -231,6 +238,7 @@ async fn open_disk(
         };
         let log =
             Log::open(fs.clone(), &directory.log(), log_options).map_err(|e| log_failed(&config.dir, e))?;
+        let history = LogHistory::open(&log).map_err(|e| log_failed(&config.dir, e))?;
         let sized = budgets.of_engine(&config, directory.cache.as_deref());
         let options = EngineOptions {
             log_tail_bytes_max: config.log.retained_bytes / 2,
@@ -241,7 +249,7 @@ async fn open_disk(
         };
         let engine = Engine::open(fs, &directory.engine(), log.clone(), options)
             .map_err(|e| engine_failed(&config.dir, e))?;
-        Ok((config, budgets, directory, log, engine))
+        Ok((config, budgets, directory, log, history, engine))
     });
     opened.await.map_err(|e| StoreError::Internal(e.to_string()))?
 }
@@ -298,11 +306,20 @@ async fn register_first(
     mut directory: Directory,
     control: &Control,
     address: &str,
+    is_rolled_back: bool,
     shutdown: &Shutdown,
 ) -> Result<Directory, StoreError> {
     let is_new = !directory.identity.registered();
     let request = registration(&directory.identity, config, address, is_new, directory.authority()?);
-    let answer = control.register_until(request, &config.dir, shutdown).await?;
+    let request = undb_proto::v1::RegisterStoreRequest { is_rolled_back, ..request };
+    let answer = match control.register_until(request, &config.dir, shutdown).await {
+        Err(refusal @ StoreError::Duplicate { .. }) => {
+            let marked = tokio::task::spawn_blocking(move || directory.mark_duplicate()).await;
+            marked.map_err(|e| StoreError::Internal(e.to_string()))??;
+            return Err(refusal);
+        }
+        answer => answer?,
+    };
     let store_id = answer.store.map_or(0, |s| s.store_id);
     if store_id == 0 || answer.cluster_id.is_empty() {
         return Err(StoreError::Refused("its response has no store id or no cluster id".into()));
@@ -412,6 +429,7 @@ fn look_after(store: &Arc<Store>, control: Arc<Control>, identity: Identity, end
         ("transactions", store.clone().resolve_transactions(control.clone()).boxed()),
         ("outvoted replicas", store.clone().stop_outvoted(control.clone()).boxed()),
         ("heartbeats", store.clone().heartbeats(control, identity, ended.clone()).boxed()),
+        ("older disk", store.clone().repair_losses().boxed()),
         ("tend", store.clone().tend().boxed()),
         ("memory", store.clone().keep_within_memory().boxed()),
         ("weigh", store.clone().weigh().boxed()),

@@ -94,7 +94,7 @@ fn lost(row: Row) -> TreeOp {
 }
 
 async fn assert_only_one_is_set_aside(cluster: &Cluster, i: usize) {
-    cluster.report(i, |report| report.fault.contains("differ")).await;
+    cluster.report(i, |report| report.fault.contains("differ") && report.is_set_aside).await;
     assert!(cluster.caller().get(LAST).await.expect("there").value == vec![1; 4000]);
     for other in (0..3).filter(|other| *other != i) {
         cluster.report(other, |report| report.fault.is_empty()).await;
@@ -186,6 +186,26 @@ async fn by_default_two_wrong_replicas_are_an_alarm_and_do_not_cost_the_good_one
     })
     .await;
     cluster.report(2, |report| report.fault.is_empty() && report.live_keys == 40).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_outvoted_leader_hands_over_and_is_reported_although_it_is_not_set_aside() {
+    let mut cluster = filled(|config| {
+        tune(config, "hands over");
+        config.compare.set_aside = false;
+    })
+    .await;
+    diverge(&mut cluster, 0, lost).await;
+    assert_eq!(cluster.get_as_leader(0, LAST).await, None);
+    cluster.clock.advance(INTERVAL);
+    cluster.report(0, |report| report.is_outvoted && !report.is_leader && report.fault.is_empty()).await;
+    assert!(cluster.caller().get(LAST).await.is_some());
+    let differs = |i: usize, state: &support::control::State| {
+        state
+            .report(cluster.nodes[i].store_id, cluster.shard.shard_id)
+            .is_some_and(|r| r.has_differing_checksums)
+    };
+    cluster.control.wait("the new leader's report", |state| (1..3).find(|i| differs(*i, state))).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

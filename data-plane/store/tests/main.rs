@@ -12,6 +12,7 @@ mod garbage;
 mod idle;
 mod limits;
 mod moves;
+mod older_disk;
 mod recovery;
 mod reshape;
 mod three_stores;

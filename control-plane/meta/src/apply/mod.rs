@@ -10,6 +10,7 @@ mod groups;
 mod intercept;
 mod level;
 pub(crate) mod link;
+pub(crate) mod log_marks;
 mod migration;
 mod moves;
 mod plans;
@@ -63,6 +64,7 @@ impl State {
             Op::NoteAudit(op) => self.note_audit(op),
             Op::RegisterStore(op) => self.register_store(op),
             Op::SetStoreState(op) => self.set_store_state(op),
+            Op::RecordLogMarks(op) => self.record_log_marks(op),
             Op::NoteSilence(op) => self.note_silence(op),
             Op::PutStoreCluster(op) => self.put_store_cluster(op),
             Op::DeleteStoreCluster(op) => self.delete_store_cluster(op),

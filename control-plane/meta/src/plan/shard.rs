@@ -380,6 +380,7 @@ impl<'a> Planner<'a> {
                     format!("{reason}; every store that could take it is busy receiving other replicas"),
                 );
             }
+            Choice::Short(..) if self.remove_for_rebuild(shard_of(record)) => {}
             Choice::Short(..) => {
                 self.note_short_of_spare(table, reason);
                 self.wait(
@@ -389,6 +390,30 @@ impl<'a> Planner<'a> {
                 );
             }
         }
+    }
+
+    /// Removes a voter whose data is missing or wrong, so that its own store can take the new replica. Returns false if there is
+    /// none, or if the remaining voters would not be a working majority of at least two.
+    fn remove_for_rebuild(&mut self, shard: &v1::Shard) -> bool {
+        let Some(leader) = self.view.leader(shard.shard_id) else { return false };
+        let is_useless = |r: &&v1::Replica| {
+            let is_set_aside = self.view.report(r.store_id, r.replica_id).is_some_and(|r| r.is_set_aside);
+            (is_set_aside || self.view.lost_replica(r) == Some(Lost::Missing))
+                && self.view.may_lead(r.store_id)
+                && !self.caught_up(&leader, r.replica_id)
+        };
+        let Some((useless, actual)) = shard.replicas.iter().find(is_useless).zip(leader.shard()) else {
+            return false;
+        };
+        let rest: Vec<v1::Replica> = shard.replicas.iter().filter(|r| *r != useless).copied().collect();
+        let works =
+            |r: &&v1::Replica| self.view.lost_replica(r).is_none() && self.caught_up(&leader, r.replica_id);
+        let is_safe = rest.iter().filter(works).count() > (rest.len() / 2).max(1);
+        if is_safe {
+            let reason = format!("its replica on store {} is rebuilt there", useless.store_id);
+            self.change(&leader, shard, epoch_of(actual), rest, &reason);
+        }
+        is_safe
     }
 
     /// The membership that ends the change: `learner` as voter, and one lost voter gone when there

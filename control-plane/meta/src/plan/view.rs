@@ -318,10 +318,11 @@ impl<'a> View<'a> {
         shard.replicas.iter().filter(stays).find_map(|r| Some((r.store_id, self.lease(r.store_id)?)))
     }
 
-    /// Voters whose stores are heard of.
+    /// Voters whose stores are heard of, and that can vote.
     pub fn live_voters(&self, record: &v1::ShardRecord) -> usize {
         let voters = shard_of(record).replicas.iter().filter(|r| r.role() == Role::Voter);
-        voters.filter(|r| self.report(r.store_id, r.replica_id).is_some_and(|r| r.fault.is_empty())).count()
+        let can_vote = |r: &v1::ReplicaReport| r.fault.is_empty() && !r.has_forgotten && !r.has_diverged;
+        voters.filter(|r| self.report(r.store_id, r.replica_id).is_some_and(can_vote)).count()
     }
 }
 

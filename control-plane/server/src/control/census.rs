@@ -151,6 +151,19 @@ fn replica_problems(view: &View<'_>, shard_id: u64) -> Vec<String> {
         if !report.fault.is_empty() {
             problems.push(format!("{replica} of shard {shard_id} does not serve: {}", report.fault));
         }
+        if report.has_diverged {
+            problems.push(format!(
+                "{replica} of shard {shard_id} has acknowledged writes that the other replicas have lost; keep its \
+                 disk, and see docs/operate/runbooks/restored-volume.md"
+            ));
+        }
+        if report.is_outvoted || report.has_differing_checksums {
+            let others = if report.is_outvoted { "all other replicas" } else { "another replica" };
+            problems.push(format!(
+                "{replica} of shard {shard_id} has different records than {others}; see \"Replicas differ\" in \
+                 docs/operate/troubleshooting.md"
+            ));
+        }
         // The heir of a split gets its record when that is over.
         if is_unknown && !report.is_unborn {
             problems.push(format!(

@@ -35,6 +35,7 @@ mod kind;
 mod lease;
 mod level;
 mod links;
+mod log_marks;
 mod migrations;
 mod mirror;
 mod monitoring;
@@ -126,6 +127,7 @@ pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Co
             redirects: parking_lot::Mutex::default(),
             reused_id: parking_lot::Mutex::default(),
             recovering: Default::default(),
+            log_marks: Default::default(),
             links: parking_lot::Mutex::default(),
             stopped: parking_lot::Mutex::default(),
             health: health::HealthState::default(),
@@ -151,6 +153,7 @@ pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Co
     shell.tasks.spawn_until_end("control-driver", driver::drive(control.clone()));
     shell.tasks.spawn_until_end("control-level", level::keep(control.clone()));
     shell.tasks.spawn_until_end("control-system-tables", usage::system::keep_placed(control.clone()));
+    shell.tasks.spawn_until_end("control-log-marks", log_marks::keep(control.clone()));
     shell.tasks.spawn_until_end("control-trust", rights::keep(control.clone()));
     shell.tasks.spawn_until_end("control-gate-gauges", gate_gauges::keep(control.clone()));
     shell.tasks.spawn_until_end("control-monitoring", monitoring::keep(control.clone()));

@@ -133,13 +133,16 @@ impl Control {
         if matches!(answers, Answers::Itself) {
             let what = format!("a duplicate of store {id} is trying to register at {}", request.address);
             self.note_held([Held { rule: v1::Rule::TakenAddress, subject: Subject::Store(id), what }]);
-            return Err(again(&format!(
-                "store {id} is running at {address}, and this process uses a copy of its directory: stop \
-                 one of the two, and never run both"
-            )));
+            let message = format!(
+                "store {id} is running at {address}, and this process uses a copy of its directory: never run both"
+            );
+            let rule = v1::Rule::TakenAddress as i32;
+            return Err(v1::Error { rule, ..wire_error(ErrorCode::AlreadyExists, message) });
         }
         // Nobody can be asked at an address that is gone, as of a Pod. One that runs would have said so several times.
-        let (now_ms, patience_ms) = (self.monotonic_ms(), self.0.settings.fresh_ms());
+        // An older copy waits longer, so that it does not take the place of an original that is only restarting.
+        let (now_ms, settings) = (self.monotonic_ms(), &self.0.settings);
+        let patience_ms = if request.is_rolled_back { settings.disconnected_ms } else { settings.fresh_ms() };
         if self.0.reports.read(|seen| seen.silent_ms(id, now_ms)) > patience_ms {
             return Ok(());
         }

@@ -65,6 +65,7 @@ impl Control {
             self.note_reported(&format!("store {}: ", request.store_id), &request.intercepted);
         }
         if !request.to_worker {
+            answer.log_mark = self.0.log_marks.update(&state, record, request.log_mark);
             answer.trust = state.trust(request.trust_version);
             (answer.stores, answer.stores_revision) = state.stores_since(request.stores_revision);
             answer.other_workers = state.other_workers().cloned().collect();
@@ -255,6 +256,13 @@ impl v1::control_server::Control for Control {
                 ..Default::default()
             },
         }))
+    }
+
+    async fn recall_store(
+        &self,
+        request: Request<v1::RecallStoreRequest>,
+    ) -> Result<Response<v1::RecallStoreResponse>, Status> {
+        Ok(Response::new(self.recall(request.get_ref())))
     }
 
     type WatchLeadersStream = ReceiverStream<Result<v1::LeadersEvent, Status>>;

@@ -29,6 +29,7 @@ mod peers;
 mod rebuild;
 mod recover;
 mod ring;
+mod rollback;
 mod service;
 mod survey;
 mod time;
@@ -55,7 +56,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use time::LeaderTime;
-use undb_log::{Log, LogError, LogOptions};
+use undb_log::{Log, LogError, LogHistory, LogOptions};
 use undb_proto::v1::meta_server::MetaServer;
 use undb_proto::v1::mirrors_server::MirrorsServer;
 use undb_raft::{Group, Host, HostOptions, LastKnown, Timing};
@@ -127,9 +128,10 @@ pub(crate) async fn open(config: Config, shell: &Shell, fs: Arc<dyn Fs>) -> Resu
     config.validate()?;
     let config = cold::with_cluster_id(config, &*fs).await?;
     let opening = config.clone();
-    let (mut directory, machine, log) = tokio::task::spawn_blocking(move || open_files(&opening, fs))
-        .await
-        .map_err(|e| ServerError::Log(format!("opening the directory: {e}")))??;
+    let (mut directory, machine, log, history) =
+        tokio::task::spawn_blocking(move || open_files(&opening, fs))
+            .await
+            .map_err(|e| ServerError::Log(format!("opening the directory: {e}")))??;
     let (identity, file) = (directory.identity.clone(), directory.file.clone());
     let host = Host::start(HostOptions {
         cluster_id: identity.cluster_id.clone(),
@@ -140,6 +142,7 @@ pub(crate) async fn open(config: Config, shell: &Shell, fs: Arc<dyn Fs>) -> Resu
         snapshot_bytes_per_s: Some(0),
         credentials: shell.credentials.clone(),
     })?;
+    host.guard_against_rollback(history);
     encryption::spawn_follower(shell, &config, &mut directory);
     spawn_closer(shell, host.clone(), log.clone(), directory);
     let alone = config.members.len() <= 1 && config.join.is_empty();
@@ -173,6 +176,7 @@ pub(crate) async fn open(config: Config, shell: &Shell, fs: Arc<dyn Fs>) -> Resu
         shell: shell.clone(),
     };
     register_readiness(shell, &service);
+    rollback::report_losses(shell, &service);
     // It asks nobody: after a power cut all members start at once, and each would wait for the others.
     if member.identity.started {
         member.begin(member.identity.replica, None).await?;
@@ -185,6 +189,8 @@ pub(crate) async fn open(config: Config, shell: &Shell, fs: Arc<dyn Fs>) -> Resu
             }
         });
     }
+    let owner = service.clone();
+    shell.tasks.spawn_until_end("meta-older-disk", async move { owner.0.host.repair_losses(&owner).await });
     if let Some(database) = service.0.cold.database.clone() {
         let keeping = service.clone();
         shell
@@ -277,6 +283,12 @@ impl Joining {
             self.file.save(move |identity| identity.replica = id).await?;
         }
         let group = self.host.open(group_id(id), self.service.machine()).await?;
+        if group.has_forgotten() && group.status().voters.len() == 1 {
+            return Err(ServerError::Damaged {
+                path: self.config.dir.join("log"),
+                problem: rollback::LOST_ALONE.into(),
+            });
+        }
         if let Some(members) = first {
             group.initialize(members).await?;
         }
@@ -312,7 +324,10 @@ fn group_id(member: u64) -> GroupId {
     GroupId { shard: ShardId(0), replica: ReplicaId(member) }
 }
 
-fn open_files(config: &Config, fs: Arc<dyn Fs>) -> Result<(Directory, Arc<MetaMachine>, Log), ServerError> {
+fn open_files(
+    config: &Config,
+    fs: Arc<dyn Fs>,
+) -> Result<(Directory, Arc<MetaMachine>, Log, LogHistory), ServerError> {
     let mut directory = Directory::open(fs, config)?;
     let fs = directory.fs.clone();
     let image = config.dir.join(directory.identity.image());
@@ -320,7 +335,8 @@ fn open_files(config: &Config, fs: Arc<dyn Fs>) -> Result<(Directory, Arc<MetaMa
     let options = LogOptions { store: format!("meta-{}", config.member_id), ..LogOptions::default() };
     let log = Log::open(fs, &config.dir.join("log"), options).map_err(|e| log_failed(&config.dir, e))?;
     settle_identity(&mut directory, &log, machine.has_image(), &config.dir)?;
-    Ok((directory, Arc::new(machine), log))
+    let history = LogHistory::open(&log).map_err(|e| log_failed(&config.dir, e))?;
+    Ok((directory, Arc::new(machine), log, history))
 }
 
 /// Compares what the identity says with what the log holds.

@@ -4,7 +4,7 @@
 use super::body_len;
 use crate::codec::Append;
 use prost::Message;
-use undb_proto::v1::{RaftBatch, RaftMessage, StoreNews};
+use undb_proto::v1::{LogMarks, RaftBatch, RaftMessage, StoreNews};
 use undb_runtime::rpc::framing::Pieces;
 
 /// Numbers of fields in raft.proto.
@@ -25,13 +25,13 @@ impl Request {
     }
 }
 
-pub(super) fn encode(requests: Vec<Request>, news: StoreNews) -> Pieces {
+pub(super) fn encode(requests: Vec<Request>, news: StoreNews, marks: Option<LogMarks>) -> Pieces {
     let copied_bytes = |request: &Request| {
         HEAD_BYTES + request.body_len() - request.append.as_ref().map_or(0, Append::shared_len)
     };
     let mut out = Pieces::with_capacity(requests.iter().map(copied_bytes).sum());
     // First, so that no small frame follows the last large command.
-    out.fields(&RaftBatch { messages: Vec::new(), news: Some(news) });
+    out.fields(&RaftBatch { messages: Vec::new(), news: Some(news), marks });
     for Request { message, append } in requests {
         let append = append.map(|append| (append.encoded_len(), append));
         let field_len = append.as_ref().map_or(0, |(len, _)| Pieces::field_len(APPEND, *len));
@@ -71,12 +71,16 @@ mod tests {
             Request { message: message(1, None), append: Some(Append::of(&append)) },
             Request { message: other.clone(), append: None },
         ];
-        let pieces = encode(requests, news).framed();
+        let marks = LogMarks { sender: Some(Default::default()), receiver: None };
+        let pieces = encode(requests, news, Some(marks)).framed();
         let is_shared = |command: Bytes| pieces.iter().any(|piece| piece.as_ptr() == command.as_ptr());
         assert_eq!(commands.map(is_shared), [false, false, true, false, true]);
         let bytes = pieces.concat();
         assert_eq!(bytes[1..5], (bytes.len() as u32 - 5).to_be_bytes());
         let messages = vec![message(1, Some(Body::Append(encode_append(&append)))), other];
-        assert!(RaftBatch::decode(&bytes[5..]) == Ok(RaftBatch { messages, news: Some(news) }));
+        assert!(
+            RaftBatch::decode(&bytes[5..])
+                == Ok(RaftBatch { messages, news: Some(news), marks: Some(marks) })
+        );
     }
 }

@@ -268,7 +268,8 @@ impl Session {
             }
             sent.increment(batch.len() as u64);
             batches.increment(1);
-            if out.send(batch::encode(batch, self.peers.neighbours().say())).await.is_err() {
+            let marks = self.peers.rollback_guard().marks_for(self.store);
+            if out.send(batch::encode(batch, self.peers.neighbours().say(), marks)).await.is_err() {
                 return Status::unavailable("the stream was closed");
             }
         }
@@ -306,6 +307,12 @@ impl Session {
                 Ok(None) => return Status::unavailable("the peer ended the stream"),
                 Err(status) => return status,
             };
+            // Another process at this address says nothing about this host's disk.
+            if batch.news.is_none_or(|news| news.store == self.store)
+                && let Err(status) = self.peers.rollback_guard().check_batch(&batch)
+            {
+                return status;
+            }
             // IMPORTANT: before the answers: whoever is elected by them must know the others' time by then.
             self.peers.neighbours().hear(batch.news.as_ref());
             for message in batch.messages {

@@ -3,7 +3,7 @@
 //! A replica that lost entries which it had acknowledged (a log that was cut, a disk that was rolled back, an old
 //! id used again) would make openraft panic on its leader. So what each peer acknowledged to this leader is
 //! remembered, and such a conflict becomes "unreachable": the leader goes on. Meanwhile the replica gets back what it
-//! lost, if it knows of its loss (`refill.rs`); otherwise it must be replaced under a new id.
+//! lost, as soon as it knows of its loss (`refill.rs`).
 
 mod pipeline;
 mod refill;

@@ -6,6 +6,7 @@ use super::rate::CopyRate;
 use super::turns::Turns;
 use crate::config::HostOptions;
 use crate::neighbours::Neighbours;
+use crate::rollback::RollbackGuard;
 use crate::{AddressBook, Member};
 use foldhash::HashMap;
 use parking_lot::Mutex;
@@ -51,6 +52,7 @@ struct Inner {
     rate: Arc<CopyRate>,
     log_holds: LogHolds,
     neighbours: Arc<Neighbours>,
+    rollback_guard: RollbackGuard,
     // Of snapshots that are sent, by store. Leaf lock.
     sends: Mutex<HashMap<u64, Turns>>,
     all_sends: Turns,
@@ -72,6 +74,7 @@ impl Peers {
             sends: Mutex::default(),
             all_sends: Turns::by_memory(),
             neighbours,
+            rollback_guard: RollbackGuard::default(),
             ended,
             links: Mutex::default(),
         };
@@ -120,6 +123,10 @@ impl Peers {
     /// What stores say of themselves.
     pub fn neighbours(&self) -> &Neighbours {
         &self.inner.neighbours
+    }
+
+    pub fn rollback_guard(&self) -> &RollbackGuard {
+        &self.inner.rollback_guard
     }
 
     /// Places for snapshots that go to a store.

@@ -201,6 +201,7 @@ async fn exchange(host: Arc<Inner>, mut incoming: Batches, out: mpsc::Sender<Res
     let mut ready = Vec::new();
     // Whether a message of this stream has named this cluster and this store.
     let mut is_named = false;
+    let (guard, mut peer) = (host.peers.rollback_guard(), None);
     loop {
         tokio::select! {
             biased;
@@ -212,6 +213,12 @@ async fn exchange(host: Arc<Inner>, mut incoming: Batches, out: mpsc::Sender<Res
             }
             batch = incoming.try_next() => {
                 let Ok(Some(batch)) = batch else { return };
+                // The marks in a batch for another store or cluster are not about this host's disk.
+                let first = batch.messages.first().and_then(|message| message.group.as_ref());
+                if is_named || check_address(&host, first, false).is_ok() {
+                    let Ok(()) = guard.check_batch(&batch) else { return };
+                    peer = batch.news.map(|news| news.store);
+                }
                 host.neighbours.hear(batch.news.as_ref());
                 for message in batch.messages {
                     let id = match check_address(&host, message.group.as_ref(), is_named) {
@@ -266,7 +273,8 @@ async fn exchange(host: Arc<Inner>, mut incoming: Batches, out: mpsc::Sender<Res
             ready.push(answer);
         }
         if !ready.is_empty() {
-            let batch = RaftBatch { messages: std::mem::take(&mut ready), news: Some(host.neighbours.say()) };
+            let (news, marks) = (Some(host.neighbours.say()), peer.and_then(|peer| guard.marks_for(peer)));
+            let batch = RaftBatch { messages: std::mem::take(&mut ready), news, marks };
             if out.send(Ok(batch)).await.is_err() {
                 return;
             }
@@ -339,6 +347,7 @@ async fn answer(group: &Group, sender: u64, body: Option<Body>) -> Result<Body, 
         Some(Body::Append(bytes)) => {
             let request = codec::decode_append(bytes).map_err(bad)?;
             group.refuse_earlier_generation(request.vote.leader_id())?;
+            group.refuse_overwrite_of_committed(&request)?;
             if !request.entries.is_empty() && !has_room(group, &request.entries) {
                 return Err(disk_full());
             }
@@ -408,7 +417,12 @@ async fn answer(group: &Group, sender: u64, body: Option<Body>) -> Result<Body, 
             let reply = Box::pin(raft.handle_transfer_leader(request)).await.map_err(|e| stopped(&e))?;
             Ok(Body::TransferLeaderReply(codec::encode_transfer_reply(&reply)))
         }
-        Some(Body::Position(_)) => Ok(Body::PositionReply(codec::encode_position(&own_answer(group)))),
+        Some(Body::Position(acknowledged)) => {
+            if !acknowledged.is_empty() {
+                group.check_acknowledged(codec::decode_position(acknowledged).map_err(bad)?.position);
+            }
+            Ok(Body::PositionReply(codec::encode_position(&own_answer(group))))
+        }
         Some(Body::Leads(vote)) => {
             let leader = *codec::decode_vote(vote).map_err(bad)?.leader_id();
             Ok(Body::LeadsReply(group.inner.pulse.memory().leads_as(leader)))

@@ -140,6 +140,7 @@ impl Store {
             self.lifecycle.beat_now.notify_one();
         }
         open.lacks_quorum.store(leader_term.is_some() && lacks_quorum(&open), Ordering::Relaxed);
+        let has_yielded = leader_term.is_none() || self.yield_if_outvoted(&open).await;
         let is_compared = open.machine.witness.expire(Instant::now());
         open.writer.expire(Instant::now());
         if open.machine.wants_scrub() {
@@ -159,7 +160,7 @@ impl Store {
         let sweeps = leader_term.is_some() && !self.lifecycle.is_stopping() && may_expire;
         let swept = if sweeps { Box::pin(self.sweep(&open)).await } else { Next::default() };
         Next {
-            is_unfinished: is_compared || !is_noted || has_purged || swept.is_unfinished,
+            is_unfinished: !has_yielded || is_compared || !is_noted || has_purged || swept.is_unfinished,
             expiry_ms: swept.expiry_ms,
             unflushed_behind: is_unflushed.then_some(retained.durable),
             has_tail: retained.durable > retained.purged,

@@ -16,6 +16,7 @@
 //! - And only where its own store is set to, because two stores of a bad build outvote the last good copy of every shard.
 //! - It stops only when the availability gate agrees. From the verdict on, its reports keep the gate from counting on it, so
 //!   a disruption either has its lease before this check, or is refused at its own second check.
+//! - An outvoted replica hands its leadership over, whether or not it is set aside.
 
 mod message;
 mod pace;
@@ -29,6 +30,7 @@ pub use witness::{SLICES_MAX, Witness};
 
 use crate::control::Control;
 use crate::replica::{Open, Replica};
+use crate::stop::best_successor;
 use crate::store::Store;
 use message::Progress;
 use progress::Known;
@@ -132,14 +134,27 @@ impl Store {
             index = first.index,
             finding = ?first.finding(),
             replicas = first.describe(),
+            in_status = true,
             "replica checksums differ; see docs/concepts/storage-engine.md"
         );
         self.differences().increment(1);
+        open.machine.witness.note_difference();
         first.end(None, None).await;
         let Finding::Outvoted(wrong) = first.finding() else { return };
         // A bit that flipped in memory while a sum was made is not worth a replica.
         let Some(second) = Round::run(open, range, first.bytes_max).await else { return };
         second.end(None, (second.finding() == first.finding()).then_some(wrong)).await;
+    }
+
+    /// Moves the leadership away from an outvoted replica, which would serve its wrong records and copy them to new replicas.
+    /// Returns false if the replica still leads.
+    pub(crate) async fn yield_if_outvoted(&self, open: &Open) -> bool {
+        if !open.machine.witness.is_outvoted() {
+            return true;
+        }
+        let successor = best_successor(&open.group.status(), open.group.id().shard.0);
+        let Some(to) = successor else { return false };
+        Box::pin(open.group.transfer_leader(to)).await.is_ok()
     }
 
     fn differences(&self) -> metrics::Counter {
@@ -193,7 +208,7 @@ impl Store {
         }
         let why = format!(
             "its records differ from those of all other replicas at log index {index}; it will be recreated \
-             on another store: add a store if none is available, and check this store's hardware"
+             from them; check this store's hardware"
         );
         replica.set_retry(false);
         self.quarantine(replica, &why);

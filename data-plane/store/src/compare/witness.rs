@@ -32,6 +32,9 @@ struct State {
     held: Option<Held>,
     progress: Option<Progress>,
     outvoted_at: Option<u64>,
+    /// Both last until the replicas have agreed on a slice again. `is_outvoted` does not depend on `compare.set_aside`.
+    is_outvoted: bool,
+    has_difference: bool,
 }
 
 struct Held {
@@ -81,9 +84,19 @@ impl Witness {
                 _ => reply.ask_again = state.held.is_some(),
             },
             Step::End(End { progress, outvoted_at }) => {
+                let is_outvoted = outvoted_at.is_some() || state.is_outvoted && progress.is_none();
+                let has_difference = state.has_difference && progress.is_none();
                 let progress = progress.or(state.progress.take());
                 let outvoted_at = outvoted_at.filter(|_| self.takes_verdicts);
-                *state = State { token: None, since: None, held: None, progress, outvoted_at };
+                *state = State {
+                    token: None,
+                    since: None,
+                    held: None,
+                    progress,
+                    outvoted_at,
+                    is_outvoted,
+                    has_difference,
+                };
             }
         }
         Ok(reply)
@@ -119,6 +132,20 @@ impl Witness {
     /// The log index at which all others agreed against this replica.
     pub fn outvoted_at(&self) -> Option<u64> {
         self.state.lock().outvoted_at
+    }
+
+    /// Returns true if all other replicas have agreed against this one, even if it is not to be set aside.
+    pub fn is_outvoted(&self) -> bool {
+        self.state.lock().is_outvoted
+    }
+
+    /// Returns true if a comparison that this replica led has found a difference, and none has succeeded since.
+    pub fn has_difference(&self) -> bool {
+        self.state.lock().has_difference
+    }
+
+    pub(super) fn note_difference(&self) {
+        self.state.lock().has_difference = true;
     }
 
     /// How far its shard is. Where nothing is known, the interval begins now.

@@ -6,6 +6,7 @@ pub(crate) mod admin;
 mod joining;
 pub(crate) mod level;
 pub(crate) mod listing;
+mod recall;
 pub(crate) mod reporter;
 pub(crate) mod stats;
 pub(crate) mod stock;
@@ -19,7 +20,7 @@ use crate::store::Store;
 use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -43,6 +44,8 @@ pub struct Control {
     credentials: Credentials,
     // Leaf lock.
     echo: Mutex<Option<Echo>>,
+    /// The log contains the mark in the last answer. Until then, this store's own mark must not replace that one.
+    has_checked_log_mark: AtomicBool,
 }
 
 /// The owner's clock, as its last answer said it.
@@ -78,7 +81,13 @@ impl Control {
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(MESSAGE_BYTES_MAX)
         })?;
-        Ok(Self { owner, is_worker: false, credentials, echo: Mutex::default() })
+        Ok(Self {
+            owner,
+            is_worker: false,
+            has_checked_log_mark: AtomicBool::new(false),
+            credentials,
+            echo: Mutex::default(),
+        })
     }
 
     /// One worker, and nobody in its place.
@@ -272,6 +281,7 @@ pub fn registration(
         seen_control_lease: seen.control_lease,
         store_id: store.store_id,
         level: undb_types::LEVEL,
+        is_rolled_back: false,
     }
 }
 
@@ -293,6 +303,9 @@ fn refusal(
             detail: String::new(),
             path: dir.to_path_buf(),
         }),
+        ErrorCode::AlreadyExists if error.rule() == v1::Rule::TakenAddress => {
+            Some(StoreError::Duplicate { store_id: ours.store_id, path: dir.to_path_buf() })
+        }
         code if code.kind() == ErrorKind::Reject => Some(StoreError::Refused(error.message.clone())),
         _ => None,
     }
@@ -375,7 +388,11 @@ impl Store {
                 // A store that serves ends only when it must never serve again; anything else may be
                 // control's mistake and pass.
                 let refusal = refusal(error, &request, &answer.cluster_id, &self.home.dir);
-                if let Some(fatal @ (StoreError::OtherCluster { .. } | StoreError::Removed { .. })) = refusal
+                if let Some(
+                    fatal @ (StoreError::OtherCluster { .. }
+                    | StoreError::Removed { .. }
+                    | StoreError::Duplicate { .. }),
+                ) = refusal
                 {
                     self.fail(fatal);
                 }
@@ -468,6 +485,7 @@ impl Store {
             replicas_left_out: left_out.replicas,
             left_out_id_max: left_out.id_max,
             to_worker: control.is_worker,
+            log_mark: self.host.log_mark().filter(|_| control.has_checked_log_mark.load(Ordering::Relaxed)),
             trust_version: self.guard.verifier().version(),
             ..Default::default()
         };
@@ -492,6 +510,7 @@ impl Store {
         if let Some(error) = answer.error {
             return self.heartbeat_refused(error);
         }
+        control.has_checked_log_mark.store(self.host.check_log_mark(answer.log_mark), Ordering::Relaxed);
         if let Some(trust) = &answer.trust {
             self.guard.learn(trust);
         }

@@ -8,6 +8,7 @@
 //! compared.json          how far shards were compared (compare/progress.rs)    may be deleted
 //! shares.json            shares of quotas (quota/mod.rs)                       may be deleted
 //! addresses.json         where other stores are (addresses.rs)                 may be deleted
+//! DUPLICATE              refuses the start of a known copy (duplicate.rs)      by an administrator
 //! LOCK                   held while a process runs; contains its pid
 //! replicas/S-R.json      one replica: range, epoch, options (descriptor.rs)    stays as a tombstone
 //! bulk/S-ID/             files of a bulk load (bulk/staged.rs)                 once installed or given up
@@ -24,6 +25,7 @@
 //! one replica where there is none.
 
 mod descriptor;
+mod duplicate;
 mod encryption;
 mod identity;
 pub(crate) mod sealed;

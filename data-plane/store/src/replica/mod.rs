@@ -4,7 +4,7 @@ pub(crate) mod arrivals;
 pub(crate) mod chunk;
 pub(crate) mod machine;
 pub(crate) mod mend;
-mod opening;
+pub(crate) mod opening;
 pub(crate) mod options;
 mod recovery;
 mod set_aside;
@@ -318,7 +318,9 @@ impl Replica {
                 );
                 // It may have opened this moment, and is then said to be a little younger than it is.
                 let (is_unborn, catching_up) = (fault.is_empty(), fault.is_empty());
+                let is_set_aside = self.descriptor.lock().set_aside.is_some();
                 return v1::ReplicaReport {
+                    is_set_aside,
                     shard,
                     replica_id,
                     fault,
@@ -333,6 +335,7 @@ impl Replica {
         let loading_bytes = open.machine.loading_bytes();
         let stats = open.machine.shard().stats();
         let options = *open.machine.options.lock();
+        let (has_forgotten, has_diverged) = (open.group.has_forgotten(), open.group.has_diverged());
         v1::ReplicaReport {
             shard: Some(self.shard_at(open.machine.conf(), &status)),
             replica_id,
@@ -362,7 +365,15 @@ impl Replica {
             voters_incoming: half(&status, 1),
             change_pending: status.is_leader && !status.config_committed,
             // The availability gate must not count on a replica that is waiting to be set aside.
-            catching_up: !self.has_caught_up(&status) || open.machine.witness.outvoted_at().is_some(),
+            catching_up: !self.has_caught_up(&status)
+                || open.machine.witness.outvoted_at().is_some()
+                || has_forgotten
+                || has_diverged,
+            has_forgotten,
+            has_diverged,
+            is_outvoted: open.machine.witness.is_outvoted(),
+            is_set_aside: false,
+            has_differing_checksums: status.is_leader && open.machine.witness.has_difference(),
             comparison: self.comparison.lock().clone().filter(|_| status.is_leader),
             options_revision: options.revision,
             options: status.is_leader.then(|| options.reported(open.machine.shard())).flatten(),

@@ -36,6 +36,8 @@ pub struct State {
     /// All that heartbeats have told.
     pub refusals: Vec<v1::AuditEntry>,
     pub purged_tables: Vec<u64>,
+    /// The last mark that each store has reported, if this is set.
+    pub log_marks: Option<BTreeMap<u64, v1::LogMark>>,
 }
 
 impl State {
@@ -122,6 +124,10 @@ impl Service {
     fn take(&self, state: &mut State, whole: v1::HeartbeatRequest) -> v1::HeartbeatResponse {
         let kept_number = if state.is_older { 0 } else { whole.number };
         state.refusals.extend(whole.refusals.clone());
+        let log_mark = state.log_marks.as_mut().and_then(|marks| {
+            marks.extend(whole.log_mark.map(|mark| (whole.store_id, mark)));
+            marks.get(&whole.store_id).copied()
+        });
         state.heartbeats.insert(whole.store_id, whole);
         self.0.changed.send_modify(|n| *n += 1);
         let (control_lease, stores) = (state.lease, state.stores.values().cloned().collect());
@@ -131,6 +137,7 @@ impl Service {
             stores,
             incarnation: 1,
             kept_number,
+            log_mark,
             level,
             level_coming: level,
             trust: state.trust.clone(),
@@ -173,6 +180,17 @@ impl Control for Service {
         let shard =
             shards.filter(has_key).max_by_key(|shard| shard.epoch.map(|epoch| epoch.version)).cloned();
         Ok(Response::new(v1::LocateKeyResponse { shard, is_purged, ..Default::default() }))
+    }
+
+    async fn recall_store(
+        &self,
+        request: Request<v1::RecallStoreRequest>,
+    ) -> Result<Response<v1::RecallStoreResponse>, Status> {
+        self.require_there()?;
+        let state = self.0.state.lock();
+        let store = state.stores.values().find(|store| store.uuid == request.get_ref().uuid);
+        let log_mark = store.and_then(|store| state.log_marks.as_ref()?.get(&store.store_id).copied());
+        Ok(Response::new(v1::RecallStoreResponse { log_mark, ..Default::default() }))
     }
 
     async fn report_intercepted(

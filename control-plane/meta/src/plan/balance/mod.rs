@@ -189,6 +189,7 @@ impl<'a> View<'a> {
         let is_well = |r: &v1::Replica| {
             self.lost_replica(r).is_none()
                 && self.is_fresh(r.store_id)
+                && self.report(r.store_id, r.replica_id).is_none_or(|report| !report.is_outvoted)
                 && leader.has_caught_up(r.replica_id, self.settings.lag_entries_max, self.settings.fresh_ms())
         };
         table.state() == TableState::TableReady

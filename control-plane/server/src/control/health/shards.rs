@@ -31,12 +31,15 @@ pub(in crate::control) struct Damage {
     pub fault: Option<TableFault>,
     /// The silent stores of its degraded shards. The value is true if one of those shards is unavailable.
     pub silent_stores: BTreeMap<u64, bool>,
+    /// The same for stores whose replicas have lost writes that they acknowledged.
+    pub forgetful_stores: BTreeMap<u64, bool>,
 }
 
 impl Damage {
     /// Depends only on what the census watches.
     pub fn of(view: &View<'_>, table: &v1::TableRecord, health: &Health) -> Self {
         let (mut silent_stores, mut holes) = (BTreeMap::<u64, bool>::new(), 0);
+        let mut forgetful_stores = BTreeMap::<u64, bool>::new();
         let (mut lacks_leader, mut lacks_replica) = (false, false);
         let is_complete = health.available == health.shards && health.under_replicated == 0;
         let is_member =
@@ -54,6 +57,13 @@ impl Damage {
                 *silent_stores.entry(id).or_default() |= is_unavailable && !record.bootstrapping;
                 is_explained = true;
             }
+            for (id, report) in view.reports_of(shard.shard_id) {
+                if report.has_forgotten {
+                    *forgetful_stores.entry(id).or_default() |= is_unavailable;
+                }
+                // The census has a line for each replica that has diverged.
+                is_explained |= report.has_forgotten || report.has_diverged && !is_unavailable;
+            }
             lacks_leader |= is_unavailable && !is_explained;
             lacks_replica |= !is_explained;
         }
@@ -64,7 +74,7 @@ impl Damage {
             () if lacks_leader => Some(TableFault::NoLeader),
             () => lacks_replica.then_some(TableFault::UnderReplicated),
         };
-        Self { fault, silent_stores }
+        Self { fault, silent_stores, forgetful_stores }
     }
 }
 
@@ -95,6 +105,7 @@ impl<'a> Impact<'a> {
 /// Returns the problems of stores, followed by the remaining problems of tables.
 pub(in crate::control) fn problems(view: &View<'_>, census: &Census) -> Vec<v1::HealthProblem> {
     let mut problems = store_problems(view, census);
+    problems.extend(forgetful_stores(census));
     let mut by_fault: BTreeMap<&TableFault, Vec<&Counted>> = BTreeMap::new();
     for table in census.tables.values() {
         if let Some(fault) = &table.damage.fault {
@@ -146,6 +157,28 @@ fn store_problems(view: &View<'_>, census: &Census) -> Vec<v1::HealthProblem> {
         problems.extend(stores.chunks(per_line).map(|stores| silent_stores(view, census, cause, stores)));
     }
     problems
+}
+
+/// Returns one problem for each store whose disk lacks writes that it has acknowledged.
+fn forgetful_stores(census: &Census) -> impl Iterator<Item = v1::HealthProblem> {
+    let mut impacts = BTreeMap::<u64, Impact<'_>>::new();
+    for table in census.tables.values() {
+        for (id, is_unavailable) in &table.damage.forgetful_stores {
+            impacts.entry(*id).or_default().add(table, *is_unavailable);
+        }
+    }
+    impacts.into_iter().map(|(id, impact)| {
+        let is_outage = !impact.unavailable.is_empty();
+        let advice = match is_outage {
+            true => "start the other stores of those shards, or see docs/operate/runbooks/restored-volume.md",
+            false => "its replicas are being refilled, so no action is needed",
+        };
+        let message = format!(
+            "store {id} has lost writes that it acknowledged, because its disk is an older copy or is corrupt{}; {advice}",
+            impact.describe()
+        );
+        v1::HealthProblem { is_outage, ..Cause::Store.problem(format!("lost writes of store {id}"), message) }
+    })
 }
 
 /// Returns the StoreClusters that have only deleted tables and no running store, with the names of those tables.

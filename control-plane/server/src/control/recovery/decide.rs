@@ -95,8 +95,13 @@ impl Surveyed {
 
     /// Whether the replicas that run are a majority of the voters that the best one knows, of both halves during a change.
     fn has_majority(&self, best: Candidate<'_>) -> bool {
-        let runs = |id: &&u64| self.candidates().any(|c| c.replica.replica_id == **id && c.is_open());
-        let is_majority = |voters: &[u64]| voters.iter().filter(runs).count() > voters.len() / 2;
+        let is_majority = |voters: &[u64]| {
+            let running = self.candidates().filter(|c| voters.contains(&c.replica.replica_id) && c.is_open());
+            let (forgetful, sound): (Vec<_>, Vec<_>) = running.partition(|c| c.report.has_forgotten);
+            // A replica that has lost acknowledged writes votes only if all voters run, and most of them have lost none.
+            let is_complete = sound.len() + forgetful.len() == voters.len();
+            sound.len() > voters.len() / 2 || is_complete && forgetful.len() <= voters.len() / 2
+        };
         if best.report.joint {
             return is_majority(&best.report.voters_outgoing) && is_majority(&best.report.voters_incoming);
         }
@@ -237,6 +242,10 @@ fn loss(listed: &v1::Shard, best: Candidate<'_>, missing_entries: u64) -> String
         1 => "at least 1 committed log entry is lost".to_owned(),
         count => format!("at least {count} committed log entries are lost"),
     };
+    if best.report.has_forgotten {
+        message =
+            "its disk lacks writes that it has acknowledged, and those after its last write are lost".into();
+    }
     let own = best.report.shard.clone().unwrap_or_default();
     if version_of(&own) < version_of(listed)
         && range_of(&own).intersect(&range_of(listed)) != range_of(listed)

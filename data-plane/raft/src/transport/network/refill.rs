@@ -12,8 +12,8 @@
 //!   have. They are read before the vote is looked at, so no later leader has changed them.
 //! - Their answers count for nothing. What the follower had acknowledged goes on to count in the leader's quorum, as it
 //!   would had it been lost a moment after the commit. So until the follower has all of it again, it must not help to
-//!   elect a leader without it. `doubt.rs` sees to that, and only a replica in doubt is helped: one that does not
-//!   know of its loss votes, and must be replaced.
+//!   elect a leader without it. `doubt.rs` sees to that, and only a replica in doubt is helped. One that does not
+//!   know of its loss is told what it has acknowledged, and is in doubt at the next attempt (`doubt/evidence.rs`).
 //! - With entries, nothing is said of what is committed.
 //!
 //! Where the log here does not go on behind the follower's last entry, a snapshot is sent first: what follows is
@@ -22,6 +22,7 @@
 
 use super::{Client, Own, RpcError, unreachable};
 use crate::codec::{self, AppendReply};
+use crate::doubt::{Answer, Position};
 use crate::kinds::{LogId, Vote};
 use crate::storage::REPLICATE_BYTES_MAX;
 use crate::transport::Traffic;
@@ -52,7 +53,7 @@ impl Client {
                 tracing::warn!(%group, to, "restored the entries that a replica had acknowledged and lost")
             }
             Err(error) => {
-                tracing::error!(%group, to, %error, "a replica has lost entries that it acknowledged");
+                tracing::warn!(%group, to, %error, "a replica has lost entries that it acknowledged");
                 // The next heartbeat finds the same. Once in a while is enough.
                 tokio::time::sleep(self.timing.election_max).await;
             }
@@ -62,7 +63,7 @@ impl Client {
     async fn send_again(&self, vote: Vote, acked: LogId) -> Result<(), RpcError> {
         let own = self.own()?;
         let log = own.log.clone();
-        let mut prev = self.end_of_log().await?;
+        let mut prev = self.end_of_log(vote, acked).await?;
         if !log.goes_on_behind(prev) {
             prev = self.send_state(vote, &own).await?;
         }
@@ -110,8 +111,10 @@ impl Client {
     }
 
     /// The last entry of the peer, if it knows that it has lost some.
-    async fn end_of_log(&self) -> Result<Option<LogId>, RpcError> {
-        let (body, within) = (Body::Position(Default::default()), self.timing.election_max);
+    async fn end_of_log(&self, vote: Vote, acked: LogId) -> Result<Option<LogId>, RpcError> {
+        let position = Position { term: vote.leader_id().term, last: Some(acked), in_doubt: false };
+        let acknowledged = codec::encode_position(&Answer { position, ..Answer::default() });
+        let (body, within) = (Body::Position(acknowledged), self.timing.election_max);
         let answer = self.ask(Traffic::Control, RPCTypes::AppendEntries, body, within).await?;
         let Body::PositionReply(position) = answer else {
             return Err(unreachable("unexpected response type"));
@@ -119,9 +122,7 @@ impl Client {
         let position = codec::decode_position(position)?.position;
         match position.in_doubt {
             true => Ok(position.last),
-            false => {
-                Err(unreachable("it has not detected its own data loss; it must be replaced under a new id"))
-            }
+            false => Err(unreachable("it has not recorded its data loss yet")),
         }
     }
 }
