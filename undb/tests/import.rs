@@ -209,6 +209,35 @@ fn pipes_reruns_and_hostile_text_through_the_command() {
     assert!(applied.code == 0 && applied.text().lines().count() > 1, "{}", applied.stderr);
 }
 
+#[tokio::test]
+async fn an_exported_record_that_has_expired_leaves_the_live_key_alone() {
+    let (dev, dir) = (shared::dev(), tempfile::tempdir().expect("temp dir"));
+    shared::table("import-expired", 1).await;
+    let run = |args: &[&str]| dev.run(&[args, &["--table", "import-expired"]].concat());
+    let redis = |words: &[&str]| {
+        let args = [&["resp", "--proxy", &dev.resp, "--table", "import-expired"], words].concat();
+        harness::until("the reply", || harness::undb(&args).code == 0);
+    };
+    let expiry = "4000000000000";
+    redis(&["mset", "string", "old", "kept", "old"]);
+    redis(&["hset", "hash", "field", "old"]);
+    ["string", "hash"].into_iter().for_each(|key| redis(&["pexpireat", key, expiry]));
+    for name in ["out.jsonl", "out.csv"] {
+        let file = dir.path().join(name).display().to_string();
+        assert_eq!(run(&["export", &file]).code, 0);
+        std::fs::write(&file, std::fs::read_to_string(&file).expect("text").replace(expiry, "1000"))
+            .expect("written");
+    }
+    for name in ["out.jsonl", "out.csv"] {
+        redis(&["mset", "string", "live", "hash", "live", "kept", "live"]);
+        let imported = run(&["import", &dir.path().join(name).display().to_string()]);
+        assert!(imported.code == 0 && imported.stderr.starts_with("1 row imported"), "{imported}");
+        assert!(imported.stderr.contains("3 expired rows skipped"), "{imported}");
+        let values = ["string", "hash", "kept"].map(|key| run(&["kv", "get", key]).text());
+        assert_eq!(values, ["live", "live", "old"], "{name}");
+    }
+}
+
 #[test]
 fn a_configuration_error_names_its_cause() {
     let file = tempfile::NamedTempFile::new().expect("temp file");

@@ -5,6 +5,7 @@
 //! or a run before, and is passed over; or it ends with a row that is not its last, having been merged with an empty one, and gets the
 //! rest through its log; or it has something else, and that is the end.
 
+use super::expired::remove_expired;
 use super::ledger::{Done, Ledger};
 use super::row::{Rejected, Row};
 use super::sort::{Cursor, Sorted, Sorter};
@@ -136,6 +137,7 @@ impl Bulk {
         let mut expiring_fields = None;
         while let Some(batch) = batches.recv().await {
             let mut batch = batch?;
+            let expired = remove_expired(table, &mut batch.rows).await;
             for mut row in batch.rows {
                 if may_have_ttl {
                     spare_field(&mut row, &mut expiring_fields);
@@ -147,7 +149,7 @@ impl Bulk {
             }
             batch.rejected.sort_by_key(|rejected| rejected.line);
             let (seq, row_count, file, end) = (batch.seq, batch.row_count, batch.file, batch.end);
-            ledger.record(Done { seq, row_count, rejected: batch.rejected, file, end })?;
+            ledger.record(Done { seq, row_count, rejected: batch.rejected, expired, file, end })?;
             progress.at(end.offset, ledger.state().rows, 0);
         }
         Ok(sorter)

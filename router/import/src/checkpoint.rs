@@ -35,7 +35,7 @@ impl Position {
     }
 }
 
-/// The first `rows` rows are written or rejected.
+/// The first `rows` rows are written, rejected or expired.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Checkpoint {
     pub format_version: u32,
@@ -46,11 +46,18 @@ pub struct Checkpoint {
     pub offset: u64,
     pub rows: u64,
     pub rejected: u64,
+    #[serde(default)]
+    pub expired: u64,
     /// Length of the file of rejected rows; what is behind belongs to an attempt that is repeated.
     pub rejected_bytes: u64,
 }
 
 impl Checkpoint {
+    /// Returns the number of rows that were written.
+    pub fn imported(&self) -> u64 {
+        self.rows.saturating_sub(self.rejected).saturating_sub(self.expired)
+    }
+
     /// The checkpoint at `path`, if there is one that can be resumed; refuses that of another table or mapping.
     /// `elsewhere` tells the user how to choose another path.
     pub fn load(path: &Path, print: &Print, elsewhere: &str) -> Outcome<Option<Self>> {

@@ -19,6 +19,8 @@ pub struct Done {
     pub seq: u64,
     pub row_count: u64,
     pub rejected: Vec<Rejected>,
+    /// The number of rows that were skipped because they had expired.
+    pub expired: u64,
     /// The index of the batch's file among the inputs.
     pub file: usize,
     pub end: Position,
@@ -94,6 +96,7 @@ impl Ledger {
         while let Some(done) = self.early.remove(&self.next_seq) {
             self.next_seq += 1;
             self.state.rows += done.row_count;
+            self.state.expired += done.expired;
             (self.state.offset, self.state.digest) = (done.end.offset, done.end.digest);
             self.reject(done.file, &done.rejected)?;
         }
@@ -191,6 +194,7 @@ mod tests {
             seq,
             row_count: 10,
             rejected: vec![row; rejected],
+            expired: 0,
             file: 0,
             end: Position { offset: (seq + 1) * 100, digest: seq },
         }

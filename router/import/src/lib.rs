@@ -20,6 +20,7 @@
 
 mod bulk;
 mod checkpoint;
+mod expired;
 pub mod export;
 mod failure;
 mod flags;
@@ -183,7 +184,7 @@ async fn run(args: Args, cluster: undb_sdk::Options, table_name: &str) -> Outcom
     let (source, start) = opening.await.map_err(Failure::internal)??;
     let findings = source.findings();
     let progress = Progress::new(source.total_bytes(), start.offset, start.rows, args.quiet);
-    let (imported_before, is_resumed) = (start.rows - start.rejected, start.rows > 0);
+    let (imported_before, is_resumed) = (start.imported(), start.rows > 0);
     let mut ledger = Ledger::new(start, &args.file, checkpoint_path, rejected_path, print)?;
     if !is_resumed {
         // An old checkpoint must not outlive the rejected rows that it counts.
@@ -273,10 +274,12 @@ fn report(
              name with the SDK, import with --literal-keys"
         ));
     }
-    let imported = state.rows - state.rejected;
+    let imported = state.imported();
     let (_, bytes) = progress.since_start();
     let mut sentences = vec![summary(imported, imported - imported_before, bytes, progress.elapsed())];
     sentences.extend(findings.replaced.sentence("row", "replaced an earlier row with the same key"));
+    sentences
+        .extend((state.expired > 0).then(|| format!("{} skipped", counted(state.expired, "expired row"))));
     output::note(sentences.join("; "));
     ledger.done()?;
     if state.rejected > 0 {

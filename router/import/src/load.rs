@@ -1,6 +1,7 @@
 //! Batches to the table: a window of them at once, repeated while stores are busy, given up only for
 //! what a repetition cannot cure.
 
+use super::expired::remove_expired;
 use super::ledger::{Done, Ledger};
 use super::redis_values;
 use super::redis_values::remove_unused_fields;
@@ -130,12 +131,13 @@ struct Written {
 async fn write(
     table: &Table,
     importer: Option<&Importer>,
-    batch: Batch,
+    mut batch: Batch,
     writing: Writing,
     trouble: &Trouble,
 ) -> Outcome<Written> {
+    let keys: Vec<Key> = batch.rows.iter().map(|row| row.key.clone()).collect();
+    let expired = remove_expired(table, &mut batch.rows).await;
     let mut left = last_of_each_key(batch.rows);
-    let keys: Vec<Key> = left.iter().map(|row| row.key.clone()).collect();
     let mut rejected = batch.rejected;
     let mut hashes = Vec::new();
     if let Some(importer) = importer {
@@ -189,7 +191,7 @@ async fn write(
     }
     rejected.sort_by_key(|r| r.line);
     let Batch { seq, row_count, file, end, .. } = batch;
-    Ok(Written { done: Done { seq, row_count, rejected, file, end }, keys, met })
+    Ok(Written { done: Done { seq, row_count, rejected, expired, file, end }, keys, met })
 }
 
 enum Verdict {

@@ -1,6 +1,7 @@
 //! Reads the keys of an RDB file.
 
-use super::{Batch, Remainder, now_ms, value_bytes_max};
+use super::{Batch, Remainder, value_bytes_max};
+use crate::expired::now_ms;
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::reader::bytes::{Stream, is_stream, name, open_binary, read_failure};
 use std::io::BufReader;

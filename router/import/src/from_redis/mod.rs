@@ -225,11 +225,6 @@ fn rejected_path(args: &Args) -> Outcome<PathBuf> {
     Ok(path)
 }
 
-/// Returns the time by which the table's records expire, or this machine's time until a store has answered.
-fn now_ms(table: &Table) -> u64 {
-    table.now_ms().unwrap_or_else(|| undb_runtime::Clock::real().now_ms())
-}
-
 /// One value is held in memory twice, as it was decoded and as it is written.
 fn value_bytes_max() -> u64 {
     undb_runtime::memory_bytes() / 2

@@ -3,7 +3,8 @@
 //! Each key is copied at one moment, but different keys are copied at different moments.
 
 use super::connection::{Connection, Endpoint};
-use super::{Batch, Remainder, now_ms, value_bytes_max};
+use super::{Batch, Remainder, value_bytes_max};
+use crate::expired::now_ms;
 use crate::failure::{Failure, Outcome};
 use bytes::Bytes;
 use redis::Value;

@@ -173,7 +173,7 @@ async fn write(
     }
     let row_count = batch.row_count() as u64;
     let Batch { rejected, keys, end, .. } = batch;
-    let done = Done { seq, row_count, rejected, file: 0, end };
+    let done = Done { seq, row_count, rejected, expired: 0, file: 0, end };
     Ok(Written { done, keys, met, begun })
 }
 
