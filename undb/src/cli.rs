@@ -63,6 +63,7 @@ pub enum Command {
     Remove(remove::Args),
     Recover(crate::command::recover_shards::Args),
     Release(release::Args),
+    Clock(crate::command::clock::Args),
     /// Move a table to another StoreCluster, or one replica to another store
     #[command(subcommand)]
     Move(Move),

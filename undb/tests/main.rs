@@ -7,6 +7,7 @@ mod balance;
 mod bench;
 mod changes;
 mod cli;
+mod clocks;
 mod compat;
 mod completions;
 mod dev;

@@ -5750,6 +5750,8 @@ pub struct ProcessReport {
     pub commit: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "17")]
     pub concerns: ::prost::alloc::vec::Vec<ProcessConcern>,
+    #[prost(message, optional, tag = "70")]
+    pub clock: ::core::option::Option<ProcessClock>,
 }
 /// A condition of a process that needs an administrator. It ends with the first report that omits it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5764,8 +5766,26 @@ pub struct ProcessConcern {
     #[prost(bool, tag = "3")]
     pub is_problem: bool,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProcessClock {
+    /// What the machine's clock says.
+    #[prost(uint64, tag = "1")]
+    pub wall_ms: u64,
+    /// The time that the process uses, which ignores jumps of that clock.
+    #[prost(uint64, tag = "2")]
+    pub time_ms: u64,
+    /// That time has agreed with the cluster's since the process started.
+    #[prost(bool, tag = "3")]
+    pub is_confirmed: bool,
+}
+/// The holder of the control lease sends the time even if it refuses the report, so a report without a role asks for the time.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProcessReportResponse {
+    /// The cluster's time. Without `is_time_agreed`, it is only the latest time of the control plane.
+    #[prost(uint64, tag = "70")]
+    pub time_ms: u64,
+    #[prost(bool, tag = "71")]
+    pub is_time_agreed: bool,
     #[prost(message, optional, tag = "1")]
     pub error: ::core::option::Option<Error>,
     /// With NOT_LEADER.

@@ -4,14 +4,15 @@
 //! meta, control, router, access, store ---------------> the holder of the control lease
 //! proxy, graph, planner, link ----------> access ---'
 //! ```
-//! A report that fails is not queued, and nothing in the process waits for it.
+//! A report that fails is not queued, and nothing in the process waits for it. Each answer carries the cluster's time, which is how
+//! a process learns whether its own clock is right (docs/internals/clocks.md).
 
 use crate::access::{Caller, Callers};
 use crate::running::Shell;
 use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tonic::service::Interceptor;
 use tonic::{Code, Request, Status};
 use undb_proto::v1;
@@ -20,12 +21,14 @@ use undb_proto::v1::health_server::{Health, HealthServer};
 use undb_runtime::admin::Readiness;
 use undb_runtime::rpc::{AuthChannel, Routes, auth_channel};
 use undb_runtime::{
-    CallCheck, Concern, Concerns, Credentials, RoleTokens, RuntimeError, Shutdown, Tls, TlsFiles,
+    CallCheck, Clock, Concern, Concerns, Credentials, RoleTokens, RuntimeError, Shutdown, Tls, TlsFiles,
 };
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time in a slower answer is too inexact.
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
 const REPORT_BYTES_MAX: usize = 128 << 10;
 /// Of one process.
 pub(crate) const CONCERNS_MAX: usize = 12;
@@ -85,6 +88,18 @@ impl Process {
     }
 }
 
+/// Asks cluster control for the time, so that a store with a wrong clock does not begin by expiring records. It gives up after
+/// two seconds, because a store must also start without the control plane.
+pub async fn learn_time(endpoints: Vec<String>, credentials: Credentials) {
+    let ask = async |endpoint| {
+        Reporter::new(credentials.clone(), Concerns::default())
+            .send(vec![endpoint], &Default::default())
+            .await
+    };
+    let _unreachable =
+        tokio::time::timeout(CALL_TIMEOUT, futures::future::join_all(endpoints.into_iter().map(ask))).await;
+}
+
 /// Returns the token and the certificates that a process with this configuration shows to others.
 pub fn credentials(
     token_file: Option<&Path>,
@@ -139,6 +154,7 @@ pub(crate) struct Reporter {
 
 impl Reporter {
     pub fn new(credentials: Credentials, of_role: Concerns) -> Self {
+        Clock::real().resist_jumps();
         Self { credentials, of_role, of_process: Concerns::of_process(), connection: None }
     }
 
@@ -183,7 +199,14 @@ impl Reporter {
         false
     }
 
-    async fn call(&mut self, target: String, report: v1::ProcessReport) -> Option<v1::ProcessReportResponse> {
+    async fn call(
+        &mut self,
+        target: String,
+        mut report: v1::ProcessReport,
+    ) -> Option<v1::ProcessReportResponse> {
+        let (clock, sent) = (Clock::real(), Instant::now());
+        let (wall_ms, time_ms) = (clock.wall_ms(), clock.now_ms());
+        report.clock = Some(v1::ProcessClock { wall_ms, time_ms, is_confirmed: clock.is_confirmed() });
         let mut client = match self.connection.take().filter(|(address, _)| *address == target) {
             Some((_, client)) => client,
             None => HealthClient::new(auth_channel(&target, self.credentials.clone()).ok()?),
@@ -194,6 +217,10 @@ impl Reporter {
             Err(status) if status.code() == Code::Unimplemented => v1::ProcessReportResponse::default(),
             Err(_) => return None,
         };
+        if response.time_ms > 0 && sent.elapsed() <= ROUND_TRIP_MAX {
+            let time_ms = response.time_ms.saturating_add(sent.elapsed().as_millis() as u64 / 2);
+            if response.is_time_agreed { clock.confirm(time_ms) } else { clock.limit(time_ms) }
+        }
         self.connection = Some((target, client));
         Some(response)
     }

@@ -4,6 +4,7 @@ pub mod access;
 pub mod apply;
 pub mod backup;
 pub mod bench;
+pub mod clock;
 pub mod compact;
 pub mod completions;
 pub mod cordon;
@@ -67,6 +68,7 @@ pub async fn run(command: Command) -> Outcome {
         Command::Compact(args) => compact::run(args).await,
         Command::Remove(args) => remove::run(args).await,
         Command::Recover(args) => recover_shards::run(args).await,
+        Command::Clock(args) => clock::run(args).await,
         Command::Release(args) => release::run(args).await,
         Command::Move(Move::Table(args)) => move_table::run(args).await,
         Command::Move(Move::Replica(args)) => move_replica::run(args).await,

@@ -45,10 +45,10 @@ impl ReportForwarder {
 impl ReportSink for ReportForwarder {
     /// It never redirects, because the senders may be unable to reach cluster control.
     async fn accept(&self, report: v1::ProcessReport) -> v1::ProcessReportResponse {
-        let error = match self.forward(report).await {
-            Some(response) => response.error,
-            None => Some(wire_error(ErrorCode::Unavailable, "cluster control does not answer")),
+        let Some(response) = self.forward(report).await else {
+            let error = Some(wire_error(ErrorCode::Unavailable, "cluster control does not answer"));
+            return v1::ProcessReportResponse { error, ..Default::default() };
         };
-        v1::ProcessReportResponse { error, ..Default::default() }
+        v1::ProcessReportResponse { owner_address: String::new(), ..response }
     }
 }

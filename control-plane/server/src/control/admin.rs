@@ -37,6 +37,9 @@ impl Control {
         if let Some(result) = self.apply_backup_report(&request).await {
             return Ok(v1::ApplyResponse { result: result?.into(), ..Default::default() });
         }
+        if let Some(result) = self.apply_clock_request(epoch, &request).await {
+            return Ok(v1::ApplyResponse { result: result?, ..Default::default() });
+        }
         if let Some(result) = self.apply_platform_report(&request) {
             result?;
             return Ok(v1::ApplyResponse { result: Applied::Configured.word().into(), ..Default::default() });

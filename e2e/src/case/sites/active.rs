@@ -71,13 +71,9 @@ pub(super) async fn run(world: &mut World, is_short: bool, rng: &mut StdRng) -> 
 
     // A clock that is far ahead stops the link, until a person accepts it.
     world.clocks.set(NAMES[2], 600)?;
-    // A store does not trust its own clock against the time that it has last heard from another.
+    // Any process that kept running would give the right time to the others.
     let cluster = &mut world.sites[2].cluster;
-    cluster
-        .processes()
-        .iter_mut()
-        .filter(|process| process.name.starts_with("store"))
-        .for_each(Process::kill);
+    cluster.processes().iter_mut().for_each(Process::kill);
     cluster.wait_ready().await?;
     let ahead = world.open(world.sites[2].options.clone(), TABLE).await?;
     crate::case::ask_until("a write with the new time", super::PATIENCE, super::POLL, async || {

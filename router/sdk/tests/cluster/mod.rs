@@ -248,6 +248,7 @@ impl kv_server::Kv for Store {
     }
 }
 
+#[allow(clippy::large_enum_variant, reason = "nearly every value is an answer")]
 enum Handled {
     Answer(v1::KvResponse),
     Silence,

@@ -125,17 +125,17 @@ async fn store(
     shutdown: &Shutdown,
 ) -> Outcome<()> {
     close_directory(&config.dir);
+    // The store explains a bad token file or certificate better, so that error is returned only if it starts.
+    let credentials = store_credentials(&config);
+    if let Ok(credentials) = &credentials {
+        report::learn_time(config.control.clone(), credentials.clone()).await;
+    }
     let running = undb_store::start(config.clone(), shutdown.clone()).await.map_err(store_failed)?;
     tracing::info!(role = "store", address = running.address, store = running.store_id, "role serves");
     started(readiness);
     let checks = running.readiness.clone();
     readiness.register("store", move || checks.check());
     pages.register("/replicas", running.replicas_page());
-    let mut credentials =
-        report::credentials(config.token_file.as_deref(), config.admin_token_file.as_deref(), config.tls)?;
-    if config.token_file.is_none() && config.admin_token_file.is_none() {
-        credentials.bearer = Tokens::fixed(&config.token).into();
-    }
     let requests = Some(std::sync::Arc::new(running.request_stats()) as _);
     let concerns = running.concerns.clone();
     Process {
@@ -144,8 +144,20 @@ async fn store(
         concerns,
         ..process(Role::Store, &running.address, readiness)
     }
-    .start_reporting(config.control, credentials, shutdown);
+    .start_reporting(config.control, credentials?, shutdown);
     running.join().await.map_err(store_failed)
+}
+
+fn store_credentials(config: &undb_store::Config) -> Outcome<undb_runtime::Credentials> {
+    let mut credentials = report::credentials(
+        config.token_file.as_deref(),
+        config.admin_token_file.as_deref(),
+        config.tls.clone(),
+    )?;
+    if config.token_file.is_none() && config.admin_token_file.is_none() {
+        credentials.bearer = Tokens::fixed(&config.token).into();
+    }
+    Ok(credentials)
 }
 
 async fn proxy(config: undb_proxy::Config, readiness: &Readiness, shutdown: &Shutdown) -> Outcome<()> {

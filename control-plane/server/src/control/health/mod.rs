@@ -13,6 +13,8 @@
 //! - Only an administrator retires a role. A graceful stop of its last process is an outage like any other.
 
 mod backups;
+mod clock_vote;
+mod cluster_time;
 mod concerns;
 mod ledger;
 mod objects;
@@ -54,6 +56,8 @@ const UNCHECKED_ROLES: &str = "until the upgrade is finalized, the state does no
 #[derive(Default)]
 pub(super) struct HealthState {
     roster: Mutex<Roster>,
+    /// It may be locked after the roster.
+    time: Mutex<cluster_time::ClusterTime>,
     /// With the incarnation and the revision of the metadata that it was read from.
     ledger: Mutex<((u32, u64), Arc<Ledger>)>,
     /// The latest sampled verdict, until its changes are recorded as events.
@@ -114,6 +118,7 @@ impl Control {
             others.extend(super::links::problems(&state, &self.0.links.lock()));
             warnings.extend(super::links::paused_warning(&state, &self.0.links.lock()));
             others.extend(backup_problems);
+            others.extend(self.clock_problems(view, &mut census));
             let mut status = status::answer(view, &mut census, meta, &members, others);
             status.warnings.extend(warnings.into_iter().chain(backup_warnings));
             v1::StatusResponse { processes, builds, ..status }
@@ -293,11 +298,13 @@ fn metadata_warning(roster: &Roster, member_count: usize, now_ms: u64) -> Option
 impl ReportSink for Control {
     async fn accept(&self, report: v1::ProcessReport) -> v1::ProcessReportResponse {
         if let Err((error, owner_address)) = self.owned() {
-            return v1::ProcessReportResponse { error: Some(error), owner_address };
+            return v1::ProcessReportResponse { error: Some(error), owner_address, ..Default::default() };
         }
-        let error = self.wrong_cluster(&report.cluster_id);
-        let error = error.or_else(|| self.0.health.roster.lock().add(report, self.monotonic_ms()).err());
-        v1::ProcessReportResponse { error, ..Default::default() }
+        if let Some(error) = self.wrong_cluster(&report.cluster_id) {
+            return v1::ProcessReportResponse { error: Some(error), ..Default::default() };
+        }
+        let error = self.0.health.roster.lock().add(report, self.monotonic_ms()).err();
+        v1::ProcessReportResponse { error, ..self.time_response() }
     }
 }
 

@@ -22,6 +22,8 @@ pub(in crate::control) enum Cause {
     Backup,
     Lease,
     Frozen,
+    /// A clock is wrong, or has left shards ahead of the time.
+    Clock,
     /// A store is stopped on purpose.
     Maintenance,
     /// Cluster control has not had time to collect the evidence, or a table is being created.
@@ -30,7 +32,7 @@ pub(in crate::control) enum Cause {
 
 impl Cause {
     /// The nine roles come first.
-    pub const ALL: [(Self, &'static str); 15] = [
+    pub const ALL: [(Self, &'static str); 16] = [
         (Self::Meta, "meta"),
         (Self::Control, "control"),
         (Self::Router, "router"),
@@ -44,6 +46,7 @@ impl Cause {
         (Self::Backup, "backup"),
         (Self::Lease, "lease"),
         (Self::Frozen, "frozen"),
+        (Self::Clock, "clock"),
         (Self::Maintenance, "maintenance"),
         (Self::Starting, "starting"),
     ];
