@@ -36,7 +36,8 @@ type Event struct {
 	Record
 	// Position grows with every change of the key.
 	Position uint64
-	// Coalesced is set if the watcher was behind, so that earlier changes of the key may be missing.
+	// Coalesced is set if earlier changes of the key may be missing, because the watcher was behind, because the change has
+	// come through a link, or because several commands have shared a commit.
 	Coalesced bool
 }
 

@@ -227,7 +227,7 @@ func (w *Watcher) accept(f *feed, response *pb.ChangesResponse) error {
 		record, isValid := keyedRecord(routes.Hashed, sent.GetRecord())
 		if name, isSelected := w.selected.name(record.Key); isValid && isSelected {
 			record.Key = name
-			events = append(events, Event{eventTypes[sent.GetKind()], record, sent.GetPosition(), response.GetCoalesced()})
+			events = append(events, Event{eventTypes[sent.GetKind()], record, sent.GetPosition(), response.GetCoalesced() || sent.GetSkipsStates()})
 		}
 	}
 	w.unread, w.advance = events, func() {

@@ -676,6 +676,11 @@ pub struct ChangeBoundsRequest {
     /// Ends that lease instead.
     #[prost(bool, tag = "7")]
     pub ends_backup_lease: bool,
+    /// `close_cut` only waits for the locks, and commits no entry. Builds below level 5 ignore it.
+    #[prost(bool, tag = "8")]
+    pub keeps_clock: bool,
+    #[prost(bool, tag = "9")]
+    pub wants_settled_state: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeBounds {
@@ -714,6 +719,10 @@ pub struct ChangeBounds {
     /// The shard records its changes only for a backup. `is_tracked` is then false.
     #[prost(bool, tag = "12")]
     pub is_leased: bool,
+    /// If it was wanted: a number that changes with every group that a link writes in several commands. It is unset while the shard
+    /// may hold a part of a transaction, and in builds below level 5.
+    #[prost(fixed64, optional, tag = "13")]
+    pub settled_state: ::core::option::Option<u64>,
 }
 /// Lets a client keep the order of its own writes in an active-active table (docs/internals/read-your-writes.md).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -929,6 +938,9 @@ pub struct Mutation {
     /// condition is evaluated. It needs level 4, and `guarded_write`.
     #[prost(uint32, tag = "12")]
     pub unless_kinds: u32,
+    /// It stands for several commands, so change streams say that it skips states. Below level 5 it is ignored.
+    #[prost(bool, tag = "13")]
+    pub is_merged: bool,
     #[prost(oneof = "mutation::Op", tags = "4, 5, 6, 7, 8, 9, 11")]
     pub op: ::core::option::Option<mutation::Op>,
 }
@@ -2162,6 +2174,10 @@ pub struct ChangeEvent {
     /// A transaction over several shards made this change. The record's version is then its commit stamp, which can be below `position`.
     #[prost(bool, tag = "4")]
     pub is_transactional: bool,
+    /// Earlier states of the key may be missing, because this change has come through a link, or stands for several commands. Clients
+    /// report it as coalesced.
+    #[prost(bool, tag = "5")]
+    pub skips_states: bool,
 }
 /// Nested message and enum types in `ChangeEvent`.
 pub mod change_event {
@@ -7165,6 +7181,10 @@ pub struct PullResponse {
     /// States before this position may have been skipped.
     #[prost(uint64, tag = "6")]
     pub scanned_to: u64,
+    /// At a boundary: the records up to here contain all or nothing of each transaction with a lower version. It has its highest value
+    /// if that holds for every transaction. Builds below level 5 leave it unset.
+    #[prost(fixed64, optional, tag = "7")]
+    pub open_from: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SiteRecords {

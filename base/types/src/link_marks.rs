@@ -13,9 +13,10 @@
 //! Numbers are little-endian, and `bytes` begin with their length as a u32.
 
 use crate::link_gaps::{GAPS_MAX, WriteGap};
-use crate::{KeyRange, Positions, SITE_ID_MAX, WriteGaps, first_stamp_at};
+use crate::{KeyRange, LinkRole, Positions, SITE_ID_MAX, WriteGaps, first_stamp_at, site_of};
 use bytes::{Buf, BufMut, Bytes};
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 const FORMAT_VERSION: u8 = 1;
 const IS_UNSETTLED: u8 = 1;
@@ -44,7 +45,7 @@ impl RelayedVersions {
 pub struct LinkMark {
     /// The stream that may change this mark, or 0 if none may.
     pub writer: u64,
-    /// Orders the updates of one writer, because a repeated request can arrive late.
+    /// Orders the updates of one writer, because a repeated request can arrive late. See also [`LinkMark::COUNTS_GROUPS`].
     pub sequence: u64,
     /// Names the history to which the positions belong. Only link processes interpret it.
     pub history: Bytes,
@@ -132,6 +133,11 @@ impl Default for LinkMark {
 }
 
 impl LinkMark {
+    /// A writer that keeps transactions whole sets this bit of `sequence` once it has brought the table to a consistent state.
+    pub const COUNTS_GROUPS: u64 = 1 << 62;
+    /// Such a writer adds this to `sequence` for each group that makes marks unsettled.
+    pub const GROUP_STEP: u64 = 1 << 20;
+
     /// Returns the mark for a part of its keys.
     pub fn within(&self, range: &KeyRange) -> Self {
         let (positions, gaps) = (clipped(&self.positions, range), self.gaps.within(range));
@@ -203,6 +209,27 @@ impl LinkMarks {
     /// Returns true if the data may hold only a part of some changes that belong together.
     pub fn is_unsettled(&self) -> bool {
         self.sites.values().any(|mark| mark.is_unsettled)
+    }
+
+    /// Returns a number that changes with every group that a link writes in several commands, or `None` if the shard may hold a part
+    /// of a write of the primary site. At the primary site of an active link, `own_change` is the position of the latest change.
+    pub fn settled_state(&self, link: LinkRole, own_change: u64) -> Option<u64> {
+        let primary = self.sites.get(&site_of(link.term));
+        let is_vouched_for = |primary: &LinkMark| {
+            // A third site of an active link relays records one by one, ahead of their writer.
+            let is_ahead = |mark: &LinkMark| mark.relayed.plain >= first_stamp_at(primary.watermark_ms);
+            primary.writer != 0
+                && primary.sequence & LinkMark::COUNTS_GROUPS != 0
+                && !self.sites.values().any(is_ahead)
+        };
+        let mut state = DefaultHasher::new();
+        (link.fence, link.access.is_primary().then_some(own_change)).hash(&mut state);
+        self.sites
+            .values()
+            .for_each(|mark| (mark.writer, mark.sequence / LinkMark::GROUP_STEP).hash(&mut state));
+        let is_settled =
+            !self.is_unsettled() && (link.access.is_primary() || primary.is_some_and(is_vouched_for));
+        is_settled.then(|| state.finish())
     }
 
     /// Returns true if an update comes from the writer of its mark, or claims the mark.
@@ -354,4 +381,35 @@ fn take_gaps(input: &mut &[u8]) -> Option<WriteGaps> {
     let take = |_| Some(WriteGap { resumed: input.try_get_u64_le().ok()?, kept: take_positions(input)? });
     let gaps: Vec<WriteGap> = (0..count).map(take).collect::<Option<_>>()?;
     gaps.is_sorted_by_key(|gap| gap.resumed).then_some(WriteGaps(gaps))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{SiteAccess, link_term};
+
+    #[test]
+    fn a_settled_state_needs_a_writer_that_counts_groups_and_changes_with_each_group() {
+        let link = LinkRole { site: 2, access: SiteAccess::Standby, term: link_term(1, 1), fence: 3 };
+        let sequence = LinkMark::COUNTS_GROUPS + 5;
+        let mark = LinkMark { writer: 7, sequence, watermark_ms: 10, ..LinkMark::default() };
+        let state = |mark: LinkMark| {
+            LinkMarks { sites: [(1, mark)].into(), ..Default::default() }.settled_state(link, 0)
+        };
+        let settled = state(mark.clone());
+        assert!(settled.is_some());
+        assert_eq!(state(LinkMark { sequence: sequence + 1, ..mark.clone() }), settled);
+        let next = state(LinkMark { sequence: sequence + LinkMark::GROUP_STEP, ..mark.clone() });
+        assert!(next.is_some() && next != settled);
+        let relayed = RelayedVersions { plain: first_stamp_at(10), dependent: 0 };
+        for doubtful in [
+            LinkMark { is_unsettled: true, ..mark.clone() },
+            LinkMark { sequence: 5, ..mark.clone() },
+            LinkMark { writer: 0, ..mark.clone() },
+            LinkMark { relayed, ..mark },
+        ] {
+            assert_eq!(state(doubtful.clone()), None, "{doubtful:?}");
+        }
+        assert_eq!(LinkMarks::default().settled_state(link, 0), None);
+    }
 }

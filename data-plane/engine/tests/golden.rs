@@ -162,6 +162,14 @@ fn kind_guards_keep_their_format() {
 }
 
 #[test]
+fn merged_writes_keep_their_format() {
+    let command = Command::write(vec![Mutation { is_merged: true, ..Mutation::new("a", Op::Delete) }]);
+    let header = EntryHeader { now_ms: 1, default_ttl_ms: 0 };
+    let payload = golden("commands-merged.hex", &encode(header, std::slice::from_ref(&command)));
+    assert_eq!(decode(&payload).expect("a valid entry").commands[0].command, command);
+}
+
+#[test]
 fn a_newer_version_is_refused_with_both_versions() {
     let mut payload = encode(HEADER, &every_command()).to_vec();
     payload[0] = FORMAT_VERSION + 1;
@@ -231,6 +239,7 @@ fn any_mutation() -> impl Strategy<Value = Mutation> {
             return_previous,
             is_local: false,
             unless_kinds,
+            is_merged: false,
             op,
         })
 }

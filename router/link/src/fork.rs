@@ -26,6 +26,11 @@ impl SeenVersions {
         self.0.values().copied().min().unwrap_or(0)
     }
 
+    /// Returns the version of the value's last lost write, or 0 if the sites had no common history.
+    pub fn last_write(&self) -> u64 {
+        self.0.get(&0).copied().unwrap_or(0)
+    }
+
     fn add(&mut self, site: u8, version: u64) {
         let newest = self.0.entry(site).or_default();
         *newest = version.max(*newest);

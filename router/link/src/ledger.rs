@@ -1,7 +1,8 @@
 //! Writes the changes of another site together with the link's progress.
 //!
 //! If each shard's part of a group is consistent alone, one command writes it and advances the shard's mark. Otherwise every
-//! command makes its shard's mark unsettled, and the marks advance when all commands have been applied.
+//! command makes its shard's mark unsettled, and the marks advance when all commands have been applied. The sequence
+//! numbers of the marks count such groups, so that a reader can tell whether one was written during its read.
 
 use crate::collections::phases;
 use crate::site::{Linked, Site, advance_watermark_ms};
@@ -262,6 +263,9 @@ impl Ledger {
         is_fragile: bool,
     ) -> Result<(Vec<(u64, Replicated)>, Vec<KeyRange>)> {
         self.is_unsettled |= is_fragile;
+        if let Some(MarkUpdate { mark, .. }) = self.update.as_mut().filter(|_| is_fragile) {
+            mark.sequence += LinkMark::GROUP_STEP;
+        }
         let (update, mut outcomes, mut begun) =
             (self.next_update(None, self.is_unsettled), Vec::new(), Vec::new());
         for phase in phases(latest.to_vec()) {
@@ -297,6 +301,9 @@ impl Ledger {
         let history = self.history();
         let last = self.update.as_mut()?;
         last.mark.sequence += 1;
+        if !is_unsettled && reached.is_some_and(|reached| reached.watermark_ms > 0) {
+            last.mark.sequence |= LinkMark::COUNTS_GROUPS;
+        }
         let mut update = MarkUpdate { step: MarkStep::Begin, ..last.clone() };
         update.mark.is_unsettled = is_unsettled;
         if let Some(Reached { cursor, watermark_ms }) = reached {

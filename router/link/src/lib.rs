@@ -3,11 +3,12 @@
 //! ```text
 //! site.rs        this site's links, as cluster control reports them
 //! serve.rs       answers other sites; send.rs streams changes to them, and boundary.rs says where no write is partial
+//! transactions.rs  says which transactions a stream has delivered only in part
 //! worker.rs      looks after one link, with a remote.rs for each other site
 //! pull.rs        receives one site's changes; staging.rs groups them, and ledger.rs writes them with their progress
 //! bookmarks.rs   the progress of a link below cluster level 4, in a system table
 //! steps.rs       takes a link through joining and switchovers, and rejoin.rs through the return of an active site
-//! fork.rs        which writes a site has seen
+//! fork.rs        which writes a site has seen, and lost.rs which of the others belong together
 //! compare.rs     compares two sites, for verify.rs and repair.rs
 //! ```
 //! ## Invariants
@@ -25,6 +26,7 @@ mod config;
 mod error;
 mod fork;
 mod ledger;
+mod lost;
 mod peer;
 mod pull;
 mod records;
@@ -36,6 +38,7 @@ mod serve;
 mod site;
 mod staging;
 mod steps;
+mod transactions;
 mod verify;
 mod worker;
 
@@ -43,6 +46,7 @@ pub use compare::{Comparison, Tally};
 pub use config::Config;
 pub use error::Error;
 pub use fork::SeenVersions;
+pub use lost::UNKNOWN_GROUP;
 pub use records::is_graph;
 pub use repair::Replaced;
 pub use serve::UNLISTED;

@@ -6,7 +6,8 @@ use crate::ledger::{Ledger, TOO_OLD, table_marks};
 use crate::peer::Peer;
 use crate::records::{is_graph, read_some, unpack, writer_of};
 use crate::site::{Linked, Site, advance_watermark_ms, now_ms};
-use crate::staging::{Group, Reached, Staging};
+use crate::staging::{Cut, Group, Reached, Staging};
+use crate::transactions::NONE_OPEN;
 use crate::{Error, Result};
 use futures::{FutureExt, StreamExt};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
@@ -96,6 +97,8 @@ struct Received {
     /// A group that could not be written yet, and whether it is fragile. The other site may be gone, so it is kept.
     unwritten: Option<(Group, bool)>,
     is_graph: bool,
+    /// The other site has transactions, but its link process is too old to say which are incomplete.
+    lacks_open_from: bool,
     /// The next stream skips the changes that the other site no longer has.
     skips: bool,
 }
@@ -128,7 +131,8 @@ impl Pull {
         ledger.is_unsettled |= !self.linked.has_marks && self.progress().is_unsettled;
         self.publish(&ledger);
         let (staging, is_graph) = (Staging::new(self.site.staging.clone()), is_graph(&self.table).await?);
-        let mut received = Received { ledger, staging, unwritten: None, is_graph, skips: false };
+        let mut received =
+            Received { ledger, staging, unwritten: None, is_graph, lacks_open_from: false, skips: false };
         while let Err(error) = self.follow(&mut received).await {
             match &error {
                 Error::Broken(_) if !self.is_needed() && !received.skips => {
@@ -223,7 +227,11 @@ impl Pull {
         let cursor = (!response.cursor.is_empty()).then(|| response.cursor.parse()).transpose()?;
         received.skips &= cursor.is_none();
         let reached = cursor.map(|cursor| Reached { cursor, watermark_ms: response.watermark_ms });
-        received.staging.push(records, reached, is_boundary, response.scanned_to);
+        if response.boundary == Some(true) {
+            received.lacks_open_from = response.open_from.is_none() && self.linked.has_marks;
+        }
+        let open_from = is_boundary.then(|| response.open_from.unwrap_or(NONE_OPEN));
+        received.staging.push(records, reached, open_from, response.scanned_to);
         Ok(())
     }
 
@@ -243,7 +251,12 @@ impl Pull {
     fn take_complete(&self, received: &mut Received) -> Option<(Group, bool)> {
         let (linked, is_graph) = (self.current.borrow().clone(), received.is_graph);
         let (records, reached) = received.staging.at_boundary()?;
-        let cuts = is_graph && !self.progress().is_sealed_at(linked.record.term, reached.cursor.positions());
+        let is_sealed = self.progress().is_sealed_at(linked.record.term, reached.cursor.positions());
+        let cut = match () {
+            () if is_sealed => Cut::AtSeal,
+            () if is_graph || received.lacks_open_from => Cut::AtWatermark,
+            () => Cut::BeforeOpenTransactions,
+        };
         // A primary has the complete writes of all its predecessors.
         let is_primary = site_of(linked.record.term) == self.peer.id && linked.record.former_primaries == 0;
         let may_wait = linked.is_ready() && !is_primary;
@@ -258,9 +271,9 @@ impl Pull {
                 && stamp_time_ms(record.version) >= linked.record.joined_ms
                 && self.needs_primary(record, is_graph)
                 && linked.spec.peers().any(|site| site.id == writer_of(record.version))
-                && !self.came_directly(record)
+                && !self.came_whole(record, linked.record.term)
         };
-        let group = received.staging.take_complete(cuts, must_wait)?;
+        let group = received.staging.take_complete(cut, must_wait)?;
         let is_fragile = self.is_fragile(&group, is_graph);
         Some((group, is_fragile))
     }
@@ -277,6 +290,16 @@ impl Pull {
         writer != self.peer.id
             && self.inbound.progress(writer).positions.as_ref().and_then(|read| read.get(&record.key))
                 >= Some(record.version)
+    }
+
+    /// Returns true if the stream of its writer has also delivered the transaction of a relayed record. A position does not show that,
+    /// because a shard can apply its part after writes with higher versions.
+    fn came_whole(&self, record: &SiteRecord, term: u64) -> bool {
+        self.came_directly(record) && {
+            let writer = self.inbound.progress(writer_of(record.version));
+            writer.watermark_ms > stamp_time_ms(record.version)
+                || writer.positions.as_ref().is_some_and(|read| writer.is_sealed_at(term, read))
+        }
     }
 
     /// Returns the highest versions of the relayed records that the streams of their writers have not passed.

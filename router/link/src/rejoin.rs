@@ -2,7 +2,8 @@
 //!
 //! Plain records merge by the conflict rule. If the new primary lacks a write to a Redis collection or a graph, the two sites
 //! may have built on different states of it, and this site needs a repair. So it does if both have changed a number, which may be a
-//! counter: a merge would drop the increments of one site without naming the key.
+//! counter: a merge would drop the increments of one site without naming the key. And so it does if the new primary has changed a key
+//! of a lost batch or transaction, because a merge would keep only the other keys of that write.
 
 use crate::fork::Fork;
 use crate::ledger::{cursor_of, table_marks};
@@ -12,6 +13,8 @@ use crate::remote::Remote;
 use crate::serve::seal;
 use crate::site::{Linked, Site};
 use crate::{Error, Result};
+use bytes::Bytes;
+use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::Instant;
 use undb_proto::v1::change_link_request::Change;
@@ -66,28 +69,56 @@ async fn find_obstacle(table: &Table, peer: &Peer, own: u8, fork: &Fork) -> Resu
     };
     let (is_graph, mut changes) =
         (is_graph(table).await?, table.changes(Span::All, ChangesFrom::Cursor(cursor)).await?);
+    // The first key of each lost version, until another key with that version shows that both were written together.
+    let mut alone: HashMap<u64, Option<Bytes>> = HashMap::new();
     while changes.watermark_ms().is_none() {
-        let mut numbers = Vec::new();
+        let (mut numbers, mut together) = (Vec::new(), Vec::new());
         for event in changes.next().await?.events {
             let key = encode_key(table.partitioning(), &event.key.hash, &event.key.sort);
-            if event.kind == ChangeKind::Expire || !fork.is_lost(&key, event.record.version, 0) {
+            let version = event.record.version;
+            // A shard can apply its part of a transaction after writes that have higher versions.
+            let written_at = if event.is_transactional { event.position } else { version };
+            if event.kind == ChangeKind::Expire || !fork.is_lost(&key, written_at, 0) {
                 continue;
             }
             if is_graph || redis_kind::is_composite(event.record.kind) {
                 return Ok(Some("some changed a Redis collection or a graph, and cannot be merged"));
             }
+            match alone.get_mut(&version) {
+                Some(first) => together.extend(first.take().into_iter().chain([key.clone()])),
+                None if event.is_transactional => together.push(key.clone()),
+                None => _ = alone.insert(version, Some(key.clone())),
+            }
             if str::from_utf8(&event.record.value).is_ok_and(|text| text.parse::<i64>().is_ok()) {
                 numbers.push(key);
             }
         }
-        let mut rest = &numbers[..];
-        while !rest.is_empty() {
-            let theirs = peer.fetch(rest, true).await?;
-            if rest.iter().zip(&theirs).any(|(key, record)| fork.is_unseen(key, record.version)) {
-                return Ok(Some("both sites have changed the same counter, so they cannot be merged"));
-            }
-            rest = &rest[theirs.len()..];
+        if has_changed_any(peer, fork, &numbers, |record| record.version).await? {
+            return Ok(Some("both sites have changed the same counter, so they cannot be merged"));
+        }
+        // The position of an absent record is the version of its deletion.
+        if has_changed_any(peer, fork, &together, |record| record.version.max(record.position)).await? {
+            return Ok(Some(
+                "both sites have changed a key of a batch or transaction, so they cannot be merged",
+            ));
         }
     }
     Ok(None)
+}
+
+/// Returns true if the new primary has made a change to one of these keys that this site has not received.
+async fn has_changed_any(
+    peer: &Peer,
+    fork: &Fork,
+    mut keys: &[Bytes],
+    version_of: fn(&v1::SiteRecord) -> u64,
+) -> Result<bool> {
+    while !keys.is_empty() {
+        let theirs = peer.fetch(keys, true).await?;
+        if keys.iter().zip(&theirs).any(|(key, record)| fork.is_unseen(key, version_of(record))) {
+            return Ok(true);
+        }
+        keys = &keys[theirs.len()..];
+    }
+    Ok(false)
 }

@@ -6,6 +6,7 @@
 use crate::compare::{Comparison, Pairs, Tally};
 use crate::fork::{Fork, SeenVersions};
 use crate::ledger::{replace_mark, table_marks, with_fence};
+use crate::lost::{LostWrites, UNKNOWN_GROUP};
 use crate::peer::Greeting;
 use crate::records::{bytes_of, is_graph, read_some, site_record};
 use crate::serve::seal;
@@ -40,6 +41,8 @@ pub struct Replaced {
     pub parts: Vec<(Key, SiteRecord)>,
     /// For a write that the other site lacks: what this site had seen of the key. Other records are merely out of date.
     pub lost_after: Option<SeenVersions>,
+    /// For a write that the other site lacks: the values with the same id are valid only together. It may be [`UNKNOWN_GROUP`].
+    pub group: u64,
     /// The other site has a later write of the key, and may have received this one through a third site before that.
     pub may_have_arrived: bool,
     /// The record belongs to a graph.
@@ -74,21 +77,25 @@ impl Comparison {
             return Err(Error::Unreachable("not every shard at this site has stopped taking writes".into()));
         }
         if self.linked.has_marks {
-            // An active site takes plain writes until its shards have the new fence.
-            crate::ledger::claim(&self.table, self.peer.site.id, self.linked.record.fence, 0).await?;
+            // An active site takes plain writes until its shards have the new fence. A claimed mark also stops whole reads.
+            let sites: Vec<u8> = self.linked.spec.peers().map(|site| site.id).collect();
+            for site in sites {
+                crate::ledger::claim(&self.table, site, self.linked.record.fence, 0).await?;
+            }
         }
         // Writes up to the seal may have moved the clock again.
         let latest = self.greet(true).await?;
         self.await_clock(latest.state.now_ms).await?;
         let fork = Fork::new(&self.linked.record, table_marks(&self.table).await?, &latest)?;
         let is_graph = is_graph(&self.table).await?;
+        let mut lost = LostWrites::read(&self.table, self.linked.record.site as u8, &fork).await?;
         let (mut tally, mut next) =
             (Tally { is_unrelated: !fork.is_related(), ..Tally::default() }, Some(Bytes::new()));
         while let Some(start) = next {
             let mut differences = Pairs::new();
             next = self.compare(start, &mut differences, &mut tally).await?;
             tally.differences += differences.len() as u64;
-            self.set_aside(differences, &fork, is_graph, save).await?;
+            self.set_aside(differences, &fork, &mut lost, is_graph, save).await?;
         }
         let mut next = (tally.differences > 0).then(Bytes::new);
         while let Some(start) = next {
@@ -145,6 +152,7 @@ impl Comparison {
         &self,
         mut differences: Pairs,
         fork: &Fork,
+        lost: &mut LostWrites,
         is_graph: bool,
         save: Save<'_>,
     ) -> Result<()> {
@@ -159,7 +167,8 @@ impl Comparison {
         let (mut tops, mut fields) = (BTreeMap::new(), Vec::new());
         for (key, (own, other)) in differences {
             let version = tombstones.get(&key).map_or(own.version, |(version, _)| *version);
-            match fork.is_lost(&key, version, other.version) {
+            let is_late_part = version != other.version && lost.is_late_part(&key, version);
+            match is_late_part || fork.is_lost(&key, version, other.version) {
                 true if !is_part(own.kind) => _ = tops.insert(key, version),
                 true if own.kind == redis_kind::FIELD => {
                     let Key { hash, sort } = self.key(&key)?;
@@ -187,11 +196,14 @@ impl Comparison {
                 let versions = parts.iter().map(|(_, part)| part.version).chain([version, top.version]);
                 let newest = versions.clone().max().unwrap_or(version);
                 let (key, lost_after) = (self.key(&top.key)?, Some(fork.seen(&top.key, versions)));
+                let group = lost.group_of(&top.key, newest);
+                let is_uncertain = lost.is_uncertain(&top.key, newest) && !fork.is_lost(&top.key, newest, 0);
                 let record = (top.version != 0).then_some(top);
                 let may_be_relayed =
                     fork.may_be_relayed(newest, record.as_ref().map(|top| top.kind), is_graph);
-                let value = Replaced { key, record, parts, lost_after, may_have_arrived: false, is_graph };
-                values.push((value, may_be_relayed.then_some(newest)));
+                let value =
+                    Replaced { key, record, parts, lost_after, group, may_have_arrived: false, is_graph };
+                values.push((value, (may_be_relayed || is_uncertain).then_some(newest)));
                 if bytes >= SAVE_BYTES {
                     self.save_and_erase(std::mem::take(&mut values), save).await?;
                     bytes = 0;
@@ -214,7 +226,7 @@ impl Comparison {
         Ok(parts)
     }
 
-    /// Each value comes with its version if a third site may have relayed it.
+    /// Each value comes with its version if the other site may have received it, for example through a third site.
     async fn save_and_erase(&self, values: Vec<(Replaced, Option<u64>)>, save: Save<'_>) -> Result<()> {
         if values.is_empty() {
             return Ok(());
@@ -251,6 +263,7 @@ impl Comparison {
                         record: Some(own),
                         parts: Vec::new(),
                         lost_after: None,
+                        group: UNKNOWN_GROUP,
                         may_have_arrived: false,
                         is_graph,
                     });

@@ -3,6 +3,7 @@
 use crate::boundary::Boundaries;
 use crate::collections::{HoldBack, Outgoing, is_page_deletion};
 use crate::records::{bytes_of, pack, read_some, site_record};
+use crate::transactions::{NONE_OPEN, OpenTransactions};
 use crate::{Error, Result};
 use futures::FutureExt;
 use std::collections::VecDeque;
@@ -33,6 +34,9 @@ pub(crate) struct Sender {
     late_deletions: VecDeque<SiteRecord>,
     /// It is `None` for a caller that does not understand boundaries.
     boundaries: Option<Boundaries>,
+    transactions: OpenTransactions,
+    /// The last response was a boundary with open transactions, which are checked before the stream is read again.
+    is_check_due: bool,
     is_active: bool,
     /// The highest position of any change that came from a scan.
     scanned_to: u64,
@@ -62,6 +66,8 @@ impl Sender {
             joined_ms: request.joined_ms,
             rate: RateLimit::new(request.bytes_per_second),
             unread: VecDeque::new(),
+            transactions: OpenTransactions::new(),
+            is_check_due: false,
             is_active,
             scanned_to: 0,
             last_cursor: (Instant::now(), Duration::ZERO),
@@ -73,6 +79,10 @@ impl Sender {
     /// Waits for records, or for a cursor that is due.
     pub async fn next(&mut self) -> Result<v1::PullResponse> {
         loop {
+            if std::mem::take(&mut self.is_check_due) {
+                self.transactions.check(&self.table, self.stream.cursor().positions()).await?;
+                self.is_awaited = true;
+            }
             let records = match () {
                 () if !self.unread.is_empty() => self.read_values().await?,
                 () if !self.late_deletions.is_empty() => self.take_late_deletions(),
@@ -89,10 +99,15 @@ impl Sender {
                         boundaries.is_at_one(&self.table, &mut self.stream).await? && self.held.is_empty(),
                     );
                 }
+                if response.boundary == Some(true) {
+                    response.open_from = Some(self.transactions.open_from(self.stream.cursor().positions()));
+                    self.is_check_due = self.transactions.is_check_due();
+                }
+                let is_open = response.open_from.is_some_and(|version| version != NONE_OPEN);
                 (response.cursor, response.watermark_ms) = self.progress();
                 let interval = Duration::from_millis((response.cursor.len() / CURSOR_BYTES_PER_MS) as u64);
                 (self.last_cursor, self.has_moved, self.is_awaited) =
-                    ((Instant::now(), interval), false, false);
+                    ((Instant::now(), interval), is_open, false);
             }
             let bytes = response.records.len() + response.cursor.len();
             if bytes > 0 {
@@ -165,6 +180,7 @@ impl Sender {
     /// Returns the bytes that the batch had.
     fn add(&mut self, batch: ChangeBatch, records: &mut Vec<SiteRecord>) -> Result<usize> {
         let ((caller, own_from_ms), mut bytes) = (self.caller, size_of::<ChangeBatch>());
+        let (own_site, is_only_writer) = self.table.link_site();
         self.has_moved = true;
         for event in batch.events {
             let mut record = site_record(
@@ -172,8 +188,9 @@ impl Sender {
                 event.record,
             );
             record.position = event.position;
-            if batch.coalesced {
+            if batch.is_scanned {
                 self.scanned_to = self.scanned_to.max(event.position);
+                self.transactions.note_skipped_states();
             }
             bytes += bytes_of(&record);
             let is_callers = site_of(record.version) == caller
@@ -191,6 +208,11 @@ impl Sender {
                         other.name()
                     )));
                 }
+            }
+            // A record of an earlier primary does not say whether a transaction has written it.
+            let is_inherited = is_only_writer && site_of(record.version) != own_site;
+            if event.kind != ChangeKind::Expire && (event.is_transactional || is_inherited) {
+                self.transactions.note(record.version);
             }
             let change = Outgoing {
                 record,
@@ -238,6 +260,12 @@ impl Sender {
             0 => Some(SiteRecord { presence: Presence::Expired.into(), ..changed }),
             _ => Some(SiteRecord { position: changed.position, ..found }),
         };
-        Ok(changed.zip(found).filter_map(current).collect())
+        let mut records: Vec<SiteRecord> = changed.zip(found).filter_map(current).collect();
+        // A later state than the stream has reached must wait for the rest of its batch or transaction.
+        for record in records.iter_mut().filter(|record| record.version > record.position) {
+            record.position = record.version;
+            self.transactions.note(record.version);
+        }
+        Ok(records)
     }
 }

@@ -1,16 +1,18 @@
 //! Holds the changes of another site in memory until they lead to a consistent state. It does no I/O.
 //!
 //! - Changes wait for the next boundary of their stream, so a catch-up that never ends has no effect.
-//! - The transactions of a graph span shards, so its changes are cut at one time on all shards.
+//! - Transactions span shards, so changes are cut at one version on all shards: before the first transaction that is incomplete,
+//!   and in a graph also at the watermark.
 //! - A write that a third site relays waits until it has also arrived from its writer, together with the rest of its transaction.
 
 use crate::records::bytes_of;
+use crate::transactions::NONE_OPEN;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use undb_proto::v1::SiteRecord;
 use undb_sdk::ChangeCursor;
-use undb_types::first_stamp_at;
+use undb_types::{KeyRange, first_stamp_at};
 
 /// The memory that the streams of a process share.
 #[derive(Debug, Default)]
@@ -31,6 +33,17 @@ impl StagingBudget {
 pub(crate) struct Reached {
     pub cursor: ChangeCursor,
     pub watermark_ms: u64,
+}
+
+/// How much of a stream's changes up to its latest boundary may be taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cut {
+    /// The changes before the first incomplete transaction.
+    BeforeOpenTransactions,
+    /// Only those of them that are also before the watermark.
+    AtWatermark,
+    /// All changes, because the other site has stopped writing and has sent everything.
+    AtSeal,
 }
 
 /// Changes that are written together.
@@ -55,8 +68,12 @@ pub(crate) struct Staging {
     boundary: Option<(usize, Reached)>,
     /// The latest cursor was no boundary.
     is_behind: bool,
-    /// Some records have come from a catch-up.
-    has_catch_up: bool,
+    /// At the latest boundary, the records lack no part of a transaction with a lower version.
+    open_from: u64,
+    /// Some records have come from a catch-up, or belong to a transaction across shards.
+    spans_shards: bool,
+    /// No boundary has arrived yet.
+    is_new: bool,
     /// The highest position of any record that has waited since the stage was last empty.
     newest: u64,
     /// A cut must come after this position, because earlier states were skipped or have been overwritten.
@@ -75,32 +92,40 @@ impl Staging {
             read: None,
             boundary: None,
             is_behind: true,
-            has_catch_up: true,
+            open_from: 0,
+            spans_shards: true,
+            is_new: true,
             newest: 0,
             cut_after: 0,
             watermarks: VecDeque::new(),
         }
     }
 
-    /// Adds one response.
+    /// Adds one response. If it ends at a boundary, `open_from` is the version from which transactions may be incomplete.
     pub fn push(
         &mut self,
         records: Vec<SiteRecord>,
         reached: Option<Reached>,
-        is_boundary: bool,
+        open_from: Option<u64>,
         scanned_to: u64,
     ) {
         self.resize(self.bytes + size_of_all(&records));
         self.newest = records.iter().map(|record| record.position).fold(self.newest, u64::max);
         self.records.extend(records);
         if reached.is_some() {
-            (self.read, self.is_behind) = (reached, !is_boundary);
+            (self.read, self.is_behind) = (reached, open_from.is_none());
         }
-        self.has_catch_up |= self.is_behind
+        self.spans_shards |= self.is_behind
+            || open_from.is_some_and(|version| version != NONE_OPEN)
             || self.records.last().is_some_and(|last| last.position <= scanned_to)
             || scanned_to > self.cut_after;
         self.cut_after = self.cut_after.max(scanned_to);
-        if let Some(read) = self.read.as_ref().filter(|_| is_boundary) {
+        if let (Some(read), Some(open_from)) = (&self.read, open_from) {
+            // An earlier process may have written any of these records, so the first group must have all of them.
+            if std::mem::take(&mut self.is_new) {
+                self.cut_after = self.cut_after.max(self.newest);
+            }
+            self.open_from = open_from;
             if self.watermarks.back().is_none_or(|(last_ms, _)| *last_ms < read.watermark_ms) {
                 self.watermarks.push_back((read.watermark_ms, self.newest));
             }
@@ -127,11 +152,14 @@ impl Staging {
         used.load(Relaxed) > *limit && self.bytes > limit / streams.load(Relaxed).max(1)
     }
 
-    /// Takes the changes up to the latest boundary, apart from those that `must_wait`. With `cuts`, it takes only those from
-    /// before the watermark.
-    pub fn take_complete(&mut self, cuts: bool, must_wait: impl Fn(&SiteRecord) -> bool) -> Option<Group> {
+    /// Takes the changes up to the latest boundary that precede the cut, apart from those that `must_wait`.
+    pub fn take_complete(&mut self, rule: Cut, must_wait: impl Fn(&SiteRecord) -> bool) -> Option<Group> {
         let (len, reached) = self.boundary.as_ref()?;
-        let cut = if cuts { first_stamp_at(reached.watermark_ms) } else { u64::MAX };
+        let cut = match rule {
+            Cut::BeforeOpenTransactions => self.open_from,
+            Cut::AtWatermark => self.open_from.min(first_stamp_at(reached.watermark_ms)),
+            Cut::AtSeal => NONE_OPEN,
+        };
         if cut <= self.cut_after {
             return None;
         }
@@ -140,18 +168,14 @@ impl Staging {
         let records: Vec<SiteRecord> = self.records.extract_if(..len, is_ready).collect();
         let waiting = &self.records[..len - records.len()];
         self.boundary = (!waiting.is_empty()).then(|| (waiting.len(), reached.clone()));
-        if let Some(first) = waiting.iter().map(|record| record.position).min() {
-            let ahead: Vec<_> =
-                reached.cursor.positions().spans().filter(|(_, position)| *position >= first).collect();
-            ahead.iter().for_each(|(range, _)| reached.cursor.rewind(range, first.saturating_sub(1)));
-        }
+        rewind_before(&mut reached.cursor, waiting);
         let covered = self.watermarks.partition_point(|(_, newest)| *newest < cut);
         reached.watermark_ms = self.watermarks.drain(..covered).next_back().map_or(0, |(time_ms, _)| time_ms);
-        if cuts {
+        if rule == Cut::AtWatermark {
             self.cut_after = cut;
         }
-        let is_divisible = !cuts && !self.has_catch_up;
-        self.has_catch_up = self.is_behind || (self.has_catch_up && !self.records.is_empty());
+        let is_divisible = rule == Cut::BeforeOpenTransactions && !self.spans_shards;
+        self.spans_shards = self.is_behind || (self.spans_shards && !self.records.is_empty());
         self.resize(self.bytes - size_of_all(&records));
         Some(Group { records, reached: Some(reached), is_complete: true, is_divisible })
     }
@@ -180,6 +204,22 @@ impl Drop for Staging {
     }
 }
 
+/// Sets each span of a cursor back before its first record that waits. The other spans keep their positions, because a repair takes
+/// every write beyond them as lost.
+fn rewind_before(cursor: &mut ChangeCursor, waiting: &[SiteRecord]) {
+    if waiting.is_empty() {
+        return;
+    }
+    let mut spans: Vec<(KeyRange, u64)> = cursor.positions().spans().collect();
+    for record in waiting {
+        let after = spans.partition_point(|(range, _)| range.start <= record.key);
+        if let Some((range, position)) = spans[..after].last_mut().filter(|span| span.1 >= record.position) {
+            *position = record.position.saturating_sub(1);
+            cursor.rewind(range, *position);
+        }
+    }
+}
+
 /// The parts of a transaction across shards have different positions, but one version, which precedes them.
 fn committed_at(record: &SiteRecord) -> u64 {
     if record.version == 0 { record.position } else { record.position.min(record.version) }
@@ -192,10 +232,14 @@ fn size_of_all(records: &[SiteRecord]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use undb_types::{KeyRange, stamp_time_ms};
+    use undb_types::stamp_time_ms;
+
+    const BOUNDARY: Option<u64> = Some(NONE_OPEN);
 
     fn staging(limit: u64) -> Staging {
-        Staging::new(Arc::new(StagingBudget::new(limit)))
+        let mut staging = Staging::new(Arc::new(StagingBudget::new(limit)));
+        staging.is_new = false;
+        staging
     }
 
     fn at(times_ms: &[u64]) -> Vec<SiteRecord> {
@@ -219,26 +263,26 @@ mod tests {
     #[test]
     fn a_catch_up_is_released_only_as_a_whole() {
         let mut staging = staging(1 << 20);
-        staging.push(at(&[5]), reached(1, 0), false, first_stamp_at(5));
-        assert!(staging.take_complete(false, |_| false).is_none());
-        staging.push(at(&[4]), reached(6, 6), true, first_stamp_at(5));
-        staging.push(at(&[7]), None, false, first_stamp_at(5));
-        let group = staging.take_complete(false, |_| false);
+        staging.push(at(&[5]), reached(1, 0), None, first_stamp_at(5));
+        assert!(staging.take_complete(Cut::BeforeOpenTransactions, |_| false).is_none());
+        staging.push(at(&[4]), reached(6, 6), BOUNDARY, first_stamp_at(5));
+        staging.push(at(&[7]), None, None, first_stamp_at(5));
+        let group = staging.take_complete(Cut::BeforeOpenTransactions, |_| false);
         assert!(group.as_ref().is_some_and(|group| !group.is_divisible));
         assert_eq!(times(group), (vec![5, 4], 6, 6));
-        assert!(staging.take_complete(false, |_| false).is_none());
+        assert!(staging.take_complete(Cut::BeforeOpenTransactions, |_| false).is_none());
     }
 
     #[test]
     fn a_graph_is_cut_at_the_watermark_but_never_inside_a_scan() {
         let mut staging = staging(1 << 20);
-        staging.push(at(&[10, 20]), reached(20, 15), true, first_stamp_at(20));
-        assert!(staging.take_complete(true, |_| false).is_none());
-        staging.push(at(&[30, 22]), reached(30, 25), true, first_stamp_at(20));
+        staging.push(at(&[10, 20]), reached(20, 15), BOUNDARY, first_stamp_at(20));
+        assert!(staging.take_complete(Cut::AtWatermark, |_| false).is_none());
+        staging.push(at(&[30, 22]), reached(30, 25), BOUNDARY, first_stamp_at(20));
         // The record at 30 may have been acknowledged before 25, if its shard's clock is ahead.
-        assert_eq!(times(staging.take_complete(true, |_| false)), (vec![10, 20, 22], 29, 15));
-        staging.push(Vec::new(), reached(30, 40), true, first_stamp_at(20));
-        assert_eq!(times(staging.take_complete(true, |_| false)), (vec![30], 30, 40));
+        assert_eq!(times(staging.take_complete(Cut::AtWatermark, |_| false)), (vec![10, 20, 22], 29, 15));
+        staging.push(Vec::new(), reached(30, 40), BOUNDARY, first_stamp_at(20));
+        assert_eq!(times(staging.take_complete(Cut::AtWatermark, |_| false)), (vec![30], 30, 40));
     }
 
     #[test]
@@ -248,29 +292,78 @@ mod tests {
         for (record, version_ms) in records.iter_mut().zip([10, 10, 40]) {
             record.version = first_stamp_at(version_ms);
         }
-        staging.push(records, reached(40, 20), true, 0);
-        assert_eq!(times(staging.take_complete(true, |_| false)), (vec![10, 30], 39, 0));
+        staging.push(records, reached(40, 20), BOUNDARY, 0);
+        assert_eq!(times(staging.take_complete(Cut::AtWatermark, |_| false)), (vec![10, 30], 39, 0));
+    }
+
+    #[test]
+    fn an_open_transaction_holds_back_itself_and_later_changes_only() {
+        let take = |staging: &mut Staging| staging.take_complete(Cut::BeforeOpenTransactions, |_| false);
+        let (mut staging, mut records) = (staging(1 << 20), at(&[10, 25, 30, 40]));
+        staging.push(at(&[5]), reached(5, 2), BOUNDARY, 0);
+        assert_eq!(
+            times(take(&mut staging)),
+            (vec![5], 5, 2),
+            "a plain write does not wait for the watermark"
+        );
+
+        // The change at 25 completes an earlier transaction, and that at 30 is a part of the open one.
+        (records[1].version, records[2].version) = (first_stamp_at(10), first_stamp_at(20));
+        staging.push(records, reached(40, 15), Some(first_stamp_at(20)), 0);
+        let group = take(&mut staging);
+        assert!(group.as_ref().is_some_and(|group| !group.is_divisible));
+        assert_eq!(times(group), (vec![10, 25], 29, 0));
+        staging.push(at(&[20]), reached(40, 45), BOUNDARY, 0);
+        let group = take(&mut staging);
+        assert!(group.as_ref().is_some_and(|group| !group.is_divisible));
+        assert_eq!(times(group), (vec![30, 40, 20], 40, 45));
+        staging.push(at(&[50]), reached(50, 45), BOUNDARY, 0);
+        assert!(take(&mut staging).is_some_and(|group| group.is_divisible));
+    }
+
+    #[test]
+    fn the_first_group_covers_whatever_an_earlier_process_may_have_written() {
+        let mut staging = Staging::new(Arc::new(StagingBudget::new(1 << 20)));
+        staging.push(at(&[10, 30]), reached(30, 5), Some(first_stamp_at(20)), 0);
+        assert!(staging.take_complete(Cut::BeforeOpenTransactions, |_| false).is_none());
+        staging.push(at(&[40]), reached(40, 5), Some(first_stamp_at(40)), 0);
+        assert_eq!(
+            times(staging.take_complete(Cut::BeforeOpenTransactions, |_| false)),
+            (vec![10, 30], 39, 5)
+        );
+    }
+
+    #[test]
+    fn only_the_shard_of_a_record_that_waits_is_set_back() {
+        let Reached { mut cursor, .. } = reached(30, 0).expect("a cursor");
+        cursor.rewind(&KeyRange { start: "m".into(), end: "".into() }, first_stamp_at(40));
+        rewind_before(&mut cursor, &at(&[25, 20]));
+        let positions = [b"a", b"z"].map(|key| cursor.positions().get(key).map(stamp_time_ms));
+        assert_eq!(positions, [Some(19), Some(40)]);
     }
 
     #[test]
     fn the_cursor_stays_before_a_record_that_waits() {
         let mut staging = staging(1 << 20);
-        staging.push(at(&[10, 20, 30]), reached(30, 30), true, 0);
+        staging.push(at(&[10, 20, 30]), reached(30, 30), BOUNDARY, 0);
         let is_relayed = |record: &SiteRecord| record.position == first_stamp_at(20);
-        assert_eq!(times(staging.take_complete(false, is_relayed)), (vec![10, 30], 19, 30));
-        assert_eq!(times(staging.take_complete(false, |_| false)), (vec![20], 30, 0));
+        assert_eq!(
+            times(staging.take_complete(Cut::BeforeOpenTransactions, is_relayed)),
+            (vec![10, 30], 19, 30)
+        );
+        assert_eq!(times(staging.take_complete(Cut::BeforeOpenTransactions, |_| false)), (vec![20], 30, 0));
     }
 
     #[test]
     fn the_largest_stream_gives_way_and_returns_its_memory() {
         let mut large = staging(size_of_all(&at(&[1; 4])));
         let mut small = Staging::new(large.budget.clone());
-        large.push(at(&[1, 2, 3, 9]), reached(1, 0), false, 0);
-        small.push(at(&[1]), None, false, 0);
+        large.push(at(&[1, 2, 3, 9]), reached(1, 0), None, 0);
+        small.push(at(&[1]), None, None, 0);
         assert_eq!((large.is_full(), small.is_full()), (true, false));
         assert!(!large.take_all().is_complete);
-        large.push(Vec::new(), reached(9, 5), true, 0);
-        assert!(large.take_complete(true, |_| false).is_none(), "a later state has been written");
+        large.push(Vec::new(), reached(9, 5), BOUNDARY, 0);
+        assert!(large.take_complete(Cut::AtWatermark, |_| false).is_none(), "a later state has been written");
         drop(small);
         assert_eq!(large.budget.used.load(Relaxed), 0);
     }

@@ -12,13 +12,17 @@ use tokio::time::Instant;
 use undb_proto::v1::change_link_request::Change;
 use undb_proto::v1::{self, LinkRecord, LinkStage};
 use undb_sdk::Table;
-use undb_types::{KeyRange, LinkMark, LinkMarks, site_of, term_epoch};
+use undb_types::{KeyRange, LinkMark, LinkMarks, first_stamp_at, site_of, term_epoch};
 
 const SEAL_WAIT: Duration = Duration::from_secs(2);
 /// A forced failover first tries for this long to lose nothing.
 const FORCE_AFTER: Duration = Duration::from_secs(2);
 /// A forced failover waits for this long for an unsettled site, whose link process may only have to finish a write.
 const REFUSE_AFTER: Duration = Duration::from_secs(10);
+/// It waits for this long for the watermark of a third site, which an idle table sends only every few seconds.
+const REFUSE_RELAYED_AFTER: Duration = Duration::from_secs(30);
+const RELAYED: &str = "has relayed writes of the old primary, and may not have sent all parts of their transactions yet. Let it \
+    catch up, or fail over with --accept-damage (spec.primary.acceptDamage)";
 const REFUSED: &str = "the forced failover was refused, and has become a planned switchover. To force it again, repeat `undb link \
     failover`, or raise spec.primary.epoch";
 
@@ -99,6 +103,13 @@ pub(crate) async fn advance(
             }
             if open.is_forced {
                 open.watermark_ms = failover_watermark_ms(linked, remotes, &marks);
+                let relay = unfinished_relay(linked, remotes, &marks, open.watermark_ms, term_age);
+                if let Some(remote) = relay.filter(|_| !accepts_damage) {
+                    if term_age >= REFUSE_RELAYED_AFTER {
+                        site.change(linked, Change::RefusedTerm(open.term)).await?;
+                    }
+                    return Ok(format!("site {} {RELAYED}", remote.site.name));
+                }
                 remotes.iter().for_each(Remote::end_stream);
             }
             site.change(linked, Change::Open(open)).await.map(|_| String::new())
@@ -207,6 +218,22 @@ fn failover_watermark_ms(linked: &Linked, remotes: &[Remote], marks: &LinkMarks)
     let marked_ms = |remote: &Remote| marks.sites.get(&remote.site.id).map_or(0, |mark| mark.watermark_ms);
     let watermarks = former.map(|remote| remote.progress().watermark_ms.max(marked_ms(remote)));
     watermarks.map(|watermark_ms| credible_watermark_ms(watermark_ms, now_ms())).min().unwrap_or(0)
+}
+
+/// A third site of an active link relays the records of a transaction one by one. Returns such a site if it is ahead of the former
+/// primary's watermark, and this site has not received everything that it had when the failover began.
+fn unfinished_relay<'a>(
+    linked: &Linked,
+    remotes: &'a [Remote],
+    marks: &LinkMarks,
+    watermark_ms: u64,
+    term_age: Duration,
+) -> Option<&'a Remote> {
+    let began_ms = now_ms().saturating_sub(term_age.as_millis() as u64);
+    let is_ahead = |mark: &LinkMark| mark.relayed.plain > first_stamp_at(watermark_ms);
+    remotes.iter().filter(|remote| !linked.may_be_primary(remote.site.id)).find(|remote| {
+        marks.sites.get(&remote.site.id).is_some_and(is_ahead) && remote.progress().watermark_ms < began_ms
+    })
 }
 
 fn is_forced(linked: &Linked) -> bool {

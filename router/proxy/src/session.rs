@@ -103,6 +103,8 @@ pub struct Session {
     multi: Option<Multi>,
     /// After READONLY.
     stale: Option<Consistency>,
+    /// The last READONLY asked for whole reads.
+    wants_whole: bool,
     /// The table of what is watched.
     watched_table: String,
     watched: Watched,
@@ -137,6 +139,7 @@ impl Session {
             table: None,
             multi: None,
             stale: None,
+            wants_whole: false,
             watched_table: String::new(),
             watched: Watched::new(),
             cursors: shared.cursors.clone(),
@@ -319,7 +322,9 @@ impl Session {
 
     fn table_command(&mut self, command: &'static Command, args: Args) -> Step {
         let stale = self.stale.filter(|_| command.has(Flag::Stale));
-        let answer = self.with_table(command.name, move |cx| {
+        let wants_whole = stale.is_some() && self.wants_whole;
+        let answer = self.with_table(command.name, move |mut cx| {
+            cx.wants_whole = wants_whole;
             command.call(cx.reading(stale).at_primary_if(command.depends_on_reads()), args)
         });
         let counts_hits = (command.name == "mget").then(|| self.shared.clone());
@@ -455,13 +460,15 @@ impl Session {
     }
 
     fn read_only(&mut self, words: &[Bytes]) -> Reply {
+        let wants_whole = matches!(words, [word] if word.eq_ignore_ascii_case(b"whole"));
         let consistency = match words {
+            _ if wants_whole => Ok(Consistency::Any),
             [] => Ok(Consistency::BoundedStale(STALENESS)),
             [bound] => String::from_utf8_lossy(bound).parse(),
             _ => return wrong_arity("readonly"),
         };
         match consistency {
-            Ok(consistency) => self.stale = Some(consistency),
+            Ok(consistency) => (self.stale, self.wants_whole) = (Some(consistency), wants_whole),
             Err(why) => return Reply::error(format!("ERR {why}")),
         }
         Reply::OK

@@ -4,7 +4,7 @@ mod stored;
 mod swap;
 
 pub use stored::{RedisPart, is_redis_top};
-pub use swap::StoredValue;
+pub use swap::{StoredValue, Swap};
 
 use crate::Failure;
 use crate::command::{Collections, Context, Existing, Resources, restore_value, top};

@@ -170,6 +170,11 @@ pub trait Keyspace: Send + Sync + 'static {
     /// Returns records of any shards as they were at one moment. It needs `Feature::Transactions`.
     fn get_atomic(&self, keys: Vec<Key>, values: bool) -> Answer<'_, Vec<Option<Record>>>;
 
+    /// Like `get_atomic`, but a site that receives the table through a link answers from its own copy, or refuses.
+    fn get_whole(&self, keys: Vec<Key>, values: bool) -> Answer<'_, Vec<Option<Record>>> {
+        self.get_atomic(keys, values)
+    }
+
     /// Like `write` for any shards. It needs `Feature::Transactions`. A check that fails is reported as a failed condition whose
     /// index is the length of the batch.
     fn write_atomic(&self, batch: Batch, checks: Vec<Check>) -> Answer<'_, WriteOutcome>;

@@ -89,6 +89,10 @@ impl Keyspace for Tagged {
         self.0.get_atomic(keys.into_iter().map(placed).collect(), values)
     }
 
+    fn get_whole(&self, keys: Vec<Key>, values: bool) -> Answer<'_, Vec<Option<Record>>> {
+        self.0.get_whole(keys.into_iter().map(placed).collect(), values)
+    }
+
     fn write_atomic(&self, batch: Batch, checks: Vec<Check>) -> Answer<'_, WriteOutcome> {
         self.0.write_atomic(batch.into_iter().map(|mutation| mutation.map_key(placed)).collect(), checks)
     }

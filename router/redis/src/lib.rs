@@ -32,6 +32,6 @@ pub mod who;
 
 use cursors::Cursors;
 pub use error::Failure;
-pub use import::{ImportError, ImportedKey, Importer, RedisPart, StoredValue, is_redis_top};
+pub use import::{ImportError, ImportedKey, Importer, RedisPart, StoredValue, Swap, is_redis_top};
 pub use layout::{named as client_key, placed as stored_key};
 pub use selection::{Selection, SelectionScan, SelectionWatch, WatchStart};

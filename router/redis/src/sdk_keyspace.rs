@@ -99,6 +99,10 @@ impl Keyspace for Table {
         Box::pin(async move { Ok(Table::get_atomic(self, keys, values).await?) })
     }
 
+    fn get_whole(&self, keys: Vec<Key>, values: bool) -> Answer<'_, Vec<Option<Record>>> {
+        Box::pin(async move { Ok(Table::get_whole(self, keys, values).await?) })
+    }
+
     fn write_atomic(&self, batch: Batch, checks: Vec<Check>) -> Answer<'_, WriteOutcome> {
         if checks.is_empty() {
             return Box::pin(async move { Ok(Table::write_atomic(self, batch).await?) });

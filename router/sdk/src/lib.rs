@@ -102,6 +102,7 @@ mod lock;
 #[doc(hidden)] // For proxies.
 pub mod login;
 mod many;
+mod merged;
 mod once;
 mod op;
 mod options;
@@ -140,6 +141,8 @@ pub use gateway::wire as gateway_wire;
 pub use link_state::LinkCopy;
 pub use lock::{Lock, LockHolder, LockOptions};
 pub use many::VIEW_KEYS_MAX;
+#[doc(hidden)]
+pub use merged::merged_writes;
 #[doc(hidden)] // For proxies.
 pub use once::OnceError;
 pub use op::{Batch, Change, Expect, Expiry, Key, Mutation, PutOptions, Record, WriteOutcome};

@@ -331,6 +331,7 @@ impl Mutation {
             return_previous: self.return_previous,
             is_local: self.is_local,
             unless_kinds: self.unless_kinds.into(),
+            is_merged: crate::merged::is_merged(),
             op: Some(self.op),
         })
     }

@@ -154,8 +154,11 @@ async fn newer_changes_are_kept(stage: &Stage<'_>) -> Result<()> {
     east.repair(table, west).await?;
     new.repeat(&["SET late newer", "DEL late-deleted"].map(String::from)).await?;
     let mut expected = new.values("*").await?;
-    expected.insert("undisputed".into(), lost["undisputed"].clone());
+    // One transaction has made all lost writes.
     replay(stage, "", EXIT_SKIPPED).await?;
+    new.expect_values("after the replay of whole transactions", &expected).await?;
+    expected.insert("undisputed".into(), lost["undisputed"].clone());
+    replay(stage, "--accept-damage", EXIT_SKIPPED).await?;
     new.expect_values("after the replay", &expected).await?;
 
     // The skipped values can be read in another table, in order to merge them by hand.
@@ -166,7 +169,7 @@ async fn newer_changes_are_kept(stage: &Stage<'_>) -> Result<()> {
 
     new.run("DEL undisputed").await?;
     expected.remove("undisputed");
-    replay(stage, "", EXIT_SKIPPED).await?;
+    replay(stage, "--accept-damage", EXIT_SKIPPED).await?;
     new.expect_values("after the second replay", &expected).await?;
     replay(stage, "--overwrite", 0).await?;
     new.expect_values("after --overwrite", &lost).await

@@ -7,6 +7,7 @@ mod catch_up;
 mod compare;
 mod lost_writes;
 mod relayed;
+mod transactions;
 
 use crate::harness::{Cluster, Result, Role, Shape, Site, TempDev, http, must, unused_address};
 use futures::FutureExt;
@@ -51,11 +52,6 @@ impl TestSite {
 
     /// West has a process for each role, so that its link process can be configured.
     async fn start_west(dir: &Path, link_settings: &str) -> Result<(Cluster, Self)> {
-        let serve_all_tables = |role: &mut Role| {
-            if role.role == "proxy" {
-                role.config += "tables = [\"default\", \"*\"]\n";
-            }
-        };
         let shape = Shape { members: 1, stores: 1, tokens: None, descriptors: None };
         let mut cluster = Cluster::start_changed(shape, serve_all_tables).await?;
         let mut link = roles::plain_link(cluster.addresses())?;
@@ -85,6 +81,12 @@ impl TestSite {
         let body = json!({"query": query, "parameters": parameters}).to_string();
         let response = http(&self.graph_http, &format!("POST /v1/graphs/{table}/cypher"), &body).await?;
         Ok(must(serde_json::from_str::<Value>(&response))["rows"].take())
+    }
+}
+
+fn serve_all_tables(role: &mut Role) {
+    if role.role == "proxy" {
+        role.config += "tables = [\"default\", \"*\"]\n";
     }
 }
 
@@ -202,7 +204,7 @@ impl Event {
 
 #[tokio::test]
 async fn lost_writes_are_saved_exactly_and_never_damage_newer_data() {
-    play(lost_writes::SCENARIOS, "").await;
+    play(&[lost_writes::SCENARIOS, transactions::SCENARIOS].concat(), "").await;
 }
 
 #[tokio::test]

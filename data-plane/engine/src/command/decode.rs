@@ -1,6 +1,8 @@
 //! Bytes to commands, and where in the bytes each value record lies. The layout is in `encode.rs`.
 
-use super::encode::{FORMAT_VERSION, HAS_CONDITION, HAS_KIND_GUARD, HAS_REQUEST, IS_LOCAL, RETURN_PREVIOUS};
+use super::encode::{
+    FORMAT_VERSION, HAS_CONDITION, HAS_KIND_GUARD, HAS_REQUEST, IS_LOCAL, IS_MERGED, RETURN_PREVIOUS,
+};
 use super::transaction_wire::read_transaction;
 use super::wire::{FormatError, Reader};
 use super::{Action, Command, Condition, EntryHeader, Expiry, Foreign, Mutation, NewExpiry, Op, RequestId};
@@ -155,7 +157,7 @@ fn read_command(
 fn read_mutation(reader: &mut Reader<'_>, read: ReadRecord) -> Result<(Mutation, Option<u32>), FormatError> {
     let op = reader.u8()?;
     let flags = reader.u8()?;
-    if flags & !(RETURN_PREVIOUS | HAS_CONDITION | IS_LOCAL | HAS_KIND_GUARD) != 0 {
+    if flags & !(RETURN_PREVIOUS | HAS_CONDITION | IS_LOCAL | HAS_KIND_GUARD | IS_MERGED) != 0 {
         return Err(reader.bad("mutation flags", flags.into(), 1));
     }
     let unless_kinds = if flags & HAS_KIND_GUARD != 0 { u16::from_le_bytes(reader.array()?) } else { 0 };
@@ -211,7 +213,15 @@ fn read_mutation(reader: &mut Reader<'_>, read: ReadRecord) -> Result<(Mutation,
         other => return Err(reader.bad("operation", other.into(), 1)),
     };
     Ok((
-        Mutation { key, condition, return_previous, is_local: flags & IS_LOCAL != 0, unless_kinds, op },
+        Mutation {
+            key,
+            condition,
+            return_previous,
+            is_local: flags & IS_LOCAL != 0,
+            unless_kinds,
+            is_merged: flags & IS_MERGED != 0,
+            op,
+        },
         place,
     ))
 }

@@ -5,7 +5,7 @@
 //! command   flags u8 (1: has request id) | [client u64 | seq u64 | first_attempt_ms u64]
 //!           | action u8 | 1 write: mutation count u32, mutations | 2 tick | 3 sweep: limit u32
 //!           | 4 transaction (`transaction_wire.rs`)
-//! mutation  op u8 | flags u8 (1: return previous, 2: has condition, 4: is local, 8: has kind guard)
+//! mutation  op u8 | flags u8 (1: return previous, 2: has condition, 4: is local, 8: has kind guard, 16: is merged)
 //!           | [unless_kinds u16]
 //!           | [condition u8: 1 absent | 2 present | 3 version u64 | 4 value bytes]
 //!           | 1 put: expiry u8 [u64] | kind u32 | value record
@@ -17,7 +17,7 @@
 //! ```
 //! Little-endian. The value record is `record.rs`'s, so that an index pointer into the log verifies
 //! by itself. Only linked shards write the operations 7 and 8 and the flag 4. The operation 8 has a key and an
-//! encoded `MarkUpdate`. The flag 8 is written only from level 4 on. The version is 2 if a command is of a transaction, and
+//! encoded `MarkUpdate`. The flag 8 is written only from level 4 on, and the flag 16 from level 5 on. The version is 2 if a command is of a transaction, and
 //! otherwise 1.
 
 use super::transaction_wire::{put_transaction, transaction_len};
@@ -35,6 +35,7 @@ pub(super) const RETURN_PREVIOUS: u8 = 1;
 pub(super) const HAS_CONDITION: u8 = 2;
 pub(super) const IS_LOCAL: u8 = 4;
 pub(super) const HAS_KIND_GUARD: u8 = 8;
+pub(super) const IS_MERGED: u8 = 16;
 
 /// The payload of a log entry that carries these commands.
 pub fn encode(header: EntryHeader, commands: &[Command]) -> Bytes {
@@ -117,7 +118,8 @@ fn put_mutation(out: &mut Vec<u8>, header: EntryHeader, mutation: &Mutation) {
     let previous = if mutation.return_previous { RETURN_PREVIOUS } else { 0 };
     let condition = if mutation.condition.is_some() { HAS_CONDITION } else { 0 };
     let guard = if mutation.unless_kinds != 0 { HAS_KIND_GUARD } else { 0 };
-    out.put_u8(previous | condition | guard | if mutation.is_local { IS_LOCAL } else { 0 });
+    let merged = if mutation.is_merged { IS_MERGED } else { 0 };
+    out.put_u8(previous | condition | guard | merged | if mutation.is_local { IS_LOCAL } else { 0 });
     if mutation.unless_kinds != 0 {
         out.put_u16_le(mutation.unless_kinds);
     }

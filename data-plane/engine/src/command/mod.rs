@@ -116,6 +116,8 @@ pub struct Mutation {
     pub is_local: bool,
     /// Bit k stands for the record kind k. The command is rejected if the live record has such a kind. It needs level 4.
     pub unless_kinds: u16,
+    /// It stands for several commands, whose earlier states the change stream lacks. It needs level 5.
+    pub is_merged: bool,
     /// The change.
     pub op: Op,
 }
@@ -253,6 +255,7 @@ impl Mutation {
             return_previous: false,
             is_local: false,
             unless_kinds: 0,
+            is_merged: false,
             op,
         }
     }

@@ -334,7 +334,7 @@ impl Shard {
         let mut first_expiry_ms = self.first_expiry.get();
         let mut membership = applied.membership;
         let mut outcomes = None;
-        let mut found = Vec::new();
+        let (mut found, mut skipping) = (Vec::new(), Vec::new());
         match &entry.body {
             Payload::Blank => {}
             Payload::Membership(members) => membership = members.clone(),
@@ -375,10 +375,11 @@ impl Shard {
                 run.commands(decoder, outcomes.as_mut())?;
                 first_expiry_ms = run.first_expiry_ms;
                 found = std::mem::take(&mut run.found);
+                skipping = std::mem::take(&mut run.overlay.skipping);
                 batch = run.into_batch()?;
             }
         }
-        let recorded = self.history.prepare(&mut inner.state.tracking, &batch.ops);
+        let recorded = self.history.prepare(&mut inner.state.tracking, &batch.ops, skipping);
         let state = inner.state.encode(inner.shape.as_deref());
         batch.applied = Applied { log_id: Some(entry.id), membership, state };
         let bytes: usize = batch.ops.iter().map(TreeOp::user_bytes).sum();

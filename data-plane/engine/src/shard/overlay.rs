@@ -47,6 +47,8 @@ pub(super) struct Overlay {
     slots: Vec<Slot>,
     /// Of the slots behind the first `SEARCHED_LEN_MAX`.
     ids: HashMap<Bytes, SlotId>,
+    /// The keys whose change stands for several commands. It is no part of the replicated state.
+    pub skipping: Vec<Bytes>,
     /// What the command that runs has replaced.
     replaced: SmallVec<[(SlotId, Option<Current>); 1]>,
 }
@@ -55,7 +57,7 @@ impl Overlay {
     /// With room for so many keys.
     pub(super) fn with_capacity(keys: usize) -> Overlay {
         let ids = HashMap::with_capacity(keys.saturating_sub(SEARCHED_LEN_MAX));
-        Overlay { slots: Vec::with_capacity(keys), ids, replaced: SmallVec::new() }
+        Overlay { slots: Vec::with_capacity(keys), ids, skipping: Vec::new(), replaced: SmallVec::new() }
     }
 
     /// The slot of a key.

@@ -277,6 +277,13 @@ impl Run<'_> {
         if let (true, Some(current)) = (mutation.return_previous, &live) {
             result.previous = Some(self.record(slot, current, true)?);
         }
+        // Only increments share an entry with another write of their key.
+        let repeats_key = matches!(mutation.op, Op::Increment { .. })
+            && live.as_ref().is_some_and(|current| current.meta.version == self.version);
+        if (mutation.is_merged || repeats_key) && self.state.tracking.is_some_and(|tracking| tracking.is_on())
+        {
+            self.overlay.skipping.push(key.clone());
+        }
         let next = match &mutation.op {
             Op::Check => {
                 result.version = live.map_or(0, |current| current.meta.version);

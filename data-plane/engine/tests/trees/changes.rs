@@ -550,3 +550,19 @@ fn the_formats_of_tracked_shards_are_stable() -> Result<(), Failed> {
     assert_eq!(copy.shard.tree().scan(&KeyRange::all(), false, false)?.collect::<Result<Vec<_>, _>>()?, rows);
     Ok(())
 }
+
+#[test]
+fn a_change_that_stands_for_several_commands_says_so() -> Result<(), Failed> {
+    let world = World::new();
+    let replica = tracked(&world, 1, 1 << 20)?;
+    let mut feed = replica.shard.feed(Positions::new(KeyRange::all(), clock(&replica)))?;
+    let add = |key| Mutation::new(key, Op::Increment { by: 1, initial: 0, ttl_ms: 0 });
+    let merged = Mutation { is_merged: true, ..Mutation::put("merged", "v") };
+    let commands = [add("twice"), add("once"), add("twice"), merged, Mutation::put("plain", "v")];
+    replica.run_at(NOW_MS + 1, &commands.map(|mutation| Command::write(vec![mutation])))?;
+    write(&replica, 2, add("twice"))?;
+    let followed = replica.shard.follow(&mut feed, 1 << 20);
+    let skipping: Vec<_> = followed.skipping.iter().map(|at| followed.rows[*at].key.clone()).collect();
+    assert_eq!((followed.rows.len(), skipping), (5, vec![Bytes::from("twice"), Bytes::from("merged")]));
+    Ok(())
+}

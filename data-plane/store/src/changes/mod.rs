@@ -28,10 +28,10 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use undb_engine::command::{Command, TransactionCommand};
-use undb_engine::shard::HistoryBudget;
+use undb_engine::shard::{HistoryBudget, ShardError};
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
-use undb_types::{BATCH_LEN_MAX, Feature, KeyRange, LinkRole, stamp_time_ms};
+use undb_types::{BATCH_LEN_MAX, Feature, KeyRange, LinkMarks, LinkRole, stamp_time_ms};
 
 const READERS_MAX: usize = 128;
 const SCANS_MAX: usize = 2;
@@ -104,7 +104,7 @@ impl Store {
             false => self.read_on_thread(replica, open, move || machine.shard().last_versions(&keys)).await?,
         };
         if asked.close_cut != 0 {
-            self.close_cut(replica, open, &range, asked.close_cut, deadline).await?;
+            self.close_cut(replica, open, &range, asked.close_cut, asked.keeps_clock, deadline).await?;
         }
         let mut tracking = open.machine.shard().tracking().unwrap_or_default();
         // A seal is complete only when the transactions that were prepared before it have finished.
@@ -112,7 +112,9 @@ impl Store {
             open.locks.await_none_below(u64::MAX, deadline).await?;
             tracking = open.machine.shard().tracking().unwrap_or_default();
         }
+        let settled_state = asked.wants_settled_state.then(|| settled_state(open, &range)).transpose();
         Ok(v1::ChangeBounds {
+            settled_state: settled_state.map_err(|error| self.shard_failed(replica, error))?.flatten(),
             closed_cut: asked.close_cut,
             marks,
             versions,
@@ -128,17 +130,18 @@ impl Store {
         })
     }
 
-    /// Raises the shard's clock above a cut, and waits for the transactions that may still commit below it.
+    /// Raises the shard's clock above a cut unless it `keeps_clock`, and waits for the transactions that may still commit below it.
     async fn close_cut(
         &self,
         replica: &Replica,
         open: &Open,
         range: &KeyRange,
         cut: u64,
+        keeps_clock: bool,
         deadline: Instant,
     ) -> Outcome {
         self.home.level.admit(Feature::Transactions, "a consistent cut", ErrorCode::NotSupported)?;
-        if open.machine.shard().resolved().position <= cut {
+        if !keeps_clock && open.machine.shard().resolved().position <= cut {
             self.admit_time(open, stamp_time_ms(cut), "the cut")?;
             open.writer.write(TransactionCommand::RaiseClock { above: cut }.into(), deadline).await?;
         }
@@ -162,6 +165,15 @@ impl Store {
             .set((READERS_MAX - readers.places.available_permits()) as f64);
         if has_history { readers.history.limit() } else { 0 }
     }
+}
+
+/// Returns `None` while the shard may hold a part of a transaction, of this site or of another.
+fn settled_state(open: &Open, range: &KeyRange) -> Result<Option<u64>, ShardError> {
+    let shard = open.machine.shard();
+    // IMPORTANT: the locks before the latest change, which then covers a transaction that has just finished.
+    let has_locks = shard.resolved().oldest_receipt.is_some();
+    let marks = LinkMarks::decode(&shard.link_marks(range)?).filter(|_| !has_locks);
+    Ok(marks.and_then(|marks| marks.settled_state(shard.link(), shard.latest_change())))
 }
 
 /// Works as a read barrier, and also moves the clock of a tracked shard to the present.

@@ -22,7 +22,7 @@ use undb_guard::Caller;
 use undb_proto::v1::change_event::Kind;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
-use undb_types::{POSITION_SPANS_MAX, stamp_time_ms};
+use undb_types::{POSITION_SPANS_MAX, site_of, stamp_time_ms};
 
 const WATERMARK_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval for a shard that has had no write for this long. Its barrier may have to wake the Raft group.
@@ -117,7 +117,9 @@ impl<'a> Subscription<'a> {
             if followed.rows.is_empty() && resolved_ms == 0 && !followed.has_ended {
                 drop(turn);
             } else {
-                self.send(v1::ChangesResponse { resolved_ms, ..self.response(&feed, followed.rows) }, turn);
+                let mut response = self.response(&feed, followed.rows);
+                followed.skipping.iter().for_each(|at| response.events[*at].skips_states = true);
+                self.send(v1::ChangesResponse { resolved_ms, ..response }, turn);
             }
             if let Some(refusal) = refusal {
                 return Err(refusal);
@@ -182,7 +184,9 @@ impl<'a> Subscription<'a> {
     }
 
     fn response(&self, feed: &Feed, rows: Vec<Row>) -> v1::ChangesResponse {
-        let (events, positions) = (rows.into_iter().map(event).collect(), Some(feed.positions().into()));
+        let site = self.shard().link().site;
+        let events = rows.into_iter().map(|row| event(row, site)).collect();
+        let positions = Some(feed.positions().into());
         v1::ChangesResponse {
             id: self.id,
             stream_id: self.stream.id,
@@ -207,7 +211,8 @@ impl<'a> Subscription<'a> {
     }
 }
 
-fn event(mut row: Row) -> v1::ChangeEvent {
+/// `site` is the id of this site if the table is linked.
+fn event(mut row: Row, site: u8) -> v1::ChangeEvent {
     let kind = match (row.meta.presence, &row.value) {
         (Presence::Live, Some(_)) => Kind::Put,
         (Presence::Live, None) => Kind::SetExpiry,
@@ -220,5 +225,13 @@ fn event(mut row: Row) -> v1::ChangeEvent {
     }
     let (position, key) = (row.meta.position(), row.key.clone());
     let is_transactional = row.meta.is_transactional;
-    v1::ChangeEvent { kind: kind as i32, position, is_transactional, record: Some(row_to_wire(row, key)) }
+    // A link sends and writes only the latest state of a key whenever several have accumulated.
+    let skips_states = site != 0 && kind != Kind::Expire && site_of(row.meta.version) != site;
+    v1::ChangeEvent {
+        kind: kind as i32,
+        position,
+        is_transactional,
+        skips_states,
+        record: Some(row_to_wire(row, key)),
+    }
 }

@@ -135,6 +135,7 @@ pub(super) fn mutation_from_wire(m: v1::Mutation, range: &KeyRange) -> Result<Mu
         return_previous: m.return_previous,
         is_local: m.is_local,
         unless_kinds,
+        is_merged: m.is_merged,
         op,
     })
 }

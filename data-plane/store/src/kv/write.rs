@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use undb_engine::command::{Command, Mutation, Op, Outcome};
 use undb_proto::v1::ErrorCode;
 use undb_proto::{v1, wire_error};
+use undb_types::Feature;
 use v1::kv_response::Result as Answer;
 
 /// A client's write that is valid, and may still have to wait for a turn.
@@ -100,6 +101,9 @@ pub fn submit(
     let id = header.request_id;
     let linked = store.reports_positions(open).then(|| Arc::downgrade(open));
     let partitioning = target.replica.partitioning;
+    if !store.home.level.allows(Feature::MergedWrites) {
+        request.mutations.iter_mut().for_each(|mutation| mutation.is_merged = false);
+    }
     match confined
         .and_then(|()| store.admit_forwarded(open, &mut request))
         .and_then(|()| check_marks(store, &request))

@@ -44,9 +44,13 @@ impl ClosedCut {
                 Err(error) if !matches!(error.kind(), Kind::Reject | Kind::Fatal) => {
                     sleep(CLOSE_RETRY_INTERVAL).await
                 }
-                positions => return Ok(Self(positions?.spans().collect())),
+                positions => return Ok(Self::at(&positions?)),
             }
         }
+    }
+
+    pub fn at(positions: &Positions) -> Self {
+        Self(positions.spans().collect())
     }
 
     pub fn is_reached(&mut self, stream: &ChangeStream) -> bool {
@@ -174,7 +178,7 @@ impl TableReader {
     async fn read(&mut self, stream: &mut ChangeStream, cut: u64) -> Result<()> {
         let batch = stream.next().await.map_err(stream_failure)?;
         for event in batch.events {
-            self.changes.add(Change::of(event, self.resume.table.partitioning())?, batch.coalesced, cut)?;
+            self.changes.add(Change::of(event, self.resume.table.partitioning())?, batch.is_scanned, cut)?;
         }
         Ok(())
     }

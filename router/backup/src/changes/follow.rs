@@ -31,6 +31,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const CLOSE_TIMEOUT_PER_SHARD: Duration = Duration::from_micros(100);
 /// The cluster's time has been corrected if it gains this much on the follower's monotonic clock between two saves.
 const TIME_STEP_MS_MIN: u64 = 60_000;
+/// A link that writes transactions continuously pauses between its groups, so a save looks for such a pause this often.
+const SETTLED_ATTEMPTS: u32 = 32;
+const SETTLED_RETRY_INTERVAL: Duration = Duration::from_millis(15);
 const STALL_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Saves the changes of the named tables, or of all that record them, at least once in each `period`, until `stop` begins.
@@ -279,7 +282,7 @@ impl Open {
         let batch = self.stream.next().await?;
         let name = &mut self.segment.name;
         let newest_ms = batch.events.iter().map(|event| event.time_ms()).max();
-        let newest_ms = newest_ms.filter(|_| batch.coalesced);
+        let newest_ms = newest_ms.filter(|_| batch.is_scanned);
         self.segment.coalesced_ms =
             self.segment.coalesced_ms.max(newest_ms.map_or(0, |newest_ms| newest_ms + 1));
         if let Some(newest_ms) = newest_ms.filter(|newest_ms| *newest_ms > name.to_ms) {
@@ -287,9 +290,9 @@ impl Open {
         }
         let (site, is_only_writer) = self.table.link_site();
         // A coalesced change may have replaced an arrival at any time since the watermark.
-        let hides_arrivals = batch.coalesced && !is_only_writer;
+        let hides_arrivals = batch.is_scanned && !is_only_writer;
         for event in batch.events.iter().filter(|event| hides_arrivals || is_from_other_site(event, site)) {
-            let since_ms = if batch.coalesced { name.to_ms } else { event.time_ms() };
+            let since_ms = if batch.is_scanned { name.to_ms } else { event.time_ms() };
             let (first_ms, last_ms) = self.arrivals_ms.unwrap_or((since_ms, 0));
             self.arrivals_ms = Some((first_ms.min(since_ms), last_ms.max(event.time_ms())));
         }
@@ -305,12 +308,16 @@ impl Open {
     /// Reads on until the segment has every change that was committed before its watermark. Only a failed stream is an error.
     async fn close_cut(&mut self) -> Result<()> {
         let Name { from_ms, to_ms, .. } = self.segment.name;
-        if to_ms == from_ms || !self.table.link_site().1 {
+        if to_ms == from_ms {
             return Ok(());
         }
         let patience = CLOSE_TIMEOUT + CLOSE_TIMEOUT_PER_SHARD * self.table.shard_count() as u32;
-        let closure = timeout(patience, self.read_cut(to_ms)).await.unwrap_or(Ok(Closure::Pending))?;
-        self.segment.set_closure(closure);
+        if self.table.link_site().1 {
+            let closure = timeout(patience, self.read_cut(to_ms)).await.unwrap_or(Ok(Closure::Pending))?;
+            self.segment.set_closure(closure);
+        } else {
+            self.segment.settled = timeout(patience, self.read_to_settled()).await.unwrap_or(Ok(None))?;
+        }
         // The watermark may have advanced meanwhile. The later times belong to the next segment.
         self.segment.name.to_ms = to_ms;
         Ok(())
@@ -337,6 +344,31 @@ impl Open {
             }
         }
         Ok(Closure::Closed)
+    }
+
+    /// Reads on until the segment has a state of a linked table with only whole transactions, and returns the cursor of that state.
+    async fn read_to_settled(&mut self) -> Result<Option<String>> {
+        for _ in 0..SETTLED_ATTEMPTS {
+            let Ok(found) = self.table.settled_positions().await else { break };
+            let Some(positions) = found else {
+                sleep(SETTLED_RETRY_INTERVAL).await;
+                continue;
+            };
+            let (mut wanted, coalesced_ms) = (ClosedCut::at(&positions), self.segment.coalesced_ms);
+            while !wanted.is_reached(&self.stream) {
+                if self.bytes >= 2 * SEGMENT_BYTES {
+                    return Ok(None);
+                }
+                self.read().await?;
+            }
+            // A scan may have given a later state of a key instead of its state at these positions.
+            if self.segment.coalesced_ms == coalesced_ms {
+                let mut cursor = self.stream.cursor().clone();
+                positions.spans().for_each(|(range, position)| cursor.rewind(&range, position));
+                return Ok(Some(cursor.to_string()));
+            }
+        }
+        Ok(None)
     }
 
     async fn copy_state(&self, client: &Client) -> CopyState {
@@ -422,6 +454,7 @@ impl Open {
         next.name.to_ms = name.to_ms.max(self.stream.watermark_ms().unwrap_or(0));
         if !self.table.link_site().1 {
             self.segment.set_closure(Closure::Unsupported);
+            self.segment.settled.get_or_insert_default();
         }
         self.segment.after = next.before.clone();
         self.save_sample(follower, source).await?;

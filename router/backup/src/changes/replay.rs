@@ -9,11 +9,14 @@ use crate::pace::Pacer;
 use crate::read::{self, CHUNKS_MAX};
 use crate::{Consistency, Error, Place, Result};
 use futures::{StreamExt, TryStreamExt, stream};
-use undb_types::{KeyRange, Positions, counted, first_stamp_at};
+use undb_sdk::ChangeCursor;
+use undb_types::{KeyRange, Positions, counted, first_stamp_at, stamp_time_ms};
 
 pub(super) const SORT_BYTES: usize = 64 << 20;
 /// The most files that are read beyond the wanted time, in search of one that closes the cut.
 const LATER_FILES_MAX: usize = 64;
+/// The most files that are searched for a moment at which a linked table had only whole transactions.
+const EARLIER_FILES_MAX: usize = 16;
 
 pub(crate) const OTHER_SITES: &str = "other sites write to it, and their transactions arrive in parts";
 const UNSUPPORTED: &str = "its changes were saved by an older undb, below cluster level 4, at a site that is not the \
@@ -40,15 +43,9 @@ pub(crate) async fn replay(
         return Err(unreachable_time(&table.name, time_ms, &times, link_advice(table, &files, time_ms)));
     }
     let watermark_ms = watermark_at(table, &files.samples, time_ms);
-    if let Some(watermark_ms) = watermark_ms.filter(|_| basis == TimeBasis::AsReceived) {
-        pacer.warn(format!(
-            "table {} may lack writes that other sites made after {}, and may have only a part of a \
-             batch or transaction that was arriving at the restored time",
-            table.name,
-            time_text(watermark_ms)
-        ));
-    }
-    let mut files = files.segments;
+    let is_exact = times_from(table, &files, TimeBasis::Exact).iter().any(|times| times.contains(&time_ms));
+    let earlier_watermark_ms = |settled_ms| watermark_at(table, &files.samples, settled_ms).unwrap_or(0);
+    let mut files = files.segments.clone();
     files.retain(|file| file.name.last_ms >= table.changes_from_ms);
     let needed = files.iter().position(|file| file.name.to_ms >= time_ms).map_or(0, |last| last + 1);
     pacer.say(format!("table {}: reading {} of changes", table.name, counted(needed, "file")));
@@ -59,12 +56,64 @@ pub(crate) async fn replay(
     }
     let mut replay = Replay::new(backed_up, time_ms);
     let (needed, later) = files.split_at(needed);
+    if watermark_ms.is_some() && !is_exact {
+        replay.settled = last_settled(place, table, needed, time_ms).await?;
+    }
     replay.read(place, needed, later).await?;
+    if watermark_ms.is_some() && basis == TimeBasis::AsReceived {
+        let restored_ms = replay.first_left_out.map_or(time_ms, stamp_time_ms);
+        let limit = match (&replay.settled, replay.first_left_out) {
+            (None, _) if !is_exact => {
+                "; an older undb saved its changes, so it may have only a part of a batch or transaction"
+                    .into()
+            }
+            (None, _) | (Some(_), None) => String::new(),
+            (Some(_), Some(_)) => format!(
+                "; in order to keep transactions whole, it also lacks changes that this site received from {} on",
+                time_text(restored_ms)
+            ),
+        };
+        pacer.warn(format!(
+            "table {} may lack writes that other sites made after {}{limit}",
+            table.name,
+            time_text(earlier_watermark_ms(restored_ms))
+        ));
+    }
     let consistency = match watermark_ms.map(|_| OTHER_SITES).or(replay.why_no_cut()) {
         Some(why) => Consistency::no_cut(&table.name, why),
         None => Consistency::Cut { time_ms },
     };
     Ok((replay.sorter.finish()?, consistency))
+}
+
+/// Returns the last positions before a time at which the follower's site had all or nothing of every transaction. Returns `None`
+/// if the follower was too old to look for such positions.
+async fn last_settled(
+    place: &Place,
+    table: &TableDone,
+    files: &[SegmentFile],
+    time_ms: u64,
+) -> Result<Option<Positions>> {
+    // The positions of a file are from after its watermark, so they cover everything that the backup has.
+    let candidates = &files[files.partition_point(|file| file.name.to_ms <= table.last_moment_ms)..];
+    for (age, file) in candidates.iter().rev().take(EARLIER_FILES_MAX).enumerate() {
+        let (_, segment, _) = file.read(place).await?;
+        if age == 0 && segment.settled.is_none() {
+            return Ok(None);
+        }
+        let Some(cursor) = segment.settled.and_then(|text| text.parse::<ChangeCursor>().ok()) else {
+            continue;
+        };
+        if cursor.positions().spans().all(|(_, position)| position < first_stamp_at(time_ms)) {
+            return Ok(Some(cursor.positions().clone()));
+        }
+    }
+    Err(Error::NotFound(format!(
+        "table {} cannot be restored to {} as received: the follower saw no moment between the backup and that time at which its \
+         site had only whole transactions; try a later time, or restore from the primary site",
+        table.name,
+        time_text(time_ms)
+    )))
 }
 
 /// The changes of the segments that have been read.
@@ -77,12 +126,25 @@ struct Replay {
     closure: Closure,
     /// Why a change that was committed before `time_ms` may be missing, whatever later segments have.
     flaw: Option<&'static str>,
+    /// If it is set, only the changes up to these positions are restored.
+    settled: Option<Positions>,
+    /// The lowest position of any change that `settled` has left out.
+    first_left_out: Option<u64>,
 }
 
 impl Replay {
     fn new(backed_up: Positions, time_ms: u64) -> Self {
         let (reached, sorter) = (backed_up.clone(), Sorter::new(SORT_BYTES));
-        Self { time_ms, backed_up, reached, sorter, closure: Closure::Unsupported, flaw: None }
+        Self {
+            time_ms,
+            backed_up,
+            reached,
+            sorter,
+            closure: Closure::Unsupported,
+            flaw: None,
+            settled: None,
+            first_left_out: None,
+        }
     }
 
     /// Reads the files up to the wanted time, and later ones only until the cut is closed, so that every attempt gets the same records.
@@ -126,9 +188,15 @@ impl Replay {
         }
         let end = first_stamp_at(self.time_ms);
         for change in segment.changes {
-            if change.is_before(end)
-                && self.backed_up.get(&change.key).is_some_and(|known| change.position > known)
-            {
+            let is_beyond = |positions: &Positions| {
+                positions.get(&change.key).is_some_and(|known| change.position > known)
+            };
+            if !change.is_before(end) || !is_beyond(&self.backed_up) {
+                continue;
+            }
+            if self.settled.as_ref().is_some_and(is_beyond) {
+                self.first_left_out = Some(self.first_left_out.unwrap_or(u64::MAX).min(change.position));
+            } else {
                 self.sorter.add(change)?;
             }
         }

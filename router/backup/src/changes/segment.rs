@@ -75,6 +75,10 @@ pub(super) struct Segment {
     /// Every coalesced change of the segment was made before this time. It is 0 if there is none.
     #[prost(uint64, tag = "6")]
     pub coalesced_ms: u64,
+    /// For a table that other sites write to: a cursor, at most `after`, up to which the changes contain only whole transactions. It is
+    /// empty if the follower has found none, and absent if the follower was too old to look.
+    #[prost(string, optional, tag = "7")]
+    pub settled: Option<String>,
 }
 
 /// Whether a segment ends at a consistent cut.

@@ -117,7 +117,7 @@ impl Watch {
                 let Ok(batch) = timeout_at(due, stream.next()).await else { break };
                 let batch = batch?;
                 for event in batch.events {
-                    let event = wire::event_to_wire(event, batch.coalesced);
+                    let event = wire::event_to_wire(event);
                     bytes += event.encoded_len();
                     events.push(event);
                 }

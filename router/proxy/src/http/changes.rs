@@ -197,14 +197,11 @@ impl Sender {
     }
 
     fn batch_lines(&self, batch: ChangeBatch) -> String {
-        batch
-            .events
-            .into_iter()
-            .map(|event| self.event_json(event, batch.coalesced).to_string() + "\n")
-            .collect()
+        batch.events.into_iter().map(|event| self.event_json(event).to_string() + "\n").collect()
     }
 
-    fn event_json(&self, event: ChangeEvent, coalesced: bool) -> Value {
+    fn event_json(&self, event: ChangeEvent) -> Value {
+        let coalesced = event.coalesced;
         let mut line = Map::new();
         line.insert("type".into(), event.kind.name().into());
         line.insert("time_ms".into(), event.time_ms().into());

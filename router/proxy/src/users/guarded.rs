@@ -155,6 +155,13 @@ impl Keyspace for Guarded {
         })
     }
 
+    fn get_whole(&self, keys: Vec<Key>, values: bool) -> Answer<'_, Vec<Option<Record>>> {
+        Box::pin(async move {
+            self.allow(Verb::Read, &keys, of_key).await?;
+            self.keys.get_whole(keys, values).await
+        })
+    }
+
     fn write_atomic(&self, batch: Batch, checks: Vec<Check>) -> Answer<'_, WriteOutcome> {
         Box::pin(async move {
             let mutations = self.allow_batch(batch).await?;

@@ -364,10 +364,11 @@ const GROUPS: &[Group] = &[
             ),
             (
                 "readonly",
-                "[milliseconds|any]",
+                "[milliseconds|any|whole]",
                 "Allows stale reads from any replica, up to the given age (default 1000 ms). Applies to \
                  `GET`, `MGET`, `EXISTS`, `STRLEN`, `GETRANGE`, `TTL`, `PTTL`, `TYPE` and `HLEN` outside \
-                 `MULTI`. Writes still work.",
+                 `MULTI`. Writes still work. With `whole`, an `MGET` or `EXISTS` also has all or nothing of each \
+                 transaction, or fails.",
             ),
             ("readwrite", "", "Turns stale reads off."),
             ("ping", "[text]", ""),

@@ -23,7 +23,7 @@ use lane::Route;
 use std::sync::Arc;
 use tokio::time::Instant;
 use undb_runtime::trace::{self, TraceContext};
-use undb_sdk::SiteSession;
+use undb_sdk::{SiteSession, merged_writes};
 
 const GROUP_LEN_MAX: usize = 128;
 /// After this many conflicts, a commit checks only the existence of the keys that were probed.
@@ -232,10 +232,11 @@ async fn attempt(
     }
     staged.allow_read_ahead((jobs.len() - 1) * READ_AHEAD_PAGES_PER_JOB);
     prefetch(jobs, &staged).await;
-    let mut outcomes = Vec::with_capacity(jobs.len());
+    let (mut outcomes, mut writers) = (Vec::with_capacity(jobs.len()), 0);
     for job in jobs {
         let before = staged.writes();
         let outcome = (job.work)(job.cx.inside(&staged)).await;
+        writers += usize::from(staged.writes() != before);
         // Half of a job must never be committed.
         outcomes.push(
             outcome.map_err(|failure| if staged.writes() == before { failure } else { staged.fail(failure) }),
@@ -268,7 +269,7 @@ async fn attempt(
         }
         cx.commit(&staged).await
     };
-    match committed.await {
+    match merged_writes(writers > 1, committed).await {
         Ok(Committed::Done) => Attempt::Answered(outcomes),
         Ok(Committed::Lost) => Attempt::Answered(vec![Ok(Reply::NullArray)]),
         Ok(Committed::Again) => Attempt::Conflict(used),

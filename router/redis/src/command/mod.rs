@@ -144,6 +144,8 @@ pub struct Context {
     pub unwritten: Arc<Unwritten>,
     /// The client has allowed stale reads.
     pub is_stale: bool,
+    /// The client wants a stale read of several keys to have all or nothing of each transaction.
+    pub wants_whole: bool,
 }
 
 impl Context {
@@ -178,6 +180,7 @@ impl Context {
             own_ms,
             unwritten,
             is_stale: false,
+            wants_whole: false,
         }
     }
 

@@ -5,7 +5,7 @@ use super::model::{KEYS_MAX, top, value_bytes};
 use crate::Failure;
 use bytes::Bytes;
 use undb_sdk::{ErrorCode, Key, Record};
-use undb_types::{Feature, TRANSACTION_PARTS_MAX, TRANSACTION_RECORDS_MAX};
+use undb_types::{Feature, LARGE_BATCH_LEN_MAX, TRANSACTION_PARTS_MAX, TRANSACTION_RECORDS_MAX};
 
 impl Context {
     /// Returns the top records of keys as they were at one moment, or `None` if the caller should read them in parts. Parts are
@@ -15,6 +15,9 @@ impl Context {
         keys: &[Bytes],
         values: bool,
     ) -> Result<Option<Vec<Option<Record>>>, Failure> {
+        if self.wants_whole && keys.len() > 1 {
+            return Box::pin(self.whole_read(keys, values)).await.map(Some);
+        }
         let is_needed = keys.len() > 1 && !self.is_staged() && !self.is_stale;
         if !is_needed || keys.len() > TRANSACTION_RECORDS_MAX || !self.spans_shards().await {
             return Ok(None);
@@ -24,9 +27,7 @@ impl Context {
             return Ok(None);
         }
         if values && tops.len() > KEYS_MAX {
-            // All values arrive at once, so their size must be known first.
-            let heads = self.records(&tops, Key::clone, false).await?;
-            self.count(heads.iter().flatten().map(|head| head.value_len as usize).sum())?;
+            self.count_ahead(&tops).await?;
         }
         let found = self.keys.get_atomic(tops.clone(), values).await;
         match self.collections.level.unless_refused(Feature::Transactions, found) {
@@ -37,5 +38,24 @@ impl Context {
             None | Some(Err(Failure(_, ErrorCode::TooLarge, _))) => Ok(None),
             Some(Err(failure)) => Err(failure),
         }
+    }
+
+    /// Reads keys after `READONLY WHOLE`, and never in parts. Paged strings need a transaction, so its limit applies.
+    async fn whole_read(&self, keys: &[Bytes], values: bool) -> Result<Vec<Option<Record>>, Failure> {
+        if keys.len() > LARGE_BATCH_LEN_MAX {
+            return Err(Failure::new(format!("ERR a whole read takes at most {LARGE_BATCH_LEN_MAX} keys")));
+        }
+        let tops: Vec<Key> = keys.iter().map(top).collect();
+        if values && tops.len() > KEYS_MAX {
+            self.count_ahead(&tops).await?;
+        }
+        let found = self.keys.get_whole(tops, values).await?;
+        self.count(value_bytes(&found)).map(|()| found)
+    }
+
+    /// All values arrive at once, so their size must be known first.
+    async fn count_ahead(&self, tops: &[Key]) -> Result<(), Failure> {
+        let heads = self.records(tops, Key::clone, false).await?;
+        self.count(heads.iter().flatten().map(|head| head.value_len as usize).sum())
     }
 }

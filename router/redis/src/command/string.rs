@@ -48,7 +48,7 @@ pub async fn mget(cx: Context, args: Vec<Bytes>) -> Outcome {
     let tops = || keys.iter().map(top).collect::<Vec<_>>();
     let have_one_tag = keys.len() > 1 && same_slot(keys);
     let share_shard = have_one_tag && same_hash_key(&*cx.keys, keys);
-    let snapshot = if share_shard { None } else { cx.snapshot(keys, true).await? };
+    let snapshot = if share_shard && !cx.wants_whole { None } else { cx.snapshot(keys, true).await? };
     let found = match snapshot {
         Some(found) => found,
         None if have_one_tag => cx.view(&tops()).await?,

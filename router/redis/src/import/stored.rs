@@ -57,14 +57,20 @@ pub fn is_redis_top(stored: &Key, kind: u32, value: &Bytes) -> bool {
 impl Importer {
     /// Returns the name of a stored top record, and a context in which that name leads to the record.
     pub(super) fn locate(&self, top: &Key) -> Option<(Context, Bytes)> {
-        let (name, table) = (named(top.clone()), self.keys.untagged().unwrap_or_else(|| self.keys.clone()));
-        let cx = if placed(name.clone()) == *top {
+        let name = named(top.clone());
+        let cx = self.context_for(placed(name.clone()) == *top);
+        name.sort.is_empty().then_some((cx, name.hash))
+    }
+
+    /// Returns a context that stores keys by their hash tags, or literally.
+    pub(super) fn context_for(&self, is_tagged: bool) -> Context {
+        let table = self.keys.untagged().unwrap_or_else(|| self.keys.clone());
+        if is_tagged {
             Context::new(&self.shared, Arc::new(Tagged(table)))
         } else {
             // A name with braces that is stored literally must not share a transaction with tagged keys.
             Context { collections: super::collections(), ..Context::new(&self.shared, table) }
-        };
-        name.sort.is_empty().then_some((cx, name.hash))
+        }
     }
 
     /// Sets or removes the expiry of a value, as PEXPIRE and PERSIST do. Returns false if the value does not exist.

@@ -1,15 +1,17 @@
-//! Replaces a whole stored value atomically, on the condition that nobody has changed it since it was read.
+//! Replaces whole stored values atomically, on the condition that nobody has changed them since they were read.
 
 use super::{ImportError, Importer, is_redis_top};
 use crate::Failure;
 use crate::collection::ScannedCollection;
 use crate::command::{Hash, Job, KIND_HASH, Work};
-use crate::layout::named;
+use crate::layout::{named, placed};
 use crate::resp::Reply;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::sync::Arc;
-use undb_sdk::{Batch, Expect, Expiry, Key, Mutation, PutOptions, Record, ScanOptions, Span, Table};
+use undb_sdk::{
+    Batch, ErrorCode, Expect, Expiry, Key, Mutation, PutOptions, Record, ScanOptions, Span, Table,
+};
 use undb_types::BATCH_LEN_MAX;
 
 /// The fields of a hash are written in batches of about this size, and the last batch has the top record.
@@ -24,6 +26,24 @@ pub struct StoredValue {
     pub top: Option<Record>,
     /// The fields or pages, in key order.
     pub parts: Vec<(Key, Record)>,
+}
+
+/// The replacement of one value.
+#[derive(Clone, Debug)]
+pub struct Swap<'a> {
+    /// The value as it was read.
+    pub current: StoredValue,
+    /// The new value, which must be complete.
+    pub wanted: &'a StoredValue,
+    /// The records that must still have these versions. The first of them must be the top record.
+    pub unchanged: Vec<(Key, u64)>,
+}
+
+/// A collection that replaces the value at a stored key, with the options of its top record.
+type NewCollection = (Key, ScannedCollection, PutOptions);
+
+fn expect(version: u64) -> Expect {
+    if version == 0 { Expect::Absent } else { Expect::Version(version) }
 }
 
 fn options_of(record: &Record) -> PutOptions {
@@ -106,60 +126,87 @@ impl StoredValue {
 }
 
 impl Importer {
-    /// Replaces `current` by `wanted`, which must be complete. Returns false, and changes nothing, unless the records in
-    /// `unchanged` still have these versions. The first of them must be the top record.
-    pub fn swap<'a>(
-        &'a self,
-        current: &'a StoredValue,
-        wanted: &'a StoredValue,
-        unchanged: Vec<(Key, u64)>,
-    ) -> BoxFuture<'a, Result<bool, ImportError>> {
+    /// Replaces all these values in one write. Returns false, and changes nothing, unless all their records are `unchanged`.
+    pub fn swap<'a>(&'a self, swaps: &'a [Swap<'a>]) -> BoxFuture<'a, Result<bool, ImportError>> {
         Box::pin(async move {
-            if let (Some(collection), Some(top)) = (wanted.collection(), &wanted.top) {
-                return Ok(self.swap_collection(&wanted.key, collection, options_of(top), unchanged).await?);
-            }
             let table = self.keys.table().ok_or(Failure::WRONG_TYPE)?.at_primary();
-            Ok(swap_records(&table, current, wanted, unchanged).await.map_err(Failure::from)?)
+            let (mut records, mut collections, mut new_hashes) = (Vec::new(), Vec::new(), Vec::new());
+            for swap @ Swap { wanted, unchanged, .. } in swaps {
+                if let (Some(collection), Some(top)) = (wanted.collection(), &wanted.top) {
+                    records.extend(
+                        unchanged.iter().map(|(key, version)| Mutation::check(key, expect(*version))),
+                    );
+                    collections.push((wanted.key.clone(), collection, options_of(top)));
+                } else {
+                    let hash = add_records(&table, swap, &mut records).await.map_err(Failure::from)?;
+                    new_hashes.push((swap, hash));
+                }
+            }
+            let is_applied = match collections.is_empty() {
+                true => table
+                    .write_atomic(records.into_iter().collect())
+                    .await
+                    .map_err(Failure::from)?
+                    .is_applied(),
+                false => self.write_with_collections(records, collections).await?,
+            };
+            for (Swap { current, wanted, .. }, hash) in new_hashes {
+                if let Some(unused) = if is_applied { current.hash() } else { hash } {
+                    table.delete_range(wanted.fields_span(unused)).await.map_err(Failure::from)?;
+                }
+            }
+            Ok(is_applied)
         })
     }
 
-    async fn swap_collection(
+    /// Commits records and collections as a Redis transaction, which registers the pages with the collector.
+    async fn write_with_collections(
         &self,
-        top: &Key,
-        collection: ScannedCollection,
-        options: PutOptions,
-        unchanged: Vec<(Key, u64)>,
+        records: Vec<Mutation>,
+        collections: Vec<NewCollection>,
     ) -> Result<bool, Failure> {
-        let (cx, name) = self.locate(top).ok_or(Failure::WRONG_TYPE)?;
-        let (keys, shared) = (vec![(name.clone(), false)], Arc::new((name, collection, options, unchanged)));
+        // A transaction names its keys either all by their hash tags, or all literally.
+        let is_literal = |key: &Key| placed(named(key.clone())) != *key;
+        let is_tagged = !records.iter().any(|mutation| is_literal(mutation.key()));
+        if !is_tagged && collections.iter().any(|(key, ..)| !key.sort.is_empty()) {
+            let message = "ERR one transaction cannot have both tagged keys and keys with literal braces";
+            return Err(Failure(message.into(), ErrorCode::InvalidArgument, None));
+        }
+        let name = |key: Key| if is_tagged { named(key) } else { key };
+        let records: Batch = records.into_iter().map(|mutation| mutation.map_key(name)).collect();
+        let collections: Vec<NewCollection> = collections
+            .into_iter()
+            .map(|(key, collection, options)| (name(key), collection, options))
+            .collect();
+        let keys = collections.iter().map(|(key, ..)| (key.hash.clone(), false)).collect();
+        let shared = Arc::new((records, collections));
         let work: Work = Box::new(move |cx| {
             let shared = shared.clone();
             Box::pin(async move {
-                let (name, collection, options, unchanged) = &*shared;
-                let found =
-                    cx.keys.get(unchanged.iter().map(|(key, _)| named(key.clone())).collect(), false).await?;
-                if found.iter().zip(unchanged).any(|(record, (_, version))| {
-                    record.as_ref().map_or(0, |record| record.version) != *version
-                }) {
+                let ((records, collections), staged) = (&*shared, cx.transaction()?);
+                if !cx.keys.write(records.clone()).await?.is_applied() {
                     return Ok(Reply::Null);
                 }
-                let staged = cx.transaction()?;
-                collection.replace(&cx, name, options.clone()).await.map_err(|failure| staged.fail(failure))
+                for (key, collection, options) in collections {
+                    let replaced = collection.replace(&cx, &key.hash, options.clone()).await;
+                    replaced.map_err(|failure| staged.fail(failure))?;
+                }
+                Ok(Reply::OK)
             })
         });
-        Ok(!matches!(Job::new(cx.at_primary_if(true), keys, work).run().await?, Reply::Null))
+        Ok(!matches!(Job::new(self.context_for(is_tagged), keys, work).run().await?, Reply::Null))
     }
 }
 
-/// A hash gets a new generation, so its fields are invisible until the top record names them.
-async fn swap_records(
+/// Adds the mutations that replace a value which is no collection. A hash gets a new generation, which is returned. Its fields are
+/// invisible until the top record names them, so those of a large hash are written at once.
+async fn add_records(
     table: &Table,
-    current: &StoredValue,
-    wanted: &StoredValue,
-    unchanged: Vec<(Key, u64)>,
-) -> undb_sdk::Result<bool> {
+    Swap { wanted, unchanged, .. }: &Swap<'_>,
+    records: &mut Vec<Mutation>,
+) -> undb_sdk::Result<Option<Hash>> {
     let hash = wanted.hash().map(|hash| Hash { len: hash.len, ..Hash::fresh() });
-    let (mut batch, mut bytes, mut written) = (Batch::new(), 0, Vec::new());
+    let (mut batch, mut bytes) = (Batch::new(), 0);
     if let (Some(hash), Some(top)) = (hash, &wanted.top) {
         for (name, value) in wanted.fields().collect::<Vec<_>>() {
             let key = wanted.field_key(hash, name);
@@ -172,11 +219,12 @@ async fn swap_records(
             if bytes >= FIELD_BATCH_BYTES || batch.len() == BATCH_LEN_MAX {
                 table.write(std::mem::take(&mut batch)).await?;
                 // Another client may take these fields for garbage.
-                written.push(Mutation::check(key, Expect::Present));
+                records.push(Mutation::check(key, Expect::Present));
                 bytes = 0;
             }
         }
     }
+    records.extend(batch);
     let mut top = Some(match &wanted.top {
         Some(top) => Mutation::put_with(
             wanted.key.clone(),
@@ -186,15 +234,10 @@ async fn swap_records(
         None => Mutation::delete(wanted.key.clone()),
     });
     for (key, version) in unchanged {
-        let expect = if version == 0 { Expect::Absent } else { Expect::Version(version) };
-        batch.push(
-            top.take().map_or_else(|| Mutation::check(key, expect.clone()), |top| top.when(expect.clone())),
-        );
+        records.push(match top.take() {
+            Some(top) => top.when(expect(*version)),
+            None => Mutation::check(key, expect(*version)),
+        });
     }
-    written.into_iter().for_each(|check| batch.push(check));
-    let is_applied = table.write_large(batch).await?.is_applied();
-    if let Some(unused) = if is_applied { current.hash() } else { hash } {
-        table.delete_range(wanted.fields_span(unused)).await?;
-    }
-    Ok(is_applied)
+    Ok(hash)
 }

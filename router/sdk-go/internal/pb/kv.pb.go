@@ -1651,10 +1651,12 @@ type ChangeBoundsRequest struct {
 	CloseCut uint64 `protobuf:"varint,5,opt,name=close_cut,json=closeCut,proto3" json:"close_cut,omitempty"`
 	// Starts or renews the lease with this id, unless it is 0. While a shard has a lease, it records its changes even if its table
 	// does not (docs/internals/consistent-cuts.md). It needs the same rights as `close_cut`. Below level 4 it is ignored.
-	BackupLease     uint64 `protobuf:"varint,6,opt,name=backup_lease,json=backupLease,proto3" json:"backup_lease,omitempty"`
-	EndsBackupLease bool   `protobuf:"varint,7,opt,name=ends_backup_lease,json=endsBackupLease,proto3" json:"ends_backup_lease,omitempty"` // Ends that lease instead.
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	BackupLease       uint64 `protobuf:"varint,6,opt,name=backup_lease,json=backupLease,proto3" json:"backup_lease,omitempty"`
+	EndsBackupLease   bool   `protobuf:"varint,7,opt,name=ends_backup_lease,json=endsBackupLease,proto3" json:"ends_backup_lease,omitempty"` // Ends that lease instead.
+	KeepsClock        bool   `protobuf:"varint,8,opt,name=keeps_clock,json=keepsClock,proto3" json:"keeps_clock,omitempty"`                  // `close_cut` only waits for the locks, and commits no entry. Builds below level 5 ignore it.
+	WantsSettledState bool   `protobuf:"varint,9,opt,name=wants_settled_state,json=wantsSettledState,proto3" json:"wants_settled_state,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *ChangeBoundsRequest) Reset() {
@@ -1736,6 +1738,20 @@ func (x *ChangeBoundsRequest) GetEndsBackupLease() bool {
 	return false
 }
 
+func (x *ChangeBoundsRequest) GetKeepsClock() bool {
+	if x != nil {
+		return x.KeepsClock
+	}
+	return false
+}
+
+func (x *ChangeBoundsRequest) GetWantsSettledState() bool {
+	if x != nil {
+		return x.WantsSettledState
+	}
+	return false
+}
+
 type ChangeBounds struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	IsTracked bool                   `protobuf:"varint,1,opt,name=is_tracked,json=isTracked,proto3" json:"is_tracked,omitempty"`
@@ -1750,8 +1766,11 @@ type ChangeBounds struct {
 	Discarded uint64                 `protobuf:"varint,10,opt,name=discarded,proto3" json:"discarded,omitempty"`     // The highest version of any tombstone that has been removed.
 	// Repeats `close_cut`. Every change that has, or will have, a lower commit stamp has a position of at most `clock`.
 	// Builds below level 4 send 0.
-	ClosedCut     uint64 `protobuf:"varint,11,opt,name=closed_cut,json=closedCut,proto3" json:"closed_cut,omitempty"`
-	IsLeased      bool   `protobuf:"varint,12,opt,name=is_leased,json=isLeased,proto3" json:"is_leased,omitempty"` // The shard records its changes only for a backup. `is_tracked` is then false.
+	ClosedCut uint64 `protobuf:"varint,11,opt,name=closed_cut,json=closedCut,proto3" json:"closed_cut,omitempty"`
+	IsLeased  bool   `protobuf:"varint,12,opt,name=is_leased,json=isLeased,proto3" json:"is_leased,omitempty"` // The shard records its changes only for a backup. `is_tracked` is then false.
+	// If it was wanted: a number that changes with every group that a link writes in several commands. It is unset while the shard
+	// may hold a part of a transaction, and in builds below level 5.
+	SettledState  *uint64 `protobuf:"fixed64,13,opt,name=settled_state,json=settledState,proto3,oneof" json:"settled_state,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1868,6 +1887,13 @@ func (x *ChangeBounds) GetIsLeased() bool {
 		return x.IsLeased
 	}
 	return false
+}
+
+func (x *ChangeBounds) GetSettledState() uint64 {
+	if x != nil && x.SettledState != nil {
+		return *x.SettledState
+	}
+	return 0
 }
 
 // Lets a client keep the order of its own writes in an active-active table (docs/internals/read-your-writes.md).
@@ -2656,6 +2682,7 @@ type Mutation struct {
 	// Bit k stands for the record kind k, from 1 to 15. If the live record has such a kind, the write fails with WRONG_KIND before any
 	// condition is evaluated. It needs level 4, and `guarded_write`.
 	UnlessKinds   uint32 `protobuf:"varint,12,opt,name=unless_kinds,json=unlessKinds,proto3" json:"unless_kinds,omitempty"`
+	IsMerged      bool   `protobuf:"varint,13,opt,name=is_merged,json=isMerged,proto3" json:"is_merged,omitempty"` // It stands for several commands, so change streams say that it skips states. Below level 5 it is ignored.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2793,6 +2820,13 @@ func (x *Mutation) GetUnlessKinds() uint32 {
 		return x.UnlessKinds
 	}
 	return 0
+}
+
+func (x *Mutation) GetIsMerged() bool {
+	if x != nil {
+		return x.IsMerged
+	}
+	return false
 }
 
 type isMutation_Op interface {
@@ -4073,6 +4107,7 @@ type StepRequest struct {
 	Parts         []*TransactionPart     `protobuf:"bytes,3,rep,name=parts,proto3" json:"parts,omitempty"`                                 // The checks and mutations of a Prepare, without tickets.
 	SpansTables   bool                   `protobuf:"varint,4,opt,name=spans_tables,json=spansTables,proto3" json:"spans_tables,omitempty"` // The transaction of a Prepare has parts in several tables.
 	BeganMs       uint64                 `protobuf:"varint,5,opt,name=began_ms,json=beganMs,proto3" json:"began_ms,omitempty"`             // As in CommitRequest.
+	HomeTimeMs    uint64                 `protobuf:"varint,70,opt,name=home_time_ms,json=homeTimeMs,proto3" json:"home_time_ms,omitempty"` // For a Prepare: the time of the home's next stamp.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4138,6 +4173,13 @@ func (x *StepRequest) GetSpansTables() bool {
 func (x *StepRequest) GetBeganMs() uint64 {
 	if x != nil {
 		return x.BeganMs
+	}
+	return 0
+}
+
+func (x *StepRequest) GetHomeTimeMs() uint64 {
+	if x != nil {
+		return x.HomeTimeMs
 	}
 	return 0
 }
@@ -4313,7 +4355,7 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\fScanResponse\x12)\n" +
 	"\arecords\x18\x01 \x03(\v2\x0f.undb.v1.RecordR\arecords\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\fR\x04next\x12$\n" +
-	"\x05check\x18\x03 \x01(\v2\x0e.undb.v1.CheckR\x05check\"\xfe\x01\n" +
+	"\x05check\x18\x03 \x01(\v2\x0e.undb.v1.CheckR\x05check\"\xcf\x02\n" +
 	"\x13ChangeBoundsRequest\x12'\n" +
 	"\x05range\x18\x01 \x01(\v2\x11.undb.v1.KeyRangeR\x05range\x12\x1d\n" +
 	"\n" +
@@ -4323,7 +4365,10 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\x04keys\x18\x04 \x03(\fR\x04keys\x12\x1b\n" +
 	"\tclose_cut\x18\x05 \x01(\x04R\bcloseCut\x12!\n" +
 	"\fbackup_lease\x18\x06 \x01(\x04R\vbackupLease\x12*\n" +
-	"\x11ends_backup_lease\x18\a \x01(\bR\x0fendsBackupLease\"\xd3\x02\n" +
+	"\x11ends_backup_lease\x18\a \x01(\bR\x0fendsBackupLease\x12\x1f\n" +
+	"\vkeeps_clock\x18\b \x01(\bR\n" +
+	"keepsClock\x12.\n" +
+	"\x13wants_settled_state\x18\t \x01(\bR\x11wantsSettledState\"\x8f\x03\n" +
 	"\fChangeBounds\x12\x1d\n" +
 	"\n" +
 	"is_tracked\x18\x01 \x01(\bR\tisTracked\x12\x14\n" +
@@ -4339,7 +4384,9 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	" \x01(\x04R\tdiscarded\x12\x1d\n" +
 	"\n" +
 	"closed_cut\x18\v \x01(\x04R\tclosedCut\x12\x1b\n" +
-	"\tis_leased\x18\f \x01(\bR\bisLeased\"\xd6\x01\n" +
+	"\tis_leased\x18\f \x01(\bR\bisLeased\x12(\n" +
+	"\rsettled_state\x18\r \x01(\x06H\x00R\fsettledState\x88\x01\x01B\x10\n" +
+	"\x0e_settled_state\"\xd6\x01\n" +
 	"\x11SiteWritesRequest\x12'\n" +
 	"\x05range\x18\x01 \x01(\v2\x11.undb.v1.KeyRangeR\x05range\x12'\n" +
 	"\x05sites\x18\x02 \x01(\x0e2\x11.undb.v1.SiteRuleR\x05sites\x12\x1f\n" +
@@ -4406,7 +4453,7 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\amisfits\x18\x04 \x01(\rR\amisfits\x12!\n" +
 	"\ffirst_misfit\x18\x05 \x01(\fR\vfirstMisfit\"?\n" +
 	"\fWriteRequest\x12/\n" +
-	"\tmutations\x18\x01 \x03(\v2\x11.undb.v1.MutationR\tmutations\"\x88\x04\n" +
+	"\tmutations\x18\x01 \x03(\v2\x11.undb.v1.MutationR\tmutations\"\xa5\x04\n" +
 	"\bMutation\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x120\n" +
 	"\tcondition\x18\x02 \x01(\v2\x12.undb.v1.ConditionR\tcondition\x12'\n" +
@@ -4421,7 +4468,8 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\treplicate\x18\v \x01(\v2\x12.undb.v1.ReplicateH\x00R\treplicate\x12\x19\n" +
 	"\bis_local\x18\n" +
 	" \x01(\bR\aisLocal\x12!\n" +
-	"\funless_kinds\x18\f \x01(\rR\vunlessKindsB\x04\n" +
+	"\funless_kinds\x18\f \x01(\rR\vunlessKinds\x12\x1b\n" +
+	"\tis_merged\x18\r \x01(\bR\bisMergedB\x04\n" +
 	"\x02op\"\x9d\x01\n" +
 	"\tReplicate\x12+\n" +
 	"\x06record\x18\x01 \x01(\v2\x13.undb.v1.SiteRecordR\x06record\x12\x14\n" +
@@ -4528,13 +4576,15 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\tCOMMITTED\x10\x01\x12\f\n" +
 	"\bCONFLICT\x10\x02\x12\x14\n" +
 	"\x10CONDITION_FAILED\x10\x03\x12\x0f\n" +
-	"\vPART_FAILED\x10\x04\"\xa7\x01\n" +
+	"\vPART_FAILED\x10\x04\"\xc9\x01\n" +
 	"\vStepRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\acommand\x18\x02 \x01(\fR\acommand\x12.\n" +
 	"\x05parts\x18\x03 \x03(\v2\x18.undb.v1.TransactionPartR\x05parts\x12!\n" +
 	"\fspans_tables\x18\x04 \x01(\bR\vspansTables\x12\x19\n" +
-	"\bbegan_ms\x18\x05 \x01(\x04R\abeganMs\"f\n" +
+	"\bbegan_ms\x18\x05 \x01(\x04R\abeganMs\x12 \n" +
+	"\fhome_time_ms\x18F \x01(\x04R\n" +
+	"homeTimeMs\"f\n" +
 	"\fStepResponse\x12\x18\n" +
 	"\aoutcome\x18\x01 \x01(\fR\aoutcome\x12\x1d\n" +
 	"\n" +
@@ -4748,6 +4798,7 @@ func file_undb_v1_kv_proto_init() {
 		(*KvResponse_Step)(nil),
 	}
 	file_undb_v1_kv_proto_msgTypes[9].OneofWrappers = []any{}
+	file_undb_v1_kv_proto_msgTypes[14].OneofWrappers = []any{}
 	file_undb_v1_kv_proto_msgTypes[15].OneofWrappers = []any{}
 	file_undb_v1_kv_proto_msgTypes[21].OneofWrappers = []any{}
 	file_undb_v1_kv_proto_msgTypes[26].OneofWrappers = []any{

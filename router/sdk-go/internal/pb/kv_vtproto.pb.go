@@ -1489,6 +1489,26 @@ func (m *ChangeBoundsRequest) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.WantsSettledState {
+		i--
+		if m.WantsSettledState {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x48
+	}
+	if m.KeepsClock {
+		i--
+		if m.KeepsClock {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x40
+	}
 	if m.EndsBackupLease {
 		i--
 		if m.EndsBackupLease {
@@ -1580,6 +1600,12 @@ func (m *ChangeBounds) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 	if m.unknownFields != nil {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
+	}
+	if m.SettledState != nil {
+		i -= 8
+		binary.LittleEndian.PutUint64(dAtA[i:], uint64(*m.SettledState))
+		i--
+		dAtA[i] = 0x69
 	}
 	if m.IsLeased {
 		i--
@@ -2408,6 +2434,16 @@ func (m *Mutation) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 			return 0, err
 		}
 		i -= size
+	}
+	if m.IsMerged {
+		i--
+		if m.IsMerged {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x68
 	}
 	if m.UnlessKinds != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.UnlessKinds))
@@ -3762,6 +3798,13 @@ func (m *StepRequest) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.HomeTimeMs != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.HomeTimeMs))
+		i--
+		dAtA[i] = 0x4
+		i--
+		dAtA[i] = 0xb0
+	}
 	if m.BeganMs != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.BeganMs))
 		i--
@@ -4541,6 +4584,12 @@ func (m *ChangeBoundsRequest) SizeVT() (n int) {
 	if m.EndsBackupLease {
 		n += 2
 	}
+	if m.KeepsClock {
+		n += 2
+	}
+	if m.WantsSettledState {
+		n += 2
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -4592,6 +4641,9 @@ func (m *ChangeBounds) SizeVT() (n int) {
 	}
 	if m.IsLeased {
 		n += 2
+	}
+	if m.SettledState != nil {
+		n += 9
 	}
 	n += len(m.unknownFields)
 	return n
@@ -4901,6 +4953,9 @@ func (m *Mutation) SizeVT() (n int) {
 	}
 	if m.UnlessKinds != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.UnlessKinds))
+	}
+	if m.IsMerged {
+		n += 2
 	}
 	n += len(m.unknownFields)
 	return n
@@ -5477,6 +5532,9 @@ func (m *StepRequest) SizeVT() (n int) {
 	}
 	if m.BeganMs != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.BeganMs))
+	}
+	if m.HomeTimeMs != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.HomeTimeMs))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -8632,6 +8690,46 @@ func (m *ChangeBoundsRequest) UnmarshalVT(dAtA []byte) error {
 				}
 			}
 			m.EndsBackupLease = bool(v != 0)
+		case 8:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field KeepsClock", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.KeepsClock = bool(v != 0)
+		case 9:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field WantsSettledState", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.WantsSettledState = bool(v != 0)
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -9003,6 +9101,17 @@ func (m *ChangeBounds) UnmarshalVT(dAtA []byte) error {
 				}
 			}
 			m.IsLeased = bool(v != 0)
+		case 13:
+			if wireType != 1 {
+				return fmt.Errorf("proto: wrong wireType = %d for field SettledState", wireType)
+			}
+			var v uint64
+			if (iNdEx + 8) > l {
+				return io.ErrUnexpectedEOF
+			}
+			v = uint64(binary.LittleEndian.Uint64(dAtA[iNdEx:]))
+			iNdEx += 8
+			m.SettledState = &v
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -11147,6 +11256,26 @@ func (m *Mutation) UnmarshalVT(dAtA []byte) error {
 					break
 				}
 			}
+		case 13:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field IsMerged", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.IsMerged = bool(v != 0)
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -13948,6 +14077,25 @@ func (m *StepRequest) UnmarshalVT(dAtA []byte) error {
 				b := dAtA[iNdEx]
 				iNdEx++
 				m.BeganMs |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+		case 70:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field HomeTimeMs", wireType)
+			}
+			m.HomeTimeMs = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.HomeTimeMs |= uint64(b&0x7F) << shift
 				if b < 0x80 {
 					break
 				}

@@ -122,7 +122,7 @@ class Event:
     """Grows with every change of the key."""
     time: datetime
     coalesced: bool
-    """The watcher was behind, so earlier changes of the key may be missing."""
+    """Earlier changes of the key may be missing, for example because the watcher was behind."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -38,8 +38,18 @@ impl Table {
     /// change of the same key. Below level 4, the error has the code `NotSupported`.
     #[doc(hidden)]
     pub async fn close_cut(&self, stamp: u64) -> Result<Positions> {
+        self.await_locks(stamp, false).await
+    }
+
+    /// Works like [`Table::close_cut`], but writes nothing, and therefore covers only the transactions that are already committed.
+    #[doc(hidden)]
+    pub async fn await_transactions(&self, stamp: u64) -> Result<Positions> {
+        self.await_locks(stamp, true).await
+    }
+
+    async fn await_locks(&self, stamp: u64, keeps_clock: bool) -> Result<Positions> {
         let mut positions = Positions::new(KeyRange::all(), 0);
-        let request = ChangeBoundsRequest { close_cut: stamp, ..Default::default() };
+        let request = ChangeBoundsRequest { close_cut: stamp, keeps_clock, ..Default::default() };
         for Located { range, header, bounds, .. } in self.ask_every_shard(request).await? {
             if bounds.closed_cut != stamp {
                 let message = "a consistent cut needs cluster level 4; finish the upgrade".into();
@@ -54,8 +64,15 @@ impl Table {
         Ok(positions)
     }
 
-    async fn ask_every_shard(&self, request: ChangeBoundsRequest) -> Result<Vec<Located>> {
-        let parts = self.known_parts(&KeyRange::all());
+    pub(super) async fn ask_every_shard(&self, request: ChangeBoundsRequest) -> Result<Vec<Located>> {
+        self.ask_parts(self.known_parts(&KeyRange::all()), request).await
+    }
+
+    pub(super) async fn ask_parts(
+        &self,
+        parts: Vec<KeyRange>,
+        request: ChangeBoundsRequest,
+    ) -> Result<Vec<Located>> {
         let asked: Vec<_> = parts.into_iter().map(|part| self.ask_shards_of(part, request.clone())).collect();
         stream::iter(asked).buffer_unordered(LOCATING_MAX).try_concat().await
     }

@@ -177,7 +177,8 @@ impl Membership {
         for (range, position) in spans_behind(positions, &reached) {
             positions.set(&range, position);
         }
-        Some((ChangeBatch { coalesced: inbox.coalesced && !events.is_empty(), events }, watermark_ms))
+        let is_scanned = inbox.coalesced && !events.is_empty();
+        Some((ChangeBatch { events, is_scanned, ..Default::default() }, watermark_ms))
     }
 }
 
@@ -275,7 +276,7 @@ impl Feeds {
             }
         }
         for (id, events) in deliveries {
-            if state.members.get_mut(&id).is_some_and(|member| !member.deliver(events, batch.coalesced)) {
+            if state.members.get_mut(&id).is_some_and(|member| !member.deliver(events, batch.is_scanned)) {
                 removed.push(id);
             }
         }

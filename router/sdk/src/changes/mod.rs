@@ -11,6 +11,7 @@
 //! narrow.rs    a stream that alternates between catching up and following a feed
 //! openings.rs  the requests that narrow streams share when they open together
 //! reader.rs    keeps one subscription for each part of the key range
+//! settled.rs   whole reads at a site that receives a linked table
 //! ```
 
 mod calls;
@@ -22,6 +23,7 @@ mod locate;
 mod narrow;
 mod openings;
 mod reader;
+mod settled;
 
 pub(crate) use calls::ChangeCalls;
 pub use cursor::{ChangeCursor, ChangesFrom};
@@ -83,6 +85,8 @@ pub struct ChangeEvent {
     /// A transaction made the change, and the record's version is its commit stamp. A gateway does not report this.
     #[doc(hidden)]
     pub is_transactional: bool,
+    /// Earlier changes of this key may be missing. [`ChangeBatch::coalesced`] is true if this holds for any event of the batch.
+    pub coalesced: bool,
 }
 
 impl ChangeEvent {
@@ -99,8 +103,12 @@ impl ChangeEvent {
 pub struct ChangeBatch {
     /// The changes. There are none if only the cursor or the watermark has advanced.
     pub events: Vec<ChangeEvent>,
-    /// The reader was behind: each event is the latest state of its key, and earlier changes of that key may be missing.
+    /// Earlier changes of some of these keys may be missing, because the reader was behind, because the changes have come through a
+    /// link, or because several commands have shared a commit.
     pub coalesced: bool,
+    /// The reader was behind, so the events skip states that this site has stored. Through a gateway, it is the same as `coalesced`.
+    #[doc(hidden)]
+    pub is_scanned: bool,
 }
 
 /// An open change stream. It follows splits, merges, moves and failovers, and retries until the cluster is available.
@@ -131,6 +139,7 @@ impl ChangeStream {
         if let Some(selection) = &self.selection {
             selection.filter_events(&mut batch.events);
         }
+        batch.coalesced = batch.is_scanned || batch.events.iter().any(|event| event.coalesced);
         Ok(batch)
     }
 

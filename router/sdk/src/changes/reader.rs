@@ -225,8 +225,12 @@ impl Reader {
         let positions = response.positions.and_then(|positions| positions.to_positions());
         let positions = positions.filter(|positions| positions.range() == part.range).ok_or_else(unfit)?;
         let partitioning = self.table.partitioning();
-        let events = response.events.into_iter().filter_map(|event| decode(partitioning, event).transpose());
-        let batch = ChangeBatch { events: events.collect::<Result<_>>()?, coalesced: response.coalesced };
+        let is_scanned = response.coalesced;
+        let events = response
+            .events
+            .into_iter()
+            .filter_map(|event| decode(partitioning, event, is_scanned).transpose());
+        let batch = ChangeBatch { events: events.collect::<Result<_>>()?, is_scanned, ..Default::default() };
         for (range, position) in positions.spans() {
             self.cursor.positions.set(&range, position);
         }
@@ -263,7 +267,11 @@ impl Reader {
 }
 
 /// Returns `None` for a key that no client can name, which older stores accepted.
-fn decode(partitioning: Partitioning, event: v1::ChangeEvent) -> Result<Option<ChangeEvent>> {
+fn decode(
+    partitioning: Partitioning,
+    event: v1::ChangeEvent,
+    is_scanned: bool,
+) -> Result<Option<ChangeEvent>> {
     let kind = match event.kind() {
         change_event::Kind::Put => ChangeKind::Put,
         change_event::Kind::Delete => ChangeKind::Delete,
@@ -283,5 +291,6 @@ fn decode(partitioning: Partitioning, event: v1::ChangeEvent) -> Result<Option<C
         record: record.into(),
         position: event.position,
         is_transactional: event.is_transactional,
+        coalesced: is_scanned || event.skips_states,
     }))
 }

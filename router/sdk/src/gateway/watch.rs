@@ -101,7 +101,7 @@ impl Watch {
         let events = response.events.into_iter().map(wire::event_from_wire).collect::<Result<_>>()?;
         self.cursor = response.cursor.parse()?;
         self.watermark_ms = self.watermark_ms.max(Some(response.watermark_ms).filter(|time_ms| *time_ms > 0));
-        Ok(Some(ChangeBatch { events, coalesced }))
+        Ok(Some(ChangeBatch { events, coalesced, is_scanned: coalesced }))
     }
 }
 

@@ -287,7 +287,7 @@ pub fn commit_outcome_from_wire(response: gw::CommitResponse) -> Option<CommitOu
     }
 }
 
-pub fn event_to_wire(event: ChangeEvent, coalesced: bool) -> gw::watch_response::Event {
+pub fn event_to_wire(event: ChangeEvent) -> gw::watch_response::Event {
     let kind = match event.kind {
         ChangeKind::Put => Type::Put,
         ChangeKind::Delete => Type::Delete,
@@ -301,7 +301,7 @@ pub fn event_to_wire(event: ChangeEvent, coalesced: bool) -> gw::watch_response:
         sort_key: event.key.sort,
         record: Some(record_to_wire(event.record)),
         position: event.position,
-        coalesced,
+        coalesced: event.coalesced,
     }
 }
 
@@ -324,6 +324,7 @@ pub fn event_from_wire(event: gw::watch_response::Event) -> Result<ChangeEvent> 
         record,
         position: event.position,
         is_transactional: false,
+        coalesced: event.coalesced,
     })
 }
 

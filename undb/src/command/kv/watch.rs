@@ -30,7 +30,7 @@ Examples:
 
 The table needs `spec.changes`. TYPE is put, delete, expire or set_expiry.
 A reader that is behind gets only the latest state of each key. It is told so on stderr, and JSON
-marks these changes as \"coalesced\".
+marks these changes as \"coalesced\". So it does for changes from a link, and for shared commits.
 A Redis collection is shown by its type. --base64 and --json print its records as they are stored.
 Filters compare the whole name of a key with a hash tag, such as user:{42}:cart, and --key 42 also
 selects it.";
@@ -163,7 +163,7 @@ struct Printer<'a> {
 impl Printer<'_> {
     /// Returns false if stdout has been closed.
     fn print(&mut self, batch: &ChangeBatch) -> Outcome<bool> {
-        if batch.coalesced && !std::mem::replace(&mut self.has_warned, true) {
+        if batch.is_scanned && !std::mem::replace(&mut self.has_warned, true) {
             output::note(
                 "undb: catching up: only the latest state of each key is printed, without earlier changes",
             );
@@ -174,17 +174,17 @@ impl Printer<'_> {
         let is_plain = !self.args.json && !self.args.base64;
         let shown =
             batch.events.iter().filter(|event| !(is_plain && redis_kind::is_internal(event.record.kind)));
-        let lines: String = shown.map(|event| self.line(event, batch.coalesced) + "\n").collect();
+        let lines: String = shown.map(|event| self.line(event) + "\n").collect();
         output::offer(output::printable(lines.as_bytes()).as_bytes())
     }
 
-    fn line(&self, event: &ChangeEvent, coalesced: bool) -> String {
+    fn line(&self, event: &ChangeEvent) -> String {
         let (key, record, is_put) = (&event.key, &event.record, event.kind == ChangeKind::Put);
         if self.args.json {
             let mut object = io::record_json(key, record, is_put);
             object["type"] = event.kind.name().into();
             object["time_ms"] = event.time_ms().into();
-            if coalesced {
+            if event.coalesced {
                 object["coalesced"] = true.into();
             }
             object.as_object_mut().map(|object| object.remove("value_len"));

@@ -1,6 +1,7 @@
 //! `undb link`: replicates tables between sites. The commands edit TableLinks, and wait for the link processes.
 
 mod add;
+mod groups;
 mod repair;
 mod replay;
 mod saved;

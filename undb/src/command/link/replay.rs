@@ -1,29 +1,40 @@
 //! `undb link replay`: writes the lost values that a repair has saved, unless their keys have changed since.
+//!
+//! The values that lost transactions have written together form a group, which is one write or is skipped.
 
+use super::groups::{Group, Groups};
 use super::saved::{LostValue, LostValues};
 use crate::bytes_text::{counted, escaped};
 use crate::connect::Connect;
 use crate::exit::{Exit, Failure, Outcome, exit_of};
 use crate::output;
 use futures::future::try_join_all;
+use futures::{StreamExt, TryStreamExt, stream};
 use std::collections::HashSet;
 use std::path::PathBuf;
 use undb_link::SeenVersions;
-use undb_redis::{Importer, StoredValue};
+use undb_redis::{ImportError, Importer, StoredValue, Swap};
 use undb_sdk::{ErrorCode, Key, Table};
+use undb_types::Feature;
 
 const VALUES_AT_ONCE: usize = 64;
 const BYTES_AT_ONCE: usize = 16 << 20;
-/// How often a key is read again when a client writes it during its replay.
+/// How often a group is read again when a client writes one of its keys during its replay.
 const ATTEMPTS: usize = 16;
 
 const REPEATED: &str =
     "already there: an earlier replay or a client wrote the same value; check it if it is a counter";
 
+const WITH_SKIPPED: &str =
+    "it may have been written in a transaction with a key that has changed at the primary";
+const GROUP_TOO_LARGE: &str =
+    "the values that it may have been written with do not fit one transaction; see --accept-damage";
+
 const HELP: &str = "\
 Run it against the primary. Each lost value is written or deleted as a whole, with its expiry time.
 A key that was written or deleted at the primary after the sites had diverged is skipped and listed,
-and the exit code is then 10. The command can be run again. Graphs cannot be replayed.";
+and the exit code is then 10. The keys that lost transactions have written together are replayed in
+one transaction, or are all skipped. The command can be run again. Graphs cannot be replayed.";
 
 /// Write the lost values that a repair has saved
 #[derive(Debug, clap::Args)]
@@ -41,6 +52,9 @@ pub struct Args {
     /// Also replace the keys that have changed at the primary; their newer values are lost
     #[arg(long)]
     overwrite: bool,
+    /// Replay each key on its own, even if that applies only a part of a transaction
+    #[arg(long)]
+    accept_damage: bool,
     /// Write the values into this other table instead, where you can read them
     #[arg(long, value_name = "TABLE")]
     into: Option<String>,
@@ -49,10 +63,13 @@ pub struct Args {
 }
 
 /// What becomes of a lost value.
+#[derive(Clone, Copy)]
 enum Verdict {
     /// With a description of the write.
     Replayed(&'static str),
     Present,
+    /// The primary has deleted the key itself, or may have.
+    DeletedToo,
     /// The primary has written the same value itself.
     Repeated,
     /// With the reason.
@@ -64,6 +81,8 @@ struct Replay<'a> {
     table: Table,
     importer: Importer,
     known: KnownDeletions,
+    /// The cluster's level allows transactions across shards.
+    has_transactions: bool,
 }
 
 /// A repair copies no tombstones, so a repaired site knows only the deletions since then.
@@ -87,7 +106,10 @@ impl KnownDeletions {
 pub async fn run(args: Args) -> Outcome {
     let (mut values, mut incomplete, mut is_graph, mut count) =
         (LostValues::open(&args.file, &args.table)?, HashSet::new(), false, 0);
-    while let Some(LostValue { value, is_graph: of_graph, .. }) = values.next()? {
+    let mut groups = Groups::default();
+    while let Some(lost) = values.next()? {
+        groups.count(&lost);
+        let LostValue { value, is_graph: of_graph, .. } = lost;
         (is_graph, count) = (is_graph || of_graph, count + 1);
         // A repair that is run again saves the value that was cut off once more.
         let _ =
@@ -113,8 +135,15 @@ pub async fn run(args: Args) -> Outcome {
     let link = linked.and_then(|linked| linked.link).unwrap_or_default();
     let known =
         KnownDeletions { site: link.site as u8, since: undb_types::first_stamp_at(link.read_from_ms) };
-    let replay = Replay { known, args: &args, importer: Importer::new(table.clone()), table };
-    let [replayed, present, mut skipped] = replay.all().await?;
+    let has_transactions = match table.require_level(Feature::Transactions, "a transaction").await {
+        Err(error) if error.code() == ErrorCode::NotSupported => false,
+        level => level.map(|()| true)?,
+    };
+    let replay =
+        Replay { known, has_transactions, args: &args, importer: Importer::new(table.clone()), table };
+    // Another table serves only for reading the values.
+    let mut groups = (!args.accept_damage && args.into.is_none()).then_some(groups);
+    let [replayed, present, mut skipped] = replay.all(groups.as_mut()).await?;
     for key in &incomplete {
         output::line(format!("{}\tskipped: the file has only a part of the value", shown(key)))?;
     }
@@ -129,6 +158,15 @@ pub async fn run(args: Args) -> Outcome {
         "table {name}: {} {verb}, {present} already there, {skipped} skipped",
         counted(replayed, "lost value")
     ))?;
+    match groups.filter(|_| skipped > 0 && count > 1) {
+        Some(groups) if groups.is_one() => output::note(format_args!(
+            "{path} does not show which values were written together, so they are replayed together or not at all"
+        )),
+        Some(groups) if groups.is_assumed_independent() => output::note(format_args!(
+            "warning: an older release saved {path}; it does not show a transaction whose other keys were written again"
+        )),
+        _ => {}
+    }
     match skipped {
         0 => Ok(Exit::Ok),
         _ if args.overwrite => {
@@ -138,7 +176,7 @@ pub async fn run(args: Args) -> Outcome {
             Exit::Partial,
             format!(
                 "some values were skipped; to merge them by hand, replay {path} with --into and an empty table. Or add --overwrite \
-                 to replace the newer values"
+                 to replace the newer values, or --accept-damage to replay the unchanged keys of a skipped transaction"
             ),
         )),
     }
@@ -149,83 +187,139 @@ fn shown(key: &Key) -> String {
     if sort.is_empty() { escaped(&hash) } else { format!("{}\t{}", escaped(&hash), escaped(&sort)) }
 }
 
-fn size(value: &StoredValue) -> usize {
-    value.top.iter().chain(value.parts.iter().map(|(_, part)| part)).map(|record| record.value.len()).sum()
+/// Replaces the verdicts of the values that would be written.
+fn skip(verdicts: Vec<Verdict>, why: &'static str) -> Vec<Verdict> {
+    let skipped =
+        |verdict| if matches!(verdict, Verdict::Replayed(_)) { Verdict::Skipped(why) } else { verdict };
+    verdicts.into_iter().map(skipped).collect()
 }
 
 impl Replay<'_> {
-    /// Returns the numbers of the values that were replayed, already there, and skipped.
-    async fn all(&self) -> Outcome<[u64; 3]> {
+    /// Returns the numbers of the values that were replayed, already there, and skipped. Without `groups`, each value is its own.
+    async fn all(&self, mut groups: Option<&mut Groups>) -> Outcome<[u64; 3]> {
         let (mut values, mut counts) = (LostValues::open(&self.args.file, &self.args.table)?, [0; 3]);
-        let mut next = values.next()?;
-        while next.is_some() {
+        let (mut batch, mut keys, mut bytes) = (Vec::new(), HashSet::new(), 0);
+        while let Some(lost) = values.next()? {
+            let group = match &mut groups {
+                Some(groups) => groups.add(lost),
+                None => Some(Group::of_one(lost)),
+            };
+            let Some(group) = group else { continue };
             // Values of one key are replayed in the order of the file.
-            let (mut batch, mut keys, mut bytes) = (Vec::new(), HashSet::new(), 0);
-            while batch.len() < VALUES_AT_ONCE
-                && bytes < BYTES_AT_ONCE
-                && let Some(lost) = next.take_if(|lost| keys.insert(lost.value.key.clone()))
-            {
-                bytes += size(&lost.value);
-                batch.extend(lost.value.is_complete().then_some(lost));
-                next = values.next()?;
+            let repeats_key = group.values.iter().any(|lost| keys.contains(&lost.value.key));
+            if repeats_key || keys.len() >= VALUES_AT_ONCE || bytes >= BYTES_AT_ONCE {
+                self.batch(&std::mem::take(&mut batch), &mut counts).await?;
+                (keys, bytes) = (HashSet::new(), 0);
             }
-            for (verdict, lost) in
-                try_join_all(batch.iter().map(|lost| self.one(lost))).await?.into_iter().zip(&batch)
-            {
-                let (count, said) = match verdict {
-                    Verdict::Replayed(write) => (0, self.args.dry_run.then(|| format!("would be {write}"))),
-                    Verdict::Present => (1, None),
-                    Verdict::Repeated => (1, Some(REPEATED.into())),
-                    Verdict::Skipped(why) => (2, Some(format!("skipped: {why}"))),
-                };
-                counts[count] += 1;
-                said.into_iter()
-                    .try_for_each(|said| output::line(format!("{}\t{said}", shown(&lost.value.key))))?;
-            }
+            keys.extend(group.values.iter().map(|lost| lost.value.key.clone()));
+            bytes += group.values.iter().map(LostValue::bytes).sum::<usize>();
+            batch.push(group);
         }
-        Ok(counts)
+        self.batch(&batch, &mut counts).await.map(|()| counts)
     }
 
-    async fn one(&self, lost: &LostValue) -> Outcome<Verdict> {
-        let absent = StoredValue { key: lost.value.key.clone(), top: None, parts: Vec::new() };
+    async fn batch(&self, groups: &[Group], counts: &mut [u64; 3]) -> Outcome<()> {
+        let verdicts = try_join_all(groups.iter().map(|group| self.group(group))).await?;
+        let complete = groups.iter().flat_map(|group| &group.values).filter(|lost| lost.value.is_complete());
+        for (verdict, lost) in verdicts.into_iter().flatten().zip(complete) {
+            let (count, said) = match verdict {
+                Verdict::Replayed(write) => (0, self.args.dry_run.then(|| format!("would be {write}"))),
+                Verdict::Present | Verdict::DeletedToo => (1, None),
+                Verdict::Repeated => (1, Some(REPEATED.into())),
+                Verdict::Skipped(why) => (2, Some(format!("skipped: {why}"))),
+            };
+            counts[count] += 1;
+            said.into_iter()
+                .try_for_each(|said| output::line(format!("{}\t{said}", shown(&lost.value.key))))?;
+        }
+        Ok(())
+    }
+
+    /// Writes all values of a group that the primary lacks, or none. Returns a verdict for each complete value.
+    async fn group(&self, group: &Group) -> Outcome<Vec<Verdict>> {
+        let complete = group.values.iter().filter(|lost| lost.value.is_complete());
+        let absent =
+            |lost: &LostValue| StoredValue { key: lost.value.key.clone(), top: None, parts: Vec::new() };
+        let values: Vec<(&LostValue, StoredValue)> = complete.map(|lost| (lost, absent(lost))).collect();
+        let mut verdicts = Vec::new();
         for _ in 0..ATTEMPTS {
-            let current = StoredValue::read(&self.table, absent.key.clone()).await?;
-            let now_ms = self.table.now_ms().unwrap_or(0);
-            let has_expired =
-                lost.value.top.as_ref().is_some_and(|top| (1..=now_ms).contains(&top.expire_at_ms));
-            let wanted = if has_expired { &absent } else { &lost.value };
-            if current.has_content_of(wanted) {
-                let is_repeated = current.top.is_some() && self.conflict(lost, &current).await?.is_some();
-                return Ok(if is_repeated { Verdict::Repeated } else { Verdict::Present });
+            let judging: Vec<_> = values.iter().map(|(lost, absent)| self.judge(lost, absent)).collect();
+            let judged: Vec<_> = stream::iter(judging).buffered(VALUES_AT_ONCE).try_collect().await?;
+            verdicts = judged.iter().map(|(verdict, _)| *verdict).collect();
+            // An equal value can be the result of another transaction, so it does not stand for a part of the lost one.
+            let has_changed = |verdict: &Verdict| !matches!(verdict, Verdict::Replayed(_) | Verdict::Present);
+            match () {
+                () if values.len() < group.values.len() => {
+                    return Ok(skip(
+                        verdicts,
+                        "the file has only a part of a value that it may have been written with",
+                    ));
+                }
+                () if self.args.overwrite => {}
+                () if verdicts.iter().any(has_changed) => return Ok(skip(verdicts, WITH_SKIPPED)),
+                () if group.is_too_large => return Ok(skip(verdicts, GROUP_TOO_LARGE)),
+                () => {}
             }
-            let verdict =
-                Verdict::Replayed(match (self.conflict(lost, &current).await?, wanted.top.is_some()) {
-                    (Some(why), _) if !self.args.overwrite => return Ok(Verdict::Skipped(why)),
-                    (Some(_), true) => "written over a newer change",
-                    (Some(_), false) => "deleted with a newer value",
-                    (None, true) => "written",
-                    (None, false) => "deleted",
-                });
-            if self.args.dry_run {
-                return Ok(verdict);
+            let swaps: Vec<Swap> = judged.into_iter().filter_map(|(_, swap)| swap).collect();
+            if self.args.dry_run || swaps.is_empty() {
+                return Ok(verdicts);
             }
-            let mut unchanged = current.versions();
-            unchanged.truncate(if self.args.overwrite { 1 } else { usize::MAX });
-            match self.importer.swap(&current, wanted, unchanged).await {
-                Ok(true) => return Ok(verdict),
+            match self.write(&swaps).await {
+                Ok(true) => return Ok(verdicts),
                 Ok(false) => {}
+                Err(error)
+                    if swaps.len() > 1
+                        && matches!(error.code, ErrorCode::TooLarge | ErrorCode::InvalidArgument) =>
+                {
+                    return Ok(skip(verdicts, GROUP_TOO_LARGE));
+                }
                 Err(error) if error.code == ErrorCode::TooLarge => {
-                    return Ok(Verdict::Skipped("it is too large to be checked and replaced in one write"));
+                    return Ok(skip(verdicts, "it is too large to be checked and replaced in one write"));
                 }
                 Err(error) => {
                     return Err(Failure::new(
                         exit_of(error.code),
-                        format!("{}: {error}; the replay can be run again", shown(&absent.key)),
+                        format!("{}: {error}; the replay can be run again", shown(&swaps[0].wanted.key)),
                     ));
                 }
             }
         }
-        Ok(Verdict::Skipped("it keeps changing at the primary"))
+        Ok(skip(verdicts, "it keeps changing at the primary, or a key of its transaction does"))
+    }
+
+    /// Returns false if a key has changed since it was read. Below level 4, values in different shards cannot be written together.
+    async fn write(&self, swaps: &[Swap<'_>]) -> Result<bool, ImportError> {
+        for part in swaps.chunks(if self.has_transactions { swaps.len() } else { 1 }) {
+            if !self.importer.swap(part).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns what would become of a value on its own, and the write that it needs. `absent` is its key without a value.
+    async fn judge<'a>(
+        &self,
+        lost: &'a LostValue,
+        absent: &'a StoredValue,
+    ) -> Outcome<(Verdict, Option<Swap<'a>>)> {
+        let current = StoredValue::read(&self.table, absent.key.clone()).await?;
+        let now_ms = self.table.now_ms().unwrap_or(0);
+        let has_expired = lost.value.top.as_ref().is_some_and(|top| (1..=now_ms).contains(&top.expire_at_ms));
+        let wanted = if has_expired { absent } else { &lost.value };
+        let write = match (self.conflict(lost, &current).await?, wanted.top.is_some()) {
+            (None, _) if current.has_content_of(wanted) => return Ok((Verdict::Present, None)),
+            (Some(_), true) if current.has_content_of(wanted) => return Ok((Verdict::Repeated, None)),
+            (Some(_), false) if current.top.is_none() => return Ok((Verdict::DeletedToo, None)),
+            (Some(why), _) if !self.args.overwrite => return Ok((Verdict::Skipped(why), None)),
+            (Some(_), true) => "written over a newer change",
+            (Some(_), false) => "deleted with a newer value",
+            (None, true) => "written",
+            (None, false) => "deleted",
+        };
+        let mut unchanged = current.versions();
+        unchanged.truncate(if self.args.overwrite { 1 } else { usize::MAX });
+        Ok((Verdict::Replayed(write), Some(Swap { current, wanted, unchanged })))
     }
 
     /// Returns why the primary's state of a key must not be replaced.

@@ -1,6 +1,7 @@
 //! The file that `undb link repair` writes and `undb link replay` reads: one line of JSON for each record.
 //!
 //! The first line of a lost value has `table`, `seen` and `parts`, which is the number of the following lines that belong to it.
+//! Its `group` is shared by the values that are valid only together, and is 0 if those are unknown. Older files have no groups.
 //! Its lines have `maybe_lost` instead of `written_here` if it is unknown whether the other site had received it.
 
 use crate::bytes_text::{from_base64, put_bytes};
@@ -36,10 +37,15 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
 /// Appends records, and makes them durable.
 pub(super) fn append(file: &mut File, table: &str, replaced: &[Replaced]) -> io::Result<()> {
     let mut out = BufWriter::new(&*file);
-    for Replaced { key, record, parts, lost_after, may_have_arrived, is_graph } in replaced {
+    for Replaced { key, record, parts, lost_after, group, may_have_arrived, is_graph } in replaced {
         let mut first = line(key, record.as_ref());
         if let Some(seen) = lost_after {
-            let fields = [("table", json!(table)), ("seen", json!(seen)), ("parts", json!(parts.len()))];
+            let fields = [
+                ("table", json!(table)),
+                ("seen", json!(seen)),
+                ("parts", json!(parts.len())),
+                ("group", json!(group)),
+            ];
             first.extend(
                 fields
                     .into_iter()
@@ -98,6 +104,7 @@ struct Line {
     kind: u32,
     table: Option<String>,
     seen: Option<SeenVersions>,
+    group: Option<u64>,
     #[serde(default)]
     parts: usize,
     #[serde(default)]
@@ -108,7 +115,16 @@ struct Line {
 pub(super) struct LostValue {
     pub value: StoredValue,
     pub seen: SeenVersions,
+    pub group: Option<u64>,
     pub is_graph: bool,
+}
+
+impl LostValue {
+    pub fn bytes(&self) -> usize {
+        let StoredValue { key, top, parts } = &self.value;
+        let records = top.iter().map(|top| (key, top)).chain(parts.iter().map(|(key, part)| (key, part)));
+        records.map(|(key, record)| key.hash.len() + key.sort.len() + record.value.len()).sum()
+    }
 }
 
 /// Reads the lost values of one table.
@@ -157,6 +173,7 @@ impl<'a> LostValues<'a> {
                     let lost = LostValue {
                         value: StoredValue { key, top, parts: Vec::new() },
                         seen,
+                        group: line.group,
                         is_graph: line.graph,
                     };
                     if let Some((previous, _)) = open.replace((lost, line.parts)) {

@@ -36,6 +36,8 @@ pub struct Feed {
 pub struct Followed {
     /// The changes of whole entries, in order. A row without a value is a change of the expiry.
     pub rows: Vec<Row>,
+    /// The indexes of the rows that stand for several commands, of which only the last state was stored.
+    pub skipping: Vec<usize>,
     /// The history has more for this feed.
     pub has_more: bool,
     /// Some keys need [`Shard::catch_up`].
@@ -129,17 +131,23 @@ impl Shard {
             entries.push(entry.clone());
         }
         drop(ring);
-        let is_new = |row: &&Row| {
+        let is_new = |row: &Row| {
             let after = covered.partition_point(|(range, _)| range.start <= row.key);
             let span = covered[..after].last();
             span.is_some_and(|(range, position)| range.contains(&row.key) && row.meta.position() > *position)
         };
-        let rows = entries.iter().flat_map(|entry| entry.rows.iter()).filter(is_new).cloned().collect();
+        let (mut rows, mut skipping) = (Vec::new(), Vec::new());
+        for entry in &entries {
+            for (at, row) in entry.rows.iter().enumerate().filter(|(_, row)| is_new(row)) {
+                skipping.extend(entry.skipping.binary_search(&at).is_ok().then_some(rows.len()));
+                rows.push(row.clone());
+            }
+        }
         for (range, position) in &covered {
             feed.positions.set(range, reached.max(*position));
         }
         feed.followed = reached;
-        Followed { rows, has_more: reached < end, is_behind: !behind.is_empty(), has_ended }
+        Followed { rows, skipping, has_more: reached < end, is_behind: !behind.is_empty(), has_ended }
     }
 
     /// Is ready when [`Shard::follow`] has something new for a feed.

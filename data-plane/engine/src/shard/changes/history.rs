@@ -56,12 +56,14 @@ impl HistoryBudget {
 pub(crate) struct Recorded {
     pub stamp: u64,
     pub rows: Arc<[Row]>,
+    /// The indexes of the rows that stand for several commands, in ascending order.
+    pub skipping: Arc<[usize]>,
     pub bytes: u64,
 }
 
 impl Recorded {
     /// Copies the changes of a batch, because its values share much larger buffers. Removed tombstones are not changes.
-    pub fn of(stamp: u64, ops: &[TreeOp]) -> Option<Self> {
+    pub fn of(stamp: u64, ops: &[TreeOp], mut skipping: Vec<Bytes>) -> Option<Self> {
         let changes = || {
             ops.iter().filter_map(|op| match op {
                 TreeOp::Put { key, meta, value, .. } => Some((key, *meta, Some(value))),
@@ -79,7 +81,13 @@ impl Recorded {
         let rows =
             changes().map(|(key, meta, value)| Row { key: copy(key), meta, value: value.map(&mut copy) });
         let rows: Arc<[Row]> = rows.collect();
-        Some(Self { stamp, bytes: (len + size_of_val(&*rows) + ENTRY_BYTES) as u64, rows })
+        skipping.sort_unstable();
+        let skipping: Arc<[usize]> = match skipping.is_empty() {
+            true => Arc::default(),
+            false => (0..rows.len()).filter(|at| skipping.binary_search(&rows[*at].key).is_ok()).collect(),
+        };
+        let bytes = (len + size_of_val(&*rows) + size_of_val(&*skipping) + ENTRY_BYTES) as u64;
+        Some(Self { stamp, bytes, rows, skipping })
     }
 }
 
@@ -130,10 +138,16 @@ impl History {
         self.has_link.load(Acquire)
     }
 
-    /// Copies the changes of a batch if the shard records them, and notes them in its state.
-    pub fn prepare(&self, tracking: &mut Option<Tracking>, ops: &[TreeOp]) -> Option<Recorded> {
+    /// Copies the changes of a batch if the shard records them, and notes them in its state. `skipping` has the keys whose change
+    /// stands for several commands.
+    pub fn prepare(
+        &self,
+        tracking: &mut Option<Tracking>,
+        ops: &[TreeOp],
+        skipping: Vec<Bytes>,
+    ) -> Option<Recorded> {
         let tracking = tracking.as_mut().filter(|tracking| tracking.is_on())?;
-        let recorded = Recorded::of(tracking.clock, ops)?;
+        let recorded = Recorded::of(tracking.clock, ops, skipping)?;
         tracking.changed = tracking.clock;
         self.announced.store(tracking.clock, Release);
         Some(recorded)

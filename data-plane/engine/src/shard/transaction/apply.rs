@@ -174,6 +174,7 @@ impl Run<'_> {
             shared_ranges: joined_ranges(&part.checks),
             pieces: 0,
             log_index: self.index,
+            may_be_merged: part.mutations.iter().any(|mutation| mutation.is_merged),
         };
         lock.shared_ranges.retain(|_| enforces("lock_reads") && enforces("lock_gaps"));
         lock.store(&mut self.system);
@@ -340,6 +341,7 @@ impl Run<'_> {
                 (meta.version, meta.later_position, meta.is_transactional) = (stamp, position, true);
             }
             self.overlay.set(slot, next);
+            self.overlay.skipping.extend(lock.may_be_merged.then(|| key.clone()));
         }
         Ok(())
     }

@@ -55,6 +55,8 @@ pub(crate) struct Lock {
     pub(super) pieces: u32,
     /// The index of its Prepare if this process has applied that entry, and otherwise 0. It differs between replicas.
     pub(super) log_index: u64,
+    /// Its writes may stand for several commands. This is not stored, so it is assumed of a lock that was read from the tree.
+    pub(super) may_be_merged: bool,
 }
 
 impl Lock {
@@ -145,6 +147,7 @@ impl Lock {
             })?,
             pieces: pieces.len() as u32,
             log_index: 0,
+            may_be_merged: true,
         };
         reader.end()?;
         Ok(lock)

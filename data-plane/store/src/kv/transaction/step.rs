@@ -112,6 +112,9 @@ impl Store {
         }
         let partitioning = target.replica.partitioning;
         let mut part = part_from_wire(part, &target.shape.range, Some(partitioning))?;
+        if !self.home.level.allows(undb_types::Feature::MergedWrites) {
+            part.mutations.iter_mut().for_each(|mutation| mutation.is_merged = false);
+        }
         kind_guards::apply_to_part(&mut part.mutations, partitioning, is_whole);
         Ok(part)
     }

@@ -191,7 +191,11 @@ async fn replay(world: &World, fork: &Fork<'_>, file: &Path, lost: &Records) -> 
             format!("the dry run of a replay has written {key:?}")
         })?;
     }
-    let after = world.journal.operation(REPLAY, run("")).await?;
+    let mut after = world.journal.operation(REPLAY, run("")).await?;
+    // Unrelated writes that shared a log entry are skipped together. Older releases always decide for each key.
+    if world.sites[primary].run_or("link replay --help", |_| true).await?.text.contains("--accept-damage") {
+        after = run("--accept-damage").await?;
+    }
     for subject in world.load.subjects.iter().filter(|subject| subject.has_independent_keys) {
         for key in before.keys().chain(lost.keys()).chain(after.keys()).filter(|key| key.hash == subject.key)
         {

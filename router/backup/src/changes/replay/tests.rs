@@ -32,7 +32,15 @@ fn segment(sequence: u64, closure: Closure, changes: Vec<Change>) -> Segment {
     let (from_ms, to_ms) = (10 * sequence, 10 * sequence + 10);
     let name = Name { sequence, from_ms, to_ms, last_ms: to_ms + 1, ..Name::default() };
     let before = cursor(if sequence == 1 { from_ms } else { from_ms + 1 });
-    Segment { name, before, after: cursor(to_ms + 1), changes, closure: closure.into(), coalesced_ms: 0 }
+    Segment {
+        name,
+        before,
+        after: cursor(to_ms + 1),
+        changes,
+        closure: closure.into(),
+        coalesced_ms: 0,
+        settled: None,
+    }
 }
 
 async fn saved(segments: &[Segment]) -> (Arc<InMemory>, Place, Vec<SegmentFile>) {
@@ -93,4 +101,35 @@ async fn a_cut_is_claimed_only_if_a_connected_file_closes_it() {
     for (time_ms, why) in [(16, Some(UNSUPPORTED)), (21, Some(UNSUPPORTED)), (22, None)] {
         assert_eq!(restored(&older, time_ms).await.1, why, "at {time_ms}");
     }
+}
+
+#[tokio::test]
+async fn a_restore_as_received_ends_at_the_last_state_with_only_whole_transactions() {
+    let settled_at = |time_ms: Option<u64>, segment: Segment| {
+        let mut cursor: ChangeCursor = segment.after.parse().expect("a cursor");
+        cursor.rewind(&KeyRange::all(), first_stamp_at(time_ms.unwrap_or(0)));
+        Segment { settled: Some(time_ms.map_or(String::new(), |_| cursor.to_string())), ..segment }
+    };
+    // The link has written `a` and `b` as one group, and later `c` and `d`.
+    let first = segment(1, Unsupported, vec![put("a", 12, 0), put("b", 14, 0)]);
+    let second = segment(2, Unsupported, vec![put("c", 22, 0), put("d", 26, 0)]);
+    let received = async |segments: &[Segment], time_ms: u64, backup_ms: u64| {
+        let (_, place, files) = saved(segments).await;
+        let needed = &files[..=files.partition_point(|file| file.name.to_ms < time_ms)];
+        let table = TableDone { last_moment_ms: backup_ms, ..TableDone::default() };
+        let mut replay = Replay::new(Positions::new(KeyRange::all(), first_stamp_at(10)), time_ms);
+        replay.settled = last_settled(&place, &table, needed, time_ms).await.ok()?;
+        replay.read(&place, needed, &[]).await.expect("read");
+        let sorted = replay.sorter.finish().expect("sorted");
+        let records = sorted.apply(KeyRange::all(), stream::empty()).expect("a merge").try_concat().await;
+        Some(records.expect("merged").iter().map(|record| char::from(record.key[0])).collect::<String>())
+    };
+    let segments = [settled_at(Some(14), first.clone()), settled_at(Some(26), second.clone())];
+    for (time_ms, keys) in [(13, None), (15, Some("ab")), (24, Some("ab")), (27, Some("abcd"))] {
+        assert_eq!(received(&segments, time_ms, 10).await.as_deref(), keys, "at {time_ms}");
+    }
+    assert_eq!(received(&segments, 24, 21).await, None, "the backup may have later changes than that state");
+    let unsettled = [segments[0].clone(), settled_at(None, second.clone())];
+    assert_eq!(received(&unsettled, 27, 10).await.as_deref(), Some("ab"));
+    assert_eq!(received(&[first, second], 24, 10).await.as_deref(), Some("abc"), "files of an older release");
 }

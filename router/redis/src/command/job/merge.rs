@@ -8,7 +8,7 @@ use crate::Failure;
 use crate::command::{Outcome, top};
 use crate::resp::Reply;
 use bytes::Bytes;
-use undb_sdk::{Batch, ErrorCode, Mutation};
+use undb_sdk::{Batch, ErrorCode, Mutation, merged_writes};
 
 /// Returns true if the write was not applied, and another value or amount may be accepted. A quota or a full disk would
 /// refuse every command of the group, and each attempt could wait for the quota until its deadline.
@@ -19,8 +19,8 @@ fn refuses_value(failure: &Failure) -> bool {
 /// Writes the last value that the store accepts. The earlier ones count as overwritten.
 pub(super) async fn puts(jobs: &[Job]) -> Vec<Outcome> {
     let mut outcomes = Vec::with_capacity(jobs.len());
-    for job in jobs.iter().rev() {
-        let outcome = (job.work)(job.cx.clone()).await;
+    for (earlier, job) in jobs.iter().enumerate().rev() {
+        let outcome = merged_writes(earlier > 0, (job.work)(job.cx.clone())).await;
         if !outcome.as_ref().is_err_and(refuses_value) {
             outcomes.resize(jobs.len(), outcome);
             break;
@@ -50,7 +50,8 @@ async fn add_sum(key: &Bytes, jobs: &[Job]) -> Result<Vec<Outcome>, Failure> {
     let sum =
         jobs.iter().try_fold(0, |sum: i64, job| sum.checked_add(job.amount)).ok_or(Failure::OVERFLOW)?;
     let cx = &jobs[0].cx;
-    let last = match cx.keys.write(Batch::new().and(Mutation::increment(top(key), sum))).await {
+    let write = async { cx.keys.write(Batch::new().and(Mutation::increment(top(key), sum))).await };
+    let last = match merged_writes(jobs.len() > 1, write).await {
         // The store adds only to plain values, but a value with a content type is a string too.
         Err(failure) if failure == Failure::WRONG_TYPE => return Ok(write_all(jobs).await),
         outcome => outcome?.change().ok_or(Failure::INTERRUPTED)?.number,
