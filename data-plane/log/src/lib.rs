@@ -37,7 +37,7 @@
 //!   cold payloads syncs both files.
 //! - `42.spare`: the file of a deleted segment, kept to become a new one (`spares.rs`). Deleted when fewer are wanted, on a
 //!   full disk, and at open.
-//! - `reserve`: space held back (`reserve.rs`). Removed when a write finds no room; made again when there is
+//! - `reserve`: space held back (`reserve.rs`). It shrinks on a full disk, and grows again when there is
 //!   room for it and two frames more.
 //! - `UNCONFIRMED`, `FORGOTTEN`, `FORGOTTEN_VOTES`: groups whose log may have lost something (`unconfirmed.rs`).
 //! - `RUNS`, `RUNS.copy`: the history by which an older copy of the disk is recognized (`history.rs`).

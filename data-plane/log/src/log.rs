@@ -90,13 +90,20 @@ impl Log {
     /// Readable at once; `done` is called when synced. Waits while too much is queued. On a full disk it is
     /// refused with [`LogError::DiskFull`] and nothing is changed.
     pub fn append(&self, group: GroupId, entries: Vec<Entry>, done: Done) {
-        self.queue_append(group, entries, done).into_iter().for_each(|state| self.notify_writer(state));
+        if self.is_full() {
+            self.check_space();
+        }
+        self.queue_append(group, entries, done, false)
+            .into_iter()
+            .for_each(|state| self.notify_writer(state));
     }
 
     /// Appends as [`Log::append`] does, but leaves an idle writer asleep, so that the appends of several groups share one
     /// sync. Call [`Log::wake_writer`] after the last of them.
+    ///
+    /// A full disk does not refuse it, because the reserve pays. The caller decides beforehand what is worth that.
     pub fn append_without_waking(&self, group: GroupId, entries: Vec<Entry>, done: Done) {
-        drop(self.queue_append(group, entries, done));
+        drop(self.queue_append(group, entries, done, true));
     }
 
     /// Makes the writer sync the appends that are queued.
@@ -105,19 +112,20 @@ impl Log {
     }
 
     /// Returns the locked state, unless the append was refused.
-    fn queue_append(&self, group: GroupId, entries: Vec<Entry>, done: Done) -> Option<MutexGuard<'_, State>> {
+    fn queue_append(
+        &self,
+        group: GroupId,
+        entries: Vec<Entry>,
+        done: Done,
+        may_use_reserve: bool,
+    ) -> Option<MutexGuard<'_, State>> {
         // Outside the lock: this is most of the work.
         let crcs: SmallVec<[u32; 8]> = entries.iter().map(|entry| crc32c::crc32c(&entry.payload)).collect();
         let is_cold =
             |entry: &Entry| self.0.shared.is_cold.get().is_some_and(|is_cold| is_cold(group, &entry.payload));
         let cold: SmallVec<[bool; 8]> = entries.iter().map(is_cold).collect();
         let mut state = self.wait_for_queue();
-        if state.full {
-            drop(state);
-            self.retry_reserve();
-            state = self.state_mut();
-        }
-        if let Some(error) = self.refuse_append(&state, group, &entries) {
+        if let Some(error) = self.refuse_append(&state, group, &entries, may_use_reserve) {
             self.refuse(state, done, error);
             return None;
         }
@@ -334,9 +342,30 @@ impl Log {
         self.state_mut().poisoned.clone()
     }
 
-    /// True while appends are refused for want of space.
+    /// Returns true while the reserve is in use, and [`Log::append`] is therefore refused.
     pub fn is_full(&self) -> bool {
         self.state_mut().full
+    }
+
+    /// Returns true if what is left of the reserve is needed for starts and elections.
+    pub fn is_reserve_low(&self) -> bool {
+        self.0.shared.reserve.is_low() || self.state_mut().stands
+    }
+
+    /// Gives up a part of the reserve if the disk is almost full, and takes it back when there is space. It blocks.
+    pub fn check_space(&self) {
+        let shared = &self.0.shared;
+        if let Err(error) = shared.reserve.adjust() {
+            tracing::debug!(%error, "failed to resize the reserve");
+        }
+        let mut state = shared.state.lock();
+        let is_full = !shared.reserve.is_whole() || state.stands;
+        let has_changed = std::mem::replace(&mut state.full, is_full) != is_full;
+        drop(state);
+        if has_changed {
+            shared.counters.full(is_full);
+            tracing::info!(is_in_use = is_full, "the state of the log's reserve has changed");
+        }
     }
 
     /// Keeps so many bytes of entries in memory from now on.
@@ -380,21 +409,17 @@ impl Log {
         state
     }
 
-    /// After a full disk: takes the reserve again if there is room, and ends the refusals.
-    fn retry_reserve(&self) {
-        let shared = &self.0.shared;
-        if let Ok(true) = shared.reserve.hold() {
-            tracing::info!("disk has room again, appends are accepted");
-            shared.counters.full(false);
-            shared.state.lock().full = false;
-        }
-    }
-
-    fn refuse_append(&self, state: &State, id: GroupId, entries: &[Entry]) -> Option<LogError> {
+    fn refuse_append(
+        &self,
+        state: &State,
+        id: GroupId,
+        entries: &[Entry],
+        may_use_reserve: bool,
+    ) -> Option<LogError> {
         if let Some(error) = refuse_group(state, id) {
             return Some(error);
         }
-        if state.full {
+        if state.full && !may_use_reserve {
             return Some(LogError::DiskFull { dir: self.0.shared.files.dir.clone() });
         }
         let large = entries.iter().map(|entry| entry.payload.len()).find(|len| *len > ENTRY_BYTES_MAX);

@@ -70,7 +70,7 @@ impl Shared {
         let counters = Counters::new(&options.store);
         let files = Files::new(fs.clone(), dir.to_owned(), options.open_files_max);
         let margin = 2 * options.frame_bytes_max as u64;
-        let reserve = Reserve::new(fs, dir.to_owned(), options.reserve_bytes, margin);
+        let reserve = Reserve::open(fs, dir.to_owned(), options.reserve_bytes, margin);
         let mut opening = Opening { files, reserve, counters, options };
         let unconfirmed = opening.note_cut(&found)?;
         let (state, segment, file) = opening.begin(found)?;
@@ -181,8 +181,8 @@ impl Opening {
         self.files.begin_tail(first.segment + COLD_IDS, 0, None);
         self.remove(&empty)?;
         state.segments.retain(|id, _| !empty.contains(id));
-        let held = self.reserve.hold().map_err(LogError::io("reserve space in", &self.files.dir))?;
-        state.full = !held;
+        self.reserve.adjust().map_err(LogError::io("reserve space in", &self.files.dir))?;
+        state.full = !self.reserve.is_whole();
         self.counters.full(state.full);
         Ok((state, first.segment, file))
     }
@@ -227,7 +227,7 @@ impl Opening {
         }
     }
 
-    /// Runs an operation; on a full disk once more without the reserve of an earlier run.
+    /// Runs an operation; on a full disk it is repeated after each step of the reserve that is given up.
     fn with_room<T>(
         &self,
         action: &'static str,
@@ -235,7 +235,7 @@ impl Opening {
         mut operation: impl FnMut(&Self) -> std::io::Result<T>,
     ) -> Result<T, LogError> {
         let mut result = operation(self);
-        if result.as_ref().is_err_and(is_disk_full) && self.reserve.release_leftover() {
+        while result.as_ref().is_err_and(is_disk_full) && self.reserve.release_step() {
             result = operation(self);
         }
         result.map_err(|error| match is_disk_full(&error) {

@@ -4,9 +4,9 @@
 //! - A failed sync, or a failed write other than for want of room, poisons the log for ever: nothing that
 //!   waits or comes later is acknowledged.
 //! - Want of file descriptors is no failure of what was written: the writer waits until there are some.
-//! - Want of room gives up the spare files, then the reserve, and tries again. If there is still none the writer waits until there
-//!   is. Appends are refused meanwhile and change nothing; votes, purges, drops and deletes go on. Appends
-//!   are taken again as soon as there is room.
+//! - Want of room gives up the spare files, then the reserve in steps, and tries again. If there is still none the writer
+//!   waits until there is. Plain appends are refused meanwhile and change nothing; Raft's appends, votes, purges, drops and
+//!   deletes go on. Plain appends are taken again as soon as the reserve is whole.
 
 use std::io;
 use std::sync::Arc;
@@ -297,7 +297,7 @@ impl Writer {
             }
             // IMPORTANT: appends are refused by now, or they would take the room that this gives to votes and purges.
             drop(state);
-            if self.shared.reserve.release() {
+            if self.shared.reserve.release_step() {
                 continue;
             }
             let mut state = self.shared.state.lock();

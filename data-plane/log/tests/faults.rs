@@ -506,6 +506,37 @@ fn a_full_disk_can_be_opened_and_collected() {
 }
 
 #[test]
+fn the_reserve_pays_for_many_starts_although_another_program_takes_all_free_space() {
+    let dir = tempfile::tempdir().expect("tempdir");
+    let options = || LogOptions { reserve_bytes: 1 << 20, ..small() };
+    let (g, mut fs) = (group(1), SimFs::new(dir.path()));
+    let mut log = open_with(&fs, dir.path(), options()).expect("open");
+    let append = |log: &undb_log::Log, index: u64| {
+        wait(|done| {
+            log.append_without_waking(g, entries(g, 1, index..index + 1, 100), done);
+            log.wake_writer();
+        })
+    };
+    for round in 0..12 {
+        fs = fs.kill();
+        drop(log);
+        fs.set_quota(Some(fs.used()));
+        log = open_with(&fs, dir.path(), options()).expect("the reserve pays for the start");
+        fs.set_quota(Some(fs.used()));
+        append(&log, round).expect("the reserve pays for the entry");
+        assert!(log.is_full() && !log.is_reserve_low(), "round {round}");
+    }
+    assert_eq!(read_all(&log, g), entries(g, 1, 0..12, 100));
+    // The last part still pays for the entries of elections.
+    let low_at =
+        (12..10_000).find(|index| append(&log, *index).is_ok() && log.is_reserve_low()).expect("used up");
+    append(&log, low_at + 1).expect("the last part pays");
+    fs.set_quota(None);
+    log.check_space();
+    assert!(!log.is_full() && !log.is_reserve_low());
+}
+
+#[test]
 fn a_log_that_opens_on_a_nearly_full_disk_leaves_others_the_room_that_is_left() {
     let dir = tempfile::tempdir().expect("tempdir");
     let options = || LogOptions { segment_bytes: 200_000, preallocate: true, ..small() };

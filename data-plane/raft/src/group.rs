@@ -105,7 +105,7 @@ impl Group {
             );
             return Err(RaftError::Refused(why));
         }
-        if !self.inner.room.is_there(self.inner.id) {
+        if !self.has_room_to_propose(Some(&command)) {
             return Err(RaftError::DiskFull);
         }
         self.inner.shared.prefetch(&command);

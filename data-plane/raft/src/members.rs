@@ -100,7 +100,7 @@ impl Group {
     pub fn change_members(&self, voters: Members, learners: Members) -> BoxFuture<'_, Result<(), RaftError>> {
         Box::pin(async move {
             let _one_at_a_time = self.inner.changing.lock().await;
-            if !self.inner.room.is_there(self.inner.id) {
+            if !self.has_room_to_propose(None) {
                 return Err(RaftError::DiskFull);
             }
             loop {

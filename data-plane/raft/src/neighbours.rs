@@ -143,11 +143,15 @@ impl Neighbours {
     /// False when the disks of so many of these stores are scarce that no quorum may take more data.
     /// `stores` is asked only when it matters.
     pub fn quorum_has_room<I: IntoIterator<Item = u64>>(&self, stores: impl FnOnce() -> I) -> bool {
-        if !self.any_scarce.load(Ordering::Relaxed) {
+        let is_own_scarce = self.disk() != DiskRoom::Enough;
+        if !is_own_scarce && !self.any_scarce.load(Ordering::Relaxed) {
             return true;
         }
         let reports = self.reports.lock();
-        let scarce = |store: &u64| reports.get(store).is_some_and(|report| report.disk_scarce);
+        let scarce = |store: &u64| match *store == self.store {
+            true => is_own_scarce,
+            false => reports.get(store).is_some_and(|report| report.disk_scarce),
+        };
         let (without, with): (Vec<u64>, Vec<u64>) = stores().into_iter().partition(scarce);
         with.len() > without.len()
     }

@@ -12,7 +12,6 @@
 use crate::codec;
 use crate::error::{RaftError, log_io};
 use crate::kinds::{Command, Entry, Kinds, LogId, Vote, from_raft, to_raft};
-use crate::room::{self, is_full};
 use bytes::Bytes;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
@@ -326,28 +325,14 @@ impl RaftLogStorage<Kinds> for GroupLog {
             undb_log::Entry { id: from_raft(entry.log_id), kind, payload }
         };
         let entries: Vec<_> = entries.into_iter().map(encode).collect();
-        let (log, group) = (self.log.clone(), self.group);
         let place = self.queue.place(entries.iter().map(|entry| entry.payload.len()).sum()).await?;
-        if !log.is_full() {
-            let done = move |result| {
-                drop(place);
-                callback.io_completed(result);
-            };
-            log.append_without_waking(group, entries, Box::new(done));
-            crate::driver::defer(&self.queue.writer);
-            return Ok(());
-        }
-        // Only what openraft appends by itself gets here, see `room`. It waits: an error is for ever.
-        let appended = loop {
-            let (log, entries) = (log.clone(), entries.clone());
-            // On a thread: a log that is full tries to take its reserve again.
-            let append = |done| drop(tokio::task::spawn_blocking(move || log.append(group, entries, done)));
-            match durable(append).await {
-                Err(error) if is_full(&error) => tokio::time::sleep(room::RETRY).await,
-                appended => break appended,
-            }
+        let done = move |result| {
+            drop(place);
+            callback.io_completed(result);
         };
-        callback.io_completed(appended);
+        // On a full disk, `room` has refused what the reserve must not pay for.
+        self.log.append_without_waking(self.group, entries, Box::new(done));
+        crate::driver::defer(&self.queue.writer);
         Ok(())
     }
 

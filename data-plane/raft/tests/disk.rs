@@ -96,6 +96,32 @@ async fn a_full_disk_refuses_commands_until_there_is_room() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_with_a_full_disk_takes_the_entries_that_its_quorum_or_an_election_depends_on() {
+    let mut cluster = Cluster::start_simulated([1, 2]).await;
+    let leader = cluster.found(SHARD).await;
+    let follower = 3 - leader;
+    cluster.stores[&follower].host.set_disk(undb_raft::DiskRoom::Exhausted);
+    let (last, _) = cluster.put(SHARD, Op::Put("in flight".into(), 1)).await;
+    cluster.stores[&follower].host.set_disk(undb_raft::DiskRoom::Enough);
+
+    let (sim, log) = (cluster.sims[&follower].clone(), cluster.stores[&follower].log.clone());
+    sim.set_quota(Some(sim.used()));
+    log.check_space();
+    assert!(log.is_full());
+    let lead = cluster.group(leader, SHARD);
+    while lead.status().last_index <= Some(last.index) {
+        let refused = lead.propose(Op::Put("uncommitted".into(), 1).encode());
+        let _unanswered = tokio::time::timeout(Duration::from_millis(50), refused).await;
+        tokio::task::yield_now().await;
+    }
+    drop(lead);
+    cluster.stop_store(leader).await;
+    cluster.start_store(leader).await;
+    cluster.open(leader, group(SHARD, leader)).await;
+    cluster.applied(follower, SHARD, undb_types::LogId { index: last.index + 1, ..last }).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_lost_its_log_does_not_take_its_leader_down() {
     let mut cluster = Cluster::start([1, 2, 3]).await;
     let leader = cluster.found(SHARD).await;

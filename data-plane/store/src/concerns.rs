@@ -20,6 +20,11 @@ impl Store {
 
     fn concerns(&self) -> Vec<Concern> {
         let mut concerns = Vec::new();
+        if self.log.is_reserve_low() {
+            let message = "the disk is full and its reserve is used up, so deletes are rejected too; free space \
+                           on the disk, or make it larger (docs/operate/runbooks/full-disk.md)";
+            concerns.push(Concern::problem("exhausted reserve", message));
+        }
         if let (Some(dir), None) = (&self.config.storage.cache, &self.home.cache) {
             let message = format!(
                 "running without the cache tier, which could not be created in {}; correct storage.cache and \

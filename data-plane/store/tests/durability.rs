@@ -185,6 +185,51 @@ async fn a_full_disk_refuses_new_data_and_serves_again_when_there_is_room() {
     }
 }
 
+/// Another program takes all free space before each start, and again after it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stores_that_crash_on_full_disks_serve_reads_and_deletes_each_time() {
+    let mut cluster = Cluster::start_on(3, |_| {}, Some(64 << 20)).await;
+    let caller = cluster.caller();
+    for seq in 1..=3 {
+        caller.put_once(&format!("k{seq}"), vec![1; 50_000], seq).await.expect("written");
+    }
+    cluster.wait_for_keys(3).await;
+    let fill = |node: &support::Node, name: String| {
+        use undb_vfs::{Fs, OpenHow};
+        let file = node.fs.open(&node.dir.join(name), OpenHow::CreateNew).expect("created");
+        // The store may write between the two calls.
+        while file.allocate(node.fs.space(&node.dir).expect("measured").free).is_err() {}
+    };
+    for round in 1..=2 {
+        for i in 0..3 {
+            let running = cluster.nodes[i].running.take().expect("it is up");
+            cluster.nodes[i].fs = cluster.nodes[i].fs.kill();
+            let _killed = running.stop().await;
+            cluster.control.forget(cluster.nodes[i].store_id);
+        }
+        for i in 0..3 {
+            fill(&cluster.nodes[i], format!("before-{round}"));
+            cluster.up(i).await.expect("it starts on a full disk");
+            fill(&cluster.nodes[i], format!("after-{round}"));
+        }
+        let key = format!("k{round}");
+        assert_eq!(caller.get(&key).await.expect("reads work").value.len(), 50_000);
+        let delete = support::caller::mutation(&key, v1::mutation::Op::Delete(v1::Delete {}));
+        caller.write(vec![delete], None).await.expect("deletes work");
+        assert_eq!(caller.get(&key).await, None);
+        let refusal = caller.put_once("more", "v", 10 + round).await.expect_err("the disks are full");
+        assert_eq!(refusal.code(), ErrorCode::DiskFull);
+    }
+    cluster.nodes.iter().for_each(|node| node.fs.set_quota(None));
+    for seq in 20.. {
+        match caller.put_once("more", "v", seq).await {
+            Ok(_) => break,
+            Err(error) => assert_eq!(error.code(), ErrorCode::DiskFull),
+        }
+        cluster.control.next_heartbeat().await;
+    }
+}
+
 /// The leader and one follower have room; the other follower must not fill its disk to the last byte, because
 /// it could not even collect garbage then.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -107,10 +107,10 @@ pub fn start(config: Config, shutdown: Shutdown) -> BoxFuture<'static, Result<Ru
 pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Control, ServerError> {
     tuning.validate()?;
     if tuning.unsafe_gate_off {
-        tracing::warn!(
-            "THE AVAILABILITY GATE IS OFF (tuning.unsafe_gate_off): every store may be stopped at any time, \
-             and shards will become unavailable"
-        );
+        const GATE_OFF: &str = "THE AVAILABILITY GATE IS OFF (tuning.unsafe_gate_off): every store may be stopped \
+                                at any time, and shards will become unavailable";
+        tracing::warn!("{GATE_OFF}");
+        shell.concerns.watch(|| vec![undb_runtime::Concern::warning("gate", GATE_OFF)]);
     }
     let clock = Clock::real();
     let settings = settings_of(&tuning);

@@ -1,13 +1,17 @@
 //! What the member's disk holds, and whether it takes more, in words for people.
 //!
-//! Raft does not always name a full disk: the first entry of a new leader waits for room, and until then it
-//! looks as if the leader had no quorum.
+//! On a full disk the member continues on the log's reserve, and refuses commands only when that is almost used up.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use undb_log::Log;
+use undb_runtime::{Concern, Concerns};
 use undb_types::{GroupId, LogId};
 
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The disk below the member's log.
+#[derive(Clone)]
 pub(super) struct Disk {
     log: Log,
     dir: PathBuf,
@@ -29,10 +33,24 @@ impl Disk {
 
     /// `Err` says where there is no room, and what to do.
     pub fn has_room(&self) -> Result<(), String> {
-        if !self.log.is_full() {
-            return Ok(());
+        if self.log.is_reserve_low() { Err(self.describe_full()) } else { Ok(()) }
+    }
+
+    fn describe_full(&self) -> String {
+        format!("the metadata disk is full: {}; free space on it, or make it larger", self.dir.display())
+    }
+
+    /// Adjusts the reserve to the free space, and reports a full disk to the health verdict. It never returns.
+    pub async fn watch(self, concerns: Concerns) {
+        let mut raised = None;
+        loop {
+            let log = self.log.clone();
+            let _runtime_ends = tokio::task::spawn_blocking(move || log.check_space()).await;
+            if self.log.is_full() != raised.is_some() {
+                let raise = || concerns.raise(Concern::problem("full disk", self.describe_full()));
+                raised = raised.is_none().then(raise);
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
-        let dir = self.dir.display();
-        Err(format!("the metadata disk is full: {dir}; free space on it, or make it larger"))
     }
 }

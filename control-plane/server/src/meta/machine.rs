@@ -214,6 +214,11 @@ impl Machine for MetaMachine {
         Ok(responses)
     }
 
+    /// Commands are small, and an administrator needs cluster control most when a disk is full. So the reserve pays for all.
+    fn grows(&self, _command: &Bytes) -> bool {
+        false
+    }
+
     fn snapshot(&self) -> io::Result<Box<dyn SnapshotSource>> {
         // Commands go on while the image is made.
         let (file, state) = {

@@ -176,6 +176,7 @@ pub(crate) async fn open(config: Config, shell: &Shell, fs: Arc<dyn Fs>) -> Resu
         shell: shell.clone(),
     };
     register_readiness(shell, &service);
+    shell.tasks.spawn_until_end("meta-disk", service.0.disk.clone().watch(shell.concerns.clone()));
     rollback::report_losses(shell, &service);
     // It asks nobody: after a power cut all members start at once, and each would wait for the others.
     if member.identity.started {
@@ -389,7 +390,8 @@ fn timing(config: &Config) -> Timing {
 /// Looks after a group for as long as it is open.
 fn spawn_keeper(service: &MetaService, group: &Group) {
     let shutdown = service.0.tasks.shutdown().clone();
-    let images = purge_behind_images(group.clone(), service.machine(), service.0.config.image_after_entries);
+    let (log, every) = (service.0.disk.log().clone(), service.0.config.image_after_entries);
+    let images = purge_behind_images(group.clone(), service.machine(), log, every);
     let lives = outlive(group.clone());
     service.0.tasks.spawn_critical("meta-group", async move {
         tokio::select! {
@@ -416,10 +418,11 @@ async fn outlive(group: Group) -> Result<(), String> {
     }
 }
 
-async fn purge_behind_images(group: Group, machine: Arc<MetaMachine>, every: u64) {
+async fn purge_behind_images(group: Group, machine: Arc<MetaMachine>, log: Log, every: u64) {
     let mut changes = machine.changes();
     while changes.changed().await.is_ok() {
-        let Some(applied) = machine.due_for_image(every) else { continue };
+        // An image that does not fit on the disk would stop the member, also after each restart.
+        let Some(applied) = machine.due_for_image(every).filter(|_| !log.is_full()) else { continue };
         match group.purge_to_durable(applied).await {
             Ok(_) => tracing::debug!(index = applied.index, "metadata log purged"),
             Err(error) => tracing::warn!(%error, "failed to purge the metadata log"),

@@ -5,13 +5,13 @@
 
 use super::turns::{CopyCause, PLANNED_HEADER};
 use super::{BATCH_LEN_MAX, Foreground, body_len, receive};
+use crate::DiskRoom;
 use crate::codec::{self, AppendReply};
 use crate::doubt::own_answer;
 use crate::driver::after_turn;
 use crate::group::Group;
 use crate::host::Inner;
 use crate::kinds::{Entry, Kinds, LeaderId};
-use crate::neighbours::DiskRoom;
 use crate::pulse::{Candidacy, answer_list};
 use crate::storage::blocking;
 use bytes::Bytes;
@@ -348,7 +348,7 @@ async fn answer(group: &Group, sender: u64, body: Option<Body>) -> Result<Body, 
             let request = codec::decode_append(bytes).map_err(bad)?;
             group.refuse_earlier_generation(request.vote.leader_id())?;
             group.refuse_overwrite_of_committed(&request)?;
-            if !request.entries.is_empty() && !has_room(group, &request.entries) {
+            if !request.entries.is_empty() && !group.has_room_to_follow(&request) {
                 return Err(disk_full());
             }
             // IMPORTANT: before the append. A vote that is recalled meanwhile has not judged it.
@@ -468,14 +468,6 @@ fn promised() -> Error {
 
 fn disk_full() -> Error {
     wire_error(ErrorCode::DiskFull, "the disk of this store is full")
-}
-
-/// False when these entries would take what the store needs to free space. What removes data passes, or
-/// a full disk would stay full; the group goes on without this replica until it has room again.
-fn has_room(group: &Group, entries: &[Entry]) -> bool {
-    let grows = |command| group.inner.shared.grows(command);
-    let exhausted = group.inner.neighbours.disk() == DiskRoom::Exhausted;
-    !(exhausted && commands(entries).any(grows)) && group.inner.room.is_there(group.id())
 }
 
 /// True when it takes what a leader sends. A replica that knows no voters has no other way to learn whom to ask.

@@ -112,11 +112,16 @@ impl Store {
 
     /// Tells the engine and the gate what room each disk has. Blocks on the file systems.
     pub(crate) fn measure_disks(&self) -> io::Result<()> {
+        self.log.check_space();
         let config = &self.config;
         let (mut all, mut fullest) = (Vec::new(), (u64::MAX, "", 0, 0));
         for disk in config.storage.tiers().map(|(tier, ..)| Some(tier)).chain([None]) {
-            let measured = self.measure(disk)?;
+            let mut measured = self.measure(disk)?;
             let reserve = config.reserve_bytes(measured.capacity);
+            // What the log has given up of its own reserve is not for new data.
+            if disk == config.disk_of(Tier::Log) && self.log.is_full() {
+                measured.free = measured.free.min(reserve);
+            }
             let room = measured.free.saturating_sub(reserve);
             if disk == config.disk_of(Tier::Values) {
                 self.engine.set_free_bytes(room);
@@ -138,6 +143,7 @@ impl Store {
                         tier,
                         free,
                         reserve,
+                        in_status = true,
                         "disk full: writes that add data are rejected"
                     )
                 }

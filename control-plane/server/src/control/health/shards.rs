@@ -112,7 +112,7 @@ pub(in crate::control) fn problems(view: &View<'_>, census: &Census) -> Vec<v1::
             by_fault.entry(fault).or_default().push(table);
         }
     }
-    problems.extend(by_fault.into_iter().flat_map(|(fault, tables)| table_problems(fault, &tables)));
+    problems.extend(by_fault.into_iter().flat_map(|(fault, tables)| table_problems(view, fault, &tables)));
     for (shard_id, lines) in &census.replica_problems {
         problems.extend(lines.iter().map(|line| Cause::Store.problem(format!("shard {shard_id}"), line)));
     }
@@ -265,7 +265,7 @@ fn silent_stores(
     }
 }
 
-fn table_problems(fault: &TableFault, tables: &[&Counted]) -> Vec<v1::HealthProblem> {
+fn table_problems(view: &View<'_>, fault: &TableFault, tables: &[&Counted]) -> Vec<v1::HealthProblem> {
     let names = some_of("table", tables.iter().map(|table| &table.usage.name));
     let sum = |count: fn(&Health) -> u64| tables.iter().map(|table| count(&table.health)).sum::<u64>();
     let shards = sum(|health| health.shards);
@@ -276,8 +276,11 @@ fn table_problems(fault: &TableFault, tables: &[&Counted]) -> Vec<v1::HealthProb
         }
         TableFault::NoLeader => {
             let count = shards - sum(|health| health.available);
-            let message =
-                format!("{names}: {count} of {shards} shards have no leader with a majority; {ELECTS}");
+            let advice = match view.part().any(|store| is_full(view, store.store_id)) {
+                true => "if this lasts, free space on the full disks, because an election needs a little",
+                false => ELECTS,
+            };
+            let message = format!("{names}: {count} of {shards} shards have no leader with a majority; {advice}");
             Cause::Table.outage("shards without a leader", message)
         }
         TableFault::Condition(text) => {
