@@ -9613,7 +9613,7 @@ pub struct MetaCommand {
     pub share: ::core::option::Option<Share>,
     #[prost(
         oneof = "meta_command::Op",
-        tags = "10, 11, 12, 13, 14, 15, 120, 16, 17, 18, 19, 20, 21, 22, 23, 80, 24, 25, 26, 27, 28, 29, 30, 31, 40, 60, 61, 62, 50, 51, 52, 53, 54, 55, 100, 101, 32, 33, 34, 45, 70"
+        tags = "10, 11, 12, 13, 14, 15, 120, 16, 17, 18, 19, 20, 21, 22, 23, 80, 24, 25, 26, 27, 28, 29, 30, 31, 40, 60, 61, 62, 50, 51, 52, 53, 54, 55, 59, 100, 101, 32, 33, 34, 45, 70"
     )]
     pub op: ::core::option::Option<meta_command::Op>,
 }
@@ -9689,6 +9689,8 @@ pub mod meta_command {
         AdoptOptions(super::AdoptOptions),
         #[prost(message, tag = "55")]
         TakeControlLease(super::TakeControlLease),
+        #[prost(message, tag = "59")]
+        AdoptTable(super::AdoptTable),
         #[prost(message, tag = "100")]
         ChangeRights(super::ChangeRights),
         #[prost(message, tag = "101")]
@@ -9745,6 +9747,14 @@ pub struct TakeControlLease {
 pub struct AdoptOptions {
     #[prost(message, optional, tag = "1")]
     pub table: ::core::option::Option<TableRecord>,
+}
+/// Adds a table that only stores know, with its existing shards. Holes get their IDs here. Written from level 5 on.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AdoptTable {
+    #[prost(message, optional, tag = "1")]
+    pub table: ::core::option::Option<TableRecord>,
+    #[prost(message, repeated, tag = "2")]
+    pub shards: ::prost::alloc::vec::Vec<ShardRecord>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisterStore {
@@ -12992,10 +13002,14 @@ pub struct DeleteObjectRequest {
     #[prost(bool, tag = "5")]
     pub kept: bool,
 }
+/// Also adopts a table that stores have and metadata lacks.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UndeleteTableRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// Whether the adopted table uses hash tags, if no store records that.
+    #[prost(bool, optional, tag = "2")]
+    pub hash_tags: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeleteObjectResponse {

@@ -63,6 +63,8 @@ pub enum Feature {
     Transactions,
     /// New tables without hash tags. An older control process would create them with hash tags.
     LiteralKeys,
+    /// Metadata adopts a table that only stores know.
+    AdoptedTables,
     /// Writes that say in the log that they stand for several commands. An older replica could not read the flag.
     MergedWrites,
     /// Metadata remembers the versions of deleted tables, so that a later table with the same name continues above them.
@@ -101,6 +103,7 @@ impl Feature {
             Self::PagedStrings => 4,
             Self::Transactions => 4,
             Self::LiteralKeys => 4,
+            Self::AdoptedTables => 5,
             Self::MergedWrites => 5,
             Self::VersionFloors => 5,
             Self::LogMarks => 5,

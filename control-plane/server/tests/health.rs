@@ -2,7 +2,7 @@
 
 use crate::support::{channel, eventually, shutdown, tuning};
 use serde_json::json;
-use undb_proto::v1::{self, health_client::HealthClient};
+use undb_proto::v1::{self, admin_client::AdminClient, health_client::HealthClient};
 use undb_runtime::listen::unused_address;
 use undb_runtime::{Concern, Concerns};
 use undb_sdk::{Admin, Options};
@@ -40,7 +40,7 @@ async fn a_stopped_role_is_missed_after_a_restart_of_control_until_it_is_retired
         };
     }
     let members = vec![at_meta.clone()];
-    let _meta =
+    let meta =
         meta::start(config!(meta, at_meta, dir: dir.path().join("meta")), shutdown()).await.expect("started");
     let control_config = config!(control, at_control, meta: members.clone(), tuning: tuning());
     let first_control = control::start(control_config.clone(), shutdown()).await.expect("started");
@@ -94,6 +94,9 @@ async fn a_stopped_role_is_missed_after_a_restart_of_control_until_it_is_retired
     admin.apply(stale.to_string(), false).await.expect("recorded");
     proxy_end.begin();
     first_control.stop().await.expect("an orderly end");
+    // Its lease outlasts the test, so that only the loss of metadata can explain the refusal at the end.
+    let control_config =
+        control::Config { tuning: control::Tuning { lease_ttl_ms: 600_000, ..tuning() }, ..control_config };
     let _control = control::start(control_config, shutdown()).await.expect("started");
     expect_subjects(&admin, &["role proxy", "backup nightly"]).await;
     admin.delete("roles", "proxy", false).await.expect("retired");
@@ -102,4 +105,15 @@ async fn a_stopped_role_is_missed_after_a_restart_of_control_until_it_is_retired
     let audit = admin.read_audit(v1::ReadAuditRequest::default()).await.expect("the audit log");
     assert!(audit.iter().any(|entry| entry.what == "delete role proxy"), "{audit:?}");
     assert!(audit.iter().all(|entry| entry.event.is_none()), "{audit:?}");
+
+    meta.stop().await.expect("an orderly end");
+    let credentials = report::credentials(None, Some(&admin_token), None).expect("readable");
+    let control =
+        AdminClient::new(undb_runtime::rpc::auth_channel(&at_control, credentials).expect("an address"));
+    eventually("a refusal to list what may be lost", || async {
+        let request = v1::GetObjectsRequest { kind: "tables".into(), ..Default::default() };
+        let answer = control.clone().get(request).await.map_err(|status| status.to_string())?.into_inner();
+        answer.error.map(drop).ok_or_else(|| "the tables are listed".to_owned())
+    })
+    .await;
 }

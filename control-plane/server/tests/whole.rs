@@ -170,7 +170,7 @@ async fn a_table_is_applied_described_routed_deleted_and_brought_back() {
     let why = get(&mut client, "tables", "packages").await.expect_err("deleted");
     assert!(why.code() == ErrorCode::TableNotFound && why.message.contains("undelete"), "{why:?}");
     for expected in ["table packages is back", "table packages is not deleted; there was nothing to do"] {
-        let request = v1::UndeleteTableRequest { name: "packages".into() };
+        let request = v1::UndeleteTableRequest { name: "packages".into(), hash_tags: None };
         let answer = client.undelete(request).await.expect("an answer").into_inner();
         assert!(answer.error.is_none() && answer.message == expected, "{answer:?}");
     }
@@ -558,7 +558,7 @@ async fn a_repeated_delete_now_keeps_the_older_table_of_that_name() {
     eventually("only the kept one is left", || {
         let mut client = client.clone();
         async move {
-            let request = v1::UndeleteTableRequest { name: "t".into() };
+            let request = v1::UndeleteTableRequest { name: "t".into(), hash_tags: None };
             let back = client.undelete(request).await.map_err(|e| e.to_string())?.into_inner();
             back.error.map_or(Ok(()), |e| Err(e.message))
         }

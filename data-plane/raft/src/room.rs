@@ -81,7 +81,8 @@ impl Group {
             // Deletes and a new leader's first entry commit only after the entries before them. Those are few, because
             // leaders stop taking data when no quorum has space.
             let is_uncommitted = Some(entry.log_id) > request.leader_commit;
-            let blocks_election = is_uncommitted && from_raft(entry.log_id).term < request.vote.leader_id().term;
+            let blocks_election =
+                is_uncommitted && from_raft(entry.log_id).term < request.vote.leader_id().term;
             match (space, self.inner.shared.grows(&command.0)) {
                 (LogSpace::LowReserve, grows) => blocks_election && !grows,
                 (_, false) => true,

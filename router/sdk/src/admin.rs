@@ -114,7 +114,13 @@ impl Admin {
 
     /// Brings a deleted table back while its data is still kept.
     pub async fn undelete(&self, name: &str) -> Result<String> {
-        let request = v1::UndeleteTableRequest { name: name.into() };
+        self.undelete_with(name, None).await
+    }
+
+    /// Also adopts a table that only stores know. `hash_tags` is needed if no store records whether it uses hash tags.
+    #[doc(hidden)]
+    pub async fn undelete_with(&self, name: &str, hash_tags: Option<bool>) -> Result<String> {
+        let request = v1::UndeleteTableRequest { name: name.into(), hash_tags };
         Ok(call!(self, undelete, request.clone())?.message)
     }
 

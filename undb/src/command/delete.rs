@@ -13,13 +13,14 @@ Examples:
                                       purge deleted tables of this name, but not an existing one
   undb delete accesspolicy shop-staff
                                       revoke its permissions within seconds, even in open sessions
-  undb delete storecluster small-values";
+  undb delete storecluster small-values
+  undb delete shard 17 --now          delete a shard that a metadata recovery has left over";
 
 /// Delete a table or another object
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// table, storecluster, routergroup, tenant, accesspolicy or user
+    /// table, storecluster, routergroup, tenant, accesspolicy, user or shard
     kind: String,
     /// Object name
     name: String,
@@ -36,7 +37,7 @@ pub struct Args {
 /// Deletes one object.
 pub async fn run(args: Args) -> Outcome {
     let kind = Kind::parse(&args.kind)?;
-    if matches!(kind, Kind::Stores | Kind::Shards | Kind::Leases | Kind::Migrations) {
+    if matches!(kind, Kind::Stores | Kind::Leases | Kind::Migrations) {
         return Err(Failure::usage(format!(
             "{} cannot be deleted with this command; it deletes a table, link, storecluster, routergroup, \
              tenant, accesspolicy or user",

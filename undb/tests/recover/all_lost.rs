@@ -262,6 +262,52 @@ fn lost_again_with_an_overlap(cluster: &mut Cluster, away: &impl Fn(), back: &im
     assert_eq!(cluster.policies(), ["p-kept"]);
     assert_eq!(cluster.good(&["kv", "get", "--table", "burnt", "key"]), "anew");
     cluster.good(&["meta", "verify-backup"]);
+
+    let parsed: Value = serde_json::from_str(&report).expect("JSON");
+    let shard = parsed["findings"][1]["shardId"].to_string();
+    let is_listed = |ran: &Ran| ran.text().contains(&format!("`undb delete shard {shard} --now`"));
+    cluster.until(|cluster| cluster.run(&["status"]), is_listed);
+    assert_ne!(cluster.run(&["delete", "shard", &shard]).code, 0, "it needs --now");
+    let delete = |cluster: &Cluster| cluster.run(&["delete", "shard", &shard, "--now"]);
+    cluster.until(delete, |ran| ran.stderr.contains("no running store has"));
+    assert_eq!(cluster.good(&["kv", "get", "--table", "burnt", "key"]), "anew");
+}
+
+/// In the gate, the `plan_restored::rebuilt::found::` tests of `undb-meta` adopt tables.
+#[test]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
+fn tables_whose_stores_were_down_during_a_rebuild_are_named_and_adopted() {
+    let roles = Roles::new();
+    let begun = format!("begun_file = {:?}", roles.file("begun"));
+    let mut cluster = Cluster::start_with_backup(roles, &begun);
+    let tables = [("by-hand", "store-2"), ("by-itself", "store-3")];
+    for (table, store) in tables {
+        cluster.make(table, &format!("storeCluster: {store}"));
+    }
+    ["control", "router", "access", "store-2", "store-3"]
+        .into_iter()
+        .for_each(|name| cluster.roles.kill(name));
+    cluster.lose_disk("meta-1");
+    cluster.roles.write("begun", "");
+    ["meta-1", "control", "router", "access"].into_iter().for_each(|name| cluster.begin(name));
+    let store = cluster.addresses["store"].clone();
+    let recover =
+        |cluster: &Cluster| cluster.recover(&["--store", &store, "--yes", "--reason", "two are away"]);
+    cluster.until(recover, |ran| ran.code == 0);
+    for (_, store) in tables {
+        let class =
+            format!("apiVersion: undb.io/v1alpha1\nkind: StoreCluster\nmetadata: {{name: {store}}}\n");
+        cluster.declare(&(class + "spec: {replicas: 1}\n"));
+        cluster.begin(store);
+    }
+    let names_both =
+        |ran: &Ran| tables.iter().all(|(table, _)| ran.text().contains(&format!("undelete table {table}")));
+    cluster.until(|cluster| cluster.run(&["status"]), names_both);
+    cluster.good(&["undelete", "table", "by-hand"]);
+    cluster.assert_has_its_key("by-hand");
+    cluster.good(&["mode", "lively", "--reason", "the report was read"]);
+    cluster.assert_has_its_key("by-itself");
+    cluster.good(&["status"]);
 }
 
 #[test]

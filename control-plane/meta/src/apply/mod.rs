@@ -55,6 +55,7 @@ impl State {
             Op::NameHistory(op) => self.name_history(op),
             Op::FillHoles(op) => self.fill_holes(op),
             Op::AdoptOptions(op) => self.adopt_options(op),
+            Op::AdoptTable(op) => self.adopt_table(op),
             Op::TakeControlLease(op) => self.take_control_lease(op),
             Op::AllocateIds(op) => self.allocate_ids(op),
             Op::RaiseLevel(op) => self.raise_level(op),

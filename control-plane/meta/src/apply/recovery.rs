@@ -1,9 +1,11 @@
 //! What the cold backup and a rebuilt state need: a name for the cluster's history, and an end of holes.
 
+use super::shard::{check_cover, check_record, check_replica_ids};
 use super::table::table_result;
 use super::{Done, keys_of, unchanged};
 use crate::state::{epoch_of, shard_of};
 use crate::{Reject, State};
+use std::collections::BTreeSet;
 use undb_proto::v1::{self, ErrorCode, TableState};
 use undb_types::{Feature, KeyRange};
 
@@ -33,6 +35,85 @@ impl State {
             return Err(Reject::conflict("the metadata has not reached the revision of these options yet"));
         }
         self.finish_table(v1::TableRecord { spec_json, options, options_revision, link, ..known })
+    }
+
+    /// Adds a table that `rebuild::found_tables` has described. No shard of it is created, so no data is replaced.
+    pub(super) fn adopt_table(&mut self, op: v1::AdoptTable) -> Done {
+        self.require(Feature::AdoptedTables, "adopting a table")?;
+        let mut table = op.table.ok_or_else(|| Reject::invalid("the table is missing"))?;
+        if let Some(known) = self.table(table.table_id) {
+            return unchanged(table_result(known.clone()));
+        }
+        self.check_adopted_table(&table, &op.shards)?;
+        // The checks of the shards need records of stores that have not returned yet.
+        let (mut next, revision) = (self.clone(), self.next_revision());
+        let members = op.shards.iter().flat_map(|record| &shard_of(record).replicas);
+        let missing: BTreeSet<u64> =
+            members.map(|r| r.store_id).filter(|id| self.store(*id).is_none()).collect();
+        let mut stores = Vec::new();
+        for store_id in missing {
+            self.check_new_id(store_id)?;
+            let store = v1::StoreRecord { revision, ..crate::rebuild::nameless(store_id) };
+            next.stores.insert(store_id, store.clone());
+            stores.push(store);
+        }
+        let mut shards = op.shards;
+        for record in &mut shards {
+            if record.is_hole {
+                *record = hole(table.table_id, next.cluster.next_id, keys_of(shard_of(record)));
+                next.cluster.next_id += 1;
+            } else {
+                check_record(&next, record, true)?;
+            }
+            record.revision = revision;
+        }
+        check_replica_ids(&next, &shards)?;
+        check_cover(shards.iter())?;
+        *self = next;
+        for record in &shards {
+            self.shards.insert(shard_of(record).shard_id, record.clone());
+        }
+        // The versions of a tracked table are timestamps, and new options could replace a role in a link that is not known yet.
+        if table.options.as_ref().is_some_and(|options| options.change_retention_ms == 0) {
+            self.inherit_version_floor(&mut table);
+        }
+        let (result, change) = self.finish_table(table)?;
+        Ok((result, v1::MetaChange { shards, stores, cluster: Some(self.cluster.clone()), ..change }))
+    }
+
+    fn check_adopted_table(&self, table: &v1::TableRecord, shards: &[v1::ShardRecord]) -> Result<(), Reject> {
+        self.check_new_id(table.table_id)?;
+        let is_complete = !table.name.is_empty() && table.replication > 0 && table.options.is_some();
+        if !is_complete
+            || table.state() != TableState::TableReady
+            || self.store_cluster(&table.store_cluster).is_none()
+        {
+            return Err(Reject::invalid(
+                "an adopted table needs a name, options, replicas and a store cluster",
+            ));
+        }
+        if self.live_table(&table.name).is_some() {
+            return Err(Reject::new(
+                ErrorCode::AlreadyExists,
+                format!("table {} already exists", table.name),
+            ));
+        }
+        if table.options_revision > self.revision {
+            return Err(Reject::conflict(
+                "the metadata has not reached the revision of the table's options yet",
+            ));
+        }
+        let mut ids = BTreeSet::new();
+        for record in shards.iter().filter(|record| !record.is_hole) {
+            let (id, table_id) = (shard_of(record).shard_id, shard_of(record).table_id);
+            if record.bootstrapping || table_id != table.table_id {
+                return Err(Reject::invalid("an adopted table's shards must exist and belong to it"));
+            }
+            if !ids.insert(id) || self.shard(id).is_some() || self.is_purged(id) {
+                return Err(Reject::conflict(format!("shard id {id} is taken")));
+            }
+        }
+        Ok(())
     }
 
     /// The keys of a table that no store had when metadata was rebuilt, in their order.

@@ -16,6 +16,7 @@
 //! - Incarnation, ids, revision and control lease are above all that any source has seen, once `State::begin_anew` has
 //!   left out what missing ones may have.
 
+mod found;
 mod mirror;
 mod ranges;
 mod stores;
@@ -28,8 +29,10 @@ use crate::state::shard_of;
 use std::collections::BTreeSet;
 use undb_proto::v1;
 
+pub use found::{FoundTable, found_tables, is_of_unknown_table, refuse_deletion};
 pub use mirror::{ControlMirror, MirrorUse};
 pub use stores::is_nameless;
+pub(crate) use stores::nameless;
 
 /// The kind of finding that says that keys are missing.
 pub const HOLE: &str = "Hole";
@@ -126,7 +129,8 @@ pub fn rebuild(sources: &Sources) -> Result<Rebuilt, String> {
     let claims = ranges::claims(sources, &stocks);
     image.stores = stores::records(sources, &stocks, image.stores, &claims, &mut findings);
     let known = tables::Known::new(sources, &stocks, &image.stores, kept.next_id);
-    (image.tables, image.shards) = known.tables(image.tables, claims, &mut cluster.next_id, &mut findings);
+    (image.tables, image.shards) =
+        known.tables(image.tables, BTreeSet::new(), claims, &mut cluster.next_id, &mut findings);
     let is_untagged =
         |name: &String| image.tables.iter().any(|table| table.name == *name && !table.hash_tags);
     if let Some(name) = sources.without_hash_tags.iter().find(|name| !is_untagged(name)) {

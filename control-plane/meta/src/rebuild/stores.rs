@@ -108,7 +108,7 @@ pub(super) fn records(
     all.into_values().collect()
 }
 
-fn nameless(store_id: u64) -> v1::StoreRecord {
+pub(crate) fn nameless(store_id: u64) -> v1::StoreRecord {
     let (uuid, store_cluster) = (no_uuid(store_id), DEFAULT_NAME.into());
     v1::StoreRecord { store_id, uuid, store_cluster, state: StoreState::StoreUp as i32, ..Default::default() }
 }

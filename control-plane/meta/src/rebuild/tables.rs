@@ -97,17 +97,18 @@ impl<'a> Known<'a> {
         }
     }
 
-    /// `kept`: those of the backup. Holes take their ids from `next_id`.
+    /// `kept`: those of the backup. `names` are taken by other tables. Holes take their ids from `next_id`.
     pub fn tables(
         &self,
         kept: Vec<v1::TableRecord>,
+        mut names: BTreeSet<String>,
         mut claims: Claims,
         next_id: &mut u64,
         findings: &mut Vec<v1::Finding>,
     ) -> (Vec<v1::TableRecord>, Vec<v1::ShardRecord>) {
         let mut kept: BTreeMap<u64, v1::TableRecord> = kept.into_iter().map(|t| (t.table_id, t)).collect();
         let ids: BTreeSet<u64> = kept.keys().chain(claims.keys()).copied().collect();
-        let (mut tables, mut shards, mut names) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let (mut tables, mut shards) = (Vec::new(), Vec::new());
         // The latest first: it was made when its name was free.
         for id in ids.into_iter().rev() {
             let claims = claims.remove(&id).unwrap_or_default();
@@ -445,7 +446,9 @@ fn overlap(claim: &Claim) -> Option<v1::Finding> {
         Weight::Unborn => "was created for a split that did not happen",
         Weight::Memberless | Weight::Sure => "has keys that belong to a newer shard",
     };
-    let message = format!("shard {id} {why}; it serves nothing, and stays on stores {holders:?}");
+    let message = format!(
+        "shard {id} {why}; it serves nothing, and stays on stores {holders:?} until you run `undb delete shard {id} --now`"
+    );
     (!holders.is_empty()).then(|| about(claim, "Overlap", message))
 }
 

@@ -1,5 +1,7 @@
 //! All metadata is lost, and rebuilt from a cold backup, routers' files and the stores, any of which may be stale or missing.
 
+#[path = "found.rs"]
+mod found;
 #[path = "mirrored.rs"]
 mod mirrored;
 #[path = "outdated.rs"]

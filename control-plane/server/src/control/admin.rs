@@ -253,9 +253,9 @@ impl Control {
                 let message = "plans cannot be deleted; stop one with `undb plan cancel NAME`";
                 Err(wire_error(ErrorCode::NotSupported, message))
             }
-            Kind::Shards | Kind::Leases => {
-                let message = "shards and leases cannot be deleted: shards are deleted with their table, \
-                               and leases are released by their holder";
+            Kind::Shards => self.delete_shard(epoch, &request).await,
+            Kind::Leases => {
+                let message = "leases cannot be deleted; they are released by their holder";
                 Err(wire_error(ErrorCode::NotSupported, message))
             }
         }
@@ -322,6 +322,11 @@ impl Control {
             objects.retain(|object| request.name.is_empty() || object["metadata"]["name"] == request.name);
             return Ok(objects);
         }
+        // The lease outlasts the loss of metadata by some seconds, in which the mirror may show what no longer exists.
+        if !self.0.meta.seen().borrow().following {
+            let message = "cluster control has lost contact with the metadata; check the metadata members";
+            return Err(v1::Error { retry_after_ms: 200, ..wire_error(ErrorCode::NotLeader, message) });
+        }
         let (kind, state) = (Kind::parse(&request.kind)?, self.0.meta.state());
         let describe =
             |view: &View<'_>| describe::objects(view, &self.0.links, kind, &request.name, &request.table);
@@ -340,8 +345,12 @@ impl Control {
         self.view(&self.0.meta.state(), |view| explain::lines(view, &request.kind, &request.name))
     }
 
-    async fn undelete(&self, name: String) -> Result<String, v1::Error> {
+    async fn undelete(&self, request: v1::UndeleteTableRequest) -> Result<String, v1::Error> {
         let epoch = self.owned().map_err(|(error, _)| error)?;
+        if let Some(adopted) = self.adopt_by_name(epoch, &request).await {
+            return adopted;
+        }
+        let name = request.name;
         let deleted = self.0.meta.state().deleted_table(&name).map(|table| table.table_id);
         let op = Op::UndeleteTable(v1::UndeleteTable { name: name.clone() });
         let result = self.0.meta.propose(epoch, op).await.map_err(v1::Error::from)?;
@@ -402,7 +411,7 @@ impl v1::admin_server::Admin for Control {
         &self,
         request: Request<v1::UndeleteTableRequest>,
     ) -> Result<Response<v1::DeleteObjectResponse>, Status> {
-        Ok(Response::new(message(Control::undelete(self, request.into_inner().name).await)))
+        Ok(Response::new(message(Control::undelete(self, request.into_inner()).await)))
     }
 
     async fn status(&self, _request: Request<v1::Empty>) -> Result<Response<v1::StatusResponse>, Status> {

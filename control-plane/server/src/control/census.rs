@@ -166,9 +166,13 @@ fn replica_problems(view: &View<'_>, shard_id: u64) -> Vec<String> {
         }
         // The heir of a split gets its record when that is over.
         if is_unknown && !report.is_unborn {
+            let has_table =
+                report.shard.as_ref().is_some_and(|shard| view.state.table(shard.table_id).is_some());
+            let or_delete = format!(", or delete it with `undb delete shard {shard_id} --now`");
             problems.push(format!(
                 "{replica} belongs to shard {shard_id}, which is not in the metadata; it is kept, and you \
-                 can examine it with `undb inspect`"
+                 can examine it with `undb inspect`{}",
+                if has_table { or_delete.as_str() } else { "" }
             ));
         }
     }

@@ -56,6 +56,7 @@ mod status;
 mod stopped;
 mod store_client;
 mod stores;
+mod strays;
 mod table_spec;
 mod takeover;
 pub(crate) mod usage;
@@ -158,6 +159,7 @@ pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Co
     shell.tasks.spawn_until_end("control-gate-gauges", gate_gauges::keep(control.clone()));
     shell.tasks.spawn_until_end("control-monitoring", monitoring::keep(control.clone()));
     shell.tasks.spawn_until_end("control-health", health::keep(control.clone()));
+    shell.tasks.spawn_until_end("control-strays", strays::keep(control.clone()));
     // Ready also without the lease, since it names the holder. Else only one process could ever be ready, and
     // a rollout of several would never end.
     let known = control.clone();

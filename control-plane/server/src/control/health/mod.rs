@@ -64,6 +64,8 @@ pub(super) struct HealthState {
     unrecorded: Mutex<Option<v1::StatusResponse>>,
     /// What the operator has last reported.
     platform_warnings: Mutex<Vec<String>>,
+    /// A problem for each table that only stores know (`strays`).
+    pub found_tables: Mutex<Vec<v1::HealthProblem>>,
 }
 
 impl HealthState {
@@ -118,6 +120,7 @@ impl Control {
             others.extend(super::links::problems(&state, &self.0.links.lock()));
             warnings.extend(super::links::paused_warning(&state, &self.0.links.lock()));
             others.extend(backup_problems);
+            others.extend(self.0.health.found_tables.lock().iter().cloned());
             others.extend(self.clock_problems(view, &mut census));
             let mut status = status::answer(view, &mut census, meta, &members, others);
             status.warnings.extend(warnings.into_iter().chain(backup_warnings));

@@ -280,7 +280,8 @@ fn table_problems(view: &View<'_>, fault: &TableFault, tables: &[&Counted]) -> V
                 true => "if this lasts, free space on the full disks, because an election needs a little",
                 false => ELECTS,
             };
-            let message = format!("{names}: {count} of {shards} shards have no leader with a majority; {advice}");
+            let message =
+                format!("{names}: {count} of {shards} shards have no leader with a majority; {advice}");
             Cause::Table.outage("shards without a leader", message)
         }
         TableFault::Condition(text) => {
