@@ -1,16 +1,20 @@
-//! Raising the level of the cluster once every process has it (docs/operate/upgrade.md). Control knows the builds of the stores;
-//! those of all other processes the leader of metadata knows, and it refuses for them.
+//! Raising the level of the cluster once every process has it (docs/operate/upgrade.md). Control knows the builds of the stores,
+//! and those that proxies, graph proxies, planners and link processes report (`health/outdated.rs`). The metadata leader knows the
+//! builds of all other processes, and refuses for them.
 //!
 //! Costs nothing at the level of this build; below it a pass over the stores twice a second.
 
 use super::shared::Control;
 use std::time::Duration;
+use tokio::time::Instant;
 use undb_meta::State;
 use undb_meta::plan::View;
 use undb_proto::v1::{self, StoreState, meta_command::Op};
 use undb_types::LEVEL;
 
 const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// Every running process reports at least twice in this time.
+const REPORTS_WITHIN: Duration = Duration::from_secs(7);
 /// Stores that `undb status` names.
 const NAMED_MAX: usize = 10;
 /// Not a setting of the file: the version before must be able to start with it, or it could not be set in time.
@@ -22,12 +26,33 @@ fn is_held() -> bool {
 
 /// Never returns: metadata may be restored from a copy of a lower level.
 pub(super) async fn keep(control: Control) {
+    // Reports are not stored. After a takeover or an outage of access, a new process may be heard before an old one.
+    let mut unopposed_since = None;
     loop {
-        if let Some(epoch) = control.0.lease.held() {
-            raise(&control, epoch).await;
+        let state = control.0.meta.state();
+        match control.0.lease.held() {
+            Some(epoch)
+                if state.cluster().level < LEVEL && control.process_level_holders(&state).is_empty() =>
+            {
+                let has_heard_all =
+                    unopposed_since.get_or_insert_with(Instant::now).elapsed() >= REPORTS_WITHIN;
+                if has_heard_all || control.is_embedded() || control.view(&state, needs_no_reports) {
+                    raise(&control, epoch).await;
+                }
+            }
+            _ => unopposed_since = None,
         }
+        drop(state);
         tokio::time::sleep(LOOK_EVERY).await;
     }
+}
+
+/// Returns true for a new cluster, and for one that has already begun to use the level, perhaps before its metadata was restored.
+fn needs_no_reports(view: &View<'_>) -> bool {
+    let has_level = |id| view.fresh(id).is_some_and(|seen| seen.stats.level_kept >= LEVEL);
+    view.state.cluster().level_coming >= LEVEL
+        || stores(view.state).next().is_none()
+        || stores(view.state).any(has_level)
 }
 
 /// Takes the next step, if all stores are ready for it.

@@ -18,6 +18,7 @@ mod cluster_time;
 mod concerns;
 mod ledger;
 mod objects;
+mod outdated;
 pub(super) mod placement;
 mod platform;
 pub(super) mod problem;
@@ -126,6 +127,8 @@ impl Control {
             status.warnings.extend(warnings.into_iter().chain(backup_warnings));
             v1::StatusResponse { processes, builds, ..status }
         });
+        status.level_holders.splice(..0, self.process_level_holders(&state));
+        status.warnings.extend(self.outdated_process_warnings(&state));
         status.warnings.extend(self.0.health.platform_warnings.lock().clone());
         status.notes.extend((!ledger::is_available(&state)).then(|| UNCHECKED_ROLES.to_owned()));
         status.notes.extend(super::links::summary(&state));
