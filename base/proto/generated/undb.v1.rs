@@ -333,6 +333,7 @@ pub enum Rule {
     NoRouter = 20,
     SilentStore = 21,
     SilentRouter = 22,
+    UnfinishedTransactions = 23,
 }
 impl Rule {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -364,6 +365,7 @@ impl Rule {
             Self::NoRouter => "RULE_NO_ROUTER",
             Self::SilentStore => "RULE_SILENT_STORE",
             Self::SilentRouter => "RULE_SILENT_ROUTER",
+            Self::UnfinishedTransactions => "RULE_UNFINISHED_TRANSACTIONS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -392,6 +394,7 @@ impl Rule {
             "RULE_NO_ROUTER" => Some(Self::NoRouter),
             "RULE_SILENT_STORE" => Some(Self::SilentStore),
             "RULE_SILENT_ROUTER" => Some(Self::SilentRouter),
+            "RULE_UNFINISHED_TRANSACTIONS" => Some(Self::UnfinishedTransactions),
             _ => None,
         }
     }
@@ -3484,6 +3487,11 @@ pub struct ReplicaReport {
     /// Only from a leader, and only while it has had a lock or a commit record for over a second.
     #[prost(message, optional, tag = "92")]
     pub locks: ::core::option::Option<LockReport>,
+    /// Only from a leader. The other tables that have a part of one of its commit records, and those that have the home of one of its locks.
+    #[prost(uint64, repeated, tag = "93")]
+    pub participant_table_ids: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "94")]
+    pub home_table_ids: ::prost::alloc::vec::Vec<u64>,
     /// It has lost writes that it acknowledged, and does not vote until a leader has refilled it.
     #[prost(bool, tag = "100")]
     pub has_forgotten: bool,
@@ -9349,6 +9357,9 @@ pub struct TableRecord {
     pub has_split_hold: bool,
     #[prost(enumeration = "SplitPolicy", tag = "55")]
     pub split_policy: i32,
+    /// When its shards were ordered to refuse clients, in preparation for its purge. Level 5.
+    #[prost(uint64, tag = "80")]
+    pub closed_at_ms: u64,
     /// Unless it is 0, the shards use stamps above it as versions, because another table has had this name. Level 5.
     #[prost(uint64, tag = "70")]
     pub version_floor: u64,
@@ -9896,6 +9907,9 @@ pub struct BeginPurge {
     pub table_id: u64,
     #[prost(uint64, tag = "2")]
     pub clock_ms: u64,
+    /// Fences the table's shards, and destroys nothing yet. Level 5.
+    #[prost(bool, tag = "3")]
+    pub only_closes: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PurgeTable {

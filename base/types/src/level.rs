@@ -71,6 +71,10 @@ pub enum Feature {
     VersionFloors,
     /// Metadata records how far the log of each store has been written.
     LogMarks,
+    /// A table is fenced before it is purged, so that its last transactions are known.
+    PurgeFence,
+    /// Transactions of plain writes at a secondary site, which an older replica would reject when it applies them.
+    SecondaryTransactions,
 }
 
 impl Feature {
@@ -107,6 +111,8 @@ impl Feature {
             Self::MergedWrites => 5,
             Self::VersionFloors => 5,
             Self::LogMarks => 5,
+            Self::PurgeFence => 5,
+            Self::SecondaryTransactions => 5,
         }
     }
 

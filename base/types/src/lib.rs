@@ -43,3 +43,5 @@ pub use text::counted;
 
 /// The token with which a restore reads a table under any fence. The tokens of real fences are higher.
 pub const RESTORE_INSPECTION: u64 = 1;
+/// The fence of a table that is about to be purged. No client has this token.
+pub const PURGE_FENCE: u64 = u64::MAX;

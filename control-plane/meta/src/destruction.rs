@@ -3,7 +3,7 @@
 //!
 //! | what goes | metadata says | who holds it agrees |
 //! |---|---|---|
-//! | a deleted table | its time is over: `purging` (`table_is_due`), which no undelete undoes | most stores' clocks; each store, by table and epoch (`is_of_table`) |
+//! | a deleted table | its time is over: `purging` (`table_is_due`), which no undelete undoes | most stores' clocks; its shards, that no transaction needs them (`plan::purge`); each store, by table and epoch (`is_of_table`) |
 //! | a replica that was replaced | the shard's record lists others | the leader, whose members are others too (`plan::destroy`) |
 //! | a shard that was merged, or whose split was given up | its tombstone (`apply::reshape`) | the leader that has its keys, by the version and range that it reported |
 //! | a store that is scaled in | it lists no replica there | the store itself said that it holds none (`StoreHolds`) |

@@ -10,6 +10,7 @@ mod plan_cut_over;
 mod plan_founds;
 mod plan_intercepts;
 mod plan_migrates;
+mod plan_purges;
 mod plan_reshapes;
 mod plan_restored;
 mod plan_scenarios;

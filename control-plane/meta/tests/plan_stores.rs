@@ -697,7 +697,7 @@ fn no_wrong_clock_destroys_a_table_that_can_be_undeleted() {
     let ahead = Now { monotonic_ms: run.now_ms, wall_ms: run.now_ms + YEAR_MS };
     let tasks = plan(&run.state, &run.seen, &run.settings, ahead);
     assert!(tasks.iter().all(|t| !matches!(t.action, Action::DestroyReplica { .. } | Action::BeginPurge(_))));
-    let purge = |clock_ms| Op::BeginPurge(v1::BeginPurge { table_id, clock_ms });
+    let purge = |clock_ms| Op::BeginPurge(v1::BeginPurge { table_id, clock_ms, only_closes: false });
     run.try_apply(purge(run.now_ms + YEAR_MS)).expect_err("by the time of metadata it is kept");
     run.apply(Op::UndeleteTable(v1::UndeleteTable { name: "t".into() }));
     run.settle(5);

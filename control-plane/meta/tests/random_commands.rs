@@ -107,7 +107,7 @@ fn op() -> impl Strategy<Value = Op> {
             })
         ),
         1 => (1..40_u64, any::<u64>()).prop_map(|(table_id, clock_ms)| {
-            Op::BeginPurge(v1::BeginPurge { table_id, clock_ms })
+            Op::BeginPurge(v1::BeginPurge { table_id, clock_ms, only_closes: clock_ms % 3 == 0 })
         }),
         1 => ("(default|b)", word, 0..60_u64).prop_map(|(name, spec_json, revision)| Op::PutStoreCluster(
             v1::PutStoreCluster {

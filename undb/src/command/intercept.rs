@@ -60,7 +60,7 @@ pub struct AllowArgs {
     /// The check to override, as named in the error
     rule: Rule,
     /// The table that the override applies to
-    #[arg(long, value_name = "NAME", required_if_eq_any = [("rule", "one_copy"), ("rule", "quota_below_use"), ("rule", "empties_table")])]
+    #[arg(long, value_name = "NAME", required_if_eq_any = [("rule", "one_copy"), ("rule", "quota_below_use"), ("rule", "empties_table"), ("rule", "unfinished_transactions")])]
     table: Option<String>,
     /// Reason for the decision, recorded in the metadata
     #[arg(long, value_name = "WHY")]
@@ -86,6 +86,8 @@ enum Rule {
     EmptiesTable,
     /// Declaring unresponsive stores lost while more than 35% are unresponsive; takes no --table
     ManySilent,
+    /// Purging a deleted table although another table may still need the outcome of one of its transactions
+    UnfinishedTransactions,
 }
 
 /// Sets the mode, or shows it.
@@ -116,6 +118,7 @@ pub async fn allow(args: AllowArgs) -> Outcome {
         Rule::TooLarge => v1::Rule::TooLarge,
         Rule::EmptiesTable => v1::Rule::EmptiesTable,
         Rule::ManySilent => v1::Rule::ManySilent,
+        Rule::UnfinishedTransactions => v1::Rule::UnfinishedTransactions,
     };
     let table = args.table.unwrap_or_default();
     output::line(args.connect.admin()?.allow(rule, &table, &who(args.who), &args.reason).await?)?;

@@ -30,7 +30,7 @@ pub async fn assert_keys_and_locks(dev: &Dev, release: &str, fixture: &Path) {
 }
 
 #[test]
-fn the_unfinished_transactions_of_each_release_end_whole() {
+fn the_unfinished_transactions_of_each_release_end_whole_although_their_home_is_purged() {
     let mut checked = 0;
     for (release, archive) in fixtures() {
         let fixture = unpack(&archive);
@@ -39,6 +39,14 @@ fn the_unfinished_transactions_of_each_release_end_whole() {
             continue;
         }
         let dev = Dev::start_at(&dir.join("dev"), ["127.0.0.1:0"; 3], &["--stores", "1"]);
+        // The store of the table `second` is still down, and needs the commit record in the table `first`.
+        until("the deletion", || dev.run(&["delete", "table", "first", "--now"]).code == 0);
+        let waits = "has committed a transaction that table second has not finished";
+        let is_blocked =
+            |text: String| text.contains("the purge of deleted table first") && text.contains(waits);
+        until("a blocked purge", || is_blocked(dev.run(&["status"]).text()));
+        assert!(is_blocked(dev.good(&["explain", "table", "first"])));
+
         let mut roles = Roles::new();
         for name in ["second", "third"] {
             let (dir, api) = (dir.join(name), &dev.api);
@@ -49,7 +57,7 @@ fn the_unfinished_transactions_of_each_release_end_whole() {
             roles.write(&format!("store-{name}.toml"), &config);
             roles.start(&format!("store-{name}"));
         }
-        for table in ["first", "second", "third"] {
+        for table in ["second", "third"] {
             // A scan waits for the locks in its range.
             let mut keys = Vec::new();
             until(&format!("table {table} of {release}"), || {
@@ -61,6 +69,7 @@ fn the_unfinished_transactions_of_each_release_end_whole() {
             assert_eq!(keys, ["committed", "finished", "ready"], "table {table} of {release}");
             assert_eq!(dev.good(&["kv", "get", "committed", "--table", table]).trim(), "1", "{release}");
         }
+        until("the purge", || dev.run(&["explain", "table", "first"]).code == 5);
         checked += 1;
     }
     assert!(checked > 0, "no fixture has unfinished transactions");

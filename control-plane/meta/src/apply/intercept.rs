@@ -89,8 +89,11 @@ impl State {
     fn add_pass(&self, record: &mut v1::Interception, pass: v1::Pass) -> Result<String, Reject> {
         let (rule, route_of) = (pass.rule(), &pass.route_of);
         let is_name = route_of.len() <= NAME_BYTES_MAX && !route_of.chars().any(char::is_control);
+        if rule == Rule::UnfinishedTransactions {
+            self.require(Feature::PurgeFence, "overriding unfinished_transactions")?;
+        }
         let whom = match (rule, pass.table_id, route_of.is_empty()) {
-            (Rule::OneCopy | Rule::QuotaBelowUse, id, true) => {
+            (Rule::OneCopy | Rule::QuotaBelowUse | Rule::UnfinishedTransactions, id, true) => {
                 let table = self.table(id).ok_or_else(|| Reject::conflict("the table no longer exists"))?;
                 format!("table {}", table.name)
             }
@@ -100,8 +103,8 @@ impl State {
             }
             _ => {
                 return Err(Reject::invalid(
-                    "one_copy, quota_below_use, too_large and empties_table can be overridden for a table, \
-                     and too_large and many_silent without a table; for other rules, `undb status` shows \
+                    "one_copy, quota_below_use, too_large, empties_table and unfinished_transactions can be \
+                     overridden for a table, and too_large and many_silent without a table; for other rules, `undb status` shows \
                      what to do",
                 ));
             }

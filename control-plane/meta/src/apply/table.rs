@@ -1,8 +1,8 @@
 //! Tables are created with their shards, altered in part, deleted softly, recovered, and purged.
 //!
 //! ```text
-//! CREATING --> READY --delete--> DELETED --7 days, or at once--> purging --> purged (tombstones)
-//!                 ^-------undelete---'                               '- from here on replicas are destroyed
+//! CREATING --> READY --delete--> DELETED --7 days, or at once--> closed --> purging --> purged (tombstones)
+//!                 ^-------undelete---'                                         '- from here on replicas are destroyed
 //! ```
 //!
 //! A deleted table is repaired and drained like any other until its time is over: it may be wanted back, and
@@ -14,6 +14,7 @@ use crate::destruction::table_is_due;
 use crate::state::{TABLE_RETENTION_MS, shard_of};
 use crate::{DEFAULT_NAME, Reject, State};
 use undb_proto::v1::{self, ErrorCode, TableState};
+use undb_types::PURGE_FENCE;
 
 impl State {
     /// Idempotent by name and spec: a proposer that lost the answer proposes again.
@@ -179,6 +180,11 @@ impl State {
             return Err(Reject::new(ErrorCode::TableNotFound, message));
         }
         self.inherit_version_floor(&mut known);
+        // A metadata rebuild retains a table again whose purge was being prepared.
+        let known = match crate::restore_fence(&known) {
+            PURGE_FENCE => v1::TableRecord { closed_at_ms: 0, ..self.with_fence(known, 0) },
+            _ => known,
+        };
         // READY follows when its shards answer: it may have been deleted while it was created.
         let state = TableState::TableCreating as i32;
         let (deleted_at_ms, purge_after_ms, deleted_clock_ms) = (0, 0, 0);
@@ -220,7 +226,21 @@ impl State {
             return unchanged(table_result(known));
         }
         table_is_due(&known, self.now_ms, op.clock_ms).map_err(Reject::conflict)?;
-        self.finish_table(v1::TableRecord { purging: true, ..known })
+        if !op.only_closes {
+            return self.finish_table(v1::TableRecord { purging: true, ..known });
+        }
+        self.require(crate::Feature::PurgeFence, "fencing a table for its purge")?;
+        if known.closed_at_ms != 0 {
+            return unchanged(table_result(known));
+        }
+        let closed =
+            v1::TableRecord { closed_at_ms: self.now_ms.max(1), ..self.with_fence(known, PURGE_FENCE) };
+        self.finish_table(closed)
+    }
+
+    fn with_fence(&self, mut table: v1::TableRecord, fence: u64) -> v1::TableRecord {
+        table.options.get_or_insert_default().restore_fence = fence;
+        v1::TableRecord { options_revision: self.next_revision(), ..table }
     }
 
     pub(super) fn purge_table(&mut self, op: v1::PurgeTable) -> Done {

@@ -198,7 +198,7 @@ impl Planner<'_> {
         self.mode == Mode::Frozen
     }
 
-    fn note_held(&mut self, rule: Rule, subject: Subject, what: String) {
+    pub(super) fn note_held(&mut self, rule: Rule, subject: Subject, what: String) {
         self.plan.held.push(Held { rule, subject, what });
     }
 }

@@ -3,7 +3,6 @@
 //! Where no store can take a lost replica, the table says `InsufficientStores` and keeps its members.
 
 use super::{Action, Due, Planner};
-use crate::destruction::table_is_due;
 use crate::state::shard_of;
 use undb_proto::v1::{self, StoreState, TableState};
 
@@ -70,16 +69,9 @@ impl Planner<'_> {
     /// when it comes back.
     fn purge(&mut self, table: &v1::TableRecord) {
         if !table.purging {
-            let now_ms = self.view.now.wall_ms;
-            self.again(Due::Table(table.table_id), table.purge_after_ms.saturating_sub(now_ms));
-            // The clocks of all stores are compared only when it is due.
-            let clock_ms = if now_ms < table.purge_after_ms { 0 } else { self.view.clock_ms() };
-            if table_is_due(table, now_ms, clock_ms).is_ok() {
-                let op = v1::BeginPurge { table_id: table.table_id, clock_ms };
-                self.push(
-                    Action::BeginPurge(op),
-                    format!("the retention period of deleted table {} has ended", table.name),
-                );
+            match table.purge_after_ms.saturating_sub(self.view.now.wall_ms) {
+                0 => self.again(Due::Rule(super::purge::RULE), 0),
+                left_ms => self.again(Due::Table(table.table_id), left_ms),
             }
             return;
         }

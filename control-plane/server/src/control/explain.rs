@@ -234,7 +234,11 @@ fn explain_store(view: &View<'_>, plan: &Plan, id: u64) -> Result<Vec<String>, v
 }
 
 fn explain_table(view: &View<'_>, plan: &Plan, name: &str) -> Result<Vec<String>, v1::Error> {
+    let purges = pending_purges(view, name);
     let Some(table) = view.state.live_table(name) else {
+        if !purges.is_empty() {
+            return Ok(purges);
+        }
         let message = format!("there is no table {name}; `undb get tables` lists them");
         return Err(wire_error(ErrorCode::TableNotFound, message));
     };
@@ -274,7 +278,20 @@ fn explain_table(view: &View<'_>, plan: &Plan, name: &str) -> Result<Vec<String>
     let waits = plan.waits.iter().filter(|w| shards.contains(&w.shard_id));
     let waits = waits.map(|w| format!("shard {}: {}", w.shard_id, w.reason));
     ahead(&mut lines, plan, concerns, short.into_iter().chain(waits).chain(outside(view, &all)).collect());
+    lines.extend(purges);
     Ok(lines)
+}
+
+/// Describes the deleted tables of this name whose retention has ended, and whose purge waits.
+fn pending_purges(view: &View<'_>, name: &str) -> Vec<String> {
+    let is_due = |table: &&v1::TableRecord| {
+        table.state() == TableState::TableDeleted
+            && !table.purging
+            && view.now.wall_ms >= table.purge_after_ms
+    };
+    let due = view.state.tables().filter(|table| table.name == name).filter(is_due);
+    let waits = due.filter_map(|table| view.purge_wait(table));
+    waits.map(|wait| format!("waits: the purge of deleted table {name}, because {wait}")).collect()
 }
 
 /// What the plan does next, and what it would do if it could.

@@ -158,6 +158,21 @@ fn pass_of(state: &undb_meta::State, rule: Rule, name: &str) -> Result<(v1::Pass
             (pass.clone(), "repairs: the replicas of unresponsive stores are replaced as usual".into())
         }
         Rule::TooLarge => table_id.map(|_| of_route())?,
+        Rule::UnfinishedTransactions => {
+            state.require(Feature::PurgeFence, "overriding unfinished_transactions")?;
+            let waits =
+                |table: &&v1::TableRecord| table.name == name && table.closed_at_ms != 0 && !table.purging;
+            let message =
+                format!("no purge of a table {name} is waiting; `undb status` lists the blocked changes");
+            let table =
+                state.tables().find(waits).ok_or_else(|| wire_error(ErrorCode::TableNotFound, message))?;
+            (
+                v1::Pass { table_id: table.table_id, ..pass.clone() },
+                format!(
+                    "the purge of table {name}; its unfinished transactions can stay incomplete in other tables"
+                ),
+            )
+        }
         // That metadata lacks the table is what is held.
         Rule::EmptiesTable => of_route(),
         _ => (

@@ -130,6 +130,10 @@ fn advice(place: Place, rule: Rule) -> Option<&'static str> {
         Rule::LastCopy | Rule::NoQuorum => {
             "The change proceeds when enough other replicas are available; bring stores back, or add stores"
         }
+        Rule::UnfinishedTransactions => {
+            "It continues when that shard is available. If the shard is permanently lost, recover it, or run `undb \
+             allow unfinished_transactions --table NAME --reason WHY` for the deleted table"
+        }
         Rule::LaggingLeader => "The change proceeds when that replica has caught up",
         Rule::TakenAddress => "Two processes must not run as the same store; stop the wrong one",
         Rule::OldOrder => {

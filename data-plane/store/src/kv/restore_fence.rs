@@ -1,4 +1,4 @@
-//! The fence that reserves a shard for the restore of its table.
+//! The fence that reserves a shard for the restore of its table, or closes it before its table is purged.
 //!
 //! ## Invariants
 //! - A request is admitted only if it carries the shard's token, which is 0 without a fence. A restore that was abandoned or
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use undb_engine::command::{self, Action};
 use undb_proto::v1::{self, ErrorCode, kv_request::Op};
 use undb_proto::wire_error;
-use undb_types::RESTORE_INSPECTION;
+use undb_types::{PURGE_FENCE, RESTORE_INSPECTION};
 
 const RETRY_MS: u32 = 200;
 
@@ -20,6 +20,10 @@ const RETRY_MS: u32 = 200;
 pub fn check(open: &Open, token: u64) -> Result<(), v1::Error> {
     let message = match token {
         _ if token == open.machine.restore_fence() => return Ok(()),
+        // The answer is the same as after the purge.
+        _ if open.machine.restore_fence() == PURGE_FENCE => {
+            return Err(wire_error(ErrorCode::ShardNotFound, "the shard's table was deleted"));
+        }
         0 => {
             "the table is being restored, and refuses other clients until the restore ends; see `undb get tables`"
         }

@@ -335,9 +335,13 @@ impl Replica {
         let loading_bytes = open.machine.loading_bytes();
         let stats = open.machine.shard().stats();
         let options = *open.machine.options.lock();
+        let shard = self.shard_at(open.machine.conf(), &status);
+        // IMPORTANT: after the options. A purge relies on a report with its fence to show every earlier commit record.
+        let (participant_table_ids, home_table_ids) =
+            if status.is_leader { open.transaction_partners(shard.table_id) } else { Default::default() };
         let (has_forgotten, has_diverged) = (open.group.has_forgotten(), open.group.has_diverged());
         v1::ReplicaReport {
-            shard: Some(self.shard_at(open.machine.conf(), &status)),
+            shard: Some(shard),
             replica_id,
             term: status.term,
             leader_replica_id: status.leader.unwrap_or(0),
@@ -359,6 +363,8 @@ impl Replica {
             load: self.load.said(),
             share: self.load.share(),
             locks: open.transactions.report(),
+            participant_table_ids,
+            home_table_ids,
             time_ms: stats.now_ms,
             stamp: open.machine.shard().attempt_clock(),
             voters_outgoing: half(&status, 0),

@@ -184,10 +184,42 @@ async fn an_old_lock_is_reported_with_its_home_and_goes_when_that_table_is_purge
     let store = cluster.nodes[1].store_id;
     let report = cluster.control.wait("the lock", |state| state.report(store, 22)?.locks).await;
     assert_eq!((report.locks, report.home_table_id, report.home_shard_id), (1, 6, 21));
+    let homes =
+        cluster.control.wait("a report", |state| Some(state.report(store, 22)?.home_table_ids.clone())).await;
+    assert_eq!(homes, [6]);
     cluster.control.state.lock().purged_tables.push(6);
     assert!(caller(&cluster, &participant).get("x").await.is_none());
     let is_clean = |report: &&v1::ReplicaReport| report.locks.is_none();
     cluster.control.wait("no lock", |state| state.report(store, 22).filter(is_clean).map(drop)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_home_that_is_closed_for_a_purge_commits_nothing_and_reports_the_tables_that_it_waits_for() {
+    let cluster = Cluster::start(2).await;
+    let home = shard(&cluster, (6, 21), ("", ""), &[0]).await;
+    let participant = shard(&cluster, (7, 22), ("", ""), &[1]).await;
+    let gate = Gate::start(&cluster, &participant, Point::BeforeFinish).await;
+    assert_eq!(transfer(&cluster, &home, &gate.shard).outcome().await, Ok(Outcome::Committed));
+    let store = cluster.nodes[0].store_id;
+    let close = v1::SetOptionsRequest {
+        authority: cluster.authority(store),
+        shard_id: 21,
+        revision: 9,
+        restore_fence: undb_types::PURGE_FENCE,
+        ..Default::default()
+    };
+    assert_eq!(cluster.admin(0).set_options(close).await.expect("an answer").into_inner().error, None);
+    let is_closed = |report: &&v1::ReplicaReport| report.options_revision == 9;
+    let report =
+        cluster.control.wait("the fence", |state| state.report(store, 21).filter(is_closed).cloned()).await;
+    assert_eq!(report.participant_table_ids, [7]);
+    let later = transfer(&cluster, &home, &participant).begin(store).await.expect("no panic");
+    assert_eq!(later.expect("an answer").expect_err("it is refused").code(), ErrorCode::ShardNotFound);
+
+    gate.open();
+    let is_finished = |report: &&v1::ReplicaReport| report.participant_table_ids.is_empty();
+    cluster.control.wait("no record", |state| state.report(store, 21).filter(is_finished).map(drop)).await;
+    assert_eq!(number(&cluster, &participant, "x").await, 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

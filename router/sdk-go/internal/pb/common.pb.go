@@ -276,29 +276,30 @@ func (ErrorCode) EnumDescriptor() ([]byte, []int) {
 type Rule int32
 
 const (
-	Rule_RULE_UNSPECIFIED     Rule = 0
-	Rule_RULE_FROZEN          Rule = 1
-	Rule_RULE_STEADY          Rule = 2
-	Rule_RULE_MANY_GONE       Rule = 3
-	Rule_RULE_MANY_SILENT     Rule = 4
-	Rule_RULE_GOES_BACK       Rule = 5
-	Rule_RULE_HOLE            Rule = 6
-	Rule_RULE_LAST_COPY       Rule = 7
-	Rule_RULE_TOO_LARGE       Rule = 8
-	Rule_RULE_ONE_COPY        Rule = 9
-	Rule_RULE_QUOTA_BELOW_USE Rule = 10
-	Rule_RULE_TAKEN_ADDRESS   Rule = 11
-	Rule_RULE_OLD_ORDER       Rule = 12
-	Rule_RULE_NO_QUORUM       Rule = 13
-	Rule_RULE_LAGGING_LEADER  Rule = 14
-	Rule_RULE_OTHER_STORE     Rule = 15
-	Rule_RULE_OTHER_CLUSTER   Rule = 16
-	Rule_RULE_LOST_LOG        Rule = 17
-	Rule_RULE_FULL_DISK       Rule = 18
-	Rule_RULE_EMPTIES_TABLE   Rule = 19
-	Rule_RULE_NO_ROUTER       Rule = 20
-	Rule_RULE_SILENT_STORE    Rule = 21
-	Rule_RULE_SILENT_ROUTER   Rule = 22
+	Rule_RULE_UNSPECIFIED             Rule = 0
+	Rule_RULE_FROZEN                  Rule = 1
+	Rule_RULE_STEADY                  Rule = 2
+	Rule_RULE_MANY_GONE               Rule = 3
+	Rule_RULE_MANY_SILENT             Rule = 4
+	Rule_RULE_GOES_BACK               Rule = 5
+	Rule_RULE_HOLE                    Rule = 6
+	Rule_RULE_LAST_COPY               Rule = 7
+	Rule_RULE_TOO_LARGE               Rule = 8
+	Rule_RULE_ONE_COPY                Rule = 9
+	Rule_RULE_QUOTA_BELOW_USE         Rule = 10
+	Rule_RULE_TAKEN_ADDRESS           Rule = 11
+	Rule_RULE_OLD_ORDER               Rule = 12
+	Rule_RULE_NO_QUORUM               Rule = 13
+	Rule_RULE_LAGGING_LEADER          Rule = 14
+	Rule_RULE_OTHER_STORE             Rule = 15
+	Rule_RULE_OTHER_CLUSTER           Rule = 16
+	Rule_RULE_LOST_LOG                Rule = 17
+	Rule_RULE_FULL_DISK               Rule = 18
+	Rule_RULE_EMPTIES_TABLE           Rule = 19
+	Rule_RULE_NO_ROUTER               Rule = 20
+	Rule_RULE_SILENT_STORE            Rule = 21
+	Rule_RULE_SILENT_ROUTER           Rule = 22
+	Rule_RULE_UNFINISHED_TRANSACTIONS Rule = 23
 )
 
 // Enum value maps for Rule.
@@ -327,31 +328,33 @@ var (
 		20: "RULE_NO_ROUTER",
 		21: "RULE_SILENT_STORE",
 		22: "RULE_SILENT_ROUTER",
+		23: "RULE_UNFINISHED_TRANSACTIONS",
 	}
 	Rule_value = map[string]int32{
-		"RULE_UNSPECIFIED":     0,
-		"RULE_FROZEN":          1,
-		"RULE_STEADY":          2,
-		"RULE_MANY_GONE":       3,
-		"RULE_MANY_SILENT":     4,
-		"RULE_GOES_BACK":       5,
-		"RULE_HOLE":            6,
-		"RULE_LAST_COPY":       7,
-		"RULE_TOO_LARGE":       8,
-		"RULE_ONE_COPY":        9,
-		"RULE_QUOTA_BELOW_USE": 10,
-		"RULE_TAKEN_ADDRESS":   11,
-		"RULE_OLD_ORDER":       12,
-		"RULE_NO_QUORUM":       13,
-		"RULE_LAGGING_LEADER":  14,
-		"RULE_OTHER_STORE":     15,
-		"RULE_OTHER_CLUSTER":   16,
-		"RULE_LOST_LOG":        17,
-		"RULE_FULL_DISK":       18,
-		"RULE_EMPTIES_TABLE":   19,
-		"RULE_NO_ROUTER":       20,
-		"RULE_SILENT_STORE":    21,
-		"RULE_SILENT_ROUTER":   22,
+		"RULE_UNSPECIFIED":             0,
+		"RULE_FROZEN":                  1,
+		"RULE_STEADY":                  2,
+		"RULE_MANY_GONE":               3,
+		"RULE_MANY_SILENT":             4,
+		"RULE_GOES_BACK":               5,
+		"RULE_HOLE":                    6,
+		"RULE_LAST_COPY":               7,
+		"RULE_TOO_LARGE":               8,
+		"RULE_ONE_COPY":                9,
+		"RULE_QUOTA_BELOW_USE":         10,
+		"RULE_TAKEN_ADDRESS":           11,
+		"RULE_OLD_ORDER":               12,
+		"RULE_NO_QUORUM":               13,
+		"RULE_LAGGING_LEADER":          14,
+		"RULE_OTHER_STORE":             15,
+		"RULE_OTHER_CLUSTER":           16,
+		"RULE_LOST_LOG":                17,
+		"RULE_FULL_DISK":               18,
+		"RULE_EMPTIES_TABLE":           19,
+		"RULE_NO_ROUTER":               20,
+		"RULE_SILENT_STORE":            21,
+		"RULE_SILENT_ROUTER":           22,
+		"RULE_UNFINISHED_TRANSACTIONS": 23,
 	}
 )
 
@@ -961,7 +964,7 @@ const file_undb_v1_common_proto_rawDesc = "" +
 	"TABLE_FULL\x10O\x12\x0e\n" +
 	"\n" +
 	"CORRUPTION\x10Z\x12\f\n" +
-	"\bINTERNAL\x10[*\xe9\x03\n" +
+	"\bINTERNAL\x10[*\x8b\x04\n" +
 	"\x04Rule\x12\x14\n" +
 	"\x10RULE_UNSPECIFIED\x10\x00\x12\x0f\n" +
 	"\vRULE_FROZEN\x10\x01\x12\x0f\n" +
@@ -986,7 +989,8 @@ const file_undb_v1_common_proto_rawDesc = "" +
 	"\x12RULE_EMPTIES_TABLE\x10\x13\x12\x12\n" +
 	"\x0eRULE_NO_ROUTER\x10\x14\x12\x15\n" +
 	"\x11RULE_SILENT_STORE\x10\x15\x12\x16\n" +
-	"\x12RULE_SILENT_ROUTER\x10\x16Bs\n" +
+	"\x12RULE_SILENT_ROUTER\x10\x16\x12 \n" +
+	"\x1cRULE_UNFINISHED_TRANSACTIONS\x10\x17Bs\n" +
 	"\vcom.undb.v1B\vCommonProtoP\x01Z\x1aundb.io/sdk-go/internal/pb\xa2\x02\x03UXX\xaa\x02\aUndb.V1\xca\x02\aUndb\\V1\xe2\x02\x13Undb\\V1\\GPBMetadata\xea\x02\bUndb::V1b\x06proto3"
 
 var (

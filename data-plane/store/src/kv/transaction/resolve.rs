@@ -11,6 +11,7 @@ use crate::store::Store;
 use bytes::Bytes;
 use foldhash::HashMap;
 use futures::future::join_all;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -64,6 +65,26 @@ impl Open {
     /// Returns the counts of its locks and commit records, if it has any.
     pub fn unfinished_transactions(&self) -> Option<v1::LockReport> {
         unfinished(self)
+    }
+
+    /// Returns the tables other than `own_table_id` that have a part of one of its commit records, and those that have the home of
+    /// one of its locks.
+    pub fn transaction_partners(&self, own_table_id: u64) -> (Vec<u64>, Vec<u64>) {
+        let shard = self.machine.shard();
+        if !shard.has_transactions() {
+            return Default::default();
+        }
+        let tables = |routes: Vec<Bytes>| {
+            let ids = routes.into_iter().filter_map(Route::decode).map(|route| route.address.table_id);
+            ids.filter(|id| *id != own_table_id).collect::<BTreeSet<u64>>().into_iter().collect()
+        };
+        let records = shard.commit_records();
+        let participants = records.iter().flat_map(|record| &record.participants);
+        let homes = shard.locks().into_iter().map(|lock| lock.attempt.home);
+        (
+            tables(participants.map(|participant| participant.address.clone()).collect()),
+            tables(homes.collect()),
+        )
     }
 
     /// Waits until the shard has neither locks nor commit records, so that it can be split or merged.
