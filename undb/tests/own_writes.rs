@@ -117,6 +117,21 @@ async fn calls_apply_in_order(table: &Table, key: &'static str) {
     assert_eq!(value(table).await, None);
 }
 
+/// The link is paused, so only a write that ran at this site is visible to another client of it.
+async fn writes_to_several_shards_are_one_local_transaction(dev: &Dev, redis: &mut Redis) {
+    let keys: Vec<String> = (0..12).map(|n| format!("wide{n}")).collect();
+    assert_eq!(redis.ask(&format!("MSET {} 1", keys.join(" 1 "))), "OK");
+    let table = open(Options::new([&dev.api])).await;
+    assert!(keys.iter().any(|key| !table.same_shard(&key.as_str().into(), &"wide0".into())));
+    let records = table.get_many(keys.iter().map(String::as_str)).await.expect("read");
+    let versions: Vec<u64> =
+        records.into_iter().map(|record| record.expect("it was written here").version).collect();
+    assert!(versions.iter().all(|version| *version == versions[0]), "{versions:?}");
+    let increments: Vec<String> = keys.iter().map(|key| redis.ask(&format!("INCR {key}"))).collect();
+    assert_eq!(increments, ["2"; 12], "the primary gets the session's writes");
+    assert_eq!(redis.ask(&format!("DEL {}", keys.join(" "))), "12");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_secondary_site_keeps_the_order_of_each_client() -> Result<()> {
     let dir = tempfile::tempdir().expect("temp dir");
@@ -149,6 +164,8 @@ async fn a_secondary_site_keeps_the_order_of_each_client() -> Result<()> {
     }
     assert_eq!(http(&west.http, "GET /v1/tables/t/kv/http", "").await?, "11");
 
+    writes_to_several_shards_are_one_local_transaction(&west, &mut redis).await;
+
     // The link's own copies of the forwarded writes change nothing, and a put wins against the increment before it.
     assert_eq!(redis.ask("INCR last; SET last put"), "1; OK");
     tokio::try_join!(primary.good("link resume t"), secondary.good("link resume t"))?;
@@ -163,6 +180,8 @@ async fn a_secondary_site_keeps_the_order_of_each_client() -> Result<()> {
     drop(east);
     let local = "SET d 5; GET d; SET e 1 EX 1000; SETEX f 1000 2; DEL e; DEL b; MGET e f http";
     assert_eq!(redis.ask(local), "OK; 5; OK; OK; 1; 1; nil,2,11");
+    let wide = "MSET p 1 q 2 r 3 s 4 t 5 u 6; DEL p q r s t; MGET t u";
+    assert_eq!(redis.ask(wide), "OK; 5; nil,6", "they do not need the primary");
     let refusal = redis.ask("GET c");
     assert!(refusal.starts_with("-UNAVAILABLE this request must follow an earlier write"), "{refusal}");
     assert_eq!(Redis::connect(&west).ask("GET c"), "1", "other connections are not affected");

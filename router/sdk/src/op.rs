@@ -288,6 +288,11 @@ impl Mutation {
         self
     }
 
+    /// Returns true for a put or a delete without a condition.
+    pub(crate) fn is_plain(&self) -> bool {
+        self.expect.is_none() && matches!(self.op, v1::mutation::Op::Put(_) | v1::mutation::Op::Delete(_))
+    }
+
     /// In an active-active table, runs at the client's site even if it has a condition or depends on the current record.
     /// It then competes with other sites as a plain put does. All mutations of a batch run at one site.
     pub fn locally(mut self) -> Self {

@@ -238,11 +238,15 @@ impl Table {
     }
 
     /// Like [`write`](Self::write), with the higher limit of a Redis transaction. A gateway keeps the usual limit.
+    /// At a secondary site, plain puts and deletes may also span shards.
     #[doc(hidden)]
     pub async fn write_large(&self, batch: Batch) -> Result<WriteOutcome> {
         let batch = self.stored_batch(batch);
         if let Some(gateway) = self.through_gateway() {
             return gateway.write(batch).await;
+        }
+        if batch.len() > 1 && self.is_at_secondary_site() && batch.mutations.iter().all(Mutation::is_plain) {
+            return self.write_at_secondary_site(batch).await;
         }
         self.write_in_one_shard(batch.encode_large(self.partitioning())?).await
     }

@@ -48,7 +48,7 @@ impl Run<'_> {
     }
 
     /// Returns true if the effect of a mutation does not depend on the current record.
-    fn is_plain(&mut self, mutation: &Mutation) -> Result<bool, Stop> {
+    pub(super) fn is_plain(&mut self, mutation: &Mutation) -> Result<bool, Stop> {
         let replaces_all = match mutation.op {
             Op::Put { kind, expiry, .. } => expiry != Expiry::Keep && !is_composite(kind),
             Op::Delete => true,

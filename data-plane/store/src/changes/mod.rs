@@ -109,7 +109,7 @@ impl Store {
         let mut tracking = open.machine.shard().tracking().unwrap_or_default();
         // A seal is complete only when the transactions that were prepared before it have finished.
         if !tracking.link.access.is_primary() {
-            open.locks.await_none_below(u64::MAX, deadline).await?;
+            open.locks.await_none_below(tracking.clock.saturating_add(1), deadline).await?;
             tracking = open.machine.shard().tracking().unwrap_or_default();
         }
         let settled_state = asked.wants_settled_state.then(|| settled_state(open, &range)).transpose();

@@ -104,6 +104,8 @@ impl Store {
             ..Default::default()
         };
         let Some(after) = asked.records_after else { return Ok(response) };
+        // The client may be asking for its writes in a transaction that this shard has not finished yet.
+        open.locks.await_none_below(tracking.clock.saturating_add(1), deadline).await?;
         let _turn = self.scan_turn(&reply.outlet, deadline).await?;
         let machine = open.machine.clone();
         let read = move || {

@@ -349,3 +349,19 @@ async fn below_level_4_fields_that_are_written_during_an_interrupted_expire_live
         }
     }
 }
+
+#[tokio::test]
+async fn an_error_of_a_command_that_runs_in_parts_says_what_was_applied() {
+    let mut client = Client::new(None);
+    client.memory.is_at_level_3.store(true, Ordering::Relaxed);
+    for line in ["MSET a 1 far:b 2 remote:c 3", "DEL a far:b remote:c"] {
+        *client.memory.writes_left.lock() = Some(2);
+        let reply = client.ask(line).await;
+        assert!(reply.contains("was applied in part, to at least 2 of its 3 keys"), "{line}: {reply}");
+    }
+    *client.memory.writes_left.lock() = Some(0);
+    for line in ["MSET a 1", "DEL a"] {
+        let reply = client.ask(line).await;
+        assert!(reply.starts_with('-') && !reply.contains("in part"), "{line}: {reply}");
+    }
+}

@@ -3,6 +3,7 @@
 use super::args::{self, Unit, expire_at, integer, is};
 use super::hash::expiry::{convert_in_steps, expire_hash, expire_in_steps};
 use super::model::{HashFormat, KEYS_MAX, KIND_HASH, top, type_name};
+use super::overwrite::WrittenKeys;
 use super::{Contender, Context, Outcome};
 use crate::Failure;
 use crate::collection::KIND_STREAM;
@@ -10,21 +11,28 @@ use crate::resp::Reply;
 use bytes::Bytes;
 use futures::future::{join, join_all};
 use undb_sdk::{Batch, Expiry, Mutation, Record};
+use undb_types::Feature;
 
 /// DEL key [key ...], UNLINK the same
 pub async fn del(cx: Context, args: Vec<Bytes>) -> Outcome {
-    if args.len() > 2 && !cx.is_staged() && cx.spans_shards().await {
+    if args.len() > 2 && !cx.is_staged() && cx.allows(Feature::Transactions).await {
         let keys = distinct(&args[1..]);
         if let Some(changes) = cx.overwrite_together(&keys, &|| deletes(&keys)).await? {
             let existed = keys.into_iter().zip(changes).filter(|(_, change)| change.existed);
             return Ok(Reply::Int(announce(&cx, existed.map(|(key, _)| key).collect())));
         }
     }
+    let written = WrittenKeys::default();
+    let removed = delete_in_parts(&cx, &args[1..], &written).await;
+    removed.map(Reply::Int).map_err(|failure| written.explain(failure, args.len() - 1))
+}
+
+async fn delete_in_parts(cx: &Context, keys: &[Bytes], written: &WrittenKeys) -> Result<i64, Failure> {
     let mut removed = 0;
-    for keys in args[1..].chunks(KEYS_MAX) {
+    for keys in keys.chunks(KEYS_MAX) {
         let keys = distinct(keys);
         if let Some(staged) = &cx.staged {
-            removed += staged.probe(delete(&cx, keys)).await?;
+            removed += staged.probe(delete(cx, keys)).await?;
             continue;
         }
         // This read saves each hash a write that the store would refuse.
@@ -41,13 +49,16 @@ pub async fn del(cx: Context, args: Vec<Bytes>) -> Outcome {
             };
             jobs.push(cx.job(&key, work).run_on_key());
         }
-        let (deleted, hashes) = join(delete(&cx, others), join_all(jobs)).await;
+        let others =
+            async { cx.overwrite_in_parts(deletes(&others), written).await.map(|keys| announce(cx, keys)) };
+        let (deleted, hashes) = join(others, join_all(jobs)).await;
+        written.add(hashes.iter().flatten().count());
         removed += deleted?;
         for reply in hashes {
             removed += i64::from(reply? == Reply::Int(1));
         }
     }
-    Ok(Reply::Int(removed))
+    Ok(removed)
 }
 
 fn distinct(keys: &[Bytes]) -> Vec<Bytes> {

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures::future::OptionFuture;
 use rand::seq::IndexedRandom;
 use std::sync::Arc;
+use undb_sdk::ErrorCode;
 use undb_types::LARGE_BATCH_LEN_MAX;
 
 const SCAN_COUNT: usize = 10;
@@ -228,7 +229,18 @@ pub async fn flushdb(cx: Context, args: Vec<Bytes>) -> Outcome {
         [word] if is(word, "ASYNC") || is(word, "SYNC") => {}
         _ => return Err(Failure::SYNTAX),
     }
-    cx.keys.clear().await?;
+    // Each shard is emptied separately. A refusal for the caller's rights or site comes before the first.
+    cx.keys.clear().await.map_err(|failure| match failure.1 {
+        ErrorCode::PermissionDenied
+        | ErrorCode::Unauthenticated
+        | ErrorCode::NotPrimary
+        | ErrorCode::InvalidArgument => failure,
+        code => Failure(
+            format!("{}; the command may have been applied in part", failure.0).into(),
+            code,
+            failure.2,
+        ),
+    })?;
     cx.collections.alert_blocked();
     Ok(Reply::OK)
 }

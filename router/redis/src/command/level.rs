@@ -63,8 +63,8 @@ impl Context {
         self.collections.level.allows(&*self.whole, feature).await
     }
 
-    /// Returns true if a command that could also run in parts should be atomic across shards. At a secondary site of an
-    /// active-active table it runs in parts, because a transaction would make it depend on the primary site.
+    /// Returns true if a read that could also run in parts should be atomic across shards. At a secondary site of an
+    /// active-active table it runs in parts, because a snapshot would make it depend on the primary site.
     pub async fn spans_shards(&self) -> bool {
         self.allows(Feature::Transactions).await && !self.is_at_secondary_site()
     }

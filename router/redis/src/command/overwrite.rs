@@ -13,6 +13,7 @@ use futures::future::{BoxFuture, join, join_all};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use undb_sdk::{Change, ErrorCode, Key, Mutation, Partitioning, SiteSession, WriteOutcome};
 use undb_types::Feature;
 
@@ -28,8 +29,34 @@ fn names(mutations: &[Mutation]) -> Vec<Bytes> {
     mutations.iter().map(|mutation| mutation.key().hash.clone()).collect()
 }
 
+/// Counts the keys that a command has written while it runs in parts.
+#[derive(Default)]
+pub struct WrittenKeys(AtomicUsize);
+
+impl WrittenKeys {
+    pub fn add(&self, keys: usize) {
+        self.0.fetch_add(keys, Ordering::Relaxed);
+    }
+
+    /// Makes the error of a command with `total` keys say that it was, or may have been, applied in part.
+    pub fn explain(&self, failure: Failure, total: usize) -> Failure {
+        let effect = match self.0.load(Ordering::Relaxed) {
+            0 if failure.1 == ErrorCode::Ambiguous && total > 1 => "may have been applied in part".into(),
+            0 => return failure,
+            written => format!("was applied in part, to at least {written} of its {total} keys"),
+        };
+        let Failure(text, code, retry_after) = failure;
+        // Clients go by the first word.
+        let (word, cause) = text.split_once(' ').unwrap_or((&*text, ""));
+        let text = format!(
+            "{word} the command could not run as one transaction, and {effect}; a part failed: {cause}"
+        );
+        Failure(text.into(), code, retry_after)
+    }
+}
+
 impl Context {
-    /// Atomically replaces or deletes distinct keys, whatever they hold. They must be in one shard unless `spans_shards` is true.
+    /// Atomically replaces or deletes distinct keys, whatever they hold. Below cluster level 4, they must be in one shard.
     pub async fn overwrite(&self, mutations: Vec<Mutation>) -> Result<WriteOutcome, Failure> {
         self.overwrite_keys(&names(&mutations), &|| mutations.clone()).await
     }
@@ -86,7 +113,16 @@ impl Context {
     }
 
     /// Like `overwrite` for unconditional writes in any shards, which are not atomic together. Returns the keys that existed.
-    pub fn overwrite_each(&self, mutations: Vec<Mutation>) -> BoxFuture<'_, Result<Vec<Bytes>, Failure>> {
+    pub async fn overwrite_each(&self, mutations: Vec<Mutation>) -> Result<Vec<Bytes>, Failure> {
+        self.overwrite_in_parts(mutations, &WrittenKeys::default()).await
+    }
+
+    /// Like `overwrite_each`, and counts the keys of every part that succeeds.
+    pub fn overwrite_in_parts<'a>(
+        &'a self,
+        mutations: Vec<Mutation>,
+        written: &'a WrittenKeys,
+    ) -> BoxFuture<'a, Result<Vec<Bytes>, Failure>> {
         Box::pin(async move {
             if mutations.is_empty() {
                 return Ok(Vec::new());
@@ -98,6 +134,7 @@ impl Context {
             if is_one_shard || self.is_staged() || self.keys.scope().1 != 0 {
                 match self.overwrite(mutations.clone()).await {
                     Ok(WriteOutcome::Applied(changes)) => {
+                        written.add(if self.is_staged() { 0 } else { keys.len() });
                         let existing = keys.into_iter().zip(changes).filter(|(_, change)| change.existed);
                         return Ok(existing.map(|(key, _)| key.hash).collect());
                     }
@@ -114,7 +151,8 @@ impl Context {
             for (group, mutation) in groups.into_iter().zip(mutations) {
                 parts.entry(group).or_default().push(mutation);
             }
-            let writes: Vec<_> = parts.into_values().map(|part| self.overwrite_each(part)).collect();
+            let writes: Vec<_> =
+                parts.into_values().map(|part| self.overwrite_in_parts(part, written)).collect();
             Ok(join_all(writes).await.into_iter().collect::<Result<Vec<_>, _>>()?.concat())
         })
     }

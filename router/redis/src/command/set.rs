@@ -2,6 +2,7 @@
 
 use super::args::{Unit, expire_in_future, is};
 use super::model::{Item, put_text, top};
+use super::overwrite::WrittenKeys;
 use super::transaction::{require_one_shard_below_level_4, same_slot};
 use super::{Context, Outcome};
 use crate::Failure;
@@ -170,7 +171,7 @@ pub async fn getset(cx: Context, args: Vec<Bytes>) -> Outcome {
 pub async fn mset(cx: Context, args: Vec<Bytes>) -> Outcome {
     let pairs: Vec<_> = pairs(&args, "mset")?.collect();
     let keys: Vec<Bytes> = pairs.iter().map(|(key, _)| (*key).clone()).collect();
-    let is_together = cx.spans_shards().await
+    let is_together = cx.allows(Feature::Transactions).await
         || same_slot(&keys)
             && (keys.len() <= BATCH_LEN_MAX
                 || (keys.len() <= LARGE_BATCH_LEN_MAX && cx.takes_large_batches().await));
@@ -181,8 +182,11 @@ pub async fn mset(cx: Context, args: Vec<Bytes>) -> Outcome {
         return Ok(Reply::OK);
     }
     // In parts, so that others are served in between.
+    let written = WrittenKeys::default();
     for part in pairs.chunks(BATCH_LEN_MAX) {
-        cx.overwrite_each(puts(part)).await?;
+        cx.overwrite_in_parts(puts(part), &written)
+            .await
+            .map_err(|failure| written.explain(failure, keys.len()))?;
     }
     Ok(Reply::OK)
 }

@@ -1,13 +1,14 @@
 //! Batches and multi-gets that are atomic across the shards of one table.
 
 use crate::invoke::Unanswered;
-use crate::table::{ValueWanted, unfit};
+use crate::table::{ValueWanted, spans_shards, unfit};
 use crate::{
-    Batch, Check, Client, Commit, CommitOutcome, Error, Key, Mutation, Record, Result, Table, VIEW_KEYS_MAX,
-    WriteOutcome,
+    Batch, Check, Client, Commit, CommitOutcome, Error, ErrorCode, Key, Mutation, Record, Result, Table,
+    VIEW_KEYS_MAX, WriteOutcome,
 };
 use futures::future::BoxFuture;
-use undb_types::BATCH_LEN_MAX;
+use undb_proto::v1::SiteRule;
+use undb_types::{BATCH_LEN_MAX, Feature};
 
 impl Table {
     /// Like [`Table::write`], for keys of any shards and up to the limits of a transaction. A batch that fits one log entry of
@@ -33,16 +34,50 @@ impl Table {
                 }
                 _ => {}
             }
-            let commit =
-                batch.into_iter().fold(Commit::new(), |commit, mutation| commit.write(self, mutation));
-            match commit.with_results().run().await? {
-                CommitOutcome::Committed { changes, .. } => Ok(WriteOutcome::Applied(changes)),
-                CommitOutcome::ConditionFailed { index, current } => {
-                    Ok(WriteOutcome::ConditionFailed { index, current })
-                }
-                CommitOutcome::Conflict => Err(unfit()),
-            }
+            self.commit_batch(Commit::new(), batch).await
         })
+    }
+
+    /// Writes plain puts and deletes atomically, in any shards. Like a single put, they need the primary site only if they replace
+    /// a Redis collection, or must follow the session's writes there.
+    pub(crate) fn write_at_secondary_site(&self, batch: Batch) -> BoxFuture<'_, Result<WriteOutcome>> {
+        Box::pin(async move {
+            let refusal = match batch.clone().encode_large(self.partitioning()) {
+                Ok(mutations) => match self.write_encoded(mutations).await {
+                    Err(Unanswered::Regroup) => spans_shards(),
+                    result => return result.map_err(Unanswered::into_error),
+                },
+                Err(too_large) => too_large,
+            };
+            self.require_level(Feature::SecondaryTransactions, "a write to several shards")
+                .await
+                .map_err(|_| refusal)?;
+            let encode = |mutation: &Mutation| mutation.clone().encode(self.partitioning());
+            let mutations: Vec<_> = batch.mutations.iter().map(encode).collect::<Result<_>>()?;
+            let sites = match self.own_writes(self.core.options.timeouts.write) {
+                Some(own) => own.prepare_write(&mutations, false).await?,
+                None => self.sites,
+            };
+            if sites != SiteRule::Primary {
+                let local = batch.mutations.iter().cloned().map(Mutation::locally).collect();
+                match self.commit_batch(Commit { is_local: true, ..Commit::new() }, local).await {
+                    Err(error) if error.code() == ErrorCode::NotPrimary => {}
+                    result => return result,
+                }
+            }
+            self.commit_batch(Commit::new(), batch).await
+        })
+    }
+
+    async fn commit_batch(&self, commit: Commit, batch: Batch) -> Result<WriteOutcome> {
+        let commit = batch.into_iter().fold(commit, |commit, mutation| commit.write(self, mutation));
+        match commit.with_results().run().await? {
+            CommitOutcome::Committed { changes, .. } => Ok(WriteOutcome::Applied(changes)),
+            CommitOutcome::ConditionFailed { index, current } => {
+                Ok(WriteOutcome::ConditionFailed { index, current })
+            }
+            CommitOutcome::Conflict => Err(unfit()),
+        }
     }
 
     /// Returns the records at `keys` at one moment, in their order. Up to [`VIEW_KEYS_MAX`] keys of one shard take one ordinary

@@ -25,6 +25,8 @@ pub struct Commit {
     pub(crate) mutations: Vec<(usize, Mutation)>,
     pub(crate) wants_results: bool,
     pub(crate) began_ms: u64,
+    /// It runs at the client's own site, or is refused.
+    pub(crate) is_local: bool,
 }
 
 /// The result of a [`Commit`].
@@ -208,6 +210,7 @@ impl Commit {
             deadline: Instant::now() + core.options.timeouts.write,
             request: v1::CommitRequest { parts: Vec::new(), wants_results: self.wants_results, began_ms },
             mutation_count: self.mutations.len(),
+            is_local: self.is_local,
             writes: self.mutations.iter().any(|(_, mutation)| !mutation.is_check()),
             tables,
             shares,
@@ -224,6 +227,7 @@ struct Encoded {
     /// The request without its parts.
     request: v1::CommitRequest,
     mutation_count: usize,
+    is_local: bool,
     writes: bool,
     deadline: Instant,
 }
@@ -238,7 +242,7 @@ impl Encoded {
         };
         let (mut ids, mut sites) = (1, SiteRule::Primary);
         loop {
-            let tables = self.at_primary().await?;
+            let tables = if self.is_local { self.tables.clone() } else { self.at_primary().await? };
             let Table { core, route, .. } = &tables[home];
             let shard = ShardId(route.current().locate(anchor).id);
             let ticket = route.request_ids.take(shard, core.time.stamp_ms());
@@ -252,6 +256,7 @@ impl Encoded {
                     let message = format!("this machine's clock and the cluster's differ: {}", cause(error));
                     return Err(Error::Rejected { code: ErrorCode::TooOld, message });
                 }
+                Err(other) if self.is_local => return Err(other.into_error()),
                 Err(other) => {
                     self.tables[0].await_primary(other.into_error(), &mut sites, self.deadline).await?
                 }

@@ -15,7 +15,7 @@ use crate::transaction::CommitRecord;
 use crate::tree::{Presence, RecordMeta, TREE_KEY_BYTES_MAX};
 use bytes::Bytes;
 use std::collections::BTreeSet;
-use undb_types::{LARGE_BATCH_LEN_MAX, TRANSACTION_RECORDS_MAX};
+use undb_types::{LARGE_BATCH_LEN_MAX, SiteAccess, TRANSACTION_RECORDS_MAX};
 
 /// What the results or the record of a remembered outcome may take, so that the whole is within `OUTCOME_BYTES_MAX`.
 const REMEMBERED_BYTES_MAX: usize = OUTCOME_BYTES_MAX - 64;
@@ -116,16 +116,29 @@ impl Run<'_> {
     }
 
     /// Refuses a part that belongs to another shard or site.
-    fn require_owner(&self, part: &Part) -> Result<(), Stop> {
+    fn require_owner(&mut self, part: &Part) -> Result<(), Stop> {
         let keys =
             || part.mutations.iter().map(|m| &m.key).chain(part.checks.iter().map(|check| &check.start));
         self.require_shape(|shape| !shape.is_frozen && keys().all(|key| shape.serves(key)))?;
         let link = self.state.tracking.unwrap_or_default().link;
-        match (link.access.is_primary(), link.is_named_primary()) {
+        let may_run = link.access.is_primary()
+            || link.access == SiteAccess::ActiveSecondary && self.is_local_part(part)?;
+        match (may_run, link.is_named_primary()) {
             (true, _) => Ok(()),
             (false, true) => reject(RejectCode::NotPrimaryYet, link.refusal()),
             (false, false) => reject(RejectCode::NotPrimary, link.refusal()),
         }
+    }
+
+    /// Returns true for a part that reads nothing, and whose writes a secondary site would also take one by one. Entries from before
+    /// level 5 never have a local mutation in a transaction.
+    fn is_local_part(&mut self, part: &Part) -> Result<bool, Stop> {
+        for mutation in &part.mutations {
+            if !mutation.is_local || !self.is_plain(mutation)? {
+                return Ok(false);
+            }
+        }
+        Ok(part.checks.is_empty() && !part.mutations.is_empty())
     }
 
     /// Runs a part's mutations on the overlay.

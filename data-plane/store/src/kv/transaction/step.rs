@@ -111,10 +111,14 @@ impl Store {
             return Err(invalid("a transaction on a linked table cannot include another table"));
         }
         let partitioning = target.replica.partitioning;
+        let is_local = part.mutations.iter().all(|mutation| mutation.is_local)
+            && open.machine.shard().link().access == undb_types::SiteAccess::ActiveSecondary
+            && self.home.level.allows(Feature::SecondaryTransactions);
         let mut part = part_from_wire(part, &target.shape.range, Some(partitioning))?;
         if !self.home.level.allows(undb_types::Feature::MergedWrites) {
             part.mutations.iter_mut().for_each(|mutation| mutation.is_merged = false);
         }
+        part.mutations.iter_mut().for_each(|mutation| mutation.is_local = is_local);
         kind_guards::apply_to_part(&mut part.mutations, partitioning, is_whole);
         Ok(part)
     }
