@@ -177,6 +177,13 @@ impl Shared {
         *self.applied.lock()
     }
 
+    /// Like [`Self::applied`], but returns `None` instead of waiting while entries are applied or a snapshot is installed.
+    ///
+    /// IMPORTANT: async code must use this. An installation holds the lock until the runtime has received all its chunks.
+    pub fn try_applied(&self) -> Option<Option<undb_types::LogId>> {
+        self.applied.try_lock().map(|applied| *applied)
+    }
+
     /// Installs a snapshot from its chunks unless the state already reflects as much. May block for
     /// as long as the chunks take.
     pub fn receive(

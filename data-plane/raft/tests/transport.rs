@@ -337,3 +337,31 @@ async fn a_snapshot_that_entries_have_overtaken_does_not_stop_its_replica() {
     cluster.applied(1, SHARD, last).await;
     assert_eq!((replica.status().fatal, replica.status().last_index), (None, Some(2)));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_answers_its_leader_while_a_snapshot_stalls() {
+    let mut cluster = Cluster::start([1]).await;
+    cluster.open(1, group(SHARD, 1)).await;
+    let address = cluster.stores[&1].address.clone();
+    let installing = cluster.machine(1, group(SHARD, 1)).installing.lock().clone();
+    // Replica 3 leads term 99. It sends half of a snapshot, and then an append without entries.
+    let append = Body::Append(Bytes::from_static(b"\x01\x0a\x06\x08\x63\x10\x03\x18\x01"));
+    let append = ask(1, SHARD.0, 1, 1, "test", append);
+    let vote = Bytes::from_static(b"\x01\x08\x63\x10\x03\x18\x01");
+    let meta = Bytes::from_static(b"\x01\x0a\x07\x08\x63\x10\x03\x18\x90\x4e");
+    let (begin, data) =
+        (Some(SnapshotBegin { group: append.group.clone(), vote, meta }), Bytes::from("half"));
+    let (chunks, stream) = tokio::sync::mpsc::channel(1);
+    let half = SnapshotChunk { begin, crc32c: crc32c::crc32c(&data), data, last: false };
+    chunks.send(half).await.expect("queued");
+    let mut client = RaftTransportClient::new(rpc::channel(&address).expect("an address"));
+    let stream = tokio_stream::wrappers::ReceiverStream::new(stream);
+    let sent = tokio::spawn(async move { client.install_snapshot(stream).await.expect("an answer") });
+    while installing.lock().0 == 0 {
+        tokio::task::yield_now().await;
+    }
+    assert!(matches!(exchange(&address, vec![append]).await[&1], Body::AppendReply(_)));
+    assert_eq!(installing.lock().0, 1);
+    drop(chunks);
+    assert!(sent.await.expect("sent").into_inner().error.is_some());
+}

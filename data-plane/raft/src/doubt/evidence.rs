@@ -25,9 +25,11 @@ impl Group {
     /// Compares the log with what the leader of `acknowledged.term` has been told that it contains.
     pub(crate) fn check_acknowledged(&self, acknowledged: Position) {
         let own = position(self);
+        // The leader asks again if the state machine is busy.
+        let Some(applied) = self.inner.shared.try_applied() else { return };
         let index = |id: Option<LogId>| id.map(|id| id.index);
         // A snapshot is applied before the log is purged, and a later leader may have truncated the log.
-        let reached = index(own.last).max(self.inner.shared.applied().map(|id| id.index));
+        let reached = index(own.last).max(applied.map(|id| id.index));
         if !own.in_doubt && own.term <= acknowledged.term && reached < index(acknowledged.last) {
             self.inner.peers.rollback_guard().report(Loss::Replica(self.id()));
         }
@@ -38,7 +40,11 @@ impl Group {
         &self,
         request: &AppendEntriesRequest<Kinds>,
     ) -> Result<(), Error> {
-        let Some(applied) = self.inner.shared.applied().map(to_raft) else { return Ok(()) };
+        // The metrics are empty for a moment after a start.
+        let reported = self.inner.metrics.borrow_watched().last_applied;
+        let Some(applied) = reported.or_else(|| self.inner.shared.try_applied()?.map(to_raft)) else {
+            return Ok(());
+        };
         let sent = request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id));
         if !replaces_committed(applied, sent) {
             return Ok(());
