@@ -1,5 +1,5 @@
 # undb import graph --mapping examples/graph/mapping.yaml --create-table
-# All fields are described in docs/develop/import.md.
+# All fields are described in docs/develop/import-graphs.md.
 indexes:
   - {label: Person, property: name}
 vertices:

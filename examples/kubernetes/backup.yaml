@@ -1,5 +1,5 @@
 # A nightly backup of all tables to a bucket, a one-off backup of one table to a volume, and a restore of that
-# table under a new name. See docs/operate/backup-and-restore.md.
+# table under a new name. See docs/operate/backups-on-kubernetes.md.
 #
 #   kubectl create secret generic backup-bucket --from-env-file=bucket.env      AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION
 #   undb key new keys && kubectl create secret generic backup-keys --from-file=keys      keep a copy of the key file elsewhere

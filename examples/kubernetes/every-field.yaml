@@ -9,7 +9,7 @@ spec:
     replicas: 3                            # 1, 3 or 5
     storage: {size: 1Gi}                   # class: the cluster's default
     resources: {requests: {cpu: 100m, memory: 256Mi}}   # default: small requests
-    # coldBackup: {secretName: undb-database, key: url}   # default: none; docs/operate/disaster-recovery.md
+    # coldBackup: {secretName: undb-database, key: url}   # default: none; docs/operate/metadata-copy.md
   control: {replicas: 2}
   access: {replicas: 2}
   # tokenReview: {serviceAccountName: undb-access}   # default: none; the chart creates that ServiceAccount

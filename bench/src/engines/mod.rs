@@ -5,6 +5,23 @@
 //!    |                                                     phases.rs on one of peer/
 //!    └─ table.rs, svg.rs <── figures and samples, JSON lines (job.rs) ──┘
 //! ```
+//!
+//! ## Method
+//!
+//! | Condition | How it is kept equal |
+//! |---|---|
+//! | Isolation | Each engine has its own process and an empty directory. |
+//! | Time | Engines take turns of two seconds (`--turn`) while the others are suspended, so that drift affects all alike. Kernel writeback and engine timers continue. |
+//! | Memory | A cgroup limits each process, including its page cache (`--memory`; needs root). The engine may cache a quarter of that. |
+//! | Durability | A write is acknowledged once it is synced. Every engine uses group commit. |
+//! | Data | Keys have 24 bytes. Values are random and incompressible. |
+//! | File sizes | Memtables, log segments and value files are 1/256 of the data, between 4 and 64 MiB, and smaller when memory is small. |
+//!
+//! 1. **Load** writes every key once, in random order.
+//! 2. **Mixed** reads and overwrites until the data has been overwritten `--overwrite` times. A wrong read ends the run.
+//! 3. **Scan** reads 100 records at a time from random keys, on one thread.
+//!
+//! After the first two phases the benchmark waits until the engine stops writing, so deferred work counts.
 
 mod child;
 mod clock;

@@ -2,6 +2,17 @@
 //!
 //! Each trace is the load of one table, and is repeated as needed. The table grows in proportion to its load. Stores are
 //! modelled: data and load spread evenly over them, and a step takes as long as the plan says.
+//!
+//! ## Scenarios and measures
+//!
+//! The run begins after 28 days of warm-up. The stores have 1 TiB and 8 cores each in three zones. Each series of the Microsoft
+//! set is the load of one table, which starts at 1 TiB and grows in proportion to its load. A short series is repeated in whole
+//! weeks, which makes it easier to predict. A scenario has eight runs: one for each table, and one with all tables and two
+//! StoreClusters.
+//!
+//! An hour is *over the CPU* if the loss of a store would overload a StoreCluster. Store-days are compared with two fixed sizes
+//! of a single StoreCluster. Both are chosen in hindsight, and stay within 80% of their disk with one store lost. The size of
+//! *equal risk* may have as many hours over the CPU as the plans had, and the size that is *always enough* has none.
 
 use std::collections::BTreeMap;
 use undb_planner::{

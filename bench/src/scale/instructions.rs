@@ -1,4 +1,16 @@
 //! `instructions`: the instructions and allocations of a read and a write in one of many tables, counted by callgrind.
+//!
+//! ## Method
+//!
+//! `instructions` runs three stores under callgrind, and counts their instructions and allocations during reads and writes of
+//! 1,000 tables. The counts exclude the kernel, and depend little on the machine's speed, so they suit a comparison with
+//! `--baseline`. The tables are written in turn, so each write is its own Raft entry in every build.
+//!
+//! Callgrind slows the stores down, so their Raft and maintenance intervals are stretched twentyfold. The report lists what
+//! could still distort a comparison.
+//!
+//! On Linux 6.4 and later, a store crashes under valgrind in `check_elf_base`. Build each binary with `cargo build --release -p
+//! undb -p undb-raft --features rustix/use-libc-auxv` to avoid that.
 
 use super::figures::{Comparison, Figures};
 use super::records::Records;

@@ -1,4 +1,4 @@
-//! What the control planes of other systems got wrong (docs/internals/testing.md).
+//! What the control planes of other systems got wrong (test-support/scenarios.md).
 
 use crate::world::run::Run;
 use undb_meta::gate::granted;

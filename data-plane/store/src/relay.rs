@@ -3,6 +3,17 @@
 //! ## Invariants
 //! - A hub exists only while this store leads its table's first shard, in the term in which the hub was created.
 //! - Only callers with the cluster's token may join, because a hub carries the messages of all users.
+//!
+//! ## Memory
+//!
+//! The limits are for all tables of a store together.
+//!
+//! | Use | Share of the store's memory | When it is full |
+//! |---|---|---|
+//! | Undelivered messages | 1/32, from 24 to 128 MiB | `PUBLISH` fails with `BUSY`. A proxy that holds half of it loses its stream and reconnects. |
+//! | Subscriptions and awaited keys | 1/64, from 4 to 128 MiB | `SUBSCRIBE` fails with `OOM`. A proxy whose keys do not fit gets every wake-up. |
+//! | Backlogs | 1/256, from 2 to 32 MiB | The table's oldest messages are dropped. One table holds at most 4 MiB. |
+//! | Scripts; cursors | 1/128, from 4 to 64 MiB; 1/256, from 2 to 32 MiB | The table's oldest values are dropped. One table holds at most half. |
 
 use crate::replica::{Open, Replica};
 use crate::store::Store;

@@ -1,4 +1,46 @@
 //! Decides which writes a site has seen. Its marks keep the fork point of a forced failover, as their positions or as a gap.
+//!
+//! ## Forced failover and repair
+//!
+//! A forced failover tries a planned one for two seconds, and then opens without the seals. It starts a new *data term*. Sites
+//! with an older one may hold writes that the primary never saw, so they exchange no changes until they are repaired. It also
+//! changes the *fence*, a number that every replicated write must carry, so that changes that were still in flight cannot
+//! arrive afterwards.
+//!
+//! If the site stays unsettled, the link process records a refusal for that term in the metadata. Otherwise `force` would stay
+//! in effect, and discard the old primary's writes as soon as that site had returned and completed the catch-up.
+//!
+//! The new primary's marks stay as they were, and are the *fork point*: a version beyond the mark of its writer is a lost
+//! write. When the old primary has been repaired, its mark advances again, and keeps the positions that it skips as a *gap*. A
+//! third site that returns later therefore still finds the fork point. A shard that is recovered by force records the loss of
+//! its own writes in the same way.
+//!
+//! A write can also arrive through a third site, ahead of its writer's mark. The mark of the relaying site therefore keeps the
+//! highest version that arrived in this way. If the new primary has replaced a record between the two, the repair reports it as
+//! *maybe lost*. Holding such writes back would remove the doubt, but would stall the relaying site's cursor for as long as
+//! their writer is down.
+//!
+//! In an active link, each other site then reads its own changes since the fork point. It rejoins without a repair unless the
+//! new primary lacks a write to a Redis collection or a graph, to an integer that both have changed, or to several keys of
+//! which the new primary has changed one. A record does not say whether an increment wrote it, so every integer counts as a
+//! counter.
+//!
+//! A repair seals its site, and compares checksums of keys and versions range by range. Versions from before the link are not
+//! unique, so their values are included. It makes two passes:
+//!
+//! 1. It saves each value that has a lost write, with all its records and with the newest version that this site had seen from
+//!    each site. It then erases the value, so that a repeated repair cannot save a mixture of two sites.
+//! 2. It fetches the records that still differ. The site then adopts the source's marks, and reads the stream from the time at
+//!    which the repair began.
+//!
+//! A repair saves only the last state of a value, so versions do not show which values belong together. It therefore first
+//! reads its own changes since the fork point, and joins the keys that share a version into *groups*. If a scan has skipped
+//! states, the groups are unknown. The stream also shows the lost part of a transaction whose version precedes the mark of its
+//! shard.
+//!
+//! A replay takes a key as unchanged if the saved versions cover all its records and its tombstone at the primary. It writes
+//! fields and pages under a new generation, and replaces all top records of a group in one write, on the condition that those
+//! records are still the same.
 
 use crate::peer::Greeting;
 use crate::records::writer_of;

@@ -3,6 +3,20 @@
 //! If each shard's part of a group is consistent alone, one command writes it and advances the shard's mark. Otherwise every
 //! command makes its shard's mark unsettled, and the marks advance when all commands have been applied. The sequence
 //! numbers of the marks count such groups, so that a reader can tell whether one was written during its read.
+//!
+//! ## Marks
+//!
+//! Each shard keeps a *mark* for every other site in its replicated state. The mark names that site's history, and has the
+//! positions and the watermark up to which the shard holds it. It changes in the same log entry as the records, so a forced
+//! recovery rolls back both, and the link reads the lost changes again. Splits, merges and snapshots carry it along.
+//!
+//! - A stream first *claims* the marks with a random id, and the shards refuse every other writer. A recovery cancels the
+//!   claim.
+//! - The marks of shards that receive nothing advance every 30 seconds, or every 3 seconds in an active link.
+//! - Cluster control records a forced recovery in the link before it begins, so link processes discard what they remember.
+//!
+//! Marks need cluster level 4. Below it, cursors are saved in the system table `undb-links`, from which each link takes them
+//! over once.
 
 use crate::collections::phases;
 use crate::site::{Linked, Site, advance_watermark_ms};

@@ -4,6 +4,40 @@
 //! - Transactions span shards, so changes are cut at one version on all shards: before the first transaction that is incomplete,
 //!   and in a graph also at the watermark.
 //! - A write that a third site relays waits until it has also arrived from its writer, together with the rest of its transaction.
+//!
+//! ## Consistent states
+//!
+//! A forced failover can stop a link at any moment, so a site moves only from one consistent state to the next.
+//!
+//! 1. The sender marks the *boundaries* of its stream. At a boundary, all keys of each shard have the same position, so no
+//!    write is partial. A shard that is being scanned has none until its scan ends.
+//! 2. The receiver keeps changes in memory until the next boundary. A catch-up that the primary does not survive has no effect.
+//! 3. It then writes them as one *group*. If a write of the group needs several commands, each command makes its shard's mark
+//!    *unsettled*, and the marks advance when all commands are applied. The link process completes a group without the other
+//!    site.
+//! 4. A site with an unsettled mark does not take over, and backups wait for its shard. The mark outlasts the removal of the
+//!    link.
+//!
+//! A catch-up that exceeds the memory is written in parts, and stays unsettled until it ends. Staging in the receiver was
+//! chosen over an undo log in the shards, which would write every replicated value twice.
+//!
+//! Four kinds of change need more than a boundary:
+//!
+//! - **Transactions** span shards, so changes are cut at one version, which all parts of a transaction share. Each boundary
+//!   names the lowest version of a transaction that may be incomplete, and the receiver keeps the changes from that version on.
+//!   After the sender has seen a part, or a scan that may hide one, it waits for the locks of every shard and notes their
+//!   latest changes. The transaction is complete once the stream has passed those. This trusts no clock, unlike the watermark,
+//!   and delays nothing in a table without such transactions.
+//! - **Graphs** are also cut at the watermark. That is a state in which the graph proxies could have crashed, because their
+//!   versions follow causality whatever the stores' clocks say. Each response tells a proxy the time of the shard's latest
+//!   change, and the proxy's next write gets a version from that time or later.
+//! - **Relayed writes** of a third site wait until they have also arrived from their writer, unless the relaying site is the
+//!   primary.
+//! - **A change of expiry** carries no value, and the sender may only have a later one. The receiver then supplies the previous
+//!   value.
+//!
+//! Readers at the receiving site can see a group while it is written. For them, a sender holds back the top record of a Redis
+//! collection until it has sent the pages, and a receiver writes new pages first and deletes old ones last.
 
 use crate::records::bytes_of;
 use crate::transactions::NONE_OPEN;

@@ -1,4 +1,27 @@
 //! The next step of a link: accepting its spec, filling the table, and becoming the primary.
+//!
+//! ## Joining
+//!
+//! A link stays `Pending`, without any effect on the table, until all sites confirm each other's names, ids, mode and
+//! partitioning. The first primary then chooses a random *origin*, which keeps unrelated tables of the same name apart. Any
+//! other site stops its writes, checks that it is empty, and reads the stream from the start. Its peers read it only from the
+//! time at which it joined.
+//!
+//! ## Switchover
+//!
+//! A *term* is an epoch together with the id of its primary, and the highest term that any site has heard wins.
+//!
+//! 1. Each site records the new term. Its shards apply it through their logs, and refuse writes from then on. This is the
+//!    *seal*.
+//! 2. The new primary asks every other site for the position of the last change of each sealed key range.
+//! 3. When its cursors have passed all of them, it records that it has opened this term, and its shards take writes.
+//!
+//! It needs the seals of all sites, because with the old primary's alone, two overlapping switchovers could open two sites. A
+//! split inherits the seal, and a merge keeps the newer role.
+//!
+//! A write is refused only when it is applied, after the lookup of its request id. The refusal therefore proves that no earlier
+//! attempt took effect, and the SDK can send the write to the other site. Reads check the role after the read barrier. Clients
+//! learn the primary from the routes of the sites that they were configured with, and never from an address in an error.
 
 use crate::Result;
 use crate::ledger::{replace_mark, table_marks};

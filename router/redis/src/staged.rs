@@ -17,6 +17,29 @@
 //!
 //! For a record that was only probed, the batch may name its existence instead of its version, because no reply depends on
 //! more: see `Staged::probe`.
+//!
+//! ## How commands commit
+//!
+//! A command that changes a collection or a hash or rewrites a string, a script and `EXEC` all run in the proxy, against what
+//! they read, and commit as one conditional batch. Commands of one table, user and hash tag that arrive during a commit run
+//! together in the next transaction. A busy queue therefore costs one replicated write for many commands. Commands through
+//! different proxies are not combined, but their groups alternate.
+//!
+//! Commands on one string or hash are grouped by key instead of by tag. `SET` and `INCR` need no transaction: those that wait
+//! for one key become one unconditional put of the last value, or one increment by their sum, so they cannot conflict with
+//! another proxy.
+//!
+//! If the batch spans shards, it is a transaction whose conditions are the same. Such a commit is answered while some keys are
+//! still locked. The proxy therefore reads a key before it removes the key's old pages or fields, because that read waits for
+//! the lock. A backup or a link thus never has the old top record without its parts.
+//!
+//! A group that writes nothing and has read several shards takes no locks. It reads the versions again at one moment, and runs
+//! again if they differ. The proxy does the same before it reports a failure that reads of different moments could have caused.
+//!
+//! A transaction that lists keys and creates one reads the listed ranges again just before its commit, and commits with their
+//! checks. An earlier check would fail on the transaction's own registry entries and pages.
+//!
+//! The loser of a conflict takes a turn at the leaders of its shards, and all other writers of its keys wait for it.
 
 mod dropped;
 mod listings;

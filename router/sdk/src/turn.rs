@@ -1,5 +1,20 @@
 //! Turns at a shard's leader, with which a client that has lost a conflict gets ahead of other writers
 //! (docs/internals/turns.md). A turn can end at any time, so the holder's commit must still be conditional.
+//!
+//! ## Protocol
+//!
+//! The messages are in `base/proto/proto/undb/v1/kv.proto`.
+//!
+//! 1. The client sends a `TurnRequest` with a random id and its prefixes. After `WAITING` it sends the request again at once,
+//!    and keeps its place. After `NONE`, or `NOT_SUPPORTED` from an older store, it continues without a turn.
+//! 2. After `HELD` it reads. It renews the turn by sending the id again within `lease_ms`.
+//! 3. Its writes carry the id in `Header.turn`. The commit also sets `ends_turn`, which saves a round trip. A client that does
+//!    not commit sends a request with `releases`.
+//!
+//! Other clients need to know nothing about turns. A write that has waited for half of its attempt's time gets `SERVER_BUSY`,
+//! so that its client is never in doubt about a write that was not proposed. The retry has the same request id, and keeps the
+//! place in the queue if it arrives within a second. A waiting write holds its share of the store's request memory, but does
+//! not count as overload or towards a split.
 
 use crate::invoke::{Anchor, Unanswered};
 use crate::route::ShardRoute;

@@ -1,4 +1,4 @@
-//! What clients of other systems got wrong (docs/internals/testing.md). Bounds grow with the time that a slow machine takes.
+//! What clients of other systems got wrong (test-support/scenarios.md). Bounds grow with the time that a slow machine takes.
 
 #[allow(dead_code)] // Each test binary uses a part.
 use crate::cluster::{Cluster, World, shard};

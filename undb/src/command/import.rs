@@ -35,7 +35,7 @@ Examples:
   undb import graph --create-table social.jsonl          a file of `undb export graph`
   undb import graph --mapping social.yaml --table social --rate-limit 20000     limit the load
 
-Example mapping, with paths relative to the mapping file (all fields: docs/develop/import.md):
+Example mapping; paths are relative to the mapping file (all fields: docs/develop/import-graphs.md):
   indexes: [{label: Person, property: name}]
   vertices:
     - file: people.csv

@@ -158,7 +158,7 @@ fn linked_tables_keep_their_roles_under_outdated_metadata_and_are_linked_again()
     assert!(!east.good(&dry_run).contains("Table released is linked"));
 }
 
-/// Follows "Link a table again" in docs/operate/disaster-recovery.md.
+/// Follows "Link a table again" in docs/operate/repair-a-link.md.
 fn link_again(east: &mut Cluster, west: &Dev) {
     east.good(&["kv", "put", "--table", "primary", "unlinked", "1"]);
     for table in ["primary", "standby"] {

@@ -4,6 +4,20 @@
 //! lease, and is neither being drained nor given up. So stores that die one by one over months freeze nothing, nor does a roll;
 //! and a freeze ends at the latest when the patience with its stores does. Costs two passes over the stores, and of a silent
 //! one the replicas of deleted tables.
+//!
+//! ## The automatic freeze
+//!
+//! A store counts if it has been unresponsive for `disconnected_ms` (20 seconds) and holds replicas of a table that is not
+//! deleted. It does not count if it is under a disruption lease, drained, replaced, or already declared down.
+//!
+//! Losing two of five stores, or the largest of three unequal zones, causes a freeze. So does a cold start in which the stores
+//! come up more than `disconnected_ms` after cluster control. Losing one of three stores or equal zones does not, and neither
+//! does a rolling update or a store that returns with an empty disk.
+//!
+//! The previous mode returns once at most a third of the stores is unavailable, because the others have come back, been removed
+//! or been declared down. While cluster control keeps running, that takes at most four times `down_ms` (two hours). A new
+//! control process first waits to hear from the stores. `undb mode lively` ends the freeze immediately, and the stores that are
+//! unavailable at that moment cannot trigger another freeze unless they return and then fail again.
 
 use super::{Action, Due, Planner, Subject, View};
 use crate::Feature;

@@ -2,6 +2,15 @@
 //!
 //! Every function reads only the 28 days before `now`, so a backtest cannot see the future and an unfinished hour does not
 //! count. Every result is finite, whatever the history contains.
+//!
+//! ## Methods
+//!
+//! | Question | Method |
+//! |---|---|
+//! | Load by hour | A weighted mean of daily and weekly patterns, which favours those that have recently been most accurate. The weekly patterns need 14 days of history to tell a cycle from noise. |
+//! | Peak to provide for | 1.2 times the second-highest daily peak, taken on the CPU use of the whole StoreCluster. If daily peaks vary, the second-highest is first raised by its distance from the median daily peak, but not above the highest. A single incident on steady load does not count, and tables that peak at different hours share capacity. |
+//! | Growth in size | The mean daily increase without the two highest and the two lowest (`trimmed mean`), so that one import is not extrapolated. The plain `mean` is used if it halves the backtest error, as it does with weekly imports. The `last 7 days` are used when growth speeds up or levels off. |
+//! | Disk need | Live bytes × replication factor × space amplification (disk bytes per live byte). The amplification is measured, and kept between 1 and 3. It is taken as 1.6 while stores hold less than 8 GiB each. |
 
 mod cpu;
 mod disk;

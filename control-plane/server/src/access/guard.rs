@@ -3,6 +3,15 @@
 //! ## Invariants
 //! - A call is for administrators only, unless `acts.rs` says what of it a user may ask.
 //! - An act is written down by the process that carries it out, and nothing that a caller sends prevents that.
+//!
+//! ## Writing the audit log
+//!
+//! - An event is written before the caller gets its answer, and appears in the process's own log as `administrative act`. If
+//!   the metadata service cannot take it, it waits in memory (up to 1,000 events, 100 per tenant) and is dated when written. If
+//!   the caller disconnects, the event is queued with an unknown result. If cluster control crashes before writing it, the
+//!   access service records the attempt as a refusal.
+//! - Identical refusals within an hour form one entry with a count. A process records 31 distinct refusals per second, 8 per
+//!   subject, and only counts the rest.
 
 use super::acts::{Answer, Asked};
 use super::caller::{Caller, Callers, from_of};

@@ -1,4 +1,4 @@
-//! The budgets of a store, cut to what its process may use (docs/operate/sizing.md, "Memory").
+//! The budgets of a store, cut to what its process may use (docs/operate/store-resources.md, "Memory").
 
 use crate::background::request_ids::RequestIdBudget;
 use crate::config::{CacheMode, Config};

@@ -2,6 +2,20 @@
 //!
 //! That a shard is leased is replicated state. Who holds the lease is known only to the leader, so a new leader assumes an
 //! unknown holder for one full period. A lease that ends too early is safe: the backup's positions expire, and it says so.
+//!
+//! ## Leases
+//!
+//! A leader starts a lease with a log entry that repeats the shard's options and turns tracking on. The control plane is not
+//! involved, and the shard does not report the lease as a retention. The entry has the revision of the present options, so any
+//! later order of cluster control overrides it. Ordinary readers of changes are still refused. A user needs the right to write
+//! in order to take a lease or to close a cut, and a store with a full disk starts no lease.
+//!
+//! The backups that hold a lease renew it every minute, and it ends when the last of them has finished, or ten minutes after
+//! the last renewal. A new leader, also of a shard that a split has created, assumes an unknown holder for ten minutes. A lease
+//! that ends too early cannot give a false cut: tracking that starts again raises the floor, and the backup's positions expire.
+//!
+//! Tombstones from a lease are kept for a day, because a backup needs them until it ends. Once the lease has ended, a bulk load
+//! replaces them.
 
 use super::Outcome;
 use crate::kv::wire::raft_error;

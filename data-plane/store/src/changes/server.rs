@@ -1,4 +1,24 @@
 //! The service `Changes`. It is not the generated one, because that cannot tell when a message has left the process.
+//!
+//! ## How changes are read
+//!
+//! A cursor maps key ranges to positions, and never names a shard. A reader has one call to each store, with one subscription
+//! for each shard that the store leads.
+//!
+//! All streams of a Rust or Go SDK client share these calls. Each stream has a window of 1 MiB at each store, and the client
+//! returns credit as the stream is read. A subscription waits for credit before it takes any shared resource, so a slow stream
+//! delays no other. Stores of level 3 do not announce this flow control, and get one call for each stream.
+//!
+//! Every replica keeps its latest changes in memory, so a new leader can continue a stream. Keys whose position this *history*
+//! covers get every change. For the other keys, the leader scans the index in slices of 256 KiB or 64,000 keys, and reads only
+//! the values that have changed. A scanned slice is followed in the history from then on.
+//!
+//! Each message carries the positions after its changes, and each slice is one message. A reader therefore never has a part of
+//! a slice: an interrupted scan keeps its work, and no view of the index is held while a message waits to be sent.
+//!
+//! For a watermark, the leader reads the time, passes the read barrier, and sends everything up to its clock. An idle shard
+//! with a reader commits an empty entry every ten minutes. Otherwise a merge with a busy neighbour could raise the floor above
+//! that reader's position.
 
 use super::stream::StreamWindow;
 use super::subscription::Subscription;

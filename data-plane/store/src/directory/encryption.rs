@@ -3,6 +3,16 @@
 //! ## Invariants
 //! - A store is encrypted from its first start, or never. All its files are, but for the identity, the marks of tiers and locks.
 //! - Without its key it is refused before any of them is opened: nothing can take them for damaged.
+//!
+//! ## Ciphers
+//!
+//! The key from the file wraps (AES-256-GCM) the store's data keys in `identity.json`. Each rotation adds a data key for new
+//! files. Each file, including a recycled log segment, has its own AES-256-XTS key, derived from a data key and a salt with
+//! HKDF-SHA256. This happens in a file layer below the log and the engine (`data-plane/vfs/src/encrypted/mod.rs`).
+//!
+//! TiKV, CockroachDB and RocksDB use CTR mode. UNDB's log overwrites some of its bytes, which would reuse a CTR key stream.
+//! GCM, HKDF and random numbers come from the `ring` crate, and AES from `aes`. UNDB implements XTS itself, tested against the
+//! standard's vector and a file from another implementation.
 
 use super::{Directory, Identity, identity};
 use crate::error::StoreError;

@@ -1,4 +1,11 @@
 //! The disks of a store: which holds what, how much room each has, and the cache before them.
+//!
+//! ## The cache tier
+//!
+//! - The cache's lookup table takes 1/128 of the cache size from the engine's memory, up to a quarter of that memory.
+//! - On a disk that also holds data, the cache takes at most half of the disk and does not shrink when the data grows.
+//! - Scans and garbage collection also fill the cache if io_uring is unavailable, as it is in most containers.
+//! - A log on its own tier is not cached.
 
 use crate::config::Config;
 use crate::directory::{Directory, Tier};

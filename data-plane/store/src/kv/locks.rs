@@ -6,6 +6,29 @@
 //! ## Invariants
 //! - An attempt that holds locks waits behind a place only while that place waits for a younger attempt, so there is no deadlock.
 //! - A place that has not moved for `STUCK_AFTER` holds up nobody, so one stuck lock does not spread to other keys.
+//!
+//! ## Waiting
+//!
+//! | Request | Waits for |
+//! |---|---|
+//! | A read, query or validation | Exclusive locks on its keys. A bounded stale read then goes to the leader. |
+//! | A read with the consistency `any` | Nothing. |
+//! | A write, range delete or replicated write | Any lock on the keys that it changes. |
+//! | A bulk load | Any lock in its shard. |
+//! | An attempt that holds no locks | Any conflicting lock. This includes every Prepare of a transaction with two parts. |
+//! | An attempt that holds locks | Only the locks of younger transactions, so there is no deadlock. |
+//!
+//! A request waits for half of its time at most, and then gets `SERVER_BUSY`, so its client is not in doubt. A waiting request
+//! holds its memory, but does not count as overload or towards a split.
+//!
+//! An attempt that may not wait releases its locks. The home then starts another with the same age, which passes the contended
+//! part first.
+//!
+//! Waiting requests form a queue at the leader, and a Prepare that would lock one of them out again waits behind it. A request
+//! whose lock has not moved for 250 ms holds up nobody, so a stuck lock does not spread to other keys.
+//!
+//! A part waits for other clients' turns as a write does. While its attempt holds locks, it waits for about 30 ms and then
+//! yields, because the turn's holder may be waiting for those locks.
 
 use super::writer::busy;
 use crate::meters::Meters;

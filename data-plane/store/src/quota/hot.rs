@@ -2,6 +2,16 @@
 //!
 //! It is the last resort: while a split would part the load, or nobody else is refused, the key gets all that there is. Then its
 //! limit falls by a quarter each second in which others are refused, rises by an eighth in the others, and ends when it is not met.
+//!
+//! ## When a key is throttled
+//!
+//! A hot key is throttled only when no split can divide the shard's load, and other requests are being rejected in one of these
+//! ways:
+//!
+//! - Requests for other keys of the same shard are rejected.
+//! - The store is too busy for other requests, and the hot key causes a quarter of all its requests.
+//!
+//! The limit never falls below 50 requests per second. The key's clients see an ordinary rate limit.
 
 /// A key is never slowed to less.
 const LIMIT_PER_S_MIN: u64 = 50;

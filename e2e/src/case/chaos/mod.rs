@@ -1,4 +1,4 @@
-//! One test that combines the features: a seed chooses the sites, workloads, operations and faults (docs/internals/testing.md).
+//! One test that combines the features: a seed chooses the sites, workloads, operations and faults (see README.md).
 //!
 //! ```text
 //! plan.rs            what a seed chooses; no I/O

@@ -13,6 +13,19 @@
 //! ## Invariants
 //! - A segment holds the cursors before and after its changes. A restore checks that they connect, so a missing file is found.
 //! - Two followers of one table do no harm, because the change with the highest position wins. They need no lock.
+//!
+//! ## Restores to a time
+//!
+//! Before `undb backup follow` saves a file, it closes the cut at the file's watermark, and reads on until it has that cut. If
+//! this takes more than about five seconds, it saves the file as pending. A restore reads up to the first closed file that
+//! reaches the wanted time. It reports no cut if there is no such file, or if a file that it reads has a coalesced change from
+//! that time on.
+//!
+//! Closing a cut costs one log entry in each shard whose clock is not above it, which includes every idle shard. The watermark
+//! cannot replace that entry. It is a reading of one leader's clock and is not replicated, so a write that is already on its
+//! way, or a later leader with a slower clock, could still get a stamp below it.
+//!
+//! A file with a transactional change has format version 4. Older releases refuse it, because they would select by position.
 
 mod cut;
 mod follow;

@@ -1,4 +1,16 @@
 //! Writes chunks, as references to earlier ones, as patches or in full, and applies later changes to the chunks of a part.
+//!
+//! ## Incremental backups
+//!
+//! Records are divided into chunks of about 1 MiB, at boundaries chosen by key hashes. An unchanged chunk is only referenced. A
+//! changed chunk is written as one cumulative patch on its base, or in full if the patch would exceed a quarter of it.
+//!
+//! **An incremental backup saves space and uploads, but not reads**: it reads the whole table and the whole previous backup. In
+//! return, there are no backup chains. Each backup lists all its files, at most two per chunk, and can be restored or deleted
+//! independently.
+//!
+//! A backup completes only after all its files, including shared ones, have been read back. It rewrites missing or corrupted
+//! files with a warning, but earlier backups stay damaged. `--full` shares no files.
 
 use crate::changes::Sorted;
 use crate::chunk::{Cut, Cutter};

@@ -1,6 +1,28 @@
 //! Brings the exported tables of a backup to one consistent cut (docs/internals/consistent-cuts.md).
 //!
 //! The changes since each export are applied to the chunks, so the backup has the same format with and without a cut.
+//!
+//! ## Plain backups
+//!
+//! A store keeps only four views, so the shards cannot all be read at one moment.
+//!
+//! 1. The backup takes a lease on every shard of a table, and exports the shards one after the other. Each export reports its
+//!    position in the change stream.
+//! 2. After the last table, it reads all streams from these positions, until none is behind.
+//! 3. It chooses a stamp T above every export and every change that it has read, closes the cut, and reads the rest.
+//! 4. It applies the changes to the chunks that they touch.
+//!
+//! A stream that is behind gives only the latest state of each key. If that state is outside the cut, the state at the cut may
+//! be lost, and the backup repeats steps 2 and 3 with a later T, five times at most. A table that fails keeps its exports, and
+//! the backup records the reason. Splits, merges, moves and failovers need nothing special, because positions belong to key
+//! ranges.
+//!
+//! The stream reports a new TTL without the value, so an export must have every record whose TTL can still be extended. A view
+//! of a tracked or leased shard therefore judges expiry by the shard's applied time, or by the time of its oldest lock, instead
+//! of the host's clock. It can contain records that have expired. A restore leaves out those that had expired at the moment of
+//! their part, even if the clocks of its cluster are behind.
+//!
+//! One view of a whole table is already a cut if the shard has no lock. A backup of only that table skips all these steps.
 
 use super::{TableParts, Taking, complete};
 use crate::changes::{Exported, OTHER_SITES, Sorted, changes_to_cut};

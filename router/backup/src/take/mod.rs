@@ -2,6 +2,22 @@
 //!
 //! Each part is written down when it is whole. So going on with a backup that was cut off is the same as taking one: read the keys
 //! that no part has yet, from the shards that have them now.
+//!
+//! ## File layout
+//!
+//! ```text
+//! ID/head             the tables, their specs, and the backups that this one builds on
+//! ID/parts/...        finished ranges, for --resume
+//! ID/objects/SHA256   chunks, patches and file lists
+//! ID/done             written last; lists any missing tables
+//! ID/deleted          empty marker: only objects that other backups need remain
+//! changes/CLUSTER/TABLE_ID/...   the saved changes; each name has a sequence number and the times that the file covers
+//! restores/ID/CLUSTER/...        empty pins of unfinished restores
+//! ```
+//!
+//! Files are compressed with zstd, and carry a format version and a SHA-256 checksum, which detects corruption but not
+//! tampering. In an encrypted backup, each file has its own AES-256-GCM key, and objects are named by an HMAC. The key file
+//! opens the head, which holds the folder's key; each file list holds the keys of the folders that it references.
 
 mod chunks;
 mod complete;

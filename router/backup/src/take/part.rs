@@ -1,4 +1,15 @@
 //! One range of a table, from the view of its shard into chunks. An attempt that fails leaves only objects that nothing names.
+//!
+//! ## Reading from stores
+//!
+//! Each shard leader streams a snapshot that writes, splits, merges and elections do not affect. If the stream breaks, the
+//! shard is read again from a newer snapshot. A backup records key ranges, not shards, and covers each key exactly once. At its
+//! end, it applies the changes since each snapshot, up to a consistent cut.
+//!
+//! An open snapshot stops the store from deleting garbage. It also holds index memory (with `sled`, overwritten values too)
+//! outside the memory budgets. A store therefore allows four snapshots, which any client can take; the log says who did.
+//! Further backups wait for them in a queue. The store ends a snapshot after two idle minutes, when the disk fills up, or after
+//! an hour (five minutes if the disk was already full). The last two periods apply to each 512 MiB of the shard, up to 4 GiB.
 
 use super::Taking;
 use crate::chunk::{Cut, Cutter, bytes_of};

@@ -6,7 +6,7 @@
 //! **What it never does.** Keeps anything outside the table that matters after a crash; starts a task; relies on a
 //! clock, or on a process coming back, to be right; makes a reader wait for more than a store's short locks.
 //!
-//! **Invariants** (why they hold: docs/internals/graph-commits.md).
+//! **Invariants** (`write/transaction.rs` and `read/snapshot.rs` say why they hold).
 //! - A commit is applied wholly or not at all, and wholly before it is acknowledged.
 //! - Each record takes the commits that touch it once each, in one order, which is the same for all records.
 //! - A commit succeeds only if its reads still give the same answers at its place in that order.

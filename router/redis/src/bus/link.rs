@@ -1,4 +1,18 @@
 //! Keeps one proxy connected to the relay of one table, for as long as its clients use the relay.
+//!
+//! ## Messages
+//!
+//! Each proxy tells the relay how many of its clients subscribe to each channel and pattern. The relay matches patterns, so it
+//! can count the receivers, and it sends a message once to each proxy that needs it.
+//!
+//! After a change of leader, a publisher can reach the new relay before a subscriber does. Leaders move routinely, so this must
+//! not lose messages:
+//!
+//! 1. The relay keeps a backlog of ten seconds. It replays the backlog to a proxy that has sent its subscriptions, before any
+//!    new message.
+//! 2. A publishing proxy sends its unanswered messages again.
+//! 3. Each message carries its proxy's id and an increasing number. Receiving proxies drop a number that they have seen, and
+//!    give a replayed message only to clients that had subscribed before it was published.
 
 use super::OPTIONAL_CALL_TIMEOUT;
 use super::connect::{Connector, Stream, interrupted};

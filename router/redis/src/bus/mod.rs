@@ -10,6 +10,12 @@
 //! - A subscriber gets a message at most once, and the messages of one publisher in their order.
 //! - A waiter may fire without a reason. It always fires some time after one of its keys has changed.
 //! - A user's rights on a channel are its rights on the key of the same name.
+//!
+//! ## Shared values
+//!
+//! A proxy stores each scan cursor locally and at the relay, and sends its latest cursors again to a new relay. A cursor
+//! therefore survives the loss of either its proxy or the relay. Without a relay, it works only on the proxy that issued it. A
+//! script that the relay has lost gives `NOSCRIPT` on proxies that have not cached it, and clients load it again.
 
 mod connect;
 mod link;

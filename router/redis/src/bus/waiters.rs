@@ -1,6 +1,21 @@
 //! The clients of one proxy that wait for keys of one table, and the wake-ups that the proxy owes to others.
 //!
 //! Keys are known by their 64-bit hashes. A collision only wakes a client in vain. Times are in the link's ticks.
+//!
+//! ## Wake-ups
+//!
+//! A wake-up carries the 64-bit hash of a key. It is only a hint: the woken command reads the key again. A writing proxy sends
+//! wake-ups only while the relay says that another proxy waits for some key of the table, and it combines those that queue up.
+//! A proxy connects to the relay at its first use. A write to a stream waits up to 100 ms for that, so that its wake-up is not
+//! late.
+//!
+//! | A wake-up could be missed because | So waiters also fire |
+//! |---|---|
+//! | The key changed before the relay knew of the waiter, or the relay has moved | When the relay registers the key |
+//! | The writer did not know yet that somebody waits, or was not connected | When that proxy learns it; it then wakes all keys |
+//! | The writer's proxy died after its commit | When its stream ends, and three more times in the next 1.5 seconds |
+//! | The relay is unreachable, or the store is too old | Every 500 ms |
+//! | The writer is not a proxy, as in an import or a site link | Every 30 seconds |
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

@@ -10,6 +10,18 @@
 //!
 //! Every proxy walks the registries of its tables. If a key's top record does not name an entry's generation, it never will
 //! again, because generations are not reused. The pages are removed first and the entry last, so a crash loses no work.
+//!
+//! ## The registry
+//!
+//! Pages have no TTL, because changing one would take time in proportion to the collection. The pages of an entry are removed
+//! once it is older than five minutes and its key no longer refers to them. This one mechanism covers `DEL`, expiry, `SET`,
+//! other APIs and crashes.
+//!
+//! The registry is one hash key, and so is in one shard. It has one entry of 16 bytes plus the key for each value with pages
+//! and each large hash. An entry is written once, when its value becomes large. Each proxy checks 256 entries of a table about
+//! every 30 seconds, and continues for as long as a tenth of them are garbage. Links and backups copy the registry like other
+//! records. The entry of a hash or a paged string has the highest bit of its time set, so proxies of release 3, which do not
+//! know these values, skip it.
 
 use super::head::{is_collection, summary};
 use super::{KIND_LIST, KIND_REGISTRY, KIND_STREAM, PageId};

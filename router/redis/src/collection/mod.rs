@@ -12,6 +12,21 @@
 //! removes the pages later.
 //!
 //! All types work inside a transaction (`staged`): open one, change it, and save it.
+//!
+//! ## Why trees
+//!
+//! One record for each member, as in a hash, would write fewer bytes. The trees have these advantages:
+//!
+//! - A rank, an index or a count takes logarithmic time, as in Redis.
+//! - A small collection is one record, so a script can fetch all its keys in one request.
+//! - One version covers a whole collection, so `WATCH` and transactions work at any size.
+//! - A cached page is never out of date. A proxy keeps 16 MiB of them, and reads only the top record to learn which are
+//!   current.
+//! - A write of any size is atomic. New pages that do not fit into its batch are written first, when nothing refers to them.
+//!
+//! A reader that misses a page has been overtaken by a write, and starts again with the pages that it already has. Nodes are
+//! removed when they become empty, and are not merged. A collection that has lost most of its members at random therefore keeps
+//! more pages than it needs.
 
 mod cache;
 mod collector;

@@ -2,6 +2,29 @@
 //!
 //! Every write runs in a transaction that reads the meta record, so no field can come or go in between. A write that does not
 //! depend on the values of its fields only probes them, and so does not conflict with a client that overwrites them.
+//!
+//! ## How a hash is stored
+//!
+//! A hash has a header, and one record for each field. The keys of the fields contain a *generation*, which the header names.
+//!
+//! | Hash | The fields' TTL | `EXPIRE` | The fields of an expired hash |
+//! |---|---|---|---|
+//! | Up to 64 fields | That of the hash | One commit of all records | Expire with it |
+//! | Larger, from cluster level 4 on | None | Writes the header | Are removed through the registry |
+//!
+//! A hash is converted to the second form when it grows past the bound, or at its next `EXPIRE`. If it has a TTL and more than
+//! 900 fields, the proxy first marks the header, so that no further field gets a TTL. It then removes the fields' TTLs, and
+//! only then changes the header's. After a crash the hash is complete and has its old TTL, and the next `EXPIRE` continues. A
+//! proxy of release 3 gives all fields a TTL in either form, so `EXPIRE` checks the first 64 fields, and converts the hash
+//! again if one has a TTL.
+//!
+//! A transaction that deletes a hash deletes its fields in the same batch if they fit. Otherwise it enters the hash in the
+//! registry before the commit, and removes the fields and the entry afterwards. `SET` reads nothing: the store refuses it if
+//! the key holds a hash, and the proxy then repeats it as a transaction. For the gateway, the proxy registers the hash instead,
+//! and repeats the write.
+//!
+//! A small hash is in no registry, so its fields stay when an SDK replaces its header. `SCAN`, `KEYS` and `DBSIZE` pass these
+//! fields anyway, and enter their generation in the registry.
 
 pub mod expiry;
 pub mod rewrite;

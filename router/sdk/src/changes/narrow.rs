@@ -12,6 +12,34 @@
 //!   was buffered for the stream can therefore be discarded at any time.
 //! - Only the stream's own reader reports an error, so no stream fails because of other streams' keys or positions.
 //! - The first watermark comes from the stream's own reader, so it is later than the opening of the stream.
+//!
+//! ## Shared subscriptions
+//!
+//! A subscription is woken by every entry of its shard, and takes its own watermarks. Thousands of them would overload a store,
+//! so the narrow streams of a Rust SDK client, such as a proxy, share *feeds*. A feed is one reader of a key range, which puts
+//! each change into the inboxes of the *members* that want it. The first 32 narrow streams of a client, wide streams, links and
+//! backups use no feed. Neither do a user's streams, because the stores check rights and charge quotas for each subscription. A
+//! proxy reads with the cluster's token, and checks a user's rights before each response.
+//!
+//! **Joining.** Every stream starts with a reader of its own, which delivers a snapshot or the changes after an old cursor.
+//! Once this reader has a watermark, and has reached the positions that a feed had when the stream joined it, the stream drops
+//! the reader. It skips the feed's changes up to its own positions. A feed is therefore never set back, and a member's cursor
+//! is an ordinary cursor.
+//!
+//! **Leaving.** A feed never waits. It removes a member whose inbox has more than 1 MiB, and the receivers of a change for
+//! which the client's 64 MiB of inboxes have no room. Once half of that memory is in use, it also removes members that have
+//! left events unread for a whole watermark interval. A feed that fails removes all its members. A removed stream catches up
+//! from its cursor again, and only its own reader reports an error.
+//!
+//! **Turns.** A client lets 64 streams catch up at a time. While all turns are in use, a catch-up ends after two seconds and
+//! queues again for a turn that is twice as long. Longer turns get half of the 64, so that new streams do not wait behind slow
+//! ones.
+//!
+//! **Ranges.** A new feed extends over its first member's shards, as far as no other feed covers them, so a quiet shard needs
+//! one subscription. A feed may read 1 KiB of unwanted changes per second for each member, and 256 KiB per second at most. When
+//! it is 256 KiB above that rate, it is divided at an unwanted key, and each part shrinks to the range of its members. This
+//! stops once a table has 256 more feeds than shards. A feed is also divided when its shard splits, so that no member waits for
+//! a shard that it does not read.
 
 use super::catch_up::{CatchUp, CatchUpStep};
 use super::feeds::{Feeds, Membership};

@@ -11,6 +11,22 @@
 //! - Before a call runs at the primary, the session's local writes to its hash keys are there and forgotten. A key that is still
 //!   remembered as written locally was therefore last written here.
 //! - A plain put never needs the primary.
+//!
+//! ## Rules
+//!
+//! | Earlier write | Next request on the same hash key | What the client does |
+//! |---|---|---|
+//! | At the primary | A read or a delete | Sends it to the primary until the write has arrived. |
+//! | At the primary | A plain put | Waits until the local clock has passed the write, so that the put wins at every site. |
+//! | Local | Anything at the primary | First reads the local records and tombstones, and forwards them to the primary. |
+//!
+//! A forwarded record keeps its version and follows the link's conflict rule. It cannot overwrite a newer write, and the link's
+//! own copy changes nothing later. Parts of Redis hashes and collections are never forwarded. Users cannot forward records,
+//! because they could forge versions, so their clients wait for the link instead.
+//!
+//! When a session's memory is full, the older half of its keys is replaced by one position that applies to every key. This can
+//! send more requests to the primary, but never returns an older value. A commit that several Redis connections share belongs
+//! to all their sessions.
 
 mod recent;
 mod session;

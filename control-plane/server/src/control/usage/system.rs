@@ -5,6 +5,13 @@
 //! Nobody should have to know that a system table exists in order to drain a store or to delete a StoreCluster. Cluster
 //! control therefore chooses its StoreCluster and replication factor, and changes them when stores leave. This does not
 //! depend on the process that uses the table.
+//!
+//! ## Placement of the history table
+//!
+//! - Cluster control places it, even when no planner runs. It has three replicas if a StoreCluster has three stores, and
+//!   otherwise one. Among equals, a StoreCluster with user tables is preferred.
+//! - It gives way to a drain that nothing else blocks: it moves to another StoreCluster, or keeps a single replica. If you
+//!   drain every store of a cluster that has no other table, it is deleted.
 
 use super::super::shared::{Control, again};
 use super::super::table_spec::parse_stored;

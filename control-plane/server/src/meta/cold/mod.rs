@@ -2,6 +2,13 @@
 //!
 //! No group waits for it, and it keeps no queue: however long the database is away, one transaction brings it up to date.
 //! The leader writes to PostgreSQL; a file of SQLite is on one machine, so there every member writes its own.
+//!
+//! ## Writing the SQL copy
+//!
+//! Each change is written immediately, in one transaction. The head is refreshed every minute, and all rows are compared every
+//! hour. Each transaction locks and checks the head first, which keeps out deposed leaders, other clusters, and a cluster that
+//! restarted empty. Metadata restored from an older copy keeps writing as the next incarnation, and preserves the rows of
+//! tables that it has forgotten.
 
 mod database;
 mod postgres;

@@ -1,6 +1,28 @@
 //! Ends the transactions that a shard holds, whichever leader began them.
 //!
 //! One loop looks at the shards that have changed or have unfinished transactions, so an idle shard costs nothing.
+//!
+//! ## Recovery
+//!
+//! Locks and commit records are replicated state. A new leader completes the commit records that it finds.
+//!
+//! A leader that has held a lock for a second, or has inherited it, sends **Ask** to the anchor's present owner. A leader that
+//! is still working on the attempt answers "wait". Otherwise Ask goes through the log. Without a commit record, the answer is
+//! "aborted", and the home raises its *fence* to the attempt's clock reading. Decide fails at or below the fence, so safety
+//! depends on no timeout.
+//!
+//! Locks and records name their shards and stores, so recovery needs no control plane. If those addresses fail, a store follows
+//! `EPOCH_NOT_MATCH`, or asks cluster control with `LocateKey`. A step counts only if the shard still has its key after
+//! applying it. `SHARD_NOT_FOUND` proves nothing.
+//!
+//! **A locked key is unavailable while its home is.** `undb explain` names a shard with old locks and the home that it waits
+//! for. A deleted table keeps answering. Once a table is purged, the locks that wait for it are aborted, and the records that
+//! wait for it are dropped.
+//!
+//! Before a purge, cluster control *closes* the table: its shards get the fence of a restore, with a token that no client has.
+//! A leader that has applied the fence commits nothing more, and reports the tables that its commit records wait for. The purge
+//! begins when there are none. If a shard gives no such report, every shard of the other tables must have a leader that reports
+//! no lock whose home is in the closed table.
 
 use super::route::Route;
 use super::{Answer, DrivenAttempt};

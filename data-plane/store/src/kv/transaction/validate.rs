@@ -1,4 +1,9 @@
 //! Repeats the checks of a read-only transaction, without a log entry.
+//!
+//! ## Read-only transactions
+//!
+//! For ranges and absent keys, the leader also needs evidence that no record has come and gone, which it keeps in memory.
+//! Without that evidence it answers "unknown", and the client commits its checks instead.
 
 use super::Answer;
 use super::request::{check_from_wire, check_records, checked_records};

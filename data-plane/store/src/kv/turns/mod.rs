@@ -6,6 +6,25 @@
 //! - A write waits here before it reaches the writer. It keeps its request memory, but does not count for admission control,
 //!   and a refusal certainly means that this attempt was not proposed.
 //! - Replicated records, range deletes and the store's own commands never wait.
+//!
+//! ## Order
+//!
+//! A turn covers the keys of one shard that begin with some prefixes, and is granted for all of them at once. Turns and writes
+//! proceed in order of arrival, so neither starves and there is no deadlock.
+//!
+//! | Request | Waits for |
+//! |---|---|
+//! | An exclusive turn | Earlier turns that overlap it, and earlier writes to its keys until they are applied. |
+//! | A shared turn, for a reader | The same, except for other shared turns. |
+//! | A write | Earlier turns at the keys that it changes. |
+//! | A part of a transaction | The same, but only briefly while the transaction holds locks. |
+//! | A write that carries a held turn | Nothing. |
+//! | A link's replicated write, a range delete, a bulk load, the removal of expired records | Nothing. It can make a holder lose its commit. |
+//!
+//! A shard without turns only counts its unanswered writes. Its next turn waits for all of these, whatever their keys.
+//!
+//! A turn ends when its last write has been applied, or when its holder releases it. It also ends when the holder's session
+//! closes, when the replica stops leading, and when the shard is split or merged.
 
 mod prefixes;
 mod queue;

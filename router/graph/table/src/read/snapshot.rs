@@ -6,6 +6,15 @@
 //! so with either proof the query has seen all of that transaction or nothing.
 //!
 //! A staged commit takes many transactions. It shows in the graph's lock, and in the version of the catalog.
+//!
+//! ## Confirming a read
+//!
+//! Checks for every read would cost a traversal one request for each vertex, instead of one for each store. A read therefore
+//! first runs without them, and then asks each of its shards for its applied log index. If the process had seen the same
+//! indexes before the read began, nothing has changed in between. Otherwise a small read runs again with checks, and the
+//! leaders confirm that these have held throughout. A large read runs again without them.
+//!
+//! Both proofs need the catalog's version to be unchanged, and no commit to be staged. A read never takes a lock or a turn.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

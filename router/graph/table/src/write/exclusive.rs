@@ -11,6 +11,12 @@
 //! 4. One batch removes the lock and the stored writes.
 //!
 //! Steps 2 and 4 give the catalog a new version, through which readers notice them (`read/snapshot.rs`).
+//!
+//! ## Why a graph has a lock
+//!
+//! A graph transaction can exceed a transaction of the stores: it may read two million vertices, write many index entries for
+//! each changed vertex, and use more than 256 shards. Raising the stores' limits would make one log entry's work and locks as
+//! large. Such a commit locks the whole graph instead, and then needs no checks. The cost is that other writers wait for it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

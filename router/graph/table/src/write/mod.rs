@@ -2,7 +2,22 @@
 //!
 //! A commit is one transaction of the stores (`transaction.rs`). One that is too large for that, or that keeps losing,
 //! locks the whole graph (`exclusive.rs`). Below cluster level 4, the stores have no transactions, and commits use the
-//! protocol in `intents/`. The reasons are in docs/internals/graph-commits.md.
+//! protocol in `intents/`.
+//!
+//! ## Formats
+//!
+//! | Format | Commits | Written |
+//! |---|---|---|
+//! | 1, or 2 with a constraint | Through intent records and claims | Below cluster level 4 |
+//! | 3 | Through the stores' transactions | From level 4 on |
+//!
+//! Proxies from before level 4 do not hold the cluster's level back, so the catalog's format keeps out those that would still
+//! write intents. The write that raises the format is itself a transaction, which the stores refuse below level 4. The process
+//! then finishes or undoes all intents, and records that in the catalog before any transaction begins. A graph that is restored
+//! from an older backup takes the same steps.
+//!
+//! The earlier protocol is described and implemented in `write/intents/`. It can be deleted when neither clusters below level 4
+//! nor backups with unfinished intents are supported.
 
 mod catalog;
 mod check;

@@ -5,6 +5,13 @@
 //! - A stale entry is read, then its vertex is seen without a claim, then seen not to fit. Whoever makes it fit after that
 //!   writes the entry again, and it is removed only in the version that was read.
 //! - An edge is mended by a commit like any other, which makes both halves what the one at its source is.
+//!
+//! ## Backups
+//!
+//! A cut has each transaction whole, so a graph that is restored from it needs no repair of its commits. Index backfills,
+//! supernode markers, the ID counter and the commits of formats 1 and 2 are plain writes. With clock error, a cut can have a
+//! later one without an earlier one in another shard, such as an index that is ready without its last entries.
+//! docs/concepts/graph-storage.md therefore lists when to repair.
 
 use futures::future::BoxFuture;
 use std::collections::{BTreeSet, HashMap, HashSet};

@@ -6,6 +6,28 @@
 //!
 //! A check is coarser than a digest: it also fails after a change to a property that the transaction did not use. A failed
 //! check therefore only starts another attempt, and the caller gets a conflict only if a digest differs.
+//!
+//! ## Why the proxy validates before the stores do
+//!
+//! A statement reads through pushdown queries, which return no checks. A check is also coarser than what a statement uses: it
+//! covers a whole vertex, and every vertex that a lookup has examined. If a transaction kept the checks of its first reads, two
+//! transactions that scan one label would always conflict, for as long as a client keeps them open.
+//!
+//! A transaction therefore keeps only digests of its answers. Its commit repeats the reads with checks, compares the digests,
+//! and sends the checks with its writes. The transaction commits only if all its answers are true at one moment, which is its
+//! commit point. A value that was changed and changed back before the validation is thus harmless, and one that is changed back
+//! after it fails a check.
+//!
+//! A query gets its checks from a read of the same keys without values, just before it (`read/checks.rs`). This takes one
+//! request for each range. Both records of a vertex are written together, so a vertex needs one check.
+//!
+//! An indexed value has 16 ranges of entries, and most of them are empty. A commit with writes therefore first asks each store
+//! which ranges have entries, and reads only those. For the others, it sends checks that they are empty. The shards of all 16
+//! ranges still take part in the commit, because each must lock its range against a new entry.
+//!
+//! Every commit also checks the catalog and the graph's lock. That adds the catalog's shard to most transactions, with a shared
+//! lock and two commands that share log entries with other commits. In return, a change to an index or a supernode needs no
+//! coordination with writers, and no commit writes an intent, claims, or a second copy of its values.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,4 +1,17 @@
 //! Turns at busy vertices and at scanned labels (docs/internals/turns.md). They give fairness, and no guarantee depends on them.
+//!
+//! ## Contention
+//!
+//! A lookup without an index checks every vertex of its label. Of several concurrent commits that scan a label and also change
+//! it, only one could succeed. Such a commit therefore waits for a turn at the label before it validates, and keeps it until it
+//! is answered. This turn is at a key without a record, so it holds up only other such commits. Writers that do not scan can
+//! still fail its checks. A commit never waits for a label while it holds a turn at vertices.
+//!
+//! After a failed check or a conflict, a commit takes a turn at the vertices and edges that it writes, and at those that it has
+//! read, if they have at most 256 key prefixes. The proxy holds that turn while it repeats an auto-commit statement. Turns
+//! cover no index entries, because their writers would then wait for each other's turns. After five failed checks, or five
+//! seconds of retries, the commit takes the graph's lock, under which it cannot lose. Those seconds start again after its first
+//! wait for that lock, so that one slow holder does not drive all other writers to the lock.
 
 use std::collections::BTreeSet;
 

@@ -2,6 +2,28 @@
 //!
 //! A lane that has met other writers takes a turn at the shard's leader before each group, instead of losing a commit first. It
 //! collects the group only once it has the turn, so that the wait makes the group larger. Other lanes take no turn.
+//!
+//! ## Turns in the Redis proxy
+//!
+//! A command takes no turn until it has lost a conflict, and a command that only reads takes a shared one after three. The turn
+//! covers the keys that its attempts have used. If they are in several shards, the SDK takes a turn in each, in the order of
+//! the keys, so that two commands cannot wait for each other.
+//!
+//! With turns, several proxies alternate on a busy key with large groups and without lost commits. The lane stops taking turns
+//! after four groups that met nobody. If that leads to a conflict at once, it doubles the number, up to 128.
+//!
+//! When a group lacks a page of a collection, it also reads the neighbouring pages that it lacks, up to four for each further
+//! command. One request thus brings what another proxy's group has changed.
+//!
+//! Transactions on several hash tags share one lane. A group leaves it after two conflicts or 250 ms, so that a busy key does
+//! not stall the groups behind it. It also leaves when one of its commands cannot read its keys, so that an unavailable shard
+//! fails only the commands that use it.
+//!
+//! A command can still fail with `BUSY` if one attempt takes longer than a turn lasts, if the stores run an older release, or
+//! if its keys keep changing through writes that never wait.
+//!
+//! The metrics `undb_store_turn_wait_seconds`, `undb_store_held_write_seconds` and `undb_store_expired_turns_total` show how
+//! much a store's clients compete.
 
 use super::{GROUP_LEN_MAX, Job, merge, only, run_all, write_all};
 use crate::Failure;
