@@ -344,6 +344,7 @@ pub fn raft_error(error: RaftError) -> v1::Error {
             v1::Error { leader_replica_id, leader_store_id, term, ..error }
         }
         RaftError::Busy => v1::Error { retry_after_ms: 20, ..wire_error(ErrorCode::ServerBusy, message) },
+        RaftError::DiskFull => wire_error(ErrorCode::DiskFull, message),
         RaftError::Ambiguous => wire_error(ErrorCode::Ambiguous, message),
         RaftError::Deadline(_) => wire_error(ErrorCode::DeadlineExceeded, message),
         RaftError::Refused(_) => wire_error(ErrorCode::Conflict, message),
@@ -356,6 +357,11 @@ pub fn raft_error(error: RaftError) -> v1::Error {
 mod tests {
     use super::*;
     use undb_types::encode_key;
+
+    #[test]
+    fn a_proposal_that_a_full_log_refuses_is_no_internal_error() {
+        assert_eq!(raft_error(RaftError::DiskFull).code(), ErrorCode::DiskFull);
+    }
 
     const NOW: u64 = 1_700_000_000_000;
 
