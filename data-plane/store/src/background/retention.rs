@@ -153,7 +153,8 @@ pub fn purge_target(
         return None;
     }
     if pressure == Pressure::Disk {
-        return Some(now.durable);
+        // While a snapshot is being installed the tree is ahead of the log, and openraft panics on a purge beyond the log.
+        return Some(now.durable.min(now.last)).filter(|target| *target > now.purged);
     }
     let entry_bytes = now.share(1).max(1);
     let tail_bytes = log.retained_bytes_per_shard / 4;
@@ -262,6 +263,8 @@ mod tests {
         let later = retained(1000, 59, 100, 100);
         assert_eq!(purge_target(later, &log, window, Pressure::Garbage, segment_of), None);
         assert_eq!(purge_target(later, &log, window, Pressure::Disk, segment_of), Some(100));
+        let installing = Retained { durable: 900, ..later };
+        assert_eq!(purge_target(installing, &log, window, Pressure::Disk, segment_of), Some(100));
     }
 
     #[test]
