@@ -213,6 +213,7 @@ async fn lose_one_store_first(east_cluster: &mut Cluster, dir: &std::path::Path)
 }
 
 #[tokio::test]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
 async fn transactions_stay_whole_when_one_store_of_the_primary_is_lost_first() {
     let dir = tempfile::tempdir().expect("temp dir");
     let shape = Shape { members: 1, stores: 3, tokens: None, descriptors: None };
