@@ -58,6 +58,11 @@ impl Candidate<'_> {
         self.report.fault.is_empty() && !self.report.is_unborn
     }
 
+    /// A replica that has lost acknowledged writes cannot learn what is committed, so all its data may still be in its log.
+    fn has_data(&self) -> bool {
+        self.report.applied_index > 0 || self.report.has_forgotten && self.report.last_index > 0
+    }
+
     fn last_index(&self) -> u64 {
         self.report.last_index.max(self.report.applied_index)
     }
@@ -83,7 +88,7 @@ impl Surveyed {
     }
 
     fn best(&self) -> Option<Candidate<'_>> {
-        self.candidates().filter(|c| c.is_open() && c.report.applied_index > 0).max_by_key(Candidate::rank)
+        self.candidates().filter(|c| c.is_open() && c.has_data()).max_by_key(Candidate::rank)
     }
 
     fn unknown(&self) -> Option<(u64, &str)> {
@@ -150,8 +155,7 @@ fn widest(listed: &v1::Shard, following: &[Surveyed]) -> Option<v1::Shard> {
         let is_adjacent =
             shard.table_id == listed.table_id && !range.end.is_empty() && range_of(&shard).start == range.end;
         // A replica that has failed may still have data, which must not be discarded.
-        let may_have_data =
-            next.candidates().any(|c| !c.report.fault.is_empty() || c.report.applied_index > 0);
+        let may_have_data = next.candidates().any(|c| !c.report.fault.is_empty() || c.has_data());
         if !is_adjacent || may_have_data || next.unknown().is_some() || undb_meta::is_reshaping(&next.record)
         {
             break;

@@ -70,8 +70,13 @@ fn a_shard_is_forced_only_without_a_majority_and_from_its_best_replica() {
         (report.joint, report.voters_outgoing, report.voters_incoming) =
             (true, vec![11, 12, 13], vec![11, 14, 15]);
     });
+    let unapplied = answered(&shard, 2, 90, |answer| {
+        let report = report(answer);
+        (report.has_forgotten, report.applied_index) = (true, 0);
+    });
     let silent = || Found::Unknown("silent".into());
     let cases = [
+        ("an older disk that has applied nothing", vec![unapplied], RecoveryPlanned, 1, 10),
         ("the longer log", vec![at(2, 80), at(2, 90)], RecoveryPlanned, 2, 10),
         ("the later term", vec![at(3, 80), at(2, 90)], RecoveryPlanned, 1, 20),
         ("the interrupted recovery", vec![at(2, 100), started], RecoveryPlanned, 2, 95),
