@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from .failure import Exit, Failure
 
 FILES = "/etc/undb"
-GROUPS = {"access", "backup", "bench", "create", "kv", "link", "meta", "move", "plan"}
+GROUPS = {"access", "backup", "bench", "clock", "create", "kv", "link", "meta", "move", "plan"}
 
 RUN_LOCALLY = "it needs no cluster; run it with `undb` itself"
 USE_BACKUP = "the Pod has neither your directories nor your object store's credentials; apply a {} resource instead"
