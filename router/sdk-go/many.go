@@ -21,6 +21,18 @@ const (
 
 // GetMany returns the records of keys in their order, with nil for a key that has none. It reads the shards concurrently.
 func (t *Table) GetMany(ctx context.Context, keys ...Key) ([]*Record, error) {
+	records, err := t.getManyRaw(ctx, keys)
+	if err == nil {
+		err = t.refusePagedStrings(records...)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return records, nil
+}
+
+// getManyRaw returns a paged string as it is stored, as a scan does.
+func (t *Table) getManyRaw(ctx context.Context, keys []Key) ([]*Record, error) {
 	encoded, err := t.encodeKeys(keys)
 	if err != nil {
 		return nil, err

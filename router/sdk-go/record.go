@@ -10,6 +10,8 @@ import (
 const (
 	keyBytesMax   = 65534
 	valueBytesMax = 16 << 20
+	// pagedStringKind is the kind of the top record of a Redis string that is stored in pages.
+	pagedStringKind = 9
 )
 
 // Key identifies a record. Both parts may contain any bytes. Records with the same hash key are always in one shard, ordered by
@@ -54,6 +56,22 @@ func optionalRecord(key Key, sent *pb.Record) *Record {
 	return &record
 }
 
+// refusePagedStrings fails if a record that was read with its value is the top record of a paged string, which only a proxy can
+// assemble.
+func (t *Table) refusePagedStrings(records ...*Record) error {
+	for _, record := range records {
+		// A top record begins with the format version 1 and an 8-byte generation. An application can have used the kind otherwise.
+		if record == nil || record.Kind != pagedStringKind || len(record.Value) < 9 || record.Value[0] != 1 {
+			continue
+		}
+		if name, _ := nameOf(record.Key); name.Sort == "" {
+			return newError(pb.ErrorCode_WRONG_KIND, "key %q of table %q is a Redis string that is stored in pages, which this read "+
+				"cannot assemble; get it through a gateway, Redis or HTTP, or rewrite it with SET", name.Hash, t.Name())
+		}
+	}
+	return nil
+}
+
 // keyedRecord reports false for a key that no client can name, which old stores accepted.
 func keyedRecord(hashed bool, sent *pb.Record) (Record, bool) {
 	hash, sort, ok := keys.Decode(hashed, string(sent.GetKey()))
@@ -66,20 +84,23 @@ type Span struct {
 	// hash is the hash key, or the prefix of the hash keys. It is empty for Between.
 	hash   string
 	bounds func(hashed bool) keys.Range
+	// isEmptyPrefix is set if the span selects the whole table without saying so.
+	isEmptyPrefix bool
 }
 
 // All returns the whole table. The records of a hash table are in the order of their hashes.
-func All() Span { return Prefix("") }
+func All() Span { return Span{bounds: func(bool) keys.Range { return keys.Range{} }} }
 
 // Prefix returns the records whose hash key begins with prefix. It needs a table with range partitioning.
 func Prefix(prefix string) Span {
-	return Span{prefix != "", prefix, func(bool) keys.Range { return keys.WithPrefix(keys.Escape(prefix)) }}
+	bounds := func(bool) keys.Range { return keys.WithPrefix(keys.Escape(prefix)) }
+	return Span{needsOrder: prefix != "", hash: prefix, bounds: bounds, isEmptyPrefix: prefix == ""}
 }
 
 // Between returns the records from start inclusive to end exclusive. A zero end means no upper bound. It needs a table with range
 // partitioning.
 func Between(start, end Key) Span {
-	return Span{true, "", func(bool) keys.Range {
+	return Span{needsOrder: true, bounds: func(bool) keys.Range {
 		bounds := keys.Range{Start: keys.Encode(false, start.Hash, start.Sort)}
 		if end != (Key{}) {
 			bounds.End = keys.Encode(false, end.Hash, end.Sort)
@@ -90,13 +111,13 @@ func Between(start, end Key) Span {
 
 // Within returns the records of one hash key whose sort key begins with sortPrefix.
 func Within(hash, sortPrefix string) Span {
-	return Span{false, hash, func(hashed bool) keys.Range { return keys.WithPrefix(keys.Encode(hashed, hash, sortPrefix)) }}
+	return Span{hash: hash, bounds: func(hashed bool) keys.Range { return keys.WithPrefix(keys.Encode(hashed, hash, sortPrefix)) }}
 }
 
 // SortBetween returns the records of one hash key with sort keys from start inclusive to end exclusive. An empty end means no
 // upper bound.
 func SortBetween(hash, start, end string) Span {
-	return Span{false, hash, func(hashed bool) keys.Range {
+	return Span{hash: hash, bounds: func(hashed bool) keys.Range {
 		bounds := keys.Range{Start: keys.Encode(hashed, hash, start), End: keys.Encode(hashed, hash, end)}
 		if end == "" {
 			bounds.End = keys.WithPrefix(bounds.End).End

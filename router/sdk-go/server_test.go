@@ -1,12 +1,14 @@
 package undb
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
+	"net"
 	"net/http"
 	"net/url"
 	"os"
@@ -72,6 +74,8 @@ func TestSitesAlone(t *testing.T) {
 		"a batch of two hash keys holds splits":   testSplitHold,
 		"an unset span deletes all, and warns":    testUnsetSpan,
 		"a tagged table selects by visible names": testTagged,
+		"a range delete spares a matching tag":    testDeleteByName,
+		"a get of a paged string is refused":      testPagedString,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, site) })
 	}
@@ -129,12 +133,80 @@ func testUnsetSpan(t *testing.T, site *devSite) {
 	defer slog.SetDefault(slog.Default())
 	slog.SetDefault(slog.New(slog.NewTextHandler(&logged, nil)))
 	table := site.create(t, "emptied")
-	for warnings, span := range []Span{All(), {}} {
+	for warnings, span := range []Span{All(), {}, Prefix("")} {
 		putNames(t, table, "a")
 		deleted, err := table.DeleteRange(t.Context(), span)
 		check(t, err)
 		equal(t, []int{int(deleted), strings.Count(logged.String(), "undb.All()")}, []int{1, warnings})
 	}
+}
+
+func testDeleteByName(t *testing.T, site *devSite) {
+	ctx, table := t.Context(), site.create(t, "spared")
+	all := []string{"user:{42}:cart", "user:42", "invoice:{user:42}", "user:7", "user:{user:9}"}
+	outsideRange, outsideKey := []string{all[0], all[2]}, []string{all[0], all[2], all[3], all[4]}
+	for _, test := range []struct {
+		span Span
+		left []string
+	}{
+		{Prefix("user:"), outsideRange}, {Between(K("u"), K("v")), outsideRange},
+		{Within("user:42", ""), outsideKey}, {SortBetween("user:42", "", ""), outsideKey}, {All(), nil},
+	} {
+		putNames(t, table.Tagged(), all...)
+		deleted, err := table.DeleteRange(ctx, test.span)
+		check(t, err)
+		left, _ := scannedNames(t, table.Tagged(), ScanOptions{})
+		equal(t, []any{deleted, left}, []any{len(all) - len(test.left), test.left})
+	}
+
+	putNames(t, table, "a1", "b1")
+	if _, err := table.DeletePrefix(ctx, ""); !errors.Is(err, ErrInvalidArgument) {
+		t.Errorf("an empty prefix: %v", err)
+	}
+	deleted, err := table.DeletePrefix(ctx, "a")
+	check(t, err)
+	left, _ := scannedNames(t, table, ScanOptions{})
+	equal(t, []any{deleted, left}, []any{1, []string{"b1"}})
+}
+
+func testPagedString(t *testing.T, site *devSite) {
+	ctx, table, key := t.Context(), site.create(t, "paged").Tagged(), K("doc:{7}")
+	eventually(t, func(context.Context) error {
+		connection, err := net.Dial("tcp", site.printedAddress(t, "redis"))
+		check(t, err)
+		defer connection.Close()
+		replies := bufio.NewScanner(connection)
+		for _, command := range []string{"SELECT paged", "SETRANGE " + key.Hash + " 40000 end"} {
+			_, err := fmt.Fprintf(connection, "%s\r\n", command)
+			check(t, err)
+			if !replies.Scan() || strings.HasPrefix(replies.Text(), "-") {
+				return fmt.Errorf("%s: %q", command, replies.Text())
+			}
+		}
+		return nil
+	})
+	_, getErr := table.Get(ctx, key)
+	_, manyErr := table.GetMany(ctx, K("other"), key)
+	txErr := table.live.client.Transact(ctx, func(tx *Tx) error {
+		_, err := tx.Get(ctx, table, key)
+		return err
+	})
+	for _, err := range []error{getErr, manyErr, txErr} {
+		if !errors.Is(err, ErrWrongKind) || !strings.Contains(err.Error(), key.Hash) {
+			t.Errorf("a get of a paged string: %v", err)
+		}
+	}
+
+	meta, err := table.Meta(ctx, key)
+	check(t, err)
+	kinds := []uint32{meta.Kind}
+	for record, err := range table.Scan(ctx, ScanOptions{Span: Prefix("doc:")}) {
+		check(t, err)
+		if record.Key == key {
+			kinds = append(kinds, record.Kind)
+		}
+	}
+	equal(t, kinds, []uint32{pagedStringKind, pagedStringKind})
 }
 
 func testTagged(t *testing.T, site *devSite) {

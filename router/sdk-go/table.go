@@ -55,7 +55,7 @@ func (t *Table) at(rule pb.SiteRule) *Table {
 
 func (t *Table) hashed() bool { return t.live.route.Load().Hashed }
 
-// Get returns a record, or [ErrNotFound].
+// Get returns a record, or [ErrNotFound]. A Redis string that is stored in pages is an [ErrWrongKind].
 func (t *Table) Get(ctx context.Context, key Key) (Record, error) { return t.get(ctx, key, false) }
 
 // Meta is like [Table.Get], but does not read the value.
@@ -73,7 +73,11 @@ func (t *Table) get(ctx context.Context, key Key, noValue bool) (Record, error) 
 	if found.GetRecords()[0].GetRecord() == nil {
 		return Record{}, ErrNotFound
 	}
-	return recordOf(key, found.GetRecords()[0].GetRecord()), nil
+	record := recordOf(key, found.GetRecords()[0].GetRecord())
+	if err := t.refusePagedStrings(&record); err != nil {
+		return Record{}, err
+	}
+	return record, nil
 }
 
 // getEncoded reads keys of one shard.

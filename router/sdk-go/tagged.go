@@ -3,10 +3,12 @@ package undb
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"strings"
 
 	"undb.io/sdk-go/internal/keys"
+	"undb.io/sdk-go/internal/pb"
 )
 
 // taggedMark begins the sort key of a record that is stored under a hash tag (docs/reference/protocol.md).
@@ -131,7 +133,7 @@ func (t *Table) withValues(ctx context.Context, found []Record) ([]Record, error
 	for i, record := range found {
 		names[i] = record.Key
 	}
-	read, err := t.GetMany(ctx, names...)
+	read, err := t.getManyRaw(ctx, names)
 	records := found[:0]
 	for _, record := range read {
 		if record != nil {
@@ -141,20 +143,61 @@ func (t *Table) withValues(ctx context.Context, found []Record) ([]Record, error
 	return records, err
 }
 
-// deleteEach deletes the records of a span one by one, because other records are stored among them.
+// canHoldOtherNames reports whether the stored keys of a span can include tagged keys whose names are outside it. A span that
+// begins among the tagged keys of one hash key does not count, because it addresses them deliberately.
+func (t *Table) canHoldOtherNames(span Span, stored keys.Range) bool {
+	if t.usesTags() || !t.live.route.Load().HashTags {
+		return false
+	}
+	firstTagged := keys.Encode(t.hashed(), span.hash, taggedMark)
+	return span.needsOrder || (stored.Start < firstTagged && firstTagged < stored.End)
+}
+
+// deleteEach deletes the records of a span by their keys, because other records are stored among them. A range deletion between
+// those other records could remove one that was written after the scan.
 func (t *Table) deleteEach(ctx context.Context, span Span) (int64, error) {
-	linearizable := &Table{live: t.live, sites: t.sites, wantsTags: true}
+	// Like a range deletion, this runs at the primary site.
+	table := &Table{live: t.live, sites: pb.SiteRule_SITE_RULE_PRIMARY, wantsTags: t.wantsTags}
+	if t.sites == pb.SiteRule_SITE_RULE_ANY {
+		table.sites = t.sites
+	}
+	names, err := span.encode(false)
+	if err != nil {
+		return 0, err
+	}
 	var deleted int64
-	for page, err := range linearizable.ScanPages(ctx, ScanOptions{Span: span, KeysOnly: true}) {
-		deletes := make([]Mutation, len(page.Records))
-		for i, record := range page.Records {
-			deletes[i] = Delete(record.Key)
+	for page, err := range table.ScanPages(ctx, ScanOptions{Span: span, KeysOnly: true}) {
+		var deletes []Mutation
+		for _, record := range page.Records {
+			if name, _ := nameOf(record.Key); names.Contains(keys.Encode(false, name.Hash, name.Sort)) {
+				deletes = append(deletes, Delete(record.Key))
+			}
 		}
-		outcomes, failure := linearizable.WriteMany(ctx, deletes...)
-		deleted += int64(len(slices.DeleteFunc(outcomes, func(outcome Outcome) bool { return !outcome.Existed })))
+		existed, failure := table.deletePage(ctx, deletes)
+		deleted += int64(existed)
 		if err = cmp.Or(err, failure); err != nil {
 			return deleted, err
 		}
 	}
 	return deleted, nil
+}
+
+// deletePage applies the deletes of keys that were in one shard when they were scanned, and returns how many records existed.
+func (t *Table) deletePage(ctx context.Context, deletes []Mutation) (existed int, err error) {
+	if len(deletes) == 0 {
+		return 0, nil
+	}
+	batch := make([]encodedMutation, len(deletes))
+	for i := range deletes {
+		if batch[i], err = t.encodeMutation(deletes[i]); err != nil {
+			return 0, err
+		}
+	}
+	results, err := t.writeEncoded(ctx, batch)
+	// The shard has split since, or the keys exceed a batch. Nothing was changed.
+	if errors.Is(err, errRegroup) || errors.Is(err, ErrTooLarge) {
+		outcomes, err := t.WriteMany(ctx, deletes...)
+		return len(slices.DeleteFunc(outcomes, func(outcome Outcome) bool { return !outcome.Existed })), err
+	}
+	return len(slices.DeleteFunc(results, func(result Result) bool { return !result.Existed })), err
 }

@@ -122,15 +122,19 @@ func resultsOf(batch []encodedMutation, response *pb.WriteResponse) ([]Result, e
 
 // DeleteRange removes all records of a span, and returns their number. It is not atomic, and is safe to repeat after an error.
 //
-// To empty a table, pass [All]. The zero Span has the same effect, but that use is deprecated and logs a warning.
+// A Redis key is never removed because of its hash tag alone. To empty a table, pass [All]. The zero Span and an empty [Prefix] have
+// the same effect, but those uses are deprecated and log a warning. [Table.DeletePrefix] refuses an empty prefix.
 func (t *Table) DeleteRange(ctx context.Context, span Span) (int64, error) {
 	if span.bounds == nil {
 		t.live.client.warnOfUnsetSpan.Do(func() {
 			slog.Warn("undb: DeleteRange with an unset Span deletes the whole table, and is deprecated; pass undb.All() if you mean that", "table", t.Name())
 		})
 	}
+	if span.isEmptyPrefix {
+		slog.Warn("undb: DeleteRange with an empty prefix deletes the whole table, and is deprecated; use DeletePrefix, or pass undb.All() if you mean that", "table", t.Name())
+	}
 	selected, err := t.selectSpan(span)
-	if err == nil && !selected.isExact {
+	if err == nil && (!selected.isExact || t.canHoldOtherNames(span, selected.stored)) {
 		return t.deleteEach(ctx, span)
 	}
 	left := selected.stored
@@ -150,6 +154,14 @@ func (t *Table) DeleteRange(ctx context.Context, span Span) (int64, error) {
 		}
 	}
 	return deleted, err
+}
+
+// DeletePrefix is like [Table.DeleteRange] with a [Prefix], but refuses an empty prefix, which would select the whole table.
+func (t *Table) DeletePrefix(ctx context.Context, prefix string) (int64, error) {
+	if prefix == "" {
+		return 0, invalid("an empty prefix would delete every record of table %q; call DeleteRange with undb.All() if you mean that", t.Name())
+	}
+	return t.DeleteRange(ctx, Prefix(prefix))
 }
 
 func (t *Table) deleteFirstShard(ctx context.Context, of keys.Range) (served, error) {

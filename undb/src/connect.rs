@@ -108,9 +108,9 @@ impl Credentials {
 }
 
 impl OnTable {
-    /// The table, open.
+    /// Opens the table. The commands assemble paged strings themselves, so its gets return their top records.
     pub async fn open(&self) -> Outcome<Table> {
-        Ok(self.connect.client().await?.table(&self.table).await?)
+        Ok(self.connect.client().await?.table(&self.table).await?.reading_raw())
     }
 }
 

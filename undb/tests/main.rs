@@ -35,6 +35,7 @@ mod plans;
 mod recover;
 mod relay;
 mod shared_streams;
+mod shared_with_redis;
 mod slow_line;
 mod split_holds;
 mod storage;

@@ -160,7 +160,7 @@ fn opener(client: Client) -> server::Opener {
     Box::new(move |name| {
         let client = client.clone();
         Box::pin(async move {
-            let table = client.table(&name).await?;
+            let table = client.table(&name).await?.reading_raw();
             let has_tags = table.hash_tags();
             let table: Arc<dyn keyspace::Keyspace> = Arc::new(table);
             Ok(if has_tags { Arc::new(layout::Tagged(table)) } else { table })

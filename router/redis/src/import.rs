@@ -72,6 +72,7 @@ fn collections() -> Arc<Collections> {
 impl Importer {
     /// Creates an importer for a table.
     pub fn new(table: Table) -> Self {
+        let table = table.reading_raw();
         let keys: Arc<dyn Keyspace> =
             if table.hash_tags() { Arc::new(Tagged(Arc::new(table))) } else { Arc::new(table) };
         let shared = Resources { collections: collections(), ..Resources::new(Room::new(u64::MAX)) };

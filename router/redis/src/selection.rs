@@ -45,7 +45,7 @@ impl TagPrefix {
 impl Selection {
     /// With `skips_tagged`, keys that are stored under a tag are left out, so that only the span's own range is read.
     pub fn new(table: Table, span: Span, skips_tagged: bool) -> Result<Self> {
-        Ok(Self { range: span.encode(table.partitioning())?, table, span, skips_tagged })
+        Ok(Self { range: span.encode(table.partitioning())?, table: table.reading_raw(), span, skips_tagged })
     }
 
     /// Returns the key that clients see for a stored key.

@@ -117,6 +117,29 @@ def test_a_tagged_table_selects_by_visible_names(client: undb.Client, addresses:
     assert [record.value for record in plain.scan(Span.within(users[0]))] == [b"literal"]
 
 
+def test_a_prefix_delete_spares_a_key_whose_tag_alone_matches(client: undb.Client) -> None:
+    table = client.table("default")
+    for name in "user:1", "invoice:{user:42}":
+        table.tagged().put(name, name)
+    assert table.delete_prefix("user:") == 1
+    assert table.delete_range(Span.within("user:42")) == 0
+    assert names(table.tagged().scan()) == ["invoice:{user:42}"]
+
+
+def test_an_empty_prefix_is_refused_or_warns(client: undb.Client, addresses: dict[str, str]) -> None:
+    table = client.table("default")
+    table.put("a", "a")
+    with pytest.raises(undb.InvalidArgumentError, match="empty prefix"):
+        table.delete_prefix("")
+    with pytest.raises(undb.InvalidArgumentError, match="empty prefix"):
+        asyncio.run(undb.aio.Client(addresses["grpc"]).table("default").delete_prefix(b""))
+    with pytest.warns(DeprecationWarning, match="empty prefix") as warned:
+        assert table.delete_range(Span.all()) == 1
+        table.put("b", "b")
+        assert table.delete_range(Span.prefix("")) == 1
+    assert [warning.filename for warning in warned if "empty prefix" in str(warning.message)] == [__file__]
+
+
 def test_hundreds_of_watchers_leave_room_for_other_calls(addresses: dict[str, str], client: undb.Client) -> None:
     keys, table = [f"worker/{number}" for number in range(200)], client.table("default")
     watchers = [table.watch(Span.within(key)) for key in keys]

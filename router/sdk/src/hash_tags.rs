@@ -10,9 +10,14 @@
 //! A tag has no tag itself, so translating a stored key again does not change it. Calls of a tagged table may therefore call
 //! each other.
 
-use crate::{Batch, ChangeEvent, Consistency, Key, Mutation, Record, Result, ScanOptions, Span, Table};
+use crate::invoke::Unanswered;
+use crate::table::unfit;
+use crate::{
+    Batch, ChangeEvent, Consistency, Key, Mutation, Record, Result, ScanOptions, Span, Table, WriteOutcome,
+};
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use undb_proto::v1::SiteRule;
 use undb_types::{KeyRange, Partitioning, decode_key, encode_key, key_prefix, prefix_end};
 
 const TAGGED: u8 = 2;
@@ -111,6 +116,19 @@ fn locate(span: Span) -> (Span, Coverage) {
     }
 }
 
+/// Returns true if a span of stored keys can hold tagged keys whose names are outside it. A span that begins among the tagged keys
+/// of one hash key does not count, because it addresses them deliberately.
+pub(crate) fn can_hold_other_names(span: &Span) -> bool {
+    let mark: &[u8] = &[TAGGED];
+    match span {
+        Span::All => false,
+        Span::Prefix(prefix) => !prefix.is_empty(),
+        Span::Between(..) => true,
+        Span::Within(_, prefix) => prefix.is_empty(),
+        Span::SortBetween(_, from, to) => &from[..] < mark && to.as_ref().is_none_or(|to| &to[..] > mark),
+    }
+}
+
 impl Table {
     /// Returns the same table with the key names of Redis, HTTP and `undb import`, which store a key such as `user:{42}:cart`
     /// under its hash tag. Reads, writes, scans, change streams, transactions and locks then take and return those names, and
@@ -156,21 +174,48 @@ impl Table {
         }
     }
 
-    /// Deletes the records of a span of names by their keys, because other records are stored among them.
+    /// Deletes the records of a span of names by their keys, because other records are stored among them. A range deletion between
+    /// those other records could remove one that was written after the scan.
     pub(crate) fn delete_each(&self, span: Span) -> BoxFuture<'_, Result<u64>> {
         Box::pin(async move {
-            let mut scan =
-                self.reading(Consistency::Linearizable).scan(ScanOptions::over(span).keys_only())?;
-            let mut deleted = 0;
+            // Like a range deletion, this runs at the primary site.
+            let sites = if self.sites == SiteRule::Any { SiteRule::Any } else { SiteRule::Primary };
+            let table = Self { sites, ..self.reading(Consistency::Linearizable) };
+            let names = span.encode(Partitioning::Range)?;
+            let is_selected = |key: &Key| {
+                let name = named(key.clone());
+                names.contains(&encode_key(Partitioning::Range, &name.hash, &name.sort))
+            };
+            let (mut scan, mut deleted) = (table.scan(ScanOptions::over(span).keys_only())?, 0);
             while let Some(page) = scan.next_page().await? {
-                let deletes: Vec<Mutation> =
-                    page.into_iter().map(|(name, _)| Mutation::delete(name)).collect();
-                for outcome in self.mutate_many(deletes).await {
-                    deleted += u64::from(outcome?.change().is_some_and(|change| change.existed));
-                }
+                let keys = page.into_iter().map(|(key, _)| key).filter(is_selected);
+                let deletes: Batch = keys.map(Mutation::delete).collect();
+                deleted += table.delete_page(deletes).await?;
             }
             Ok(deleted)
         })
+    }
+
+    /// Applies the deletes of keys that were in one shard when they were scanned. Returns how many records existed.
+    async fn delete_page(&self, deletes: Batch) -> Result<u64> {
+        if self.through_gateway().is_none()
+            && let Ok(mutations) = self.stored_batch(deletes.clone()).encode(self.partitioning())
+        {
+            match self.write_encoded(mutations).await {
+                Ok(WriteOutcome::Applied(changes)) => {
+                    return Ok(changes.iter().filter(|change| change.existed).count() as u64);
+                }
+                Ok(WriteOutcome::ConditionFailed { .. }) => return Err(unfit()),
+                // The shard has split since, and nothing was changed.
+                Err(Unanswered::Regroup) => {}
+                Err(other) => return Err(other.into_error()),
+            }
+        }
+        let mut deleted = 0;
+        for outcome in self.mutate_many(deletes).await {
+            deleted += u64::from(outcome?.change().is_some_and(|change| change.existed));
+        }
+        Ok(deleted)
     }
 }
 

@@ -19,7 +19,7 @@
 //!
 //! **Not atomic**: `put_many` and `mutate_many` across requests; `delete_range` as a whole; a
 //! scan across pages. A [`Batch`] is, within a shard, and [`Client::transact`] is across shards and tables. A write whose future is dropped may still be applied.
-//! `delete_range` carries no request id: repeating it is harmless, but its count may be low.
+//! Repeating `delete_range` is harmless, but its count may be low.
 //!
 //! **Quotas.** A call waits as long as a store tells it to, if that ends before its deadline; else it ends at once with
 //! [`Error::QuotaExceeded`]. **Stale reads** spread over all replicas: [`Table::reading`].
@@ -107,6 +107,7 @@ mod once;
 mod op;
 mod options;
 mod own_writes;
+mod paged_strings;
 #[doc(hidden)] // For the routing service.
 pub mod probe;
 mod query;

@@ -84,21 +84,20 @@ impl Table {
         let keys: Vec<Bytes> =
             keys.into_iter().map(|k| self.stored_key(k).encode(partitioning)).collect::<Result<_>>()?;
         let redirect = self.redirect_read(|| Touched::keys(&keys)).await?;
-        explained(&redirect, redirect.as_ref().unwrap_or(self).read_encoded(keys, wanted).await)
+        let found =
+            explained(&redirect, redirect.as_ref().unwrap_or(self).read_encoded(&keys, wanted).await)?;
+        self.refuse_paged_strings(&keys, &found.0)?;
+        Ok(found)
     }
 
-    async fn read_encoded(
-        &self,
-        keys: Vec<Bytes>,
-        wanted: ValueWanted,
-    ) -> Result<(Vec<Option<Record>>, bool)> {
+    async fn read_encoded(&self, keys: &[Bytes], wanted: ValueWanted) -> Result<(Vec<Option<Record>>, bool)> {
         let mut found: Vec<Option<Record>> = vec![None; keys.len()];
         let mut left: Vec<usize> = (0..keys.len()).collect();
         let mut answers = 0;
         for _ in 0..SPLIT_ROUNDS_MAX {
-            let groups = self.by_shard(&keys, &left, VIEW_KEYS_MAX);
+            let groups = self.by_shard(keys, &left, VIEW_KEYS_MAX);
             let mut calls: FuturesUnordered<_> =
-                groups.into_iter().map(|group| self.get_group(&keys, group, wanted)).collect();
+                groups.into_iter().map(|group| self.get_group(keys, group, wanted)).collect();
             left = Vec::new();
             while let Some((group, result)) = calls.next().await {
                 match result {

@@ -193,7 +193,9 @@ impl Scan {
         let (mut page, left_after) = self.selected(page, left_after)?;
         if self.needs_values() && !page.is_empty() {
             let names: Vec<Key> = page.into_iter().map(|(name, _)| name).collect();
-            let records = Box::pin(self.table.get_many(names.clone())).await?;
+            // Like every other scan, a search returns a paged string as it is stored.
+            let table = self.table.reading_raw();
+            let records = Box::pin(table.get_many(names.clone())).await?;
             page =
                 names.into_iter().zip(records).filter_map(|(name, record)| Some((name, record?))).collect();
         }

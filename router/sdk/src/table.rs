@@ -8,7 +8,7 @@ use undb_proto::v1::{self, kv_request, kv_response};
 use undb_types::{Partitioning, ShardId};
 
 use crate::client::Core;
-use crate::hash_tags::Coverage;
+use crate::hash_tags::{Coverage, can_hold_other_names};
 use crate::invoke::{Anchor, Call, Unanswered};
 use crate::op::Change;
 use crate::own_writes::{OwnWrites, Touched, explained};
@@ -33,6 +33,8 @@ pub struct Table {
     pub(crate) omits_versions: bool,
     /// Its calls take and return the key names of Redis and HTTP.
     pub(crate) uses_tags: bool,
+    /// Its gets return the top record of a paged Redis string.
+    pub(crate) reads_raw: bool,
     /// The turn that its writes carry.
     pub(crate) turn: Option<Arc<TurnState>>,
 }
@@ -67,6 +69,7 @@ impl Table {
             is_causal: false,
             omits_versions: false,
             uses_tags: false,
+            reads_raw: false,
             turn: None,
             sites: v1::SiteRule::Writable,
         }
@@ -124,7 +127,7 @@ impl Table {
         shard(a).is_some_and(|id| shard(b) == Some(id))
     }
 
-    /// The record at `key`.
+    /// The record at `key`. Without a gateway, a Redis string that is stored in pages is an error with the code `WRONG_KIND`.
     pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Record>> {
         self.get_one(self.stored_key(key), ValueWanted::Yes).await
     }
@@ -139,7 +142,9 @@ impl Table {
         if let Some(gateway) = self.through_gateway() {
             return gateway.get(key, wanted).await;
         }
-        self.get_encoded(encoded, wanted).await
+        let record = self.get_encoded(encoded.clone(), wanted).await?;
+        self.refuse_paged_string(&encoded, record.as_ref())?;
+        Ok(record)
     }
 
     pub(crate) async fn get_encoded(&self, key: Bytes, wanted: ValueWanted) -> Result<Option<Record>> {
@@ -336,13 +341,43 @@ impl Table {
 
     /// Removes all records of a span, shard by shard and in steps of at most 1,000: not atomic as a whole.
     /// Returns how many were removed; after an error some may be.
+    ///
+    /// A Redis key is never removed because of its hash tag alone. To empty the table, pass [`Span::All`]. An empty prefix has the
+    /// same effect, but that use is deprecated and logs a warning. [`Table::delete_prefix`] refuses it.
     pub async fn delete_range(&self, span: Span) -> Result<u64> {
-        let span = match self.select(span.clone()) {
-            (_, Some(selection)) if selection.coverage != Coverage::Exact => {
-                return self.delete_each(span).await;
+        if matches!(&span, Span::Prefix(prefix) if prefix.is_empty()) {
+            tracing::warn!(
+                table = self.name(),
+                "delete_range with an empty prefix deletes the whole table, and is deprecated; use delete_prefix, or pass \
+                 Span::All if you mean that"
+            );
+        }
+        // A gateway compares the names itself.
+        let is_direct = self.through_gateway().is_none();
+        match self.select(span.clone()) {
+            (_, Some(selection)) if selection.coverage != Coverage::Exact => self.delete_each(span).await,
+            (_, None) if is_direct && self.hash_tags() && can_hold_other_names(&span) => {
+                self.delete_each(span).await
             }
-            (stored, _) => stored,
-        };
+            (stored, _) => self.delete_stored_range(stored).await,
+        }
+    }
+
+    /// Like [`Table::delete_range`] with [`Span::Prefix`], but refuses an empty prefix, which would select the whole table.
+    pub async fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<u64> {
+        let prefix = Bytes::copy_from_slice(prefix.as_ref());
+        if prefix.is_empty() {
+            return Err(Error::invalid(format!(
+                "an empty prefix would delete every record of table {:?}; call delete_range with Span::All if you mean that",
+                self.name()
+            )));
+        }
+        self.delete_range(Span::Prefix(prefix)).await
+    }
+
+    /// Removes all records of a span of stored keys, whatever their names are.
+    #[doc(hidden)] // For data models with their own key layout.
+    pub async fn delete_stored_range(&self, span: Span) -> Result<u64> {
         let range = span.encode(self.partitioning())?;
         if let Some(gateway) = self.through_gateway() {
             return gateway.delete_range(&span).await;

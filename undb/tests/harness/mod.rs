@@ -11,14 +11,12 @@ pub use undb_test_support::*;
 
 use undb_sdk::{Client, Options, Timeouts};
 
+/// Returns timeouts that allow for a loaded machine.
+pub fn patient_timeouts() -> Timeouts {
+    Timeouts { connect: PATIENCE, read: PATIENCE, write: PATIENCE, admin: PATIENCE, ..Timeouts::default() }
+}
+
 /// Connects with timeouts that allow for a loaded machine.
 pub async fn connect(api: &str) -> Client {
-    let timeouts = Timeouts {
-        connect: PATIENCE,
-        read: PATIENCE,
-        write: PATIENCE,
-        admin: PATIENCE,
-        ..Timeouts::default()
-    };
-    Client::connect(Options::new([api]).timeouts(timeouts)).await.expect("connected")
+    Client::connect(Options::new([api]).timeouts(patient_timeouts())).await.expect("connected")
 }

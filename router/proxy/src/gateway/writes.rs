@@ -7,7 +7,7 @@ use crate::room::Incoming;
 use prost::Message;
 use undb_access::Verb;
 use undb_gateway::v1 as gw;
-use undb_sdk::{Batch, Error};
+use undb_sdk::{Batch, Error, Span};
 use undb_types::BATCH_LEN_MAX;
 
 pub(super) async fn single(
@@ -73,7 +73,11 @@ pub(super) async fn delete_range(
         return Err(invalid("span: it is required; to delete all records, give an empty prefix"));
     }
     let table = wire::at_site(caller.open(&request.table).await?, request.site)?;
-    let span = wire::span_from_wire(request.span);
+    let span = match wire::span_from_wire(request.span) {
+        // The protocol has no other way to name the whole table, so this is no reason for the SDK's warning.
+        Span::Prefix(prefix) if prefix.is_empty() => Span::All,
+        span => span,
+    };
     caller.allow_range(table.name(), Verb::Write, &span.encode(table.partitioning())?).await?;
     Ok(gw::DeleteRangeResponse { deleted: table.delete_range(span).await? })
 }

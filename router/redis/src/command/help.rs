@@ -38,7 +38,7 @@ const GROUPS: &[Group] = &[
             (
                 "setrange",
                 "key offset value",
-                "A string above 32 KiB is then stored in pages, which a direct SDK read does not assemble.",
+                "A string above 32 KiB is then stored in pages, and a direct SDK get of it fails.",
             ),
             ("getbit", "key offset", ""),
             ("setbit", "key offset 0|1", "See `SETRANGE`."),

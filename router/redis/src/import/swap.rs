@@ -55,6 +55,7 @@ impl StoredValue {
     /// Reads a value. It leaves out pages, which never change.
     pub fn read(table: &Table, key: Key) -> BoxFuture<'_, undb_sdk::Result<Self>> {
         Box::pin(async move {
+            let table = table.reading_raw();
             let mut value = Self { top: table.get(key.clone()).await?, key, parts: Vec::new() };
             if let Some(hash) = value.hash() {
                 let mut scan = table.scan(ScanOptions::over(value.fields_span(hash)))?;

@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import sys
 import time
+import warnings
 from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
@@ -19,6 +20,7 @@ from undb._mutations import Delete, Duration, Mutation, to_ms
 from undb._retry import PING_SECONDS, CallError, IdempotencyKeys, Operation, Retries, repeatable, write
 from undb._tags import Selection, mutation_under_tag, under_tag
 from undb._types import (
+    Data,
     Event,
     EventType,
     Key,
@@ -202,6 +204,22 @@ class BaseTable(Generic[ClientT]):
                 outcomes[index] = yield from self._write(mutation)
             except errors.UndbError as error:
                 outcomes[index] = error
+
+    def _warn_of_empty_prefix(self, span: Span) -> None:
+        if isinstance(span, Span) and span._is_empty_prefix:
+            message = (
+                f"delete_range with an empty prefix deletes the whole table {self.name!r}, and is deprecated; "
+                "use delete_prefix, or pass Span.all() if you mean that"
+            )
+            warnings.warn(message, DeprecationWarning, stacklevel=3)
+
+    def _delete_prefix(self, prefix: Data) -> Operation[int]:
+        if (span := Span.prefix(prefix))._is_empty_prefix:
+            raise errors.invalid(
+                f"an empty prefix would delete every record of table {self.name!r}; "
+                "call delete_range with Span.all() if you mean that"
+            )
+        return (yield from self._delete_range(span))
 
     def _delete_range(self, span: Span) -> Operation[int]:
         span_message(span)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from typing import Literal, NamedTuple, TypeAlias
 
@@ -130,6 +130,7 @@ class Span:
     """A part of a table. Create one with a class method."""
 
     message: pb.Span
+    _is_empty_prefix: bool = field(default=False, compare=False, repr=False)
 
     @classmethod
     def all(cls) -> Span:
@@ -139,7 +140,8 @@ class Span:
     @classmethod
     def prefix(cls, prefix: Data) -> Span:
         """The records whose hash key begins with `prefix`. It needs a table with range partitioning."""
-        return cls(pb.Span(prefix=to_bytes(prefix, "a prefix")))
+        start = to_bytes(prefix, "a prefix")
+        return cls(pb.Span(prefix=start), _is_empty_prefix=not start)
 
     @classmethod
     def between(cls, start: KeyLike, end: KeyLike | None = None) -> Span:

@@ -123,9 +123,17 @@ impl Table {
             }
             // A commit reads under locks, so it cannot lose against writers.
             let commit =
-                keys.into_iter().fold(Commit::new(), |commit, key| commit.write(self, Mutation::read(key)));
+                keys.iter().fold(Commit::new(), |commit, key| commit.write(self, Mutation::read(key)));
             match commit.with_results().run().await? {
                 CommitOutcome::Committed { changes, .. } => {
+                    if matches!(wanted, ValueWanted::Yes) {
+                        for (key, change) in keys.iter().zip(&changes) {
+                            self.refuse_paged_string(
+                                &key.encode(self.partitioning())?,
+                                change.previous.as_ref(),
+                            )?;
+                        }
+                    }
                     Ok(changes.into_iter().map(|change| change.previous).collect())
                 }
                 CommitOutcome::Conflict | CommitOutcome::ConditionFailed { .. } => Err(unfit()),

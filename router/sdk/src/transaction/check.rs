@@ -172,10 +172,9 @@ impl Table {
                 }
                 for ((index, read), check) in group.into_iter().zip(answer.records).zip(answer.checks) {
                     let wire = v1::Check { start: encoded[index].clone(), is_point: true, ..check };
-                    found.push((
-                        index,
-                        (read.record.map(Record::from), Check::new(table_id, link_term, wire)),
-                    ));
+                    let record = read.record.map(Record::from);
+                    self.refuse_paged_string(&encoded[index], record.as_ref())?;
+                    found.push((index, (record, Check::new(table_id, link_term, wire))));
                 }
             }
             found.sort_unstable_by_key(|(index, _)| *index);

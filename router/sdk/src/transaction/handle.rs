@@ -143,7 +143,9 @@ impl Transaction {
             if !missing.is_empty() {
                 check_records(missing.len())?;
                 let keys = missing.values().cloned().collect();
-                let (found, is_one_view) = table.read_checked(keys, ValueWanted::Yes).await?;
+                // The refusal of a paged string depends on this read too, so the read's checks are recorded first.
+                let raw = table.reading_raw();
+                let (found, is_one_view) = raw.read_checked(keys, ValueWanted::Yes).await?;
                 let (records, checks): (Vec<Option<Record>>, Vec<Check>) = found.into_iter().unzip();
                 self.with(table, |work| {
                     work.add_checks(table, checks, is_one_view)?;
@@ -155,10 +157,12 @@ impl Transaction {
                 })?;
             }
             let now_ms = self.core.time.stamp_ms();
-            self.with(table, |work| {
+            let records: Vec<Option<Record>> = self.with(table, |work| {
                 let overlay = &work.of(table).overlay;
                 encoded.iter().map(|key| overlay.get(key, now_ms)).collect()
-            })
+            })?;
+            table.refuse_paged_strings(&encoded, &records)?;
+            Ok(records)
         })
     }
 

@@ -254,7 +254,7 @@ impl GraphTable {
     }
 
     async fn remove_span(&self, span: Span) -> Result<()> {
-        self.table.delete_range(span).await.map(drop).map_err(from_sdk)
+        self.table.delete_stored_range(span).await.map(drop).map_err(from_sdk)
     }
 }
 
