@@ -1,6 +1,6 @@
 //! The gRPC gateway as a generated client sees it. `e2e/run sdks` tests the SDKs that are built on it.
 
-use crate::harness::{Dev, undb, until};
+use crate::harness::{Dev, must, patient_timeouts, undb, until};
 use bytes::Bytes;
 use std::path::Path;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use undb_gateway::v1::mutation::Operation;
 use undb_gateway::v1::{self as gw, gateway_client::GatewayClient, span};
 use undb_runtime::{Bearer, Clock, rpc};
 use undb_sdk::gateway_wire::error_in;
-use undb_sdk::{Client, ErrorCode, Options};
+use undb_sdk::{Client, ErrorCode, Options, TableOptions};
 
 const TOKEN: &str = "the-token-of-this-cluster";
 const CARTS: &str = "shop-carts";
@@ -471,4 +471,41 @@ async fn a_user_has_its_own_keys_limits_and_loses_its_streams_with_its_rights() 
         tokio::time::timeout(Duration::from_secs(60), ended).await.expect("the watch ends"),
         Code::PermissionDenied
     );
+}
+
+#[tokio::test]
+async fn the_client_token_purges_a_table_only_if_the_proxy_allows_it() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let cluster = Cluster::start(dir.path());
+    let connect = async |gateway: &str| {
+        let options = Options::gateway([gateway]).token(Some(TOKEN.into())).timeouts(patient_timeouts());
+        must(Client::connect(options).await)
+    };
+    let client = connect(&cluster.gateway).await;
+    let orders = must(client.create_table("orders", TableOptions::new().replicas(1)).await);
+    must(orders.put("k", "kept").await);
+
+    let refused = client.delete_table_now("orders").await.expect_err("a purge");
+    assert_eq!(refused.code(), ErrorCode::PermissionDenied);
+    assert!(refused.to_string().contains("client_token_may_purge"), "{refused}");
+    assert_eq!(must(orders.get("k").await).expect("a record").value, "kept");
+    must(client.delete_table("orders").await);
+    cluster.run(&["undelete", "table", "orders"], "");
+    assert_eq!(cluster.run(&["kv", "get", "--table", "orders", "k"], ""), "kept");
+
+    let any_port = || "127.0.0.1:0".to_owned();
+    let config = undb_proxy::Config {
+        resp: any_port(),
+        http: any_port(),
+        grpc: Some(any_port()),
+        endpoints: vec![cluster.dev.api.clone()],
+        token_file: Some(cluster.token_file.clone().into()),
+        client_token_may_purge: true,
+        tables: vec!["orders".into()],
+        ..Default::default()
+    };
+    let proxy = must(undb_proxy::start(config, Default::default(), crate::harness::store::shutdown()).await);
+    let permissive = connect(proxy.grpc.as_deref().expect("a gateway")).await;
+    must(permissive.delete_table_now("orders").await);
+    assert_eq!(must(permissive.list_tables().await), []);
 }

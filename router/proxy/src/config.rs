@@ -21,6 +21,8 @@ pub struct Config {
     /// File with the token that the cluster asks for, and that clients must give with AUTH or as a bearer
     /// token. None: everybody may come in, so only listen on loopback.
     pub token_file: Option<PathBuf>,
+    /// Lets gateway clients that have the token of `token_file` delete a table immediately and permanently.
+    pub client_token_may_purge: bool,
     /// Certificates for what it dials; absent: it speaks plain to the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsFiles>,
@@ -48,6 +50,7 @@ impl Default for Config {
             endpoints: vec!["127.0.0.1:7380".into()],
             group: "default".into(),
             token_file: None,
+            client_token_may_purge: false,
             tls: None,
             resp_tls: false,
             tables: vec!["default".into()],

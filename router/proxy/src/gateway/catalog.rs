@@ -11,20 +11,28 @@ use undb_gateway::v1 as gw;
 use undb_sdk::{Admin, Error, ErrorCode, Options, TlsFiles};
 
 /// How to reach the access service without any credentials.
-pub struct AccessService(Options);
+pub struct AccessService {
+    options: Options,
+    /// Only users may purge a table. If the cluster has one token, the control plane takes every client for an administrator.
+    purge_needs_user: bool,
+}
 
 impl AccessService {
     pub fn new(config: &Config) -> Self {
         let only_ca =
             |files: &TlsFiles| TlsFiles { ca_file: files.ca_file.clone(), cert_file: None, key_file: None };
-        Self(Options::new(config.endpoints.clone()).tls(config.tls.as_ref().map(only_ca).map(Into::into)))
+        Self {
+            options: Options::new(config.endpoints.clone())
+                .tls(config.tls.as_ref().map(only_ca).map(Into::into)),
+            purge_needs_user: config.token_file.is_some() && !config.client_token_may_purge,
+        }
     }
 
     /// Returns a client with the token of a request.
     pub(super) fn as_caller(&self, metadata: &MetadataMap) -> Result<Admin> {
         let sent = metadata.get("authorization").and_then(|value| value.to_str().ok());
         let token = sent.and_then(|value| value.strip_prefix("Bearer ")).filter(|token| !token.is_empty());
-        Ok(Admin::new(&self.0.clone().token(token.map(str::to_owned)))?)
+        Ok(Admin::new(&self.options.clone().token(token.map(str::to_owned)))?)
     }
 }
 
@@ -61,10 +69,19 @@ pub(super) async fn list(
 
 pub(super) async fn delete(
     caller: &Caller,
+    access: &AccessService,
     admin: &Admin,
     request: gw::DeleteTableRequest,
 ) -> Result<gw::DeleteTableResponse> {
     require_served(caller, &request.table)?;
+    if request.now && access.purge_needs_user && caller.who.user.is_none() {
+        let message = format!(
+            "the client token may not purge the table {:?} through this proxy, and nothing was deleted; delete it without \
+             `now`, purge it as a user with the role admin, or set the proxy's `client_token_may_purge`",
+            request.table
+        );
+        return Err(Error::Rejected { code: ErrorCode::PermissionDenied, message }.into());
+    }
     admin.delete_table(&request).await?;
     Ok(gw::DeleteTableResponse {})
 }
