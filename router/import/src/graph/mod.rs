@@ -50,7 +50,7 @@ pub struct Args {
     /// YAML file that maps CSV files to vertices and edges
     #[arg(long, value_name = "FILE")]
     mapping: Option<PathBuf>,
-    /// Import FILE into a graph that has vertices, although its generated IDs can replace unrelated ones
+    /// Import FILE into a graph that has been used, although its generated IDs can collide with unrelated ones
     #[arg(long, conflicts_with = "mapping")]
     replace: bool,
     /// Table that stores the graph
@@ -179,7 +179,7 @@ async fn run(args: Args, cluster: undb_sdk::Options, create_table: CreateTable) 
         }
     };
     if survey.highest_generated.is_some() && !args.replace && ledgers[0].state().rows == 0 {
-        refuse_other_vertices(&table, &ledgers).await?;
+        refuse_used_graph(&table, &ledgers).await?;
     }
     let patience = Patience { retry: args.retry, retry_for: Duration::from_secs(args.retry_for) };
     let mut attempts = Attempts::new(patience);
@@ -217,15 +217,21 @@ async fn run(args: Args, cluster: undb_sdk::Options, create_table: CreateTable) 
     Ok(Loaded { statistics, ledgers, totals })
 }
 
-/// Every graph generates the same IDs, so those of an export would replace unrelated elements.
-async fn refuse_other_vertices(table: &Table, ledgers: &[Ledger]) -> Outcome<()> {
-    if GraphTable::open(table.clone(), Settings::default()).await?.ids(None, 1).await?.is_empty() {
+/// Every graph generates the same IDs, so those of an export would replace unrelated elements. Graph proxies keep the IDs that
+/// they have taken when a graph is emptied, and would give them to new elements.
+async fn refuse_used_graph(table: &Table, ledgers: &[Ledger]) -> Outcome<()> {
+    let graph = GraphTable::open(table.clone(), Settings::default()).await?;
+    let problem = if !graph.ids(None, 1).await?.is_empty() {
+        "has vertices, and the generated IDs of this export could replace them"
+    } else if graph.has_generated_ids().await? {
+        "is empty but has generated IDs before, so new elements could get the IDs of this export"
+    } else {
         return Ok(());
-    }
+    };
     ledgers.iter().try_for_each(Ledger::done)?;
     Err(Failure::invalid(format!(
-        "graph {} has vertices, and the generated IDs of this export could replace them; nothing was imported. Import into an \
-         empty graph, or add --replace if they come from this export",
+        "graph {} {problem}; nothing was imported. Import into a new table, or add --replace if the graph is the source of \
+         this export or has only been written by importing it",
         table.name()
     )))
 }

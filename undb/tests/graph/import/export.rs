@@ -178,3 +178,36 @@ fn a_graph_comes_back_equal_and_generates_other_ids() {
     std::fs::write(&file, text.replace("{\"end\":{}}\n", "")).expect("written");
     assert!(import(&["--replace"]).says("is incomplete"));
 }
+
+#[test]
+fn an_export_is_refused_by_an_emptied_graph_whose_proxy_still_holds_ids() {
+    let (dev, dir) = (world::dev(), tempfile::tempdir().expect("temp dir"));
+    let run = |table: &str, statement: &str| {
+        let ran = cypher(table, &[statement]);
+        assert_eq!(ran.code, 0, "{ran}");
+        ran.text()
+    };
+    for (table, statement) in [
+        ("ids-source", "CREATE (:Customer)-[:PLACED]->(:Order)"),
+        ("ids-emptied", "CREATE (:Trial)"),
+        ("ids-indexed", "CREATE INDEX names FOR (c:Customer) ON (c.name)"),
+    ] {
+        dev.good(&["create", "table", table, "--shards", "1"]);
+        until("the proxy knows the table", || cypher(table, &["RETURN 1"]).code == 0);
+        run(table, statement);
+    }
+    run("ids-emptied", "MATCH (n) DETACH DELETE n");
+    let file = dir.path().join("graph.jsonl");
+    exported_graph("ids-source", &file);
+    let import = |table: &str| dev.run(&["import", "graph", "--table", table, &file.display().to_string()]);
+
+    let refused = import("ids-emptied");
+    assert!(refused.code == 6 && refused.says("has generated IDs") && refused.says("new table"), "{refused}");
+    assert_eq!(run("ids-emptied", "MATCH (n) RETURN count(n) AS n"), "n\n0\n");
+
+    // A graph that has only a schema has generated no IDs.
+    let accepted = import("ids-indexed");
+    assert_eq!(accepted.code, 0, "{accepted}");
+    run("ids-indexed", "MATCH (c:Customer), (o:Order) CREATE (c)-[:LIKES]->(o)");
+    assert_eq!(run("ids-indexed", "MATCH ()-[r]->() RETURN count(DISTINCT id(r)) AS n"), "n\n2\n");
+}

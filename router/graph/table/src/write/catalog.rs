@@ -73,6 +73,13 @@ impl GraphTable {
         Ok(())
     }
 
+    /// Returns true if any process has taken numbers for [`GraphTable::fresh_id`]. It may still hold some of them, even if the
+    /// graph is empty again.
+    pub async fn has_generated_ids(&self) -> Result<bool> {
+        let counter = self.records_at(&[ids_key()]).await?.pop().flatten();
+        Ok(counter.is_some_and(|counter| counter.value != FIRST_ID.to_string()))
+    }
+
     /// Fails if a fresh id is in use: a backup has had the last id as of an earlier moment than the vertices, or a process has
     /// brought ids from an earlier table of this name.
     pub(super) async fn refuse_used_ids(&self, used: &[(Key, Record)]) -> Result<()> {
