@@ -16,10 +16,18 @@ async fn revision(address: &str) -> Result<u64, String> {
     status.map(|s| s.into_inner().revision).map_err(|e| e.to_string())
 }
 
+/// After a recovery, cluster control refuses calls until it has its lease again.
 async fn has_table(control: &Running, name: &str) -> bool {
-    let request = v1::GetObjectsRequest { kind: "tables".into(), name: name.into(), ..Default::default() };
-    let found = AdminClient::new(channel(control.address)).get(request).await.expect("an answer");
-    found.into_inner().error.is_none()
+    eventually("an answer of the active process", || async {
+        let request =
+            v1::GetObjectsRequest { kind: "tables".into(), name: name.into(), ..Default::default() };
+        let found = AdminClient::new(channel(control.address)).get(request).await.expect("an answer");
+        match found.into_inner().error {
+            Some(error) if error.code() == v1::ErrorCode::NotLeader => Err(error.message),
+            error => Ok(error.is_none()),
+        }
+    })
+    .await
 }
 
 /// Three members, from 1, and their disks.
