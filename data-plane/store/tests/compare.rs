@@ -205,7 +205,12 @@ async fn an_outvoted_leader_hands_over_and_is_reported_although_it_is_not_set_as
             .report(cluster.nodes[i].store_id, cluster.shard.shard_id)
             .is_some_and(|r| r.has_differing_checksums)
     };
-    cluster.control.wait("the new leader's report", |state| (1..3).find(|i| differs(*i, state))).await;
+    let reported = |state: &support::control::State| {
+        // The new leader's first comparison leaves out a replica that it has not heard from yet.
+        cluster.clock.advance(INTERVAL);
+        (1..3).find(|i| differs(*i, state))
+    };
+    cluster.control.wait("the new leader's report", reported).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

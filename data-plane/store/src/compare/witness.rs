@@ -32,8 +32,12 @@ struct State {
     held: Option<Held>,
     progress: Option<Progress>,
     outvoted_at: Option<u64>,
-    /// Both last until the replicas have agreed on a slice again. `is_outvoted` does not depend on `compare.set_aside`.
-    is_outvoted: bool,
+    /// The keys for which this replica has given a sum in this round.
+    summed: Option<KeyRange>,
+    /// The first key of the slice on which this replica was outvoted, until it has agreed with the others on that key again.
+    /// It does not depend on `compare.set_aside`.
+    outvoted_from: Option<Bytes>,
+    /// It lasts until the replicas have agreed on a slice again.
     has_difference: bool,
 }
 
@@ -65,6 +69,7 @@ impl Witness {
                 if state.outvoted_at.is_none() =>
             {
                 (state.token, state.since, state.held) = (Some(token), Some(Instant::now()), None);
+                state.summed = None;
                 let (mark, range) = (mark(token), KeyRange { start, end });
                 let place = self.places.clone().try_acquire_owned().ok();
                 (reply.expects, reply.ask_again) = (place.is_some(), place.is_none());
@@ -74,29 +79,32 @@ impl Witness {
             // IMPORTANT: also a verdict that comes late. In the round since, this replica may have outvoted another.
             _ if state.token != Some(token) => {}
             Step::Read(bytes_max) => match state.held.take_if(|held| held.slice.is_some()) {
-                Some(Held { slice: Some(slice), place: _place, .. }) => {
+                Some(Held { slice: Some(slice), range, place: _place, .. }) => {
                     drop(state);
                     let slice = slice?;
                     let index = slice.log_id.map(|id| id.index);
                     let Sum { hash, records, next } = slice.sum(bytes_max)?;
+                    let mut state = self.state.lock();
+                    if state.token == Some(token) {
+                        state.summed = Some(KeyRange { end: next.clone().unwrap_or(range.end), ..range });
+                    }
                     return Ok(Reply { index, hash, records, next, ..reply });
                 }
                 _ => reply.ask_again = state.held.is_some(),
             },
             Step::End(End { progress, outvoted_at }) => {
-                let is_outvoted = outvoted_at.is_some() || state.is_outvoted && progress.is_none();
+                let summed = state.summed.take();
+                let has_agreed = |key: &Bytes| {
+                    progress.is_some() && summed.as_ref().is_some_and(|range| range.contains(key))
+                };
+                let outvoted_from = match outvoted_at {
+                    Some(_) => Some(summed.as_ref().map(|range| range.start.clone()).unwrap_or_default()),
+                    None => state.outvoted_from.take().filter(|key| !has_agreed(key)),
+                };
                 let has_difference = state.has_difference && progress.is_none();
                 let progress = progress.or(state.progress.take());
                 let outvoted_at = outvoted_at.filter(|_| self.takes_verdicts);
-                *state = State {
-                    token: None,
-                    since: None,
-                    held: None,
-                    progress,
-                    outvoted_at,
-                    is_outvoted,
-                    has_difference,
-                };
+                *state = State { progress, outvoted_at, outvoted_from, has_difference, ..State::default() };
             }
         }
         Ok(reply)
@@ -136,7 +144,7 @@ impl Witness {
 
     /// Returns true if all other replicas have agreed against this one, even if it is not to be set aside.
     pub fn is_outvoted(&self) -> bool {
-        self.state.lock().is_outvoted
+        self.state.lock().outvoted_from.is_some()
     }
 
     /// Returns true if a comparison that this replica led has found a difference, and none has succeeded since.
@@ -200,6 +208,21 @@ mod tests {
         assert_eq!(witness.outvoted_at(), None);
         ask(&witness, 2, verdict());
         assert_eq!((witness.outvoted_at(), ask(&witness, 3, expect())), (Some(9), Reply::default()));
+    }
+
+    #[test]
+    fn a_comparison_without_its_sum_does_not_clear_an_outvoted_replica() {
+        let witness = Witness::new(Arc::new(Semaphore::new(1)), &CompareConfig::default(), Box::new(|| {}));
+        let progress = Some(Progress { ended_ms: 1, next: Bytes::new() });
+        for (token, end) in
+            [End { progress: None, outvoted_at: Some(9) }, End { progress, outvoted_at: None }]
+                .into_iter()
+                .enumerate()
+        {
+            assert!(ask(&witness, token as u64, expect()).expects);
+            ask(&witness, token as u64, Step::End(end));
+            assert!(witness.is_outvoted());
+        }
     }
 
     #[test]
