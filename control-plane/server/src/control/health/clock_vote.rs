@@ -25,8 +25,12 @@ impl Control {
 
     /// Returns the part of the answer to a report that tells the time.
     pub(super) fn time_response(&self) -> v1::ProcessReportResponse {
+        let recent_ms = self.0.health.time.lock().recently_agreed_ms(self.monotonic_ms());
+        if let Some(time_ms) = recent_ms {
+            return v1::ProcessReportResponse { time_ms, is_time_agreed: true, ..Default::default() };
+        }
         self.with_clocks(|time, readings, local| {
-            let agreed_ms = time.agreed_ms(readings, local);
+            let agreed_ms = time.vote(readings, local);
             let time_ms = agreed_ms.unwrap_or(local.own_ms.max(local.metadata_ms));
             v1::ProcessReportResponse { time_ms, is_time_agreed: agreed_ms.is_some(), ..Default::default() }
         })

@@ -12,6 +12,8 @@ use undb_runtime::Clock;
 
 /// Every process reports several times while an accepted time is announced.
 const ANNOUNCE_MS: u64 = 15_000;
+/// A vote reads the reports of all processes, so a large cluster must not hold one for each report.
+const VOTE_LASTS_MS: u64 = 100;
 
 /// The clocks of one responding process, extrapolated to the present.
 #[derive(Clone, Copy)]
@@ -42,10 +44,7 @@ impl ClockReading<'_> {
 
 /// Returns the readings of the processes that respond. Those of older releases report no clock.
 pub(super) fn readings(roster: &Roster, monotonic_ms: u64) -> Vec<ClockReading<'_>> {
-    let others = roster.all().filter(|process| process.report.role != "store");
-    let responding =
-        others.chain(roster.stores().into_values()).filter(|process| process.responds(monotonic_ms));
-    let readings = responding.filter_map(|process| {
+    let readings = roster.responding_processes(monotonic_ms).filter_map(|process| {
         let (clock, age_ms) = (process.report.clock?, process.silent_ms(monotonic_ms));
         Some(ClockReading {
             report: &process.report,
@@ -72,6 +71,8 @@ pub(super) struct LocalTimes {
 pub(super) struct ClusterTime {
     /// The time that an administrator has accepted, and the monotonic time of that moment.
     accepted: Option<(u64, u64)>,
+    /// The same for the last vote that has agreed on a time.
+    voted: Option<(u64, u64)>,
 }
 
 impl ClusterTime {
@@ -96,6 +97,19 @@ impl ClusterTime {
             .or_else(after_cold_start)
     }
 
+    /// Like `agreed_ms`, and keeps the result for `recently_agreed_ms`.
+    pub fn vote(&mut self, readings: &[ClockReading<'_>], local: LocalTimes) -> Option<u64> {
+        self.voted = self.agreed_ms(readings, local).map(|time_ms| (time_ms, local.monotonic_ms));
+        self.voted.map(|(time_ms, _)| time_ms)
+    }
+
+    /// Returns the agreed time without a vote, if there was one a moment ago.
+    pub fn recently_agreed_ms(&self, monotonic_ms: u64) -> Option<u64> {
+        let (time_ms, at_ms) = self.voted?;
+        let age_ms = monotonic_ms.checked_sub(at_ms).filter(|age_ms| *age_ms < VOTE_LASTS_MS)?;
+        Some(time_ms.saturating_add(age_ms))
+    }
+
     /// Returns the time with which clocks and shards are compared.
     pub fn reference_ms(&self, readings: &[ClockReading<'_>], local: LocalTimes) -> u64 {
         let of_all = || median(readings.iter().map(|one| one.time_ms).collect());
@@ -104,7 +118,7 @@ impl ClusterTime {
 
     /// Announces this time as the agreed one.
     pub fn accept(&mut self, time_ms: u64, monotonic_ms: u64) {
-        self.accepted = Some((time_ms, monotonic_ms));
+        (self.accepted, self.voted) = (Some((time_ms, monotonic_ms)), None);
     }
 }
 
@@ -166,6 +180,15 @@ mod tests {
     const NOW: u64 = 1_700_000_000_000;
     const LATER: u64 = NOW + 3_600_000;
     const LOCAL: LocalTimes = LocalTimes { monotonic_ms: 0, own_ms: NOW, metadata_ms: NOW, store_count: 3 };
+
+    #[test]
+    fn a_vote_answers_the_reports_of_the_next_moment() {
+        let (mut time, roster) = (ClusterTime::default(), roster(&[("store", 3, NOW, NOW, true)]));
+        assert_eq!(time.vote(&readings(&roster, 0), LOCAL), Some(NOW));
+        assert_eq!([40, VOTE_LASTS_MS].map(|ms| time.recently_agreed_ms(ms)), [Some(NOW + 40), None]);
+        time.accept(LATER, 1);
+        assert_eq!(time.recently_agreed_ms(2), None);
+    }
 
     /// Each row is a role, its number of processes, their wall clock, their time, and whether that is confirmed.
     fn roster(rows: &[(&str, usize, u64, u64, bool)]) -> Roster {

@@ -9,11 +9,8 @@ const WARNINGS_MAX: usize = 20;
 
 /// Returns the problems and the warnings of the processes that respond.
 pub(super) fn lines(roster: &Roster, now_ms: u64) -> (Vec<v1::HealthProblem>, Vec<String>) {
-    // A store that has restarted at another address has two reports, of which only the latest counts.
-    let others = roster.all().filter(|process| process.report.role != Cause::Store.name());
-    let processes = roster.stores().into_values().chain(others).filter(|process| process.responds(now_ms));
     let mut groups: BTreeMap<(Cause, &str, bool), (&str, Vec<&v1::ProcessReport>)> = BTreeMap::new();
-    for report in processes.map(|process| &process.report) {
+    for report in roster.responding_processes(now_ms).map(|process| &process.report) {
         let Some(role) = Cause::of_role(&report.role) else { continue };
         for concern in &report.concerns {
             let group = groups.entry((role, &concern.kind, concern.is_problem));

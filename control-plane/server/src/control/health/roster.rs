@@ -102,6 +102,12 @@ impl Roster {
         self.processes.get(&role).into_iter().flat_map(BTreeMap::values)
     }
 
+    /// Returns the processes that respond. A store that has restarted at another address counts once.
+    pub(super) fn responding_processes(&self, now_ms: u64) -> impl Iterator<Item = &Reported> {
+        let others = self.all().filter(|process| process.report.role != Cause::Store.name());
+        self.stores().into_values().chain(others).filter(move |process| process.responds(now_ms))
+    }
+
     /// Returns the latest report of each store, which may have had several addresses.
     pub(super) fn stores(&self) -> BTreeMap<u64, &Reported> {
         let mut stores: Vec<&Reported> = self.of(Cause::Store).collect();
