@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | can be read from some state | [`Concerns::watch`] | when the source stops returning it |
 //! | has an owner | [`Concerns::raise`] | when the owner drops the [`RaisedConcern`] |
+//! | is a mistake in the configuration | [`Concerns::warn_until_restart`] | with the process |
 //! | is a failure that repeats | [`Concerns::note`] | when it has not been noted for a while |
 //! | is only logged | `tracing::error!` | an hour after it was last logged |
 //!
@@ -92,6 +93,11 @@ impl Concerns {
         let id = state.next_id;
         state.raised.insert(id, concern);
         RaisedConcern { concerns: self.clone(), id }
+    }
+
+    /// Lists a warning of this process for as long as it runs.
+    pub fn warn_until_restart(kind: &'static str, message: impl Into<String>) {
+        std::mem::forget(Self::of_process().raise(Concern::warning(kind, message)));
     }
 
     /// Lists the concern for `duration`, in place of the one of its kind that was noted before.

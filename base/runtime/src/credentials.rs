@@ -81,7 +81,10 @@ impl Checks {
         if client.is_some() && admin.is_none() {
             // Once, not for each part of a process.
             static WARNED: Once = Once::new();
-            WARNED.call_once(|| tracing::warn!(ONE_TOKEN));
+            WARNED.call_once(|| {
+                tracing::warn!(ONE_TOKEN);
+                crate::Concerns::warn_until_restart("one token", ONE_TOKEN);
+            });
         }
         let clients = TokenCheck::any(client.clone().into_iter().chain(admin.clone()));
         let admins = TokenCheck::any(admin.or(client));

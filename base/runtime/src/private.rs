@@ -18,6 +18,9 @@ pub fn close_directory(dir: &Path) {
         let closed = std::fs::set_permissions(dir, std::fs::Permissions::from_mode(0o700));
         if let Err(error) = closed {
             tracing::warn!(%error, dir = %dir.display(), "other users of this machine can read the data");
+            let message =
+                format!("other users can read {}; run `chmod 700` on it, and restart", dir.display());
+            crate::Concerns::warn_until_restart("open directory", message);
         }
     }
 }

@@ -50,6 +50,8 @@ impl Variable {
     /// Warns that the value is replaced. A platform may set it for all of its Pods, so it must not keep a store from starting.
     fn unsupported<T: std::fmt::Display>(&self, expected: &str, used: T) -> T {
         tracing::warn!(variable = self.name, %used, "an OpenTelemetry setting is not supported; it must be {expected}");
+        let message = format!("uses {used} instead of {}; it must be {expected}", self.name);
+        undb_runtime::Concerns::warn_until_restart("OpenTelemetry setting", message);
         used
     }
 }
@@ -81,10 +83,9 @@ impl Settings {
         }
         let protocol = choice(env.otlp("PROTOCOL"), &["http/protobuf", "http/json", "grpc"]);
         if protocol != "http/protobuf" {
-            tracing::warn!(
-                protocol,
-                "tracing is off because this OTLP protocol is not supported; set OTEL_EXPORTER_OTLP_PROTOCOL to http/protobuf"
-            );
+            let message = "tracing is off because this OTLP protocol is not supported; set OTEL_EXPORTER_OTLP_PROTOCOL to http/protobuf";
+            tracing::warn!(protocol, "{message}");
+            undb_runtime::Concerns::warn_until_restart("OTLP protocol", message);
             return Ok(None);
         }
         let queue_len = number(env.get("OTEL_BSP_MAX_QUEUE_SIZE"), 4096, QUEUE_LEN_MAX);

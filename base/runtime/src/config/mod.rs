@@ -48,6 +48,8 @@ fn parse_known<T: DeserializeOwned>(mut text: String, path: &Path) -> Result<T, 
             setting = text[unknown.clone()].lines().next(),
             "ignoring a setting that this version does not recognize"
         );
+        let message = "ignores a setting that its version does not recognize; its log names the setting";
+        crate::Concerns::warn_until_restart("unknown setting", message);
         text.replace_range(unknown, "");
     }
     parse(&text, path)
