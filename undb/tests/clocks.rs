@@ -173,7 +173,7 @@ async fn shards_that_a_corrected_clock_leaves_ahead_are_reported_and_versions_ne
 
     // The way out, as in the runbook.
     assert_ne!(world.run("clock reset-versions t").code, 0);
-    world.good("backup create BACKUPS --table t");
+    world.good("backup create BACKUPS --table t --allow-inconsistent");
     world.good("delete table t");
     world.good("clock reset-versions t");
     world.good("restore BACKUPS latest --table t");
