@@ -76,6 +76,7 @@ async fn a_get_of_a_paged_string_is_refused(client: &Client, table: &Table, redi
         let results = [
             table.get(name).await.map(drop),
             table.get_many(["a", name]).await.map(drop),
+            table.get_each([name]).await.remove(0).map(drop),
             table.view_many([name]).await.map(drop),
             table.get_checked([name]).await.map(drop),
             table.get_atomic([name, "z"], true).await.map(drop),

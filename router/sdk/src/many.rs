@@ -44,12 +44,18 @@ impl Table {
             keys.into_iter().map(|key| self.stored_key(key).encode(partitioning)).collect();
         let valid: Vec<Bytes> = keys.iter().flatten().cloned().collect();
         let own = self.own_writes(self.core.options.timeouts.read);
+        let checked = |key: &Bytes, record: Option<Record>| {
+            self.refuse_paged_string(key, record.as_ref()).map(|()| record)
+        };
         if own.is_some_and(|own| !own.is_independent(&Touched::keys(&valid))) {
-            let get = |key: Result<Bytes>| async { self.get_encoded(key?, ValueWanted::Yes).await };
+            let get = |key: Result<Bytes>| async {
+                let key = key?;
+                checked(&key, self.get_encoded(key.clone(), ValueWanted::Yes).await?)
+            };
             return futures::future::join_all(keys.into_iter().map(get)).await;
         }
         let mut answers = self.read("get").get_each(&valid).await.into_iter();
-        let result = |key: Result<Bytes>| key.and_then(|_| single_record(answers.next().ok_or_else(unfit)?));
+        let result = |key: Result<Bytes>| checked(&key?, single_record(answers.next().ok_or_else(unfit)?)?);
         keys.into_iter().map(result).collect()
     }
 
