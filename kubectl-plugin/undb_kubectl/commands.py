@@ -136,7 +136,7 @@ def check_flag(name: str, flag: str) -> None:
 
 
 def check_no_output_file(arguments: tuple[str, ...]) -> None:
-    for before, word in zip(("", *arguments), arguments, strict=False):
+    for before, word in zip(("", *arguments), arguments):
         if word != "-" and (before == "--" or not word.startswith("-")) and before not in EXPORT_VALUE_FLAGS:
             raise Failure(Exit.UNSUPPORTED, "the command runs in a Pod; give --format, and use `>FILE` instead of FILE")
 
