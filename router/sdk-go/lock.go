@@ -6,9 +6,11 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 	"unicode/utf8"
 
@@ -22,6 +24,8 @@ const (
 	lockLabelBytesMax = 1024
 	// A call that must not wait sends a write with an unknown outcome this often.
 	lockAttemptsMax = 3
+	// A put without an answer is expected to arrive within this time, or never.
+	latePutTime = 10 * time.Second
 	// Polling begins with this round of the backoff.
 	firstPollRound = 3
 )
@@ -143,6 +147,8 @@ type acquisition struct {
 	puts     int
 	// mayHaveRecord is set if a put may have left a record that no Lock owns.
 	mayHaveRecord bool
+	// unanswered has the holder ids of the puts that may still be on their way.
+	unanswered []string
 }
 
 func (t *Table) beginAcquisition(key Key, options LockOptions) (*acquisition, error) {
@@ -172,6 +178,9 @@ func (a *acquisition) attempt(ctx context.Context) (*Lock, error) {
 	a.puts++
 	lock := &Lock{table: a.table, key: a.key, holder: LockHolder{a.idPrefix + strconv.Itoa(a.puts), a.Label}, ttl: a.TTL, renewed: time.Now()}
 	result, err := a.table.Put(ctx, a.key, lock.holder.value(), TTL(a.TTL), condition)
+	if errors.Is(err, ErrAmbiguous) {
+		a.unanswered = append(a.unanswered, lock.holder.ID)
+	}
 	isTaken := errors.Is(err, ErrConditionFailed)
 	switch {
 	case err == nil && time.Now().Before(lock.deadline()):
@@ -188,17 +197,29 @@ func (a *acquisition) attempt(ctx context.Context) (*Lock, error) {
 	return nil, err
 }
 
-// cleanUp removes a record of the acquisition in the background. If that fails, the record expires.
+// cleanUp removes the records of the acquisition in the background. If that fails, they expire.
 func (a *acquisition) cleanUp() {
-	if !a.mayHaveRecord {
-		return
+	if a.mayHaveRecord {
+		go a.removeRecords(a.table.live.client.ctx, time.Now().Add(latePutTime))
 	}
-	go func() {
-		ctx := a.table.live.client.ctx
-		if current, _ := a.table.LockHolder(ctx, a.key); current != nil && strings.HasPrefix(current.ID, a.idPrefix) {
-			_, _ = a.table.Delete(ctx, a.key, IfValue(current.value()))
+}
+
+// removeRecords continues through outages. A read can overtake an unanswered put, so the reads continue until that put has arrived
+// or is overdue.
+func (a *acquisition) removeRecords(ctx context.Context, overdue time.Time) {
+	for round := 0; time.Now().Before(overdue.Add(a.TTL)); round++ {
+		isOverdue := !time.Now().Before(overdue)
+		current, err := a.table.LockHolder(ctx, a.key)
+		if current != nil && strings.HasPrefix(current.ID, a.idPrefix) {
+			a.unanswered = slices.DeleteFunc(a.unanswered, func(id string) bool { return id == current.ID })
+			_, err = a.table.Delete(ctx, a.key, IfValue(current.value()))
 		}
-	}()
+		mayArrive := len(a.unanswered) > 0 && !isOverdue
+		isAnswered := err == nil || errors.Is(err, ErrConditionFailed)
+		if mustRepeat := isTransient(err) || (isAnswered && mayArrive); !mustRepeat || !pausePolling(ctx, round) {
+			return
+		}
+	}
 }
 
 // Lock is a lock that this process has acquired. It renews itself until it is released or lost, or its client is closed. It is safe
@@ -217,8 +238,11 @@ type Lock struct {
 
 	mu sync.Mutex
 	// renewed is the time before the last successful write was sent.
-	renewed    time.Time
-	isReleased bool
+	renewed time.Time
+	// isReleased is set once a call of Release has succeeded, or has reported the loss.
+	isReleased, wasHeldAtRelease bool
+	// deletes counts the deletes of all calls of Release.
+	deletes atomic.Int64
 }
 
 // Token returns the fencing token, which is greater than that of every earlier holder of this lock.
@@ -277,25 +301,36 @@ func (l *Lock) extend(sent time.Time) bool {
 	return isHeld
 }
 
-// Release stops the renewals and frees the lock. It returns [ErrLockLost] if the lock was lost before. After any other error, the
-// lock is free once its TTL has passed. Further calls do nothing.
+// Release stops the renewals and frees the lock. It returns [ErrLockLost] if the lock was lost before. After any other error, call
+// it again, or the lock stays taken until its TTL has passed. After a success or [ErrLockLost], further calls do nothing.
 func (l *Lock) Release(ctx context.Context) error {
 	l.mu.Lock()
-	wasHeld, wasReleased := l.isHeld(), l.isReleased
-	l.isReleased = true
+	l.wasHeldAtRelease = l.wasHeldAtRelease || l.isHeld()
+	wasHeld, wasReleased := l.wasHeldAtRelease, l.isReleased
 	l.end()
 	l.mu.Unlock()
 	if wasReleased {
 		return nil
 	}
+	err := l.deleteRecord(ctx, wasHeld)
+	if err == nil || errors.Is(err, ErrLockLost) {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.isReleased = true
+	}
+	return err
+}
+
+func (l *Lock) deleteRecord(ctx context.Context, wasHeld bool) error {
 	for attempts := 1; ; attempts++ {
+		l.deletes.Add(1)
 		_, err := l.table.Delete(ctx, l.key, IfValue(l.holder.value()))
 		switch isGone := errors.Is(err, ErrConditionFailed); {
 		case errors.Is(err, ErrAmbiguous) && attempts < lockAttemptsMax && ctx.Err() == nil:
-		case !wasHeld || (isGone && attempts == 1):
+		case !wasHeld || (isGone && l.deletes.Load() == 1):
 			return lockLost(l.key)
 		case isGone:
-			// An ambiguous attempt may be why the record is gone.
+			// Another delete, of this call or of another, may be why the record is gone.
 			return nil
 		default:
 			return err

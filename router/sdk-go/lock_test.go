@@ -106,3 +106,66 @@ func TestAHolderThatCannotRenewGivesUp(t *testing.T) {
 	err = table.live.client.Transact(t.Context(), func(tx *Tx) error { return tx.Fence(lock) })
 	equal(t, errors.Is(err, ErrLockLost), true)
 }
+
+func TestACancelledPutThatArrivesAfterTheFirstCleanupReadIsRemoved(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	s := &lockStore{afterWrite: inTurn()}
+	var inFlight *pb.KvRequest
+	isDeleted := make(chan bool, 1)
+	s.shards, s.handle = []*pb.Shard{scriptedShard(1, "", "", 1)}, func(request *pb.KvRequest) *pb.KvResponse {
+		if request.GetWrite() != nil && request.GetWrite().GetMutations()[0].GetPut() != nil {
+			inFlight = request
+			cancel()
+			return refused(pb.ErrorCode_AMBIGUOUS)
+		}
+		response := s.respond(request)
+		if inFlight != nil {
+			s.respond(inFlight)
+			inFlight = nil
+		} else if request.GetWrite() != nil && s.version == 2 {
+			isDeleted <- s.record == nil
+		}
+		return response
+	}
+	_, err := s.open(t).Lock(ctx, K("job"), LockOptions{TTL: time.Hour})
+	equal(t, errors.Is(err, context.Canceled), true)
+	select {
+	case isGone := <-isDeleted:
+		equal(t, isGone, true)
+	case <-time.After(time.Minute):
+		t.Error("the lock is still taken")
+	}
+}
+
+func TestTheCleanupEndsWhenNoPutCanArrive(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	a, err := openLockStore(t, inTurn()).beginAcquisition(K("job"), LockOptions{TTL: time.Hour})
+	check(t, err)
+	a.removeRecords(ctx, time.Now().Add(time.Hour))
+	a.unanswered = []string{a.idPrefix + "1"}
+	a.removeRecords(ctx, time.Now())
+	check(t, ctx.Err())
+}
+
+func TestAFailedReleaseCanBeRepeated(t *testing.T) {
+	cancelled, cancel := context.WithCancel(t.Context())
+	cancel()
+	for _, hasExpired := range []bool{false, true} {
+		table := openLockStore(t, inTurn())
+		lock, err := table.Lock(t.Context(), K("job"), LockOptions{TTL: time.Hour})
+		check(t, err)
+		for range 2 {
+			equal(t, errors.Is(lock.Release(cancelled), context.Canceled), true)
+		}
+		if hasExpired {
+			_, err = table.Delete(t.Context(), K("job"), IfValue(lock.holder.value()))
+			check(t, err)
+		}
+		check(t, lock.Release(t.Context()))
+		holder, err := table.LockHolder(t.Context(), K("job"))
+		check(t, err)
+		equal(t, holder, nil)
+		check(t, lock.Release(cancelled))
+	}
+}

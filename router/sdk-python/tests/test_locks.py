@@ -7,6 +7,7 @@ from collections.abc import Callable
 import pytest
 
 import undb
+from undb._locks import Acquisition
 from undb._operations import BaseTable
 from undb._retry import Operation
 
@@ -80,3 +81,75 @@ def test_a_holder_that_cannot_renew_gives_up_and_its_block_fails(store: Store) -
     with pytest.raises(undb.LockLostError), undb.Client().table("default").lock("job", ttl=1) as lock:
         store.after_write = [undb.UnavailableError("UNAVAILABLE", "")] * 1000
         assert lock.wait_lost(60) and not lock.is_held
+
+
+def test_a_cancelled_put_that_arrives_after_the_first_cleanup_read_is_removed(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    in_flight: list[undb.Mutation] = []
+
+    def write(_: object, mutation: undb.Mutation) -> Operation[undb.Result]:
+        if isinstance(mutation, undb.Put):
+            in_flight.append(mutation)
+            yield 3600.0
+        return (yield from store.write(mutation))
+
+    def get(_: object, key: undb.Key, no_value: bool) -> Operation[undb.Record | None]:
+        record = yield from store.get(key, no_value)
+        if in_flight:
+            yield from store.write(in_flight.pop())
+        return record
+
+    async def cancel() -> None:
+        waiting = asyncio.create_task(undb.aio.Client().table("default").lock("job", ttl=3600))
+        await until(lambda: in_flight)
+        waiting.cancel()
+        await until(lambda: store.version == 2)
+        assert waiting.cancelled() and store.record is None
+
+    monkeypatch.setattr(BaseTable, "_write", write)
+    monkeypatch.setattr(BaseTable, "_get", get)
+    asyncio.run(cancel())
+
+
+def fail_writes(patch: pytest.MonkeyPatch, error: undb.UndbError) -> None:
+    """Makes every write fail without an effect."""
+
+    def write(_: object, mutation: undb.Mutation) -> Operation[undb.Result]:
+        yield 0.0
+        raise error
+
+    patch.setattr(BaseTable, "_write", write)
+
+
+@pytest.mark.parametrize(
+    ("error", "late_put_seconds"),
+    [(undb.AmbiguousError("AMBIGUOUS", ""), 0), (undb.UnavailableError("UNAVAILABLE", ""), 3600)],
+)
+def test_the_cleanup_ends_when_no_put_can_arrive(
+    store: Store, monkeypatch: pytest.MonkeyPatch, error: undb.UndbError, late_put_seconds: float
+) -> None:
+    monkeypatch.setattr("undb._locks._LATE_PUT_SECONDS", late_put_seconds)
+    fail_writes(monkeypatch, error)
+    client = undb.Client()
+    acquisition = Acquisition(client.table("default"), "job", {"ttl": 3600})
+    with pytest.raises(type(error)):
+        client._run(acquisition.try_once())
+    cleanup = acquisition.clean_up()
+    assert [next(cleanup), next(cleanup, "ended")] == [0.0, "ended"]
+
+
+@pytest.mark.parametrize("has_expired", [False, True])
+def test_a_failed_release_can_be_repeated(store: Store, has_expired: bool) -> None:
+    lock = undb.Client().table("default").lock("job", ttl=3600)
+    with pytest.MonkeyPatch.context() as outage:
+        fail_writes(outage, undb.UnavailableError("UNAVAILABLE", ""))
+        for _ in range(2):
+            with pytest.raises(undb.UnavailableError):
+                lock.release()
+    assert store.record and not lock.is_held
+    if has_expired:
+        store.record = None
+    lock.release()
+    lock.release()
+    assert (store.record, store.version) == (None, 2)

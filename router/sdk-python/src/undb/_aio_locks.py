@@ -62,7 +62,8 @@ class Lock(BaseLock["Client"]):
     async def release(self) -> None:
         """Stops the renewals and frees the lock. It raises `LockLostError` if the lock was lost before.
 
-        After any other error, the lock is free once its TTL has passed. Further calls do nothing.
+        After any other error, call it again, or the lock stays taken until its TTL has passed. After a success or a
+        `LockLostError`, further calls do nothing.
         """
         await self._client._run(self._release())
 

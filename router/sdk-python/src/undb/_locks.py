@@ -32,6 +32,8 @@ _LABEL_BYTES_MAX = 1024
 _ATTEMPTS_MAX = 3
 # The last attempt of a limited wait may take this many seconds, so that it can still succeed.
 _ATTEMPT_SECONDS_MIN = 1.0
+# A put without an answer is expected to arrive within this many seconds, or never.
+_LATE_PUT_SECONDS = 10.0
 _FIRST_POLL = 0.016
 _TRANSIENT_ERRORS = (errors.UnavailableError, errors.AmbiguousError)
 
@@ -138,6 +140,8 @@ class Acquisition(Generic[ClientT]):
         self._id_prefix, self._puts = f"{uuid.uuid4().hex}-", 0
         self.may_have_record = False
         """A put may have left a record that no lock owns."""
+        self._unanswered: set[str] = set()
+        """The holder ids of the puts that may still be on their way."""
 
     def wait(self, timeout: float | None) -> Operation[Grant]:
         deadline, polls = time.monotonic() + (math.inf if timeout is None else check_timeout(timeout)), 0
@@ -173,7 +177,14 @@ class Acquisition(Generic[ClientT]):
         else:
             put = Put(where.key, _value(holder), ttl=self._ttl, if_exists=False)
         had_record, self.may_have_record, sent = self.may_have_record, True, time.monotonic()
-        version = yield from where.write(put)
+        self._unanswered.add(holder.id)
+        try:
+            version = yield from where.write(put)
+        except errors.UndbError as error:
+            if not isinstance(error, errors.AmbiguousError):
+                self._unanswered.remove(holder.id)
+            raise
+        self._unanswered.remove(holder.id)
         if version is not None and time.monotonic() < _deadline(sent, self._ttl):
             self.may_have_record = False
             return Grant(holder, version, self._ttl, sent)
@@ -183,10 +194,24 @@ class Acquisition(Generic[ClientT]):
         raise errors.AmbiguousError("AMBIGUOUS", "the write of the lock was not confirmed within its TTL")
 
     def clean_up(self) -> Operation[None]:
-        """Removes a record of this acquisition. If that fails, the record expires."""
-        with suppress(errors.UndbError):
-            if (current := (yield from self.where.holder())) and current.id.startswith(self._id_prefix):
-                yield from self.where.write(Delete(self.where.key, if_value=_value(current)))
+        """Removes the records of this acquisition, also through outages. If that fails, they expire.
+
+        A read can overtake an unanswered put, so the reads continue until that put has arrived or is overdue.
+        """
+        overdue, polls = time.monotonic() + _LATE_PUT_SECONDS, 0
+        while (began := time.monotonic()) < overdue + self._ttl:
+            try:
+                if (current := (yield from self.where.holder())) and current.id.startswith(self._id_prefix):
+                    self._unanswered.discard(current.id)
+                    yield from self.where.write(Delete(self.where.key, if_value=_value(current)))
+                if not self._unanswered or began >= overdue:
+                    return
+            except _TRANSIENT_ERRORS:
+                pass
+            except errors.UndbError:
+                return
+            yield _poll_pause(polls)
+            polls += 1
 
 
 class BaseLock(Generic[ClientT]):
@@ -202,7 +227,8 @@ class BaseLock(Generic[ClientT]):
         self._ttl, self._renewed = grant.ttl, grant.sent
         # With it, no renewal extends a deadline that `is_held` has seen pass.
         self._mutex = threading.RLock()
-        self._has_ended = self._is_released = False
+        self._has_ended = self._is_released = self._was_held_at_release = False
+        self._deletes = 0
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._where} with the token {self.token}>"
@@ -245,23 +271,27 @@ class BaseLock(Generic[ClientT]):
 
     def _release(self) -> Operation[None]:
         with self._mutex:
-            was_held, was_released, self._is_released = self.is_held, self._is_released, True
+            self._was_held_at_release |= self.is_held
             self._end()
-        if was_released:
+        if self._is_released:
             return
         for attempt in range(_ATTEMPTS_MAX):
+            with self._mutex:
+                self._deletes += 1
             try:
                 version = yield from self._where.write(Delete(self.key, if_value=_value(self.holder)))
             except errors.UndbError as error:
                 if isinstance(error, errors.AmbiguousError) and attempt + 1 < _ATTEMPTS_MAX:
                     continue
-                if was_held:
+                if self._was_held_at_release:
                     raise
                 break
-            # After an ambiguous attempt, that attempt may be why the record is gone.
-            if was_held and (version is not None or attempt > 0):
+            # Another delete, of this call or of another, may be why the record is gone.
+            if self._was_held_at_release and (version is not None or self._deletes > 1):
+                self._is_released = True
                 return
             break
+        self._is_released = True
         raise self._where.lost_error()
 
     def _exit(self, failure: Any) -> Operation[None]:
