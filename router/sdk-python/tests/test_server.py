@@ -3,6 +3,7 @@
 import asyncio
 import os
 import re
+import socket
 import subprocess
 import time
 import urllib.parse
@@ -154,3 +155,62 @@ def test_hundreds_of_watchers_leave_room_for_other_calls(addresses: dict[str, st
     assert asyncio.run(watch_and_write()) == keys
     assert names(next(watcher).record for watcher in watchers) == keys
     assert table.get(keys[0]) is not None
+
+
+def contents(records: Iterable[undb.Record | None]) -> list[str | None]:
+    return [record and f"{record.key.hash.decode()}={record.value.decode()}" for record in records]
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+@pytest.mark.parametrize("limit", [2, 9])
+@pytest.mark.parametrize("first", ["get", "scan"])
+def test_the_reads_of_a_transaction_are_repeatable(client: undb.Client, first: str, limit: int, reverse: bool) -> None:
+    table, runs = client.table("default"), []
+    changed, inserted, deleted = keys = ["k3", "k2", "k1"] if reverse else ["k1", "k2", "k3"]
+    table.write_many(undb.Put(key, "old") for key in (changed, deleted, "k0" if reverse else "k4"))
+
+    def work(tx: undb.Transaction) -> None:
+        if first == "get":
+            tx.get_many(table, keys)
+        else:
+            tx.scan(table, Span.prefix("k"), limit=limit, reverse=reverse)
+        if not runs:
+            table.write_many([undb.Put(changed, "new"), undb.Put(inserted, "new"), undb.Delete(deleted)])
+        scans = [tx.scan(table, span, limit=2, reverse=reverse) for span in (Span.between("k", "l"), None)]
+        runs.append([*map(contents, scans), contents(tx.get_many(table, keys))])
+
+    client.transact(work)
+    old, new = [f"{changed}=old", f"{deleted}=old"], [f"{changed}=new", f"{inserted}=new"]
+    assert runs == [[old, old, [old[0], None, old[1]]], [new, new, [*new, None]]]
+
+
+def test_a_scan_does_not_read_an_incremented_key_beyond_its_result(client: undb.Client) -> None:
+    table, runs = client.table("default"), []
+    table.write_many(undb.Put(f"job/{n}", "1") for n in range(3))
+
+    def work(tx: undb.Transaction) -> None:
+        for key in "job/0", "job/2", "job/taken":
+            tx.write(table, undb.Increment(key))
+        runs.append(contents(tx.scan(table, Span.prefix("job/"), limit=1)))
+        if len(runs) == 1:
+            table.write_many([undb.Increment("job/2"), undb.Increment("job/taken")])
+
+    client.transact(work)
+    assert runs == [["job/0=2"]]
+    assert contents(table.scan()) == ["job/0=2", "job/1=1", "job/2=3", "job/taken=2"]
+
+
+def test_a_transaction_gets_a_paged_string_that_it_has_scanned(client: undb.Client, addresses: dict[str, str]) -> None:
+    host, port = addresses["redis"].split(":")
+    with socket.create_connection((host, int(port))) as redis, redis.makefile("rb") as replies:
+        redis.sendall(b"SETRANGE paged 40000 end\r\n")
+        assert replies.readline() == b":40003\r\n"
+    table = client.table("default")
+
+    def work(tx: undb.Transaction) -> None:
+        scanned = tx.scan(table, Span.prefix("paged"), limit=1)
+        record = tx.get(table, "paged")
+        assert scanned[0].kind == 9 and record and record.value == bytes(40000) + b"end"
+        assert tx.scan(table, limit=1) == scanned
+
+    client.transact(work)

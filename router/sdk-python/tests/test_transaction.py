@@ -1,12 +1,15 @@
 """`transact` against a gateway in memory, whose commits have scripted outcomes."""
 
 import asyncio
+import itertools
 from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 import pytest
 
 import undb
+from undb._tags import KeyRange
+from undb._transaction import _TableReads
 from undb.gateway.v1 import gateway_pb2 as pb
 
 COMMITTED, CONFLICT, LOST = pb.CommitResponse.OUTCOME_COMMITTED, pb.CommitResponse.OUTCOME_CONFLICT, "lost"
@@ -160,9 +163,9 @@ def test_gets_see_the_transactions_writes_and_check_only_what_they_needed(gatewa
     ("is_ordered", "limit", "reverse", "expected", "pages"),
     [
         (True, 1, False, [b"b2"], 3),
-        (True, 2, False, [b"b2", b"c3"], 4),
+        (True, 2, False, [b"b2", b"c3"], 3),
         (True, 9, False, [b"b2", b"c3", b"e5", b"z9"], 4),
-        (True, 2, True, [b"z9", b"e5"], 3),
+        (True, 2, True, [b"z9", b"e5"], 2),
         (False, 3, False, [b"c3", b"e5", b"b2"], 4),
     ],
 )
@@ -244,3 +247,29 @@ def test_a_tagged_table_uses_stored_keys_in_a_transaction(gateway: Gateway) -> N
         client.transact(work)
     [write] = gateway.commits[-1].writes
     assert (write.mutation.key, write.mutation.sort_key) == (b"42", b"\2user:{42}\0\1")
+
+
+@pytest.mark.parametrize("limit", [2, 9])
+def test_a_scan_of_a_whole_hash_table_is_repeatable(gateway: Gateway, client: undb.Client, limit: int) -> None:
+    table, gateway.is_ordered = client.table("t"), False
+
+    def work(tx: undb.Transaction) -> None:
+        scanned = tx.scan(table, limit=limit)
+        gateway.records = {b"b": b"2", b"c": b"changed"}
+        assert tx.scan(table, limit=limit) == scanned
+        assert tx.scan(table, limit=1) == scanned[:1]
+        assert values(tx.get_many(table, ["a", "c"])) == values(scanned[:2]) == [b"a1", b"c3"]
+        # Without the table's order, only a complete scan shows that a key was absent.
+        assert values([tx.get(table, "b")]) == [b"b2" if limit == 2 else None]
+
+    client.transact(work)
+
+
+def test_a_key_is_known_exactly_if_a_scan_has_passed_it() -> None:
+    keys = [undb.Key(bytes([n])) for n in range(4)]
+    ranges = [KeyRange(start, end) for start in keys for end in (*keys, None)]
+    for scans in itertools.product(ranges, repeat=3):
+        reads = _TableReads()
+        for passed in scans:
+            reads.note_passed(passed)
+        assert list(map(reads.knows, keys)) == [any(passed.has(key) for passed in scans) for key in keys]

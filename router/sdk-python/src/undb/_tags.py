@@ -5,7 +5,9 @@ from __future__ import annotations
 import copy
 import dataclasses
 import re
+from bisect import bisect_left
 from collections.abc import Iterable
+from typing import NamedTuple
 
 from undb._mutations import Mutation
 from undb._types import Key, Record, Span, span_message
@@ -49,20 +51,49 @@ def name_of(stored: Key) -> Key | None:
     return None
 
 
-def contains(span: pb.Span, key: Key) -> bool:
-    match span.WhichOneof("span"):
-        case "between":
-            start, end = span.between.start, span.between.end
-            is_before_end = not span.between.HasField("end") or key < (end.key, end.sort_key)
-            return key >= (start.key, start.sort_key) and is_before_end
-        case "within":
-            return key.hash == span.within.key and key.sort.startswith(span.within.sort_key_prefix)
-        case "sort_between":
-            sorts = span.sort_between
-            is_before_end = not sorts.HasField("end") or key.sort < sorts.end
-            return key.hash == sorts.key and key.sort >= sorts.start and is_before_end
-        case _:
-            return key.hash.startswith(span.prefix)
+class KeyRange(NamedTuple):
+    """The keys from `start` up to, but not including, `end`. None means that there is no end."""
+
+    start: Key
+    end: Key | None
+
+    @classmethod
+    def of(cls, span: pb.Span) -> KeyRange:
+        match span.WhichOneof("span"):
+            case "between":
+                start, end = span.between.start, span.between.end
+                return cls(
+                    Key(start.key, start.sort_key), Key(end.key, end.sort_key) if span.between.HasField("end") else None
+                )
+            case "within":
+                key, first = span.within.key, span.within.sort_key_prefix
+                beyond = _beyond_prefix(first)
+            case "sort_between":
+                key, first = span.sort_between.key, span.sort_between.start
+                beyond = span.sort_between.end if span.sort_between.HasField("end") else None
+            case _:
+                beyond = _beyond_prefix(span.prefix)
+                return cls(Key(span.prefix), None if beyond is None else Key(beyond))
+        return cls(Key(key, first), Key(key + b"\0") if beyond is None else Key(key, beyond))
+
+    def has(self, key: Key) -> bool:
+        return self.start <= key and (self.end is None or key < self.end)
+
+    def select(self, ascending: list[Key]) -> list[Key]:
+        end = None if self.end is None else bisect_left(ascending, self.end)
+        return ascending[bisect_left(ascending, self.start) : end]
+
+    def split(self, last: Key, reverse: bool) -> tuple[KeyRange, KeyRange]:
+        """Returns the keys that a scan has passed when it has returned `last`, and those that it has not."""
+        at = last if reverse else Key(last.hash, last.sort + b"\0")
+        lower, upper = KeyRange(self.start, at), KeyRange(at, self.end)
+        return (upper, lower) if reverse else (lower, upper)
+
+
+def _beyond_prefix(prefix: bytes) -> bytes | None:
+    """Returns the least text that is greater than every text with the prefix, if there is one."""
+    kept = prefix.rstrip(b"\xff")
+    return kept[:-1] + bytes([kept[-1] + 1]) if kept else None
 
 
 class Selection:
@@ -76,6 +107,7 @@ class Selection:
         self.is_search = False
         """`stored` is the whole table, although the span is not."""
         self._names, self._uses_tags = span_message(self.stored), uses_tags
+        self._range = KeyRange.of(self._names)
         if uses_tags and self.stored != Span.all():
             self._locate(self._names)
 
@@ -100,7 +132,7 @@ class Selection:
         if not self._uses_tags:
             return stored
         name = name_of(stored)
-        return name if name is not None and contains(self._names, name) else None
+        return name if name is not None and self._range.has(name) else None
 
     def filter(self, records: Iterable[Record]) -> list[Record]:
         """Returns the selected records under their names."""

@@ -9,6 +9,8 @@ import dataclasses
 import random
 import re
 import time
+from bisect import bisect_left, bisect_right
+from collections import defaultdict
 from collections.abc import Iterable
 from typing import Generic, Unpack
 
@@ -18,11 +20,12 @@ from undb._locks import BaseLock
 from undb._mutations import Check, Delete, Mutation, Put, PutExpiry
 from undb._operations import BaseTable, ClientT
 from undb._retry import Operation, repeatable, write
-from undb._tags import Selection, contains, with_key
+from undb._tags import KeyRange, Selection, with_key
 from undb._types import Data, Key, KeyLike, Record, Span, to_datetime, to_key, to_record
 from undb.gateway.v1 import gateway_pb2 as pb
 
 _PAGE_SIZE_MAX = 1000
+_PAGED_STRING_KIND = 9
 _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 _BACKOFF_FIRST = 0.002
 _BACKOFF_MAX = 0.1
@@ -58,6 +61,63 @@ class Attempts:
         yield pause
 
 
+def _start(keys: KeyRange) -> Key:
+    return keys.start
+
+
+class _TableReads:
+    """What a transaction has read from one table, by stored key.
+
+    The first read of a key counts. If a later read finds something else, their checks cannot both hold.
+    """
+
+    def __init__(self) -> None:
+        self.records: dict[Key, Record | None] = {}
+        self.paged_strings: dict[Key, Record] = {}
+        """The records that scans show for paged Redis strings. Only a get returns the strings themselves."""
+        self.scanned: list[KeyRange] = []
+        """Disjoint ranges in ascending order. Their other keys were absent."""
+        self.pages: dict[tuple[bytes, bool, bytes], tuple[list[Key], bytes]] = {}
+        """The keys of each page and the cursor after it, by the span, direction and cursor of its request."""
+
+    def knows(self, key: Key) -> bool:
+        """Returns True if a get needs no request."""
+        return key in self.records or (key not in self.paged_strings and self._is_scanned(key))
+
+    def _is_scanned(self, key: Key) -> bool:
+        after = bisect_right(self.scanned, key, key=_start)
+        return after > 0 and self.scanned[after - 1].has(key)
+
+    def note_passed(self, passed: KeyRange) -> None:
+        """Adds a range whose records have been noted, and merges it with the ranges that it overlaps."""
+        start, end = passed
+        if end is not None and end <= start:
+            return
+        first = bisect_right(self.scanned, start, key=_start)
+        last = len(self.scanned) if end is None else bisect_left(self.scanned, end, key=_start)
+        if first > 0 and self.scanned[first - 1].has(start):
+            first -= 1
+            start = self.scanned[first].start
+        if end is not None and last > 0 and self.scanned[last - 1].has(end):
+            end = self.scanned[last - 1].end
+        self.scanned[first:last] = [KeyRange(start, end)]
+
+    def note_get(self, key: Key, record: Record | None) -> None:
+        if not self.knows(key):
+            self.records[key] = record
+
+    def note_scanned(self, record: Record) -> None:
+        key = record.key
+        if record.kind != _PAGED_STRING_KIND:
+            if key not in self.paged_strings:
+                self.note_get(key, record)
+        elif not self.knows(key) or ((known := self.records.get(key)) and known.version == record.version):
+            self.paged_strings.setdefault(key, record)
+
+    def as_scanned(self, key: Key) -> Record | None:
+        return self.paged_strings.get(key) or self.records.get(key)
+
+
 class BaseTransaction(Generic[ClientT]):
     """One attempt of a transaction."""
 
@@ -65,7 +125,7 @@ class BaseTransaction(Generic[ClientT]):
         self._client, self._attempts, self._gateways = client, attempts, attempts.gateways
         self._tables: dict[str, BaseTable[ClientT]] = {}
         self._checks: list[bytes] = []
-        self._stored: dict[tuple[str, Key], Record | None] = {}
+        self._reads: defaultdict[str, _TableReads] = defaultdict(_TableReads)
         self._writes: dict[str, dict[Key, list[pb.Mutation]]] = {}
         self._fences: list[BaseLock[ClientT]] = []
         self._has_ended = self._is_sent = False
@@ -121,20 +181,18 @@ class BaseTransaction(Generic[ClientT]):
         return [record and with_key(record, name) for name, record in zip(names, records, strict=True)]
 
     def _get_stored(self, table: BaseTable[ClientT], wanted: list[Key]) -> Operation[list[Record | None]]:
-        writes = self._writes.setdefault(table.name, {})
+        reads, writes = self._reads[table.name], self._writes.setdefault(table.name, {})
         unread = [
             key
             for key in dict.fromkeys(wanted)
-            if (table.name, key) not in self._stored and not any(map(_replaces, writes.get(key, ())))
+            if not reads.knows(key) and not any(map(_replaces, writes.get(key, ())))
         ]
         results = yield from table._get_results(unread, pb.ReadOptions(with_checks=True))
         for key, result in zip(unread, results, strict=True):
             self._note(result.check)
-            self._stored.setdefault(
-                (table.name, key), to_record(key, result.record) if result.HasField("record") else None
-            )
+            reads.note_get(key, to_record(key, result.record) if result.HasField("record") else None)
         now_ms = self._gateways.now_ms()
-        return [_after(key, self._stored.get((table.name, key)), writes.get(key, []), now_ms) for key in wanted]
+        return [_after(key, reads.records.get(key), writes.get(key, []), now_ms) for key in wanted]
 
     def _scan(self, table: BaseTable[ClientT], span: Span | None, limit: int, reverse: bool) -> Operation[list[Record]]:
         self._use(table)
@@ -147,27 +205,49 @@ class BaseTransaction(Generic[ClientT]):
                 "table; scan one key, or a prefix with a whole tag",
             )
         message = selection.stored.message
-        written = {key for key in self._writes.get(table.name, ()) if contains(message, key)}
+        # Only the gateway knows the order of a whole hash table.
+        is_sorted = message.WhichOneof("span") != "prefix" or message.prefix or (yield from table._is_ordered())
+        reads, writes = self._reads[table.name], self._writes.setdefault(table.name, {})
         request = pb.ScanRequest(
             table=table.name, span=message, options=pb.ReadOptions(with_checks=True), reverse=reverse
         )
+        left = KeyRange.of(message)
+        known = sorted({key for of in (reads.records, reads.paged_strings, writes) for key in of if left.has(key)})
+        seen: set[Key] = set()
         records: list[Record] = []
         while len(records) < limit:
-            request.limit = request.page_size = min(limit - len(records) + len(written), _PAGE_SIZE_MAX)
+            # A larger page would cause more conflicts, so pages grow only with the records that the result leaves out.
+            request.limit = request.page_size = min(max(limit, len(seen)) - len(records), _PAGE_SIZE_MAX)
+            keys, request.cursor = yield from self._read_page(table, request)
+            passed = None if request.cursor else left
+            if is_sorted and keys and request.cursor:
+                passed, left = left.split(keys[-1], reverse)
+            visible = [] if is_sorted else [key for key in keys if key not in writes]
+            seen.update(keys)
+            if passed:
+                reads.note_passed(passed)
+                merged = {*keys, *passed.select(known)}
+                # In a hash table, the transaction's own writes come last, with records that are no longer stored.
+                visible += sorted(merged if is_sorted else merged - (seen - writes.keys()), reverse=reverse)
+            now_ms = self._gateways.now_ms()
+            after = (_after(key, reads.as_scanned(key), writes.get(key, []), now_ms) for key in visible)
+            records += selection.filter(filter(None, after))
+            if not request.cursor:
+                break
+        return records[:limit]
+
+    def _read_page(self, table: BaseTable[ClientT], request: pb.ScanRequest) -> Operation[tuple[list[Key], bytes]]:
+        """Returns the keys of a page, and the cursor after it. A repeated scan gets the same pages."""
+        reads, place = self._reads[table.name], (request.span.SerializeToString(), request.reverse, request.cursor)
+        if place not in reads.pages:
             page, stream = yield from repeatable(self._gateways, table._timeout, "Scan", request, is_stream=True)
             stream.cancel()
             self._note(page.check)
-            found = (to_record(Key(entry.key, entry.sort_key), entry.record) for entry in page.entries)
-            records += (record for record in found if record.key not in written and selection.name(record.key))
-            request.cursor = page.cursor
-            if not page.cursor:
-                break
-        if written:
-            records += filter(None, (yield from self._get_stored(table, sorted(written))))
-            # Only the gateway knows the order of a whole hash table, so there the transaction's own records stay last.
-            if message.WhichOneof("span") != "prefix" or message.prefix or (yield from table._is_ordered()):
-                records.sort(key=lambda record: record.key, reverse=reverse)
-        return selection.filter(records)[:limit]
+            keys = [Key(entry.key, entry.sort_key) for entry in page.entries]
+            for key, entry in zip(keys, page.entries, strict=True):
+                reads.note_scanned(to_record(key, entry.record))
+            reads.pages.setdefault(place, (keys, page.cursor))
+        return reads.pages[place]
 
     def _commit(self) -> Operation[bool]:
         """Returns False after a conflict."""
@@ -193,7 +273,7 @@ class BaseTransaction(Generic[ClientT]):
 
     def _validate(self) -> Operation[bool]:
         """Returns True if all reads are consistent with one moment, as the read of a single key always is."""
-        if len(self._checks) < 2 and len(self._checks) == len(self._stored):
+        if len(self._checks) < 2 and not any(reads.pages for reads in self._reads.values()):
             return True
         request = pb.CommitRequest(checks=self._checks)
         return _is_committed((yield from repeatable(self._gateways, self._gateways.timeout, "Commit", request)))
