@@ -16,6 +16,7 @@ import grpc
 import pytest
 
 import undb
+from undb import _channels
 from undb.gateway.v1 import gateway_pb2 as pb
 
 LARGE = os.urandom(300 << 10)
@@ -24,7 +25,9 @@ LARGE = os.urandom(300 << 10)
 class Gateway:
     """Every key has the value `LARGE`, and a multi-get can return ten values."""
 
-    def __init__(self, port: int = 0, identity: tuple[bytes, bytes] | None = None) -> None:
+    def __init__(
+        self, port: int = 0, identity: tuple[bytes, bytes] | None = None, overrides: dict[str, Any] | None = None
+    ) -> None:
         def unary(answer: Any) -> Any:
             return grpc.unary_unary_rpc_method_handler(lambda *_: answer.SerializeToString())
 
@@ -35,7 +38,7 @@ class Gateway:
             "MultiGet": grpc.unary_unary_rpc_method_handler(self.multi_get, pb.MultiGetRequest.FromString),
             "Watch": grpc.unary_stream_rpc_method_handler(self.watch, pb.WatchRequest.FromString),
         }
-        service = grpc.method_handlers_generic_handler("undb.gateway.v1.Gateway", handlers)
+        service = grpc.method_handlers_generic_handler("undb.gateway.v1.Gateway", handlers | (overrides or {}))
         self.server = grpc.server(ThreadPoolExecutor(16), [service])
         if identity:
             self.port = self.server.add_secure_port(f"127.0.0.1:{port}", grpc.ssl_server_credentials([identity]))
@@ -109,7 +112,13 @@ def call(api: Any, addresses: list[str], work: Callable[[Any], Any]) -> Any:
     return asyncio.run(run())
 
 
-def test_a_slow_transfer_continues_and_a_dead_gateway_is_left(gateway: Gateway) -> None:
+def test_a_slow_transfer_continues_and_a_dead_gateway_is_left(
+    gateway: Gateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # As with an older grpcio, pings time out during the downloads, which must then move to the patient channel.
+    options = {**dict(_channels._ORDINARY_OPTIONS), "grpc.http2.bdp_probe": 1}
+    monkeypatch.setattr(_channels, "_ORDINARY_OPTIONS", list(options.items()))
+
     def put(table: Any) -> Any:
         return table.put("k", LARGE)
 
@@ -135,6 +144,53 @@ def test_a_slow_transfer_continues_and_a_dead_gateway_is_left(gateway: Gateway) 
         cases = [pool.submit(case, api) for case in (upload, download, watch, fail_over) for api in (undb, undb.aio)]
         for case in cases:
             case.result()
+
+
+class RecordingLine(SlowLine):
+    """A fast relay that keeps what the client sends."""
+
+    def __init__(self, to: Gateway) -> None:
+        self.sent, self.gateway_port = bytearray(), to.port
+        super().__init__(to)
+
+    def pump(self, source: socket.socket, target: socket.socket) -> None:
+        with suppress(OSError):
+            while data := source.recv(65536):
+                if target.getpeername()[1] == self.gateway_port:
+                    self.sent += data
+                target.sendall(data)
+
+
+@pytest.mark.skipif(not _channels.HAS_FIXED_WINDOW, reason="this grpcio is too old for a fixed window")
+@pytest.mark.parametrize("api", [undb, undb.aio])
+def test_a_response_causes_no_ping_that_could_time_out(
+    gateway: Gateway, api: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # A pause of this machine must not cause the ping that follows silence.
+    options = {**dict(_channels._ORDINARY_OPTIONS), "grpc.keepalive_time_ms": 3_600_000}
+    monkeypatch.setattr(_channels, "_ORDINARY_OPTIONS", list(options.items()))
+    line = RecordingLine(gateway)
+    assert call(api, [line.address], lambda table: table.get("k")).value == LARGE
+    ping_frame_header = bytes.fromhex("000008 06 00 00000000")
+    assert b"Gateway/Get" in line.sent and ping_frame_header not in line.sent
+
+
+@pytest.mark.parametrize("api", [undb, undb.aio])
+def test_a_long_read_has_heartbeats_on_its_connection(api: Any) -> None:
+    heartbeats: dict[str, threading.Event] = {}
+
+    def describe(request: bytes, context: Any) -> bytes:
+        heartbeats.setdefault(context.peer(), threading.Event()).set()
+        return b""
+
+    def get(request: bytes, context: Any) -> bytes:
+        heard = heartbeats.setdefault(context.peer(), threading.Event()).wait(50)
+        return pb.GetResponse(record=pb.Record(value=b"heard" if heard else b"silent")).SerializeToString()
+
+    handlers = {"Describe": describe, "Get": get}
+    gateway = Gateway(overrides={name: grpc.unary_unary_rpc_method_handler(one) for name, one in handlers.items()})
+    assert call(api, [gateway.address], lambda table: table.get("k")).value == b"heard"
+    gateway.stop()
 
 
 def identity(directory: Path, name: str) -> tuple[bytes, bytes]:

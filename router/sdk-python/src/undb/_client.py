@@ -5,10 +5,10 @@ from __future__ import annotations
 import inspect
 import threading
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
 from datetime import datetime
 from typing import Any, Self, TypeAlias, TypeVar, Unpack, cast
 
@@ -33,7 +33,7 @@ from undb._mutations import (
     WriteOptions,
 )
 from undb._operations import CONCURRENT_WRITES_MAX, BaseTable, BaseWatcher, ScanOptions, all_results, by_key
-from undb._retry import SUPERVISION_SECONDS, Call, CallError, Operation, Step, supervise
+from undb._retry import SUPERVISION_SECONDS, Call, CallError, Operation, Step, send_heartbeats, supervise
 from undb._sync_locks import Election, Lock, acquire
 from undb._transaction import Attempts, BaseTransaction
 from undb._types import Data, Event, KeyLike, Page, Record, Result, Span
@@ -68,6 +68,9 @@ class Client:
         self._gateways = Gateways(endpoints, options)
         self._tables: dict[str, Table] = {}
         self._channels = Channels[grpc.Channel](self._gateways, grpc.insecure_channel, grpc.secure_channel)
+        # It has an address while a thread sends heartbeats to it.
+        self._long_reads: Counter[str] = Counter()
+        self._long_reads_lock = threading.Lock()
 
     def __enter__(self) -> Self:
         return self
@@ -149,11 +152,35 @@ class Client:
             unused.close()
         channel = self._channels.get(step)
         try:
-            return self._call(step, channel)
+            with self._sending_heartbeats(step.address) if step.needs_heartbeats else nullcontext():
+                return self._call(step, channel)
         except CallError as failure:
             if failure.is_lost:
                 self._channels.note_loss(step, channel)
             raise
+
+    @contextmanager
+    def _sending_heartbeats(self, address: str) -> Iterator[None]:
+        """All long reads at an address share one thread, because a thread for each would slow them down."""
+
+        def is_done() -> bool:
+            with self._long_reads_lock:
+                if is_idle := self._long_reads[address] == 0:
+                    del self._long_reads[address]
+                return is_idle
+
+        with self._long_reads_lock:
+            if address not in self._long_reads:
+                heartbeats = send_heartbeats(self._gateways, address, is_done)
+                timer = threading.Timer(SUPERVISION_SECONDS, self._run, [heartbeats])
+                timer.daemon = True
+                timer.start()
+            self._long_reads[address] += 1
+        try:
+            yield
+        finally:
+            with self._long_reads_lock:
+                self._long_reads[address] -= 1
 
     @contextmanager
     def _supervising(self, step: Call, running: Any) -> Iterator[None]:

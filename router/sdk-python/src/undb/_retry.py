@@ -31,6 +31,9 @@ PING_SECONDS = 2
 """The interval and the timeout of pings on an ordinary channel."""
 SUPERVISION_SECONDS = 1.0
 """A call on a patient channel is supervised once it has lasted this long."""
+# A gateway pings a client that has sent no request for this long, and closes the connection if the answer is late.
+_GATEWAY_PING_SECONDS = 10
+_LARGE_READS = frozenset({"Get", "MultiGet", "Scan"})
 # A larger request would delay pings too long on a slow line.
 _ORDINARY_BYTES_MAX = 256 << 10
 # gRPC tells only in these texts that a call was never sent. If they change, such a write is reported as ambiguous.
@@ -62,6 +65,11 @@ class Call:
     @property
     def needs_supervision(self) -> bool:
         return self.is_patient and not self.is_heartbeat
+
+    @property
+    def needs_heartbeats(self) -> bool:
+        """A read on the ordinary channel can last until the gateway's ping, which would wait behind the response."""
+        return not self.is_patient and self.timeout > _GATEWAY_PING_SECONDS and self.method in _LARGE_READS
 
     @property
     def path(self) -> str:
@@ -122,6 +130,14 @@ def supervise(gateways: Gateways, call: Call, is_done: Callable[[], bool]) -> Op
                 failures = failures + 1 if failure.is_lost else 0
         yield SUPERVISION_SECONDS
     return failures >= 2
+
+
+def send_heartbeats(gateways: Gateways, address: str, is_done: Callable[[], bool]) -> Operation[None]:
+    """Accompanies long reads on the ordinary channel, so that the gateway sends no ping."""
+    while not is_done() and not gateways.is_closed:
+        with suppress(CallError):
+            yield Call(address, "Describe", pb.DescribeRequest(), SUPERVISION_SECONDS, is_heartbeat=True)
+        yield SUPERVISION_SECONDS
 
 
 class Retries:

@@ -34,7 +34,7 @@ from undb._mutations import (
     WriteOptions,
 )
 from undb._operations import CONCURRENT_WRITES_MAX, BaseTable, BaseWatcher, ScanOptions, all_results, by_key
-from undb._retry import SUPERVISION_SECONDS, Call, CallError, Operation, Step, supervise
+from undb._retry import SUPERVISION_SECONDS, Call, CallError, Operation, Step, send_heartbeats, supervise
 from undb._transaction import Attempts, BaseTransaction
 from undb._types import Data, Event, KeyLike, Page, Record, Result, Span
 
@@ -161,10 +161,12 @@ class Client:
     def _supervising(self, call: Call, running: Any) -> Iterator[None]:
         async def cancel_if_dead() -> None:
             await asyncio.sleep(SUPERVISION_SECONDS)
-            if await self._run(supervise(self._gateways, call, running.done)):
+            if call.needs_heartbeats:
+                await self._run(send_heartbeats(self._gateways, call.address, running.done))
+            elif await self._run(supervise(self._gateways, call, running.done)):
                 running.cancel()
 
-        supervisor = asyncio.create_task(cancel_if_dead()) if call.needs_supervision else None
+        supervisor = asyncio.create_task(cancel_if_dead()) if call.needs_supervision or call.needs_heartbeats else None
         try:
             yield
         finally:
