@@ -37,8 +37,27 @@ type Page struct {
 	Cursor []byte
 }
 
+// scanIdentity keeps a scan in one table, although a handle follows its name to a table that is created again.
+type scanIdentity struct {
+	// isHashed is the partitioning for which the scan's span was encoded.
+	isHashed bool
+	// tableIDs has the table's id in each cluster that has served a page, because the sites of a linked table have their own ids.
+	tableIDs map[string]uint64
+}
+
+// confirm returns an error if the table that has answered is not the one in which the scan began.
+func (s *scanIdentity) confirm(t *Table, clusterID string, tableID uint64) error {
+	if known, ok := s.tableIDs[clusterID]; (ok && known != tableID) || s.isHashed != t.hashed() {
+		return newError(pb.ErrorCode_TABLE_NOT_FOUND,
+			"table %q was deleted and created again during the scan, so the result is incomplete; start the scan again without a cursor", t.Name())
+	}
+	s.tableIDs[clusterID] = tableID
+	return nil
+}
+
 // Scan iterates over records in key order, and ends after an error. It is not a snapshot, but returns each record that exists
-// throughout exactly once. If the context has no deadline, each page has the client's timeout.
+// throughout exactly once. If the context has no deadline, each page has the client's timeout. If the table is deleted meanwhile,
+// the scan ends with [ErrTableNotFound], even if another table has taken its name.
 func (t *Table) Scan(ctx context.Context, options ScanOptions) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
 		for page, err := range t.ScanPages(ctx, options) {
@@ -58,10 +77,11 @@ func (t *Table) Scan(ctx context.Context, options ScanOptions) iter.Seq2[Record,
 // ScanPages is like [Table.Scan], but yields pages with their cursors. Only the last page can be empty.
 func (t *Table) ScanPages(ctx context.Context, options ScanOptions) iter.Seq2[Page, error] {
 	return func(yield func(Page, error) bool) {
+		identity := &scanIdentity{t.hashed(), map[string]uint64{}}
 		selected, left, err := t.beginScan(&options)
 		for wanted := cmp.Or(options.Limit, math.MaxInt); err == nil && !left.Empty() && wanted > 0; {
 			var page Page
-			if page, err = t.selectedPage(ctx, options, &selected, left, wanted); err != nil {
+			if page, err = t.selectedPage(ctx, options, &selected, identity, left, wanted); err != nil {
 				break
 			}
 			wanted -= len(page.Records)
@@ -77,7 +97,7 @@ func (t *Table) ScanPages(ctx context.Context, options ScanOptions) iter.Seq2[Pa
 }
 
 // selectedPage returns at most wanted selected records from the first page of left.
-func (t *Table) selectedPage(ctx context.Context, options ScanOptions, selected *selection, left keys.Range, wanted int) (Page, error) {
+func (t *Table) selectedPage(ctx context.Context, options ScanOptions, selected *selection, identity *scanIdentity, left keys.Range, wanted int) (Page, error) {
 	pageSize := cmp.Or(max(options.PageSize, 0), defaultPageSize)
 	wanted = min(wanted, pageSize)
 	reading := ScanOptions{Reverse: options.Reverse, KeysOnly: options.KeysOnly || selected.isSearch, PageSize: pageSize}
@@ -86,7 +106,10 @@ func (t *Table) selectedPage(ctx context.Context, options ScanOptions, selected 
 	} else if selected.isSearch {
 		reading.PageSize = pageSizeMax
 	}
-	page, _, err := t.scanPage(ctx, &reading, left, false)
+	page, result, err := t.scanPage(ctx, &reading, left, false)
+	if err == nil {
+		err = identity.confirm(t, result.header.GetClusterId(), result.header.GetTableId())
+	}
 	if err != nil {
 		return Page{}, err
 	}
@@ -103,7 +126,10 @@ func (t *Table) selectedPage(ctx context.Context, options ScanOptions, selected 
 		}
 	}
 	if readsValues {
-		page.Records, err = t.withValues(ctx, page.Records)
+		if page.Records, err = t.withValues(ctx, page.Records); err == nil {
+			live := t.serving(t.sites, t.consistency)
+			err = identity.confirm(t, live.client.ClusterID(), live.route.Load().TableID)
+		}
 	}
 	return page, err
 }
@@ -147,7 +173,7 @@ func (o *ScanOptions) from(left keys.Range, cursor []byte) keys.Range {
 	return keys.Range{Start: string(cursor), End: left.End}
 }
 
-func (t *Table) scanPage(ctx context.Context, options *ScanOptions, left keys.Range, wantsCheck bool) (Page, *pb.Check, error) {
+func (t *Table) scanPage(ctx context.Context, options *ScanOptions, left keys.Range, wantsCheck bool) (Page, served, error) {
 	scan := &pb.ScanRequest{
 		Reverse: options.Reverse, KeysOnly: options.KeysOnly, Limit: uint32(min(max(options.PageSize, 0), pageSizeMax)),
 		Consistency: t.consistency, StalenessMs: t.stalenessMs, Sites: t.sites, WantsCheck: wantsCheck,
@@ -161,11 +187,11 @@ func (t *Table) scanPage(ctx context.Context, options *ScanOptions, left keys.Ra
 	}
 	result, err := t.repeatable(ctx, read, &footprint{span: left}, &scan.Sites)
 	if err != nil {
-		return Page{}, nil, err
+		return Page{}, served{}, err
 	}
 	sent := result.response.GetScan()
 	if sent == nil {
-		return Page{}, nil, invalidResponse()
+		return Page{}, served{}, invalidResponse()
 	}
 	page, hashed := Page{Records: make([]Record, 0, len(sent.GetRecords()))}, t.hashed()
 	for _, one := range sent.GetRecords() {
@@ -181,5 +207,5 @@ func (t *Table) scanPage(ctx context.Context, options *ScanOptions, left keys.Ra
 	if next := []byte(cmp.Or(string(sent.GetNext()), boundary)); len(next) > 0 && !options.from(left, next).Empty() {
 		page.Cursor = next
 	}
-	return page, sent.GetCheck(), nil
+	return page, result, nil
 }

@@ -76,6 +76,7 @@ func TestSitesAlone(t *testing.T) {
 		"a tagged table selects by visible names": testTagged,
 		"a range delete spares a matching tag":    testDeleteByName,
 		"a get of a paged string is refused":      testPagedString,
+		"a scan of a replaced table fails":        testReplacedTable,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, site) })
 	}
@@ -109,6 +110,34 @@ func testScanLimit(t *testing.T, site *devSite) {
 	first, cursor := scannedNames(t, table, ScanOptions{Limit: 3, PageSize: 2})
 	rest, _ := scannedNames(t, table, ScanOptions{Limit: 3, Cursor: cursor})
 	equal(t, [][]string{first, rest}, [][]string{{"a", "b", "c"}, {"d"}})
+}
+
+func testReplacedTable(t *testing.T, site *devSite) {
+	table := site.create(t, "replaced")
+	putNames(t, table, "a", "b", "c")
+	var names []string
+	var failure error
+	for record, err := range table.Scan(t.Context(), ScanOptions{PageSize: 1}) {
+		if failure = err; err != nil {
+			break
+		}
+		if names = append(names, record.Key.Hash); len(names) > 1 {
+			continue
+		}
+		old := table.live.route.Load().TableID
+		site.run(t, "", "delete", "table", "replaced", "--now")
+		site.create(t, "replaced")
+		eventually(t, func(ctx context.Context) error {
+			if err := table.live.resolve(ctx); err != nil || table.live.route.Load().TableID == old {
+				return fmt.Errorf("the handle has not followed the name: %v", err)
+			}
+			return nil
+		})
+		putNames(t, table, "z")
+	}
+	equal(t, []any{names, errors.Is(failure, ErrTableNotFound)}, []any{[]string{"a"}, true})
+	names, _ = scannedNames(t, table, ScanOptions{})
+	equal(t, names, []string{"z"})
 }
 
 func testSplitHold(t *testing.T, site *devSite) {

@@ -252,10 +252,11 @@ func (tx *Tx) Scan(ctx context.Context, table *Table, options ScanOptions, limit
 
 // scanPage returns the first page of left as the transaction sees it.
 func (tx *Tx) scanPage(ctx context.Context, table *Table, options *ScanOptions, left keys.Range) (Page, error) {
-	page, check, err := forTransaction(table).scanPage(ctx, options, left, true)
+	page, result, err := forTransaction(table).scanPage(ctx, options, left, true)
 	if err != nil {
 		return Page{}, err
 	}
+	check := result.response.GetScan().GetCheck()
 	if check == nil {
 		return Page{}, checksUnsupported()
 	}
