@@ -67,6 +67,9 @@ def test_data_and_exit_codes_pass_through(tmp_path: Path) -> None:
     (tmp_path / "rows.csv").write_text("id,name\n7,Ada\n")
     assert plugin("import", str(tmp_path / "rows.csv"), "--key", "id", "--value", "name").returncode == 0
     assert plugin("kv", "get", "7").stdout == b"Ada"
+    exported = plugin("export", "--format", "csv", "--prefix", "7")
+    assert exported.returncode == 0
+    assert b"Ada" in exported.stdout
 
 
 def test_input_that_is_cut_off_stores_no_part_of_a_value(monkeypatch: pytest.MonkeyPatch) -> None:
