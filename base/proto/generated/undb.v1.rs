@@ -2181,6 +2181,10 @@ pub struct ChangeEvent {
     /// report it as coalesced.
     #[prost(bool, tag = "5")]
     pub skips_states: bool,
+    /// In a linked table from level 5 on, this is set if the last write of the key has changed no other value. It is the position of the
+    /// last write of the key that may have done so, or 1 if there was none.
+    #[prost(uint64, tag = "6")]
+    pub joint_position: u64,
 }
 /// Nested message and enum types in `ChangeEvent`.
 pub mod change_event {

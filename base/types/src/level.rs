@@ -75,6 +75,8 @@ pub enum Feature {
     PurgeFence,
     /// Transactions of plain writes at a secondary site, which an older replica would reject when it applies them.
     SecondaryTransactions,
+    /// Linked shards note in each record when it was last written together with another value.
+    JointPositions,
 }
 
 impl Feature {
@@ -113,6 +115,7 @@ impl Feature {
             Self::LogMarks => 5,
             Self::PurgeFence => 5,
             Self::SecondaryTransactions => 5,
+            Self::JointPositions => 5,
         }
     }
 

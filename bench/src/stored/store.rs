@@ -54,7 +54,7 @@ impl Store {
                 Command::write(vec![Mutation::put(key.clone(), value.clone())])
             };
             let commands: Vec<_> = records.iter().map(put).collect();
-            let payload = encode(EntryHeader { now_ms: 1, default_ttl_ms: 0 }, &commands);
+            let payload = encode(EntryHeader { now_ms: 1, ..Default::default() }, &commands);
             let index = self.shard.applied().log_id.map_or(1, |id| id.index + 1);
             let id = LogId { term: 1, leader: GROUP.replica.0, index };
             // A failure of the log fails the flush below.

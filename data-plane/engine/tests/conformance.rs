@@ -710,7 +710,7 @@ fn what_was_swept_is_never_looked_at_again() {
     let mut index = 0;
     let mut apply = |now_ms: u64, command: Command| {
         index += 1;
-        let payload = encode(EntryHeader { now_ms, default_ttl_ms: 0 }, &[command]);
+        let payload = encode(EntryHeader { now_ms, ..Default::default() }, &[command]);
         let id = LogId { term: 1, leader: 1, index };
         shard.apply(AppliedEntry { id, body: Payload::Commands(payload), at: None }).expect("applies");
     };
@@ -755,7 +755,7 @@ fn a_replica_that_answers_nobody_holds_the_same_state() {
         let mut seq = 0;
         for index in 1..=200 {
             let command = random_command(&mut rng, NOW + index, VERSION_BASE + index, &mut seq);
-            let payload = encode(EntryHeader { now_ms: NOW + index, default_ttl_ms: 0 }, &[command]);
+            let payload = encode(EntryHeader { now_ms: NOW + index, ..Default::default() }, &[command]);
             let id = LogId { term: 1, leader: 1, index };
             let entry = AppliedEntry { id, body: Payload::Commands(payload), at: None };
             shards[0].apply(entry.clone()).expect("applies");

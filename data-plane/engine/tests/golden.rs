@@ -98,7 +98,8 @@ fn every_outcome() -> Outcomes {
     }
 }
 
-const HEADER: EntryHeader = EntryHeader { now_ms: 1_600_000_000_000, default_ttl_ms: 3_600_000 };
+const HEADER: EntryHeader =
+    EntryHeader { now_ms: 1_600_000_000_000, default_ttl_ms: 3_600_000, sets_joint_positions: false };
 
 #[test]
 fn commands_version_1_read_as_they_were_written() {
@@ -156,7 +157,7 @@ fn kind_guards_keep_their_format() {
         guarded(Mutation::new("a", Op::Delete)),
         guarded(Mutation::new("b", Op::SetExpiry(NewExpiry::Never)).when(Condition::Version(7))),
     ]);
-    let header = EntryHeader { now_ms: 1, default_ttl_ms: 0 };
+    let header = EntryHeader { now_ms: 1, ..Default::default() };
     let payload = golden("commands-guarded.hex", &encode(header, std::slice::from_ref(&command)));
     assert_eq!(decode(&payload).expect("a valid entry").commands[0].command, command);
 }
@@ -164,7 +165,7 @@ fn kind_guards_keep_their_format() {
 #[test]
 fn merged_writes_keep_their_format() {
     let command = Command::write(vec![Mutation { is_merged: true, ..Mutation::new("a", Op::Delete) }]);
-    let header = EntryHeader { now_ms: 1, default_ttl_ms: 0 };
+    let header = EntryHeader { now_ms: 1, ..Default::default() };
     let payload = golden("commands-merged.hex", &encode(header, std::slice::from_ref(&command)));
     assert_eq!(decode(&payload).expect("a valid entry").commands[0].command, command);
 }
@@ -174,7 +175,7 @@ fn a_newer_version_is_refused_with_both_versions() {
     let mut payload = encode(HEADER, &every_command()).to_vec();
     payload[0] = FORMAT_VERSION + 1;
     let error = decode(&payload.into()).expect_err("newer");
-    assert!(matches!(error, FormatError::Version { found: 3, known: 2, .. }), "{error}");
+    assert!(matches!(error, FormatError::Version { found: 4, known: 3, .. }), "{error}");
 }
 
 #[test]
@@ -263,7 +264,7 @@ proptest! {
 
     #[test]
     fn what_is_encoded_decodes(commands in prop::collection::vec(any_command(), 0..5), now_ms: u64) {
-        let header = EntryHeader { now_ms, default_ttl_ms: now_ms / 2 };
+        let header = EntryHeader { now_ms, default_ttl_ms: now_ms / 2, ..Default::default() };
         let decoded = decode(&encode(header, &commands)).expect("our own encoding");
         let read: Vec<Command> = decoded.commands.into_iter().map(|c| c.command).collect();
         prop_assert_eq!(read, commands);

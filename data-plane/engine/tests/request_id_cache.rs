@@ -34,7 +34,7 @@ impl Replica {
         let count = || Mutation::new("counter", Op::Increment { by: 1, initial: 0, ttl_ms: 0 });
         let command = |id: &RequestId| Command { request: Some(*id), action: Action::Write(vec![count()]) };
         let commands: Vec<Command> = requests.iter().map(command).collect();
-        let body = Payload::Commands(encode(EntryHeader { now_ms, default_ttl_ms: 0 }, &commands));
+        let body = Payload::Commands(encode(EntryHeader { now_ms, ..Default::default() }, &commands));
         let id =
             LogId { term: 1, leader: 1, index: self.shard.applied().log_id.map_or(0, |id| id.index + 1) };
         let answer = self.shard.apply(AppliedEntry { id, body, at: None })?;

@@ -87,7 +87,7 @@ fn conditions_answers_and_counts_share_one_look_at_a_key() {
     let swaps = puts().map(|put| Mutation { return_previous: true, ..put.when(Condition::Present) });
     let commands = [Command::write(puts().collect()), Command::write(swaps.collect())];
     for index in 1..=2 {
-        let body = Payload::Commands(encode(EntryHeader { now_ms: NOW, default_ttl_ms: 0 }, &commands));
+        let body = Payload::Commands(encode(EntryHeader { now_ms: NOW, ..Default::default() }, &commands));
         let id = undb_types::LogId { term: 1, leader: 1, index };
         shard.apply(AppliedEntry { id, body, at: None }).expect("applies");
         assert_eq!(std::mem::take(&mut *tree.looks.lock()), 20);

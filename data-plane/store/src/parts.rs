@@ -49,7 +49,7 @@ pub struct Home {
     pub fs: Arc<dyn Fs>,
     pub cache: Option<Arc<Cache>>,
     pub descriptors: Replicas,
-    pub level: Level,
+    pub level: Arc<Level>,
     /// Bulk loads on their way.
     pub staging: Arc<crate::bulk::Staging>,
     /// The newest that is written down. Leaf lock: heartbeats take it.

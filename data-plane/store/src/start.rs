@@ -375,7 +375,7 @@ fn assemble(
                 disk,
                 engine.clone(),
             )),
-            level: crate::control::level::Level::new(&directory.identity),
+            level: crate::control::level::Level::new(&directory.identity).into(),
             authority: Mutex::new(directory.authority()?),
             admitting: Mutex::default(),
             directory: Mutex::new(Some(directory)),

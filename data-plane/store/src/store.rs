@@ -208,6 +208,7 @@ impl Store {
             log: self.log.clone(),
             engine: self.engine.clone(),
             host: self.host.clone(),
+            level: self.home.level.clone(),
             disk: self.intake.disk.clone(),
             throttle: self.intake.throttle.clone(),
             admission: self.intake.admission.clone(),

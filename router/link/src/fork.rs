@@ -166,6 +166,11 @@ impl Fork {
         u32::from(writer) == self.source.site && position(&self.own_marks, writer, key) < Some(theirs)
     }
 
+    /// Returns true if the source has not read this site's changes of a key up to a position.
+    pub fn is_unread(&self, key: &[u8], own_position: u64) -> bool {
+        position(&self.source_marks, self.own.site as u8, key) < Some(own_position)
+    }
+
     /// Returns what this site had seen of a value whose records have these versions.
     pub fn seen(&self, key: &[u8], versions: impl Iterator<Item = u64>) -> SeenVersions {
         let mut seen = SeenVersions::default();

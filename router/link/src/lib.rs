@@ -46,7 +46,7 @@ pub use compare::{Comparison, Tally};
 pub use config::Config;
 pub use error::Error;
 pub use fork::SeenVersions;
-pub use lost::UNKNOWN_GROUP;
+pub use lost::{NO_GROUP, UNKNOWN_GROUP};
 pub use records::is_graph;
 pub use repair::Replaced;
 pub use serve::UNLISTED;

@@ -2,6 +2,9 @@
 //!
 //! A repair saves only the last state of each value. If one lost transaction wrote `a` and `b`, and another `b` and `c`, the three
 //! states are valid only together. Values that lost writes connect in this way form a *group*, which a replay keeps whole.
+//!
+//! The stores note in each record when it was last written together with another value. A value without such a lost write is in no
+//! group. The groups of the other values are known only while the change stream still has every lost write.
 
 use crate::Result;
 use crate::fork::Fork;
@@ -9,18 +12,28 @@ use crate::ledger::cursor_of;
 use crate::records::writer_of;
 use bytes::Bytes;
 use std::collections::{HashMap, HashSet};
-use undb_sdk::{ChangeKind, ChangesFrom, Kind, Span, Table};
+use undb_sdk::{ChangeEvent, ChangeKind, ChangesFrom, Kind, Span, Table};
 use undb_types::{encode_key, redis_kind};
 
 /// The group of a value of which it is unknown with which others it was written.
 pub const UNKNOWN_GROUP: u64 = 0;
+/// Stands for the group of a value that no lost write has changed together with another value.
+pub const NO_GROUP: u64 = 1;
+
+/// Returns a stamp that an event shares with the lost writes of other values, if its key may have been written together with them.
+pub(crate) fn joint_stamp(fork: &Fork, key: &[u8], event: &ChangeEvent) -> Option<u64> {
+    match event.joint_position {
+        0 => Some(event.record.version),
+        position => fork.is_unread(key, position).then_some(position),
+    }
+}
 
 #[derive(Default)]
 pub(crate) struct LostWrites {
     site: u8,
     /// False unless the change stream still had every lost write. A scan gives only the last write of each key.
     is_complete: bool,
-    /// The version of one lost write of each value, by the key of its top record.
+    /// The version of one lost write that each value shares with others, or `NO_GROUP`, by the key of its top record.
     values: HashMap<Bytes, u64>,
     /// Leads from a version to a lower version of the same group. The lowest version is the group's id.
     joined: HashMap<u64, u64>,
@@ -36,7 +49,7 @@ impl LostWrites {
         let mut lost = Self { site, ..Self::default() };
         let cursor = fork.source_marks.sites.get(&site).and_then(cursor_of).filter(|_| fork.is_related());
         let Some(cursor) = cursor else { return Ok(lost) };
-        match lost.read_from(table, ChangesFrom::Cursor(cursor)).await {
+        match lost.read_from(table, fork, ChangesFrom::Cursor(cursor)).await {
             // The cursor has expired, or a forced recovery has discarded its positions.
             Err(error) if error.kind() == Kind::Reject => Ok(lost),
             Err(error) => Err(error.into()),
@@ -44,23 +57,24 @@ impl LostWrites {
         }
     }
 
-    async fn read_from(&mut self, table: &Table, from: ChangesFrom) -> undb_sdk::Result<bool> {
+    async fn read_from(&mut self, table: &Table, fork: &Fork, from: ChangesFrom) -> undb_sdk::Result<bool> {
         let (mut changes, mut is_complete) = (table.changes(Span::All, from).await?, true);
         while changes.watermark_ms().is_none() {
             let batch = changes.next().await?;
             for event in batch.events {
-                let (key, version) = (event.key, event.record.version);
+                let (key, version) = (&event.key, event.record.version);
                 if writer_of(version) != self.site {
                     continue;
                 }
                 is_complete &= !batch.is_scanned;
-                if event.kind == ChangeKind::Expire {
-                    continue;
-                }
-                if event.position == version {
-                    self.committed.insert(version);
-                } else if event.is_transactional {
-                    self.parts.insert(encode_key(table.partitioning(), &key.hash, &key.sort), version);
+                let encoded = encode_key(table.partitioning(), &key.hash, &key.sort);
+                match event.kind {
+                    // After a scan, an expiry may be all that is left of a lost write.
+                    ChangeKind::Expire if batch.is_scanned => {}
+                    ChangeKind::Expire => continue,
+                    _ if event.position == version => _ = self.committed.insert(version),
+                    _ if event.is_transactional => _ = self.parts.insert(encoded.clone(), version),
+                    _ => {}
                 }
                 // A write to a page changes the top record too, and the removal of unused pages belongs to no value.
                 let top = match event.record.kind {
@@ -68,14 +82,22 @@ impl LostWrites {
                     kind if redis_kind::is_internal(kind) => continue,
                     _ => &key.sort[..],
                 };
-                self.add(encode_key(table.partitioning(), &key.hash, top), version);
+                self.add(
+                    encode_key(table.partitioning(), &key.hash, top),
+                    joint_stamp(fork, &encoded, &event),
+                );
             }
         }
         Ok(is_complete)
     }
 
-    fn add(&mut self, value: Bytes, version: u64) {
-        let known = *self.values.entry(value).or_insert(version);
+    fn add(&mut self, value: Bytes, joint_stamp: Option<u64>) {
+        let known = self.values.entry(value).or_insert(NO_GROUP);
+        let Some(version) = joint_stamp else { return };
+        if *known == NO_GROUP {
+            *known = version;
+        }
+        let known = *known;
         let (one, other) = (self.lowest(known), self.lowest(version));
         if one != other {
             self.joined.insert(one.max(other), one.min(other));
@@ -94,8 +116,9 @@ impl LostWrites {
 
     /// Returns the id of the group of a value whose newest record has this version.
     pub fn group_of(&mut self, top: &Bytes, version: u64) -> u64 {
-        match self.values.get(top).copied() {
-            Some(known) if self.is_complete && writer_of(version) == self.site => self.lowest(known),
+        match self.values.get(top).copied().filter(|_| writer_of(version) == self.site) {
+            Some(NO_GROUP) => NO_GROUP,
+            Some(known) if self.is_complete => self.lowest(known),
             _ => UNKNOWN_GROUP,
         }
     }
@@ -127,13 +150,17 @@ mod tests {
         for (key, ms) in
             [("c", 2), ("c", 3), ("d", 3), ("a", 1), ("b", 1), ("b", 2), ("x", 4), ("y", 4), ("z", 5)]
         {
-            lost.add(key.into(), at(ms));
+            lost.add(key.into(), None);
+            lost.add(key.into(), Some(at(ms)));
+            lost.add(key.into(), None);
         }
+        lost.add("alone".into(), None);
         let groups =
             ["a", "b", "c", "d", "x", "y", "z", "other"].map(|key| lost.group_of(&Bytes::from(key), at(9)));
         assert_eq!(groups, [at(1), at(1), at(1), at(1), at(4), at(4), at(5), UNKNOWN_GROUP]);
         lost.is_complete = false;
         assert_eq!(lost.group_of(&Bytes::from("z"), at(5)), UNKNOWN_GROUP);
+        assert_eq!(lost.group_of(&Bytes::from("alone"), at(5)), NO_GROUP);
     }
 
     #[test]

@@ -69,7 +69,7 @@ async fn find_obstacle(table: &Table, peer: &Peer, own: u8, fork: &Fork) -> Resu
     };
     let (is_graph, mut changes) =
         (is_graph(table).await?, table.changes(Span::All, ChangesFrom::Cursor(cursor)).await?);
-    // The first key of each lost version, until another key with that version shows that both were written together.
+    // The first key of each joint stamp, until another key with that stamp shows that both were written together.
     let mut alone: HashMap<u64, Option<Bytes>> = HashMap::new();
     while changes.watermark_ms().is_none() {
         let (mut numbers, mut together) = (Vec::new(), Vec::new());
@@ -84,10 +84,13 @@ async fn find_obstacle(table: &Table, peer: &Peer, own: u8, fork: &Fork) -> Resu
             if is_graph || redis_kind::is_composite(event.record.kind) {
                 return Ok(Some("some changed a Redis collection or a graph, and cannot be merged"));
             }
-            match alone.get_mut(&version) {
-                Some(first) => together.extend(first.take().into_iter().chain([key.clone()])),
-                None if event.is_transactional => together.push(key.clone()),
-                None => _ = alone.insert(version, Some(key.clone())),
+            if let Some(stamp) = crate::lost::joint_stamp(fork, &key, &event) {
+                match alone.get_mut(&stamp) {
+                    Some(Some(first)) if *first == key => {}
+                    Some(first) => together.extend(first.take().into_iter().chain([key.clone()])),
+                    None if event.is_transactional => together.push(key.clone()),
+                    None => _ = alone.insert(stamp, Some(key.clone())),
+                }
             }
             if str::from_utf8(&event.record.value).is_ok_and(|text| text.parse::<i64>().is_ok()) {
                 numbers.push(key);

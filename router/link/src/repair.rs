@@ -41,7 +41,8 @@ pub struct Replaced {
     pub parts: Vec<(Key, SiteRecord)>,
     /// For a write that the other site lacks: what this site had seen of the key. Other records are merely out of date.
     pub lost_after: Option<SeenVersions>,
-    /// For a write that the other site lacks: the values with the same id are valid only together. It may be [`UNKNOWN_GROUP`].
+    /// For a write that the other site lacks: the values with the same id are valid only together. It may be [`UNKNOWN_GROUP`]
+    /// or [`NO_GROUP`](crate::NO_GROUP).
     pub group: u64,
     /// The other site has a later write of the key, and may have received this one through a third site before that.
     pub may_have_arrived: bool,

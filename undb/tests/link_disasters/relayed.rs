@@ -72,12 +72,7 @@ async fn fail_over_after_a_relay(dir: &Path) -> Result<()> {
     let uncertain: Vec<Value> = uncertain.map(|mut line| line["key"].take()).collect();
     assert_eq!(uncertain, ["relayed-deleted", "relayed-overwritten"]);
 
-    // The restart may have taken from east the knowledge that these writes were independent.
-    west.refuses(
-        &format!("link replay {TABLE} {TABLE}.jsonl --accept-damage"),
-        "relayed-overwritten\tskipped",
-    )
-    .await?;
+    west.refuses(&format!("link replay {TABLE} {TABLE}.jsonl"), "relayed-overwritten\tskipped").await?;
     let found: Vec<Option<String>> =
         new.query("MGET relayed relayed-overwritten relayed-deleted lost lost-overwritten").await?;
     let expected = [Some("east"), Some("west"), None, Some("east"), Some("west")];

@@ -51,8 +51,12 @@ async fn transfers_are_replayed_whole_or_skipped(stage: &Stage<'_>, shards: u32)
     transfer(&old, "b", "c", 20).await?;
     old.transaction(&["DECRBY x 5", "INCRBY y 5", "RPUSH log x-y", "HSET last payer x"].map(String::from))
         .await?;
+    // Concurrent writes share log entries, and a plain write hides that a transaction has changed `c`.
+    let singles = ["SET disputed old", "SET plain old", "HSET hash f 1 g 2", "RPUSH list 1", "INCRBY c 0"];
+    try_join_all(singles.map(async |command| east.redis(table).await?.run(command).await)).await?;
     stage.fail_over().await?;
     transfer(&new, "c", "d", 1).await?;
+    new.run("SET disputed new").await?;
     stage.return_diverged().await?;
     east.repair(table, west).await?;
 
@@ -66,8 +70,14 @@ async fn transfers_are_replayed_whole_or_skipped(stage: &Stage<'_>, shards: u32)
     let group = |key: &str| lines.iter().find(|line| line["key"] == key).map(|line| line["group"].clone());
     assert!(group("a") == group("c") && group("x") == group("log"), "{lines:?}");
     assert!(group("a") != group("x") || group("a") == Some(0.into()), "{lines:?}");
+    assert_eq!(["disputed", "plain", "hash", "list"].map(group), [1; 4].map(|none| Some(none.into())));
+    let unknown = |line: &mut Value| line["group"] = u8::from(line["group"] == 1).into();
+    assert_eq!(replay_edited(stage, unknown).await?, unchanged);
+    assert_eq!(new.query::<Vec<String>>("MGET disputed plain").await?, ["new", "old"]);
+    assert_eq!(new.query::<Vec<String>>("HMGET hash f g").await?, ["1", "2"]);
     let known = |line: &mut Value| {
-        line["group"] = (1 + u8::from(["a", "b", "c"].iter().any(|key| line["key"] == *key))).into()
+        let is_disputed = ["a", "b", "c", "disputed"].iter().any(|key| line["key"] == *key);
+        line["group"] = (2 + u8::from(is_disputed)).into()
     };
     assert_eq!(replay_edited(stage, known).await?, [1000, 1000, 999, 1001, 995, 1005]);
     assert_eq!(new.query::<Vec<String>>("LRANGE log 0 -1").await?, ["x-y"]);

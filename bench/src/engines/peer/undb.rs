@@ -168,7 +168,7 @@ impl Store {
 
     /// Synced first, then applied: the index points to where the log has the values.
     fn write(&self, replica: &Replica, mutation: Mutation) -> Result<()> {
-        let header = EntryHeader { now_ms: now_ms(), default_ttl_ms: 0 };
+        let header = EntryHeader { now_ms: now_ms(), ..Default::default() };
         let payload = encode(header, &[Command::write(vec![mutation])]);
         std::thread::sleep(self.throttle.reserve(payload.len() as u64, now()));
         let mut id = LogId { term: 1, leader: replica.id.replica.0, index: 0 };

@@ -82,7 +82,9 @@ impl<'a> Decoder<'a> {
     pub(crate) fn new(payload: &'a Bytes) -> Result<Self, FormatError> {
         let mut reader = Reader::new(WHAT, payload);
         reader.version(FORMAT_VERSION)?;
-        let header = EntryHeader { now_ms: reader.u64()?, default_ttl_ms: reader.u64()? };
+        let sets_joint_positions = payload.first() == Some(&FORMAT_VERSION);
+        let header =
+            EntryHeader { now_ms: reader.u64()?, default_ttl_ms: reader.u64()?, sets_joint_positions };
         let left = reader.count("command count", COMMAND_BYTES_MIN)?;
         Ok(Decoder { reader, header, left })
     }

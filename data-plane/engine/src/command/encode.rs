@@ -17,8 +17,8 @@
 //! ```
 //! Little-endian. The value record is `record.rs`'s, so that an index pointer into the log verifies
 //! by itself. Only linked shards write the operations 7 and 8 and the flag 4. The operation 8 has a key and an
-//! encoded `MarkUpdate`. The flag 8 is written only from level 4 on, and the flag 16 from level 5 on. The version is 2 if a command is of a transaction, and
-//! otherwise 1.
+//! encoded `MarkUpdate`. The flag 8 is written only from level 4 on, and the flag 16 from level 5 on. The version is 3 if the
+//! entry sets joint positions. Otherwise it is 2 if a command is of a transaction, and 1 if none is.
 
 use super::transaction_wire::{put_transaction, transaction_len};
 use super::wire::put_bytes;
@@ -26,8 +26,9 @@ use super::{Action, Command, Condition, EntryHeader, Expiry, Mutation, NewExpiry
 use crate::record::encode_record;
 use bytes::{BufMut, Bytes};
 
-/// The newest version of the command format. Only entries with a command of a transaction have it.
-pub const FORMAT_VERSION: u8 = 2;
+/// The newest version of the command format. Only entries that set joint positions have it.
+pub const FORMAT_VERSION: u8 = 3;
+const TRANSACTION_FORMAT_VERSION: u8 = 2;
 const PLAIN_FORMAT_VERSION: u8 = 1;
 
 pub(super) const HAS_REQUEST: u8 = 1;
@@ -42,7 +43,11 @@ pub fn encode(header: EntryHeader, commands: &[Command]) -> Bytes {
     let len = 21 + commands.iter().map(encoded_len).sum::<usize>();
     let mut out = Vec::with_capacity(len);
     let has_transaction = commands.iter().any(|command| matches!(command.action, Action::Transaction(_)));
-    out.put_u8(if has_transaction { FORMAT_VERSION } else { PLAIN_FORMAT_VERSION });
+    out.put_u8(match (header.sets_joint_positions, has_transaction) {
+        (true, _) => FORMAT_VERSION,
+        (false, true) => TRANSACTION_FORMAT_VERSION,
+        (false, false) => PLAIN_FORMAT_VERSION,
+    });
     out.put_u64_le(header.now_ms);
     out.put_u64_le(header.default_ttl_ms);
     out.put_u32_le(commands.len() as u32);

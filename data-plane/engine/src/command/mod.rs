@@ -51,6 +51,8 @@ pub struct EntryHeader {
     /// The table's default TTL as the leader knows it; 0: records live for ever by default. It travels
     /// in the entry because replicas learn of a changed table at different times.
     pub default_ttl_ms: u64,
+    /// A linked shard sets the joint positions of the records that this entry writes. It needs level 5.
+    pub sets_joint_positions: bool,
 }
 
 /// Names one logical write over all its attempts.

@@ -115,6 +115,7 @@ impl Run<'_> {
             presence,
             later_position: if self.version > version { self.version } else { 0 },
             is_transactional: false,
+            joint_position: 0,
         };
         self.overlay.set(slot, Some(Current { meta, value: Value::New(foreign.value.clone(), at) }));
         Replicated::Applied

@@ -11,6 +11,7 @@
 //! view -> pages, for a backup                                                         view.rs
 //! feed -> the changes after a position                                                changes/
 //! writes from other sites, and what a site refuses                                    link.rs
+//! which values were written together                                                  joint.rs
 //! how much it holds of their changes                                                  marks.rs
 //! locks, commit records and checks                                                    transaction/
 //! ```
@@ -36,6 +37,7 @@ mod changes;
 mod clients;
 mod error;
 mod expiry;
+mod joint;
 mod link;
 mod load;
 mod marks;
@@ -361,6 +363,7 @@ impl Shard {
                     index: entry.id.index,
                     version,
                     default_ttl_ms: decoder.header.default_ttl_ms,
+                    sets_joint_positions: decoder.header.sets_joint_positions,
                     sweep_ms: decoder.header.now_ms,
                     first_expiry_ms,
                     at: entry.at,

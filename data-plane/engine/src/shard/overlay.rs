@@ -90,6 +90,18 @@ impl Overlay {
         self.replaced.push((id, std::mem::replace(&mut self.slots[id.0].current, current)));
     }
 
+    /// Returns each change of the running command in order, as its slot and the record that the change has replaced.
+    pub(super) fn replaced(&self) -> impl Iterator<Item = (SlotId, Option<RecordMeta>)> {
+        self.replaced.iter().map(|(id, before)| (*id, before.as_ref().map(|before| before.meta)))
+    }
+
+    /// Completes a record that the running command has written.
+    pub(super) fn set_joint_position(&mut self, id: SlotId, joint_position: u64) {
+        if let Some(current) = &mut self.slots[id.0].current {
+            current.meta.joint_position = joint_position;
+        }
+    }
+
     /// The command's changes become the entry's.
     pub(super) fn commit(&mut self) {
         self.replaced.clear();

@@ -32,6 +32,7 @@ pub(super) struct Run<'a> {
     /// Of every record that the entry writes, until a command of a transaction takes a new stamp.
     pub version: u64,
     pub default_ttl_ms: u64,
+    pub sets_joint_positions: bool,
     /// What has expired by then may be swept: the entry's own time, which may be behind the replicated one.
     pub sweep_ms: u64,
     /// Where the expiry index begins; sweeps move it.
@@ -159,6 +160,7 @@ impl Run<'_> {
     fn atomically(&mut self, run: impl FnOnce(&mut Self) -> Result<Outcome, Stop>) -> Result<Outcome> {
         match run(self) {
             Ok(outcome) => {
+                self.set_joint_positions();
                 self.overlay.commit();
                 Ok(outcome)
             }
@@ -417,6 +419,7 @@ impl Run<'_> {
                 expire_at_ms,
                 later_position: 0,
                 is_transactional: false,
+                joint_position: 0,
                 ..current.meta
             },
             ..current

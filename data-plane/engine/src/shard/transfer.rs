@@ -7,7 +7,8 @@
 //! 3 rows   count u32, (key, version u64, expire_at_ms u64, kind u32, value)...   in key order
 //! 4 end    system records u64 | rows u64
 //! 5 rows of a tracked shard: as 3, with presence u8 and position u64 after each value.
-//!          The presence has the bit 0x80 if a transaction with several parts has written the row.
+//!          The presence has the bit 0x80 if a transaction with several parts has written the row, and the bit 0x40 if a
+//!          joint position u64 follows the position.
 //! ```
 //! The end chunk makes a stream that was cut off a different one. A receiver switches to the new content
 //! only when all of it has arrived.
@@ -35,6 +36,7 @@ const ROWS: u8 = 3;
 const END: u8 = 4;
 const EXTENDED_ROWS: u8 = 5;
 const IS_TRANSACTIONAL: u8 = 0x80;
+const HAS_JOINT_POSITION: u8 = 0x40;
 /// System records in a chunk; the largest have 17 KB, or two long keys.
 const SYSTEM_PAGE: usize = 128;
 
@@ -319,7 +321,7 @@ fn encoded_len(row: &Row) -> usize {
 }
 
 pub(super) fn put_rows(out: &mut Vec<u8>, rows: &[Row], is_extended: bool) {
-    let extension_len = if is_extended { 9 } else { 0 };
+    let extension_len = if is_extended { 17 } else { 0 };
     out.reserve(4 + rows.iter().map(|row| encoded_len(row) + extension_len).sum::<usize>());
     out.put_u32_le(rows.len() as u32);
     for row in rows {
@@ -329,10 +331,13 @@ pub(super) fn put_rows(out: &mut Vec<u8>, rows: &[Row], is_extended: bool) {
         out.put_u32_le(row.meta.kind);
         put_bytes(out, row.value.as_deref().unwrap_or_default());
         if is_extended {
-            out.put_u8(
-                row.meta.presence as u8 | if row.meta.is_transactional { IS_TRANSACTIONAL } else { 0 },
-            );
+            let mark = if row.meta.is_transactional { IS_TRANSACTIONAL } else { 0 };
+            let joint = if row.meta.joint_position == 0 { 0 } else { HAS_JOINT_POSITION };
+            out.put_u8(row.meta.presence as u8 | mark | joint);
             out.put_u64_le(row.meta.later_position);
+            if joint != 0 {
+                out.put_u64_le(row.meta.joint_position);
+            }
         }
     }
 }
@@ -346,7 +351,7 @@ pub(super) fn read_rows(body: &Bytes, is_extended: bool) -> Result<VecDeque<Item
         let (version, expire_at_ms, kind) = (reader.u64()?, reader.u64()?, reader.u32()?);
         let value = reader.bytes()?;
         let (code, later_position) = if is_extended { (reader.u8()?, reader.u64()?) } else { (0, 0) };
-        let presence = Presence::from_code(code & !IS_TRANSACTIONAL)
+        let presence = Presence::from_code(code & !(IS_TRANSACTIONAL | HAS_JOINT_POSITION))
             .ok_or_else(|| reader.bad("presence", code.into(), 9))?;
         let meta = RecordMeta {
             version,
@@ -356,6 +361,7 @@ pub(super) fn read_rows(body: &Bytes, is_extended: bool) -> Result<VecDeque<Item
             presence,
             later_position,
             is_transactional: code & IS_TRANSACTIONAL != 0,
+            joint_position: if code & HAS_JOINT_POSITION == 0 { 0 } else { reader.u64()? },
         };
         items.push_back(Item::Row(Row { key, meta, value: Some(value) }));
     }

@@ -32,6 +32,7 @@ const MARKER: RecordMeta = RecordMeta {
     presence: Presence::Deleted,
     later_position: 0,
     is_transactional: false,
+    joint_position: 0,
 };
 
 /// The index entry of a marker.

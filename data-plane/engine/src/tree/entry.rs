@@ -4,8 +4,8 @@
 //! index key:   00 ..  the engine's records      01 ..  system records of the state machine      02 key
 //! entry:       kind u8 (1 inline, 2 pointer into the log, 3 pointer into a data file;
 //!                       in tracked shards plus 0x10 deleted or 0x20 expired, and 0x40 has a position;
-//!                       plus 0x80 if a transaction with several parts has written it)
-//!              version, expire_at_ms, kind of value, value_len, [position]     varints (LEB128)
+//!                       plus 0x80 if a transaction with several parts has written it, and 0x08 has a joint position)
+//!              version, expire_at_ms, kind of value, value_len, [position], [joint position]     varints (LEB128)
 //!              inline: the value          pointer: segment, offset, record_len varints
 //! 00 'A':      format u8 = 1 | has_log_id u8 [term, leader, index varints]
 //!              | membership, state: varint length, bytes | keys, live_bytes varints
@@ -29,6 +29,7 @@ const USER: u8 = 2;
 const INLINE: u8 = 1;
 const IN_LOG: u8 = 2;
 const IN_DATA: u8 = 3;
+const HAS_JOINT_POSITION: u8 = 0x08;
 const PRESENCE_SHIFT: u8 = 4;
 const PRESENCE_BITS: u8 = 3 << PRESENCE_SHIFT;
 const HAS_POSITION: u8 = 0x40;
@@ -161,13 +162,17 @@ impl Entry {
         };
         let position = if self.meta.later_position == 0 { 0 } else { HAS_POSITION };
         let mark = if self.meta.is_transactional { IS_TRANSACTIONAL } else { 0 };
-        out.push(place | ((self.meta.presence as u8) << PRESENCE_SHIFT) | position | mark);
+        let joint = if self.meta.joint_position == 0 { 0 } else { HAS_JOINT_POSITION };
+        out.push(place | ((self.meta.presence as u8) << PRESENCE_SHIFT) | position | mark | joint);
         put_varint(out, self.meta.version);
         put_varint(out, self.meta.expire_at_ms);
         put_varint(out, self.meta.kind.into());
         put_varint(out, self.meta.value_len.into());
         if position != 0 {
             put_varint(out, self.meta.later_position);
+        }
+        if joint != 0 {
+            put_varint(out, self.meta.joint_position);
         }
         match &self.place {
             Place::Inline(value) => value,
@@ -204,8 +209,9 @@ impl Entry {
             presence: Presence::from_code((kind & PRESENCE_BITS) >> PRESENCE_SHIFT).ok_or_else(unknown)?,
             later_position: if kind & HAS_POSITION == 0 { 0 } else { input.varint()? },
             is_transactional: kind & IS_TRANSACTIONAL != 0,
+            joint_position: if kind & HAS_JOINT_POSITION == 0 { 0 } else { input.varint()? },
         };
-        let origin = match kind & !(PRESENCE_BITS | HAS_POSITION | IS_TRANSACTIONAL) {
+        let origin = match kind & !(PRESENCE_BITS | HAS_POSITION | IS_TRANSACTIONAL | HAS_JOINT_POSITION) {
             INLINE => {
                 if input.0.len() != meta.value_len as usize {
                     return Err(EngineError::corrupt("index entry", "inline value of another length"));

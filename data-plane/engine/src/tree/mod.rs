@@ -113,6 +113,9 @@ pub struct RecordMeta {
     pub later_position: u64,
     /// A transaction with several parts has written or deleted it, and its version is that commit's stamp.
     pub is_transactional: bool,
+    /// If its last write is known to have changed no other value, this is the position of the last write that may have done so,
+    /// or 1 if there was none. Otherwise it is 0. Only linked shards set it (`shard/joint.rs`).
+    pub joint_position: u64,
 }
 
 impl RecordMeta {
@@ -143,7 +146,7 @@ impl RecordMeta {
 
     /// Returns true if it needs the formats that only shards with stamps write.
     pub(crate) fn is_extended(&self) -> bool {
-        self.is_tombstone() || self.later_position != 0 || self.is_transactional
+        self.is_tombstone() || self.later_position != 0 || self.is_transactional || self.joint_position != 0
     }
 }
 

@@ -96,7 +96,7 @@ impl World {
     }
 
     pub fn apply(&mut self, now_ms: u64, commands: &[Command]) -> Vec<Outcome> {
-        let header = EntryHeader { now_ms, default_ttl_ms: self.default_ttl_ms };
+        let header = EntryHeader { now_ms, default_ttl_ms: self.default_ttl_ms, ..Default::default() };
         let answer = self.entry(Payload::Commands(encode(header, commands))).expect("entry applies");
         decode_outcomes(&answer).expect("our own encoding").outcomes
     }

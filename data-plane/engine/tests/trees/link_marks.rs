@@ -156,7 +156,7 @@ fn the_update_of_a_mark_is_stable_and_a_truncated_one_is_refused() -> Result<(),
     let commands = [write(MarkStep::Advance, 5, 3)];
     let kept = golden(
         "commands-marked.hex",
-        &command::encode(EntryHeader { now_ms: NOW_MS, default_ttl_ms: 0 }, &commands),
+        &command::encode(EntryHeader { now_ms: NOW_MS, ..Default::default() }, &commands),
     );
     assert_eq!(command::decode(&kept)?.commands[0].command, commands[0]);
     let Op::Mark(update) = update(MarkStep::Begin, 5, 3, range("a", "b")).op else { unreachable!() };

@@ -178,7 +178,7 @@ fn the_commands_of_linked_shards_are_stable() -> Result<(), Failed> {
     ]));
     let kept = golden(
         "commands-linked.hex",
-        &command::encode(EntryHeader { now_ms: NOW_MS, default_ttl_ms: 0 }, &commands),
+        &command::encode(EntryHeader { now_ms: NOW_MS, ..Default::default() }, &commands),
     );
     assert_eq!(
         command::decode(&kept)?.commands.into_iter().map(|decoded| decoded.command).collect::<Vec<_>>(),

@@ -12,6 +12,7 @@ mod format;
 mod garbage;
 mod install;
 mod jobs;
+mod joint;
 mod limits;
 mod link_marks;
 mod link_model;

@@ -20,7 +20,7 @@ fn shard(world: &World, id: u64, kind: EngineKind) -> Shard {
 }
 
 fn payload(now_ms: u64, commands: &[Command]) -> Bytes {
-    command::encode(EntryHeader { now_ms, default_ttl_ms: 0 }, commands)
+    command::encode(EntryHeader { now_ms, ..Default::default() }, commands)
 }
 
 /// The next entry of a shard, durable in the log.

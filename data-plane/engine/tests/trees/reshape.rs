@@ -68,7 +68,7 @@ impl<'a> Replica<'a> {
     }
 
     pub fn run_at(&self, now_ms: u64, commands: &[Command]) -> Result<Vec<Outcome>, Failed> {
-        let payload = encode(EntryHeader { now_ms, default_ttl_ms: 0 }, commands);
+        let payload = encode(EntryHeader { now_ms, ..Default::default() }, commands);
         let index = self.append(payload.clone())?;
         let at = self.world.log.locate(group(self.id), index);
         let answer =

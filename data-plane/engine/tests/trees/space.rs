@@ -51,7 +51,7 @@ impl Store {
     /// Applies one entry without waiting for the log, as when others make the quorum. Returns its index.
     pub fn run(&self, now_ms: u64, commands: &[Command]) -> u64 {
         let id = log_id(self.shard.applied().log_id.map_or(1, |id| id.index + 1));
-        let payload = command::encode(EntryHeader { now_ms, default_ttl_ms: 0 }, commands);
+        let payload = command::encode(EntryHeader { now_ms, ..Default::default() }, commands);
         self.world.log.append(
             group(1),
             vec![Entry { id, kind: 1, payload: payload.clone() }],

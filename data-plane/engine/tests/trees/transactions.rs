@@ -221,7 +221,7 @@ fn the_formats_of_transactions_are_stable() -> Result<(), Failed> {
     run(finish(shard))?;
     run(TransactionCommand::Forget(vec![attempt(1).id]).into())?;
     run(TransactionCommand::RaiseClock { above: 1 << 52 }.into())?;
-    let header = EntryHeader { now_ms: NOW_MS, default_ttl_ms: 0 };
+    let header = EntryHeader { now_ms: NOW_MS, ..Default::default() };
     let payload = golden("commands-v2.hex", &encode(header, &commands));
     assert!(decode(&payload)?.commands.into_iter().map(|decoded| decoded.command).eq(commands));
     assert!((0..payload.len()).all(|len| decode(&payload.slice(..len)).is_err()));

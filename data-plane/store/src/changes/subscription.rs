@@ -224,7 +224,7 @@ fn event(mut row: Row, site: u8) -> v1::ChangeEvent {
         row.meta.expire_at_ms = 0;
     }
     let (position, key) = (row.meta.position(), row.key.clone());
-    let is_transactional = row.meta.is_transactional;
+    let (is_transactional, joint_position) = (row.meta.is_transactional, row.meta.joint_position);
     // A link sends and writes only the latest state of a key whenever several have accumulated.
     let skips_states = site != 0 && kind != Kind::Expire && site_of(row.meta.version) != site;
     v1::ChangeEvent {
@@ -232,6 +232,7 @@ fn event(mut row: Row, site: u8) -> v1::ChangeEvent {
         position,
         is_transactional,
         skips_states,
+        joint_position,
         record: Some(row_to_wire(row, key)),
     }
 }

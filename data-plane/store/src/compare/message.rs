@@ -8,7 +8,7 @@ use undb_engine::command::{Command, EntryHeader, encode};
 
 /// The entry at which a round's slices are frozen. It changes nothing, not even the time; a tick has no use for the TTL.
 pub fn mark(token: u64) -> Bytes {
-    encode(EntryHeader { now_ms: 0, default_ttl_ms: token }, &[Command::tick()])
+    encode(EntryHeader { now_ms: 0, default_ttl_ms: token, ..Default::default() }, &[Command::tick()])
 }
 
 #[derive(Clone, PartialEq, Message)]

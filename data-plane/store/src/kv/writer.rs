@@ -10,6 +10,7 @@
 //! - An entry has its place in flight until its outcome is known, not until its callers give up: otherwise a slow
 //!   quorum gets ever more entries, and each is later than the one before.
 
+use crate::control::level::Level;
 use crate::disk::{Admission, DiskGate};
 use crate::kv::admission::{CountedWrite, WriteAdmission};
 use crate::kv::batcher::{Batch, Batcher, Bounds, Pushed, request_of};
@@ -90,6 +91,7 @@ struct Inner {
     engine: Arc<Engine>,
     log: Log,
     host: Host,
+    level: Arc<Level>,
     disk: Arc<DiskGate>,
     throttle: Arc<Throttle>,
     admission: Arc<WriteAdmission>,
@@ -128,6 +130,8 @@ pub struct WriterParts {
     pub log: Log,
     /// Time for the entries.
     pub host: Host,
+    /// Decides the format of the entries.
+    pub level: Arc<Level>,
     /// Whether there is room.
     pub disk: Arc<DiskGate>,
     /// How fast data may come.
@@ -201,6 +205,7 @@ impl Writer {
                 engine: parts.engine,
                 log: parts.log,
                 host: parts.host,
+                level: parts.level,
                 disk: parts.disk,
                 throttle: parts.throttle,
                 admission: parts.admission,
@@ -455,7 +460,8 @@ impl Inner {
             self.meters.entry_commands.record(count as f64);
             let default_ttl_ms = self.options.lock().ttl_ms_or(self.first_ttl_ms);
             let now_ms = tickets.iter().map(|ticket| ticket.after_ms).fold(self.host.now_ms(), u64::max);
-            let header = EntryHeader { now_ms, default_ttl_ms };
+            let sets_joint_positions = self.level.allows(undb_types::Feature::JointPositions);
+            let header = EntryHeader { now_ms, default_ttl_ms, sets_joint_positions };
             let payload = encode(header, &commands);
             drop(commands);
             let outcome = self.propose(payload.clone(), until, turn, &mut tickets).await;

@@ -273,7 +273,10 @@ type ChangeEvent struct {
 	IsTransactional bool `protobuf:"varint,4,opt,name=is_transactional,json=isTransactional,proto3" json:"is_transactional,omitempty"`
 	// Earlier states of the key may be missing, because this change has come through a link, or stands for several commands. Clients
 	// report it as coalesced.
-	SkipsStates   bool `protobuf:"varint,5,opt,name=skips_states,json=skipsStates,proto3" json:"skips_states,omitempty"`
+	SkipsStates bool `protobuf:"varint,5,opt,name=skips_states,json=skipsStates,proto3" json:"skips_states,omitempty"`
+	// In a linked table from level 5 on, this is set if the last write of the key has changed no other value. It is the position of the
+	// last write of the key that may have done so, or 1 if there was none.
+	JointPosition uint64 `protobuf:"varint,6,opt,name=joint_position,json=jointPosition,proto3" json:"joint_position,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -341,6 +344,13 @@ func (x *ChangeEvent) GetSkipsStates() bool {
 		return x.SkipsStates
 	}
 	return false
+}
+
+func (x *ChangeEvent) GetJointPosition() uint64 {
+	if x != nil {
+		return x.JointPosition
+	}
+	return 0
 }
 
 // A position for each key of a range. A span ends where the next begins.
@@ -530,13 +540,14 @@ const file_undb_v1_changes_proto_rawDesc = "" +
 	"\vresolved_ms\x18\x06 \x01(\x04R\n" +
 	"resolvedMs\x12\x1b\n" +
 	"\tstream_id\x18\x14 \x01(\x04R\bstreamId\x12\x16\n" +
-	"\x06credit\x18\x15 \x01(\rR\x06credit\"\xb2\x02\n" +
+	"\x06credit\x18\x15 \x01(\rR\x06credit\"\xd9\x02\n" +
 	"\vChangeEvent\x12-\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x19.undb.v1.ChangeEvent.KindR\x04kind\x12'\n" +
 	"\x06record\x18\x02 \x01(\v2\x0f.undb.v1.RecordR\x06record\x12\x1a\n" +
 	"\bposition\x18\x03 \x01(\x04R\bposition\x12)\n" +
 	"\x10is_transactional\x18\x04 \x01(\bR\x0fisTransactional\x12!\n" +
-	"\fskips_states\x18\x05 \x01(\bR\vskipsStates\"a\n" +
+	"\fskips_states\x18\x05 \x01(\bR\vskipsStates\x12%\n" +
+	"\x0ejoint_position\x18\x06 \x01(\x04R\rjointPosition\"a\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\f\n" +
 	"\bKIND_PUT\x10\x01\x12\x0f\n" +

@@ -85,6 +85,10 @@ pub struct ChangeEvent {
     /// A transaction made the change, and the record's version is its commit stamp. A gateway does not report this.
     #[doc(hidden)]
     pub is_transactional: bool,
+    /// In a linked table, the position of the key's last write that may have changed other values too, or 0 if that may be this write.
+    /// A gateway does not report this.
+    #[doc(hidden)]
+    pub joint_position: u64,
     /// Earlier changes of this key may be missing. [`ChangeBatch::coalesced`] is true if this holds for any event of the batch.
     pub coalesced: bool,
 }

@@ -291,6 +291,7 @@ fn decode(
         record: record.into(),
         position: event.position,
         is_transactional: event.is_transactional,
+        joint_position: event.joint_position,
         coalesced: is_scanned || event.skips_states,
     }))
 }

@@ -324,6 +324,7 @@ pub fn event_from_wire(event: gw::watch_response::Event) -> Result<ChangeEvent> 
         record,
         position: event.position,
         is_transactional: false,
+        joint_position: 0,
         coalesced: event.coalesced,
     })
 }

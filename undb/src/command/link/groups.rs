@@ -2,7 +2,7 @@
 
 use super::saved::LostValue;
 use std::collections::{HashMap, HashSet};
-use undb_link::UNKNOWN_GROUP;
+use undb_link::{NO_GROUP, UNKNOWN_GROUP};
 use undb_types::{TRANSACTION_BYTES_MAX, TRANSACTION_RECORDS_MAX};
 
 /// Values that are valid only together.
@@ -24,6 +24,7 @@ struct Size {
 #[derive(Default)]
 pub(super) struct Groups {
     sizes: HashMap<u64, Size>,
+    /// The size of all values that may have been written with others.
     total: Size,
     /// The last writes of the values that an older release has saved without a group.
     ungrouped: HashSet<u64>,
@@ -47,6 +48,9 @@ impl Group {
 
 impl Groups {
     pub fn count(&mut self, lost: &LostValue) {
+        if lost.group == Some(NO_GROUP) {
+            return;
+        }
         self.total.add(lost);
         match lost.group {
             Some(id) => self.sizes.entry(id).or_default().add(lost),
@@ -54,7 +58,7 @@ impl Groups {
         }
     }
 
-    /// Returns true if any values may have been written together, so that the whole file is one group.
+    /// Returns true if the groups are unknown, so that all values that may have been written with others are one group.
     pub fn is_one(&self) -> bool {
         let is_mixed = !self.sizes.is_empty() && !self.ungrouped.is_empty();
         self.sizes.contains_key(&UNKNOWN_GROUP) || self.has_shared_version || is_mixed
@@ -67,6 +71,9 @@ impl Groups {
 
     /// Returns a group once it has all its values.
     pub fn add(&mut self, lost: LostValue) -> Option<Group> {
+        if lost.group == Some(NO_GROUP) {
+            return Some(Group::of_one(lost));
+        }
         let known = lost.group.and_then(|id| Some((id, *self.sizes.get(&id)?)));
         let known = if self.is_one() { Some((UNKNOWN_GROUP, self.total)) } else { known };
         let Some((id, size)) = known.filter(|(_, size)| size.values > 1) else {
@@ -111,7 +118,9 @@ mod tests {
 
     #[test]
     fn values_are_independent_only_if_the_repair_knew_that() {
-        let [a, b, c] = [("a", 1, Some(1)), ("b", 2, Some(2)), ("c", 3, Some(1))];
+        let [a, b, c] = [("a", 1, Some(5)), ("b", 2, Some(6)), ("c", 3, Some(5))];
+        let [x, y] = ["x", "y"].map(|key| (key, 1, Some(NO_GROUP)));
+        assert_eq!(grouped(&[a, x, y, ("c", 3, Some(UNKNOWN_GROUP))]), ["x", "y", "ac"]);
         assert_eq!(grouped(&[a, b, c, c]), ["b", "ac"]);
         assert_eq!(grouped(&[a, b, ("c", 3, Some(UNKNOWN_GROUP))]), ["abc"]);
     }

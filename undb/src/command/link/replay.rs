@@ -135,10 +135,7 @@ pub async fn run(args: Args) -> Outcome {
     let link = linked.and_then(|linked| linked.link).unwrap_or_default();
     let known =
         KnownDeletions { site: link.site as u8, since: undb_types::first_stamp_at(link.read_from_ms) };
-    let has_transactions = match table.require_level(Feature::Transactions, "a transaction").await {
-        Err(error) if error.code() == ErrorCode::NotSupported => false,
-        level => level.map(|()| true)?,
-    };
+    let has_transactions = table.require_level(Feature::Transactions, "a transaction").await.is_ok();
     let replay =
         Replay { known, has_transactions, args: &args, importer: Importer::new(table.clone()), table };
     // Another table serves only for reading the values.
@@ -160,7 +157,7 @@ pub async fn run(args: Args) -> Outcome {
     ))?;
     match groups.filter(|_| skipped > 0 && count > 1) {
         Some(groups) if groups.is_one() => output::note(format_args!(
-            "{path} does not show which values were written together, so they are replayed together or not at all"
+            "{path} does not show the lost transactions, so all values that may belong to one are replayed together or not at all"
         )),
         Some(groups) if groups.is_assumed_independent() => output::note(format_args!(
             "warning: an older release saved {path}; it does not show a transaction whose other keys were written again"

@@ -104,9 +104,9 @@ impl Tracking {
         now_ms: u64,
     ) -> RecordMeta {
         let expire_at_ms = now_ms.saturating_add(self.retention_ms);
-        let (presence, version, later_position) = match has_expired {
-            true => (Presence::Expired, record.version, stamp),
-            false => (Presence::Deleted, stamp, 0),
+        let (presence, version, later_position, joint_position) = match has_expired {
+            true => (Presence::Expired, record.version, stamp, record.joint_position),
+            false => (Presence::Deleted, stamp, 0, 0),
         };
         RecordMeta {
             version,
@@ -114,6 +114,7 @@ impl Tracking {
             kind: record.kind,
             presence,
             later_position,
+            joint_position,
             ..RecordMeta::default()
         }
     }

@@ -59,7 +59,7 @@ impl Group {
     }
 
     pub fn entry(&self, commands: &[Command]) -> AppliedEntry {
-        let payload = encode(EntryHeader { now_ms: self.now_ms, default_ttl_ms: 0 }, commands);
+        let payload = encode(EntryHeader { now_ms: self.now_ms, ..Default::default() }, commands);
         assert!(payload.len() <= 21 + commands.iter().map(encoded_len).sum::<usize>());
         AppliedEntry { id: self.next_id(), body: Payload::Commands(payload), at: None }
     }

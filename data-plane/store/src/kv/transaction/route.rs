@@ -65,7 +65,7 @@ impl Route {
 
     /// Returns the request for a command.
     pub fn step(&self, command: Command) -> v1::StepRequest {
-        let command = command::encode(EntryHeader { now_ms: 0, default_ttl_ms: 0 }, &[command]);
+        let command = command::encode(EntryHeader { now_ms: 0, ..Default::default() }, &[command]);
         v1::StepRequest { key: self.key.clone(), command, ..Default::default() }
     }
 }
