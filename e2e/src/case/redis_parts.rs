@@ -45,7 +45,7 @@ pub async fn check(table: &Table, span: Span) -> Result<usize> {
     let records = scan(table, ScanOptions::over(span).keys_only()).await?;
     let mut expiries = BTreeMap::new();
     for (key, _) in records.iter().filter(|(_, record)| redis_kind::type_name(record.kind).is_some()) {
-        let top = table.get(key).await.map_err(HarnessError::client("reading a top record"))?;
+        let top = table.reading_raw().get(key).await.map_err(HarnessError::client("reading a top record"))?;
         let top = top.unwrap_or_default();
         if let Some(prefix) = redis_kind::parts_prefix(top.kind, &top.value) {
             expiries.insert((untagged(key).0, Bytes::from(prefix)), top.expire_at_ms);

@@ -29,6 +29,8 @@ pub struct Fork<'a> {
     /// The site whose lost writes are replayed, and the period that its states are from.
     loser: usize,
     lost: Period,
+    /// The loser has made the lost writes itself, and is not merely a copy that had received them.
+    is_failover: bool,
 }
 
 impl<'a> Fork<'a> {
@@ -62,7 +64,16 @@ impl<'a> Fork<'a> {
         }
         let survivors = survivors.into_iter().map(|(subject, _)| (subject, subject.writes.get())).collect();
         let records = scan(world, primary, DATA).await?;
-        Ok(Self { records, primary_id: primary as u8 + 1, read_ms: now_ms(), survivors, loser, lost })
+        let is_failover = matches!(atomicity, Atomicity::Whole);
+        Ok(Self {
+            records,
+            primary_id: primary as u8 + 1,
+            read_ms: now_ms(),
+            survivors,
+            loser,
+            lost,
+            is_failover,
+        })
     }
 
     /// Checks that a repair has marked exactly the hash keys with writes that the primary lacks.
@@ -123,6 +134,27 @@ impl<'a> Fork<'a> {
             })?;
         }
         Ok(())
+    }
+
+    /// Checks a replay that keeps transactions whole. It must restore each value that no transaction has written, and must restore
+    /// the others completely or not at all.
+    async fn check_whole(&self, world: &World) -> Result {
+        let claim = "the replay of whole transactions has ended";
+        let undisputed = self.survivors.iter().filter(|(subject, writes)| {
+            let is_divisible = subject.has_independent_keys && subject.has_joint_writes;
+            subject.table == DATA && subject.writes.get() == *writes && !is_divisible
+        });
+        try_join_all(undisputed.map(async |(subject, _)| {
+            let state = subject.read(world.client(world.primary.get(), DATA), claim).await?;
+            let is_of_loser = self.is_failover && subject.home.is_none_or(|home| home == self.loser);
+            let may_stay = subject.has_joint_writes || !is_of_loser;
+            ensure(
+                subject.held(&state, self.lost) || may_stay && subject.held(&state, Period::since(now_ms())),
+                || format!("{claim}, but {}; the lost state is {}", subject.explain(&state), self.lost),
+            )
+        }))
+        .await
+        .map(drop)
     }
 
     /// Lost writes may have come back, and must have if `is_replayed`, but only to subjects without newer writes.
@@ -192,8 +224,9 @@ async fn replay(world: &World, fork: &Fork<'_>, file: &Path, lost: &Records) -> 
         })?;
     }
     let mut after = world.journal.operation(REPLAY, run("")).await?;
-    // Unrelated writes that shared a log entry are skipped together. Older releases always decide for each key.
+    // Older releases always decide for each key, as this flag does. The remaining checks are about those decisions.
     if world.sites[primary].run_or("link replay --help", |_| true).await?.text.contains("--accept-damage") {
+        fork.check_whole(world).await?;
         after = run("--accept-damage").await?;
     }
     for subject in world.load.subjects.iter().filter(|subject| subject.has_independent_keys) {

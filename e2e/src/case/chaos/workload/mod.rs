@@ -140,6 +140,8 @@ pub struct Subject {
     pub runs_at_primary: bool,
     /// A write changes only some of its keys. A replay decides for each key, so it can combine lost and newer writes.
     pub has_independent_keys: bool,
+    /// A write changes several values, so a replay may have to skip it together with a transaction of another subject.
+    pub has_joint_writes: bool,
     workload: &'static str,
     clients: usize,
     /// The average time between the calls of one client.
@@ -162,6 +164,7 @@ impl Subject {
             home: None,
             runs_at_primary: true,
             has_independent_keys: false,
+            has_joint_writes: false,
             workload: "",
             clients: 1,
             pace: Duration::from_millis(pace_ms),

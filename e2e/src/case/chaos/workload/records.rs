@@ -122,7 +122,10 @@ struct Lease {
 }
 
 pub fn leases(_: &Plan) -> Vec<Subject> {
-    let subject = |key, pace_ms, ttl_ms| Subject::new(key, pace_ms, Timeline::new(Lease { key, ttl_ms }));
+    let subject = |key, pace_ms, ttl_ms| Subject {
+        has_joint_writes: true,
+        ..Subject::new(key, pace_ms, Timeline::new(Lease { key, ttl_ms }))
+    };
     vec![subject("ttl-short", 4000, 3000), subject("ttl-long", 1500, 86_400_000)]
 }
 
@@ -221,6 +224,7 @@ struct Row {
 pub fn batches(_: &Plan) -> Vec<Subject> {
     let subject = |key, pace_ms, bytes| Subject {
         has_independent_keys: true,
+        has_joint_writes: true,
         ..Subject::new(key, pace_ms, Timeline::new(Row { key, bytes }))
     };
     vec![subject("batch-large", 6000, 90_000), subject("batch-small", 800, 50)]

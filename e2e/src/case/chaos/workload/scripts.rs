@@ -24,7 +24,10 @@ struct Queue {
 }
 
 pub fn queues(plan: &Plan) -> Vec<Subject> {
-    let subject = |key, waiting, running| Subject::new(key, 700, Timeline::new(Queue { waiting, running }));
+    let subject = |key, waiting, running| Subject {
+        has_joint_writes: true,
+        ..Subject::new(key, 700, Timeline::new(Queue { waiting, running }))
+    };
     let untagged = (plan.layout == Layout::OneShard).then(|| subject("a-waiting", "a-waiting", "z-running"));
     // With literal keys, a hash tag does not keep the lists in one shard.
     let shares_shard = plan.layout == Layout::OneShard || !plan.has_literal_keys();
