@@ -1,6 +1,8 @@
 //! `undb explain`: what is, what is wanted, what the plan would do now and why, and what it waits for.
 
-use super::describe::{ELECTS, health, readable, shard_reason, short_words, store_condition, store_counts};
+use super::describe::{
+    ELECTS, health, is_full, readable, shard_reason, short_words, store_condition, store_counts,
+};
 use super::health::placement::{self, Nodes};
 use super::health::problem::span;
 use super::shared::no_store;
@@ -14,6 +16,8 @@ use undb_types::counted;
 
 /// Lines of one sort in an answer; the rest is counted.
 const LINES_MAX: usize = 20;
+const FORGOTTEN: &str = "a leader: replicas that have lost acknowledged writes do not vote, so the shard needs a majority of \
+                         the others, or `undb recover`; see docs/operate/runbooks/restored-volume.md";
 
 /// The lines for one shard, store or table.
 pub(super) fn lines(view: &View<'_>, kind: &str, name: &str) -> Result<Vec<String>, v1::Error> {
@@ -107,9 +111,18 @@ fn outside(view: &View<'_>, shards: &[&v1::Shard]) -> Vec<String> {
     let has_silent_store = !waits.is_empty();
     waits.extend(shards.iter().filter_map(|shard| unfinished_transactions(view, shard.shard_id)));
     let is_unled = |s: &&v1::Shard| !s.replicas.is_empty() && view.serving_leader(s.shard_id).is_none();
-    if !has_silent_store && shards.iter().any(is_unled) {
+    let has_forgotten = |s: &&v1::Shard| view.reports_of(s.shard_id).any(|(_, report)| report.has_forgotten);
+    if shards.iter().filter(|s| is_unled(s)).any(has_forgotten) {
+        waits.push(FORGOTTEN.into());
+    } else if !has_silent_store && shards.iter().any(is_unled) {
         waits.push(format!("a leader election: {ELECTS}"));
     }
+    let leaders =
+        shards.iter().flat_map(|s| view.reports_of(s.shard_id)).filter(|(_, report)| report.is_leader);
+    let full: BTreeSet<u64> = leaders.map(|(id, _)| id).filter(|id| is_full(view, *id)).collect();
+    waits.extend(full.iter().map(|id| {
+        format!("space on store {id}, whose leaders reject writes; see docs/operate/runbooks/full-disk.md")
+    }));
     waits
 }
 
@@ -380,5 +393,9 @@ mod tests {
         );
         observations.note_report(2, 29_000, settings.disconnected_ms, Vec::new());
         assert_eq!(waits(&observations), [format!("a leader election: {ELECTS}")]);
+        let report =
+            v1::ReplicaReport { shard_id: 5, replica_id: 2, has_forgotten: true, ..Default::default() };
+        observations.note_report(2, 29_000, settings.disconnected_ms, vec![report]);
+        assert_eq!(waits(&observations), [FORGOTTEN]);
     }
 }
