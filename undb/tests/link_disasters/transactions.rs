@@ -76,8 +76,9 @@ async fn transfers_are_replayed_whole_or_skipped(stage: &Stage<'_>, shards: u32)
     assert_eq!(new.query::<Vec<String>>("MGET disputed plain").await?, ["new", "old"]);
     assert_eq!(new.query::<Vec<String>>("HMGET hash f g").await?, ["1", "2"]);
     let known = |line: &mut Value| {
-        let is_disputed = ["a", "b", "c", "disputed"].iter().any(|key| line["key"] == *key);
-        line["group"] = (2 + u8::from(is_disputed)).into()
+        if line["group"] != 1 {
+            line["group"] = (2 + u8::from(["a", "b", "c"].iter().any(|key| line["key"] == *key))).into();
+        }
     };
     assert_eq!(replay_edited(stage, known).await?, [1000, 1000, 999, 1001, 995, 1005]);
     assert_eq!(new.query::<Vec<String>>("LRANGE log 0 -1").await?, ["x-y"]);
