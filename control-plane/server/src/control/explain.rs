@@ -393,8 +393,12 @@ mod tests {
         );
         observations.note_report(2, 29_000, settings.disconnected_ms, Vec::new());
         assert_eq!(waits(&observations), [format!("a leader election: {ELECTS}")]);
-        let report =
-            v1::ReplicaReport { shard_id: 5, replica_id: 2, has_forgotten: true, ..Default::default() };
+        let report = v1::ReplicaReport {
+            shard: Some(shard.clone()),
+            replica_id: 2,
+            has_forgotten: true,
+            ..Default::default()
+        };
         observations.note_report(2, 29_000, settings.disconnected_ms, vec![report]);
         assert_eq!(waits(&observations), [FORGOTTEN]);
     }
