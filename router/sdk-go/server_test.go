@@ -260,7 +260,7 @@ func testPagedString(t *testing.T, site *devSite) {
 		}
 	}
 
-	if _, err := table.Put(ctx, key, nil, IfValue([]byte("x"))); !errors.Is(err, ErrWrongKind) {
+	if _, err := table.Put(ctx, key, nil, IfValue(make([]byte, 60_000))); !errors.Is(err, ErrWrongKind) {
 		t.Errorf("a comparison with a paged string: %v", err)
 	}
 

@@ -91,8 +91,7 @@ func (t *Table) writeEncoded(ctx context.Context, batch []encodedMutation) ([]Re
 		live.requestIDs.finish(id, window)
 		if err == nil {
 			t.rememberWrite(live, f, result)
-			results, err := resultsOf(batch, result.response.GetWrite())
-			return results, t.refusePagedComparison(ctx, batch, err)
+			return resultsOf(batch, result.response.GetWrite())
 		}
 		if tooOld := (*tooOldError)(nil); errors.As(err, &tooOld) {
 			if ids++; ids > requestIDsMax {
@@ -103,25 +102,6 @@ func (t *Table) writeEncoded(ctx context.Context, batch []encodedMutation) ([]Re
 			return nil, err
 		}
 	}
-}
-
-// refusePagedComparison returns err, unless a store has compared the value of a condition with the top record of a paged string.
-func (t *Table) refusePagedComparison(ctx context.Context, batch []encodedMutation, err error) error {
-	failed, ok := err.(*ConditionError)
-	if !ok || failed.Current == nil || failed.Current.Kind != pagedStringKind {
-		return err
-	}
-	mutation := &batch[failed.Index]
-	if _, comparesValue := mutation.wire.GetCondition().GetWant().(*pb.Condition_Value); !comparesValue {
-		return err
-	}
-	// Only the value tells a paged string from an application's own record of that kind.
-	found, readErr := t.getEncoded(ctx, []string{mutation.encoded}, false, false)
-	if readErr != nil || t.refusePagedStrings(optionalRecord(mutation.key, found.GetRecords()[0].GetRecord())) == nil {
-		return err
-	}
-	return newError(pb.ErrorCode_WRONG_KIND, "key %q is a Redis string that is stored in pages, which a condition cannot compare "+
-		"with a value; nothing was written, so use a condition on its version", mutation.key.Hash)
 }
 
 func resultsOf(batch []encodedMutation, response *pb.WriteResponse) ([]Result, error) {

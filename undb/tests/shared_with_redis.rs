@@ -137,6 +137,7 @@ async fn pages_are_hidden_and_protected(table: &Table, raw: &Table) {
     assert_wrong_kind(commit(table, replace).await);
     let compare = Mutation::check("paged", Expect::Value(("x".repeat(40_000) + "end").into()));
     assert_wrong_kind(table.write(Batch::new().and(compare.clone())).await);
+    assert!(!must(raw.write(Batch::new().and(compare.clone())).await).is_applied());
     assert_wrong_kind(commit(table, compare).await);
     assert!(!must(table.compare_and_set("own", Expect::Value("other".into()), "v").await).is_applied());
 

@@ -24,6 +24,9 @@ pub const BOOKKEEPING: u32 = 8;
 /// The top record of a string that is stored in pages.
 pub const PAGED_STRING: u32 = 9;
 
+/// Every paged string is longer than this. The stores rely on that, also for the strings that earlier proxies have written.
+pub const FLAT_BYTES_MAX: usize = 32 << 10;
+
 /// The hash key of the records of the kind [`BOOKKEEPING`].
 pub const REGISTRY: &[u8] = b"\xffundb:paged";
 

@@ -1,10 +1,8 @@
 //! Keeps applications from taking the top record of a paged Redis string for its value. Only proxies can assemble the pages.
 
 use crate::hash_tags::named;
-use crate::table::ValueWanted;
 use crate::{ChangeEvent, Error, ErrorCode, Key, Record, Result, Table};
 use bytes::Bytes;
-use undb_proto::v1;
 use undb_types::{Partitioning, decode_key, encode_key, redis_kind};
 
 /// Which internal records of Redis values a handle sees.
@@ -77,27 +75,6 @@ impl Table {
             self.name()
         );
         Err(Error::Rejected { code: ErrorCode::WrongKind, message })
-    }
-
-    /// Fails if a condition did not hold because a store has compared its value with the top record of a paged string.
-    pub(crate) async fn refuse_paged_comparison(
-        &self,
-        failed: &v1::Mutation,
-        current: &Record,
-    ) -> Result<()> {
-        let want = failed.condition.as_ref().and_then(|condition| condition.want.as_ref());
-        let compares_value = matches!(want, Some(v1::condition::Want::Value(_)));
-        if !compares_value || current.kind != redis_kind::PAGED_STRING || self.records == RecordView::Raw {
-            return Ok(());
-        }
-        // Only the value tells a paged string from an application's own record of that kind.
-        let stored = self.get_encoded(failed.key.clone(), ValueWanted::Yes).await;
-        if !stored.ok().flatten().is_some_and(|top| redis_kind::is_paged_string(top.kind, &top.value)) {
-            return Ok(());
-        }
-        let message = "the record is a Redis string that is stored in pages, which a condition cannot compare with a value; \
-                       nothing was written, so use a condition on its version";
-        Err(Error::Rejected { code: ErrorCode::WrongKind, message: message.into() })
     }
 
     /// Like [`Table::refuse_paged_string`], with one record for each key.

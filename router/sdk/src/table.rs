@@ -344,13 +344,7 @@ impl Table {
             return Ok(WriteOutcome::Applied(Vec::new()));
         }
         let response = self.send_write(mutations, id, deadline).await?;
-        let outcome = self.accept_write(mutations, response, own)?;
-        if let WriteOutcome::ConditionFailed { index, current: Some(current) } = &outcome
-            && let Some(failed) = mutations.get(*index)
-        {
-            Box::pin(self.refuse_paged_comparison(failed, current)).await?;
-        }
-        Ok(outcome)
+        Ok(self.accept_write(mutations, response, own)?)
     }
 
     /// Finds the outcome of an ambiguous write whose keys a split has separated. Returns `None` if it stays unknown.

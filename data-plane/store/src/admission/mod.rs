@@ -2,6 +2,7 @@
 
 pub(crate) mod audience;
 pub(crate) mod budget;
+pub(crate) mod comparisons;
 pub(crate) mod connection;
 pub(crate) mod kind_guards;
 pub(crate) mod large;

@@ -83,7 +83,7 @@ async fn a_store_that_restarts_without_the_control_plane_still_knows_the_level()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_earlier_sdk_cannot_get_the_top_record_of_a_paged_string() {
+async fn an_earlier_sdk_cannot_get_or_compare_the_top_record_of_a_paged_string() {
     let cluster = Cluster::start(1).await;
     let caller = cluster.caller();
     let value = [&[1][..], &[0; 17], &[12], &[0; 14]].concat().into();
@@ -97,6 +97,18 @@ async fn an_earlier_sdk_cannot_get_the_top_record_of_a_paged_string() {
     caller.call(get(true), None).await.expect("its metadata");
     let scan = Op::Scan(v1::ScanRequest { range: Some(Default::default()), ..Default::default() });
     caller.call(scan, None).await.expect("the scan of an earlier tool");
+
+    let expecting = |key: &str, len: usize| when(delete(key), Want::Value(vec![0; len].into()));
+    let batch = vec![put("other", "v"), expecting("paged", 40_000)];
+    assert_eq!(write(&caller, batch).await, Err(ErrorCode::WrongKind));
+    assert_eq!(caller.get("other").await, None);
+    // These conditions do fail.
+    assert_eq!(write(&caller, vec![expecting("paged", 100)]).await, Ok(false));
+    let batch = vec![when(delete("paged"), Want::Version(0)), expecting("other", 40_000)];
+    assert_eq!(write(&caller, batch).await, Ok(false));
+    assert_eq!(write(&caller, vec![put("other", "v")]).await, Ok(true));
+    assert_eq!(write(&caller, vec![expecting("other", 40_000)]).await, Ok(false));
+
     let marked = v1::Mutation { unless_kinds: 1, ..delete("paged") };
     assert_eq!(write(&caller, vec![marked]).await, Err(ErrorCode::InvalidArgument));
 }

@@ -13,10 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use undb_sdk::{Batch, Consistency, Expiry, Mutation, Record};
+use undb_types::redis_kind::FLAT_BYTES_MAX;
 use undb_types::{Feature, VALUE_BYTES_MAX};
 
-/// The longest string that is rewritten as a whole when a part of it changes.
-pub const FLAT_BYTES_MAX: usize = 32 << 10;
 /// The longest paged string, which is also Redis's limit.
 pub const STRING_BYTES_MAX: usize = 512 << 20;
 /// The longest part of a string that one command reads. With the keys of its chunks, it stays below `ANSWER_BYTES_MAX`.

@@ -324,13 +324,6 @@ impl Encoded {
             true => Error::Ambiguous { reason: "a store sent an invalid response".into() },
             false => crate::table::unfit(),
         })?;
-        if let CommitOutcome::ConditionFailed { index, current: Some(current) } = &outcome {
-            for (table, share) in tables.iter().zip(&self.shares) {
-                if let Some((_, failed)) = share.mutations.iter().find(|(nth, _)| *nth as usize == *index) {
-                    Box::pin(table.refuse_paged_comparison(failed, current)).await?;
-                }
-            }
-        }
         if let CommitOutcome::Committed { version, .. } = &outcome
             && self.writes
             && self.tables[0].is_active_active()

@@ -10,6 +10,7 @@ pub(crate) mod repeats;
 use super::load::Tally;
 use crate::admission::audience::Audience;
 use crate::admission::budget::{Budget, Permit};
+use crate::admission::comparisons::LongComparisons;
 use crate::admission::connection::Flow;
 use crate::admission::overload::ConnectionWrites;
 use crate::common::meters::{Kind, Meters};
@@ -210,6 +211,7 @@ pub struct Reply {
     pub bytes: Permit,
     pub kind: Kind,
     pub audience: Audience,
+    pub comparisons: LongComparisons,
     pub table_id: u64,
     pub began: Instant,
     /// From when its replica is known.
@@ -230,6 +232,7 @@ impl Reply {
             tally: self.tally.take(),
             order: self.order.take(),
             repeatable: None,
+            comparisons: LongComparisons::default(),
             span: Span::default(),
             ..*self
         }
@@ -242,6 +245,7 @@ impl Reply {
         }
         let Outlet { queue, answers, flow, meters, .. } = &*self.outlet;
         let (table_id, took) = (self.table_id, self.began.elapsed());
+        let answer = answer.and_then(|answer| self.comparisons.check(answer));
         let answer = match answer.and_then(|answer| self.audience.check(answer)) {
             Ok(answer) => {
                 meters.served(self.kind, took, requests_in(&answer));

@@ -3,6 +3,7 @@
 //! A write then waits for other clients' turns at its keys, and passes `check_before_proposal` in its shard's writer.
 //! `start/tests/refusals.rs` fixes the order and the error codes of both functions.
 
+use crate::admission::comparisons::LongComparisons;
 use crate::admission::kind_guards;
 use crate::admission::quota::throttled::ThrottledTables;
 use crate::admission::rights::{Authorizer, Shown};
@@ -118,6 +119,7 @@ impl ArrivalChecks {
         }
         check_op(&op)?;
         kind_guards::admit(&self.level, reply.audience, &mut op)?;
+        reply.comparisons = LongComparisons::of(reply.audience, &op);
         reply.order = CausalOrder::of(&self.replicas, header, &caller, &op);
         if let Some(order) = &reply.order {
             order.admit(&self.clock_bound, &op)?;

@@ -339,6 +339,7 @@ impl Session {
                 tally: None,
                 order: None,
                 repeatable: None,
+                comparisons: Default::default(),
                 span: begin_span(kind, &request),
             };
             self.dispatch(request, shown, over.then_some(cost), reply, &mut message, begun);
