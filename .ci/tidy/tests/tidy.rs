@@ -86,8 +86,8 @@ fn libraries_stay_where_the_architecture_puts_them() {
         ("rcgen", &["undb-operator", "undb-e2e", "undb-test-support"]),
         ("aes", &["undb-vfs"]),
         ("ring", &["undb-vfs", "undb-backup", "undb-access", "undb-keys", "undb-link"]),
-        // The bench stops and continues the processes of engines. The engine preallocates sled's files, which are outside the VFS.
-        ("rustix", &["undb-vfs", "undb-raft", "undb-runtime", "undb-bench", "undb-engine"]),
+        // The bench stops and continues the processes of engines.
+        ("rustix", &["undb-vfs", "undb-raft", "undb-runtime", "undb-bench"]),
     ];
     for package in packages().into_iter().filter(|p| p["name"] != "undb-features") {
         let name = package["name"].as_str().expect("name");

@@ -56,7 +56,7 @@ pub use fs::{
 pub use many::{Located, Part, read_many};
 pub use mounted::MountedFs;
 pub use no_wait::{may_read, may_wait, read_at, was_refused, without_waiting};
-pub use os::{OsFs, OsOptions, PageCache};
+pub use os::{OsFs, OsOptions, PageCache, preallocate_native};
 pub use overlay::OverlayFs;
 pub use sim::{Crashed, Fault, Loss, OpKind, SimFs};
 pub use twice::{Found, Lacks, copy_path, read_file_twice, write_file_twice};

@@ -45,6 +45,8 @@ struct Core {
     applied: RwLock<Applied>,
     durable: RwLock<Option<LogId>>,
     generation: Mutex<u64>,
+    /// The last result of `allocate_last_segment` in a flush of this generation. Leaf lock.
+    allocated_for: Mutex<Option<u64>>,
     health: Health,
 }
 
@@ -69,6 +71,7 @@ impl SledTree {
             applied: RwLock::new(applied),
             writer: Mutex::new(Writer { counts, ..Writer::default() }),
             generation: Mutex::new(generation),
+            allocated_for: Mutex::new(None),
             health: Health::new(group, Arc::clone(&shared.suspects)),
         };
         Ok(SledTree { core: Arc::new(core) })
@@ -167,7 +170,9 @@ impl Core {
         flushed.map_err(|e| self.health.failed(&self.shared, e))?;
         *self.durable.write() = applied;
         let generation = *self.generation.lock();
-        allocate_last_segment(&self.shared.tree_dir(self.group, generation));
+        let dir = self.shared.tree_dir(self.group, generation);
+        let mut allocated_for = self.allocated_for.lock();
+        *allocated_for = allocate_last_segment(&dir, *allocated_for);
         Ok(applied)
     }
 }
@@ -424,7 +429,9 @@ impl Tree for SledTree {
                 return Err(error);
             }
         };
-        let built = fill(&db, &applied, items).inspect(|_| allocate_last_segment(&dir));
+        let built = fill(&db, &applied, items).inspect(|_| {
+            allocate_last_segment(&dir, None);
+        });
         let db = Arc::new(db);
         let switch = Switch { group: core.group, from: *core.generation.lock(), to: generation };
         let switched = built.and_then(|counts| core.shared.switch(switch, &[]).map(|()| counts));
@@ -442,6 +449,7 @@ impl Tree for SledTree {
         *core.applied.write() = applied;
         let old = std::mem::replace(&mut *core.db.write(), db);
         let old_generation = std::mem::replace(&mut *core.generation.lock(), generation);
+        *core.allocated_for.lock() = None;
         core.shared.doom(core.shared.tree_dir(core.group, old_generation), Arc::downgrade(&old) as _);
         Ok(())
     }

@@ -211,6 +211,19 @@ pub(crate) fn is_in_memory(dir: &Path) -> bool {
     rustix::fs::statfs(dir).is_ok_and(|found| found.f_type == 0x0102_1994)
 }
 
+/// Takes the disk space for a range of a file that a library writes itself, in an [`Fs::native_dir`]. The file keeps its length.
+#[cfg(target_os = "linux")]
+pub fn preallocate_native(path: &Path, offset: u64, len: u64) -> io::Result<()> {
+    let file = fs::File::options().write(true).open(path)?;
+    Ok(rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::KEEP_SIZE, offset, len)?)
+}
+
+/// Does nothing, because this system cannot take space beyond the end of a file in the way that Linux can.
+#[cfg(not(target_os = "linux"))]
+pub fn preallocate_native(_path: &Path, _offset: u64, _len: u64) -> io::Result<()> {
+    Ok(())
+}
+
 pub(crate) fn list_real(dir: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(dir)? {

@@ -4,7 +4,7 @@ use crate::error::{EngineError, Result};
 use crate::tree::shared::Shared;
 use std::path::Path;
 use undb_types::GroupId;
-use undb_vfs::is_unreadable;
+use undb_vfs::{is_unreadable, preallocate_native};
 
 /// Of all that reads, changes included. A bad sector is damage of this tree: as a failure of the disk it would end the
 /// store, and every start of it anew.
@@ -40,7 +40,7 @@ pub fn open_db(shared: &Shared, group: GroupId, generation: u64) -> Result<sled:
         let native = shared.fs.native_dir(&dir).map_err(|e| EngineError::io("sled: copy to TMPDIR", e))?;
         match config(native.clone()).open() {
             Ok(db) => {
-                allocate_last_segment(&native);
+                allocate_last_segment(&native, None);
                 return Ok(db);
             }
             Err(e) if tries_left > 0 && is_locked(&e) => tries_left -= 1,
@@ -54,25 +54,27 @@ pub fn open_db(shared: &Shared, group: GroupId, generation: u64) -> Result<sled:
 ///
 /// sled fills that rest with zeros whenever it opens. A store's reserve cannot pay that for every tree, so the store could not
 /// start on a full disk.
-#[cfg(target_os = "linux")]
-pub fn allocate_last_segment(dir: &Path) {
-    use rustix::fs::{FallocateFlags, fallocate};
+///
+/// Returns the length of the file, or `None` after a failure. It does nothing if `allocated_for`, an earlier result, is that length.
+pub fn allocate_last_segment(dir: &Path, allocated_for: Option<u64>) -> Option<u64> {
     const SEGMENT_BYTES: u64 = 512 << 10;
-    let allocate = || -> std::io::Result<()> {
-        let file = std::fs::File::options().write(true).open(dir.join("db"))?;
-        let start = file.metadata()?.len().saturating_sub(1) / SEGMENT_BYTES * SEGMENT_BYTES;
-        // The length stays as it is, so sled notices nothing.
-        Ok(fallocate(&file, FallocateFlags::KEEP_SIZE, start, SEGMENT_BYTES)?)
+    let path = dir.join("db");
+    let allocate = || -> std::io::Result<u64> {
+        let len = std::fs::metadata(&path)?.len();
+        if allocated_for != Some(len) {
+            let start = len.saturating_sub(1) / SEGMENT_BYTES * SEGMENT_BYTES;
+            // The length stays as it is, so sled notices nothing.
+            preallocate_native(&path, start, SEGMENT_BYTES)?;
+        }
+        Ok(len)
     };
     // The data is durable either way, and the disk may already be full.
-    if let Err(error) = allocate() {
-        tracing::debug!(%error, dir = %dir.display(), "failed to preallocate a segment of sled");
-    }
+    allocate()
+        .inspect_err(|error| {
+            tracing::debug!(%error, dir = %dir.display(), "failed to preallocate a segment of sled");
+        })
+        .ok()
 }
-
-/// Other systems cannot take space beyond the end of a file in this way.
-#[cfg(not(target_os = "linux"))]
-pub fn allocate_last_segment(_dir: &Path) {}
 
 /// sled writes its own small snapshot, `snap.N`, under the name `snap.N.generating` first. A crash may leave that torn;
 /// sled 0.34.7 would take it for the newest snapshot and refuse to open. Without it the one before is used.
@@ -99,6 +101,20 @@ fn is_locked(error: &sled::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_segment_is_allocated_only_if_the_length_of_the_file_has_changed() {
+        use std::os::unix::fs::MetadataExt;
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = std::fs::File::create(dir.path().join("db")).expect("a file");
+        file.set_len(100).expect("a sparse file");
+        for (allocated_for, has_segment) in [(100, false), (50, true)] {
+            assert_eq!(allocate_last_segment(dir.path(), Some(allocated_for)), Some(100));
+            let metadata = file.metadata().expect("its metadata");
+            assert_eq!((metadata.len(), metadata.blocks() >= 1024), (100, has_segment));
+        }
+    }
 
     #[test]
     fn a_bad_sector_costs_the_tree_and_a_failed_flush_the_engine() {
