@@ -114,12 +114,21 @@ pub fn is_hidden(partitioning: Partitioning, key: &[u8], kind: u32) -> bool {
     }
 }
 
+/// Where the header of a string begins in its top record.
+const STRING_HEADER_START: usize = 19;
+
 /// Returns true for the top record of a paged string that was read with its value.
 pub fn is_paged_string(kind: u32, value: &[u8]) -> bool {
     // The generation is followed by a length of at most 48 bits, a flag, and the size of a string's header.
     kind == PAGED_STRING
-        && matches!(value.get(GENERATION.end..19), Some([0, 0, .., 0 | 1, 12]))
+        && matches!(value.get(GENERATION.end..STRING_HEADER_START), Some([0, 0, .., 0 | 1, 12]))
         && value[0] == 1
+}
+
+/// Returns the length of a paged string, given its top record with the value, or `None` for any other record.
+pub fn paged_string_len(kind: u32, value: &[u8]) -> Option<u64> {
+    let len = value.get(STRING_HEADER_START..)?.first_chunk::<8>()?;
+    is_paged_string(kind, value).then_some(u64::from_be_bytes(*len))
 }
 
 /// Returns true for the top record of a value that has, or has had, pages.

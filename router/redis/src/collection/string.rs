@@ -15,14 +15,12 @@ use bytes::{Buf, Bytes};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use undb_sdk::Record;
-use undb_types::redis_kind::is_paged_string;
+use undb_types::redis_kind::paged_string_len;
 
 /// Four chunks fill a page.
 pub const CHUNK_BYTES: usize = 1000;
 /// The chunks of a longer range are read by position instead of by key.
 const LOOKUPS_MAX: usize = 4;
-/// In the top record, the header follows the version, the generation, the number of chunks, a flag and its own size.
-const HEADER_OFFSET: usize = 1 + 8 + 8 + 1 + 1;
 
 /// A paged string inside a transaction.
 pub struct PagedString {
@@ -47,8 +45,7 @@ impl PagedString {
 
     /// Returns the length of the string if a record, which must have its value, is the top record of one.
     pub fn len_of(record: &Record) -> Option<u64> {
-        let mut header = record.value.get(HEADER_OFFSET..)?;
-        header.try_get_u64().ok().filter(|_| is_paged_string(record.kind, &record.value))
+        paged_string_len(record.kind, &record.value)
     }
 
     /// Opens the paged string that the transaction has found under a key.
