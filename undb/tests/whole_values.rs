@@ -171,8 +171,10 @@ fn a_paged_string_is_read_as_a_whole(dev: &Dev) {
     redis(dev, "setrange paged 40000 end");
     assert_eq!(records(dev, "paged")[0]["kind"], 9);
     assert_eq!(kv(dev, "get paged"), "\0".repeat(40_000) + "end");
-    let ran = dev.run(&["kv", "cas", "paged", "new", "--expect", "other"]);
-    assert!(ran.code == 7 && ran.stderr.contains("40003 bytes"), "{}", ran.stderr);
+    for condition in ["--expect=other", "--absent"] {
+        let ran = dev.run(&["kv", "cas", "paged", "new", condition]);
+        assert!(ran.code == 7 && ran.stderr.contains("40003 bytes"), "{}", ran.stderr);
+    }
     let text = "x".repeat(40_000);
     redis(dev, &format!("setrange paged 0 {text}"));
     assert_eq!(records(dev, "paged")[0]["kind"], 9);

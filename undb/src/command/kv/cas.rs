@@ -75,7 +75,8 @@ pub async fn run(args: Args) -> Outcome {
     let kind = redis::kind(&table, &stored).await?;
     let writer = if kind == Some(HASH) { table.clone().for_application() } else { table.clone() };
     // The stores cannot compare a string that is stored in pages, so its version stands for its value.
-    let string = if kind == Some(PAGED_STRING) { redis::read(&table, &stored).await? } else { None };
+    let compares_string = kind == Some(PAGED_STRING) && matches!(expect, Expect::Value(_));
+    let string = if compares_string { redis::read(&table, &stored).await? } else { None };
     let expect = match (expect, &string) {
         (Expect::Value(value), Some(string)) if value == string.value => Expect::Version(string.version),
         (expect, _) => expect,
@@ -83,9 +84,12 @@ pub async fn run(args: Args) -> Outcome {
     let options = PutOptions::new().when(expect).expiry(Expiry::Keep).return_previous();
     let mut outcome = writer.put_with(&stored, value, options).await?;
     if let undb_sdk::WriteOutcome::ConditionFailed { current, .. } = &mut outcome
-        && current.as_ref().is_some_and(|record| record.kind == PAGED_STRING)
+        && let Some(top) = current.take_if(|record| record.kind == PAGED_STRING)
     {
-        *current = redis::read(&table, &stored).await?;
+        *current = match string {
+            Some(string) if string.version == top.version => Some(string),
+            _ => redis::read(&table, &stored).await?,
+        };
     }
     if outcome.clone().change().is_some_and(|change| change.existed) {
         redis::remove_unused_fields(&Importer::new(table), &stored).await;
