@@ -93,3 +93,49 @@ pub(super) async fn delete_range(
     caller.allow_range(table.name(), Verb::Write, &span.encode(table.partitioning())?).await?;
     Ok(gw::DeleteRangeResponse { deleted: table.delete_range(span).await? })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gateway::deadline::WriteDeadline;
+    use crate::room::Room;
+    use crate::server::{Opener, Shared};
+    use crate::tables::Tables;
+    use std::sync::Arc;
+    use std::time::Duration;
+    use tonic::codegen::http::Request;
+    use undb_runtime::TokenCheck;
+
+    /// Runs a write whose client waits for four seconds, at a proxy that never finishes opening a table.
+    async fn assert_refused_in_time<T>(write: impl AsyncFnOnce(&Caller) -> Result<T>) {
+        let open: Opener = Box::new(|_| std::future::pending().boxed());
+        let tables = Tables::new(&["default".to_owned()]);
+        let shared = Arc::new(Shared::new(TokenCheck::new(None), tables, 10, Room::new(u64::MAX), open));
+        let request = Request::builder().header("grpc-timeout", "4S").body(()).expect("a request");
+        let (head, ()) = request.into_parts();
+        let caller = Caller::admit(shared, &head, WriteDeadline::of(&head.headers)).await.expect("admitted");
+        let answer = tokio::time::timeout(Duration::from_secs(4), Box::pin(write(&caller))).await;
+        let error = answer.expect("an answer in time").map(drop).expect_err("no table").0;
+        assert_eq!(error.kind(), gw::error::Kind::Retry, "{error:?}");
+        assert!(error.message.contains("before the call's deadline"), "{error:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_write_whose_table_does_not_open_is_refused_before_its_deadline() {
+        let table = || "default".to_owned();
+        let operation = Some(gw::mutation::Operation::Delete(gw::mutation::Delete {}));
+        let delete = gw::Mutation { key: "k".into(), operation, ..Default::default() };
+
+        let request =
+            gw::BatchRequest { table: table(), mutations: vec![delete.clone()], ..Default::default() };
+        assert_refused_in_time(async move |caller: &Caller| batch(caller, request).await).await;
+
+        let writes = vec![gw::commit_request::Write { table: table(), mutation: Some(delete) }];
+        let request = gw::CommitRequest { writes, ..Default::default() };
+        assert_refused_in_time(async move |caller: &Caller| commit(caller, request).await).await;
+
+        let span = Some(gw::Span { span: Some(gw::span::Span::Prefix("k".into())) });
+        let request = gw::DeleteRangeRequest { table: table(), span, ..Default::default() };
+        assert_refused_in_time(async move |caller: &Caller| delete_range(caller, request).await).await;
+    }
+}
