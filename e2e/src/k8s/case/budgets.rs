@@ -2,7 +2,7 @@
 
 use crate::harness::Result;
 use crate::k8s::{Stage, state};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::time::Duration;
 
 const WAIT: Duration = Duration::from_secs(120);
@@ -44,12 +44,23 @@ async fn until_all(stage: &Stage, what: &str, query: &[&str], holds: fn(&Value) 
 /// After an uninstall, the admission policy refuses to evict a store. The evictions are dry runs.
 ///
 /// Helm deletes the webhook's configuration first. An operator that notices this before it stops makes the budgets blocking
-/// instead, which protects the stores too.
+/// instead, which protects the stores too. It then removes the label that the policy selects, so the second check restores that
+/// label. Admission comes before the budgets, so the policy must then be what refuses.
 pub(super) async fn protected_without_operator(stage: &Stage, pod: &str) -> Result<()> {
+    let by_policy = "no UNDB operator manages this store";
     let ask = || async {
         let answer = stage.kube.evict(pod, true).await?.text();
-        let refusals = ["no UNDB operator manages this store", "would violate the pod's disruption budget"];
+        let refusals = [by_policy, "would violate the pod's disruption budget"];
         Ok(if refusals.iter().any(|refusal| answer.contains(refusal)) { Ok(()) } else { Err(answer) })
     };
-    stage.kube.until("the eviction of a store is refused", WAIT, ask).await
+    stage.kube.until("the eviction of a store is refused", WAIT, ask).await?;
+
+    let label = json!({"metadata": {"labels": {"undb.io/protected-by": stage.kube.namespace}}});
+    let ask = || async {
+        // An operator that is still stopping may remove the label once more.
+        stage.kube.patch("stores.undb.io", pod, &label).await?;
+        let answer = stage.kube.evict(pod, true).await?.text();
+        Ok(if answer.contains(by_policy) { Ok(()) } else { Err(answer) })
+    };
+    stage.kube.until("the admission policy refuses the eviction of a store", WAIT, ask).await
 }
