@@ -2,6 +2,7 @@
 
 use crate::Result;
 use crate::scale::figures::{Comparison, Figures};
+use crate::servers::etcd_program::EtcdProgram;
 use crate::servers::peers::Etcd;
 use crate::servers::program::Program;
 use crate::shards::cluster::{Cluster, DEFAULT_SETTINGS, STORES};
@@ -53,11 +54,13 @@ pub struct Args {
     accounts: u32,
     #[command(flatten)]
     undb: Program,
+    #[command(flatten)]
+    etcd: EtcdProgram,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Part {
-    /// Latencies with one client, and rates with many. It includes etcd if that is installed
+    /// Latencies with one client, and rates with many. It includes etcd if that can be built or --etcd is given
     Speed,
     /// The bytes that the stores write for values of 32 KiB
     Bytes,
@@ -328,8 +331,9 @@ fn report(
 }
 
 async fn measure_speed(args: &Args, cluster: &Cluster, dir: &Path, figures: &mut Figures) -> Result<()> {
-    let etcd = Etcd::start(&dir.join("etcd")).await;
+    let etcd = Etcd::start(&args.etcd, &dir.join("etcd")).await;
     let etcd = etcd.inspect_err(|error| figures.notes.push(format!("etcd is left out: {error}"))).ok();
+    figures.notes.extend(etcd.iter().map(|etcd| format!("the peer is {}", etcd.name)));
     let (few, many) = (cluster.table(2).await?, cluster.table(SHARDS).await?);
     cluster.wait_balanced().await?;
     say("measuring latencies");

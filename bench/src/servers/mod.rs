@@ -1,5 +1,6 @@
 //! `servers`: UNDB, redis-server and etcd under the same load, one after the other, in one table.
 
+pub mod etcd_program;
 pub mod peers;
 pub mod program;
 
@@ -46,6 +47,8 @@ pub struct Args {
     seed: u64,
     #[command(flatten)]
     undb: program::Program,
+    #[command(flatten)]
+    etcd: etcd_program::EtcdProgram,
     /// Print one JSON object per run instead of the table
     #[arg(long)]
     json: bool,
@@ -70,13 +73,26 @@ pub async fn run(args: Args, dir: &Path) -> crate::Result<()> {
 }
 
 async fn one_peer(args: &Args, peer: &str, size: usize, home: &Path) -> Result<(), TargetError> {
+    let print_version = |name: &str| {
+        if !args.json {
+            println!("{name}:");
+        }
+    };
     match peer {
         "undb" => {
             let (target, _process) = start_undb(args, home).await?;
             workloads(args, Arc::new(target), peer, size).await
         }
-        "redis" => workloads(args, Arc::new(Redis::start(home).await?), peer, size).await,
-        "etcd" => workloads(args, Arc::new(Etcd::start(home).await?), peer, size).await,
+        "redis" => {
+            let redis = Redis::start(home).await?;
+            print_version(&redis.name);
+            workloads(args, Arc::new(redis), peer, size).await
+        }
+        "etcd" => {
+            let etcd = Etcd::start(&args.etcd, home).await?;
+            print_version(&etcd.name);
+            workloads(args, Arc::new(etcd), peer, size).await
+        }
         other => Err(TargetError(format!("unknown peer {other:?}; known: undb, redis, etcd"))),
     }
 }

@@ -4,6 +4,8 @@
 //! `appendfsync always`; etcd with three members, each on its own directory, syncs by itself. And their clients
 //! hold nothing back: Redis gets all requests pipelined, etcd's go straight to its leader.
 
+use super::etcd_program::EtcdProgram;
+use crate::shards::say;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::io;
@@ -41,6 +43,26 @@ pub fn start(program: &str, args: &[String], dir: &Path) -> io::Result<Process> 
     Ok(process)
 }
 
+/// Returns `name` followed by the version that `program` reports, and announces it as a line of progress.
+fn name_with_version(name: &str, program: &str) -> io::Result<String> {
+    let output = Command::new(program).arg("--version").output();
+    let output =
+        output.map_err(|error| io::Error::new(error.kind(), format!("cannot run {program}: {error}")))?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    let Some(version) = version_in(&text) else {
+        let complaint = String::from_utf8_lossy(&output.stderr);
+        let printed = format!("{text}{complaint}");
+        return Err(io::Error::other(format!("`{program} --version` printed no version: {printed:?}")));
+    };
+    say(format_args!("starting {name} {version}"));
+    Ok(format!("{name} {version}"))
+}
+
+fn version_in(text: &str) -> Option<&str> {
+    let mut words = text.split_whitespace().map(|word| word.trim_start_matches("v="));
+    words.find(|word| word.starts_with(|first: char| first.is_ascii_digit()) && word.contains('.'))
+}
+
 /// Ports that were free a moment ago.
 pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
     (0..count).map(|_| Ok(undb_runtime::listen::unused_address()?.port())).collect()
@@ -57,6 +79,8 @@ pub async fn listening(port: u16) -> Result<(), TargetError> {
 
 /// One redis-server, synced at every write, or another server of its protocol.
 pub struct Redis {
+    /// The name in the output. A peer's name includes its version.
+    pub name: String,
     connections: Vec<redis::aio::MultiplexedConnection>,
     port: u16,
     process: Process,
@@ -65,11 +89,13 @@ pub struct Redis {
 impl Redis {
     /// Starts it in `dir`.
     pub async fn start(dir: &Path) -> Result<Self, TargetError> {
+        let name = name_with_version("redis-server", "redis-server").map_err(failed)?;
         let port = free_ports(1).map_err(failed)?[0];
         let args =
             ["--port", &port.to_string(), "--save", "", "--appendonly", "yes", "--appendfsync", "always"]
                 .map(str::to_owned);
-        Self::connect(start("redis-server", &args, dir).map_err(failed)?, port).await
+        let process = start("redis-server", &args, dir).map_err(failed)?;
+        Ok(Self { name, ..Self::connect(process, port).await? })
     }
 
     /// Waits until `process` listens on `port`, and connects to it.
@@ -84,7 +110,7 @@ impl Redis {
             connections
                 .push(client.get_multiplexed_async_connection_with_config(&config).await.map_err(failed)?);
         }
-        Ok(Self { connections, port, process })
+        Ok(Self { name: process.name.clone(), connections, port, process })
     }
 
     pub fn port(&self) -> u16 {
@@ -121,6 +147,8 @@ impl Target for Redis {
 
 /// Three etcd members.
 pub struct Etcd {
+    /// The name in the output, which includes the version.
+    pub name: String,
     clients: Vec<KvClient<tonic::transport::Channel>>,
     /// The leader first.
     processes: Vec<Process>,
@@ -132,7 +160,9 @@ const COMPARE_MOD_REVISION: u32 = 2;
 
 impl Etcd {
     /// Starts them below `dir`.
-    pub async fn start(dir: &Path) -> Result<Self, TargetError> {
+    pub async fn start(program: &EtcdProgram, dir: &Path) -> Result<Self, TargetError> {
+        let program = program.find().await.map_err(failed)?;
+        let name = name_with_version("etcd", &program).map_err(failed)?;
         let ports = free_ports(MEMBERS * 2).map_err(failed)?;
         let (client_ports, peer_ports) = ports.split_at(MEMBERS);
         let url = |port: &u16| format!("http://127.0.0.1:{port}");
@@ -159,7 +189,7 @@ impl Etcd {
                 "8589934592",
             ]
             .map(str::to_owned);
-            processes.push(start("etcd", &args, &dir.join(format!("m{i}"))).map_err(failed)?);
+            processes.push(start(&program, &args, &dir.join(format!("m{i}"))).map_err(failed)?);
         }
         let urls: Vec<String> = client_ports.iter().map(url).collect();
         let leader = wait_for_leader(&urls).await?;
@@ -168,7 +198,7 @@ impl Etcd {
         for _ in 0..CONNECTIONS {
             clients.push(KvClient::connect(urls[leader].clone()).await.map_err(failed)?);
         }
-        Ok(Self { clients, processes })
+        Ok(Self { name, clients, processes })
     }
 
     /// The one that led at the start comes first.
@@ -248,5 +278,18 @@ impl Target for Etcd {
             client.put(etcd::PutRequest { key, value }).await.map_err(|s| failed(s.message()))?;
             Ok(())
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_version_is_read_from_the_output_of_each_peer() {
+        assert_eq!(version_in("etcd Version: 3.7.5\nGit SHA: 1a2b\nGo Version: go1.26.8\n"), Some("3.7.5"));
+        assert_eq!(version_in("Redis server v=7.0.15 sha=00000000:0 malloc=jemalloc-5.3.0"), Some("7.0.15"));
+        assert_eq!(version_in("kvrocks version 2.14.0 (commit 2fca4ea)"), Some("2.14.0"));
+        assert_eq!(version_in("unknown flag 2"), None);
     }
 }

@@ -24,6 +24,7 @@ mod tables;
 pub mod tables_target;
 pub mod throttled;
 
+use crate::servers::etcd_program::EtcdProgram;
 use crate::servers::program::Program;
 use crate::{Result, size};
 use attempts::FailedAttempts;
@@ -122,6 +123,8 @@ pub struct Args {
     baseline: Option<PathBuf>,
     #[command(flatten)]
     undb: Program,
+    #[command(flatten)]
+    etcd: EtcdProgram,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]

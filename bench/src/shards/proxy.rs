@@ -101,7 +101,7 @@ pub(super) async fn run(args: &Args, programs: &Programs, dir: &Path, findings: 
     }
     if !args.no_peers {
         let redis = Redis::start(&dir.join("redis")).await?;
-        servers.push(Server::new("redis-server".into(), System::Redis, redis, None));
+        servers.push(Server::new(redis.name.clone(), System::Redis, redis, None));
     }
     let mut estimates = Vec::new();
     for server in &servers {

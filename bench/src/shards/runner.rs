@@ -129,8 +129,13 @@ impl Runner {
     }
 
     pub async fn etcd(args: &Args, dir: &Path) -> Result<Self> {
-        let etcd = Arc::new(Etcd::start(&dir.join("etcd")).await?);
-        Ok(Self::new(System::Etcd.name(), System::Etcd, etcd.clone(), etcd.pids(), args.keys))
+        let etcd = Arc::new(Etcd::start(&args.etcd, &dir.join("etcd")).await?);
+        Ok(Self::new(&etcd.name, System::Etcd, etcd.clone(), etcd.pids(), args.keys))
+    }
+
+    pub async fn redis(args: &Args, dir: &Path) -> Result<Self> {
+        let redis = Arc::new(Redis::start(&dir.join("redis")).await?);
+        Ok(Self::new(&redis.name, System::Redis, redis.clone(), vec![redis.pid()], args.keys))
     }
 
     /// Starts etcd, redis-server and the floor, as far as the flags ask for them.
@@ -138,14 +143,7 @@ impl Runner {
         let mut all = Vec::new();
         if !args.no_peers {
             all.push(Self::etcd(args, dir).await?);
-            let redis = Arc::new(Redis::start(&dir.join("redis")).await?);
-            all.push(Self::new(
-                System::Redis.name(),
-                System::Redis,
-                redis.clone(),
-                vec![redis.pid()],
-                args.keys,
-            ));
+            all.push(Self::redis(args, dir).await?);
         }
         if !args.no_peers || args.floor {
             let floor = Arc::new(Floor::start(&dir.join("floor")).await?);
