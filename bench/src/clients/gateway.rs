@@ -24,8 +24,9 @@ pub(super) async fn measure(stage: &Stage, dir: &Path) -> Result<()> {
     tables.truncate(stage.args.callers.into());
 
     let (mut redis, mut shared, mut separate, mut unary) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    let get =
-        |requests: f64| redis_benchmark(proxy.port(), stage.args.callers.into(), 1, KEYS, requests as u64);
+    let get = |requests: f64| {
+        redis_benchmark("GET", proxy.port(), stage.args.callers.into(), 1, KEYS, requests as u64)
+    };
     let estimate = get(20_000.0).await?;
     for _ in 0..stage.args.rounds {
         calm(&stage.cluster.pids()).await?;

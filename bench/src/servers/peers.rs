@@ -98,6 +98,28 @@ impl Redis {
         Ok(Self { name, ..Self::connect(process, port).await? })
     }
 
+    /// Starts Kvrocks in `dir`, with a sync for every write. Returns `None` if it is not on `PATH`.
+    pub async fn start_kvrocks(dir: &Path) -> Result<Option<Self>, TargetError> {
+        let name = match name_with_version("Kvrocks", "kvrocks") {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            name => name.map_err(failed)?,
+        };
+        let port = free_ports(1).map_err(failed)?[0];
+        let args = [
+            "--bind",
+            "127.0.0.1",
+            "--port",
+            &port.to_string(),
+            "--dir",
+            ".",
+            "--rocksdb.write_options.sync",
+            "yes",
+        ]
+        .map(str::to_owned);
+        let process = start("kvrocks", &args, dir).map_err(failed)?;
+        Ok(Some(Self { name, ..Self::connect(process, port).await? }))
+    }
+
     /// Waits until `process` listens on `port`, and connects to it.
     pub async fn connect(process: Process, port: u16) -> Result<Self, TargetError> {
         listening(port).await?;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! busy.rs       writes, latency, reads, keys: tables and peers take turns (runner.rs); one peer is floor/
-//! proxy.rs      pipelined GETs by redis-benchmark
+//! proxy.rs      GETs and ZADDs by redis-benchmark
 //! throttled.rs  the largest table on half a core; attempts.rs counts refusals and timeouts
 //! tables.rs     many tables of one shard: Zipf popularity, a light load, overload
 //! many.rs       the largest table alone: memory, idle, restart, failover
@@ -49,7 +49,8 @@ Parts:
   latency    p99 of writes that are due at fixed times, at half of the rate that etcd reached in that round, for
              etcd and the two smallest tables; with --no-peers, at half of the rate of the smallest table
   reads      the same keys, from stores whose cache holds all tables; with the CPU time of each read
-  proxy      pipelined GETs by redis-benchmark through the Redis proxy, on a table of the middle size
+  proxy      redis-benchmark on --in-flight / --pipeline connections to the Redis proxy, on a table of the middle
+             size: GETs with and without pipelining, and ZADDs to one sorted set; also to Kvrocks, if it is on PATH
   keys       CPU time of writes and of reads from memory with ten times --keys, on a table of the middle size
   throttled  writes to the largest table while a cgroup limits all stores together to half a core, for three times
              --seconds; first with --in-flight requests, then with 32 times as many. It needs root
@@ -68,11 +69,11 @@ Parts:
 Each figure is the median of the rounds; a ratio is taken within each round. Files are created below the
 current directory, which needs three times --idle-data of free space, and are deleted at the end.";
 
-/// Measure the cost of shards: compare tables of few and many shards with etcd and redis-server
+/// Measure the cost of shards: compare tables of few and many shards with etcd, redis-server and Kvrocks
 ///
-/// UNDB runs as three stores and a control plane, etcd as three members, and Redis alone with `appendfsync
-/// always`. The floor is three bare processes that only replicate, sync and look up records. Each is a separate
-/// process on this machine's disk and processors, and gets the same load from this process.
+/// UNDB runs as three stores and a control plane, etcd as three members, and Redis and Kvrocks alone with a sync
+/// for every write. The floor is three bare processes that only replicate, sync and look up records. Each is a
+/// separate process on this machine's disk and processors, and gets the same load from this process.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -111,7 +112,7 @@ pub struct Args {
     /// Number of GETs that redis-benchmark sends together on each connection
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..=4096))]
     pipeline: u64,
-    /// Skip etcd, redis-server and the floor
+    /// Skip etcd, redis-server, Kvrocks and the floor
     #[arg(long)]
     no_peers: bool,
     /// Measure the floor even with --no-peers

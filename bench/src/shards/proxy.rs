@@ -1,4 +1,4 @@
-//! The part `proxy`: redis-benchmark sends pipelined GETs to UNDB's Redis proxy and to redis-server in turns.
+//! The part `proxy`: redis-benchmark sends GETs and ZADDs to UNDB's Redis proxy, redis-server and Kvrocks in turns.
 
 use super::cluster::{Cluster, settings_to_cache};
 use super::cpu::{self, Meter};
@@ -14,10 +14,26 @@ use rand::rngs::SmallRng;
 use std::path::Path;
 use undb_load::Target;
 
-/// redis-benchmark takes a number of requests instead of a duration, so a first run of this length estimates the rate.
-const CALIBRATION_REQUESTS: u64 = 20_000;
+const KVROCKS_MISSING: &str = "Kvrocks was skipped, because kvrocks is not on PATH; install it with \
+    `micromamba create -p DIR -c conda-forge kvrocks`, and append DIR/bin to PATH";
 
-/// A proxy or redis-server, and its results in each round.
+/// One of redis-benchmark's tests. All workloads use the same number of connections.
+struct Workload {
+    name: &'static str,
+    command: &'static str,
+    is_pipelined: bool,
+    /// redis-benchmark takes a number of requests instead of a duration, so a first run of this length estimates the rate.
+    calibration_requests: u64,
+}
+
+/// ZADD adds random members to one sorted set. It comes last, so that its background work cannot slow the reads.
+const WORKLOADS: [Workload; 3] = [
+    Workload { name: "pipelined GET", command: "GET", is_pipelined: true, calibration_requests: 20_000 },
+    Workload { name: "unpipelined GET", command: "GET", is_pipelined: false, calibration_requests: 5_000 },
+    Workload { name: "ZADD", command: "ZADD", is_pipelined: false, calibration_requests: 1_000 },
+];
+
+/// A proxy or a peer, and its results in each round of the current workload.
 struct Server {
     name: String,
     system: System,
@@ -25,7 +41,7 @@ struct Server {
     /// The cluster behind a proxy.
     cluster: Option<Cluster>,
     per_s: Vec<f64>,
-    /// CPU microseconds per GET in redis-benchmark, in `front`, and in the stores.
+    /// CPU microseconds per request in redis-benchmark, in `front`, and in the stores.
     cpu_us: [Vec<f64>; 3],
 }
 
@@ -59,6 +75,7 @@ impl Server {
     async fn turn(
         &mut self,
         args: &Args,
+        workload: &Workload,
         requests: u64,
         all_pids: &[u32],
         findings: &mut Findings,
@@ -75,7 +92,7 @@ impl Server {
             Meter::start(&[self.front.pid()])?,
             Meter::start(&stores)?,
         ];
-        let per_s = benchmark(args, self.front.port(), requests).await?;
+        let per_s = benchmark(args, workload, self.front.port(), requests).await?;
         let mut cpu_us = [0.0; 3];
         for (at, meter) in meters.iter().enumerate() {
             cpu_us[at] = meter.seconds()?.iter().sum::<f64>() * 1e6 / requests as f64;
@@ -83,8 +100,11 @@ impl Server {
         }
         self.per_s.push(per_s);
         findings.notes.extend(interference_note(&self.name, &others)?);
-        findings.notes.extend(disk_note(&self.name, disk_before, &stores, requests));
-        say(format_args!("{}: {per_s:.0} GETs/s, CPU us each: {}", self.name, self.cpu_shown(cpu_us)));
+        if workload.command == "GET" {
+            findings.notes.extend(disk_note(&self.name, disk_before, &stores, requests));
+        }
+        let cpu_shown = self.cpu_shown(cpu_us);
+        say(format_args!("{}: {per_s:.0} {}s/s, CPU us each: {cpu_shown}", self.name, workload.name));
         Ok(())
     }
 }
@@ -102,31 +122,64 @@ pub(super) async fn run(args: &Args, programs: &Programs, dir: &Path, findings: 
     if !args.no_peers {
         let redis = Redis::start(&dir.join("redis")).await?;
         servers.push(Server::new(redis.name.clone(), System::Redis, redis, None));
+        match Redis::start_kvrocks(&dir.join("kvrocks")).await? {
+            Some(kvrocks) => servers.push(Server::new(kvrocks.name.clone(), System::Kvrocks, kvrocks, None)),
+            None => {
+                say(KVROCKS_MISSING);
+                findings.notes.push(KVROCKS_MISSING.into());
+            }
+        }
     }
-    let mut estimates = Vec::new();
     for server in &servers {
         server.fill(args).await?;
-        estimates.push(benchmark(args, server.front.port(), CALIBRATION_REQUESTS).await?);
+    }
+    for workload in &WORKLOADS {
+        measure(args, workload, &mut servers, findings).await?;
+        findings.rows.extend(rows(workload, &servers));
+    }
+    Ok(())
+}
+
+/// Runs all rounds of a workload, and replaces the servers' results.
+async fn measure(
+    args: &Args,
+    workload: &Workload,
+    servers: &mut [Server],
+    findings: &mut Findings,
+) -> Result<()> {
+    let mut estimates = Vec::new();
+    for server in &mut *servers {
+        server.per_s.clear();
+        server.cpu_us = Default::default();
+        estimates.push(benchmark(args, workload, server.front.port(), workload.calibration_requests).await?);
     }
     let pids: Vec<u32> = servers.iter().flat_map(Server::pids).collect();
     for _ in args.each_round() {
         for (server, estimate) in servers.iter_mut().zip(&estimates) {
             let requests = server.per_s.last().unwrap_or(estimate) * args.duration().as_secs_f64();
-            server.turn(args, (requests as u64).max(1), &pids, findings).await?;
+            server.turn(args, workload, (requests as u64).max(1), &pids, findings).await?;
         }
     }
-    let redis = servers.iter().find(|server| server.system == System::Redis);
-    let redis = redis.map(|redis| (&*redis.name, &*redis.per_s));
-    for proxy in servers.iter().filter(|server| server.cluster.is_some()) {
-        let row =
-            Row::relative("pipelined GETs/s through the proxy", &proxy.name, &proxy.per_s, redis, Unit::Rate);
-        findings.rows.extend(row);
-    }
-    for server in &servers {
-        let shown = server.cpu_shown(server.cpu_us.each_ref().map(|us| median(us).unwrap_or_default()));
-        findings.rows.push(Row::new(format!("CPU us per pipelined GET: {}", server.name), shown));
-    }
     Ok(())
+}
+
+fn rows(workload: &Workload, servers: &[Server]) -> Vec<Row> {
+    let peers = servers.iter().filter(|server| matches!(server.system, System::Redis | System::Kvrocks));
+    let mut peers: Vec<_> = peers.map(|peer| Some((&*peer.name, &*peer.per_s))).collect();
+    if peers.is_empty() {
+        peers.push(None);
+    }
+    let (what, mut rows) = (format!("{}s/s through the proxy", workload.name), Vec::new());
+    for peer in peers {
+        for proxy in servers.iter().filter(|server| server.cluster.is_some()) {
+            rows.extend(Row::relative(&what, &proxy.name, &proxy.per_s, peer, Unit::Rate));
+        }
+    }
+    for server in servers {
+        let shown = server.cpu_shown(server.cpu_us.each_ref().map(|us| median(us).unwrap_or_default()));
+        rows.push(Row::new(format!("CPU us per {}: {}", workload.name, server.name), shown));
+    }
+    rows
 }
 
 /// Returns a key as redis-benchmark names it.
@@ -134,13 +187,15 @@ fn key(number: u64) -> Bytes {
     format!("key:{number:012}").into()
 }
 
-async fn benchmark(args: &Args, port: u16, requests: u64) -> Result<f64> {
+async fn benchmark(args: &Args, workload: &Workload, port: u16, requests: u64) -> Result<f64> {
     let connections = (args.in_flight as u64 / args.pipeline).max(1);
-    redis_benchmark(port, connections, args.pipeline, args.keys, requests).await
+    let pipeline = if workload.is_pipelined { args.pipeline } else { 1 };
+    redis_benchmark(workload.command, port, connections, pipeline, args.keys, requests).await
 }
 
-/// Runs redis-benchmark, and returns the GETs per second that it reports.
+/// Runs one test of redis-benchmark, such as `GET`, and returns the requests per second that it reports.
 pub async fn redis_benchmark(
+    test: &str,
     port: u16,
     connections: u64,
     pipeline: u64,
@@ -149,22 +204,23 @@ pub async fn redis_benchmark(
 ) -> Result<f64> {
     let flags = [("-p", port.into()), ("-c", connections), ("-P", pipeline), ("-r", keys), ("-n", requests)];
     let mut command = tokio::process::Command::new("redis-benchmark");
-    command.args(["-h", "127.0.0.1", "-t", "get", "--csv"]).kill_on_drop(true);
+    command.args(["-h", "127.0.0.1", "-t", &test.to_lowercase(), "--csv"]).kill_on_drop(true);
     for (flag, value) in flags {
         command.arg(flag).arg(value.to_string());
     }
     let output = command.output().await.map_err(|error| {
         format!("cannot start redis-benchmark: {error}; install it, or leave out this part")
     })?;
-    let rate = rate_in(&String::from_utf8_lossy(&output.stdout)).filter(|_| output.status.success());
+    let rate = rate_in(test, &String::from_utf8_lossy(&output.stdout)).filter(|_| output.status.success());
     let complaint = String::from_utf8_lossy(&output.stderr);
     Ok(rate.ok_or_else(|| {
         format!("redis-benchmark reported no rate ({}): {:?}", output.status, complaint.trim())
     })?)
 }
 
-fn rate_in(csv: &str) -> Option<f64> {
-    let fields = csv.lines().find_map(|line| line.strip_prefix("\"GET\",\""))?;
+fn rate_in(test: &str, csv: &str) -> Option<f64> {
+    let start = format!("\"{test}\",\"");
+    let fields = csv.lines().find_map(|line| line.strip_prefix(start.as_str()))?;
     fields.split('"').next()?.parse().ok().filter(|rate: &f64| rate.is_finite())
 }
 
@@ -175,9 +231,9 @@ mod tests {
     #[test]
     fn the_rate_is_read_from_the_output_of_redis_benchmark() {
         assert_eq!(
-            rate_in("\"test\",\"rps\",\"avg_latency_ms\"\n\"GET\",\"1234.50\",\"0.4\"\n"),
+            rate_in("GET", "\"test\",\"rps\",\"avg_latency_ms\"\n\"GET\",\"1234.50\",\"0.4\"\n"),
             Some(1234.5)
         );
-        assert_eq!((rate_in("\"GET\",\"inf\"\n"), rate_in("\"test\",\"rps\"\n")), (None, None));
+        assert_eq!((rate_in("GET", "\"GET\",\"inf\"\n"), rate_in("GET", "\"test\",\"rps\"\n")), (None, None));
     }
 }

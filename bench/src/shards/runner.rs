@@ -30,6 +30,7 @@ pub enum System {
     Baseline,
     Etcd,
     Redis,
+    Kvrocks,
     Floor,
 }
 
@@ -45,6 +46,7 @@ impl System {
             System::Baseline => "baseline",
             System::Etcd => "etcd",
             System::Redis => "redis-server",
+            System::Kvrocks => "Kvrocks",
             System::Floor => "the floor",
         }
     }
