@@ -52,9 +52,24 @@ pub async fn writes(args: &Args, programs: &Programs, dir: &Path, findings: &mut
 
 /// Measures `reads` on stores whose cache holds all tables.
 pub async fn reads(args: &Args, programs: &Programs, dir: &Path, findings: &mut Findings) -> Result<()> {
-    let settings = settings_to_cache(args.keys.saturating_mul(args.shards.len() as u64));
-    let mut runners = Runner::tables(args, programs, &args.shards, &settings, dir).await?;
+    let mut runners = cached_tables(args, programs, &args.shards, dir).await?;
     runners.extend(Runner::peers(args, dir).await?);
+    compare_reads(args, runners, findings).await
+}
+
+/// Creates a table of each size, on stores whose cache holds all of them.
+pub async fn cached_tables(
+    args: &Args,
+    programs: &Programs,
+    sizes: &[u32],
+    dir: &Path,
+) -> Result<Vec<Runner>> {
+    let settings = settings_to_cache(args.keys.saturating_mul(sizes.len() as u64));
+    Runner::tables(args, programs, sizes, &settings, dir).await
+}
+
+/// Fills the runners, measures their reads, and compares the tables with redis-server.
+pub async fn compare_reads(args: &Args, mut runners: Vec<Runner>, findings: &mut Findings) -> Result<()> {
     Track::fill(args, &runners, findings).await.all_reads(&mut runners).await?;
     let redis = find(&runners, System::Redis, None).map(|redis| (&*redis.name, &*redis.reads.per_s));
     for table in tables(&runners) {

@@ -3,6 +3,8 @@
 //! ```text
 //! busy.rs       writes, latency, reads, keys: tables and peers take turns (runner.rs); one peer is floor/
 //! proxy.rs      GETs and ZADDs by redis-benchmark
+//! single.rs     one shard: CPU per write, one client's latency, memory under overload
+//! overview.rs   a short selection from proxy, reads and single
 //! throttled.rs  the largest table on half a core; attempts.rs counts refusals and timeouts
 //! tables.rs     many tables of one shard: Zipf popularity, a light load, overload
 //! many.rs       the largest table alone: memory, idle, restart, failover
@@ -17,8 +19,10 @@ pub mod cluster;
 pub mod cpu;
 pub mod floor;
 mod many;
+mod overview;
 pub mod proxy;
 pub mod runner;
+mod single;
 pub mod table;
 mod tables;
 pub mod tables_target;
@@ -40,6 +44,7 @@ const EXAMPLES: &str = "\
 Examples:
   cargo run --release -p undb-bench -- shards
   cargo run --release -p undb-bench -- shards --baseline /path/to/older/undb
+  cargo run --release -p undb-bench -- shards --only overview --rounds 3 --seconds 1 --baseline /path/to/older/undb
   cargo run --release -p undb-bench -- shards --only writes --shards 64 --no-peers --rounds 1 --seconds 20
   cargo run --release -p undb-bench -- shards --only writes,zipf,light,overload --shards 1,64 --keys 20000 --rounds 3
   cargo run --release -p undb-bench -- shards --only memory,idle,restart,failover --idle-data 1GiB
@@ -51,6 +56,10 @@ Parts:
   reads      the same keys, from stores whose cache holds all tables; with the CPU time of each read
   proxy      redis-benchmark on --in-flight / --pipeline connections to the Redis proxy, on a table of the middle
              size: GETs with and without pipelining, and ZADDs to one sorted set; also to Kvrocks, if it is on PATH
+  single     a table of one shard: CPU time per write, latency of reads and writes with one request in flight, and
+             the stores' peak memory with 32 times --in-flight reads and writes, for three times --seconds
+  overview   proxy without --baseline; reads without --baseline, of only the smallest table, the largest table and
+             redis-server; and single. It runs only if --only names it
   keys       CPU time of writes and of reads from memory with ten times --keys, on a table of the middle size
   throttled  writes to the largest table while a cgroup limits all stores together to half a core, for three times
              --seconds; first with --in-flight requests, then with 32 times as many. It needs root
@@ -82,7 +91,7 @@ pub struct Args {
         long,
         value_delimiter = ',',
         value_enum,
-        default_value = "writes,latency,reads,proxy,keys,throttled,zipf,light,overload,memory,idle,restart,failover"
+        default_value = "writes,latency,reads,proxy,single,keys,throttled,zipf,light,overload,memory,idle,restart,failover"
     )]
     only: Vec<Part>,
     /// Number of shards of each table
@@ -118,8 +127,8 @@ pub struct Args {
     /// Measure the floor even with --no-peers
     #[arg(long)]
     floor: bool,
-    /// Another undb binary to compare with, which runs as its own cluster in writes, latency, reads, proxy, zipf, light
-    /// and overload
+    /// Another undb binary to compare with, which runs as its own cluster in writes, latency, reads, proxy, single,
+    /// zipf, light and overload
     #[arg(long, value_name = "PATH")]
     baseline: Option<PathBuf>,
     #[command(flatten)]
@@ -134,6 +143,8 @@ enum Part {
     Latency,
     Reads,
     Proxy,
+    Single,
+    Overview,
     Keys,
     Throttled,
     Zipf,
@@ -226,17 +237,19 @@ pub async fn run(mut args: Args, dir: &Path) -> Result<()> {
 /// A group of parts that fails does not keep the later groups from running.
 async fn measure(args: &Args, programs: &Programs, dir: &Path, findings: &mut Findings) -> Result<()> {
     use Part::{
-        Failover, Idle, Keys, Latency, Light, Memory, Overload, Proxy, Reads, Restart, Throttled, Writes,
-        Zipf,
+        Failover, Idle, Keys, Latency, Light, Memory, Overload, Overview, Proxy, Reads, Restart, Single,
+        Throttled, Writes, Zipf,
     };
     let attempts = FailedAttempts::default();
     if args.wants(&[Throttled, Overload]) {
         attempts.install()?;
     }
-    let groups: [(&str, &[Part]); 7] = [
+    let groups: [(&str, &[Part]); 9] = [
         ("writes", &[Writes, Latency]),
         ("reads", &[Reads]),
         ("proxy", &[Proxy]),
+        ("single", &[Single]),
+        ("overview", &[Overview]),
         ("keys", &[Keys]),
         ("throttled", &[Throttled]),
         ("tables", &[Zipf, Light, Overload]),
@@ -251,6 +264,8 @@ async fn measure(args: &Args, programs: &Programs, dir: &Path, findings: &mut Fi
             Writes | Latency => busy::writes(args, programs, &home, findings).await,
             Reads => busy::reads(args, programs, &home, findings).await,
             Proxy => proxy::run(args, programs, &home, findings).await,
+            Single => single::run(args, programs, &home, findings).await,
+            Overview => overview::run(args, programs, &home, findings).await,
             Keys => busy::keys(args, programs, &home, findings).await,
             Throttled => throttled::run(args, &programs.undb, &attempts, &home, findings).await,
             Zipf | Light | Overload => tables::run(args, programs, &attempts, &home, findings).await,

@@ -5,8 +5,10 @@ use super::cpu::{self, Meter};
 use super::floor::Floor;
 use super::table::{Cost, Findings, Series, shards_shown};
 use super::tables_target::TablesTarget;
+use super::throttled::DURATION_FACTOR;
 use super::{Args, Programs, VALUE_BYTES, say};
 use crate::Result;
+use crate::engines::usage::take_memory_peak_bytes;
 use crate::servers::peers::{Etcd, Redis};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
@@ -285,6 +287,37 @@ impl<'a> Track<'a> {
         runner.p99_ms.push(p99);
         runner.wait_for_late_commits().await;
         Ok(())
+    }
+
+    /// Returns the median and the p99 latency in microseconds, with one request in flight.
+    pub async fn one_client(&mut self, runner: &Runner, workload: Workload, round: u64) -> Result<[f64; 2]> {
+        let plan = Plan { threads: 1, ..self.plan(runner, workload, round) };
+        let others = self.wait_idle(runner).await?;
+        let tally = load(&runner.target, &plan).closed(plan.duration).await;
+        self.check(runner, &tally, &others)?;
+        let (what, latencies) =
+            if workload == Workload::C { ("reads", &tally.read) } else { ("writes", &tally.write) };
+        let [p50, p99] = [0.5, 0.99].map(|quantile| latencies.value_at_quantile(quantile) as f64);
+        say(format_args!("{}: one client's {what} take p50 {p50:.0} and p99 {p99:.0} us", runner.name));
+        Ok([p50, p99])
+    }
+
+    /// Returns the sum of the servers' peak resident memory during a turn of equally many reads and writes.
+    pub async fn peak_memory_mib(&mut self, runner: &Runner, in_flight: usize, round: u64) -> Result<f64> {
+        let plan = Plan { threads: in_flight, ..self.plan(runner, Workload::A, round) };
+        let others = self.wait_idle(runner).await?;
+        let take_peaks = || runner.pids.iter().copied().map(take_memory_peak_bytes).sum::<Result<u64>>();
+        // The first call resets the peaks of earlier turns.
+        take_peaks()?;
+        let tally = load(&runner.target, &plan).closed(plan.duration * DURATION_FACTOR).await;
+        let mib = take_peaks()? as f64 / f64::from(1 << 20);
+        self.check(runner, &tally, &others)?;
+        say(format_args!(
+            "{}: {mib:.0} MiB at the peak of {} requests, {in_flight} in flight",
+            runner.name,
+            tally.done()
+        ));
+        Ok(mib)
     }
 
     /// Waits until all processes are idle, and returns a meter of the processes that must stay idle during the turn.

@@ -28,6 +28,7 @@ pub enum Unit {
     Rate,
     Microseconds,
     Milliseconds,
+    Mebibytes,
 }
 
 /// One figure.
@@ -55,6 +56,7 @@ impl Row {
             Unit::Rate => (0, ""),
             Unit::Microseconds => (1, " us"),
             Unit::Milliseconds => (2, " ms"),
+            Unit::Mebibytes => (0, " MiB"),
         };
         let our_median = median(ours)?;
         let Some((other, theirs)) = other else {
