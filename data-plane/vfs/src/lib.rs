@@ -53,9 +53,9 @@ pub use fs::{
     Advice, DiskId, File, Fs, Locked, OpenHow, Space, is_disk_full, is_out_of_descriptors, is_shortage,
     is_unreadable,
 };
-pub use many::{Located, Part, read_many};
+pub use many::{Located, Part, read_many, read_many_cached};
 pub use mounted::MountedFs;
-pub use no_wait::{may_read, may_wait, read_at, was_refused, without_waiting};
+pub use no_wait::{is_waiting_allowed, may_read, may_wait, read_at, was_refused, without_waiting};
 pub use os::{OsFs, OsOptions, PageCache, preallocate_native};
 pub use overlay::OverlayFs;
 pub use sim::{Crashed, Fault, Loss, OpKind, SimFs};

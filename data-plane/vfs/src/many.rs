@@ -29,12 +29,14 @@ pub struct Located<'a> {
     pub(crate) sector: usize,
     /// What makes them plain. A sector is then a multiple of its blocks.
     pub(crate) xts: Option<&'a Xts>,
+    /// The cache tier would keep the bytes if they were read through [`File::read_exact_at`].
+    pub(crate) is_cacheable: bool,
 }
 
 /// Gives `each` the number of every part and what [`File::read_exact_at`] would give, in any order, while the disk reads others.
 /// Nobody may cut these bytes off their files meanwhile.
+#[cfg_attr(not(target_os = "linux"), allow(unused_mut))]
 pub fn read_many(parts: &[Part<'_>], mut each: impl FnMut(usize, io::Result<Bytes>)) {
-    #[cfg_attr(not(target_os = "linux"), allow(unused_mut))]
     let mut is_read = vec![false; parts.len()];
     #[cfg(target_os = "linux")]
     if parts.len() > 1 {
@@ -44,6 +46,21 @@ pub fn read_many(parts: &[Part<'_>], mut each: impl FnMut(usize, io::Result<Byte
         });
     }
     // Whatever went wrong there is met again here, so errors come from one place.
+    read_remaining(parts, &is_read, each);
+}
+
+/// Works like [`read_many`], but fills the cache tier as single reads do. Reads through io_uring bypass that tier, so io_uring is
+/// used only if the tier would keep none of the parts.
+pub fn read_many_cached(parts: &[Part<'_>], each: impl FnMut(usize, io::Result<Bytes>)) {
+    if parts.iter().any(|part| part.file.locate(part.offset, part.len).is_some_and(|at| at.is_cacheable)) {
+        read_remaining(parts, &vec![false; parts.len()], each);
+    } else {
+        read_many(parts, each);
+    }
+}
+
+/// Asks the kernel to prefetch the unread parts, and then reads them one after the other.
+fn read_remaining(parts: &[Part<'_>], is_read: &[bool], mut each: impl FnMut(usize, io::Result<Bytes>)) {
     let left = || parts.iter().enumerate().filter(|(nth, _)| !is_read[*nth]);
     for (_, part) in left().skip(1) {
         part.file.advise(part.offset..part.offset.saturating_add(part.len as u64), Advice::WillNeed);

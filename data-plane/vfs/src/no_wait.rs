@@ -52,6 +52,11 @@ pub fn may_read(bytes: u64) -> io::Result<()> {
     if bytes > QUICK_BYTES_MAX { may_wait() } else { Ok(()) }
 }
 
+/// Returns false inside of [`without_waiting`]. Unlike [`may_wait`], it does not count as a refusal.
+pub fn is_waiting_allowed() -> bool {
+    MODE.get() == Mode::Waits
+}
+
 /// True when the work that runs has met a refusal: trying again is of no use.
 pub fn was_refused() -> bool {
     MODE.get() == Mode::Refused

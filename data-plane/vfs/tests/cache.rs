@@ -3,7 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use tempfile::TempDir;
-use undb_vfs::{Cache, CacheSize, CachedFs, File, Fs, OpenHow, OsFs, SimFs, read_file, write_file_atomic};
+use undb_vfs::{
+    Cache, CacheSize, CachedFs, File, Fs, OpenHow, OsFs, Part, SimFs, read_file, read_many_cached,
+    write_file_atomic,
+};
 
 const SIZE: CacheSize = CacheSize { file_bytes: 1 << 20, memory_bytes_max: 1 << 20 };
 const BLOCK: u64 = 4000;
@@ -42,6 +45,17 @@ fn the_second_read_needs_no_disk_also_after_an_append_and_through_another_handle
     assert!(file.locate(0, BLOCK as usize).is_none() && file.locate(50 * BLOCK, 4).is_some());
     std::fs::write(dir.path().join("f"), b"").expect("emptied behind its back");
     assert_blocks(&*fs.open(&dir.path().join("f"), OpenHow::Read).expect("open"), 0..50);
+}
+
+#[test]
+fn point_reads_that_are_submitted_together_fill_the_cache() {
+    let (dir, cache, fs) = cached();
+    let file = filled(&fs, &dir, 10);
+    let part = |n: u64| Part { file: &*file, offset: n * BLOCK, len: BLOCK as usize };
+    let parts: Vec<_> = (0..10).map(part).collect();
+    read_many_cached(&parts, |nth, bytes| assert!(bytes.expect("read") == block(nth as u64)));
+    assert_blocks(&*file, 0..10);
+    assert_eq!(cache.counts.hits.load(Relaxed), 10);
 }
 
 #[test]

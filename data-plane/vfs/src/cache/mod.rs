@@ -186,7 +186,8 @@ impl File for CachedFile {
 
     /// So scans and garbage collection take from the cache what is there, and push nothing out.
     fn locate(&self, offset: u64, len: usize) -> Option<Located<'_>> {
-        self.file.locate(offset, len).filter(|_| !self.is_cached(offset, len))
+        let located = self.file.locate(offset, len).filter(|_| !self.is_cached(offset, len))?;
+        Some(Located { is_cacheable: len <= READ_BYTES_MAX, ..located })
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

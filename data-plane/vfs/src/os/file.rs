@@ -69,7 +69,13 @@ impl File for OsFile {
     fn locate(&self, offset: u64, _len: usize) -> Option<Located<'_>> {
         let sector = self.direct.as_ref().map_or(1, |direct| direct.sector);
         // Under a limit each read waits for its turn.
-        self.limit.is_none().then(|| Located { descriptor: self.file.as_fd(), offset, sector, xts: None })
+        self.limit.is_none().then(|| Located {
+            descriptor: self.file.as_fd(),
+            offset,
+            sector,
+            xts: None,
+            is_cacheable: false,
+        })
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

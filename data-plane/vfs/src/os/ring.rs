@@ -74,7 +74,7 @@ fn cut(buffer: Vec<u8>, wanted: Range<usize>) -> Bytes {
 }
 
 fn prepare<'a>(part: &Part<'a>) -> Option<Read<'a>> {
-    let Located { descriptor, offset, sector, xts } = part.file.locate(part.offset, part.len)?;
+    let Located { descriptor, offset, sector, xts, .. } = part.file.locate(part.offset, part.len)?;
     // To the kernel the highest offset means the position of the file.
     i64::try_from(offset).ok()?;
     let skip = (offset % sector as u64) as usize;

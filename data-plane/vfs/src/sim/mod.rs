@@ -29,6 +29,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use rand::rngs::StdRng;
@@ -68,6 +69,7 @@ struct Shared {
     root: PathBuf,
     classes: Classes,
     gate: Gate,
+    prefetches: AtomicU64,
     disk: Arc<Disk>,
 }
 
@@ -105,6 +107,7 @@ impl SimFs {
                 root,
                 classes: Classes::default(),
                 gate: Gate::default(),
+                prefetches: AtomicU64::new(0),
                 disk: Arc::new(Disk {
                     running: RwLock::default(),
                     files: Mutex::new(files),
@@ -117,6 +120,11 @@ impl SimFs {
     /// Number of mutating operations and steps so far: the possible crash points.
     pub fn ops(&self) -> u64 {
         self.shared.gate.ops()
+    }
+
+    /// Returns how many prefetches ([`Advice::WillNeed`](crate::Advice::WillNeed)) have been requested.
+    pub fn prefetches(&self) -> u64 {
+        self.shared.prefetches.load(Ordering::Relaxed)
     }
 
     /// The mutating operations so far, for a failing test's message.
@@ -159,6 +167,7 @@ impl SimFs {
                 root: self.shared.root.clone(),
                 classes: Classes::default(),
                 gate: Gate::default(),
+                prefetches: AtomicU64::new(0),
                 disk: self.shared.disk.clone(),
             }),
         }

@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -16,7 +18,7 @@ use super::fault::{Crashed, OpKind, Verdict};
 use super::{Loss, SimFs, prefix};
 use crate::counters::Class;
 use crate::os::in_place::{InPlace, Placed};
-use crate::{DiskId, File, OpenHow};
+use crate::{Advice, DiskId, File, OpenHow};
 
 const BLOCK: u64 = 4096;
 const SECTOR: usize = 512;
@@ -317,6 +319,10 @@ impl File for SimFile {
         self.run(OpKind::Write, |node| node.write(bytes, offset, |want| self.fs.shared.take(want)))?;
         self.class.wrote(bytes.len());
         Ok(())
+    }
+
+    fn advise(&self, _part: Range<u64>, advice: Advice) {
+        self.fs.shared.prefetches.fetch_add(u64::from(advice == Advice::WillNeed), Ordering::Relaxed);
     }
 
     fn sync_data(&self) -> io::Result<()> {
