@@ -81,8 +81,8 @@ pub use clients::{
 pub use error::ShardError;
 pub use load::Load;
 pub use read::{
-    Caveats, Page, Reading, SCAN_BYTES_DEFAULT, SCAN_BYTES_MAX, SCAN_LIMIT_DEFAULT, SCAN_LIMIT_MAX,
-    ScanRequest, Sight,
+    Caveats, Page, PendingGet, Reading, SCAN_BYTES_DEFAULT, SCAN_BYTES_MAX, SCAN_LIMIT_DEFAULT,
+    SCAN_LIMIT_MAX, ScanRequest, Sight,
 };
 pub use reshape::{Change, Reshape, check_export};
 pub use shape::Shape;

@@ -11,8 +11,8 @@ use super::transaction::NotingReader;
 use super::{Result, Shape, Shard, expiry};
 use crate::command::LockHolder;
 use crate::tree::{
-    DELETED_KEY_BYTES, DELETED_KEYS_MAX, Expected, RecordMeta, Row, RowOrder, Rows, TREE_KEY_BYTES_MAX,
-    TreeReader,
+    DELETED_KEY_BYTES, DELETED_KEYS_MAX, Expected, Lookup, RecordMeta, Row, RowOrder, Rows,
+    TREE_KEY_BYTES_MAX, TreeReader, Wants,
 };
 use bytes::Bytes;
 use undb_types::{KeyRange, prefix_end};
@@ -48,6 +48,18 @@ pub struct Caveats {
     pub needs_tick: bool,
     /// As in a [`Reading`], for the keys that were looked up and the parts of ranges that were passed.
     pub locked: Option<LockHolder>,
+}
+
+impl Caveats {
+    fn into_reading(self, rows: Vec<Option<Row>>) -> Reading {
+        Reading { rows, needs_tick: self.needs_tick, locked: self.locked }
+    }
+}
+
+/// A get whose keys have been looked up. It keeps files from being deleted until [`Shard::finish_gets`] has read its values.
+pub struct PendingGet {
+    lookup: Lookup,
+    caveats: Caveats,
 }
 
 /// What to scan.
@@ -121,40 +133,72 @@ impl Shard {
     }
 
     /// The same, as of one moment. `wants` says by its length whether a value is read.
-    pub fn get_where(
+    pub fn get_where(&self, keys: &[Bytes], now_ms: u64, wants: impl FnMut(u64) -> bool) -> Result<Reading> {
+        let get = self.look_up_with(keys, now_ms, wants, |reads| {
+            self.tree.get_all(keys, reads).map(Lookup::complete)
+        })?;
+        Ok(get.caveats.into_reading(get.lookup.rows))
+    }
+
+    /// Does the first half of [`Shard::get_where`]: it fixes the get's moment and makes all calls of `wants`.
+    pub fn begin_get(
+        &self,
+        keys: &[Bytes],
+        now_ms: u64,
+        wants: impl FnMut(u64) -> bool,
+    ) -> Result<PendingGet> {
+        self.look_up_with(keys, now_ms, wants, |reads| self.tree.look_up(keys, reads))
+    }
+
+    /// Reads the values of this shard's pending gets from the disk together, and returns the result of each get in order.
+    pub fn finish_gets(&self, gets: Vec<PendingGet>) -> Vec<Result<Reading>> {
+        let (lookups, caveats): (Vec<_>, Vec<_>) =
+            gets.into_iter().map(|get| (get.lookup, get.caveats)).unzip();
+        let results = self.tree.read_values(lookups).into_iter().zip(caveats);
+        results.map(|(rows, caveats)| -> Result<Reading> { Ok(caveats.into_reading(rows?)) }).collect()
+    }
+
+    fn look_up_with(
         &self,
         keys: &[Bytes],
         now_ms: u64,
         mut wants: impl FnMut(u64) -> bool,
-    ) -> Result<Reading> {
+        look_up: impl Fn(&mut Wants<'_>) -> crate::error::Result<Lookup>,
+    ) -> Result<PendingGet> {
         let mut sight = Sight::new(self, now_ms);
         let mut reads = |meta: &RecordMeta| sight.sees(meta) && wants(u64::from(meta.value_len));
-        let (mut first, mut has_changed) = (None::<Vec<Option<Row>>>, false);
+        let (mut first, mut has_changed) = (None::<Lookup>, false);
         // `wants` is asked only once for each value. So a second view only confirms that the records are those of the first.
         let open = || {
             match &first {
-                None => first = Some(self.tree.get_all(keys, &mut reads)?),
+                None => first = Some(look_up(&mut reads)?),
                 Some(first) => {
                     let meta = |row: &Option<Row>| row.as_ref().map(|row| row.meta);
-                    has_changed =
-                        !self.tree.get_all(keys, &mut |_| false)?.iter().map(meta).eq(first.iter().map(meta));
+                    has_changed = !self
+                        .tree
+                        .get_all(keys, &mut |_| false)?
+                        .iter()
+                        .map(meta)
+                        .eq(first.rows.iter().map(meta));
                 }
             }
             Ok(())
         };
         let fits = |shape: &Shape| keys.iter().all(|key| shape.serves(key));
         let ((), watch) = self.shape.read(fits, || self.locks.view(open))?;
-        let rows = first.unwrap_or_default();
+        let mut lookup = first.unwrap_or_default();
         let locked = watch.and_then(|watch| {
-            let expired = rows.iter().flatten().filter(|row| row.meta.has_expired(sight.now_ms));
+            let expired = lookup.rows.iter().flatten().filter(|row| row.meta.has_expired(sight.now_ms));
             let expired: Vec<_> = expired.map(|row| row.key.clone()).collect();
             watch.blocker(keys, &[], &expired).or(has_changed.then(LockHolder::default))
         });
-        let rows = rows.into_iter().map(|row| row.filter(|row| sight.sees(&row.meta))).collect();
-        Ok(Reading { rows, needs_tick: sight.needs_tick, locked })
+        for row in &mut lookup.rows {
+            *row = row.take().filter(|row| sight.sees(&row.meta));
+        }
+        Ok(PendingGet { lookup, caveats: Caveats { needs_tick: sight.needs_tick, locked } })
     }
 
-    /// The same for a thread that must not wait. None: something is not in memory; `wants` may have been called.
+    /// [`Shard::get_where`] for a thread that must not wait. None: something is not in memory; `wants` may have been called.
     pub fn try_get_where(
         &self,
         keys: &[Bytes],

@@ -20,6 +20,7 @@ pub(crate) mod health;
 pub(crate) mod index;
 mod install;
 pub(crate) mod ledger;
+mod lookup;
 mod reader;
 mod rows;
 pub(crate) mod separated;
@@ -40,6 +41,7 @@ use undb_log::LogOffset;
 use undb_types::{KeyRange, LogId};
 
 pub use deleted::{DELETED_KEY_BYTES, DELETED_KEYS_MAX};
+pub use lookup::Lookup;
 pub use reader::{Caching, Entries, Found, TreeReader};
 pub use rows::RowOrder;
 pub use shared::{TOTALS_DIR, TREES_DIR};
@@ -345,6 +347,14 @@ pub trait Tree: std::any::Any + Send + Sync {
     /// The rows of some keys as of one moment: all of a batch or nothing of it. `wants` says of each record whether its
     /// value is read.
     fn get_all(&self, keys: &[Bytes], wants: &mut Wants<'_>) -> Result<Vec<Option<Row>>>;
+    /// Works like [`Tree::get_all`], but may leave values for [`Tree::read_values`] to read.
+    fn look_up(&self, keys: &[Bytes], wants: &mut Wants<'_>) -> Result<Lookup> {
+        self.get_all(keys, wants).map(Lookup::complete)
+    }
+    /// Reads the values of this tree's lookups together, and returns the result of each lookup in order. It blocks.
+    fn read_values(&self, lookups: Vec<Lookup>) -> Vec<Result<Vec<Option<Row>>>> {
+        lookups.into_iter().map(|lookup| Ok(lookup.rows)).collect()
+    }
     /// What is known of a key's value; never reads the value.
     fn meta(&self, key: &[u8]) -> Result<Option<RecordMeta>>;
     /// The same for the writer, before it changes the key.

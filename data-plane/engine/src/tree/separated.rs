@@ -13,6 +13,7 @@ use super::entry::{Entry, Place, Pointer, system_key};
 use super::health::Health;
 use super::index::{Content, Range};
 use super::ledger::{Counted, KeyChange, Ledger, check_key, fold};
+use super::lookup::{self, Lookup};
 use super::reader::{IndexReader, TreeReader};
 use super::rows::{IndexSnapshot, RowIter, RowOrder, system_bounds, system_rows, user_bounds};
 use super::shared::Shared;
@@ -396,16 +397,19 @@ impl Tree for IndexTree {
         if let [key] = keys {
             return Ok(vec![self.get_one(key, wants)?]);
         }
-        self.check_readable()?;
-        let _pin = self.shared.pins.pin();
-        let view = self.content().view();
-        let row = |key: &Bytes| {
-            let Some(entry) = view.get_user(key)? else { return Ok(None) };
-            let value =
-                wants(&entry.meta).then(|| self.shared.values.read(self.group, key, &entry)).transpose()?;
-            Ok(Some(Row { key: key.clone(), meta: entry.meta, value }))
-        };
-        keys.iter().map(row).collect()
+        let found = self.look_up(keys, wants)?;
+        if found.is_complete() {
+            return Ok(found.rows);
+        }
+        self.read_values(vec![found]).pop().expect("one result for each lookup")
+    }
+
+    fn look_up(&self, keys: &[Bytes], wants: &mut Wants<'_>) -> Result<Lookup> {
+        lookup::look_up(self, keys, wants)
+    }
+
+    fn read_values(&self, lookups: Vec<Lookup>) -> Vec<Result<Vec<Option<Row>>>> {
+        lookup::read_values(self, lookups)
     }
 
     fn meta(&self, key: &[u8]) -> Result<Option<RecordMeta>> {

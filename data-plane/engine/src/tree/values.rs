@@ -13,13 +13,23 @@ use bytes::Bytes;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use undb_types::GroupId;
-use undb_vfs::{File, Fs, Part, read_many};
+use undb_vfs::{File, Fs, Part, read_many, read_many_cached};
 
 const SPANS_AT_ONCE_MAX: usize = 128;
 const SPAN_BYTES_MAX: u32 = 4 << 20;
 
-/// Records that lie back to back, each with the number of its row.
+/// Records that one read covers, each with the number of its row.
 type Run = [(Pointer, usize)];
+
+/// How a batch of records is read from the disk.
+#[derive(Clone, Copy)]
+enum Access {
+    /// Adjacent records share one read, which need not fill the cache tier.
+    Scan,
+    /// Each distinct record has its own read, because the cache tier finds a record only by its exact offset and length. This also
+    /// keeps the value of one get from holding the memory of another.
+    Point,
+}
 
 /// Values by pointer.
 pub struct Values {
@@ -70,13 +80,30 @@ impl Values {
     /// which put nothing into the cache: they would push out what is read again and again. The caller keeps the files from being
     /// deleted.
     pub fn read_all(&self, group: GroupId, rows: &[(Bytes, Entry)]) -> Vec<Result<Bytes>> {
-        self.read_missing(rows, |nth, pointer| self.cache.peek(Slot::of(group, &rows[nth].0), pointer))
+        self.read_missing(rows, Access::Scan, |nth, pointer| {
+            self.cache.peek(Slot::of(group, &rows[nth].0), pointer)
+        })
     }
 
     /// The same for values that are likely to be asked for again: they go through the cache, as those of `read` do.
     pub fn read_all_cached(&self, group: GroupId, rows: &[(Bytes, Entry)]) -> Vec<Result<Bytes>> {
+        self.read_through_cache(group, rows, Access::Scan)
+    }
+
+    /// Reads the values of gets together. They fill the value cache and the cache tier as those of `read` do. The caller keeps the
+    /// files from being deleted.
+    pub fn read_points(&self, group: GroupId, rows: &[(Bytes, Entry)]) -> Vec<Result<Bytes>> {
+        self.read_through_cache(group, rows, Access::Point)
+    }
+
+    fn read_through_cache(
+        &self,
+        group: GroupId,
+        rows: &[(Bytes, Entry)],
+        access: Access,
+    ) -> Vec<Result<Bytes>> {
         let mut missed = Vec::new();
-        let values = self.read_missing(rows, |nth, pointer| {
+        let values = self.read_missing(rows, access, |nth, pointer| {
             let slot = Slot::of(group, &rows[nth].0);
             let found = self.cache.get(slot, pointer);
             missed.extend(found.is_none().then_some((slot, nth)));
@@ -92,12 +119,13 @@ impl Values {
 
     /// The same for rows of any trees, past the cache.
     pub fn read_all_uncached(&self, rows: &[(Bytes, Entry)]) -> Vec<Result<Bytes>> {
-        self.read_missing(rows, |_, _| None)
+        self.read_missing(rows, Access::Scan, |_, _| None)
     }
 
     fn read_missing(
         &self,
         rows: &[(Bytes, Entry)],
+        access: Access,
         mut cached: impl FnMut(usize, Pointer) -> Option<Bytes>,
     ) -> Vec<Result<Bytes>> {
         let (mut values, mut wanted) = (Vec::with_capacity(rows.len()), Vec::new());
@@ -110,9 +138,13 @@ impl Values {
             values.push(found.map(Ok));
         }
         wanted.sort_unstable();
-        let runs: Vec<_> = wanted.chunk_by(|(a, _), (b, _)| is_followed_by(*a, *b)).collect();
+        let shares_read = |a: Pointer, b: Pointer| match access {
+            Access::Scan => is_followed_by(a, b),
+            Access::Point => a == b,
+        };
+        let runs: Vec<_> = wanted.chunk_by(|(a, _), (b, _)| shares_read(*a, *b)).collect();
         for runs in runs.chunks(self.spans_at_once) {
-            self.read_runs(runs, |run, read| {
+            self.read_runs(runs, access, |run, read| {
                 for (pointer, nth) in run.iter().copied() {
                     let (key, value_len) = (&rows[nth].0, rows[nth].1.meta.value_len);
                     let from = (pointer.offset - run[0].0.offset) as usize;
@@ -135,7 +167,7 @@ impl Values {
     }
 
     /// Gives `each` every run with its bytes; none for what is not in its file yet, or cannot be read.
-    fn read_runs(&self, runs: &[&Run], mut each: impl FnMut(&Run, Option<Bytes>)) {
+    fn read_runs(&self, runs: &[&Run], access: Access, mut each: impl FnMut(&Run, Option<Bytes>)) {
         let mut filed = Vec::new();
         for run in runs {
             match self.file_with(span(run)) {
@@ -147,7 +179,12 @@ impl Values {
             let Pointer { offset, record_len, .. } = span(run);
             Part { file: &**file, offset, len: record_len as usize }
         });
-        read_many(&parts.collect::<Vec<_>>(), |nth, read| each(filed[nth].0, read.ok()));
+        let parts: Vec<_> = parts.collect();
+        let deliver = |nth: usize, read: std::io::Result<Bytes>| each(filed[nth].0, read.ok());
+        match access {
+            Access::Scan => read_many(&parts, deliver),
+            Access::Point => read_many_cached(&parts, deliver),
+        }
     }
 
     fn file_with(&self, Pointer { segment, offset, record_len }: Pointer) -> Option<Arc<dyn File>> {

@@ -19,6 +19,7 @@ mod link_model;
 mod links;
 mod many;
 mod model;
+mod multi_get;
 mod no_wait;
 mod recovery;
 mod reshape;

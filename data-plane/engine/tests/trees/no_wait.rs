@@ -13,18 +13,18 @@ use undb_engine::tree::EngineKind;
 use undb_log::Entry;
 use undb_vfs::{OpKind, SimFs};
 
-const NOW: u64 = 1_700_000_000_000;
+pub const NOW: u64 = 1_700_000_000_000;
 
-fn shard(world: &World, id: u64, kind: EngineKind) -> Shard {
+pub fn shard(world: &World, id: u64, kind: EngineKind) -> Shard {
     Shard::open(world.tree(id, kind), ShardOptions::default()).expect("opens")
 }
 
-fn payload(now_ms: u64, commands: &[Command]) -> Bytes {
+pub fn payload(now_ms: u64, commands: &[Command]) -> Bytes {
     command::encode(EntryHeader { now_ms, ..Default::default() }, commands)
 }
 
 /// The next entry of a shard, durable in the log.
-fn logged(world: &World, id: u64, payload: &Bytes) -> AppliedEntry {
+pub fn logged(world: &World, id: u64, payload: &Bytes) -> AppliedEntry {
     let index = world.log.state(group(id)).last.map_or(1, |id| id.index + 1);
     let entry = Entry { id: log_id(index), kind: 0, payload: payload.clone() };
     world.log.append(group(id), vec![entry], Box::new(drop));
