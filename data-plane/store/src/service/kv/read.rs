@@ -240,9 +240,7 @@ async fn read_gets(reader: &Arc<ReadExecutor>, gets: Gets, freshness: Freshness)
     }
     let requests = Arc::new(requests);
     let asked = requests.clone();
-    let read = Arc::new(move |now_ms: u64, open: &Open| {
-        asked.iter().map(|(get, budget)| read_get(budget, open, get, now_ms)).collect::<Vec<_>>()
-    });
+    let read = Arc::new(move |now_ms: u64, open: &Open| read_together(open, &asked, now_ms));
     let mut answers = on_thread(now_ms, &open, read.clone()).await;
     let damaged = requests.iter().zip(&answers).filter(|(_, answer)| is_damaged(answer));
     let damaged: Vec<Bytes> = damaged.flat_map(|((get, _), _)| get.keys.clone()).collect();
@@ -307,11 +305,49 @@ fn is_damaged<T>(answer: &Result<T, Failure>) -> bool {
     matches!(answer, Err(Failure::Shard(error)) if is_unreadable(error))
 }
 
-/// Reads records as of one moment. A value that is larger than what the request was counted as is paid for before it is
-/// read: a few bytes of gets may ask for more than there is.
-fn read_get(budget: &Budget, open: &Open, get: &v1::GetRequest, now_ms: u64) -> Result<Loaded, Failure> {
+/// Looks up the keys of every get, and then reads all their values from the disk together. Each get has its own result.
+fn read_together(
+    open: &Open,
+    gets: &[(v1::GetRequest, Budget)],
+    now_ms: u64,
+) -> Vec<Result<Loaded, Failure>> {
+    let shard = open.machine.shard();
+    if let [(get, budget)] = gets {
+        // A get that is alone takes the direct path, which is cheaper for one key.
+        let read = read_get(budget, open, get, |wants| {
+            shard.get_where(&get.keys, now_ms, wants).map_err(Failure::Shard)
+        });
+        return vec![read.map(|(reading, held, basis)| Loaded { reading, held, basis })];
+    }
+    let (mut pending, mut payments) = (Vec::with_capacity(gets.len()), Vec::with_capacity(gets.len()));
+    for (get, budget) in gets {
+        let begun = read_get(budget, open, get, |wants| {
+            shard.begin_get(&get.keys, now_ms, wants).map_err(Failure::Shard)
+        });
+        payments.push(begun.map(|(begun, held, basis)| {
+            pending.push(begun);
+            (held, basis)
+        }));
+    }
+    let mut readings = shard.finish_gets(pending).into_iter();
+    let load = |payment: Result<(Permit, Option<CheckBasis>), Failure>| -> Result<Loaded, Failure> {
+        let (held, basis) = payment?;
+        let reading = readings.next().expect("one result for each pending get").map_err(Failure::Shard)?;
+        Ok(Loaded { reading, held, basis })
+    };
+    payments.into_iter().map(load).collect()
+}
+
+/// Runs `read`, which asks before it reads each value. A value that is larger than what the request was counted as is paid for
+/// at that point, because a few bytes of gets may ask for more memory than there is.
+fn read_get<T>(
+    budget: &Budget,
+    open: &Open,
+    get: &v1::GetRequest,
+    read: impl FnOnce(&mut dyn FnMut(u64) -> bool) -> Result<T, Failure>,
+) -> Result<(T, Permit, Option<CheckBasis>), Failure> {
     let (mut held, mut bytes, mut refusal) = (budget.nothing(), 0, None);
-    let wants = |len: u64| {
+    let mut wants = |len: u64| {
         if get.no_value || refusal.is_some() {
             return false;
         }
@@ -325,10 +361,10 @@ fn read_get(budget: &Budget, open: &Open, get: &v1::GetRequest, now_ms: u64) -> 
         refusal.is_none()
     };
     let basis = check_basis(open, get.wants_checks);
-    let reading = open.machine.shard().get_where(&get.keys, now_ms, wants).map_err(Failure::Shard)?;
+    let found = read(&mut wants)?;
     match refusal {
         Some(error) => Err(Failure::Wire(error)),
-        None => Ok(Loaded { reading, held, basis }),
+        None => Ok((found, held, basis)),
     }
 }
 
