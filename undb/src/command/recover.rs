@@ -59,7 +59,7 @@ pub struct Args {
     /// A router's `last_good_file`, which may list shards whose stores are missing
     #[arg(long, value_name = "FILE")]
     routes: Vec<PathBuf>,
-    /// A table of the first release, if the report says that its key layout is unknown
+    /// A table of release 1, if the report says that its key layout is unknown
     #[arg(long, value_name = "TABLE")]
     without_hash_tags: Vec<String>,
     /// After recovery, replace this table's missing key ranges (holes) with empty shards

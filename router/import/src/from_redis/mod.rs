@@ -57,7 +57,7 @@ pub struct Flags {
     /// Private key of that client certificate (PEM)
     #[arg(long, value_name = "FILE", requires = "redis_cert_file")]
     redis_key_file: Option<PathBuf>,
-    /// Below cluster level 4, let a table with one shard split; atomic operations on several keys then need a hash tag
+    /// Do not hold the table's splits, which an import does only during an upgrade (docs/operate/upgrades/0.1.1.md)
     #[arg(long)]
     allow_splits: bool,
 }

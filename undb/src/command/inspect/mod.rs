@@ -28,7 +28,7 @@ Examples:
   undb inspect ./undb-data/store-1 --encryption-key-file keys
 
 Neither command changes the directory. `inspect verify` requires a stopped store, and runs crash
-recovery in memory. It copies sled replicas and indexes of the first release to TMPDIR.";
+recovery in memory. It copies sled replicas and indexes of release 1 to TMPDIR.";
 
 /// Inspect the files of a store or metadata member offline
 #[derive(Debug, clap::Args)]
