@@ -64,6 +64,8 @@ def test_what_needs_this_machine_is_refused(line: str, message: str) -> None:
 def reference() -> dict[str, str]:
     """Returns the section of each command that has a usage line in the generated reference."""
     page = (Path(__file__).parents[2] / "docs/reference/cli.md").read_text()
+    # Options that an earlier command describes share one line, and each gets its own here.
+    page = re.sub(r"^- .*: As for \[", lambda line: line[0].replace("`, `", "`\n- `"), page, flags=re.MULTILINE)
     sections = [part.partition("\n") for part in re.split(r"^#+ undb ", page, flags=re.MULTILINE)[1:]]
     return {name: text for name, _, text in sections if "```text" in text}
 
