@@ -2,7 +2,7 @@
 //! `UPDATE=1 cargo test -p undb-operator` regenerates them.
 
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
@@ -28,8 +28,11 @@ const KINDS: [&str; 13] = [
 
 /// Objects that several kinds have. Their fields are listed once, under "Shared fields".
 const SHARED: [&str; 4] = ["controlPlaneRef", "encryption", "podTemplate", "resources"];
-/// Objects whose fields are listed elsewhere: in the page's text, or under Backup.
-const NOT_EXPANDED: [&str; 3] = ["conditions", "backup", "place"];
+/// Objects whose fields are listed under Backup.
+const NOT_EXPANDED: [&str; 2] = ["backup", "place"];
+/// Lists of a Plan that only the planner writes. Like those of a status, their nested fields are only named.
+const PLANNER_OUTPUT: [&str; 3] = ["advice", "shortfalls", "steps"];
+const DESCRIBED_STATUS: [&str; 2] = ["conditions", "phase"];
 const HEADER: &str = "| Field | Type | Description |\n|---|---|---|";
 
 fn range(of: &Value) -> String {
@@ -77,20 +80,78 @@ fn default_of(of: &Value) -> String {
     }
 }
 
-/// One row per field, followed by the rows of its nested fields.
-fn rows(path: &str, of: &Value, out: &mut String) {
-    let Some(fields) = of["properties"].as_object().filter(|_| !is_peer(of)) else { return };
-    for (name, field) in fields {
-        let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
-        let about = field["description"].as_str().unwrap_or_default().replace('\n', " ").replace('|', "\\|");
-        let kind = if name == "settings" { "object".into() } else { type_of(field) };
-        let default = default_of(field);
-        let _ = writeln!(out, "| `{path}` | {kind} | {about}{default} |");
-        if !SHARED.contains(&name.as_str()) && !NOT_EXPANDED.contains(&name.as_str()) {
-            rows(&path, field, out);
-            rows(&format!("{path}[]"), &field["items"], out);
+fn description(of: &Value) -> String {
+    of["description"].as_str().unwrap_or_default().replace('\n', " ")
+}
+
+/// Returns the fields of an object with their names and paths.
+fn children<'a>(path: &str, of: &'a Value) -> Vec<(&'a str, String, &'a Value)> {
+    let prefix = if path.is_empty() { String::new() } else { format!("{path}.") };
+    let fields = of["properties"].as_object().filter(|_| !is_peer(of)).into_iter().flatten();
+    fields.map(|(name, field)| (name.as_str(), format!("{prefix}{name}"), field)).collect()
+}
+
+/// An object whose fields the page has already listed.
+struct ListedObject {
+    kind: &'static str,
+    path: String,
+    properties: Value,
+}
+
+/// One row per field, followed by the rows of its nested fields, unless an earlier object has the same ones.
+fn rows(kind: &'static str, path: &str, of: &Value, listed: &mut Vec<ListedObject>, out: &mut String) {
+    for (name, path, field) in children(path, of) {
+        let mut about = format!("{}{}", description(field).replace('|', "\\|"), default_of(field));
+        let mut is_expanded = !SHARED.contains(&name) && !NOT_EXPANDED.contains(&name);
+        if kind == "Plan" && PLANNER_OUTPUT.contains(&name) {
+            let mut nested = Vec::new();
+            leaves("", &field["items"], &mut nested);
+            let _ = write!(about, " Each has {}.", nested.join(", "));
+            is_expanded = false;
+        }
+        // A single field is as short as a reference to it.
+        if is_expanded && children(&path, field).len() > 1 {
+            let properties = &field["properties"];
+            if let Some(first) = listed.iter().find(|object| object.properties == *properties) {
+                let anchor = first.kind.to_lowercase();
+                let _ = write!(about, " It has the fields of [`{}`](#{anchor}-spec).", first.path);
+                is_expanded = false;
+            } else {
+                listed.push(ListedObject { kind, path: path.clone(), properties: properties.clone() });
+            }
+        }
+        let type_name = if name == "settings" { "object".into() } else { type_of(field) };
+        let _ = writeln!(out, "| `{path}` | {type_name} | {about} |");
+        if is_expanded {
+            rows(kind, &path, field, listed, out);
+            rows(kind, &format!("{path}[]"), &field["items"], listed, out);
         }
     }
+}
+
+/// Collects the paths of the fields at or below `path` that have no nested fields.
+fn leaves(path: &str, of: &Value, found: &mut Vec<String>) {
+    let mut nested = children(path, of);
+    nested.extend(children(&format!("{path}[]"), &of["items"]));
+    if nested.is_empty() {
+        found.push(format!("`{path}`"));
+    }
+    for (_, path, field) in nested {
+        leaves(&path, field, found);
+    }
+}
+
+/// Describes the fields that scripts wait for, and names the others, which `kubectl explain` describes.
+fn status(of: &Value, out: &mut String) {
+    let mut others = Vec::new();
+    for (name, path, field) in children("", of) {
+        if DESCRIBED_STATUS.contains(&name) {
+            let _ = writeln!(out, "- `{name}`: {}", description(field));
+        } else {
+            leaves(&path, field, &mut others);
+        }
+    }
+    let _ = writeln!(out, "- Other fields: {}.", others.join(", "));
 }
 
 fn kinds() -> String {
@@ -103,8 +164,7 @@ fn kinds() -> String {
         let short = names.short_names.clone().unwrap_or_default().join(", ");
         let schema = undb_crd::crds::schema(kind).expect("a kind of ours");
         let about = schema["description"].as_str().unwrap_or_default();
-        let sentence = about.split(". ").next().unwrap_or_default().trim_end_matches('.');
-        let _ = writeln!(out, "| [{kind}](#{}-spec) | {short} | {sentence}. |", kind.to_lowercase());
+        let _ = writeln!(out, "| [{kind}](#{}-spec) | {short} | {about} |", kind.to_lowercase());
     }
     out
 }
@@ -142,8 +202,10 @@ fn is_transition(rule: &str) -> bool {
     rule.contains("oldSelf")
 }
 
+/// One row per message, with the kinds and fields that it applies to.
 fn rules(is_wanted: fn(&str) -> bool) -> String {
-    let mut out = String::from("\n| Kind | Field | Rule |\n|---|---|---|\n");
+    // Each entry has a message, fields, and the kinds in which those fields have that message.
+    let mut entries: Vec<(String, String, Vec<&str>)> = Vec::new();
     for kind in KINDS {
         let mut found = BTreeMap::new();
         find_rules("", &undb_crd::crds::schema(kind).expect("a kind of ours"), is_wanted, &mut found);
@@ -151,7 +213,20 @@ fn rules(is_wanted: fn(&str) -> bool) -> String {
             Vec::from_iter(found.into_iter().map(|(message, fields)| (fields.join(", "), message)));
         lines.sort();
         for (fields, message) in lines {
-            let _ = writeln!(out, "| {kind} | {fields} | {} |", escaped(&message));
+            match entries.iter_mut().find(|entry| entry.0 == message && entry.1 == fields) {
+                Some((_, _, kinds)) => kinds.push(kind),
+                None => entries.push((message, fields, vec![kind])),
+            }
+        }
+    }
+    let mut out = String::from("\n| Kind and field | Rule |\n|---|---|\n");
+    let mut printed = BTreeSet::new();
+    for (message, ..) in &entries {
+        if printed.insert(message) {
+            let same = entries.iter().filter(|entry| entry.0 == *message);
+            let places: Vec<String> =
+                same.map(|(_, fields, kinds)| format!("{} {fields}", kinds.join(", "))).collect();
+            let _ = writeln!(out, "| {} | {} |", places.join("; "), escaped(message));
         }
     }
     out
@@ -165,19 +240,16 @@ fn fields() -> String {
     let mut out = format!("\n### Shared fields\n\n{HEADER}\n");
     let with_all = undb_crd::crds::schema("StoreCluster").expect("a kind of ours");
     for name in SHARED {
-        rows(name, &with_all["properties"]["spec"]["properties"][name], &mut out);
+        let shared = &with_all["properties"]["spec"]["properties"][name];
+        rows("StoreCluster", name, shared, &mut Vec::new(), &mut out);
     }
+    let mut listed = Vec::new();
     for kind in KINDS {
         let schema = undb_crd::crds::schema(kind).expect("a kind of ours");
-        let about = schema["description"].as_str().unwrap_or_default();
-        for part in ["spec", "status"] {
-            let _ = writeln!(out, "\n### {kind}: {part}\n");
-            if part == "spec" {
-                let _ = writeln!(out, "{about}\n");
-            }
-            let _ = writeln!(out, "{HEADER}");
-            rows("", &schema["properties"][part], &mut out);
-        }
+        let _ = writeln!(out, "\n### {kind}: spec\n\n{HEADER}");
+        rows(kind, "", &schema["properties"]["spec"], &mut listed, &mut out);
+        let _ = writeln!(out, "\n### {kind}: status\n");
+        status(&schema["properties"]["status"], &mut out);
     }
     out
 }
