@@ -382,10 +382,15 @@ fn metric_names(text: &str, quote: char) -> std::collections::BTreeSet<String> {
     starts.map(name).filter(|name| !name.ends_with('_')).collect()
 }
 
+/// Returns the text of the pages that list the metrics.
+fn metrics_reference() -> String {
+    let read = |page: &str| std::fs::read_to_string(root().join(page)).expect("readable page");
+    ["docs/reference/metrics.md", "docs/reference/data-path-metrics.md"].map(read).concat()
+}
+
 #[test]
 fn every_metric_is_documented_and_every_documented_one_is_there() {
-    let page =
-        std::fs::read_to_string(root().join("docs/reference/metrics.md")).expect("docs/reference/metrics.md");
+    let page = metrics_reference();
     let mut found = std::collections::BTreeSet::new();
     for path in files("rs") {
         found.append(&mut metric_names(&std::fs::read_to_string(path).expect("readable source"), '"'));

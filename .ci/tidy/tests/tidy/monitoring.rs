@@ -72,7 +72,7 @@ fn selectors_are_found_with_and_without_matchers() {
 
 #[test]
 fn every_metric_in_a_rule_or_panel_is_in_the_reference() {
-    let page = read("docs/reference/metrics.md");
+    let page = super::metrics_reference();
     // Prometheus itself writes these two.
     let mut documented = BTreeSet::from(["up".to_owned(), "ALERTS".to_owned()]);
     for cell in page.lines().filter_map(|line| line.strip_prefix("| `")?.split(" | ").next()) {
@@ -83,7 +83,7 @@ fn every_metric_in_a_rule_or_panel_is_in_the_reference() {
     }
     for query in alert_queries().into_iter().chain(panel_queries()) {
         for (metric, _) in selectors(&query) {
-            assert!(documented.contains(metric), "{metric} is not in docs/reference/metrics.md: {query}");
+            assert!(documented.contains(metric), "{metric} is not in the metrics reference: {query}");
         }
     }
 }

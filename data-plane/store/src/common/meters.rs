@@ -81,7 +81,7 @@ pub struct Meters {
     pub transactions: TransactionMeters,
 }
 
-/// The metrics of transactions; docs/reference/metrics.md describes them.
+/// The metrics of transactions; docs/reference/data-path-metrics.md describes them.
 pub struct TransactionMeters {
     /// Of transactions with one part, and with several.
     pub commits: [Counter; 2],
