@@ -6,6 +6,8 @@ mod cases;
 mod compat;
 #[path = "tidy/error_text.rs"]
 mod error_text;
+#[path = "tidy/manual.rs"]
+mod manual;
 #[path = "tidy/monitoring.rs"]
 mod monitoring;
 #[path = "tidy/sdk.rs"]
