@@ -13,59 +13,20 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use bytes::Bytes;
-use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 
-const SECONDS_BUCKETS: [f64; 16] =
-    [0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
-const BYTES_BUCKETS: [f64; 8] =
-    [256.0, 1024.0, 4096.0, 16_384.0, 65_536.0, 262_144.0, 1_048_576.0, 16_777_216.0];
-/// For every other histogram. Without buckets, the exporter would publish it as a summary.
-const COUNT_BUCKETS: [f64; 9] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 256.0, 1024.0];
-const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
+pub use crate::recorder::{Metrics, install_metrics};
+
 /// Long, and scraped every few seconds at most.
 const METRICS_FRESH_FOR: Duration = Duration::from_secs(1);
 /// Probes and tests look for changes.
 const PAGE_FRESH_FOR: Duration = Duration::from_millis(250);
 const TEXT: &str = "text/plain; charset=utf-8";
-
-/// The process's one metrics recorder; installed by the first call. Everything that runs before is
-/// not counted, so a binary calls it first.
-pub fn install_metrics() -> PrometheusHandle {
-    static HANDLE: OnceLock<PrometheusHandle> = OnceLock::new();
-    HANDLE.get_or_init(install).clone()
-}
-
-fn install() -> PrometheusHandle {
-    let _starts_the_clock = crate::process::uptime();
-    let builder = PrometheusBuilder::new()
-        .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &SECONDS_BUCKETS)
-        .and_then(|b| b.set_buckets_for_metric(Matcher::Suffix("_bytes".into()), &BYTES_BUCKETS))
-        .and_then(|b| b.set_buckets(&COUNT_BUCKETS))
-        .expect("the buckets are not empty");
-    let recorder = builder.build_recorder();
-    let handle = recorder.handle();
-    if metrics::set_global_recorder(recorder).is_err() {
-        tracing::warn!("another metrics recorder was installed before ours");
-    }
-    // Histograms collect samples until somebody drains them, asked for or not.
-    let upkeep = handle.clone();
-    let spawned = std::thread::Builder::new().name("metrics-upkeep".into()).spawn(move || {
-        loop {
-            std::thread::sleep(UPKEEP_INTERVAL);
-            upkeep.run_upkeep();
-        }
-    });
-    if let Err(error) = spawned {
-        tracing::warn!(%error, "failed to start the metrics maintenance thread");
-    }
-    handle
-}
 
 type Check = Arc<dyn Fn() -> Result<(), String> + Send + Sync>;
 

@@ -37,6 +37,8 @@ pub mod listen;
 mod memory;
 mod private;
 pub mod process;
+#[cfg(feature = "server")]
+mod recorder;
 pub mod rpc;
 #[cfg(feature = "server")]
 mod running;
