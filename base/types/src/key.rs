@@ -77,6 +77,9 @@ impl KeyRange {
 }
 
 fn escape_into(out: &mut Vec<u8>, bytes: &[u8]) {
+    if !bytes.contains(&0) {
+        return out.extend_from_slice(bytes);
+    }
     for &b in bytes {
         out.push(b);
         if b == 0 {
@@ -93,12 +96,37 @@ fn hash_prefix(out: &mut Vec<u8>, partitioning: Partitioning, hash_key: &[u8]) {
 
 /// The encoded key of (hash_key, sort_key).
 pub fn encode_key(partitioning: Partitioning, hash_key: &[u8], sort_key: &[u8]) -> Bytes {
-    let mut out = Vec::with_capacity(HASH_LEN + hash_key.len() + TERMINATOR.len() + sort_key.len());
-    hash_prefix(&mut out, partitioning, hash_key);
-    escape_into(&mut out, hash_key);
+    let mut out = Vec::with_capacity(encoded_key_len(hash_key, sort_key));
+    append_key(&mut out, partitioning, hash_key, sort_key);
+    out.into()
+}
+
+/// Encodes several keys, given as hash key and sort key, into one shared buffer.
+pub fn encode_keys<'a>(
+    partitioning: Partitioning,
+    keys: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone,
+) -> Vec<Bytes> {
+    let mut out = Vec::with_capacity(keys.clone().map(|(hash, sort)| encoded_key_len(hash, sort)).sum());
+    let append = |(hash_key, sort_key)| {
+        let start = out.len();
+        append_key(&mut out, partitioning, hash_key, sort_key);
+        start..out.len()
+    };
+    let ranges: Vec<_> = keys.map(append).collect();
+    let out = Bytes::from(out);
+    ranges.into_iter().map(|range| out.slice(range)).collect()
+}
+
+/// Returns the length of the encoded key in a hash table, if the hash key has no zero bytes.
+fn encoded_key_len(hash_key: &[u8], sort_key: &[u8]) -> usize {
+    HASH_LEN + hash_key.len() + TERMINATOR.len() + sort_key.len()
+}
+
+fn append_key(out: &mut Vec<u8>, partitioning: Partitioning, hash_key: &[u8], sort_key: &[u8]) {
+    hash_prefix(out, partitioning, hash_key);
+    escape_into(out, hash_key);
     out.extend_from_slice(&TERMINATOR);
     out.extend_from_slice(sort_key);
-    out.into()
 }
 
 /// The (hash_key, sort_key) of an encoded key.

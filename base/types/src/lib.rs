@@ -20,7 +20,7 @@ mod text;
 
 pub use id::{ReplicaId, ShardId, StoreId, TableId};
 pub use key::{
-    KeyError, KeyRange, Partitioning, decode_key, encode_key, hash_key_start, hash_split_points,
+    KeyError, KeyRange, Partitioning, decode_key, encode_key, encode_keys, hash_key_start, hash_split_points,
     is_encoded_key, key_prefix, prefix_end, split_point,
 };
 pub use level::{Feature, LEVEL};

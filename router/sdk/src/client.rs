@@ -148,11 +148,16 @@ impl Client {
         if let Some(route) = self.core.open_table(name).filter(|route| !route.is_gone()) {
             return Ok(Table::new(self.core.clone(), route));
         }
-        let route = match &self.core.gateway {
-            Some(gateway) => self.core.share(gateway.open(name, self.core.options.timeouts.connect).await?),
-            None => self.core.open(name).await?,
-        };
-        Ok(Table::new(self.core.clone(), route))
+        // Boxed, because a proxy finds the open table above for each command.
+        let route = Box::pin(async {
+            match &self.core.gateway {
+                Some(gateway) => {
+                    Ok(self.core.share(gateway.open(name, self.core.options.timeouts.connect).await?))
+                }
+                None => self.core.open(name).await,
+            }
+        });
+        Ok(Table::new(self.core.clone(), route.await?))
     }
 
     /// The calls that change what exists.

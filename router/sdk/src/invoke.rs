@@ -430,7 +430,7 @@ impl Call<'_> {
             permit = Some(session.admit_write(self.started, self.deadline - needed).await?);
         }
         let timeout = whole.min(left());
-        let (request, span) = self.request(routes, shard, store, op, issued);
+        let (request, span) = self.request(routes, Some(shard), store, op, issued);
         let result = session.call(request, issued, turn.is_some(), timeout, self.deadline).await;
         let is_overloaded = matches!(&result, Err(Trouble::Wire(error)) if error.store_is_overloaded);
         if is_overloaded && let Some(permit) = &permit {
@@ -441,10 +441,11 @@ impl Call<'_> {
         result
     }
 
+    /// Builds the request of an attempt. A batch of gets has no `shard`, because each get names its own.
     fn request(
         &self,
         routes: &RouteTable,
-        shard: &ShardRoute,
+        shard: Option<&ShardRoute>,
         store: u64,
         op: kv_request::Op,
         issued: Option<&Arc<Issued>>,
@@ -452,9 +453,10 @@ impl Call<'_> {
         let discovery = self.core.discovery.load();
         let (span, traceparent) = Span::client("sdk", self.name);
         span.text("db.collection.name", &self.route.name);
-        span.number("undb.shard.id", shard.id);
+        shard.inspect(|shard| span.number("undb.shard.id", shard.id));
         span.number("undb.store.id", store);
         let turn = self.table.turn.as_ref();
+        let (shard_id, epoch) = shard.map(|shard| (shard.id, shard.epoch.into())).unwrap_or_default();
         // The deadline is set when it goes.
         let header = v1::Header {
             traceparent,
@@ -469,7 +471,7 @@ impl Call<'_> {
             tenant: self.core.options.tenant.clone(),
             ticket: issued.map(|issued| issued.signed.clone()).unwrap_or_default(),
             request_id: self.request_id.filter(|_| is_write(&op)),
-            ..discovery.header(routes.table_id, shard.id, shard.epoch.into(), store)
+            ..discovery.header(routes.table_id, shard_id, epoch, store)
         };
         (v1::KvRequest { id: 0, header: Some(header), op: Some(op) }, span)
     }

@@ -5,12 +5,12 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::collections::{BTreeMap, HashSet};
 use undb_proto::v1::{self, kv_response};
-use undb_types::BATCH_LEN_MAX;
+use undb_types::{BATCH_LEN_MAX, KEY_BYTES_MAX, encode_keys};
 
 use crate::invoke::{Anchor, Unanswered};
 use crate::op::{Change, mutation_bytes};
 use crate::own_writes::{Touched, explained};
-use crate::table::{ValueWanted, get_op, single_record, unfit};
+use crate::table::{ValueWanted, get_op, unfit};
 use crate::{Batch, Error, Key, Mutation, PutOptions, Record, Result, Table, WriteOutcome};
 
 /// Most keys of one request for records. So many that lie in one shard are read at one moment, see
@@ -35,28 +35,31 @@ impl Table {
         &self,
         keys: impl IntoIterator<Item = K>,
     ) -> Vec<Result<Option<Record>>> {
-        if self.through_gateway().is_some() {
-            let keys: Vec<Key> = keys.into_iter().map(Into::into).collect();
-            return futures::future::join_all(keys.into_iter().map(|key| self.get(key))).await;
-        }
-        let partitioning = self.partitioning();
-        let keys: Vec<Result<Bytes>> =
-            keys.into_iter().map(|key| self.stored_key(key).encode(partitioning)).collect();
-        let valid: Vec<Bytes> = keys.iter().flatten().cloned().collect();
-        let own = self.own_writes(self.core.options.timeouts.read);
-        let checked = |key: &Bytes, record: Option<Record>| {
-            self.refuse_paged_string(key, record.as_ref()).map(|()| record)
+        let keys: Vec<Key> = keys.into_iter().map(|key| self.stored_key(key)).collect();
+        let Some(encoded) = self.encode_for_batches(&keys) else {
+            let gets = keys.into_iter().map(|key| self.get_one(key, ValueWanted::Yes));
+            return futures::future::join_all(gets).await;
         };
-        if own.is_some_and(|own| !own.is_independent(&Touched::keys(&valid))) {
-            let get = |key: Result<Bytes>| async {
-                let key = key?;
-                checked(&key, self.get_encoded(key.clone(), ValueWanted::Yes).await?)
-            };
-            return futures::future::join_all(keys.into_iter().map(get)).await;
+        let mut results = self.read("get").get_each(&encoded).await;
+        for (key, result) in encoded.iter().zip(&mut results) {
+            if let Ok(record) = result
+                && let Err(error) = self.refuse_paged_string(key, record.as_ref())
+            {
+                *result = Err(error);
+            }
         }
-        let mut answers = self.read("get").get_each(&valid).await.into_iter();
-        let result = |key: Result<Bytes>| checked(&key?, single_record(answers.next().ok_or_else(unfit)?)?);
-        keys.into_iter().map(result).collect()
+        results
+    }
+
+    /// Returns the encoded keys if there are several, all are valid, and none needs a gateway or must wait for another site.
+    fn encode_for_batches(&self, keys: &[Key]) -> Option<Vec<Bytes>> {
+        if keys.len() < 2 || self.through_gateway().is_some() {
+            return None;
+        }
+        let encoded = encode_keys(self.partitioning(), keys.iter().map(|key| (&key.hash[..], &key.sort[..])));
+        let own = self.own_writes(self.core.options.timeouts.read);
+        let is_independent = own.is_none_or(|own| own.is_independent(&Touched::keys(&encoded)));
+        (is_independent && encoded.iter().all(|key| key.len() <= KEY_BYTES_MAX)).then_some(encoded)
     }
 
     /// Like [`Table::get_many`], without values.

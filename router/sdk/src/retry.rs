@@ -221,6 +221,11 @@ const BREAKER_PAUSE: Duration = Duration::from_millis(500);
 const BREAKER_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 impl Breaker {
+    /// Like `is_open`, but reads the clock only if the breaker has opened since its last success.
+    pub(crate) fn is_open_now(&self) -> bool {
+        self.open_until.is_some() && self.is_open(Instant::now())
+    }
+
     /// True while calls should go elsewhere.
     pub(crate) fn is_open(&self, now: Instant) -> bool {
         self.open_until.is_some_and(|until| now < until)

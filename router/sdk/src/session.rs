@@ -12,6 +12,7 @@
 //! Large requests have a connection of their own, made when it is first needed, and few are under way at a time. Else all
 //! that is small would wait until they are sent, and they would run out of time together.
 
+mod gathering;
 mod get_batches;
 
 use arc_swap::ArcSwapOption;
@@ -25,13 +26,15 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
 use tokio::time::Instant;
 use undb_proto::v1::{self, kv_client::KvClient, kv_response};
-use undb_runtime::{CallDeadline, Credentials, Waiters, backoff, rpc};
+use undb_runtime::{CallDeadline, Credentials, backoff, rpc};
 
 use crate::intercept::Intercepts;
 use crate::login::{Issued, credentials};
 use crate::retry::{Breaker, Trouble};
 use crate::time::ClusterTime;
 use crate::window::{Outcome, WindowPermit, WriteWindow};
+pub(crate) use gathering::SentGets;
+use gathering::{ID_STEP, Pending};
 
 const QUEUE_LEN_MAX: usize = 1024;
 const MESSAGE_REQUESTS_MAX: usize = 256;
@@ -76,7 +79,7 @@ struct Slot {
 
 impl Slot {
     fn live(&self) -> Option<Arc<Connection>> {
-        self.live.load_full().filter(|connection| !connection.waiting.has_ended())
+        self.live.load_full().filter(|connection| !connection.pending.waiters.has_ended())
     }
 }
 
@@ -104,10 +107,20 @@ type Tickets = Mutex<HashMap<u64, Shown>>;
 #[derive(Debug)]
 struct Connection {
     queue: mpsc::Sender<v1::KvRequest>,
-    waiting: Arc<Waiters<Answer>>,
+    pending: Arc<Pending>,
     tickets: Arc<Tickets>,
+    features: StoreFeatures,
     // Keeps the channel, and so the stream, alive.
     _client: KvClient<rpc::AuthChannel>,
+}
+
+impl Connection {
+    /// Sends the access token again if the store has not accepted it, or has forgotten it.
+    fn note_refusal(&self, error: &v1::Error, issued: Option<&Arc<Issued>>) {
+        if let Some(issued) = issued.filter(|_| error.log_in_again) {
+            self.tickets.lock().remove(&issued.says.table_id);
+        }
+    }
 }
 
 /// A request that is queued or sent. Dropping it withdraws the request, if it has not left yet.
@@ -119,13 +132,10 @@ pub(crate) struct Sent {
 
 impl Sent {
     /// Waits for the answer, at most until the request's deadline.
-    pub async fn answer(mut self, issued: Option<&Arc<Issued>>) -> Result<kv_response::Result, Trouble> {
+    pub async fn answer(&mut self, issued: Option<&Arc<Issued>>) -> Result<kv_response::Result, Trouble> {
         match (&mut self.answer).await.unwrap_or_else(|_| Err(lost("stream ended")))? {
             kv_response::Result::Error(error) => {
-                if let Some(issued) = issued.filter(|_| error.log_in_again) {
-                    // The store has not taken it, or has forgotten it.
-                    self.connection.tickets.lock().remove(&issued.says.table_id);
-                }
+                self.connection.note_refusal(&error, issued);
                 Err(Trouble::Wire(error))
             }
             result => Ok(result),
@@ -136,14 +146,14 @@ impl Sent {
 impl Drop for Sent {
     fn drop(&mut self) {
         if !self.answer.is_terminated() {
-            self.connection.waiting.forget(self.id);
+            self.connection.pending.waiters.forget(self.id);
         }
     }
 }
 
 /// Fails the waiting requests when the task that reads their answers ends, also if its runtime drops it.
 struct Reader {
-    waiting: Arc<Waiters<Answer>>,
+    pending: Arc<Pending>,
     progress: rpc::TransferProgress,
     reason: String,
 }
@@ -157,7 +167,7 @@ impl Reader {
                 time.observe(message.responses.iter().map(|response| response.now_ms).max().unwrap_or(0));
                 let clocks = message.responses.iter().filter_map(|response| response.clock.as_ref());
                 clocks.for_each(|clock| time.observe_change(clock));
-                message.responses.into_iter().for_each(|response| deliver(&self.waiting, response));
+                message.responses.into_iter().for_each(|response| self.pending.deliver(response));
             }
             Ok::<_, tonic::Status>(())
         };
@@ -165,7 +175,7 @@ impl Reader {
         // A stream that always has more answers must not keep the timer from running.
         let ended = tokio::select! {
             biased;
-            never = self.waiting.expire_stalled(|| self.progress.latest(), late) => match never {},
+            never = self.pending.waiters.expire_stalled(|| self.progress.latest(), late) => match never {},
             ended = reading => ended,
         };
         self.reason =
@@ -175,7 +185,7 @@ impl Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.waiting.end(|| Err(lost(&self.reason)));
+        self.pending.waiters.end(|| Err(lost(&self.reason)));
     }
 }
 
@@ -197,14 +207,14 @@ impl Session {
             large: Arc::default(),
             turns: Semaphore::new(LARGE_BYTES_MAX / UNIT_BYTES),
             window: WriteWindow::default(),
-            next_id: AtomicU64::new(1),
+            next_id: AtomicU64::new(ID_STEP),
             breaker: Mutex::default(),
         }
     }
 
     /// True while calls should go to other replicas.
     pub fn is_avoided(&self) -> bool {
-        self.breaker.lock().is_open(std::time::Instant::now())
+        self.breaker.lock().is_open_now()
     }
 
     /// Tells the breaker how an attempt ended.
@@ -297,10 +307,31 @@ impl Session {
 
     /// Queues a small request if the store is connected and the queue has room.
     pub fn try_send(&self, request: v1::KvRequest, now: Instant, deadline: CallDeadline) -> Option<Sent> {
-        let connection =
-            self.small.live().filter(|_| request.op.as_ref().map_or(0, op_bytes) <= SMALL_BYTES_MAX)?;
-        let place = connection.queue.try_reserve().ok()?;
-        self.send(&connection, place, request, now, deadline)
+        self.try_send_on(&self.small.live()?, request, now, deadline)
+    }
+
+    /// Like `try_send`, for a request with a batch of gets. It also returns `None` if the store does not support batches.
+    pub fn try_send_gets(
+        &self,
+        request: v1::KvRequest,
+        now: Instant,
+        deadline: CallDeadline,
+    ) -> Option<SentGets> {
+        let connection = self.small.live().filter(|connection| connection.features.get_batches)?;
+        self.try_send_on(&connection, request, now, deadline).map(SentGets)
+    }
+
+    fn try_send_on(
+        &self,
+        connection: &Arc<Connection>,
+        request: v1::KvRequest,
+        now: Instant,
+        deadline: CallDeadline,
+    ) -> Option<Sent> {
+        if request.op.as_ref().map_or(0, op_bytes) > SMALL_BYTES_MAX {
+            return None;
+        }
+        self.send(connection, connection.queue.try_reserve().ok()?, request, now, deadline)
     }
 
     /// Returns `None` if the stream has ended.
@@ -312,21 +343,26 @@ impl Session {
         now: Instant,
         deadline: CallDeadline,
     ) -> Option<Sent> {
-        if let Some(header) = &mut request.header {
-            // What is left by now: a store should not work for a caller who has given up. 0 would mean its default, 10 s.
-            let left = deadline.at.saturating_duration_since(now).as_millis();
-            header.deadline_ms = u32::try_from(left).unwrap_or(u32::MAX).max(1);
-        }
+        // What is left by now: a store should not work for a caller who has given up. 0 would mean its default, 10 s.
+        let left = deadline.at.saturating_duration_since(now).as_millis();
+        let deadline_ms = u32::try_from(left).unwrap_or(u32::MAX).max(1);
+        request.header.iter_mut().for_each(|header| header.deadline_ms = deadline_ms);
         // An older store would ignore the guards of an ordinary write.
         if let Some(v1::kv_request::Op::Write(write)) = &mut request.op
             && write.mutations.iter().any(|mutation| mutation.unless_kinds != 0)
         {
             request.op = Some(v1::kv_request::Op::GuardedWrite(std::mem::take(write)));
         }
-        let (id, (waiter, answer)) = (self.next_id.fetch_add(1, Ordering::Relaxed), oneshot::channel());
+        let (id, (waiter, answer)) = (self.next_id.fetch_add(ID_STEP, Ordering::Relaxed), oneshot::channel());
         request.id = id;
         // Before the request is sent, because its answer may come at once.
-        connection.waiting.add_with(id, waiter, Some(deadline)).then(|| {
+        connection.pending.waiters.add_with(id, waiter, Some(deadline)).then(|| {
+            if let Some(v1::kv_request::Op::Get(get)) = &mut request.op
+                && !get.batch.is_empty()
+            {
+                get.batch.iter_mut().for_each(|get| get.deadline_ms = deadline_ms);
+                connection.pending.expect(id, &mut get.batch);
+            }
             place.send(request);
             Sent { connection: connection.clone(), id, answer }
         })
@@ -392,10 +428,10 @@ impl Session {
             .max_decoding_message_size(rpc::MESSAGE_BYTES_MAX)
             .max_encoding_message_size(rpc::MESSAGE_BYTES_MAX);
         let (queue, requests) = mpsc::channel(QUEUE_LEN_MAX);
-        let waiting = Arc::new(Waiters::default());
+        let pending = Arc::new(Pending::default());
         let first = issued.map(|issued| (issued.says.table_id, Shown(issued.signed.clone())));
         let tickets = Arc::new(Mutex::new(first.into_iter().collect::<HashMap<_, _>>()));
-        let outgoing = with_tickets_once(messages(requests, waiting.clone()), tickets.clone());
+        let outgoing = with_tickets_once(messages(requests, pending.clone()), tickets.clone());
         let features = Arc::new(OnceLock::new());
         let outgoing = compacted(outgoing, features.clone());
         let opened = tokio::time::timeout(CONNECT_TIMEOUT, client.session(outgoing)).await;
@@ -415,13 +451,14 @@ impl Session {
             Err(_) => return Err(unsent(format!("{} does not answer", self.address))),
         };
         let reader = Reader {
-            waiting: waiting.clone(),
+            pending: pending.clone(),
             progress,
             reason: "the client's runtime has shut down".into(),
         };
         // Detached: it ends with the stream, which ends when the connection is dropped: its queue closes then.
         tokio::spawn(reader.run(answers, self.time.clone()));
-        Ok(Connection { queue, waiting, tickets, _client: client })
+        let features = features.get().copied().unwrap_or_default();
+        Ok(Connection { queue, pending, tickets, features, _client: client })
     }
 }
 
@@ -434,7 +471,7 @@ fn lost(reason: &str) -> Trouble {
 }
 
 /// What a store has announced at the start of a session.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 struct StoreFeatures {
     short_headers: bool,
     get_batches: bool,
@@ -488,30 +525,17 @@ fn with_tickets_once(
     })
 }
 
-fn deliver(waiting: &Waiters<Answer>, response: v1::KvResponse) {
-    match response.result {
-        Some(kv_response::Result::Get(shared)) if !shared.batch_ids.is_empty() => {
-            for (id, get) in get_batches::separate(shared) {
-                waiting.answer(id, Ok(kv_response::Result::Get(get)));
-            }
-        }
-        Some(result) => waiting.answer(response.id, Ok(result)),
-        // An answer of a kind that this build does not know: the caller learns that there is none.
-        None => drop(waiting.forget(response.id)),
-    }
-}
-
 /// The outgoing half: each message takes what is queued, up to a bound. What its caller gave up meanwhile stays
 /// here: sent after all, it would hold up the attempt that follows it.
 fn messages(
     requests: mpsc::Receiver<v1::KvRequest>,
-    waiting: Arc<Waiters<Answer>>,
+    pending: Arc<Pending>,
 ) -> impl Stream<Item = v1::KvRequests> + Send + 'static {
-    futures::stream::unfold((requests, waiting), |(mut requests, waiting)| async move {
+    futures::stream::unfold((requests, pending), |(mut requests, pending)| async move {
         let was_idle = requests.is_empty();
         let first = loop {
             let next = requests.recv().await?;
-            if waiting.is_wanted(next.id) {
+            if pending.waiters.is_wanted(next.id) {
                 break next;
             }
         };
@@ -520,21 +544,29 @@ fn messages(
         if was_idle {
             tokio::task::yield_now().await;
         }
-        let mut size = request_bytes(&first);
+        let (mut size, mut count) = (request_bytes(&first), requests_in(&first));
         let mut message =
             v1::KvRequests { requests: Vec::with_capacity(MESSAGE_REQUESTS_MAX.min(1 + requests.len())) };
         message.requests.push(first);
         // It never waits for more: while one message is being written, the next one fills by itself.
-        while message.requests.len() < MESSAGE_REQUESTS_MAX && size < MESSAGE_BYTES_SOFT_MAX {
+        while count < MESSAGE_REQUESTS_MAX && size < MESSAGE_BYTES_SOFT_MAX {
             let Ok(next) = requests.try_recv() else { break };
-            if !waiting.is_wanted(next.id) {
+            if !pending.waiters.is_wanted(next.id) {
                 continue;
             }
-            size += request_bytes(&next);
+            (size, count) = (size + request_bytes(&next), count + requests_in(&next));
             message.requests.push(next);
         }
-        Some((message, (requests, waiting)))
+        Some((message, (requests, pending)))
     })
+}
+
+/// Each get of a batch counts as a request.
+fn requests_in(request: &v1::KvRequest) -> usize {
+    match &request.op {
+        Some(v1::kv_request::Op::Get(get)) => get.batch.len().max(1),
+        _ => 1,
+    }
 }
 
 fn request_bytes(request: &v1::KvRequest) -> usize {
@@ -549,7 +581,9 @@ pub(crate) fn op_bytes(op: &v1::kv_request::Op) -> usize {
         v1::kv_request::Op::Write(write) | v1::kv_request::Op::GuardedWrite(write) => {
             write.mutations.iter().map(crate::op::mutation_bytes).sum()
         }
-        v1::kv_request::Op::Get(get) => get.keys.iter().map(|k| k.len()).sum(),
+        v1::kv_request::Op::Get(get) => {
+            get.keys.iter().chain(get.batch.iter().map(|get| &get.key)).map(Bytes::len).sum()
+        }
         v1::kv_request::Op::Scan(_)
         | v1::kv_request::Op::ChangeBounds(_)
         | v1::kv_request::Op::Step(_)
@@ -570,12 +604,12 @@ mod tests {
     #[tokio::test]
     async fn no_message_of_small_requests_is_one_that_waits_for_room() {
         let (queue, requests) = mpsc::channel(QUEUE_LEN_MAX);
-        let waiting = Arc::new(Waiters::default());
+        let waiting = Arc::new(Pending::default());
         let mut answers = Vec::new();
         for id in 0..20 {
             let bytes = if id % 2 == 0 { MESSAGE_BYTES_SOFT_MAX - 200 } else { SMALL_BYTES_MAX };
             let op = Some(get_op(vec![vec![0; bytes].into()], ValueWanted::No));
-            answers.push(waiting.wait(id));
+            answers.push(waiting.waiters.wait(id));
             queue.send(v1::KvRequest { id, header: None, op }).await.expect("room");
         }
         drop(queue);
@@ -588,8 +622,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn callers_that_are_ready_together_share_messages() {
         let (queue, requests) = mpsc::channel(QUEUE_LEN_MAX);
-        let waiting = Arc::new(Waiters::default());
-        let _answers: Vec<_> = (0..200).map(|id| waiting.wait(id)).collect();
+        let waiting = Arc::new(Pending::default());
+        let _answers: Vec<_> = (0..200).map(|id| waiting.waiters.wait(id)).collect();
         let stream = tokio::spawn(messages(requests, waiting).collect::<Vec<_>>());
         tokio::spawn(async move {
             for id in 0..200 {

@@ -158,22 +158,23 @@ impl Table {
         self.get_one(self.stored_key(key), ValueWanted::No).await
     }
 
-    async fn get_one(&self, key: Key, wanted: ValueWanted) -> Result<Option<Record>> {
+    pub(crate) async fn get_one(&self, key: Key, wanted: ValueWanted) -> Result<Option<Record>> {
         let encoded = key.encode(self.partitioning())?;
         if let Some(gateway) = self.through_gateway() {
-            return gateway.get(key, wanted).await;
+            return Box::pin(gateway.get(key, wanted)).await;
         }
-        let record = self.get_encoded(encoded.clone(), wanted).await?;
+        let record = self.get_encoded(&encoded, wanted).await?;
         self.refuse_paged_string(&encoded, record.as_ref())?;
         Ok(record)
     }
 
-    pub(crate) async fn get_encoded(&self, key: Bytes, wanted: ValueWanted) -> Result<Option<Record>> {
-        let anchor = Anchor::At(key.clone());
-        let op = |_: &_| Some(get_op(vec![key.clone()], wanted));
-        let redirect = self.redirect_read(|| vec![Touched::Key(key.clone())]).await?;
-        let answer = redirect.as_ref().unwrap_or(self).read("get").run(&anchor, &op).await;
-        explained(&redirect, single_record(answer.map(|(answer, _)| answer)))
+    pub(crate) async fn get_encoded(&self, key: &Bytes, wanted: ValueWanted) -> Result<Option<Record>> {
+        let mut redirect = None;
+        if !self.core.sites.is_empty() {
+            // Boxed, so that the gets of a client with one site stay small.
+            redirect = Box::pin(self.redirect_read(|| vec![Touched::Key(key.clone())])).await?;
+        }
+        explained(&redirect, redirect.as_ref().unwrap_or(self).read("get").get(key, wanted).await)
     }
 
     /// Writes a value.

@@ -30,16 +30,34 @@ async fn what_is_written_is_read() {
 }
 
 #[tokio::test]
-async fn independent_gets_share_a_message_and_each_has_its_own_result() {
+async fn a_get_that_is_never_answered_does_not_fail_the_others_of_its_batch() {
     let cluster = Cluster::start(vec![shard(1, "", "m", 1), shard(2, "m", "", 1)]).await;
+    cluster.world.lock().has_batches = true;
+    let table = cluster.client().await.table("default").await.expect("exists");
+    table.put("z", "Z").await.expect("written");
+    let before = cluster.world.lock().requests.len();
+    cluster.fault(Fault::Ignore);
+    let keys = std::iter::once("a").chain(["z"; 40]);
+    let values: Vec<_> = table.get_each(keys).await.into_iter().map(|found| found.expect("read")).collect();
+    assert!(values[0].is_none() && values[1..].iter().all(|found| found.as_ref().expect("z").value == "Z"));
+    let repeated = cluster.world.lock().requests.len() - before - 41;
+    assert!((1..31).contains(&repeated), "{repeated} gets were sent again");
+}
+
+#[tokio::test]
+async fn independent_gets_share_a_message_and_each_has_its_own_result() {
+    tokio::join!(check_independent_gets(true), check_independent_gets(false));
+}
+
+async fn check_independent_gets(has_batches: bool) {
+    let cluster = Cluster::start(vec![shard(1, "", "m", 1), shard(2, "m", "", 1)]).await;
+    cluster.world.lock().has_batches = has_batches;
     let table = cluster.client().await.table("default").await.expect("exists");
     for key in ["a", "z"] {
         table.put(key, key.to_uppercase()).await.expect("written");
     }
     let assert_results = async || {
-        let too_long = Key::new(vec![b'k'; 1 << 20], "");
-        let mut results = table.get_each(["z".into(), too_long, "absent".into(), "a".into()]).await;
-        assert!(results.remove(1).is_err());
+        let results = table.get_each(["z", "absent", "a"]).await;
         let values: Vec<_> =
             results.into_iter().map(|found| found.expect("read").map(|record| record.value)).collect();
         assert_eq!(values, [Some(Bytes::from("Z")), None, Some(Bytes::from("A"))]);
@@ -47,6 +65,8 @@ async fn independent_gets_share_a_message_and_each_has_its_own_result() {
     let before = cluster.world.lock().messages;
     assert_results().await;
     assert_eq!(cluster.world.lock().messages, before + 1);
+    let results = table.get_each(["z".into(), Key::new(vec![b'k'; 1 << 20], ""), "a".into()]).await;
+    assert_eq!(results.iter().map(Result::is_ok).collect::<Vec<_>>(), [true, false, true]);
 
     // The first attempts are refused, lost and unanswered.
     cluster.elect(2);

@@ -1,123 +1,190 @@
-//! Many independent gets in one call. Each first attempt is only an entry in its connection's table, and all of them are
-//! queued before any is awaited, so that each store gets them in one message. Only a get that fails builds the retry loop.
+//! The first attempts of independent gets. Most succeed, so they go straight to their shard's leader, and only a get that fails
+//! builds the retry loop.
+//!
+//! The gets of one call share one request, and with it one header and one waiter, for each store. All requests are queued before
+//! any is awaited.
 
-use super::{Anchor, Call, Failed, Unanswered, meters, record};
-use crate::Consistency;
+use super::{Anchor, Call, Failed, meters, record};
 use crate::login::Issued;
-use crate::retry::attempt_timeout;
+use crate::retry::{Trouble, attempt_timeout};
 use crate::route::{RouteTable, ShardRoute};
-use crate::session::{Sent, Session};
-use crate::table::{ValueWanted, get_op};
+use crate::session::{Sent, SentGets, Session};
+use crate::table::{ValueWanted, get_op, single_record};
+use crate::{Consistency, Record, Result};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use std::sync::Arc;
-use undb_proto::v1::{SiteRule, kv_response};
+use undb_proto::GET_BATCH_LEN_MAX;
+use undb_proto::v1::{self, SiteRule, kv_request};
 use undb_runtime::CallDeadline;
 use undb_runtime::trace::Span;
 use undb_types::SiteAccess;
 
+/// What the first attempts of one call share.
+struct Direct {
+    routes: Arc<RouteTable>,
+    issued: Option<Arc<Issued>>,
+}
+
 /// A first attempt that is under way.
-struct First<'a> {
-    sent: Sent,
+struct First<S> {
+    sent: S,
     session: Arc<Session>,
-    shard: &'a Arc<ShardRoute>,
     span: Span,
     /// The call's deadline comes before the attempt's own.
     is_cut_short: bool,
 }
 
-impl Call<'_> {
-    /// Returns a result for each key, in the order of the keys.
-    pub fn get_each<'a>(
-        &'a self,
-        keys: &'a [Bytes],
-    ) -> BoxFuture<'a, Vec<Result<kv_response::Result, Unanswered>>> {
-        Box::pin(async move {
-            let routes = self.route.current();
-            let held = self.core.login.as_ref().and_then(|login| login.held(&self.route.name));
-            let issued = held.filter(|held| held.says.table_id == routes.table_id);
-            let is_plain = self.consistency == Consistency::Linearizable
-                && issued.is_some() == self.core.login.is_some()
-                && (routes.link.site == 0
-                    || (self.sites == SiteRule::Writable && routes.link.access != SiteAccess::Standby))
-                && self.table.other_site(self.sites, self.consistency).is_none()
-                && self.table.identity.is_none()
-                && !self.route.is_gone();
-            let send = |key| is_plain.then(|| self.send_first(&routes, key, issued.as_ref())).flatten();
-            let firsts: Vec<Option<First>> = keys.iter().map(send).collect();
+/// Gets that go to one store in one request.
+struct Group<'a> {
+    store: u64,
+    gets: Vec<v1::BatchedGet>,
+    /// The position of each get in the call, and its shard.
+    origins: Vec<(usize, &'a Arc<ShardRoute>)>,
+}
 
-            let (mut results, mut retries) = (Vec::with_capacity(keys.len()), Vec::new());
-            for (position, (key, first)) in keys.iter().zip(firsts).enumerate() {
-                let first = match first {
-                    Some(first) => self.finish_first(first, issued.as_ref()).await.map_err(Some),
-                    None => Err(None),
-                };
-                match first {
-                    Ok(answer) => results.push(Ok(answer)),
-                    Err(failed) => {
-                        results.push(Err(Unanswered::Regroup));
-                        retries.push(async move { (position, self.retry(key, failed).await) });
-                    }
+impl Call<'_> {
+    /// Reads one key.
+    pub async fn get(&self, key: &Bytes, wanted: ValueWanted) -> Result<Option<Record>> {
+        let mut failed = None;
+        if let Some(direct) = self.direct()
+            && let shard = direct.routes.locate(key)
+            && let Some(mut first) = self.send_one(&direct, shard, key, wanted)
+        {
+            let result = first.session.settle(None, first.sent.answer(direct.issued.as_ref()).await);
+            record(&first.session, &first.span, &result, first.is_cut_short);
+            match result {
+                Ok(answer) => {
+                    self.count_successes(1);
+                    return single_record(Ok(answer));
+                }
+                Err(trouble) => failed = Some(self.failed(&direct, shard, first.session.store, trouble)),
+            }
+        }
+        self.retry(key, wanted, failed).await
+    }
+
+    /// Returns a result for each key, in the order of the keys.
+    pub fn get_each<'a>(&'a self, keys: &'a [Bytes]) -> BoxFuture<'a, Vec<Result<Option<Record>>>> {
+        Box::pin(async move {
+            let Some(direct) = self.direct() else {
+                return join_all(keys.iter().map(|key| self.retry(key, ValueWanted::Yes, None))).await;
+            };
+            let (groups, mut unsent) = group_by_leader(&direct.routes, keys);
+            let mut firsts = Vec::with_capacity(groups.len());
+            for Group { store, gets, origins } in groups {
+                match self.send_group(&direct, store, gets) {
+                    Some(first) => firsts.push((first, origins)),
+                    None => unsent.extend(origins.into_iter().map(|(position, _)| position)),
                 }
             }
-            self.count_successes(keys.len() - retries.len());
-            for (position, result) in join_all(retries).await {
+            let batched = async {
+                let (mut results, mut retries) = (vec![Ok(None); keys.len()], Vec::new());
+                for (First { sent, session, span, is_cut_short }, origins) in firsts {
+                    let (end, answers) = sent.answers(direct.issued.as_ref()).await;
+                    let end = session.settle(None, end);
+                    // A store that has answered some of the gets is alive.
+                    record(&session, &span, &end, is_cut_short || answers.iter().any(Option::is_some));
+                    for ((position, shard), answer) in origins.into_iter().zip(answers) {
+                        let unanswered = || Box::new(end.clone().err().unwrap_or(Trouble::TimedOut));
+                        match answer.unwrap_or_else(|| Err(unanswered())) {
+                            Ok(found) => results[position] = Ok(found.map(Into::into)),
+                            Err(trouble) => {
+                                span.fail(trouble.label());
+                                retries
+                                    .push((position, self.failed(&direct, shard, session.store, *trouble)));
+                            }
+                        }
+                    }
+                }
+                self.count_successes(keys.len() - unsent.len() - retries.len());
+                let retry = |(position, failed): (usize, _)| async move {
+                    (position, self.retry(&keys[position], ValueWanted::Yes, Some(failed)).await)
+                };
+                (results, join_all(retries.into_iter().map(retry)).await)
+            };
+            let alone = |&position: &usize| async move {
+                (position, self.get(&keys[position], ValueWanted::Yes).await)
+            };
+            let ((mut results, retried), single) = tokio::join!(batched, join_all(unsent.iter().map(alone)));
+            for (position, result) in retried.into_iter().chain(single) {
                 results[position] = result;
             }
             results
         })
     }
 
+    /// Returns `None` if the call needs any of the decisions that the retry loop makes before an attempt.
+    fn direct(&self) -> Option<Direct> {
+        let routes = self.route.current();
+        let held = self.core.login.as_ref().and_then(|login| login.held(&self.route.name));
+        let issued = held.filter(|held| held.says.table_id == routes.table_id);
+        let is_plain = self.consistency == Consistency::Linearizable
+            && issued.is_some() == self.core.login.is_some()
+            && (routes.link.site == 0
+                || (self.sites == SiteRule::Writable && routes.link.access != SiteAccess::Standby))
+            && self.table.other_site(self.sites, self.consistency).is_none()
+            && self.table.identity.is_none()
+            && self.core.gateway.is_none()
+            && self.started < self.deadline
+            && !self.route.is_gone();
+        is_plain.then_some(Direct { routes, issued })
+    }
+
     /// Returns `None` if the request cannot go to a known leader without waiting.
-    fn send_first<'a>(
+    fn send_one(
         &self,
-        routes: &'a RouteTable,
+        direct: &Direct,
+        shard: &ShardRoute,
         key: &Bytes,
-        issued: Option<&Arc<Issued>>,
-    ) -> Option<First<'a>> {
-        let shard = routes.locate(key);
-        let store = shard.leader_store()?;
+        wanted: ValueWanted,
+    ) -> Option<First<Sent>> {
+        let op = get_op(vec![key.clone()], wanted);
+        self.send_first(direct, Some(shard), shard.leader_store()?, op, Session::try_send)
+    }
+
+    /// Returns `None` if the request would have to wait, or the store does not support batches.
+    fn send_group(&self, direct: &Direct, store: u64, batch: Vec<v1::BatchedGet>) -> Option<First<SentGets>> {
+        let op = kv_request::Op::Get(v1::GetRequest { batch, ..Default::default() });
+        self.send_first(direct, None, store, op, Session::try_send_gets)
+    }
+
+    fn send_first<S>(
+        &self,
+        Direct { routes, issued }: &Direct,
+        shard: Option<&ShardRoute>,
+        store: u64,
+        mut op: kv_request::Op,
+        send: impl FnOnce(&Session, v1::KvRequest, tokio::time::Instant, CallDeadline) -> Option<S>,
+    ) -> Option<First<S>> {
         let session = self.core.session(store, routes.address(store)?);
         if session.is_avoided() {
             return None;
         }
-        let own_deadline = self.started + attempt_timeout(self.core.options.timeouts.attempt, key.len(), 0);
-        let (request, span) =
-            self.request(routes, shard, store, get_op(vec![key.clone()], ValueWanted::Yes), issued);
+        crate::sites::stamp(self.sites, &mut op);
+        let bytes = crate::session::op_bytes(&op);
+        let own_deadline = self.started + attempt_timeout(self.core.options.timeouts.attempt, bytes, 0);
+        let (request, span) = self.request(routes, shard, store, op, issued.as_ref());
         let at = own_deadline.min(self.deadline);
         let deadline = CallDeadline { at, timeout: at - self.started, latest: self.deadline };
-        let sent = session.try_send(request, self.started, deadline)?;
-        Some(First { sent, session, shard, span, is_cut_short: self.deadline < own_deadline })
+        let sent = send(&session, request, self.started, deadline)?;
+        Some(First { sent, session, span, is_cut_short: self.deadline < own_deadline })
     }
 
-    async fn finish_first(
-        &self,
-        first: First<'_>,
-        issued: Option<&Arc<Issued>>,
-    ) -> Result<kv_response::Result, Box<Failed>> {
-        let First { sent, session, shard, span, is_cut_short } = first;
-        let result = session.settle(None, sent.answer(issued).await);
-        record(&session, &span, &result, is_cut_short);
-        result.map_err(|trouble| {
-            let (shard, issued) = (shard.clone(), issued.cloned());
-            Box::new(Failed {
-                trouble,
-                shard,
-                store: session.store,
-                began: self.started,
-                issued,
-                only_asks: false,
-            })
-        })
+    fn failed(&self, direct: &Direct, shard: &Arc<ShardRoute>, store: u64, trouble: Trouble) -> Box<Failed> {
+        let (shard, issued) = (shard.clone(), direct.issued.clone());
+        Box::new(Failed { trouble, shard, store, began: self.started, issued, only_asks: false })
     }
 
     async fn retry(
         &self,
         key: &Bytes,
+        wanted: ValueWanted,
         failed: Option<Box<Failed>>,
-    ) -> Result<kv_response::Result, Unanswered> {
-        let build = |_: &ShardRoute| Some(get_op(vec![key.clone()], ValueWanted::Yes));
-        Ok(self.run_after(failed, &Anchor::At(key.clone()), &build).await?.0)
+    ) -> Result<Option<Record>> {
+        let build = |_: &ShardRoute| Some(get_op(vec![key.clone()], wanted));
+        let answer = self.run_after(failed, &Anchor::At(key.clone()), &build).await;
+        single_record(answer.map(|(answer, _)| answer))
     }
 
     fn count_successes(&self, count: usize) {
@@ -128,4 +195,29 @@ impl Call<'_> {
         calls.increment(count as u64);
         seconds.record_many(self.started.elapsed().as_secs_f64(), count);
     }
+}
+
+/// Returns the gets for each store that leads a shard of the keys, and the positions of the keys without a known leader.
+fn group_by_leader<'a>(routes: &'a RouteTable, keys: &[Bytes]) -> (Vec<Group<'a>>, Vec<usize>) {
+    let (mut groups, mut leaderless) = (Vec::<Group>::new(), Vec::new());
+    let mut open = foldhash::HashMap::<u64, usize>::default();
+    for (position, key) in keys.iter().enumerate() {
+        let shard = routes.locate(key);
+        let Some(store) = shard.leader_store() else {
+            leaderless.push(position);
+            continue;
+        };
+        let index = open.entry(store).or_insert(groups.len());
+        if groups.get(*index).is_none_or(|group| group.gets.len() == GET_BATCH_LEN_MAX) {
+            *index = groups.len();
+            // With many stores, most groups stay small.
+            let len = (keys.len() - position).div_ceil(groups.len() + 1).min(GET_BATCH_LEN_MAX);
+            groups.push(Group { store, gets: Vec::with_capacity(len), origins: Vec::with_capacity(len) });
+        }
+        let (shard_id, epoch_version) = (shard.id, shard.epoch.version);
+        let group = &mut groups[*index];
+        group.gets.push(v1::BatchedGet { shard_id, epoch_version, key: key.clone(), ..Default::default() });
+        group.origins.push((position, shard));
+    }
+    (groups, leaderless)
 }

@@ -4,6 +4,7 @@ mod cache;
 mod discover;
 mod group;
 mod live;
+mod shards;
 mod subscribe;
 mod table;
 #[cfg(test)]

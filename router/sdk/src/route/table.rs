@@ -5,6 +5,7 @@
 //! - (incarnation, version) never goes back; of one shard, neither do epoch and term.
 //! - Whatever does not fit is refused, and what was there stays.
 
+use super::shards::Shards;
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -74,8 +75,8 @@ pub(crate) struct RouteTable {
     pub link: undb_types::LinkRole,
     pub version: Version,
     pub digest: u64,
-    shards: Vec<Arc<ShardRoute>>,
-    stores: HashMap<u64, String>,
+    shards: Shards,
+    stores: foldhash::HashMap<u64, String>,
     /// Of those stores that have one.
     zones: HashMap<u64, String>,
 }
@@ -221,7 +222,7 @@ impl RouteTable {
         if let Some(kept) = self.overlay(self.shards.iter().filter_map(newer).collect()) {
             *self = kept;
         }
-        for shard in &mut self.shards {
+        for shard in self.shards.iter_mut() {
             let led = known.get(&shard.id).filter(|known| known.leader != 0);
             if let Some(kept) = led.and_then(|known| shard.with_leader(known.leader, known.term)) {
                 *shard = Arc::new(kept);
@@ -261,7 +262,7 @@ impl RouteTable {
 
     /// The shard that has `key`.
     pub fn locate(&self, key: &[u8]) -> &Arc<ShardRoute> {
-        let behind = self.shards.partition_point(|s| s.range.start <= key);
+        let behind = self.shards.count_up_to(key);
         &self.shards[behind.saturating_sub(1)]
     }
 
@@ -355,7 +356,11 @@ impl RouteTable {
     /// With these shards, whatever they are: as it would be without its rules.
     pub fn unchecked(&self, shards: Vec<v1::Shard>) -> Self {
         Self {
-            shards: shards.into_iter().map(|shard| Arc::new(ShardRoute::new(shard, 0, 0))).collect(),
+            shards: shards
+                .into_iter()
+                .map(|shard| Arc::new(ShardRoute::new(shard, 0, 0)))
+                .collect::<Vec<_>>()
+                .into(),
             ..self.clone()
         }
     }
@@ -369,7 +374,7 @@ fn overlaps(a: &KeyRange, b: &KeyRange) -> bool {
     !a.intersect(b).is_empty()
 }
 
-fn ordered(mut shards: Vec<Arc<ShardRoute>>) -> Result<Vec<Arc<ShardRoute>>, Refused> {
+fn ordered(mut shards: Vec<Arc<ShardRoute>>) -> Result<Shards, Refused> {
     shards.sort_by(|a, b| a.range.start.cmp(&b.range.start));
     let (Some(first), Some(last)) = (shards.first(), shards.last()) else { return Err(Refused::Empty) };
     // A shard without keys would hide the one that begins where it does.
@@ -379,7 +384,7 @@ fn ordered(mut shards: Vec<Arc<ShardRoute>>) -> Result<Vec<Arc<ShardRoute>>, Ref
     if first.range.start != Bytes::new() || !last.range.end.is_empty() || !joined {
         return Err(Refused::Hole);
     }
-    Ok(shards)
+    Ok(shards.into())
 }
 
 /// Whom to ask: the leader unless it was asked or does not answer, else a replica that was not asked.

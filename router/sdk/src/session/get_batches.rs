@@ -1,7 +1,7 @@
-//! Combines the gets of one message into batches, and separates their answers again.
+//! Combines the gets of one message into batches.
 //!
-//! Each get keeps its id, its deadline and its waiter. So gets of different callers can share a batch, and none waits for
-//! another. A batch holds only what is already in the message, and never waits for more.
+//! Each get keeps its id and its deadline. So gets of different callers can share a batch, and none waits for another. A batch
+//! holds only what is already in the message, and never waits for more.
 
 use undb_proto::GET_BATCH_LEN_MAX;
 use undb_proto::v1::{self, kv_request::Op};
@@ -16,12 +16,13 @@ struct Batch {
 /// Only the most recent batches are searched, which bounds the cost of a message for many tables.
 const OPEN_BATCHES_MAX: usize = 8;
 
-/// Replaces the gets of single keys with batches. These come last, behind the requests that present access tokens.
+/// Replaces gets of single keys and small batches with fewer batches. These come last, behind the requests that present access
+/// tokens.
 pub(super) fn combine(requests: Vec<v1::KvRequest>) -> Vec<v1::KvRequest> {
-    let batchable = requests.iter().filter(|request| can_join(request)).count();
-    if batchable < 2 {
+    if requests.iter().filter(|request| can_join(request)).nth(1).is_none() {
         return requests;
     }
+    let capacity = requests.iter().map(super::requests_in).sum::<usize>().min(GET_BATCH_LEN_MAX);
     let (mut combined, mut batches) = (Vec::new(), Vec::<Batch>::new());
     for request in requests {
         let joins = can_join(&request);
@@ -32,21 +33,22 @@ pub(super) fn combine(requests: Vec<v1::KvRequest>) -> Vec<v1::KvRequest> {
                 continue;
             }
         };
-        let get = v1::BatchedGet {
-            id,
-            shard_id: std::mem::take(&mut header.shard_id),
-            epoch_version: header.epoch.take().map_or(0, |epoch| epoch.version),
-            deadline_ms: std::mem::take(&mut header.deadline_ms),
-            key: options.keys.pop().unwrap_or_default(),
-        };
+        let shard_id = std::mem::take(&mut header.shard_id);
+        let epoch_version = header.epoch.take().map_or(0, |epoch| epoch.version);
+        let deadline_ms = std::mem::take(&mut header.deadline_ms);
+        let single =
+            options.keys.pop().map(|key| v1::BatchedGet { id, shard_id, epoch_version, deadline_ms, key });
+        let several = std::mem::take(&mut options.batch);
+        let len = several.len().max(1);
         let fits = |batch: &&mut Batch| {
-            batch.gets.len() < GET_BATCH_LEN_MAX && batch.header == header && batch.options == options
+            batch.gets.len() + len <= GET_BATCH_LEN_MAX && batch.header == header && batch.options == options
         };
+        let joining = several.into_iter().chain(single);
         match batches.iter_mut().rev().take(OPEN_BATCHES_MAX).find(fits) {
-            Some(batch) => batch.gets.push(get),
+            Some(batch) => batch.gets.extend(joining),
             None => {
-                let mut gets = Vec::with_capacity(batchable.min(GET_BATCH_LEN_MAX));
-                gets.push(get);
+                let mut gets = Vec::with_capacity(capacity);
+                gets.extend(joining);
                 batches.push(Batch { header, options, gets });
             }
         }
@@ -60,17 +62,11 @@ pub(super) fn combine(requests: Vec<v1::KvRequest>) -> Vec<v1::KvRequest> {
     combined
 }
 
-/// Returns true for a get of one key whose answer a store can share with others.
+/// Returns true for a get of one key, or a batch, whose answer a store can share with others.
 fn can_join(request: &v1::KvRequest) -> bool {
     let (Some(header), Some(Op::Get(get))) = (&request.header, &request.op) else { return false };
-    let is_plain = get.keys.len() == 1 && !get.wants_checks && !get.is_probe;
+    let is_plain = get.keys.len() == usize::from(get.batch.is_empty()) && !get.wants_checks && !get.is_probe;
     is_plain && header.ticket.is_empty() && header.traceparent.is_empty() && header.after_ms.is_none()
-}
-
-/// Returns the id and the response of each get that a shared answer covers.
-pub(super) fn separate(shared: v1::GetResponse) -> impl Iterator<Item = (u64, v1::GetResponse)> {
-    let single = |record| v1::GetResponse { records: vec![record], ..Default::default() };
-    shared.batch_ids.into_iter().zip(shared.records.into_iter().map(single))
 }
 
 #[cfg(test)]
@@ -104,6 +100,13 @@ mod tests {
             v1::BatchedGet { id: 33, shard_id: 133, epoch_version: 233, deadline_ms: 300, key: "33".into() };
         assert_eq!(batch_of(&combined[1])[0], expected);
         assert_eq!(combine(vec![get(1, 1)]), [get(1, 1)]);
+    }
+
+    #[test]
+    fn a_caller_s_batch_joins_others_as_a_whole() {
+        let batch = |ids: std::ops::Range<u64>| combine(ids.map(|id| get(id, 1)).collect()).remove(0);
+        let combined = combine(vec![batch(1..31), batch(31..34), get(34, 1), batch(35..37)]);
+        assert_eq!(ids(&combined), [(0, (1..31).collect()), (0, (31..37).collect())]);
     }
 
     #[test]

@@ -82,6 +82,8 @@ pub struct World {
     /// What clients have said that they stopped.
     pub intercepted: Vec<v1::Intercepted>,
     pub messages: u64,
+    /// New sessions accept batches of gets, which older stores do not.
+    pub has_batches: bool,
     pub sessions: u64,
     /// Which session each message came by, and whether it was large.
     pub came_by: Vec<(u64, bool)>,
@@ -131,6 +133,7 @@ impl Cluster {
             overtaken: None,
             silent: HashSet::new(),
             is_starting: false,
+            has_batches: false,
             cluster_id: "test",
             leader: 1,
             leaders: HashMap::new(),
@@ -243,7 +246,7 @@ impl kv_server::Kv for Store {
                     world.came_by.push((session, message.encoded_len() > 256 << 10));
                 }
                 let mut responses = Vec::new();
-                for request in message.requests {
+                for request in with_single_gets(message.requests) {
                     match world.lock().handle(id, request) {
                         Handled::Answer(response) => responses.push(response),
                         Handled::Silence => {}
@@ -255,8 +258,29 @@ impl kv_server::Kv for Store {
                 }
             }
         });
-        Ok(Response::new(ReceiverStream::new(stream)))
+        let mut response = Response::new(ReceiverStream::new(stream));
+        if self.world.lock().has_batches {
+            response.metadata_mut().insert(undb_proto::GET_BATCHES, 1.into());
+        }
+        Ok(response)
     }
+}
+
+fn with_single_gets(requests: Vec<v1::KvRequest>) -> Vec<v1::KvRequest> {
+    let separate = |request: v1::KvRequest| match &request.op {
+        Some(kv_request::Op::Get(options)) if !options.batch.is_empty() => {
+            let single = |get: &v1::BatchedGet| {
+                let epoch = Some(v1::Epoch { version: get.epoch_version, conf: 1 });
+                let header =
+                    request.header.clone().map(|h| v1::Header { shard_id: get.shard_id, epoch, ..h });
+                let op = v1::GetRequest { keys: vec![get.key.clone()], ..Default::default() };
+                v1::KvRequest { id: get.id, header, op: Some(kv_request::Op::Get(op)) }
+            };
+            options.batch.iter().map(single).collect()
+        }
+        _ => vec![request],
+    };
+    requests.into_iter().flat_map(separate).collect()
 }
 
 #[allow(clippy::large_enum_variant, reason = "nearly every value is an answer")]
