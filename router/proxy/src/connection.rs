@@ -21,12 +21,13 @@ use crate::session::{Found, Session, Step};
 use crate::writes::Write;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::future::{BoxFuture, FutureExt, OptionFuture};
-use futures::stream::{FuturesOrdered, StreamExt};
+use futures::stream::{self, BoxStream, FuturesOrdered, SelectAll, StreamExt};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 use undb_front::Reservation;
 use undb_runtime::Shutdown;
 use undb_runtime::listen::{Pace, Peer, Standing};
@@ -39,6 +40,10 @@ const WRITES_BYTES_MAX: usize = 1024 * 1024;
 const GETS_MAX: usize = 32;
 /// Read at a time, so that many who find room at the same moment do not take much more than there is.
 const READ_BYTES: usize = 16 * 1024;
+/// The input gets a new buffer only when less than this is free, because the commands that run still share the old one.
+const READ_BYTES_MIN: usize = 2 * 1024;
+/// A busy connection keeps an output buffer that has held up to this much.
+const KEPT_OUTPUT_BYTES_MAX: usize = 32 * 1024;
 /// Bytes that wait for a client, and bytes of it that wait for a command's end.
 const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The same before it has given the token; a command may have half of it.
@@ -182,8 +187,7 @@ impl<S: Stream> Connection<S> {
 
     /// Serves it to its end.
     pub async fn run(mut self, shutdown: Shutdown) -> io::Result<()> {
-        let mut check = checks();
-        let mut killed = std::pin::pin!(self.session.killed().cancelled_owned().fuse());
+        let mut events = events(self.session.killed(), shutdown);
         // Without a password a client is let in at once, so that a pool's unused connection is neither closed nor pushed out.
         if !self.is_let_in() {
             self.end_with(Reply::error("ERR max number of clients reached"));
@@ -201,7 +205,7 @@ impl<S: Stream> Connection<S> {
                 };
             }
             let may_read = self.may_read();
-            if may_read {
+            if may_read && self.input.capacity() - self.input.len() < READ_BYTES_MIN {
                 self.input.reserve(READ_BYTES);
             }
             let must_write = !self.output.is_empty() || !self.is_flushed;
@@ -221,24 +225,31 @@ impl<S: Stream> Connection<S> {
                 written = write_some(&mut self.writer, &self.output), if must_write => self.wrote(written),
                 Some(done) = self.running.next(), if !self.running.is_empty() => self.finish(done),
                 messages = self.session.messages(), if takes_messages => self.send_messages(messages),
-                () = &mut killed => self.kill(),
                 () = tokio::task::yield_now(), if goes_on => {}
                 () = self.seat.rest(), if is_paused => {}
-                () = shutdown.begun(), if !self.is_ending => self.is_ending = true,
-                _ = check.tick() => {
-                    if self.is_given_up() {
-                        return Ok(());
-                    }
-                    self.sip_bytes = READ_BYTES;
-                    // An idle connection of a tenant whose grace is over goes too.
-                    if !self.is_ending && let Err(last) = self.follow_tenant() {
-                        self.turn_away(last);
-                    }
-                }
+                Some(event) = events.next() => match event {
+                    Event::Killed => self.kill(),
+                    Event::Shutdown => self.is_ending = true,
+                    Event::Check if self.is_given_up() => return Ok(()),
+                    Event::Check => self.check(),
+                },
             }
             if let (Some(pace), Some(since)) = (&mut self.pace, held_back) {
                 pace.excuse(since.elapsed());
             }
+        }
+    }
+
+    fn check(&mut self) {
+        self.sip_bytes = READ_BYTES;
+        if self.output.is_empty() {
+            self.output = BytesMut::new();
+        }
+        // An idle connection of a tenant whose grace is over goes too.
+        if !self.is_ending
+            && let Err(last) = self.follow_tenant()
+        {
+            self.turn_away(last);
         }
     }
 
@@ -632,11 +643,12 @@ impl<S: Stream> Connection<S> {
         self.output.advance(len);
         self.shared.statistics.output_bytes.add(len as u64);
         if self.output.is_empty() {
-            self.output_bytes = 0;
-            if self.output.capacity() > READ_BYTES {
+            if std::mem::take(&mut self.output_bytes) > KEPT_OUTPUT_BYTES_MAX || self.shared.room.is_short() {
                 // A large answer's buffer is not kept for the small ones behind it.
                 self.output = BytesMut::new();
             }
+            // A flush rarely waits. If it does or fails, the next `write_some` repeats it.
+            self.is_flushed |= matches!(self.writer.flush().now_or_never(), Some(Ok(())));
         }
     }
 
@@ -683,10 +695,20 @@ async fn write_some(writer: &mut (impl AsyncWrite + Unpin), output: &[u8]) -> io
     }
 }
 
-fn checks() -> Interval {
-    let mut check = interval_at(Instant::now() + CHECK_EVERY, CHECK_EVERY);
-    check.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    check
+/// What interrupts a connection's work.
+enum Event {
+    Killed,
+    Shutdown,
+    /// It is time for the periodic checks.
+    Check,
+}
+
+/// Unlike the branches of a `select!`, each source is polled only after it was woken, and so costs a command nothing.
+fn events(killed: CancellationToken, shutdown: Shutdown) -> SelectAll<BoxStream<'static, Event>> {
+    let once =
+        |token: CancellationToken, event| token.cancelled_owned().map(|()| event).into_stream().boxed();
+    let checks = stream::repeat(()).then(|()| tokio::time::sleep(CHECK_EVERY).map(|()| Event::Check));
+    stream::select_all([once(killed, Event::Killed), once(shutdown.token(), Event::Shutdown), checks.boxed()])
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! The counters that INFO reports. They cover the Redis port of this proxy since it started.
 
 use crate::command::commands;
+use foldhash::HashMap;
 use parking_lot::Mutex;
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;

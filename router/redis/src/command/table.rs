@@ -6,8 +6,8 @@ use super::{Context, Outcome, RunTable, bits, copy, dump, hash, hyperloglog, key
 use super::{pubsub, script, set, sets, stream, string, zset};
 use crate::Failure;
 use bytes::Bytes;
+use foldhash::HashMap;
 use futures::future::BoxFuture;
-use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::OnceLock;
 
@@ -292,12 +292,27 @@ pub fn commands() -> &'static [Command] {
 pub fn command(name: &[u8]) -> Option<&'static Command> {
     static BY_NAME: OnceLock<HashMap<&'static [u8], &'static Command>> = OnceLock::new();
     let by_name = BY_NAME.get_or_init(|| commands().iter().map(|c| (c.name.as_bytes(), c)).collect());
-    by_name.get(&name.to_ascii_lowercase()[..]).copied()
+    // No command has a longer name.
+    let mut buffer = [0; 32];
+    let lowercase = buffer.get_mut(..name.len())?;
+    lowercase.copy_from_slice(name);
+    lowercase.make_ascii_lowercase();
+    by_name.get(&*lowercase).copied()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_command_is_found_in_upper_case() {
+        for known in commands() {
+            assert_eq!(
+                command(known.name.to_uppercase().as_bytes()).map(|found| found.name),
+                Some(known.name)
+            );
+        }
+    }
 
     #[test]
     fn keys_are_found_where_the_table_says() {

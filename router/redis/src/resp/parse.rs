@@ -11,6 +11,7 @@ pub fn bytes_of(args: &[Bytes]) -> usize {
 }
 
 const INLINE_BYTES_MAX: usize = 64 * 1024;
+const KEPT_WORDS_MAX: usize = 16;
 
 /// What one command may hold.
 #[derive(Clone, Copy, Debug)]
@@ -53,6 +54,8 @@ fn bad<T>(why: impl Into<String>) -> Result<T, ParseError> {
 pub struct Parser {
     /// Of the array that has begun; its positions count from the start of the input.
     array: Option<Array>,
+    /// Where each word of that array begins and ends. Its memory is kept for the next command.
+    words: Vec<(usize, usize)>,
     /// So many bytes behind the current position are known to hold no line end.
     searched: usize,
 }
@@ -60,7 +63,6 @@ pub struct Parser {
 #[derive(Debug, Default)]
 struct Array {
     words_left: usize,
-    words: Vec<(usize, usize)>,
     at: usize,
     /// Where the word at `at` begins and ends, once its length is known.
     word: Option<(usize, usize)>,
@@ -87,7 +89,9 @@ impl Parser {
         }
         let array = self.array.take().unwrap_or_default();
         let frame = input.split_to(array.at).freeze();
-        Ok(Some(array.words.into_iter().map(|(start, end)| frame.slice(start..end)).collect()))
+        let args = self.words.drain(..).map(|(start, end)| frame.slice(start..end)).collect();
+        self.words.shrink_to(KEPT_WORDS_MAX);
+        Ok(Some(args))
     }
 
     /// Finds the words of the array that has begun. False: some have not come yet.
@@ -131,7 +135,7 @@ impl Parser {
         match input.get(end..end + 2) {
             None => Ok(false),
             Some(b"\r\n") => {
-                array.words.push((start, end));
+                self.words.push((start, end));
                 (array.word, array.at, array.words_left) = (None, end + 2, array.words_left - 1);
                 Ok(true)
             }

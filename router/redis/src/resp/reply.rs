@@ -2,6 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use std::borrow::Cow;
+use std::fmt::{Display, Write};
 
 /// Which version the client asked for with HELLO.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -122,7 +123,7 @@ impl Reply {
         match self {
             Reply::Simple(text) => line(out, b'+', text.as_bytes()),
             Reply::Error(text) => line(out, b'-', one_line(text).as_bytes()),
-            Reply::Int(n) => line(out, b':', n.to_string().as_bytes()),
+            Reply::Int(n) => number_line(out, b':', n),
             Reply::Bulk(bytes) => bulk(out, bytes),
             Reply::Null if protocol == Protocol::Resp3 => out.extend_from_slice(b"_\r\n"),
             Reply::Null => out.extend_from_slice(b"$-1\r\n"),
@@ -195,7 +196,12 @@ fn line(out: &mut BytesMut, kind: u8, text: &[u8]) {
 }
 
 fn head(out: &mut BytesMut, kind: u8, len: usize) {
-    line(out, kind, len.to_string().as_bytes());
+    number_line(out, kind, len);
+}
+
+fn number_line(out: &mut BytesMut, kind: u8, number: impl Display) {
+    out.extend_from_slice(&[kind]);
+    let _cannot_fail = write!(out, "{number}\r\n");
 }
 
 fn bulk(out: &mut BytesMut, bytes: &[u8]) {
