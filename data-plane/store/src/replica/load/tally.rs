@@ -136,31 +136,12 @@ impl Tally {
             self.load.limits.lock().iter_mut().for_each(|limits| limits.give_back(ask));
         }
         self.ask = Ask { keys: ranges, bytes: self.ask.bytes - unused_bytes, ..self.ask };
-        self.count(&Answer::Query(v1::QueryResponse::default()), bytes);
+        self.found(bytes);
     }
 
     /// Counts the request by what became of it. One that is sent elsewhere, or is wrong, is neither load nor demand.
     pub fn answered(self, answer: &Answer) {
-        self.count(answer, bytes_read(answer));
-    }
-
-    /// Counts a get that has found a value of this size, and whose answer is shared with others.
-    pub fn found(self, bytes: u64) {
-        self.count(&Answer::Get(v1::GetResponse::default()), bytes);
-    }
-
-    /// Counts bytes that the request has read or skipped as load, and charges them to the table's quota.
-    pub fn charge(&self, bytes: u64) {
-        if bytes > 0 {
-            self.load.read_bytes.fetch_add(bytes, Relaxed);
-            if self.load.has_limits.load(Relaxed) {
-                self.load.limits.lock().iter_mut().for_each(|limits| limits.pay_bytes(self.ask, bytes));
-            }
-        }
-    }
-
-    fn count(self, answer: &Answer, found: u64) {
-        let (load, Ask { keys, bytes, role, is_hot, .. }) = (&self.load, self.ask);
+        let (load, Ask { keys, bytes, is_hot, .. }) = (&self.load, self.ask);
         let add = |count: &AtomicU64, more: u64| _ = count.fetch_add(more, Relaxed);
         match answer {
             Answer::Error(error) => {
@@ -177,17 +158,36 @@ impl Tally {
                 add(&load.writes, keys);
                 add(&load.written_bytes, bytes);
             }
-            _ => {
-                add(&load.reads, keys);
-                add(&load.read_bytes, bytes);
+            _ => return self.found(bytes_read(answer)),
+        }
+        self.charge(bytes_read(answer));
+        self.count_demand();
+    }
+
+    /// Counts a read that has found or examined this many bytes.
+    pub fn found(self, bytes: u64) {
+        self.load.reads.fetch_add(self.ask.keys, Relaxed);
+        self.load.read_bytes.fetch_add(self.ask.bytes, Relaxed);
+        self.charge(bytes);
+        self.count_demand();
+    }
+
+    /// Counts bytes that the request has read or skipped as load, and charges them to the table's quota.
+    pub fn charge(&self, bytes: u64) {
+        if bytes > 0 {
+            self.load.read_bytes.fetch_add(bytes, Relaxed);
+            if self.load.has_limits.load(Relaxed) {
+                self.load.limits.lock().iter_mut().for_each(|limits| limits.pay_bytes(self.ask, bytes));
             }
         }
-        self.charge(found);
-        if is_hot {
-            add(&load.hot_asked, keys);
+    }
+
+    fn count_demand(self) {
+        if self.ask.is_hot {
+            self.load.hot_asked.fetch_add(self.ask.keys, Relaxed);
         }
-        if role == Role::Follower {
-            add(&load.as_follower, keys);
+        if self.ask.role == Role::Follower {
+            self.load.as_follower.fetch_add(self.ask.keys, Relaxed);
         }
     }
 }
