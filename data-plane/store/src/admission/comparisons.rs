@@ -1,7 +1,7 @@
 //! Refuses a condition on the value of a paged Redis string, of which a shard can compare only the top record.
 //!
-//! Such a condition fails and nothing is written, so only the answer changes. The answer has the kind of the record but not its
-//! value, so an application's own record of that kind is treated alike.
+//! Such a condition fails and nothing is written, so only the answer changes. The answer has the kind and the length of the record but
+//! not its value. A top record is short, unlike an application's own record of that kind which could have matched.
 
 use super::audience::Audience;
 use undb_proto::v1::commit_response::Outcome;
@@ -47,7 +47,9 @@ impl LongComparisons {
             _ => return Ok(answer),
         };
         let current = results.first().and_then(|result| result.previous.as_ref());
-        if self.0.contains(&failed) && current.is_some_and(|record| record.kind == PAGED_STRING) {
+        let is_top =
+            |record: &v1::Record| record.kind == PAGED_STRING && record.value_len as usize <= FLAT_BYTES_MAX;
+        if self.0.contains(&failed) && current.is_some_and(is_top) {
             let message = format!(
                 "the record of mutation {failed} is a Redis string that is stored in pages, which a condition cannot compare \
                  with a value; nothing was written, so use a condition on its version"

@@ -108,6 +108,9 @@ async fn an_earlier_sdk_cannot_get_or_compare_the_top_record_of_a_paged_string()
     assert_eq!(write(&caller, batch).await, Ok(false));
     assert_eq!(write(&caller, vec![put("other", "v")]).await, Ok(true));
     assert_eq!(write(&caller, vec![expecting("other", 40_000)]).await, Ok(false));
+    let own = v1::mutation::Op::Put(v1::Put { value: vec![7; 40_000].into(), kind: 9, ..Default::default() });
+    assert_eq!(write(&caller, vec![v1::Mutation { op: Some(own), ..put("own", "") }]).await, Ok(true));
+    assert_eq!(write(&caller, vec![expecting("own", 40_000)]).await, Ok(false));
 
     let marked = v1::Mutation { unless_kinds: 1, ..delete("paged") };
     assert_eq!(write(&caller, vec![marked]).await, Err(ErrorCode::InvalidArgument));
