@@ -143,6 +143,13 @@ struct Failed {
     only_asks: bool,
 }
 
+/// A first attempt that was made outside the retry loop.
+struct FailedFirst {
+    failed: Failed,
+    /// The partitioning for which its key was encoded.
+    partitioning: undb_types::Partitioning,
+}
+
 impl Progress {
     fn last(&self) -> String {
         self.last.as_ref().map_or("no attempt".into(), Trouble::to_string)
@@ -165,7 +172,7 @@ impl Call<'_> {
     /// Like `run`, but continues a call whose first attempt may have been made already.
     fn run_after<'a>(
         &'a self,
-        first: Option<Box<Failed>>,
+        first: Option<Box<FailedFirst>>,
         anchor: &'a Anchor,
         build: &'a BuildRequest<'a>,
     ) -> BoxFuture<'a, Result<(kv_response::Result, Arc<ShardRoute>), Unanswered>> {
@@ -184,7 +191,7 @@ impl Call<'_> {
 
     async fn at_serving_site(
         &self,
-        mut first: Option<Box<Failed>>,
+        mut first: Option<Box<FailedFirst>>,
         anchor: &Anchor,
         build: &BuildRequest<'_>,
     ) -> Result<(kv_response::Result, Arc<ShardRoute>), Unanswered> {
@@ -209,15 +216,15 @@ impl Call<'_> {
 
     async fn attempts(
         &self,
-        first: Option<Box<Failed>>,
+        first: Option<Box<FailedFirst>>,
         anchor: &Anchor,
         build: &BuildRequest<'_>,
     ) -> Result<(kv_response::Result, Arc<ShardRoute>), Unanswered> {
         let mut progress = Progress { consistency: self.consistency, ..Progress::default() };
-        if let Some(failed) = first {
-            Box::pin(self.recover(*failed, &mut progress)).await?;
+        let mut partitioning = first.as_ref().map(|first| first.partitioning);
+        if let Some(first) = first {
+            Box::pin(self.recover(first.failed, &mut progress)).await?;
         }
-        let mut partitioning = None;
         loop {
             let began = Instant::now();
             if self.is_too_late(began, &progress) {
@@ -430,14 +437,21 @@ impl Call<'_> {
             permit = Some(session.admit_write(self.started, self.deadline - needed).await?);
         }
         let timeout = whole.min(left());
-        let (request, span) = self.request(routes, Some(shard), store, op, issued);
+        let (span, traceparent) = Span::client("sdk", self.name);
+        span.text("db.collection.name", &self.route.name);
+        span.number("undb.shard.id", shard.id);
+        span.number("undb.store.id", store);
+        let request = self.request(routes, Some(shard), store, op, issued, traceparent);
         let result = session.call(request, issued, turn.is_some(), timeout, self.deadline).await;
         let is_overloaded = matches!(&result, Err(Trouble::Wire(error)) if error.store_is_overloaded);
         if is_overloaded && let Some(permit) = &permit {
             permit.pause_after_refusal(self.deadline).await;
         }
         let result = session.settle(permit, result);
-        record(&session, &span, &result, timeout < whole);
+        if let Err(trouble) = &result {
+            span.fail(trouble.label());
+        }
+        record(&session, &result, timeout < whole);
         result
     }
 
@@ -449,12 +463,9 @@ impl Call<'_> {
         store: u64,
         op: kv_request::Op,
         issued: Option<&Arc<Issued>>,
-    ) -> (v1::KvRequest, Span) {
+        traceparent: String,
+    ) -> v1::KvRequest {
         let discovery = self.core.discovery.load();
-        let (span, traceparent) = Span::client("sdk", self.name);
-        span.text("db.collection.name", &self.route.name);
-        shard.inspect(|shard| span.number("undb.shard.id", shard.id));
-        span.number("undb.store.id", store);
         let turn = self.table.turn.as_ref();
         let (shard_id, epoch) = shard.map(|shard| (shard.id, shard.epoch.into())).unwrap_or_default();
         // The deadline is set when it goes.
@@ -473,7 +484,7 @@ impl Call<'_> {
             request_id: self.request_id.filter(|_| is_write(&op)),
             ..discovery.header(routes.table_id, shard_id, epoch, store)
         };
-        (v1::KvRequest { id: 0, header: Some(header), op: Some(op) }, span)
+        v1::KvRequest { id: 0, header: Some(header), op: Some(op) }
     }
 
     /// Nobody is left to ask, or a pause was asked for: wait, and begin anew with everybody.
@@ -521,16 +532,8 @@ fn is_write(op: &kv_request::Op) -> bool {
     matches!(op, kv_request::Op::Write(_) | kv_request::Op::Commit(_))
 }
 
-/// Records the result of an attempt in its span and in its store's circuit breaker.
-fn record(
-    session: &Session,
-    span: &Span,
-    result: &Result<kv_response::Result, Trouble>,
-    was_cut_short: bool,
-) {
-    if let Err(trouble) = result {
-        span.fail(trouble.label());
-    }
+/// Records the result of an attempt in its store's circuit breaker.
+fn record(session: &Session, result: &Result<kv_response::Result, Trouble>, was_cut_short: bool) {
     // A refusal is an answer too: it shows that the store is alive.
     match result {
         // The caller had no more time: that says nothing about the store.

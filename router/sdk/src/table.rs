@@ -168,7 +168,7 @@ impl Table {
         Ok(record)
     }
 
-    pub(crate) async fn get_encoded(&self, key: &Bytes, wanted: ValueWanted) -> Result<Option<Record>> {
+    async fn get_encoded(&self, key: &Bytes, wanted: ValueWanted) -> Result<Option<Record>> {
         let mut redirect = None;
         if !self.core.sites.is_empty() {
             // Boxed, so that the gets of a client with one site stay small.

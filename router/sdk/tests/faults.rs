@@ -30,6 +30,24 @@ async fn what_is_written_is_read() {
 }
 
 #[tokio::test]
+async fn a_get_is_not_repeated_in_a_table_that_encodes_keys_differently() {
+    for count in [1, 2] {
+        let cluster = one_shard().await;
+        cluster.world.lock().has_batches = true;
+        let table = cluster.client().await.table("default").await.expect("exists");
+        table.put("k", "v").await.expect("written");
+        {
+            let mut world = cluster.world.lock();
+            (world.is_starting, world.partitioning) = (true, undb_proto::v1::Partitioning::Hash);
+            world.route_version += 1;
+        }
+        for result in table.get_each(vec!["k"; count]).await {
+            assert_eq!(result.expect_err("the table was replaced").code(), ErrorCode::TableNotFound);
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_get_that_is_never_answered_does_not_fail_the_others_of_its_batch() {
     let cluster = Cluster::start(vec![shard(1, "", "m", 1), shard(2, "m", "", 1)]).await;
     cluster.world.lock().has_batches = true;

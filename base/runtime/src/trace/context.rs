@@ -62,6 +62,11 @@ pub fn current() -> Option<TraceContext> {
     CURRENT.try_with(|context| *context).ok()
 }
 
+/// Returns true if the current task belongs to a trace that is recorded.
+pub fn is_sampled() -> bool {
+    current().is_some_and(|context| context.is_sampled)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -14,6 +14,6 @@ mod context;
 mod span;
 mod tracer;
 
-pub use context::{TraceContext, Traced, current, with_trace_context};
+pub use context::{TraceContext, Traced, current, is_sampled, with_trace_context};
 pub use span::{Attribute, FinishedSpan, Span, SpanKind};
 pub use tracer::{Sampler, count_dropped, install};

@@ -329,7 +329,7 @@ mod tests {
             assert_eq!(parser.next(&mut input, Limits::KNOWN), Ok(None));
             // It stands behind what has come: the next call does not look back.
             let array = parser.array.as_ref().expect("begun");
-            assert_eq!((array.words.len(), array.at), (word + 1, input.len()));
+            assert_eq!((parser.words.len(), array.at), (word + 1, input.len()));
         }
         input.extend_from_slice(b"$1\r\na\r\n");
         assert_eq!(parser.next(&mut input, Limits::KNOWN).expect("valid").expect("whole").len(), 2001);

@@ -4,20 +4,19 @@
 //! The gets of one call share one request, and with it one header and one waiter, for each store. All requests are queued before
 //! any is awaited.
 
-use super::{Anchor, Call, Failed, meters, record};
+use super::{Anchor, Call, Failed, FailedFirst, meters, record};
 use crate::login::Issued;
 use crate::retry::{Trouble, attempt_timeout};
 use crate::route::{RouteTable, ShardRoute};
 use crate::session::{Sent, SentGets, Session};
-use crate::table::{ValueWanted, get_op, single_record};
+use crate::table::{ValueWanted, get_op, single_record, unfit};
 use crate::{Consistency, Record, Result};
 use bytes::Bytes;
-use futures::future::{BoxFuture, join_all};
+use futures::future::{BoxFuture, FutureExt, join_all};
 use std::sync::Arc;
 use undb_proto::GET_BATCH_LEN_MAX;
 use undb_proto::v1::{self, SiteRule, kv_request};
-use undb_runtime::CallDeadline;
-use undb_runtime::trace::Span;
+use undb_runtime::{CallDeadline, trace};
 use undb_types::SiteAccess;
 
 /// What the first attempts of one call share.
@@ -30,18 +29,22 @@ struct Direct {
 struct First<S> {
     sent: S,
     session: Arc<Session>,
-    span: Span,
     /// The call's deadline comes before the attempt's own.
     is_cut_short: bool,
 }
+
+/// The position of a get in its call, and its shard.
+type Origin<'a> = (usize, &'a Arc<ShardRoute>);
 
 /// Gets that go to one store in one request.
 struct Group<'a> {
     store: u64,
     gets: Vec<v1::BatchedGet>,
-    /// The position of each get in the call, and its shard.
-    origins: Vec<(usize, &'a Arc<ShardRoute>)>,
+    origins: Vec<Origin<'a>>,
 }
+
+/// The result of each get of a call, once it is known.
+type Results = Vec<Option<Result<Option<Record>>>>;
 
 impl Call<'_> {
     /// Reads one key.
@@ -52,7 +55,7 @@ impl Call<'_> {
             && let Some(mut first) = self.send_one(&direct, shard, key, wanted)
         {
             let result = first.session.settle(None, first.sent.answer(direct.issued.as_ref()).await);
-            record(&first.session, &first.span, &result, first.is_cut_short);
+            record(&first.session, &result, first.is_cut_short);
             match result {
                 Ok(answer) => {
                     self.count_successes(1);
@@ -78,43 +81,55 @@ impl Call<'_> {
                     None => unsent.extend(origins.into_iter().map(|(position, _)| position)),
                 }
             }
-            let batched = async {
-                let (mut results, mut retries) = (vec![Ok(None); keys.len()], Vec::new());
-                for (First { sent, session, span, is_cut_short }, origins) in firsts {
-                    let (end, answers) = sent.answers(direct.issued.as_ref()).await;
-                    let end = session.settle(None, end);
-                    // A store that has answered some of the gets is alive.
-                    record(&session, &span, &end, is_cut_short || answers.iter().any(Option::is_some));
-                    for ((position, shard), answer) in origins.into_iter().zip(answers) {
-                        let unanswered = || Box::new(end.clone().err().unwrap_or(Trouble::TimedOut));
-                        match answer.unwrap_or_else(|| Err(unanswered())) {
-                            Ok(found) => results[position] = Ok(found.map(Into::into)),
-                            Err(trouble) => {
-                                span.fail(trouble.label());
-                                retries
-                                    .push((position, self.failed(&direct, shard, session.store, *trouble)));
-                            }
-                        }
-                    }
-                }
-                self.count_successes(keys.len() - unsent.len() - retries.len());
-                let retry = |(position, failed): (usize, _)| async move {
-                    (position, self.retry(&keys[position], ValueWanted::Yes, Some(failed)).await)
-                };
-                (results, join_all(retries.into_iter().map(retry)).await)
-            };
-            let alone = |&position: &usize| async move {
-                (position, self.get(&keys[position], ValueWanted::Yes).await)
-            };
-            let ((mut results, retried), single) = tokio::join!(batched, join_all(unsent.iter().map(alone)));
-            for (position, result) in retried.into_iter().chain(single) {
-                results[position] = result;
+            let alone = join_all(unsent.iter().map(|position| self.get(&keys[*position], ValueWanted::Yes)));
+            let (mut results, alone) = tokio::join!(self.finish_groups(&direct, keys, firsts), alone);
+            for (position, result) in unsent.into_iter().zip(alone) {
+                results[position] = Some(result);
             }
-            results
+            results.into_iter().map(|result| result.unwrap_or_else(|| Err(unfit()))).collect()
         })
     }
 
-    /// Returns `None` if the call needs any of the decisions that the retry loop makes before an attempt.
+    /// Waits for the answers to groups that were sent, and then retries the gets that have failed.
+    async fn finish_groups(
+        &self,
+        direct: &Direct,
+        keys: &[Bytes],
+        firsts: Vec<(First<SentGets>, Vec<Origin<'_>>)>,
+    ) -> Results {
+        let (mut results, mut retries): (Results, _) = (vec![None; keys.len()], Vec::new());
+        for (First { sent, session, is_cut_short }, origins) in firsts {
+            let (end, answers) = sent.answers(direct.issued.as_ref()).await;
+            let end = session.settle(None, end);
+            if answers.iter().any(Option::is_some) {
+                // The store is alive, even if one of its shards is stuck.
+                session.record(true);
+            } else {
+                record(&session, &end, is_cut_short);
+            }
+            for ((position, shard), answer) in origins.into_iter().zip(answers) {
+                let unanswered = || Box::new(end.clone().err().unwrap_or(Trouble::TimedOut));
+                match answer.unwrap_or_else(|| Err(unanswered())) {
+                    Ok(found) => results[position] = Some(Ok(found.map(Into::into))),
+                    Err(trouble) => {
+                        let failed = Some(self.failed(direct, shard, session.store, *trouble));
+                        retries.push(
+                            self.retry(&keys[position], ValueWanted::Yes, failed)
+                                .map(move |result| (position, result)),
+                        );
+                    }
+                }
+            }
+        }
+        self.count_successes(results.iter().flatten().count());
+        for (position, result) in join_all(retries).await {
+            results[position] = Some(result);
+        }
+        results
+    }
+
+    /// Returns `None` if the call needs any of the decisions that the retry loop makes before an attempt, or a span for each
+    /// attempt.
     fn direct(&self) -> Option<Direct> {
         let routes = self.route.current();
         let held = self.core.login.as_ref().and_then(|login| login.held(&self.route.name));
@@ -127,6 +142,7 @@ impl Call<'_> {
             && self.table.identity.is_none()
             && self.core.gateway.is_none()
             && self.started < self.deadline
+            && !trace::is_sampled()
             && !self.route.is_gone();
         is_plain.then_some(Direct { routes, issued })
     }
@@ -164,23 +180,30 @@ impl Call<'_> {
         crate::sites::stamp(self.sites, &mut op);
         let bytes = crate::session::op_bytes(&op);
         let own_deadline = self.started + attempt_timeout(self.core.options.timeouts.attempt, bytes, 0);
-        let (request, span) = self.request(routes, shard, store, op, issued.as_ref());
+        let request = self.request(routes, shard, store, op, issued.as_ref(), String::new());
         let at = own_deadline.min(self.deadline);
         let deadline = CallDeadline { at, timeout: at - self.started, latest: self.deadline };
         let sent = send(&session, request, self.started, deadline)?;
-        Some(First { sent, session, span, is_cut_short: self.deadline < own_deadline })
+        Some(First { sent, session, is_cut_short: self.deadline < own_deadline })
     }
 
-    fn failed(&self, direct: &Direct, shard: &Arc<ShardRoute>, store: u64, trouble: Trouble) -> Box<Failed> {
+    fn failed(
+        &self,
+        direct: &Direct,
+        shard: &Arc<ShardRoute>,
+        store: u64,
+        trouble: Trouble,
+    ) -> Box<FailedFirst> {
         let (shard, issued) = (shard.clone(), direct.issued.clone());
-        Box::new(Failed { trouble, shard, store, began: self.started, issued, only_asks: false })
+        let failed = Failed { trouble, shard, store, began: self.started, issued, only_asks: false };
+        Box::new(FailedFirst { failed, partitioning: direct.routes.partitioning })
     }
 
     async fn retry(
         &self,
         key: &Bytes,
         wanted: ValueWanted,
-        failed: Option<Box<Failed>>,
+        failed: Option<Box<FailedFirst>>,
     ) -> Result<Option<Record>> {
         let build = |_: &ShardRoute| Some(get_op(vec![key.clone()], wanted));
         let answer = self.run_after(failed, &Anchor::At(key.clone()), &build).await;
@@ -200,22 +223,25 @@ impl Call<'_> {
 /// Returns the gets for each store that leads a shard of the keys, and the positions of the keys without a known leader.
 fn group_by_leader<'a>(routes: &'a RouteTable, keys: &[Bytes]) -> (Vec<Group<'a>>, Vec<usize>) {
     let (mut groups, mut leaderless) = (Vec::<Group>::new(), Vec::new());
-    let mut open = foldhash::HashMap::<u64, usize>::default();
+    // The index of each store's latest group.
+    let mut latest = foldhash::HashMap::<u64, usize>::default();
     for (position, key) in keys.iter().enumerate() {
         let shard = routes.locate(key);
         let Some(store) = shard.leader_store() else {
             leaderless.push(position);
             continue;
         };
-        let index = open.entry(store).or_insert(groups.len());
-        if groups.get(*index).is_none_or(|group| group.gets.len() == GET_BATCH_LEN_MAX) {
-            *index = groups.len();
-            // With many stores, most groups stay small.
+        let with_room =
+            latest.get(&store).copied().filter(|index| groups[*index].gets.len() < GET_BATCH_LEN_MAX);
+        let index = with_room.unwrap_or_else(|| {
+            // The group can expect an equal share of the remaining keys.
             let len = (keys.len() - position).div_ceil(groups.len() + 1).min(GET_BATCH_LEN_MAX);
+            latest.insert(store, groups.len());
             groups.push(Group { store, gets: Vec::with_capacity(len), origins: Vec::with_capacity(len) });
-        }
+            groups.len() - 1
+        });
         let (shard_id, epoch_version) = (shard.id, shard.epoch.version);
-        let group = &mut groups[*index];
+        let group = &mut groups[index];
         group.gets.push(v1::BatchedGet { shard_id, epoch_version, key: key.clone(), ..Default::default() });
         group.origins.push((position, shard));
     }

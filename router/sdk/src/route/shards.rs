@@ -1,10 +1,10 @@
 //! The shards of a table in key order, and the search for the shard of a key.
 
 use super::ShardRoute;
-use std::ops::{Deref, DerefMut};
+use std::ops::Deref;
 use std::sync::Arc;
 
-/// Shards in key order. A shard may be replaced in place only by one with the same range.
+/// Shards in key order.
 #[derive(Clone, Debug)]
 pub(super) struct Shards {
     routes: Vec<Arc<ShardRoute>>,
@@ -20,6 +20,12 @@ fn head(key: &[u8]) -> u64 {
 }
 
 impl Shards {
+    /// Replaces a shard by one with the same range.
+    pub fn replace(&mut self, index: usize, shard: ShardRoute) {
+        debug_assert_eq!(self.routes[index].range, shard.range);
+        self.routes[index] = Arc::new(shard);
+    }
+
     /// Returns how many shards begin at or before `key`.
     pub fn count_up_to(&self, key: &[u8]) -> usize {
         let head = head(key);
@@ -43,12 +49,6 @@ impl Deref for Shards {
 
     fn deref(&self) -> &Self::Target {
         &self.routes
-    }
-}
-
-impl DerefMut for Shards {
-    fn deref_mut(&mut self) -> &mut Self::Target {
-        &mut self.routes
     }
 }
 

@@ -30,7 +30,7 @@ pub(crate) struct ShardRoute {
 }
 
 impl ShardRoute {
-    fn new(shard: v1::Shard, leader: u64, term: u64) -> Self {
+    pub(super) fn new(shard: v1::Shard, leader: u64, term: u64) -> Self {
         Self {
             id: shard.shard_id,
             range: shard.range.unwrap_or_default().into(),
@@ -195,7 +195,7 @@ impl RouteTable {
         let index = self.shards.iter().position(|s| s.id == shard)?;
         let changed = self.shards[index].with_leader(replica, term)?;
         let mut next = self.clone();
-        next.shards[index] = Arc::new(changed);
+        next.shards.replace(index, changed);
         Some(next)
     }
 
@@ -210,7 +210,7 @@ impl RouteTable {
         let mut next = self.clone();
         let mut changed = ShardRoute::clone(known);
         changed.leader = replica;
-        next.shards[index] = Arc::new(changed);
+        next.shards.replace(index, changed);
         Some(next)
     }
 
@@ -222,10 +222,11 @@ impl RouteTable {
         if let Some(kept) = self.overlay(self.shards.iter().filter_map(newer).collect()) {
             *self = kept;
         }
-        for shard in self.shards.iter_mut() {
+        for index in 0..self.shards.len() {
+            let shard = &self.shards[index];
             let led = known.get(&shard.id).filter(|known| known.leader != 0);
             if let Some(kept) = led.and_then(|known| shard.with_leader(known.leader, known.term)) {
-                *shard = Arc::new(kept);
+                self.shards.replace(index, kept);
             }
         }
     }

@@ -79,6 +79,7 @@ impl Pending {
         let Some(place @ None) = answers.get_mut(position) else { return };
         (*place, *missing) = (Some(answer), *missing - 1);
         if *missing == 0 {
+            // The empty response only wakes the caller, which then takes the answers.
             self.waiters.answer(request, Ok(kv_response::Result::Get(v1::GetResponse::default())));
         }
     }
@@ -127,13 +128,13 @@ mod tests {
     }
 
     fn summary(answers: Vec<Option<GetAnswer>>) -> Vec<String> {
-        let text = |answer| match answer {
+        let text = |answer: Option<GetAnswer>| match answer {
             Some(Ok(Some(v1::Record { version, .. }))) => version.to_string(),
             Some(Ok(None)) => "absent".into(),
-            Some(Err(trouble)) => Trouble::label(&trouble).into(),
+            Some(Err(trouble)) => trouble.label().into(),
             None => "missing".into(),
         };
-        answers.into_iter().map(|answer: Option<GetAnswer>| text(answer)).collect()
+        answers.into_iter().map(text).collect()
     }
 
     #[test]

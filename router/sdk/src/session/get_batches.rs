@@ -65,7 +65,7 @@ pub(super) fn combine(requests: Vec<v1::KvRequest>) -> Vec<v1::KvRequest> {
 /// Returns true for a get of one key, or a batch, whose answer a store can share with others.
 fn can_join(request: &v1::KvRequest) -> bool {
     let (Some(header), Some(Op::Get(get))) = (&request.header, &request.op) else { return false };
-    let is_plain = get.keys.len() == usize::from(get.batch.is_empty()) && !get.wants_checks && !get.is_probe;
+    let is_plain = (get.keys.len() == 1 || !get.batch.is_empty()) && !get.wants_checks && !get.is_probe;
     is_plain && header.ticket.is_empty() && header.traceparent.is_empty() && header.after_ms.is_none()
 }
 

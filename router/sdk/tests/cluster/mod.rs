@@ -69,6 +69,7 @@ pub struct World {
     pub tells_leader: bool,
     pub shards: Vec<v1::Shard>,
     pub route_version: u64,
+    pub partitioning: v1::Partitioning,
     /// What the router says; `None`: the same as `shards`.
     pub stale_route: Option<Vec<v1::Shard>>,
     pub applies: u64,
@@ -134,6 +135,7 @@ impl Cluster {
             silent: HashSet::new(),
             is_starting: false,
             has_batches: false,
+            partitioning: v1::Partitioning::Range,
             cluster_id: "test",
             leader: 1,
             leaders: HashMap::new(),
@@ -528,7 +530,7 @@ impl World {
         v1::TableRoute {
             table_id: 1,
             name: "default".into(),
-            partitioning: v1::Partitioning::Range as i32,
+            partitioning: self.partitioning.into(),
             version: Some(v1::RouteVersion { incarnation: 1, version: self.route_version }),
             shards: shards.iter().map(shard).collect(),
             stores: self.addresses.iter().map(store).collect(),
