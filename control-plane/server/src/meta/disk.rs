@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use undb_log::Log;
-use undb_runtime::{Concern, Concerns};
+use undb_runtime::{Concern, Concerns, Shutdown};
 use undb_types::{GroupId, LogId};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,17 +40,18 @@ impl Disk {
         format!("the metadata disk is full: {}; free space on it, or make it larger", self.dir.display())
     }
 
-    /// Adjusts the reserve to the free space, and reports a full disk to the health verdict. It never returns.
-    pub async fn watch(self, concerns: Concerns) {
+    /// Adjusts the reserve to the free space, and reports a full disk to the health verdict, until the shutdown. It finishes
+    /// a check that has begun, because that keeps the log's directory locked.
+    pub async fn watch(self, concerns: Concerns, shutdown: Shutdown) {
         let mut raised = None;
-        loop {
+        while !shutdown.is_begun() {
             let log = self.log.clone();
             let _runtime_ends = tokio::task::spawn_blocking(move || log.check_space()).await;
             if self.log.is_full() != raised.is_some() {
                 let raise = || concerns.raise(Concern::problem("full disk", self.describe_full()));
                 raised = raised.is_none().then(raise);
             }
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            let _is_time = tokio::time::timeout(CHECK_INTERVAL, shutdown.begun()).await;
         }
     }
 }

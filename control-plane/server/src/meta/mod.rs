@@ -176,7 +176,8 @@ pub(crate) async fn open(config: Config, shell: &Shell, fs: Arc<dyn Fs>) -> Resu
         shell: shell.clone(),
     };
     register_readiness(shell, &service);
-    shell.tasks.spawn_until_end("meta-disk", service.0.disk.clone().watch(shell.concerns.clone()));
+    let watch = service.0.disk.clone().watch(shell.concerns.clone(), shell.tasks.shutdown().clone());
+    shell.tasks.spawn_lasting("meta-disk", watch);
     rollback::report_losses(shell, &service);
     // It asks nobody: after a power cut all members start at once, and each would wait for the others.
     if member.identity.started {
