@@ -51,7 +51,10 @@ async fn a_get_is_not_repeated_in_a_table_that_encodes_keys_differently() {
 async fn a_get_that_is_never_answered_does_not_fail_the_others_of_its_batch() {
     let cluster = Cluster::start(vec![shard(1, "", "m", 1), shard(2, "m", "", 1)]).await;
     cluster.world.lock().has_batches = true;
-    let table = cluster.client().await.table("default").await.expect("exists");
+    // The other gets must be answered within the first attempt, also on a busy machine.
+    let timeouts = Timeouts { attempt: Duration::from_secs(3), ..Timeouts::default() };
+    let client = Client::connect(cluster.options().timeouts(timeouts)).await.expect("connected");
+    let table = client.table("default").await.expect("exists");
     table.put("z", "Z").await.expect("written");
     let before = cluster.world.lock().requests.len();
     cluster.fault(Fault::Ignore);
