@@ -41,7 +41,38 @@ pub struct Timing {
     /// Groups without work sleep, and a follower hears of a commit with the next write, or later (`pulse/announcements.rs`). Off for a
     /// single group whose followers must know at once.
     pub sleeps: bool,
+    /// Whether steady replicas run without openraft. It may differ between the members of a group.
+    pub fast_path: FastPath,
 }
+
+/// Whether a replica with nothing to decide runs without openraft.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FastPath {
+    /// It always runs on openraft.
+    Off,
+    /// It uses the fast path whenever it can.
+    On,
+    /// For tests: it also leaves the fast path every few seconds.
+    Flapping,
+}
+
+impl FastPath {
+    /// Returns the mode that `UNDB_FAST_PATH` names, if it is set. It is meant for tests and benchmarks.
+    pub fn from_environment() -> Option<Self> {
+        match std::env::var("UNDB_FAST_PATH").ok()?.as_str() {
+            "off" => Some(Self::Off),
+            "on" => Some(Self::On),
+            "flapping" => Some(Self::Flapping),
+            other => {
+                tracing::warn!(value = other, "ignoring UNDB_FAST_PATH; use on, off or flapping");
+                None
+            }
+        }
+    }
+}
+
+/// The most entries in one append.
+pub(crate) const APPEND_ENTRIES_MAX: u64 = 512;
 
 impl Default for Timing {
     fn default() -> Self {
@@ -52,6 +83,7 @@ impl Default for Timing {
             transfer: Duration::from_secs(6),
             catch_up: Duration::from_secs(120),
             sleeps: false,
+            fast_path: FastPath::Off,
         }
     }
 }
@@ -128,7 +160,7 @@ pub(crate) fn raft_config(cluster_id: &str, timing: &Timing) -> Result<Config, R
         snapshot_policy: SnapshotPolicy::Never,
         // Or each snapshot would purge all that it covers, also the tail that is meant for followers.
         max_in_snapshot_log_to_keep: u64::MAX,
-        max_payload_entries: 512,
+        max_payload_entries: APPEND_ENTRIES_MAX,
         install_snapshot_timeout: 3_600_000,
         backoff: Some("50ms 100ms ...1s".to_owned()),
         ..Config::default()

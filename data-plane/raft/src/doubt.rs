@@ -39,7 +39,6 @@ use crate::storage::blocking;
 use crate::transport::Traffic;
 use crate::{GroupStatus, Member};
 use futures::future::join_all;
-use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::VoteRequest;
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
@@ -187,17 +186,21 @@ impl Doubt {
 
 /// Where this replica is now.
 fn position(group: &Group) -> Position {
-    let last = group.inner.log.state(group.id()).last.map(to_raft);
-    Position { term: group.status().term, last, in_doubt: group.inner.doubt.is_open() }
+    own_answer(group).position
 }
 
 /// What this replica tells one that asks.
 pub(crate) fn own_answer(group: &Group) -> Answer {
-    let position = position(group);
-    let metrics = group.inner.metrics.borrow_watched();
-    let vote = metrics.vote.leader_id();
-    let voted_for = if vote.term == position.term { vote.node_id } else { 0 };
-    let membership = (*metrics.membership_config).clone();
+    let state = group.inner.log.state(group.id());
+    let (term, vote, membership) = group.inner.view.read(|metrics| {
+        (metrics.current_term, *metrics.vote.leader_id(), (*metrics.membership_config).clone())
+    });
+    // During a re-election, the view still shows the previous vote.
+    let stored = state.vote.and_then(|vote| codec::decode_vote(vote).ok());
+    let vote = stored.map_or(vote, |stored| vote.max(*stored.leader_id()));
+    let (term, last) = (term.max(vote.term), state.last.map(to_raft));
+    let position = Position { term, last, in_doubt: group.inner.doubt.is_open() };
+    let voted_for = if vote.term == term { vote.node_id } else { 0 };
     Answer { position, voted_for, membership, has_forgotten: group.has_forgotten() }
 }
 

@@ -4,6 +4,7 @@
 //! the follower of the last commit, which it would otherwise hear of late.
 
 use crate::transport::{LinkError, Traffic};
+use crate::view::current_leader;
 use crate::{Barrier, Group, GroupStatus, RaftError};
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -35,7 +36,7 @@ impl Group {
 
     /// The leader's part.
     pub(crate) async fn read_index(&self) -> Result<u64, RaftError> {
-        let committed = || self.inner.metrics.borrow_watched().local_committed.map_or(0, |id| id.index);
+        let committed = || self.inner.view.read(|metrics| metrics.local_committed.map_or(0, |id| id.index));
         let before = committed();
         self.barrier(Barrier::ReadIndex).await?;
         // IMPORTANT: behind the barrier. Until then a new leader may not know all that is committed.
@@ -53,35 +54,43 @@ impl Group {
 
     /// Returns the term in which this replica leads, if it does. It is cheaper than `status`.
     pub fn leader_term(&self) -> Option<u64> {
-        let metrics = self.inner.metrics.borrow_watched();
-        (metrics.state == ServerState::Leader).then_some(metrics.current_term)
+        self.inner.view.read(|metrics| (metrics.state == ServerState::Leader).then_some(metrics.current_term))
+    }
+
+    /// Returns the first term of this replica's unbroken leadership, if it leads. Unlike the term, it stays the same when the
+    /// leader is re-elected in order to leave the fast path.
+    pub fn tenure(&self) -> Option<u64> {
+        self.leader_term().map(|term| self.inner.pulse.memory().tenure(term))
     }
 
     /// Returns why the group has stopped, as `status` does. It is cheaper than `status` while the group runs.
     pub fn fatal(&self) -> Option<String> {
-        let is_running =
-            !self.inner.metrics.is_closed() && self.inner.metrics.borrow_watched().running_state.is_ok();
+        let is_running = {
+            let source = self.inner.view.source();
+            !source.metrics.is_closed() && source.metrics.borrow_watched().running_state.is_ok()
+        };
         if is_running { None } else { self.status().fatal }
     }
 
     /// Returns true if the group has stopped for lack of disk space or file descriptors.
     pub fn has_stopped_for_shortage(&self) -> bool {
-        let metrics = self.inner.metrics.borrow_watched();
-        metrics.running_state.as_ref().is_err_and(|fatal| crate::shortage::is_shortage(fatal))
+        let state = self.inner.view.read(|metrics| metrics.running_state.clone());
+        state.is_err_and(|fatal| crate::shortage::is_shortage(&fatal))
     }
 
     /// What a proposal would be told, if it follows another replica. Does not wake the group.
     pub fn redirect(&self) -> Option<RaftError> {
-        let metrics = self.inner.metrics.borrow_watched();
-        let leader =
-            metrics.current_leader.filter(|leader| *leader != metrics.id && metrics.running_state.is_ok())?;
+        let source = self.inner.view.source();
+        let metrics = source.metrics.borrow_watched();
+        let leader = current_leader(&metrics)
+            .filter(|leader| *leader != metrics.id && metrics.running_state.is_ok())?;
         let store = metrics.membership_config.membership().get_node(&leader)?.store;
         Some(RaftError::NotLeader { leader: Some((leader, store)), term: metrics.current_term })
     }
 
     /// False while it has nothing of its group's state.
     pub fn has_applied(&self) -> bool {
-        self.inner.metrics.borrow_watched().last_applied.is_some()
+        self.inner.view.read(|metrics| metrics.last_applied.is_some())
     }
 
     /// True when this machine was suspended within what its clock takes for the last `span`: more time has passed.

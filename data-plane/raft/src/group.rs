@@ -3,26 +3,30 @@
 use crate::config::Timing;
 use crate::doubt::Doubt;
 use crate::driver::Driver;
-use crate::host::Raft;
-use crate::kinds::{Command, Kinds, Metrics, from_raft};
+use crate::kinds::{Command, Kinds, from_raft};
+use crate::launcher::Launcher;
 use crate::neighbours::Neighbours;
+use crate::owner::{Event, Owner};
 use crate::pause::Pauses;
+use crate::proposals::Proposed;
 use crate::pulse::{Pulse, following};
 use crate::room::Room;
-use crate::runtime::Receiver;
 use crate::state_machine::Shared;
 use crate::status::GroupWatch;
 use crate::transport::{LinkError, Peers, Traffic};
+use crate::view::View;
 use crate::{GroupStatus, Member, RaftError};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use openraft::Instant as _;
-use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, ForwardReason, ForwardToLeader, InitializeError};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 use undb_log::Log;
 use undb_proto::v1::raft_message::Body;
 use undb_runtime::rpc::MESSAGE_BYTES_MAX;
@@ -40,8 +44,13 @@ pub struct Group {
 pub(crate) struct GroupInner {
     pub id: GroupId,
     pub driver: Driver,
-    pub raft: Raft,
-    pub metrics: Receiver<Metrics>,
+    pub owner: Arc<Owner>,
+    pub view: Arc<View>,
+    pub launcher: Launcher,
+    /// Ends the fast path's task.
+    pub closing: CancellationToken,
+    /// Tracks that task.
+    pub task: TaskTracker,
     pub pulse: Arc<Pulse>,
     pub shared: Shared,
     pub room: Room,
@@ -79,7 +88,9 @@ impl Group {
     /// nothing in a group that has begun.
     pub fn initialize(&self, voters: BTreeMap<u64, Member>) -> BoxFuture<'_, Result<(), RaftError>> {
         Box::pin(async move {
-            match self.inner.raft.initialize(voters).await {
+            // Only a group that has begun runs without an instance.
+            let Some(raft) = self.inner.owner.instance() else { return Ok(()) };
+            match raft.initialize(voters).await {
                 Ok(()) => Ok(()),
                 Err(openraft::errors::RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
                 Err(openraft::errors::RaftError::APIError(InitializeError::NotInMembers(e))) => {
@@ -122,13 +133,36 @@ impl Group {
 
     async fn write(&self, command: Bytes) -> Result<(LogId, Bytes), RaftError> {
         let _writing = self.inner.pulse.begin_write();
-        match self.inner.raft.client_write(Command(command)).await {
+        let raft = loop {
+            let mut outcome = None;
+            let propose = || {
+                let (proposer, receiver) = oneshot::channel();
+                outcome = Some(receiver);
+                Event::Propose(command.clone(), proposer)
+            };
+            if let Some(raft) = self.inner.owner.instance_or_post(propose)? {
+                break raft;
+            }
+            match outcome.ok_or(RaftError::Ambiguous)?.await {
+                Ok(Proposed::Applied(id, response)) => return Ok((from_raft(id), response)),
+                Ok(Proposed::Refused(error)) => return Err(error),
+                Ok(Proposed::Returned) => {}
+                Err(_) => return Err(self.fatal().map_or(RaftError::Ambiguous, RaftError::Fatal)),
+            }
+        };
+        match raft.client_write(Command(command)).await {
             Ok(done) => Ok((from_raft(done.log_id), done.data)),
             Err(openraft::errors::RaftError::APIError(e)) => Err(self.write_error(e)),
             // It may have been appended before the group stopped.
             Err(openraft::errors::RaftError::Fatal(Fatal::Stopped)) => Err(RaftError::Ambiguous),
             Err(openraft::errors::RaftError::Fatal(e)) => Err(self.stopped(&e)),
         }
+    }
+
+    /// Sends a heartbeat to each follower, if this replica leads.
+    pub(crate) async fn heartbeat(&self) -> Result<(), RaftError> {
+        let Some(raft) = self.inner.owner.instance_or_post(|| Event::Heartbeat)? else { return Ok(()) };
+        raft.trigger().heartbeat().await.map_err(|e| self.stopped(&e))
     }
 
     /// Tells the followers soon what is committed. Otherwise they hear of it with the next write, or some seconds later.
@@ -189,7 +223,9 @@ impl Group {
             loop {
                 let status = watch.status();
                 if status.is_leader {
-                    self.inner.raft.trigger().transfer_leader(to).await.map_err(|e| self.stopped(&e))?;
+                    if let Some(raft) = self.inner.owner.instance_or_post(|| Event::Transfer(to))? {
+                        raft.trigger().transfer_leader(to).await.map_err(|e| self.stopped(&e))?;
+                    }
                 } else if let Some(leader) = status.leader.filter(|l| *l != to && status.term > before.term) {
                     tracing::info!(group = %self.inner.id, leader, "another replica was elected in a transfer");
                     return Err(status.not_leader());
@@ -207,7 +243,7 @@ impl Group {
 
     /// The status now.
     pub fn status(&self) -> GroupStatus {
-        crate::status::now(&self.inner.metrics, &self.inner.pulse)
+        crate::status::now(&self.inner.view, &self.inner.pulse)
     }
 
     /// How long ago the leader that it follows was heard; of a leader, a quorum. None: it knows of none. The status goes
@@ -222,20 +258,26 @@ impl Group {
             true => state.vote_last_modified(),
             false => None,
         };
-        let last_contact = self.inner.raft.with_raft_state(last_contact).await.ok()??;
-        let (age, vouched) = (last_contact.elapsed(), self.vouched_leader_age());
+        let age = match self.inner.owner.instance() {
+            Some(raft) => raft.with_raft_state(last_contact).await.ok()??.elapsed(),
+            None => status
+                .leader
+                .filter(|_| status.running)
+                .map(|_| self.inner.pulse.memory().heard().elapsed())?,
+        };
+        let vouched = self.vouched_leader_age();
         Some(vouched.map_or(age, |vouched| vouched.min(age)))
     }
 
     /// How long ago the store of the leader that it follows vouched for it; none: it does not.
     pub(crate) fn vouched_leader_age(&self) -> Option<Duration> {
-        let view = following(&self.inner.metrics.borrow_watched(), &self.inner.pulse.pairs);
+        let view = self.inner.view.read(|metrics| following(metrics, &self.inner.pulse.pairs));
         self.inner.pulse.memory().leader_vouched_until(&view).map(|at| at.elapsed())
     }
 
     /// Follows the status.
     pub fn watch(&self) -> GroupWatch {
-        GroupWatch { metrics: self.inner.metrics.clone(), pulse: self.inner.pulse.clone() }
+        GroupWatch { view: self.inner.view.watch(), pulse: self.inner.pulse.clone() }
     }
 
     /// Lets the log go up to `upto`, which must be durable in the machine: takes a snapshot there
@@ -261,25 +303,47 @@ impl Group {
     }
 
     async fn purge(&self, durable: LogId, index: u64) -> Result<Option<LogId>, RaftError> {
-        let raft = &self.inner.raft;
+        let purged = |s: &GroupStatus| s.purged.is_some_and(|id| id.index >= index);
+        // A change of owner forgets the request, so it is repeated.
+        for _ in 0..4 {
+            self.request_purge(durable, index).await?;
+            match self.watch().wait_for("purging", self.inner.timing.heartbeat, purged).await {
+                Ok(status) => return Ok(status.purged),
+                Err(RaftError::Deadline(_)) => {}
+                Err(e) => return Err(e),
+            }
+        }
+        Ok(self.status().purged)
+    }
+
+    async fn request_purge(&self, durable: LogId, index: u64) -> Result<(), RaftError> {
+        const NOT_TAKEN: &str = "the snapshot was not taken";
+        let Some(raft) = self.inner.owner.instance() else {
+            let snapshot = self.inner.launcher.machine.snapshot().await;
+            let last =
+                snapshot.map_err(|e| RaftError::Fatal(e.to_string()))?.and_then(|s| s.meta.last_log_id);
+            let snapshot =
+                last.filter(|id| id.index >= durable.index).ok_or(RaftError::Deadline(NOT_TAKEN))?;
+            self.inner.pulse.want_purge(index);
+            return self.inner.owner.instance_or_post(|| Event::Purge { snapshot, index }).map(drop);
+        };
         let covered = |s: &GroupStatus| s.snapshot.is_some_and(|id| id.index >= durable.index);
         let mut watch = self.watch();
         if !covered(&watch.status()) {
             raft.trigger().snapshot().await.map_err(|e| self.stopped(&e))?;
-            watch.wait_for("the snapshot was not taken", self.inner.timing.transfer, covered).await?;
+            watch.wait_for(NOT_TAKEN, self.inner.timing.transfer, covered).await?;
         }
         self.inner.pulse.want_purge(index);
-        raft.trigger().purge_log(index).await.map_err(|e| self.stopped(&e))?;
-        let purged = |s: &GroupStatus| s.purged.is_some_and(|id| id.index >= index);
-        match watch.wait_for("purging", self.inner.timing.heartbeat * 4, purged).await {
-            Ok(status) => Ok(status.purged),
-            Err(RaftError::Deadline(_)) => Ok(watch.status().purged),
-            Err(e) => Err(e),
-        }
+        raft.trigger().purge_log(index).await.map_err(|e| self.stopped(&e))
     }
 
     pub(crate) async fn stop(&self) {
-        if let Err(error) = self.inner.raft.try_shutdown().await {
+        self.inner.closing.cancel();
+        self.inner.task.close();
+        self.inner.task.wait().await;
+        if let Some(raft) = self.inner.owner.instance()
+            && let Err(error) = raft.try_shutdown().await
+        {
             tracing::warn!(group = %self.inner.id, %error, "group did not shut down cleanly");
         }
     }

@@ -2,20 +2,24 @@
 
 use crate::RaftError;
 use crate::codec;
-use crate::config::{HostOptions, raft_config};
+use crate::config::{FastPath, HostOptions, raft_config};
 use crate::doubt::{self, Doubt};
 use crate::driver::Drivers;
+use crate::fast_path;
 use crate::group::{Group, GroupInner};
 use crate::kinds::{Entry, Kinds, Member, Vote, to_raft};
+use crate::launcher::Launcher;
 use crate::machine::Machine;
 use crate::neighbours::{DiskRoom, Neighbours};
+use crate::owner::Owner;
 use crate::pause::Pauses;
 use crate::pulse::{self, Awake, Changes, Pairs, Pulse};
 use crate::recovery::{generation_of, voted_term};
 use crate::room::Room;
 use crate::state_machine::{Applying, Shared, StateMachine};
 use crate::storage::{GroupLog, Queue, blocking, durable};
-use crate::transport::{CopyRate, Network, Peers, Service, Turns, received_bytes_max};
+use crate::transport::{CopyRate, Peers, Service, Turns, received_bytes_max};
+use crate::view::View;
 use foldhash::HashMap;
 use futures::future::BoxFuture;
 use openraft::EntryPayload;
@@ -260,18 +264,16 @@ impl Host {
         pulse.memory().may_stand = !returning;
         let log = GroupLog::new(options.log.clone(), self.inner.queue.clone(), group);
         let driver = self.inner.drivers.of(group.shard);
-        let start = || {
-            let machine = || StateMachine::new(shared.clone(), options.log.clone(), group);
-            let peers = self.inner.peers.clone();
-            let network = Network::new(peers, log.clone(), machine(), pulse.clone(), options.timing);
-            driver.adopt(Box::pin(Raft::new(
-                group.replica.0,
-                config.clone(),
-                network,
-                log.clone(),
-                machine(),
-            )))
+        let launcher = Launcher {
+            config,
+            driver: driver.clone(),
+            peers: self.inner.peers.clone(),
+            pulse: pulse.clone(),
+            log: log.clone(),
+            machine: StateMachine::new(shared.clone(), options.log.clone(), group),
+            timing: options.timing,
         };
+        let start = || launcher.start();
         let raft = match start().await.map_err(|e| log.start_error(e)) {
             Ok(raft) => raft,
             Err(error) => {
@@ -296,13 +298,16 @@ impl Host {
         let changing = tokio::sync::Mutex::default();
         let opened = Group::new(GroupInner {
             id: group,
+            owner: Owner::new(raft.clone(), driver.clone(), pulse.clone()),
+            view: View::new(raft.metrics()),
+            launcher,
+            closing: CancellationToken::new(),
+            task: TaskTracker::new(),
             driver,
             log: options.log.clone(),
             doubt,
             generation,
-            metrics: raft.metrics(),
             pulse,
-            raft,
             shared,
             room,
             peers: self.inner.peers.clone(),
@@ -314,6 +319,14 @@ impl Host {
         });
         if in_doubt {
             self.spawn(doubt::settle(opened.clone()));
+        }
+        if opened.may_use_fast_path() {
+            let running = fast_path::run(opened.clone(), raft, opened.inner.closing.clone());
+            // Detached: `Group::stop` ends it, and waits for it.
+            opened.inner.driver.spawn(opened.inner.task.track_future(running)).detach();
+        }
+        if options.timing.fast_path == FastPath::Flapping {
+            self.spawn(fast_path::flap(opened.clone()));
         }
         Ok(opened)
     }

@@ -15,7 +15,7 @@
 //!   had applied before.
 
 use crate::kinds::{LeaderId, Metrics};
-use crate::pulse::is_alone;
+use crate::pulse::{is_alone, leading};
 use crate::{Group, GroupStatus, RaftError};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Instant as _, ServerState};
@@ -42,25 +42,22 @@ pub(crate) fn read_lease(promise: Duration) -> Duration {
     promise * 9 / 10
 }
 
-/// Returns true if openraft has counted a quorum within `span`. The only voter needs none, and has nobody to get one from.
-fn has_write_lease(metrics: &Metrics, span: Duration) -> bool {
-    metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < span) || is_alone(metrics)
-}
-
 impl Group {
     /// True when a read of the machine here is linearizable, by a lease that holds. Never waits.
     pub fn holds_lease(&self) -> bool {
         let now = Instant::now();
-        let Some(acked) = self.quorum_acked(&self.inner.metrics.borrow_watched(), now) else { return false };
+        let acked = {
+            let source = self.inner.view.source();
+            self.quorum_acked(&source.metrics.borrow_watched(), now).filter(|_| !source.metrics.is_closed())
+        };
+        let Some(acked) = acked else { return false };
         let (age, lease) = (now - acked, read_lease(self.inner.timing.election_max));
         // Renewed while it is used, and only then.
         if age >= lease / 2 {
             self.inner.pulse.change(|memory| memory.want_renewal(acked));
         }
         // The lease of a machine that slept may be older than it looks.
-        age < lease
-            && !self.inner.metrics.is_closed()
-            && !self.inner.pauses.touch(self.inner.timing.election_max)
+        age < lease && !self.inner.pauses.touch(self.inner.timing.election_max)
     }
 
     /// After `Ok` a read of the machine here is linearizable.
@@ -70,10 +67,10 @@ impl Group {
         }
         let came = Instant::now();
         // Followers may have applied what is committed, and shown it to somebody.
-        let committed = self.inner.metrics.borrow_watched().local_committed;
+        let committed = self.inner.view.read(|metrics| metrics.local_committed);
         // The only voter is always later than the read, also by a clock that stands still.
         let later = || Instant::now() + Duration::from_nanos(1);
-        self.ask_quorum(came, |metrics| {
+        self.ask_quorum(came, |metrics, _| {
             metrics.last_applied >= committed && self.quorum_acked(metrics, later()) > Some(came)
         })
         .await
@@ -82,17 +79,37 @@ impl Group {
     /// openraft takes no write without a lease by its own count, and that of a group that slept is over.
     pub(crate) async fn renew_for_writes(&self) -> Result<(), RaftError> {
         let half = self.inner.timing.election_max / 2;
-        self.ask_quorum(Instant::now(), |metrics| has_write_lease(metrics, half)).await
+        self.ask_quorum(Instant::now(), |metrics, is_fast_path| {
+            self.has_write_lease(metrics, is_fast_path, half)
+        })
+        .await
     }
 
     /// Returns true if this replica leads, and openraft would refuse a write until the lease is renewed.
     pub(crate) fn needs_renewal_for_writes(&self) -> bool {
-        let metrics = self.inner.metrics.borrow_watched();
-        leader_id(&metrics).is_some() && !has_write_lease(&metrics, self.inner.timing.election_max)
+        let source = self.inner.view.source();
+        let metrics = source.metrics.borrow_watched();
+        leader_id(&metrics).is_some()
+            && !self.has_write_lease(&metrics, source.is_fast_path, self.inner.timing.election_max)
+    }
+
+    /// Returns true if the replica's owner knows of a quorum within `span`. The only voter needs none.
+    ///
+    /// A write needs no lease to be safe. The fast path therefore also trusts the stores that vouch for a sleeping group.
+    fn has_write_lease(&self, metrics: &Metrics, is_fast_path: bool, span: Duration) -> bool {
+        if !is_fast_path {
+            return metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < span) || is_alone(metrics);
+        }
+        let (pulse, now) = (&self.inner.pulse, Instant::now());
+        let is_recent = |at: Option<Instant>| at.is_some_and(|at| now.saturating_duration_since(at) < span);
+        let vouched = || {
+            leading(metrics, &pulse.pairs).and_then(|view| pulse.memory().quorum_vouched_until(&view, now))
+        };
+        is_recent(self.quorum_acked(metrics, now)) || is_recent(vouched())
     }
 
     /// None: whatever a quorum has said, it must not read.
-    fn quorum_acked(&self, metrics: &Metrics, now: Instant) -> Option<Instant> {
+    pub(crate) fn quorum_acked(&self, metrics: &Metrics, now: Instant) -> Option<Instant> {
         let leader =
             leader_id(metrics).filter(|id| metrics.last_applied.is_some_and(|at| at.leader_id == *id))?;
         let memory = self.inner.pulse.memory();
@@ -100,16 +117,22 @@ impl Group {
         memory.quorum_acked(leader, configs, now).filter(|_| memory.successor(leader).is_none())
     }
 
-    /// Sends heartbeats until `is_enough`, for one lease at most.
-    async fn ask_quorum(&self, came: Instant, is_enough: impl Fn(&Metrics) -> bool) -> Result<(), RaftError> {
-        let mut watch = self.inner.metrics.clone();
+    /// Sends heartbeats until `is_enough`, for one lease at most. Its second argument is true on the fast path.
+    async fn ask_quorum(
+        &self,
+        came: Instant,
+        is_enough: impl Fn(&Metrics, bool) -> bool,
+    ) -> Result<(), RaftError> {
+        let mut watch = self.inner.view.watch();
         let mut is_asked = false;
         loop {
-            let is_closed = watch.is_closed();
+            watch.mark_seen();
             {
-                let metrics = watch.borrow_and_update();
+                let source = self.inner.view.source();
+                let is_closed = source.metrics.is_closed();
+                let metrics = source.metrics.borrow_watched();
                 self.refuse_unless_leading(&metrics, is_closed)?;
-                if is_enough(&metrics) {
+                if is_enough(&metrics, source.is_fast_path) {
                     return Ok(());
                 }
             }
@@ -119,7 +142,7 @@ impl Group {
                     memory.want_quorum(came);
                     memory.note_heartbeat(came);
                 });
-                self.inner.raft.trigger().heartbeat().await.map_err(|e| self.stopped(&e))?;
+                self.heartbeat().await?;
             }
             let until = came + self.inner.timing.election_max;
             if tokio::time::timeout_at(until, watch.changed()).await.is_err() || Instant::now() >= until {
@@ -137,11 +160,16 @@ impl Group {
         }
         let Some(leader) = leader_id(metrics) else { return Err(GroupStatus::of(metrics).not_leader()) };
         let memory = self.inner.pulse.memory();
-        if let Some(successor) = memory.successor(leader) {
-            return Err(GroupStatus { leader: Some(successor), ..GroupStatus::of(metrics) }.not_leader());
+        match memory.successor(leader) {
+            // The caller waits for the re-election.
+            Some(successor) if successor == leader.node_id => Ok(()),
+            Some(successor) => {
+                Err(GroupStatus { leader: Some(successor), ..GroupStatus::of(metrics) }.not_leader())
+            }
+            // It must be quiet now and then, so that others can be elected.
+            None if memory.falters_as(leader) => Err(RaftError::Busy),
+            None => Ok(()),
         }
-        // It must be quiet now and then, so that others can be elected.
-        if memory.falters_as(leader) { Err(RaftError::Busy) } else { Ok(()) }
     }
 }
 

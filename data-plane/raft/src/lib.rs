@@ -29,6 +29,7 @@
 //! - A host whose disk is older than what a peer has seen of it handles no message of that peer (`rollback.rs`).
 //! - A replica that was forced to continue alone refuses its previous members (`recovery.rs`).
 //! - All tasks of a group run on one driver, which wakes the log's writer and each link once per turn (`driver/`).
+//! - A replica has one owner at a time (`owner.rs`): openraft, or, while nothing is to be decided, the fast path (`fast_path/`).
 //! - A group without work sleeps: it has no timer and sends nothing (`pulse/`).
 //! - purge floor <= snapshot position <= applied, always.
 //!
@@ -45,15 +46,19 @@ mod config;
 mod doubt;
 mod driver;
 mod error;
+mod fast_path;
 mod follow;
 mod group;
 mod host;
 mod kinds;
+mod launcher;
 mod lease;
 mod machine;
 mod members;
 mod neighbours;
+mod owner;
 mod pause;
+mod proposals;
 mod pulse;
 mod recovery;
 mod rollback;
@@ -64,9 +69,10 @@ mod state_machine;
 mod status;
 mod storage;
 mod transport;
+mod view;
 
 pub use codec::KIND_COMMAND;
-pub use config::{AddressBook, HostOptions, LastKnown, Timing};
+pub use config::{AddressBook, FastPath, HostOptions, LastKnown, Timing};
 pub use driver::after_turn;
 pub use error::RaftError;
 pub use group::{COMMAND_BYTES_MAX, Group};

@@ -9,6 +9,7 @@
 //! goes on.
 
 use crate::group::Group;
+use crate::owner::Reason;
 use crate::{GroupStatus, Member, RaftError};
 use futures::future::BoxFuture;
 use openraft::ChangeMembers;
@@ -152,8 +153,9 @@ impl Group {
 
     /// One change as openraft makes it: through a joint configuration if voters change.
     async fn change(&self, change: ChangeMembers<u64, Member>, retain: bool) -> Result<(), RaftError> {
+        let raft = self.inner.owner.demand(Reason::Membership).await?;
         self.renew_for_writes().await?;
-        match self.inner.raft.change_membership(change, retain).await {
+        match raft.change_membership(change, retain).await {
             Ok(_) => Ok(()),
             Err(openraft::errors::RaftError::Fatal(e)) => Err(self.stopped(&e)),
             Err(openraft::errors::RaftError::APIError(ClientWriteError::ChangeMembershipError(e))) => match e

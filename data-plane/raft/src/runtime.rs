@@ -4,7 +4,7 @@
 mod mpsc;
 mod watch;
 
-pub(crate) use watch::Receiver;
+pub(crate) use watch::{Receiver, Sender};
 
 use crate::driver::{self, JoinError, Task};
 use futures::FutureExt;
@@ -14,6 +14,11 @@ use openraft::impls::TokioRuntime as Tokio;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
+
+/// Returns a channel of the kind in which openraft publishes its metrics.
+pub(crate) fn watch_channel<T: Send + Sync>(value: T) -> (Sender<T>, Receiver<T>) {
+    <watch::Watch as openraft::async_runtime::watch::Watch>::channel(value)
+}
 
 /// The result of one of openraft's tasks. The task continues if this is dropped.
 pub enum JoinHandle<T> {

@@ -9,6 +9,7 @@ use crate::codec;
 use crate::error::log_io;
 use crate::kinds::{Entry, Kinds, LogId, Snapshot, SnapshotMeta, StoredMembership, from_raft, to_raft};
 use crate::machine::{Committed, Machine, Payload, SnapshotSource};
+use crate::proposals::{Proposals, Proposed};
 use crate::storage::{blocking, is_hollow};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
@@ -16,8 +17,8 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use undb_log::Log;
 use undb_types::GroupId;
 
@@ -98,6 +99,40 @@ pub(crate) struct Shared {
     applied: Arc<parking_lot::Mutex<Option<undb_types::LogId>>>,
     /// Commands still to be fetched for.
     prefetches: Arc<AtomicU32>,
+    handover: Arc<Handover>,
+}
+
+/// What one owner of the replica leaves to the next.
+#[derive(Default)]
+struct Handover {
+    proposals: Proposals,
+    /// Set while openraft starts in place of the fast path. Leaf lock.
+    resume_point: parking_lot::Mutex<Option<Box<ResumePoint>>>,
+    /// An apply has failed, perhaps after its owner had gone. The next owner must not apply the same entries again.
+    has_failed: AtomicBool,
+}
+
+/// What openraft reads of the state machine at its start.
+#[derive(Clone)]
+pub(crate) struct ResumePoint {
+    pub applied: LogId,
+    /// Its membership is the current one.
+    pub snapshot: SnapshotMeta,
+}
+
+/// Who waits for the response to an entry.
+enum Responder {
+    Openraft(ApplyResponder<Kinds>),
+    FastPath(LogId, oneshot::Sender<Proposed>),
+}
+
+impl Responder {
+    fn send(self, response: Bytes) {
+        match self {
+            Self::Openraft(responder) => responder.send(response),
+            Self::FastPath(id, proposer) => drop(proposer.send(Proposed::Applied(id, response))),
+        }
+    }
 }
 
 impl Shared {
@@ -108,7 +143,12 @@ impl Shared {
             applying,
             applied: Arc::new(parking_lot::Mutex::new(applied)),
             prefetches: Arc::default(),
+            handover: Arc::default(),
         })
+    }
+
+    pub fn proposals(&self) -> &Proposals {
+        &self.handover.proposals
     }
 
     fn state(&self) -> io::Result<(Option<undb_types::LogId>, Bytes)> {
@@ -157,7 +197,8 @@ impl Shared {
         is_awaited: bool,
     ) -> Option<io::Result<Bytes>> {
         let mut applied = self.applied.try_lock()?;
-        if is_hollow(entry) || applied.is_some_and(|applied| entry.log_id.index <= applied.index) {
+        let is_known = applied.is_some_and(|applied| entry.log_id.index <= applied.index);
+        if is_hollow(entry) || is_known || self.handover.has_failed.load(Relaxed) {
             return None;
         }
         let entry = committed(log, group, (entry.clone(), is_awaited));
@@ -167,7 +208,8 @@ impl Shared {
             None if matches!(entry.payload, Payload::Command(_)) => {
                 self.prefetches.store(PREFETCHES, Relaxed)
             }
-            Some(Err(_)) | None => {}
+            Some(Err(_)) => self.handover.has_failed.store(true, Relaxed),
+            None => {}
         }
         response
     }
@@ -198,6 +240,8 @@ impl Shared {
         }
         self.machine.install(log_id, codec::encode_membership(&meta.last_membership), chunks)?;
         *applied = log_id;
+        // The responses to the entries in a snapshot are not known.
+        drop(meta.last_log_id.and_then(|last| self.proposals().take(last)));
         Ok(())
     }
 
@@ -227,6 +271,9 @@ impl Shared {
         mut batch: Vec<(Entry, bool)>,
     ) -> io::Result<Vec<Option<Bytes>>> {
         let mut applied = self.applied.lock();
+        if self.handover.has_failed.load(Relaxed) {
+            return Err(io::Error::other("an earlier entry could not be applied"));
+        }
         let is_known = |entry: &Entry| applied.is_some_and(|a| entry.log_id.index <= a.index);
         let skip = batch.iter().take_while(|(entry, _)| is_known(entry)).count();
         batch.drain(..skip);
@@ -238,7 +285,8 @@ impl Shared {
             let fresh: Vec<Committed> =
                 batch.drain(..len).map(|entry| committed(log, group, entry)).collect();
             let last = fresh[len - 1].id;
-            let responses = self.machine.apply_or_wait(fresh, &|| drop(place.take()))?;
+            let responses = self.machine.apply_or_wait(fresh, &|| drop(place.take()));
+            let responses = responses.inspect_err(|_| self.handover.has_failed.store(true, Relaxed))?;
             if responses.len() != len {
                 return Err(io::Error::other(format!("{} responses to {len} entries", responses.len())));
             }
@@ -262,6 +310,7 @@ fn committed(log: &Log, group: GroupId, (entry, is_awaited): (Entry, bool)) -> C
     Committed { id, payload, at, is_awaited }
 }
 
+#[derive(Clone)]
 pub(crate) struct StateMachine {
     shared: Shared,
     log: Log,
@@ -273,7 +322,50 @@ impl StateMachine {
         Self { shared, log, group }
     }
 
-    async fn apply_batch(&self, batch: Vec<(Entry, Option<ApplyResponder<Kinds>>)>) -> io::Result<()> {
+    /// While a point is set, openraft is told that instead of what the machine says.
+    pub fn set_resume_point(&self, point: Option<ResumePoint>) {
+        *self.shared.handover.resume_point.lock() = point.map(Box::new);
+    }
+
+    fn resume_point(&self) -> Option<ResumePoint> {
+        self.shared.handover.resume_point.lock().as_deref().cloned()
+    }
+
+    /// Applies committed entries, and answers those who have proposed them.
+    pub async fn apply_entries(
+        &self,
+        mut entries: impl Stream<Item = io::Result<EntryResponder<Kinds>>> + Unpin,
+    ) -> io::Result<()> {
+        let mut batch = Vec::new();
+        while let Some(next) = entries.next().await {
+            let (entry, responder) = next?;
+            let proposer = self.shared.proposals().take(entry.log_id);
+            let proposer = proposer.map(|proposer| Responder::FastPath(entry.log_id, proposer));
+            let responder = responder.map(Responder::Openraft).or(proposer);
+            // Behind one that has to wait, all wait.
+            let tried = || self.shared.try_apply(&self.log, self.group, &entry, responder.is_some());
+            if let Some(response) = batch.is_empty().then(tried).flatten() {
+                let response = response?;
+                responder
+                    .into_iter()
+                    .zip([response])
+                    .for_each(|(responder, response)| responder.send(response));
+                // After a restart there are thousands.
+                crate::driver::cooperative(|_| std::task::Poll::Ready(())).await;
+                continue;
+            }
+            batch.push((entry, responder));
+            if batch.len() >= APPLY_LEN_MAX {
+                self.apply_batch(std::mem::take(&mut batch)).await?;
+            }
+        }
+        match batch.is_empty() {
+            true => Ok(()),
+            false => self.apply_batch(batch).await,
+        }
+    }
+
+    async fn apply_batch(&self, batch: Vec<(Entry, Option<Responder>)>) -> io::Result<()> {
         let (entries, responders): (Vec<_>, Vec<_>) =
             batch.into_iter().map(|(entry, responder)| ((entry, responder.is_some()), responder)).unzip();
         let (shared, log, group) = (self.shared.clone(), self.log.clone(), self.group);
@@ -310,39 +402,19 @@ impl RaftStateMachine<Kinds> for StateMachine {
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
+        if let Some(point) = self.resume_point() {
+            return Ok((Some(point.applied), point.snapshot.last_membership));
+        }
         let shared = self.shared.clone();
         let (applied, membership) = blocking(move || shared.state()).await?;
         Ok((applied.map(to_raft), codec::decode_membership(membership)?))
     }
 
-    async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
+    async fn apply<S>(&mut self, entries: S) -> Result<(), io::Error>
     where
         S: Stream<Item = Result<EntryResponder<Kinds>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut batch = Vec::new();
-        while let Some(next) = entries.next().await {
-            let (entry, responder) = next?;
-            // Behind one that has to wait, all wait.
-            let tried = || self.shared.try_apply(&self.log, self.group, &entry, responder.is_some());
-            if let Some(response) = batch.is_empty().then(tried).flatten() {
-                let response = response?;
-                responder
-                    .into_iter()
-                    .zip([response])
-                    .for_each(|(responder, response)| responder.send(response));
-                // After a restart there are thousands.
-                crate::driver::cooperative(|_| std::task::Poll::Ready(())).await;
-                continue;
-            }
-            batch.push((entry, responder));
-            if batch.len() >= APPLY_LEN_MAX {
-                self.apply_batch(std::mem::take(&mut batch)).await?;
-            }
-        }
-        match batch.is_empty() {
-            true => Ok(()),
-            false => self.apply_batch(batch).await,
-        }
+        self.apply_entries(entries).await
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
@@ -368,7 +440,10 @@ impl RaftStateMachine<Kinds> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<SnapshotData>>, io::Error> {
-        self.snapshot().await
+        match self.resume_point() {
+            Some(point) => Ok(Some(Snapshot { meta: point.snapshot, snapshot: SnapshotData::Installed })),
+            None => self.snapshot().await,
+        }
     }
 }
 

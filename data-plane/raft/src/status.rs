@@ -2,7 +2,7 @@
 
 use crate::kinds::{Metrics, from_raft};
 use crate::pulse::{Pulse, leading};
-use crate::runtime::Receiver;
+use crate::view::{View, ViewWatch, current_leader};
 use crate::{Member, RaftError};
 use openraft::Instant;
 use openraft::ServerState;
@@ -79,9 +79,10 @@ pub struct PeerStatus {
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(250);
 
 /// The status of a group now.
-pub(crate) fn now(watch: &Receiver<Metrics>, pulse: &Pulse) -> GroupStatus {
-    let is_closed = watch.is_closed();
-    let metrics = watch.borrow_watched();
+pub(crate) fn now(view: &View, pulse: &Pulse) -> GroupStatus {
+    let source = view.source();
+    let is_closed = source.metrics.is_closed();
+    let metrics = source.metrics.borrow_watched();
     let mut status = GroupStatus::of(&metrics);
     // A core that panicked had no time to say so, but its end of the channel is gone.
     if status.running && is_closed {
@@ -125,7 +126,7 @@ impl GroupStatus {
         Self {
             replica: metrics.id,
             term: metrics.current_term,
-            leader: metrics.current_leader,
+            leader: current_leader(metrics),
             is_leader,
             last_index: metrics.last_log_index,
             committed: metrics.local_committed.map(from_raft),
@@ -196,19 +197,19 @@ fn peers(metrics: &Metrics) -> Vec<PeerStatus> {
 /// Follows a group's status. Changes that come fast are seen as one.
 #[derive(Clone)]
 pub struct GroupWatch {
-    pub(crate) metrics: Receiver<Metrics>,
+    pub(crate) view: ViewWatch,
     pub(crate) pulse: Arc<Pulse>,
 }
 
 impl GroupWatch {
     /// The status now.
     pub fn status(&self) -> GroupStatus {
-        now(&self.metrics, &self.pulse)
+        now(self.view.view(), &self.pulse)
     }
 
     /// Waits for the next change since the last call; false when the group is gone. Safe to cancel.
     pub async fn changed(&mut self) -> bool {
-        self.metrics.changed().await.is_ok()
+        self.view.changed().await.is_ok()
     }
 
     /// Waits until `wanted` holds; the status then, or the error of a group that stopped, or

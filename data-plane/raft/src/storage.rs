@@ -74,6 +74,8 @@ pub(crate) struct GroupLog {
     has_started: Arc<AtomicBool>,
     /// A read has failed for lack of file descriptors.
     has_met_shortage: Arc<AtomicBool>,
+    /// openraft is starting in place of the fast path.
+    is_resuming: Arc<AtomicBool>,
 }
 
 impl GroupLog {
@@ -85,6 +87,7 @@ impl GroupLog {
             has_failed: Arc::default(),
             has_started: Arc::default(),
             has_met_shortage: Arc::default(),
+            is_resuming: Arc::default(),
         }
     }
 
@@ -92,6 +95,51 @@ impl GroupLog {
     /// holds the entry anyway; a leader that meets it stops.
     pub fn note_started(&self) {
         self.has_started.store(true, Ordering::Relaxed);
+    }
+
+    /// While this is set, the log answers openraft from memory, and reports its vote as uncommitted (`fast_path/leave.rs`).
+    pub fn set_resuming(&self, is_resuming: bool) {
+        self.is_resuming.store(is_resuming, Ordering::Relaxed);
+    }
+
+    /// Returns blank entries with the real ids. At its start, openraft reads only ids and the memberships that are not applied,
+    /// and the fast path leaves none of those.
+    fn read_ids(&self, start: u64, end: u64) -> Vec<Entry> {
+        let heads = self.log.heads(self.group, start..end, usize::MAX);
+        heads
+            .into_iter()
+            .map(|head| Entry { log_id: to_raft(head.id), payload: EntryPayload::Blank })
+            .collect()
+    }
+
+    /// Reads the entries for one append. They may be hollow.
+    pub async fn read_for_follower(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        match self.has_failed.load(Ordering::Relaxed) {
+            true => self.read(start, end, REPLICATE_BYTES_MAX).await,
+            false => self.read_hollow(start, end, REPLICATE_BYTES_MAX).await,
+        }
+    }
+
+    /// Appends entries once the queue has room for them. They are readable when this returns, and durable when `done` succeeds.
+    pub async fn append_entries(
+        &self,
+        entries: impl IntoIterator<Item = Entry>,
+        done: impl FnOnce(io::Result<()>) + Send + 'static,
+    ) -> io::Result<()> {
+        let encode = |entry: Entry| {
+            let (kind, payload) = codec::encode_payload(&entry);
+            undb_log::Entry { id: from_raft(entry.log_id), kind, payload }
+        };
+        let entries: Vec<_> = entries.into_iter().map(encode).collect();
+        let place = self.queue.place(entries.iter().map(|entry| entry.payload.len()).sum()).await?;
+        let done = move |result| {
+            drop(place);
+            done(result);
+        };
+        // On a full disk, `room` has refused what the reserve must not pay for.
+        self.log.append_without_waking(self.group, entries, Box::new(done));
+        crate::driver::defer(&self.queue.writer);
+        Ok(())
     }
 
     /// Classifies a failed start. While openraft searches the log for changes of leader, it keeps only the text of a failed read.
@@ -119,7 +167,7 @@ impl GroupLog {
     }
 
     /// As `read`, but many bytes are left in the log.
-    async fn read_hollow(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
+    pub async fn read_hollow(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         // The usual case, in one look: a few small entries that were appended just now.
         if let Some(cached) = self.log.read_cached(self.group, start..end, bytes_max.min(WHOLE_BYTES_MAX))
             && cached.len() as u64 == end - start
@@ -261,6 +309,9 @@ impl RaftLogReader<Kinds> for GroupLog {
         };
         let end = end.min(state.last.map_or(0, |id| id.index + 1));
         let start = start.max(state.purged.map_or(0, |id| id.index + 1));
+        if self.is_resuming.load(Ordering::Relaxed) {
+            return Ok(self.read_ids(start, end));
+        }
         let mut entries = Vec::new();
         let mut next = start;
         // All of the range is asked for; the log may hand it out in pieces.
@@ -274,15 +325,15 @@ impl RaftLogReader<Kinds> for GroupLog {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        match self.has_failed.load(Ordering::Relaxed) {
-            true => self.read(start, end, REPLICATE_BYTES_MAX).await,
-            false => self.read_hollow(start, end, REPLICATE_BYTES_MAX).await,
-        }
+        self.read_for_follower(start, end).await
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        let vote = self.log.state(self.group).vote;
-        Ok(vote.map(codec::decode_vote).transpose()?)
+        let vote = self.log.state(self.group).vote.map(codec::decode_vote).transpose()?;
+        match self.is_resuming.load(Ordering::Relaxed) {
+            true => Ok(vote.map(|vote| Vote::new(vote.leader_id().term, vote.leader_id().node_id))),
+            false => Ok(vote),
+        }
     }
 }
 
@@ -310,6 +361,10 @@ impl RaftLogStorage<Kinds> for GroupLog {
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
+        // openraft would apply the rest before it starts.
+        if self.is_resuming.load(Ordering::Relaxed) {
+            return Ok(None);
+        }
         let state = self.log.state(self.group);
         // What was committed elsewhere but is not here any more cannot be applied again from here.
         Ok(state.committed.filter(|id| state.last.is_some_and(|last| id.index <= last.index)).map(to_raft))
@@ -320,20 +375,7 @@ impl RaftLogStorage<Kinds> for GroupLog {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let encode = |entry: Entry| {
-            let (kind, payload) = codec::encode_payload(&entry);
-            undb_log::Entry { id: from_raft(entry.log_id), kind, payload }
-        };
-        let entries: Vec<_> = entries.into_iter().map(encode).collect();
-        let place = self.queue.place(entries.iter().map(|entry| entry.payload.len()).sum()).await?;
-        let done = move |result| {
-            drop(place);
-            callback.io_completed(result);
-        };
-        // On a full disk, `room` has refused what the reserve must not pay for.
-        self.log.append_without_waking(self.group, entries, Box::new(done));
-        crate::driver::defer(&self.queue.writer);
-        Ok(())
+        self.append_entries(entries, move |result| callback.io_completed(result)).await
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {

@@ -4,7 +4,6 @@ use super::{Position, position};
 use crate::group::Group;
 use crate::kinds::{Kinds, LogId, to_raft};
 use crate::rollback::Loss;
-use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
 use std::sync::atomic::Ordering;
 use std::task::Wake;
@@ -41,7 +40,7 @@ impl Group {
         request: &AppendEntriesRequest<Kinds>,
     ) -> Result<(), Error> {
         // The metrics are empty for a moment after a start.
-        let reported = self.inner.metrics.borrow_watched().last_applied;
+        let reported = self.inner.view.read(|metrics| metrics.last_applied);
         let Some(applied) = reported.or_else(|| self.inner.shared.try_applied()?.map(to_raft)) else {
             return Ok(());
         };
@@ -50,10 +49,8 @@ impl Group {
             return Ok(());
         }
         // A deposed leader may have such entries, and openraft refuses it anyway.
-        let (own_vote, own_term) = {
-            let metrics = self.inner.metrics.borrow_watched();
-            (*metrics.vote.leader_id(), metrics.current_term)
-        };
+        let (own_vote, own_term) =
+            self.inner.view.read(|metrics| (*metrics.vote.leader_id(), metrics.current_term));
         if *request.vote.leader_id() < own_vote || request.vote.leader_id().term < own_term {
             return Ok(());
         }

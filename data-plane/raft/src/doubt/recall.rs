@@ -16,6 +16,7 @@
 use super::{Answer, GRACE, ask_one, own_answer};
 use crate::group::Group;
 use crate::kinds::{LeaderId, LogId, StoredMembership, Vote};
+use crate::owner::Reason;
 use futures::future::join_all;
 use openraft::raft::VoteRequest;
 use std::collections::BTreeSet;
@@ -106,8 +107,9 @@ async fn raise_vote(group: &Group, to: Option<LeaderId>) -> bool {
     tracing::info!(group = %group.id(), term = to.term, "vote raised to the highest of the other voters");
     let longest = LogId { leader_id: to, index: u64::MAX };
     let mut request = VoteRequest::new(Vote::new(to.term, to.node_id), Some(longest));
+    let Ok(raft) = group.inner.owner.demand(Reason::Vote).await else { return false };
     loop {
-        let Ok(reply) = group.inner.raft.vote(request.clone()).await else { return false };
+        let Ok(reply) = raft.vote(request.clone()).await else { return false };
         if *reply.vote.leader_id() >= to {
             return true;
         }

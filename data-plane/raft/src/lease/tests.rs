@@ -5,13 +5,14 @@
 mod support;
 
 use crate::kinds::LeaderId;
-use crate::{Barrier, RaftError};
+use crate::owner::Reason;
+use crate::{Barrier, FastPath, RaftError};
 use openraft::ChangeMembers;
 use support::{Cluster, LONG, SHARD};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_in_use_is_renewed_without_openraft_and_a_write_still_succeeds() {
-    let mut cluster = Cluster::start([1, 2, 3]).await;
+    let mut cluster = Cluster::start_with(FastPath::Off, [1, 2, 3]).await;
     cluster.found(SHARD).await;
     // Only lists can keep the read lease alive while openraft's own lease runs out.
     let reading = async {
@@ -40,7 +41,8 @@ async fn a_handover_that_openraft_begins_by_itself_ends_the_lease() {
     let id = LeaderId { term: lead.status().term, node_id: old };
 
     let without_it = ChangeMembers::RemoveVoters([old].into());
-    lead.inner.raft.change_membership(without_it, false).await.expect("it removes itself");
+    let raft = lead.inner.owner.demand(Reason::Membership).await.expect("an instance");
+    raft.change_membership(without_it, false).await.expect("it removes itself");
     other.watch().wait_for("an election", LONG, |s| s.term > id.term).await.expect("somebody stands");
 
     assert!(!lead.holds_lease(), "a stale read by lease");

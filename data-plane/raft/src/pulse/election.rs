@@ -4,7 +4,8 @@
 //! that is short of CPU would never elect anybody. In turns they end as fast as it can work.
 
 use crate::group::Group;
-use openraft::async_runtime::watch::WatchReceiver;
+use crate::owner::Reason;
+use crate::view::current_leader;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use tokio::sync::Semaphore;
@@ -28,7 +29,7 @@ impl Elections {
         async move {
             let _turn = turns.acquire().await;
             // In a newer term it has voted for another, or is syncing that vote: it would depose the winner.
-            let is_same_term = group.inner.metrics.borrow_watched().current_term == term;
+            let is_same_term = group.inner.view.read(|metrics| metrics.current_term) == term;
             if is_same_term && !group.inner.pulse.memory().has_heard_since(due) {
                 elect(&group, is_alone).await;
             }
@@ -39,7 +40,7 @@ impl Elections {
 impl Group {
     /// Stands for election now, for a group that has never had a leader. Returns when that is decided or refused.
     pub async fn stand(&self) {
-        let is_alone = super::is_alone(&self.inner.metrics.borrow_watched());
+        let is_alone = self.inner.view.read(super::is_alone);
         if self.inner.pulse.memory().may_stand {
             elect(self, is_alone).await;
         }
@@ -48,19 +49,19 @@ impl Group {
 
 /// Returns when somebody is elected, all have refused, or that takes too long.
 async fn elect(group: &Group, is_alone: bool) {
-    let (raft, pulse, timing) = (&group.inner.raft, &group.inner.pulse, group.inner.timing);
+    let (pulse, timing) = (&group.inner.pulse, group.inner.timing);
     let before = group.status();
     pulse.refusals.store(0, Relaxed);
-    let mut watch = group.inner.metrics.clone();
+    let mut watch = group.inner.view.watch();
     let outcome = async {
+        let raft = group.inner.owner.demand(Reason::Election).await.ok()?;
         // Others are asked first whether they would vote, so that one who was cut off deposes nobody.
         raft.trigger().elect(!is_alone).await.ok()?;
         raft.with_raft_state(|_| ()).await.ok()?;
         loop {
-            let (term, leader) = {
-                let metrics = watch.borrow_and_update();
-                (metrics.current_term, metrics.current_leader)
-            };
+            watch.mark_seen();
+            let (term, leader) =
+                group.inner.view.read(|metrics| (metrics.current_term, current_leader(metrics)));
             let is_decided = leader.is_some() && (term, leader) != (before.term, before.leader);
             // The dead refuse both the question and the vote.
             let rounds = if term > before.term { 2 } else { 1 };

@@ -103,14 +103,15 @@ pub(crate) fn answer_list(host: &Inner, list: &HeartbeatList) -> Bytes {
 
 fn accept(host: &Inner, heartbeat: &GroupHeartbeat, now: Instant) -> bool {
     let id = GroupId { shard: ShardId(heartbeat.shard_id), replica: ReplicaId(heartbeat.to_replica) };
-    let Some(group) = host.find(id).filter(|group| !group.inner.metrics.is_closed()) else { return false };
+    let Some(group) = host.find(id) else { return false };
     let is_unchanged = {
-        let metrics = group.inner.metrics.borrow_watched();
+        let source = group.inner.view.source();
+        let metrics = source.metrics.borrow_watched();
         let follows =
             metrics.current_term == heartbeat.term && metrics.current_leader == Some(heartbeat.from_replica);
         let has_all = metrics.local_committed.is_some_and(|id| id.index >= heartbeat.index)
             && metrics.cluster_committed.is_some_and(|id| id.index >= heartbeat.index);
-        metrics.running_state.is_ok() && follows && has_all
+        !source.metrics.is_closed() && metrics.running_state.is_ok() && follows && has_all
     };
     if !is_unchanged || !group.inner.doubt.may_follow() {
         return false;

@@ -44,7 +44,7 @@ pub(crate) use rules::{Ack, Memory};
 use crate::config::Timing;
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::Wake;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -65,6 +65,8 @@ pub(crate) struct Pulse {
     pub refusals: AtomicUsize,
     /// Signals that a wait for a silent store may have to end: a purge is due, or the leader or the members have changed.
     pub replans: Notify,
+    /// Counts the owners that the replica has had. A client sends only for the owner that has made it.
+    pub owner_epoch: AtomicU64,
     // Rank: after the group's metrics and after `Pairs`.
     memory: Mutex<Memory>,
 }
@@ -81,6 +83,7 @@ impl Pulse {
             is_standing: AtomicBool::new(false),
             refusals: AtomicUsize::new(0),
             replans: Notify::new(),
+            owner_epoch: AtomicU64::new(0),
             memory,
         })
     }
@@ -101,6 +104,12 @@ impl Pulse {
         let mut memory = self.memory();
         memory.purge_index = memory.purge_index.max(Some(index));
         drop(memory);
+        self.replans.notify_waiters();
+    }
+
+    /// Ends the work of the clients that the replica's previous owner has left behind.
+    pub fn retire_clients(&self) {
+        self.owner_epoch.fetch_add(1, Ordering::SeqCst);
         self.replans.notify_waiters();
     }
 

@@ -10,8 +10,8 @@ use crate::codec;
 use crate::group::Group;
 use crate::host::Inner;
 use crate::kinds::{LeaderId, Metrics, Vote};
-use crate::runtime::Receiver;
 use crate::transport::Traffic;
+use crate::view::{ViewWatch, current_leader};
 use foldhash::HashMap;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -87,7 +87,7 @@ struct Pacemaker {
     lists: Lists,
     announcements: Announcements,
     /// Each holds the waker of its group.
-    sleepers: HashMap<GroupId, Receiver<Metrics>>,
+    sleepers: HashMap<GroupId, ViewWatch>,
 }
 
 impl Pacemaker {
@@ -97,9 +97,11 @@ impl Pacemaker {
             self.sleepers.remove(&pulse.id);
             return end(pulse);
         };
-        let mut watch = group.inner.metrics.clone();
-        let is_closed = watch.is_closed();
-        let metrics = watch.borrow_and_update();
+        let mut watch = group.inner.view.watch();
+        watch.mark_seen();
+        let source = group.inner.view.source();
+        let is_closed = source.metrics.is_closed();
+        let metrics = source.metrics.borrow_watched();
         if is_closed || metrics.running_state.is_err() || !Arc::ptr_eq(&group.inner.pulse, pulse) {
             return end(pulse);
         }
@@ -126,6 +128,7 @@ impl Pacemaker {
         }
         self.begin(step, &group, &metrics);
         drop(metrics);
+        drop(source);
         if step != Step::Sleep {
             return false;
         }
@@ -158,7 +161,7 @@ impl Pacemaker {
         let errand = match step {
             Step::Heartbeat if !pulse.is_busy.swap(true, Relaxed) => async move {
                 // An error says that the group has stopped, which the next look finds.
-                let _stopped = group.inner.raft.trigger().heartbeat().await;
+                let _stopped = group.heartbeat().await;
                 pulse.is_busy.store(false, Relaxed);
             }
             .boxed(),
@@ -215,12 +218,13 @@ pub(crate) fn is_alone(metrics: &Metrics) -> bool {
 
 /// The vote in the metrics is the one on the disk, which may be older than their term and leader.
 fn vote(metrics: &Metrics) -> LeaderId {
-    let elected = metrics.current_leader.map(|node_id| LeaderId { term: metrics.current_term, node_id });
+    let elected = current_leader(metrics).map(|node_id| LeaderId { term: metrics.current_term, node_id });
     elected.unwrap_or(*metrics.vote.leader_id())
 }
 
 fn leader(metrics: &Metrics) -> Option<(&u64, &Member)> {
-    others(metrics).find(|(replica, _)| Some(**replica) == metrics.current_leader)
+    let leader = current_leader(metrics)?;
+    others(metrics).find(|(replica, _)| **replica == leader)
 }
 
 fn peer((replica, member): (&u64, &Member), metrics: &Metrics, pairs: &Pairs) -> Peer {

@@ -1,6 +1,6 @@
 //! A follower's promise not to vote, on which a read lease rests after a heartbeat in a list.
 //!
-//! openraft makes the same promise for each append that it accepts, but it never sees a list. This type is pure, and the lock
+//! openraft makes the same promise for each append that it accepts, but it sees neither a list nor the fast path. This type is pure, and the lock
 //! of the replica's `Memory` orders promises and votes.
 //!
 //! ## Invariants
@@ -51,9 +51,20 @@ impl Promise {
         if self.admitted > Some(leader) {
             return false;
         }
-        self.leader = self.leader.max(Some(leader));
-        self.until = self.until.max(Some(now + self.length));
+        self.inherit_lease(leader, now);
         true
+    }
+
+    /// Must be called only when no instance of openraft runs, and the stored vote is still the leader's. No admitted vote can
+    /// then take effect any more.
+    pub fn forget_candidates(&mut self) {
+        self.admitted = None;
+    }
+
+    /// Takes over the lease of an instance of openraft that has stopped, even if a later candidate was admitted.
+    pub fn inherit_lease(&mut self, leader: LeaderId, began: Instant) {
+        self.leader = self.leader.max(Some(leader));
+        self.until = self.until.max(Some(began + self.length));
     }
 
     /// Returns true if a vote for this candidacy would break a promise.

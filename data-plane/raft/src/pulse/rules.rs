@@ -6,6 +6,7 @@ use crate::config::Timing;
 use crate::kinds::LeaderId;
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -150,6 +151,8 @@ pub(crate) struct Memory {
     handed_over: Option<(LeaderId, u64)>,
     /// The highest vote that it gave to another.
     granted: Option<LeaderId>,
+    /// The terms of its latest unbroken run of re-elections.
+    tenure: Option<RangeInclusive<u64>>,
 
     pub promise: Promise,
     /// False while a lease may rest on what it did before it was opened, or its log may lack something.
@@ -191,6 +194,7 @@ impl Memory {
             was_list_refused: false,
             handed_over: None,
             granted: None,
+            tenure: None,
             promise: Promise::new(timing.election_max),
             may_stand: false,
             heard: now,
@@ -343,6 +347,22 @@ impl Memory {
         self.granted = self.granted.max(Some(candidate));
     }
 
+    /// Returns the leadership that this replica has ended in order to stand as this candidate.
+    pub fn succeeds_itself(&self, candidate: LeaderId) -> Option<LeaderId> {
+        let (leader, to) = self.handed_over?;
+        (to == self.replica && leader.term + 1 == candidate.term).then_some(leader)
+    }
+
+    /// Records that this replica has led in `term` and in the next, and no other replica in between.
+    pub fn extend_tenure(&mut self, term: u64) {
+        self.tenure = Some(self.tenure(term)..=term + 1);
+    }
+
+    /// Returns the first term of the tenure in which this replica leads in `term`.
+    pub fn tenure(&self, term: u64) -> u64 {
+        self.tenure.as_ref().filter(|terms| terms.contains(&term)).map_or(term, |terms| *terms.start())
+    }
+
     /// Who may be elected with this leader's own help, and so within its lease.
     pub fn successor(&self, leader: LeaderId) -> Option<u64> {
         let handed = self.handed_over.filter(|(from, _)| *from >= leader).map(|(_, to)| to);
@@ -454,6 +474,16 @@ impl Memory {
 impl Memory {
     pub fn hear_leader(&mut self, now: Instant) {
         self.heard = now;
+    }
+
+    /// Returns when the leader was last heard, or a later time.
+    pub fn heard(&self) -> Instant {
+        self.heard
+    }
+
+    /// Replaces openraft's lease for this leader with a promise that lasts at least as long.
+    pub fn promise_since_heard(&mut self, leader: LeaderId) {
+        self.promise.inherit_lease(leader, self.heard);
     }
 
     pub fn trust(&mut self, leader: LeaderId, asked: Instant) {

@@ -148,6 +148,10 @@ impl<T> Receiver<T> {
         self.channel.senders.load(SeqCst) == 0
     }
 
+    pub fn is_same_channel(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.channel, &other.channel)
+    }
+
     /// As `changed`. The waker is kept until the next change, or until this receiver is dropped.
     pub fn poll_changed(&mut self, context: &mut Context<'_>) -> Poll<Result<(), RecvError>> {
         if let Poll::Ready(changed) = self.look() {

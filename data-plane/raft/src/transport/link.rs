@@ -9,8 +9,10 @@ use super::{BATCH_BYTES_MAX, BATCH_LEN_MAX, LINK_BYTES_MAX, body_len};
 use crate::driver::after_turn;
 use crate::neighbours::PROTOCOL_LISTS;
 use parking_lot::Mutex;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
@@ -86,13 +88,14 @@ pub(crate) struct Answer {
     _share: Share,
 }
 
-impl Answer {
-    /// Waits for the answer. The link ends the wait for an append `Peers::append_timeout` after it was sent.
-    pub async fn wait(self) -> Result<Body, LinkError> {
-        let Self { store, answer, _share, .. } = self;
-        answer
-            .await
-            .unwrap_or_else(|_| Err(LinkError::Down { store, reason: "the host is shutting down".into() }))
+/// The link ends the wait for an append `Peers::append_timeout` after it was sent.
+impl Future for Answer {
+    type Output = Result<Body, LinkError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let store = self.store;
+        let is_down = |_| Err(LinkError::Down { store, reason: "the host is shutting down".into() });
+        Pin::new(&mut self.answer).poll(context).map(|answer| answer.unwrap_or_else(is_down))
     }
 }
 
@@ -123,7 +126,7 @@ impl Link {
         let message = RaftMessage { id: 0, group: Some(group), body: Some(body) };
         let asked = async {
             let share = self.share(body_len(&message)).await;
-            self.send_in(share, Request { message, append: None }).await.wait().await
+            self.send_in(share, Request { message, append: None }).await.await
         };
         tokio::time::timeout(within, asked).await.unwrap_or(Err(LinkError::TooLate(within)))
     }

@@ -25,7 +25,7 @@ mod service;
 mod turns;
 
 pub(crate) use link::LinkError;
-pub(crate) use network::Network;
+pub(crate) use network::{Client, Network, PIPELINE_LEN, PendingAppend, RpcError};
 pub(crate) use peers::{Peers, Traffic};
 pub use rate::{CopyRate, CopyWork, Foreground};
 pub use service::Service;

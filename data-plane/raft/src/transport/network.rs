@@ -21,7 +21,7 @@ use crate::state_machine::{SnapshotData, StateMachine};
 use crate::storage::{GroupLog, blocking};
 use crate::{Member, machine::SnapshotSource};
 use bytes::Bytes;
-use futures::future::{BoxFuture, FutureExt};
+use futures::future::{BoxFuture, FutureExt, MaybeDone, maybe_done};
 use futures::stream::{BoxStream, Stream, StreamExt};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::RPCOption;
@@ -31,8 +31,10 @@ use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::future::Future;
+use std::pin::Pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -43,13 +45,13 @@ use undb_proto::v1::{ErrorCode, RaftGroup, RaftMessage, SnapshotBegin, SnapshotC
 use undb_types::GroupId;
 
 /// Append requests of one group to one peer that are on their way at once.
-const PIPELINE_LEN: usize = 16;
+pub(crate) const PIPELINE_LEN: usize = 16;
 /// The most a peer may take for a chunk; longer than it lets a snapshot wait for its turn. Those to other stores wait meanwhile.
 const CHUNK_WITHIN: Duration = Duration::from_secs(90);
 /// The most a peer may take to install a snapshot after its last chunk.
 const INSTALL_WITHIN: Duration = Duration::from_secs(600);
 
-type RpcError = RPCError<Kinds>;
+pub(crate) type RpcError = RPCError<Kinds>;
 
 /// The last entry that a peer has acknowledged to a leader (by its vote). A peer that conflicts at or
 /// below it has lost what it promised to keep; openraft would panic over that, and with it the store.
@@ -88,6 +90,7 @@ pub(crate) struct Network {
     pulse: Arc<Pulse>,
     timing: Timing,
     shared: HashMap<u64, Shared>,
+    owner_epoch: u64,
 }
 
 impl Network {
@@ -98,15 +101,17 @@ impl Network {
         pulse: Arc<Pulse>,
         timing: Timing,
     ) -> Self {
-        Self { peers, own: Arc::new(Own { log, machine }), pulse, timing, shared: HashMap::new() }
+        let (own, owner_epoch) = (Arc::new(Own { log, machine }), pulse.owner_epoch.load(Ordering::SeqCst));
+        Self { peers, own, pulse, timing, shared: HashMap::new(), owner_epoch }
     }
 
-    fn client(&mut self, to: u64, member: &Member, appends: Traffic) -> Client {
+    pub fn client(&mut self, to: u64, member: &Member, appends: Traffic) -> Client {
         let Shared { acked, refilling } = self.shared.entry(to).or_default().clone();
-        let Self { peers, own, pulse, timing, .. } = self;
+        let Self { peers, own, pulse, timing, owner_epoch, .. } = self;
         Client(Arc::new(Way {
             peers: peers.clone(),
             own: Arc::downgrade(own),
+            owner_epoch: *owner_epoch,
             from: pulse.id,
             pulse: pulse.clone(),
             to,
@@ -149,6 +154,7 @@ pub(crate) struct Way {
     peers: Peers,
     /// Whoever still waits for an answer must not keep the log open when the group is closed.
     own: Weak<Own>,
+    owner_epoch: u64,
     from: GroupId,
     pulse: Arc<Pulse>,
     to: u64,
@@ -213,7 +219,7 @@ impl Client {
     }
 
     /// Puts an append on its way; the answer comes with the second future.
-    async fn start_append(self, request: AppendEntriesRequest<Kinds>) -> Result<PendingAppend, RpcError> {
+    pub async fn start_append(self, request: AppendEntriesRequest<Kinds>) -> Result<PendingAppend, RpcError> {
         let (vote, prev) = (request.vote, request.prev_log_id);
         let last = request.entries.last().map(|e| e.log_id).or(prev);
         let (link, commit) = (&self.appends, request.leader_commit.map(|id| id.index));
@@ -228,7 +234,32 @@ impl Client {
             self.pulse.memory().stalls.sent(self.to, ack.leader, last.index, Instant::now());
         }
         let answer = link.send_in(share, Request { message, append }).await;
-        Ok(PendingAppend { client: self, vote, prev, last, ack, answer })
+        Ok(PendingAppend { client: self, vote, prev, last, ack, answer: maybe_done(answer) })
+    }
+
+    /// Records what the peer has acknowledged to this leader through the replica's previous owner.
+    pub fn note_acknowledged(&self, vote: Vote, last: Option<LogId>) {
+        acknowledge(&self.acked, vote, last);
+    }
+
+    /// Ends this leader's lease, and returns the request that makes the peer stand for election.
+    pub fn start_transfer(
+        &self,
+        request: TransferLeaderRequest<Kinds>,
+    ) -> impl Future<Output = Result<TransferLeaderResponse<Kinds>, RpcError>> + use<> {
+        // IMPORTANT: before anybody hears of it. The successor is elected within this leader's lease.
+        self.pulse
+            .change(|memory| memory.hand_over(*request.from_leader().leader_id(), *request.to_node_id()));
+        let (client, body) = (self.clone(), Body::TransferLeader(codec::encode_transfer(&request)));
+        async move {
+            match client
+                .ask(Traffic::Control, RPCTypes::TransferLeader, body, client.timing.election_max)
+                .await?
+            {
+                Body::TransferLeaderReply(bytes) => Ok(codec::decode_transfer_reply(bytes)?),
+                _ => Err(unreachable("unexpected response type")),
+            }
+        }
     }
 
     /// With the commands of its hollow entries.
@@ -255,7 +286,7 @@ impl Client {
                 return;
             }
             // IMPORTANT: openraft purges nothing that it is about to send, and looks again only when that has failed.
-            if self.own().is_ok_and(|own| own.log.purged_index() < pulse.memory().purge_index) {
+            if !self.own().is_ok_and(|own| own.log.purged_index() >= pulse.memory().purge_index) {
                 return;
             }
             tokio::select! {
@@ -276,24 +307,48 @@ impl Client {
     }
 
     fn own(&self) -> Result<Arc<Own>, RpcError> {
-        self.own.upgrade().ok_or_else(|| unreachable("the group was closed"))
+        let is_current = self.pulse.owner_epoch.load(Ordering::SeqCst) == self.owner_epoch;
+        self.own.upgrade().filter(|_| is_current).ok_or_else(|| unreachable("the group was closed"))
     }
 }
 
-struct PendingAppend {
+/// An append that has been sent. It resolves to the peer's reply.
+pub(crate) struct PendingAppend {
     client: Client,
     vote: Vote,
     prev: Option<LogId>,
     last: Option<LogId>,
     /// What it comes to if the peer takes it.
     ack: Ack,
-    answer: super::link::Answer,
+    answer: MaybeDone<super::link::Answer>,
+}
+
+impl Future for PendingAppend {
+    type Output = Result<AppendResult<Kinds>, RpcError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        ready!(self.poll_reply(context));
+        match Pin::new(&mut self.answer).take_output() {
+            Some(answer) => Poll::Ready(self.finish(answer)),
+            None => Poll::Pending,
+        }
+    }
 }
 
 impl PendingAppend {
-    async fn finish(self) -> Result<AppendResult<Kinds>, RpcError> {
-        let Self { client, vote, prev, last, ack, answer } = self;
-        let reply = match answer.wait().await {
+    /// Returns the last entry of the append, or the one before it if it is empty.
+    pub fn last(&self) -> Option<LogId> {
+        self.last
+    }
+
+    /// Waits for the reply without taking it.
+    pub fn poll_reply(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        self.answer.poll_unpin(context)
+    }
+
+    fn finish(&self, answer: Result<Body, LinkError>) -> Result<AppendResult<Kinds>, RpcError> {
+        let Self { ref client, vote, prev, last, ack, .. } = *self;
+        let reply = match answer {
             Ok(Body::AppendReply(bytes)) => codec::decode_append_reply(bytes)?,
             Ok(_) => return Err(unreachable("unexpected response type")),
             Err(error) => {
@@ -333,7 +388,7 @@ impl RaftNetworkV2<Kinds> for Client {
         rpc: AppendEntriesRequest<Kinds>,
         _option: RPCOption,
     ) -> Result<AppendResult<Kinds>, RpcError> {
-        self.clone().start_append(rpc).await?.finish().await
+        self.clone().start_append(rpc).await?.await
     }
 
     fn stream_append<'s, S>(
@@ -354,7 +409,7 @@ impl RaftNetworkV2<Kinds> for Client {
         let answers = input
             .filter(is_needed)
             .then(move |request| client.clone().start_append(request))
-            .map(|pending| async move { pending?.finish().await });
+            .map(|pending| async move { pending?.await });
         let answers = pipeline::pipelined(answers, PIPELINE_LEN);
         let answers: BoxStream<'s, _> =
             Box::pin(self.clone().until_worth_a_try().map(move |()| answers).flatten_stream());
@@ -363,9 +418,13 @@ impl RaftNetworkV2<Kinds> for Client {
 
     async fn vote(
         &mut self,
-        rpc: VoteRequest<Kinds>,
+        mut rpc: VoteRequest<Kinds>,
         option: RPCOption,
     ) -> Result<VoteResponse<Kinds>, RpcError> {
+        // A leader that has left the fast path has ended its lease, so its followers' promises must not refuse it.
+        if let Some(leader) = self.pulse.memory().succeeds_itself(*rpc.vote.leader_id()) {
+            rpc.leadership_transfer_from = Some(Vote::new_committed(leader.term, leader.node_id));
+        }
         // IMPORTANT: a candidate's own vote counts as soon as another replica grants one.
         if !self.pulse.memory().promise.admit(Candidacy::of(&rpc), Instant::now()) {
             self.pulse.refusals.fetch_add(1, Ordering::Relaxed);
@@ -385,15 +444,9 @@ impl RaftNetworkV2<Kinds> for Client {
     async fn transfer_leader(
         &mut self,
         req: TransferLeaderRequest<Kinds>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<TransferLeaderResponse<Kinds>, RpcError> {
-        // IMPORTANT: before anybody hears of it. The successor is elected within this leader's lease.
-        self.pulse.change(|memory| memory.hand_over(*req.from_leader().leader_id(), *req.to_node_id()));
-        let body = Body::TransferLeader(codec::encode_transfer(&req));
-        match self.ask(Traffic::Control, RPCTypes::TransferLeader, body, option.soft_ttl()).await? {
-            Body::TransferLeaderReply(bytes) => Ok(codec::decode_transfer_reply(bytes)?),
-            _ => Err(unreachable("unexpected response type")),
-        }
+        self.start_transfer(req).await
     }
 
     async fn full_snapshot(

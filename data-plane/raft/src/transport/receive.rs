@@ -4,13 +4,13 @@
 use crate::codec;
 use crate::group::Group;
 use crate::kinds::{LogId, SnapshotMeta, Vote, from_raft};
+use crate::owner::Reason;
 use crate::state_machine::{Shared, SnapshotData};
 use crate::storage::on_own_thread;
 use crate::transport::rate::{CopyRate, CopyWork};
 use crate::transport::turns::{CopyCause, CopyTurn, Turns};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
 use std::io;
 use std::time::Duration;
@@ -37,12 +37,12 @@ pub(super) async fn receive(
     first: SnapshotChunk,
     rest: Streaming<SnapshotChunk>,
 ) -> io::Result<Bytes> {
-    let raft = &group.inner.raft;
-    let known = raft.metrics().borrow_watched().vote;
+    let known = group.inner.view.read(|metrics| metrics.vote);
     if known > vote {
         // From a leader that is none any more: it learns so before it sends everything.
         return Ok(codec::encode_snapshot_reply(&openraft::raft::SnapshotResponse::new(known)));
     }
+    let raft = group.inner.owner.demand(Reason::Snapshot).await.map_err(io::Error::other)?;
     // What the peer sends meanwhile waits on its side: the stream's window is small.
     let turn = turns.take(cause).await?;
     install(turn, cause, group.inner.peers.rate(), group.inner.shared.clone(), meta.clone(), first, rest)

@@ -5,22 +5,22 @@
 
 use super::turns::{CopyCause, PLANNED_HEADER};
 use super::{BATCH_LEN_MAX, Foreground, body_len, receive};
-use crate::DiskRoom;
 use crate::codec::{self, AppendReply};
 use crate::doubt::own_answer;
 use crate::driver::after_turn;
 use crate::group::Group;
 use crate::host::Inner;
 use crate::kinds::{Entry, Kinds, LeaderId};
+use crate::owner::Reason;
 use crate::pulse::{Candidacy, answer_list};
 use crate::storage::blocking;
+use crate::{DiskRoom, RaftError};
 use bytes::Bytes;
 use foldhash::HashMap;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{BoxStream, FuturesUnordered, StreamExt, TryStreamExt};
 use openraft::EntryPayload;
-use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::VoteResponse;
+use openraft::raft::{VoteRequest, VoteResponse};
 use prost::Message;
 use std::convert::Infallible;
 use std::io;
@@ -205,9 +205,7 @@ async fn exchange(host: Arc<Inner>, mut incoming: Batches, out: mpsc::Sender<Res
     loop {
         tokio::select! {
             biased;
-            Some(handled) = pending.next(), if !pending.is_empty() => {
-                // After a panic the stream ends, and the peer connects again.
-                let Ok((called, weight, answer)) = handled else { return };
+            Some((called, weight, answer)) = pending.next(), if !pending.is_empty() => {
                 unanswered.remove(called, weight);
                 ready.push(answer);
             }
@@ -240,35 +238,26 @@ async fn exchange(host: Arc<Inner>, mut incoming: Batches, out: mpsc::Sender<Res
                         ready.push(refused(message.id));
                         continue;
                     };
-                    let is_append = matches!(message.body, Some(Body::Append(_)));
                     let answer = handle(host.clone(), id, message).map(move |answer| {
                         drop(memory);
                         (called, weight, answer)
                     });
                     // IMPORTANT: appends that overtake each other look like conflicts to their group. The first poll
-                    // hands an append over, and a driver starts its tasks in order.
-                    if let Some((shard, _)) = called.filter(|_| is_append) {
-                        unanswered.add(called, weight);
-                        // Detached: only until `pending` is dropped, which cancels the task.
-                        pending.push(host.drivers.of(ShardId(shard)).spawn(answer).left_future());
-                        continue;
-                    }
-                    // Pings and votes must not wait behind a driver's backlog.
+                    // hands an append to its replica's owner.
                     let mut answer = answer.boxed();
                     match futures::poll!(&mut answer) {
                         Poll::Ready((.., answer)) => ready.push(answer),
                         Poll::Pending => {
                             unanswered.add(called, weight);
-                            pending.push(answer.map(Ok).right_future());
+                            pending.push(answer);
                         }
                     }
                 }
             }
         }
         while ready.len() < BATCH_LEN_MAX
-            && let Some(Some(handled)) = pending.next().now_or_never()
+            && let Some(Some((called, weight, answer))) = pending.next().now_or_never()
         {
-            let Ok((called, weight, answer)) = handled else { return };
             unanswered.remove(called, weight);
             ready.push(answer);
         }
@@ -336,10 +325,10 @@ async fn handle(host: Arc<Inner>, replica: GroupId, message: RaftMessage) -> Raf
 
 /// A request's answer.
 async fn answer(group: &Group, sender: u64, body: Option<Body>) -> Result<Body, Error> {
-    let raft = &group.inner.raft;
+    let owner = &group.inner.owner;
     let stopped = |e: &dyn std::fmt::Display| wire_error(ErrorCode::Unavailable, e.to_string());
     let bad = |e: codec::CodecError| wire_error(ErrorCode::InvalidArgument, e.to_string());
-    let own_vote = || group.inner.metrics.borrow_watched().vote;
+    let own_vote = || group.inner.view.read(|metrics| metrics.vote);
     if matches!(body, Some(Body::Position(_) | Body::Leads(_) | Body::ReadIndex(_) | Body::Ask(_))) {
         group.refuse_previous_member(sender)?;
     }
@@ -359,13 +348,11 @@ async fn answer(group: &Group, sender: u64, body: Option<Body>) -> Result<Body, 
             // No client waits for entries that are committed already, such as those of a replica that catches up.
             let awaited = commands(&request.entries).next_back().filter(|_| last > request.leader_commit);
             let awaited = awaited.map(|command| (command.clone(), Instant::now()));
-            let reply = AppendReply::of(raft.append_entries(request).await.map_err(|e| stopped(&e))?, last);
+            let reply = owner.append(request).await.map_err(|_| stopped(&RaftError::Closed))?;
+            let reply = reply.map_err(|e| stopped(&e))?;
             if let Some((command, began)) = awaited {
                 let is_write = || group.inner.shared.grows(&command);
                 group.inner.peers.rate().note_if(Foreground::Append, began.elapsed(), is_write);
-            }
-            if !matches!(reply, AppendReply::HigherVote(_)) {
-                group.inner.pulse.memory().hear_leader(Instant::now());
             }
             // One that only listens says no more than where the leader has to begin.
             refuse_in_doubt(may_follow || reply == AppendReply::Conflict)?;
@@ -379,6 +366,12 @@ async fn answer(group: &Group, sender: u64, body: Option<Body>) -> Result<Body, 
                 refuse_while_quiet(group)?;
             }
             refuse_in_doubt(group.inner.doubt.may_vote(&request, true))?;
+            refuse_if_promised(group, &request)?;
+            if let Some(refusal) = group.refuse_on_fast_path(&request) {
+                return Ok(Body::VoteReply(codec::encode_vote_reply(&refusal)));
+            }
+            // IMPORTANT: before the vote is admitted. The fast path forgets the admitted candidates when it takes over.
+            let raft = owner.demand(Reason::Vote).await.map_err(|e| stopped(&e))?;
             if !group.inner.pulse.memory().promise.admit(Candidacy::of(&request), Instant::now()) {
                 return Err(promised());
             }
@@ -395,18 +388,14 @@ async fn answer(group: &Group, sender: u64, body: Option<Body>) -> Result<Body, 
             let request = codec::decode_vote_request(bytes, own_vote()).map_err(bad)?;
             group.refuse_earlier_generation(request.vote.leader_id())?;
             refuse_in_doubt(group.inner.doubt.may_vote(&request, false))?;
-            let reply = match refuse_for_leader(group, request.vote.leader_id().node_id) {
+            let refusal = refuse_for_leader(group, request.vote.leader_id().node_id);
+            let reply = match refusal.or_else(|| group.refuse_on_fast_path(&request)) {
                 Some(refusal) => refusal,
-                None if group
-                    .inner
-                    .pulse
-                    .memory()
-                    .promise
-                    .forbids(Candidacy::of(&request), Instant::now()) =>
-                {
-                    return Err(promised());
+                None => {
+                    refuse_if_promised(group, &request)?;
+                    let raft = owner.demand(Reason::Vote).await.map_err(|e| stopped(&e))?;
+                    Box::pin(raft.pre_vote(request)).await.map_err(|e| stopped(&e))?
                 }
-                None => Box::pin(raft.pre_vote(request)).await.map_err(|e| stopped(&e))?,
             };
             Ok(Body::PreVoteReply(codec::encode_vote_reply(&reply)))
         }
@@ -414,6 +403,8 @@ async fn answer(group: &Group, sender: u64, body: Option<Body>) -> Result<Body, 
             let request = codec::decode_transfer(bytes).map_err(bad)?;
             group.refuse_earlier_generation(request.from_leader().leader_id())?;
             refuse_in_doubt(group.inner.doubt.may_follow())?;
+            let raft = owner.demand(Reason::Transfer).await.map_err(|e| stopped(&e))?;
+            Box::pin(group.prepare_for_transfer(&raft, &request)).await;
             let reply = Box::pin(raft.handle_transfer_leader(request)).await.map_err(|e| stopped(&e))?;
             Ok(Body::TransferLeaderReply(codec::encode_transfer_reply(&reply)))
         }
@@ -452,7 +443,7 @@ fn refuse_for_leader(group: &Group, candidate: u64) -> Option<VoteResponse<Kinds
         // Either a heartbeat calms the candidate, or this leader finds that it has no quorum.
         pulse.change(|memory| memory.want_quorum(Instant::now()));
     }
-    is_well.then(|| VoteResponse::new(group.inner.metrics.borrow_watched().vote, None, false))
+    is_well.then(|| VoteResponse::new(group.inner.view.read(|metrics| metrics.vote), None, false))
 }
 
 fn commands(entries: &[Entry]) -> impl DoubleEndedIterator<Item = &Bytes> {
@@ -460,6 +451,13 @@ fn commands(entries: &[Entry]) -> impl DoubleEndedIterator<Item = &Bytes> {
         EntryPayload::Normal(command) => Some(&command.0),
         _ => None,
     })
+}
+
+fn refuse_if_promised(group: &Group, request: &VoteRequest<Kinds>) -> Result<(), Error> {
+    match group.inner.pulse.memory().promise.forbids(Candidacy::of(request), Instant::now()) {
+        true => Err(promised()),
+        false => Ok(()),
+    }
 }
 
 fn promised() -> Error {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
 use undb_log::{Log, LogError, LogOptions};
-use undb_raft::{AddressBook, Group, Host, HostOptions, Member, RaftError, Timing};
+use undb_raft::{AddressBook, FastPath, Group, Host, HostOptions, Member, RaftError, Timing};
 use undb_runtime::{Credentials, Shutdown, Tasks, rpc};
 use undb_types::{GroupId, LogId, ReplicaId, ShardId};
 use undb_vfs::{Fs, OsFs, SimFs};
@@ -29,6 +29,7 @@ pub fn timing() -> Timing {
         transfer: Duration::from_secs(20),
         catch_up: LONG,
         sleeps: true,
+        fast_path: FastPath::from_environment().unwrap_or(FastPath::Off),
     }
 }
 
@@ -84,6 +85,20 @@ pub fn group(shard: ShardId, replica: u64) -> GroupId {
 impl Cluster {
     pub async fn start(stores: impl IntoIterator<Item = u64>) -> Self {
         Self::start_on(stores, false).await
+    }
+
+    /// Whatever `UNDB_FAST_PATH` says.
+    pub async fn start_with(fast_path: FastPath, stores: impl IntoIterator<Item = u64>) -> Self {
+        Self::start([]).await.with(fast_path, stores).await
+    }
+
+    /// Starts further stores.
+    pub async fn with(mut self, fast_path: FastPath, stores: impl IntoIterator<Item = u64>) -> Self {
+        self.timing.fast_path = fast_path;
+        for id in stores {
+            self.start_store(id).await;
+        }
+        self
     }
 
     /// On file systems that fail and lose what was not synced.

@@ -255,6 +255,8 @@ pub struct RaftConfig {
     /// that clocks run at about the same speed; `read_index` asks a quorum. A machine that was suspended is
     /// noticed; where a hypervisor resumes snapshots of running machines, take `read_index`.
     pub reads: ReadBarrier,
+    /// Replicas with nothing to decide run without openraft.
+    pub fast_path: bool,
 }
 
 /// How a read makes sure of its leader.
@@ -338,6 +340,7 @@ impl Default for RaftConfig {
             snapshot_bytes_per_s: None,
             slow_sync_ms: 500,
             reads: ReadBarrier::Lease,
+            fast_path: false,
         }
     }
 }

@@ -159,7 +159,7 @@ impl Relays {
         let is_for_us = join.cluster_id == names.cluster_id && join.store_id == names.store_id;
         let replica = self.replicas.get(shard).filter(|_| is_for_us).ok_or_else(not_leader)?;
         let open = replica.serving().map_err(|_| not_leader())?;
-        let leadership = Leadership { term: open.group.status().term, replica, open };
+        let leadership = Leadership { tenure: open.group.tenure().ok_or_else(not_leader)?, replica, open };
         let table_id = leadership.replica.descriptor.lock().table_id;
         if table_id != join.table_id || !leadership.has_quorum().await || !leadership.holds() {
             return Err(not_leader());
@@ -183,19 +183,21 @@ impl Relays {
     }
 }
 
-/// One term in which this store leads a table's first shard.
+/// One tenure in which this store leads a table's first shard.
 struct Leadership {
     replica: Arc<Replica>,
     open: Arc<Open>,
-    term: u64,
+    tenure: u64,
 }
 
 impl Leadership {
     fn holds(&self) -> bool {
-        let status = self.open.group.status();
         let is_open = self.replica.serving().is_ok_and(|open| Arc::ptr_eq(&open, &self.open));
         let is_first = self.replica.shape().range.start.is_empty();
-        is_open && is_first && status.running && status.is_leader && status.term == self.term
+        is_open
+            && is_first
+            && self.open.group.status().running
+            && self.open.group.tenure() == Some(self.tenure)
     }
 
     async fn has_quorum(&self) -> bool {

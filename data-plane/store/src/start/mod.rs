@@ -38,7 +38,7 @@ use undb_proto::v1::bulk_server::BulkServer;
 use undb_proto::v1::inventory_server::InventoryServer;
 use undb_proto::v1::quotas_server::QuotasServer;
 use undb_proto::v1::store_server::StoreServer;
-use undb_raft::{Host, HostOptions, Timing};
+use undb_raft::{FastPath, Host, HostOptions, Timing};
 use undb_runtime::admin::Readiness;
 use undb_runtime::rpc::{self, Routes};
 use undb_runtime::{Checks, Clock, Credentials, Role, RuntimeError, Shutdown, TaskFailure, Tls};
@@ -149,6 +149,7 @@ pub fn start_with(
                 election_min: ms(raft.election_min_ms),
                 election_max: ms(raft.election_max_ms),
                 sleeps: true,
+                fast_path: fast_path(raft.fast_path),
                 ..Timing::default()
             },
             snapshot_bytes_per_s: raft.snapshot_bytes_per_s,
@@ -412,6 +413,11 @@ fn look_after(
 /// Reads who a store is without starting it, for tools.
 pub fn identity_of(fs: Arc<dyn Fs>, dir: &Path) -> Result<Option<Identity>, StoreError> {
     crate::directory::read_identity(&*fs, dir)
+}
+
+/// `UNDB_FAST_PATH` overrides the setting, so that any test suite can run in each mode.
+fn fast_path(is_enabled: bool) -> FastPath {
+    FastPath::from_environment().unwrap_or(if is_enabled { FastPath::On } else { FastPath::Off })
 }
 
 #[cfg(test)]

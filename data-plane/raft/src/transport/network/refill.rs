@@ -48,7 +48,8 @@ impl Client {
 
     async fn refill_alone(&self, vote: Vote, acked: LogId) {
         let (group, to) = (self.from, self.to);
-        match self.send_again(vote, acked).await {
+        let refilling = async { self.send_again(vote, self.end_of_log(vote, acked).await?, acked).await };
+        match refilling.await {
             Ok(()) => {
                 tracing::warn!(%group, to, "restored the entries that a replica had acknowledged and lost")
             }
@@ -60,10 +61,15 @@ impl Client {
         }
     }
 
-    async fn send_again(&self, vote: Vote, acked: LogId) -> Result<(), RpcError> {
+    /// Brings the log of a peer that is in doubt from its last entry, `prev`, up to `acked`.
+    pub async fn send_again(
+        &self,
+        vote: Vote,
+        mut prev: Option<LogId>,
+        acked: LogId,
+    ) -> Result<(), RpcError> {
         let own = self.own()?;
         let log = own.log.clone();
-        let mut prev = self.end_of_log(vote, acked).await?;
         if !log.goes_on_behind(prev) {
             prev = self.send_state(vote, &own).await?;
         }
@@ -110,16 +116,21 @@ impl Client {
         }
     }
 
+    /// Asks the peer how far its log is. If it has less than `acknowledged`, it records that as a loss.
+    pub async fn ask_position(&self, acknowledged: Option<Position>) -> Result<Answer, RpcError> {
+        let encode = |position| codec::encode_position(&Answer { position, ..Answer::default() });
+        let (body, within) =
+            (Body::Position(acknowledged.map(encode).unwrap_or_default()), self.timing.election_max);
+        match self.ask(Traffic::Control, RPCTypes::AppendEntries, body, within).await? {
+            Body::PositionReply(position) => Ok(codec::decode_position(position)?),
+            _ => Err(unreachable("unexpected response type")),
+        }
+    }
+
     /// The last entry of the peer, if it knows that it has lost some.
     async fn end_of_log(&self, vote: Vote, acked: LogId) -> Result<Option<LogId>, RpcError> {
         let position = Position { term: vote.leader_id().term, last: Some(acked), in_doubt: false };
-        let acknowledged = codec::encode_position(&Answer { position, ..Answer::default() });
-        let (body, within) = (Body::Position(acknowledged), self.timing.election_max);
-        let answer = self.ask(Traffic::Control, RPCTypes::AppendEntries, body, within).await?;
-        let Body::PositionReply(position) = answer else {
-            return Err(unreachable("unexpected response type"));
-        };
-        let position = codec::decode_position(position)?.position;
+        let position = self.ask_position(Some(position)).await?.position;
         match position.in_doubt {
             true => Ok(position.last),
             false => Err(unreachable("it has not recorded its data loss yet")),

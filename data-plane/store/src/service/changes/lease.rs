@@ -96,7 +96,8 @@ impl BackupLeases {
         if tracking.is_some() && !was_leased {
             return Ok(());
         }
-        let is_needed = holders.update(event, was_leased, open.group.status().term, Instant::now());
+        let tenure = open.group.tenure().unwrap_or_else(|| open.group.status().term);
+        let is_needed = holders.update(event, was_leased, tenure, Instant::now());
         // A full disk must still be backed up, and its deletes must free space.
         if is_needed == was_leased || (is_needed && self.disk.room() != DiskRoom::Enough) {
             return Ok(());

@@ -169,7 +169,7 @@ pub(crate) fn serve(
     deadline: Instant,
     mut reply: Reply,
 ) {
-    let Some(term) = open.group.leader_term() else {
+    let Some(tenure) = open.group.tenure() else {
         return reply.send(Err(raft_error(open.group.not_leader())));
     };
     if asked.releases {
@@ -191,7 +191,7 @@ pub(crate) fn serve(
         state.watched_with.replace(meters.clone()).is_some()
     });
     if !was_watched {
-        let watching = watch(target.replica.clone(), open.clone(), term, target.shape.version);
+        let watching = watch(target.replica.clone(), open.clone(), tenure, target.shape.version);
         let (open, closing) = (open.clone(), lifecycle.closing.clone());
         lifecycle.tasks.spawn("kv turns", async move {
             if closing.run_until_cancelled(watching).await.is_none() {
@@ -202,11 +202,11 @@ pub(crate) fn serve(
 }
 
 /// Enforces the times of a shard's queue until it is idle. A change of leader, a split and a merge end all turns.
-async fn watch(replica: Arc<Replica>, open: Arc<Open>, term: u64, version: u64) {
+async fn watch(replica: Arc<Replica>, open: Arc<Open>, tenure: u64, version: u64) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let is_current = replica.serving().is_ok_and(|serving| Arc::ptr_eq(&serving, &open))
-            && open.group.leader_term() == Some(term)
+            && open.group.tenure() == Some(tenure)
             && replica.shape().version == version;
         change(&open, |state| match is_current {
             true => state.queue.expire(Instant::now(), Holder::is_gone),
