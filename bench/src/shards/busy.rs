@@ -139,6 +139,10 @@ pub fn write_rows(runners: &[Runner]) -> Vec<Row> {
         let row = Row::relative(what, &table.name, &ours, baseline, Unit::Microseconds);
         rows.extend(row);
     }
+    for table in tables(runners).filter(|table| !table.writes.per_s.is_empty()) {
+        let what = format!("departures from the fast path in all turns of writes: {}", table.name);
+        rows.push(Row::new(what, table.departures.to_string()));
+    }
     rows
 }
 

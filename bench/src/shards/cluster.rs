@@ -1,8 +1,10 @@
 //! The cluster that is measured: three stores and a control plane, with a client and queries about its leaders.
 
+mod fast_path;
 mod objects;
 mod stores;
 
+pub use fast_path::FastPathCounts;
 pub use objects::open_tables;
 
 use super::{VALUE_BYTES, say};
@@ -19,6 +21,8 @@ use undb_test_support::roles::{self, Addresses};
 use undb_test_support::{Env, Process, Ran, Role, Setup, Shape};
 
 pub const STORES: usize = 3;
+/// A table cannot be created with more shards.
+const TABLE_SHARDS_MAX: u32 = 1024;
 /// For whatever is waited for. A slow build shall get a bad figure, not none.
 pub const PATIENCE: Duration = Duration::from_secs(300);
 /// Stores report every second, and cluster control plans as often.
@@ -46,6 +50,11 @@ struct Replica {
     shard: u64,
     term: u64,
     is_leader: bool,
+}
+
+async fn replicas_of(store: &Process) -> Result<Vec<Replica>> {
+    let page = store.page("/replicas").await.ok_or_else(|| store.failed("does not serve /replicas"))?;
+    Ok(serde_json::from_str(&page)?)
 }
 
 fn is_store(process: &&Process) -> bool {
@@ -161,6 +170,11 @@ impl Cluster {
         self.processes.iter().filter(is_store)
     }
 
+    /// Leaves out the stores that this program has killed or stopped.
+    fn running_stores(&self) -> impl Iterator<Item = &Process> {
+        self.stores().filter(|store| store.id().is_some())
+    }
+
     pub fn store_pids(&self) -> Vec<u32> {
         self.stores().filter_map(Process::id).collect()
     }
@@ -212,6 +226,15 @@ impl Cluster {
         self.named_table(&format!("shards-{shards}"), shards).await
     }
 
+    /// Creates as few tables of equal size as can have this many shards together.
+    pub async fn tables_with_shards(&self, shards: u32) -> Result<Vec<Table>> {
+        let (count, mut tables) = (shards.div_ceil(TABLE_SHARDS_MAX), Vec::new());
+        for nth in 0..count {
+            tables.push(self.named_table(&format!("shards-{shards}-{nth}"), (shards + nth) / count).await?);
+        }
+        Ok(tables)
+    }
+
     pub async fn named_table(&self, name: &str, shards: u32) -> Result<Table> {
         undb_load::make_table(&self.client.admin(), name, shards).await?;
         say(format_args!("table {name} is ready"));
@@ -221,15 +244,19 @@ impl Cluster {
     /// Asks the stores themselves, because cluster control learns of elections late when the stores are overloaded.
     pub async fn leaders(&self) -> Result<Leaders> {
         let mut leaders = Leaders::new();
-        for store in self.stores() {
-            let page =
-                store.page("/replicas").await.ok_or_else(|| store.failed("does not serve /replicas"))?;
-            for replica in serde_json::from_str::<Vec<Replica>>(&page)? {
+        for store in self.running_stores() {
+            for replica in replicas_of(store).await? {
                 let known = leaders.entry(replica.shard).or_default();
                 *known = (*known).max((replica.term, replica.is_leader));
             }
         }
         Ok(leaders)
+    }
+
+    /// Asks a store how many shards it leads.
+    pub async fn leader_count(&self, index: usize) -> Result<usize> {
+        let store = self.stores().nth(index).ok_or("the cluster has no such store")?;
+        Ok(replicas_of(store).await?.iter().filter(|replica| replica.is_leader).count())
     }
 
     /// What cluster control knows of the stores, in their order here.

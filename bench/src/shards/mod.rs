@@ -7,7 +7,8 @@
 //! overview.rs   a short selection from proxy, reads and single
 //! throttled.rs  the largest table on half a core; attempts.rs counts refusals and timeouts
 //! tables.rs     many tables of one shard: Zipf popularity, a light load, overload
-//! many.rs       the largest table alone: memory, idle, restart, failover
+//! many.rs       the largest table alone: memory, idle, restart, failover, busy-failover
+//! recovery.rs   the largest table under load, while stores are killed or restarted
 //! ```
 //!
 //! Each group of parts starts its own processes (`cluster.rs`) and ends them before the next group begins. `cpu.rs` measures
@@ -21,6 +22,7 @@ pub mod floor;
 mod many;
 mod overview;
 pub mod proxy;
+mod recovery;
 pub mod runner;
 mod single;
 pub mod table;
@@ -48,9 +50,12 @@ Examples:
   cargo run --release -p undb-bench -- shards --only writes --shards 64 --no-peers --rounds 1 --seconds 20
   cargo run --release -p undb-bench -- shards --only writes,zipf,light,overload --shards 1,64 --keys 20000 --rounds 3
   cargo run --release -p undb-bench -- shards --only memory,idle,restart,failover --idle-data 1GiB
+  cargo run --release -p undb-bench -- shards --only memory,failover,busy-failover --shards 5000 --baseline /path/to/older/undb
+  cargo run --release -p undb-bench -- shards --only recovery --baseline /path/to/older/undb
 
 Parts:
-  writes     1 KB to uniform keys that exist, as fast as answers come; with the CPU time of each write
+  writes     1 KB to uniform keys that exist, as fast as answers come; with the CPU time of each write, and
+             the departures of replicas from the Raft fast path
   latency    p99 of writes that are due at fixed times, at half of the rate that etcd reached in that round, for
              etcd and the two smallest tables; with --no-peers, at half of the rate of the smallest table
   reads      the same keys, from stores whose cache holds all tables; with the CPU time of each read
@@ -67,13 +72,24 @@ Parts:
   light      median latency of --light-rate writes per second to those tables, and to one table of 12 shards
   overload   writes to the same tables, uniformly and with the SDK's default timeouts, for three times --seconds;
              first with --in-flight requests, then with 32 times as many
-  memory     growth of a store's resident memory per empty replica of the largest table
+  memory     growth of a store's resident memory per empty replica of the largest table, after the replicas have
+             entered the fast path
   idle       CPU of the busiest store when the largest table is filled with values of 16 KiB, and nothing is
              written to files any more
   restart    a store is killed at the end of a write load and started at once; until it says that all its replicas
              have caught up, and every shard has answered a write
   failover   all leaders are moved to one store and left to become quiescent; from its kill until every shard has
              answered a write
+  busy-failover
+             like failover, but --in-flight writes run before and during the failover
+  recovery   writes are due at fixed times, at 80 % of the program's highest rate on the largest table, with the SDK's
+             default timeouts and up to 32 times --in-flight requests. First a store is killed and restarted, and
+             then all stores are restarted in turn with SIGTERM. It reports the time until every second completes
+             90 % of the offered writes again, failed calls and attempts, elections (the sum of term increases), and
+             departures from the fast path while the killed store is down. It runs once, whatever --rounds says
+
+From memory to recovery, the baseline runs after the measured program instead of taking turns with it, and more
+than 1024 shards are divided among several tables. The stores of both programs inherit UNDB_FAST_PATH.
 
 Each figure is the median of the rounds; a ratio is taken within each round. Files are created below the
 current directory, which needs three times --idle-data of free space, and are deleted at the end.";
@@ -91,11 +107,12 @@ pub struct Args {
         long,
         value_delimiter = ',',
         value_enum,
-        default_value = "writes,latency,reads,proxy,single,keys,throttled,zipf,light,overload,memory,idle,restart,failover"
+        default_value = "writes,latency,reads,proxy,single,keys,throttled,zipf,light,overload,memory,idle,restart,failover,busy-failover,recovery"
     )]
     only: Vec<Part>,
-    /// Number of shards of each table
-    #[arg(long, value_delimiter = ',', default_value = "1,64,1000", value_parser = clap::value_parser!(u32).range(1..=1024))]
+    /// Number of shards of each table; only memory, idle, restart, failover, busy-failover and recovery accept more
+    /// than 1024
+    #[arg(long, value_delimiter = ',', default_value = "1,64,1000", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     shards: Vec<u32>,
     /// Number of tables in zipf, light and overload
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u16).range(2..))]
@@ -127,8 +144,7 @@ pub struct Args {
     /// Measure the floor even with --no-peers
     #[arg(long)]
     floor: bool,
-    /// Another undb binary to compare with, which runs as its own cluster in writes, latency, reads, proxy, single,
-    /// zipf, light and overload
+    /// Another undb binary to compare with, which runs as its own cluster in all parts except keys and throttled
     #[arg(long, value_name = "PATH")]
     baseline: Option<PathBuf>,
     #[command(flatten)]
@@ -154,6 +170,8 @@ enum Part {
     Idle,
     Restart,
     Failover,
+    BusyFailover,
+    Recovery,
 }
 
 /// The absolute paths of the `undb` programs that are measured.
@@ -237,14 +255,14 @@ pub async fn run(mut args: Args, dir: &Path) -> Result<()> {
 /// A group of parts that fails does not keep the later groups from running.
 async fn measure(args: &Args, programs: &Programs, dir: &Path, findings: &mut Findings) -> Result<()> {
     use Part::{
-        Failover, Idle, Keys, Latency, Light, Memory, Overload, Overview, Proxy, Reads, Restart, Single,
-        Throttled, Writes, Zipf,
+        BusyFailover, Failover, Idle, Keys, Latency, Light, Memory, Overload, Overview, Proxy, Reads,
+        Recovery, Restart, Single, Throttled, Writes, Zipf,
     };
     let attempts = FailedAttempts::default();
-    if args.wants(&[Throttled, Overload]) {
+    if args.wants(&[Throttled, Overload, Recovery]) {
         attempts.install()?;
     }
-    let groups: [(&str, &[Part]); 9] = [
+    let groups: [(&str, &[Part]); 10] = [
         ("writes", &[Writes, Latency]),
         ("reads", &[Reads]),
         ("proxy", &[Proxy]),
@@ -253,7 +271,8 @@ async fn measure(args: &Args, programs: &Programs, dir: &Path, findings: &mut Fi
         ("keys", &[Keys]),
         ("throttled", &[Throttled]),
         ("tables", &[Zipf, Light, Overload]),
-        ("replicas", &[Memory, Idle, Restart, Failover]),
+        ("replicas", &[Memory, Idle, Restart, Failover, BusyFailover]),
+        ("recovery", &[Recovery]),
     ];
     let mut failures = Vec::new();
     for (name, parts) in groups.into_iter().filter(|(_, parts)| args.wants(parts)) {
@@ -269,7 +288,10 @@ async fn measure(args: &Args, programs: &Programs, dir: &Path, findings: &mut Fi
             Keys => busy::keys(args, programs, &home, findings).await,
             Throttled => throttled::run(args, &programs.undb, &attempts, &home, findings).await,
             Zipf | Light | Overload => tables::run(args, programs, &attempts, &home, findings).await,
-            Memory | Idle | Restart | Failover => many::run(args, &programs.undb, &home, findings).await,
+            Memory | Idle | Restart | Failover | BusyFailover => {
+                many::run(args, programs, &home, findings).await
+            }
+            Recovery => recovery::run(args, programs, &attempts, &home, findings).await,
         };
         if let Err(error) = measured {
             let failure = format!("measuring {name} failed: {error}");

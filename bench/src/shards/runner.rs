@@ -1,6 +1,6 @@
 //! The systems that take turns in a round, and the measurement of one turn.
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, FastPathCounts};
 use super::cpu::{self, Meter};
 use super::floor::Floor;
 use super::table::{Cost, Findings, Series, shards_shown};
@@ -15,6 +15,7 @@ use futures::{StreamExt, TryStreamExt};
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use undb_load::{Draw, Load, Plan, Tally, Target, UndbTarget, Workload};
 use undb_sdk::Table;
@@ -76,6 +77,8 @@ pub struct Runner {
     pub reads: Series,
     pub p50_ms: Vec<f64>,
     pub p99_ms: Vec<f64>,
+    /// The departures from the fast path in all turns of writes.
+    pub departures: FastPathCounts,
 }
 
 impl Runner {
@@ -93,6 +96,7 @@ impl Runner {
             reads,
             p50_ms: Vec::new(),
             p99_ms: Vec::new(),
+            departures: FastPathCounts::default(),
         }
     }
 
@@ -161,6 +165,13 @@ impl Runner {
         self.tables.as_ref().map_or_else(|| self.pids.clone(), |(cluster, _)| cluster.pids())
     }
 
+    async fn fast_path_counts(&self) -> Result<FastPathCounts> {
+        match &self.tables {
+            Some((cluster, _)) => cluster.fast_path_counts().await,
+            None => Ok(FastPathCounts::default()),
+        }
+    }
+
     async fn wait_for_late_commits(&self) {
         let shards: usize = self.tables.iter().flat_map(|(_, tables)| tables).map(Table::shard_count).sum();
         if shards >= LATE_COMMITS_SHARDS {
@@ -178,6 +189,22 @@ impl Runner {
 
 pub fn load<T: Target + ?Sized>(target: &Arc<T>, plan: &Plan) -> Arc<Load<T>> {
     Load::new(target.clone(), plan, Arc::new(|_, _, _| {}))
+}
+
+/// Runs an open-loop load for as long as `work` takes.
+pub async fn under_load<T: Target + ?Sized, R>(
+    load: &Arc<Load<T>>,
+    per_s: f64,
+    work: impl Future<Output = R>,
+) -> (Tally, R) {
+    const DURATION_MAX: Duration = Duration::from_secs(86_400);
+    let stop = Arc::new(AtomicBool::new(false));
+    let work = async {
+        let result = work.await;
+        stop.store(true, Ordering::Relaxed);
+        result
+    };
+    tokio::join!(load.open_until(per_s, DURATION_MAX, stop.clone()), work)
 }
 
 /// Reads each key once, which fills the caches and proves that the measured reads will find values.
@@ -219,7 +246,10 @@ impl<'a> Track<'a> {
 
     /// Measures the highest rate of writes, and returns it.
     pub async fn writes(&mut self, runner: &mut Runner, round: u64) -> Result<f64> {
+        let before = runner.fast_path_counts().await?;
         let (per_s, cost) = self.closed(runner, Workload::Load, round).await?;
+        let after = runner.fast_path_counts().await?;
+        runner.departures.add_increase(&before, &after);
         say(format_args!("{}: {per_s:.0} writes/s, {cost}", runner.name));
         runner.writes.push(per_s, cost);
         Ok(per_s)

@@ -28,6 +28,8 @@ pub enum Unit {
     Rate,
     Microseconds,
     Milliseconds,
+    Seconds,
+    Kibibytes,
     Mebibytes,
 }
 
@@ -56,6 +58,8 @@ impl Row {
             Unit::Rate => (0, ""),
             Unit::Microseconds => (1, " us"),
             Unit::Milliseconds => (2, " ms"),
+            Unit::Seconds => (2, " s"),
+            Unit::Kibibytes => (0, " KiB"),
             Unit::Mebibytes => (0, " MiB"),
         };
         let our_median = median(ours)?;
