@@ -188,7 +188,12 @@ impl Cluster {
 
     /// Starts another process, and waits until it is ready.
     pub async fn add(&mut self, role: &Role) -> Result<()> {
-        let env = clock_env(self.clocks.as_ref(), &role.name)?;
+        self.add_with_env(role, Env::new()).await
+    }
+
+    /// Like `add`, with further environment variables.
+    pub async fn add_with_env(&mut self, role: &Role, mut env: Env) -> Result<()> {
+        env.extend(clock_env(self.clocks.as_ref(), &role.name)?);
         let mut started = role.process(&self.program, self.dir.path())?.env(env);
         started.start()?;
         started.wait_ready().await?;

@@ -4,7 +4,7 @@ use super::plan::{Fault, FaultKind};
 use super::site::Site;
 use super::world::{DATA, World};
 use super::{Result, ensure, eventually};
-use crate::harness::{Env, HarnessError, Process};
+use crate::harness::{HarnessError, Process};
 use futures::future::try_join_all;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -95,11 +95,11 @@ async fn clone_store(world: &World, site: &Site, name: &str, endure: impl Future
         cluster.clone_store(name, &copy, &format!("clone-of-{name}"))?
     };
     let (original, program) = ([name.to_owned()], site.program.borrow().clone());
-    clone.start_as(&program, Env::new())?;
+    clone.start_as(&program, site.fast_path.env(name))?;
     await_refusal(&mut clone, "while the original runs").await?;
     world.load.await_progress().await?;
     site.kill(&original).await;
-    clone.start_as(&program, Env::new())?;
+    clone.start_as(&program, site.fast_path.env(name))?;
     endure.await;
     await_refusal(&mut clone, "while the original is down").await?;
     site.revive(&original).await

@@ -3,6 +3,7 @@
 //! ```text
 //! plan.rs            what a seed chooses; no I/O
 //! site.rs            the processes and the command line of one site
+//! fast_path.rs       which stores use the Raft fast path
 //! wan.rs             the network between the sites
 //! tls.rs             the certificates and tokens of a run with TLS
 //! world.rs           all sites, their tables and links
@@ -23,6 +24,7 @@
 
 mod check;
 mod disaster;
+mod fast_path;
 mod fault;
 mod journal;
 mod large_commands;
@@ -39,6 +41,7 @@ mod world;
 use super::upgrade::before::{self, LATEST_RELEASE};
 use super::{Failure, Run, ask_until};
 use clap::builder::PossibleValuesParser;
+use fast_path::FastPath;
 use futures::FutureExt;
 use futures::future::try_join_all;
 use plan::{Operation, Plan, Round, TRANSACTIONS};
@@ -81,6 +84,10 @@ pub struct Options {
     /// Kill the proxy during commands on values of 10 MB, and wait until the collector has freed them. Adds about 15 minutes
     #[arg(long)]
     full_size: bool,
+    /// Set UNDB_FAST_PATH for the stores; with `mixed`, the seed chooses for each store [default: the inherited
+    /// UNDB_FAST_PATH if it is set, otherwise mixed]
+    #[arg(long, value_name = "MODE", value_enum)]
+    fast_path: Option<FastPath>,
     /// Print what the seed chooses, without running it
     #[arg(long)]
     plan: bool,
@@ -89,6 +96,7 @@ pub struct Options {
 /// Runs the case.
 pub async fn run(run: Run, options: &Options) -> Result<String> {
     let mut options = options.clone();
+    options.fast_path = options.fast_path.or_else(fast_path::default_choice);
     if options.upgrade {
         options.upgrade_from =
             Some(if options.plan { PathBuf::new() } else { before::program(LATEST_RELEASE)? });

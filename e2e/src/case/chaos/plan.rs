@@ -4,7 +4,7 @@
 //! seed's other choices.
 
 use super::workload::{WORKLOADS, msets};
-use super::{Options, large_commands};
+use super::{Options, fast_path, large_commands};
 use clap::ValueEnum;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -509,7 +509,9 @@ impl fmt::Display for Plan {
             (LITERAL_KEYS, self.has_literal_keys()),
         ];
         settings.iter().filter(|(_, is_on)| *is_on).try_for_each(|(name, _)| write!(f, ", {name}"))?;
-        self.sites.iter().zip(SITE_NAMES).try_for_each(|(site, name)| write!(f, "\n  {name}: {site:?}"))
+        self.sites.iter().zip(SITE_NAMES).enumerate().try_for_each(|(number, (site, name))| {
+            write!(f, "\n  {name}: {site:?}\n    fast path: {}", fast_path::describe(self, number))
+        })
     }
 }
 

@@ -1,5 +1,6 @@
 //! The processes and the command line of one site.
 
+use super::fast_path::FastPathModes;
 use super::journal::Journal;
 use super::plan::{FaultKind, Plan, SITE_NAMES};
 use super::tls::{TOKENS, Tls};
@@ -41,6 +42,7 @@ pub struct Site {
     pub options: Options,
     /// It exists if the plan has a clock jump at this site.
     pub clocks: Option<Clocks>,
+    pub fast_path: FastPathModes,
     /// The file system of each store, if the plan fills them.
     pub disks: BTreeMap<String, SmallDisk>,
     tls: Option<Rc<Tls>>,
@@ -131,12 +133,13 @@ impl Site {
             }
             tls.iter().for_each(|tls| tls.add_to(role));
         };
+        let fast_path = FastPathModes::new(plan, number);
         let prepare = |role: &mut Role| {
             configure(role);
             if plan.fault_kinds.contains(&FaultKind::Partition) {
                 network.relay(role)?;
             }
-            Ok(Env::new())
+            Ok(fast_path.env(&role.name))
         };
         let shape =
             Shape { members: plan.members(number), stores: own.stores, tokens: None, descriptors: None };
@@ -162,8 +165,8 @@ impl Site {
                 let mut spare = roles::store(cluster.addresses(), &dir, nth)?;
                 let spare_name = format!("spare-{nth}");
                 (spare.config, spare.name) = (spare.config.replace(&spare.name, &spare_name), spare_name);
-                prepare(&mut spare)?;
-                cluster.add(&spare).await?;
+                let env = prepare(&mut spare)?;
+                cluster.add_with_env(&spare, env).await?;
             }
         }
         if plan.workloads.contains(&"graph") {
@@ -189,6 +192,7 @@ impl Site {
             admin,
             options,
             clocks,
+            fast_path,
             disks,
             tls,
             dir,
@@ -233,7 +237,9 @@ impl Site {
 
     /// Returns the environment that a process needs when it is started with another binary.
     pub fn env(&self, name: &str) -> Result<Env> {
-        Ok(self.clocks.as_ref().map(|clocks| clocks.env(name)).transpose()?.unwrap_or_default())
+        let mut env = self.clocks.as_ref().map(|clocks| clocks.env(name)).transpose()?.unwrap_or_default();
+        env.extend(self.fast_path.env(name));
+        Ok(env)
     }
 
     /// Returns the names of the processes that begin with `prefix`.
