@@ -329,7 +329,12 @@ impl Group {
         };
         let covered = |s: &GroupStatus| s.snapshot.is_some_and(|id| id.index >= durable.index);
         let mut watch = self.watch();
-        if !covered(&watch.status()) {
+        let status = watch.status();
+        if !covered(&status) {
+            // IMPORTANT: openraft applies nothing more once it has a snapshot beyond its own position.
+            if self.inner.shared.may_be_ahead_of(status.applied) {
+                return Err(RaftError::Deadline(NOT_TAKEN));
+            }
             raft.trigger().snapshot().await.map_err(|e| self.stopped(&e))?;
             watch.wait_for(NOT_TAKEN, self.inner.timing.transfer, covered).await?;
         }
@@ -339,6 +344,7 @@ impl Group {
 
     pub(crate) async fn stop(&self) {
         self.inner.closing.cancel();
+        self.inner.owner.notify(Event::Close);
         self.inner.task.close();
         self.inner.task.wait().await;
         if let Some(raft) = self.inner.owner.instance()

@@ -15,6 +15,7 @@ use openraft::raft::AppendEntriesRequest;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::io;
+use std::mem::discriminant;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use tokio::sync::oneshot;
@@ -84,6 +85,21 @@ pub(crate) enum Event {
     Demand(Reason, oneshot::Sender<RaftError>),
     /// The entries that the fast path has appended are durable up to this index.
     Synced(io::Result<u64>),
+    /// The group is being closed.
+    Close,
+}
+
+impl Event {
+    /// Returns true if this event, which is in the mailbox, has no effect once `later` is there too.
+    pub fn is_superseded_by(&self, later: &Self) -> bool {
+        match self {
+            Self::Heartbeat | Self::Transfer(_) | Self::Purge { .. } => {
+                discriminant(self) == discriminant(later)
+            }
+            Self::Demand(_, caller) => caller.is_closed(),
+            Self::Propose(..) | Self::Append(..) | Self::Synced(_) | Self::Close => false,
+        }
+    }
 }
 
 /// An instance that keeps running while this is held.
@@ -207,9 +223,9 @@ impl Owner {
         self.driver.spawn(appending).detach();
     }
 
-    /// Reports a sync of the log to the fast path.
-    pub fn note_synced(&self, synced: io::Result<u64>) {
-        let _has_stopped = post(self.slot.lock(), Event::Synced(synced));
+    /// Posts an event that only the fast path needs.
+    pub fn notify(&self, event: Event) {
+        let _has_stopped = post(self.slot.lock(), event);
     }
 }
 
@@ -266,7 +282,9 @@ impl Owner {
             Event::Propose(_, proposer) => return drop(proposer.send(Proposed::Returned)),
             Event::Heartbeat => None,
             Event::Transfer(to) => Some(to),
-            Event::Append(..) | Event::Purge { .. } | Event::Demand(..) | Event::Synced(_) => return,
+            Event::Append(..) | Event::Purge { .. } | Event::Demand(..) | Event::Synced(_) | Event::Close => {
+                return;
+            }
         };
         let triggering = async move {
             match trigger {
@@ -295,6 +313,10 @@ impl Owner {
 fn post(mut slot: MutexGuard<'_, Slot>, event: Event) -> Result<(), RaftError> {
     if let Some(error) = &slot.stopped {
         return Err(error.clone());
+    }
+    // The mailbox is not read while the log's queue is full. Only these events have senders that limit their number.
+    if !matches!(event, Event::Propose(..) | Event::Append(..) | Event::Synced(_)) {
+        slot.events.retain(|earlier| !earlier.is_superseded_by(&event));
     }
     slot.events.push_back(event);
     let waker = slot.waker.take();

@@ -17,7 +17,7 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use undb_log::Log;
 use undb_types::GroupId;
@@ -110,6 +110,8 @@ struct Handover {
     resume_point: parking_lot::Mutex<Option<Box<ResumePoint>>>,
     /// An apply has failed, perhaps after its owner had gone. The next owner must not apply the same entries again.
     has_failed: AtomicBool,
+    /// An apply that an earlier owner has left running goes no further than this index.
+    detached_index: AtomicU64,
 }
 
 /// What openraft reads of the state machine at its start.
@@ -145,6 +147,15 @@ impl Shared {
             prefetches: Arc::default(),
             handover: Arc::default(),
         })
+    }
+
+    pub fn note_detached_apply(&self, last_index: u64) {
+        self.handover.detached_index.store(last_index, Relaxed);
+    }
+
+    /// Returns true if the machine may have applied more than its owner, which has applied this entry, knows of.
+    pub fn may_be_ahead_of(&self, applied: Option<undb_types::LogId>) -> bool {
+        applied.map_or(0, |id| id.index) < self.handover.detached_index.load(Relaxed)
     }
 
     pub fn proposals(&self) -> &Proposals {

@@ -17,6 +17,7 @@ use openraft::{ErrorSubject, ErrorVerb, ServerState};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use undb_runtime::Backoff;
 
 /// A sync does not always change openraft's metrics, so the log is looked at this often.
 const SYNC_CHECK_INTERVAL: Duration = Duration::from_millis(2);
@@ -28,13 +29,20 @@ pub(super) async fn enter(
     closing: &CancellationToken,
 ) -> Result<LocalReplica, Fatal<Kinds>> {
     let (owner, timing) = (&group.inner.owner, group.inner.timing);
+    // An attempt holds up the replica's traffic, so a failed one is not repeated soon.
+    let (mut backoff, mut pause) =
+        (Backoff::new(timing.election_max, timing.election_max * 16), Duration::ZERO);
     loop {
-        let leader = closing.run_until_cancelled(until_steady(group)).await.unwrap_or(Err(Fatal::Stopped))?;
+        let leader = closing
+            .run_until_cancelled(until_steady(group, std::mem::take(&mut pause)))
+            .await
+            .unwrap_or(Err(Fatal::Stopped))?;
         if !owner.close_instance() {
             continue;
         }
         if timeout(timing.heartbeat * 2, drain(group, &raft, leader)).await != Ok(true) {
             owner.open_instance(&raft, Vec::new(), false);
+            pause = backoff.next_delay();
             continue;
         }
         let (metrics, last_metrics) = shut_down(group, raft).await;
@@ -57,17 +65,27 @@ pub(super) async fn enter(
     }
 }
 
-/// Waits until the replica has been steady under one leader at two checks in a row, and nobody has needed openraft in between.
-async fn until_steady(group: &Group) -> Result<LeaderId, Fatal<Kinds>> {
+/// Waits until the replica has been steady under one leader at two checks in a row. In between, nobody must have needed
+/// openraft, and the replica must have finished the work that it had at the first check.
+async fn until_steady(group: &Group, pause: Duration) -> Result<LeaderId, Fatal<Kinds>> {
     let (view, timing) = (&group.inner.view, group.inner.timing);
     let (mut watch, mut before) = (view.watch(), None);
+    let (mut committed, mut last_index) = (None, None);
+    if !pause.is_zero() {
+        sleep(pause).await;
+    }
     loop {
         watch.mark_seen();
         view.read(|metrics| metrics.running_state.clone())?;
         let was_demanded = group.inner.owner.take_was_demanded();
-        let now = view.read(|metrics| steady_leader(group, metrics));
+        let durable = group.inner.log.durable_index(group.id());
+        let (now, keeps_up) = view.read(|metrics| {
+            let keeps_up = metrics.last_applied >= committed && durable >= last_index;
+            (committed, last_index) = (metrics.local_committed, metrics.last_log_index);
+            (steady_leader(group, metrics), keeps_up)
+        });
         match now {
-            Some(leader) if before == now && !was_demanded => return Ok(leader),
+            Some(leader) if before == now && keeps_up && !was_demanded => return Ok(leader),
             Some(_) => {}
             // Some conditions change without the view, such as the end of a doubt.
             None => drop(timeout(timing.election_max, watch.changed()).await),

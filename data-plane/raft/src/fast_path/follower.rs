@@ -7,6 +7,7 @@ use crate::codec::AppendReply;
 use crate::kinds::Kinds;
 use crate::owner::{AppendReplier, Event, Reason};
 use crate::proposals::Proposed;
+use openraft::errors::Fatal;
 use openraft::raft::AppendEntriesRequest;
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -51,6 +52,7 @@ impl Follower<'_> {
                     return Err(reason.into());
                 }
                 Event::Heartbeat | Event::Transfer(_) => {}
+                Event::Close => return Err(Exit::Stop(Fatal::Stopped)),
             }
         }
     }

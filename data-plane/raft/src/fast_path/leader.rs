@@ -12,6 +12,7 @@ use crate::proposals::Proposed;
 use crate::transport::Network;
 use openraft::EntryPayload;
 use openraft::async_runtime::watch::WatchSender;
+use openraft::errors::Fatal;
 use openraft::raft::TransferLeaderRequest;
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -78,6 +79,7 @@ impl Leader<'_> {
             // These were meant for a follower, and have been overtaken by this replica's election.
             Event::Demand(Reason::Election | Reason::Transfer, caller) => drop(caller.send(RaftError::Busy)),
             Event::Demand(reason, _) => return self.step_down(event, reason),
+            Event::Close => return Err(Exit::Stop(Fatal::Stopped)),
         }
         Ok(())
     }
@@ -110,6 +112,7 @@ impl Leader<'_> {
 
     fn seek_reelection(&mut self, reason: Reason, caller: Option<oneshot::Sender<RaftError>>) {
         if let Some(successor) = self.successor {
+            self.followers.iter_mut().for_each(Replication::allow_refill);
             return drop(caller.map(|caller| caller.send(self.local.not_leader(successor))));
         }
         let begin = || Box::new(Reelection::begin(reason, self.local, &self.followers));

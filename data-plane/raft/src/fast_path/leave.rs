@@ -37,7 +37,7 @@ pub(super) async fn leave(
         false => step_down(&local.metrics),
     }
     local.detach_apply();
-    closing.run_until_cancelled(wait_until_durable(local)).await.unwrap_or(Err(Fatal::Stopped))?;
+    wait_until_durable(local).await?;
     let raft = group.inner.launcher.resume(resume_point(local)).await.map_err(start_failure)?;
     let mut held = std::mem::take(&mut local.held);
     if is_reelected {
@@ -74,9 +74,11 @@ pub(super) async fn wait_until_durable(local: &mut LocalReplica) -> Result<(), F
     while local.positions.durable < local.positions.last {
         match poll_fn(|context| local.group.inner.owner.poll_event(context)).await {
             Event::Synced(synced) => local.note_synced(synced)?,
-            // The ticker goes on asking for these while a disk hangs.
-            Event::Heartbeat | Event::Purge { .. } => {}
-            event => local.held.push(event),
+            Event::Close => return Err(Fatal::Stopped),
+            event => {
+                local.held.retain(|earlier| !earlier.is_superseded_by(&event));
+                local.held.push(event);
+            }
         }
     }
     Ok(())

@@ -77,7 +77,7 @@ impl LocalReplica {
     /// Appends entries that follow the last one. It waits while the log's queue is full, and a leader then sends no heartbeats.
     pub async fn append(&mut self, entries: impl IntoIterator<Item = Entry>, last: u64) -> Result<(), Exit> {
         let owner = self.group.inner.owner.clone();
-        let on_synced = move |result: io::Result<()>| owner.note_synced(result.map(|()| last));
+        let on_synced = move |result: io::Result<()>| owner.notify(Event::Synced(result.map(|()| last)));
         let log = &self.group.inner.launcher.log;
         log.append_entries(entries, on_synced).await.map_err(|error| Exit::Stop(log_write_failure(error)))?;
         self.positions.last = last;
@@ -126,6 +126,7 @@ impl LocalReplica {
     /// the next one.
     pub fn detach_apply(&mut self) {
         if let Some(applying) = self.applying.take() {
+            self.group.inner.shared.note_detached_apply(self.positions.committed);
             // Detached: it ends with the entries that it has read.
             self.group.inner.driver.spawn(applying).detach();
         }

@@ -76,8 +76,7 @@ async fn alternate(group: &Group, mut raft: Raft, closing: &CancellationToken) -
             Ok(local) => local,
             Err(fatal) => return fatal,
         };
-        let exit = closing.run_until_cancelled(Box::pin(serve(&mut local))).await;
-        let left = match exit.unwrap_or(Exit::Stop(Fatal::Stopped)) {
+        let left = match serve(&mut local).await {
             Exit::Leave(reason) => Box::pin(leave::leave(&mut local, reason, closing)).await,
             Exit::Stop(fatal) => Err(fatal),
         };
@@ -90,8 +89,8 @@ async fn alternate(group: &Group, mut raft: Raft, closing: &CancellationToken) -
 
 async fn serve(local: &mut LocalReplica) -> Exit {
     let Err(exit) = match local.is_leader() {
-        true => leader::lead(local).await,
-        false => follower::follow(local).await,
+        true => Box::pin(leader::lead(local)).await,
+        false => Box::pin(follower::follow(local)).await,
     };
     exit
 }

@@ -270,10 +270,10 @@ impl Probing {
         if log.goes_on_behind(last) {
             return Probe::Continue(last);
         }
-        // A follower that may have lost entries does not vote, so the group may be unable to elect until it has them again.
-        let Some(up_to) = refill_up_to.filter(|_| answer.position.in_doubt) else {
-            return Probe::NeedsRepair;
-        };
+        // The group may be unable to elect a leader until this follower has been repaired. A follower that has lost entries
+        // must record that first, which the next heartbeat brings about.
+        let is_loss_unrecorded = last < matched && !answer.position.in_doubt;
+        let Some(up_to) = refill_up_to.filter(|_| !is_loss_unrecorded) else { return Probe::NeedsRepair };
         match Box::pin(client.send_again(vote, last, up_to)).await {
             Ok(()) => Probe::Continue(Some(up_to)),
             Err(_) => Probe::Failed,

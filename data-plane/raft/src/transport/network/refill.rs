@@ -16,6 +16,8 @@
 //!   know of its loss is told what it has acknowledged, and is in doubt at the next attempt (`doubt/evidence.rs`).
 //! - With entries, nothing is said of what is committed.
 //!
+//! The fast path sends the same messages to a follower that needs a truncation or a snapshot, if its leader cannot be re-elected.
+//!
 //! Where the log here does not go on behind the follower's last entry, a snapshot is sent first: what follows is
 //! purged, or that entry had been replaced, and the loss has brought it back. openraft would never send one to a
 //! follower that it takes for complete.
@@ -61,7 +63,7 @@ impl Client {
         }
     }
 
-    /// Brings the log of a peer that is in doubt from its last entry, `prev`, up to `acked`.
+    /// Brings the log of a peer from its last entry, `prev`, up to `acked`.
     pub async fn send_again(
         &self,
         vote: Vote,
