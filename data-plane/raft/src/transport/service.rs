@@ -348,7 +348,10 @@ async fn answer(group: &Group, sender: u64, body: Option<Body>) -> Result<Body, 
             // No client waits for entries that are committed already, such as those of a replica that catches up.
             let awaited = commands(&request.entries).next_back().filter(|_| last > request.leader_commit);
             let awaited = awaited.map(|command| (command.clone(), Instant::now()));
-            let reply = owner.append(request).await.map_err(|_| stopped(&RaftError::Closed))?;
+            // Tokio's budget would split the replies to one sync into many batches.
+            let reply = tokio::task::unconstrained(owner.append(request))
+                .await
+                .map_err(|_| stopped(&RaftError::Closed))?;
             let reply = reply.map_err(|e| stopped(&e))?;
             if let Some((command, began)) = awaited {
                 let is_write = || group.inner.shared.grows(&command);
