@@ -21,7 +21,6 @@ use crate::bus::{Bus, Subscriber};
 use crate::clients::ClientRecord;
 use crate::command::{Command, Context, Flag, Run, command, get_each, help_reply, unknown_subcommand};
 use crate::cursors::Cursors;
-use crate::keyspace::Keyspace;
 use crate::multi::Multi;
 use crate::resp::{Args, Limits, Protocol, Reply};
 use crate::server::Shared;
@@ -74,7 +73,7 @@ pub enum Found {
     /// The answer.
     Answer(Reply),
     /// Of SELECT.
-    Table(Result<(String, Arc<dyn Keyspace>), Failure>),
+    Table(Result<String, Failure>),
     /// Of WATCH.
     Watched(Result<Watched, Failure>),
     /// Of AUTH or HELLO with the secret of a user: its words, and whose that is.
@@ -98,8 +97,8 @@ pub struct Session {
     refused: u32,
     /// Commands that came before the token.
     strange: u32,
-    /// All of it: what is the user's is seen at each command.
-    table: Option<(String, Arc<dyn Keyspace>)>,
+    /// The name that SELECT has chosen. Each command looks it up, because the table may have been created again.
+    table: Option<String>,
     multi: Option<Multi>,
     /// After READONLY.
     stale: Option<Consistency>,
@@ -295,13 +294,9 @@ impl Session {
         run: impl FnOnce(Context) -> BoxFuture<'static, Result<T, Failure>> + Send + 'static,
     ) -> BoxFuture<'static, Result<T, Failure>> {
         let (shared, cursors, bus) = (self.shared.clone(), self.cursors.clone(), self.bus.clone());
-        let (table, who) = (self.table.as_ref().map(|(_, keys)| keys.clone()), self.who.clone());
-        let sites = self.sites.clone();
+        let (who, sites) = (self.who.clone(), self.sites.clone());
         Box::pin(async move {
-            let whole = match table {
-                Some(table) => table,
-                None => shared.open_whole(&who, bus.table()).await?,
-            };
+            let whole = shared.open_whole(&who, bus.table()).await?;
             let keys = crate::users::confine(&who, bus.table(), whole.clone());
             let cx = Context { cursors, bus: bus.clone(), whole, ..Context::new(&shared, keys) };
             let started = Instant::now();
@@ -481,9 +476,7 @@ impl Session {
             Err(failure) => return Step::Answer(Reply::Error(failure.0)),
         };
         let (shared, who) = (self.shared.clone(), self.who.clone());
-        Step::Alone(Box::pin(async move {
-            Found::Table(shared.open_whole(&who, &name).await.map(|keys| (name, keys)))
-        }))
+        Step::Alone(Box::pin(async move { Found::Table(shared.open_whole(&who, &name).await.map(|_| name)) }))
     }
 
     /// FLUSHALL: every table that has a number here.
@@ -502,7 +495,7 @@ impl Session {
     }
 
     fn selected_name(&self) -> &str {
-        self.table.as_ref().map_or(self.shared.tables.first(), |(name, _)| name)
+        self.table.as_deref().unwrap_or(self.shared.tables.first())
     }
 }
 

@@ -97,6 +97,26 @@ impl Client {
 const WRONG: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
 
 #[tokio::test]
+async fn a_selected_name_follows_its_table_through_deletion_and_creation() {
+    let table: Arc<parking_lot::Mutex<Option<Arc<dyn Keyspace>>>> = Arc::default();
+    let current = table.clone();
+    let open = Box::new(move |_name: String| {
+        let found = current.lock().clone().ok_or(crate::Failure::new("TABLE_NOT_FOUND"));
+        Box::pin(std::future::ready(found)) as futures::future::BoxFuture<'static, _>
+    });
+    let tables = Tables::new(&["default", "orders"].map(str::to_owned));
+    let shared = Arc::new(Shared::new(TokenCheck::new(None), tables, 10, Room::new(u64::MAX), open));
+    let mut client = Client { session: Session::new(shared.clone(), 1), shared, memory: Arc::default() };
+    let create = || Some(Arc::new(Memory::default()) as Arc<dyn Keyspace>);
+    *table.lock() = create();
+    client.expect(&[("SELECT orders", "+OK"), ("SET a 1", "+OK")]).await;
+    *table.lock() = None;
+    client.expect(&[("GET a", "-TABLE_NOT_FOUND")]).await;
+    *table.lock() = create();
+    client.expect(&[("GET a", "$-1"), ("SET a 2", "+OK"), ("GET a", "$1 2")]).await;
+}
+
+#[tokio::test]
 async fn strings_behave_as_in_redis() {
     let mut client = Client::new(None);
     client
