@@ -13,6 +13,7 @@ use crate::command::{
     Command, Context, Flag, Job, Mode, Outcome, Work, parse_integer, plain_put, same_slot, top,
 };
 use crate::resp::{Args, Reply};
+use crate::staged::is_refusal;
 use bytes::Bytes;
 use futures::future::join_all;
 use std::collections::{BTreeMap, HashMap};
@@ -131,24 +132,32 @@ async fn in_order(cx: &Context, writes: &[&Write]) -> Vec<Reply> {
             },
         };
         match done {
-            // A shard that has just been split, too much, somebody came between, or one of them cannot be written:
-            // nothing has happened, and fewer may do.
-            Ok(None)
-            | Err(Failure(
-                _,
-                ErrorCode::InvalidArgument | ErrorCode::TooLarge | ErrorCode::PermissionDenied,
-                _,
-            )) => {
+            // A shard that has just been split, too much, or somebody came between: nothing has happened, and fewer may do.
+            Ok(None) => {
+                at_once = next.len() / 2;
+                continue;
+            }
+            Err(failure) if may_accept_some(&failure, next, now_ms) => {
                 at_once = next.len() / 2;
                 continue;
             }
             Ok(Some(replies)) => answers.extend(replies),
-            // Perhaps it has happened, so nothing of it is tried again.
+            // Perhaps it has happened, or each of them would fail alone, so nothing of it is tried again.
             Err(failure) => answers.extend(next.iter().map(|_| Reply::Error(failure.0.clone()))),
         }
         at_once = 2 * next.len();
     }
     answers
+}
+
+/// Returns true if writes that were sent together have had no effect, and some of them may succeed without the others.
+fn may_accept_some(failure: &Failure, writes: &[&Write], now_ms: u64) -> bool {
+    match failure.1 {
+        // A rate limit refuses any request, and each further attempt could wait until its own deadline.
+        ErrorCode::QuotaExceeded => false,
+        ErrorCode::TableFull => writes.iter().any(|write| write.plain_put(now_ms).is_none()),
+        _ => is_refusal(failure),
+    }
 }
 
 /// Returns the first writes that a secondary site can send together. Plain puts and deletes stay out of transactions, because

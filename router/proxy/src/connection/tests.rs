@@ -188,6 +188,32 @@ async fn writes_that_go_together_answer_as_each_by_itself() {
 }
 
 #[tokio::test]
+async fn a_write_that_a_full_table_refuses_does_not_fail_its_neighbours() {
+    const FULL: &str = "-TABLE_FULL the table is full";
+    let mut first = Client::new(None);
+    first.ask("MSET a old b old").await;
+    first.memory.is_full.store(true, Ordering::Relaxed);
+    let script = [
+        ("SET a 1", FULL),
+        ("EXPIRE a 999", ":1"),
+        ("SET c 1", FULL),
+        ("SET d 1", FULL),
+        ("EXPIRE b 999", ":1"),
+        ("INCR e", FULL),
+        ("PERSIST b", ":1"),
+        ("EXPIRE c 999", ":0"),
+    ];
+    let pipeline: String = script.iter().map(|(line, _)| line.to_string() + "\r\n").collect();
+    let mut client = come(&first.shared);
+    client.write_all(pipeline.as_bytes()).await.expect("taken");
+    client.shutdown().await.expect("sent");
+    let mut answers = String::new();
+    client.read_to_string(&mut answers).await.expect("answered");
+    assert_eq!(answers.lines().collect::<Vec<_>>(), script.map(|(_, answer)| answer));
+    assert_eq!(first.ask("GET a").await, "$3 old");
+}
+
+#[tokio::test]
 async fn what_a_client_has_sent_is_done_though_it_is_gone() {
     let input: String = (0..4000).map(|i| format!("INCR key:{i}\r\n")).collect();
     let (connection, client) = sent(&input);
