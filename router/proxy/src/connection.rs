@@ -12,23 +12,27 @@
 //! large command that has begun comes in at last, however many others do, if its client sends it: while room is short, at the
 //! `Pace` that all ports demand.
 
+mod repeat;
+
 use crate::Failure;
 use crate::resp::{Parser, Protocol, Reply, bytes_of};
 use crate::room::{Precedence, Room, SMALL_BYTES_MAX, Unwritten, too_slow_for_others};
 use crate::seat::{Seat, rate_of};
 use crate::server::{Counted, Shared};
-use crate::session::{Found, Session, Step};
+use crate::session::{Found, Reads, Session, Step};
 use crate::writes::Write;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::future::{BoxFuture, FutureExt, OptionFuture};
 use futures::stream::{self, BoxStream, FuturesOrdered, SelectAll, StreamExt};
+use repeat::{ALWAYS_KEPT_BYTES, Unanswered};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use undb_front::Reservation;
+use undb_front::{MemoryPool, Reservation};
 use undb_runtime::Shutdown;
 use undb_runtime::listen::{Pace, Peer, Standing};
 use undb_types::VALUE_BYTES_MAX;
@@ -82,7 +86,9 @@ struct Done {
     /// What its words took.
     bytes: usize,
     /// Of a large answer, which may have to wait for those before it.
-    unwritten: Option<Unwritten>,
+    unwritten: Option<(Unwritten, Reservation)>,
+    /// The reads whose replies must follow these. It is boxed, because it is rare.
+    unanswered: Option<Box<Unanswered>>,
 }
 
 /// One client.
@@ -127,6 +133,12 @@ pub struct Connection<S> {
     held_commands: Reservation,
     /// Answers that were not read, what is watched, and what waits for EXEC.
     held_kept: Reservation,
+    /// The replies that wait for this client, in the output or behind other commands.
+    replies: Arc<MemoryPool>,
+    /// The output's part of `replies`.
+    held_output: Reservation,
+    /// It is set while a repeated read waits for the output to empty. Dropping it starts that read.
+    repeat_gate: Option<oneshot::Sender<()>>,
     /// Among the clients, once it has shown who it is.
     counted: Option<Counted>,
     /// Of the large command that comes in or runs.
@@ -148,6 +160,7 @@ impl<S: Stream> Connection<S> {
     pub fn new(stream: S, peer: Option<Peer>, session: Session, shared: Arc<Shared>) -> Self {
         let (reader, writer) = tokio::io::split(stream);
         let (held_commands, held_kept) = (shared.room.reserve_commands(0), shared.room.reserve_kept(0));
+        let replies = MemoryPool::new(shared.room.answers_max().min(WAITING_BYTES_MAX));
         Self {
             reader,
             writer,
@@ -175,6 +188,9 @@ impl<S: Stream> Connection<S> {
             output_bytes: 0,
             held_commands,
             held_kept,
+            held_output: replies.reserve(0),
+            replies,
+            repeat_gate: None,
             counted: None,
             precedence: None,
             entering: None,
@@ -322,7 +338,7 @@ impl<S: Stream> Connection<S> {
         let is_large = self.is_partial() && self.input.len() >= SMALL_BYTES_MAX;
         let comes = is_large && !self.is_ending && !self.is_read_to_end;
         self.pace = comes.then(|| self.pace.unwrap_or_else(Pace::begin));
-        if !comes && self.running.is_empty() {
+        if !comes && (self.running.is_empty() || self.repeat_gate.is_some()) {
             // Also where it only waits for its client to read earlier answers: that takes as long as the client likes.
             self.precedence = None;
         }
@@ -364,7 +380,7 @@ impl<S: Stream> Connection<S> {
         // A pipeline's own answers must not be why the next one is refused.
         let answers_bytes = self.output.len() + (self.in_flight + 1) * self.answer_bytes;
         let is_first = self.output.is_empty() && self.in_flight == 0;
-        let fits = is_first || answers_bytes <= self.shared.room.answers_max().min(WAITING_BYTES_MAX);
+        let fits = is_first || answers_bytes <= self.replies.limit();
         let room = fits && self.in_flight < IN_FLIGHT_MAX && self.running_bytes < self.waiting_max();
         room && !self.is_ending
             && !self.is_alone
@@ -399,6 +415,9 @@ impl<S: Stream> Connection<S> {
 
     /// Starts the whole commands that have come in, as far as there is room for their answers.
     fn take_commands(&mut self) {
+        if self.output.is_empty() {
+            self.repeat_gate = None;
+        }
         self.start_next();
         self.take_turn();
         self.start_gets();
@@ -462,7 +481,7 @@ impl<S: Stream> Connection<S> {
             // IMPORTANT: before a write is begun, all that runs has ended. Else a value could be gone before it was
             // read, or a SET be lost and the DEL behind it done. Writes that follow one another begin together.
             Some((Step::Alone(_) | Step::Write(_) | Step::Run { write: true, .. }, _)) => true,
-            Some((Step::Run { .. } | Step::Get(_), _)) => self.is_writing,
+            Some((Step::Run { .. } | Step::Get(_) | Step::Read(_), _)) => self.is_writing,
             Some(_) => false,
         };
         if must_wait && !self.running.is_empty() {
@@ -484,7 +503,7 @@ impl<S: Stream> Connection<S> {
                 }
             }
             // Nobody reads what it would answer.
-            Step::Run { write: false, .. } | Step::Get(_) if self.lost.is_some() => {}
+            Step::Run { write: false, .. } | Step::Get(_) | Step::Read(_) if self.lost.is_some() => {}
             Step::Get(key) => {
                 self.gets.push(key);
                 self.gets_bytes += bytes;
@@ -493,8 +512,9 @@ impl<S: Stream> Connection<S> {
                     self.start_gets();
                 }
             }
+            Step::Read(reads) => self.start_reads(reads, bytes),
             Step::Run { future, write } => {
-                self.start(write, bytes, 1, async move { vec![future.await] });
+                self.start(write, bytes, 1, None, async move { vec![future.await] });
             }
             Step::Alone(future) => {
                 // A blocking command may have taken an element, so its reply is never refused.
@@ -503,7 +523,14 @@ impl<S: Stream> Connection<S> {
                 self.running_bytes += bytes;
                 self.in_flight += 1;
                 self.running.push_back(Box::pin(async move {
-                    Done { answers: Err(future.await), write, count: 1, bytes, unwritten: None }
+                    Done {
+                        answers: Err(future.await),
+                        write,
+                        count: 1,
+                        bytes,
+                        unwritten: None,
+                        unanswered: None,
+                    }
                 }));
             }
         }
@@ -514,17 +541,43 @@ impl<S: Stream> Connection<S> {
         write: bool,
         bytes: usize,
         count: usize,
+        reads: Option<Unanswered>,
         run: impl Future<Output = Vec<Reply>> + Send + 'static,
     ) {
-        let (protocol, shared) = (self.session.protocol, self.shared.clone());
+        let (protocol, shared, own) = (self.session.protocol, self.shared.clone(), self.replies.clone());
         self.is_writing = write;
         self.in_flight += count;
         self.running_bytes += bytes;
         self.running.push_back(Box::pin(async move {
-            let replies = run.await;
+            let mut replies = run.await;
+            let unanswered =
+                reads.and_then(|reads| reads.keep_fitting(&mut replies, &own, &shared.room)).map(Box::new);
             let size: usize = replies.iter().map(Reply::bytes).sum();
-            let unwritten = (size > SMALL_BYTES_MAX).then(|| shared.room.unwritten(size));
-            Done { answers: Ok((protocol, replies)), write, count, bytes, unwritten }
+            let unwritten =
+                (size > ALWAYS_KEPT_BYTES).then(|| (shared.room.unwritten(size), own.reserve(size)));
+            Done { answers: Ok((protocol, replies)), write, count, bytes, unwritten, unanswered }
+        }));
+    }
+
+    fn start_reads(&mut self, reads: Reads, bytes: usize) {
+        let count = reads.count();
+        // A read that waits for nothing would gain nothing from a repetition.
+        let is_first = count == 1 && self.running.is_empty() && self.output.is_empty();
+        let repeatable = (!is_first).then(|| Unanswered::new(self.session.caller(), reads.clone()));
+        self.start(false, bytes, count, repeatable, self.session.read(reads));
+    }
+
+    /// Puts reads back before all that runs. They count as they did before, until the last one has its reply.
+    fn repeat(&mut self, reads: Unanswered, protocol: Protocol, count: usize, bytes: usize) {
+        let (gate, opened) = oneshot::channel();
+        self.repeat_gate = Some(gate);
+        self.in_flight += count;
+        self.running_bytes += bytes;
+        let (first, rest) = reads.split_first();
+        self.running.push_front(Box::pin(async move {
+            let _is_dropped = opened.await;
+            let (answers, unanswered) = (Ok((protocol, first.await)), rest.map(Box::new));
+            Done { answers, write: false, count, bytes, unwritten: None, unanswered }
         }));
     }
 
@@ -534,17 +587,16 @@ impl<S: Stream> Connection<S> {
             // They were collected while nothing else ran.
             let bytes = std::mem::take(&mut self.running_bytes);
             let writes = self.session.write_all(std::mem::take(&mut self.writes));
-            self.start(true, bytes, 1, writes);
+            self.start(true, bytes, 1, None, writes);
         }
     }
 
     /// Starts the GETs that were collected.
     fn start_gets(&mut self) {
-        let (keys, bytes) = (std::mem::take(&mut self.gets), std::mem::take(&mut self.gets_bytes));
-        let count = keys.len();
-        if count > 0 {
-            self.in_flight -= count;
-            self.start(false, bytes, count, self.session.get_all(keys));
+        if !self.gets.is_empty() {
+            self.in_flight -= self.gets.len();
+            let (keys, bytes) = (self.gets.drain(..).collect(), std::mem::take(&mut self.gets_bytes));
+            self.start_reads(Reads::Gets(keys), bytes);
         }
     }
 
@@ -561,7 +613,7 @@ impl<S: Stream> Connection<S> {
             self.send(protocol, &reply, false);
         } else {
             let answers = Ok((protocol, vec![reply]));
-            let done = Done { answers, write: false, count: 1, bytes: 0, unwritten: None };
+            let done = Done { answers, write: false, count: 1, bytes: 0, unwritten: None, unanswered: None };
             self.in_flight += 1;
             self.running.push_back(Box::pin(std::future::ready(done)));
         }
@@ -570,7 +622,7 @@ impl<S: Stream> Connection<S> {
     /// Writes an answer, and those behind it that are there too.
     fn finish(&mut self, first: Done) {
         let mut done = Some(first);
-        while let Some(Done { answers, write, count, bytes, unwritten }) = done {
+        while let Some(Done { answers, write, count, bytes, unwritten, unanswered }) = done {
             self.in_flight -= count;
             self.running_bytes -= bytes;
             // It is about to count as a part of the output.
@@ -595,6 +647,10 @@ impl<S: Stream> Connection<S> {
                 (protocol, vec![refused.unwrap_or(reply)])
             });
             replies.iter().for_each(|reply| self.send(protocol, reply, write));
+            self.held_output.resize(self.output.len());
+            if let Some(reads) = unanswered.filter(|_| self.lost.is_none()) {
+                self.repeat(*reads, protocol, count, bytes);
+            }
             done = self.running.next().now_or_never().flatten();
         }
         if self.running.is_empty() {
@@ -654,6 +710,7 @@ impl<S: Stream> Connection<S> {
 
     fn count_held(&mut self) {
         self.held_commands.resize(self.input.len() + self.running_bytes);
+        self.held_output.resize(self.output.len());
         self.held_kept.resize(self.output_bytes + self.session.kept_bytes());
     }
 

@@ -4,6 +4,7 @@
 //! in the order of the commands. What concerns a whole table, and what changes the connection itself, runs alone.
 
 mod blocking;
+mod caller;
 mod catalog;
 mod client;
 mod cluster;
@@ -19,13 +20,12 @@ mod transaction;
 use crate::Failure;
 use crate::bus::{Bus, Subscriber};
 use crate::clients::ClientRecord;
-use crate::command::{Command, Context, Flag, Run, command, get_each, help_reply, unknown_subcommand};
+use crate::command::{Command, Context, Flag, Run, command, help_reply, unknown_subcommand};
 use crate::cursors::Cursors;
 use crate::multi::Multi;
 use crate::resp::{Args, Limits, Protocol, Reply};
 use crate::server::Shared;
 use crate::staged::Watched;
-use crate::statistics::Statistics;
 use crate::users::{User, Who};
 use crate::writes::{Write, write_all};
 use blocking::Blocking;
@@ -37,8 +37,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use undb_runtime::trace::Span;
 use undb_sdk::{Consistency, SiteSession};
+
+pub use caller::{Caller, Reads};
 
 /// Of READONLY without a bound.
 const STALENESS: Duration = Duration::from_secs(1);
@@ -58,8 +59,10 @@ pub enum Step {
     Run { future: BoxFuture<'static, Reply>, write: bool },
     /// It may go together with its neighbours, by [`Session::write_all`].
     Write(Write),
-    /// A GET of this key. It may go together with its neighbours, by [`Session::get_all`].
+    /// A GET of this key. It may go together with its neighbours, as [`Reads::Gets`].
     Get(Bytes),
+    /// Another read, which may be repeated.
+    Read(Reads),
     /// It runs alone: what follows depends on it. What it found goes to [`Session::found`].
     Alone(BoxFuture<'static, Found>),
     /// The last answer.
@@ -281,56 +284,15 @@ impl Session {
         name: &'static str,
         run: impl FnOnce(Context) -> BoxFuture<'static, Result<T, Failure>> + Send + 'static,
     ) -> BoxFuture<'static, Result<T, Failure>> {
-        self.with_table_traced(name, 1, |_: &T| false, run)
-    }
-
-    /// Like `with_table`. The command's span is also marked as failed if `has_error` finds an error in the answer.
-    /// The duration is recorded for `count` commands.
-    fn with_table_traced<T: Send + 'static>(
-        &self,
-        name: &'static str,
-        count: usize,
-        has_error: impl FnOnce(&T) -> bool + Send + 'static,
-        run: impl FnOnce(Context) -> BoxFuture<'static, Result<T, Failure>> + Send + 'static,
-    ) -> BoxFuture<'static, Result<T, Failure>> {
-        let (shared, cursors, bus) = (self.shared.clone(), self.cursors.clone(), self.bus.clone());
-        let (who, sites) = (self.who.clone(), self.sites.clone());
-        Box::pin(async move {
-            let whole = shared.open_whole(&who, bus.table()).await?;
-            let keys = crate::users::confine(&who, bus.table(), whole.clone());
-            let cx = Context { cursors, bus: bus.clone(), whole, ..Context::new(&shared, keys) };
-            let started = Instant::now();
-            let span = Span::request("redis", name, None);
-            let answer = span.scope(sites.scope(async { run(cx).await })).await;
-            bus.finish_handovers().await;
-            match answer.as_ref().map(has_error) {
-                Ok(false) => {}
-                Ok(true) => span.fail("ERR"),
-                Err(failure) => span.fail(failure.1.as_str_name()),
-            }
-            let took = started.elapsed();
-            shared.statistics.count_time(name, took * count as u32);
-            metrics::histogram!("undb_proxy_command_duration_seconds", "command" => name)
-                .record_many(took.as_secs_f64(), count);
-            answer
-        })
+        self.caller().run(name, 1, |_: &T| false, run)
     }
 
     fn table_command(&mut self, command: &'static Command, args: Args) -> Step {
-        let stale = self.stale.filter(|_| command.has(Flag::Stale));
-        let wants_whole = stale.is_some() && self.wants_whole;
-        let answer = self.with_table(command.name, move |mut cx| {
-            cx.wants_whole = wants_whole;
-            command.call(cx.reading(stale).at_primary_if(command.depends_on_reads()), args)
-        });
-        let counts_hits = (command.name == "mget").then(|| self.shared.clone());
-        let future = async move {
-            let reply = answer.await.unwrap_or_else(|failure| Reply::Error(failure.0));
-            if let (Some(shared), Reply::Array(values)) = (counts_hits, &reply) {
-                count_hits(&shared.statistics, values);
-            }
-            reply
-        };
+        // Scripts and PUBLISH have no keys in fixed places. They can have an effect although they do not write.
+        if !command.writes() && !command.is_whole_table() && command.keys.0 != 0 {
+            return Step::Read(Reads::Command(command, args));
+        }
+        let future = self.caller().call(command, args);
         if command.is_whole_table() {
             return Step::Alone(Box::pin(async move { Found::Answer(future.await) }));
         }
@@ -342,7 +304,7 @@ impl Session {
         let len = writes.len();
         let name = if let [one] = &writes[..] { one.name() } else { "pipeline" };
         let shared = self.shared.clone();
-        self.run_together(name, 1, len, move |cx| async move {
+        self.caller().run_together(name, 1, len, move |cx| async move {
             let started = Instant::now();
             let replies = write_all(cx, &writes).await;
             if len > 1 {
@@ -353,29 +315,9 @@ impl Session {
         })
     }
 
-    /// Runs GETs that followed one another, with the session's current table, user and consistency.
-    pub fn get_all(&self, keys: Vec<Bytes>) -> BoxFuture<'static, Vec<Reply>> {
-        let (len, stale, shared) = (keys.len(), self.stale, self.shared.clone());
-        self.run_together("get", len, len, move |cx| async move {
-            let values = get_each(cx.reading(stale), keys).await;
-            count_hits(&shared.statistics, &values);
-            values
-        })
-    }
-
-    /// Runs `len` commands as one call, whose duration is recorded `count` times. If the table cannot be opened, each
-    /// command gets that error.
-    fn run_together<F: Future<Output = Vec<Reply>> + Send + 'static>(
-        &self,
-        name: &'static str,
-        count: usize,
-        len: usize,
-        run: impl FnOnce(Context) -> F + Send + 'static,
-    ) -> BoxFuture<'static, Vec<Reply>> {
-        let has_error = |replies: &Vec<Reply>| replies.iter().any(|reply| matches!(reply, Reply::Error(_)));
-        let answers =
-            self.with_table_traced(name, count, has_error, |cx| Box::pin(async move { Ok(run(cx).await) }));
-        Box::pin(async move { answers.await.unwrap_or_else(|failure| vec![Reply::Error(failure.0); len]) })
+    /// Runs reads with the session's current table, user and consistency.
+    pub fn read(&self, reads: Reads) -> BoxFuture<'static, Vec<Reply>> {
+        self.caller().read(reads)
     }
 
     /// Takes over what a command has found that ran alone.
@@ -497,12 +439,6 @@ impl Session {
     fn selected_name(&self) -> &str {
         self.table.as_deref().unwrap_or(self.shared.tables.first())
     }
-}
-
-fn count_hits(statistics: &Statistics, values: &[Reply]) {
-    let count = |is_counted: fn(&&Reply) -> bool| values.iter().filter(is_counted).count() as u64;
-    statistics.hits.add(count(|value| matches!(value, Reply::Bulk(_))));
-    statistics.misses.add(count(|value| matches!(value, Reply::Null)));
 }
 
 /// Redis's own text; the words are cut as it cuts them.

@@ -7,7 +7,7 @@ use crate::memory::Memory;
 use crate::resp::{Args, Limits, Parser};
 use crate::room::Room;
 use crate::server::Shared;
-use crate::session::{Session, Step};
+use crate::session::{Reads, Session, Step};
 use crate::tables::Tables;
 use bytes::{Bytes, BytesMut};
 use std::sync::Arc;
@@ -70,12 +70,13 @@ impl Client {
         self.ask_args(args).await
     }
 
-    async fn ask_args(&mut self, args: Args) -> String {
+    pub async fn ask_args(&mut self, args: Args) -> String {
         let reply = match self.session.step(args) {
             Step::Answer(reply) | Step::Close(reply) => reply,
             Step::Run { future, .. } => future.await,
             Step::Write(write) => self.session.write_all(vec![write]).await.remove(0),
-            Step::Get(key) => self.session.get_all(vec![key]).await.remove(0),
+            Step::Get(key) => self.session.read(Reads::Gets([key].into())).await.remove(0),
+            Step::Read(reads) => self.session.read(reads).await.remove(0),
             Step::Alone(future) => {
                 let found = future.await;
                 self.session.found(found)

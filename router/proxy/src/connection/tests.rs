@@ -296,6 +296,44 @@ async fn the_largest_values_may_be_asked_for_in_one_pipeline() {
 }
 
 #[tokio::test]
+async fn large_replies_behind_small_ones_are_bounded_and_none_is_refused() {
+    const READS: usize = 60;
+    let value = "x".repeat(512 << 10);
+    for read in ["GET large\r\n", "GETRANGE large 0 -1\r\n"] {
+        let (mut connection, mut client) = sent("");
+        // The value must be one record.
+        client.memory.is_at_level_3.store(true, Ordering::Relaxed);
+        client.ask_args(vec!["SET".into(), "large".into(), value.clone().into()]).await;
+        // This is the state after many small replies, with a lower limit than usual.
+        connection.answer_bytes = 8;
+        connection.replies = MemoryPool::new(2 << 20);
+        connection.held_output = connection.replies.reserve(0);
+        let pipeline = (read.to_owned() + "GET none\r\n").repeat(READS) + "DEL large\r\n";
+        connection.input.extend_from_slice(pipeline.as_bytes());
+        connection.has_more = true;
+        let mut received = Vec::new();
+        loop {
+            connection.take_commands();
+            connection.count_held();
+            // The client reads only when nothing else can happen.
+            if connection.repeat_gate.is_none()
+                && let Some(done) = connection.running.next().await
+            {
+                connection.finish(done);
+                assert!(connection.replies.bytes() < 3 << 20, "{} bytes", connection.replies.bytes());
+            } else if connection.output.is_empty() {
+                break;
+            } else {
+                received.extend_from_slice(&connection.output.split());
+            }
+        }
+        let expected = format!("${}\r\n{value}\r\n$-1\r\n", value.len()).repeat(READS) + ":1\r\n";
+        assert!(received == expected.as_bytes(), "{read}: {} of {} bytes", received.len(), expected.len());
+        assert_eq!((connection.in_flight, connection.running_bytes), (0, 0));
+    }
+}
+
+#[tokio::test]
 async fn an_answer_counts_while_it_waits_for_those_before_it() {
     let (mut connection, mut client) = sent("");
     client.ask("SETRANGE k 2000000 x").await;

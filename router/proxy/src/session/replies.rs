@@ -1,7 +1,7 @@
 //! CLIENT REPLY, with which a client turns replies off. Such a client does not read the reply to this command either, so a
 //! refusal would make it take every later reply for that of another command.
 
-use super::{Session, Step};
+use super::{Reads, Session, Step};
 use crate::Failure;
 use crate::resp::Reply;
 
@@ -57,7 +57,8 @@ impl Session {
             Step::Close(reply) => Step::Close(self.replies.filter(reply)),
             Step::Run { future, write } => run_silently(future, write),
             Step::Write(write) => run_silently(self.write_all(vec![write]), true),
-            Step::Get(key) => run_silently(self.get_all(vec![key]), false),
+            Step::Get(key) => run_silently(self.read(Reads::Gets([key].into())), false),
+            Step::Read(reads) => run_silently(self.read(reads), false),
             Step::Alone(_) | Step::HangUp => step,
         }
     }

@@ -20,7 +20,7 @@ pub async fn get(cx: Context, args: Vec<Bytes>) -> Outcome {
 }
 
 /// Runs the GETs that follow one another in a pipeline. Each has its own reply or error.
-pub async fn get_each(cx: Context, keys: Vec<Bytes>) -> Vec<Reply> {
+pub async fn get_each(cx: Context, keys: &[Bytes]) -> Vec<Reply> {
     let found = cx.keys.get_each(keys.iter().map(top).collect()).await;
     let (mut replies, mut paged_bytes) = (Vec::with_capacity(keys.len()), 0);
     for (key, found) in keys.iter().zip(found) {
