@@ -107,7 +107,7 @@ impl Keyspace for Table {
     }
 
     fn view(&self, keys: Vec<Key>) -> Answer<'_, (Vec<Option<Record>>, bool)> {
-        Box::pin(async move { Ok(self.view_many(keys).await?) })
+        Box::pin(async move { Ok(self.view_large(keys).await?) })
     }
 
     fn write(&self, batch: Batch) -> Answer<'_, WriteOutcome> {

@@ -369,7 +369,10 @@ impl Call<'_> {
             }
             Step::Wait(wait) | Step::Soon(wait) => self.next_round(progress, wait..=Duration::MAX).await,
             // Not by the budget of retries: the store spreads them itself.
-            Step::Turn(wait, _) if !self.is_too_late(Instant::now() + wait, progress) => {
+            Step::Turn(wait, _)
+                if !self.is_too_late(Instant::now() + wait, progress)
+                    && crate::quota_waits::allows(wait, self.core.options.timeouts.read) =>
+            {
                 progress.asked.clear();
                 tokio::time::sleep(wait).await;
             }

@@ -112,6 +112,7 @@ mod paged_strings;
 #[doc(hidden)] // For the routing service.
 pub mod probe;
 mod query;
+mod quota_waits;
 mod relay;
 mod replicate;
 mod request_id;
@@ -154,6 +155,8 @@ pub use options::{Options, Timeouts};
 #[doc(hidden)] // For proxies.
 pub use own_writes::SiteSession;
 pub use query::{Answer, Cut, Keys, Query, QueryRange, Row, Rows};
+#[doc(hidden)] // For proxies.
+pub use quota_waits::limit_quota_waits;
 #[doc(hidden)] // For proxies.
 pub use relay::RelayEvents;
 #[doc(hidden)]

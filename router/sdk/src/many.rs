@@ -79,10 +79,26 @@ impl Table {
         self.read_many(keys, ValueWanted::Yes).await
     }
 
+    /// Like [`Table::view_many`], with as many keys in a request as a store accepts. Their values may then exceed its limit.
+    #[doc(hidden)] // For proxies.
+    pub async fn view_large(&self, keys: Vec<Key>) -> Result<(Vec<Option<Record>>, bool)> {
+        self.read_in_groups(keys, ValueWanted::Yes, BATCH_LEN_MAX).await
+    }
+
     pub(crate) async fn read_many<K: Into<Key>>(
         &self,
         keys: impl IntoIterator<Item = K>,
         wanted: ValueWanted,
+    ) -> Result<(Vec<Option<Record>>, bool)> {
+        self.read_in_groups(keys, wanted, VIEW_KEYS_MAX).await
+    }
+
+    /// Reads with at most `len_max` keys in each request to a store.
+    pub(crate) async fn read_in_groups<K: Into<Key>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+        wanted: ValueWanted,
+        len_max: usize,
     ) -> Result<(Vec<Option<Record>>, bool)> {
         if let Some(gateway) = self.through_gateway() {
             return gateway
@@ -93,18 +109,25 @@ impl Table {
         let keys: Vec<Bytes> =
             keys.into_iter().map(|k| self.stored_key(k).encode(partitioning)).collect::<Result<_>>()?;
         let redirect = self.redirect_read(|| Touched::keys(&keys)).await?;
-        let found =
-            explained(&redirect, redirect.as_ref().unwrap_or(self).read_encoded(&keys, wanted).await)?;
+        let found = explained(
+            &redirect,
+            redirect.as_ref().unwrap_or(self).read_encoded(&keys, wanted, len_max).await,
+        )?;
         self.refuse_paged_strings(&keys, &found.0)?;
         Ok(found)
     }
 
-    async fn read_encoded(&self, keys: &[Bytes], wanted: ValueWanted) -> Result<(Vec<Option<Record>>, bool)> {
+    async fn read_encoded(
+        &self,
+        keys: &[Bytes],
+        wanted: ValueWanted,
+        len_max: usize,
+    ) -> Result<(Vec<Option<Record>>, bool)> {
         let mut found: Vec<Option<Record>> = vec![None; keys.len()];
         let mut left: Vec<usize> = (0..keys.len()).collect();
         let mut answers = 0;
         for _ in 0..SPLIT_ROUNDS_MAX {
-            let groups = self.by_shard(keys, &left, VIEW_KEYS_MAX);
+            let groups = self.by_shard(keys, &left, len_max);
             let mut calls: FuturesUnordered<_> =
                 groups.into_iter().map(|group| self.get_group(keys, group, wanted)).collect();
             left = Vec::new();

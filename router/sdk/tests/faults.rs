@@ -620,6 +620,36 @@ async fn a_write_whose_quota_leaves_no_time_for_another_attempt_reports_the_quot
 }
 
 #[tokio::test]
+async fn a_large_read_of_one_shard_does_not_wait_for_the_quota_that_it_has_used() {
+    let cluster = one_shard().await;
+    let table = cluster.client().await.table("default").await.expect("exists");
+    table.get("k").await.expect("the leader is known");
+    let keys = vec![Key::from("k"); 300];
+    let admit_one_request =
+        || cluster.world.lock().faults = [Fault::Nothing, Fault::OverQuota { retry_after_ms: 60_000 }].into();
+    admit_one_request();
+    assert!(table.view_large(keys.clone()).await.expect("admitted").1);
+    admit_one_request();
+    assert_eq!(table.get_atomic(keys, false).await.expect("admitted").len(), 300);
+}
+
+#[tokio::test]
+async fn the_calls_of_one_command_share_their_time_to_wait_for_a_quota() {
+    let cluster = one_shard().await;
+    let timeouts = Timeouts { read: Duration::from_secs(60), ..Timeouts::default() };
+    let client = Client::connect(cluster.options().timeouts(timeouts)).await.expect("there");
+    let table = client.table("default").await.expect("exists");
+    table.get("k").await.expect("the leader is known");
+    cluster.fault(Fault::OverQuota { retry_after_ms: 59_500 });
+    let command = async {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        table.get("k").await
+    };
+    let refused = undb_sdk::limit_quota_waits(command).await.expect_err("the wait would end too late");
+    assert_eq!(refused.code(), ErrorCode::QuotaExceeded);
+}
+
+#[tokio::test]
 async fn a_batch_with_a_given_id_keeps_its_answer_after_a_split_has_separated_its_keys() {
     for (is_applied, answer, records) in [(true, Ok(true), 2), (false, Err(ErrorCode::InvalidArgument), 0)] {
         let cluster = one_shard().await;

@@ -142,7 +142,7 @@ async fn what_is_written_together_is_read_together() {
     client.others_write([Batch::new()
         .and(Mutation::put(put("{t}000"), "new"))
         .and(Mutation::put(put("{t}299"), "new"))]);
-    let answer = client.ask_long(&format!("MGET{}", named(300, |n| format!("{{t}}{n:03}")))).await;
+    let answer = client.ask_long(&format!("MGET{}", named(1100, |n| format!("{{t}}{n:03}")))).await;
     assert_eq!(answer.matches("new").count(), 2);
 }
 
@@ -157,6 +157,18 @@ async fn what_one_request_finds_is_not_read_again() {
         assert_eq!(client.ask(line).await.matches("old").count(), 2, "{line}");
         let left = std::mem::take(&mut *client.memory.others.lock()).len();
         assert_eq!(10 - left, reads, "{line}");
+    }
+}
+
+#[tokio::test]
+async fn a_large_mget_of_one_shard_is_one_request() {
+    let mut client = Client::new(None);
+    for tag in ["", "{t}"] {
+        client.ask(&format!("SET {tag}299 found")).await;
+        client.memory.gets.store(0, Ordering::Relaxed);
+        let answer = client.ask_long(&format!("MGET{}", named(300, |n| format!("{tag}{n}")))).await;
+        assert!(answer.starts_with("*300 $-1") && answer.ends_with("$5 found"), "{answer}");
+        assert_eq!(client.memory.gets.load(Ordering::Relaxed), 1, "{tag}");
     }
 }
 

@@ -10,7 +10,7 @@ use crate::collection::KIND_STREAM;
 use crate::resp::Reply;
 use bytes::Bytes;
 use futures::future::{join, join_all};
-use undb_sdk::{Batch, Expiry, Mutation, Record};
+use undb_sdk::{Batch, Expiry, Mutation, Record, limit_quota_waits};
 use undb_types::Feature;
 
 /// DEL key [key ...], UNLINK the same
@@ -88,6 +88,10 @@ fn announce(cx: &Context, existed: Vec<Bytes>) -> i64 {
 
 /// EXISTS key [key ...]
 pub async fn exists(cx: Context, args: Vec<Bytes>) -> Outcome {
+    limit_quota_waits(count_existing(cx, args)).await
+}
+
+async fn count_existing(cx: Context, args: Vec<Bytes>) -> Outcome {
     if let Some(heads) = cx.snapshot(&args[1..], false).await? {
         return Ok(Reply::Int(heads.iter().flatten().count() as i64));
     }

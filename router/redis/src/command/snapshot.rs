@@ -4,8 +4,10 @@ use super::Context;
 use super::model::{KEYS_MAX, top, value_bytes};
 use crate::Failure;
 use bytes::Bytes;
-use undb_sdk::{ErrorCode, Key, Record};
-use undb_types::{Feature, LARGE_BATCH_LEN_MAX, TRANSACTION_PARTS_MAX, TRANSACTION_RECORDS_MAX};
+use undb_sdk::{ErrorCode, Key, Record, VIEW_KEYS_MAX};
+use undb_types::{
+    BATCH_LEN_MAX, Feature, LARGE_BATCH_LEN_MAX, TRANSACTION_PARTS_MAX, TRANSACTION_RECORDS_MAX,
+};
 
 impl Context {
     /// Returns the top records of keys as they were at one moment, or `None` if the caller should read them in parts. Parts are
@@ -37,6 +39,24 @@ impl Context {
             }
             None | Some(Err(Failure(_, ErrorCode::TooLarge, _))) => Ok(None),
             Some(Err(failure)) => Err(failure),
+        }
+    }
+
+    /// Reads a large number of keys in one request if they are in one shard and fit. A quota admits such a request at once, but
+    /// the first part of a read in parts would delay the others. Returns `None` if the caller must read them in another way.
+    pub async fn read_in_one_request(&self, keys: &[Bytes]) -> Result<Option<Vec<Option<Record>>>, Failure> {
+        if !(VIEW_KEYS_MAX + 1..=BATCH_LEN_MAX).contains(&keys.len()) || self.is_staged() || self.wants_whole
+        {
+            return Ok(None);
+        }
+        let tops: Vec<Key> = keys.iter().map(top).collect();
+        if self.keys.shards(&tops).windows(2).any(|pair| pair[0] != pair[1]) {
+            return Ok(None);
+        }
+        match self.keys.view(tops).await {
+            Ok((found, true)) => self.count(value_bytes(&found)).map(|()| Some(found)),
+            Ok((_, false)) | Err(Failure(_, ErrorCode::TooLarge, _)) => Ok(None),
+            Err(failure) => Err(failure),
         }
     }
 

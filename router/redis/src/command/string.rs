@@ -11,7 +11,7 @@ use crate::Failure;
 use crate::resp::Reply;
 use bytes::{Bytes, BytesMut};
 use std::ops::Range;
-use undb_sdk::{Consistency, Expiry, Mutation, Record};
+use undb_sdk::{Consistency, Expiry, Mutation, Record, limit_quota_waits};
 use undb_types::LARGE_BATCH_LEN_MAX;
 
 /// GET key
@@ -44,11 +44,18 @@ pub async fn get_each(cx: Context, keys: &[Bytes]) -> Vec<Reply> {
 
 /// MGET key [key ...]
 pub async fn mget(cx: Context, args: Vec<Bytes>) -> Outcome {
+    limit_quota_waits(read_strings(cx, args)).await
+}
+
+async fn read_strings(cx: Context, args: Vec<Bytes>) -> Outcome {
     let keys = &args[1..];
     let tops = || keys.iter().map(top).collect::<Vec<_>>();
     let have_one_tag = keys.len() > 1 && same_slot(keys);
     let share_shard = have_one_tag && same_hash_key(&*cx.keys, keys);
-    let snapshot = if share_shard && !cx.wants_whole { None } else { cx.snapshot(keys, true).await? };
+    let snapshot = match cx.read_in_one_request(keys).await? {
+        None if !share_shard || cx.wants_whole => cx.snapshot(keys, true).await?,
+        found => found,
+    };
     let found = match snapshot {
         Some(found) => found,
         None if have_one_tag => cx.view(&tops()).await?,

@@ -103,9 +103,12 @@ impl Table {
     ) -> BoxFuture<'_, Result<Vec<Option<Record>>>> {
         Box::pin(async move {
             super::parts::check_records(keys.len())?;
-            if keys.len() <= VIEW_KEYS_MAX
+            // Without values, no number of keys makes a store's answer too large.
+            let is_small = matches!(wanted, ValueWanted::No) && self.through_gateway().is_none();
+            let len_max = if is_small { BATCH_LEN_MAX } else { VIEW_KEYS_MAX };
+            if keys.len() <= len_max
                 && keys.iter().skip(1).all(|key| self.same_shard(&keys[0], key))
-                && let (records, true) = self.read_many(keys.clone(), wanted).await?
+                && let (records, true) = self.read_in_groups(keys.clone(), wanted, len_max).await?
             {
                 return Ok(records);
             }
