@@ -7,7 +7,7 @@ use crate::memory::Memory;
 use crate::resp::{Args, Limits, Parser};
 use crate::room::Room;
 use crate::server::Shared;
-use crate::session::{Session, Step};
+use crate::session::{Reads, Session, Step};
 use crate::tables::Tables;
 use bytes::{Bytes, BytesMut};
 use std::sync::Arc;
@@ -70,12 +70,13 @@ impl Client {
         self.ask_args(args).await
     }
 
-    async fn ask_args(&mut self, args: Args) -> String {
+    pub async fn ask_args(&mut self, args: Args) -> String {
         let reply = match self.session.step(args) {
             Step::Answer(reply) | Step::Close(reply) => reply,
             Step::Run { future, .. } => future.await,
             Step::Write(write) => self.session.write_all(vec![write]).await.remove(0),
-            Step::Get(key) => self.session.get_all(vec![key]).await.remove(0),
+            Step::Get(key) => self.session.read(Reads::Gets([key].into())).await.remove(0),
+            Step::Read(reads) => self.session.read(reads).await.remove(0),
             Step::Alone(future) => {
                 let found = future.await;
                 self.session.found(found)
@@ -95,6 +96,26 @@ impl Client {
 }
 
 const WRONG: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
+
+#[tokio::test]
+async fn a_selected_name_follows_its_table_through_deletion_and_creation() {
+    let table: Arc<parking_lot::Mutex<Option<Arc<dyn Keyspace>>>> = Arc::default();
+    let current = table.clone();
+    let open = Box::new(move |_name: String| {
+        let found = current.lock().clone().ok_or(crate::Failure::new("TABLE_NOT_FOUND"));
+        Box::pin(std::future::ready(found)) as futures::future::BoxFuture<'static, _>
+    });
+    let tables = Tables::new(&["default", "orders"].map(str::to_owned));
+    let shared = Arc::new(Shared::new(TokenCheck::new(None), tables, 10, Room::new(u64::MAX), open));
+    let mut client = Client { session: Session::new(shared.clone(), 1), shared, memory: Arc::default() };
+    let create = || Some(Arc::new(Memory::default()) as Arc<dyn Keyspace>);
+    *table.lock() = create();
+    client.expect(&[("SELECT orders", "+OK"), ("SET a 1", "+OK")]).await;
+    *table.lock() = None;
+    client.expect(&[("GET a", "-TABLE_NOT_FOUND")]).await;
+    *table.lock() = create();
+    client.expect(&[("GET a", "$-1"), ("SET a 2", "+OK"), ("GET a", "$1 2")]).await;
+}
 
 #[tokio::test]
 async fn strings_behave_as_in_redis() {

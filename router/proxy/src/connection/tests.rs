@@ -188,6 +188,32 @@ async fn writes_that_go_together_answer_as_each_by_itself() {
 }
 
 #[tokio::test]
+async fn a_write_that_a_full_table_refuses_does_not_fail_its_neighbours() {
+    const FULL: &str = "-TABLE_FULL the table is full";
+    let mut first = Client::new(None);
+    first.ask("MSET a old b old").await;
+    first.memory.is_full.store(true, Ordering::Relaxed);
+    let script = [
+        ("SET a 1", FULL),
+        ("EXPIRE a 999", ":1"),
+        ("SET c 1", FULL),
+        ("SET d 1", FULL),
+        ("EXPIRE b 999", ":1"),
+        ("INCR e", FULL),
+        ("PERSIST b", ":1"),
+        ("EXPIRE c 999", ":0"),
+    ];
+    let pipeline: String = script.iter().map(|(line, _)| line.to_string() + "\r\n").collect();
+    let mut client = come(&first.shared);
+    client.write_all(pipeline.as_bytes()).await.expect("taken");
+    client.shutdown().await.expect("sent");
+    let mut answers = String::new();
+    client.read_to_string(&mut answers).await.expect("answered");
+    assert_eq!(answers.lines().collect::<Vec<_>>(), script.map(|(_, answer)| answer));
+    assert_eq!(first.ask("GET a").await, "$3 old");
+}
+
+#[tokio::test]
 async fn what_a_client_has_sent_is_done_though_it_is_gone() {
     let input: String = (0..4000).map(|i| format!("INCR key:{i}\r\n")).collect();
     let (connection, client) = sent(&input);
@@ -267,6 +293,44 @@ async fn the_largest_values_may_be_asked_for_in_one_pipeline() {
     let read = tokio::io::copy(&mut client, &mut tokio::io::sink()).await.expect("answered");
     let answer = format!("${VALUE_BYTES_MAX}\r\n").len() + VALUE_BYTES_MAX + 2;
     assert_eq!(read as usize, GETS * answer, "none is refused");
+}
+
+#[tokio::test]
+async fn large_replies_behind_small_ones_are_bounded_and_none_is_refused() {
+    const READS: usize = 60;
+    let value = "x".repeat(512 << 10);
+    for read in ["GET large\r\n", "GETRANGE large 0 -1\r\n"] {
+        let (mut connection, mut client) = sent("");
+        // The value must be one record.
+        client.memory.is_at_level_3.store(true, Ordering::Relaxed);
+        client.ask_args(vec!["SET".into(), "large".into(), value.clone().into()]).await;
+        // This is the state after many small replies, with a lower limit than usual.
+        connection.answer_bytes = 8;
+        connection.replies = MemoryPool::new(2 << 20);
+        connection.held_output = connection.replies.reserve(0);
+        let pipeline = (read.to_owned() + "GET none\r\n").repeat(READS) + "DEL large\r\n";
+        connection.input.extend_from_slice(pipeline.as_bytes());
+        connection.has_more = true;
+        let mut received = Vec::new();
+        loop {
+            connection.take_commands();
+            connection.count_held();
+            // The client reads only when nothing else can happen.
+            if connection.repeat_gate.is_none()
+                && let Some(done) = connection.running.next().await
+            {
+                connection.finish(done);
+                assert!(connection.replies.bytes() < 3 << 20, "{} bytes", connection.replies.bytes());
+            } else if connection.output.is_empty() {
+                break;
+            } else {
+                received.extend_from_slice(&connection.output.split());
+            }
+        }
+        let expected = format!("${}\r\n{value}\r\n$-1\r\n", value.len()).repeat(READS) + ":1\r\n";
+        assert!(received == expected.as_bytes(), "{read}: {} of {} bytes", received.len(), expected.len());
+        assert_eq!((connection.in_flight, connection.running_bytes), (0, 0));
+    }
 }
 
 #[tokio::test]
