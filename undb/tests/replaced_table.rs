@@ -87,8 +87,12 @@ async fn scans_cursors_watches_commits_and_locks_stay_with_their_table() {
         resumed_scans.push(resumed);
     }
 
+    let witness = must(owner.table(NAME).await);
     must(owner.delete_table(NAME).await);
+    assert_gone(witness.get("k1").await);
     create(&owner, &["k9"]).await;
+    let follows = async || witness.get("k9").await.ok().flatten().ok_or_else(|| "it is not there".to_owned());
+    eventually("a handle that has seen the deletion to follow the name", follows).await;
     // This is the handle of an import whose route has followed the name.
     let importing = must(owner.table(NAME).await).pinned_to(old_id);
     assert_gone(Commit::new().write(&importing, Mutation::put("k7", "stale")).run().await);

@@ -224,6 +224,10 @@ impl Call<'_> {
         let mut partitioning = first.as_ref().map(|first| first.partitioning);
         if let Some(first) = first {
             Box::pin(self.recover(first.failed, &mut progress)).await?;
+        } else if self.route.is_gone() {
+            // The keys are encoded for the deleted table, so one that has been created since must have the same partitioning.
+            partitioning = Some(self.route.current().partitioning);
+            self.route.follow_name(self.core).await;
         }
         loop {
             let began = Instant::now();

@@ -71,6 +71,8 @@ impl Call<'_> {
                     return Err(call.table.replaced_error().into());
                 }
                 if call.route.is_gone() || current.table_id != *table_id {
+                    // The commit was prepared for the deleted table, but the next one can use its successor.
+                    call.route.follow_name(call.core).await;
                     return Err(Error::TableNotFound { table: call.route.name.clone() }.into());
                 }
                 let mut issued = None;

@@ -98,6 +98,8 @@ impl Call<'_> {
             return Err(self.late(&tries.all));
         }
         if self.route.is_gone() {
+            // The query was planned for the deleted table, but the next one can use its successor.
+            self.route.follow_name(self.core).await;
             return Err(Error::TableNotFound { table: self.route.name.clone() });
         }
         let (routes, mut issued) = (self.route.current(), None);

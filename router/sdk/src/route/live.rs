@@ -302,6 +302,14 @@ impl LiveRoute {
         });
     }
 
+    /// Takes the route of a table that has been created under the name of this deleted one, if there is such a table. Routers
+    /// do not announce it, because the deletion has ended the subscription.
+    pub async fn follow_name(self: &Arc<Self>, core: &Arc<Core>) {
+        if self.is_gone() {
+            let _is_still_gone = self.refresh(core, Instant::now()).await;
+        }
+    }
+
     fn check(&self) -> Result<()> {
         if self.is_gone() { Err(Error::TableNotFound { table: self.name.clone() }) } else { Ok(()) }
     }
