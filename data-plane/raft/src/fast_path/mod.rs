@@ -25,6 +25,8 @@ mod reelection;
 mod replication;
 mod rules;
 #[cfg(test)]
+pub(crate) mod simulation;
+#[cfg(test)]
 mod tests;
 
 use crate::host::Raft;

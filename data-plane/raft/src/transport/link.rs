@@ -4,7 +4,7 @@
 //! at once. An answer that nobody waits for any more is dropped.
 
 use super::batch::{self, Request};
-use super::peers::{Peers, Traffic};
+use super::peers::{AuthChannel, Peers, Traffic};
 use super::{BATCH_BYTES_MAX, BATCH_LEN_MAX, LINK_BYTES_MAX, body_len};
 use crate::driver::after_turn;
 use crate::neighbours::PROTOCOL_LISTS;
@@ -24,7 +24,7 @@ use tower::util::MapRequest;
 use undb_proto::v1::raft_message::Body;
 use undb_proto::v1::raft_transport_client::RaftTransportClient;
 use undb_proto::v1::{ErrorCode, RaftBatch, RaftGroup, RaftMessage};
-use undb_runtime::rpc::{AuthChannel, MESSAGE_BYTES_MAX, framing};
+use undb_runtime::rpc::{MESSAGE_BYTES_MAX, framing};
 use undb_runtime::{Backoff, Waiters};
 
 /// A thousand groups have a message ready at the same moment.

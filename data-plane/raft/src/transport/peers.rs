@@ -16,8 +16,13 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use undb_proto::v1::RaftGroup;
 use undb_runtime::Credentials;
-use undb_runtime::rpc::{AuthChannel, auth_channel};
 use undb_types::GroupId;
+
+// In unit tests, a channel may lead through a simulated network.
+#[cfg(test)]
+pub(super) use crate::fast_path::simulation::{AuthChannel, auth_channel};
+#[cfg(not(test))]
+pub(super) use undb_runtime::rpc::{AuthChannel, auth_channel};
 
 /// What shares a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
