@@ -1,0 +1,103 @@
+//! A replica stays on openraft while a condition for the fast path is missing, and enters when it is met.
+
+use super::harness::*;
+use crate::FastPath;
+use crate::codec::AppendReply;
+use crate::kinds::{Entry, Membership};
+use openraft::EntryPayload;
+use openraft::raft::AppendEntriesRequest;
+
+async fn assert_stays_on_openraft(replica: &Replica) {
+    linger().await;
+    assert_eq!(replica.stay().await, None);
+}
+
+#[tokio::test]
+async fn a_replica_does_not_enter_while_a_caller_needs_openraft() {
+    let (_stage, follower) = Stage::follower(FastPath::On).await;
+    let pinned = follower.pin_to_openraft().await;
+    follower.accept(increments(2..=2, 2)).await;
+    assert_stays_on_openraft(&follower).await;
+    drop(pinned);
+    follower.entered().await;
+}
+
+#[tokio::test]
+async fn a_follower_does_not_enter_before_it_has_applied_an_entry_of_its_leader() {
+    let (_stage, follower) = Stage::follower(FastPath::On).await;
+    follower.accept(increments(2..=3, 1)).await;
+    follower.accept(heartbeat(RIVAL, id(LEADER, 1), Some(id(LEADER, 1)))).await;
+    assert_stays_on_openraft(&follower).await;
+    let request = heartbeat(RIVAL, id(LEADER, 1), Some(id(RIVAL, 2)));
+    follower.accept(AppendEntriesRequest { entries: vec![increment(id(RIVAL, 2))], ..request }).await;
+    follower.entered().await;
+}
+
+#[tokio::test]
+async fn a_follower_does_not_enter_with_an_unapplied_or_joint_membership_or_with_a_learner() {
+    let (_stage, follower) = Stage::follower(FastPath::On).await;
+    let with_learner = Membership::new(vec![[1, 2, 3].into()], members(1..=4));
+    let joint = Membership::new(vec![[1, 2, 3, 4].into(), [1, 2, 3].into()], members(1..=4));
+    let uniform = Ok(members(1..=3).into());
+    for (index, commit, membership) in [(2, 2, with_learner), (3, 3, joint), (4, 3, uniform)] {
+        let payload = EntryPayload::Membership(membership.expect("a valid membership"));
+        let entries = vec![Entry { log_id: id(LEADER, index), payload }];
+        follower.accept(AppendEntriesRequest { entries, ..increments(index..=index, commit) }).await;
+        assert_stays_on_openraft(&follower).await;
+    }
+    follower.accept(increments(5..=5, 4)).await;
+    follower.entered().await;
+}
+
+#[tokio::test]
+async fn a_follower_does_not_enter_with_unsynced_entries() {
+    let (_stage, follower) = Stage::follower(FastPath::On).await;
+    let pinned = follower.pin_to_openraft().await;
+    follower.accept(increments(2..=2, 2)).await;
+    let syncs = follower.hang_syncs();
+    // Nobody waits for the reply, so no call into openraft is pending.
+    let abandoned = follower.append(increments(3..=3, 2));
+    until("the entry is appended", || follower.last().index == 3).await;
+    drop((abandoned, pinned));
+    linger().await;
+    assert!(!follower.group.is_on_fast_path());
+    drop(syncs);
+    follower.entered().await;
+    assert_eq!(follower.append(increments(4..=4, 4)).await, Some(AppendReply::Success));
+}
+
+#[tokio::test]
+async fn a_follower_does_not_enter_with_an_apply_in_progress() {
+    let (_stage, follower) = Stage::follower(FastPath::On).await;
+    let (pinned, apply) = (follower.pin_to_openraft().await, follower.machine.hang());
+    follower.accept(increments(2..=2, 2)).await;
+    drop(pinned);
+    assert_stays_on_openraft(&follower).await;
+    drop(apply);
+    follower.entered().await;
+}
+
+#[tokio::test]
+async fn a_leader_does_not_enter_with_an_uncommitted_entry() {
+    let (_stage, [leader, second, third]) = Stage::three().await;
+    let pinned = leader.pin_to_openraft().await;
+    let syncs = [second.hang_syncs(), third.hang_syncs()];
+    // Nobody waits for the answer, so no call into openraft is pending.
+    leader.start_adding().await.abort();
+    drop(pinned);
+    assert_stays_on_openraft(&leader).await;
+    drop(syncs);
+    leader.entered().await;
+    assert_eq!(leader.add().await, Ok(2));
+}
+
+#[tokio::test]
+async fn a_follower_of_an_idle_group_returns_to_the_fast_path_without_a_write() {
+    let (_stage, [leader, second, _third]) = Stage::three().await;
+    until("the leader sleeps", || leader.group.status().is_asleep).await;
+    let stay = leader.stay().await;
+    assert_eq!(second.leave().await, Ok(()));
+    assert_eq!(second.group.status().leader, Some(1));
+    second.entered().await;
+    assert_eq!(leader.stay().await, stay);
+}

@@ -1,0 +1,115 @@
+//! Followers that return with a short, conflicting or damaged log.
+
+use super::harness::*;
+use super::support::{self, SHARD};
+use crate::FastPath::On;
+use crate::RaftError;
+use openraft::raft::AppendEntriesRequest;
+
+/// Starts a store as after a crash that has torn the tail of its log.
+async fn start_in_doubt(stage: &mut Stage, store: u64) -> Replica {
+    // The log's lists of groups share one format, and only the list of certain losses can be written on request.
+    stage.start_store(store, On).await;
+    let groups = [support::group(SHARD, store)].into();
+    stage.cluster.stores[&store].log.mark_forgotten(&groups).expect("the list is written");
+    stage.stop_store(store).await;
+    let directory = stage.cluster.dir.path().join(format!("store-{store}"));
+    std::fs::rename(directory.join("FORGOTTEN"), directory.join("UNCONFIRMED")).expect("the list is renamed");
+    let replica = stage.start(store, On).await;
+    assert!(replica.group.inner.doubt.is_open());
+    replica
+}
+
+#[tokio::test]
+async fn a_follower_that_returns_catches_up_without_an_election() {
+    let (mut stage, [leader, _second, third]) = Stage::three().await;
+    let stay = leader.stay().await;
+    stage.stop(third).await;
+    for counter in 1..=30 {
+        assert_eq!(leader.add().await, Ok(counter));
+    }
+    let third = stage.start(3, On).await;
+    catch_up(&leader, &third).await;
+    assert_eq!((third.log(), third.counter(), leader.stay().await), (leader.log(), 30, stay));
+    third.entered().await;
+}
+
+#[tokio::test]
+async fn a_follower_that_this_leader_has_never_reached_catches_up_without_an_election() {
+    let (mut stage, [leader, _second, third]) = Stage::three().await;
+    stage.stop(third).await;
+    assert_eq!(leader.leave().await, Ok(()));
+    let stay = leader.entered().await;
+    assert_eq!(leader.add().await, Ok(1));
+    let third = stage.start(3, On).await;
+    catch_up(&leader, &third).await;
+    assert_eq!((third.log(), leader.stay().await), (leader.log(), stay));
+}
+
+#[tokio::test]
+async fn a_follower_with_a_conflicting_tail_is_truncated() {
+    let (mut stage, [first, second, third]) = Stage::three().await;
+    // Only the third replica gets these entries of the first leader.
+    let last = first.last();
+    let entries = (1..=5).map(|offset| increment(id(last.leader_id, last.index + offset))).collect();
+    third.accept(AppendEntriesRequest { entries, ..heartbeat(last.leader_id, last, None) }).await;
+    stage.stop(third).await;
+    assert_eq!(first.group.transfer_leader(2).await, Ok(()));
+    until("the successor leads", || second.group.leads()).await;
+    second.entered().await;
+    let tenure = second.group.tenure();
+    assert_eq!(second.add().await, Ok(1));
+
+    let third = stage.start(3, On).await;
+    catch_up(&second, &third).await;
+    second.entered().await;
+    assert_eq!((third.log(), third.counter(), second.group.tenure()), (second.log(), 1, tenure));
+}
+
+#[tokio::test]
+async fn a_follower_behind_the_purged_log_gets_a_snapshot() {
+    let (mut stage, [leader, _second, third]) = Stage::three().await;
+    let tenure = leader.group.tenure();
+    stage.stop(third).await;
+    assert_eq!(leader.add().await, Ok(1));
+    leader.purged(leader.purge().await).await;
+
+    let third = stage.start(3, On).await;
+    catch_up(&leader, &third).await;
+    leader.entered().await;
+    assert_eq!((third.counter(), third.installs(), leader.group.tenure()), (1, 1, tenure));
+}
+
+#[tokio::test]
+async fn a_follower_in_doubt_does_not_count_for_a_reelection() {
+    let (mut stage, [leader, second, third]) = Stage::three().await;
+    let stay = leader.stay().await;
+    stage.stop(second).await;
+    stage.stop(third).await;
+    // The doubt lasts until the follower has synced this entry.
+    let adding = leader.start_adding().await;
+    let third = start_in_doubt(&mut stage, 3).await;
+    let syncs = third.hang_syncs();
+    until("the follower receives the entry", || third.last() == leader.last()).await;
+    until("the store is known to be up", || !leader.group.inner.pulse.pairs.is_silent(3)).await;
+    assert_eq!((leader.leave().await, leader.stay().await), (Err(RaftError::Busy), stay));
+    drop(syncs);
+    assert_eq!(outcome(adding).await, Ok(1));
+}
+
+#[tokio::test]
+async fn a_follower_in_doubt_is_refilled_by_a_leader_that_cannot_be_reelected() {
+    let (mut stage, [leader, second, third]) = Stage::three().await;
+    let (stay, elected) = (leader.stay().await, leader.voted_for());
+    stage.stop(third).await;
+    assert_eq!(leader.add().await, Ok(1));
+    leader.purged(leader.purge().await).await;
+    assert_eq!(leader.add().await, Ok(2));
+    stage.stop(second).await;
+
+    let third = start_in_doubt(&mut stage, 3).await;
+    catch_up(&leader, &third).await;
+    until("the doubt ends", || !third.group.inner.doubt.is_open()).await;
+    assert_eq!((leader.add().await, third.installs()), (Ok(3), 1));
+    assert_eq!((leader.stay().await, leader.voted_for()), (stay, elected));
+}
