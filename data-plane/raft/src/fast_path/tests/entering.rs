@@ -101,3 +101,43 @@ async fn a_follower_of_an_idle_group_returns_to_the_fast_path_without_a_write() 
     second.entered().await;
     assert_eq!(leader.stay().await, stay);
 }
+
+#[tokio::test]
+async fn a_follower_does_not_enter_while_it_may_not_stand_for_election() {
+    let (_stage, follower) = Stage::follower(FastPath::On).await;
+    let pinned = follower.pin_to_openraft().await;
+    // This is the state after a restart, and while the log is in doubt.
+    follower.group.inner.pulse.memory().may_stand = false;
+    follower.accept(increments(2..=2, 2)).await;
+    drop(pinned);
+    assert_stays_on_openraft(&follower).await;
+    follower.group.inner.pulse.memory().may_stand = true;
+    follower.accept(increments(3..=3, 3)).await;
+    follower.entered().await;
+}
+
+#[tokio::test]
+async fn a_leader_does_not_enter_before_it_knows_where_a_reachable_follower_continues() {
+    let (mut stage, [leader, _second, third]) = Stage::three().await;
+    stage.cluster.stores[&3].host.close(third.group.id()).await.expect("the replica closes");
+    assert_eq!(leader.leave().await, Ok(()));
+    assert_stays_on_openraft(&leader).await;
+    let third = stage.open(3).await;
+    catch_up(&leader, &third).await;
+    leader.entered().await;
+}
+
+#[tokio::test]
+async fn a_leader_does_not_enter_while_it_transfers_the_leadership() {
+    let (_stage, [leader, second, _third]) = Stage::three().await;
+    let pinned = leader.pin_to_openraft().await;
+    leader.matched_by(2).await;
+    leader.matched_by(3).await;
+    // The successor cannot store its vote, so the transfer stays in progress.
+    let _syncs = second.hang_syncs();
+    pinned.trigger().transfer_leader(2).await.expect("the leader runs");
+    let has_successor = || leader.group.inner.pulse.memory().successor(leader.voted_for()).is_some();
+    until("the transfer begins", has_successor).await;
+    drop(pinned);
+    assert_stays_on_openraft(&leader).await;
+}

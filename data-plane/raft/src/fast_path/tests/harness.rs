@@ -268,13 +268,13 @@ impl Replica {
 pub struct Stage {
     pub cluster: Cluster,
     machine_disks: BTreeMap<u64, Disk>,
-    stopped: BTreeSet<u64>,
+    unreachable: BTreeSet<u64>,
 }
 
 impl Stage {
     async fn new() -> Self {
         let cluster = Cluster::start_simulated([]).await;
-        Self { cluster, machine_disks: BTreeMap::new(), stopped: BTreeSet::new() }
+        Self { cluster, machine_disks: BTreeMap::new(), unreachable: BTreeSet::new() }
     }
 
     /// Starts only replica 1 of three, which has applied the [`first_entries`]. The test plays the other two.
@@ -321,8 +321,7 @@ impl Stage {
     pub async fn start_store(&mut self, store: u64, fast_path: FastPath) {
         self.cluster.timing = timing(fast_path);
         self.cluster.start_store(store).await;
-        self.stopped.remove(&store);
-        self.hide_stopped();
+        self.set_reachable(store, true);
     }
 
     pub async fn open(&mut self, store: u64) -> Replica {
@@ -347,15 +346,19 @@ impl Stage {
     }
 
     pub async fn stop_store(&mut self, store: u64) {
-        self.stopped.insert(store);
-        self.hide_stopped();
+        // Another test may get the store's port.
+        self.set_reachable(store, false);
         self.cluster.stop_store(store).await;
     }
 
-    /// Another test may get the port of a stopped store, so nobody must call it.
-    fn hide_stopped(&self) {
+    /// Allows or prevents new connections to a store.
+    pub fn set_reachable(&mut self, store: u64, is_reachable: bool) {
+        match is_reachable {
+            true => self.unreachable.remove(&store),
+            false => self.unreachable.insert(store),
+        };
         let callers = |store: &u64| (1..=SENDER).zip(std::iter::repeat(*store));
-        self.cluster.book.cut(self.stopped.iter().flat_map(callers));
+        self.cluster.book.cut(self.unreachable.iter().flat_map(callers));
     }
 
     /// Sends a request to replica 1 over the network, so that it passes all checks of the service.

@@ -164,12 +164,10 @@ async fn a_membership_change_begins_on_the_fast_path_and_returns_to_it() {
 }
 
 #[tokio::test]
-async fn a_leader_does_not_stand_again_when_a_follower_reports_a_higher_vote() {
+async fn a_leader_does_not_stand_again_when_a_follower_has_a_higher_vote() {
     let (mut stage, [leader, second, third]) = Stage::three().await;
     let before = leader.voted_for();
     stage.stop(third).await;
-    // A sleeping leader sends no heartbeat, so only the check before the election meets the vote.
-    until("the leader sleeps", || leader.group.status().is_asleep).await;
     second.accept(heartbeat(RIVAL, second.last(), None)).await;
     assert_eq!(leader.leave().await, Ok(()));
     assert_eq!((leader.group.leads(), leader.voted_for()), (false, before));

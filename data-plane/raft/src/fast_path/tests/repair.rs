@@ -113,3 +113,35 @@ async fn a_follower_in_doubt_is_refilled_by_a_leader_that_cannot_be_reelected() 
     assert_eq!((leader.add().await, third.installs()), (Ok(3), 1));
     assert_eq!((leader.stay().await, leader.voted_for()), (stay, elected));
 }
+
+#[tokio::test]
+async fn the_position_that_a_follower_reports_counts_only_after_its_sync() {
+    let (mut stage, [leader, second, third]) = Stage::three().await;
+    stage.stop(third).await;
+    assert_eq!(leader.leave().await, Ok(()));
+    leader.entered().await;
+    stage.stop(second).await;
+    let (committed, adding) = (leader.committed(), leader.start_adding().await);
+
+    // The follower gets the leader's entries without the leader's knowledge, and cannot sync them.
+    stage.start_store(3, On).await;
+    stage.set_reachable(3, false);
+    let third = stage.open(3).await;
+    let request = heartbeat(leader.voted_for(), third.last(), None);
+    third.accept(request.clone()).await;
+    let missing =
+        leader.group.inner.launcher.log.read(third.last().index + 1, leader.last().index + 1, usize::MAX);
+    let (entries, syncs) = (missing.await.expect("the log is readable"), third.hang_syncs());
+    let _unsynced = third.append(AppendEntriesRequest { entries, ..request });
+    until("the follower has the entries", || third.last() == leader.last()).await;
+
+    stage.set_reachable(3, true);
+    until("the store is known to be up", || !leader.group.inner.pulse.pairs.is_silent(3)).await;
+    // The leader pauses for up to a second between two attempts.
+    for _ in 0..7 {
+        linger().await;
+        assert_eq!(leader.committed(), committed);
+    }
+    drop(syncs);
+    assert_eq!(outcome(adding).await, Ok(1));
+}
