@@ -2,6 +2,7 @@
 
 use super::harness::*;
 use crate::FastPath;
+use crate::transport::PIPELINE_LEN;
 
 #[tokio::test]
 async fn purging_needs_no_election_and_openraft_continues_from_the_purged_log() {
@@ -60,4 +61,19 @@ async fn a_purge_keeps_the_entries_after_its_index() {
     follower.accept(increments(2..=7, 7)).await;
     follower.applied(7).await;
     assert_eq!(follower.counter(), 6);
+}
+
+#[tokio::test]
+async fn a_slow_follower_gets_a_snapshot_when_the_log_is_too_long() {
+    let (_stage, [leader, _second, third]) = Stage::three().await;
+    let (syncs, entries) = (third.hang_syncs(), 2 * PIPELINE_LEN as u64);
+    for counter in 1..=entries {
+        assert_eq!(leader.add().await, Ok(counter));
+    }
+    let last = leader.machine.registers.flush().expect("an applied entry");
+    assert_eq!(leader.group.purge_despite_laggards(last).await, Ok(None));
+    drop(syncs);
+    leader.purged(last).await;
+    catch_up(&leader, &third).await;
+    assert_eq!((third.counter(), third.installs()), (entries, 1));
 }

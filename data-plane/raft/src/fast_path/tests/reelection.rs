@@ -134,6 +134,8 @@ async fn a_reelection_needs_a_majority_that_can_sync_and_includes_the_leader() {
         linger().await;
         assert!(leader.group.holds_lease());
 
+        // The check gives up after a lease. The followers' election timeouts end then too.
+        replicas[1..].iter().for_each(|follower| follower.group.inner.pulse.memory().may_stand = false);
         tokio::time::pause();
         tokio::time::advance(LEASE).await;
         tokio::time::resume();
