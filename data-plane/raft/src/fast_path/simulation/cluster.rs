@@ -83,7 +83,7 @@ impl Cluster {
     pub fn start(seed: u64, departures: Departures) -> Self {
         let mut random = SmallRng::seed_from_u64(seed);
         let (replicas, is_mixed) = (if seed & 1 == 0 { 3 } else { 5 }, seed & 2 != 0);
-        let sleeps = random.random_ratio(4, 5);
+        let sleeps = seed % 5 != 1;
         let mut modes = [FastPath::On, FastPath::Off, FastPath::Flapping]
             .into_iter()
             .cycle()
@@ -312,6 +312,12 @@ impl Cluster {
             if holds_lease {
                 let acknowledged = history.acknowledged;
                 history.note_read("holds_lease", replica, acknowledged, applied);
+                let has_stood = stored
+                    .map(|vote| *vote.leader_id())
+                    .is_some_and(|id| id.node_id == replica && id.term > term);
+                history.require(!has_stood, || {
+                    format!("replica {replica} stands for election within its lease")
+                });
                 history.note_lease((term, replica));
                 self.count(LEASE_READS);
             }

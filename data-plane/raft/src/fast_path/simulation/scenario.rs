@@ -4,6 +4,7 @@ use super::clients::Clients;
 use super::cluster::Cluster;
 use super::departures::Departures;
 use super::faults::Faults;
+use super::network::Condition;
 use super::{Coverage, SECOND, STEP, Step};
 use crate::{FastPath, Timing};
 use rand::rngs::SmallRng;
@@ -13,7 +14,7 @@ use std::collections::BTreeSet;
 use undb_types::ShardId;
 
 const ROUNDS: usize = 2;
-const ROUND_SECONDS: usize = 10;
+const ROUND_SECONDS: usize = 9;
 /// The probabilities of a write to a group in a step. Without load, groups sleep.
 const LOADS: [f64; 4] = [0.0, 0.02, 0.05, 0.15];
 const LIGHT_LOAD: f64 = 0.02;
@@ -41,6 +42,7 @@ pub(super) fn run(seed: u64) -> Coverage {
         random,
     };
     scenario.require_recovery();
+    scenario.challenge_idle_leaders();
     for _ in 0..ROUNDS {
         scenario.run_faults();
         scenario.require_recovery();
@@ -63,6 +65,22 @@ impl Scenario {
         }
         self.faults.heal(&mut self.cluster);
         self.cluster.reads_by_lease = true;
+    }
+
+    /// Cuts one follower off from each leader while nobody writes. Its log stays complete, so only the other followers' promises
+    /// keep it from being elected within the leader's lease. Random faults seldom bring this about.
+    fn challenge_idle_leaders(&mut self) {
+        let mut routes = Vec::new();
+        for (id, shard) in &self.cluster.shards {
+            let Some(leader) = self.cluster.leader(*id).map(|leader| leader.store) else { continue };
+            let followers = shard.voters.values().map(|voter| voter.store).filter(|store| *store != leader);
+            let follower = followers.choose(&mut self.random).expect("a follower");
+            routes.extend([(leader, follower), (follower, leader)]);
+        }
+        self.cluster.note(format!("cutting {routes:?} for three seconds"));
+        routes.iter().for_each(|route| self.cluster.network.set_condition(*route, Some(Condition::Cut)));
+        (0..3 * SECOND).for_each(|_| self.cluster.step());
+        routes.iter().for_each(|route| self.cluster.network.set_condition(*route, None));
     }
 
     /// Runs until a condition holds for every group at once, and fails if that takes too long.
