@@ -12,7 +12,7 @@ use crate::machine::{Committed, Machine, Payload, SnapshotSource};
 use crate::proposals::{Proposals, Proposed};
 use crate::storage::{blocking, is_hollow};
 use bytes::Bytes;
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, TryStreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use std::io;
@@ -112,6 +112,9 @@ struct Handover {
     has_failed: AtomicBool,
     /// An apply that an earlier owner has left running goes no further than this index.
     detached_index: AtomicU64,
+    /// The index after the last entry that the current instance of openraft knows to be committed, and to be meant for the
+    /// machine. The machine is further if it has received a snapshot that the instance has not heard of.
+    known_end: AtomicU64,
 }
 
 /// What openraft reads of the state machine at its start.
@@ -156,6 +159,14 @@ impl Shared {
     /// Returns true if the machine may have applied more than its owner, which has applied this entry, knows of.
     pub fn may_be_ahead_of(&self, applied: Option<undb_types::LogId>) -> bool {
         applied.map_or(0, |id| id.index) < self.handover.detached_index.load(Relaxed)
+    }
+
+    fn note_known(&self, last: Option<LogId>) {
+        self.handover.known_end.store(last.map_or(0, |id| id.index + 1), Relaxed);
+    }
+
+    fn is_known(&self, id: Option<LogId>) -> bool {
+        id.is_some_and(|id| id.index < self.handover.known_end.load(Relaxed))
     }
 
     pub fn proposals(&self) -> &Proposals {
@@ -414,10 +425,12 @@ impl RaftStateMachine<Kinds> for StateMachine {
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
         if let Some(point) = self.resume_point() {
+            self.shared.note_known(Some(point.applied));
             return Ok((Some(point.applied), point.snapshot.last_membership));
         }
         let shared = self.shared.clone();
         let (applied, membership) = blocking(move || shared.state()).await?;
+        self.shared.note_known(applied.map(to_raft));
         Ok((applied.map(to_raft), codec::decode_membership(membership)?))
     }
 
@@ -425,6 +438,7 @@ impl RaftStateMachine<Kinds> for StateMachine {
     where
         S: Stream<Item = Result<EntryResponder<Kinds>, io::Error>> + Unpin + OptionalSend,
     {
+        let entries = entries.inspect_ok(|(entry, _)| self.shared.note_known(Some(entry.log_id)));
         self.apply_entries(entries).await
     }
 
@@ -433,6 +447,7 @@ impl RaftStateMachine<Kinds> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, data: SnapshotData) -> Result<(), io::Error> {
+        self.shared.note_known(meta.last_log_id);
         let (shared, meta) = (self.shared.clone(), meta.clone());
         blocking(move || match data {
             SnapshotData::Installed => {
@@ -466,9 +481,10 @@ impl RaftSnapshotBuilder<Kinds> for Builder {
 
     async fn build_snapshot(&mut self) -> Result<Snapshot<SnapshotData>, io::Error> {
         match self.0.snapshot().await? {
-            Some(snapshot) => Ok(snapshot),
-            // Nothing is durable yet. Such a snapshot covers nothing, so nothing is purged by it.
-            None => {
+            // IMPORTANT: with a snapshot beyond its log, openraft would skip the installation, and panic at the next purge.
+            Some(snapshot) if self.0.shared.is_known(snapshot.meta.last_log_id) => Ok(snapshot),
+            // Nothing is durable yet, or too much is. This snapshot covers nothing, so nothing is purged by it.
+            _ => {
                 let shared = self.0.shared.clone();
                 let source = blocking(move || shared.snapshot()).await?;
                 Ok(Snapshot { meta: SnapshotMeta::default(), snapshot: SnapshotData::Source(source) })
