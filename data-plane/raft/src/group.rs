@@ -296,9 +296,13 @@ impl Group {
     pub async fn purge_despite_laggards(&self, upto: LogId) -> Result<Option<LogId>, RaftError> {
         // openraft's mark never goes back.
         let index = self.inner.pulse.memory().purge_index.map_or(upto.index, |asked| asked.max(upto.index));
+        let epoch = self.inner.pulse.memory().purge_epoch;
         let purged = self.purge(upto, index).await?;
         // IMPORTANT: only now that openraft knows of the purge. Before, it would send the same entries again.
-        self.inner.pulse.memory().given_up_index = Some(index);
+        let mut memory = self.inner.pulse.memory();
+        if memory.purge_epoch == epoch {
+            memory.given_up_index = Some(index);
+        }
         Ok(purged)
     }
 

@@ -272,6 +272,7 @@ impl Owner {
             }
         }
         drop(slot);
+        self.pulse.memory().forget_laggards();
         returned.into_iter().for_each(|event| self.return_to_caller(raft, event));
     }
 

@@ -181,6 +181,7 @@ async fn shut_down(group: &Group, raft: Raft) -> (Sender<Metrics>, Metrics) {
     inner.view.replace(Source { metrics, is_fast_path: true });
     let has_failed = raft.try_shutdown().await.is_err();
     inner.pulse.retire_clients();
+    inner.pulse.memory().forget_laggards();
     let mut last = instance.borrow_watched().clone();
     if let Some(leader) = last.current_leader.filter(|leader| *leader != last.id) {
         inner.pulse.memory().promise_since_heard(LeaderId { term: last.current_term, node_id: leader });

@@ -141,6 +141,8 @@ pub(crate) struct Memory {
     pub purge_index: Option<u64>,
     /// A follower that lacks entries up to here gets no more of them.
     pub given_up_index: Option<u64>,
+    /// How often a request for a purge may have been lost, because the replica's owner changed.
+    pub purge_epoch: u64,
     /// Somebody waits for a quorum to take a message that is sent after this.
     wanted: Option<Instant>,
     /// Like `wanted`, for a read lease that is in use. Nobody waits for it, so a heartbeat in a list is enough.
@@ -189,6 +191,7 @@ impl Memory {
             writes: 0,
             purge_index: None,
             given_up_index: None,
+            purge_epoch: 0,
             wanted: None,
             renewal: None,
             was_list_refused: false,
@@ -213,6 +216,11 @@ impl Memory {
     /// True once after each change that others must hear of.
     pub fn take_alarm(&mut self) -> bool {
         std::mem::take(&mut self.is_alarming)
+    }
+
+    /// The replica's next owner knows of no purge, so it would never send a snapshot to a follower that gets no entries.
+    pub fn forget_laggards(&mut self) {
+        (self.given_up_index, self.purge_epoch) = (None, self.purge_epoch + 1);
     }
 
     /// It was closed, or has stopped.
