@@ -1,7 +1,6 @@
-//! Tokio as openraft's runtime, with channels of our own: tokio's are made for a few that are busy, and here are thousands that
-//! are nearly always empty. Tasks run on their group's driver.
+//! Tokio as openraft's runtime, except that tasks run on their group's driver, and that the watch channel is the one that the
+//! fast path uses for a replica's view.
 
-mod mpsc;
 mod watch;
 
 pub(crate) use watch::{Receiver, Sender};
@@ -49,7 +48,7 @@ impl<T> Drop for JoinHandle<T> {
     }
 }
 
-/// Everything but tasks, `Watch` and `Mpsc` is tokio's.
+/// Everything but tasks and `Watch` is tokio's.
 #[derive(Debug)]
 pub struct Runtime(Tokio);
 
@@ -61,7 +60,7 @@ impl AsyncRuntime for Runtime {
     type TimeoutError = <Tokio as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = <Tokio as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = <Tokio as AsyncRuntime>::ThreadLocalRng;
-    type Mpsc = mpsc::Mpsc;
+    type Mpsc = <Tokio as AsyncRuntime>::Mpsc;
     type Watch = watch::Watch;
     type Oneshot = <Tokio as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <Tokio as AsyncRuntime>::Mutex<T>;

@@ -5,7 +5,6 @@
 //! remembered, and such a conflict becomes "unreachable": the leader goes on. Meanwhile the replica gets back what it
 //! lost, as soon as it knows of its loss (`refill.rs`).
 
-mod pipeline;
 mod refill;
 
 use super::batch::Request;
@@ -409,8 +408,8 @@ impl RaftNetworkV2<Kinds> for Client {
         let answers = input
             .filter(is_needed)
             .then(move |request| client.clone().start_append(request))
-            .map(|pending| async move { pending?.await });
-        let answers = pipeline::pipelined(answers, PIPELINE_LEN);
+            .map(|pending| async move { pending?.await })
+            .buffered(PIPELINE_LEN);
         let answers: BoxStream<'s, _> =
             Box::pin(self.clone().until_worth_a_try().map(move |()| answers).flatten_stream());
         Box::pin(std::future::ready(Ok(answers)))
