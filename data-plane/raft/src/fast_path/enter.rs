@@ -31,7 +31,7 @@ pub(super) async fn enter(
     let (owner, timing) = (&group.inner.owner, group.inner.timing);
     // An attempt holds up the replica's traffic, so a failed one is not repeated soon.
     let (mut backoff, mut pause) =
-        (Backoff::new(timing.election_max, timing.election_max * 16), Duration::ZERO);
+        (Backoff::new(timing.election_min * 2, timing.election_min * 32), Duration::ZERO);
     loop {
         let leader = closing
             .run_until_cancelled(until_steady(group, std::mem::take(&mut pause)))
