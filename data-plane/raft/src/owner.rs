@@ -325,3 +325,40 @@ fn post(mut slot: MutexGuard<'_, Slot>, event: Event) -> Result<(), RaftError> {
     waker.into_iter().for_each(Waker::wake);
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kinds::LeaderId;
+
+    #[test]
+    fn repeated_and_abandoned_requests_do_not_fill_the_mailbox() {
+        let slot = Mutex::new(Slot::default());
+        let send = |event: Event| post(slot.lock(), event).expect("the replica runs");
+        let (caller, _refusal) = oneshot::channel();
+        send(Event::Demand(Reason::Vote, caller));
+        for index in 1..=3 {
+            let (abandoned, refusal) = oneshot::channel();
+            send(Event::Demand(Reason::Election, abandoned));
+            drop(refusal);
+            send(Event::Synced(Ok(index)));
+            send(Event::Heartbeat);
+            send(Event::Transfer(index));
+            let snapshot = LogId { leader_id: LeaderId { term: 1, node_id: 1 }, index };
+            send(Event::Purge { snapshot, index });
+        }
+        let events: Vec<Event> = slot.into_inner().events.into();
+        assert!(matches!(
+            &events[..],
+            [
+                Event::Demand(Reason::Vote, _),
+                Event::Synced(Ok(1)),
+                Event::Synced(Ok(2)),
+                Event::Synced(Ok(3)),
+                Event::Heartbeat,
+                Event::Transfer(3),
+                Event::Purge { index: 3, .. },
+            ]
+        ));
+    }
+}

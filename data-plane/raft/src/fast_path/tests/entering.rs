@@ -6,10 +6,17 @@ use crate::codec::AppendReply;
 use crate::kinds::{Entry, Membership};
 use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 async fn assert_stays_on_openraft(replica: &Replica) {
     linger().await;
     assert_eq!(replica.stay().await, None);
+}
+
+/// Returns true while an attempt to enter holds the work of a replica that runs on openraft.
+fn holds_work(replica: &Replica) -> bool {
+    replica.group.inner.owner.instance().is_none()
 }
 
 #[tokio::test]
@@ -140,4 +147,37 @@ async fn a_leader_does_not_enter_while_it_transfers_the_leadership() {
     until("the transfer begins", has_successor).await;
     drop(pinned);
     assert_stays_on_openraft(&leader).await;
+}
+
+#[tokio::test]
+async fn failed_attempts_to_enter_back_off() {
+    let (_stage, follower) = Stage::follower(FastPath::On).await;
+    let pinned = follower.pin_to_openraft().await;
+    follower.accept(increments(2..=2, 2)).await;
+    // Each attempt waits two heartbeats for the end of this call, and then fails.
+    let _call = follower.group.inner.owner.instance().expect("an instance");
+    let start = Instant::now();
+    drop(pinned);
+    for _ in 0..4 {
+        until("an attempt begins", || holds_work(&follower)).await;
+        until("the attempt fails", || !holds_work(&follower)).await;
+    }
+    // This is a lower bound, so a slow machine cannot fail the test.
+    let (timing, elapsed) = (follower.group.inner.timing, start.elapsed());
+    let (attempts, shortest_pauses) = (timing.heartbeat * 2 * 4, timing.election_min * (1 + 2 + 4));
+    assert!(elapsed >= attempts + shortest_pauses, "{elapsed:?}");
+}
+
+#[tokio::test]
+async fn a_replica_whose_apply_hangs_makes_no_attempt_to_enter() {
+    let (_stage, follower) = Stage::follower(FastPath::On).await;
+    let (pinned, _apply) = (follower.pin_to_openraft().await, follower.machine.hang());
+    follower.accept(increments(2..=2, 2)).await;
+    until("the entry is committed", || follower.committed() == Some(2)).await;
+    // A new demand makes the replica check once more, and so see the commit, before it may attempt to enter.
+    drop((follower.pin_to_openraft().await, pinned));
+    for _ in 0..40 {
+        sleep(Duration::from_millis(5)).await;
+        assert!(!holds_work(&follower));
+    }
 }

@@ -4,6 +4,7 @@ use super::harness::*;
 use super::support::{self, SHARD};
 use crate::FastPath::On;
 use crate::RaftError;
+use crate::owner::Event;
 use openraft::raft::AppendEntriesRequest;
 
 /// Starts a store as after a crash that has torn the tail of its log.
@@ -112,6 +113,39 @@ async fn a_follower_in_doubt_is_refilled_by_a_leader_that_cannot_be_reelected() 
     until("the doubt ends", || !third.group.inner.doubt.is_open()).await;
     assert_eq!((leader.add().await, third.installs()), (Ok(3), 1));
     assert_eq!((leader.stay().await, leader.voted_for()), (stay, elected));
+}
+
+#[tokio::test]
+async fn an_intact_follower_is_refilled_by_a_leader_that_cannot_be_reelected() {
+    // With three voters, the leader would give up its re-election only after a lease.
+    let (mut stage, [leader, second, third, fourth]) = Stage::group([On; 4]).await;
+    let (stay, elected) = (leader.stay().await, leader.voted_for());
+    stage.stop(fourth).await;
+    assert_eq!(leader.add().await, Ok(1));
+    leader.purged(leader.purge().await).await;
+    stage.stop(second).await;
+    stage.stop(third).await;
+
+    let fourth = stage.start(4, On).await;
+    assert!(!fourth.group.inner.doubt.is_open());
+    catch_up(&leader, &fourth).await;
+    assert_eq!((fourth.counter(), fourth.installs()), (1, 1));
+    assert_eq!((leader.stay().await, leader.voted_for()), (stay, elected));
+}
+
+#[tokio::test]
+async fn a_follower_is_refilled_by_a_leader_whose_successor_is_down() {
+    let (mut stage, [leader, second, third]) = Stage::three().await;
+    stage.stop(third).await;
+    assert_eq!(leader.add().await, Ok(1));
+    leader.purged(leader.purge().await).await;
+    stage.stop(second).await;
+    leader.group.inner.owner.notify(Event::Transfer(2));
+    leader.drain_mailbox().await;
+
+    let third = stage.start(3, On).await;
+    catch_up(&leader, &third).await;
+    assert_eq!((third.counter(), third.installs()), (1, 1));
 }
 
 #[tokio::test]
