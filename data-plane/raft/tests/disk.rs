@@ -302,7 +302,7 @@ async fn rot_synced_entry(cluster: &mut Cluster, store: u64, index: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_whose_log_has_rotted_gets_back_what_it_had_acknowledged_and_counts_again() {
-    let mut cluster = Cluster::start_simulated([1, 2, 3]).await;
+    let mut cluster = Cluster::start_simulated([]).await.with(support::without_flapping(), [1, 2, 3]).await;
     let leader = cluster.found(SHARD).await;
     let (last, _) = cluster.put(SHARD, Op::Put("kept".into(), 7)).await;
     let rots = leader % 3 + 1;

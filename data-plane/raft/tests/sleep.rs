@@ -2,7 +2,7 @@
 
 use crate::support;
 use crate::support::registers::Op;
-use crate::support::{Cluster, LONG, SHARD, group, leader_of, timing};
+use crate::support::{Cluster, LONG, SHARD, group, leader_of, timing, without_flapping};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use undb_raft::{Barrier, GroupStatus, Timing};
@@ -36,7 +36,7 @@ async fn all_sleep(cluster: &Cluster) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sleeping_group_keeps_its_leader_and_serves_at_the_first_attempt_while_the_others_sleep_on() {
-    let mut cluster = Cluster::start([1, 2, 3]).await;
+    let mut cluster = Cluster::start_with(without_flapping(), [1, 2, 3]).await;
     for shard in 5..10 {
         cluster.found(ShardId(shard)).await;
     }
@@ -59,7 +59,7 @@ async fn a_sleeping_group_keeps_its_leader_and_serves_at_the_first_attempt_while
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sleeping_groups_elect_unasked_when_a_store_dies_sleep_without_it_and_bring_it_back() {
-    let mut cluster = Cluster::start([1, 2, 3]).await;
+    let mut cluster = Cluster::start_with(without_flapping(), [1, 2, 3]).await;
     let shards = [SHARD, ShardId(8), ShardId(9)];
     for shard in shards {
         cluster.found(shard).await;
@@ -87,7 +87,7 @@ async fn sleeping_groups_elect_unasked_when_a_store_dies_sleep_without_it_and_br
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_members_of_a_sleeping_group_can_be_changed_also_of_a_group_of_one() {
-    let mut cluster = Cluster::start([1]).await;
+    let mut cluster = Cluster::start_with(without_flapping(), [1]).await;
     cluster.found(SHARD).await;
     for voters in [vec![1, 2, 3], vec![1, 2, 4]] {
         assert_eq!(all_sleep(&cluster).await, 1);
@@ -104,7 +104,7 @@ async fn the_members_of_a_sleeping_group_can_be_changed_also_of_a_group_of_one()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicas_that_are_told_their_members_while_closed_elect_without_their_founder() {
-    let mut cluster = Cluster::start([1, 2, 3]).await;
+    let mut cluster = Cluster::start_with(without_flapping(), [1, 2, 3]).await;
     let voters: BTreeMap<_, _> = (1..=3).map(|store| (store, cluster.member(store))).collect();
     for store in [2, 3] {
         let host = cluster.stores[&store].host.clone();
@@ -121,7 +121,7 @@ async fn replicas_that_are_told_their_members_while_closed_elect_without_their_f
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_that_answers_does_not_vouch_for_a_replica_that_it_has_closed() {
-    let mut cluster = Cluster::start([1, 2, 3]).await;
+    let mut cluster = Cluster::start_with(without_flapping(), [1, 2, 3]).await;
     cluster.found(SHARD).await;
     let leader = all_sleep(&cluster).await;
     let follower = leader % 3 + 1;
@@ -137,7 +137,7 @@ async fn a_store_that_answers_does_not_vouch_for_a_replica_that_it_has_closed() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_answers_and_reaches_nobody_is_replaced() {
-    let mut cluster = Cluster::start([1, 2, 3]).await;
+    let mut cluster = Cluster::start_with(without_flapping(), [1, 2, 3]).await;
     cluster.found(SHARD).await;
     let leader = all_sleep(&cluster).await;
     let others = [leader % 3 + 1, (leader + 1) % 3 + 1];
@@ -153,7 +153,7 @@ async fn a_leader_that_answers_and_reaches_nobody_is_replaced() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_that_hears_no_leader_does_not_depose_one_that_sleeps() {
-    let mut cluster = Cluster::start([1, 2, 3]).await;
+    let mut cluster = Cluster::start_with(without_flapping(), [1, 2, 3]).await;
     cluster.found(SHARD).await;
     let leader = all_sleep(&cluster).await;
     let (lone, term) = (leader % 3 + 1, cluster.group(leader, SHARD).status().term);
@@ -167,8 +167,8 @@ async fn a_follower_that_hears_no_leader_does_not_depose_one_that_sleeps() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_that_does_not_sleep_keeps_its_followers_informed_by_heartbeats() {
-    let mut cluster = Cluster::start([]).await;
-    cluster.timing = Timing { sleeps: false, ..timing() };
+    let mut cluster = Cluster::start_with(without_flapping(), []).await;
+    cluster.timing = Timing { sleeps: false, ..cluster.timing };
     for store in 1..=3 {
         cluster.start_store(store).await;
     }
@@ -183,7 +183,7 @@ async fn a_host_that_does_not_sleep_keeps_its_followers_informed_by_heartbeats()
 /// tikv#6254.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn five_voters_cut_into_two_two_and_one_count_no_terms_up_and_have_a_leader_when_three_meet() {
-    let mut cluster = Cluster::start(1..=5).await;
+    let mut cluster = Cluster::start_with(without_flapping(), 1..=5).await;
     cluster.found(SHARD).await;
     let (last, _) = cluster.put(SHARD, put(1)).await;
     // Connections end only with a process.
@@ -217,7 +217,7 @@ async fn five_voters_cut_into_two_two_and_one_count_no_terms_up_and_have_a_leade
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_that_a_dead_store_lags_behind_stays_asleep_and_can_still_purge() {
-    let mut cluster = Cluster::start([1, 2, 3]).await;
+    let mut cluster = Cluster::start_with(without_flapping(), [1, 2, 3]).await;
     cluster.found(SHARD).await;
     let dead = all_sleep(&cluster).await % 3 + 1;
     cluster.stop_store(dead).await;
@@ -236,7 +236,7 @@ async fn a_group_that_a_dead_store_lags_behind_stays_asleep_and_can_still_purge(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_store_that_replication_waits_for_can_be_taken_out_of_its_group() {
-    let mut cluster = Cluster::start([1, 2, 3]).await;
+    let mut cluster = Cluster::start_with(without_flapping(), [1, 2, 3]).await;
     cluster.found(SHARD).await;
     let dead = all_sleep(&cluster).await % 3 + 1;
     cluster.stop_store(dead).await;

@@ -33,6 +33,14 @@ pub fn timing() -> Timing {
     }
 }
 
+/// Returns the mode of [`timing`], with `On` instead of `Flapping`, for tests that need a stable term and owner.
+pub fn without_flapping() -> FastPath {
+    match timing().fast_path {
+        FastPath::Flapping => FastPath::On,
+        mode => mode,
+    }
+}
+
 #[derive(Default)]
 pub struct Book {
     addresses: Mutex<HashMap<u64, String>>,
