@@ -5,6 +5,7 @@ use crate::codec;
 use crate::config::{FastPath, HostOptions, raft_config};
 use crate::doubt::{self, Doubt};
 use crate::driver::Drivers;
+use crate::error::log_io;
 use crate::fast_path;
 use crate::group::{Group, GroupInner};
 use crate::kinds::{Entry, Kinds, Member, Vote, to_raft};
@@ -245,6 +246,7 @@ impl Host {
         let fatal = RaftError::of_start::<io::Error>;
         let applying = self.inner.applying.clone();
         let shared = blocking(move || Shared::new(machine, applying)).await.map_err(fatal)?;
+        wait_for_appends(&options.log, group).await.map_err(fatal)?;
         cut_conflicting_tail(&options.log, group, shared.applied()).await.map_err(fatal)?;
         keep_known_vote(&options.log, group).await.map_err(fatal)?;
         if options.log.has_lost_entries(group) {
@@ -419,6 +421,13 @@ impl Host {
         self.inner.pairs.clear();
         self.inner.awake.clear();
     }
+}
+
+/// A group that was just closed may have left unsynced entries. openraft would take them for durable, and acknowledge them.
+async fn wait_for_appends(log: &Log, group: GroupId) -> io::Result<()> {
+    let unsynced = log.state(group).last.filter(|last| log.durable_index(group) < Some(last.index));
+    let (Some(last), log) = (unsynced, log.clone()) else { return Ok(()) };
+    blocking(move || log.wait_durable(group, last.index).map_err(log_io)).await
 }
 
 /// Who has taken an entry has acknowledged its leader, whatever has become of the vote that said so.

@@ -61,3 +61,22 @@ async fn an_apply_that_fails_after_the_fast_path_has_left_is_not_repeated_by_ope
     follower.stopped().await;
     assert_eq!(follower.counter(), 0);
 }
+
+#[tokio::test]
+async fn a_closed_replica_opens_only_when_its_log_is_durable() {
+    for mode in [FastPath::On, FastPath::Off] {
+        let (mut stage, follower) = Stage::follower(mode).await;
+        let syncs = follower.hang_syncs();
+        let _unsynced = follower.append(increments(2..=2, 1));
+        until("the entry is appended", || follower.last().index == 2).await;
+        let closing = stage.cluster.stores[&1].host.close(follower.group.id());
+        soon("closing", closing).await.expect("the replica closes");
+
+        let mut opening = std::pin::pin!(stage.open(1));
+        tokio::select! {
+            _ = &mut opening => panic!("the replica has opened with an unsynced entry"),
+            () = linger() => drop(syncs),
+        }
+        soon("opening", opening).await.accept(increments(2..=2, 1)).await;
+    }
+}
