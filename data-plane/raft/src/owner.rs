@@ -93,9 +93,8 @@ impl Event {
     /// Returns true if this event, which is in the mailbox, has no effect once `later` is there too.
     pub fn is_superseded_by(&self, later: &Self) -> bool {
         match self {
-            Self::Heartbeat | Self::Transfer(_) | Self::Purge { .. } => {
-                discriminant(self) == discriminant(later)
-            }
+            Self::Heartbeat | Self::Transfer(_) => discriminant(self) == discriminant(later),
+            Self::Purge { index, .. } => matches!(later, Self::Purge { index: later, .. } if later >= index),
             Self::Demand(_, caller) => caller.is_closed(),
             Self::Propose(..) | Self::Append(..) | Self::Synced(_) | Self::Close => false,
         }

@@ -135,7 +135,8 @@ impl LocalReplica {
     pub fn request_purge(&mut self, snapshot: LogId, index: u64) {
         // A thread may have applied more than this task knows of. openraft takes over only what the task knows.
         let snapshot = snapshot.min(self.positions.id(self.applied));
-        self.purge_index = Some(index.min(snapshot.index));
+        // As in openraft, the mark never goes back. A follower below it may already be refused further entries.
+        self.purge_index = self.purge_index.max(Some(index.min(snapshot.index)));
         self.metrics.send_if_modified(|view| {
             view.snapshot = view.snapshot.max(Some(snapshot));
             true

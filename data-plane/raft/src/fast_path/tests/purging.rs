@@ -1,7 +1,8 @@
 //! Purging the log on the fast path.
 
 use super::harness::*;
-use crate::kinds::{LogId, Snapshot};
+use crate::kinds::{LogId, Snapshot, to_raft};
+use crate::owner::Event;
 use crate::state_machine::SnapshotData;
 use crate::transport::PIPELINE_LEN;
 use crate::{FastPath, RaftError};
@@ -172,4 +173,22 @@ async fn a_purge_that_spans_a_change_of_owner_gives_up_on_no_follower() {
     let _pinned = leader.pin_to_openraft().await;
     soon("the purge", purging).await.expect("the purge is requested");
     assert_eq!(given_up_index(&leader), None);
+}
+
+#[tokio::test]
+async fn a_lower_purge_does_not_cancel_a_waiting_one() {
+    for is_in_mailbox in [false, true] {
+        let (_stage, [leader, _second, third]) = Stage::three().await;
+        let (low, syncs) = (leader.last().index, third.hang_syncs());
+        let high = add_durably(&leader).await;
+        for index in [high.index, low] {
+            leader.group.inner.owner.notify(Event::Purge { snapshot: to_raft(high), index });
+            if !is_in_mailbox {
+                leader.drain_mailbox().await;
+            }
+        }
+        leader.drain_mailbox().await;
+        drop(syncs);
+        leader.purged(high).await;
+    }
 }
