@@ -156,6 +156,12 @@ impl GroupLog {
         self.log.state(self.group).purged.map(to_raft) == id || id.is_some_and(is_here)
     }
 
+    /// Returns the id of a retained entry, or of the last purged one.
+    pub fn id_at(&self, index: u64) -> Option<LogId> {
+        let purged = || self.log.state(self.group).purged.filter(|id| id.index == index);
+        self.log.id_at(self.group, index).or_else(purged).map(to_raft)
+    }
+
     pub fn purged_index(&self) -> Option<u64> {
         self.log.state(self.group).purged.map(|id| id.index)
     }

@@ -134,6 +134,27 @@ async fn an_intact_follower_is_refilled_by_a_leader_that_cannot_be_reelected() {
 }
 
 #[tokio::test]
+async fn a_conflicting_tail_needs_no_snapshot_from_a_leader_that_cannot_be_reelected() {
+    let (mut stage, [leader, second, third, fourth]) = Stage::group([On; 4]).await;
+    assert_eq!(leader.add().await, Ok(1));
+    catch_up(&leader, &fourth).await;
+    // Only the fourth replica gets these entries of the first term.
+    let last = leader.last();
+    let entries = (1..=5).map(|offset| increment(id(last.leader_id, last.index + offset))).collect();
+    fourth.accept(AppendEntriesRequest { entries, ..heartbeat(last.leader_id, last, None) }).await;
+    stage.stop(fourth).await;
+    assert_eq!(leader.leave().await, Ok(()));
+    let stay = leader.entered().await;
+    assert_eq!(leader.add().await, Ok(2));
+    stage.stop(second).await;
+    stage.stop(third).await;
+
+    let fourth = stage.start(4, On).await;
+    catch_up(&leader, &fourth).await;
+    assert_eq!((fourth.log(), fourth.installs(), leader.stay().await), (leader.log(), 0, stay));
+}
+
+#[tokio::test]
 async fn a_follower_is_refilled_by_a_leader_whose_successor_is_down() {
     let (mut stage, [leader, second, third]) = Stage::three().await;
     stage.stop(third).await;

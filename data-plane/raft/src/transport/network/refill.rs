@@ -18,15 +18,14 @@
 //!
 //! The fast path sends the same messages to a follower that needs a truncation or a snapshot, if its leader cannot be re-elected.
 //!
-//! Where the log here does not go on behind the follower's last entry, a snapshot is sent first: what follows is
-//! purged, or that entry had been replaced, and the loss has brought it back. openraft would never send one to a
-//! follower that it takes for complete.
+//! If the follower's last entry has been replaced, the entries begin after the last one that both logs have. If that is purged, a
+//! snapshot is sent first. openraft would never send one to a follower that it takes for complete.
 
 use super::{Client, Own, RpcError, unreachable};
 use crate::codec::{self, AppendReply};
 use crate::doubt::{Answer, Position};
-use crate::kinds::{LogId, Vote};
-use crate::storage::REPLICATE_BYTES_MAX;
+use crate::kinds::{Entry, LogId, Vote};
+use crate::storage::{GroupLog, REPLICATE_BYTES_MAX};
 use crate::transport::Traffic;
 use openraft::RPCTypes;
 use openraft::raft::AppendEntriesRequest;
@@ -73,7 +72,10 @@ impl Client {
         let own = self.own()?;
         let log = own.log.clone();
         if !log.goes_on_behind(prev) {
-            prev = self.send_state(vote, &own).await?;
+            prev = match self.last_common_entry(vote, &log, prev).await? {
+                None => self.send_state(vote, &own).await?,
+                common => common,
+            };
         }
         while prev < Some(acked) {
             let next = prev.map_or(0, |id| id.index + 1);
@@ -83,23 +85,59 @@ impl Client {
             let Some(last) = entries.last().map(|entry| entry.log_id).filter(|_| follows) else {
                 return Err(unreachable("the missing entries have been purged"));
             };
-            // IMPORTANT: after the read, see above.
-            if !log.follows(&vote) {
-                return Err(unreachable("another replica has become the leader"));
-            }
-            let request = AppendEntriesRequest { vote, prev_log_id: prev, entries, leader_commit: None };
-            let body = Body::Append(codec::encode_append(&request));
-            let within = self.peers.append_timeout();
-            let answer = self.ask(Traffic::Entries, RPCTypes::AppendEntries, body, within).await?;
-            let Body::AppendReply(reply) = answer else {
-                return Err(unreachable("unexpected response type"));
-            };
-            if codec::decode_append_reply(reply)? != AppendReply::Success {
+            if !self.offer(vote, &log, prev, entries).await? {
                 return Err(unreachable("it rejected the missing entries"));
             }
             prev = Some(last);
         }
         Ok(())
+    }
+
+    /// Finds by bisection the last entry that both logs have before the peer's `last`. Returns `None` if it is purged here.
+    async fn last_common_entry(
+        &self,
+        vote: Vote,
+        log: &GroupLog,
+        last: Option<LogId>,
+    ) -> Result<Option<LogId>, RpcError> {
+        let (mut low, mut high) = (log.purged_index().unwrap_or(0), last.map_or(0, |id| id.index));
+        let mut common = None;
+        while low < high {
+            let middle = low.midpoint(high);
+            match log.id_at(middle) {
+                Some(id) if self.offer(vote, log, Some(id), Vec::new()).await? => {
+                    (common, low) = (Some(id), middle + 1);
+                }
+                _ => high = middle,
+            }
+        }
+        Ok(common)
+    }
+
+    /// Sends an append whose answer counts for no quorum. Returns false if the peer lacks `prev`.
+    async fn offer(
+        &self,
+        vote: Vote,
+        log: &GroupLog,
+        prev: Option<LogId>,
+        entries: Vec<Entry>,
+    ) -> Result<bool, RpcError> {
+        // IMPORTANT: after the read, see above.
+        if !log.follows(&vote) {
+            return Err(unreachable("another replica has become the leader"));
+        }
+        let request = AppendEntriesRequest { vote, prev_log_id: prev, entries, leader_commit: None };
+        let body = Body::Append(codec::encode_append(&request));
+        let within = self.peers.append_timeout();
+        let answer = self.ask(Traffic::Entries, RPCTypes::AppendEntries, body, within).await?;
+        let Body::AppendReply(reply) = answer else {
+            return Err(unreachable("unexpected response type"));
+        };
+        match codec::decode_append_reply(reply)? {
+            AppendReply::Success => Ok(true),
+            AppendReply::Conflict => Ok(false),
+            _ => Err(unreachable("it rejected the missing entries")),
+        }
     }
 
     /// Sends a snapshot; the last entry that is in it.
