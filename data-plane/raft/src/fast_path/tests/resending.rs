@@ -1,0 +1,100 @@
+//! What a leader sends again after an append has failed, or a follower has lost what it acknowledged.
+
+use super::harness::*;
+use super::support::LONG;
+use crate::FastPath::{Off, On};
+use crate::codec::AppendReply;
+use crate::kinds::{Kinds, from_raft};
+use crate::owner::{AppendReplier, Event};
+use crate::storage::durable;
+use crate::transport::Traffic;
+use openraft::raft::AppendEntriesRequest;
+use std::future::poll_fn;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use undb_proto::v1::Ping;
+use undb_proto::v1::raft_message::Body;
+
+/// Takes the next append with entries from the mailbox of a replica without an owner, and acknowledges heartbeats meanwhile.
+async fn next_append(follower: &Replica) -> (AppendEntriesRequest<Kinds>, AppendReplier) {
+    let receiving = async {
+        loop {
+            let event = poll_fn(|context| follower.group.inner.owner.poll_event(context)).await;
+            let Event::Append(request, replier) = event else { continue };
+            if !request.entries.is_empty() {
+                return (request, replier);
+            }
+            let _stream_has_ended = replier.send(Ok(AppendReply::Success));
+        }
+    };
+    soon("an append with entries", receiving).await
+}
+
+/// Waits until a leader can send entries to a store that has restarted.
+async fn reconnected(leader: &Replica, store: u64) {
+    let (peers, member) = (&leader.group.inner.peers, leader.group.status().voters[&store].clone());
+    let connecting = async {
+        loop {
+            let header = peers.header(leader.group.id(), store, store);
+            let link = peers.link(&member, Traffic::Entries);
+            if link.ask(header, Body::Ping(Ping::default()), LONG).await.is_ok() {
+                return;
+            }
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    soon("a new connection", connecting).await;
+}
+
+#[tokio::test]
+async fn a_leader_pauses_after_a_failed_append_and_resends_without_waiting_for_later_ones() {
+    let (_stage, [leader, _second, third]) = Stage::group([On, Off, Off]).await;
+    let (stay, matched, owner) = (leader.stay().await, leader.last(), &third.group.inner.owner);
+    // The instance keeps running, but the test answers in its place.
+    let _instance = owner.instance().expect("an instance");
+    let has_closed = || {
+        owner.take_was_demanded();
+        owner.close_instance()
+    };
+    until("the follower holds its messages", has_closed).await;
+    assert_eq!(leader.add().await, Ok(1));
+    let (_, failing) = next_append(&third).await;
+    assert_eq!(leader.add().await, Ok(2));
+    let _unanswered = next_append(&third).await;
+
+    let failed_at = Instant::now();
+    assert!(failing.send(Err("the test has failed this append".into())).is_ok());
+    let (resent, replier) = next_append(&third).await;
+    // This is the shortest pause that the jitter allows.
+    assert!(failed_at.elapsed() >= Duration::from_millis(25));
+    assert_eq!((resent.prev_log_id, resent.last_log_id()), (Some(matched), Some(leader.last())));
+    assert!(replier.send(Ok(AppendReply::Success)).is_ok());
+    leader.matched_by(3).await;
+    assert_eq!(leader.stay().await, stay);
+}
+
+#[tokio::test]
+async fn a_follower_that_has_lost_an_acknowledged_entry_is_refilled_without_an_election() {
+    let (mut stage, [leader, _second, third]) = Stage::three().await;
+    let (stay, kept, group) = (leader.stay().await, leader.last(), third.group.id());
+    assert_eq!(leader.add().await, Ok(1));
+    leader.matched_by(3).await;
+    stage.stop(third).await;
+
+    // This is what a crash leaves if it tears the tail of the log.
+    stage.start_store(3, On).await;
+    let log = &stage.cluster.stores[&3].log;
+    durable(|done| log.truncate_after(group, Some(from_raft(kept)), done)).await.expect("the tail is cut");
+    let groups = [group].into();
+    log.mark_forgotten(&groups).expect("the list is written");
+    stage.stop_store(3).await;
+    let directory = stage.cluster.dir.path().join("store-3");
+    std::fs::rename(directory.join("FORGOTTEN"), directory.join("UNCONFIRMED")).expect("the list is renamed");
+
+    // A refill that fails is repeated only after a lease.
+    stage.start_store(3, On).await;
+    reconnected(&leader, 3).await;
+    let third = stage.open(3).await;
+    catch_up(&leader, &third).await;
+    assert_eq!((third.log(), third.counter(), leader.stay().await), (leader.log(), 1, stay));
+}
