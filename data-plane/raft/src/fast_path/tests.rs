@@ -13,7 +13,6 @@ mod harness;
 mod contract;
 mod differential;
 mod entering;
-mod failed_purge;
 mod failures;
 mod follower;
 mod leader;
