@@ -4,7 +4,9 @@ use super::harness::*;
 use super::support::{self, SHARD};
 use crate::FastPath::On;
 use crate::RaftError;
+use crate::kinds::Entry;
 use crate::owner::Event;
+use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
 
 /// Starts a store as after a crash that has torn the tail of its log.
@@ -138,9 +140,11 @@ async fn a_conflicting_tail_needs_no_snapshot_from_a_leader_that_cannot_be_reele
     let (mut stage, [leader, second, third, fourth]) = Stage::group([On; 4]).await;
     assert_eq!(leader.add().await, Ok(1));
     catch_up(&leader, &fourth).await;
-    // Only the fourth replica gets these entries of the first term.
+    // Only the fourth replica gets these entries of the first term. The first is also the leader's probe before its re-election.
     let last = leader.last();
-    let entries = (1..=5).map(|offset| increment(id(last.leader_id, last.index + offset))).collect();
+    let blank =
+        |offset| Entry { log_id: id(last.leader_id, last.index + offset), payload: EntryPayload::Blank };
+    let entries = (1..=5).map(blank).collect();
     fourth.accept(AppendEntriesRequest { entries, ..heartbeat(last.leader_id, last, None) }).await;
     stage.stop(fourth).await;
     assert_eq!(leader.leave().await, Ok(()));
