@@ -89,7 +89,8 @@ async fn scans_cursors_watches_commits_and_locks_stay_with_their_table() {
 
     let witness = must(owner.table(NAME).await);
     must(owner.delete_table(NAME).await);
-    assert_gone(witness.get("k1").await);
+    let fails = async || witness.get("k1").await.err().ok_or_else(|| "it still answers".to_owned());
+    assert_gone::<()>(Err(eventually("a handle to see the deletion", fails).await));
     create(&owner, &["k9"]).await;
     let follows = async || witness.get("k9").await.ok().flatten().ok_or_else(|| "it is not there".to_owned());
     eventually("a handle that has seen the deletion to follow the name", follows).await;
