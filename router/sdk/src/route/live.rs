@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use undb_proto::v1::{self, ErrorCode, Rule};
 
-use super::table::{Refused, RouteTable, Version};
+use super::table::{Refused, RouteTable, Version, version_of};
 use super::{Cache, Resolved, resolve};
 use crate::client::Core;
 use crate::probe::Doubt;
@@ -258,6 +258,16 @@ impl LiveRoute {
         core: &'a Arc<Core>,
         since: Instant,
     ) -> BoxFuture<'a, Result<()>> {
+        self.ask_router(core, since, false)
+    }
+
+    /// With `needs_new_route`, an unchanged route does not bring a deleted table back, because its router may lag.
+    fn ask_router<'a>(
+        self: &'a Arc<Self>,
+        core: &'a Arc<Core>,
+        since: Instant,
+        needs_new_route: bool,
+    ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let mut last = self.refreshing.lock().await;
             if let Some(ended) = *last {
@@ -269,7 +279,10 @@ impl LiveRoute {
                 let spread = 0.5 + rand::random::<f64>();
                 tokio::time::sleep_until(ended + REFRESH_INTERVAL.mul_f64(spread)).await;
             }
-            match resolve(core, &self.name, Some(self.current().version), Duration::default).await {
+            let known = self.current().version;
+            match resolve(core, &self.name, Some(known), Duration::default).await {
+                Ok(Resolved::Same) if needs_new_route => {}
+                Ok(Resolved::Route(route)) if needs_new_route && version_of(&route.version) <= known => {}
                 Ok(Resolved::Route(route)) => {
                     if let Err(refused) = self.take_snapshot(route, core) {
                         tracing::debug!(table = self.name, %refused, "route not taken");
@@ -306,7 +319,7 @@ impl LiveRoute {
     /// do not announce it, because the deletion has ended the subscription.
     pub async fn follow_name(self: &Arc<Self>, core: &Arc<Core>) {
         if self.is_gone() {
-            let _is_still_gone = self.refresh(core, Instant::now()).await;
+            let _is_still_gone = self.ask_router(core, Instant::now(), true).await;
         }
     }
 
