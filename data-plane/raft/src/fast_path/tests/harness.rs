@@ -168,6 +168,18 @@ impl Replica {
         soon("an instance", self.group.inner.owner.demand(Reason::Requested)).await.expect("an instance")
     }
 
+    /// Makes a replica on openraft leave its messages in the mailbox. The instance runs while the result is held.
+    pub async fn hold_messages(&self) -> Instance {
+        let owner = &self.group.inner.owner;
+        let instance = owner.instance().expect("an instance");
+        let has_closed = || {
+            owner.take_was_demanded();
+            owner.close_instance()
+        };
+        until("the replica holds its messages", has_closed).await;
+        instance
+    }
+
     pub async fn leave(&self) -> Result<(), RaftError> {
         soon("leaving the fast path", self.group.leave_fast_path()).await
     }

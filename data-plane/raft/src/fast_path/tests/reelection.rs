@@ -167,10 +167,12 @@ async fn a_membership_change_begins_on_the_fast_path_and_returns_to_it() {
 
 #[tokio::test]
 async fn a_leader_does_not_stand_again_when_a_follower_has_a_higher_vote() {
-    let (mut stage, [leader, second, third]) = Stage::three().await;
+    let (mut stage, [leader, second, third]) = Stage::group([On, Off, On]).await;
     let before = leader.voted_for();
     stage.stop(third).await;
     second.accept(heartbeat(RIVAL, second.last(), None)).await;
+    // The follower answers no append, so only its position tells of the vote.
+    let _instance = second.hold_messages().await;
     assert_eq!(leader.leave().await, Ok(()));
     assert_eq!((leader.group.leads(), leader.voted_for()), (false, before));
 }

@@ -49,14 +49,8 @@ async fn reconnected(leader: &Replica, store: u64) {
 #[tokio::test]
 async fn a_leader_pauses_after_a_failed_append_and_resends_without_waiting_for_later_ones() {
     let (_stage, [leader, _second, third]) = Stage::group([On, Off, Off]).await;
-    let (stay, matched, owner) = (leader.stay().await, leader.last(), &third.group.inner.owner);
-    // The instance keeps running, but the test answers in its place.
-    let _instance = owner.instance().expect("an instance");
-    let has_closed = || {
-        owner.take_was_demanded();
-        owner.close_instance()
-    };
-    until("the follower holds its messages", has_closed).await;
+    let (stay, matched) = (leader.stay().await, leader.last());
+    let _instance = third.hold_messages().await;
     assert_eq!(leader.add().await, Ok(1));
     let (_, failing) = next_append(&third).await;
     assert_eq!(leader.add().await, Ok(2));
@@ -97,4 +91,21 @@ async fn a_follower_that_has_lost_an_acknowledged_entry_is_refilled_without_an_e
     let third = stage.open(3).await;
     catch_up(&leader, &third).await;
     assert_eq!((third.log(), third.counter(), leader.stay().await), (leader.log(), 1, stay));
+}
+
+#[tokio::test]
+async fn a_leader_sends_nothing_to_a_silent_store() {
+    let (mut stage, [leader, _second, third]) = Stage::three().await;
+    stage.stop(third).await;
+    let pulse = &leader.group.inner.pulse;
+    until("the store is silent", || pulse.pairs.is_silent(3)).await;
+    // Entries are sent until the first append has failed.
+    let is_withheld = async || {
+        let before = leader.last();
+        leader.add().await.expect("the entry is applied");
+        // This is longer than any pause between two attempts.
+        sleep(Duration::from_millis(1100)).await;
+        pulse.memory().stalls.since(3, before.leader_id, Some(before.index)).is_none()
+    };
+    soon("an entry that is not sent", async { while !is_withheld().await {} }).await;
 }
