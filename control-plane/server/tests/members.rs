@@ -303,7 +303,9 @@ async fn an_only_member_that_lost_its_disk_begins_no_empty_group() {
     assert!(waits.iter().any(|(_, why)| why.contains("lost or not")), "{waits:?}");
     lost.stop().await.expect("an orderly end");
     std::fs::remove_file(begun).expect("removed");
-    let anew = meta::start(config, shutdown()).await.expect("it starts");
+    // Within one process, a task that is still ending can keep the log's directory locked for a moment.
+    let start = || async { meta::start(config.clone(), shutdown()).await.map_err(|error| error.to_string()) };
+    let anew = eventually("a second start", start).await;
     eventually("a group of its own", || async {
         let waits = anew.readiness.not_ready();
         if waits.is_empty() { Ok(()) } else { Err(format!("{waits:?}")) }
