@@ -17,6 +17,8 @@ use undb_sdk::Table;
 
 /// With values of 1 KB filling would take longer than all the rest.
 const FILL_VALUE_BYTES: usize = 16 << 10;
+/// Leaders announce their last commits ten seconds after a write, and their followers then refuse votes for two seconds.
+const UNTIL_QUIESCENT: Duration = Duration::from_secs(13);
 const STILL_PATIENCE: Duration = Duration::from_secs(120);
 /// At this rate every request is overdue, so an open-loop load writes as fast as the answers come.
 const UNLIMITED_PER_S: f64 = 1e9;
@@ -213,11 +215,12 @@ impl Many<'_> {
             self.write_to_each_shard().await?;
             let (led, took) = if is_busy {
                 let writes = load(&self.target, &self.args.plan(Workload::Load, round));
-                let (tally, measured) = under_load(&writes, UNLIMITED_PER_S, self.kill_first_store()).await;
+                let (tally, measured) =
+                    under_load(&writes, UNLIMITED_PER_S, self.kill_first_store(STILL)).await;
                 self.findings.note_errors(&self.system.label("during a failover"), &tally);
                 measured?
             } else {
-                self.kill_first_store().await?
+                self.kill_first_store(UNTIL_QUIESCENT).await?
             };
             seconds.push(took.as_secs_f64());
             say(format_args!("failover: it led {led} shards; all answer after {took:.2?}"));
@@ -233,10 +236,11 @@ impl Many<'_> {
         Ok(seconds)
     }
 
-    /// Lets the replicas settle, and kills the store. Returns how many shards it led, and the time until all have answered a write.
-    async fn kill_first_store(&mut self) -> Result<(usize, Duration)> {
-        self.cluster.wait_for_fast_path().await?;
-        tokio::time::sleep(STILL).await;
+    /// Lets the replicas settle for at least `pause`, and kills the store. Returns how many shards it led, and the time until all
+    /// have answered a write.
+    async fn kill_first_store(&mut self, pause: Duration) -> Result<(usize, Duration)> {
+        let (entered, ()) = tokio::join!(self.cluster.wait_for_fast_path(), tokio::time::sleep(pause));
+        entered?;
         let mut led = 0;
         for table in &self.tables {
             led += self.cluster.led(table).await?[0];
