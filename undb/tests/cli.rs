@@ -185,6 +185,20 @@ fn each_role_prints_its_configuration_and_refuses_a_wrong_one() {
 }
 
 #[test]
+fn a_store_refuses_an_unknown_mode_of_the_fast_path() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let config = dir.path().join("store.toml");
+    let settings = format!("dir = {:?}\ncontrol = [{NOBODY:?}]\n", dir.path().join("store"));
+    std::fs::write(&config, settings).expect("write");
+    let mut store = command();
+    store.args(["run", "store", "--config"]).arg(&config).env("UNDB_FAST_PATH", "false");
+    let refused = store.output().expect("the binary runs");
+    let message = String::from_utf8_lossy(&refused.stderr);
+    assert_eq!(refused.status.code(), Some(6), "{message}");
+    assert!(message.contains("set it to on, off or flapping"), "{message}");
+}
+
+#[test]
 fn dev_refuses_other_machines_without_a_token() {
     let dir = tempfile::tempdir().expect("temp dir");
     let ran = undb(&["dev", "--dir", &dir.path().to_string_lossy(), "--api", "0.0.0.0:0"]);

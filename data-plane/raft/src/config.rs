@@ -58,15 +58,13 @@ pub enum FastPath {
 
 impl FastPath {
     /// Returns the mode that `UNDB_FAST_PATH` names, if it is set. It is meant for tests and benchmarks.
-    pub fn from_environment() -> Option<Self> {
-        match std::env::var("UNDB_FAST_PATH").ok()?.as_str() {
-            "off" => Some(Self::Off),
-            "on" => Some(Self::On),
-            "flapping" => Some(Self::Flapping),
-            other => {
-                tracing::warn!(value = other, "ignoring UNDB_FAST_PATH; use on, off or flapping");
-                None
-            }
+    pub fn from_environment() -> Result<Option<Self>, String> {
+        let Some(value) = std::env::var_os("UNDB_FAST_PATH") else { return Ok(None) };
+        match value.to_str() {
+            Some("off") => Ok(Some(Self::Off)),
+            Some("on") => Ok(Some(Self::On)),
+            Some("flapping") => Ok(Some(Self::Flapping)),
+            _ => Err(format!("UNDB_FAST_PATH is {value:?}; set it to on, off or flapping, or unset it")),
         }
     }
 }

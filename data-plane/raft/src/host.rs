@@ -97,6 +97,8 @@ impl Host {
     pub fn start_with(options: HostOptions, clock: Clock) -> Result<Host, RaftError> {
         // A senseless timing is refused now, and not by the first group.
         raft_config(&options.cluster_id, &options.timing)?;
+        // The gauge is exported even while it is zero.
+        metrics::gauge!("undb_raft_fast_path_replicas", "store" => options.store.to_string()).increment(0.0);
         let ended = CancellationToken::new();
         let neighbours = Arc::new(Neighbours::new(options.store, clock));
         let peers = Peers::new(&options, neighbours.clone(), ended.clone());

@@ -29,7 +29,7 @@ pub fn timing() -> Timing {
         transfer: Duration::from_secs(20),
         catch_up: LONG,
         sleeps: true,
-        fast_path: FastPath::from_environment().unwrap_or(FastPath::Off),
+        fast_path: FastPath::from_environment().expect("a valid mode").unwrap_or(FastPath::Off),
     }
 }
 

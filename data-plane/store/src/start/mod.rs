@@ -111,6 +111,7 @@ pub fn start_with(
 ) -> BoxFuture<'static, Result<Running, StoreError>> {
     Box::pin(async move {
         config.validate()?;
+        let fast_path = fast_path(config.raft.fast_path)?;
         if let Some(file) = &config.zone_file {
             config.zone = crate::cluster::zone::wait_for(file).await?;
         }
@@ -149,7 +150,7 @@ pub fn start_with(
                 election_min: ms(raft.election_min_ms),
                 election_max: ms(raft.election_max_ms),
                 sleeps: true,
-                fast_path: fast_path(raft.fast_path),
+                fast_path,
                 ..Timing::default()
             },
             snapshot_bytes_per_s: raft.snapshot_bytes_per_s,
@@ -416,8 +417,9 @@ pub fn identity_of(fs: Arc<dyn Fs>, dir: &Path) -> Result<Option<Identity>, Stor
 }
 
 /// `UNDB_FAST_PATH` overrides the setting, so that any test suite can run in each mode.
-fn fast_path(is_enabled: bool) -> FastPath {
-    FastPath::from_environment().unwrap_or(if is_enabled { FastPath::On } else { FastPath::Off })
+fn fast_path(is_enabled: bool) -> Result<FastPath, StoreError> {
+    let configured = if is_enabled { FastPath::On } else { FastPath::Off };
+    Ok(FastPath::from_environment().map_err(StoreError::Config)?.unwrap_or(configured))
 }
 
 #[cfg(test)]
