@@ -340,7 +340,7 @@ impl Default for RaftConfig {
             snapshot_bytes_per_s: None,
             slow_sync_ms: 500,
             reads: ReadBarrier::Lease,
-            fast_path: false,
+            fast_path: true,
         }
     }
 }
