@@ -363,6 +363,17 @@ impl Stage {
         self.cluster.stop_store(store).await;
     }
 
+    /// Stops a store, and leaves its replica in doubt, as a crash does that tears the tail of the log.
+    pub async fn stop_store_in_doubt(&mut self, store: u64) {
+        // The log's lists of groups share one format, and only the list of certain losses can be written on request.
+        let groups = [support::group(SHARD, store)].into();
+        self.cluster.stores[&store].log.mark_forgotten(&groups).expect("the list is written");
+        self.stop_store(store).await;
+        let directory = self.cluster.dir.path().join(format!("store-{store}"));
+        std::fs::rename(directory.join("FORGOTTEN"), directory.join("UNCONFIRMED"))
+            .expect("the list is renamed");
+    }
+
     /// Allows or prevents new connections to a store.
     pub fn set_reachable(&mut self, store: u64, is_reachable: bool) {
         match is_reachable {

@@ -1,7 +1,6 @@
 //! Followers that return with a short, conflicting or damaged log.
 
 use super::harness::*;
-use super::support::{self, SHARD};
 use crate::FastPath::On;
 use crate::RaftError;
 use crate::kinds::Entry;
@@ -11,13 +10,8 @@ use openraft::raft::AppendEntriesRequest;
 
 /// Starts a store as after a crash that has torn the tail of its log.
 async fn start_in_doubt(stage: &mut Stage, store: u64) -> Replica {
-    // The log's lists of groups share one format, and only the list of certain losses can be written on request.
     stage.start_store(store, On).await;
-    let groups = [support::group(SHARD, store)].into();
-    stage.cluster.stores[&store].log.mark_forgotten(&groups).expect("the list is written");
-    stage.stop_store(store).await;
-    let directory = stage.cluster.dir.path().join(format!("store-{store}"));
-    std::fs::rename(directory.join("FORGOTTEN"), directory.join("UNCONFIRMED")).expect("the list is renamed");
+    stage.stop_store_in_doubt(store).await;
     let replica = stage.start(store, On).await;
     assert!(replica.group.inner.doubt.is_open());
     replica

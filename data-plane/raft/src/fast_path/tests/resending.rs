@@ -79,11 +79,7 @@ async fn a_follower_that_has_lost_an_acknowledged_entry_is_refilled_without_an_e
     stage.start_store(3, On).await;
     let log = &stage.cluster.stores[&3].log;
     durable(|done| log.truncate_after(group, Some(from_raft(kept)), done)).await.expect("the tail is cut");
-    let groups = [group].into();
-    log.mark_forgotten(&groups).expect("the list is written");
-    stage.stop_store(3).await;
-    let directory = stage.cluster.dir.path().join("store-3");
-    std::fs::rename(directory.join("FORGOTTEN"), directory.join("UNCONFIRMED")).expect("the list is renamed");
+    stage.stop_store_in_doubt(3).await;
 
     // A refill that fails is repeated only after a lease.
     stage.start_store(3, On).await;
