@@ -115,7 +115,7 @@ impl GroupLog {
     /// Reads the entries for one append. They may be hollow.
     pub async fn read_for_follower(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         match self.has_failed.load(Ordering::Relaxed) {
-            true => self.read(start, end, REPLICATE_BYTES_MAX).await,
+            true => Box::pin(self.read(start, end, REPLICATE_BYTES_MAX)).await,
             false => self.read_hollow(start, end, REPLICATE_BYTES_MAX).await,
         }
     }

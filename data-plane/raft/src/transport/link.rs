@@ -126,7 +126,7 @@ impl Link {
         let message = RaftMessage { id: 0, group: Some(group), body: Some(body) };
         let asked = async {
             let share = self.share(body_len(&message)).await;
-            self.send_in(share, Request { message, append: None }).await.await
+            self.send_in(share, || Request { message, append: None }).await.await
         };
         tokio::time::timeout(within, asked).await.unwrap_or(Err(LinkError::TooLate(within)))
     }
@@ -142,10 +142,14 @@ impl Link {
     }
 
     /// Queues a message that was made only when it had its share. Messages of one caller keep their order.
-    pub async fn send_in(&self, share: Share, request: Request) -> Answer {
+    ///
+    /// The request is built after the wait for the queue, which keeps it out of the future that each append allocates.
+    pub async fn send_in(&self, share: Share, request: impl FnOnce() -> Request) -> Answer {
         let (tx, answer) = oneshot::channel();
         // The queue is closed at shutdown.
-        let _ = self.queue.send(Outgoing { request, answer: tx, _share: share.clone() }).await;
+        if let Ok(slot) = self.queue.reserve().await {
+            slot.send(Outgoing { request: request(), answer: tx, _share: share.clone() });
+        }
         Answer { store: self.store, answer, _share: share }
     }
 }

@@ -218,7 +218,10 @@ impl Client {
     }
 
     /// Puts an append on its way; the answer comes with the second future.
-    pub async fn start_append(self, request: AppendEntriesRequest<Kinds>) -> Result<PendingAppend, RpcError> {
+    pub async fn start_append(
+        self,
+        mut request: AppendEntriesRequest<Kinds>,
+    ) -> Result<PendingAppend, RpcError> {
         let (vote, prev) = (request.vote, request.prev_log_id);
         let last = request.entries.last().map(|e| e.log_id).or(prev);
         let (link, commit) = (&self.appends, request.leader_commit.map(|id| id.index));
@@ -226,13 +229,15 @@ impl Client {
         let bytes = self.own()?.log.bytes_of(&request.entries);
         // IMPORTANT: before the commands are read. For a store that comes back, all groups wait here at once.
         let share = link.share(bytes).await;
-        let append = Some(Append::of(&self.filled(request).await?));
-        let group = Some(self.peers.header(self.from, self.to, self.member.store));
-        let message = RaftMessage { id: 0, group, body: None };
+        request.entries = self.own()?.log.fill(request.entries).await.map_err(unreachable)?;
         if let Some(last) = last.filter(|_| last != prev) {
             self.pulse.memory().stalls.sent(self.to, ack.leader, last.index, Instant::now());
         }
-        let answer = link.send_in(share, Request { message, append }).await;
+        let append = || {
+            let group = Some(self.peers.header(self.from, self.to, self.member.store));
+            Request { message: RaftMessage { id: 0, group, body: None }, append: Some(Append::of(&request)) }
+        };
+        let answer = link.send_in(share, append).await;
         Ok(PendingAppend { client: self, vote, prev, last, ack, answer: maybe_done(answer) })
     }
 
@@ -259,16 +264,6 @@ impl Client {
                 _ => Err(unreachable("unexpected response type")),
             }
         }
-    }
-
-    /// With the commands of its hollow entries.
-    async fn filled(
-        &self,
-        mut request: AppendEntriesRequest<Kinds>,
-    ) -> Result<AppendEntriesRequest<Kinds>, RpcError> {
-        let own = self.own()?;
-        request.entries = own.log.fill(request.entries).await.map_err(unreachable)?;
-        Ok(request)
     }
 
     /// Waits while the peer's store answers no ping. openraft would try again every second, in each group that it lags behind, for

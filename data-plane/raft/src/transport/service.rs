@@ -238,9 +238,11 @@ async fn exchange(host: Arc<Inner>, mut incoming: Batches, out: mpsc::Sender<Res
                         ready.push(refused(message.id));
                         continue;
                     };
-                    let answer = handle(host.clone(), id, message).map(move |answer| {
+                    let (number, sender) = (message.id, message.group.map_or(0, |group| group.from_replica));
+                    let answer = handle(&host, id, sender, message.body).map(move |answered| {
                         drop(memory);
-                        (called, weight, answer)
+                        let body = Some(answered.unwrap_or_else(Body::Error));
+                        (called, weight, RaftMessage { id: number, group: None, body })
                     });
                     // IMPORTANT: appends that overtake each other look like conflicts to their group. The first poll
                     // hands an append to its replica's owner.
@@ -310,17 +312,16 @@ fn reserve_memory(host: &Inner, message: &RaftMessage) -> Option<Option<OwnedSem
     }
 }
 
-async fn handle(host: Arc<Inner>, replica: GroupId, message: RaftMessage) -> RaftMessage {
-    let RaftMessage { id, group, body } = message;
-    let answered = match body {
+/// Each append allocates this future. The allocator serves it from the thread's cache as long as it is at most 1 KiB.
+async fn handle(host: &Inner, replica: GroupId, sender: u64, body: Option<Body>) -> Result<Body, Error> {
+    match body {
         Some(Body::Ping(ping)) => Ok(Body::PingReply(host.pairs.answer(ping))),
-        Some(Body::Heartbeats(list)) => Ok(Body::HeartbeatsReply(answer_list(&host, &list))),
-        body => match find(&host, replica) {
-            Ok(found) => answer(&found, group.map_or(0, |group| group.from_replica), body).await,
-            Err(error) => Err(error),
-        },
-    };
-    RaftMessage { id, group: None, body: Some(answered.unwrap_or_else(Body::Error)) }
+        Some(Body::Heartbeats(list)) => Ok(Body::HeartbeatsReply(answer_list(host, &list))),
+        body => {
+            let group = find(host, replica)?;
+            answer(&group, sender, body).await
+        }
+    }
 }
 
 /// A request's answer.
