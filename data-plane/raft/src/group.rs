@@ -3,12 +3,11 @@
 use crate::config::Timing;
 use crate::doubt::Doubt;
 use crate::driver::Driver;
-use crate::kinds::{Command, Kinds, from_raft};
+use crate::kinds::Kinds;
 use crate::launcher::Launcher;
 use crate::neighbours::Neighbours;
 use crate::owner::{Event, Owner};
 use crate::pause::Pauses;
-use crate::proposals::Proposed;
 use crate::pulse::{Pulse, following};
 use crate::room::Room;
 use crate::state_machine::Shared;
@@ -23,7 +22,6 @@ use openraft::errors::{ClientWriteError, Fatal, ForwardReason, ForwardToLeader, 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -78,12 +76,6 @@ impl Group {
         self.inner.id
     }
 
-    /// Runs a task that proposes an entry on the group's driver, once the driver has finished the work in progress. The task
-    /// must not block. A panic ends only the task.
-    pub fn spawn_proposal(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.inner.driver.admit(task);
-    }
-
     /// Gives a new group its first voters; every one of them may be asked, with the same map. Does
     /// nothing in a group that has begun.
     pub fn initialize(&self, voters: BTreeMap<u64, Member>) -> BoxFuture<'_, Result<(), RaftError>> {
@@ -102,61 +94,6 @@ impl Group {
                 Err(openraft::errors::RaftError::Fatal(e)) => Err(self.stopped(&e)),
             }
         })
-    }
-
-    /// Proposes a command; returns its place and the machine's response once it is applied here.
-    /// Any number may be in flight. Without a quorum this waits: give it a deadline. Dropping it is
-    /// safe, and leaves the outcome unknown.
-    pub async fn propose(&self, command: Bytes) -> Result<(LogId, Bytes), RaftError> {
-        // IMPORTANT: once in the log it would be sent again for ever, and nothing behind it is ever committed.
-        if command.len() > COMMAND_BYTES_MAX {
-            let len = command.len();
-            let why = format!(
-                "a command of {len} bytes is too large to replicate; the limit is {COMMAND_BYTES_MAX}"
-            );
-            return Err(RaftError::Refused(why));
-        }
-        if !self.has_room_to_propose(Some(&command)) {
-            return Err(RaftError::DiskFull);
-        }
-        self.inner.shared.prefetch(&command);
-        if !self.needs_renewal_for_writes() {
-            match self.write(command.clone()).await {
-                // It was not appended.
-                Err(RaftError::Busy) => {}
-                done => return done,
-            }
-        }
-        Box::pin(self.renew_for_writes()).await?;
-        self.write(command).await
-    }
-
-    async fn write(&self, command: Bytes) -> Result<(LogId, Bytes), RaftError> {
-        let _writing = self.inner.pulse.begin_write();
-        let raft = loop {
-            let mut outcome = None;
-            let propose = || {
-                let (proposer, receiver) = oneshot::channel();
-                outcome = Some(receiver);
-                Event::Propose(command.clone(), proposer)
-            };
-            if let Some(raft) = self.inner.owner.instance_or_post(propose)? {
-                break raft;
-            }
-            match outcome.ok_or(RaftError::Ambiguous)?.await {
-                Ok(Proposed::Applied(id, response)) => return Ok((from_raft(id), response)),
-                Ok(Proposed::Refused(error)) => return Err(error),
-                Ok(Proposed::Returned) => {}
-                Err(_) => return Err(self.fatal().map_or(RaftError::Ambiguous, RaftError::Fatal)),
-            }
-        };
-        match raft.client_write(Command(command)).await {
-            Ok(done) => Ok((from_raft(done.log_id), done.data)),
-            Err(openraft::errors::RaftError::APIError(e)) => Err(self.write_error(e)),
-            // It may have been appended before the group stopped.
-            Err(openraft::errors::RaftError::Fatal(Fatal::Stopped)) => Err(RaftError::Ambiguous),
-            Err(openraft::errors::RaftError::Fatal(e)) => Err(self.stopped(&e)),
-        }
     }
 
     /// Sends a heartbeat to each follower, if this replica leads.

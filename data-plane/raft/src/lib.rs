@@ -59,6 +59,7 @@ mod neighbours;
 mod owner;
 mod pause;
 mod proposals;
+mod propose;
 mod pulse;
 mod recovery;
 mod rollback;

@@ -8,7 +8,7 @@ use crate::codec::AppendReply;
 use crate::driver::Driver;
 use crate::host::Raft;
 use crate::kinds::{Kinds, LogId};
-use crate::proposals::Proposed;
+use crate::proposals::{Proposed, Proposer};
 use crate::pulse::Pulse;
 use bytes::Bytes;
 use openraft::raft::AppendEntriesRequest;
@@ -71,7 +71,7 @@ pub(crate) type AppendReplier = oneshot::Sender<Result<AppendReply, String>>;
 
 /// Work for a replica that has no instance of openraft.
 pub(crate) enum Event {
-    Propose(Bytes, oneshot::Sender<Proposed>),
+    Propose(Bytes, Proposer),
     Append(AppendEntriesRequest<Kinds>, AppendReplier),
     Heartbeat,
     /// Transfers the leadership to this replica.
@@ -163,6 +163,15 @@ impl Owner {
             Some(instance) => Ok(Some(instance)),
             None => post(slot, event()).map(|()| None),
         }
+    }
+
+    /// Hands a proposal to the fast path. It is `Returned` if an instance takes calls or the replica has stopped.
+    pub fn propose(&self, command: Bytes, proposer: Proposer) {
+        let slot = self.slot.lock();
+        if slot.stopped.is_some() || (slot.raft.is_some() && !slot.is_reelecting) {
+            return proposer.send(Proposed::Returned);
+        }
+        let _has_not_stopped = post(slot, Event::Propose(command, proposer));
     }
 
     /// Returns an instance, for which the fast path makes way if necessary.
@@ -279,7 +288,7 @@ impl Owner {
         let instance = Instance { raft: raft.clone(), _token: self.calls.token() };
         // The callers of a heartbeat or a transfer watch the view, which shows if the instance has stopped.
         let trigger = match event {
-            Event::Propose(_, proposer) => return drop(proposer.send(Proposed::Returned)),
+            Event::Propose(_, proposer) => return proposer.send(Proposed::Returned),
             Event::Heartbeat => None,
             Event::Transfer(to) => Some(to),
             Event::Append(..) | Event::Purge { .. } | Event::Demand(..) | Event::Synced(_) | Event::Close => {
@@ -304,7 +313,7 @@ impl Owner {
         drop(slot);
         for event in events {
             if let Event::Propose(_, proposer) = event {
-                drop(proposer.send(Proposed::Returned));
+                proposer.send(Proposed::Returned);
             }
         }
     }

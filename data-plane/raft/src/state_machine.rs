@@ -9,7 +9,7 @@ use crate::codec;
 use crate::error::log_io;
 use crate::kinds::{Entry, Kinds, LogId, Snapshot, SnapshotMeta, StoredMembership, from_raft, to_raft};
 use crate::machine::{Committed, Machine, Payload, SnapshotSource};
-use crate::proposals::{Proposals, Proposed};
+use crate::proposals::{Proposals, Proposed, Proposer};
 use crate::storage::{blocking, is_hollow};
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt};
@@ -18,7 +18,7 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
-use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use undb_log::Log;
 use undb_types::GroupId;
 
@@ -128,14 +128,14 @@ pub(crate) struct ResumePoint {
 /// Who waits for the response to an entry.
 enum Responder {
     Openraft(ApplyResponder<Kinds>),
-    FastPath(LogId, oneshot::Sender<Proposed>),
+    FastPath(LogId, Proposer),
 }
 
 impl Responder {
     fn send(self, response: Bytes) {
         match self {
             Self::Openraft(responder) => responder.send(response),
-            Self::FastPath(id, proposer) => drop(proposer.send(Proposed::Applied(id, response))),
+            Self::FastPath(id, proposer) => proposer.send(Proposed::Applied(id, response)),
         }
     }
 }

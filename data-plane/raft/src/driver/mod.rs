@@ -19,16 +19,17 @@
 //! - The tasks of a shard that are spawned from outside a turn are first polled in the order in which they were spawned.
 //! - A turn never waits for more work. It runs the shards that were ready at its start and then new work,
 //!   each within a time limit. It starts at least one task of each kind, so neither kind starves.
-//! - A panic ends only its own task.
+//! - A panic ends only its own task or job.
 //! - If the tokio runtime shuts down, all tasks are dropped, as tokio's own tasks are.
 
 mod ready;
 mod turn;
+mod work;
 
 pub use turn::after_turn;
 pub(crate) use turn::{cooperative, defer};
 
-use async_task::{FallibleTask, Runnable};
+use async_task::FallibleTask;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use ready::{Ready, Tasks};
@@ -41,6 +42,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use undb_types::ShardId;
+use work::Work;
 
 thread_local! {
     /// The driver that runs the tasks which openraft spawns on this thread.
@@ -95,7 +97,7 @@ struct Scheduler {
 struct Inbox {
     /// The tasks that were spawned or woken outside a turn of this driver.
     ready: Ready,
-    new_work: VecDeque<(ShardId, Runnable)>,
+    new_work: VecDeque<(ShardId, Work)>,
     /// Set while the driver waits for work.
     driver: Option<Waker>,
     /// No handle is left.
@@ -155,11 +157,14 @@ impl Driver {
         self.0.0.spawn(self.1, future)
     }
 
-    /// Runs a task that starts new work, after the work in progress.
-    pub fn admit(&self, future: impl Future<Output = ()> + Send + 'static) {
-        let (runnable, task) = self.0.0.register(self.1, future);
-        task.detach();
-        self.0.0.deliver(runnable, |inbox, runnable| inbox.new_work.push_back((self.1, runnable)));
+    /// Runs a job that continues work in progress. The job never runs within this call, so the caller may hold locks.
+    pub fn run_soon(&self, job: impl FnOnce() + Send + 'static) {
+        self.0.0.schedule(self.1, Work::Job(Box::new(job)));
+    }
+
+    /// Runs a job that starts new work, after the work in progress.
+    pub fn admit(&self, job: impl FnOnce() + Send + 'static) {
+        self.0.0.deliver(Work::Job(Box::new(job)), |inbox, job| inbox.new_work.push_back((self.1, job)));
     }
 
     /// Awaits a future in the caller's task. The tasks that openraft spawns from it run on this driver.
@@ -217,16 +222,6 @@ impl Scheduler {
         shard: ShardId,
         future: F,
     ) -> Task<F::Output> {
-        let (runnable, task) = self.register(shard, future);
-        self.schedule(shard, runnable);
-        task
-    }
-
-    fn register<F: Future<Output: Send> + Send + 'static>(
-        self: &Arc<Self>,
-        shard: ShardId,
-        future: F,
-    ) -> (Runnable, Task<F::Output>) {
         let key = self.tasks.lock().insert(None);
         let (registration, scheduler) = (Registration { scheduler: self.clone(), key }, self.clone());
         // Combinators hold the future once. An async block would hold it twice.
@@ -235,14 +230,16 @@ impl Scheduler {
             result.map_err(|_| JoinError::Panicked)
         });
         // Detached: the driver drops the tasks in `tasks` when it ends.
-        let (runnable, task) = async_task::spawn(future, move |runnable| scheduler.schedule(shard, runnable));
+        let (runnable, task) =
+            async_task::spawn(future, move |task| scheduler.schedule(shard, Work::Task(task)));
         self.tasks.lock()[key] = Some(runnable.waker());
-        (runnable, Task(task.fallible()))
+        self.schedule(shard, Work::Task(runnable));
+        Task(task.fallible())
     }
 
-    fn schedule(&self, shard: ShardId, runnable: Runnable) {
-        if let Some(runnable) = turn::run_next(self, runnable) {
-            self.deliver(runnable, |inbox, runnable| inbox.ready.push(shard, runnable));
+    fn schedule(&self, shard: ShardId, work: Work) {
+        if let Some(work) = turn::run_next(self, work) {
+            self.deliver(work, |inbox, work| inbox.ready.push(shard, work));
         }
     }
 
@@ -250,18 +247,18 @@ impl Scheduler {
         self.inbox.lock().ready.pop()
     }
 
-    fn next_new_work(&self) -> Option<(ShardId, Runnable)> {
+    fn next_new_work(&self) -> Option<(ShardId, Work)> {
         self.inbox.lock().new_work.pop_front()
     }
 
     /// Adds a task to the inbox with `add`, and wakes the driver.
-    fn deliver(&self, runnable: Runnable, add: impl FnOnce(&mut Inbox, Runnable)) {
+    fn deliver(&self, work: Work, add: impl FnOnce(&mut Inbox, Work)) {
         let mut inbox = self.inbox.lock();
         if inbox.is_closed {
             drop(inbox);
-            return drop(runnable);
+            return drop(work);
         }
-        add(&mut inbox, runnable);
+        add(&mut inbox, work);
         let driver = inbox.driver.take();
         drop(inbox);
         driver.into_iter().for_each(Waker::wake);

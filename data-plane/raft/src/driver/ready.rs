@@ -1,13 +1,13 @@
 //! The tasks that are ready to run, by shard.
 
-use async_task::Runnable;
+use super::work::Work;
 use foldhash::HashMap;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 use undb_types::ShardId;
 
 /// There is room for the usual tasks of a leader: one for its own sync, and one for each follower's answer.
-pub(super) type Tasks = SmallVec<[Runnable; 3]>;
+pub(super) type Tasks = SmallVec<[Work; 3]>;
 
 /// Shards take their turns in the order in which their first tasks became ready. The tasks of a shard keep their order.
 #[derive(Default)]
@@ -26,12 +26,12 @@ impl Ready {
         self.order.is_empty()
     }
 
-    pub fn push(&mut self, shard: ShardId, task: Runnable) {
+    pub fn push(&mut self, shard: ShardId, task: Work) {
         self.tasks_of(shard).push(task);
     }
 
     /// Returns tasks that were taken but not run. They precede those that have become ready since.
-    pub fn put_back(&mut self, shard: ShardId, tasks: impl IntoIterator<Item = Runnable>) {
+    pub fn put_back(&mut self, shard: ShardId, tasks: impl IntoIterator<Item = Work>) {
         self.tasks_of(shard).insert_many(0, tasks);
     }
 

@@ -98,10 +98,10 @@ async fn new_work_follows_work_in_progress_and_keeps_its_order() {
     let (driver, (sender, mut receiver)) = (Driver::start(), tokio::sync::mpsc::unbounded_channel());
     let report = |work| {
         let sender = sender.clone();
-        async move { sender.send(work).expect("the test is waiting") }
+        move || sender.send(work).expect("the test is waiting")
     };
     (0..40).for_each(|number| driver.admit(report(("new", number))));
-    driver.spawn(report(("in progress", 0))).detach();
+    driver.run_soon(report(("in progress", 0)));
     assert_eq!(receiver.recv().await, Some(("in progress", 0)));
     for number in 0..40 {
         assert_eq!(receiver.recv().await, Some(("new", number)));
@@ -112,6 +112,7 @@ async fn new_work_follows_work_in_progress_and_keeps_its_order() {
 async fn a_panic_ends_one_task_and_a_dropped_task_is_cancelled() {
     let driver = Driver::start();
     assert_eq!(driver.spawn(async { panic!("expected") }).await, Err::<(), _>(JoinError::Panicked));
+    driver.run_soon(|| panic!("expected"));
     let (sender, receiver) = oneshot::channel::<()>();
     drop(driver.spawn(std::future::pending().map(move |()| drop(sender))));
     assert!(receiver.await.is_err());

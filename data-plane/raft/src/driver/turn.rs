@@ -1,7 +1,7 @@
 //! One turn of a driver, and the wake-ups that wait for its end.
 
+use super::work::Work;
 use super::{SHARD, Scheduler};
-use async_task::Runnable;
 use futures::task::AtomicWaker;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -35,7 +35,7 @@ struct Turn {
     /// Identifies the driver, and is null between turns.
     scheduler: *const Scheduler,
     /// The tasks that were woken during the current chain.
-    next: VecDeque<Runnable>,
+    next: VecDeque<Work>,
     deferred: Vec<Waker>,
 }
 
@@ -74,13 +74,13 @@ pub(super) fn run(scheduler: &Arc<Scheduler>) {
 }
 
 /// Runs tasks of a shard, and then the tasks that they wake. Returns false if some of them must wait for a later turn.
-fn run_chain(scheduler: &Scheduler, shard: ShardId, first: impl IntoIterator<Item = Runnable>) -> bool {
+fn run_chain(scheduler: &Scheduler, shard: ShardId, first: impl IntoIterator<Item = Work>) -> bool {
     SHARD.set(shard);
     TURN.with_borrow_mut(|turn| turn.next.extend(first));
     for _ in 0..CHAIN_POLLS_MAX {
-        let Some(runnable) = TURN.with_borrow_mut(|turn| turn.next.pop_front()) else { return true };
+        let Some(work) = TURN.with_borrow_mut(|turn| turn.next.pop_front()) else { return true };
         BUDGET_LEFT.set(Some(BUDGET));
-        runnable.run();
+        work.run();
     }
     TURN.with_borrow_mut(|turn| {
         let has_ended = turn.next.is_empty();
@@ -92,12 +92,12 @@ fn run_chain(scheduler: &Scheduler, shard: ShardId, first: impl IntoIterator<Ite
 }
 
 /// Adds a task to the current chain. Returns the task if this thread is not in a turn of its driver.
-pub(super) fn run_next(scheduler: &Scheduler, runnable: Runnable) -> Option<Runnable> {
+pub(super) fn run_next(scheduler: &Scheduler, work: Work) -> Option<Work> {
     // A task can be woken while the thread's locals are being destroyed.
     if !TURN.try_with(|turn| std::ptr::eq(turn.borrow().scheduler, scheduler)).unwrap_or(false) {
-        return Some(runnable);
+        return Some(work);
     }
-    TURN.with_borrow_mut(|turn| turn.next.push_back(runnable));
+    TURN.with_borrow_mut(|turn| turn.next.push_back(work));
     None
 }
 

@@ -44,7 +44,7 @@ impl Follower<'_> {
                 }
                 Event::Purge { snapshot, index } => self.local.request_purge(snapshot, index),
                 Event::Propose(_, proposer) => {
-                    drop(proposer.send(Proposed::Refused(self.local.not_leader(leader))))
+                    proposer.send(Proposed::Refused(self.local.not_leader(leader)))
                 }
                 Event::Demand(Reason::Membership, caller) => drop(caller.send(self.local.not_leader(leader))),
                 Event::Demand(reason, _) => {

@@ -58,7 +58,7 @@ impl Leader<'_> {
         let leader = self.local.positions.leader;
         match event {
             Event::Propose(command, proposer) => match self.successor {
-                Some(successor) => drop(proposer.send(Proposed::Refused(self.local.not_leader(successor)))),
+                Some(successor) => proposer.send(Proposed::Refused(self.local.not_leader(successor))),
                 None => {
                     let id = self.append(EntryPayload::Normal(Command(command))).await?;
                     self.local.group.inner.shared.proposals().push(id, proposer);

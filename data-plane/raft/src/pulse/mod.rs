@@ -115,16 +115,16 @@ impl Pulse {
 
     /// Keeps the group awake until the write has its outcome. openraft tells nothing while it waits for a disk that hangs, so
     /// without this it would look settled, and its followers would go on trusting it.
-    pub fn begin_write(self: &Arc<Self>) -> Writing<'_> {
+    pub fn begin_write(self: &Arc<Self>) -> Writing {
         self.change(|memory| memory.writes += 1);
-        Writing(self)
+        Writing(self.clone())
     }
 }
 
 /// A write that has no outcome yet.
-pub(crate) struct Writing<'a>(&'a Pulse);
+pub(crate) struct Writing(Arc<Pulse>);
 
-impl Drop for Writing<'_> {
+impl Drop for Writing {
     fn drop(&mut self) {
         self.0.memory().writes -= 1;
     }

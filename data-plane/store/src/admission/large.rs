@@ -38,10 +38,15 @@ impl Default for Large {
 }
 
 impl Large {
+    /// Returns false if `acquire` would never wait for an entry of this size.
+    pub fn needs_permit(bytes: usize) -> bool {
+        bytes >= LARGE_BYTES
+    }
+
     /// Waits for the permit for an entry of so many bytes; none when it would be late. Cancel safe.
     pub async fn acquire(&self, bytes: usize, until: Instant) -> Option<LargeEntryPermit> {
         let permit = |place| LargeEntryPermit { _place: place, large: self.clone(), began: Instant::now() };
-        if bytes < LARGE_BYTES {
+        if !Self::needs_permit(bytes) {
             return Some(permit(None));
         }
         let places = u32::try_from(bytes.min(IN_FLIGHT_BYTES)).unwrap_or(u32::MAX);

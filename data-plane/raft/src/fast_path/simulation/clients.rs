@@ -60,7 +60,15 @@ impl Clients {
         let (history, coverage) = (cluster.shards[&shard].history.clone(), cluster.coverage.clone());
         // Detached: it has a deadline.
         replica.process.runtime.spawn(async move {
-            let proposal = group.propose(Bytes::copy_from_slice(&command.to_le_bytes()));
+            let payload = Bytes::copy_from_slice(&command.to_le_bytes());
+            let proposal = async {
+                if command % 4 == 0 {
+                    return group.propose(payload).await;
+                }
+                let (done, outcome) = tokio::sync::oneshot::channel();
+                group.submit(payload, |outcome| drop(done.send(outcome)));
+                outcome.await.unwrap_or(Err(RaftError::Ambiguous))
+            };
             let outcome = match timeout(DEADLINE, proposal).await {
                 Ok(Ok((id, answer))) => {
                     history.lock().note_acknowledged(command, id, &answer);

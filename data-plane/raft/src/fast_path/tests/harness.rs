@@ -191,8 +191,12 @@ impl Replica {
 
     /// Proposes an increment, and returns the counter's new value.
     pub async fn add(&self) -> Result<u64, RaftError> {
-        let proposal = self.group.propose(Op::Add("n".into(), 1).encode());
-        soon("the answer to a proposal", proposal).await.map(|(_, response)| number(&response))
+        let (done, outcome) = tokio::sync::oneshot::channel();
+        self.group.submit(Op::Add("n".into(), 1).encode(), |outcome| drop(done.send(outcome)));
+        soon("the answer to a proposal", outcome)
+            .await
+            .expect("an outcome")
+            .map(|(_, response)| number(&response))
     }
 
     /// Proposes an increment, and returns when the leader has appended it.

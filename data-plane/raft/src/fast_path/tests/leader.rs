@@ -127,9 +127,8 @@ async fn a_leader_transfers_without_a_reelection_and_serves_nothing_meanwhile() 
     assert!(!leader.group.holds_lease());
     let redirect = RaftError::NotLeader { leader: Some((2, 2)), term };
     assert_eq!(leader.leave().await, Err(redirect.clone()));
-    let (proposer, answer) = tokio::sync::oneshot::channel();
-    let propose = || Event::Propose(Bytes::new(), proposer);
-    assert!(matches!(leader.group.inner.owner.instance_or_post(propose), Ok(None)));
+    let (proposer, answer) = crate::proposals::Proposer::channel();
+    leader.group.inner.owner.propose(Bytes::new(), proposer);
     let answer = soon("a refusal", answer).await;
     assert!(matches!(answer, Ok(Proposed::Refused(error)) if error == redirect));
     assert_eq!(leader.last(), last);

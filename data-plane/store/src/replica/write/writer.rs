@@ -10,34 +10,35 @@
 //! - An entry has its place in flight until its outcome is known, not until its callers give up: otherwise a slow
 //!   quorum gets ever more entries, and each is later than the one before.
 
+mod awaited;
+mod entry;
+
 use super::batcher::{Batch, Batcher, Bounds, Pushed, request_of};
 use super::turns::UnansweredWrite;
 use crate::admission::budget::Budget;
-use crate::admission::large::{Large, LargeEntryPermit};
+use crate::admission::large::Large;
 use crate::admission::overload::{CountedWrite, WriteAdmission};
 use crate::admission::quota::Overdraft;
-use crate::admission::write_limit::CompletedEntry;
 use crate::common::meters::Meters;
 use crate::protocol::wire::{busy, raft_error};
 use crate::replica::apply::options::AppliedOptions;
 use crate::replica::locks::{Footprint, LockQueue, Role, halfway};
 use crate::storage::disk_gate::{Admission, DiskGate};
 use crate::storage::level::Level;
-use bytes::Bytes;
+use awaited::AwaitedEntries;
 use foldhash::HashMap;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 use undb_engine::Engine;
-use undb_engine::command::{
-    Action, Command, EntryHeader, LockHolder, Op, Outcome, decode, decode_outcomes, encode,
-};
+use undb_engine::command::{Action, Command, LockHolder, Op, Outcome};
 use undb_engine::gc::Throttle;
 use undb_log::Log;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
-use undb_raft::{Group, Host, RaftError};
+use undb_raft::{Group, Host};
 use undb_runtime::Tasks;
 use undb_runtime::trace::Span;
 
@@ -112,13 +113,18 @@ struct Inner {
 
 struct State {
     batcher: Batcher<Proposal>,
-    /// A task that will take the next entry has not started yet.
+    /// A job that will take the next entry has not started yet.
     is_scheduled: bool,
     in_flight: usize,
     /// Those of them below `SMALL_BYTES`.
     small_in_flight: usize,
     /// Further attempts of the writes in flight.
     joined: HashMap<Request, Vec<Proposal>>,
+    /// The number of the latest entry.
+    last_number: u64,
+    awaited: AwaitedEntries<Proposal>,
+    /// Fires no later than the next deadline of `awaited`. It is not cancelled when an entry is answered in time.
+    timer: Option<(Instant, AbortOnDropHandle<()>)>,
 }
 
 /// What a writer needs from its store.
@@ -154,10 +160,11 @@ pub struct WriterParts {
     pub in_flight_max: usize,
 }
 
-/// An entry's place among those in flight. Given back however its task ends, or a panic would cost the shard its
+/// An entry's place among those in flight. Given back however its work ends, or a panic would cost the shard its
 /// writes for ever.
 struct InFlight {
     inner: Arc<Inner>,
+    number: u64,
     requests: Vec<Option<Request>>,
     is_small: bool,
 }
@@ -181,7 +188,8 @@ impl Drop for InFlight {
         state.in_flight -= 1;
         state.small_in_flight -= usize::from(self.is_small);
         let joined = self.requests.iter().flatten().filter_map(|request| state.joined.remove(request));
-        let left: Vec<Proposal> = joined.flatten().collect();
+        let mut left: Vec<Proposal> = joined.flatten().collect();
+        left.extend(state.awaited.remove(self.number).into_iter().flat_map(|entry| entry.callers));
         drop(state);
         for proposal in left {
             (proposal.answer)(Err(ambiguous("the outcome of the previous attempt is unknown")));
@@ -198,6 +206,9 @@ impl Writer {
             in_flight: 0,
             small_in_flight: 0,
             joined: HashMap::default(),
+            last_number: 0,
+            awaited: AwaitedEntries::new(),
+            timer: None,
         };
         Self {
             inner: Arc::new(Inner {
@@ -248,7 +259,7 @@ impl Writer {
         }
     }
 
-    /// Schedules the next entry, if one may be in flight. The entry takes the commands that wait when its task starts.
+    /// Schedules the next entry, if one may be in flight. The entry takes the commands that wait when its job starts.
     pub fn pump(&self) {
         let mut state = self.inner.state.lock();
         if state.is_scheduled || !self.inner.has_entry_due(&state) {
@@ -257,16 +268,14 @@ impl Writer {
         state.is_scheduled = true;
         drop(state);
         let (writer, scheduled) = (self.clone(), Instant::now());
-        self.inner.group.spawn_proposal(async move {
+        self.inner.group.schedule_proposal(move || {
             let now = Instant::now();
             if writer.inner.admission.proposal_starts(now - scheduled, now) {
                 writer.shed_excess(now);
             }
             let Some((batch, place)) = writer.next_entry(now) else { return };
             writer.pump();
-            writer.inner.send(batch, &place, now - scheduled).await;
-            drop(place);
-            writer.pump();
+            writer.send(batch, place, now - scheduled);
         });
     }
 
@@ -294,6 +303,8 @@ impl Writer {
         let requests: Vec<Option<Request>> = batch.commands.iter().map(request_of).collect();
         let is_small = batch.bytes < SMALL_BYTES;
         state.in_flight += 1;
+        state.last_number += 1;
+        let number = state.last_number;
         state.small_in_flight += usize::from(is_small);
         state.joined.extend(requests.iter().flatten().map(|request| (*request, Vec::new())));
         // What an entry leaves behind is the backlog of a hot shard or key. Large values would be expensive to send again.
@@ -304,7 +315,7 @@ impl Writer {
         for proposal in shed {
             (proposal.answer)(Err(shard_is_busy()));
         }
-        Some((batch, InFlight { inner: self.inner.clone(), requests, is_small }))
+        Some((batch, InFlight { inner: self.inner.clone(), number, requests, is_small }))
     }
 
     /// One command that adds no data; answers when it is applied. Dropping it leaves
@@ -366,16 +377,17 @@ impl Writer {
 
     /// Answers those whose deadline is over. Without a quorum nothing else would: the entries in flight stay.
     pub fn expire(&self, now: Instant) {
-        let (waiting, joined) = {
+        let (waiting, proposed) = {
             let mut state = self.inner.state.lock();
             let waiting = state.batcher.remove(|proposal| proposal.deadline <= now);
-            let joined = state.joined.values_mut();
-            let over =
-                joined.flat_map(|proposals| proposals.extract_if(.., |proposal| proposal.deadline <= now));
-            (waiting, over.collect::<Vec<_>>())
+            let mut proposed = state.awaited.expire(now);
+            for joined in state.joined.values_mut() {
+                proposed.extend(joined.extract_if(.., |proposal| proposal.deadline <= now));
+            }
+            (waiting, proposed)
         };
         waiting.into_iter().for_each(|t| (t.answer)(Err(not_proposed_in_time())));
-        joined.into_iter().for_each(|t| {
+        proposed.into_iter().for_each(|t| {
             (t.answer)(Err(late("the write was not committed in time, but may still be committed")))
         });
     }
@@ -435,147 +447,12 @@ impl Inner {
         let may_overdraw = from.is_some_and(|live_bytes| self.overdraft.lock().allows(live_bytes, bytes));
         if may_overdraw { Ok(()) } else { Err(disk_full(whose)) }
     }
-
-    async fn send(self: &Arc<Self>, mut batch: Batch<Proposal>, place: &InFlight, driver_wait: Duration) {
-        let until = batch.tokens.iter().map(|t| t.deadline).max().unwrap_or_else(Instant::now);
-        // An entry of deletes is not slowed. What comes meanwhile makes the next entries larger.
-        if batch.tokens.iter().any(|proposal| proposal.grows) {
-            let wait = self.throttle.reserve(batch.bytes as u64, Instant::now().into_std());
-            if !wait.is_zero() {
-                tokio::time::sleep(wait.min(THROTTLED_MAX)).await;
-            }
-        }
-        let Some(permit) = self.large.acquire(batch.bytes, until).await else {
-            let joined = place.joined().into_iter().map(|(_, proposal)| proposal);
-            for proposal in batch.tokens.into_iter().chain(joined) {
-                (proposal.answer)(Err(busy(
-                    "large writes currently take longer than this request's deadline allows",
-                    LARGE_RETRY_MS,
-                )));
-            }
-            return;
-        };
-        let began = Instant::now();
-        let expired = answer_expired(&mut batch, began);
-        let Batch { commands, tokens: mut proposals, .. } = batch;
-        proposals.iter().for_each(|proposal| proposal.span.phase("commit"));
-        let (count, mut answers, mut repeatable) = (commands.len(), Vec::new(), Vec::new());
-        let mut held = self.budget.nothing();
-        if !commands.is_empty() {
-            self.meters.entry_commands.record(count as f64);
-            let default_ttl_ms = self.options.lock().ttl_ms_or(self.first_ttl_ms);
-            let now_ms =
-                proposals.iter().map(|proposal| proposal.after_ms).fold(self.host.now_ms(), u64::max);
-            let sets_joint_positions = self.level.allows(undb_types::Feature::JointPositions);
-            let header = EntryHeader { now_ms, default_ttl_ms, sets_joint_positions };
-            let payload = encode(header, &commands);
-            drop(commands);
-            let outcome = self.propose(payload.clone(), until, permit, &mut proposals).await;
-            // With records that were asked for these may be as large as any, and stay until each answer counts itself.
-            held.settle(outcome.as_ref().map_or(0, |(_, answers)| answers.len() as u64));
-            let now = Instant::now();
-            self.meters.commit_seconds.record((now - began).as_secs_f64());
-            if outcome.is_ok() {
-                let (shard_id, latency) = (self.group.id().shard.0, driver_wait + (now - began));
-                self.admission.completed(CompletedEntry { shard_id, writes: count as u32, latency }, now);
-            }
-            answers = self.answers(outcome, count);
-            // Decoding in this rare case spares every write a copy of its command.
-            if answers.iter().any(|answer| matches!(answer, Ok(Outcome::Locked(_)))) {
-                repeatable = decode(&payload).map(|entry| entry.commands).unwrap_or_default();
-            }
-        }
-        let settle = |i: usize, mut proposal: Proposal, answer: Answer| {
-            // Before the reply, so that the client's next turn does not wait for this write.
-            proposal.unanswered = None;
-            match (answer, repeatable.get(i)) {
-                (Ok(Outcome::Locked(holder)), Some(decoded)) if proposal.waits_for_locks => {
-                    Writer { inner: self.clone() }.retry_after_lock(
-                        decoded.command.clone(),
-                        proposal,
-                        holder,
-                    );
-                }
-                (answer, _) => (proposal.answer)(answer),
-            }
-        };
-        for (i, proposal) in place.joined() {
-            match expired.binary_search(&i) {
-                Ok(_) => (proposal.answer)(Err(not_proposed_in_time())),
-                Err(expired_before) => {
-                    settle(i - expired_before, proposal, answers[i - expired_before].clone())
-                }
-            }
-        }
-        for (i, (proposal, answer)) in proposals.into_iter().zip(answers).enumerate() {
-            settle(i, proposal, answer);
-        }
-    }
-
-    /// Waits for the outcome, and answers `proposals` when that takes longer than they have time.
-    async fn propose(
-        &self,
-        payload: Bytes,
-        until: Instant,
-        permit: LargeEntryPermit,
-        proposals: &mut Vec<Proposal>,
-    ) -> Result<(undb_types::LogId, Bytes), RaftError> {
-        let (began, bytes) = (Instant::now(), payload.len() as u64);
-        let proposing = self.group.propose(payload);
-        tokio::pin!(proposing);
-        if let Ok(outcome) = tokio::time::timeout_at(until, &mut proposing).await {
-            return outcome;
-        }
-        for proposal in proposals.drain(..) {
-            (proposal.answer)(Err(late("the write was not committed in time, but may still be committed")));
-        }
-        // The requests gave their memory back with their answers, but the entry is still there.
-        let mut held = self.budget.nothing();
-        held.settle(bytes);
-        // A shard without a quorum must not keep the others' large writes waiting for ever.
-        if let Ok(outcome) = tokio::time::timeout_at(until + (until - began), &mut proposing).await {
-            return outcome;
-        }
-        drop(permit);
-        proposing.await
-    }
-
-    fn answers(&self, proposed: Result<(undb_types::LogId, Bytes), RaftError>, count: usize) -> Vec<Answer> {
-        let all = |error: v1::Error| vec![Err(error); count];
-        let response = match proposed {
-            // It may have been appended before the group stopped.
-            Err(RaftError::Fatal(why)) => return all(ambiguous(&format!("the replica stopped: {why}"))),
-            Err(error) => return all(raft_error(error)),
-            Ok((_, response)) => response,
-        };
-        match decode_outcomes(&response) {
-            Ok(outcomes) if outcomes.outcomes.len() == count => {
-                outcomes.outcomes.into_iter().map(Ok).collect()
-            }
-            // Applied before: its outcomes are gone.
-            Ok(_) => all(ambiguous("the write was committed, but its outcome is no longer known")),
-            Err(error) => all(wire_error(ErrorCode::Internal, error.to_string())),
-        }
-    }
 }
 
 /// Below this an entry costs more than its bytes do.
 const SMALL_BYTES: usize = 32 << 10;
 /// A write waits so long for garbage collection at most. Beyond that new ones are refused, with the reason.
 const THROTTLED_MAX: Duration = Duration::from_secs(1);
-/// After a refusal for want of time: about what a large entry takes.
-const LARGE_RETRY_MS: u32 = 500;
-
-/// Answers and removes the commands whose deadline has passed. Returns their former positions, in ascending order.
-fn answer_expired(batch: &mut Batch<Proposal>, now: Instant) -> Vec<usize> {
-    let expired = (0..batch.tokens.len()).filter(|i| batch.tokens[*i].deadline <= now).collect();
-    let mut proposals = batch.tokens.iter();
-    batch.commands.retain(|_| proposals.next().is_some_and(|proposal| proposal.deadline > now));
-    for proposal in batch.tokens.extract_if(.., |proposal| proposal.deadline <= now) {
-        (proposal.answer)(Err(not_proposed_in_time()));
-    }
-    expired
-}
 
 fn not_proposed_in_time() -> v1::Error {
     late("the deadline passed before the write was proposed")
