@@ -79,6 +79,9 @@ async fn a_split_sends_no_snapshot_and_the_refusal_of_an_old_route_names_both_ha
     let error = refusal(&cluster, &cluster.caller(), i, "a").await;
     let told: Vec<_> = error.shards.iter().map(|s| (s.shard_id, s.replicas.len())).collect();
     assert_eq!((error.code(), told), (ErrorCode::EpochNotMatch, vec![(LEFT, 3), (RIGHT, 3)]));
+    let moved = v1::kv_request::Op::Get(v1::GetRequest { keys: vec!["x".into()], ..Default::default() });
+    let error = caller(&cluster, LEFT, 2).call(moved, None).await.expect_err("the key is in the right half");
+    assert_eq!(error.code(), ErrorCode::EpochNotMatch);
     let right = caller(&cluster, RIGHT, 2);
     // The same request again is answered as before, and not run.
     assert_eq!(right.put_once("x", "other", b'x'.into()).await.expect("known").results[0].version, before);

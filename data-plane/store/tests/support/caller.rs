@@ -2,6 +2,7 @@
 
 use super::{FakeControl, PATIENCE};
 use bytes::Bytes;
+use std::cmp::Ordering::{Equal, Less};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -127,6 +128,7 @@ impl Caller {
     pub async fn call(&self, op: Op, id: Option<v1::RequestId>) -> Result<Answer, v1::Error> {
         let read = !matches!(op, Op::Write(_));
         let started = tokio::time::Instant::now();
+        let mut refused_at_our_version = None;
         loop {
             let store = self.inner.guess.load(Ordering::Relaxed);
             let mut header = v1::Header { request_id: id, ..self.header(store) };
@@ -155,8 +157,16 @@ impl Caller {
                 | ErrorCode::Unavailable
                 | ErrorCode::Ambiguous
                 | ErrorCode::ShardNotFound => self.guess_the_store_after(store),
-                // This store has not heard yet of what the caller knows.
-                ErrorCode::EpochNotMatch if self.is_ahead_of(&error) => {}
+                ErrorCode::EpochNotMatch => match self.compare_version(&error) {
+                    // This store has not heard yet of what the caller knows.
+                    Some(Less) => {}
+                    // The store may have reached the caller's version between its check and its description of the shard.
+                    // Versions only grow, so its next refusal is final.
+                    Some(Equal) if refused_at_our_version != Some(store) => {
+                        refused_at_our_version = Some(store)
+                    }
+                    _ => return Err(error),
+                },
                 ErrorCode::ServerBusy
                 | ErrorCode::DeadlineExceeded
                 | ErrorCode::RecoveryInProgress
@@ -177,9 +187,11 @@ impl Caller {
         self.inner.guess.store(store % stores + 1, Ordering::Relaxed);
     }
 
-    fn is_ahead_of(&self, error: &v1::Error) -> bool {
-        let (ours, version) = (&self.inner.shard, |shard: &v1::Shard| shard.epoch.map(|epoch| epoch.version));
-        error.shards.iter().any(|theirs| theirs.shard_id == ours.shard_id && version(theirs) < version(ours))
+    /// Compares the shard's version in an error with the caller's. Returns `None` if the error does not describe the shard.
+    fn compare_version(&self, error: &v1::Error) -> Option<std::cmp::Ordering> {
+        let ours = &self.inner.shard;
+        let theirs = error.shards.iter().find(|shard| shard.shard_id == ours.shard_id)?;
+        Some(theirs.epoch?.version.cmp(&ours.epoch?.version))
     }
 
     pub async fn write(
