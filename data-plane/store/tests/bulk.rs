@@ -213,6 +213,7 @@ async fn a_load_is_the_same_in_sled_as_in_the_other_engines_also_after_a_restart
         cluster.table.engine = engine.into();
         cluster.create(i, 101 + i as u64, true).await.expect("created");
     }
+    cluster.agreed_leader(cluster.shard.shard_id).await;
     stage_everywhere(&cluster, 1).await;
     assert_eq!(commit(&cluster, 1).await, Ok(()));
     let records = equal_records(&cluster).await;

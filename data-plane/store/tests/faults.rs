@@ -342,7 +342,7 @@ async fn a_merge_that_meets_a_rotten_value_costs_no_replica() {
         cluster.reshape(i, 11, 1, Step::Prepare(heir.clone())).await.expect("prepared");
     }
     let leader = cluster.split(&heir).await;
-    let store_id = cluster.control.wait("a leader", |control| control.leader(12)).await;
+    let store_id = cluster.nodes[cluster.agreed_leader(12).await].store_id;
     let (path, at) = place_in_log(&cluster, leader, &value[..1000]).await;
     cluster.nodes[leader].fs.flip(&path, at + 50_000, 1).expect("flipped");
     let merge = Step::Merge(v1::MergeOrder { shard_id: 12, version: 2, store_id });

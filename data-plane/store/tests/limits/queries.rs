@@ -175,9 +175,6 @@ async fn the_query_of_an_earlier_sdk_cannot_read_the_top_record_of_a_paged_strin
     let value = [&[1][..], &[0; 17], &[12], &[0; 14]].concat().into();
     let top = mutation("paged", v1::mutation::Op::Put(v1::Put { kind: 9, value, ..Default::default() }));
     cluster.caller().write(vec![top], None).await.expect("written");
-    // The store learns the cluster's level from the answer to the first heartbeat, and only then sends the second.
-    cluster.control.next_heartbeat().await;
-    cluster.control.next_heartbeat().await;
 
     let values = all(&cluster, Plan { wanted: Wanted::Value, ..Plan::default() });
     assert_eq!(ask(&cluster, values).await, Ok(vec![Err(ErrorCode::WrongKind)]));

@@ -10,6 +10,7 @@ pub mod linear;
 pub use caller::Caller;
 pub use control::FakeControl;
 
+use control::State;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -245,6 +246,10 @@ impl Cluster {
         for i in 0..self.shard.replicas.len() {
             self.create(i, 101 + i as u64, true).await.expect("created");
         }
+        self.agreed_leader(self.shard.shard_id).await;
+        // A store sends changes only after it has processed the answer to a heartbeat, which has the cluster's level.
+        let know_the_level = |state: &State| (state.changes.len() == self.nodes.len()).then_some(());
+        self.control.wait("every store to learn the level", know_the_level).await;
     }
 
     /// Orders store `i` to make a replica.
@@ -333,10 +338,32 @@ impl Cluster {
         }
     }
 
-    /// The node that leads, as it says itself and a quorum agrees.
+    /// Returns the node that last reported leading the cluster's shard.
     pub async fn leader(&self) -> usize {
-        let store = self.control.wait("a leader", |control| control.leader(self.shard.shard_id)).await;
-        self.nodes.iter().position(|n| n.store_id == store).expect("one of the nodes")
+        self.leader_of(self.shard.shard_id).await
+    }
+
+    pub async fn leader_of(&self, shard_id: u64) -> usize {
+        self.node_of(self.control.wait("a leader", |state| state.leader(shard_id)).await)
+    }
+
+    /// Returns the leader of a shard on the first three nodes, once each of them that runs follows it. Until then, a replica
+    /// of a new shard that is still standing for election can depose the first winner.
+    pub async fn agreed_leader(&self, shard_id: u64) -> usize {
+        let agreed = |state: &State| {
+            let store = state.leader(shard_id)?;
+            let leader = state.report(store, shard_id)?;
+            let follows = |node: &Node| {
+                let report = state.report(node.store_id, shard_id);
+                report.is_some_and(|r| r.term == leader.term && r.leader_replica_id == leader.replica_id)
+            };
+            self.nodes.iter().take(3).filter(|node| node.running.is_some()).all(follows).then_some(store)
+        };
+        self.node_of(self.control.wait("a leader that all replicas follow", agreed).await)
+    }
+
+    fn node_of(&self, store_id: u64) -> usize {
+        self.nodes.iter().position(|node| node.store_id == store_id).expect("one of the nodes")
     }
 
     /// Waits until a node's report of its replica meets a condition, and returns that report.

@@ -32,7 +32,6 @@ async fn a_guard_stops_its_whole_batch_and_plain_writes_cannot_damage_a_redis_va
     let caller = cluster.caller();
     let parts = vec![put_kind("h", 1), put_kind(FIELD, 2), put_kind(PAGE, 7), put_kind("list", 3)];
     let version = caller.write(parts, None).await.expect("written").results[0].version;
-    cluster.control.next_heartbeat().await;
 
     let guarded = |unless_kinds, one| v1::Mutation { unless_kinds, ..one };
     let mutations = vec![put("other", "v"), guarded(1 << 1, when(delete("h"), Want::Version(1)))];
@@ -89,7 +88,6 @@ async fn an_earlier_sdk_cannot_get_or_compare_the_top_record_of_a_paged_string()
     let value = [&[1][..], &[0; 17], &[12], &[0; 14]].concat().into();
     let top = mutation("paged", v1::mutation::Op::Put(v1::Put { kind: 9, value, ..Default::default() }));
     assert_eq!(write(&caller, vec![top.clone()]).await, Ok(true));
-    cluster.control.next_heartbeat().await;
 
     let get =
         |no_value| Op::Get(v1::GetRequest { keys: vec![top.key.clone()], no_value, ..Default::default() });

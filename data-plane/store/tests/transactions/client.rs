@@ -60,8 +60,7 @@ pub async fn two_shards() -> (Cluster, v1::Shard, v1::Shard) {
 }
 
 pub async fn leader(cluster: &Cluster, shard: &v1::Shard) -> usize {
-    let store = cluster.control.wait("a leader", |control| control.leader(shard.shard_id)).await;
-    cluster.nodes.iter().position(|node| node.store_id == store).expect("one of the nodes")
+    cluster.leader_of(shard.shard_id).await
 }
 
 pub fn caller(cluster: &Cluster, shard: &v1::Shard) -> Caller {
