@@ -109,16 +109,7 @@ async fn a_forced_replica_serves_alone_and_the_previous_majority_cannot_overwrit
         store_id: cluster.nodes[i].store_id,
         role: Role::Voter as i32,
     };
-    let request = v1::ChangeMembersRequest {
-        authority: cluster.authority(cluster.nodes[survivor].store_id),
-        shard_id: SHARD,
-        expected: None,
-        replicas: vec![voter(survivor), voter(3)],
-    };
-    assert_eq!(
-        cluster.admin(survivor).change_members(request).await.expect("an answer").into_inner().error,
-        None
-    );
+    cluster.change_members(&[voter(survivor), voter(3)], None).await.expect("the member is added");
     let shard = call(&cluster, survivor, order(&cluster.shard, 1))
         .await
         .report

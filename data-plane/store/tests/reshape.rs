@@ -32,11 +32,6 @@ fn caller(cluster: &Cluster, shard_id: u64, version: u64) -> Caller {
     Caller::new(cluster.control.clone(), v1::Shard { shard_id, epoch, ..cluster.shard.clone() })
 }
 
-async fn leader(cluster: &Cluster, shard_id: u64) -> usize {
-    let store = cluster.control.wait("a leader", |control| control.leader(shard_id)).await;
-    cluster.nodes.iter().position(|node| node.store_id == store).expect("one of the nodes")
-}
-
 /// Keys `a` to `z`, and every replica prepared.
 async fn prepared(cluster: &Cluster) {
     for key in ('a'..='z').map(String::from) {
@@ -47,8 +42,9 @@ async fn prepared(cluster: &Cluster) {
     }
 }
 
-async fn split(cluster: &Cluster) {
-    cluster.split(&heir(cluster)).await;
+/// Returns the node that led the split.
+async fn split(cluster: &Cluster) -> usize {
+    cluster.split(&heir(cluster)).await
 }
 
 /// Waits until the replica on a store has so many keys, and runs.
@@ -69,13 +65,10 @@ async fn refusal(cluster: &Cluster, caller: &Caller, i: usize, key: &str) -> v1:
 async fn a_split_sends_no_snapshot_and_the_refusal_of_an_old_route_names_both_halves() {
     let mut cluster = Cluster::start(3).await;
     prepared(&cluster).await;
-    let i = leader(&cluster, LEFT).await;
-    assert_eq!(
-        cluster.reshape(i, LEFT, 1, Step::FindMiddle(v1::Empty {})).await.expect("found").key,
-        at("n")
-    );
+    let (_, middle) = cluster.reshape_at_leader(LEFT, 1, Step::FindMiddle(v1::Empty {})).await;
+    assert_eq!(middle.expect("found").key, at("n"));
     let before = cluster.caller().get("x").await.expect("there").version;
-    split(&cluster).await;
+    let i = split(&cluster).await;
     let error = refusal(&cluster, &cluster.caller(), i, "a").await;
     let told: Vec<_> = error.shards.iter().map(|s| (s.shard_id, s.replicas.len())).collect();
     assert_eq!((error.code(), told), (ErrorCode::EpochNotMatch, vec![(LEFT, 3), (RIGHT, 3)]));
@@ -108,7 +101,7 @@ async fn a_replica_that_missed_the_split_gets_both_halves_by_its_log_or_by_snaps
     for (tune, filler) in [((|_| {}) as fn(&mut _), 0), (forgets, 40)] {
         let mut cluster = Cluster::start_tuned(3, tune).await;
         prepared(&cluster).await;
-        let away = (leader(&cluster, LEFT).await + 1) % 3;
+        let away = (cluster.agreed_leader(LEFT).await + 1) % 3;
         cluster.crash(away, 1).await;
         split(&cluster).await;
         caller(&cluster, RIGHT, 2).put_once("zz", "late", 200).await.expect("put");
@@ -132,13 +125,14 @@ async fn a_replica_that_missed_the_split_gets_both_halves_by_its_log_or_by_snaps
 async fn a_store_that_is_behind_a_client_serves_it_nothing_and_a_split_that_was_given_up_never_happens() {
     let cluster = Cluster::start(3).await;
     prepared(&cluster).await;
-    let i = leader(&cluster, LEFT).await;
+    let i = cluster.agreed_leader(LEFT).await;
     let error = refusal(&cluster, &caller(&cluster, LEFT, 2), i, "a").await;
     assert_eq!((error.code(), error.shards.len()), (ErrorCode::EpochNotMatch, 1));
     assert_eq!(refusal(&cluster, &caller(&cluster, RIGHT, 2), i, "x").await.code(), ErrorCode::Splitting);
-    cluster.reshape(i, LEFT, 2, Step::Settle(v1::Empty {})).await.expect("settled");
-    let late = cluster.reshape(i, LEFT, 1, Step::Split(heir(&cluster))).await.expect_err("too late");
-    assert_eq!(late.code(), ErrorCode::EpochNotMatch);
+    let (i, settled) = cluster.reshape_at_leader(LEFT, 2, Step::Settle(v1::Empty {})).await;
+    settled.expect("settled");
+    let (_, late) = cluster.reshape_at_leader(LEFT, 1, Step::Split(heir(&cluster))).await;
+    assert_eq!(late.expect_err("too late").code(), ErrorCode::EpochNotMatch);
     assert!(caller(&cluster, LEFT, 2).get("x").await.is_some());
     assert_eq!(refusal(&cluster, &cluster.caller(), i, "a").await.shards.len(), 1);
 }
@@ -149,16 +143,18 @@ async fn a_replica_that_slept_through_a_failed_merge_and_a_good_one_ends_equal()
     let mut cluster = Cluster::start(3).await;
     prepared(&cluster).await;
     split(&cluster).await;
-    let (left, right) = (leader(&cluster, LEFT).await, leader(&cluster, RIGHT).await);
+    let (left, right) = (cluster.agreed_leader(LEFT).await, cluster.agreed_leader(RIGHT).await);
     let away = (0..3).find(|i| ![left, right].contains(i)).expect("a third");
     has_keys(&cluster, away, RIGHT, 14).await;
     cluster.crash(away, 1).await;
-    cluster.reshape(right, RIGHT, 2, Step::Freeze(v1::Empty {})).await.expect("frozen");
+    let (right, frozen) = cluster.reshape_at_leader(RIGHT, 2, Step::Freeze(v1::Empty {})).await;
+    frozen.expect("frozen");
     assert_eq!(refusal(&cluster, &caller(&cluster, RIGHT, 3), right, "x").await.code(), ErrorCode::Splitting);
-    cluster.reshape(right, RIGHT, 4, Step::Settle(v1::Empty {})).await.expect("thawed");
+    cluster.reshape_at_leader(RIGHT, 4, Step::Settle(v1::Empty {})).await.1.expect("thawed");
     let id = v1::RequestId { client: 9, seq: 500, first_attempt_ms: support::START_MS };
     let changes = vec![put("x", "thawed"), mutation("y", v1::mutation::Op::Delete(v1::Delete {}))];
     let last = caller(&cluster, RIGHT, 4).write(changes, Some(id)).await.expect("written").results[0].version;
+    let (left, right) = (cluster.agreed_leader(LEFT).await, cluster.agreed_leader(RIGHT).await);
     let merge = v1::MergeOrder { shard_id: RIGHT, version: 4, store_id: cluster.nodes[right].store_id };
     cluster.reshape(left, LEFT, 2, Step::Merge(merge)).await.expect("merged");
     let merged = caller(&cluster, LEFT, 6);
@@ -200,7 +196,7 @@ async fn a_shard_that_was_merged_away_never_answers_with_its_old_value() {
     prepared(&cluster).await;
     split(&cluster).await;
     assert!(caller(&cluster, RIGHT, 2).get("x").await.is_some());
-    let (left, right) = (leader(&cluster, LEFT).await, leader(&cluster, RIGHT).await);
+    let (left, right) = (cluster.agreed_leader(LEFT).await, cluster.agreed_leader(RIGHT).await);
     let merge = v1::MergeOrder { shard_id: RIGHT, version: 2, store_id: cluster.nodes[right].store_id };
     cluster.reshape(left, LEFT, 2, Step::Merge(merge)).await.expect("merged");
     caller(&cluster, LEFT, 4).put("x", "new").await.expect("put");
@@ -231,11 +227,11 @@ async fn a_split_that_stops_half_way_holds_up_no_write_also_after_all_stores_los
 async fn an_order_to_split_that_comes_before_the_heirs_are_made_loses_no_key() {
     let cluster = Cluster::start(3).await;
     cluster.caller().put_once("x", "acknowledged", 1).await.expect("put");
-    let i = leader(&cluster, LEFT).await;
+    let i = cluster.agreed_leader(LEFT).await;
     let itself = v1::Shard { range: heir(&cluster).range, ..cluster.shard.clone() };
     let is_refused = async |heir: v1::Shard| {
-        let answer = cluster.reshape(i, LEFT, 1, Step::Split(heir)).await.map_err(|error| error.code());
-        assert_eq!(answer, Err(ErrorCode::Conflict));
+        let (_, answer) = cluster.reshape_at_leader(LEFT, 1, Step::Split(heir)).await;
+        assert_eq!(answer.map_err(|error| error.code()), Err(ErrorCode::Conflict));
     };
     for next in [i, i + 1, i + 2] {
         is_refused(heir(&cluster)).await;
@@ -262,9 +258,9 @@ async fn an_order_to_merge_a_shard_of_another_table_or_no_neighbour_freezes_noth
     cluster.shard = first;
     // Each refusal settles the shard that was asked.
     for (left, right, version) in [(LEFT, OTHER, 1), (RIGHT, LEFT, 3)] {
-        let store_id = cluster.nodes[leader(&cluster, right).await].store_id;
+        let store_id = cluster.nodes[cluster.agreed_leader(right).await].store_id;
         let order = Step::Merge(v1::MergeOrder { shard_id: right, version, store_id });
-        let answer = cluster.reshape(leader(&cluster, left).await, left, 2, order).await;
+        let answer = cluster.reshape(cluster.agreed_leader(left).await, left, 2, order).await;
         assert_eq!(answer.map_err(|error| error.code()), Err(ErrorCode::Conflict));
     }
     assert_eq!(other.get("x").await.expect("there").value, "theirs");

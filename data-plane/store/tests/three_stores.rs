@@ -222,22 +222,14 @@ async fn a_replica_moves_to_a_fourth_store_and_the_old_copy_goes_only_by_order()
     let mut replicas = cluster.shard.replicas.clone();
     replicas[leaving] =
         v1::Replica { replica_id: 104, store_id: cluster.nodes[3].store_id, role: v1::Role::Voter as i32 };
-    let change = |conf| v1::ChangeMembersRequest {
-        authority: cluster.authority(cluster.nodes[leader].store_id),
-        shard_id: cluster.shard.shard_id,
-        expected: Some(v1::Epoch { version: 1, conf }),
-        replicas: replicas.clone(),
-    };
-    let stale = cluster.admin(leader).change_members(change(9)).await.expect("an answer").into_inner();
-    assert_eq!(stale.error.map(|e| e.code()), Some(ErrorCode::EpochNotMatch));
-    let changed = cluster.admin(leader).change_members(change(1)).await.expect("an answer").into_inner();
-    assert_eq!(changed.error, None);
-    let shard = changed.shard.expect("the shard as it is now");
+    let change =
+        async |conf: u64| cluster.change_members(&replicas, Some(v1::Epoch { version: 1, conf })).await;
+    assert_eq!(change(9).await.expect_err("a stale order").code(), ErrorCode::EpochNotMatch);
+    let shard = change(1).await.expect("changed");
     let epoch = shard.epoch.expect("an epoch");
     assert!(epoch.conf > 1);
     assert_eq!(shard.replicas.len(), 3);
-    let again = cluster.admin(leader).change_members(change(1)).await.expect("an answer").into_inner();
-    assert_eq!(again.error, None, "asked again it is done");
+    change(1).await.expect("asked again it is done");
 
     let destroy = |epoch| v1::DestroyReplicaRequest {
         authority: cluster.authority(cluster.nodes[leaving].store_id),
@@ -325,7 +317,7 @@ async fn run_client(
         let called = now();
         let (op, answered) = match round % 3 {
             0 => {
-                let written = caller.put("r", new.to_string()).await;
+                let written = caller.write(vec![put("r", &new.to_string())], None).await;
                 (Action::Write(new), written.is_ok())
             }
             1 => {

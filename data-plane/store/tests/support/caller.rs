@@ -205,8 +205,16 @@ impl Caller {
         }
     }
 
+    /// A put without a request id. It is repeated if an election leaves its outcome unknown, so it may be applied twice.
     pub async fn put(&self, key: &str, value: impl Into<Bytes>) -> Result<v1::WriteResponse, v1::Error> {
-        self.write(vec![put(key, value)], None).await
+        let (mutation, began) = (put(key, value), tokio::time::Instant::now());
+        loop {
+            match self.write(vec![mutation.clone()], None).await {
+                Err(error) if error.code() == ErrorCode::Ambiguous && began.elapsed() < PATIENCE => {}
+                answer => return answer,
+            }
+            self.inner.control.next_heartbeat().await;
+        }
     }
 
     /// A put that is safe to retry; `seq` must not repeat within a test.

@@ -284,16 +284,68 @@ impl Cluster {
         answer.error.clone().map_or(Ok(answer), Err)
     }
 
+    /// Orders a step at the shard's leader, and repeats it after an election. Returns the node that answered, and its answer.
+    /// A merge cannot be repeated, because a failed merge raises the shard's version.
+    pub async fn reshape_at_leader(
+        &self,
+        shard_id: u64,
+        version: u64,
+        step: v1::reshape_request::Step,
+    ) -> (usize, Result<v1::ReshapeResponse, v1::Error>) {
+        let began = std::time::Instant::now();
+        loop {
+            let leader = self.leader_of(shard_id).await;
+            match self.reshape(leader, shard_id, version, step.clone()).await {
+                Err(error) if is_transient(&error) => {
+                    assert!(began.elapsed() < PATIENCE, "no leader takes {step:?}: {error:?}");
+                }
+                answer => return (leader, answer),
+            }
+            self.control.next_heartbeat().await;
+        }
+    }
+
     /// Splits the shard, whose replicas are prepared, and returns the node that led the split. The order is repeated
     /// after an election, and after the conflict that a leader reports when a follower takes a second to answer.
     pub async fn split(&self, heir: &v1::Shard) -> usize {
-        use v1::ErrorCode::{Conflict, NotLeader, ServerBusy};
         let began = std::time::Instant::now();
         loop {
-            let (leader, step) = (self.leader().await, v1::reshape_request::Step::Split(heir.clone()));
-            let Err(error) = self.reshape(leader, self.shard.shard_id, 1, step).await else { return leader };
-            let may_retry = matches!(error.code(), Conflict | NotLeader | ServerBusy);
+            let step = v1::reshape_request::Step::Split(heir.clone());
+            let (leader, answer) = self.reshape_at_leader(self.shard.shard_id, 1, step).await;
+            let Err(error) = answer else { return leader };
+            let may_retry = error.code() == v1::ErrorCode::Conflict;
             assert!(may_retry && began.elapsed() < PATIENCE, "the shard is not split: {error:?}");
+            self.control.next_heartbeat().await;
+        }
+    }
+
+    /// Changes the shard's members, and returns the shard afterwards. The order is repeated after an election, and when a
+    /// leader on the fast path is too slow to be re-elected.
+    pub async fn change_members(
+        &self,
+        replicas: &[v1::Replica],
+        mut expected: Option<v1::Epoch>,
+    ) -> Result<v1::Shard, v1::Error> {
+        let (shard_id, began, mut was_interrupted) = (self.shard.shard_id, std::time::Instant::now(), false);
+        let conf = |epoch: Option<v1::Epoch>| epoch.map(|epoch| epoch.conf);
+        loop {
+            let leader = self.leader().await;
+            let authority = self.authority(self.nodes[leader].store_id);
+            let request =
+                v1::ChangeMembersRequest { authority, shard_id, expected, replicas: replicas.to_vec() };
+            let answer = self.admin(leader).change_members(request).await.expect("an answer").into_inner();
+            let Some(error) = answer.error else { return Ok(answer.shard.expect("the shard as it is now")) };
+            let epoch = answer.shard.and_then(|shard| shard.epoch);
+            let is_outdated = error.code() == v1::ErrorCode::EpochNotMatch && conf(epoch) > conf(expected);
+            if is_transient(&error) {
+                was_interrupted = true;
+            } else if was_interrupted && is_outdated {
+                // The interrupted attempt has done a part of the change.
+                expected = epoch;
+            } else {
+                return Err(error);
+            }
+            assert!(began.elapsed() < PATIENCE, "the members do not change: {error:?}");
             self.control.next_heartbeat().await;
         }
     }
@@ -301,22 +353,9 @@ impl Cluster {
     /// Adds replica 104, on the fourth store, as a learner.
     pub async fn add_learner(&self) {
         let (store_id, role) = (self.nodes[3].store_id, v1::Role::Learner as i32);
-        let (shard_id, began) = (self.shard.shard_id, std::time::Instant::now());
         let mut replicas = self.shard.replicas.clone();
         replicas.push(v1::Replica { replica_id: 104, store_id, role });
-        loop {
-            let leader = self.leader().await;
-            let authority = self.authority(self.nodes[leader].store_id);
-            let request =
-                v1::ChangeMembersRequest { authority, shard_id, expected: None, replicas: replicas.clone() };
-            let answer = self.admin(leader).change_members(request).await.expect("an answer").into_inner();
-            let Some(error) = answer.error else { return };
-            assert!(
-                is_transient(&error) && began.elapsed() < PATIENCE,
-                "the learner is not added: {error:?}"
-            );
-            self.control.next_heartbeat().await;
-        }
+        self.change_members(&replicas, None).await.expect("the learner is added");
     }
 
     /// The record of each number, four at a time. Waits where values move on more slowly than they come.
