@@ -107,16 +107,25 @@ async fn members_of_which_no_majority_lives_are_refused_and_would_stop_the_shard
             expected: None,
             replicas: [leader, away].map(|at| cluster.shard.replicas[at]).into(),
         };
-        let before = report(&cluster, leader).await.expect("it leads").last_index;
-        let mut admin = cluster.admin(leader);
+        let answer = async {
+            loop {
+                let answer = cluster.admin(leader).change_members(order.clone()).await;
+                match answer.expect("an answer").into_inner().error {
+                    Some(error) if error.code() == v1::ErrorCode::ServerBusy => {}
+                    refusal => return refusal,
+                }
+                cluster.control.next_heartbeat().await;
+            }
+        };
+        // A new entry proves nothing: a leader on the fast path appends blank ones first, and still commits writes.
         let is_begun = async {
-            while report(&cluster, leader).await.is_some_and(|report| report.last_index == before) {
+            while report(&cluster, leader).await.is_some_and(|report| !report.joint) {
                 cluster.control.next_heartbeat().await;
             }
         };
         // One that is taken never ends.
         let refused = tokio::select! {
-            answer = admin.change_members(order) => answer.expect("an answer").into_inner().error,
+            refusal = tokio::time::timeout(PATIENCE, answer) => refusal.expect("it is refused or begun"),
             () = is_begun => None,
         };
         let patience = if refused.is_some() { PATIENCE } else { Duration::from_secs(2) };
