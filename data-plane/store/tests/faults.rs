@@ -60,6 +60,17 @@ async fn answers_say_what_time_it_is_for_most_stores() {
     assert_eq!(caller.now_ms(), START_MS);
 }
 
+/// Advances the clocks, and writes until an entry has the new time. A message that was under way still tells the old one.
+async fn write_an_hour_later(cluster: &Cluster) {
+    cluster.clock.advance(Duration::from_millis(HOUR_MS));
+    let (caller, began) = (cluster.caller(), std::time::Instant::now());
+    while cluster.report(cluster.leader().await, |_| true).await.time_ms < cluster.clock.now_ms() {
+        assert!(began.elapsed() < support::PATIENCE, "the shard keeps its old time");
+        caller.put("other", "v").await.expect("written");
+        cluster.control.next_heartbeat().await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_whose_clock_is_behind_is_told_from_when_on_its_writes_are_young_enough() {
     let cluster = Cluster::start(3).await;
@@ -68,8 +79,7 @@ async fn a_client_whose_clock_is_behind_is_told_from_when_on_its_writes_are_youn
     let id = |client, first_attempt_ms| Some(v1::RequestId { client, seq: 1, first_attempt_ms });
     caller.write(vec![count()], id(1, START_MS)).await.expect("written");
     // Idle for so long it is forgotten, with the next entry.
-    cluster.clock.advance(Duration::from_millis(HOUR_MS));
-    caller.put("other", "v").await.expect("written");
+    write_an_hour_later(&cluster).await;
     // The one was applied, the other never seen: a store cannot know.
     for old in [id(1, START_MS), id(2, START_MS - HOUR_MS)] {
         let refused = caller.write(vec![count()], old).await.expect_err("too old");
@@ -85,10 +95,9 @@ async fn after_clocks_that_were_ahead_are_set_right_an_id_behind_what_was_forgot
     let caller = cluster.caller();
     let count = || mutation("n", v1::mutation::Op::Increment(v1::Increment { by: 1, ..Default::default() }));
     let id = |client, first_attempt_ms| Some(v1::RequestId { client, seq: 1, first_attempt_ms });
-    cluster.clock.advance(Duration::from_millis(HOUR_MS));
+    write_an_hour_later(&cluster).await;
     caller.write(vec![count()], id(1, START_MS + HOUR_MS)).await.expect("written");
-    cluster.clock.advance(Duration::from_millis(HOUR_MS));
-    caller.put("other", "v").await.expect("written");
+    write_an_hour_later(&cluster).await;
     cluster.clock.set_wall_ms(START_MS);
     cluster.clock.confirm(START_MS);
     let refused = caller.write(vec![count()], id(2, START_MS)).await.expect_err("too old");

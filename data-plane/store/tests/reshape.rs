@@ -276,13 +276,24 @@ async fn a_split_that_would_copy_more_than_the_disk_has_room_for_is_refused_befo
     for key in 0..8 {
         cluster.caller().put_once(&format!("k{key}"), vec![1; 1 << 20], key + 1).await.expect("written");
     }
-    let prepare_with = async |free_bytes: u64| {
+    let leave_free = |free_bytes: u64| {
         let stats = cluster.control.state.lock().heartbeats[&cluster.nodes[0].store_id].stats.expect("said");
         cluster.nodes[0].fs.set_quota(Some(stats.capacity_bytes - stats.free_bytes + free_bytes));
-        // Free space is measured once a second, which no heartbeat shows.
-        tokio::time::sleep(std::time::Duration::from_secs(3)).await;
-        cluster.reshape(0, SLED, 1, Step::Prepare(heir(&cluster))).await.map_err(|error| error.code())
     };
-    assert_eq!(prepare_with(12 << 20).await.err(), Some(ErrorCode::DiskFull));
-    prepare_with(1 << 30).await.expect("there is room now");
+    let refusal = async || {
+        cluster.reshape(0, SLED, 1, Step::Prepare(heir(&cluster))).await.err().map(|error| error.code())
+    };
+    leave_free(12 << 20);
+    // Free space is measured once a second, which no heartbeat shows.
+    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+    assert_eq!(refusal().await, Some(ErrorCode::DiskFull));
+    leave_free(1 << 30);
+    let began = std::time::Instant::now();
+    while let Some(code) = refusal().await {
+        assert!(
+            code == ErrorCode::DiskFull && began.elapsed() < support::PATIENCE,
+            "there is room now: {code:?}"
+        );
+        cluster.control.next_heartbeat().await;
+    }
 }

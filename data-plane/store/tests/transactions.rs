@@ -144,7 +144,10 @@ async fn a_scan_that_reaches_its_limit_conflicts_only_up_to_its_last_record() {
 /// redis#9068: a checked record expires, and has not been removed yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn validation_notices_changes_expiry_and_a_record_that_came_and_went() {
-    let (cluster, home, participant) = two_shards().await;
+    // With a second store, a message that is under way when the clock advances would bring the old time back.
+    let cluster = Cluster::start(1).await;
+    let home = shard(&cluster, (6, 21), ("", "m"), &[0]).await;
+    let participant = shard(&cluster, (6, 22), ("m", ""), &[0]).await;
     let plain = caller(&cluster, &participant);
     let verdict = async |check: &v1::Check| match plain
         .call(Op::Validate(v1::ValidateRequest { checks: vec![check.clone()], marks: 0 }), None)

@@ -29,6 +29,19 @@ async fn split(cluster: &Cluster, parent: &v1::Shard, key: &str) -> Result<[v1::
     Ok([with_shape(parent, 2, range.start, at(key)), right])
 }
 
+/// Repeats a split that gave up waiting for the shard's transactions, which it does after a second.
+async fn split_patiently(cluster: &Cluster, parent: &v1::Shard, key: &str) -> [v1::Shard; 2] {
+    let began = std::time::Instant::now();
+    loop {
+        match split(cluster, parent, key).await {
+            Err(ErrorCode::ServerBusy) if began.elapsed() < PATIENCE => {
+                cluster.control.next_heartbeat().await
+            }
+            halves => return halves.expect("split"),
+        }
+    }
+}
+
 /// yugabyte#30555: a split is ordered between Prepare and Finish.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_locked_shard_is_not_split_until_its_transaction_has_finished() {
@@ -43,7 +56,7 @@ async fn a_locked_shard_is_not_split_until_its_transaction_has_finished() {
     gate.open();
     assert_eq!(commit.outcome().await, Ok(Outcome::Committed));
     settled(&cluster, 1, &participant).await;
-    let [left, right] = split(&cluster, &participant, "t").await.expect("split");
+    let [left, right] = split_patiently(&cluster, &participant, "t").await;
     assert_eq!((number(&cluster, &left, "n").await, number(&cluster, &right, "x").await), (1, 1));
     settled(&cluster, 0, &home).await;
 }
@@ -59,6 +72,8 @@ async fn a_lock_is_resolved_by_the_present_owner_of_its_anchor() {
     gate.open();
     let parts = vec![writes(&home, vec![add("d", 1)]), writes(&gate.shard, vec![add("x", 1)])];
     assert_eq!(Commit::new(&cluster, parts).outcome().await, Ok(Outcome::Committed));
+    // A merge waits only a second for the commit record to go.
+    settled(&cluster, 0, &home).await;
     let order = v1::MergeOrder { shard_id: 21, version: 1, store_id: cluster.nodes[0].store_id };
     cluster.reshape(1, left.shard_id, 1, Step::Merge(order)).await.expect("merged");
     gate.repeat_prepares().await;
@@ -143,10 +158,10 @@ async fn shards_split_under_a_steady_stream_of_transfers() {
     };
     let control = async {
         progress().await;
-        let [_, right] = split(&cluster, &participant, "t").await.expect("the participant is split");
+        let [_, right] = split_patiently(&cluster, &participant, "t").await;
         *route.lock() = Some((home.clone(), right.clone()));
         progress().await;
-        let [left, _] = split(&cluster, &home, "f").await.expect("the home is split");
+        let [left, _] = split_patiently(&cluster, &home, "f").await;
         *route.lock() = Some((left.clone(), right.clone()));
         progress().await;
         *route.lock() = None;
