@@ -287,8 +287,10 @@ async fn rot_synced_entry(cluster: &mut Cluster, store: u64, index: u64) {
             let segment = inspect::segments(&fs, &dir).expect("segments").pop().expect("a segment");
             let frames = inspect::frames(&fs, &dir, segment.id).expect("frames").frames;
             let has_it = |frame: &&inspect::FrameReport| frame.entries().iter().any(|e| e.id.index == index);
-            let frame = frames.iter().find(has_it).expect("the entry is in the last segment").header;
-            if frames.iter().any(|later| later.header.durable_seq >= frame.seq) {
+            // A follower can apply a committed entry before it has written it.
+            if let Some(frame) = frames.iter().find(has_it).map(|frame| frame.header)
+                && frames.iter().any(|later| later.header.durable_seq >= frame.seq)
+            {
                 break (segment.path, frame.offset);
             }
             tokio::time::sleep(Duration::from_millis(20)).await;

@@ -142,13 +142,20 @@ async fn a_learner_far_behind_comes_by_snapshot() {
         let group = cluster.open(store, group(SHARD, store)).await;
         group.initialize(voters.clone()).await.expect("initializes");
     }
+    let mut filled = LogId::default();
     for i in 0..40_u64 {
-        cluster.put(SHARD, Op::Fill(format!("bulk{i}"), vec![i as u8; 32 << 10])).await;
+        (filled, _) = cluster.put(SHARD, Op::Fill(format!("bulk{i}"), vec![i as u8; 32 << 10])).await;
+    }
+    for store in 1..=3 {
+        cluster.applied(store, SHARD, filled).await;
     }
     for store in 1..=3 {
         let durable = cluster.machine(store, group(SHARD, store)).flush().expect("applied");
-        let purged = cluster.group(store, SHARD).purge_to_durable(durable).await.expect("purges");
-        assert!(purged.is_some_and(|id| id.index > 10), "store {store} purged to {purged:?}");
+        // A call waits only a moment for its purge.
+        let replica = cluster.group(store, SHARD);
+        let purged =
+            async { while replica.purge_to_durable(durable).await.expect("purges") < Some(filled) {} };
+        tokio::time::timeout(LONG, purged).await.expect("the log is purged");
     }
     cluster.open(4, group(SHARD, 4)).await;
     let learners = BTreeMap::from([(4, cluster.member(4))]);

@@ -100,7 +100,7 @@ fn a_lease_ends_before_the_successor_hears_of_the_handover() {
     freezer.own.spawn(async move { lead.transfer_leader(2).await });
     freezer.own.block_on(async {
         // The old leader does not run between these two looks.
-        while next.status().term == term {
+        while next.status().term <= term {
             tokio::task::yield_now().await;
         }
         assert!(!freezer.lead.holds_lease());

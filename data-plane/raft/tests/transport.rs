@@ -289,13 +289,20 @@ async fn a_replica_that_just_came_back_gives_no_vote() {
     let mut cluster = Cluster::start([1, 2, 3]).await;
     cluster.found(SHARD).await;
     cluster.stop_store(1).await;
+    // Its refusal must last until it is asked, also on a busy machine.
+    let usual = cluster.timing;
+    cluster.timing.election_max = LONG;
     cluster.start_store(1).await;
     cluster.open(1, group(SHARD, 1)).await;
     let vote = Body::Vote(b"\x01\x0a\x04\x08\x63\x10\x09".to_vec().into());
     let address = cluster.stores[&1].address.clone();
     let answers = exchange(&address, vec![ask(1, SHARD.0, 1, 1, "test", vote)]).await;
     assert_eq!(code(&answers[&1]), ErrorCode::RecoveryInProgress);
-    // Later it takes part again.
+    // With the usual timing, its refusal ends and it takes part again.
+    cluster.stop_store(1).await;
+    cluster.timing = usual;
+    cluster.start_store(1).await;
+    cluster.open(1, group(SHARD, 1)).await;
     cluster.stop_store(2).await;
     cluster.put(SHARD, Op::Put("a".into(), 1)).await;
 }

@@ -145,8 +145,9 @@ async fn a_replica_that_lost_only_votes_waits_for_a_voter_that_is_away_until_a_p
     std::fs::remove_file(cluster.dir.path().join(format!("store-{rots}/FORGOTTEN_VOTES")))
         .expect("it is there");
     start(&mut cluster, rots).await;
-    // As after any crash: it does not wait for the other.
-    assert!(commits(&cluster, leader).await);
+    // As after any crash: it does not wait for the other. It may be elected itself, since the leader has had no quorum.
+    let written = cluster.put(SHARD, Op::Put("tried".into(), 1));
+    timeout(cluster.timing.election_max * 8, written).await.expect("the two commit a write");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -159,7 +160,11 @@ async fn a_replica_whose_log_has_rotted_does_not_wait_for_a_voter_that_was_repla
     crate::disk::rot_synced_entry(&mut cluster, rots, last.index).await;
     start(&mut cluster, 4).await;
     let voters = BTreeMap::from([leader, rots, 4].map(|store| (store, cluster.member(store))));
-    cluster.group(leader, SHARD).change_members(voters, BTreeMap::new()).await.expect("replaced");
+    let replace = |lead: undb_raft::Group| {
+        let voters = voters.clone();
+        async move { lead.change_members(voters, BTreeMap::new()).await }
+    };
+    cluster.on_leader(SHARD, replace).await;
     cluster.stop_store(goes).await;
     start(&mut cluster, rots).await;
     confirmed(&cluster, rots).await;

@@ -255,7 +255,7 @@ impl Cluster {
         self.stores.iter().filter_map(|(id, s)| Some((*id, s.host.group(shard)?))).collect()
     }
 
-    /// Asks the leader, whoever that is by now, until it is done.
+    /// Asks the leader, whoever that is by now, until it is done. The call must be idempotent.
     pub async fn on_leader<T, F: Future<Output = Result<T, RaftError>>>(
         &self,
         shard: ShardId,
@@ -266,7 +266,9 @@ impl Cluster {
                 let leader = self.leader(shard).await;
                 match ask(self.group(leader, shard)).await {
                     Ok(done) => return (leader, done),
-                    Err(RaftError::NotLeader { .. } | RaftError::Busy) => tokio::task::yield_now().await,
+                    Err(RaftError::NotLeader { .. } | RaftError::Busy | RaftError::Ambiguous) => {
+                        tokio::task::yield_now().await
+                    }
                     Err(e) => panic!("{e}"),
                 }
             }
