@@ -360,10 +360,13 @@ impl Engine {
         self.flush_sled()
     }
 
-    /// The second half. True: there is more to merge.
+    /// The second half: it restores one filter of the index, and takes one step of merging. True: there is more to do.
     pub fn merge_step(&self) -> Result<bool> {
+        // In every step, because merges may never end under steady writes. It is never urgent, so it always yields to commits.
+        let has_restored = self.shared.log.in_background(false, || self.shared.index.restore_filter()).0;
         let is_urgent = self.are_merges_behind() || self.is_disk_tight();
-        let has_more = self.shared.log.in_background(is_urgent, || self.shared.maintain_index()).0?;
+        let has_merged = self.shared.log.in_background(is_urgent, || self.shared.maintain_index()).0?;
+        let has_more = has_restored || has_merged;
         self.note_damage();
         // Between the steps of a long merge too, or writers would have to flush.
         if has_more {

@@ -5,7 +5,7 @@
 use xxhash_rust::xxh3::xxh3_64;
 
 const LINE_BYTES: usize = 64;
-const BITS_PER_KEY: usize = 10;
+const BITS_PER_KEY: u64 = 10;
 const PROBES: u32 = 6;
 
 /// What a key is known by. Part of the table format.
@@ -20,16 +20,24 @@ fn places(hash: u64, lines: usize) -> (usize, impl Iterator<Item = usize>) {
     (line as usize, (0..PROBES).map(move |probe| (mixed >> (10 + 9 * probe)) as usize & 511))
 }
 
+/// The size of a filter for this many keys.
+pub(crate) fn bytes_for(keys: u64) -> u64 {
+    let line_bytes = LINE_BYTES as u64;
+    keys.saturating_mul(BITS_PER_KEY).div_ceil(8 * line_bytes).max(1) * line_bytes
+}
+
+/// Adds a key to a filter whose size is that of [`bytes_for`].
+pub(crate) fn insert(filter: &mut [u8], hash: u64) {
+    let (line, bits) = places(hash, filter.len() / LINE_BYTES);
+    bits.for_each(|bit| filter[line * LINE_BYTES + bit / 8] |= 1 << (bit % 8));
+}
+
 /// Appends the filter of these keys.
 pub(crate) fn build(hashes: &[u64], out: &mut Vec<u8>) {
-    let lines = (hashes.len() * BITS_PER_KEY).div_ceil(8 * LINE_BYTES).max(1);
     let begin = out.len();
-    out.resize(begin + lines * LINE_BYTES, 0);
+    out.resize(begin + bytes_for(hashes.len() as u64) as usize, 0);
     let filter = &mut out[begin..];
-    for hash in hashes {
-        let (line, bits) = places(*hash, lines);
-        bits.for_each(|bit| filter[line * LINE_BYTES + bit / 8] |= 1 << (bit % 8));
-    }
+    hashes.iter().for_each(|hash| insert(filter, *hash));
 }
 
 /// False: the key is not there. A filter without bytes lets every key pass.

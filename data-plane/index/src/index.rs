@@ -177,6 +177,18 @@ impl Index {
         self.core.compact(Compress::Nothing)
     }
 
+    /// Drops the whole filters of the oldest tables as far as their budget requires. Call it regularly, and after the block cache
+    /// has shrunk. It reads no file.
+    pub fn trim_filters(&self) {
+        self.core.trim_filters();
+    }
+
+    /// Reads the newest table that lacks its whole filter, as all do after [`open`](Index::open), and builds the filter. Returns
+    /// false if there is nothing to do for now. Nobody waits for it, and a table that cannot be read stays without a filter.
+    pub fn restore_filter(&self) -> bool {
+        self.core.trim_filters().is_some_and(|table| table.restore_whole_filter())
+    }
+
     /// How many deleted keys the scans [with markers](Range::with_markers) have skipped since the index was opened. Each marker
     /// counts the keys that it stands for.
     pub fn skipped_keys(&self) -> u64 {

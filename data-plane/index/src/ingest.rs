@@ -57,7 +57,7 @@ impl<'a> Ingestion<'a> {
             && matches!(has_entries(&contents, low, high), Ok(false));
         is_usable.then(|| Ingestion {
             core,
-            output: core.output(RangeDeletes::default(), Compress::LargeSavings).without_whole_filters(),
+            output: core.output(RangeDeletes::default(), Compress::LargeSavings).without_prefetch(),
             low: low.to_vec(),
             high: high.to_vec(),
             number,

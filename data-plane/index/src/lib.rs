@@ -27,6 +27,10 @@
 //! ## Ingestion
 //! [`Index::ingest`] writes sorted pairs for an empty range of keys directly as tables, and adds those in one step (`ingest.rs`).
 //!
+//! ## Filters
+//! Tables have filter blocks on the disk. The newest tables also have one faster filter of all their keys in memory, which
+//! [`Index::restore_filter`] rebuilds after an open (`whole_filters.rs`).
+//!
 //! ## Deleted keys
 //! A scan [with markers](Range::with_markers) does bounded work in each step, and reports where it skips many deleted keys.
 //! [`Index::compact_skipped`] removes them (`compact_range.rs`).
@@ -79,6 +83,7 @@ mod skipped;
 mod state;
 mod table;
 mod view;
+mod whole_filters;
 
 pub use batch::{Batch, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 pub use compact::FullCompaction;

@@ -16,7 +16,7 @@ pub(crate) struct Output<'a> {
     next_table: &'a AtomicU64,
     options: IndexOptions,
     compress: Compress,
-    has_whole_filters: bool,
+    may_prefetch: bool,
     /// Range deletes that the tables are to have, each its part.
     deletes: RangeDeletes,
     /// From where on the table in the making has range deletes.
@@ -41,7 +41,7 @@ impl<'a> Output<'a> {
             next_table,
             options,
             compress,
-            has_whole_filters: true,
+            may_prefetch: true,
             deletes,
             low: Vec::new(),
             writer: None,
@@ -50,9 +50,9 @@ impl<'a> Output<'a> {
         }
     }
 
-    /// For tables that live long, however small they are. The memory for whole filters is left to young tables.
-    pub(crate) fn without_whole_filters(mut self) -> Output<'a> {
-        self.has_whole_filters = false;
+    /// For tables that live long, however small they are. Their keys are not hot.
+    pub(crate) fn without_prefetch(mut self) -> Output<'a> {
+        self.may_prefetch = false;
         self
     }
 
@@ -88,7 +88,7 @@ impl<'a> Output<'a> {
                 let id = self.next_table.fetch_add(1, Ordering::Relaxed);
                 self.created.push(id);
                 let writer = TableWriter::create(self.home, id, self.options.block_bytes, self.compress)?;
-                if self.has_whole_filters { writer } else { writer.without_whole_filter() }
+                if self.may_prefetch { writer } else { writer.without_prefetch() }
             }
         };
         Ok(self.writer.insert(writer))

@@ -18,22 +18,39 @@ pub(crate) type CacheId = u64;
 /// Beside its bytes: the cache's own record of it, and the allocator's.
 const BLOCK_OVERHEAD_BYTES: u64 = 128;
 
-/// The whole filters of small tables take up to this part of the block cache's size, on top of it.
-const SMALL_FILTERS_SHARE: u64 = 16;
-/// The whole filters of large tables take up to this part of the block cache. They replace the filter blocks that it would hold.
-const LARGE_FILTERS_SHARE: u64 = 2;
+/// Whole filters take this part of the block cache's size on top of it, before they take memory from blocks.
+const EXTRA_FILTERS_DIVISOR: u64 = 16;
+/// Whole filters take up to this part of the block cache. They replace the filter blocks that it would hold.
+const CACHE_FILTERS_DIVISOR: u64 = 2;
+/// Blocks give up their memory in steps of this part of the cache, because each resize locks all of its shards.
+const RESIZE_STEP_DIVISOR: u64 = 64;
 
-/// Which memory a table's whole filter uses. Large tables live long, so they must not use up that of small ones.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum TableSize {
-    Small,
-    Large,
+/// Limits for the bytes of all whole filters, in ascending order.
+pub(crate) struct FilterLimits {
+    /// Filters are restored from their files up to this size. The gap to `kept_bytes` prevents a table from being read again
+    /// whenever a merge frees a little memory.
+    pub(crate) restored_bytes: u64,
+    /// The oldest filters are dropped above this size. The gap to `bytes_max` is for the tables that are written next.
+    pub(crate) kept_bytes: u64,
+    /// No filter is created above this size.
+    bytes_max: u64,
 }
 
-/// The configured size of the block cache, and the bytes of whole filters by `TableSize`.
+impl FilterLimits {
+    fn of(cache_bytes: u64) -> FilterLimits {
+        let (share, extra) = (cache_bytes / CACHE_FILTERS_DIVISOR, cache_bytes / EXTRA_FILTERS_DIVISOR);
+        FilterLimits { restored_bytes: share, kept_bytes: share + extra / 2, bytes_max: share + extra }
+    }
+}
+
+/// How the memory of the block cache is divided.
 struct Memory {
+    /// The configured size.
     cache_bytes: u64,
-    filter_bytes: [u64; 2],
+    /// What whole filters hold.
+    filter_bytes: u64,
+    /// What blocks may hold.
+    block_bytes: u64,
 }
 
 #[derive(Clone)]
@@ -67,25 +84,35 @@ impl IndexShared {
         IndexShared(Arc::new(Caches {
             blocks: Cache::with_weighter(blocks, block_cache_bytes, BlockWeight),
             files: Cache::new(files_max.max(1)),
-            memory: Mutex::new(Memory { cache_bytes: block_cache_bytes, filter_bytes: [0; 2] }),
+            memory: Mutex::new(Memory {
+                cache_bytes: block_cache_bytes,
+                filter_bytes: 0,
+                block_bytes: block_cache_bytes,
+            }),
             next_id: AtomicU64::new(0),
             written_bytes: AtomicU64::new(0),
         }))
     }
 
-    /// The block cache has so many bytes from now on.
+    /// The block cache has so many bytes from now on. [`Index::trim_filters`](crate::Index::trim_filters) applies a smaller size
+    /// to the filters.
     pub fn set_block_cache_bytes(&self, bytes: u64) {
         let mut memory = self.0.memory.lock();
         memory.cache_bytes = bytes;
-        self.fit_blocks(&memory);
+        self.fit_blocks(&mut memory);
     }
 
-    /// Gives blocks what the filters of large tables leave. After the cache has shrunk, those can exceed their share until their
-    /// tables are merged.
-    fn fit_blocks(&self, memory: &Memory) {
-        let filter_bytes = memory.filter_bytes[TableSize::Large as usize];
-        let taken = filter_bytes.min(memory.cache_bytes / LARGE_FILTERS_SHARE);
-        self.0.blocks.set_capacity(memory.cache_bytes - taken);
+    /// Gives blocks what the filters leave. After the cache has shrunk, filters can exceed their share until they are trimmed.
+    fn fit_blocks(&self, memory: &mut Memory) {
+        let Memory { cache_bytes, filter_bytes, .. } = *memory;
+        let taken = filter_bytes
+            .saturating_sub(cache_bytes / EXTRA_FILTERS_DIVISOR)
+            .next_multiple_of((cache_bytes / RESIZE_STEP_DIVISOR).max(1))
+            .min(cache_bytes / CACHE_FILTERS_DIVISOR);
+        let block_bytes = cache_bytes - taken;
+        if std::mem::replace(&mut memory.block_bytes, block_bytes) != block_bytes {
+            self.0.blocks.set_capacity(block_bytes);
+        }
     }
 
     /// Bytes of all table files that flushes and compactions wrote since the process started.
@@ -98,23 +125,31 @@ impl IndexShared {
         self.0.blocks.weight()
     }
 
+    /// Bytes that whole filters hold now.
+    pub fn filter_bytes(&self) -> u64 {
+        self.0.memory.lock().filter_bytes
+    }
+
+    pub(crate) fn filter_limits(&self) -> FilterLimits {
+        FilterLimits::of(self.0.memory.lock().cache_bytes)
+    }
+
     /// False: there is no room for another whole filter.
-    pub(crate) fn take_filter_bytes(&self, size: TableSize, bytes: usize) -> bool {
+    pub(crate) fn take_filter_bytes(&self, bytes: u64) -> bool {
         let mut memory = self.0.memory.lock();
-        let share = if size == TableSize::Small { SMALL_FILTERS_SHARE } else { LARGE_FILTERS_SHARE };
-        let used = memory.filter_bytes[size as usize] + bytes as u64;
-        if used > memory.cache_bytes / share {
+        let used = memory.filter_bytes.saturating_add(bytes);
+        if used > FilterLimits::of(memory.cache_bytes).bytes_max {
             return false;
         }
-        memory.filter_bytes[size as usize] = used;
-        self.fit_blocks(&memory);
+        memory.filter_bytes = used;
+        self.fit_blocks(&mut memory);
         true
     }
 
-    pub(crate) fn return_filter_bytes(&self, size: TableSize, bytes: usize) {
+    pub(crate) fn return_filter_bytes(&self, bytes: u64) {
         let mut memory = self.0.memory.lock();
-        memory.filter_bytes[size as usize] -= bytes as u64;
-        self.fit_blocks(&memory);
+        memory.filter_bytes -= bytes;
+        self.fit_blocks(&mut memory);
     }
 
     pub(crate) fn wrote(&self, bytes: u64) {
@@ -191,17 +226,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_filters_of_large_tables_take_up_to_half_of_the_cache_and_leave_room_for_those_of_small_ones() {
+    fn filters_take_a_sixteenth_on_top_of_the_cache_and_then_up_to_half_of_it() {
         let shared = IndexShared::new(1600, 8);
         let capacity = || shared.0.blocks.capacity();
-        assert!(shared.take_filter_bytes(TableSize::Large, 800));
-        assert!(!shared.take_filter_bytes(TableSize::Large, 1));
-        assert!(shared.take_filter_bytes(TableSize::Small, 100));
-        assert!(!shared.take_filter_bytes(TableSize::Small, 1));
+        assert!(shared.take_filter_bytes(100));
+        assert_eq!(capacity(), 1600);
+        assert!(shared.take_filter_bytes(800));
+        assert!(!shared.take_filter_bytes(1));
         assert_eq!(capacity(), 800);
         shared.set_block_cache_bytes(800);
         assert_eq!(capacity(), 400);
-        shared.return_filter_bytes(TableSize::Large, 800);
+        shared.return_filter_bytes(900);
         assert_eq!(capacity(), 800);
     }
 }

@@ -8,6 +8,7 @@ mod crash;
 mod damage;
 mod deleted;
 mod faults;
+mod filters;
 mod golden;
 mod ingest;
 mod model;

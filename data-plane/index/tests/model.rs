@@ -46,7 +46,10 @@ impl World {
                 self.index.flush_sealed().expect("flush");
                 self.durable = self.sealed.clone();
             }
-            70..140 => drop(self.index.compact().expect("compact")),
+            70..140 => {
+                self.index.restore_filter();
+                self.index.compact().expect("compact");
+            }
             140..160 => self.views.push((self.index.view(), self.model.clone())),
             160..180 if !self.views.is_empty() => {
                 let (view, model) = self.views.swap_remove(rng.random_range(0..self.views.len()));

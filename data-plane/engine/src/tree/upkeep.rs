@@ -101,6 +101,7 @@ impl Shared {
             self.index.caches.set_block_cache_bytes(next.block_bytes);
             self.values.cache.resize(next.value_bytes);
         }
+        self.index.trim_filters();
     }
 
     /// Keeps memtable and caches at their sizes.

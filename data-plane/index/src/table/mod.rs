@@ -13,11 +13,13 @@
 mod compressor;
 mod cursor;
 mod format;
+mod whole_filter;
 mod writer;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 
 use crate::block::{Block, Damaged, Version};
@@ -25,13 +27,14 @@ use crate::coding::checksum;
 use crate::compression::{Dictionary, decompress, file_compresses};
 use crate::error::{IndexError, Result};
 use crate::filter;
-use crate::shared::{CacheId, Home, TableSize};
+use crate::shared::{CacheId, Home};
 
 pub(crate) use compressor::Compress;
 use compressor::LARGE_ENTRY_BYTES;
 pub(crate) use cursor::{Feed, TableCursor};
 pub(crate) use format::Properties;
 use format::{BLOCK_TAIL_LEN, CompressedHead, FOOTER_LEN, Footer, Handle, PLAIN, ZSTD};
+use whole_filter::WholeFilter;
 pub(crate) use writer::TableWriter;
 
 /// The first and the last key of a table, as the list has them.
@@ -50,11 +53,10 @@ pub(crate) struct Table {
     pub(crate) properties: Properties,
     /// The top of its index, which every look-up passes: one block.
     root: OnceLock<Block>,
-    /// Of all its keys; empty: it has none. Most runs are one small, young table, and most look-ups pass them all by: with this
-    /// for one line of memory, in place of a search in the root and one in the block cache. Not on the disk.
-    whole_filter: Vec<u8>,
-    /// Which memory `whole_filter` uses.
-    size: TableSize,
+    /// The filter of all its keys, while the budget has room for it. Not on the disk.
+    whole_filter: ArcSwapOption<WholeFilter>,
+    /// The file could not be read to restore that filter.
+    has_filter_failed: AtomicBool,
     cache_id: CacheId,
     home: Arc<Home>,
     /// Why none of it can be read, if so.
@@ -88,8 +90,8 @@ impl Table {
             len,
             properties,
             root: OnceLock::new(),
-            whole_filter: Vec::new(),
-            size: TableSize::Small,
+            whole_filter: ArcSwapOption::empty(),
+            has_filter_failed: AtomicBool::new(false),
             cache_id,
             home: Arc::clone(home),
             loss: None,
@@ -117,16 +119,6 @@ impl Table {
     /// True if a sample of its file shrinks enough for a rewrite.
     pub(crate) fn sample_compresses(&self) -> Result<bool> {
         file_compresses(self.len, |offset, len| self.read_span(offset, len))
-    }
-
-    /// With a filter of all its keys in memory, if there is room for that.
-    fn with_whole_filter(mut self, size: TableSize, hashes: &[u64]) -> Table {
-        let mut filter = Vec::new();
-        filter::build(hashes, &mut filter);
-        if self.home.shared.take_filter_bytes(size, filter.len()) {
-            (self.whole_filter, self.size) = (filter, size);
-        }
-        self
     }
 
     /// Opens the table that the list names. One that is damaged or gone is there all the same if its `bounds` are known: what
@@ -280,7 +272,8 @@ impl Table {
         number: u64,
         read: impl Fn(&[u8]) -> T,
     ) -> Result<Option<Version<T>>> {
-        if !filter::may_contain(&self.whole_filter, hash) {
+        let whole_filter_answer = self.check_whole_filter(hash);
+        if whole_filter_answer == Some(false) {
             return Ok(None);
         }
         let Properties { index_levels, root, .. } = self.properties;
@@ -293,7 +286,7 @@ impl Table {
             let (child, filter) = Handle::decode_child(found)
                 .ok_or_else(|| self.corrupt(handle.offset, "invalid block handle"))?;
             if let Some(filter) = filter
-                && self.whole_filter.is_empty()
+                && whole_filter_answer.is_none()
                 && !filter::may_contain(&self.fetch(filter)?, hash)
             {
                 return Ok(None);
@@ -317,7 +310,6 @@ impl Drop for Table {
     /// A deleted file takes space for as long as it is open, whoever deleted it: this index, or the owner of its directory.
     fn drop(&mut self) {
         self.home.close(self.cache_id);
-        self.home.shared.return_filter_bytes(self.size, self.whole_filter.len());
     }
 }
 

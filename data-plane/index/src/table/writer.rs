@@ -13,7 +13,7 @@ use crate::coding::{checksum, common};
 use crate::deletes::RangeDeletes;
 use crate::error::{IndexError, Result};
 use crate::filter;
-use crate::shared::{Home, TableSize};
+use crate::shared::Home;
 
 /// Bytes that are given to the file at once.
 const WRITE_BYTES: usize = 256 << 10;
@@ -24,9 +24,9 @@ const FILTER_KEYS: usize = 3_200;
 /// A block of the upper index ends at this size: that of a full table is one, unless its keys are long.
 const UPPER_BYTES: usize = 16 << 10;
 
-/// A table with more keys gets no whole filter, because their hashes are in memory until it is finished.
+/// A table with more keys gets its whole filter only later, from its file, because their hashes would take too much memory.
 const WHOLE_FILTER_KEYS_MAX: usize = 1 << 20;
-/// A table with more keys or bytes lives long, and is `TableSize::Large`.
+/// A table with more keys or bytes lives long, and is not prefetched.
 const SMALL_KEYS: usize = 128 << 10;
 const SMALL_BYTES: u64 = 8 << 20;
 
@@ -50,6 +50,7 @@ pub(crate) struct TableWriter {
     hashes: Vec<u64>,
     /// Of those before; none: the table gets no whole filter.
     all_hashes: Option<Vec<u64>>,
+    may_prefetch: bool,
     /// The lowest first. The key of an entry is not below the keys of what it points at, and below those that follow.
     index: Vec<BlockBuilder>,
     properties: Properties,
@@ -78,14 +79,15 @@ impl TableWriter {
             saved_bytes: 0,
             hashes: Vec::new(),
             all_hashes: Some(Vec::new()),
+            may_prefetch: true,
             index: Vec::new(),
             properties: Properties::default(),
         })
     }
 
-    /// The table gets no whole filter, even if it is small.
-    pub(crate) fn without_whole_filter(self) -> TableWriter {
-        TableWriter { all_hashes: None, ..self }
+    /// The table is not prefetched, even if it is small.
+    pub(crate) fn without_prefetch(self) -> TableWriter {
+        TableWriter { may_prefetch: false, ..self }
     }
 
     /// Bytes so far, before compression.
@@ -237,14 +239,15 @@ impl TableWriter {
         self.home.shared.wrote(self.written);
         let table = Table::new(&self.home, self.id, self.written, self.properties);
         let Some(hashes) = self.all_hashes else { return Ok(table) };
-        if hashes.len() > SMALL_KEYS || self.written > SMALL_BYTES {
-            return Ok(table.with_whole_filter(TableSize::Large, &hashes));
-        }
+        let is_small = hashes.len() <= SMALL_KEYS && self.written <= SMALL_BYTES;
         // Small tables have the hot keys. A device has written this one past the page cache, and would fetch it block by block.
-        if let Ok(file) = self.home.file(self.id, table.cache_id) {
+        if self.may_prefetch
+            && is_small
+            && let Ok(file) = self.home.file(self.id, table.cache_id)
+        {
             file.advise(0..self.written, Advice::WillNeed);
         }
-        Ok(table.with_whole_filter(TableSize::Small, &hashes))
+        Ok(table.with_whole_filter(&hashes))
     }
 
     /// Ends what is open of the index, from below; the highest block is the root.

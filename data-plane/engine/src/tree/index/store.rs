@@ -279,6 +279,16 @@ impl StoreIndex {
         })
     }
 
+    /// Drops the whole filters that exceed their budget.
+    pub fn trim_filters(&self) {
+        self.index.trim_filters();
+    }
+
+    /// Rebuilds the whole filter of one table. True when there may be more.
+    pub fn restore_filter(&self) -> bool {
+        self.index.restore_filter()
+    }
+
     /// How many deleted keys reads for clients have skipped.
     pub fn skipped_keys(&self) -> u64 {
         self.index.skipped_keys()
