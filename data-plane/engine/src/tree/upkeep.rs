@@ -1,6 +1,6 @@
 //! Flushes and merges of the store's index: background work, and the writers' share where that does not keep up.
 
-use super::caches::CacheSizes;
+use super::caches::{CacheDemand, CacheSizes};
 use super::index::Reflected;
 use super::shared::Shared;
 use crate::engine::Engine;
@@ -96,7 +96,11 @@ impl Shared {
 
     fn fit_caches(&self) {
         let (set, now) = &mut *self.cache_sizes.lock();
-        let next = set.beside(self.index.plain_bytes());
+        let demand = CacheDemand {
+            index_bytes: self.index.plain_bytes(),
+            value_bytes: self.values.cache.needed_bytes(),
+        };
+        let next = set.divide(demand, *now);
         if std::mem::replace(now, next) != next {
             self.index.caches.set_block_cache_bytes(next.block_bytes);
             self.values.cache.resize(next.value_bytes);

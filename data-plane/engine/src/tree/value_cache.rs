@@ -60,17 +60,29 @@ pub struct ValueCache {
     slots: Cache<Slot, Cached, Weight>,
     /// Its size. To ask the cache takes the lock of each of its shards.
     bytes: AtomicU64,
+    /// The weight of the largest value that was offered.
+    largest_bytes: AtomicU64,
 }
 
 impl ValueCache {
     pub fn new(bytes: u64) -> Self {
         let items = usize::try_from(bytes / VALUE_BYTES_USUAL).unwrap_or(usize::MAX).max(16);
-        Self { slots: Cache::with_weighter(items, bytes, Weight), bytes: bytes.into() }
+        Self {
+            slots: Cache::with_weighter(items, bytes, Weight),
+            bytes: bytes.into(),
+            largest_bytes: AtomicU64::new(0),
+        }
     }
 
     pub fn resize(&self, bytes: u64) {
         self.bytes.store(bytes, Relaxed);
         self.slots.set_capacity(bytes);
+    }
+
+    /// What it holds, but at least enough for the largest value in each of its shards. A smaller cache would refuse such values,
+    /// and would therefore look idle.
+    pub fn needed_bytes(&self) -> u64 {
+        self.slots.weight().max(self.largest_bytes.load(Relaxed) * self.slots.num_shards() as u64)
     }
 
     pub fn get(&self, slot: Slot, pointer: Pointer) -> Option<Bytes> {
@@ -86,6 +98,10 @@ impl ValueCache {
     pub fn keep(&self, slot: Slot, entry: &Entry, value: impl FnOnce() -> Bytes) {
         let Some(pointer) = self.takes(entry) else { return };
         let read = Cached { pointer, version: entry.meta.version, value: value() };
+        let weight = Weight.weight(&slot, &read);
+        if weight > self.largest_bytes.load(Relaxed) {
+            self.largest_bytes.fetch_max(weight, Relaxed);
+        }
         // A hot key is overwritten while its old value comes from the disk.
         if self.slots.peek(&slot).is_none_or(|cached| cached.version <= read.version) {
             self.slots.insert(slot, read);
@@ -174,6 +190,18 @@ mod tests {
             }
         }
         assert!(misses < 48_000, "{misses} of 100,000");
+    }
+
+    #[test]
+    fn a_cache_that_is_too_small_for_a_value_asks_for_enough_memory() {
+        let cache = ValueCache::new(1 << 20);
+        cache.resize(1 << 10);
+        assert_eq!(cache.needed_bytes(), 0);
+        for expected in [None, Some(VALUE.clone())] {
+            cache.keep(slot(1, 1), &entry(1), || VALUE.clone());
+            assert_eq!(cache.get(slot(1, 1), at(1)), expected);
+            cache.resize(2 * cache.needed_bytes());
+        }
     }
 
     #[test]
