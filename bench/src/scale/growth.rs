@@ -1,14 +1,17 @@
-//! `growth`: whether a record costs as much in a large table as in a table of a tenth of the size.
+//! `growth`: whether a record costs as much in a large table as in a table of a tenth of the size, and whether a small write
+//! costs as much after a restart as before it.
 
 use super::figures::{Comparison, Figures};
 use super::records::{RecordSize, Records, import_args};
 use super::step::{StepLimit, Usage, take_peak_mib};
-use super::{MIB, free_disk_bytes, require_disk};
-use crate::servers::program::Program;
+use super::{Builds, MIB, free_disk_bytes, require_disk};
 use crate::shards::cluster::{Cluster, STILL, STORES};
+use crate::shards::cpu::{CALM_SHARE_MAX, Meter};
+use crate::shards::runner::System;
 use crate::shards::say;
 use crate::{Result, size};
 use std::path::Path;
+use std::time::{Duration, Instant};
 use undb_load::{Amplification, Counters, Target, UndbTarget};
 use undb_sdk::Table;
 
@@ -19,11 +22,19 @@ const DISK_PERCENT: u64 = 90;
 /// Garbage collection needs a store's capacity to be at least this share of its data.
 const CAPACITY_PERCENT_MIN: u64 = 120;
 const CAPACITY_BYTES_MIN: u64 = 1 << 30;
+/// The cost of a small write is the median of this many samples, so that a large compaction in one of them does not count.
+const SAMPLES: u64 = 7;
+/// By default, a sample overwrites one in this many records.
+const SAMPLE_DIVISOR: u64 = 200;
+/// Longer than the pause between two compactions.
+const CALM_WINDOW: Duration = Duration::from_secs(3);
+const CALM_PATIENCE: Duration = Duration::from_secs(180);
 
 const EXAMPLES: &str = "\
 Examples:
   cargo run --release -p undb-bench -- growth --data 10GiB
   cargo run --release -p undb-bench -- growth --keys 20000000
+  cargo run --release -p undb-bench -- growth --keys 20000000 --restart-only --baseline /path/to/old/undb
   cargo run --release -p undb-bench -- growth --data 100MiB --overwrites 1
 
 Steps, first with a tenth of the data and then with all of it, each in a new cluster of three stores:
@@ -33,6 +44,9 @@ Steps, first with a tenth of the data and then with all of it, each in a new clu
   verify     a scan compares every record
   settle     until garbage collection and compaction write nothing more
   rebuild    a store is erased and rebuilt; then every record is verified on that store
+
+With --keys, small writes are measured before and after the restart. Each time, the stores first finish their
+background work, and then get 7 samples of uniformly drawn overwrites. The figure is that of the median sample.
 
 CPU is that of the three stores together. Each store's capacity is limited, so that the run cannot fill the disk. The
 smaller run gets a tenth of the capacity, but at least 1 GiB, so that both have the same share of space for garbage.
@@ -51,6 +65,12 @@ pub struct Args {
     /// Number of rounds that each overwrite a quarter of the records
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=100))]
     overwrites: u64,
+    /// Run only the load, the small writes and the restart, and only at the full size
+    #[arg(long, requires = "keys", conflicts_with_all = ["data", "overwrites"])]
+    restart_only: bool,
+    /// Number of small writes in each sample [default: 0.5 % of --keys]
+    #[arg(long, requires = "keys", conflicts_with = "data", value_parser = clap::value_parser!(u64).range(1..))]
+    sample_writes: Option<u64>,
     /// Number of shards with which the table starts
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1024))]
     shards: u32,
@@ -60,12 +80,12 @@ pub struct Args {
     #[command(flatten)]
     limit: StepLimit,
     #[command(flatten)]
-    undb: Program,
+    builds: Builds,
 }
 
 /// Measures and prints the table, after an error with the figures so far.
 pub async fn run(args: Args, dir: &Path) -> Result<()> {
-    let program = args.undb.find()?;
+    let programs = args.builds.find()?;
     let size = if args.keys.is_some() { RecordSize::Small } else { RecordSize::Large };
     let count = args.keys.unwrap_or_else(|| args.data.unwrap_or(0).div_ceil(size.record_bytes()));
     let needed = (count.saturating_mul(size.record_bytes()) / 100).saturating_mul(CAPACITY_PERCENT_MIN);
@@ -80,25 +100,40 @@ pub async fn run(args: Args, dir: &Path) -> Result<()> {
     require_disk(dir, (stores_bytes / DISK_PERCENT).saturating_mul(100), "--data, --keys or --capacity")?;
     let capacity = args.capacity.unwrap_or(free_disk_bytes(dir)? / 100 * DISK_PERCENT / STORES as u64);
 
-    let mut runs = [Figures::new("full size"), Figures::new("a tenth")];
-    let measured = async {
-        for (figures, divisor) in runs.iter_mut().zip([1, SIZE_DIVISOR]).rev() {
-            let records = Records::new(count.div_ceil(divisor), size.value_bytes());
-            let capacity = (capacity / divisor).max(CAPACITY_BYTES_MIN.min(capacity));
-            say(format_args!("measuring {} records", records.count));
-            figures.add("records", records.count as f64, 0);
-            figures.add("MB on each store", records.bytes() as f64 / 1e6, 0);
-            figures.add("capacity of each store, MB", capacity as f64 / 1e6, 0);
-            let cluster = Cluster::start(&program, dir, &format!("capacity_bytes = {capacity}\n")).await?;
-            let table = cluster.named_table(TABLE, args.shards).await?;
-            cluster.wait_balanced().await?;
-            Growth { args: &args, cluster, table, records, figures }.run().await?;
-        }
-        Ok(())
+    let title = format!("Three stores; records with {}", size.name());
+    let measure = async |program: &str, home: &Path, divisor: u64, figures: &mut Figures| -> Result<()> {
+        let records = Records::new(count.div_ceil(divisor), size.value_bytes());
+        let capacity = (capacity / divisor).max(CAPACITY_BYTES_MIN.min(capacity));
+        say(format_args!("measuring {} records", records.count));
+        figures.add("records", records.count as f64, 0);
+        figures.add("MB on each store", records.bytes() as f64 / 1e6, 0);
+        figures.add("capacity of each store, MB", capacity as f64 / 1e6, 0);
+        let cluster = Cluster::start(program, home, &format!("capacity_bytes = {capacity}\n")).await?;
+        let table = cluster.named_table(TABLE, args.shards).await?;
+        cluster.wait_balanced().await?;
+        Growth { args: &args, cluster, table, records, figures }.run().await
     };
-    let result = measured.await;
-    println!("Three stores; records with {}\n\n{}", size.name(), Comparison(&runs));
-    result
+    if args.restart_only {
+        let (mut runs, mut result) = (Vec::new(), Ok(()));
+        for (system, program, home) in programs.each(dir) {
+            let mut figures = Figures::new(system.name());
+            result = result.and(measure(program, &home, 1, &mut figures).await);
+            runs.push(figures);
+        }
+        println!("{title}\n\n{}", Comparison(&runs));
+        return result;
+    }
+    for (system, program, home) in programs.each(dir) {
+        let (mut full, mut tenth) = (Figures::new("full size"), Figures::new("a tenth"));
+        let mut result = measure(program, &home, SIZE_DIVISOR, &mut tenth).await;
+        if result.is_ok() {
+            result = measure(program, &home, 1, &mut full).await;
+        }
+        let suffix = if matches!(system, System::Baseline) { "; baseline" } else { "" };
+        println!("{title}{suffix}\n\n{}", Comparison(&[full, tenth]));
+        result?;
+    }
+    Ok(())
 }
 
 /// The steps at one size.
@@ -114,6 +149,9 @@ impl Growth<'_> {
     async fn run(mut self) -> Result<()> {
         let (limit, count) = (self.args.limit, self.records.count);
         self.write("load", 0..=0).await?;
+        if self.args.restart_only {
+            return self.restart().await;
+        }
         if self.write("overwrite", 1..=self.args.overwrites).await? == 0 {
             let note = "garbage collection moved no value during the overwrites. Small values stay in the index; for \
                         large ones, raise --overwrites or lower --capacity";
@@ -121,8 +159,7 @@ impl Growth<'_> {
         }
         self.figures.add("shards after the overwrites", self.table.shard_count() as f64, 0);
 
-        self.figures.add("restart after kill -9: seconds", limit.restart(&mut self.cluster).await?, 1);
-        self.figures.add("restart after kill -9: peak MiB of a store", take_peak_mib(&self.cluster)?, 0);
+        self.restart().await?;
         let verified = self.records.verify(std::slice::from_ref(&self.table));
         let usage = limit.measure(&self.cluster, "verify", verified).await?;
         self.add("verify", count, &usage);
@@ -137,6 +174,70 @@ impl Growth<'_> {
         let stores = std::array::from_fn(|index| index);
         let usage = limit.rebuild(&mut self.cluster, &self.table, stores, &self.records).await?;
         self.add("rebuild", count, &usage);
+        Ok(())
+    }
+
+    /// Restarts the stores. With small records, it compares the cost of a write before and after that.
+    async fn restart(&mut self) -> Result<()> {
+        let before = match self.args.keys {
+            Some(_) => Some(self.small_writes("before the restart", 0).await?),
+            None => None,
+        };
+        let seconds = self.args.limit.restart(&mut self.cluster).await?;
+        self.figures.add("restart after kill -9: seconds", seconds, 1);
+        self.figures.add("restart after kill -9: peak MiB of a store", take_peak_mib(&self.cluster)?, 0);
+        if let Some(before) = before {
+            let after = self.small_writes("after the restart", SAMPLES).await?;
+            self.figures.add("CPU per small write, after / before the restart", after / before, 2);
+        }
+        Ok(())
+    }
+
+    /// Returns the stores' CPU microseconds per overwrite. Records get the values that they already have, so the table's size and
+    /// contents do not change.
+    async fn small_writes(&mut self, when: &str, first_seed: u64) -> Result<f64> {
+        self.wait_calm(when).await?;
+        let count = self.records.count;
+        let writes = self.args.sample_writes.unwrap_or(count.div_ceil(SAMPLE_DIVISOR)).min(count);
+        let (import, mut micros) = (import_args(TABLE, "-"), Vec::new());
+        for seed in first_seed..first_seed + SAMPLES {
+            let csv = self.records.csv_of(self.records.sample(writes, seed));
+            let imported = self.cluster.run_command(&import, csv);
+            let usage =
+                self.args.limit.measure(&self.cluster, &format!("small writes {when}"), imported).await?;
+            micros.push(usage.store_cpu_seconds * 1e6 / writes as f64);
+        }
+        say(format_args!("CPU us per small write {when}: {micros:.1?}"));
+        micros.sort_by(f64::total_cmp);
+        let median = micros[micros.len() / 2];
+        self.figures.add(format!("{when}: CPU us per small write"), median, 1);
+        self.figures.add(format!("{when}: the same in the cheapest sample"), micros[0], 1);
+        // A lookup costs more with more runs, so the two measurements compare best if these are similar.
+        let runs = self.cluster.total(|stats| stats.index.map_or(0, |index| index.runs)).await?;
+        self.figures.add(format!("{when}: index runs of a store"), runs as f64 / STORES as f64, 1);
+        Ok(median)
+    }
+
+    /// Waits until the leaders are spread and the stores are idle. It watches their CPU, because rebuilding filters writes nothing.
+    async fn wait_calm(&mut self, when: &str) -> Result<()> {
+        let (pids, started) = (self.cluster.store_pids(), Instant::now());
+        let total = Meter::start(&pids)?;
+        let calmed = async {
+            self.cluster.wait_balanced().await?;
+            while started.elapsed() < CALM_PATIENCE {
+                let window = Meter::start(&pids)?;
+                tokio::time::sleep(CALM_WINDOW).await;
+                if window.shares()?.iter().sum::<f64>() <= CALM_SHARE_MAX {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        };
+        if !self.args.limit.run(&self.cluster, "wait for background work", calmed).await? {
+            self.figures.notes.push(format!("the stores were still busy after {CALM_PATIENCE:?} {when}"));
+        }
+        self.figures.add(format!("{when}: seconds until idle"), started.elapsed().as_secs_f64(), 0);
+        self.figures.add(format!("{when}: CPU seconds until idle"), total.seconds()?.iter().sum(), 1);
         Ok(())
     }
 

@@ -3,7 +3,7 @@
 //! ```text
 //! motion.rs        import, bulk load, move, backup, rebuild and restore, relative to a synced file copy
 //! shape.rs         one store with the shards and files of terabytes: memory, restart, idle CPU
-//! growth.rs        the cost of a record at two sizes
+//! growth.rs        the cost of a record at two sizes, and before and after a restart
 //! instructions.rs  instructions and allocations of a read and a write, counted by callgrind
 //! ```
 //!

@@ -101,7 +101,18 @@ impl Records {
 
     /// Returns those records as the chunks of a CSV file.
     pub fn csv(&self) -> impl Iterator<Item = Vec<u8>> {
-        let mut numbers = self.written();
+        self.csv_of(self.written())
+    }
+
+    /// Returns `count` different record numbers, or all if there are fewer. They are spread uniformly, and depend on the seed.
+    pub fn sample(&self, count: u64, seed: u64) -> impl Iterator<Item = u64> {
+        let count = count.min(self.count);
+        let start = move |nth: u64| (u128::from(nth) * u128::from(self.count) / u128::from(count)) as u64;
+        (0..count).map(move |nth| start(nth) + draw(nth, !seed) % (start(nth + 1) - start(nth)))
+    }
+
+    /// Returns some records with their current values as the chunks of a CSV file.
+    pub fn csv_of(&self, mut numbers: impl Iterator<Item = u64>) -> impl Iterator<Item = Vec<u8>> {
         let rows = std::iter::from_fn(move || {
             let mut chunk = Vec::new();
             while chunk.len() < CHUNK_BYTES {
@@ -196,6 +207,19 @@ mod tests {
         let mut audit = Audit::new(records);
         let checked = rows.into_iter().try_for_each(|(key, value)| audit.check(&Key::from((key, "")), value));
         checked.and_then(|()| audit.finish()).map_or_else(|error| error.to_string(), |()| "intact".into())
+    }
+
+    #[test]
+    fn samples_have_the_same_size_and_different_records() {
+        let records = Records::new(1_000, 8..=8);
+        let [first, second] = [0, 1].map(|seed| records.sample(30, seed).collect::<Vec<_>>());
+        assert_ne!(first, second);
+        for sample in [first, second] {
+            assert_eq!(sample.len(), 30);
+            assert!(sample.is_sorted_by(|a, b| a < b));
+            assert!(sample[0] < 34 && (966..1_000).contains(&sample[29]));
+        }
+        assert!(records.sample(2_000, 0).eq(0..1_000));
     }
 
     #[test]
