@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::encrypted::HeaderDamaged;
-use crate::{Counters, Located};
+use crate::{Counters, FileKind, Located};
 
 /// How a file is opened. Every mode can read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,6 +122,9 @@ pub trait File: Send + Sync + Debug {
     fn locate(&self, _offset: u64, _len: usize) -> Option<Located<'_>> {
         None
     }
+    /// Says what this handle is going to write, before its first write. It changes neither contents nor durability. A wrapper
+    /// must pass it on.
+    fn set_kind(&self, _kind: FileKind) {}
     /// Writes all of `bytes` at `offset`.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
     /// Writes `parts` back to back, as one write.

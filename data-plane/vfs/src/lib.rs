@@ -35,6 +35,7 @@ mod counters;
 mod device;
 mod encrypted;
 mod fs;
+mod kind;
 mod many;
 mod mounted;
 mod no_wait;
@@ -46,13 +47,14 @@ mod whole_file;
 
 pub use background::{Foreground, is_in_background, yield_cpu, yield_disk};
 pub use cache::{Cache, CacheCounts, CacheSize, CachedFs};
-pub use counters::{ClassCounters, Counters};
+pub use counters::{CauseCounters, ClassCounters, Counters};
 pub use device::{DeviceAccess, DeviceFs, DeviceOptions};
 pub use encrypted::{DataKeys, EncryptedFs, KeyError, KeyId, MasterKeys, WrappedKeys, is_encrypted};
 pub use fs::{
     Advice, DiskId, File, Fs, Locked, OpenHow, Space, is_disk_full, is_out_of_descriptors, is_shortage,
     is_unreadable,
 };
+pub use kind::{FileKind, WriteCause};
 pub use many::{Located, Part, read_many, read_many_cached};
 pub use mounted::MountedFs;
 pub use no_wait::{is_waiting_allowed, may_read, may_wait, read_at, was_refused, without_waiting};

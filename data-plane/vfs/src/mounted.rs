@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::{ClassCounters, Counters, File, Fs, OpenHow, Space};
+use crate::{Counters, File, Fs, OpenHow, Space};
 
 /// Sends each path to where it lies. Open files are those of the file systems below, so reads and writes cost nothing more.
 #[derive(Debug)]
@@ -104,10 +104,6 @@ impl Fs for MountedFs {
     }
 
     fn counters(&self) -> Counters {
-        let add = |sum: &mut ClassCounters, one: ClassCounters| {
-            sum.written_bytes += one.written_bytes;
-            sum.syncs += one.syncs;
-        };
         let (mut sum, mut counted) = (self.base.counters(), vec![&self.base]);
         for Mount { fs, .. } in &self.mounts {
             if counted.iter().any(|known| Arc::ptr_eq(known, fs)) {
@@ -115,8 +111,8 @@ impl Fs for MountedFs {
             }
             counted.push(fs);
             for (class, one) in fs.counters().by_class {
-                add(&mut sum.total, one);
-                add(sum.by_class.entry(class).or_default(), one);
+                sum.total += one;
+                *sum.by_class.entry(class).or_default() += one;
             }
         }
         sum

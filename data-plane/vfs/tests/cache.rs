@@ -37,6 +37,17 @@ fn assert_blocks(file: &dyn File, blocks: impl Iterator<Item = u64>) {
 }
 
 #[test]
+fn only_a_miss_writes_to_the_cache() {
+    let (dir, cache, fs) = cached();
+    let file = filled(&fs, &dir, 10);
+    for _ in 0..2 {
+        assert_blocks(&*file, 0..10);
+        // An entry has a head of 24 bytes, and takes a multiple of 64.
+        assert_eq!(cache.counts.written_bytes.load(Relaxed), 10 * 4032);
+    }
+}
+
+#[test]
 fn the_second_read_needs_no_disk_also_after_an_append_and_through_another_handle() {
     let (dir, _, fs) = cached();
     let file = filled(&fs, &dir, 50);

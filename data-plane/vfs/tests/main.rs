@@ -7,3 +7,4 @@ mod ext4;
 mod os;
 mod overlay;
 mod sim;
+mod written;

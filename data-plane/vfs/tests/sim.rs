@@ -270,11 +270,11 @@ fn bytes_and_syncs_are_counted_by_class() {
         let log = dir.path().join("log");
         fs.create_dir_all(&log).expect("dir");
         let file = create(&*fs, &log.join(n.to_string()));
-        file.write_all_at(&[0; 100], 0).expect("write");
+        file.write_all_at(&[0; 4096], 0).expect("write");
         file.sync_data().expect("sync");
         fs.sync_dir(&log).expect("sync dir");
         let counters = fs.counters();
-        assert_eq!((counters.by_class["log"].written_bytes, counters.by_class["log"].syncs), (100, 2));
+        assert_eq!((counters.by_class["log"].written_bytes, counters.by_class["log"].syncs), (4096, 2));
         assert_eq!(counters.total, counters.by_class["log"]);
     }
 }

@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::{Advice, Counters, DiskId, File, Fs, Located, OpenHow, Space};
+use crate::{Advice, Counters, DiskId, File, FileKind, Fs, Located, OpenHow, Space};
 use ring::Key;
 pub use ring::{Cache, CacheCounts, CacheSize};
 
@@ -188,6 +188,10 @@ impl File for CachedFile {
     fn locate(&self, offset: u64, len: usize) -> Option<Located<'_>> {
         let located = self.file.locate(offset, len).filter(|_| !self.is_cached(offset, len))?;
         Some(Located { is_cacheable: len <= READ_BYTES_MAX, ..located })
+    }
+
+    fn set_kind(&self, kind: FileKind) {
+        self.file.set_kind(kind);
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

@@ -50,6 +50,8 @@ pub struct CacheCounts {
     pub misses: AtomicU64,
     /// Entries that could not be written or read, or came back changed.
     pub faults: AtomicU64,
+    /// Bytes written to its file. Entries are adjacent and never synced, so they need no padding to whole pages.
+    pub written_bytes: AtomicU64,
 }
 
 /// What was read lately, in one file on a fast disk.
@@ -129,6 +131,7 @@ impl Cache {
             self.counts.faults.fetch_add(1, Relaxed);
             return;
         }
+        self.counts.written_bytes.fetch_add(units * UNIT_BYTES, Relaxed);
         let (slots, tag) = self.slots_of(key, bytes.len());
         let own = slots.iter().find(|slot| slot.load(Relaxed) as u16 == tag);
         if let Some(slot) = own.or_else(|| slots.iter().min_by_key(|slot| self.position(slot.load(Relaxed))))

@@ -16,9 +16,9 @@ use super::catalog::{Change, Layout};
 use super::disk::{BLOCK, ZEROS};
 use super::extents::{Extent, Extents};
 use super::volume::Volume;
-use crate::counters::Class;
+use crate::counters::{FileMeter, padding_bytes};
 use crate::os::Tail;
-use crate::{Advice, File, Located, OpenHow};
+use crate::{Advice, File, FileKind, Located, OpenHow};
 
 /// What the journal takes for a sync. Where writes are smaller, zeros ahead of them cost fewer bytes, and save a flush.
 const SMALL_WRITE_BYTES: u64 = 2 * BLOCK as u64;
@@ -63,7 +63,7 @@ enum Commit {
 pub(super) struct DeviceFile {
     pub node: Arc<Node>,
     pub volume: Arc<Volume>,
-    pub class: Arc<Class>,
+    pub meter: FileMeter,
     pub how: OpenHow,
 }
 
@@ -91,6 +91,10 @@ impl File for DeviceFile {
         self.reader().locate(run.start, len)
     }
 
+    fn set_kind(&self, kind: FileKind) {
+        self.meter.set_kind(kind);
+    }
+
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.write_parts_at(&[bytes], offset)
     }
@@ -107,11 +111,11 @@ impl File for DeviceFile {
         let own = self.node.shape.read().layout.own;
         for at in (own..offset).step_by(ZEROS.len()) {
             let gap = at..offset.min(at + ZEROS.len() as u64);
-            self.volume.overhead.wrote((gap.end - at) as usize);
+            self.meter.padded(gap.end - at);
             self.write(&mut writer, &[&ZEROS[..(gap.end - at) as usize]], gap)?;
         }
         self.write(&mut writer, parts, offset..end)?;
-        self.class.wrote(len);
+        self.meter.wrote(len as u64);
         Ok(())
     }
 
@@ -168,7 +172,7 @@ impl File for DeviceFile {
 impl DeviceFile {
     fn sync(&self, commit: Commit) -> io::Result<()> {
         let mut writer = self.node.writer.lock();
-        self.class.synced();
+        self.meter.synced();
         let shape = self.node.shape.read();
         let Layout { len, own, ref extents } = shape.layout;
         let count = extents.len().min(len.div_ceil(self.volume.label.extent_bytes) as usize);
@@ -257,8 +261,8 @@ impl DeviceFile {
             let room =
                 shape.layout.len.min(shape.layout.extents.len() as u64 * self.volume.label.extent_bytes);
             ahead = room.next_multiple_of(sector).saturating_sub(end).min(ZEROS.len() as u64);
-            self.volume.overhead.wrote(ahead as usize);
         }
+        self.meter.padded(padding_bytes(&place, sector) + ahead);
         let runs = self.runs(&shape, start..end + ahead);
         drop(shape);
         let sectors = [&[&before[..]], parts, &[&behind, &ZEROS[..ahead as usize]]].concat();

@@ -35,7 +35,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::counters::Classes;
+use crate::counters::{Classes, FileMeter};
 use crate::{Counters, File, Fs, Locked, OpenHow, OsOptions, Space, is_disk_full};
 use catalog::{Change, DIRECTORY};
 use disk::Disk;
@@ -103,7 +103,8 @@ impl DeviceFs {
 
     fn on(disk: Disk, root: &Path, options: &DeviceOptions) -> io::Result<DeviceFs> {
         let classes = Arc::new(Classes::default());
-        let volume = Arc::new(Volume::open(disk, options, classes.of(root, &root.join("device")))?);
+        let overhead = FileMeter::new(classes.of(root, &root.join("device")));
+        let volume = Arc::new(Volume::open(disk, options, overhead)?);
         Ok(DeviceFs { root: root.to_owned(), volume, classes, locks: Arc::default() })
     }
 
@@ -138,8 +139,8 @@ impl Fs for DeviceFs {
         }
         let node =
             if how == OpenHow::CreateNew { self.volume.create(name)? } else { self.volume.node(&name)? };
-        let class = self.classes.of(&self.root, path);
-        Ok(Arc::new(DeviceFile { node, volume: self.volume.clone(), class, how }))
+        let meter = FileMeter::new(self.classes.of(&self.root, path));
+        Ok(Arc::new(DeviceFile { node, volume: self.volume.clone(), meter, how }))
     }
 
     fn create_unwiped(&self, path: &Path, len: u64) -> io::Result<bool> {
@@ -216,7 +217,7 @@ impl Fs for DeviceFs {
         Ok(Space { total, free: free.min(by_names) })
     }
 
-    /// What the device needs for itself, journal and zeros, has the class `device`.
+    /// The journal has the class `device`. Zeros count as padding of the file that needs them.
     fn counters(&self) -> Counters {
         self.classes.read()
     }

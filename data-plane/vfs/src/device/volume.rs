@@ -15,14 +15,14 @@ use super::file::Node;
 use super::journal::Journal;
 use super::label::Label;
 use super::{DeviceAccess, DeviceOptions};
-use crate::counters::Class;
+use crate::counters::FileMeter;
 
 pub(super) struct Volume {
     pub disk: Arc<Disk>,
     pub label: Label,
     pub extents: Arc<Extents>,
-    /// Counts what no caller has asked to write.
-    pub overhead: Arc<Class>,
+    /// Counts the writes of the journal.
+    overhead: FileMeter,
     journal: Mutex<Journal>,
     names: Mutex<Names>,
     discarder: Option<JoinHandle<()>>,
@@ -42,7 +42,7 @@ struct Names {
 }
 
 impl Volume {
-    pub fn open(disk: Disk, options: &DeviceOptions, overhead: Arc<Class>) -> io::Result<Volume> {
+    pub fn open(disk: Disk, options: &DeviceOptions, overhead: FileMeter) -> io::Result<Volume> {
         let (label, disk) = (Label::find(&disk, options)?, Arc::new(disk));
         let (mut journal, changes) =
             if label.is_ready { Journal::read(&disk, label)? } else { (Journal::new(label), Vec::new()) };
@@ -53,7 +53,7 @@ impl Volume {
             disk.flush()?;
             label.settle(&disk)?;
             journal.turn();
-            overhead.wrote(journal.append(&disk, &catalog.encode())?);
+            overhead.wrote(journal.append(&disk, &catalog.encode())? as u64);
             Label { is_ready: true, ..label }.settle(&disk)?;
         }
         let discarder = disk.locked.is_some().then(|| {
@@ -142,7 +142,7 @@ impl Volume {
         drop(names);
         // IMPORTANT: before the journal calls bytes or zeros a file's own, or a crash shows those of the extent's last file instead.
         self.disk.flush_first(needs)?;
-        self.overhead.wrote(journal.append(&self.disk, &batch)?);
+        self.overhead.wrote(journal.append(&self.disk, &batch)? as u64);
         self.overhead.synced();
         // IMPORTANT: not after a failure, or the extents of files that a restart brings back would be discarded.
         self.names.lock().batch_ends.drain(..ended);

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 
 use super::header::HEADER_BYTES;
 use super::xts::{BLOCK, Xts};
-use crate::{Advice, File, Located, OpenHow};
+use crate::{Advice, File, FileKind, Located, OpenHow};
 
 /// The log begins a write 8 bytes before the end of its last one.
 const EDGE_LEN_MAX: usize = 4 * BLOCK;
@@ -94,6 +94,10 @@ impl File for EncryptedFile {
             xts: Some(&self.node.xts),
             ..below
         })
+    }
+
+    fn set_kind(&self, kind: FileKind) {
+        self.file.set_kind(kind);
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

@@ -14,9 +14,10 @@ use rustix::fs::FallocateFlags;
 use undb_types::RateLimit;
 
 use super::direct::Direct;
+use super::dirty_pages::DirtyPages;
 use super::in_place::{InPlace, placed};
-use crate::counters::Class;
-use crate::{Advice, DiskId, File, Located};
+use crate::counters::{FileMeter, padding_bytes};
+use crate::{Advice, DiskId, File, FileKind, Located};
 
 /// What the smallest read or write costs a disk.
 const REQUEST_BYTES_MIN: usize = 4096;
@@ -26,7 +27,8 @@ const TURN_BYTES: usize = 128 << 10;
 #[derive(Debug)]
 pub(super) struct OsFile {
     pub file: fs::File,
-    pub class: Arc<Class>,
+    pub meter: FileMeter,
+    pub dirty: DirtyPages,
     pub direct: Option<Direct>,
     pub in_place: InPlace,
     /// Where the last write ended, if what is synced must leave the page cache.
@@ -43,6 +45,23 @@ impl OsFile {
             let wait = limit.lock().reserve(turn as u64, Instant::now());
             std::thread::sleep(wait);
         }
+    }
+
+    fn count_write(&self, part: Range<u64>) {
+        match &self.direct {
+            Some(direct) => {
+                self.meter.wrote(part.end - part.start);
+                self.meter.padded(padding_bytes(&part, direct.sector as u64));
+            }
+            None => self.dirty.wrote(part, &self.meter),
+        }
+    }
+}
+
+impl Drop for OsFile {
+    fn drop(&mut self) {
+        // The kernel writes back later what nobody has synced.
+        self.dirty.written_back(0..u64::MAX, &self.meter);
     }
 }
 
@@ -78,6 +97,10 @@ impl File for OsFile {
         })
     }
 
+    fn set_kind(&self, kind: FileKind) {
+        self.meter.set_kind(kind);
+    }
+
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.write_parts_at(&[bytes], offset)
     }
@@ -94,11 +117,14 @@ impl File for OsFile {
         if let Some(end) = &self.evict_below {
             end.store(offset + len as u64, Ordering::Relaxed);
         }
-        self.class.wrote(len);
+        self.count_write(offset..offset + len as u64);
         Ok(())
     }
 
     fn advise(&self, part: Range<u64>, advice: Advice) {
+        if advice == Advice::DontNeed {
+            self.dirty.written_back(part.clone(), &self.meter);
+        }
         // What the kernel reads ahead would not be counted against the limit.
         if advice == Advice::DontNeed || (self.direct.is_none() && self.limit.is_none()) {
             page_cache::advise(&self.file, part, advice);
@@ -106,7 +132,8 @@ impl File for OsFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.class.synced();
+        self.meter.synced();
+        self.dirty.written_back(0..u64::MAX, &self.meter);
         self.file.sync_data()?;
         if self.direct.is_some() {
             self.in_place.synced(|| placed(&self.file));

@@ -1,6 +1,7 @@
 //! The real file system.
 
 mod direct;
+mod dirty_pages;
 mod file;
 mod huge_page;
 pub(crate) mod in_place;
@@ -17,7 +18,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use undb_types::RateLimit;
 
-use crate::counters::Classes;
+use crate::counters::{Classes, FileMeter};
 use crate::{Counters, File, Fs, Locked, OpenHow, Space, is_out_of_descriptors};
 use direct::Direct;
 pub(crate) use direct::Tail;
@@ -119,7 +120,8 @@ impl Fs for OsFs {
         Ok(Arc::new(OsFile {
             evict_below: (self.page_cache == PageCache::Never && direct.is_none()).then(Default::default),
             in_place: Default::default(),
-            class: self.classes.of(&self.root, path),
+            meter: FileMeter::new(self.classes.of(&self.root, path)),
+            dirty: Default::default(),
             limit: self.limit.clone(),
             file,
             direct,

@@ -35,9 +35,9 @@ use parking_lot::{Mutex, RwLock};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::counters::Classes;
+use crate::counters::{Classes, FileMeter};
 use crate::os::{list_real, space_real};
-use crate::{Counters, File, Fs, Locked, OpenHow, Space};
+use crate::{Counters, File, FileKind, Fs, Locked, OpenHow, Space};
 
 pub use fault::{Crashed, Fault, OpKind};
 use fault::{Gate, Verdict};
@@ -125,6 +125,12 @@ impl SimFs {
     /// Returns how many prefetches ([`Advice::WillNeed`](crate::Advice::WillNeed)) have been requested.
     pub fn prefetches(&self) -> u64 {
         self.shared.prefetches.load(Ordering::Relaxed)
+    }
+
+    /// Returns the kind that was last set for a file, also under an earlier name.
+    pub fn kind_of(&self, path: &Path) -> io::Result<FileKind> {
+        let node = self.shared.node(path, OpenHow::Read)?;
+        Ok(*node.kind.lock())
     }
 
     /// The mutating operations so far, for a failing test's message.
@@ -301,11 +307,11 @@ impl Fs for SimFs {
     fn open(&self, path: &Path, how: OpenHow) -> io::Result<Arc<dyn File>> {
         let kind = if how == OpenHow::CreateNew { OpKind::Create } else { OpKind::Open };
         let node = self.run(kind, path, |shared| shared.node(path, how))?;
-        let class = self.shared.classes.of(&self.shared.root, path);
+        let meter = FileMeter::new(self.shared.classes.of(&self.shared.root, path));
         Ok(Arc::new(SimFile {
             fs: self.clone(),
             node,
-            class,
+            meter,
             path: path.to_owned(),
             how,
             in_place: Default::default(),

@@ -16,9 +16,9 @@ use rustix::io::Errno;
 
 use super::fault::{Crashed, OpKind, Verdict};
 use super::{Loss, SimFs, prefix};
-use crate::counters::Class;
+use crate::counters::FileMeter;
 use crate::os::in_place::{InPlace, Placed};
-use crate::{Advice, DiskId, File, OpenHow};
+use crate::{Advice, DiskId, File, FileKind, OpenHow};
 
 const BLOCK: u64 = 4096;
 const SECTOR: usize = 512;
@@ -27,6 +27,7 @@ const SECTOR: usize = 512;
 pub(super) struct Node {
     real: fs::File,
     state: Mutex<State>,
+    pub(super) kind: Mutex<FileKind>,
 }
 
 #[derive(Debug)]
@@ -54,7 +55,7 @@ impl Node {
         let len = real.metadata()?.len();
         let (blocks, bad) = (BTreeMap::new(), BTreeSet::new());
         let state = State { len, real_visible: len, blocks, bad, allocated: len, lacks_only_flush: false };
-        Ok(Node { real, state: Mutex::new(state) })
+        Ok(Node { real, state: Mutex::new(state), kind: Mutex::default() })
     }
 
     /// Takes over what somebody wrote to the real file by another way.
@@ -275,7 +276,7 @@ impl Node {
 pub(super) struct SimFile {
     pub(super) fs: SimFs,
     pub(super) node: Arc<Node>,
-    pub(super) class: Arc<Class>,
+    pub(super) meter: FileMeter,
     pub(super) path: PathBuf,
     pub(super) how: OpenHow,
     pub(super) in_place: InPlace,
@@ -314,10 +315,15 @@ impl File for SimFile {
         self.run(OpKind::Read, |node| node.read(buf, offset))
     }
 
+    fn set_kind(&self, kind: FileKind) {
+        self.meter.set_kind(kind);
+        *self.node.kind.lock() = kind;
+    }
+
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.in_place.changes_up_to(offset.saturating_add(bytes.len() as u64));
         self.run(OpKind::Write, |node| node.write(bytes, offset, |want| self.fs.shared.take(want)))?;
-        self.class.wrote(bytes.len());
+        self.meter.wrote(bytes.len() as u64);
         Ok(())
     }
 
@@ -327,7 +333,7 @@ impl File for SimFile {
 
     fn sync_data(&self) -> io::Result<()> {
         let _running = self.fs.shared.disk.running.read();
-        self.class.synced();
+        self.meter.synced();
         match self.fs.shared.gate.enter(OpKind::Sync, &self.path) {
             Ok(Verdict::Go) => {
                 self.covered().iter().try_for_each(|node| node.sync())?;

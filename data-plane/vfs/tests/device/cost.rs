@@ -1,6 +1,6 @@
 //! What files cost in operations, bytes and room.
 
-use undb_vfs::{Fault, OpKind, is_disk_full, write_file_twice};
+use undb_vfs::{Fault, FileKind, OpKind, WriteCause, is_disk_full, write_file_twice};
 
 use super::*;
 
@@ -154,6 +154,26 @@ fn in_a_new_file_small_commits_spare_the_journal_and_large_ones_the_zeros() {
     };
     assert!(cost(1000).syncs < 110);
     assert!(cost(64_000).written_bytes < 100 * 64_000 * 12 / 10);
+}
+
+#[test]
+fn a_device_counts_every_byte_that_it_writes() {
+    let rig = Rig::new(128);
+    let fs = rig.open();
+    let written = || [fs.counters(), rig.sim.counters()].map(|counters| counters.total.written_bytes);
+    let before = written();
+    let file = fs.open(&at("segment"), OpenHow::CreateNew).expect("created");
+    file.set_kind(FileKind::HotLog);
+    file.allocate(50_000).expect("allocated");
+    // The last write leaves a gap, which is filled with zeros.
+    for offset in (0..20).map(|nth| nth * 1100).chain([300_001]) {
+        file.write_all_at(&[1; 1100], offset).and_then(|()| file.sync_data()).expect("commit");
+    }
+    let (after, total) = (written(), fs.counters().total);
+    assert_eq!(after[0] - before[0], after[1] - before[1]);
+    assert_eq!(total.of(WriteCause::Log).content_bytes, 21 * 1100);
+    assert!(total.of(WriteCause::Log).padding_bytes > 250_000, "{total:?}");
+    assert!(total.of(WriteCause::Other).content_bytes > before[0], "the journal has grown");
 }
 
 #[test]
