@@ -99,6 +99,8 @@ impl File for OsFile {
 
     fn set_kind(&self, kind: FileKind) {
         self.meter.set_kind(kind);
+        #[cfg(target_os = "linux")]
+        super::write_hint::set(&self.file, kind);
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

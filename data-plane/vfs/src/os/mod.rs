@@ -7,6 +7,8 @@ mod huge_page;
 pub(crate) mod in_place;
 #[cfg(target_os = "linux")]
 pub(crate) mod ring;
+#[cfg(target_os = "linux")]
+mod write_hint;
 
 use std::fs;
 use std::io::{self, Read, Seek, Write};
