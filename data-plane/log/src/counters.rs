@@ -1,4 +1,4 @@
-//! What the log wrote, for write amplification: totals for callers and the same as metrics.
+//! What the log wrote, without the padding to whole sectors: totals for callers and the same as metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

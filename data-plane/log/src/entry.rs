@@ -81,7 +81,7 @@ pub struct SegmentInfo {
 pub struct LogCounters {
     /// Bytes of payloads appended.
     pub payload_bytes: u64,
-    /// Bytes written to segment files: payloads, frames, headers, footers, checkpoints.
+    /// Bytes written to segment files: payloads, frames, headers, footers, checkpoints. The file system counts the padding.
     pub written_bytes: u64,
     /// Syncs of segment files and of the directory.
     pub syncs: u64,

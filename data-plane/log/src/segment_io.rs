@@ -15,18 +15,30 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-use undb_vfs::{Advice, File, Fs, OpenHow};
+use undb_vfs::{Advice, File, FileKind, Fs, OpenHow};
 
 use crate::active::Begin;
 use crate::counters::Counters;
 use crate::files::Files;
-use crate::format::{Footer, end_marker};
+use crate::format::{Footer, end_marker, is_cold};
 
 /// One of the two ways in which a [`File`] is synced.
 pub(crate) type HowToSync = fn(&dyn File) -> io::Result<()>;
 pub(crate) const AT_ONCE: HowToSync = |file| file.sync_data();
 /// Where a new segment gets its name next. On a device both then share their flushes.
 pub(crate) const WITH_NAME: HowToSync = |file| file.sync_with_name();
+
+/// Opens a file that is written as `segment`. A recycled file loses the kind of its earlier segment.
+pub(crate) fn open_to_write(
+    fs: &dyn Fs,
+    path: &Path,
+    how: OpenHow,
+    segment: u64,
+) -> io::Result<Arc<dyn File>> {
+    let file = fs.open(path, how)?;
+    file.set_kind(if is_cold(segment) { FileKind::ColdLog } else { FileKind::HotLog });
+    Ok(file)
+}
 
 /// Writes the footer, gives back the space behind it and syncs. All frames must be synced before, since the
 /// footer says that they are. Gives the length of the file.
@@ -91,7 +103,7 @@ impl FirstBytes {
         if files.fs.exists(&path)? {
             files.fs.remove_file(&path)?;
         }
-        let file = files.fs.open(&path, OpenHow::CreateNew)?;
+        let file = open_to_write(&*files.fs, &path, OpenHow::CreateNew, self.segment)?;
         if may_preallocate(&*files.fs, &files.dir, preallocate)?
             && let Err(error) = file.allocate(preallocate)
             && !undb_vfs::is_disk_full(&error)
@@ -110,7 +122,7 @@ impl FirstBytes {
 
     /// The same in a spare file. One sync is enough: it is no segment before it has the name of one.
     pub fn write_over(&self, spare: &Path, files: &Files, counters: &Counters) -> io::Result<Arc<dyn File>> {
-        let file = files.fs.open(spare, OpenHow::Overwrite)?;
+        let file = open_to_write(&*files.fs, spare, OpenHow::Overwrite, self.segment)?;
         file.advise(0..file.len()?, Advice::DontNeed);
         file.write_parts_at(&[&self.head, &self.mark, &end_marker(self.log_id, self.segment, self.end)], 0)?;
         counted(counters, || file.sync_with_name())?;

@@ -15,7 +15,7 @@ use crate::format::{COLD_IDS, Footer};
 use crate::lock::{Condvar, Mutex};
 use crate::recover::{Recovered, recover};
 use crate::reserve::Reserve;
-use crate::segment_io::{AT_ONCE, FirstBytes, footer_bytes, seal, sync, write_again};
+use crate::segment_io::{AT_ONCE, FirstBytes, footer_bytes, open_to_write, seal, sync, write_again};
 use crate::spares::Spares;
 use crate::state::{Segment, State};
 use crate::unconfirmed::Unconfirmed;
@@ -211,7 +211,7 @@ impl Opening {
     }
 
     fn make_durable(&self, segment: u64, parts: &[Range<u64>]) -> std::io::Result<Arc<dyn File>> {
-        let file = self.files.fs.open(&self.files.path(segment), OpenHow::Write)?;
+        let file = open_to_write(&*self.files.fs, &self.files.path(segment), OpenHow::Write, segment)?;
         parts.iter().try_for_each(|part| write_again(&*file, part))?;
         sync(&*file, &self.counters).map(|()| file)
     }

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use undb_log::format::{FRAME_HEADER_LEN, is_cold};
 use undb_log::{Entry, Log, LogError, LogOffset, LogOptions, inspect};
-use undb_vfs::{Fault, OpKind, SimFs};
+use undb_vfs::{Fault, FileKind, OpKind, SimFs};
 
 const COLD_LEN: usize = 901;
 /// A cold entry, in the third main segment.
@@ -186,6 +186,23 @@ fn a_commit_to_two_recycled_files_is_one_sync_and_survives_a_crash_at_every_step
         let acknowledged = entries(indexes.start..failed.expect("it has crashed"));
         assert!(read_all(&log, group(1)).starts_with(&acknowledged), "crash at {op}");
     }
+}
+
+#[test]
+fn new_and_recycled_files_have_the_kind_of_their_segment() {
+    let assert_kinds = |rig: &Rig, indexes: Range<u64>| {
+        assert!(indexes.clone().any(|index| is_cold(rig.at(index).segment)));
+        for index in indexes {
+            let kind = if is_cold(rig.at(index).segment) { FileKind::ColdLog } else { FileKind::HotLog };
+            assert_eq!(rig.fs.kind_of(&rig.file_of(index)).expect("a file"), kind, "entry {index}");
+        }
+    };
+    assert_kinds(&Rig::new(), 0..LAST + 1);
+    let rig = Rig::with_spares();
+    let spare_bytes = rig.log.spare_bytes();
+    append(&rig.log, PURGED + 1..PURGED + 66).expect("append");
+    assert!(rig.log.spare_bytes() < spare_bytes);
+    assert_kinds(&rig, PURGED + 1..PURGED + 66);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use undb_log::format::{FRAME_HEADER_LEN, end_marker};
 use undb_log::{Log, LogError, inspect};
-use undb_vfs::{Fs, OpenHow, OsFs, SimFs};
+use undb_vfs::{Fs, OpenHow, OsFs, SimFs, WriteCause};
 
 fn append(log: &Log, indexes: std::ops::Range<u64>) {
     for index in indexes {
@@ -69,6 +69,19 @@ fn recycled_files_on_a_real_disk_give_what_was_written_and_nothing_under_their_o
     assert!(matches!(log.read_at(1, 0, 10), Err(LogError::SegmentGone { segment: 1 })));
     drop(log);
     assert_eq!(read_all(&open(), group(1)), entries(group(1), 1, 60..110, 900));
+}
+
+#[test]
+fn one_writer_of_small_entries_costs_a_page_for_each_commit() {
+    let dir = tempfile::tempdir().expect("dir");
+    let fs = Arc::new(OsFs::default());
+    let log = Log::open(fs.clone(), dir.path(), small()).expect("open");
+    let before = fs.counters().total.of(WriteCause::Log);
+    append(&log, 0..10);
+    let after = fs.counters().total.of(WriteCause::Log);
+    assert!(after.written_bytes() - before.written_bytes() >= 10 * 4096, "{after:?}");
+    log.clone().close();
+    assert_eq!(fs.counters().total.of(WriteCause::Log).content_bytes, log.counters().written_bytes);
 }
 
 #[test]

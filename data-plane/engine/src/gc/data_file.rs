@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use undb_index::compression::file_compresses;
 use undb_types::GroupId;
-use undb_vfs::{Advice, File, Fs, OpenHow, is_in_background, is_unreadable, yield_disk};
+use undb_vfs::{Advice, File, FileKind, Fs, OpenHow, is_in_background, is_unreadable, yield_disk};
 
 const MAGIC: [u8; 8] = *b"UNDBDATA";
 const END_MAGIC: [u8; 8] = *b"UNDBDEND";
@@ -102,6 +102,11 @@ impl DataWriter {
         let packer = Packer::new(&head.codec)?;
         let buffer = encode_header(&head);
         Ok(DataWriter { file, head, packer, buffer, written_bytes: 0, body_crc: 0, sections: Vec::new() })
+    }
+
+    /// Says where the values come from, before the first one is appended.
+    pub fn set_kind(&self, kind: FileKind) {
+        self.file.set_kind(kind);
     }
 
     /// Bytes so far.

@@ -7,6 +7,7 @@ use crate::manifest::DataRecord;
 use crate::tree::entry::Pointer;
 use crate::tree::shared::Shared;
 use undb_types::GroupId;
+use undb_vfs::FileKind;
 
 /// IMPORTANT: drop it only when the pointers into its files are in their trees. Until then nobody takes the files for dead; then
 /// those that the manifest does not name are deleted.
@@ -14,15 +15,31 @@ pub(crate) struct Output<'a> {
     shared: &'a Shared,
     /// Of each file, but for its id.
     head: DataHead,
+    kind: FileKind,
     open: Option<(u64, DataWriter)>,
     begun: Vec<u64>,
     synced: Vec<(u64, DataRecord)>,
 }
 
 impl<'a> Output<'a> {
+    /// For values that come from another store.
     pub fn new(shared: &'a Shared, class: u8, created_ms: u64, codec: Codec) -> Self {
         let head = DataHead { id: 0, class, created_ms, codec };
-        Output { shared, head, open: None, begun: Vec::new(), synced: Vec::new() }
+        Output {
+            shared,
+            head,
+            kind: FileKind::InstalledValues,
+            open: None,
+            begun: Vec::new(),
+            synced: Vec::new(),
+        }
+    }
+
+    /// For values that are moved from other files of this store.
+    pub fn for_moved_values(shared: &'a Shared, class: u8, created_ms: u64, codec: Codec) -> Self {
+        let mut output = Output::new(shared, class, created_ms, codec);
+        output.kind = FileKind::MovedValues;
+        output
     }
 
     /// Groups come one after the other, keys in order within each.
@@ -35,6 +52,7 @@ impl<'a> Output<'a> {
             Some(open) => open,
             none => {
                 let (id, writer) = self.shared.create_data(|id| DataHead { id, ..self.head.clone() })?;
+                writer.set_kind(self.kind);
                 self.begun.push(id);
                 none.insert((id, writer))
             }

@@ -72,7 +72,7 @@ impl Engine {
         let mut job = Job { state, report, moves: BTreeMap::new() };
         let (mut outputs, mut files) = (Vec::new(), Vec::new());
         for (class, codec, survivors) in sets {
-            let mut output = Output::new(&self.shared, class, now_ms, codec);
+            let mut output = Output::for_moved_values(&self.shared, class, now_ms, codec);
             for (group, rows) in &survivors {
                 batches(rows).try_for_each(|batch| self.copy(*group, batch, &mut output, &mut job))?;
             }

@@ -27,7 +27,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use undb_types::{GroupId, ReplicaId, ShardId};
-use undb_vfs::{File, OpenHow};
+use undb_vfs::{File, FileKind, OpenHow};
 
 const ROWS_FILE: &str = "rows";
 const SEAL_FILE: &str = "seal";
@@ -81,6 +81,7 @@ impl Engine {
     pub fn stage_rows(&self, group: GroupId, dir: &Path) -> Result<RowStager> {
         let handle = self.handle(group).ok_or(EngineError::NoTree(group))?;
         let rows = self.shared.fs.open(&dir.join(ROWS_FILE), OpenHow::CreateNew).map_err(write_failed)?;
+        rows.set_kind(FileKind::StagedRows);
         Ok(RowStager {
             shared: Arc::clone(&self.shared),
             dir: dir.into(),
@@ -157,6 +158,7 @@ impl RowStager {
             none => {
                 let head = |id| DataHead { id, class: 0, created_ms: 0, codec: Codec::Raw };
                 let (id, writer) = self.shared.create_data(head)?;
+                writer.set_kind(FileKind::InstalledValues);
                 self.ids.push(id);
                 none.insert(writer)
             }

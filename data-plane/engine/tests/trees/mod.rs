@@ -31,3 +31,4 @@ mod totals;
 mod transactions;
 mod upkeep;
 mod world;
+mod written;

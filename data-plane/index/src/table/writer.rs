@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use undb_vfs::{Advice, File, OpenHow, yield_cpu, yield_disk};
+use undb_vfs::{Advice, File, FileKind, OpenHow, yield_cpu, yield_disk};
 
 use super::Table;
 use super::compressor::{BlockCompressor, Compress};
@@ -65,6 +65,7 @@ impl TableWriter {
     ) -> Result<TableWriter> {
         let path = home.table_path(id);
         let file = home.fs.open(&path, OpenHow::CreateNew).map_err(|e| IndexError::io("create", &path, e))?;
+        file.set_kind(FileKind::IndexTable);
         Ok(TableWriter {
             home: Arc::clone(home),
             id,

@@ -175,6 +175,8 @@ fn large_values_are_written_once_and_are_no_garbage_while_they_wait() {
     disk.install(group(1), load).expect("installed");
     let bytes = written() - before;
     assert!((load.bytes..load.bytes + load.bytes / 20).contains(&bytes), "{bytes} for {}", load.bytes);
+    let installed = disk.fs.counters().total.of(undb_vfs::WriteCause::Install).content_bytes;
+    assert!(installed > bytes / 10 * 9, "{installed} of {bytes} bytes count as an install");
     disk.remove_all().expect("removed");
     disk.collect();
     disk.assert_loaded(group(1));
