@@ -3772,7 +3772,7 @@ pub struct StoreStats {
     /// written by GC
     #[prost(uint64, tag = "4")]
     pub relocated_bytes: u64,
-    /// manifests and the rest
+    /// installs, manifests and the rest; an older store includes index_bytes
     #[prost(uint64, tag = "5")]
     pub other_bytes: u64,
     /// now: keys + values that a reader can see

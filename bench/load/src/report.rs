@@ -35,7 +35,7 @@ impl From<&Histogram<u64>> for Latencies {
 /// What was written and is held, against what the user wrote and can see; per replica.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Amplification {
-    /// Bytes written to files (log, index, garbage collection, padding) per byte of keys and values.
+    /// Bytes written to disk, in whole sectors, per byte of keys and values. The cache tier and sled's files are not counted.
     pub write: f64,
     /// Bytes held by files per live byte of keys and values, at the end.
     pub space: f64,

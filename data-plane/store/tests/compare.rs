@@ -32,7 +32,7 @@ fn tune(config: &mut Config, label: &str) {
     config.compare.set_aside = true;
 }
 
-fn metric(name: &str, labels: &[&str]) -> u64 {
+pub fn metric(name: &str, labels: &[&str]) -> u64 {
     let page = install_metrics().render();
     let has_labels = |line: &&str| labels.iter().all(|label| line.contains(&format!("\"{label}\"")));
     let lines = page.lines().filter(|line| line.starts_with(name)).filter(has_labels);

@@ -18,3 +18,4 @@ mod reshape;
 mod three_stores;
 mod tiers;
 mod transactions;
+mod written;

@@ -17,6 +17,7 @@ use undb_engine::{Engine, EngineStats};
 use undb_log::Log;
 use undb_proto::v1;
 use undb_runtime::process;
+use undb_vfs::WriteCause;
 
 /// Collects the store's statistics for a heartbeat.
 pub struct StatsCollector {
@@ -40,19 +41,18 @@ impl StatsCollector {
 
     /// The counters of a heartbeat. Blocks on the file system.
     pub fn store_stats(&self, reported: &Reported) -> v1::StoreStats {
-        let log = self.log.counters();
         let engine = self.engine.stats();
-        let relocated_bytes = self.meters.relocated_bytes.load(Ordering::Relaxed);
-        let written = self.home.fs.counters().total.written_bytes;
+        // Each cause includes its padding here, so that the four fields add up to all that was written.
+        let written = self.home.fs.counters().total;
+        let written_for = |cause| written.of(cause).written_bytes();
         // Placement asks how much more a store can keep, and values end on this disk.
         let measured = self.disks.measure(self.config.disk_of(Tier::Values)).unwrap_or_default();
         v1::StoreStats {
             user_bytes: self.meters.user_bytes.load(Ordering::Relaxed),
-            log_bytes: log.written_bytes,
-            index_bytes: engine.index_written_bytes,
-            relocated_bytes,
-            // Files of the engine and small ones: all that is neither log nor moved values.
-            other_bytes: written.saturating_sub(log.written_bytes + relocated_bytes),
+            log_bytes: written_for(WriteCause::Log),
+            index_bytes: written_for(WriteCause::Index),
+            relocated_bytes: written_for(WriteCause::GarbageCollection),
+            other_bytes: written_for(WriteCause::Install) + written_for(WriteCause::Other),
             live_bytes: reported.live_bytes,
             load_per_s: reported.load_per_s,
             disk_bytes: self.disk_bytes(&engine),

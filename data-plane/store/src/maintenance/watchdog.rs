@@ -67,5 +67,6 @@ impl Watchdog {
         metrics::gauge!("undb_store_request_memory_bytes", "store" => self.names.label.clone())
             .set(self.intake.budget.used() as f64);
         self.disks.publish_cache();
+        self.disks.publish_written_bytes();
     }
 }

@@ -23,7 +23,7 @@ use std::time::Duration;
 use undb_engine::Engine;
 use undb_log::Log;
 use undb_runtime::Concern;
-use undb_vfs::{Cache, CacheSize, CachedFs, Fs, OsFs};
+use undb_vfs::{Cache, CacheSize, CachedFs, Fs, OsFs, WriteCause};
 
 /// The table of the cache tier takes at most this part of the engine's memory.
 const CACHE_MEMORY_SHARE: u64 = 4;
@@ -179,6 +179,22 @@ impl DiskMonitor {
             }
         }
         Ok(())
+    }
+
+    /// Exports the bytes that the store has written to all its disks, by cause.
+    pub fn publish_written_bytes(&self) {
+        let publish = |cause: &'static str, bytes: u64| {
+            metrics::counter!("undb_store_written_bytes_total", "store" => self.names.label.clone(), "cause" => cause)
+                .absolute(bytes);
+        };
+        let written = self.home.fs.counters().total;
+        for cause in WriteCause::ALL {
+            publish(cause.name(), written.of(cause).content_bytes);
+        }
+        publish("padding", written.padding_bytes());
+        if let Some(cache) = &self.home.cache {
+            publish("cache", cache.counts.written_bytes.load(Ordering::Relaxed));
+        }
     }
 
     pub fn publish_cache(&self) {

@@ -356,9 +356,8 @@ async fn open(options: &Options, kind: Kind, persons: u64, number: usize) -> Res
     })
 }
 
-/// `other_bytes` has those of the index in it.
 fn written(stats: &StoreStats) -> u64 {
-    stats.log_bytes + stats.relocated_bytes + stats.other_bytes
+    stats.log_bytes + stats.index_bytes + stats.relocated_bytes + stats.other_bytes
 }
 
 /// Into the page cache. A file that has gone meanwhile is not missed.
