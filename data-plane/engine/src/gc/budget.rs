@@ -19,6 +19,9 @@ const GARBAGE_SHARE_MIN: f64 = 0.65;
 const IDLE_SHARE: f64 = 0.5;
 /// Garbage for each live byte on a disk that is nearly full. Less would cost more than ten writes for each of a user.
 const SLACK_MIN: f64 = 0.1;
+/// A disk with little room lowers the allowance from which quiet hours slide down, but not below this. A lower target would be
+/// reached only by copying files that are nearly full.
+const SLIDE_START_MIN: f64 = 0.6;
 /// Jobs whose copies fit into the headroom.
 const JOBS_IN_HEADROOM: u64 = 5;
 
@@ -68,14 +71,16 @@ pub struct SpaceBudget {
 impl SpaceBudget {
     /// Bytes that may lie on the disk beside each live one.
     fn slack(&self) -> f64 {
-        let busy = self.amplification_max - 1.0;
+        // Half of what would be free without any garbage: the other half is for live values to grow into.
+        let room = ((self.movable.above(0.0) + self.dying_bytes) as f64 + self.free_bytes as f64) / 2.0;
+        let affordable = (room / self.all.live_bytes.max(1) as f64).max(SLACK_MIN);
+        // Sliding down from a cap that the disk cannot hold would free nothing before the busy hours.
+        let busy = (self.amplification_max - 1.0).min(affordable.max(SLIDE_START_MIN));
         let reserve_max = busy * (1.0 - IDLE_SHARE);
         // A lower target costs more copies, so quiet hours free no more than a day's writes will fill.
         let needed = self.day_bytes as f64 / self.all.live_bytes.max(1) as f64;
         let wanted = busy - if self.is_idle { reserve_max } else { self.ebb * needed.min(reserve_max) };
-        // Half of what would be free without any garbage: the other half is for live values to grow into.
-        let room = ((self.movable.above(0.0) + self.dying_bytes) as f64 + self.free_bytes as f64) / 2.0;
-        wanted.min((room / self.all.live_bytes.max(1) as f64).max(SLACK_MIN))
+        wanted.min(affordable)
     }
 
     fn headroom_share(&self) -> f64 {
@@ -137,6 +142,60 @@ mod tests {
         assert_eq!(budget(1900, 0).debt_bytes(), 0);
         assert_eq!((budget(1920, 0).debt_bytes(), budget(1920, 0).room_bytes()), (20, 30));
         assert_eq!(budget(1800, 150).debt_bytes(), 50);
+    }
+
+    const CAPS: [f64; 4] = [1.3, 1.6, 2.0, 3.0];
+    const LARGE_DISK: u64 = 1 << 40;
+
+    /// For each of [`CAPS`], the size at which 1000 live bytes on this disk start to be collected, rounded down to 5 bytes.
+    fn starts(disk_bytes: u64, change: fn(SpaceBudget) -> SpaceBudget) -> [u64; 4] {
+        CAPS.map(|amplification_max| {
+            let has_debt = |file_bytes: &u64| {
+                let free_bytes = disk_bytes.saturating_sub(*file_bytes);
+                change(SpaceBudget { amplification_max, free_bytes, ..budget(*file_bytes, 0) }).debt_bytes()
+                    > 0
+            };
+            (1000..4000).find(has_debt).expect("collection starts") / 5 * 5
+        })
+    }
+
+    fn idle(budget: SpaceBudget) -> SpaceBudget {
+        SpaceBudget { is_idle: true, ..budget }
+    }
+
+    #[test]
+    fn the_busy_quiet_and_idle_targets_follow_the_cap() {
+        assert_eq!(starts(LARGE_DISK, |busy| busy), [1270, 1540, 1900, 2800]);
+        let quiet = |busy| SpaceBudget { ebb: 1.0, day_bytes: 100, ..busy };
+        assert_eq!(starts(LARGE_DISK, quiet), [1180, 1450, 1810, 2710]);
+        assert_eq!(starts(LARGE_DISK, idle), [1135, 1270, 1450, 1900]);
+    }
+
+    /// Writers are slowed by the share of the headroom that the debt takes.
+    #[test]
+    fn the_debt_fills_the_headroom_exactly_at_every_cap() {
+        for amplification_max in CAPS {
+            let full = SpaceBudget { amplification_max, ..budget((1000.0 * amplification_max) as u64, 0) };
+            assert!(
+                full.debt_bytes() >= 29 && full.debt_bytes().abs_diff(full.headroom_bytes()) <= 1,
+                "{full:?}"
+            );
+        }
+    }
+
+    /// Placement, the disk alerts and the disk gate rely on this, because they see only the free space.
+    #[test]
+    fn a_filling_disk_has_the_same_budget_at_every_cap() {
+        assert_eq!(starts(2000, |busy| busy), [1270, 1450, 1450, 1450]);
+        assert_eq!(starts(1500, |busy| busy), [1225; 4]);
+        assert_eq!(starts(1100, |busy| busy), [1090; 4]);
+    }
+
+    #[test]
+    fn quiet_hours_free_space_under_a_cap_that_the_disk_cannot_hold() {
+        assert_eq!(starts(3000, |busy| busy), [1270, 1540, 1900, 1900]);
+        assert_eq!(starts(3000, idle), [1135, 1270, 1450, 1450]);
+        assert_eq!(starts(2000, idle), [1135, 1270, 1270, 1270]);
     }
 
     #[test]
