@@ -1,5 +1,6 @@
 //! Trees over a real log: contents, garbage collection, crashes, formats.
 
+mod cap;
 mod changes;
 mod compression;
 mod contents;

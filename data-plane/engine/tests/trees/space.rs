@@ -14,7 +14,7 @@ use undb_log::Entry;
 use undb_types::KeyRange;
 use undb_vfs::{Fault, SimFs};
 
-const VALUE_BYTES: usize = 2000;
+pub const VALUE_BYTES: usize = 2000;
 
 /// One shard, and what it should hold.
 pub struct Store {
