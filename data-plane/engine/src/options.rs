@@ -17,7 +17,8 @@ pub struct EngineOptions {
     pub data_files_open_max: usize,
     /// A data file is closed at this size. Default 64 MiB.
     pub data_file_bytes: u64,
-    /// The cap: bytes on the disk per byte of live values (`gc/budget.rs`). Default 1.6.
+    /// The cap: bytes on the disk per byte of live values (`gc/budget.rs`). A higher cap trades disk space for fewer copies.
+    /// Default 1.6.
     pub space_amplification_max: f64,
     /// Live bytes that one garbage collection job moves at most. Default 128 MiB.
     pub relocate_bytes_max: u64,

@@ -56,6 +56,14 @@ async fn stores_that_lose_power_while_they_recycle_and_collect_lose_nothing() {
     assert_values(&cluster, round).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_engine_gets_the_configured_cap_and_the_store_reports_it() {
+    let cluster = Cluster::start_tuned(1, |config| config.engine.space_amplification_max = 2.3).await;
+    let store = cluster.nodes[0].store_id;
+    let stats = cluster.control.wait("a heartbeat", |state| state.heartbeats.get(&store)?.stats).await;
+    assert_eq!(stats.space_amplification_max_percent, 230);
+}
+
 async fn lose_power(cluster: &mut Cluster) {
     for i in 0..3 {
         cluster.crash(i, i as u64).await;

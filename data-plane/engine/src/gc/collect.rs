@@ -98,6 +98,11 @@ impl Engine {
         self.free_bytes.store(bytes, Ordering::Relaxed);
     }
 
+    /// The space amplification cap with which the engine was opened.
+    pub fn space_amplification_max(&self) -> f64 {
+        self.shared.options.space_amplification_max
+    }
+
     pub(crate) fn is_disk_tight(&self) -> bool {
         self.free_bytes.load(Ordering::Relaxed) < self.shared.options.relocate_bytes_max
     }

@@ -7,10 +7,13 @@ use super::error::StoreError;
 use crate::common::tier::Tier;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
+use undb_engine::EngineOptions;
 use undb_log::LogOptions;
 use undb_runtime::{RoleTokens, RuntimeError, TlsFiles, Tokens};
 
 const MIB: u64 = 1024 * 1024;
+/// A StoreCluster accepts the same range (`base/spec/src/check.rs`).
+const SPACE_AMPLIFICATION_CAPS: std::ops::RangeInclusive<f64> = 1.3..=3.0;
 
 /// One store process.
 ///
@@ -200,6 +203,9 @@ pub struct EngineConfig {
     /// What the store may read from its disk and write to it together, in bytes a second; 0: no limit. For disks that it
     /// shares with others.
     pub disk_bytes_per_s: u64,
+    /// Disk space that the store may use for each byte of live values, from 1.3 to 3. With a higher cap, garbage collection
+    /// copies less.
+    pub space_amplification_max: f64,
 }
 
 /// Where values are cached. The answers are the same.
@@ -313,7 +319,13 @@ pub struct LimitConfig {
 
 impl Default for EngineConfig {
     fn default() -> Self {
-        Self { memory_bytes: 256 * MIB, maintain_ms: 200, cache: CacheMode::Block, disk_bytes_per_s: 0 }
+        Self {
+            memory_bytes: 256 * MIB,
+            maintain_ms: 200,
+            cache: CacheMode::Block,
+            disk_bytes_per_s: 0,
+            space_amplification_max: EngineOptions::default().space_amplification_max,
+        }
     }
 }
 
@@ -434,6 +446,14 @@ impl Config {
                 "engine.disk_bytes_per_s: too low to write a large value in time; set at least 8388608, or 0",
             );
         }
+        let cap = self.engine.space_amplification_max;
+        if !SPACE_AMPLIFICATION_CAPS.contains(&cap) {
+            return refuse(&format!(
+                "engine.space_amplification_max: {cap} is not valid; set a factor from {} to {}",
+                SPACE_AMPLIFICATION_CAPS.start(),
+                SPACE_AMPLIFICATION_CAPS.end()
+            ));
+        }
         self.validate_sizes().and(self.storage.validate(&self.dir)).map_err(StoreError::Config)?;
         let raft = &self.raft;
         if raft.heartbeat_ms == 0 || raft.election_min_ms < 2 * raft.heartbeat_ms {
@@ -528,6 +548,23 @@ mod tests {
             let config: Config = serde_json::from_value(json).expect("a configuration");
             let message = config.validate().expect_err("refused").to_string();
             assert!(message.contains(field) && message.contains("in bytes"), "{message}");
+        }
+    }
+
+    #[test]
+    fn a_space_amplification_cap_outside_its_range_is_refused() {
+        let validate = |cap: f64| {
+            let mut config = valid();
+            config.engine.space_amplification_max = cap;
+            config.validate()
+        };
+        assert!(validate(1.3).is_ok() && validate(3.0).is_ok());
+        for cap in [1.29, 3.01, 0.0, -2.0, 160.0, f64::NAN, f64::INFINITY] {
+            let message = validate(cap).expect_err("refused").to_string();
+            assert!(
+                message.contains("engine.space_amplification_max") && message.contains("1.3 to 3"),
+                "{message}"
+            );
         }
     }
 

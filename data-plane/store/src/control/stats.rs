@@ -72,6 +72,7 @@ impl StatsCollector {
             cpu_limit_millicores: process::cpu_limit_millicores(),
             memory_limit_bytes: undb_runtime::memory_bytes(),
             uptime_ms: process::uptime().as_millis() as u64,
+            space_amplification_max_percent: (self.engine.space_amplification_max() * 100.0).round() as u32,
         }
     }
 }

@@ -247,6 +247,7 @@ async fn open_disk(
             data_file_bytes: sized.data_file_bytes.min(data_file_bytes_max),
             index_files_open_max: open_files.index_files,
             data_files_open_max: open_files.data_files,
+            space_amplification_max: config.engine.space_amplification_max,
             ..sized
         };
         let engine = Engine::open(fs, &directory.engine(), log.clone(), options)
