@@ -89,6 +89,19 @@ fn a_store_reads_what_the_operator_writes() {
 }
 
 #[test]
+fn a_store_accepts_the_lowest_and_the_highest_cap_of_a_store_cluster() {
+    let ([place, _], storage) = (places(), &Default::default());
+    for cap in [1.3, 3.0] {
+        let engine = &EngineSpec { space_amplification_max: Some(cap), ..EngineSpec::default() };
+        let settings =
+            StoreSettings { store_cluster: "main", engine, storage, memory_bytes: None, encryption: None };
+        let found: undb_store::Config = read("store", &config::store(&place, &settings));
+        found.validate().expect("valid");
+        assert_eq!(found.engine.space_amplification_max, cap);
+    }
+}
+
+#[test]
 fn a_link_process_and_proxies_with_other_sites_read_what_the_operator_writes() {
     let sites = json!([{"endpoint": "a:1", "secretName": "a"}, {"endpoint": "b:1", "secretName": "b", "plaintext": true}]);
     let sites = config::other_sites(&serde_json::from_value::<Vec<_>>(sites).expect("OtherSiteSpecs"));

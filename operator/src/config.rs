@@ -268,6 +268,7 @@ pub fn store(place: &Place<'_>, settings: &StoreSettings<'_>) -> String {
         "disk_bytes_per_s",
         settings.engine.disk_bytes_per_second.map(|rate| rate.bytes()),
     );
+    set(&mut fields["engine"], "space_amplification_max", settings.engine.space_amplification_max);
     finish(place, Role::Store, fields)
 }
 

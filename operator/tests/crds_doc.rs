@@ -59,7 +59,7 @@ fn type_of(of: &Value) -> String {
         return words.join(", ");
     }
     match of["type"].as_str().unwrap_or_default() {
-        "integer" => range(of),
+        "integer" | "number" => range(of),
         "boolean" => "boolean".into(),
         "array" => format!("list of {}", type_of(&of["items"])),
         "object" if is_peer(of) => "NetworkPolicy peer".into(),

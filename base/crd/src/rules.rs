@@ -114,6 +114,8 @@ pub(super) const RULES: &[Rule] = &[
     rule(SC, "spec.engine.type", "self == oldSelf", "the engine cannot be changed; create another StoreCluster and move the tables there"),
     rule(SC, "spec.engine", "!has(self.memory) || quantity(string(self.memory)).compareTo(quantity('16Mi')) >= 0", "this is too little memory for a store to run; use 16Mi or more").field(".memory"),
     rule(SC, "spec.engine", "!has(self.diskBytesPerSecond) || quantity(string(self.diskBytesPerSecond)).compareTo(quantity('8Mi')) >= 0", "this rate is too slow to write a large value in time; use 8Mi or more").field(".diskBytesPerSecond"),
+    // The API server rounds the schema's minimum down when it checks a whole number, so the bounds alone would accept 1.
+    rule(SC, "spec.engine", "!has(self.spaceAmplificationMax) || (double(self.spaceAmplificationMax) >= 1.3 && double(self.spaceAmplificationMax) <= 3.0)", "use a factor from 1.3 to 3").field(".spaceAmplificationMax"),
     rule(SC, "spec.engine.separation", "quantity(string(self.threshold)).compareTo(quantity('1Mi')) <= 0", "the threshold is too large; use at most 1Mi, or engine type lsm to keep every value in the index").field(".threshold"),
     rule(SC, "spec.storage", IS_SIZE, IS_SIZE_MESSAGE).field(".size"),
     rule(SC, "spec.storage", "!isQuantity(string(self.size)) || quantity(string(self.size)).compareTo(quantity('256Mi')) >= 0", "the volume is too small for a log of several segments; use 256Mi or more").field(".size"),

@@ -203,6 +203,13 @@ fn what_may_change_later_is_not_refused() {
 }
 
 #[test]
+fn the_space_amplification_cap_may_change_to_any_number_in_its_range() {
+    let capped = |cap: Value| object("StoreCluster", "a", json!({"engine": {"spaceAmplificationMax": cap}}));
+    let refusals = |cap| refused(&capped(cap), Some(&capped(json!(1.6)))).len();
+    assert_eq!([json!(1.29), json!(1.3), json!(2), json!(3), json!(3.01)].map(refusals), [1, 0, 0, 0, 1]);
+}
+
+#[test]
 fn a_size_can_be_withdrawn_down_to_the_smallest_volume() {
     let sized = |size: &str| {
         let storage = json!({"size": size, "log": {"size": size}});

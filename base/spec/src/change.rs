@@ -117,6 +117,8 @@ fn store_cluster(diff: &mut Diff, old: &StoreClusterSpec, new: &StoreClusterSpec
     diff.allow("spec.engine.cache", cache(old), cache(new));
     let rate = |spec: &StoreClusterSpec| or_unset(spec.engine.disk_bytes_per_second);
     diff.allow("spec.engine.diskBytesPerSecond", rate(old), rate(new));
+    let cap = |spec: &StoreClusterSpec| or_unset(spec.engine.space_amplification_max);
+    diff.allow("spec.engine.spaceAmplificationMax", cap(old), cap(new));
     let size = |spec: &StoreClusterSpec| spec.storage.as_ref().and_then(|s| s.size);
     match (size(old), size(new)) {
         (Some(from), Some(to)) if to < from => {

@@ -15,6 +15,7 @@ const SPLIT_KEY_BYTES_MAX: usize = 64 * 1024;
 const THRESHOLD_BYTES_MAX: u64 = 1 << 20;
 const DISK_BYTES_PER_S_MIN: u64 = 8 << 20;
 const MEMORY_BYTES_MIN: u64 = 16 << 20;
+const SPACE_AMPLIFICATION_CAPS: std::ops::RangeInclusive<f64> = 1.3..=3.0;
 const STORAGE_BYTES_MIN: u64 = 256 << 20;
 // A hundred years: milliseconds of it and of any wall clock add up without overflow.
 const TTL_SECONDS_MAX: u64 = 3_155_760_000;
@@ -120,6 +121,12 @@ fn store_cluster(rules: &mut Rules, spec: &StoreClusterSpec) {
     if let Some(rate) = spec.engine.disk_bytes_per_second {
         rules.require(rate.0 >= DISK_BYTES_PER_S_MIN, "spec.engine.diskBytesPerSecond", || {
             format!("{rate} is too slow to write a large value in time; use 8Mi or more")
+        });
+    }
+    if let Some(cap) = spec.engine.space_amplification_max {
+        rules.require(SPACE_AMPLIFICATION_CAPS.contains(&cap), "spec.engine.spaceAmplificationMax", || {
+            let (min, max) = SPACE_AMPLIFICATION_CAPS.into_inner();
+            format!("{cap} is not valid; use a factor from {min} to {max}")
         });
     }
     if let Some(size) = spec.storage.as_ref().and_then(|s| s.size) {
@@ -341,12 +348,13 @@ fn kubernetes_metadata(m: &Metadata) -> [(&'static str, bool); 9] {
     ]
 }
 
-fn kubernetes_store_cluster(s: &StoreClusterSpec) -> [(&'static str, bool); 21] {
+fn kubernetes_store_cluster(s: &StoreClusterSpec) -> [(&'static str, bool); 22] {
     [
         // Elsewhere a store's own configuration says how much it may use.
         ("spec.engine.memory", s.engine.memory.is_some()),
         ("spec.engine.cache", s.engine.cache.is_some()),
         ("spec.engine.diskBytesPerSecond", s.engine.disk_bytes_per_second.is_some()),
+        ("spec.engine.spaceAmplificationMax", s.engine.space_amplification_max.is_some()),
         ("spec.storage.size", s.storage.as_ref().is_some_and(|s| s.size.is_some())),
         ("spec.storage.class", s.storage.as_ref().is_some_and(|s| s.class.is_some())),
         ("spec.storage.log", s.storage.as_ref().is_some_and(|s| s.log.is_some())),

@@ -318,6 +318,27 @@ fn a_store_cluster_keeps_its_engine_and_never_shrinks() {
 }
 
 #[test]
+fn the_space_amplification_cap_is_bounded_may_change_and_is_warned_about() {
+    let capped = |cap: &str| {
+        format!(
+            "apiVersion: undb.io/v1alpha1\nkind: StoreCluster\nmetadata: {{name: s}}\n\
+             spec: {{engine: {{spaceAmplificationMax: {cap}}}}}\n"
+        )
+    };
+    for cap in ["1", "1.29", "3.01", "160"] {
+        let message = refused(&capped(cap));
+        assert!(
+            message.contains("spec.engine.spaceAmplificationMax") && message.contains("1.3 to 3"),
+            "{message}"
+        );
+    }
+    let lowest = parse_yaml(&capped("1.3"), "t.yaml").expect("fits").remove(0);
+    assert_eq!(lowest.warnings, ["no effect outside Kubernetes: spec.engine.spaceAmplificationMax"]);
+    assert_eq!(parse_json(&lowest.object.to_json()).expect("our own json").object, lowest.object);
+    assert_eq!(changes(&lowest.object, &object(&capped("3"))).expect("allowed").len(), 1);
+}
+
+#[test]
 fn the_schema_can_be_generated() {
     let schema = serde_json::to_string(&schemars::schema_for!(undb_spec::TableSpec)).expect("json");
     assert!(schema.contains("splitKeys") && schema.contains("deletionPolicy"), "{schema}");

@@ -4,6 +4,7 @@
 //! runs. From level 5 on, a process also reports an unknown setting itself, as a warning of the health verdict.
 
 use super::settings::{field_of, flatten, in_spec};
+use crate::workload::Role;
 use serde_json::Value;
 use undb_crd::ControlPlane;
 
@@ -18,11 +19,17 @@ const RELEASES: [&str; 4] = [
 /// Returns the fields of a spec with settings that a build of this level ignores. The first release reports level 0.
 pub fn unknown_at(level: u32, spec: &Value) -> Vec<String> {
     let Some(known) = RELEASES.get(level.saturating_sub(1) as usize) else { return Vec::new() };
+    let is_known = |role: Role, name: &str| {
+        known.lines().any(|line| line.split([' ', ':']).take(2).eq([role.argument(), name]))
+    };
     let mut fields = Vec::new();
+    let has_cap = !spec["engine"]["spaceAmplificationMax"].is_null();
+    if has_cap && !is_known(Role::Store, "engine.space_amplification_max") {
+        fields.push("spec.engine.spaceAmplificationMax".to_owned());
+    }
     for (role, settings) in in_spec(spec) {
         for name in flatten(&settings.0).into_keys() {
-            if !known.lines().any(|line| line.split([' ', ':']).take(2).eq([role.argument(), name.as_str()]))
-            {
+            if !is_known(role, &name) {
                 fields.push(format!("{}.{name}", field_of(role)));
             }
         }
@@ -55,5 +62,13 @@ mod tests {
         });
         assert_eq!([0, 2, 3, 4, 5].map(|level| unknown_at(level, &spec).len()), [3, 2, 2, 1, 0]);
         assert_eq!(unknown_at(4, &spec), ["spec.proxy.settings.client_token_may_purge"]);
+    }
+
+    #[test]
+    fn the_space_amplification_cap_is_too_new_for_earlier_releases() {
+        let spec = json!({"engine": {"spaceAmplificationMax": 2}});
+        assert_eq!([0, 4, 5].map(|level| unknown_at(level, &spec).len()), [1, 1, 0]);
+        assert_eq!(unknown_at(4, &spec), ["spec.engine.spaceAmplificationMax"]);
+        assert!(unknown_at(0, &json!({"engine": {"type": "separated"}})).is_empty());
     }
 }

@@ -49,7 +49,7 @@ const OWNED: [&str; 29] = [
 ];
 
 /// Settings and sections that have a field in the resource, on which the Pod depends too.
-const FIELDS: [(&str, &str); 20] = [
+const FIELDS: [(&str, &str); 21] = [
     ("auto_approve", "spec.planner.autoApprove"),
     ("capacity_bytes", "spec.storage.size"),
     ("client_tls", "spec.graph.tls"),
@@ -59,6 +59,7 @@ const FIELDS: [(&str, &str); 20] = [
     ("engine.cache", "spec.engine.cache"),
     ("engine.disk_bytes_per_s", "spec.engine.diskBytesPerSecond"),
     ("engine.memory_bytes", "spec.engine.memory"),
+    ("engine.space_amplification_max", "spec.engine.spaceAmplificationMax"),
     ("group", "spec.tenants"),
     ("kubernetes", "spec.tokenReview"),
     ("members", "spec.metadata.replicas"),
@@ -292,6 +293,11 @@ mod tests {
             (Role::Store, json!({"raft": 1}), "spec.settings.raft: is not a setting"),
             (Role::Store, json!({"dir": "/x"}), "spec.settings.dir: is controlled by the operator"),
             (Role::Store, json!({"zone": "a"}), "use spec.topology.spread"),
+            (
+                Role::Store,
+                json!({"engine": {"space_amplification_max": 2}}),
+                "use spec.engine.spaceAmplificationMax",
+            ),
             (Role::Store, json!({"storage": {"log": "/x"}}), "use spec.storage"),
             (Role::Store, json!({"log": {"cache_bytes": "64Mi"}}), "a whole number without a unit"),
             (Role::Store, json!({"raft": {"heartbeat_ms": 900}}), "set it to 1800 or more"),

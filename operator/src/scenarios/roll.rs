@@ -180,3 +180,13 @@ async fn a_roll_that_waits_for_long_warns_once() {
     assert_eq!(world.warnings(), ["DisruptionBlocked"]);
     assert_eq!(world.condition("DisruptionBlocked")["status"], "False");
 }
+
+#[tokio::test(start_paused = true)]
+async fn stores_get_a_space_amplification_cap_only_when_it_is_set_and_by_a_rolling_update() {
+    let (mut world, operator) = World::started().await;
+    let cap = |world: &World| world.config_of("main-0")["engine"]["space_amplification_max"].as_f64();
+    assert_eq!(cap(&world), None);
+    world.change_spec(|spec| spec["engine"] = json!({"spaceAmplificationMax": 2}));
+    world.until("rolled", |w| operator.evictions() == 3 && w.is_settled(3, "undb:1")).await;
+    assert_eq!(cap(&world), Some(2.0));
+}
