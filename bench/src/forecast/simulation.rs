@@ -17,8 +17,8 @@
 use std::collections::BTreeMap;
 use undb_planner::{
     Action, Approval, Bounds, DISK_USE_MAX, Decision, HISTORY_DAYS, HORIZON_DAYS, History, Hour, Plan,
-    Progress, Series, Specs, StepKind, StoreClusterSpec, StoreUsage, TableSpec, TableUsage, Usage, next_step,
-    propose, space_amplification,
+    Progress, SPACE_AMPLIFICATION_DEFAULT, Series, Specs, StepKind, StoreClusterSpec, StoreUsage, TableSpec,
+    TableUsage, Usage, next_step, propose, space_amplification,
 };
 
 pub const DAYS: u32 = 180;
@@ -258,7 +258,9 @@ impl<'a> World<'a> {
             };
             let history = self.history.store_clusters.entry(name.clone()).or_default();
             history.stores.set(hour, f64::from(*stores));
-            history.space_amplification.set(hour, space_amplification(store.live_bytes, store.disk_bytes, 1));
+            let measured =
+                space_amplification(store.live_bytes, store.disk_bytes, 1, SPACE_AMPLIFICATION_DEFAULT);
+            history.space_amplification.set(hour, measured);
         }
     }
 

@@ -70,6 +70,8 @@ pub struct StoreUsage {
     pub live_bytes: u64,
     /// The old replicas in the trash.
     pub trash_bytes: u64,
+    /// The store's space amplification cap in percent, or 0 if that is unknown.
+    pub space_amplification_max_percent: u32,
     /// The CPU in use. Pass a mean of several minutes, since it sizes StoreClusters that have no history.
     pub cpu_cores: f64,
     /// The CPU that the store may use, or 0 if that is unknown.

@@ -87,6 +87,7 @@ fn store_usage(store: &v1::StoreStatus) -> Option<StoreUsage> {
         disk_bytes: stats.disk_bytes,
         live_bytes: stats.live_bytes,
         trash_bytes: stats.trash_bytes,
+        space_amplification_max_percent: stats.space_amplification_max_percent,
         cpu_cores: if stats.uptime_ms > 0 { stats.cpu_ms as f64 / stats.uptime_ms as f64 } else { 0.0 },
         cpu_limit_cores: stats.cpu_limit_millicores as f64 / 1000.0,
     })

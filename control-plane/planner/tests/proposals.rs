@@ -197,6 +197,18 @@ fn space_that_other_programs_take_and_measured_amplification_count() {
 }
 
 #[test]
+fn stores_that_are_too_small_to_measure_are_planned_with_their_cap() {
+    let shortfalls = |gib: u64, percent: u32| {
+        let mut site = Site::new().cluster("a", 4).table("t", "a", gib, &[]);
+        site.stores("a").for_each(|store| store.space_amplification_max_percent = percent);
+        site.propose().shortfalls.len()
+    };
+    // With one store lost, 80 % of the disks hold 240 GiB at a cap of 1.6, 192 GiB at 2, and 295 GiB at 1.3.
+    assert_eq!([160, 200].map(|percent| shortfalls(220, percent)), [0, 1]);
+    assert_eq!([130, 160].map(|percent| shortfalls(270, percent)), [0, 1]);
+}
+
+#[test]
 fn without_history_present_use_counts_and_nothing_is_removed() {
     let mut site = Site::new().cluster("a", 4).bounds("a", 3, 20, 1.0).table("t", "a", 1, &[]);
     site = site.cluster("idle", 9).bounds("idle", 3, 20, 1.0);

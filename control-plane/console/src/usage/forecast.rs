@@ -8,7 +8,7 @@ use std::fmt;
 use std::mem::swap;
 use undb_planner::{
     DISK_USE_MAX, DiskForecast, GrowthMethod, HISTORY_DAYS, History, Hour, LoadMethod, RUNWAY_DAYS_MAX,
-    Runway, Series, SizeForecast, StoreUsage, forecast_growth, forecast_load, forecast_peak,
+    Runway, Series, SizeForecast, StoreUsage, forecast_growth, forecast_load, forecast_peak, highest_cap,
     space_amplification,
 };
 use undb_proto::v1;
@@ -343,6 +343,7 @@ impl Forecaster {
             bytes(|stats| Some(stats.live_bytes as f64)),
             bytes(|stats| Some(stats.disk_bytes.saturating_sub(stats.trash_bytes) as f64)),
             stores.len(),
+            highest_cap(stats.iter().map(|stats| stats.space_amplification_max_percent)),
         );
         let capacity_bytes = bytes(usable_bytes);
         let sized = |table: &v1::TableUsage| Some((*sizes.get(&table.table_id)?, table.replication));

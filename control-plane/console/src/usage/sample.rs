@@ -3,7 +3,7 @@
 use super::frame::{Frame, Metric, Subject};
 use super::heat::HeatColumn;
 use std::collections::BTreeMap;
-use undb_planner::{request_cost, space_amplification, table_cpu_cores};
+use undb_planner::{highest_cap, request_cost, space_amplification, table_cpu_cores};
 use undb_proto::v1;
 
 /// The usage of the cluster at one time.
@@ -138,7 +138,8 @@ impl Sample {
                 let live_bytes = stats().map(|stats| stats.live_bytes).sum();
                 let disk_bytes =
                     stats().map(|stats| stats.disk_bytes.saturating_sub(stats.trash_bytes)).sum();
-                Some(space_amplification(live_bytes, disk_bytes, stats().count()))
+                let cap = highest_cap(stats().map(|stats| stats.space_amplification_max_percent));
+                Some(space_amplification(live_bytes, disk_bytes, stats().count(), cap))
             }
             // The disk of a store that is down stays as it was last reported, but the store uses neither CPU nor memory.
             Metric::DiskBytes => stores().map(|store| Some(store.stats?.disk_bytes as f64)).sum(),

@@ -266,3 +266,15 @@ async fn forecasts_name_the_days_left_and_survive_a_restart() {
         Outlook::NotGrowing
     );
 }
+
+#[tokio::test]
+async fn the_disk_need_of_small_stores_follows_their_cap() {
+    let capped = |number: u64| {
+        let mut report = sample(number * HOUR_MS, vec![table(7, GIB, 0)]);
+        let stats = report.stores.iter_mut().filter_map(|store| store.stats.as_mut());
+        stats.for_each(|stats| stats.space_amplification_max_percent = 200);
+        report
+    };
+    let forecasts = Usage::generated(60 * MINUTE, (0..48).map(capped)).await.forecasts();
+    assert_eq!(forecasts.store_clusters[0].used_bytes, 3 * 2 * GIB);
+}

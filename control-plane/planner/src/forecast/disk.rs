@@ -8,11 +8,12 @@ use std::fmt;
 
 /// A StoreCluster counts as full at this fraction of its disk capacity.
 pub const DISK_USE_MAX: f64 = 0.8;
-/// Disk bytes per live byte, where that cannot be measured yet.
+/// The space amplification cap of a store that reports none.
 pub const SPACE_AMPLIFICATION_DEFAULT: f64 = 1.6;
 /// A limit that is further away is not reported.
 pub const RUNWAY_DAYS_MAX: f64 = 365.0;
-/// A higher measurement is garbage from a recent deletion, which does not grow with the data.
+/// The highest cap that a store accepts. A higher measurement is garbage from a recent deletion, which does not grow with
+/// the data.
 const SPACE_AMPLIFICATION_MAX: f64 = 3.0;
 /// Below this many live bytes per store, the log and preallocated files dominate disk use.
 const MEASURABLE_STORE_BYTES: u64 = 8 << 30;
@@ -156,12 +157,23 @@ impl DiskForecast {
 }
 
 /// The disk bytes that each live byte takes, from the totals of a StoreCluster's `stores`. Subtract the trash from
-/// `disk_bytes`, because stores free it on demand.
-pub fn space_amplification(live_bytes: u64, disk_bytes: u64, stores: usize) -> f64 {
+/// `disk_bytes`, because stores free it on demand. Stores that are too small to measure are assumed to reach their `cap`.
+pub fn space_amplification(live_bytes: u64, disk_bytes: u64, stores: usize, cap: f64) -> f64 {
     if stores == 0 || live_bytes / (stores as u64) < MEASURABLE_STORE_BYTES {
-        return SPACE_AMPLIFICATION_DEFAULT;
+        return cap;
     }
     plausible_amplification(disk_bytes as f64 / live_bytes as f64)
+}
+
+/// The highest of the space amplification caps that stores report, in percent. An older store reports 0, and has the default.
+pub fn highest_cap(percents: impl IntoIterator<Item = u32>) -> f64 {
+    let factor =
+        |percent: u32| if percent == 0 { SPACE_AMPLIFICATION_DEFAULT } else { f64::from(percent) / 100.0 };
+    percents
+        .into_iter()
+        .map(factor)
+        .reduce(f64::max)
+        .map_or(SPACE_AMPLIFICATION_DEFAULT, plausible_amplification)
 }
 
 /// The disk space that all replicas of a table need.
@@ -220,10 +232,17 @@ mod tests {
 
     #[test]
     fn space_amplification_is_measured_only_on_large_stores() {
-        assert_eq!(space_amplification(3 << 20, 3 << 30, 3), 1.6);
-        assert_eq!(space_amplification(0, 0, 0), 1.6);
-        assert_eq!(space_amplification(400 << 30, 500 << 30, 3), 1.25);
-        assert_eq!(space_amplification(40 << 30, 500 << 30, 3), 3.0);
+        assert_eq!(space_amplification(3 << 20, 3 << 30, 3, 2.5), 2.5);
+        assert_eq!(space_amplification(0, 0, 0, 1.6), 1.6);
+        assert_eq!(space_amplification(400 << 30, 500 << 30, 3, 2.5), 1.25);
+        assert_eq!(space_amplification(40 << 30, 500 << 30, 3, 1.6), 3.0);
         assert_eq!(disk_need_bytes(1000, 3, 1.25), 3750);
+    }
+
+    #[test]
+    fn the_highest_cap_counts_and_an_older_store_has_the_default() {
+        let caps = [[130, 130], [130, 0], [0, 250], [130, u32::MAX]].map(highest_cap);
+        assert_eq!(caps, [1.3, 1.6, 2.5, 3.0]);
+        assert_eq!(highest_cap([0; 0]), 1.6);
     }
 }

@@ -10,7 +10,7 @@
 //! | Load by hour | A weighted mean of daily and weekly patterns, which favours those that have recently been most accurate. The weekly patterns need 14 days of history to tell a cycle from noise. |
 //! | Peak to provide for | 1.2 times the second-highest daily peak, taken on the CPU use of the whole StoreCluster. If daily peaks vary, the second-highest is first raised by its distance from the median daily peak, but not above the highest. A single incident on steady load does not count, and tables that peak at different hours share capacity. |
 //! | Growth in size | The mean daily increase without the two highest and the two lowest (`trimmed mean`), so that one import is not extrapolated. The plain `mean` is used if it halves the backtest error, as it does with weekly imports. The `last 7 days` are used when growth speeds up or levels off. |
-//! | Disk need | Live bytes × replication factor × space amplification (disk bytes per live byte). The amplification is measured, and kept between 1 and 3. It is taken as 1.6 while stores hold less than 8 GiB each. |
+//! | Disk need | Live bytes × replication factor × space amplification (disk bytes per live byte). The amplification is measured, and kept between 1 and 3. While stores hold less than 8 GiB each, the highest of their configured caps is taken instead. |
 
 mod cpu;
 mod disk;
@@ -23,7 +23,7 @@ use crate::{Hour, Series};
 pub use cpu::{request_cost, table_cpu_cores};
 pub use disk::{
     DISK_USE_MAX, DiskForecast, RUNWAY_DAYS_MAX, Runway, SPACE_AMPLIFICATION_DEFAULT, SizeForecast,
-    disk_need_bytes, space_amplification,
+    disk_need_bytes, highest_cap, space_amplification,
 };
 pub use growth::{Growth, GrowthMethod, forecast_growth};
 pub use load::{LoadForecast, LoadMethod, LoadPattern, WeightedPattern, forecast_load};

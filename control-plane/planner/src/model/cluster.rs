@@ -5,7 +5,7 @@ use crate::forecast::{history_start, plausible_amplification};
 use crate::text::percent;
 use crate::{
     Bounds, DISK_USE_MAX, Hour, StoreClusterHistory, StoreClusterSpec, StoreState, StoreUsage, Utilization,
-    space_amplification,
+    highest_cap, space_amplification,
 };
 
 /// No search goes beyond this number of stores, which is the most that a StoreCluster's spec accepts.
@@ -201,5 +201,6 @@ fn measured_amplification(stores: &[&StoreUsage]) -> f64 {
         reported.clone().map(|store| bytes(store)).fold(0, u64::saturating_add)
     };
     let disk_bytes = sum(|store| store.disk_bytes.saturating_sub(store.trash_bytes));
-    space_amplification(sum(|store| store.live_bytes), disk_bytes, reported.clone().count())
+    let cap = highest_cap(reported.clone().map(|store| store.space_amplification_max_percent));
+    space_amplification(sum(|store| store.live_bytes), disk_bytes, reported.clone().count(), cap)
 }
