@@ -109,7 +109,7 @@ pub struct EngineSpec {
     /// limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_bytes_per_second: Option<ByteSize>,
-    /// Kubernetes only. Cap on disk space per byte of live values. A higher cap causes less disk wear. Default: 1.6.
+    /// Kubernetes only. Disk space allowed per live byte. A higher cap reduces wear. Default: 1.6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1.3, max = 3.0))]
     pub space_amplification_max: Option<f64>,
