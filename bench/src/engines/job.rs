@@ -23,6 +23,10 @@ pub struct Job {
     /// Of the whole process, with the page cache if it has a control group.
     pub memory_bytes: u64,
     pub threads: usize,
+    /// UNDB's cap on space amplification.
+    pub space_cap: f64,
+    /// UNDB keeps values of at least this size out of its index.
+    pub threshold_bytes: u32,
     /// Seconds after which the load ends.
     pub limit_s: u64,
     /// The same for the mixed phase.
@@ -73,6 +77,8 @@ impl Job {
             overwrite: 2.0,
             memory_bytes: 256 << 20,
             threads: 4,
+            space_cap: 1.6,
+            threshold_bytes: 1024,
             limit_s: 600,
             mixed_limit_s: 600,
             turn_s: 0,

@@ -46,6 +46,7 @@ use peer::Peer;
 use std::path::{Path, PathBuf};
 use svg::{Axis, Series};
 use turns::Found;
+use undb_engine::EngineOptions;
 
 /// What the row of the tiers is held against.
 const PUBLISHED: &str = "Published for PMEM-RocksDB, with log, values and cache in persistent memory, against RocksDB: \
@@ -98,6 +99,17 @@ pub struct Args {
     /// Number of concurrent reads and writes
     #[arg(long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u16).range(1..))]
     threads: u16,
+    /// UNDB's cap on space amplification, from 1.3 to 3; a higher cap takes more disk and fewer writes
+    #[arg(
+        long,
+        value_name = "RATIO",
+        value_parser = parse_space_cap,
+        default_value_t = EngineOptions::default().space_amplification_max
+    )]
+    space_cap: f64,
+    /// UNDB's separation threshold, at most 1MiB; smaller values are stored in the index
+    #[arg(long, value_name = "SIZE", value_parser = parse_threshold, default_value = "1KiB")]
+    threshold: u32,
     /// Time limit in seconds for an engine's load, and for its mixed phase; a row that hits it is marked *
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
     limit: u64,
@@ -117,7 +129,7 @@ pub struct Args {
     /// Seconds that an engine runs before it is paused for the next one; 0 runs them one after another
     #[arg(long, value_name = "SECONDS", default_value_t = 2)]
     turn: u64,
-    /// Other builds of this program to compare with; each also runs the first of --engines
+    /// Other builds of this program to compare with; each also runs the first of --engines, and ignores flags that it lacks
     #[arg(long, value_name = "PROGRAMS", value_delimiter = ',')]
     against: Vec<PathBuf>,
     /// Random seed
@@ -132,6 +144,17 @@ pub struct Args {
     /// Print one JSON object per engine instead of the table
     #[arg(long)]
     json: bool,
+}
+
+fn parse_space_cap(text: &str) -> Result<f64, &'static str> {
+    text.parse().ok().filter(|cap| (1.3..=3.0).contains(cap)).ok_or("use a number from 1.3 to 3")
+}
+
+fn parse_threshold(text: &str) -> Result<u32, String> {
+    match size::parse(text)? {
+        bytes if bytes <= 1 << 20 => Ok(bytes as u32),
+        _ => Err("use at most 1MiB, or --engines lsm to keep every value in the index".into()),
+    }
 }
 
 /// Runs them in turn and prints a line for each.
@@ -205,6 +228,8 @@ impl Args {
             overwrite: self.overwrite,
             memory_bytes: self.memory,
             threads: self.threads.into(),
+            space_cap: self.space_cap,
+            threshold_bytes: self.threshold,
             limit_s,
             mixed_limit_s,
             turn_s: self.turn,

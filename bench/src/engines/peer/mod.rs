@@ -46,6 +46,8 @@ pub enum Peer {
     Device,
     /// The same with log and cache tier in /dev/shm, a quarter of the data each, on top of --memory
     Tiers,
+    /// UNDB with `engine.type: lsm`, which stores all values in the index
+    Lsm,
     /// With its key-value separation
     Fjall,
     Redb,
@@ -59,13 +61,15 @@ pub enum Peer {
 
 impl Peer {
     pub fn is_ours(self) -> bool {
-        matches!(self, Peer::Undb | Peer::Direct | Peer::Device | Peer::Tiers)
+        matches!(self, Peer::Undb | Peer::Direct | Peer::Device | Peer::Tiers | Peer::Lsm)
     }
 
     /// Opens it in the job's directory.
     pub fn open(self, job: &Job) -> Result<Box<dyn Engine>> {
         Ok(match self {
-            Peer::Undb | Peer::Direct | Peer::Device | Peer::Tiers => Box::new(undb::Undb::open(job)?),
+            Peer::Undb | Peer::Direct | Peer::Device | Peer::Tiers | Peer::Lsm => {
+                Box::new(undb::Undb::open(job)?)
+            }
             Peer::Fjall => Box::new(fjall::Fjall::open(job)?),
             Peer::Redb => Box::new(redb::Redb::open(job)?),
             Peer::Sled => Box::new(sled::Sled::open(job)?),
@@ -84,6 +88,7 @@ impl std::fmt::Display for Peer {
             Peer::Direct => "UNDB direct",
             Peer::Device => "UNDB device",
             Peer::Tiers => "UNDB tiers",
+            Peer::Lsm => "UNDB lsm",
             Peer::Fjall => "fjall",
             Peer::Redb => "redb",
             Peer::Sled => "sled",

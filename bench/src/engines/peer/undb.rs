@@ -3,7 +3,7 @@
 //!
 //! What a store has on top is not here: consensus, sessions, the network.
 
-use super::{Engine, Job, undb_disks};
+use super::{Engine, Job, Peer, undb_disks};
 use crate::Result;
 use crate::engines::clock::{now, now_ms};
 use bytes::Bytes;
@@ -26,8 +26,6 @@ use undb_vfs::Fs;
 const SHARDS: u64 = 8;
 /// The pause between two rounds of upkeep: the default of a store.
 const UPKEEP_EVERY: Duration = Duration::from_millis(200);
-/// From this length on a value stays in the log; the default of a StoreCluster.
-const SEPARATED_FROM: u32 = 1024;
 /// Of each kind. The data is cut into some 400 small files here, which the peers keep open too.
 const OPEN_FILES: usize = 448;
 
@@ -84,6 +82,7 @@ impl Undb {
             log_tail_bytes_max: 8 * job.file_bytes(),
             value_cache_bytes: job.cache_bytes() / 2,
             block_cache_bytes: job.cache_bytes() / 2,
+            space_amplification_max: job.space_cap,
             ..EngineOptions::within_memory(job.cache_bytes())
         };
         let engine = undb_engine::Engine::open(fs.clone(), &job.dir.join("engine"), log.clone(), options)?;
@@ -91,9 +90,10 @@ impl Undb {
         if job.tier_bytes() > 0 {
             engine.set_log_room_bytes(job.tier_bytes());
         }
+        let kind = if job.engine == Peer::Lsm { EngineKind::Lsm } else { EngineKind::Separated };
         let replica = |(start, number): (Bytes, u64)| -> Result<Replica> {
             let id = GroupId { shard: ShardId(number), replica: ReplicaId(number) };
-            let tree = engine.open_tree(id, EngineKind::Separated, SEPARATED_FROM)?;
+            let tree = engine.open_tree(id, kind, job.threshold_bytes)?;
             let shard = Shard::open(tree, ShardOptions::default())?;
             Ok(Replica { id, start, shard, appended: Mutex::default(), applying: Mutex::default() })
         };
