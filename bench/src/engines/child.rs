@@ -57,7 +57,7 @@ impl Child {
                 }
                 Line::Pause => return self.stop().map(|()| None),
                 Line::Sample(sample) => self.samples.push(sample),
-                Line::Done(found) => figures = Some(found),
+                Line::Done(found) => figures = Some(*found),
             }
         }
         let status = self.process.wait().await?;
@@ -120,7 +120,7 @@ pub fn measure(job: &str) -> Result<()> {
         }
     };
     let engine = job.engine.open(&job)?;
-    say(&Line::Done(phases::run(&job, &*engine, &tell)?));
+    say(&Line::Done(Box::new(phases::run(&job, &*engine, &tell)?)));
     Ok(())
 }
 

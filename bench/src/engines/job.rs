@@ -18,16 +18,20 @@ pub struct Job {
     pub value_bytes: u64,
     /// Keys and values that are loaded.
     pub data_bytes: u64,
+    /// How often the data is overwritten before measuring begins.
+    pub warm_up: f64,
     /// How often the data is overwritten after that.
     pub overwrite: f64,
     /// Of the whole process, with the page cache if it has a control group.
     pub memory_bytes: u64,
     pub threads: usize,
+    /// The number of threads during the load and the warm-up.
+    pub load_threads: usize,
     /// UNDB's cap on space amplification.
     pub space_cap: f64,
     /// UNDB keeps values of at least this size out of its index.
     pub threshold_bytes: u32,
-    /// Seconds after which the load ends.
+    /// Seconds after which a phase ends.
     pub limit_s: u64,
     /// The same for the mixed phase.
     pub mixed_limit_s: u64,
@@ -74,9 +78,11 @@ impl Job {
             fast_dir: "nowhere".into(),
             value_bytes: 4096,
             data_bytes: 1 << 30,
+            warm_up: 0.0,
             overwrite: 2.0,
             memory_bytes: 256 << 20,
             threads: 4,
+            load_threads: 4,
             space_cap: 1.6,
             threshold_bytes: 1024,
             limit_s: 600,
@@ -95,7 +101,7 @@ pub enum Line {
     /// Its turn is over.
     Pause,
     Sample(Sample),
-    Done(Figures),
+    Done(Box<Figures>),
 }
 
 /// How far an engine has come. The one with the least has the next turn.
@@ -111,6 +117,7 @@ pub enum Phase {
     #[default]
     Open,
     Load,
+    WarmUp,
     Mixed,
     Scan,
 }
@@ -143,6 +150,9 @@ pub struct Figures {
     /// Bytes written to the disk in the mixed phase, and until nothing more was written, for each byte of keys and
     /// values that the phase wrote.
     pub write_amplification: f64,
+    /// The write amplification of the second half of the mixed phase, without what was written after it. It is `None` if the
+    /// phase was too short.
+    pub write_amplification_second_half: Option<f64>,
     /// Bytes of files for each byte of keys and values that a reader can see: the most in the mixed phase.
     pub space_amplification_peak: f64,
     /// The same when nothing more was written.

@@ -12,6 +12,22 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 use undb_load::{Tally, Zipf, name, value};
 
+/// Bytes written to the disk, and bytes of the keys and values that caused those writes.
+#[derive(Clone, Copy, Default)]
+pub struct WriteTotals {
+    disk_bytes: u64,
+    user_bytes: u64,
+}
+
+impl WriteTotals {
+    /// Returns `None` if no record was written since `earlier`.
+    pub fn amplification_since(self, earlier: Self) -> Option<f64> {
+        let disk_bytes = self.disk_bytes.saturating_sub(earlier.disk_bytes);
+        let user_bytes = self.user_bytes.saturating_sub(earlier.user_bytes);
+        (user_bytes > 0).then(|| disk_bytes as f64 / user_bytes as f64)
+    }
+}
+
 pub struct Mixed<'a> {
     job: &'a Job,
     engine: &'a dyn Engine,
@@ -87,9 +103,14 @@ impl<'a> Mixed<'a> {
         })
     }
 
+    /// Returns what has been written since the phase began.
+    pub fn totals(&self) -> Result<WriteTotals> {
+        let disk_bytes = written_bytes()?.saturating_sub(self.before_bytes);
+        Ok(WriteTotals { disk_bytes, user_bytes: self.written() * self.job.record_bytes() })
+    }
+
     pub fn write_amplification(&self) -> Result<f64> {
-        let written_bytes = written_bytes()?.saturating_sub(self.before_bytes);
-        Ok(written_bytes as f64 / (self.written().max(1) * self.job.record_bytes()) as f64)
+        Ok(self.totals()?.amplification_since(WriteTotals::default()).unwrap_or(0.0))
     }
 
     pub fn space_amplification(&self) -> f64 {

@@ -18,10 +18,14 @@
 //! | File sizes | Memtables, log segments and value files are 1/256 of the data, between 4 and 64 MiB, and smaller when memory is small. |
 //!
 //! 1. **Load** writes every key once, in random order.
-//! 2. **Mixed** reads and overwrites until the data has been overwritten `--overwrite` times. A wrong read ends the run.
-//! 3. **Scan** reads 100 records at a time from random keys, on one thread.
+//! 2. **Warm-up** overwrites the data `--warm-up` times without measuring. It is off by default.
+//! 3. **Mixed** reads and overwrites until the data has been overwritten `--overwrite` times. A wrong read ends the run.
+//! 4. **Scan** reads 100 records at a time from random keys, on one thread.
 //!
-//! After the first two phases the benchmark waits until the engine stops writing, so deferred work counts.
+//! Before and after the mixed phase the benchmark waits until the engine stops writing, so deferred work counts.
+//!
+//! After a load, UNDB copies nothing until garbage reaches its space cap. Without a warm-up, the write amplification
+//! includes that cheap start. The figure for the second half of the mixed phase shows whether the state was steady.
 
 mod child;
 mod clock;
@@ -58,6 +62,7 @@ Examples:
   undb-bench engines --engines undb,fjall --values 1KiB,32KiB --svg pictures
   undb-bench engines --data 16GiB --overwrite 5 --values 1KiB,4KiB,32KiB --memory 1GiB --limit 14400 --turn 0
   undb-bench engines --data 2400MiB --values 100 --overwrite 0.1 --limit 3600 --turn 0   20 million keys
+  undb-bench engines --engines undb --values 1KiB --load-threads 32 --warm-up 2 --threads 1 --overwrite 0.1
 With RocksDB and BlobDB (half an hour to compile, needs clang):
   cargo run --release -p undb-bench --features rocksdb -- engines
 
@@ -66,6 +71,7 @@ distribution (0.99); then ranges of 100 records are read by one thread. Values a
 
 The columns:
   write amp.       bytes written to the disk in the mixed phase for each byte of keys and values
+  2nd half         the same for the second half of that phase; in a steady state the two agree
   space amp.       bytes of files for each byte of keys and values that can be read
   memory           peak resident memory, without the page cache (which also counts towards --memory)
   write rate kept  how fast the last tenth of the keys was loaded, compared with the first
@@ -90,6 +96,9 @@ pub struct Args {
     /// Number of times that the data is overwritten after the load
     #[arg(long, value_name = "TIMES", default_value_t = 2.0)]
     overwrite: f64,
+    /// Number of times that the data is overwritten before measuring begins, to reach a steady state
+    #[arg(long, value_name = "TIMES", value_parser = parse_times, default_value_t = 0.0)]
+    warm_up: f64,
     /// Value sizes in bytes; each size gets its own section of the results
     #[arg(long, value_name = "SIZES", value_parser = size::parse, value_delimiter = ',', default_value = "4KiB")]
     values: Vec<u64>,
@@ -99,6 +108,9 @@ pub struct Args {
     /// Number of concurrent reads and writes
     #[arg(long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u16).range(1..))]
     threads: u16,
+    /// Number of concurrent writes during the load and the warm-up [default: --threads]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
+    load_threads: Option<u16>,
     /// UNDB's cap on space amplification, from 1.3 to 3; a higher cap takes more disk and fewer writes
     #[arg(
         long,
@@ -110,10 +122,10 @@ pub struct Args {
     /// UNDB's separation threshold, at most 1MiB; smaller values are stored in the index
     #[arg(long, value_name = "SIZE", value_parser = parse_threshold, default_value = "1KiB")]
     threshold: u32,
-    /// Time limit in seconds for an engine's load, and for its mixed phase; a row that hits it is marked *
+    /// Time limit in seconds for each phase of an engine; a row that hits it is marked *
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
     limit: u64,
-    /// Shorter time limits in seconds for the other engines: one for the load, one for the mixed phase
+    /// Shorter time limits in seconds for the other engines: one for the load and other phases, one for the mixed phase
     #[arg(long, value_names = ["LOAD", "MIXED"], num_args = 2)]
     peer_limits: Vec<u64>,
     /// Engines that are exempt from --peer-limits
@@ -144,6 +156,10 @@ pub struct Args {
     /// Print one JSON object per engine instead of the table
     #[arg(long)]
     json: bool,
+}
+
+fn parse_times(text: &str) -> Result<f64, &'static str> {
+    text.parse().ok().filter(|times| (0.0..=1e6).contains(times)).ok_or("use a number from 0 to 1000000")
 }
 
 fn parse_space_cap(text: &str) -> Result<f64, &'static str> {
@@ -225,9 +241,11 @@ impl Args {
             dir: self.dir.clone(),
             value_bytes,
             data_bytes: self.data,
+            warm_up: self.warm_up,
             overwrite: self.overwrite,
             memory_bytes: self.memory,
             threads: self.threads.into(),
+            load_threads: self.load_threads.unwrap_or(self.threads).into(),
             space_cap: self.space_cap,
             threshold_bytes: self.threshold,
             limit_s,

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! load    every key once, by all threads: its first tenth, the middle, its last tenth
+//! warm-up overwrites only, Zipf 0.99, not measured
 //! settle  until nothing more is written
 //! mixed   reads and overwrites 1:1, Zipf 0.99, until the data is overwritten as often as asked for
 //! settle
@@ -20,7 +21,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
-use undb_load::{Latencies, Tally, name, value};
+use undb_load::{Latencies, Tally, Zipf, name, value};
 
 const SAMPLE_EVERY: Duration = Duration::from_millis(500);
 /// An engine that writes less in this time has settled.
@@ -29,11 +30,14 @@ const SETTLED_BYTES: u64 = 1 << 20;
 const SCAN_FOR: Duration = Duration::from_secs(3);
 const SCAN_TURNS: u32 = 4;
 const SCAN_RECORDS: usize = 100;
+/// Each phase has its own salts, so that it does not draw the keys of another phase again.
+const WARM_UP_SALT: u64 = 1 << 56;
 
 /// Runs all phases.
 pub fn run(job: &Job, engine: &dyn Engine, tell: &(dyn Fn(Line) + Sync)) -> Result<Figures> {
     let bench = Bench { job, engine, tell, settle_every: SETTLE_EVERY, scan_for: SCAN_FOR };
     let mut figures = bench.load()?;
+    bench.warm_up(&mut figures)?;
     bench.settle()?;
     bench.mixed(&mut figures)?;
     figures.scan_kops_per_s = bench.scan(figures.keys)? / 1e3;
@@ -67,6 +71,7 @@ impl Bench<'_> {
     /// Answers how many seconds that took.
     fn threads(
         &self,
+        threads: usize,
         salt: u64,
         step: impl Fn(&mut SmallRng) -> Result<bool> + Sync,
         mut watch: impl FnMut() -> Result<()>,
@@ -89,7 +94,7 @@ impl Bench<'_> {
                     work(rng).inspect_err(|_| failed.store(true, Ordering::Relaxed))
                 })
             };
-            let running: Vec<_> = (0..self.job.threads as u64).map(spawn).collect();
+            let running: Vec<_> = (0..threads as u64).map(spawn).collect();
             drop(at_work);
             let mut watched = Ok(());
             while all_done.recv_timeout(SAMPLE_EVERY) == Err(RecvTimeoutError::Timeout) && watched.is_ok() {
@@ -147,8 +152,47 @@ impl Bench<'_> {
             self.progress(Phase::Load, of_time.max(done() as f64 / self.job.keys() as f64));
             Ok(())
         };
-        let took = self.threads(keys.start, step, watch)?;
+        let took = self.threads(self.job.load_threads, keys.start, step, watch)?;
         Ok((done() - keys.start, took))
+    }
+
+    /// Runs an operation `count` times, or until the time limit, and returns how often it ran. `watch` gets the share that is done.
+    fn repeat(
+        &self,
+        threads: usize,
+        salt: u64,
+        count: u64,
+        operation: impl Fn(&mut SmallRng) -> Result<()> + Sync,
+        watch: impl Fn(f64),
+    ) -> Result<u64> {
+        let (begun, until) = (AtomicU64::new(0), now() + self.limit());
+        let step = |rng: &mut SmallRng| -> Result<bool> {
+            if now() >= until || begun.fetch_add(1, Ordering::Relaxed) >= count {
+                return Ok(false);
+            }
+            operation(rng).map(|()| true)
+        };
+        let done = || begun.load(Ordering::Relaxed).min(count);
+        self.threads(threads, salt, step, || {
+            watch(done() as f64 / count.max(1) as f64);
+            Ok(())
+        })?;
+        Ok(done())
+    }
+
+    fn warm_up(&self, figures: &mut Figures) -> Result<()> {
+        let writes = (figures.keys as f64 * self.job.warm_up).ceil() as u64;
+        if writes == 0 {
+            return Ok(());
+        }
+        let progress = |share: f64| self.progress(Phase::WarmUp, share);
+        progress(0.0);
+        let zipf = Zipf::new(figures.keys);
+        let put = |rng: &mut SmallRng| {
+            self.engine.put(name(zipf.next(rng)), value(self.job.value_bytes as usize, rng))
+        };
+        figures.is_cut |= self.repeat(self.job.load_threads, WARM_UP_SALT, writes, put, progress)? < writes;
+        Ok(())
     }
 
     /// Waits until the engine writes nothing more, but not for ever.
@@ -173,7 +217,11 @@ impl Bench<'_> {
         self.progress(Phase::Mixed, 0.0);
         let mixed = Mixed::begin(self.job, self.engine, figures.keys)?;
         let (mut all, mut new, mut peak) = (Tally::default(), Tally::default(), 0f64);
+        let mut half = None;
         let mut watch = || -> Result<()> {
+            if half.is_none() && mixed.share_done() >= 0.5 {
+                half = Some(mixed.totals()?);
+            }
             peak = peak.max(mixed.space_amplification());
             new.add(mixed.news());
             // Writes that all wait must not pass for fast ones.
@@ -184,9 +232,11 @@ impl Bench<'_> {
             self.progress(Phase::Mixed, mixed.share_done());
             Ok(())
         };
-        let took = self.threads(figures.keys, |rng| mixed.step(rng), &mut watch)?;
+        let took = self.threads(self.job.threads, figures.keys, |rng| mixed.step(rng), &mut watch)?;
         watch()?;
         all.add(new);
+        let end = mixed.totals()?;
+        figures.write_amplification_second_half = half.and_then(|half| end.amplification_since(half));
         self.settle()?;
         figures.overwritten = mixed.written() as f64 / figures.keys as f64;
         figures.is_cut |= mixed.written() < mixed.wanted();
@@ -226,10 +276,18 @@ mod tests {
     struct Map {
         records: Mutex<BTreeMap<Bytes, usize>>,
         keeps: usize,
+        puts: AtomicU64,
+    }
+
+    impl Map {
+        fn new(keeps: usize) -> Self {
+            Self { records: Mutex::default(), keeps, puts: AtomicU64::new(0) }
+        }
     }
 
     impl Engine for Map {
         fn put(&self, key: Bytes, value: Bytes) -> Result<()> {
+            self.puts.fetch_add(1, Ordering::Relaxed);
             let mut records = self.records.lock();
             if records.len() < self.keeps {
                 records.insert(key, value.len());
@@ -250,10 +308,14 @@ mod tests {
         Job { value_bytes: 76, data_bytes: 100_000, limit_s, ..Job::example() }
     }
 
-    fn load_and_mix(job: &Job, keeps: usize) -> Result<Figures> {
-        let engine = Map { records: Mutex::default(), keeps };
+    fn bench<'a>(job: &'a Job, engine: &'a Map) -> Bench<'a> {
         let (settle_every, scan_for) = (Duration::ZERO, Duration::from_millis(1));
-        let bench = Bench { job, engine: &engine, tell: &|_| {}, settle_every, scan_for };
+        Bench { job, engine, tell: &|_| {}, settle_every, scan_for }
+    }
+
+    fn load_and_mix(job: &Job, keeps: usize) -> Result<Figures> {
+        let engine = Map::new(keeps);
+        let bench = bench(job, &engine);
         let mut figures = bench.load()?;
         assert_eq!(engine.records.lock().len() as u64, figures.keys.min(keeps as u64));
         bench.mixed(&mut figures)?;
@@ -268,6 +330,28 @@ mod tests {
         assert!((2.0..2.1).contains(&figures.overwritten), "{}", figures.overwritten);
         assert_eq!(figures.write.count, (figures.overwritten * 1000.0).round() as u64);
         assert!(figures.rate_kept.is_some() && figures.read.count > 0);
+    }
+
+    #[test]
+    fn the_warm_up_is_written_but_not_measured() -> Result<()> {
+        let job = Job { warm_up: 1.5, overwrite: 0.25, threads: 1, ..job(600) };
+        let engine = Map::new(usize::MAX);
+        let bench = bench(&job, &engine);
+        let mut figures = bench.load()?;
+        bench.warm_up(&mut figures)?;
+        bench.mixed(&mut figures)?;
+        assert_eq!(engine.puts.load(Ordering::Relaxed), 1000 + 1500 + 250);
+        assert_eq!((figures.write.count, figures.is_cut), (250, false));
+        Ok(())
+    }
+
+    #[test]
+    fn a_warm_up_that_hits_the_limit_marks_the_row() -> Result<()> {
+        let (job, engine) = (Job { warm_up: 1.0, ..job(0) }, Map::new(usize::MAX));
+        let mut figures = Figures { keys: 1000, ..Figures::default() };
+        bench(&job, &engine).warm_up(&mut figures)?;
+        assert!(figures.is_cut);
+        Ok(())
     }
 
     #[test]

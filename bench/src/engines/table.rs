@@ -3,11 +3,12 @@
 use super::job::{Figures, Job};
 use super::size;
 
-const COLUMNS: [(&str, usize); 13] = [
+const COLUMNS: [(&str, usize); 14] = [
     ("value", 7),
     ("engine", 12),
     ("overwritten", 11),
     ("write amp.", 10),
+    ("2nd half", 8),
     ("space amp. peak / end", 21),
     ("load MB/s", 9),
     ("mixed kops/s", 12),
@@ -37,6 +38,7 @@ pub fn row(job: &Job, figures: &Figures) -> String {
         format!("{}{}", job.name, figures.mark()),
         format!("{:.1}", figures.overwritten),
         known(written),
+        known(written.and(figures.write_amplification_second_half)),
         format!("{:.2} / {:.2}", figures.space_amplification_peak, figures.space_amplification_end),
         format!("{:.1}", figures.load_mb_per_s),
         format!("{:.2}", figures.mixed_kops_per_s),
@@ -75,6 +77,7 @@ mod tests {
         let figures = Figures {
             keys: 2_500_000,
             write_amplification: 1.404,
+            write_amplification_second_half: Some(1.452),
             space_amplification_peak: 1.5,
             space_amplification_end: 1.25,
             write: Latencies { p50_us: 800, p99_us: 12_340, ..Latencies::default() },
@@ -90,6 +93,7 @@ mod tests {
             ("value", "4 KiB"),
             ("engine", "UNDB"),
             ("write amp.", "1.40"),
+            ("2nd half", "1.45"),
             ("space amp. peak / end", "1.50 / 1.25"),
             ("write ms p50 / p99", "0.80 / 12.34"),
             ("memory MiB", "300"),
