@@ -1,6 +1,7 @@
 //! What the process of one engine is told, and what it says: a JSON object a line.
 
 use super::peer::Peer;
+use super::read_only::ReadFigures;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use undb_load::{Latencies, name};
@@ -22,6 +23,8 @@ pub struct Job {
     pub warm_up: f64,
     /// How often the data is overwritten after that.
     pub overwrite: f64,
+    /// Measured gets per key in the read-only phase, which is left out if this is 0.
+    pub read_only: f64,
     /// Of the whole process, with the page cache if it has a control group.
     pub memory_bytes: u64,
     pub threads: usize,
@@ -64,9 +67,14 @@ impl Job {
         (self.data_bytes / 256).min(self.memory_bytes / 16).clamp(4 << 20, 64 << 20)
     }
 
-    /// Of each of the two tiers; 0: there are none.
-    pub fn tier_bytes(&self) -> u64 {
+    /// Returns the size of the log tier, or 0 if there is none.
+    pub fn log_tier_bytes(&self) -> u64 {
         if self.engine == Peer::Tiers { (self.data_bytes / 4).max(32 * self.file_bytes()) } else { 0 }
+    }
+
+    /// Returns the size of the cache tier, or 0 if there is none.
+    pub fn cache_tier_bytes(&self) -> u64 {
+        if self.engine == Peer::Cached { (self.data_bytes / 4).max(1 << 20) } else { self.log_tier_bytes() }
     }
 
     #[cfg(test)]
@@ -80,6 +88,7 @@ impl Job {
             data_bytes: 1 << 30,
             warm_up: 0.0,
             overwrite: 2.0,
+            read_only: 0.0,
             memory_bytes: 256 << 20,
             threads: 4,
             load_threads: 4,
@@ -119,6 +128,7 @@ pub enum Phase {
     Load,
     WarmUp,
     Mixed,
+    Read,
     Scan,
 }
 
@@ -159,6 +169,7 @@ pub struct Figures {
     pub space_amplification_end: f64,
     pub read: Latencies,
     pub write: Latencies,
+    pub read_only: Option<ReadFigures>,
     /// Records, with their values, that one thread reads a second in scans of 100.
     pub scan_kops_per_s: f64,
     /// The most that was resident, without the page cache.

@@ -5,12 +5,21 @@ use super::job::{Job, Sample};
 use super::peer::Engine;
 use super::usage::written_bytes;
 use crate::Result;
+use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 use undb_load::{Tally, Zipf, name, value};
+
+/// Fails unless a get found a value of the size that was written.
+pub fn check_found(key: &Bytes, found: Option<usize>, value_bytes: usize) -> Result<()> {
+    if found != Some(value_bytes) {
+        return Err(format!("wrong answer: {key:?} has {found:?} bytes, not {value_bytes}").into());
+    }
+    Ok(())
+}
 
 /// Bytes written to the disk, and bytes of the keys and values that caused those writes.
 #[derive(Clone, Copy, Default)]
@@ -58,9 +67,7 @@ impl<'a> Mixed<'a> {
             let found = self.engine.get(&key)?;
             let took = now() - began;
             self.fresh.lock().read.saturating_record(took.as_micros() as u64);
-            if found != Some(value_bytes) {
-                return Err(format!("wrong answer: {key:?} has {found:?} bytes, not {value_bytes}").into());
-            }
+            check_found(&key, found, value_bytes)?;
         } else {
             let value = value(value_bytes, rng);
             let began = now();

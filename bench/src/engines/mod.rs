@@ -20,7 +20,8 @@
 //! 1. **Load** writes every key once, in random order.
 //! 2. **Warm-up** overwrites the data `--warm-up` times without measuring. It is off by default.
 //! 3. **Mixed** reads and overwrites until the data has been overwritten `--overwrite` times. A wrong read ends the run.
-//! 4. **Scan** reads 100 records at a time from random keys, on one thread.
+//! 4. **Read-only** gets Zipf keys, first to fill the caches and then to count disk reads (read_only.rs). It is off by default.
+//! 5. **Scan** reads 100 records at a time from random keys, on one thread.
 //!
 //! Before and after the mixed phase the benchmark waits until the engine stops writing, so deferred work counts.
 //!
@@ -34,6 +35,7 @@ mod mixed;
 mod peer;
 mod phases;
 mod ratios;
+mod read_only;
 mod svg;
 mod table;
 mod turns;
@@ -63,6 +65,7 @@ Examples:
   undb-bench engines --data 16GiB --overwrite 5 --values 1KiB,4KiB,32KiB --memory 1GiB --limit 14400 --turn 0
   undb-bench engines --data 2400MiB --values 100 --overwrite 0.1 --limit 3600 --turn 0   20 million keys
   undb-bench engines --engines undb --values 1KiB --load-threads 32 --warm-up 2 --threads 1 --overwrite 0.1
+  undb-bench engines --engines undb,cached --data 1GiB --memory 128MiB --overwrite 0 --read-only 2
 With RocksDB and BlobDB (half an hour to compile, needs clang):
   cargo run --release -p undb-bench --features rocksdb -- engines
 
@@ -99,6 +102,9 @@ pub struct Args {
     /// Number of times that the data is overwritten before measuring begins, to reach a steady state
     #[arg(long, value_name = "TIMES", value_parser = parse_times, default_value_t = 0.0)]
     warm_up: f64,
+    /// Add a read-only phase that counts disk reads: its number of gets per key, after three per key that fill the caches
+    #[arg(long, value_name = "TIMES", value_parser = parse_times, default_value_t = 0.0)]
+    read_only: f64,
     /// Value sizes in bytes; each size gets its own section of the results
     #[arg(long, value_name = "SIZES", value_parser = size::parse, value_delimiter = ',', default_value = "4KiB")]
     values: Vec<u64>,
@@ -206,6 +212,7 @@ pub async fn run(args: Args) -> Result<()> {
             }
         }
         below.extend(ratios::lines(&rows));
+        below.extend(read_only::lines(&rows));
         if let Some(dir) = &args.svg {
             draw(dir, *value_bytes, &drawn)?;
         }
@@ -243,6 +250,7 @@ impl Args {
             data_bytes: self.data,
             warm_up: self.warm_up,
             overwrite: self.overwrite,
+            read_only: self.read_only,
             memory_bytes: self.memory,
             threads: self.threads.into(),
             load_threads: self.load_threads.unwrap_or(self.threads).into(),

@@ -6,13 +6,15 @@
 //! settle  until nothing more is written
 //! mixed   reads and overwrites 1:1, Zipf 0.99, until the data is overwritten as often as asked for
 //! settle
+//! read    gets only, Zipf 0.99: first to fill the caches, then counted
 //! scan    100 records with their values at a time, by one thread
 //! ```
 
 use super::clock::now;
 use super::job::{Figures, Job, Line, Phase, Progress};
-use super::mixed::Mixed;
+use super::mixed::{Mixed, check_found};
 use super::peer::Engine;
+use super::read_only::ReadCounters;
 use super::usage::{memory_peak_bytes, written_bytes};
 use crate::Result;
 use rand::rngs::SmallRng;
@@ -32,6 +34,10 @@ const SCAN_TURNS: u32 = 4;
 const SCAN_RECORDS: usize = 100;
 /// Each phase has its own salts, so that it does not draw the keys of another phase again.
 const WARM_UP_SALT: u64 = 1 << 56;
+const CACHE_FILL_SALT: u64 = 2 << 56;
+const READ_SALT: u64 = 3 << 56;
+/// These gets reach more than a third of the keys, which is more than the cache tier holds.
+const CACHE_FILL_GETS_PER_KEY: u64 = 3;
 
 /// Runs all phases.
 pub fn run(job: &Job, engine: &dyn Engine, tell: &(dyn Fn(Line) + Sync)) -> Result<Figures> {
@@ -40,6 +46,7 @@ pub fn run(job: &Job, engine: &dyn Engine, tell: &(dyn Fn(Line) + Sync)) -> Resu
     bench.warm_up(&mut figures)?;
     bench.settle()?;
     bench.mixed(&mut figures)?;
+    bench.read_only(&mut figures)?;
     figures.scan_kops_per_s = bench.scan(figures.keys)? / 1e3;
     figures.memory_peak_bytes = memory_peak_bytes()?;
     Ok(figures)
@@ -249,6 +256,30 @@ impl Bench<'_> {
         Ok(())
     }
 
+    fn read_only(&self, figures: &mut Figures) -> Result<()> {
+        let wanted = (figures.keys as f64 * self.job.read_only).ceil() as u64;
+        if wanted == 0 {
+            return Ok(());
+        }
+        let progress = |share: f64| self.progress(Phase::Read, share);
+        progress(0.0);
+        let (zipf, threads) = (Zipf::new(figures.keys), self.job.threads);
+        let get = |rng: &mut SmallRng| -> Result<()> {
+            let key = name(zipf.next(rng));
+            check_found(&key, self.engine.get(&key)?, self.job.value_bytes as usize)
+        };
+        let fill = CACHE_FILL_GETS_PER_KEY * figures.keys;
+        figures.is_cut |= self.repeat(threads, CACHE_FILL_SALT, fill, get, progress)? < fill;
+        let (before, started) = (ReadCounters::read(&self.job.dir)?, now());
+        // IMPORTANT: reporting progress would give other engines a turn, and the device would count their reads too.
+        let gets = self.repeat(threads, READ_SALT, wanted, get, |_| {})?;
+        let seconds = (now() - started).as_secs_f64();
+        let counted = ReadCounters::read(&self.job.dir)?.since(before);
+        figures.read_only = Some(counted.figures(self.job, gets, seconds));
+        figures.is_cut |= gets < wanted;
+        Ok(())
+    }
+
     /// Records a second.
     fn scan(&self, keys: u64) -> Result<f64> {
         let (started, mut rng, mut read) = (now(), self.rng(keys + 1), 0);
@@ -351,6 +382,19 @@ mod tests {
         let mut figures = Figures { keys: 1000, ..Figures::default() };
         bench(&job, &engine).warm_up(&mut figures)?;
         assert!(figures.is_cut);
+        Ok(())
+    }
+
+    #[test]
+    fn the_read_only_phase_writes_nothing_and_checks_its_answers() -> Result<()> {
+        let (job, engine) = (Job { read_only: 0.5, ..job(600) }, Map::new(usize::MAX));
+        let bench = bench(&job, &engine);
+        let mut figures = bench.load()?;
+        bench.read_only(&mut figures)?;
+        assert_eq!(figures.read_only.map(|reads| reads.gets), Some(500));
+        assert_eq!(engine.puts.load(Ordering::Relaxed), 1000);
+        engine.records.lock().clear();
+        assert!(bench.read_only(&mut figures).is_err());
         Ok(())
     }
 

@@ -58,8 +58,20 @@ pub fn failure(job: &Job, why: &str) -> String {
     format!("| {:value$} | {name:engine$} | {why} |", size::shown(job.value_bytes))
 }
 
+/// Returns a whole table, with each column as wide as its longest cell.
+pub fn markdown<const N: usize>(names: [&str; N], rows: &[[String; N]]) -> String {
+    let widths: [usize; N] =
+        std::array::from_fn(|nth| rows.iter().map(|row| row[nth].len()).fold(names[nth].len(), usize::max));
+    let head = [names.map(str::to_owned), widths.map(|width| "-".repeat(width))];
+    head.iter().chain(rows).map(|cells| padded(cells, &widths)).collect::<Vec<_>>().join("\n")
+}
+
 fn line(cells: [String; COLUMNS.len()]) -> String {
-    let padded = cells.iter().zip(COLUMNS).map(|(cell, (_, width))| format!("{cell:width$}"));
+    padded(&cells, &COLUMNS.map(|(_, width)| width))
+}
+
+fn padded(cells: &[String], widths: &[usize]) -> String {
+    let padded = cells.iter().zip(widths).map(|(cell, &width)| format!("{cell:width$}"));
     format!("| {} |", padded.collect::<Vec<_>>().join(" | "))
 }
 

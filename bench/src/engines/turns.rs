@@ -25,7 +25,8 @@ impl Running {
         let below = |dir| tempfile::Builder::new().prefix("undb-bench-").tempdir_in(dir);
         let dirs = [below(&job.dir)?, below(&job.fast_dir)?];
         // Files in memory count against the group of who writes them.
-        let group = is_limited.then(|| limited(job.memory_bytes + 2 * job.tier_bytes())).transpose();
+        let memory_bytes = job.memory_bytes + job.log_tier_bytes() + job.cache_tier_bytes();
+        let group = is_limited.then(|| limited(memory_bytes)).transpose();
         let group = group.map_err(|error| format!("no control group for {}: {error}", job.name))?;
         let job = Job {
             dir: dirs[0].path().into(),

@@ -11,6 +11,12 @@ pub fn written_bytes() -> Result<u64> {
     Ok(written.saturating_sub(field(&text, "cancelled_write_bytes").unwrap_or(0)))
 }
 
+/// Returns the bytes that this process has caused to be read from disks. Hits in the page cache and reads of tmpfs do not count.
+pub fn read_bytes() -> Result<u64> {
+    let text = std::fs::read_to_string("/proc/self/io")?;
+    Ok(field(&text, "read_bytes").ok_or("/proc/self/io has no read_bytes")?)
+}
+
 /// The most memory that was ever resident. The page cache is not in it.
 pub fn memory_peak_bytes() -> Result<u64> {
     let text = std::fs::read_to_string("/proc/self/status")?;

@@ -46,6 +46,8 @@ pub enum Peer {
     Device,
     /// The same with log and cache tier in /dev/shm, a quarter of the data each, on top of --memory
     Tiers,
+    /// UNDB with only a cache tier in /dev/shm, a quarter of the data, on top of --memory
+    Cached,
     /// UNDB with `engine.type: lsm`, which stores all values in the index
     Lsm,
     /// With its key-value separation
@@ -61,13 +63,13 @@ pub enum Peer {
 
 impl Peer {
     pub fn is_ours(self) -> bool {
-        matches!(self, Peer::Undb | Peer::Direct | Peer::Device | Peer::Tiers | Peer::Lsm)
+        matches!(self, Peer::Undb | Peer::Direct | Peer::Device | Peer::Tiers | Peer::Cached | Peer::Lsm)
     }
 
     /// Opens it in the job's directory.
     pub fn open(self, job: &Job) -> Result<Box<dyn Engine>> {
         Ok(match self {
-            Peer::Undb | Peer::Direct | Peer::Device | Peer::Tiers | Peer::Lsm => {
+            Peer::Undb | Peer::Direct | Peer::Device | Peer::Tiers | Peer::Cached | Peer::Lsm => {
                 Box::new(undb::Undb::open(job)?)
             }
             Peer::Fjall => Box::new(fjall::Fjall::open(job)?),
@@ -88,6 +90,7 @@ impl std::fmt::Display for Peer {
             Peer::Direct => "UNDB direct",
             Peer::Device => "UNDB device",
             Peer::Tiers => "UNDB tiers",
+            Peer::Cached => "UNDB cached",
             Peer::Lsm => "UNDB lsm",
             Peer::Fjall => "fjall",
             Peer::Redb => "redb",

@@ -87,8 +87,8 @@ impl Undb {
         };
         let engine = undb_engine::Engine::open(fs.clone(), &job.dir.join("engine"), log.clone(), options)?;
         engine.keep_cold_apart();
-        if job.tier_bytes() > 0 {
-            engine.set_log_room_bytes(job.tier_bytes());
+        if job.log_tier_bytes() > 0 {
+            engine.set_log_room_bytes(job.log_tier_bytes());
         }
         let kind = if job.engine == Peer::Lsm { EngineKind::Lsm } else { EngineKind::Separated };
         let replica = |(start, number): (Bytes, u64)| -> Result<Replica> {

@@ -4,7 +4,9 @@ use super::{Job, Peer, disk_bytes};
 use crate::Result;
 use std::path::PathBuf;
 use std::sync::Arc;
-use undb_vfs::{Cache, CacheSize, CachedFs, DeviceFs, DeviceOptions, Fs, OsFs, OsOptions, PageCache};
+use undb_vfs::{
+    Cache, CacheSize, CachedFs, DeviceFs, DeviceOptions, Fs, OpenHow, OsFs, OsOptions, PageCache,
+};
 
 pub fn open(job: &Job) -> Result<Arc<dyn Fs>> {
     Ok(match job.engine {
@@ -20,14 +22,30 @@ pub fn open(job: &Job) -> Result<Arc<dyn Fs>> {
             };
             Arc::new(DeviceFs::open(&job.dir.join("device"), &job.dir, options)?)
         }
-        Peer::Tiers => {
+        Peer::Tiers | Peer::Cached => {
             std::fs::create_dir_all(&job.fast_dir)?;
-            let size = CacheSize { file_bytes: job.tier_bytes(), memory_bytes_max: job.cache_bytes() / 4 };
+            let size =
+                CacheSize { file_bytes: job.cache_tier_bytes(), memory_bytes_max: job.cache_bytes() / 4 };
             let cache = Cache::create(&OsFs::default(), &job.fast_dir, size)?;
+            if job.engine == Peer::Cached {
+                allocate_cache_tier(job)?;
+            }
             Arc::new(CachedFs::new(Arc::new(OsFs::new(&job.dir)), &job.dir, cache))
         }
         _ => Arc::new(OsFs::new(&job.dir)),
     })
+}
+
+/// The memory limit includes the cache tier. The page cache would get whatever the tier has not filled yet, and save disk reads.
+fn allocate_cache_tier(job: &Job) -> Result<()> {
+    let (fs, bytes) = (OsFs::default(), job.cache_tier_bytes());
+    for name in fs.list(&job.fast_dir)? {
+        let path = job.fast_dir.join(name);
+        fs.open(&path, OpenHow::Write)?.allocate(bytes).map_err(|error| {
+            format!("cannot allocate {bytes} bytes for {}: {error}; use less --data", path.display())
+        })?;
+    }
+    Ok(())
 }
 
 pub fn log_dir(job: &Job) -> PathBuf {
