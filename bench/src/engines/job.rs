@@ -1,5 +1,6 @@
 //! What the process of one engine is told, and what it says: a JSON object a line.
 
+use super::flash::FlashFigures;
 use super::peer::Peer;
 use super::read_only::ReadFigures;
 use serde::{Deserialize, Serialize};
@@ -40,6 +41,8 @@ pub struct Job {
     pub mixed_limit_s: u64,
     /// Seconds after which it pauses for other engines; 0: never.
     pub turn_s: u64,
+    /// The sizes of the erase units for the flash model. The writes are recorded unless this is empty.
+    pub erase_units: Vec<u64>,
     pub seed: u64,
     /// The control group that the process enters.
     pub control_group: Option<PathBuf>,
@@ -97,6 +100,7 @@ impl Job {
             limit_s: 600,
             mixed_limit_s: 600,
             turn_s: 0,
+            erase_units: Vec::new(),
             seed: 1,
             control_group: None,
         }
@@ -174,6 +178,9 @@ pub struct Figures {
     pub scan_kops_per_s: f64,
     /// The most that was resident, without the page cache.
     pub memory_peak_bytes: u64,
+    /// These figures are modelled, and not measured. An older build under `--against` sends none.
+    #[serde(default)]
+    pub flash_model: Vec<FlashFigures>,
 }
 
 impl Figures {

@@ -30,6 +30,7 @@
 
 mod child;
 mod clock;
+mod flash;
 mod job;
 mod mixed;
 mod peer;
@@ -66,6 +67,7 @@ Examples:
   undb-bench engines --data 2400MiB --values 100 --overwrite 0.1 --limit 3600 --turn 0   20 million keys
   undb-bench engines --engines undb --values 1KiB --load-threads 32 --warm-up 2 --threads 1 --overwrite 0.1
   undb-bench engines --engines undb,cached --data 1GiB --memory 128MiB --overwrite 0 --read-only 2
+  undb-bench engines --engines undb --values 32KiB --data 1GiB --warm-up 6 --limit 600 --flash-model 4MiB,16MiB
 With RocksDB and BlobDB (half an hour to compile, needs clang):
   cargo run --release -p undb-bench --features rocksdb -- engines
 
@@ -114,7 +116,7 @@ pub struct Args {
     /// Number of concurrent reads and writes
     #[arg(long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u16).range(1..))]
     threads: u16,
-    /// Number of concurrent writes during the load and the warm-up [default: --threads]
+    /// Number of concurrent writes during the load and the warm-up; the default is --threads
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     load_threads: Option<u16>,
     /// UNDB's cap on space amplification, from 1.3 to 3; a higher cap takes more disk and fewer writes
@@ -150,6 +152,9 @@ pub struct Args {
     /// Other builds of this program to compare with; each also runs the first of --engines, and ignores flags that it lacks
     #[arg(long, value_name = "PROGRAMS", value_delimiter = ',')]
     against: Vec<PathBuf>,
+    /// Replay the writes of undb and lsm on a model of an SSD, with erase units of each of these sizes
+    #[arg(long, value_name = "SIZES", value_parser = flash::parse_erase_unit, value_delimiter = ',')]
+    flash_model: Vec<u64>,
     /// Random seed
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
@@ -181,6 +186,11 @@ fn parse_threshold(text: &str) -> Result<u32, String> {
 
 /// Runs them in turn and prints a line for each.
 pub async fn run(args: Args) -> Result<()> {
+    if !args.flash_model.is_empty() && !args.engines.iter().any(|engine| engine.can_be_recorded()) {
+        return Err(
+            "--flash-model replays only the writes of undb and lsm; add one of them to --engines".into()
+        );
+    }
     if let Some(dir) = &args.svg {
         std::fs::create_dir_all(dir)?;
     }
@@ -213,6 +223,7 @@ pub async fn run(args: Args) -> Result<()> {
         }
         below.extend(ratios::lines(&rows));
         below.extend(read_only::lines(&rows));
+        below.extend(rows.iter().filter_map(|(job, figures)| flash::lines(job, figures)));
         if let Some(dir) = &args.svg {
             draw(dir, *value_bytes, &drawn)?;
         }
@@ -259,6 +270,7 @@ impl Args {
             limit_s,
             mixed_limit_s,
             turn_s: self.turn,
+            erase_units: if engine.can_be_recorded() { self.flash_model.clone() } else { Vec::new() },
             seed: self.seed,
             control_group: None,
             fast_dir: "/dev/shm".into(),

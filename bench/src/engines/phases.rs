@@ -11,6 +11,7 @@
 //! ```
 
 use super::clock::now;
+use super::flash::{self, Recorder};
 use super::job::{Figures, Job, Line, Phase, Progress};
 use super::mixed::{Mixed, check_found};
 use super::peer::Engine;
@@ -45,10 +46,16 @@ pub fn run(job: &Job, engine: &dyn Engine, tell: &(dyn Fn(Line) + Sync)) -> Resu
     let mut figures = bench.load()?;
     bench.warm_up(&mut figures)?;
     bench.settle()?;
+    let recorded = || engine.recorder().map(Recorder::take).unwrap_or_default();
+    let mut changes = recorded();
+    let measured_from = changes.len();
     bench.mixed(&mut figures)?;
+    changes.extend(recorded());
     bench.read_only(&mut figures)?;
     figures.scan_kops_per_s = bench.scan(figures.keys)? / 1e3;
     figures.memory_peak_bytes = memory_peak_bytes()?;
+    let user_bytes = figures.write.count * job.record_bytes();
+    figures.flash_model = flash::model(&job.erase_units, &changes, measured_from, user_bytes);
     Ok(figures)
 }
 

@@ -10,6 +10,7 @@ mod sled;
 mod undb;
 mod undb_disks;
 
+use super::flash::Recorder;
 use super::job::Job;
 use super::usage::disk_bytes;
 use crate::Result;
@@ -31,6 +32,11 @@ pub trait Engine: Send + Sync {
     /// What its files take.
     fn disk_bytes(&self, job: &Job) -> u64 {
         disk_bytes(&job.dir)
+    }
+
+    /// Returns the recorder of its writes, if the job asks for the flash model.
+    fn recorder(&self) -> Option<&Recorder> {
+        None
     }
 }
 
@@ -64,6 +70,11 @@ pub enum Peer {
 impl Peer {
     pub fn is_ours(self) -> bool {
         matches!(self, Peer::Undb | Peer::Direct | Peer::Device | Peer::Tiers | Peer::Cached | Peer::Lsm)
+    }
+
+    /// Returns true if the flash model can replay its writes.
+    pub fn can_be_recorded(self) -> bool {
+        matches!(self, Peer::Undb | Peer::Lsm)
     }
 
     /// Opens it in the job's directory.

@@ -6,6 +6,7 @@
 use super::{Engine, Job, Peer, undb_disks};
 use crate::Result;
 use crate::engines::clock::{now, now_ms};
+use crate::engines::flash::Recorder;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -31,6 +32,7 @@ const OPEN_FILES: usize = 448;
 
 pub struct Undb {
     fs: Arc<dyn Fs>,
+    recorder: Option<Recorder>,
     store: Arc<Store>,
     upkeep: Vec<JoinHandle<()>>,
 }
@@ -63,7 +65,11 @@ struct Appended {
 
 impl Undb {
     pub fn open(job: &Job) -> Result<Self> {
-        let fs = undb_disks::open(job)?;
+        let mut fs = undb_disks::open(job)?;
+        let recorder = (!job.erase_units.is_empty()).then(Recorder::default);
+        if let Some(recorder) = &recorder {
+            fs = recorder.wrap(fs);
+        }
         let options = LogOptions {
             segment_bytes: job.file_bytes(),
             // It serves followers, and there are none.
@@ -115,7 +121,7 @@ impl Undb {
                 }
             })
         });
-        Ok(Self { fs, store, upkeep: upkeep.into_iter().collect::<std::io::Result<_>>()? })
+        Ok(Self { fs, recorder, store, upkeep: upkeep.into_iter().collect::<std::io::Result<_>>()? })
     }
 }
 
@@ -150,6 +156,10 @@ impl Engine for Undb {
 
     fn disk_bytes(&self, job: &Job) -> u64 {
         undb_disks::used_bytes(job, &*self.fs)
+    }
+
+    fn recorder(&self) -> Option<&Recorder> {
+        self.recorder.as_ref()
     }
 }
 
