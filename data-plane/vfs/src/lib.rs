@@ -55,7 +55,7 @@ pub use fs::{
     is_unreadable,
 };
 pub use kind::{FileKind, WriteCause};
-pub use many::{Located, Part, read_many, read_many_cached};
+pub use many::{Located, Part, read_many, read_many_cached, read_many_once};
 pub use mounted::MountedFs;
 pub use no_wait::{is_waiting_allowed, may_read, may_wait, read_at, was_refused, without_waiting};
 pub use os::{OsFs, OsOptions, PageCache, preallocate_native};

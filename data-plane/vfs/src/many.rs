@@ -19,6 +19,13 @@ pub struct Part<'a> {
     pub len: usize,
 }
 
+#[cfg(target_os = "linux")]
+impl<'a> Part<'a> {
+    pub(crate) fn locate(&self) -> Option<Located<'a>> {
+        self.file.locate(self.offset, self.len)
+    }
+}
+
 /// Where the kernel finds such bytes.
 #[derive(Clone, Copy, Debug)]
 #[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only io_uring reads use it"))]
@@ -40,10 +47,14 @@ pub fn read_many(parts: &[Part<'_>], mut each: impl FnMut(usize, io::Result<Byte
     let mut is_read = vec![false; parts.len()];
     #[cfg(target_os = "linux")]
     if parts.len() > 1 {
-        crate::os::ring::read(parts, |nth, bytes| {
-            is_read[nth] = true;
-            each(nth, Ok(bytes));
-        });
+        crate::os::ring::read(
+            parts,
+            |nth| parts[nth].locate(),
+            |nth, bytes| {
+                is_read[nth] = true;
+                each(nth, Ok(bytes));
+            },
+        );
     }
     // Whatever went wrong there is met again here, so errors come from one place.
     read_remaining(parts, &is_read, each);
@@ -57,6 +68,15 @@ pub fn read_many_cached(parts: &[Part<'_>], each: impl FnMut(usize, io::Result<B
     } else {
         read_many(parts, each);
     }
+}
+
+/// Works like [`read_many`] for bytes that nobody will read again soon. Large parts that are not in the page cache bypass it.
+#[cfg_attr(not(target_os = "linux"), allow(unused_mut))]
+pub fn read_many_once(parts: &[Part<'_>], mut each: impl FnMut(usize, io::Result<Bytes>)) {
+    let mut is_read = vec![false; parts.len()];
+    #[cfg(target_os = "linux")]
+    crate::os::bypass::read(parts, &mut is_read, |nth, bytes| each(nth, Ok(bytes)));
+    read_remaining(parts, &is_read, each);
 }
 
 /// Asks the kernel to prefetch the unread parts, and then reads them one after the other.

@@ -2,7 +2,11 @@
 
 use rand::{Rng, RngCore, SeedableRng};
 use std::io::ErrorKind;
-use undb_vfs::{Advice, Fs, OpenHow, OsFs, OsOptions, PageCache, Part, read_many};
+use std::sync::Arc;
+use undb_vfs::{
+    Advice, DataKeys, DeviceFs, DeviceOptions, EncryptedFs, Fs, OpenHow, OsFs, OsOptions, PageCache, Part,
+    read_many, read_many_once,
+};
 
 /// On the disk of the build: /tmp may be in memory, where nothing goes past the page cache.
 fn dir() -> tempfile::TempDir {
@@ -35,6 +39,46 @@ fn a_file_that_is_overwritten_in_pieces_of_any_length_keeps_all_before_each() {
     file.set_len(model.len() as u64).expect("cut");
     file.sync_data().expect("sync");
     assert!(std::fs::read(&path).expect("read") == model);
+}
+
+#[test]
+fn parts_that_are_read_once_have_the_same_bytes_and_the_same_end() {
+    let model = noise(&mut rand::rngs::StdRng::seed_from_u64(3), 400_777);
+    let dir = dir();
+    let device = dir.path().join("device");
+    let options = DeviceOptions { create_bytes: Some(64 << 20), ..DeviceOptions::default() };
+    let keys = DataKeys::generate().expect("random numbers");
+    let systems: [Arc<dyn Fs>; 3] = [
+        Arc::new(OsFs::default()),
+        Arc::new(EncryptedFs::new(Arc::new(OsFs::default()), keys)),
+        Arc::new(DeviceFs::open(&device, &device, options).expect("device")),
+    ];
+    let paths = [dir.path().join("plain"), dir.path().join("encrypted"), device.join("file")];
+    // The last two parts end at the end of the file and beyond it.
+    let spans = [(3, 300_000), (9, 100), (8192, 16_384), (50_001, 20_000), (777, 400_000), (778, 400_000)];
+    for (fs, path) in systems.into_iter().zip(paths) {
+        let written = fs.open(&path, OpenHow::CreateNew).expect("create");
+        written.write_all_at(&model, 0).expect("write");
+        written.sync_data().expect("sync");
+        drop(written);
+        let file = fs.open(&path, OpenHow::Read).expect("open");
+        let all = spans.map(|(offset, len)| Part { file: &*file, offset, len });
+        for parts in all.chunks(1).chain([&all[..]]) {
+            file.advise(0..1 << 20, Advice::DontNeed);
+            let mut answers = vec![0; parts.len()];
+            read_many_once(parts, |nth, found| {
+                let Part { offset, len, .. } = parts[nth];
+                answers[nth] += 1;
+                let expected =
+                    model.get(offset as usize..offset as usize + len).ok_or(ErrorKind::UnexpectedEof);
+                assert!(
+                    found.as_deref().map_err(|e| e.kind()) == expected,
+                    "{len} bytes at {offset} of {path:?}"
+                );
+            });
+            assert_eq!(answers, vec![1; parts.len()]);
+        }
+    }
 }
 
 #[test]

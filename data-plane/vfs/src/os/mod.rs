@@ -1,5 +1,7 @@
 //! The real file system.
 
+#[cfg(target_os = "linux")]
+pub(crate) mod bypass;
 mod direct;
 mod dirty_pages;
 mod file;

@@ -39,17 +39,32 @@ struct Read<'a> {
     xts: Option<&'a Xts>,
 }
 
-/// Gives `each` the parts that it can read whole, as they arrive.
-pub(crate) fn read(parts: &[Part<'_>], mut each: impl FnMut(usize, Bytes)) {
+/// Gives `each` the parts that it can read whole, as they arrive. `locate` gets the number of a part.
+pub(crate) fn read<'a>(
+    parts: &[Part<'_>],
+    locate: impl Fn(usize) -> Option<Located<'a>>,
+    mut each: impl FnMut(usize, Bytes),
+) {
     let Some(mut slot) = POOL.iter().find_map(Mutex::try_lock) else { return };
     let Some(mut ring) = slot.take().or_else(|| IoUring::new(DEPTH as u32).ok()) else { return };
     for (parts, first) in parts.chunks(DEPTH).zip((0..).step_by(DEPTH)) {
-        if complete(&mut ring, parts, |nth, bytes| each(first + nth, bytes)).is_err() {
+        if complete(&mut ring, parts, |nth| locate(first + nth), |nth, bytes| each(first + nth, bytes))
+            .is_err()
+        {
             // Its buffers are lost. The slot stays locked, so this happens a few times at most.
             return std::mem::forget(slot);
         }
     }
     *slot = Some(ring);
+}
+
+/// Reads one part into the same kind of buffer, but without a ring. Returns `None` if it cannot be read completely.
+pub(crate) fn read_alone(part: &Part<'_>, at: Located<'_>) -> Option<Bytes> {
+    let mut read = prepare(part, at)?;
+    let skip = read.wanted_at - read.sectors_at;
+    let sectors = &mut read.buffer[read.sectors_at..][..(skip + part.len).next_multiple_of(at.sector)];
+    let read_bytes = rustix::io::pread(at.descriptor, sectors, at.offset - skip as u64).ok()?;
+    finish(read, read_bytes, part)
 }
 
 /// None: the kernel has given less than was asked for.
@@ -73,8 +88,8 @@ fn cut(buffer: Vec<u8>, wanted: Range<usize>) -> Bytes {
     }
 }
 
-fn prepare<'a>(part: &Part<'a>) -> Option<Read<'a>> {
-    let Located { descriptor, offset, sector, xts, .. } = part.file.locate(part.offset, part.len)?;
+fn prepare<'a>(part: &Part<'_>, at: Located<'a>) -> Option<Read<'a>> {
+    let Located { descriptor, offset, sector, xts, .. } = at;
     // To the kernel the highest offset means the position of the file.
     i64::try_from(offset).ok()?;
     let skip = (offset % sector as u64) as usize;
@@ -89,16 +104,21 @@ fn prepare<'a>(part: &Part<'a>) -> Option<Read<'a>> {
 
 /// Submits all, and waits for all.
 #[expect(unsafe_code, reason = "the kernel is given memory to write to")]
-fn complete(ring: &mut IoUring, parts: &[Part<'_>], mut each: impl FnMut(usize, Bytes)) -> io::Result<()> {
+fn complete<'a>(
+    ring: &mut IoUring,
+    parts: &[Part<'_>],
+    locate: impl Fn(usize) -> Option<Located<'a>>,
+    mut each: impl FnMut(usize, Bytes),
+) -> io::Result<()> {
     // IMPORTANT: not freed behind an error or a panic. Nobody knows then which are still under way.
     let mut reads = ManuallyDrop::new(Vec::with_capacity(parts.len()));
     let (mut under_way, mut step_bytes) = (0, 0);
     for (nth, part) in parts.iter().enumerate() {
-        reads.push(prepare(part));
+        reads.push(locate(nth).and_then(|at| prepare(part, at)));
         let Some(read) = &reads[nth] else { continue };
         let request = read.request.clone().user_data(nth as u64);
         // SAFETY: the request points into the buffer of its read, which is neither touched nor freed before its completion is
-        // taken below. Its descriptor is borrowed from a part, which outlives this call.
+        // taken below. Its descriptor is borrowed for `'a`, which outlives this call.
         unsafe { ring.submission().push(&request) }.map_err(io::Error::other)?;
         under_way += 1;
         step_bytes += part.len;
@@ -140,9 +160,8 @@ mod tests {
         let file = OsFs::default().open(&dir.path().join("file"), OpenHow::CreateNew).expect("create");
         file.write_all_at(b"abcdef", 0).expect("write");
         let mut found = [None, None, None];
-        read(&[1, 5, u64::MAX].map(|offset| Part { file: &*file, offset, len: 2 }), |nth, bytes| {
-            found[nth] = Some(bytes)
-        });
+        let parts = [1, 5, u64::MAX].map(|offset| Part { file: &*file, offset, len: 2 });
+        read(&parts, |nth| parts[nth].locate(), |nth, bytes| found[nth] = Some(bytes));
         assert_eq!(found, [IoUring::new(1).ok().map(|_| Bytes::from("bc")), None, None]);
     }
 }
