@@ -328,6 +328,7 @@ impl Input<'_> {
         Err(Self::too_large())
     }
 
+    #[inline(always)]
     pub(crate) fn varint_u32(&mut self) -> Result<u32> {
         u32::try_from(self.varint()?).map_err(|_| Self::too_large())
     }

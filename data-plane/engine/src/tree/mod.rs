@@ -36,6 +36,7 @@ use crate::error::{EngineError, Result};
 use bytes::Bytes;
 use entry::{Entry, Place};
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use undb_log::LogOffset;
 use undb_types::{KeyRange, LogId};
@@ -322,6 +323,27 @@ pub struct Expected {
 /// Rows, in order.
 pub type Rows<'a> = Box<dyn Iterator<Item = Result<Row>> + Send + 'a>;
 
+/// Borrows the key, the metadata and the value of a row. The value is empty if only keys were asked for.
+pub type RowVisitor<'a> = dyn FnMut(&[u8], &RecordMeta, &[u8]) -> ControlFlow<()> + 'a;
+
+/// Rows that are read once and are not kept, as for a checksum.
+pub trait SinglePass: Send {
+    /// Calls `visitor` for each row in key order, until it breaks or a row cannot be read.
+    fn visit(self: Box<Self>, visitor: &mut RowVisitor<'_>) -> Result<()>;
+}
+
+impl<I: Iterator<Item = Result<Row>> + Send> SinglePass for I {
+    fn visit(self: Box<Self>, visitor: &mut RowVisitor<'_>) -> Result<()> {
+        for row in self {
+            let row = row?;
+            if visitor(&row.key, &row.meta, row.value.as_deref().unwrap_or_default()).is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
 /// A frozen, durable view of a tree. Values it can reach stay readable until it is dropped.
 pub trait TreeSnapshot: Send + Sync {
     /// What it reflects.
@@ -371,6 +393,10 @@ pub trait Tree: std::any::Any + Send + Sync {
     /// The same rows for a client. There may be [markers](RecordMeta::deleted_keys) among them, so that no step takes long.
     fn scan_with_markers(&self, range: &KeyRange, order: RowOrder) -> Result<Rows<'static>> {
         self.scan(range, order.reverse, order.keys_only)
+    }
+    /// The rows of a forward [`Tree::scan`], for a caller that keeps none of them and will not read them again soon.
+    fn scan_once(&self, range: &KeyRange, keys_only: bool) -> Result<Box<dyn SinglePass>> {
+        Ok(Box::new(self.scan(range, false, keys_only)?))
     }
     /// For many small reads.
     fn reader(&self) -> Result<Box<dyn TreeReader + '_>> {

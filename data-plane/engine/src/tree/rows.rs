@@ -1,14 +1,14 @@
 //! Rows out of an index: scans, and snapshots at P.
 
-use super::entry::{Entry, SYSTEM_PREFIX, USER_PREFIX, system_key, user_key};
+use super::entry::{Entry, Place, SYSTEM_PREFIX, USER_PREFIX, system_key, user_key};
 use super::index::{Pair, Range, View};
 use super::shared::Shared;
-use super::{Applied, Expected, Row, Rows, TreeSnapshot};
+use super::{Applied, Expected, Row, RowVisitor, Rows, SinglePass, TreeSnapshot};
 use crate::error::{EngineError, Result};
 use crate::gc::pins::Pin;
 use bytes::Bytes;
 use std::collections::VecDeque;
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 use undb_types::{KeyRange, prefix_end};
 
@@ -177,6 +177,51 @@ impl Iterator for RowIter {
             self.read_ahead();
         }
         self.ahead.pop_front()
+    }
+}
+
+/// Lends out the rows of an unused [`RowIter`]. Inline values are not copied, unless they follow a value that is still to be read.
+pub struct IndexPass(pub RowIter);
+
+impl SinglePass for IndexPass {
+    fn visit(self: Box<Self>, visitor: &mut RowVisitor<'_>) -> Result<()> {
+        let IndexPass(mut rows) = *self;
+        let keys_only = rows.order.keys_only;
+        // A row with a separated value, and the rows after it. Their values are read together.
+        let mut waiting: Vec<(Bytes, Entry)> = Vec::new();
+        let mut waiting_bytes = 0;
+        loop {
+            let step = rows.next_entry(|key, mut entry, inline| {
+                if keys_only {
+                    return visitor(key, &entry.meta, &[]);
+                }
+                if let Place::Inline(value) = &mut entry.place {
+                    if waiting.is_empty() {
+                        return visitor(key, &entry.meta, inline);
+                    }
+                    *value = Bytes::copy_from_slice(inline);
+                }
+                waiting_bytes += key.len() + entry.meta.value_len as usize;
+                waiting.push((Bytes::copy_from_slice(key), entry));
+                ControlFlow::Continue(())
+            });
+            let has_more = matches!(step, Some(Ok(ControlFlow::Continue(()))));
+            if has_more && waiting.len() < AHEAD.rows && waiting_bytes < GUESSED_BYTES {
+                continue;
+            }
+            // The waiting rows come before an error of the index, because the visitor may stop at one of them.
+            let values = rows.shared.values.read_all_once(rows.pairs.group(), &waiting);
+            for ((key, entry), value) in waiting.drain(..).zip(values) {
+                let value = value?;
+                if visitor(&key, &entry.meta, &value).is_break() {
+                    return Ok(());
+                }
+            }
+            if !has_more {
+                return step.transpose().map(drop);
+            }
+            waiting_bytes = 0;
+        }
     }
 }
 

@@ -15,13 +15,13 @@ use super::index::{Content, Range};
 use super::ledger::{Counted, KeyChange, Ledger, check_key, fold};
 use super::lookup::{self, Lookup};
 use super::reader::{IndexReader, TreeReader};
-use super::rows::{IndexSnapshot, RowIter, RowOrder, system_bounds, system_rows, user_bounds};
+use super::rows::{IndexPass, IndexSnapshot, RowIter, RowOrder, system_bounds, system_rows, user_bounds};
 use super::shared::Shared;
 use super::split::CountAhead;
 use super::value_cache::Slot;
 use super::{
-    Applied, EngineKind, Item, Old, RecordMeta, Row, Rows, SegmentRef, SystemChanges, Tree, TreeBatch,
-    TreeOp, TreeSnapshot, TreeStats, Wants,
+    Applied, EngineKind, Item, Old, RecordMeta, Row, Rows, SegmentRef, SinglePass, SystemChanges, Tree,
+    TreeBatch, TreeOp, TreeSnapshot, TreeStats, Wants,
 };
 use crate::error::{Result, may_wait};
 use bytes::Bytes;
@@ -440,6 +440,11 @@ impl Tree for IndexTree {
 
     fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Result<Rows<'static>> {
         Ok(Box::new(self.scan_rows(range, RowOrder { reverse, keys_only, expected: None }, |pairs| pairs)?))
+    }
+
+    fn scan_once(&self, range: &KeyRange, keys_only: bool) -> Result<Box<dyn SinglePass>> {
+        let order = RowOrder { reverse: false, keys_only, expected: None };
+        Ok(Box::new(IndexPass(self.scan_rows(range, order, |pairs| pairs)?)))
     }
 
     fn reader(&self) -> Result<Box<dyn TreeReader + '_>> {

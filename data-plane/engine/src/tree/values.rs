@@ -13,7 +13,7 @@ use bytes::Bytes;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use undb_types::GroupId;
-use undb_vfs::{File, Fs, Part, read_many, read_many_cached};
+use undb_vfs::{File, Fs, Part, read_many, read_many_cached, read_many_once};
 
 const SPANS_AT_ONCE_MAX: usize = 128;
 const SPAN_BYTES_MAX: u32 = 4 << 20;
@@ -26,6 +26,8 @@ type Run = [(Pointer, usize)];
 enum Access {
     /// Adjacent records share one read, which need not fill the cache tier.
     Scan,
+    /// Like a scan, but large reads bypass the page cache too.
+    Once,
     /// Each distinct record has its own read, because the cache tier finds a record only by its exact offset and length. This also
     /// keeps the value of one get from holding the memory of another.
     Point,
@@ -85,6 +87,13 @@ impl Values {
         })
     }
 
+    /// The same for values that nobody will read again soon. They need not enter the page cache either.
+    pub fn read_all_once(&self, group: GroupId, rows: &[(Bytes, Entry)]) -> Vec<Result<Bytes>> {
+        self.read_missing(rows, Access::Once, |nth, pointer| {
+            self.cache.peek(Slot::of(group, &rows[nth].0), pointer)
+        })
+    }
+
     /// The same for values that are likely to be asked for again: they go through the cache, as those of `read` do.
     pub fn read_all_cached(&self, group: GroupId, rows: &[(Bytes, Entry)]) -> Vec<Result<Bytes>> {
         self.read_through_cache(group, rows, Access::Scan)
@@ -139,7 +148,7 @@ impl Values {
         }
         wanted.sort_unstable();
         let shares_read = |a: Pointer, b: Pointer| match access {
-            Access::Scan => is_followed_by(a, b),
+            Access::Scan | Access::Once => is_followed_by(a, b),
             Access::Point => a == b,
         };
         let runs: Vec<_> = wanted.chunk_by(|(a, _), (b, _)| shares_read(*a, *b)).collect();
@@ -183,6 +192,7 @@ impl Values {
         let deliver = |nth: usize, read: std::io::Result<Bytes>| each(filed[nth].0, read.ok());
         match access {
             Access::Scan => read_many(&parts, deliver),
+            Access::Once => read_many_once(&parts, deliver),
             Access::Point => read_many_cached(&parts, deliver),
         }
     }

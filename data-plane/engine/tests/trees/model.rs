@@ -7,6 +7,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 use undb_engine::EngineOptions;
@@ -100,6 +101,24 @@ fn live(
     Ok(())
 }
 
+/// A single pass from `start` sees the rows of the model, and no row after its visitor has stopped.
+fn assert_single_pass(tree: &dyn Tree, model: &Model, start: &[u8]) {
+    let range = KeyRange { start: Bytes::copy_from_slice(start), end: Bytes::new() };
+    for (keys_only, rows_max) in [(false, usize::MAX), (false, 3), (true, 3)] {
+        let mut found = Vec::new();
+        let pass = tree.scan_once(&range, keys_only).expect("scan");
+        let visited = pass.visit(&mut |key, meta, value| {
+            found.push((key.to_vec(), meta.version, value.to_vec()));
+            if found.len() < rows_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        visited.expect("rows");
+        let expected = model.range(start.to_vec()..).take(rows_max).map(|(key, (version, value))| {
+            (key.clone(), *version, if keys_only { Vec::new() } else { value.to_vec() })
+        });
+        assert!(found.into_iter().eq(expected), "keys only: {keys_only}, at most {rows_max} rows");
+    }
+}
+
 /// Goes some rows on or back from where the last scan ended, with more or fewer values read ahead than are taken.
 fn wander(tree: &dyn Tree, model: &Model, rng: &mut StdRng) {
     let mut at = random_key(rng).into_bytes();
@@ -107,6 +126,7 @@ fn wander(tree: &dyn Tree, model: &Model, rng: &mut StdRng) {
         tree.get(&at).expect("get").map(|row| row.meta.version),
         model.get(&at).map(|record| record.0)
     );
+    assert_single_pass(tree, model, &at);
     for _ in 0..4 {
         let (reverse, rows, mut range) = (rng.random(), rng.random_range(1..12), KeyRange::all());
         let expected: Vec<_> = if reverse {
@@ -133,6 +153,16 @@ fn wander(tree: &dyn Tree, model: &Model, rng: &mut StdRng) {
             at.clone_from(key);
         }
     }
+}
+
+#[test]
+fn a_single_pass_keeps_inline_and_separated_values_in_order_over_several_batches() {
+    let world = World::new();
+    let (tree, mut model) = (world.tree(1, EngineKind::Separated), Model::new());
+    let len = |n: u64| if n % 100 == 2 { 200 } else { n as usize % 3 * 10 };
+    let changes: Vec<Change> = (0..700).map(|n| change(&format!("k{n:03}"), noise(n, len(n)))).collect();
+    step_model(&mut model, world.put(1, &*tree, &changes), &changes);
+    assert_single_pass(&*tree, &model, b"");
 }
 
 #[test]
