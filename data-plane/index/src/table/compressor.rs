@@ -9,6 +9,10 @@ use zstd::bulk::Compressor;
 use super::format::{CompressedHead, Handle, PLAIN_BYTES_MAX};
 
 const LEVEL: i32 = 3;
+/// For data that hardly compresses. A search for matches finds little there, so this level saves almost as much in half the time.
+const FAST_LEVEL: i32 = 1;
+/// Data hardly compresses if its dictionary shrinks by less than one byte in this many.
+const POOR_SAVING_DIVISOR: usize = 4;
 /// Smaller entries are mostly pointers to values. They take little of the disk, and are read by every request.
 pub(super) const LARGE_ENTRY_BYTES: usize = 64;
 /// A block is stored compressed if that saves at least one byte in this many.
@@ -74,8 +78,9 @@ impl BlockCompressor {
         }
         // It begins like every block, with a zero, so zstd takes it for raw content that needs no parsing.
         let sample = std::mem::take(&mut self.sample);
-        let Ok(zstd) = Compressor::with_dictionary(LEVEL, &sample) else { return };
         let frame = zstd::bulk::compress(&sample, LEVEL).ok();
+        let level = frame.as_ref().map_or(LEVEL, |frame| level_for(sample.len(), frame.len()));
+        let Ok(zstd) = Compressor::with_dictionary(level, &sample) else { return };
         let compressed = frame.and_then(|frame| encode(&sample, Handle::default(), &frame, SAVING_DIVISOR));
         self.dictionary = store(&sample, compressed.as_deref());
         self.zstd = Some(zstd);
@@ -111,6 +116,11 @@ impl BlockCompressor {
     }
 }
 
+/// Chooses the level for the blocks that follow a sample, from the sample's length before and after compression.
+fn level_for(plain_len: usize, compressed_len: usize) -> i32 {
+    if compressed_len > plain_len - plain_len / POOR_SAVING_DIVISOR { FAST_LEVEL } else { LEVEL }
+}
+
 /// A compressed block, if it saves enough.
 fn encode(plain: &[u8], dictionary: Handle, frame: &[u8], divisor: usize) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(frame.len() + 16);
@@ -136,6 +146,27 @@ mod tests {
         assert!(tried < 25, "{tried} blocks were tried");
         let compressed = (0..100).filter_map(|_| compressor.compress(&[7; 4096], 4)).count();
         assert!(compressed >= 100 - SKIPPED_MAX as usize, "{compressed} blocks were compressed");
+    }
+
+    #[test]
+    fn blocks_that_hardly_compress_are_still_compressed_and_read_back_with_a_dictionary() {
+        use crate::compression::{Dictionary, decompress};
+        let mut compressor = BlockCompressor::new(Compress::LargeEntries).expect("enabled");
+        let (mut rng, mut dictionary) = (rand::rngs::StdRng::seed_from_u64(1), Vec::new());
+        for _ in 0..2 * SAMPLED_BLOCKS {
+            compressor.renew_dictionary(|plain, compressed| {
+                assert_eq!(level_for(plain.len(), compressed.expect("it shrinks").len()), FAST_LEVEL);
+                dictionary = plain.to_vec();
+                Handle::default()
+            });
+            let mut block = vec![0; 4096];
+            rng.fill_bytes(&mut block[700..]);
+            let compressed = compressor.compress(&block, 4).expect("it shrinks");
+            let (_, frame) = CompressedHead::decode(&compressed).expect("a header");
+            assert_eq!(decompress(frame, block.len(), Dictionary::Bytes(&dictionary)), Ok(block));
+        }
+        assert!(!dictionary.is_empty());
+        assert_eq!(level_for(4096, 2048), LEVEL);
     }
 
     #[test]
