@@ -4,8 +4,9 @@
 //! remembered request ids, which two builds may keep differently without any harm.
 
 use super::{Result, Shard};
-use crate::tree::{RecordMeta, Row, Rows};
+use crate::tree::{RecordMeta, SinglePass};
 use bytes::Bytes;
+use std::ops::ControlFlow;
 use undb_types::{KeyRange, LogId};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -20,7 +21,7 @@ pub struct Slice {
     /// The last entry that it reflects.
     pub log_id: Option<LogId>,
     now_ms: u64,
-    rows: Rows<'static>,
+    rows: Box<dyn SinglePass>,
 }
 
 /// Equal where the records are.
@@ -38,14 +39,15 @@ impl Shard {
     /// The range from `start` on that holds about `bytes_max` now, and how much it holds. Reads only the index.
     pub fn next_slice(&self, start: Bytes, bytes_max: u64) -> Result<(KeyRange, u64)> {
         let (mut range, mut bytes) = (KeyRange { start, end: Bytes::new() }, 0);
-        for row in self.tree.scan(&range, false, true)? {
-            let row = row?;
+        let rows = self.tree.scan_once(&range, true)?;
+        rows.visit(&mut |key, meta, _| {
             if bytes > bytes_max {
-                range.end = row.key;
-                break;
+                range.end = Bytes::copy_from_slice(key);
+                return ControlFlow::Break(());
             }
-            bytes += bytes_of(&row);
-        }
+            bytes += bytes_of(key, meta);
+            ControlFlow::Continue(())
+        })?;
         Ok((range, bytes))
     }
 
@@ -53,7 +55,7 @@ impl Shard {
     /// two entries.
     pub fn slice(&self, range: &KeyRange) -> Result<Slice> {
         let inner = self.inner.lock();
-        let rows = self.tree.scan(range, false, false)?;
+        let rows = self.tree.scan_once(range, false)?;
         Ok(Slice { log_id: self.tree.applied().log_id, now_ms: inner.state.now_ms, rows })
     }
 }
@@ -62,34 +64,36 @@ impl Slice {
     /// Reads it, up to about `bytes_max` of live records: there may be far more here than where the range was chosen.
     pub fn sum(self, bytes_max: u64) -> Result<Sum> {
         let (mut sum, mut hasher, mut bytes) = (Sum::default(), Xxh3::new(), 0);
-        for row in self.rows {
-            let row = row?;
-            let RecordMeta { version, expire_at_ms, kind, value_len, .. } = row.meta;
-            if !row.meta.is_live(self.now_ms) {
-                continue;
+        let Slice { rows, now_ms, .. } = self;
+        rows.visit(&mut |key, meta, value| {
+            let RecordMeta { version, expire_at_ms, kind, value_len, .. } = *meta;
+            if !meta.is_live(now_ms) {
+                return ControlFlow::Continue(());
             }
             if bytes > bytes_max {
-                sum.next = Some(row.key);
-                break;
+                sum.next = Some(Bytes::copy_from_slice(key));
+                return ControlFlow::Break(());
             }
-            let numbers = [row.key.len() as u64, value_len.into(), version, expire_at_ms, kind.into()];
+            let numbers = [key.len() as u64, value_len.into(), version, expire_at_ms, kind.into()];
             hasher.update(numbers.map(u64::to_le_bytes).as_flattened());
-            hasher.update(&row.key);
-            hasher.update(row.value.as_deref().unwrap_or_default());
+            hasher.update(key);
+            hasher.update(value);
             sum.records += 1;
-            bytes += bytes_of(&row);
-        }
+            bytes += bytes_of(key, meta);
+            ControlFlow::Continue(())
+        })?;
         Ok(Sum { hash: hasher.digest(), ..sum })
     }
 }
 
-fn bytes_of(row: &Row) -> u64 {
-    ROW_BYTES + row.key.len() as u64 + u64::from(row.meta.value_len)
+fn bytes_of(key: &[u8], meta: &RecordMeta) -> u64 {
+    ROW_BYTES + key.len() as u64 + u64::from(meta.value_len)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tree::Row;
 
     fn row(key: &'static str, expire_at_ms: u64) -> Row {
         let meta = RecordMeta { version: 7, expire_at_ms, kind: 1, value_len: 5, ..Default::default() };
