@@ -137,6 +137,20 @@ async fn a_store_that_is_behind_a_client_serves_it_nothing_and_a_split_that_was_
     assert_eq!(refusal(&cluster, &cluster.caller(), i, "a").await.shards.len(), 1);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_split_that_races_with_its_cancellation_succeeds_only_if_the_range_has_changed() {
+    let cluster = Cluster::start(3).await;
+    prepared(&cluster).await;
+    let i = leader(&cluster, LEFT).await;
+    let (split, _settled) = tokio::join!(
+        cluster.reshape(i, LEFT, 1, Step::Split(heir(&cluster))),
+        cluster.reshape(i, LEFT, 2, Step::Settle(v1::Empty {})),
+    );
+    let shards = refusal(&cluster, &cluster.caller(), i, "a").await.shards;
+    let is_split = shards[0].range.as_ref().is_some_and(|range| range.end == at("m"));
+    assert!(is_split || split.is_err(), "the split was reported as done, but the shards are {shards:?}");
+}
+
 /// tikv#6460, #8034: a merge fails and a later one succeeds while a replica is away; the right shard never answers again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_slept_through_a_failed_merge_and_a_good_one_ends_equal() {

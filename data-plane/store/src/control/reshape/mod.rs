@@ -116,7 +116,6 @@ impl Resharder {
         let drain = parent.open.drain_transactions().await?;
         parent.propose(version + 1, range, Change::Split(split)).await?;
         drop(drain);
-        parent.expect_now(version + 1)?;
         // Followers hear of a commit with the next entry, and their heirs cannot vote before.
         let soon = tokio::time::Instant::now() + Duration::from_millis(self.config.raft.election_min_ms);
         let tell = parent.open.writer.write(Command::tick(), soon);
@@ -243,16 +242,27 @@ impl Leading {
         v1::ReshapeEntry { from: self.shape.version, to, range: Some(range.into()), change: Some(change) }
     }
 
-    /// Returns when it is applied here, or this replica leads no more.
+    /// Returns when it is applied here, or this replica leads no more. Fails if another change has overtaken it, which makes
+    /// its entry a no-op.
     async fn propose(&self, to: u64, range: KeyRange, change: Change) -> Answer<()> {
         let _no_reads = match change {
             Change::Split(_) | Change::Freeze(_) => Some(self.open.barrier.close().await),
             Change::Merge(_) | Change::Settle(_) => None,
         };
         let (began, name) = (tokio::time::Instant::now(), reshape::name(&change));
-        self.open.group.propose(reshape::encode(&self.entry(to, range, change))).await.map_err(raft_error)?;
+        let (settles, freezes) = (matches!(change, Change::Settle(_)), matches!(change, Change::Freeze(_)));
+        let entry = reshape::encode(&self.entry(to, range.clone(), change));
+        self.open.group.propose(entry).await.map_err(raft_error)?;
         // The right half of a split has no quorum until a follower has applied the entry.
         self.open.group.announce_commit();
+        let shape = self.replica.shape();
+        let has_taken_effect = match settles {
+            true => shape.version >= to,
+            false => shape.version == to && shape.range == range && shape.is_frozen == freezes,
+        };
+        if !has_taken_effect {
+            return Err(self.other_version());
+        }
         let (shard, took_ms) = (self.replica.id.shard.0, began.elapsed().as_millis() as u64);
         tracing::info!(shard, change = name, version = to, took_ms, "change of shape applied");
         Ok(())
