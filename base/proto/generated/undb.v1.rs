@@ -3830,6 +3830,9 @@ pub struct StoreStats {
     /// now: monotonic, so that rates can be computed and restarts noticed
     #[prost(uint64, tag = "203")]
     pub uptime_ms: u64,
+    /// the configured cap, such as 160; 0 from an older store
+    #[prost(uint32, tag = "240")]
+    pub space_amplification_max_percent: u32,
 }
 /// The index that all tables of a store share, but those of sled.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -141,11 +141,11 @@ async fn a_store_that_is_behind_a_client_serves_it_nothing_and_a_split_that_was_
 async fn a_split_that_races_with_its_cancellation_succeeds_only_if_the_range_has_changed() {
     let cluster = Cluster::start(3).await;
     prepared(&cluster).await;
-    let i = leader(&cluster, LEFT).await;
-    let (split, _settled) = tokio::join!(
-        cluster.reshape(i, LEFT, 1, Step::Split(heir(&cluster))),
-        cluster.reshape(i, LEFT, 2, Step::Settle(v1::Empty {})),
+    let ((_, split), (i, settled)) = tokio::join!(
+        cluster.reshape_at_leader(LEFT, 1, Step::Split(heir(&cluster))),
+        cluster.reshape_at_leader(LEFT, 2, Step::Settle(v1::Empty {})),
     );
+    settled.expect("the shard is at version 2 either way");
     let shards = refusal(&cluster, &cluster.caller(), i, "a").await.shards;
     let is_split = shards[0].range.as_ref().is_some_and(|range| range.end == at("m"));
     assert!(is_split || split.is_err(), "the split was reported as done, but the shards are {shards:?}");

@@ -169,6 +169,10 @@ impl File for RecordingFile {
         self.file.read_from_memory(buf, offset)
     }
 
+    fn set_kind(&self, kind: undb_vfs::FileKind) {
+        self.file.set_kind(kind);
+    }
+
     fn locate(&self, offset: u64, len: usize) -> Option<Located<'_>> {
         self.file.locate(offset, len)
     }
