@@ -45,7 +45,7 @@ mod sim;
 mod twice;
 mod whole_file;
 
-pub use background::{Foreground, is_in_background, yield_cpu, yield_disk};
+pub use background::{Foreground, RowYielder, is_in_background, without_yielding, yield_cpu, yield_disk};
 pub use cache::{Cache, CacheCounts, CacheSize, CachedFs};
 pub use counters::{CauseCounters, ClassCounters, Counters};
 pub use device::{DeviceAccess, DeviceFs, DeviceOptions};
