@@ -379,7 +379,7 @@ impl Log {
     /// work that yields only falls behind.
     pub fn foreground(&self) -> Option<&Arc<Foreground>> {
         const SMALL_COMMIT_BYTES: u64 = 192 << 10;
-        (self.state_mut().commit_bytes < SMALL_COMMIT_BYTES).then_some(&self.0.shared.foreground)
+        (self.state_mut().recent_commit_bytes() < SMALL_COMMIT_BYTES).then_some(&self.0.shared.foreground)
     }
 
     /// Totals since the log was opened.

@@ -333,3 +333,20 @@ fn appends_that_do_not_wake_the_writer_become_durable_even_if_they_fill_the_queu
         assert_eq!(log.durable_index(group(shard)), Some(1));
     }
 }
+
+#[test]
+fn background_work_yields_again_soon_after_large_commits_have_ended() {
+    let dir = tempfile::tempdir().expect("dir");
+    let options = LogOptions { segment_bytes: 2 << 20, frame_bytes_max: 1 << 20, ..small() };
+    let log = open_with(&SimFs::new(dir.path()), dir.path(), options).expect("open");
+    let commit = |index, len: usize| {
+        let entry = Entry { payload: vec![7; len].into(), ..entry(group(1), id(1, index), 0) };
+        wait(|done| log.append(group(1), vec![entry], done)).expect("append");
+    };
+    (0..5).for_each(|index| commit(index, 600 << 10));
+    assert!(log.foreground().is_none());
+    let segments = log.counters().segments;
+    (5..70).for_each(|index| commit(index, 10));
+    assert!(log.foreground().is_some());
+    assert_eq!(log.counters().segments, segments, "the segment has not ended");
+}

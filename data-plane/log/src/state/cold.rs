@@ -24,7 +24,18 @@ pub(crate) struct Mix {
     pub cold_bytes: u64,
 }
 
+/// With this many frames, the active segment says more about the present commits than its predecessor does.
+const RECENT_FRAMES_MIN: u64 = 64;
+
 impl State {
+    /// Returns the average payload bytes of recent commits. Small commits may take hours to fill the segment that an import began.
+    pub fn recent_commit_bytes(&self) -> u64 {
+        if self.active.frames < RECENT_FRAMES_MIN {
+            return self.commit_bytes;
+        }
+        (self.mix.hot_bytes + self.mix.cold_bytes) / self.active.frames
+    }
+
     /// Whether the next main segment has a cold one beside it, by what came during this one.
     pub(super) fn next_class(&mut self) -> u8 {
         let Mix { hot_bytes, cold_bytes } = std::mem::take(&mut self.mix);
