@@ -86,7 +86,7 @@ impl Shared {
         }
         let flushed = self.step("engine.flush.begin").and_then(|()| self.index.flush_sealed());
         flushed.and_then(|()| self.step("engine.flush.end")).map_err(|e| self.poison_unless_full(e))?;
-        sealed.drain(..).for_each(|reflected| reflected.settle());
+        self.index.settle(sealed);
         Ok(())
     }
 
@@ -167,7 +167,7 @@ mod tests {
     use crate::store_log::StoreLog;
     use crate::tree::index::Content;
     use crate::tree::separated::{IndexTree, Move};
-    use crate::tree::{EngineKind, Origin, RecordMeta, SegmentRef, Tree, TreeBatch, TreeOp};
+    use crate::tree::{EngineKind, Origin, RecordMeta, SegmentRef, Tree, TreeBatch, TreeOp, TreeSnapshot};
     use bytes::Bytes;
     use std::path::Path;
     use std::sync::Arc;
@@ -232,6 +232,28 @@ mod tests {
     }
 
     #[test]
+    fn a_snapshot_does_not_wait_for_a_flush_and_has_what_was_durable_before_it() {
+        let root = tempfile::tempdir().expect("a directory");
+        let (shared, [tree, _]) = open(root.path());
+        let version = |snapshot: &dyn TreeSnapshot| {
+            let row = snapshot.rows(None).expect("rows").next().expect("one row").expect("readable");
+            row.meta.version
+        };
+        write(&tree, 1);
+        tree.flush().expect("flush");
+        write(&tree, 2);
+        // A snapshot that waited for this lock would never return.
+        let mut sealed = shared.index.sealed.lock();
+        shared.index.rotate(&mut sealed);
+        shared.index.flush_sealed().expect("flush");
+        let during = tree.snapshot().expect("snapshot");
+        shared.index.settle(&mut sealed);
+        drop(sealed);
+        let after = tree.snapshot().expect("snapshot");
+        assert_eq!([version(&*during), version(&*after)], [1, 2]);
+    }
+
+    #[test]
     fn a_value_that_moves_between_the_look_at_it_and_the_batch_keeps_its_new_place() {
         let root = tempfile::tempdir().expect("a directory");
         let (shared, _) = open(root.path());
@@ -269,6 +291,7 @@ mod tests {
         assert_eq!(live(), (0, true));
         // This flush has the pointer, and not its deletion.
         shared.index.flush_sealed().expect("flush");
+        shared.index.settle(&mut shared.index.sealed.lock());
         assert_eq!(live(), (0, true));
         shared.index.rotate(&mut shared.index.sealed.lock());
         assert_eq!(live(), (0, true));

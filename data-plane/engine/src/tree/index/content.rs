@@ -454,11 +454,12 @@ impl Content {
         View { view: self.store.index.view(), share: self.share(), content: Arc::clone(self) }
     }
 
-    /// A view of what a crash would leave, and what that reflects. Waits for a flush that is under way.
+    /// A view of what a crash would leave, and what that reflects.
+    ///
+    /// IMPORTANT: this must not wait for a flush that is under way. A shard applies no entry while its snapshot is taken.
     pub fn durable_view(self: &Arc<Self>) -> (View, Applied) {
-        let _nobody_flushes = self.store.sealed.lock();
-        let (view, durable) = (self.store.index.durable_view(), self.durable.lock());
-        (View { view, share: durable.share.clone(), content: Arc::clone(self) }, durable.applied.clone())
+        let (view, Durable { applied, share, .. }) = self.store.durable_view(|| self.durable.lock().clone());
+        (View { view, share, content: Arc::clone(self) }, applied)
     }
 
     /// Its group and durable position, if a flush would move that on.

@@ -39,6 +39,8 @@ pub struct StoreIndex {
     changed: Mutex<Vec<Weak<Content>>>,
     /// What is sealed and not durable yet; held over a flush.
     pub sealed: Mutex<Vec<Reflected>>,
+    /// What was durable before the flush that is under way, or that has failed. Never held across I/O. Lock rank: after `sealed`.
+    view_before_flush: Mutex<Option<undb_index::View>>,
     /// Held over a step of merging; taken alone.
     pub merging: Mutex<()>,
     /// Bytes written since a writer merged last.
@@ -84,6 +86,7 @@ impl StoreIndex {
             count_reads: AtomicU64::new(0),
             changed: Mutex::default(),
             sealed: Mutex::default(),
+            view_before_flush: Mutex::default(),
             merging: Mutex::default(),
             unmerged_bytes: AtomicU64::new(0),
             system_bytes: AtomicU64::new(0),
@@ -261,13 +264,29 @@ impl StoreIndex {
         drop(used);
     }
 
-    /// Makes all that is sealed durable in one step.
+    /// Makes all that is sealed durable in one step. Nobody learns of that before [`settle`](Self::settle).
     pub fn flush_sealed(&self) -> Result<()> {
+        self.view_before_flush.lock().get_or_insert_with(|| self.index.durable_view());
         self.totals_file.lock().save()?;
         self.index.flush_sealed()?;
-        self.totals.settle();
         self.totals_file.lock().delete_older();
         Ok(())
+    }
+
+    /// Publishes a flush that has succeeded.
+    pub fn settle(&self, sealed: &mut Vec<Reflected>) {
+        // IMPORTANT: all under one lock. A reader that gets the old view must get the old positions, and must have taken its pin
+        // before the files that only the old view points into are released.
+        let mut view_before_flush = self.view_before_flush.lock();
+        self.totals.settle();
+        sealed.drain(..).for_each(Reflected::settle);
+        *view_before_flush = None;
+    }
+
+    /// Returns a view of the last published flush, and what `read` returns at the same moment.
+    pub(super) fn durable_view<T>(&self, read: impl FnOnce() -> T) -> (undb_index::View, T) {
+        let view_before_flush = self.view_before_flush.lock();
+        (view_before_flush.clone().unwrap_or_else(|| self.index.durable_view()), read())
     }
 
     /// One step of compaction, if the shape asks for one. True when there may be more.
