@@ -12,7 +12,7 @@ use crate::pulse::{Pulse, following};
 use crate::room::Room;
 use crate::state_machine::Shared;
 use crate::status::GroupWatch;
-use crate::transport::{LinkError, Peers, Traffic};
+use crate::transport::{CopyCause, LinkError, Peers, Traffic};
 use crate::view::View;
 use crate::{GroupStatus, Member, RaftError};
 use bytes::Bytes;
@@ -215,6 +215,12 @@ impl Group {
     /// Follows the status.
     pub fn watch(&self) -> GroupWatch {
         GroupWatch { view: self.inner.view.watch(), pulse: self.inner.pulse.clone() }
+    }
+
+    /// Returns true if this leader knows that a voter is missing or not working. A copy to a new replica is then a repair.
+    pub fn needs_repair(&self) -> bool {
+        let voters: Vec<_> = self.status().voters.iter().map(|(id, member)| (*id, member.store)).collect();
+        CopyCause::for_learner(&voters, &self.inner.pulse) == CopyCause::Repair
     }
 
     /// Lets the log go up to `upto`, which must be durable in the machine: takes a snapshot there

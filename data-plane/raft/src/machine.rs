@@ -7,7 +7,7 @@ use undb_types::LogId;
 
 /// The replicated state of one group.
 ///
-/// All calls but `grows`, `prefetch` and `answer` come one at a time; all are synchronous, and but for `try_apply` from threads that
+/// All calls but `grows`, `prefetch`, `answer` and `rows_in_chunk` come one at a time; all are synchronous, and but for `try_apply` from threads that
 /// may block. An error from
 /// `applied`, `apply` or `snapshot` is fatal for the group: it stops, and its status says why.
 pub trait Machine: Send + Sync + 'static {
@@ -51,6 +51,12 @@ pub trait Machine: Send + Sync + 'static {
     /// Comes at any time, beside the other calls. A question that is not understood is an error.
     fn answer(&self, _question: Bytes) -> io::Result<Bytes> {
         Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Returns the number of rows in a chunk of a snapshot, by which planned copies are paced. It must not block, and the chunk
+    /// may be corrupt.
+    fn rows_in_chunk(&self, _chunk: &[u8]) -> u64 {
+        0
     }
 
     /// Replaces the state by a snapshot whose chunks arrive while this runs. When a chunk is an

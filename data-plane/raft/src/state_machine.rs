@@ -197,6 +197,10 @@ impl Shared {
         self.machine.grows(command)
     }
 
+    pub fn rows_in_chunk(&self, chunk: &[u8]) -> u64 {
+        self.machine.rows_in_chunk(chunk)
+    }
+
     /// Has what a command will need read while it is being synced. Never waits.
     pub fn prefetch(&self, command: &Bytes) {
         if self.prefetches.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err() {
@@ -342,6 +346,14 @@ pub(crate) struct StateMachine {
 impl StateMachine {
     pub fn new(shared: Shared, log: Log, group: GroupId) -> Self {
         Self { shared, log, group }
+    }
+
+    pub fn rows_in_chunk(&self, chunk: &[u8]) -> u64 {
+        self.shared.rows_in_chunk(chunk)
+    }
+
+    pub fn log(&self) -> &Log {
+        &self.log
     }
 
     /// While a point is set, openraft is told that instead of what the machine says.

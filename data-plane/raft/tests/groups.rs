@@ -5,7 +5,7 @@ use crate::support::registers::{Disk, Op, Registers, number};
 use crate::support::{Cluster, LONG, SHARD, group};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::io;
 use std::sync::{Arc, mpsc};
@@ -174,6 +174,44 @@ async fn a_learner_far_behind_comes_by_snapshot() {
     let (last, _) = cluster.put(SHARD, put("again", 6)).await;
     cluster.applied(4, SHARD, last).await;
     assert_eq!(cluster.machine(4, group(SHARD, 4)).bulk_len(), 40 * (32 << 10));
+}
+
+/// Copies a shard with this many voters to a learner. Returns whether the reads and the install ran in background mode.
+async fn background_modes_of_a_copy(voter_count: u64) -> BTreeSet<bool> {
+    let learner = voter_count + 1;
+    let mut cluster = Cluster::start(1..=learner).await;
+    let voters: BTreeMap<u64, Member> = (1..=voter_count).map(|id| (id, cluster.member(id))).collect();
+    for store in 1..=voter_count {
+        let group = cluster.open(store, group(SHARD, store)).await;
+        group.initialize(voters.clone()).await.expect("initializes");
+    }
+    let (written, _) = cluster.put(SHARD, put("before", 1)).await;
+    for store in 1..=voter_count {
+        cluster.applied(store, SHARD, written).await;
+    }
+    for store in 1..=voter_count {
+        let durable = cluster.machine(store, group(SHARD, store)).flush().expect("applied");
+        while cluster.group(store, SHARD).purge_to_durable(durable).await.expect("purges").is_none() {}
+    }
+    cluster.open(learner, group(SHARD, learner)).await;
+    let learners = BTreeMap::from([(learner, cluster.member(learner))]);
+    cluster.on_leader(SHARD, |g| change(g, &voters, &learners)).await;
+    let (last, _) = cluster.put(SHARD, put("after", 2)).await;
+    cluster.applied(learner, SHARD, last).await;
+    let modes = |store| cluster.machine(store, group(SHARD, store)).background_modes.lock().clone();
+    let (reads, installs) = (Vec::from_iter((1..=voter_count).flat_map(&modes)), modes(learner));
+    assert!(!reads.is_empty() && !installs.is_empty(), "the learner got no snapshot");
+    reads.into_iter().chain(installs).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn both_ends_of_a_planned_copy_work_in_background_mode() {
+    assert_eq!(background_modes_of_a_copy(1).await, BTreeSet::from([true]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn neither_end_yields_when_a_shard_gets_back_a_voter_that_was_removed() {
+    assert_eq!(background_modes_of_a_copy(2).await, BTreeSet::from([false]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -17,32 +17,50 @@ struct Stall {
 
 /// The followers of one replica that have not acknowledged all entries that were sent to them.
 #[derive(Default)]
-pub(crate) struct Stalls(Vec<Stall>);
+pub(crate) struct Stalls {
+    waiting: Vec<Stall>,
+    /// The followers that have refused entries, and have synced none since.
+    refusing: Vec<u64>,
+}
 
 impl Stalls {
     /// Records that entries up to `index` are being sent.
     pub fn sent(&mut self, replica: u64, leader: LeaderId, index: u64, now: Instant) {
-        self.0.retain(|stall| stall.leader >= leader);
-        match self.0.iter_mut().find(|stall| stall.replica == replica && stall.leader == leader) {
+        self.waiting.retain(|stall| stall.leader >= leader);
+        match self.waiting.iter_mut().find(|stall| stall.replica == replica && stall.leader == leader) {
             Some(stall) => stall.index = stall.index.max(index),
-            None => self.0.push(Stall { replica, leader, index, since: now }),
+            None => self.waiting.push(Stall { replica, leader, index, since: now }),
         }
     }
 
     /// Records that the follower has synced the entries up to `index`.
     pub fn acknowledged(&mut self, replica: u64, index: u64, now: Instant) {
-        self.0.retain(|stall| stall.replica != replica || stall.index > index);
-        self.0.iter_mut().filter(|stall| stall.replica == replica).for_each(|stall| stall.since = now);
+        self.refusing.retain(|refusing| *refusing != replica);
+        self.waiting.retain(|stall| stall.replica != replica || stall.index > index);
+        self.waiting.iter_mut().filter(|stall| stall.replica == replica).for_each(|stall| stall.since = now);
     }
 
     /// Records that the follower rejected the entries or gets a snapshot instead, so it is not syncing them.
     pub fn cancel(&mut self, replica: u64) {
-        self.0.retain(|stall| stall.replica != replica);
+        self.waiting.retain(|stall| stall.replica != replica);
+    }
+
+    /// Records that the follower cannot take entries, for example because it has stopped or its disk is full.
+    pub fn refused(&mut self, replica: u64) {
+        self.cancel(replica);
+        if !self.has_refused(replica) {
+            self.refusing.push(replica);
+        }
+    }
+
+    /// Returns true if the follower has refused entries, and has synced none since.
+    pub fn has_refused(&self, replica: u64) -> bool {
+        self.refusing.contains(&replica)
     }
 
     /// Returns since when a follower whose log matches up to `matched` has made no progress, if it has entries to sync.
     pub fn since(&self, replica: u64, leader: LeaderId, matched: Option<u64>) -> Option<Instant> {
-        let stall = self.0.iter().find(|stall| stall.replica == replica && stall.leader == leader)?;
+        let stall = self.waiting.iter().find(|stall| stall.replica == replica && stall.leader == leader)?;
         (matched < Some(stall.index)).then_some(stall.since)
     }
 }
@@ -70,5 +88,19 @@ mod tests {
         assert_eq!(stalls.since(2, leader, Some(12)), Some(at(9)), "idle time does not count");
         stalls.cancel(2);
         assert_eq!(stalls.since(2, leader, Some(12)), None);
+    }
+
+    #[test]
+    fn a_refusal_ends_a_stall_and_is_remembered_until_the_follower_syncs_entries() {
+        let (leader, now) = (LeaderId { term: 3, node_id: 1 }, Instant::now());
+        let mut stalls = Stalls::default();
+        stalls.sent(2, leader, 10, now);
+        stalls.refused(2);
+        assert_eq!(
+            (stalls.since(2, leader, None), stalls.has_refused(2), stalls.has_refused(3)),
+            (None, true, false)
+        );
+        stalls.acknowledged(2, 10, now);
+        assert!(!stalls.has_refused(2));
     }
 }

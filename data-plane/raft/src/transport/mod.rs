@@ -13,6 +13,7 @@
 //!
 //! Snapshots are a position and a pin, so they cost nothing to take. They are sent at the host's rate, with a
 //! checksum a chunk. Up to four are received at once, each on a thread of its own; the others wait their turn.
+//! Both ends of a planned copy work in background mode, and those of a repair do not.
 
 mod batch;
 mod link;
@@ -29,7 +30,7 @@ pub(crate) use network::{Client, Network, PIPELINE_LEN, PendingAppend, RpcError}
 pub(crate) use peers::{Peers, Traffic};
 pub use rate::{CopyRate, CopyWork, Foreground};
 pub use service::Service;
-pub(crate) use turns::Turns;
+pub(crate) use turns::{CopyCause, Turns};
 
 use undb_proto::v1;
 

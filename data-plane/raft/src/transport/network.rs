@@ -19,7 +19,6 @@ use crate::pulse::{Ack, Candidacy, Pulse};
 use crate::state_machine::{SnapshotData, StateMachine};
 use crate::storage::{GroupLog, blocking};
 use crate::{Member, machine::SnapshotSource};
-use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt, MaybeDone, maybe_done};
 use futures::stream::{BoxStream, Stream, StreamExt};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
@@ -348,7 +347,7 @@ impl PendingAppend {
             Err(error) => {
                 // A busy follower is still working on earlier entries.
                 if matches!(error, LinkError::Refused { code, .. } if code != ErrorCode::ServerBusy) {
-                    client.pulse.memory().stalls.cancel(client.to);
+                    client.pulse.memory().stalls.refused(client.to);
                 }
                 return Err(client.rpc_error(error, RPCTypes::AppendEntries));
             }
@@ -526,12 +525,16 @@ impl Client {
         }
     }
 
-    /// A copy is a repair if it goes to a voter, or if the store of a voter is unresponsive.
+    /// A copy is a repair if it goes to a voter, or if a voter is missing or not working.
     fn copy_cause(&self, snapshot: &Snapshot<SnapshotData>) -> CopyCause {
         let members = snapshot.meta.last_membership.membership();
-        let is_silent = |id: u64| members.get_node(&id).is_some_and(|m| self.pulse.pairs.is_silent(m.store));
-        let is_repair = members.voter_ids().any(|id| id == self.to || is_silent(id));
-        if is_repair { CopyCause::Repair } else { CopyCause::Planned }
+        if members.voter_ids().any(|id| id == self.to) {
+            return CopyCause::Repair;
+        }
+        // Of a joint configuration, only the new half counts.
+        let voters = members.get_joint_config().last().into_iter().flatten();
+        let voters: Vec<_> = voters.filter_map(|id| Some((*id, members.get_node(id)?.store))).collect();
+        CopyCause::for_learner(&voters, &self.pulse)
     }
 
     /// Reads chunks and hands them to the stream at the host's rate.
@@ -551,25 +554,28 @@ impl Client {
             let Ok(place) = place.map_err(|_| unreachable("the peer stopped accepting the snapshot"))? else {
                 return Ok(());
             };
-            let (data, back) = read_chunk(source).await.map_err(unreachable)?;
-            source = back;
-            // The end is a chunk of its own: without it the receiver takes what came for broken.
-            let last = data.is_none();
-            let data = data.unwrap_or_default();
-            self.peers.rate().take_chunk(CopyWork::Send, cause, data.len() as u64).await;
-            sent.increment(data.len() as u64);
-            let crc32c = crc32c::crc32c(&data);
-            place.send(SnapshotChunk { begin: begin.take(), data, crc32c, last });
-            if last {
-                return Ok(());
-            }
+            let priority =
+                self.own.upgrade().map(|own| cause.priority(own.machine.log())).unwrap_or_default();
+            let (chunk, rest) =
+                blocking(move || priority.run(|| read_chunk(source))).await.map_err(unreachable)?;
+            let bytes = chunk.data.len() as u64;
+            let rows = self.own.upgrade().map_or(0, |own| own.machine.rows_in_chunk(&chunk.data));
+            self.peers.rate().take_chunk(CopyWork::Send, cause, bytes, rows).await;
+            sent.increment(bytes);
+            place.send(SnapshotChunk { begin: begin.take(), ..chunk });
+            let Some(rest) = rest else { return Ok(()) };
+            source = rest;
         }
     }
 }
 
-/// The next chunk, off the async threads.
-async fn read_chunk(
+/// Returns the next chunk, and the source unless that chunk is the last. Blocks, also to release a source that has ended.
+fn read_chunk(
     mut source: Box<dyn SnapshotSource>,
-) -> std::io::Result<(Option<Bytes>, Box<dyn SnapshotSource>)> {
-    blocking(move || source.next_chunk().map(|chunk| (chunk, source))).await
+) -> std::io::Result<(SnapshotChunk, Option<Box<dyn SnapshotSource>>)> {
+    let data = source.next_chunk()?;
+    // The end is a chunk of its own: without it the receiver takes what came for broken.
+    let (last, data) = (data.is_none(), data.unwrap_or_default());
+    let chunk = SnapshotChunk { begin: None, crc32c: crc32c::crc32c(&data), data, last };
+    Ok((chunk, (!last).then_some(source)))
 }

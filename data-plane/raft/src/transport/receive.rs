@@ -5,7 +5,7 @@ use crate::codec;
 use crate::group::Group;
 use crate::kinds::{LogId, SnapshotMeta, Vote, from_raft};
 use crate::owner::Reason;
-use crate::state_machine::{Shared, SnapshotData};
+use crate::state_machine::SnapshotData;
 use crate::storage::on_own_thread;
 use crate::transport::rate::{CopyRate, CopyWork};
 use crate::transport::turns::{CopyCause, CopyTurn, Turns};
@@ -45,8 +45,7 @@ pub(super) async fn receive(
     let raft = group.inner.owner.demand(Reason::Snapshot).await.map_err(io::Error::other)?;
     // What the peer sends meanwhile waits on its side: the stream's window is small.
     let turn = turns.take(cause).await?;
-    install(turn, cause, group.inner.peers.rate(), group.inner.shared.clone(), meta.clone(), first, rest)
-        .await?;
+    install(turn, cause, group, meta.clone(), first, rest).await?;
     if let Some(last) = meta.last_log_id.filter(|last| is_inside_log(group, *last)) {
         // Entries were on their way when the leader gave up on them. openraft takes a snapshot for the end of the log, and would
         // count its writes backwards. One that it knows to be committed it leaves alone.
@@ -71,26 +70,29 @@ fn is_inside_log(group: &Group, entry: LogId) -> bool {
 async fn install(
     turn: CopyTurn,
     cause: CopyCause,
-    rate: &CopyRate,
-    shared: Shared,
+    group: &Group,
     meta: SnapshotMeta,
     first: SnapshotChunk,
     rest: Streaming<SnapshotChunk>,
 ) -> io::Result<()> {
     let (tx, rx) = mpsc::channel(1);
+    let (shared, priority) = (group.inner.shared.clone(), cause.priority(&group.inner.log));
     // When this future is dropped, `tx` is too, and the installation ends with an error. Its turn is over only
     // then: the thread and its memory last longer than the future.
     let installing = on_own_thread("undb-install", move || {
         let _turn = turn;
-        shared.receive(&meta, &mut Pieces { rx, over: false })
+        priority.run(|| shared.receive(&meta, &mut Pieces { rx, over: false }))
     });
-    let (installed, ()) = tokio::join!(installing, pump(rate, cause, first, rest, tx));
+    let rows_in = |chunk: &[u8]| group.inner.shared.rows_in_chunk(chunk);
+    let pumping = pump(group.inner.peers.rate(), cause, &rows_in, first, rest, tx);
+    let (installed, ()) = tokio::join!(installing, pumping);
     installed
 }
 
 async fn pump(
     rate: &CopyRate,
     cause: CopyCause,
+    rows_in: &(dyn Fn(&[u8]) -> u64 + Sync),
     first: SnapshotChunk,
     mut rest: impl Stream<Item = Result<SnapshotChunk, Status>> + Unpin,
     tx: mpsc::Sender<Piece>,
@@ -111,7 +113,8 @@ async fn pump(
             }
             Ok(chunk) if chunk.last && chunk.data.is_empty() => Piece::End,
             Ok(SnapshotChunk { data, last, .. }) => {
-                rate.take_chunk(CopyWork::Receive, cause, data.len() as u64).await;
+                let (bytes, rows) = (data.len() as u64, rows_in(&data));
+                rate.take_chunk(CopyWork::Receive, cause, bytes, rows).await;
                 if tx.send(Piece::Chunk(data)).await.is_err() {
                     return;
                 }
@@ -185,6 +188,7 @@ mod tests {
             pump(
                 &rate,
                 CopyCause::Repair,
+                &|_| 0,
                 chunk(false),
                 futures::stream::iter([chunk(false), chunk(true)].map(Ok)),
                 tx,

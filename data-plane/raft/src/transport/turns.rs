@@ -4,10 +4,13 @@
 //!
 //! Planned copies leave one of several turns to repairs, and queue behind them.
 
+use crate::pulse::Pulse;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
+use undb_log::Log;
+use undb_vfs::Foreground;
 
 /// Snapshots that a store installs at once, and that it sends at once to one other store, at most.
 const TURNS: usize = 4;
@@ -24,6 +27,40 @@ pub(crate) enum CopyCause {
     Repair,
     /// A move, a drain or rebalancing.
     Planned,
+}
+
+impl CopyCause {
+    /// Returns the cause of a copy to a learner of the shard with these voters, which are pairs of a replica and its store.
+    pub fn for_learner(voters: &[(u64, u64)], pulse: &Pulse) -> Self {
+        let is_down = |(replica, store): &(u64, u64)| {
+            pulse.pairs.is_silent(*store) || pulse.memory().stalls.has_refused(*replica)
+        };
+        // Replication factors are odd. A voter may have been removed so that its own store can take the new replica.
+        if voters.len().is_multiple_of(2) || voters.iter().any(is_down) {
+            Self::Repair
+        } else {
+            Self::Planned
+        }
+    }
+
+    /// Returns how the blocking work of such a copy runs on the store with this log.
+    pub fn priority(self, log: &Log) -> CopyPriority {
+        CopyPriority(log.foreground().filter(|_| self == Self::Planned).cloned())
+    }
+}
+
+/// Lets the commits of a log go before a planned copy. It does not keep the log open.
+#[derive(Default)]
+pub(crate) struct CopyPriority(Option<Arc<Foreground>>);
+
+impl CopyPriority {
+    /// Runs blocking work on this thread: in background mode, unless it belongs to a repair.
+    pub fn run<T>(&self, work: impl FnOnce() -> T) -> T {
+        match &self.0 {
+            Some(foreground) => foreground.run_transfer(work),
+            None => work(),
+        }
+    }
 }
 
 /// This gRPC header marks the call of a planned copy. Older stores neither send nor read it.

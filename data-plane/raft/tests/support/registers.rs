@@ -43,6 +43,8 @@ pub struct Registers {
     /// Entries applied, by what they were located as; proves that commands have a place in the log.
     pub located: Mutex<Vec<(Bytes, Option<undb_log::LogOffset>)>>,
     pub installs: Mutex<usize>,
+    /// For each chunk that was read and each install, whether it ran in background mode.
+    pub background_modes: Arc<Mutex<Vec<bool>>>,
     /// Shared by the machines of a test that asks how many install at once: (now, most).
     pub installing: Mutex<Arc<Mutex<(usize, usize)>>>,
 }
@@ -64,6 +66,7 @@ impl Registers {
             live,
             located: Mutex::default(),
             installs: Mutex::default(),
+            background_modes: Arc::default(),
             installing: Mutex::default(),
         }
     }
@@ -99,7 +102,8 @@ impl Machine for Registers {
         self.flush();
         let state = self.disk.0.lock().clone();
         let bytes: Bytes = postcard::to_allocvec(&state).map_err(io::Error::other)?.into();
-        Ok(Box::new(Source { log_id: state.applied, membership: state.membership.into(), rest: bytes }))
+        let (membership, background_modes) = (state.membership.into(), self.background_modes.clone());
+        Ok(Box::new(Source { log_id: state.applied, membership, rest: bytes, background_modes }))
     }
 
     fn install(
@@ -108,6 +112,7 @@ impl Machine for Registers {
         membership: Bytes,
         chunks: &mut dyn Iterator<Item = io::Result<Bytes>>,
     ) -> io::Result<()> {
+        self.background_modes.lock().push(undb_vfs::is_in_background());
         let installing = self.installing.lock().clone();
         {
             let mut count = installing.lock();
@@ -161,6 +166,7 @@ struct Source {
     log_id: Option<LogId>,
     membership: Bytes,
     rest: Bytes,
+    background_modes: Arc<Mutex<Vec<bool>>>,
 }
 
 impl SnapshotSource for Source {
@@ -173,6 +179,7 @@ impl SnapshotSource for Source {
     }
 
     fn next_chunk(&mut self) -> io::Result<Option<Bytes>> {
+        self.background_modes.lock().push(undb_vfs::is_in_background());
         if self.rest.is_empty() {
             return Ok(None);
         }

@@ -143,8 +143,8 @@ impl Meters {
         count.fetch_add(requests as u64, Ordering::Relaxed);
         self.seconds[kind as usize].record_many(took.as_secs_f64(), requests);
         match kind {
-            Kind::Get => self.copy_rate.note(Foreground::Read, took),
-            Kind::Write => self.copy_rate.note(Foreground::Write, took),
+            Kind::Get => self.copy_rate.note(Foreground::Read, took, requests as u64),
+            Kind::Write => self.copy_rate.note(Foreground::Write, took, requests as u64),
             // Their latency depends mostly on how much they ask for.
             Kind::Scan | Kind::Query | Kind::Turn | Kind::Step => {}
         }
