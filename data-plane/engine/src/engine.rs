@@ -261,6 +261,11 @@ impl Engine {
         Ok(())
     }
 
+    /// Runs a blocking part of a planned copy, a comparison, a backup or a bulk load in background mode, so that commits go first.
+    pub fn run_transfer<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.shared.log.run_transfer(work)
+    }
+
     /// Makes durable what a replica's tree has applied.
     pub fn flush_tree(&self, group: GroupId) -> Result<()> {
         self.handle(group).ok_or(EngineError::NoTree(group))?.tree().flush().map(drop)

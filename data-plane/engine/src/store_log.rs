@@ -76,6 +76,14 @@ impl StoreLog {
         }
     }
 
+    /// Runs a part of a transfer so that commits go first. See [`undb_vfs::Foreground::run_transfer`].
+    pub fn run_transfer<T>(&self, work: impl FnOnce() -> T) -> T {
+        match self.0.foreground() {
+            Some(foreground) => foreground.run_transfer(work),
+            None => work(),
+        }
+    }
+
     /// Says which payloads will live long.
     pub fn keep_cold_apart(&self, is_cold: IsCold) {
         self.0.keep_cold_apart(is_cold);

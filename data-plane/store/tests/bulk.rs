@@ -1,5 +1,7 @@
 //! Bulk load on real stores, with a power failure at each step.
 
+#[path = "bulk/background.rs"]
+mod background;
 #[path = "bulk/bounds.rs"]
 mod bounds;
 

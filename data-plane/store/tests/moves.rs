@@ -36,8 +36,12 @@ async fn add_learner(cluster: &mut Cluster, engine: &str) {
     cluster.add_learner().await;
 }
 
-/// Asks as control does: again whenever the leader knows of none.
 async fn compare(cluster: &Cluster, attempt: u64) -> v1::Comparison {
+    compare_among(cluster, attempt, &[101, 102, 103, LEARNER]).await
+}
+
+/// Asks as control does: again whenever the leader knows of none.
+pub async fn compare_among(cluster: &Cluster, attempt: u64, replica_ids: &[u64]) -> v1::Comparison {
     let began = tokio::time::Instant::now();
     loop {
         assert!(began.elapsed() < support::PATIENCE, "no comparison ends");
@@ -52,7 +56,7 @@ async fn compare(cluster: &Cluster, attempt: u64) -> v1::Comparison {
                     shard_id: cluster.shard.shard_id,
                     epoch: said.shard.and_then(|shard| shard.epoch),
                     attempt,
-                    replica_ids: vec![101, 102, 103, LEARNER],
+                    replica_ids: replica_ids.to_vec(),
                 };
                 cluster.admin(leader).compare_replicas(request).await.expect("an answer");
             }

@@ -87,10 +87,10 @@ pub use read::{
 pub use reshape::{Change, Reshape, check_export};
 pub use shape::Shape;
 pub use staged::{NewRow, RowStager, StagedRows};
-pub use sum::{SUM_FORMAT_VERSION, Slice, Sum};
+pub use sum::{SUM_FORMAT_VERSION, Slice, SliceSize, Sum};
 pub use transaction::{CheckBasis, LockInfo, LockWait, Resolved, TransactionStats, Validation, Validity};
 pub(crate) use transaction::{can_remember_results, remembered_refusal};
-pub use transfer::{SNAPSHOT_FORMAT_VERSION, ShardSnapshot};
+pub use transfer::{SNAPSHOT_FORMAT_VERSION, ShardSnapshot, rows_in_chunk};
 pub use view::View;
 
 /// The shard's result.

@@ -27,7 +27,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use undb_types::{GroupId, ReplicaId, ShardId};
-use undb_vfs::{File, FileKind, OpenHow};
+use undb_vfs::{File, FileKind, OpenHow, RowYielder, is_in_background, yield_disk};
 
 const ROWS_FILE: &str = "rows";
 const SEAL_FILE: &str = "seal";
@@ -37,6 +37,8 @@ const BLOCK_HEAD_BYTES: usize = 8;
 const BLOCK_BYTES: usize = 256 << 10;
 /// Bounds the time that the seal takes, however large the load is.
 const UNSYNCED_BYTES_MAX: u64 = 32 << 20;
+/// The same in background mode. A commit waits at the disk for all that one sync writes.
+const BACKGROUND_UNSYNCED_BYTES_MAX: u64 = 4 << 20;
 
 /// A row to stage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -124,8 +126,9 @@ impl RowStager {
 
     /// Adds rows whose keys ascend from those before. Between two calls only a few KiB stay in memory.
     pub fn add<'a>(&mut self, rows: impl Iterator<Item = NewRow<'a>>) -> Result<()> {
-        let mut block = vec![0; BLOCK_HEAD_BYTES];
+        let (mut block, mut yielder) = (vec![0; BLOCK_HEAD_BYTES], RowYielder::default());
         for NewRow { key, value, kind, expire_at_ms } in rows {
+            yielder.count_row(key.len() + value.len());
             for number in [key.len() as u64, value.len() as u64, kind.into(), expire_at_ms] {
                 put_varint(&mut block, number);
             }
@@ -185,7 +188,10 @@ impl RowStager {
         self.rows.write_all_at(block, self.rows_len).map_err(write_failed)?;
         self.rows_len += block.len() as u64;
         block.truncate(BLOCK_HEAD_BYTES);
-        if self.rows_len - self.synced_len >= UNSYNCED_BYTES_MAX {
+        let unsynced_bytes_max =
+            if is_in_background() { BACKGROUND_UNSYNCED_BYTES_MAX } else { UNSYNCED_BYTES_MAX };
+        if self.rows_len - self.synced_len >= unsynced_bytes_max {
+            yield_disk();
             self.rows.sync_data().map_err(write_failed)?;
             self.synced_len = self.rows_len;
         }

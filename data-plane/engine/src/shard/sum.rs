@@ -8,6 +8,7 @@ use crate::tree::{RecordMeta, SinglePass};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 use undb_types::{KeyRange, LogId};
+use undb_vfs::RowYielder;
 use xxhash_rust::xxh3::Xxh3;
 
 /// Only sums of one version can be compared. Whatever changes a [`Sum`] of the same records needs a new one.
@@ -35,20 +36,33 @@ pub struct Sum {
     pub next: Option<Bytes>,
 }
 
+/// How much a slice holds, or may hold.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SliceSize {
+    /// The keys and values, and a fixed amount for each row.
+    pub bytes: u64,
+    /// The rows, whether they are live or not.
+    pub rows: u64,
+}
+
 impl Shard {
-    /// The range from `start` on that holds about `bytes_max` now, and how much it holds. Reads only the index.
-    pub fn next_slice(&self, start: Bytes, bytes_max: u64) -> Result<(KeyRange, u64)> {
-        let (mut range, mut bytes) = (KeyRange { start, end: Bytes::new() }, 0);
-        let rows = self.tree.scan_once(&range, true)?;
+    /// The range from `start` on that holds about `max` now, and how much it holds. Reads only the index.
+    ///
+    /// Only the leader applies the bound on rows, by choosing the range. So replicas of any release sum the same records.
+    pub fn next_slice(&self, start: Bytes, max: SliceSize) -> Result<(KeyRange, SliceSize)> {
+        let (mut range, mut size) = (KeyRange { start, end: Bytes::new() }, SliceSize::default());
+        let (rows, mut yielder) = (self.tree.scan_once(&range, true)?, RowYielder::default());
         rows.visit(&mut |key, meta, _| {
-            if bytes > bytes_max {
+            if size.bytes > max.bytes || size.rows >= max.rows.max(1) {
                 range.end = Bytes::copy_from_slice(key);
                 return ControlFlow::Break(());
             }
-            bytes += bytes_of(key, meta);
+            size.bytes += bytes_of(key, meta);
+            size.rows += 1;
+            yielder.count_row(key.len());
             ControlFlow::Continue(())
         })?;
-        Ok((range, bytes))
+        Ok((range, size))
     }
 
     /// Freezes a range as of the last entry applied. Reads no values and flushes nothing, so the writer may call it between
@@ -64,9 +78,10 @@ impl Slice {
     /// Reads it, up to about `bytes_max` of live records: there may be far more here than where the range was chosen.
     pub fn sum(self, bytes_max: u64) -> Result<Sum> {
         let (mut sum, mut hasher, mut bytes) = (Sum::default(), Xxh3::new(), 0);
-        let Slice { rows, now_ms, .. } = self;
+        let (Slice { rows, now_ms, .. }, mut yielder) = (self, RowYielder::default());
         rows.visit(&mut |key, meta, value| {
             let RecordMeta { version, expire_at_ms, kind, value_len, .. } = *meta;
+            yielder.count_row(key.len() + value_len as usize);
             if !meta.is_live(now_ms) {
                 return ControlFlow::Continue(());
             }

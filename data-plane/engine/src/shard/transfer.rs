@@ -25,6 +25,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use undb_types::LogId;
+use undb_vfs::{RowYielder, is_in_background};
 
 /// The version of the chunk format that this build writes, and the newest that it reads.
 pub const SNAPSHOT_FORMAT_VERSION: u8 = 1;
@@ -39,6 +40,10 @@ const IS_TRANSACTIONAL: u8 = 0x80;
 const HAS_JOINT_POSITION: u8 = 0x40;
 /// System records in a chunk; the largest have 17 KB, or two long keys.
 const SYSTEM_PAGE: usize = 128;
+/// The most rows of a chunk that is read in background mode. Such copies are paced by rows too, one chunk at a time.
+const BACKGROUND_CHUNK_ROWS_MAX: usize = 4096;
+/// The bytes of a row in a chunk of kind 3, without its key and value.
+const ROW_HEAD_BYTES: usize = 28;
 
 /// A frozen shard and how much of it was handed out.
 pub struct ShardSnapshot {
@@ -113,18 +118,27 @@ impl ShardSnapshot {
     }
 
     fn page(&self, after: Option<&[u8]>, bytes_max: usize) -> Result<Vec<Row>, EngineError> {
-        let mut rows = Vec::new();
-        let mut bytes = 0;
-        for row in self.snapshot.rows_ahead(after, Expected { rows: usize::MAX, bytes: bytes_max })? {
+        let rows_max = if is_in_background() { BACKGROUND_CHUNK_ROWS_MAX } else { usize::MAX };
+        let (mut rows, mut bytes, mut yielder) = (Vec::new(), 0, RowYielder::default());
+        for row in self.snapshot.rows_ahead(after, Expected { rows: rows_max, bytes: bytes_max })? {
             let row = row?;
-            bytes += encoded_len(&row);
+            let row_bytes = encoded_len(&row);
+            bytes += row_bytes;
+            yielder.count_row(row_bytes);
             rows.push(row);
-            if bytes >= bytes_max {
+            if bytes >= bytes_max || rows.len() >= rows_max {
                 break;
             }
         }
         Ok(rows)
     }
+}
+
+/// Returns the number of rows that a chunk announces, for pacing. The chunk is not verified, so its length limits the result.
+pub fn rows_in_chunk(chunk: &[u8]) -> u64 {
+    let [_, _, _, _, _, ROWS | EXTENDED_ROWS, body @ ..] = chunk else { return 0 };
+    let count = body.first_chunk::<4>().map_or(0, |count| u32::from_le_bytes(*count));
+    u64::from(count).min((body.len() / ROW_HEAD_BYTES) as u64)
 }
 
 impl Shard {
@@ -318,7 +332,7 @@ fn read_system(body: &Bytes) -> Result<VecDeque<Item>, FormatError> {
 
 /// The bytes of a row in a chunk of kind 3.
 fn encoded_len(row: &Row) -> usize {
-    row.key.len() + row.value.as_ref().map_or(0, Bytes::len) + 28
+    row.key.len() + row.value.as_ref().map_or(0, Bytes::len) + ROW_HEAD_BYTES
 }
 
 pub(super) fn put_rows(out: &mut Vec<u8>, rows: &[Row], is_extended: bool) {
@@ -345,7 +359,7 @@ pub(super) fn put_rows(out: &mut Vec<u8>, rows: &[Row], is_extended: bool) {
 
 pub(super) fn read_rows(body: &Bytes, is_extended: bool) -> Result<VecDeque<Item>, FormatError> {
     let mut reader = Reader::new(WHAT, body);
-    let count = reader.count("row count", 28)?;
+    let count = reader.count("row count", ROW_HEAD_BYTES)?;
     let mut items = VecDeque::with_capacity(count);
     for _ in 0..count {
         let key = reader.bytes()?;

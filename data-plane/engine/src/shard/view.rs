@@ -6,6 +6,7 @@
 use super::{Result, Shard};
 use crate::tree::{DELETED_KEY_BYTES, Row, RowOrder, Rows};
 use undb_types::KeyRange;
+use undb_vfs::RowYielder;
 
 /// What a record counts for beside its key and value: a page of small ones takes memory too.
 const ROW_BYTES: usize = 128;
@@ -56,12 +57,14 @@ impl View {
     /// The live ones of the next records, of which it reads about `bytes_max`; none: that was all. Blocks.
     pub fn next_page(&mut self, bytes_max: usize) -> Result<Option<Vec<Row>>> {
         let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut yielder = RowYielder::default();
         self.skipped_bytes = 0;
         while bytes < bytes_max {
             let Some(row) = self.rows.next().transpose()? else { break };
             let deleted_bytes = row.meta.deleted_keys().map(|keys| keys * DELETED_KEY_BYTES);
             let row_bytes = deleted_bytes.unwrap_or(row.key.len() + row.meta.value_len as usize);
             bytes += ROW_BYTES + row_bytes;
+            yielder.count_row(row_bytes);
             if row.meta.is_live(self.final_expiry_ms.unwrap_or(self.moment_ms)) {
                 page.push(row);
             } else {

@@ -14,6 +14,7 @@ use crate::gc::codec::Codec;
 use crate::gc::output::Output;
 use bytes::Bytes;
 use std::sync::Arc;
+use undb_vfs::RowYielder;
 
 /// Replaces the content of `tree`. Nobody waits for it: items come as slowly as a network.
 pub(super) fn install(
@@ -62,8 +63,11 @@ impl<'a> Build<'a> {
     }
 
     fn add_all(&mut self, items: &mut dyn Iterator<Item = Result<Item>>) -> Result<()> {
+        let mut yielder = RowYielder::default();
         for item in items {
             self.add(item?)?;
+            // The writers of data files and tables yield by bytes.
+            yielder.count_row(0);
         }
         Ok(())
     }
@@ -118,7 +122,7 @@ impl<'a> Build<'a> {
             state.applied = applied;
             content.accept(state, &counted);
         })?;
-        // Installs that end at about the same time share one flush.
+        // Only a flush records the position and the counts. Installs that end at about the same time share one.
         let batches = content.batches();
         self.tree.shared.flush_if(|| !content.has_durable(batches))
     }

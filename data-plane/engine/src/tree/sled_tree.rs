@@ -493,6 +493,7 @@ fn fill(db: &sled::Db, applied: &Applied, items: &mut dyn Iterator<Item = Result
     let mut ledger = Ledger::default();
     let mut pairs = Vec::new();
     for item in items {
+        undb_vfs::yield_cpu();
         pairs.push(match item? {
             Item::System(key, value) => (system_key(&key), Some(value.to_vec())),
             Item::Staged(..) => return Err(EngineError::corrupt("staged rows", "sled has no data files")),

@@ -8,6 +8,7 @@ use crate::error::{EngineError, Result, may_wait};
 use crate::options::EngineOptions;
 use std::sync::atomic::Ordering;
 use undb_index::FullCompaction;
+use undb_vfs::{is_in_background, without_yielding};
 
 /// Runs of the index above which writers merge. Where background work keeps up there are some ten.
 const RUNS_MAX: usize = 40;
@@ -67,8 +68,14 @@ impl Shared {
         }
         self.index.write_system();
         self.index.rotate(&mut sealed);
+        // Writers wait for a flush that falls behind. So even that of a transfer yields only as maintenance does, and that of a
+        // full memtable never yields.
+        let is_full = self.index.memtable_bytes() >= self.memtable_bytes.load(Ordering::Relaxed);
+        let is_urgent = is_full || !is_in_background();
+        let flushed =
+            without_yielding(|| self.log.in_background(is_urgent, || self.flush_sealed(&mut sealed)).0);
         // Or nobody tries again: on a full disk nobody writes, before what was deleted has given its space back.
-        self.flush_sealed(&mut sealed).inspect_err(|_| self.index.want_flush())
+        flushed.inspect_err(|_| self.index.want_flush())
     }
 
     fn flush_sealed(&self, sealed: &mut Vec<Reflected>) -> Result<()> {
@@ -177,7 +184,11 @@ mod tests {
 
     /// Trees of replicas 1 and 2 in a store whose writers merge at nearly every write.
     fn open(root: &Path) -> (Arc<Shared>, [IndexTree; 2]) {
-        let fs: Arc<dyn Fs> = Arc::new(SimFs::new(root));
+        open_on(SimFs::new(root), root)
+    }
+
+    fn open_on(fs: SimFs, root: &Path) -> (Arc<Shared>, [IndexTree; 2]) {
+        let fs: Arc<dyn Fs> = Arc::new(fs);
         let options = LogOptions { segment_bytes: 1 << 16, preallocate: false, ..LogOptions::default() };
         let log = StoreLog::new(Log::open(Arc::clone(&fs), &root.join("log"), options).expect("log"));
         let options = EngineOptions { memtable_bytes: 2 << 10, ..EngineOptions::default() };
@@ -229,6 +240,28 @@ mod tests {
         other.flush().expect("flush");
         assert_eq!(slow.flush().expect("taken along"), None);
         assert_eq!((slow.stats().keys, other.stats().keys), (1, 1));
+    }
+
+    #[test]
+    fn a_flush_yields_only_in_background_mode_and_only_while_the_memtable_is_not_full() {
+        let root = tempfile::tempdir().expect("a directory");
+        let (fs, modes) = (SimFs::new(root.path()), Arc::new(parking_lot::Mutex::new(Vec::new())));
+        let (shared, [tree, _]) = open_on(fs.clone(), root.path());
+        let seen = Arc::clone(&modes);
+        fs.watch(move |_, path| {
+            if path == Path::new("engine.flush.begin") {
+                seen.lock().push(is_in_background());
+            }
+        });
+        for (version, memtable_bytes, is_transfer) in [(1, 1 << 30, false), (2, 1 << 30, true), (3, 1, true)]
+        {
+            shared.memtable_bytes.store(1 << 30, Ordering::Relaxed);
+            write(&tree, version);
+            shared.memtable_bytes.store(memtable_bytes, Ordering::Relaxed);
+            let flush = || shared.flush().expect("flush");
+            if is_transfer { shared.log.run_transfer(flush) } else { flush() }
+        }
+        assert_eq!(*modes.lock(), [false, true, false]);
     }
 
     #[test]

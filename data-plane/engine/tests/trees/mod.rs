@@ -30,6 +30,7 @@ mod space;
 mod tide;
 mod totals;
 mod transactions;
+mod transfers;
 mod upkeep;
 mod world;
 mod written;

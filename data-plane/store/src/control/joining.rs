@@ -24,8 +24,11 @@ impl ShardAdmin {
             return;
         }
         if retained.unflushed_bytes() > REPLAYED_BYTES_MAX {
-            let machine = open.machine.clone();
-            let flush = move || machine.upkeep(|shard| shard.flush()).is_ok();
+            let (machine, is_repair) = (open.machine.clone(), open.group.needs_repair());
+            let flush = move || {
+                let flush = || machine.upkeep(|shard| shard.flush()).is_ok();
+                if is_repair { flush() } else { machine.run_transfer(|_| flush()) }
+            };
             if !tokio::task::spawn_blocking(flush).await.unwrap_or(false) {
                 return;
             }

@@ -208,6 +208,7 @@ impl ReplicaFactory {
             has_heir: Box::new(has_heir),
             reshaped: Box::new(reshaped),
             staged: (self.staging.clone(), id),
+            engine: self.engine.clone(),
         }
     }
 
@@ -263,7 +264,7 @@ impl ReplicaFactory {
         let is_kept = tombstone.trash.is_some();
         let buried = tokio::task::spawn_blocking(move || {
             // What is not flushed would be gone with its log. A tree that cannot be flushed is not kept.
-            let is_kept = is_kept && engine.flush_tree(id).is_ok();
+            let is_kept = is_kept && engine.run_transfer(|| engine.flush_tree(id)).is_ok();
             if !is_kept {
                 engine.drop_tree(id).map_err(|e| e.to_string())?;
             }

@@ -1,4 +1,5 @@
-//! The service `Export`: a shard as of one moment, a page at a time, as fast as its client takes them.
+//! The service `Export`: a shard as of one moment, a page at a time, as fast as its client takes them and the store's
+//! copy rate allows.
 //!
 //! ```text
 //! checks --> barrier --> view --> begun, page, page ... ended
@@ -45,7 +46,7 @@ use undb_guard::Caller;
 use undb_proto::v1::export_response::Step;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
-use undb_raft::{DiskRoom, Host};
+use undb_raft::{CopyWork, DiskRoom, Host};
 use undb_runtime::listen::Peer;
 use undb_runtime::rpc::framing;
 use undb_types::{KEY_BYTES_MAX, KeyRange, stamp_time_ms};
@@ -247,7 +248,9 @@ impl Call {
             }
             let memory = exporter.intake.budget.take_by(PAGE_BYTES as u64, Instant::now() + WAITS_FOR).await;
             let mut memory = memory.ok_or_else(|| busy("the store's request memory is all in use", 1000))?;
-            let (rest, page) = exporter.repair.read_on_thread(replica, open, move || next_page(view)).await?;
+            let machine = open.machine.clone();
+            let read = move || machine.run_transfer(|_| next_page(view));
+            let (rest, page) = exporter.repair.read_on_thread(replica, open, read).await?;
             let Some(page) = page else { return Ok(v1::ExportEnded { records }) };
             let bytes = page.encoded_len() as u64;
             memory.settle(bytes);
@@ -255,8 +258,10 @@ impl Call {
             if is_charged {
                 exporter.load.charge_page(replica, open, bytes as usize + rest.skipped_bytes);
             }
-            records += page.records.len() as u64;
+            let rows = page.records.len() as u64;
+            records += rows;
             self.send(Step::Page(page), Some((permit, memory)));
+            exporter.host.copy_rate().take(CopyWork::Export, bytes, rows).await;
             view = rest;
         }
     }

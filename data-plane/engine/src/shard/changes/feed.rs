@@ -10,6 +10,7 @@ use crate::tree::{Caching, DELETED_KEY_BYTES, Entries, Found, Row};
 use bytes::Bytes;
 use std::task::{Context, Poll};
 use undb_types::{KeyRange, LinkRole, Partitioning, Positions, hash_key_start};
+use undb_vfs::{RowYielder, yield_disk};
 
 /// A slice ends after this many keys, even if few of them have changed.
 const SLICE_KEYS: usize = 64_000;
@@ -186,6 +187,7 @@ impl Shard {
 
         let (found, next, examined) = changed_in(entries, &feed.positions, partitioning, bytes_max)?;
         feed.skipped_keys = examined - found.len();
+        yield_disk();
         let values = reader.values(&found, Caching::Pass)?;
         slice.end = next.unwrap_or(slice.end);
         feed.positions.set(&slice, tracking.clock);
@@ -205,9 +207,10 @@ fn changed_in(
     bytes_max: usize,
 ) -> Result<(Vec<Found>, Option<Bytes>, usize)> {
     let (mut found, mut bytes, mut last) = (Vec::new(), 0, Bytes::new());
-    let mut keys = 0;
+    let (mut keys, mut yielder) = (0, RowYielder::default());
     for entry in entries {
         let (key, entry) = entry?;
+        yielder.count_row(key.len());
         let exceeds =
             |factor: usize| keys > 0 && (keys >= factor * SLICE_KEYS || bytes >= factor * bytes_max);
         if exceeds(1) {

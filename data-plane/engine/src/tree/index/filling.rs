@@ -15,9 +15,12 @@ use crate::tree::shared::Shared;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use undb_index::{IndexError, Ingestion, WhileCompacting};
+use undb_vfs::{is_in_background, without_yielding, yield_cpu};
 
 /// The size of a batch for the memtable.
 const BATCH_BYTES: u64 = 1 << 20;
+/// The same in background mode. All writers of the store wait while a batch is inserted.
+const BACKGROUND_BATCH_BYTES: u64 = 16 << 10;
 /// A sequence of this size gets its own tables. The size is lower where flushes write smaller tables too.
 const INGESTED_BYTES_MIN: u64 = 2 << 20;
 
@@ -29,6 +32,7 @@ pub struct Filling<'a> {
     while_compacting: WhileCompacting,
     /// Pairs that wait for the memtable.
     changes: Changes,
+    batch_bytes: u64,
     /// The first index key of the current sequence, or empty if there is no sequence.
     first: Vec<u8>,
     /// The highest index key so far.
@@ -51,6 +55,7 @@ impl<'a> Filling<'a> {
             content,
             while_compacting: WhileCompacting::Wait,
             changes: Changes::default(),
+            batch_bytes: if is_in_background() { BACKGROUND_BATCH_BYTES } else { BATCH_BYTES },
             first: Vec::new(),
             highest: Vec::new(),
             pending: Pairs::default(),
@@ -79,7 +84,7 @@ impl<'a> Filling<'a> {
             }
             self.changes.add(&[&self.key], Some(value));
         }
-        if self.changes.bytes >= BATCH_BYTES { self.write_changes() } else { Ok(()) }
+        if self.changes.bytes >= self.batch_bytes { self.write_changes() } else { Ok(()) }
     }
 
     /// Writes all pairs that wait. They are durable after the next flush.
@@ -120,7 +125,14 @@ impl<'a> Filling<'a> {
                 self.poison_unless_full(added)?;
             }
             None => {
-                self.pending.iter().for_each(|(key, value)| self.changes.add(&[key], Some(&[value])));
+                let pending = std::mem::take(&mut self.pending);
+                for (key, value) in pending.iter() {
+                    self.changes.add(&[key], Some(&[value]));
+                    if self.changes.bytes >= self.batch_bytes {
+                        self.write_changes()?;
+                    }
+                }
+                self.pending = pending;
                 self.first.clear();
             }
         }
@@ -137,8 +149,10 @@ impl<'a> Filling<'a> {
     }
 
     fn write_changes(&mut self) -> Result<()> {
-        self.shared.help_out()?;
+        // It has work only when maintenance is behind, and then writers depend on that work.
+        without_yielding(|| self.shared.help_out())?;
         self.content.fill(std::mem::take(&mut self.changes));
+        yield_cpu();
         Ok(())
     }
 

@@ -32,10 +32,12 @@ use crate::replica::registry::ReplicaRegistry;
 use crate::replica::successor::best_successor;
 use crate::replica::{Open, Replica};
 use crate::storage::home::Home;
+use bytes::Bytes;
 use progress::Known;
 use round::{Finding, Round};
 use std::sync::Arc;
 use std::time::Duration;
+use undb_engine::shard::SliceSize;
 use undb_proto::v1;
 use undb_raft::{GroupStatus, Host};
 use undb_runtime::Clock;
@@ -48,6 +50,8 @@ const SLICES_PER_S: u32 = 4;
 /// Outvoted replicas ask the availability gate once in this many heartbeats.
 const ASK_EVERY_HEARTBEATS: u32 = 5;
 const SLICE_BYTES_MAX: u64 = 16 << 20;
+/// With `SLICES_PER_S`, this bounds the rows that a store compares in an interval, so it is not as low as that of a move.
+const SLICE_ROWS_MAX: u64 = 128 << 10;
 
 /// Compares the checksums of replicas, and stops a replica that differs from all others.
 pub struct ConsistencyChecker {
@@ -106,12 +110,11 @@ impl ConsistencyChecker {
         }
         let before = open.machine.witness.progress(self.clock.now_ms());
         let bytes_max = (bytes_per_s / u64::from(SLICES_PER_S)).min(SLICE_BYTES_MAX);
-        let (machine, start) = (open.machine.clone(), before.next.clone());
-        let choose = move || machine.noting_damage(machine.shard().next_slice(start, bytes_max));
-        let chosen = tokio::task::spawn_blocking(choose).await.ok()?;
+        let max = SliceSize { bytes: bytes_max, rows: SLICE_ROWS_MAX };
+        let chosen = choose(&open, before.next.clone(), max).await;
         // It may want a scrub now.
         self.replicas.notes.note(replica.id.shard.0);
-        let (range, bytes) = chosen.ok()?;
+        let Chosen { range, size: SliceSize { bytes, .. } } = chosen?;
         // With room for what is written until the mark.
         let goes_on = match Round::run(&open, &range, 2 * bytes_max).await {
             // With the pause too: the index was read, and what stopped this shard may stop a thousand.
@@ -230,6 +233,20 @@ impl ConsistencyChecker {
                                                                         descriptor");
         }
     }
+}
+
+/// A range that is to be compared, and how much the leader has in it.
+struct Chosen {
+    range: KeyRange,
+    size: SliceSize,
+}
+
+/// Chooses the next slice. Returns `None` if the index cannot be read.
+async fn choose(open: &Open, start: Bytes, max: SliceSize) -> Option<Chosen> {
+    let machine = open.machine.clone();
+    let choose = move || machine.noting_damage(machine.run_transfer(|shard| shard.next_slice(start, max)));
+    let (range, size) = tokio::task::spawn_blocking(choose).await.ok()?.ok()?;
+    Some(Chosen { range, size })
 }
 
 fn leads_others(status: &GroupStatus) -> bool {

@@ -4,13 +4,14 @@
 //! and everybody who is named *must* give a sum. What comes of it stands in the leader's reports. It is only in memory, and
 //! is forgotten when it cannot be finished: control asks again.
 
-use super::ConsistencyChecker;
 use super::round::{Finding, Round};
+use super::{Chosen, ConsistencyChecker, choose};
 use crate::replica::{Open, Replica};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
+use undb_engine::shard::SliceSize;
 use undb_proto::v1::{self, ComparisonState, ErrorCode};
 use undb_proto::wire_error;
 use undb_raft::{CopyWork, GroupStatus};
@@ -19,15 +20,11 @@ use undb_types::KeyRange;
 /// A slice holds what the store's copy rate allows in a quarter of a second, within these bounds.
 const SLICE_BYTES_MIN: u64 = 4 << 20;
 const SLICE_BYTES_MAX: u64 = 32 << 20;
+/// All replicas read a slice at the same time, and the rate can pause only between slices.
+const SLICE_ROWS_MAX: u64 = 32 << 10;
 /// A slice is tried for so long: stores hold only a few at a time. Then somebody is away.
 const SLICE_WITHIN: Duration = Duration::from_secs(10);
 const TRY_AGAIN_AFTER: Duration = Duration::from_millis(100);
-
-/// A range that is to be compared, and how many bytes the leader has in it.
-struct Chosen {
-    range: KeyRange,
-    bytes: u64,
-}
 
 /// What one slice has shown.
 enum Sliced {
@@ -94,18 +91,19 @@ impl ConsistencyChecker {
             }
             let slice_bytes =
                 rate.bytes_per_s().map_or(bytes_max, |rate| rate / 4).clamp(SLICE_BYTES_MIN, bytes_max);
+            let max = SliceSize { bytes: slice_bytes, rows: SLICE_ROWS_MAX };
             let chosen = match ahead.take().filter(|ahead| ahead.range.start == start) {
-                None => choose(&open, start.clone(), slice_bytes).await,
+                None => choose(&open, start.clone(), max).await,
                 chosen => chosen,
             };
-            let Some(Chosen { range, bytes }) = chosen else {
+            let Some(Chosen { range, size: SliceSize { bytes, rows } }) = chosen else {
                 drop(open);
                 tokio::time::sleep(TRY_AGAIN_AFTER).await;
                 continue;
             };
             // The leader reads its index for the next slice while all replicas read this one.
             let choose_next = async {
-                if range.end.is_empty() { None } else { choose(&open, range.end.clone(), slice_bytes).await }
+                if range.end.is_empty() { None } else { choose(&open, range.end.clone(), max).await }
             };
             let (sliced, chosen) = tokio::join!(compare(&open, &range, &order.replica_ids), choose_next);
             ahead = chosen;
@@ -137,7 +135,7 @@ impl ConsistencyChecker {
                         return Some(found);
                     }
                     // No faster than it was copied.
-                    rate.take(CopyWork::Compare, bytes).await;
+                    rate.take(CopyWork::Compare, bytes, rows).await;
                     bytes_max = SLICE_BYTES_MAX.min(bytes_max + bytes_max / 8);
                     (start, since) = (next, Instant::now());
                 }
@@ -153,13 +151,6 @@ async fn await_replicas(replica: &Replica, replica_ids: &[u64]) -> Option<()> {
     let last_index = watch.status().last_index;
     let have_log = |status: &GroupStatus| status.awaits_none_of(replica_ids, last_index);
     watch.wait_for("the compared replicas are not caught up", SLICE_WITHIN, have_log).await.ok().map(drop)
-}
-
-async fn choose(open: &Open, start: Bytes, bytes_max: u64) -> Option<Chosen> {
-    let machine = open.machine.clone();
-    let choose = move || machine.noting_damage(machine.shard().next_slice(start, bytes_max));
-    let (range, bytes) = tokio::task::spawn_blocking(choose).await.ok()?.ok()?;
-    Some(Chosen { range, bytes })
 }
 
 /// None: not all have given a sum.

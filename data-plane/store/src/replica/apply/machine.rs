@@ -24,10 +24,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use undb_engine::EngineError;
 use undb_engine::command::{self, DecodedCommand, Outcomes, encode_outcomes};
-use undb_engine::shard::{AppliedEntry, Payload, Shape, Shard, ShardError, ShardSnapshot};
+use undb_engine::shard::{AppliedEntry, Payload, Shape, Shard, ShardError, ShardSnapshot, rows_in_chunk};
 use undb_engine::tree::Tree;
+use undb_engine::{Engine, EngineError};
 use undb_proto::v1::{self, SplitEntry};
 use undb_raft::{Committed, Machine, RecoveryPoint, SnapshotSource};
 use undb_types::LogId;
@@ -54,6 +54,8 @@ pub struct Care {
     pub reshaped: Box<dyn Fn(Option<u64>) + Send + Sync>,
     /// Where bulk loads wait, and the replica whose they must be.
     pub staged: (Arc<Staging>, undb_types::GroupId),
+    /// Provides background mode.
+    pub engine: Arc<Engine>,
 }
 
 /// One replica's state, driven by its group and read by its sessions.
@@ -119,6 +121,11 @@ impl ShardMachine {
             Ok(()) => result,
             Err(why) => Err(ShardError::Poisoned(why.to_string())),
         }
+    }
+
+    /// Runs a blocking part of a comparison, a backup, a load or a planned copy in background mode, so that commits go first.
+    pub fn run_transfer<T>(&self, work: impl FnOnce(&Shard) -> T) -> T {
+        self.care.engine.run_transfer(|| work(&self.shard))
     }
 
     /// Passes on what a comparison has read. What it could not read is looked for and mended.
@@ -204,8 +211,10 @@ impl ShardMachine {
                     self.loading_bytes.store(bytes, Ordering::Release);
                     (self.care.reshaped)(None);
                 };
-                let load = || entry::apply(&self.care.staged, &self.shard, entry.id, &payload, loading);
-                match self.counting(load).map_err(to_io)? {
+                // The shard is empty, and its own requests wait for the load in any case. Those of other shards go first.
+                let load =
+                    |shard: &Shard| entry::apply(&self.care.staged, shard, entry.id, &payload, loading);
+                match self.counting(|| self.run_transfer(load)).map_err(to_io)? {
                     Some(answer) => return Ok(answer),
                     None => Payload::Blank,
                 }
@@ -375,7 +384,12 @@ impl Machine for ShardMachine {
         let Ok(Question { token, step: Some(step) }) = Question::decode(question.clone()) else {
             return crate::replica::mend::answer(&self.shard, question);
         };
-        Ok(self.noting_damage(self.witness.answer(token, step))?.encode_to_vec().into())
+        let reply = self.run_transfer(|_| self.witness.answer(token, step));
+        Ok(self.noting_damage(reply)?.encode_to_vec().into())
+    }
+
+    fn rows_in_chunk(&self, chunk: &[u8]) -> u64 {
+        rows_in_chunk(chunk)
     }
 
     fn install(

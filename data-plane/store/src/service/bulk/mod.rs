@@ -35,13 +35,14 @@ use crate::storage::trash::Trash;
 use futures::future::try_join_all;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 use undb_access::Verb;
 use undb_engine::shard::ShardError;
 use undb_guard::Caller;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
-use undb_raft::{GroupStatus, Host, Member};
+use undb_raft::{CopyWork, GroupStatus, Host, Member};
 use undb_types::Feature;
 
 /// The largest record, and a part's worth of others before it.
@@ -49,6 +50,8 @@ pub const PART_BYTES_MAX: usize = undb_types::VALUE_BYTES_MAX + (5 << 20);
 /// As the TTL of a load: records without an expiry get none, whatever the table's default says.
 const NEVER: u64 = u64::MAX;
 const PIN_WITHIN: Duration = Duration::from_secs(5);
+/// The longest that the copy rate delays the answer to a part. Clients wait for a minute.
+const PACED_FOR_MAX: Duration = Duration::from_secs(15);
 
 type Outcome<T = ()> = Result<T, v1::Error>;
 
@@ -98,7 +101,7 @@ impl BulkLoader {
             .ok_or_else(|| busy("the store's request memory is all in use", 500))?;
         self.check_room(bytes)?;
         let name = Name { shard: replica.id.shard.0, load_id: request.load_id };
-        self.with_permit(move |bulk| {
+        let staging = self.with_permit(move |bulk| {
             let _held = held;
             let shape = replica.shape();
             let to = Destination {
@@ -116,8 +119,12 @@ impl BulkLoader {
                 }
             };
             bulk.staging.add(name, (request.number, &request.part), &to, may_have)
-        })
-        .await
+        });
+        let rows = staging.await?;
+        // The client sends its next part after the answer. Meanwhile this one takes no memory.
+        let _is_overdue =
+            timeout(PACED_FOR_MAX, self.host.copy_rate().take(CopyWork::Load, bytes, rows)).await;
+        Ok(())
     }
 
     async fn commit_load(self: &Arc<Self>, request: v1::CommitLoadRequest, caller: &Caller) -> Outcome {

@@ -23,6 +23,7 @@ use undb_guard::Caller;
 use undb_proto::v1::change_event::Kind;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
+use undb_raft::CopyWork;
 use undb_types::{POSITION_SPANS_MAX, site_of, stamp_time_ms};
 
 const WATERMARK_INTERVAL: Duration = Duration::from_millis(250);
@@ -145,17 +146,25 @@ impl<'a> Subscription<'a> {
         let credit = self.stream.reserve().await;
         let _call_scan = self.call.scanning.lock().await;
         let permit = (credit, self.call.send_permit().await);
-        let _store_scan = feeds.readers.scans.acquire().await;
+        let store_scan = feeds.readers.scans.acquire().await;
+        let is_first_copy = feed.positions().lowest() == 0;
         let (machine, partitioning) = (self.open.machine.clone(), self.replica.partitioning);
         let scan = move || -> Result<_, ShardError> {
-            let rows = machine.shard().catch_up(&mut feed, partitioning, PAGE_BYTES)?;
+            let rows = machine.run_transfer(|shard| shard.catch_up(&mut feed, partitioning, PAGE_BYTES))?;
             Ok((feed, rows))
         };
         let (feed, rows) = feeds.repair.read_on_thread(&self.replica, &self.open, scan).await?;
         if self.caller.pass.is_some() {
             feeds.load.charge_page(&self.replica, &self.open, feed.skipped_bytes());
         }
+        let row_count = rows.len() as u64;
+        let bytes = rows.iter().map(|row| row.key.len() as u64 + u64::from(row.meta.value_len)).sum();
         self.send(v1::ChangesResponse { coalesced: !rows.is_empty(), ..self.response(&feed, rows) }, permit);
+        drop(store_scan);
+        // A reader that has fallen behind is not paced, because it must outrun the writers.
+        if is_first_copy {
+            feeds.host.copy_rate().take(CopyWork::Export, bytes, row_count).await;
+        }
         Ok(feed)
     }
 

@@ -201,20 +201,31 @@ impl Staging {
     }
 
     /// Takes the next part; one that it has is not looked at. `may_have` judges all parts so far, and the space that
-    /// their install needs.
+    /// their install needs. It works in background mode, and returns the number of new rows.
     pub fn add(
+        &self,
+        name: Name,
+        part: (u32, &[u8]),
+        to: &Destination<'_>,
+        may_have: impl FnOnce(&v1::StagedLoad, u64) -> Answer,
+    ) -> Answer<u64> {
+        self.engine.run_transfer(|| self.check_and_write(name, part, to, may_have))
+    }
+
+    fn check_and_write(
         &self,
         name: Name,
         (number, part): (u32, &[u8]),
         to: &Destination<'_>,
         may_have: impl FnOnce(&v1::StagedLoad, u64) -> Answer,
-    ) -> Answer {
+    ) -> Answer<u64> {
         let contents = self.contents_for_part(name, number)?;
         let mut contents = contents.lock();
         let held = contents.held.as_ref().ok_or_else(not_there)?;
         if number < held.load.parts {
-            return Ok(());
+            return Ok(0);
         }
+        let keys_before = held.load.keys;
         let is_pinned = self.change(name, |listed| listed.kept.pin > 0) != Some(false);
         let is_sealed = matches!(contents.form, Form::Sealed(_));
         if number > held.load.parts || is_pinned || is_sealed || !contents.suits(to.group) {
@@ -238,9 +249,10 @@ impl Staging {
             self.close(name, &mut contents);
             return Err(error);
         }
+        let rows = next.load.keys - keys_before;
         contents.held = Some(next);
         self.change(name, |listed| listed.kept.touched = Instant::now());
-        Ok(())
+        Ok(rows)
     }
 
     fn write(

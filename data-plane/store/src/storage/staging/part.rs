@@ -8,6 +8,7 @@ use undb_engine::shard::NewRow;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
 use undb_types::{KeyRange, Partitioning, VALUE_BYTES_MAX};
+use undb_vfs::RowYielder;
 
 /// Below cluster level 4 each part is a file. Apart from this many small parts, they must have this size on average.
 const SMALL_PARTS_MAX: u64 = 16;
@@ -29,8 +30,10 @@ impl Held {
         let invalid =
             |why: String| wire_error(ErrorCode::InvalidArgument, format!("a part of a bulk load: {why}"));
         let (mut load, mut first_key, mut last_key) = (self.load, &self.first_key[..], &self.last_key[..]);
+        let mut yielder = RowYielder::default();
         for record in records(part) {
             let record = record.map_err(invalid)?;
+            yielder.count_row(record.key.len());
             check_key(record.key, range)?;
             check_encoding(record.key, partitioning)?;
             if record.key <= last_key || record.value.len() > VALUE_BYTES_MAX {
