@@ -166,7 +166,7 @@ impl CopyRate {
         // A reservation keeps its rate. A large one, made just when the rate had fallen, would hold up others for seconds after
         // the rate has recovered.
         while cost > 0 {
-            let piece = self.bytes_per_s().map_or(cost, |rate| cost.min(PIECE_BYTES_MIN.max(rate / 4)));
+            let piece = self.bytes_per_s().map_or(cost, |rate| cost.min(PIECE_BYTES_MIN.max(rate / 2)));
             self.wait_for_turn(work, piece, is_for_client).await;
             cost -= piece;
         }
