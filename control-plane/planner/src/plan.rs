@@ -42,7 +42,7 @@ pub struct Step {
     pub reason: String,
     /// The estimated keys and values to copy, summed over all replicas.
     pub bytes: u64,
-    /// The estimated time from the first copy to the last at the lowest copy rate, including hours outside the window.
+    /// The estimated time from the first copy to the last at a copy rate of 16 MiB/s, including hours outside the window.
     pub duration_seconds: u64,
     /// The effect on each StoreCluster. A move lists its source first.
     pub effects: Vec<Effect>,

@@ -3,7 +3,6 @@
 use super::harness::*;
 use crate::codec::AppendReply;
 use crate::kinds::LeaderId;
-use crate::owner::Event;
 use crate::proposals::Proposed;
 use crate::{Barrier, RaftError};
 use bytes::Bytes;
