@@ -10,6 +10,7 @@ use crate::admission::write_limit::CompletedEntry;
 use crate::protocol::wire::{busy, raft_error};
 use crate::replica::write::batcher::Batch;
 use bytes::Bytes;
+use futures::FutureExt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -44,19 +45,32 @@ impl Writer {
         if pause.is_zero() && !Large::needs_permit(batch.bytes) {
             return self.propose(batch, place, None, driver_wait);
         }
+        // In a task, the next entry would overtake this one.
+        let acquire = || self.inner.large.acquire(batch.bytes, latest_deadline(&batch)).now_or_never();
+        if let Some(permit) = pause.is_zero().then(acquire).flatten() {
+            return self.propose_with_permit(batch, place, permit, driver_wait);
+        }
         // Detached: it ends with the pause and the deadline of the batch.
         tokio::spawn(async move {
             if !pause.is_zero() {
                 tokio::time::sleep(pause.min(THROTTLED_MAX)).await;
             }
-            match self.inner.large.acquire(batch.bytes, latest_deadline(&batch)).await {
-                Some(permit) => self.propose(batch, place, Some(permit), driver_wait),
-                None => self.refuse_large(batch, place),
-            }
+            let permit = self.inner.large.acquire(batch.bytes, latest_deadline(&batch)).await;
+            self.propose_with_permit(batch, place, permit, driver_wait);
         });
     }
 
-    fn refuse_large(self, batch: Batch<Proposal>, place: InFlight) {
+    /// Refuses the batch if it has got no permit.
+    fn propose_with_permit(
+        self,
+        batch: Batch<Proposal>,
+        place: InFlight,
+        permit: Option<LargeEntryPermit>,
+        driver_wait: Duration,
+    ) {
+        if permit.is_some() {
+            return self.propose(batch, place, permit, driver_wait);
+        }
         let joined = place.joined().into_iter().map(|(_, proposal)| proposal);
         for proposal in batch.tokens.into_iter().chain(joined) {
             let why = "large writes currently take longer than this request's deadline allows";
@@ -101,7 +115,7 @@ impl Writer {
 
     /// Makes the shard's timer fire no later than `at`.
     fn set_timer(&self, state: &mut State, at: Instant) {
-        if state.timer.as_ref().is_some_and(|(fires, _)| *fires <= at) {
+        if state.timer.as_ref().is_some_and(|(fires, task)| *fires <= at && !task.is_finished()) {
             return;
         }
         let inner = Arc::downgrade(&self.inner);
