@@ -10,8 +10,8 @@ use crate::{Action, Effect, HORIZON_DAYS, Move, Scale, Step};
 
 const DAY_SECONDS: u64 = 24 * 3600;
 const WINDOW_SECONDS: u64 = WINDOW_HOURS as u64 * 3600;
-/// Stores adapt their copy rate to their clients, and this is the lowest. Estimates use it, because a step that relieves a
-/// StoreCluster must end in time however busy that is.
+/// Stores adapt their copy rate to their clients, and only very busy ones fall below this. Estimates use it, because a step
+/// that relieves a StoreCluster must end in time under load.
 const STORE_BYTES_PER_SECOND_MIN: u64 = 16 << 20;
 /// A shorter move is not worth waiting for a window.
 const WINDOW_MOVE_SECONDS_MIN: u64 = 300;

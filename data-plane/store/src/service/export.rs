@@ -261,7 +261,10 @@ impl Call {
             let rows = page.records.len() as u64;
             records += rows;
             self.send(Step::Page(page), Some((permit, memory)));
-            exporter.host.copy_rate().take(CopyWork::Export, bytes, rows).await;
+            // A view keeps space from being freed, so on a full disk it must end soon.
+            if exporter.disk.room() == DiskRoom::Enough {
+                exporter.host.copy_rate().take(CopyWork::Export, bytes, rows).await;
+            }
             view = rest;
         }
     }

@@ -145,7 +145,10 @@ impl<'a> Filling<'a> {
         self.first.clear();
         let Some(ingestion) = self.ingestion.take() else { return Ok(()) };
         self.shared.check_poison()?;
-        self.poison_unless_full(ingestion.finish(self.while_compacting))
+        // Compactions, flushes and repairs wait for the locks that this holds, so it yields only as maintenance does.
+        let (is_urgent, while_compacting) = (!is_in_background(), self.while_compacting);
+        let finish = || self.shared.log.in_background(is_urgent, || ingestion.finish(while_compacting)).0;
+        self.poison_unless_full(without_yielding(finish))
     }
 
     fn write_changes(&mut self) -> Result<()> {

@@ -102,6 +102,7 @@ impl Service<http::Request<Body>> for ChangesServer {
             caller,
             is_from_go: crate::admission::audience::is_from_go(request.headers()),
             scanning: Mutex::default(),
+            copying: Mutex::default(),
             messages,
             window: Arc::new(Semaphore::new(WINDOW_BYTES)),
             counts: Arc::default(),
@@ -129,6 +130,8 @@ pub(super) struct Call {
     pub is_from_go: bool,
     /// A reader scans one shard at a time, which leaves half of the window for the shards that it follows.
     pub scanning: Mutex<()>,
+    /// Held over a page of a first copy and its wait for the copy rate. Lock rank: before `scanning`.
+    pub copying: Mutex<()>,
     /// Bounded by `window`.
     messages: mpsc::UnboundedSender<Outgoing>,
     window: Arc<Semaphore>,

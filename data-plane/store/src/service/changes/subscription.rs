@@ -144,10 +144,11 @@ impl<'a> Subscription<'a> {
         let feeds = &self.call.feeds;
         let _stream_scan = self.stream.scanning.lock().await;
         let credit = self.stream.reserve().await;
-        let _call_scan = self.call.scanning.lock().await;
+        let is_first_copy = feed.positions().lowest() == 0;
+        let _call_copy = if is_first_copy { Some(self.call.copying.lock().await) } else { None };
+        let call_scan = self.call.scanning.lock().await;
         let permit = (credit, self.call.send_permit().await);
         let store_scan = feeds.readers.scans.acquire().await;
-        let is_first_copy = feed.positions().lowest() == 0;
         let (machine, partitioning) = (self.open.machine.clone(), self.replica.partitioning);
         let scan = move || -> Result<_, ShardError> {
             let rows = machine.run_transfer(|shard| shard.catch_up(&mut feed, partitioning, PAGE_BYTES))?;
@@ -160,7 +161,7 @@ impl<'a> Subscription<'a> {
         let row_count = rows.len() as u64;
         let bytes = rows.iter().map(|row| row.key.len() as u64 + u64::from(row.meta.value_len)).sum();
         self.send(v1::ChangesResponse { coalesced: !rows.is_empty(), ..self.response(&feed, rows) }, permit);
-        drop(store_scan);
+        drop((store_scan, call_scan));
         // A reader that has fallen behind is not paced, because it must outrun the writers.
         if is_first_copy {
             feeds.host.copy_rate().take(CopyWork::Export, bytes, row_count).await;
