@@ -339,6 +339,11 @@ impl PendingAppend {
         self.answer.poll_unpin(context)
     }
 
+    async fn with_reply(mut self) -> Self {
+        std::future::poll_fn(|context| self.poll_reply(context)).await;
+        self
+    }
+
     fn finish(&self, answer: Result<Body, LinkError>) -> Result<AppendResult<Kinds>, RpcError> {
         let Self { ref client, vote, prev, last, ack, .. } = *self;
         let reply = match answer {
@@ -402,8 +407,10 @@ impl RaftNetworkV2<Kinds> for Client {
         let answers = input
             .filter(is_needed)
             .then(move |request| client.clone().start_append(request))
-            .map(|pending| async move { pending?.await })
-            .buffered(PIPELINE_LEN);
+            .map(|pending| async move { Ok::<_, RpcError>(pending?.with_reply().await) })
+            .buffered(PIPELINE_LEN)
+            // IMPORTANT: replies are judged in order. A conflict must be compared with all that openraft hears of before it.
+            .then(|replied| async move { replied?.await });
         let answers: BoxStream<'s, _> =
             Box::pin(self.clone().until_worth_a_try().map(move |()| answers).flatten_stream());
         Box::pin(std::future::ready(Ok(answers)))
