@@ -22,12 +22,18 @@ const OFFERED_SHARE: f64 = 0.8;
 const SLOW_SHARE: f64 = 0.9;
 const SAMPLES_PER_SECOND: usize = 10;
 const WARM_UP: Duration = Duration::from_secs(3);
-/// The killed store stays down for this long after its leaders were replaced.
-const DOWNTIME: Duration = Duration::from_secs(5);
+/// The killed store stays down for this long after its leaders were replaced and rebalanced.
+const STEADY_WINDOW: Duration = Duration::from_secs(5);
 /// The load continues for this long after the last store has caught up.
 const AFTERMATH: Duration = Duration::from_secs(10);
 const ELECTION_PATIENCE: Duration = Duration::from_secs(30);
 const ELECTION_POLL: Duration = Duration::from_millis(500);
+/// Rebalancing has ended when the stores' numbers of leaders stay the same for this long. Cluster control plans every second.
+const REBALANCE_QUIET: Duration = Duration::from_secs(3);
+const REBALANCE_PATIENCE: Duration = Duration::from_secs(30);
+const REBALANCE_POLL: Duration = Duration::from_secs(1);
+/// The stores that keep running when the last store is killed.
+const SURVIVORS: usize = STORES - 1;
 
 /// A time, and the number of writes that had completed by then.
 type Sample = (Instant, u64);
@@ -146,9 +152,10 @@ impl Recovery<'_> {
         match scenario {
             Scenario::Kill => {
                 had_to_move += self.cluster.leader_count(last_store).await?;
+                let counts = self.cluster.fast_path_counts_of_first(SURVIVORS).await?;
                 events.push(("the kill", Instant::now()));
                 self.cluster.store(last_store)?.kill();
-                self.observe_downtime(&before, had_to_move).await?;
+                self.observe_downtime(&before, &counts, had_to_move).await?;
                 events.push(("the restart", Instant::now()));
                 self.start_store(last_store).await?;
             }
@@ -172,29 +179,77 @@ impl Recovery<'_> {
         Ok(events)
     }
 
-    /// Waits until the leaders of the killed store are replaced, and then counts the departures from the fast path.
-    async fn observe_downtime(&mut self, before: &Leaders, had_to_move: usize) -> Result<()> {
+    /// Counts the departures from the fast path until the leaders are replaced and rebalanced, and in a window afterwards.
+    ///
+    /// The start of the window does not depend on the departures, and each departure after `at_kill` is in one of the two rows.
+    async fn observe_downtime(
+        &mut self,
+        before: &Leaders,
+        at_kill: &FastPathCounts,
+        had_to_move: usize,
+    ) -> Result<()> {
         let since = Instant::now();
-        while self.cluster.leaders().await?.values().any(|(_, has_leader)| !*has_leader) {
-            if since.elapsed() > ELECTION_PATIENCE {
-                let name = self.name(Scenario::Kill);
-                self.findings
-                    .notes
-                    .push(format!("{name}: a shard had no leader after {ELECTION_PATIENCE:?}"));
-                break;
-            }
-            sleep(ELECTION_POLL).await;
+        let problem = if !self.wait_for_leaders().await? {
+            Some(format!("a shard had no leader after {ELECTION_PATIENCE:?}"))
+        } else if !self.wait_for_rebalancing().await? {
+            Some(format!("leaders still moved {REBALANCE_PATIENCE:?} after every shard had one"))
+        } else {
+            None
+        };
+        let (waited, at_start) = (since.elapsed(), self.cluster.fast_path_counts().await?);
+        sleep(STEADY_WINDOW).await;
+        let at_end = self.cluster.fast_path_counts().await?;
+
+        let [mut transition, mut window]: [FastPathCounts; 2] = Default::default();
+        transition.add_increase(at_kill, &at_start);
+        window.add_increase(&at_start, &at_end);
+        let mut caveat = String::new();
+        if let Some(problem) = problem {
+            let note = format!("{}: {problem}", self.name(Scenario::Kill));
+            self.findings.notes.push(note);
+            caveat = format!("; NOT STEADY: {problem}");
         }
-        let replaced = self.cluster.fast_path_counts().await?;
-        sleep(DOWNTIME).await;
-        let mut departures = FastPathCounts::default();
-        departures.add_increase(&replaced, &self.cluster.fast_path_counts().await?);
-        let what = format!("departures from the fast path in {DOWNTIME:?} after the leaders were replaced");
-        self.add(Scenario::Kill, &what, departures.to_string());
+        let what = "departures from the fast path until the leaders were replaced and rebalanced";
+        self.add(Scenario::Kill, what, format!("{transition}, after {waited:.1?}{caveat}"));
+        let what =
+            format!("departures from the fast path in the next {STEADY_WINDOW:?}, with the store still down");
+        self.add(Scenario::Kill, &what, format!("{window}{caveat}"));
         let count = elections(before, &self.cluster.leaders().await?);
         let shown = format!("{count}; {had_to_move} leaders had to move");
         self.add(Scenario::Kill, "elections while the store is down", shown);
         Ok(())
+    }
+
+    /// Waits until every shard has a leader. Returns false if the time ends first.
+    async fn wait_for_leaders(&self) -> Result<bool> {
+        let since = Instant::now();
+        while self.cluster.leaders().await?.values().any(|(_, has_leader)| !*has_leader) {
+            if since.elapsed() > ELECTION_PATIENCE {
+                return Ok(false);
+            }
+            sleep(ELECTION_POLL).await;
+        }
+        Ok(true)
+    }
+
+    /// Waits until no more leaders move between the surviving stores. Returns false if the time ends first.
+    async fn wait_for_rebalancing(&self) -> Result<bool> {
+        let since = Instant::now();
+        let (mut last_counts, mut last_change) = (Vec::new(), since);
+        while since.elapsed() < REBALANCE_PATIENCE {
+            let mut counts: Vec<usize> = Vec::new();
+            for index in 0..SURVIVORS {
+                counts.push(self.cluster.leader_count(index).await?);
+            }
+            if counts != last_counts {
+                (last_counts, last_change) = (counts, Instant::now());
+            } else if last_change.elapsed() >= REBALANCE_QUIET {
+                say(format_args!("the surviving stores lead {counts:?} shards"));
+                return Ok(true);
+            }
+            sleep(REBALANCE_POLL).await;
+        }
+        Ok(false)
     }
 
     /// Starts a store, and waits until it says that its replicas have caught up.

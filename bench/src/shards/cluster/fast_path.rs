@@ -57,8 +57,13 @@ impl fmt::Display for FastPathCounts {
 
 impl Cluster {
     pub async fn fast_path_counts(&self) -> Result<FastPathCounts> {
+        self.fast_path_counts_of_first(usize::MAX).await
+    }
+
+    /// Reads only this many of the running stores, so that the reading is comparable with one after the others have stopped.
+    pub async fn fast_path_counts_of_first(&self, stores: usize) -> Result<FastPathCounts> {
         let mut counts = FastPathCounts::default();
-        for store in self.running_stores() {
+        for store in self.running_stores().take(stores) {
             let page = store.page("/metrics").await.ok_or_else(|| store.failed("does not serve /metrics"))?;
             counts.add_page(&page);
         }
