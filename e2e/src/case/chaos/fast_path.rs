@@ -58,14 +58,11 @@ impl FastPathModes {
 
 /// Lists the stores of a site with their modes.
 pub fn describe(plan: &Plan, site: usize) -> String {
-    let (modes, own) = (FastPathModes::new(plan, site), &plan.sites[site]);
-    let spares = if plan.table_move_site() == Some(site) { own.factor } else { 0 };
-    let stores = (1..=own.stores).map(|nth| format!("store-{nth}"));
-    let stores = stores.chain((1..=spares).map(|nth| format!("spare-{nth}")));
+    let modes = FastPathModes::new(plan, site);
     let inherited =
         std::env::var(VARIABLE).map_or("default".to_owned(), |mode| format!("{mode} (inherited)"));
     let show = |store: String| format!("{store} {}", modes.mode(&store).unwrap_or_else(|| inherited.clone()));
-    stores.map(show).collect::<Vec<_>>().join(", ")
+    plan.store_names(site).into_iter().map(show).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]

@@ -308,6 +308,20 @@ impl Plan {
         !self.options.without.iter().any(|without| without == name)
     }
 
+    /// Returns the names of a site's stores, including the spare ones.
+    pub fn store_names(&self, site: usize) -> Vec<String> {
+        let own = &self.sites[site];
+        let spares = if self.table_move_site() == Some(site) { own.factor } else { 0 };
+        let stores = (1..=own.stores).map(|nth| format!("store-{nth}"));
+        stores.chain((1..=spares).map(|nth| format!("spare-{nth}"))).collect()
+    }
+
+    /// Returns a store's `engine.space_amplification_max`. It is unset in an upgrade, because older releases refuse the setting.
+    pub fn space_cap(&self, site: usize, store: &str) -> Option<f64> {
+        let rng = &mut rng_for(self.seed, &format!("space cap of {} {store}", SITE_NAMES[site]));
+        pick(rng, &[None, Some(1.3), Some(3.0)]).filter(|_| self.options.upgrade_from.is_none())
+    }
+
     /// The first rounds upgrade the sites, with a switchover between sites of different versions after each but the last.
     pub fn upgrade_rounds(&self) -> usize {
         if self.options.upgrade_from.is_some() { 2 * self.sites.len() - 1 } else { 0 }
@@ -510,7 +524,13 @@ impl fmt::Display for Plan {
         ];
         settings.iter().filter(|(_, is_on)| *is_on).try_for_each(|(name, _)| write!(f, ", {name}"))?;
         self.sites.iter().zip(SITE_NAMES).enumerate().try_for_each(|(number, (site, name))| {
-            write!(f, "\n  {name}: {site:?}\n    fast path: {}", fast_path::describe(self, number))
+            write!(f, "\n  {name}: {site:?}\n    fast path: {}", fast_path::describe(self, number))?;
+            let show = |store: String| match self.space_cap(number, &store) {
+                Some(cap) => format!("{store} {cap}"),
+                None => format!("{store} unset"),
+            };
+            let caps: Vec<String> = self.store_names(number).into_iter().map(show).collect();
+            write!(f, "\n    space amplification cap: {}", caps.join(", "))
         })
     }
 }
@@ -604,5 +624,16 @@ mod tests {
             expected.faults.retain(|fault| fault.kind != FaultKind::Kill);
             assert_eq!(reduced.round(3), expected);
         }
+    }
+
+    #[test]
+    fn stores_get_every_space_cap_except_in_an_upgrade() {
+        let caps = |upgrade_from: Option<std::path::PathBuf>| {
+            let options = Options { upgrade_from, ..Options::default() };
+            Vec::from_iter((0..100).map(|seed| Plan::new(seed, options.clone()).space_cap(0, "store-1")))
+        };
+        let chosen = caps(None);
+        assert!([None, Some(1.3), Some(3.0)].iter().all(|cap| chosen.contains(cap)));
+        assert!(caps(Some("undb".into())).iter().all(Option::is_none));
     }
 }

@@ -125,6 +125,10 @@ impl Site {
                         if role.name.starts_with("spare") { SPARE_STORE_CLUSTER } else { STORE_CLUSTER };
                     role.config += &format!("store_cluster = {class:?}\n[raft]\nreads = {:?}\n", own.reads);
                     role.config += RELAXED_TIMING;
+                    // The last section of `RELAXED_TIMING` is `engine`.
+                    if let Some(cap) = plan.space_cap(number, &role.name) {
+                        role.config += &format!("space_amplification_max = {cap:?}\n");
+                    }
                     if own.has_small_log {
                         role.config += "[log]\nsegment_bytes = 1048576\nretained_bytes_per_shard = 4194304\ntail_entries = 50\n";
                     }
