@@ -8,6 +8,10 @@ use crate::kinds::{Kinds, from_raft};
 use crate::owner::{AppendReplier, Event};
 use crate::storage::durable;
 use crate::transport::Traffic;
+use futures::StreamExt;
+use openraft::RaftNetworkV2;
+use openraft::errors::RPCError;
+use openraft::network::RPCOption;
 use openraft::raft::AppendEntriesRequest;
 use std::future::poll_fn;
 use std::time::Duration;
@@ -30,8 +34,8 @@ async fn next_append(follower: &Replica) -> (AppendEntriesRequest<Kinds>, Append
     soon("an append with entries", receiving).await
 }
 
-/// Waits until a leader can send entries to a store that has restarted.
-async fn reconnected(leader: &Replica, store: u64) {
+/// Waits until a store has answered a ping on the link that carries a leader's entries.
+async fn round_trip(leader: &Replica, store: u64) {
     let (peers, member) = (&leader.group.inner.peers, leader.group.status().voters[&store].clone());
     let connecting = async {
         loop {
@@ -43,7 +47,7 @@ async fn reconnected(leader: &Replica, store: u64) {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    soon("a new connection", connecting).await;
+    soon("the answer to a ping", connecting).await;
 }
 
 #[tokio::test]
@@ -83,10 +87,48 @@ async fn a_follower_that_has_lost_an_acknowledged_entry_is_refilled_without_an_e
 
     // A refill that fails is repeated only after a lease.
     stage.start_store(3, On).await;
-    reconnected(&leader, 3).await;
+    round_trip(&leader, 3).await;
     let third = stage.open(3).await;
     catch_up(&leader, &third).await;
     assert_eq!((third.log(), third.counter(), leader.stay().await), (leader.log(), 1, stay));
+}
+
+#[tokio::test]
+async fn openraft_never_sees_a_conflict_at_an_entry_that_an_earlier_reply_acknowledges() {
+    let (stage, [leader, _second, third]) = Stage::group([Off; 3]).await;
+    let (own, matched) = (leader.voted_for(), leader.last().index);
+    assert_eq!((leader.add().await, leader.add().await), (Ok(1), Ok(2)));
+    leader.matched_by(3).await;
+    let _instance = third.hold_messages().await;
+
+    // A new client knows of no acknowledgement. It sends the two entries again, one in each append.
+    let mut network = leader.group.inner.launcher.network();
+    let mut client = network.client(3, &stage.cluster.member(3), Traffic::Entries);
+    let appends = [matched, matched + 1].map(|prev| AppendEntriesRequest {
+        entries: vec![increment(id(own, prev + 1))],
+        ..heartbeat(own, id(own, prev), None)
+    });
+    let streaming = client.stream_append(futures::stream::iter(appends), RPCOption::new(LONG));
+    let mut results = streaming.await.expect("a stream");
+    let receiving = async { [next_append(&third).await, next_append(&third).await] };
+    let [(first, first_replier), (second, second_replier)] = tokio::select! {
+        received = receiving => received,
+        result = results.next() => panic!("a result without a reply: {result:?}"),
+    };
+    let acknowledged = Some(id(own, matched + 1));
+    assert_eq!((first.last_log_id(), second.prev_log_id), (acknowledged, acknowledged));
+
+    // This is the reply if the second append overtakes the first. It arrives no later than the answer to the ping.
+    assert!(second_replier.send(Ok(AppendReply::Conflict)).is_ok());
+    round_trip(&leader, 3).await;
+    assert!(futures::poll!(results.next()).is_pending());
+    assert!(first_replier.send(Ok(AppendReply::Success)).is_ok());
+
+    let results = soon("the results", results.collect::<Vec<_>>()).await;
+    assert!(
+        matches!(&results[..], [Ok(Ok(last)), Err(RPCError::Unreachable(_))] if *last == acknowledged),
+        "{results:?}"
+    );
 }
 
 #[tokio::test]
