@@ -30,7 +30,13 @@ async fn a_follower_that_has_left_does_not_return_before_it_hears_its_leader() {
 async fn a_leader_that_has_left_to_vote_never_leads_under_its_old_vote_again() {
     let (_stage, [leader, _second, _third]) = Stage::three().await;
     let last = leader.last();
-    drop(soon("an instance", leader.group.inner.owner.demand(Reason::Vote)).await.expect("an instance"));
+    let instance =
+        soon("an instance", leader.group.inner.owner.demand(Reason::Vote)).await.expect("an instance");
+    // An append with its own committed vote would make the instance lead again. With debug assertions, the instance panics
+    // instead, and a stopped replica passes the other checks.
+    let vote = soon("the instance's vote", instance.with_raft_state(|state| *state.vote_ref())).await;
+    assert_eq!(vote, Ok(Vote::new(last.leader_id.term, last.leader_id.node_id)));
+    drop(instance);
     linger().await;
     assert_eq!((leader.stay().await, leader.group.leads()), (None, false));
     assert_eq!((leader.last(), leader.voted_for()), (last, last.leader_id));
