@@ -3,8 +3,9 @@
 use super::faults::Hang;
 use super::harness::*;
 use crate::FastPath::{Off, On};
-use crate::kinds::LeaderId;
-use crate::{Barrier, RaftError};
+use crate::kinds::{LeaderId, Vote};
+use crate::storage::durable;
+use crate::{Barrier, RaftError, codec};
 use futures::future::join_all;
 use undb_vfs::OpKind;
 
@@ -170,9 +171,9 @@ async fn a_leader_does_not_stand_again_when_a_follower_has_a_higher_vote() {
     let (mut stage, [leader, second, third]) = Stage::group([On, Off, On]).await;
     let before = leader.voted_for();
     stage.stop(third).await;
-    second.accept(heartbeat(RIVAL, second.last(), None)).await;
-    // The follower answers no append, so only its position tells of the vote.
-    let _instance = second.hold_messages().await;
+    // The follower's instance does not know of this vote, and accepts every append. Only its position tells of the vote.
+    let (log, granted) = (&second.group.inner.log, codec::encode_vote(&Vote::new(RIVAL.term, RIVAL.node_id)));
+    durable(|done| log.save_vote(second.group.id(), granted, done)).await.expect("the vote is stored");
     assert_eq!(leader.leave().await, Ok(()));
     assert_eq!((leader.group.leads(), leader.voted_for()), (false, before));
 }
