@@ -47,6 +47,11 @@ impl Pauses {
 
     /// True when a lease of this length may have begun before a pause.
     pub fn touch(&self, lease: Duration) -> bool {
+        // A simulated clock stands still while its thread waits for the processor, which would look like a pause.
+        #[cfg(test)]
+        if crate::fast_path::simulation::is_running() {
+            return false;
+        }
         self.touch_at(
             lease,
             i64::try_from(self.began.elapsed().as_nanos()).unwrap_or(i64::MAX),

@@ -17,8 +17,8 @@
 //! The checks hold for every interleaving.
 //!
 //! ## Not simulated
-//! HTTP/2 and TCP, large entries and a full log queue, corruption of synced data, forced recovery, and a partition in the
-//! middle of a snapshot.
+//! HTTP/2 and TCP, large entries and a full log queue, corruption of synced data, forced recovery, a suspended machine,
+//! and a partition in the middle of a snapshot.
 
 mod clients;
 mod cluster;
@@ -31,7 +31,7 @@ mod network;
 mod scenario;
 mod store;
 
-pub(crate) use network::{AuthChannel, auth_channel};
+pub(crate) use network::{AuthChannel, auth_channel, is_running};
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -31,6 +31,11 @@ thread_local! {
     static CURRENT: RefCell<Weak<Mutex<State>>> = const { RefCell::new(Weak::new()) };
 }
 
+/// Returns true if a simulation runs on this thread.
+pub(crate) fn is_running() -> bool {
+    CURRENT.with_borrow(Weak::strong_count) > 0
+}
+
 pub(crate) type AuthChannel = BoxService<Request<Body>, Response<Body>, Status>;
 
 /// Returns a channel through this thread's simulated network, or a real channel if there is none.
