@@ -119,7 +119,11 @@ async fn members_of_which_no_majority_lives_are_refused_and_would_stop_the_shard
         };
         // A new entry proves nothing: a leader on the fast path appends blank ones first, and still commits writes.
         let is_begun = async {
-            while report(&cluster, leader).await.is_some_and(|report| !report.joint) {
+            let is_unchanged = |report: v1::ReplicaReport| {
+                let replicas = report.shard.unwrap_or_default().replicas;
+                !report.joint && replicas.iter().filter(|r| r.role() == v1::Role::Voter).count() == 3
+            };
+            while report(&cluster, leader).await.is_some_and(is_unchanged) {
                 cluster.control.next_heartbeat().await;
             }
         };
