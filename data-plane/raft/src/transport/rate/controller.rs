@@ -32,8 +32,8 @@ const HISTORY_LEN: usize = 32;
 /// With fewer intervals than this, the tolerance is `DEFAULT_TOLERANCE`.
 const HISTORY_LEN_MIN: usize = 8;
 const DEFAULT_TOLERANCE: Duration = Duration::from_millis(10);
-/// The lowest tolerance under a light load.
-const LIGHT_LOAD_TOLERANCE: Duration = Duration::from_millis(10);
+/// The lowest tolerance under a light load. The p99 of writes during a move is about twice this.
+const LIGHT_LOAD_TOLERANCE: Duration = Duration::from_millis(4);
 /// Added to every tolerance, so that scheduling noise does not count against very fast requests.
 const NOISE: Duration = Duration::from_millis(1);
 
@@ -223,8 +223,8 @@ mod tests {
     fn a_few_late_requests_slow_a_copy_only_under_a_heavy_load() {
         // Every third interval has a write that takes four times as long as usual.
         let mean_rate = |is_load_light| {
-            let mut controller = accustomed_to(Foreground::Write, 2);
-            let step = |n: i32| controller.step(planned(if n % 3 == 0 { 8 } else { 2 }, is_load_light));
+            let mut controller = accustomed_to(Foreground::Write, 1);
+            let step = |n: i32| controller.step(planned(if n % 3 == 0 { 4 } else { 1 }, is_load_light));
             (0..30).map(step).sum::<u64>() / 30
         };
         assert!(mean_rate(true) > 2 * START, "{}", mean_rate(true));
@@ -234,7 +234,7 @@ mod tests {
     #[test]
     fn under_a_light_load_the_rate_stays_close_to_the_point_where_latency_suffers() {
         let (mut controller, knee) = (accustomed_to(Foreground::Write, 2), 100 * MIB);
-        let step = |_| controller.step(planned(if controller.bytes_per_s > knee { 15 } else { 6 }, true));
+        let step = |_| controller.step(planned(if controller.bytes_per_s > knee { 8 } else { 3 }, true));
         let rates: Vec<u64> = (0..1200).map(step).collect();
         assert!(rates[10..].iter().all(|rate| (knee * 3 / 4..knee * 11 / 10).contains(rate)), "{rates:?}");
         assert!(rates.iter().filter(|rate| **rate > knee).count() <= rates.len() / 5);
