@@ -232,7 +232,7 @@ spec:
                       type: integer
                     durationSeconds:
                       description: >-
-                        The estimated time from the first copy to the last at the lowest copy rate,
+                        The estimated time from the first copy to the last at a copy rate of 16 MiB/s,
                         including hours outside the window.
                       format: int64
                       minimum: 0

@@ -145,6 +145,12 @@ spec:
                         the threshold is too large; use at most 1Mi, or engine type lsm to keep every
                         value in the index
                       rule: quantity(string(self.threshold)).compareTo(quantity('1Mi')) <= 0
+                  spaceAmplificationMax:
+                    description: "Kubernetes only. Disk space allowed per live byte. A higher cap reduces wear. Default: 1.6."
+                    format: double
+                    maximum: 3
+                    minimum: 1.3
+                    type: number
                   type:
                     default: separated
                     description: |-
@@ -169,6 +175,9 @@ spec:
                 - fieldPath: .diskBytesPerSecond
                   message: this rate is too slow to write a large value in time; use 8Mi or more
                   rule: "!has(self.diskBytesPerSecond) || quantity(string(self.diskBytesPerSecond)).compareTo(quantity('8Mi')) >= 0"
+                - fieldPath: .spaceAmplificationMax
+                  message: use a factor from 1.3 to 3
+                  rule: "!has(self.spaceAmplificationMax) || (double(self.spaceAmplificationMax) >= 1.3 && double(self.spaceAmplificationMax) <= 3.0)"
               image:
                 description: "Kubernetes only. Container image. Default: the ControlPlane's image when the first store started."
                 maxLength: 512
