@@ -229,9 +229,9 @@ impl Scheduler {
             drop(registration);
             result.map_err(|_| JoinError::Panicked)
         });
+        let schedule = move |task| scheduler.schedule(shard, Work::Task(task));
         // Detached: the driver drops the tasks in `tasks` when it ends.
-        let (runnable, task) =
-            async_task::spawn(future, move |task| scheduler.schedule(shard, Work::Task(task)));
+        let (runnable, task) = async_task::spawn(future, schedule);
         self.tasks.lock()[key] = Some(runnable.waker());
         self.schedule(shard, Work::Task(runnable));
         Task(task.fallible())
