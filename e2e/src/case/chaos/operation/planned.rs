@@ -146,10 +146,12 @@ pub async fn upgrade(world: &World, number: usize) -> Result {
         true => &[],
         false => std::slice::from_ref(site),
     };
+    site.keeps_old_graph.set(!site.processes("graph").is_empty());
     for site in sites {
         for name in site.processes("graph") {
             upgrade_process(site, &name).await?;
         }
+        site.keeps_old_graph.set(false);
     }
     Ok(())
 }
