@@ -87,7 +87,7 @@ Parts:
              then all stores are restarted in turn with SIGTERM. It reports the time until every second completes
              90 % of the offered writes again, failed calls and attempts, elections (the sum of term increases), and
              departures from the fast path while the killed store is down: until the leaders are replaced and
-             rebalanced, and in 5 steady seconds afterwards. It runs once, whatever --rounds says
+             stop moving, and in the next 5 seconds. It runs once, whatever --rounds says
 
 From memory to recovery, the baseline runs after the measured program instead of taking turns with it, and more
 than 1024 shards are divided among several tables. The stores of both programs inherit UNDB_FAST_PATH.

@@ -22,13 +22,14 @@ const OFFERED_SHARE: f64 = 0.8;
 const SLOW_SHARE: f64 = 0.9;
 const SAMPLES_PER_SECOND: usize = 10;
 const WARM_UP: Duration = Duration::from_secs(3);
-/// The killed store stays down for this long after its leaders were replaced and rebalanced.
+/// The killed store stays down for this long after its leaders were replaced and have stopped moving.
 const STEADY_WINDOW: Duration = Duration::from_secs(5);
 /// The load continues for this long after the last store has caught up.
 const AFTERMATH: Duration = Duration::from_secs(10);
 const ELECTION_PATIENCE: Duration = Duration::from_secs(30);
 const ELECTION_POLL: Duration = Duration::from_millis(500);
-/// Rebalancing has ended when the stores' numbers of leaders stay the same for this long. Cluster control plans every second.
+/// Leaders have stopped moving when the stores' numbers of them stay the same for this long. Cluster control may order more
+/// transfers later, which the counter shows with the reasons `transfer` and `vote`.
 const REBALANCE_QUIET: Duration = Duration::from_secs(3);
 const REBALANCE_PATIENCE: Duration = Duration::from_secs(30);
 const REBALANCE_POLL: Duration = Duration::from_secs(1);
@@ -179,7 +180,7 @@ impl Recovery<'_> {
         Ok(events)
     }
 
-    /// Counts the departures from the fast path until the leaders are replaced and rebalanced, and in a window afterwards.
+    /// Counts the departures from the fast path until the leaders are replaced and stop moving, and in a window afterwards.
     ///
     /// The start of the window does not depend on the departures, and each departure after `at_kill` is in one of the two rows.
     async fn observe_downtime(
@@ -209,7 +210,7 @@ impl Recovery<'_> {
             self.findings.notes.push(note);
             caveat = format!("; NOT STEADY: {problem}");
         }
-        let what = "departures from the fast path until the leaders were replaced and rebalanced";
+        let what = "departures from the fast path until the leaders were replaced and had stopped moving";
         self.add(Scenario::Kill, what, format!("{transition}, after {waited:.1?}{caveat}"));
         let what =
             format!("departures from the fast path in the next {STEADY_WINDOW:?}, with the store still down");
