@@ -914,6 +914,53 @@ pub struct DeleteTableRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteTableResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenSnapshotRequest {
+    /// At least one table. The caller needs the right to read some keys of each.
+    #[prost(string, repeated, tag = "1")]
+    pub tables: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenSnapshotResponse {
+    /// An opaque token that names the snapshot. It grants no rights.
+    #[prost(string, tag = "1")]
+    pub snapshot: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenewSnapshotRequest {
+    #[prost(string, tag = "1")]
+    pub snapshot: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenewSnapshotResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CloseSnapshotRequest {
+    #[prost(string, tag = "1")]
+    pub snapshot: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CloseSnapshotResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotGetRequest {
+    #[prost(string, tag = "1")]
+    pub snapshot: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub get: ::core::option::Option<GetRequest>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SnapshotMultiGetRequest {
+    #[prost(string, tag = "1")]
+    pub snapshot: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub multi_get: ::core::option::Option<MultiGetRequest>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotScanRequest {
+    #[prost(string, tag = "1")]
+    pub snapshot: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub scan: ::core::option::Option<ScanRequest>,
+}
 /// Which site serves a call to a table that is linked between sites.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -1346,6 +1393,154 @@ pub mod gateway_client {
                 .insert(GrpcMethod::new("undb.gateway.v1.Gateway", "Watch"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Opens a read-only snapshot of some tables. Any proxy of the cluster can serve it. It ends 30 seconds after it was last renewed
+        /// or read, and after one hour at the latest. Its calls then fail with SNAPSHOT_EXPIRED.
+        pub async fn open_snapshot(
+            &mut self,
+            request: impl tonic::IntoRequest<super::OpenSnapshotRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::OpenSnapshotResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/undb.gateway.v1.Gateway/OpenSnapshot",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("undb.gateway.v1.Gateway", "OpenSnapshot"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Keeps a snapshot open for another 30 seconds.
+        pub async fn renew_snapshot(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RenewSnapshotRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RenewSnapshotResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/undb.gateway.v1.Gateway/RenewSnapshot",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("undb.gateway.v1.Gateway", "RenewSnapshot"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Ends a snapshot. It is safe to repeat.
+        pub async fn close_snapshot(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CloseSnapshotRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CloseSnapshotResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/undb.gateway.v1.Gateway/CloseSnapshot",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("undb.gateway.v1.Gateway", "CloseSnapshot"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Reads one record of a snapshot.
+        pub async fn snapshot_get(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SnapshotGetRequest>,
+        ) -> std::result::Result<tonic::Response<super::GetResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/undb.gateway.v1.Gateway/SnapshotGet",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("undb.gateway.v1.Gateway", "SnapshotGet"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Reads up to 10,000 records of a snapshot.
+        pub async fn snapshot_multi_get(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SnapshotMultiGetRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::MultiGetResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/undb.gateway.v1.Gateway/SnapshotMultiGet",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("undb.gateway.v1.Gateway", "SnapshotMultiGet"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Streams the records of a snapshot in key order.
+        pub async fn snapshot_scan(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SnapshotScanRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ScanResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/undb.gateway.v1.Gateway/SnapshotScan",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("undb.gateway.v1.Gateway", "SnapshotScan"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         /// Creates a table unless it exists. It does not wait until the table is ready; poll ListTables for that.
         pub async fn create_table(
             &mut self,
@@ -1528,6 +1723,58 @@ pub mod gateway_server {
             &self,
             request: tonic::Request<super::WatchRequest>,
         ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
+        /// Opens a read-only snapshot of some tables. Any proxy of the cluster can serve it. It ends 30 seconds after it was last renewed
+        /// or read, and after one hour at the latest. Its calls then fail with SNAPSHOT_EXPIRED.
+        async fn open_snapshot(
+            &self,
+            request: tonic::Request<super::OpenSnapshotRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::OpenSnapshotResponse>,
+            tonic::Status,
+        >;
+        /// Keeps a snapshot open for another 30 seconds.
+        async fn renew_snapshot(
+            &self,
+            request: tonic::Request<super::RenewSnapshotRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RenewSnapshotResponse>,
+            tonic::Status,
+        >;
+        /// Ends a snapshot. It is safe to repeat.
+        async fn close_snapshot(
+            &self,
+            request: tonic::Request<super::CloseSnapshotRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CloseSnapshotResponse>,
+            tonic::Status,
+        >;
+        /// Reads one record of a snapshot.
+        async fn snapshot_get(
+            &self,
+            request: tonic::Request<super::SnapshotGetRequest>,
+        ) -> std::result::Result<tonic::Response<super::GetResponse>, tonic::Status>;
+        /// Reads up to 10,000 records of a snapshot.
+        async fn snapshot_multi_get(
+            &self,
+            request: tonic::Request<super::SnapshotMultiGetRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::MultiGetResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the SnapshotScan method.
+        type SnapshotScanStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::ScanResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Streams the records of a snapshot in key order.
+        async fn snapshot_scan(
+            &self,
+            request: tonic::Request<super::SnapshotScanRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::SnapshotScanStream>,
+            tonic::Status,
+        >;
         /// Creates a table unless it exists. It does not wait until the table is ready; poll ListTables for that.
         async fn create_table(
             &self,
@@ -2190,6 +2437,277 @@ pub mod gateway_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = WatchSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/undb.gateway.v1.Gateway/OpenSnapshot" => {
+                    #[allow(non_camel_case_types)]
+                    struct OpenSnapshotSvc<T: Gateway>(pub Arc<T>);
+                    impl<
+                        T: Gateway,
+                    > tonic::server::UnaryService<super::OpenSnapshotRequest>
+                    for OpenSnapshotSvc<T> {
+                        type Response = super::OpenSnapshotResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::OpenSnapshotRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Gateway>::open_snapshot(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = OpenSnapshotSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/undb.gateway.v1.Gateway/RenewSnapshot" => {
+                    #[allow(non_camel_case_types)]
+                    struct RenewSnapshotSvc<T: Gateway>(pub Arc<T>);
+                    impl<
+                        T: Gateway,
+                    > tonic::server::UnaryService<super::RenewSnapshotRequest>
+                    for RenewSnapshotSvc<T> {
+                        type Response = super::RenewSnapshotResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RenewSnapshotRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Gateway>::renew_snapshot(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RenewSnapshotSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/undb.gateway.v1.Gateway/CloseSnapshot" => {
+                    #[allow(non_camel_case_types)]
+                    struct CloseSnapshotSvc<T: Gateway>(pub Arc<T>);
+                    impl<
+                        T: Gateway,
+                    > tonic::server::UnaryService<super::CloseSnapshotRequest>
+                    for CloseSnapshotSvc<T> {
+                        type Response = super::CloseSnapshotResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CloseSnapshotRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Gateway>::close_snapshot(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CloseSnapshotSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/undb.gateway.v1.Gateway/SnapshotGet" => {
+                    #[allow(non_camel_case_types)]
+                    struct SnapshotGetSvc<T: Gateway>(pub Arc<T>);
+                    impl<
+                        T: Gateway,
+                    > tonic::server::UnaryService<super::SnapshotGetRequest>
+                    for SnapshotGetSvc<T> {
+                        type Response = super::GetResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SnapshotGetRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Gateway>::snapshot_get(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SnapshotGetSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/undb.gateway.v1.Gateway/SnapshotMultiGet" => {
+                    #[allow(non_camel_case_types)]
+                    struct SnapshotMultiGetSvc<T: Gateway>(pub Arc<T>);
+                    impl<
+                        T: Gateway,
+                    > tonic::server::UnaryService<super::SnapshotMultiGetRequest>
+                    for SnapshotMultiGetSvc<T> {
+                        type Response = super::MultiGetResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SnapshotMultiGetRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Gateway>::snapshot_multi_get(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SnapshotMultiGetSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/undb.gateway.v1.Gateway/SnapshotScan" => {
+                    #[allow(non_camel_case_types)]
+                    struct SnapshotScanSvc<T: Gateway>(pub Arc<T>);
+                    impl<
+                        T: Gateway,
+                    > tonic::server::ServerStreamingService<super::SnapshotScanRequest>
+                    for SnapshotScanSvc<T> {
+                        type Response = super::ScanResponse;
+                        type ResponseStream = T::SnapshotScanStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SnapshotScanRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Gateway>::snapshot_scan(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SnapshotScanSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -214,6 +214,8 @@ pub enum ErrorCode {
     CursorExpired = 74,
     /// The table is linked, and another site must serve this. With retry_after_ms: this site soon will.
     NotPrimary = 75,
+    /// The snapshot can no longer answer this read. Repeat all its reads in a new one.
+    SnapshotExpired = 76,
     /// the table has reached its quota of bytes; deletes pass
     TableFull = 79,
     /// Fatal: a person must act.
@@ -259,6 +261,7 @@ impl ErrorCode {
             Self::Overflow => "OVERFLOW",
             Self::CursorExpired => "CURSOR_EXPIRED",
             Self::NotPrimary => "NOT_PRIMARY",
+            Self::SnapshotExpired => "SNAPSHOT_EXPIRED",
             Self::TableFull => "TABLE_FULL",
             Self::Corruption => "CORRUPTION",
             Self::Internal => "INTERNAL",
@@ -299,6 +302,7 @@ impl ErrorCode {
             "OVERFLOW" => Some(Self::Overflow),
             "CURSOR_EXPIRED" => Some(Self::CursorExpired),
             "NOT_PRIMARY" => Some(Self::NotPrimary),
+            "SNAPSHOT_EXPIRED" => Some(Self::SnapshotExpired),
             "TABLE_FULL" => Some(Self::TableFull),
             "CORRUPTION" => Some(Self::Corruption),
             "INTERNAL" => Some(Self::Internal),
@@ -408,6 +412,9 @@ pub struct KvRequests {
 pub struct KvResponses {
     #[prost(message, repeated, tag = "1")]
     pub responses: ::prost::alloc::vec::Vec<KvResponse>,
+    /// Names the moment at which the store sent this message, for MARKED reads. Older builds send 0.
+    #[prost(fixed64, tag = "2")]
+    pub mark: u64,
 }
 /// Identifies one logical write over all its attempts; 0 as client means: not deduplicated.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -478,7 +485,7 @@ pub struct KvRequest {
     pub header: ::core::option::Option<Header>,
     #[prost(
         oneof = "kv_request::Op",
-        tags = "3, 4, 5, 170, 171, 172, 173, 174, 175, 176, 177"
+        tags = "3, 4, 5, 170, 171, 172, 173, 174, 175, 176, 177, 178"
     )]
     pub op: ::core::option::Option<kv_request::Op>,
 }
@@ -516,6 +523,9 @@ pub mod kv_request {
         /// Between stores. It needs a token of the cluster.
         #[prost(message, tag = "177")]
         Step(super::StepRequest),
+        /// Older builds answer NOT_SUPPORTED.
+        #[prost(message, tag = "178")]
+        Snapshot(super::SnapshotRequest),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -531,7 +541,7 @@ pub struct KvResponse {
     pub clock: ::core::option::Option<TableClock>,
     #[prost(
         oneof = "kv_response::Result",
-        tags = "2, 3, 4, 5, 170, 171, 172, 173, 175, 176, 177"
+        tags = "2, 3, 4, 5, 170, 171, 172, 173, 175, 176, 177, 178"
     )]
     pub result: ::core::option::Option<kv_response::Result>,
 }
@@ -561,6 +571,8 @@ pub mod kv_response {
         Validate(super::ValidateResponse),
         #[prost(message, tag = "177")]
         Step(super::StepResponse),
+        #[prost(message, tag = "178")]
+        Snapshot(super::SnapshotResponse),
     }
 }
 /// The request has read and written no change from after this time.
@@ -596,6 +608,9 @@ pub struct GetRequest {
     /// The response of the session has the metadata key `undb-get-batches` if the store supports this.
     #[prost(message, repeated, tag = "6")]
     pub batch: ::prost::alloc::vec::Vec<BatchedGet>,
+    /// For the consistencies MARKED and PINNED. A batch cannot be PINNED.
+    #[prost(fixed64, tag = "7")]
+    pub moment: u64,
 }
 /// The get of one key in a batch. Its fields replace those of the request and its header.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -667,6 +682,9 @@ pub struct ScanRequest {
     /// The response has a Check. It needs the consistency LINEARIZABLE.
     #[prost(bool, tag = "8")]
     pub wants_check: bool,
+    /// For the consistencies MARKED and PINNED.
+    #[prost(fixed64, tag = "9")]
+    pub moment: u64,
     #[prost(uint32, tag = "90")]
     pub staleness_ms: u32,
 }
@@ -890,6 +908,9 @@ pub struct QueryRequest {
     pub examined_max: u32,
     #[prost(enumeration = "SiteRule", tag = "8")]
     pub sites: i32,
+    /// For the consistencies MARKED and PINNED.
+    #[prost(fixed64, tag = "9")]
+    pub moment: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueryPart {
@@ -1525,6 +1546,208 @@ pub struct StepResponse {
     #[prost(bool, tag = "3")]
     pub must_yield: bool,
 }
+/// Opens and keeps snapshots (docs/internals/snapshots.md).
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SnapshotRequest {
+    #[prost(oneof = "snapshot_request::Action", tags = "1, 2, 3, 4, 5")]
+    pub action: ::core::option::Option<snapshot_request::Action>,
+}
+/// Nested message and enum types in `SnapshotRequest`.
+pub mod snapshot_request {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Action {
+        /// Does nothing. Its answer brings a new mark, as every message does.
+        #[prost(message, tag = "1")]
+        Mark(super::Empty),
+        /// The next three go to the leader of the header's shard. For `open`, that is the first of its shards.
+        #[prost(message, tag = "2")]
+        Open(super::OpenSnapshot),
+        /// The snapshot lives for another 30 seconds.
+        #[prost(message, tag = "3")]
+        Renew(super::SnapshotId),
+        /// A snapshot that has already ended is no error.
+        #[prost(message, tag = "4")]
+        Close(super::SnapshotId),
+        /// Between stores. It needs a token of the cluster.
+        #[prost(message, tag = "5")]
+        Step(super::SnapshotStep),
+    }
+}
+/// One attempt to pin at most 16,384 shards at one moment.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OpenSnapshot {
+    #[prost(message, repeated, tag = "1")]
+    pub shards: ::prost::alloc::vec::Vec<SnapshotShard>,
+    /// The number of attempts that have failed before. Later attempts may delay writers for longer.
+    #[prost(uint32, tag = "2")]
+    pub attempt: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotShard {
+    #[prost(message, optional, tag = "1")]
+    pub address: ::core::option::Option<ShardAddress>,
+    /// The shard must have all these keys.
+    #[prost(message, optional, tag = "2")]
+    pub range: ::core::option::Option<KeyRange>,
+    /// A user's SignedTicket. The first shard of each table has it.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub ticket: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotId {
+    /// The store that has opened the snapshot.
+    #[prost(uint64, tag = "1")]
+    pub store_id: u64,
+    #[prost(fixed64, tag = "2")]
+    pub nonce: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SnapshotResponse {
+    /// The attempt to open has failed with this error, which may concern another table than the header's. Unless the error is
+    /// final, the client updates that table's route, pauses and makes the next attempt. Nothing else is set.
+    #[prost(message, optional, tag = "1")]
+    pub failure: ::core::option::Option<Error>,
+    #[prost(uint64, tag = "2")]
+    pub failed_table_id: u64,
+    /// The next four answer `open`. They also answer `renew`, unless a user has sent it.
+    #[prost(message, optional, tag = "3")]
+    pub id: ::core::option::Option<SnapshotId>,
+    #[prost(fixed64, tag = "4")]
+    pub view_id: u64,
+    /// The only store id of each shard is that of the store which has its view.
+    #[prost(message, repeated, tag = "5")]
+    pub shards: ::prost::alloc::vec::Vec<SnapshotShard>,
+    #[prost(message, repeated, tag = "6")]
+    pub stores: ::prost::alloc::vec::Vec<StoreLocation>,
+    /// The next three answer a step.
+    #[prost(message, repeated, tag = "7")]
+    pub refusals: ::prost::alloc::vec::Vec<ShardRefusal>,
+    #[prost(message, repeated, tag = "8")]
+    pub locks: ::prost::alloc::vec::Vec<HeldLock>,
+    #[prost(message, repeated, tag = "9")]
+    pub committed: ::prost::alloc::vec::Vec<CommittedPart>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoreLocation {
+    #[prost(uint64, tag = "1")]
+    pub store_id: u64,
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+}
+/// What the coordinator of a snapshot asks of one store, for all shards of the snapshot that this store leads.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SnapshotStep {
+    #[prost(enumeration = "snapshot_step::Kind", tag = "1")]
+    pub kind: i32,
+    #[prost(fixed64, tag = "2")]
+    pub view_id: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub shards: ::prost::alloc::vec::Vec<SnapshotShard>,
+    /// A hold ends after this time, even without RELEASE.
+    #[prost(uint32, tag = "4")]
+    pub hold_ms: u32,
+    /// READY has preceded this HOLD.
+    #[prost(bool, tag = "5")]
+    pub is_ready: bool,
+    /// With RELEASE: the decisions of the locks that this store has reported.
+    #[prost(message, repeated, tag = "6")]
+    pub committed: ::prost::alloc::vec::Vec<CommittedPart>,
+}
+/// Nested message and enum types in `SnapshotStep`.
+pub mod snapshot_step {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Kind {
+        Unspecified = 0,
+        /// Confirm the leaderships, commit the time if a record is due, and wait until the shards may be held.
+        Ready = 1,
+        /// Stop applying, pin the shards, and report their locks and commit records.
+        Hold = 2,
+        /// The same for shards that only decide locks. They get no view.
+        HoldHomes = 3,
+        /// Resume, confirm that nothing was applied and that the leaderships have lasted, and keep the views.
+        Release = 4,
+        /// Renew the views.
+        Extend = 5,
+        /// Resume, and drop the views.
+        Discard = 6,
+    }
+    impl Kind {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "KIND_UNSPECIFIED",
+                Self::Ready => "READY",
+                Self::Hold => "HOLD",
+                Self::HoldHomes => "HOLD_HOMES",
+                Self::Release => "RELEASE",
+                Self::Extend => "EXTEND",
+                Self::Discard => "DISCARD",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "KIND_UNSPECIFIED" => Some(Self::Unspecified),
+                "READY" => Some(Self::Ready),
+                "HOLD" => Some(Self::Hold),
+                "HOLD_HOMES" => Some(Self::HoldHomes),
+                "RELEASE" => Some(Self::Release),
+                "EXTEND" => Some(Self::Extend),
+                "DISCARD" => Some(Self::Discard),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ShardRefusal {
+    #[prost(uint64, tag = "1")]
+    pub shard_id: u64,
+    #[prost(message, optional, tag = "2")]
+    pub error: ::core::option::Option<Error>,
+}
+/// Names one prepared part of a transaction.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartId {
+    #[prost(uint64, tag = "1")]
+    pub clock: u64,
+    #[prost(fixed64, tag = "2")]
+    pub nonce: u64,
+    #[prost(uint32, tag = "3")]
+    pub part: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HeldLock {
+    #[prost(message, optional, tag = "1")]
+    pub id: ::core::option::Option<PartId>,
+    #[prost(message, optional, tag = "2")]
+    pub home: ::core::option::Option<ShardAddress>,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub anchor: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommittedPart {
+    #[prost(message, optional, tag = "1")]
+    pub id: ::core::option::Option<PartId>,
+    #[prost(uint64, tag = "2")]
+    pub receipt: u64,
+    #[prost(uint64, tag = "3")]
+    pub stamp: u64,
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Consistency {
@@ -1535,6 +1758,12 @@ pub enum Consistency {
     BoundedStale = 1,
     /// with what it has
     Any = 2,
+    /// Snapshot reads (docs/internals/snapshots.md). Older builds answer NOT_SUPPORTED, because they do not know these values.
+    ///
+    /// Like LINEARIZABLE, but fails with SNAPSHOT_EXPIRED if its keys have changed since the mark in `moment`.
+    Marked = 3,
+    /// Reads the shard's view whose `view_id` is in `moment`, at the store that has it, whoever leads by now.
+    Pinned = 4,
 }
 impl Consistency {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1546,6 +1775,8 @@ impl Consistency {
             Self::Linearizable => "LINEARIZABLE",
             Self::BoundedStale => "BOUNDED_STALE",
             Self::Any => "ANY",
+            Self::Marked => "MARKED",
+            Self::Pinned => "PINNED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1554,6 +1785,8 @@ impl Consistency {
             "LINEARIZABLE" => Some(Self::Linearizable),
             "BOUNDED_STALE" => Some(Self::BoundedStale),
             "ANY" => Some(Self::Any),
+            "MARKED" => Some(Self::Marked),
+            "PINNED" => Some(Self::Pinned),
             _ => None,
         }
     }

@@ -146,6 +146,7 @@ impl kv_server::Kv for Store {
             }
         };
         let answer = move |asked: v1::KvRequests| v1::KvResponses {
+            mark: 0,
             responses: asked.requests.into_iter().map(nothing).collect(),
         };
         let answers = request.into_inner().map(move |asked| {

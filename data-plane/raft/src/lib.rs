@@ -41,6 +41,7 @@
 #[cfg(test)]
 extern crate self as undb_raft;
 
+mod apply_gate;
 mod codec;
 mod config;
 mod doubt;
@@ -72,6 +73,7 @@ mod storage;
 mod transport;
 mod view;
 
+pub use apply_gate::ApplyHold;
 pub use codec::KIND_COMMAND;
 pub use config::{AddressBook, FastPath, HostOptions, LastKnown, Timing};
 pub use driver::after_turn;

@@ -5,6 +5,7 @@
 //! A snapshot holds committed entries only, so a machine that is ahead of what openraft knows is
 //! sound: entries at or below its position are passed over. One lock orders the two.
 
+use crate::apply_gate::ApplyGate;
 use crate::codec;
 use crate::error::log_io;
 use crate::kinds::{Entry, Kinds, LogId, Snapshot, SnapshotMeta, StoredMembership, from_raft, to_raft};
@@ -100,6 +101,7 @@ pub(crate) struct Shared {
     /// Commands still to be fetched for.
     prefetches: Arc<AtomicU32>,
     handover: Arc<Handover>,
+    gate: Arc<ApplyGate>,
 }
 
 /// What one owner of the replica leaves to the next.
@@ -149,7 +151,12 @@ impl Shared {
             applied: Arc::new(parking_lot::Mutex::new(applied)),
             prefetches: Arc::default(),
             handover: Arc::default(),
+            gate: Arc::default(),
         })
+    }
+
+    pub fn gate(&self) -> &Arc<ApplyGate> {
+        &self.gate
     }
 
     pub fn note_detached_apply(&self, last_index: u64) {
@@ -377,8 +384,12 @@ impl StateMachine {
             let proposer = proposer.map(|proposer| Responder::FastPath(entry.log_id, proposer));
             let responder = responder.map(Responder::Openraft).or(proposer);
             // Behind one that has to wait, all wait.
-            let tried = || self.shared.try_apply(&self.log, self.group, &entry, responder.is_some());
-            if let Some(response) = batch.is_empty().then(tried).flatten() {
+            let mut tried = None;
+            if batch.is_empty() {
+                let _passage = self.shared.gate.pass().await;
+                tried = self.shared.try_apply(&self.log, self.group, &entry, responder.is_some());
+            }
+            if let Some(response) = tried {
                 let response = response?;
                 responder
                     .into_iter()
@@ -407,6 +418,7 @@ impl StateMachine {
             true => self.shared.applying.threads.acquire().await.ok(),
             false => None,
         };
+        let _passage = self.shared.gate.pass().await;
         let responses = blocking(move || shared.apply(&log, group, entries)).await?;
         for (responder, response) in responders.into_iter().zip(responses) {
             // Without a response the responder is dropped, and its caller learns: outcome not known.

@@ -47,6 +47,7 @@ pub(crate) struct Core {
     /// In the order of `options.sites`.
     pub sites: Arc<[crate::sites::OtherSite]>,
     pub change_calls: crate::changes::ChangeCalls,
+    pub attached_snapshots: crate::snapshot::AttachedSnapshots,
     // All leaf locks, none held with another.
     pub budget: Mutex<Budget>,
     sessions: Mutex<HashMap<u64, Arc<Session>>>,
@@ -196,6 +197,7 @@ impl Core {
             intercepts: Arc::default(),
             level: Default::default(),
             change_calls: Default::default(),
+            attached_snapshots: Default::default(),
             tasks: Mutex::default(),
             rediscovering: tokio::sync::Mutex::default(),
         }

@@ -28,6 +28,7 @@
 mod commit;
 mod each;
 mod query;
+mod snapshot;
 mod user;
 
 use bytes::Bytes;
@@ -38,6 +39,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use undb_proto::v1::{self, kv_request, kv_response};
 use undb_runtime::trace::Span;
+
+pub(crate) use snapshot::TableScope;
 
 use crate::client::Core;
 use crate::login::Issued;
@@ -256,6 +259,9 @@ impl Call<'_> {
                 }
                 return Err(Unanswered::Regroup);
             };
+            if self.table.moment.is_some() && !crate::snapshot::is_plain_read(&op) {
+                return Err(crate::snapshot::read_only().into());
+            }
             // A read is checked after its answer instead, because its refusal updates a route that is older than its cursor.
             let leaves_table =
                 is_write(&op) && self.table.pinned_id().is_some_and(|id| id != self.table.id());
@@ -388,6 +394,7 @@ impl Call<'_> {
                 progress.consistency = Consistency::Linearizable;
             }
             Step::Stop(error) => {
+                self.table.moment.iter().for_each(|moment| moment.note_failure(&error));
                 let error = self.stop(error, progress);
                 // IMPORTANT: a new id only if no earlier attempt can have been applied. Else the write happens twice.
                 return Err(match trouble {
@@ -468,10 +475,13 @@ impl Call<'_> {
         routes: &RouteTable,
         shard: Option<&ShardRoute>,
         store: u64,
-        op: kv_request::Op,
+        mut op: kv_request::Op,
         issued: Option<&Arc<Issued>>,
         traceparent: String,
     ) -> v1::KvRequest {
+        if let Some(moment) = &self.table.moment {
+            moment.stamp(store, &mut op);
+        }
         let discovery = self.core.discovery.load();
         let turn = self.table.turn.as_ref();
         let (shard_id, epoch) = shard.map(|shard| (shard.id, shard.epoch.into())).unwrap_or_default();

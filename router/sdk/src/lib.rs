@@ -18,7 +18,8 @@
 //! newer writes are outstanding beside the oldest, so what a shard remembers always has what may still be asked about.
 //!
 //! **Not atomic**: `put_many` and `mutate_many` across requests; `delete_range` as a whole; a
-//! scan across pages. A [`Batch`] is, within a shard, and [`Client::transact`] is across shards and tables. A write whose future is dropped may still be applied.
+//! scan across pages. A [`Batch`] is, within a shard, and [`Client::transact`] is across shards and tables. [`Client::snapshot`] and
+//! [`Client::read`] read any tables as of one moment. A write whose future is dropped may still be applied.
 //! Repeating `delete_range` is harmless, but its count may be low.
 //!
 //! **Quotas.** A call waits as long as a store tells it to, if that ends before its deadline; else it ends at once with
@@ -122,6 +123,7 @@ mod scan;
 mod scan_cursor;
 mod session;
 mod sites;
+mod snapshot;
 mod splits;
 mod stale;
 mod table;
@@ -163,6 +165,9 @@ pub use relay::RelayEvents;
 pub use replicate::ReplicatedBatch;
 pub use request_id::LANE_AHEAD_MAX;
 pub use scan::{Scan, ScanOptions, Span};
+#[doc(hidden)] // For proxies.
+pub use snapshot::SnapshotRuns;
+pub use snapshot::{Snapshot, SnapshotTable};
 pub use stale::Consistency;
 pub use table::{IncrementOptions, Table, Ttl};
 pub use transaction::{Check, Commit, CommitOutcome, Transaction};

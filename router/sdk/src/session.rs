@@ -31,6 +31,7 @@ use undb_runtime::{CallDeadline, Credentials, backoff, rpc};
 use crate::intercept::Intercepts;
 use crate::login::{Issued, credentials};
 use crate::retry::{Breaker, Trouble};
+use crate::snapshot::StoreMark;
 use crate::time::ClusterTime;
 use crate::window::{Outcome, WindowPermit, WriteWindow};
 pub(crate) use gathering::SentGets;
@@ -57,6 +58,7 @@ type Answer = Result<kv_response::Result, Trouble>;
 pub(crate) struct Session {
     pub store: u64,
     pub address: String,
+    pub mark: Arc<StoreMark>,
     credentials: Credentials,
     time: Arc<ClusterTime>,
     intercepts: Arc<Intercepts>,
@@ -155,6 +157,7 @@ impl Drop for Sent {
 struct Reader {
     pending: Arc<Pending>,
     progress: rpc::TransferProgress,
+    mark: Arc<StoreMark>,
     reason: String,
 }
 
@@ -165,6 +168,8 @@ impl Reader {
                 // Callers compute lifetimes from this time, so it is recorded first. All responses of a message carry the
                 // same time, or 0.
                 time.observe(message.responses.iter().map(|response| response.now_ms).max().unwrap_or(0));
+                // A snapshot that begins after a write must get a mark from after that write.
+                self.mark.observe(message.mark);
                 let clocks = message.responses.iter().filter_map(|response| response.clock.as_ref());
                 clocks.for_each(|clock| time.observe_change(clock));
                 message.responses.into_iter().for_each(|response| self.pending.deliver(response));
@@ -200,6 +205,7 @@ impl Session {
         Self {
             store,
             address,
+            mark: Arc::default(),
             credentials,
             time,
             intercepts,
@@ -453,6 +459,7 @@ impl Session {
         let reader = Reader {
             pending: pending.clone(),
             progress,
+            mark: self.mark.clone(),
             reason: "the client's runtime has shut down".into(),
         };
         // Detached: it ends with the stream, which ends when the connection is dropped: its queue closes then.
@@ -590,6 +597,7 @@ pub(crate) fn op_bytes(op: &v1::kv_request::Op) -> usize {
         | v1::kv_request::Op::SiteWrites(_) => 0,
         v1::kv_request::Op::Commit(commit) => prost::Message::encoded_len(commit),
         v1::kv_request::Op::Validate(validate) => prost::Message::encoded_len(validate),
+        v1::kv_request::Op::Snapshot(snapshot) => prost::Message::encoded_len(snapshot),
         v1::kv_request::Op::Query(query) => prost::Message::encoded_len(query),
     }
 }

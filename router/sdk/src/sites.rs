@@ -106,6 +106,7 @@ pub(crate) fn stamp(rule: SiteRule, op: &mut kv_request::Op) {
         | kv_request::Op::Commit(_)
         | kv_request::Op::Validate(_)
         | kv_request::Op::Step(_)
+        | kv_request::Op::Snapshot(_)
         | kv_request::Op::ChangeBounds(_) => {}
     }
 }
@@ -143,7 +144,7 @@ impl Table {
 
     /// Returns the table at the primary site, if a call must go there and not to this site.
     pub(crate) fn other_site(&self, rule: SiteRule, consistency: Consistency) -> Option<Arc<Table>> {
-        if self.core.sites.is_empty() || rule == SiteRule::Any {
+        if self.core.sites.is_empty() || rule == SiteRule::Any || self.moment.is_some() {
             return None;
         }
         let own = self.route.current().link;
@@ -201,6 +202,8 @@ impl Table {
         deadline: Instant,
     ) -> Result<()> {
         let may_follow = !self.core.sites.is_empty() || error.kind() == Kind::Retry;
+        // A snapshot stays at its site. `SnapshotRuns` begins another one.
+        let may_follow = may_follow && self.moment.is_none();
         if error.code() != ErrorCode::NotPrimary || *rule == SiteRule::Any || !may_follow {
             return Err(error);
         }

@@ -37,6 +37,7 @@ impl Consistency {
             | kv_request::Op::Commit(_)
             | kv_request::Op::Validate(_)
             | kv_request::Op::Step(_)
+            | kv_request::Op::Snapshot(_)
             | kv_request::Op::ChangeBounds(_)
             | kv_request::Op::SiteWrites(_) => {}
         }

@@ -41,6 +41,8 @@ pub struct Table {
     pub(crate) identity: Option<Arc<crate::identity::TableIdentity>>,
     /// Its calls end by this time, even if their timeout is longer.
     pub(crate) deadline: Option<Instant>,
+    /// It is set if the handle reads a snapshot.
+    pub(crate) moment: Option<Arc<crate::snapshot::Moment>>,
 }
 
 /// How long a record still lives.
@@ -77,6 +79,7 @@ impl Table {
             turn: None,
             identity: None,
             deadline: None,
+            moment: None,
             sites: v1::SiteRule::Writable,
         }
     }

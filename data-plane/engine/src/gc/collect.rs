@@ -98,6 +98,11 @@ impl Engine {
         self.free_bytes.store(bytes, Ordering::Relaxed);
     }
 
+    /// Returns the size of the dead files that the last step had to keep for snapshots, backups and copies.
+    pub fn retained_bytes(&self) -> u64 {
+        self.retained_bytes.load(Ordering::Relaxed)
+    }
+
     /// The space amplification cap with which the engine was opened.
     pub fn space_amplification_max(&self) -> f64 {
         self.shared.options.space_amplification_max
@@ -184,10 +189,18 @@ impl Engine {
 
     /// All files of values, without their live bytes.
     fn files(&self, gc: &mut GcState, now_ms: u64) -> Vec<FileState> {
+        let listing_at = self.shared.pins.moment();
         let (mut data, unfinished) = self.shared.data_files();
+        let segments = self.shared.log.segments();
+        // IMPORTANT: with the unfinished files, because a view may already point into them.
+        let of_data = data.keys().chain(&unfinished).map(|id| SegmentRef { origin: Origin::Data, id: *id });
+        let listed = of_data.chain(segments.iter().map(|s| SegmentRef { origin: Origin::Log, id: s.id }));
+        gc.absent_at =
+            listed.map(|file| (file, gc.absent_at.get(&file).copied().unwrap_or(gc.listed_at))).collect();
+        gc.listed_at = listing_at;
         // A file that still waits for its pointers is no garbage. Counted as such, a large bulk load would slow all writers.
         data.retain(|id, _| !unfinished.contains(id));
-        let log = self.shared.log.segments().into_iter().map(|s| {
+        let log = segments.into_iter().map(|s| {
             let segment = SegmentRef { origin: Origin::Log, id: s.id };
             // One that is written has its whole size from the beginning.
             let bytes = if s.sealed { s.bytes } else { s.bytes.max(self.shared.log.segment_bytes()) };
@@ -273,13 +286,17 @@ impl Engine {
         let (dead, mut left): (Vec<_>, Vec<_>) =
             self.survey(state, now_ms)?.into_iter().partition(FileState::is_dead);
         self.keep_spares(state, &self.budget(state, &left), 0);
-        let mut data = Vec::new();
+        let (mut data, mut retained_bytes) = (Vec::new(), 0);
         for file in dead {
             let Candidate { segment, bytes, .. } = file.file;
             // A reader that began before the file was first found dead may still come to it.
             let moment = *state.dying.entry(segment).or_insert_with(|| self.shared.pins.moment());
+            let absent = state.absent_at.get(&segment).copied().unwrap_or(0);
             match segment.origin {
-                _ if !self.shared.pins.passed(moment) => left.push(file),
+                _ if self.shared.pins.retain(absent, moment) => {
+                    retained_bytes += bytes;
+                    left.push(file);
+                }
                 Origin::Data => data.push((segment, bytes)),
                 Origin::Log if self.delete_segment(state, segment) => {
                     report.record_deleted(state, segment, bytes)
@@ -287,6 +304,7 @@ impl Engine {
                 Origin::Log => left.push(file),
             }
         }
+        self.retained_bytes.store(retained_bytes, Ordering::Relaxed);
         if !data.is_empty() {
             self.delete_data(state, data, report)?;
         }

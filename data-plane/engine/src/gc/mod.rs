@@ -2,7 +2,7 @@
 //!
 //! ## Invariants
 //! - A file is deleted only when no tree points into it, now *and* as of its durable position, no scan or
-//!   snapshot from before that is open, and (a log segment) the log does not need it.
+//!   snapshot from the file's lifetime is open, and (a log segment) the log does not need it.
 //! - What a damaged tree points to is not known, so files with records of its group stay until it is dropped; of the heir
 //!   of a split, all files from before the damage.
 //!   The others are collected as ever.
@@ -51,6 +51,10 @@ use undb_types::GroupId;
 pub(crate) struct GcState {
     /// Files found dead, with the moment of the pins then.
     dying: BTreeMap<SegmentRef, u64>,
+    /// For each file, a moment of the pins at which it did not exist yet, or 0.
+    absent_at: BTreeMap<SegmentRef, u64>,
+    /// The moment of the pins before the files were last listed.
+    listed_at: u64,
     /// Victims that are still there, and count as freed already.
     emptied: BTreeSet<SegmentRef>,
     /// Since when files are known that do not say when they were made.

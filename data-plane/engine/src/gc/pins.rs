@@ -1,14 +1,15 @@
 //! Who may still read an old pointer: scans and snapshots. A file found dead at moment n is deleted once every
-//! pin from before n is gone.
+//! pin from before n is gone, except the pins whose view is older than the file.
 
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 #[derive(Debug, Default)]
 struct Open {
     next: u64,
-    numbers: BTreeSet<u64>,
+    /// Each pin, with the moment at which its view was open, or `u64::MAX` if it may still open one.
+    numbers: BTreeMap<u64, u64>,
 }
 
 /// The pins of a store.
@@ -23,7 +24,7 @@ impl Pins {
         let mut open = self.0.lock();
         let number = open.next;
         open.next += 1;
-        open.numbers.insert(number);
+        open.numbers.insert(number, u64::MAX);
         Pin { pins: self.clone(), number }
     }
 
@@ -32,9 +33,9 @@ impl Pins {
         self.0.lock().next
     }
 
-    /// True when no pin from before `moment` is open.
-    pub fn passed(&self, moment: u64) -> bool {
-        self.0.lock().numbers.first().is_none_or(|oldest| *oldest >= moment)
+    /// Returns true if a pin may need a file that did not exist at the moment `absent`, and was found dead at the moment `dead`.
+    pub fn retain(&self, absent: u64, dead: u64) -> bool {
+        self.0.lock().numbers.range(..dead).any(|(_, viewed)| *viewed >= absent)
     }
 
     /// Pins that are open.
@@ -55,6 +56,18 @@ pub struct Pin {
     number: u64,
 }
 
+impl Pin {
+    /// Says that the holder has opened its only view. Files that are created from now on are not retained.
+    pub fn exempt_later_files(self) -> Self {
+        let mut open = self.pins.0.lock();
+        let viewed = open.next;
+        open.next += 1;
+        open.numbers.insert(self.number, viewed);
+        drop(open);
+        self
+    }
+}
+
 impl Drop for Pin {
     fn drop(&mut self) {
         self.pins.0.lock().numbers.remove(&self.number);
@@ -71,10 +84,21 @@ mod tests {
         let before = pins.pin();
         let moment = pins.moment();
         let after = pins.pin();
-        assert!(!pins.passed(moment));
+        assert!(pins.retain(0, moment));
         drop(before);
-        assert!(pins.passed(moment));
+        assert!(!pins.retain(0, moment));
         drop(after);
         assert!(pins.is_empty());
+    }
+
+    #[test]
+    fn a_pin_retains_only_the_files_that_may_be_older_than_its_view() {
+        let pins = Pins::default();
+        let pin = pins.pin();
+        let before_view = pins.moment();
+        assert!(pins.retain(before_view, pins.moment()));
+        let _pin = pin.exempt_later_files();
+        assert!(pins.retain(before_view, pins.moment()));
+        assert!(!pins.retain(pins.moment(), pins.moment()));
     }
 }

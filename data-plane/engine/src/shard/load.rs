@@ -84,6 +84,7 @@ impl Shard {
                 }))
             })
         });
+        let _pending = self.recent.announce_all();
         let installed = tree.install(applied, &mut system.chain(items));
         self.first_expiry.forget();
         installed?;

@@ -9,6 +9,8 @@
 //! rows from beside the log -> an empty shard                                          load.rs
 //! slice -> checksum                                                                   sum.rs
 //! view -> pages, for a backup                                                         view.rs
+//! pin -> the reads of a snapshot                                                      pinned.rs
+//! mark -> the keys that have changed since                                            recent.rs
 //! feed -> the changes after a position                                                changes/
 //! writes from other sites, and what a site refuses                                    link.rs
 //! which values were written together                                                  joint.rs
@@ -43,7 +45,9 @@ mod link;
 mod load;
 mod marks;
 mod overlay;
+mod pinned;
 mod read;
+mod recent;
 mod reshape;
 mod run;
 mod shape;
@@ -57,6 +61,7 @@ mod view;
 mod whole_values;
 
 use crate::command::{self, Decoder, begin_outcomes};
+use crate::rules::enforces;
 use crate::tree::{Applied, Tree, TreeBatch, TreeOp};
 use bytes::Bytes;
 use changes::History;
@@ -64,6 +69,7 @@ use clients::Clients;
 use expiry::FirstExpiry;
 pub use key_marks::KeyMarks;
 use parking_lot::Mutex;
+use recent::RecentChanges;
 use run::Run;
 use state::State;
 use std::sync::Arc;
@@ -80,10 +86,12 @@ pub use clients::{
 };
 pub use error::ShardError;
 pub use load::Load;
+pub use pinned::{PinError, PinnedShard, ShardPin};
 pub use read::{
     Caveats, Page, PendingGet, Reading, SCAN_BYTES_DEFAULT, SCAN_BYTES_MAX, SCAN_LIMIT_DEFAULT,
     SCAN_LIMIT_MAX, ScanRequest, Sight,
 };
+pub use recent::{ChangedKeys, new_mark};
 pub use reshape::{Change, Reshape, check_export};
 pub use shape::Shape;
 pub use staged::{NewRow, RowStager, StagedRows};
@@ -186,6 +194,7 @@ pub struct Shard {
     locks: Locks,
     removals: Removals,
     key_marks: KeyMarks,
+    recent: RecentChanges,
     /// As of the last apply or install. Leaf lock, held for a copy.
     stats: Mutex<ShardStats>,
     /// A copy of the link marks for readers. Its lock is a leaf lock.
@@ -224,6 +233,7 @@ impl Shard {
         Ok(Shard {
             locks,
             key_marks: KeyMarks::default(),
+            recent: RecentChanges::default(),
             removals: Removals::new(tree.applied().log_id.map_or(0, |id| id.index)),
             tree,
             options,
@@ -394,7 +404,18 @@ impl Shard {
         let added_ms = expiry::first_added(&batch.system)?;
         self.key_marks.note(&batch, inner.state.now_ms);
         let is_noted = self.removals.note(entry.id.index, &batch, inner.state.now_ms);
+        let is_new_term =
+            applied.log_id.is_none_or(|last| (last.term, last.leader) != (entry.id.term, entry.id.leader));
+        let pending = match entry.body {
+            Payload::Options(..) => self.recent.announce_all(),
+            _ if is_new_term && enforces("new_term_raises_floor") => self.recent.announce_all(),
+            _ if !enforces("note_before_write") => self.recent.announce(&[]),
+            _ => self.recent.announce(&batch.ops),
+        };
+        let late_ops = (!enforces("note_before_write")).then(|| batch.ops.clone());
         self.tree.write(batch)?;
+        drop(pending);
+        drop(late_ops.map(|ops| self.recent.announce(&ops)));
         self.removals.written(entry.id.index, is_noted);
         if let Some(tracking) = inner.state.tracking {
             self.history.applied(tracking, recorded);

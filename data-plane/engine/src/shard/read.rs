@@ -10,6 +10,7 @@ use super::expiry::expired;
 use super::transaction::NotingReader;
 use super::{Result, Shape, Shard, expiry};
 use crate::command::LockHolder;
+use crate::rules::enforces;
 use crate::tree::{
     DELETED_KEY_BYTES, DELETED_KEYS_MAX, Expected, Lookup, RecordMeta, Row, RowOrder, Rows,
     TREE_KEY_BYTES_MAX, TreeReader, Wants,
@@ -36,6 +37,8 @@ pub struct Reading {
     pub rows: Vec<Option<Row>>,
     /// Commit a tick and read again before answering linearizably.
     pub needs_tick: bool,
+    /// It has met an expired record, which may have been alive at an earlier mark.
+    pub met_expired: bool,
     /// A key had an exclusive lock, or an expired record had any lock. The rows are complete, but only a reader that accepts any
     /// staleness may use them. Others wait for [`Shard::released`] and read again.
     pub locked: Option<LockHolder>,
@@ -46,13 +49,15 @@ pub struct Reading {
 pub struct Caveats {
     /// Commit a tick and read again before answering linearizably.
     pub needs_tick: bool,
+    /// As in a [`Reading`].
+    pub met_expired: bool,
     /// As in a [`Reading`], for the keys that were looked up and the parts of ranges that were passed.
     pub locked: Option<LockHolder>,
 }
 
 impl Caveats {
     fn into_reading(self, rows: Vec<Option<Row>>) -> Reading {
-        Reading { rows, needs_tick: self.needs_tick, locked: self.locked }
+        Reading { rows, needs_tick: self.needs_tick, met_expired: self.met_expired, locked: self.locked }
     }
 }
 
@@ -89,7 +94,7 @@ impl ScanRequest {
     }
 
     /// Returns the position directly beyond a key, unless the range ends there.
-    fn position_beyond(&self, key: Bytes) -> Option<Bytes> {
+    pub(super) fn position_beyond(&self, key: Bytes) -> Option<Bytes> {
         if self.reverse {
             return (key > self.range.start).then_some(key);
         }
@@ -111,11 +116,69 @@ pub struct Page {
     pub skipped_bytes: usize,
     /// Commit a tick and read again before answering linearizably.
     pub needs_tick: bool,
+    /// As in a [`Reading`].
+    pub met_expired: bool,
     /// As in a [`Reading`], for the keys that the page has passed.
     pub locked: Option<LockHolder>,
 }
 
 impl Page {
+    /// Takes the rows of one page. `beyond` says where the scan continues after a key at which the page has reached its size.
+    pub(super) fn fill(
+        request: &ScanRequest,
+        rows: impl Iterator<Item = crate::error::Result<Row>>,
+        sight: &mut Sight,
+        mut note_expired: impl FnMut(Bytes),
+        beyond: impl FnOnce(Bytes) -> Result<Option<Bytes>>,
+    ) -> Result<Page> {
+        let ((limit, bytes_max), mut page) = (request.bounds(), Page::default());
+        let (mut bytes, mut skipped, mut skipped_bytes, mut deleted) = (0, 0, 0, 0);
+        let mut last: Option<Bytes> = None;
+        for row in rows {
+            let row = row?;
+            // Even a full page goes on over deleted keys, so that it usually knows whether the range is exhausted.
+            if let Some(keys) = row.meta.deleted_keys() {
+                deleted += keys;
+                if deleted >= DELETED_KEYS_MAX {
+                    // The key is deleted and is not the first of the range, so both directions can resume at it.
+                    page.next = Some(row.key);
+                    break;
+                }
+                last = Some(row.key);
+                continue;
+            }
+            if page.rows.len() >= limit || skipped >= SKIPPED_LEN_MAX || skipped_bytes >= SCAN_BYTES_MAX {
+                // Reverse goes on below the last row seen, forward at this one.
+                page.next = if request.reverse { last } else { Some(row.key) };
+                break;
+            }
+            last = Some(row.key.clone());
+            let row_bytes = row.key.len() + if request.keys_only { 0 } else { row.meta.value_len as usize };
+            if sight.sees(&row.meta) {
+                bytes += row_bytes;
+                let key = row.key.clone();
+                page.rows.push(row);
+                if request.stops_at_limit && page.rows.len() >= limit {
+                    page.next = request.position_beyond(key);
+                    break;
+                }
+                if bytes >= bytes_max {
+                    page.next = beyond(key)?;
+                    break;
+                }
+            } else {
+                skipped += 1;
+                skipped_bytes += row_bytes;
+                if !row.meta.is_tombstone() {
+                    note_expired(row.key);
+                }
+            }
+        }
+        page.skipped_bytes = skipped_bytes + deleted * DELETED_KEY_BYTES;
+        (page.needs_tick, page.met_expired) = (sight.needs_tick, sight.met_expired);
+        Ok(page)
+    }
+
     /// Returns the keys that it has passed, including the gaps between its records.
     pub fn passed(&self, request: &ScanRequest) -> KeyRange {
         let mut range = request.range.clone();
@@ -195,7 +258,7 @@ impl Shard {
         for row in &mut lookup.rows {
             *row = row.take().filter(|row| sight.sees(&row.meta));
         }
-        Ok(PendingGet { lookup, caveats: Caveats { needs_tick: sight.needs_tick, locked } })
+        Ok(PendingGet { lookup, caveats: sight.caveats(locked) })
     }
 
     /// [`Shard::get_where`] for a thread that must not wait. None: something is not in memory; `wants` may have been called.
@@ -229,63 +292,22 @@ impl Shard {
             let reader = NotingReader::new(&*reader, sight.now_ms);
             Ok((read(&reader, &mut sight)?, reader.blocker(&watch)))
         })?;
-        Ok((found, Caveats { needs_tick: sight.needs_tick, locked }))
+        Ok((found, sight.caveats(locked)))
     }
 
     fn page(&self, request: &ScanRequest, now_ms: u64) -> Result<Page> {
-        let (limit, bytes_max) = request.bounds();
-        let mut page = Page::default();
         if request.range.is_empty() {
-            return Ok(page);
+            return Ok(Page::default());
         }
-        let mut sight = Sight::new(self, now_ms);
-        let (mut bytes, mut skipped, mut skipped_bytes, mut deleted) = (0, 0, 0, 0);
-        let mut last: Option<Bytes> = None;
+        let ((limit, bytes_max), mut sight) = (request.bounds(), Sight::new(self, now_ms));
         // One more row says where the next page begins.
         let expected = Some(Expected { rows: limit + 1, bytes: bytes_max });
         let order = RowOrder { reverse: request.reverse, keys_only: request.keys_only, expected };
         let (rows, watch) = self.locks.view(|| Ok(self.tree.scan_with_markers(&request.range, order)?))?;
         let mut expired = Vec::new();
-        for row in rows {
-            let row = row?;
-            // Even a full page goes on over deleted keys, so that it usually knows whether the range is exhausted.
-            if let Some(keys) = row.meta.deleted_keys() {
-                deleted += keys;
-                if deleted >= DELETED_KEYS_MAX {
-                    // The key is deleted and is not the first of the range, so both directions can resume at it.
-                    page.next = Some(row.key);
-                    break;
-                }
-                last = Some(row.key);
-                continue;
-            }
-            if page.rows.len() >= limit || skipped >= SKIPPED_LEN_MAX || skipped_bytes >= SCAN_BYTES_MAX {
-                // Reverse goes on below the last row seen, forward at this one.
-                page.next = if request.reverse { last } else { Some(row.key) };
-                break;
-            }
-            last = Some(row.key.clone());
-            let row_bytes = row.key.len() + row.value.as_ref().map_or(0, Bytes::len);
-            if sight.sees(&row.meta) {
-                bytes += row_bytes;
-                let key = row.key.clone();
-                page.rows.push(row);
-                if request.stops_at_limit && page.rows.len() >= limit {
-                    page.next = request.position_beyond(key);
-                    break;
-                }
-                if bytes >= bytes_max {
-                    page.next = self.next_page(request, key)?;
-                    break;
-                }
-            } else {
-                skipped += 1;
-                skipped_bytes += row_bytes;
-                expired.extend((watch.is_some() && !row.meta.is_tombstone()).then_some(row.key));
-            }
-        }
-        page.skipped_bytes = skipped_bytes + deleted * DELETED_KEY_BYTES;
-        page.needs_tick = sight.needs_tick;
+        let note_expired = |key| expired.extend(watch.is_some().then_some(key));
+        let mut page =
+            Page::fill(request, rows, &mut sight, note_expired, |key| self.next_page(request, key))?;
         page.locked = watch.and_then(|watch| watch.blocker(&[], &[page.passed(request)], &expired));
         Ok(page)
     }
@@ -356,12 +378,22 @@ pub struct Sight {
     replicated_ms: u64,
     now_ms: u64,
     needs_tick: bool,
+    met_expired: bool,
 }
 
 impl Sight {
     fn new(shard: &Shard, now_ms: u64) -> Self {
         let replicated_ms = shard.now_ms();
-        Sight { replicated_ms, now_ms: now_ms.max(replicated_ms), needs_tick: false }
+        Sight { replicated_ms, now_ms: now_ms.max(replicated_ms), needs_tick: false, met_expired: false }
+    }
+
+    /// Sees every record, for a reader whose expired records have already become tombstones.
+    pub(super) fn timeless() -> Self {
+        Sight { replicated_ms: 0, now_ms: 0, needs_tick: false, met_expired: false }
+    }
+
+    fn caveats(&self, locked: Option<LockHolder>) -> Caveats {
+        Caveats { needs_tick: self.needs_tick, met_expired: self.met_expired, locked }
     }
 
     /// False: it has expired, or is a tombstone.
@@ -371,6 +403,7 @@ impl Sight {
         }
         let gone = expired(meta.expire_at_ms, self.now_ms);
         self.needs_tick |= gone && !expired(meta.expire_at_ms, self.replicated_ms);
+        self.met_expired |= gone && enforces("expired_is_changed");
         !gone
     }
 }

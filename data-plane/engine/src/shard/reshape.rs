@@ -157,6 +157,7 @@ impl Shard {
             version_base: self.version_base(inner),
             is_frozen: matches!(reshape.change, Change::Freeze),
         };
+        let _pending = self.recent.announce_all();
         let (mut gap, index) = (None, applied.log_id.map_or(0, |id| id.index));
         let done = match &reshape.change {
             Change::Split { end, membership, heir } => {

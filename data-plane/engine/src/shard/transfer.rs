@@ -174,6 +174,7 @@ impl Shard {
         if may_have_locks {
             self.locks.begin_load();
         }
+        let _pending = self.recent.announce_all();
         let installed = self.tree.install(applied, &mut stream);
         self.first_expiry.forget();
         if may_have_locks {

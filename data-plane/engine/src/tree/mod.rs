@@ -43,7 +43,7 @@ use undb_types::{KeyRange, LogId};
 
 pub use deleted::{DELETED_KEY_BYTES, DELETED_KEYS_MAX};
 pub use lookup::Lookup;
-pub use reader::{Caching, Entries, Found, TreeReader};
+pub use reader::{Caching, Entries, Found, PinnedTree, TreeReader};
 pub use rows::RowOrder;
 pub use shared::{TOTALS_DIR, TREES_DIR};
 pub use split::Split;
@@ -401,6 +401,10 @@ pub trait Tree: std::any::Any + Send + Sync {
     /// For many small reads.
     fn reader(&self) -> Result<Box<dyn TreeReader + '_>> {
         Ok(Box::new(reader::Plain(self)))
+    }
+    /// Returns a reader of this moment for a snapshot, or `None` if the engine keeps no old versions. It never waits.
+    fn pin(&self) -> Result<Option<Box<dyn PinnedTree>>> {
+        Ok(None)
     }
     /// A system record.
     fn system(&self, key: &[u8]) -> Result<Option<Bytes>>;

@@ -4,13 +4,14 @@
 //! leaves the third to its caller.
 
 use super::entry::{Entry, Place, USER_PREFIX};
-use super::index::{Pair, View};
+use super::index::{Pair, Range, View};
 use super::rows::{user_bounds, user_part};
-use super::values::Values;
+use super::shared::Shared;
 use super::{Row, Tree};
 use crate::error::Result;
 use crate::gc::pins::Pin;
 use bytes::Bytes;
+use std::sync::Arc;
 use undb_types::KeyRange;
 
 /// A key, and where its value is.
@@ -38,21 +39,26 @@ pub trait TreeReader {
     fn values(&self, found: &[Found], caching: Caching) -> Result<Vec<Bytes>>;
 }
 
-pub(super) struct IndexReader<'a> {
+/// A reader of one moment that outlives every change of its tree, including its removal.
+pub trait PinnedTree: TreeReader + Send + Sync {
+    /// Works like [`TreeReader::range`], from the last key to the first.
+    fn range_back(&self, range: &KeyRange) -> Result<Entries>;
+}
+
+pub(super) struct IndexReader {
     pub view: View,
-    pub values: &'a Values,
+    pub shared: Arc<Shared>,
     // Dropped last: the view's pointers are readable as long as it is.
     pub _pin: Pin,
 }
 
-impl TreeReader for IndexReader<'_> {
-    fn find(&self, key: &Bytes) -> Result<Option<Found>> {
-        Ok(self.view.get_user(key)?.map(|entry| (key.clone(), entry)))
-    }
-
-    fn range(&self, range: &KeyRange) -> Result<Entries> {
+impl IndexReader {
+    fn entries<I>(&self, range: &KeyRange, order: impl FnOnce(Range) -> I) -> Entries
+    where
+        I: Iterator<Item = Result<Pair>> + 'static,
+    {
         if range.is_empty() {
-            return Ok(Box::new(std::iter::empty()));
+            return Box::new(std::iter::empty());
         }
         let found = |pair: Result<Pair>| -> Result<Found> {
             let (mut key, value) = pair?;
@@ -60,13 +66,29 @@ impl TreeReader for IndexReader<'_> {
             Ok((key.split_off(USER_PREFIX.len()), Entry::decode(&value)?))
         };
         let (low, high) = user_bounds(range);
-        Ok(Box::new(self.view.range(low, high).with_markers().map(found)))
+        Box::new(order(self.view.range(low, high).with_markers()).map(found))
+    }
+}
+
+impl PinnedTree for IndexReader {
+    fn range_back(&self, range: &KeyRange) -> Result<Entries> {
+        Ok(self.entries(range, Iterator::rev))
+    }
+}
+
+impl TreeReader for IndexReader {
+    fn find(&self, key: &Bytes) -> Result<Option<Found>> {
+        Ok(self.view.get_user(key)?.map(|entry| (key.clone(), entry)))
+    }
+
+    fn range(&self, range: &KeyRange) -> Result<Entries> {
+        Ok(self.entries(range, |pairs| pairs))
     }
 
     fn values(&self, found: &[Found], caching: Caching) -> Result<Vec<Bytes>> {
         let values = match caching {
-            Caching::Keep => self.values.read_all_cached(self.view.group(), found),
-            Caching::Pass => self.values.read_all(self.view.group(), found),
+            Caching::Keep => self.shared.values.read_all_cached(self.view.group(), found),
+            Caching::Pass => self.shared.values.read_all(self.view.group(), found),
         };
         values.into_iter().collect()
     }

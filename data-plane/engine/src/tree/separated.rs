@@ -14,7 +14,7 @@ use super::health::Health;
 use super::index::{Content, Range};
 use super::ledger::{Counted, KeyChange, Ledger, check_key, fold};
 use super::lookup::{self, Lookup};
-use super::reader::{IndexReader, TreeReader};
+use super::reader::{IndexReader, PinnedTree, TreeReader};
 use super::rows::{IndexPass, IndexSnapshot, RowIter, RowOrder, system_bounds, system_rows, user_bounds};
 use super::shared::Shared;
 use super::split::CountAhead;
@@ -323,7 +323,15 @@ impl IndexTree {
         let pin = self.shared.pins.pin();
         let (low, high) = user_bounds(range);
         let pairs = adapt(self.content().range(low, high));
-        Ok(RowIter::new(pairs, order, &self.shared, Some(pin)))
+        Ok(RowIter::new(pairs, order, &self.shared, Some(pin.exempt_later_files())))
+    }
+
+    fn open_reader(&self) -> Result<IndexReader> {
+        self.check_readable()?;
+        // IMPORTANT: the pin first, or a file that the view points into may be gone.
+        let pin = self.shared.pins.pin();
+        let view = self.content().view();
+        Ok(IndexReader { view, shared: Arc::clone(&self.shared), _pin: pin.exempt_later_files() })
     }
 
     fn lock_writer(&self) -> Result<MutexGuard<'_, Option<CountAhead>>> {
@@ -449,10 +457,11 @@ impl Tree for IndexTree {
 
     fn reader(&self) -> Result<Box<dyn TreeReader + '_>> {
         may_wait()?;
-        self.check_readable()?;
-        // IMPORTANT: the pin first, or a file that the view points into may be gone.
-        let _pin = self.shared.pins.pin();
-        Ok(Box::new(IndexReader { view: self.content().view(), values: &self.shared.values, _pin }))
+        Ok(Box::new(self.open_reader()?))
+    }
+
+    fn pin(&self) -> Result<Option<Box<dyn PinnedTree>>> {
+        Ok(Some(Box::new(self.open_reader()?)))
     }
 
     fn scan_with_markers(&self, range: &KeyRange, order: RowOrder) -> Result<Rows<'static>> {
@@ -507,7 +516,8 @@ impl Tree for IndexTree {
         let (view, applied) = self.content().durable_view();
         // IMPORTANT: behind it. After a flush that failed half way, position and view may not belong together.
         self.check_usable()?;
-        Ok(Arc::new(IndexSnapshot { applied, view, shared: Arc::clone(&self.shared), _pin: pin }))
+        let _pin = pin.exempt_later_files();
+        Ok(Arc::new(IndexSnapshot { applied, view, shared: Arc::clone(&self.shared), _pin }))
     }
 
     fn install(&self, applied: Applied, items: &mut dyn Iterator<Item = Result<Item>>) -> Result<()> {

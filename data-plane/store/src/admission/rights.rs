@@ -5,6 +5,7 @@
 
 use crate::common::lifecycle::Lifecycle;
 use crate::storage::home::Home;
+use bytes::Bytes;
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::path::Path;
@@ -13,6 +14,7 @@ use std::time::{Duration, Instant};
 use undb_access::{Pass, Refused, Verb};
 use undb_guard::{Caller, Guard};
 use undb_proto::v1::kv_request::Op;
+use undb_proto::v1::snapshot_request::Action;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
 use undb_runtime::listen::Peer;
@@ -85,7 +87,11 @@ impl Authorizer {
                 (Verb::Write, asked.checks.iter().all(|check| pass.allows(Verb::Write, &check.start)))
             }
             Op::Validate(asked) => (Verb::Read, asked.checks.iter().all(|check| may_check(pass, check))),
-            Op::Step(_) => (Verb::Write, false),
+            Op::Step(_) | Op::Snapshot(v1::SnapshotRequest { action: Some(Action::Step(_)) }) => {
+                (Verb::Write, false)
+            }
+            // A snapshot shows nothing by itself. Each of its reads is checked like any other.
+            Op::Snapshot(_) => return Ok(()),
             Op::Scan(v1::ScanRequest { range, .. })
             | Op::SiteWrites(v1::SiteWritesRequest { range, .. })
             | Op::ChangeBounds(v1::ChangeBoundsRequest { range, .. }) => {
@@ -111,7 +117,7 @@ impl Authorizer {
     /// Refuses a user who lacks the right to any key, check or previous value of a transaction, in any of its tables.
     pub fn allow_commit(&self, shown: &mut Shown, commit: &v1::CommitRequest) -> Result<(), v1::Error> {
         for part in &commit.parts {
-            let caller = shown.caller_of_part(part)?;
+            let caller = shown.caller_of_part(part.shard.as_ref(), &part.ticket)?;
             let Some(pass) = &caller.pass else { return Ok(()) };
             let reads = |one: &v1::Mutation| {
                 matches!(one.op, Some(v1::mutation::Op::Check(_))) && pass.allows(Verb::Read, &one.key)
@@ -257,19 +263,31 @@ impl Shown {
         Ok(Caller { pass: Some(pass.clone()), from })
     }
 
-    /// Returns who sends a part of a transaction. A ticket that still counts is not verified again.
-    fn caller_of_part(&mut self, part: &v1::TransactionPart) -> Result<Caller, v1::Error> {
-        let table_id = part.shard.as_ref().map_or(0, |shard| shard.table_id);
+    /// Refuses a user who has no valid ticket for one of the tables of a snapshot.
+    pub fn check_tables(&mut self, opening: &v1::OpenSnapshot) -> Result<(), v1::Error> {
+        opening
+            .shards
+            .iter()
+            .try_for_each(|shard| self.caller_of_part(shard.address.as_ref(), &shard.ticket).map(drop))
+    }
+
+    /// Returns who sends a part of a transaction or a snapshot. A ticket that still counts is not verified again.
+    fn caller_of_part(
+        &mut self,
+        shard: Option<&v1::ShardAddress>,
+        shown: &Bytes,
+    ) -> Result<Caller, v1::Error> {
+        let table_id = shard.map_or(0, |shard| shard.table_id);
         let known = self.of_parts.get(&table_id).zip(self.passes.get(&table_id));
         let is_known =
-            known.is_some_and(|((ticket, then), (now, _))| *ticket == part.ticket && Arc::ptr_eq(then, now));
-        let ticket = if is_known { Default::default() } else { part.ticket.clone() };
+            known.is_some_and(|((ticket, then), (now, _))| *ticket == *shown && Arc::ptr_eq(then, now));
+        let ticket = if is_known { Default::default() } else { shown.clone() };
         let caller = self.caller(Some(&v1::Header { table_id, ticket, ..Default::default() }))?;
-        if let Some(pass) = caller.pass.as_ref().filter(|_| !is_known && !part.ticket.is_empty()) {
+        if let Some(pass) = caller.pass.as_ref().filter(|_| !is_known && !shown.is_empty()) {
             if self.of_parts.len() >= TABLES_MAX {
                 self.of_parts.clear();
             }
-            self.of_parts.insert(table_id, (part.ticket.to_vec(), pass.clone()));
+            self.of_parts.insert(table_id, (shown.to_vec(), pass.clone()));
         }
         Ok(caller)
     }

@@ -25,6 +25,8 @@ pub enum Kind {
     Turn,
     /// A step of a transaction, from another store.
     Step,
+    /// The opening, renewal or end of a snapshot, or a step of one.
+    Snapshot,
 }
 
 impl Kind {
@@ -40,6 +42,7 @@ impl Kind {
             Kind::Query => "query",
             Kind::Turn => "turn",
             Kind::Step => "step",
+            Kind::Snapshot => "snapshot",
         }
     }
 }
@@ -136,7 +139,7 @@ impl Meters {
     /// Counts requests that were answered together with what they asked for.
     pub fn served(&self, kind: Kind, took: Duration, requests: usize) {
         let count = match kind {
-            Kind::Turn | Kind::Step => return,
+            Kind::Turn | Kind::Step | Kind::Snapshot => return,
             Kind::Write => &self.writes,
             Kind::Get | Kind::Scan | Kind::Query => &self.reads,
         };
@@ -146,7 +149,7 @@ impl Meters {
             Kind::Get => self.copy_rate.note(Foreground::Read, took, requests as u64),
             Kind::Write => self.copy_rate.note(Foreground::Write, took, requests as u64),
             // Their latency depends mostly on how much they ask for.
-            Kind::Scan | Kind::Query | Kind::Turn | Kind::Step => {}
+            Kind::Scan | Kind::Query | Kind::Turn | Kind::Step | Kind::Snapshot => {}
         }
     }
 

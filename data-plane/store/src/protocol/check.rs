@@ -46,6 +46,7 @@ pub fn fits(op: &v1::kv_request::Op, range: &KeyRange) -> bool {
         // The keys of a transaction are checked when its parts are converted.
         v1::kv_request::Op::Commit(_) | v1::kv_request::Op::Step(_) => true,
         v1::kv_request::Op::Validate(asked) => asked.checks.iter().all(|check| range.contains(&check.start)),
+        v1::kv_request::Op::Snapshot(_) => true,
         v1::kv_request::Op::Query(_) => range.covers(&KeyRange::all()),
         v1::kv_request::Op::SiteWrites(asked) => {
             range.covers(&asked.range.clone().unwrap_or_default().into())
@@ -54,6 +55,17 @@ pub fn fits(op: &v1::kv_request::Op, range: &KeyRange) -> bool {
             range.covers(&asked.range.clone().unwrap_or_default().into())
         }
     }
+}
+
+/// Returns the id of the view that a request reads, if it reads a pinned snapshot.
+pub fn pinned_view(op: &v1::kv_request::Op) -> Option<u64> {
+    let (consistency, moment) = match op {
+        v1::kv_request::Op::Get(get) => (get.consistency, get.moment),
+        v1::kv_request::Op::Scan(scan) => (scan.consistency, scan.moment),
+        v1::kv_request::Op::Query(query) => (query.consistency, query.moment),
+        _ => return None,
+    };
+    (consistency == v1::Consistency::Pinned as i32).then_some(moment)
 }
 
 /// Refuses reads of an unknown consistency, and requests without content.
@@ -82,6 +94,7 @@ pub fn check_op(op: &v1::kv_request::Op) -> Result<(), v1::Error> {
         | v1::kv_request::Op::Commit(_)
         | v1::kv_request::Op::Validate(_)
         | v1::kv_request::Op::Step(_)
+        | v1::kv_request::Op::Snapshot(_)
         | v1::kv_request::Op::ChangeBounds(_)
         | v1::kv_request::Op::SiteWrites(_) => return Ok(()),
     };
@@ -141,7 +154,7 @@ mod tests {
 
     #[test]
     fn reads_of_an_unknown_consistency_are_not_supported() {
-        for consistency in [-1, 3, 77] {
+        for consistency in [-1, 5, 77] {
             let get =
                 v1::GetRequest { keys: vec![Bytes::from_static(b"k")], consistency, ..Default::default() };
             let error = check_op(&v1::kv_request::Op::Get(get)).expect_err("refused");

@@ -363,6 +363,11 @@ pub fn busy(why: &str, retry_after_ms: u32) -> v1::Error {
     v1::Error { retry_after_ms, ..wire_error(ErrorCode::ServerBusy, why) }
 }
 
+/// The answer to a snapshot read that could return data of another moment.
+pub fn snapshot_expired(why: &str) -> v1::Error {
+    wire_error(ErrorCode::SnapshotExpired, format!("{why}; repeat the reads in a new snapshot"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

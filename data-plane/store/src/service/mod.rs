@@ -5,4 +5,5 @@ pub(crate) mod changes;
 pub(crate) mod export;
 pub(crate) mod kv;
 pub(crate) mod relay;
+pub(crate) mod snapshot;
 pub(crate) mod transaction;

@@ -56,6 +56,11 @@ use crate::service::kv::range_deletion::RangeDeleter;
 use crate::service::kv::read::ReadExecutor;
 use crate::service::kv::session::KvService;
 use crate::service::relay::{Relays, STREAMS_MAX};
+use crate::service::snapshot::SnapshotService;
+use crate::service::snapshot::coordinator::SnapshotCoordinator;
+use crate::service::snapshot::participant::SnapshotParticipant;
+use crate::service::snapshot::sessions::SnapshotSessions;
+use crate::service::snapshot::views::PinnedViews;
 use crate::service::transaction::home::CommitScheduler;
 use crate::service::transaction::resolve::LockResolver;
 use crate::service::transaction::route::{LOOKUPS_MAX, StepSender};
@@ -298,7 +303,11 @@ impl ServiceLayer {
         let Store { authorizer, replicas, router, repair, clock_bound, load, repeats, .. } = store;
         let checks =
             part!(ArrivalChecks { level, host, throttled, authorizer, replicas, router, clock_bound, load });
-        let reader = part!(ReadExecutor { lifecycle, level, host, intake, authorizer, router, repair, load });
+        let engine = &store.engine;
+        let views =
+            part!(PinnedViews { names, disk, engine, authorizer, repair, load, state: Default::default() });
+        let reader =
+            part!(ReadExecutor { lifecycle, level, host, intake, authorizer, router, repair, load, views });
         let deleter = part!(RangeDeleter { level, host, repair });
         let participant = part!(TransactionParticipant { level, replicas, router, clock_bound, load });
         let steps = part!(StepSender {
@@ -343,6 +352,7 @@ impl ServiceLayer {
             load
         });
         let bounds = part!(ChangeBoundsReader { level, readers, repair, clock_bound, leases });
+        let snapshots = snapshot_service(store, &views, &steps);
         let kv = part!(KvService {
             config,
             meters,
@@ -358,7 +368,8 @@ impl ServiceLayer {
             deleter,
             participant,
             scheduler,
-            bounds
+            bounds,
+            snapshots
         });
         let exporter = part!(Exporter {
             config,
@@ -396,6 +407,28 @@ impl ServiceLayer {
         let cleaner = part!(StagingCleaner { lifecycle, level, disk, staging, replicas });
         Self { lock_resolver, leases, feeds, kv, exporter, relays, bulk, cleaner }
     }
+}
+
+fn snapshot_service(
+    store: &Store,
+    views: &Arc<PinnedViews>,
+    steps: &Arc<StepSender>,
+) -> Arc<SnapshotService> {
+    let Store { names, lifecycle, host, addresses, intake, replicas, router, load, .. } = store;
+    let participant = part!(SnapshotParticipant {
+        lifecycle,
+        host,
+        replicas,
+        router,
+        load,
+        views,
+        memory: intake.budget.part(0),
+        held: Default::default()
+    });
+    let coordinator = part!(SnapshotCoordinator { names, lifecycle, addresses, steps, participant });
+    let sessions =
+        part!(SnapshotSessions { coordinator, waiting: Default::default(), sessions: Default::default() });
+    part!(SnapshotService { router, participant, sessions })
 }
 
 /// The parts that work in the background.

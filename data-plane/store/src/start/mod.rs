@@ -392,6 +392,7 @@ fn look_after(
         ("older disk", store.rollback.clone().repair_losses().boxed()),
         ("tend", maintenance.ticker.clone().tend().boxed()),
         ("memory", maintenance.memory_controller.clone().keep_within_memory().boxed()),
+        ("snapshots", services.kv.snapshots.clone().sweep().boxed()),
         ("weigh", store.load.clone().weigh().boxed()),
         ("shares", commands.quotas.clone().keep_shares().boxed()),
         ("addresses", keep_addresses(addresses.clone(), home.clone(), lifecycle.clone()).boxed()),

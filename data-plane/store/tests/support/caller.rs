@@ -261,7 +261,7 @@ pub fn encoded(mut op: Op) -> Op {
             write.mutations.iter_mut().filter(|m| !is_range(m)).for_each(|m| encode(&mut m.key));
         }
         Op::Scan(_) | Op::Query(_) | Op::ChangeBounds(_) | Op::SiteWrites(_) => {}
-        Op::Commit(_) | Op::Validate(_) | Op::Step(_) => {}
+        Op::Commit(_) | Op::Validate(_) | Op::Step(_) | Op::Snapshot(_) => {}
     }
     op
 }

@@ -138,7 +138,7 @@ impl Kv for Gate {
             async move {
                 let (id, result) = (request.id, gate.forward(request).await.unwrap_or_else(Answer::Error));
                 let response = v1::KvResponse { id, result: Some(result), ..Default::default() };
-                Ok(v1::KvResponses { responses: vec![response] })
+                Ok(v1::KvResponses { responses: vec![response], mark: 0 })
             }
         };
         Ok(Response::new(requests.map(respond).buffer_unordered(64).boxed()))

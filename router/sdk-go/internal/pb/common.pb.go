@@ -161,6 +161,7 @@ const (
 	ErrorCode_OVERFLOW          ErrorCode = 73 // increment beyond an i64
 	ErrorCode_CURSOR_EXPIRED    ErrorCode = 74 // The changes after a reader's position are no longer known completely.
 	ErrorCode_NOT_PRIMARY       ErrorCode = 75 // The table is linked, and another site must serve this. With retry_after_ms: this site soon will.
+	ErrorCode_SNAPSHOT_EXPIRED  ErrorCode = 76 // The snapshot can no longer answer this read. Repeat all its reads in a new one.
 	ErrorCode_TABLE_FULL        ErrorCode = 79 // the table has reached its quota of bytes; deletes pass
 	// Fatal: a person must act.
 	ErrorCode_CORRUPTION ErrorCode = 90
@@ -202,6 +203,7 @@ var (
 		73: "OVERFLOW",
 		74: "CURSOR_EXPIRED",
 		75: "NOT_PRIMARY",
+		76: "SNAPSHOT_EXPIRED",
 		79: "TABLE_FULL",
 		90: "CORRUPTION",
 		91: "INTERNAL",
@@ -239,6 +241,7 @@ var (
 		"OVERFLOW":               73,
 		"CURSOR_EXPIRED":         74,
 		"NOT_PRIMARY":            75,
+		"SNAPSHOT_EXPIRED":       76,
 		"TABLE_FULL":             79,
 		"CORRUPTION":             90,
 		"INTERNAL":               91,
@@ -922,7 +925,7 @@ const file_undb_v1_common_proto_rawDesc = "" +
 	"\fPartitioning\x12\x1c\n" +
 	"\x18PARTITIONING_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12PARTITIONING_RANGE\x10\x01\x12\x15\n" +
-	"\x11PARTITIONING_HASH\x10\x02*\x8d\x05\n" +
+	"\x11PARTITIONING_HASH\x10\x02*\xa3\x05\n" +
 	"\tErrorCode\x12\x1a\n" +
 	"\x16ERROR_CODE_UNSPECIFIED\x10\x00\x12\x0e\n" +
 	"\n" +
@@ -959,7 +962,8 @@ const file_undb_v1_common_proto_rawDesc = "" +
 	"\x10CLUSTER_MISMATCH\x10H\x12\f\n" +
 	"\bOVERFLOW\x10I\x12\x12\n" +
 	"\x0eCURSOR_EXPIRED\x10J\x12\x0f\n" +
-	"\vNOT_PRIMARY\x10K\x12\x0e\n" +
+	"\vNOT_PRIMARY\x10K\x12\x14\n" +
+	"\x10SNAPSHOT_EXPIRED\x10L\x12\x0e\n" +
 	"\n" +
 	"TABLE_FULL\x10O\x12\x0e\n" +
 	"\n" +

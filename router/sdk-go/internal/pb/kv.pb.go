@@ -28,6 +28,9 @@ const (
 	// Any replica answers these, or names the leader. Older builds answer NOT_SUPPORTED.
 	Consistency_BOUNDED_STALE Consistency = 1 // with every write that was acknowledged `staleness_ms` before the read came
 	Consistency_ANY           Consistency = 2 // with what it has
+	// Snapshot reads (docs/internals/snapshots.md). Older builds answer NOT_SUPPORTED, because they do not know these values.
+	Consistency_MARKED Consistency = 3 // Like LINEARIZABLE, but fails with SNAPSHOT_EXPIRED if its keys have changed since the mark in `moment`.
+	Consistency_PINNED Consistency = 4 // Reads the shard's view whose `view_id` is in `moment`, at the store that has it, whoever leads by now.
 )
 
 // Enum value maps for Consistency.
@@ -36,11 +39,15 @@ var (
 		0: "LINEARIZABLE",
 		1: "BOUNDED_STALE",
 		2: "ANY",
+		3: "MARKED",
+		4: "PINNED",
 	}
 	Consistency_value = map[string]int32{
 		"LINEARIZABLE":  0,
 		"BOUNDED_STALE": 1,
 		"ANY":           2,
+		"MARKED":        3,
+		"PINNED":        4,
 	}
 )
 
@@ -428,6 +435,67 @@ func (StepRequest_Payment) EnumDescriptor() ([]byte, []int) {
 	return file_undb_v1_kv_proto_rawDescGZIP(), []int{45, 0}
 }
 
+type SnapshotStep_Kind int32
+
+const (
+	SnapshotStep_KIND_UNSPECIFIED SnapshotStep_Kind = 0
+	SnapshotStep_READY            SnapshotStep_Kind = 1 // Confirm the leaderships, commit the time if a record is due, and wait until the shards may be held.
+	SnapshotStep_HOLD             SnapshotStep_Kind = 2 // Stop applying, pin the shards, and report their locks and commit records.
+	SnapshotStep_HOLD_HOMES       SnapshotStep_Kind = 3 // The same for shards that only decide locks. They get no view.
+	SnapshotStep_RELEASE          SnapshotStep_Kind = 4 // Resume, confirm that nothing was applied and that the leaderships have lasted, and keep the views.
+	SnapshotStep_EXTEND           SnapshotStep_Kind = 5 // Renew the views.
+	SnapshotStep_DISCARD          SnapshotStep_Kind = 6 // Resume, and drop the views.
+)
+
+// Enum value maps for SnapshotStep_Kind.
+var (
+	SnapshotStep_Kind_name = map[int32]string{
+		0: "KIND_UNSPECIFIED",
+		1: "READY",
+		2: "HOLD",
+		3: "HOLD_HOMES",
+		4: "RELEASE",
+		5: "EXTEND",
+		6: "DISCARD",
+	}
+	SnapshotStep_Kind_value = map[string]int32{
+		"KIND_UNSPECIFIED": 0,
+		"READY":            1,
+		"HOLD":             2,
+		"HOLD_HOMES":       3,
+		"RELEASE":          4,
+		"EXTEND":           5,
+		"DISCARD":          6,
+	}
+)
+
+func (x SnapshotStep_Kind) Enum() *SnapshotStep_Kind {
+	p := new(SnapshotStep_Kind)
+	*p = x
+	return p
+}
+
+func (x SnapshotStep_Kind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (SnapshotStep_Kind) Descriptor() protoreflect.EnumDescriptor {
+	return file_undb_v1_kv_proto_enumTypes[8].Descriptor()
+}
+
+func (SnapshotStep_Kind) Type() protoreflect.EnumType {
+	return &file_undb_v1_kv_proto_enumTypes[8]
+}
+
+func (x SnapshotStep_Kind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use SnapshotStep_Kind.Descriptor instead.
+func (SnapshotStep_Kind) EnumDescriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{53, 0}
+}
+
 type KvRequests struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Requests      []*KvRequest           `protobuf:"bytes,1,rep,name=requests,proto3" json:"requests,omitempty"`
@@ -475,6 +543,7 @@ func (x *KvRequests) GetRequests() []*KvRequest {
 type KvResponses struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Responses     []*KvResponse          `protobuf:"bytes,1,rep,name=responses,proto3" json:"responses,omitempty"`
+	Mark          uint64                 `protobuf:"fixed64,2,opt,name=mark,proto3" json:"mark,omitempty"` // Names the moment at which the store sent this message, for MARKED reads. Older builds send 0.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -514,6 +583,13 @@ func (x *KvResponses) GetResponses() []*KvResponse {
 		return x.Responses
 	}
 	return nil
+}
+
+func (x *KvResponses) GetMark() uint64 {
+	if x != nil {
+		return x.Mark
+	}
+	return 0
 }
 
 // Identifies one logical write over all its attempts; 0 as client means: not deduplicated.
@@ -779,6 +855,7 @@ type KvRequest struct {
 	//	*KvRequest_Commit
 	//	*KvRequest_Validate
 	//	*KvRequest_Step
+	//	*KvRequest_Snapshot
 	Op            isKvRequest_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -934,6 +1011,15 @@ func (x *KvRequest) GetStep() *StepRequest {
 	return nil
 }
 
+func (x *KvRequest) GetSnapshot() *SnapshotRequest {
+	if x != nil {
+		if x, ok := x.Op.(*KvRequest_Snapshot); ok {
+			return x.Snapshot
+		}
+	}
+	return nil
+}
+
 type isKvRequest_Op interface {
 	isKvRequest_Op()
 }
@@ -983,6 +1069,10 @@ type KvRequest_Step struct {
 	Step *StepRequest `protobuf:"bytes,177,opt,name=step,proto3,oneof"` // Between stores. It needs a token of the cluster.
 }
 
+type KvRequest_Snapshot struct {
+	Snapshot *SnapshotRequest `protobuf:"bytes,178,opt,name=snapshot,proto3,oneof"` // Older builds answer NOT_SUPPORTED.
+}
+
 func (*KvRequest_Get) isKvRequest_Op() {}
 
 func (*KvRequest_Scan) isKvRequest_Op() {}
@@ -1005,6 +1095,8 @@ func (*KvRequest_Validate) isKvRequest_Op() {}
 
 func (*KvRequest_Step) isKvRequest_Op() {}
 
+func (*KvRequest_Snapshot) isKvRequest_Op() {}
+
 type KvResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -1021,6 +1113,7 @@ type KvResponse struct {
 	//	*KvResponse_Commit
 	//	*KvResponse_Validate
 	//	*KvResponse_Step
+	//	*KvResponse_Snapshot
 	Result isKvResponse_Result `protobuf_oneof:"result"`
 	// What a majority of the stores takes for the time, in ms since 1970, when this is sent: records expire by it. Only
 	// leaders know it; 0: not said.
@@ -1173,6 +1266,15 @@ func (x *KvResponse) GetStep() *StepResponse {
 	return nil
 }
 
+func (x *KvResponse) GetSnapshot() *SnapshotResponse {
+	if x != nil {
+		if x, ok := x.Result.(*KvResponse_Snapshot); ok {
+			return x.Snapshot
+		}
+	}
+	return nil
+}
+
 func (x *KvResponse) GetNowMs() uint64 {
 	if x != nil {
 		return x.NowMs
@@ -1235,6 +1337,10 @@ type KvResponse_Step struct {
 	Step *StepResponse `protobuf:"bytes,177,opt,name=step,proto3,oneof"`
 }
 
+type KvResponse_Snapshot struct {
+	Snapshot *SnapshotResponse `protobuf:"bytes,178,opt,name=snapshot,proto3,oneof"`
+}
+
 func (*KvResponse_Error) isKvResponse_Result() {}
 
 func (*KvResponse_Get) isKvResponse_Result() {}
@@ -1256,6 +1362,8 @@ func (*KvResponse_Commit) isKvResponse_Result() {}
 func (*KvResponse_Validate) isKvResponse_Result() {}
 
 func (*KvResponse_Step) isKvResponse_Result() {}
+
+func (*KvResponse_Snapshot) isKvResponse_Result() {}
 
 // The request has read and written no change from after this time.
 type TableClock struct {
@@ -1324,6 +1432,7 @@ type GetRequest struct {
 	// answered under its own id, as if it had been sent alone. The request's own id is answered only if the batch is malformed.
 	// The response of the session has the metadata key `undb-get-batches` if the store supports this.
 	Batch         []*BatchedGet `protobuf:"bytes,6,rep,name=batch,proto3" json:"batch,omitempty"`
+	Moment        uint64        `protobuf:"fixed64,7,opt,name=moment,proto3" json:"moment,omitempty"` // For the consistencies MARKED and PINNED. A batch cannot be PINNED.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1412,6 +1521,13 @@ func (x *GetRequest) GetBatch() []*BatchedGet {
 		return x.Batch
 	}
 	return nil
+}
+
+func (x *GetRequest) GetMoment() uint64 {
+	if x != nil {
+		return x.Moment
+	}
+	return 0
 }
 
 // The get of one key in a batch. Its fields replace those of the request and its header.
@@ -1690,6 +1806,7 @@ type ScanRequest struct {
 	Consistency   Consistency            `protobuf:"varint,6,opt,name=consistency,proto3,enum=undb.v1.Consistency" json:"consistency,omitempty"`
 	Sites         SiteRule               `protobuf:"varint,7,opt,name=sites,proto3,enum=undb.v1.SiteRule" json:"sites,omitempty"`
 	WantsCheck    bool                   `protobuf:"varint,8,opt,name=wants_check,json=wantsCheck,proto3" json:"wants_check,omitempty"` // The response has a Check. It needs the consistency LINEARIZABLE.
+	Moment        uint64                 `protobuf:"fixed64,9,opt,name=moment,proto3" json:"moment,omitempty"`                          // For the consistencies MARKED and PINNED.
 	StalenessMs   uint32                 `protobuf:"varint,90,opt,name=staleness_ms,json=stalenessMs,proto3" json:"staleness_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1779,6 +1896,13 @@ func (x *ScanRequest) GetWantsCheck() bool {
 		return x.WantsCheck
 	}
 	return false
+}
+
+func (x *ScanRequest) GetMoment() uint64 {
+	if x != nil {
+		return x.Moment
+	}
+	return 0
 }
 
 func (x *ScanRequest) GetStalenessMs() uint32 {
@@ -2427,6 +2551,7 @@ type QueryRequest struct {
 	BytesMax      uint32   `protobuf:"varint,6,opt,name=bytes_max,json=bytesMax,proto3" json:"bytes_max,omitempty"`
 	ExaminedMax   uint32   `protobuf:"varint,7,opt,name=examined_max,json=examinedMax,proto3" json:"examined_max,omitempty"`
 	Sites         SiteRule `protobuf:"varint,8,opt,name=sites,proto3,enum=undb.v1.SiteRule" json:"sites,omitempty"`
+	Moment        uint64   `protobuf:"fixed64,9,opt,name=moment,proto3" json:"moment,omitempty"` // For the consistencies MARKED and PINNED.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2515,6 +2640,13 @@ func (x *QueryRequest) GetSites() SiteRule {
 		return x.Sites
 	}
 	return SiteRule_SITE_RULE_WRITABLE
+}
+
+func (x *QueryRequest) GetMoment() uint64 {
+	if x != nil {
+		return x.Moment
+	}
+	return 0
 }
 
 type QueryPart struct {
@@ -4502,6 +4634,785 @@ func (x *StepResponse) GetMustYield() bool {
 	return false
 }
 
+// Opens and keeps snapshots (docs/internals/snapshots.md).
+type SnapshotRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Types that are valid to be assigned to Action:
+	//
+	//	*SnapshotRequest_Mark
+	//	*SnapshotRequest_Open
+	//	*SnapshotRequest_Renew
+	//	*SnapshotRequest_Close
+	//	*SnapshotRequest_Step
+	Action        isSnapshotRequest_Action `protobuf_oneof:"action"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SnapshotRequest) Reset() {
+	*x = SnapshotRequest{}
+	mi := &file_undb_v1_kv_proto_msgTypes[47]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SnapshotRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SnapshotRequest) ProtoMessage() {}
+
+func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[47]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
+func (*SnapshotRequest) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{47}
+}
+
+func (x *SnapshotRequest) GetAction() isSnapshotRequest_Action {
+	if x != nil {
+		return x.Action
+	}
+	return nil
+}
+
+func (x *SnapshotRequest) GetMark() *Empty {
+	if x != nil {
+		if x, ok := x.Action.(*SnapshotRequest_Mark); ok {
+			return x.Mark
+		}
+	}
+	return nil
+}
+
+func (x *SnapshotRequest) GetOpen() *OpenSnapshot {
+	if x != nil {
+		if x, ok := x.Action.(*SnapshotRequest_Open); ok {
+			return x.Open
+		}
+	}
+	return nil
+}
+
+func (x *SnapshotRequest) GetRenew() *SnapshotId {
+	if x != nil {
+		if x, ok := x.Action.(*SnapshotRequest_Renew); ok {
+			return x.Renew
+		}
+	}
+	return nil
+}
+
+func (x *SnapshotRequest) GetClose() *SnapshotId {
+	if x != nil {
+		if x, ok := x.Action.(*SnapshotRequest_Close); ok {
+			return x.Close
+		}
+	}
+	return nil
+}
+
+func (x *SnapshotRequest) GetStep() *SnapshotStep {
+	if x != nil {
+		if x, ok := x.Action.(*SnapshotRequest_Step); ok {
+			return x.Step
+		}
+	}
+	return nil
+}
+
+type isSnapshotRequest_Action interface {
+	isSnapshotRequest_Action()
+}
+
+type SnapshotRequest_Mark struct {
+	Mark *Empty `protobuf:"bytes,1,opt,name=mark,proto3,oneof"` // Does nothing. Its answer brings a new mark, as every message does.
+}
+
+type SnapshotRequest_Open struct {
+	// The next three go to the leader of the header's shard. For `open`, that is the first of its shards.
+	Open *OpenSnapshot `protobuf:"bytes,2,opt,name=open,proto3,oneof"`
+}
+
+type SnapshotRequest_Renew struct {
+	Renew *SnapshotId `protobuf:"bytes,3,opt,name=renew,proto3,oneof"` // The snapshot lives for another 30 seconds.
+}
+
+type SnapshotRequest_Close struct {
+	Close *SnapshotId `protobuf:"bytes,4,opt,name=close,proto3,oneof"` // A snapshot that has already ended is no error.
+}
+
+type SnapshotRequest_Step struct {
+	Step *SnapshotStep `protobuf:"bytes,5,opt,name=step,proto3,oneof"` // Between stores. It needs a token of the cluster.
+}
+
+func (*SnapshotRequest_Mark) isSnapshotRequest_Action() {}
+
+func (*SnapshotRequest_Open) isSnapshotRequest_Action() {}
+
+func (*SnapshotRequest_Renew) isSnapshotRequest_Action() {}
+
+func (*SnapshotRequest_Close) isSnapshotRequest_Action() {}
+
+func (*SnapshotRequest_Step) isSnapshotRequest_Action() {}
+
+// One attempt to pin at most 16,384 shards at one moment.
+type OpenSnapshot struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Shards        []*SnapshotShard       `protobuf:"bytes,1,rep,name=shards,proto3" json:"shards,omitempty"`
+	Attempt       uint32                 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"` // The number of attempts that have failed before. Later attempts may delay writers for longer.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OpenSnapshot) Reset() {
+	*x = OpenSnapshot{}
+	mi := &file_undb_v1_kv_proto_msgTypes[48]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OpenSnapshot) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OpenSnapshot) ProtoMessage() {}
+
+func (x *OpenSnapshot) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[48]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OpenSnapshot.ProtoReflect.Descriptor instead.
+func (*OpenSnapshot) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{48}
+}
+
+func (x *OpenSnapshot) GetShards() []*SnapshotShard {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+func (x *OpenSnapshot) GetAttempt() uint32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+type SnapshotShard struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Address       *ShardAddress          `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	Range         *KeyRange              `protobuf:"bytes,2,opt,name=range,proto3" json:"range,omitempty"`   // The shard must have all these keys.
+	Ticket        []byte                 `protobuf:"bytes,3,opt,name=ticket,proto3" json:"ticket,omitempty"` // A user's SignedTicket. The first shard of each table has it.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SnapshotShard) Reset() {
+	*x = SnapshotShard{}
+	mi := &file_undb_v1_kv_proto_msgTypes[49]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SnapshotShard) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SnapshotShard) ProtoMessage() {}
+
+func (x *SnapshotShard) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[49]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SnapshotShard.ProtoReflect.Descriptor instead.
+func (*SnapshotShard) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{49}
+}
+
+func (x *SnapshotShard) GetAddress() *ShardAddress {
+	if x != nil {
+		return x.Address
+	}
+	return nil
+}
+
+func (x *SnapshotShard) GetRange() *KeyRange {
+	if x != nil {
+		return x.Range
+	}
+	return nil
+}
+
+func (x *SnapshotShard) GetTicket() []byte {
+	if x != nil {
+		return x.Ticket
+	}
+	return nil
+}
+
+type SnapshotId struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	StoreId       uint64                 `protobuf:"varint,1,opt,name=store_id,json=storeId,proto3" json:"store_id,omitempty"` // The store that has opened the snapshot.
+	Nonce         uint64                 `protobuf:"fixed64,2,opt,name=nonce,proto3" json:"nonce,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SnapshotId) Reset() {
+	*x = SnapshotId{}
+	mi := &file_undb_v1_kv_proto_msgTypes[50]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SnapshotId) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SnapshotId) ProtoMessage() {}
+
+func (x *SnapshotId) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[50]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SnapshotId.ProtoReflect.Descriptor instead.
+func (*SnapshotId) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{50}
+}
+
+func (x *SnapshotId) GetStoreId() uint64 {
+	if x != nil {
+		return x.StoreId
+	}
+	return 0
+}
+
+func (x *SnapshotId) GetNonce() uint64 {
+	if x != nil {
+		return x.Nonce
+	}
+	return 0
+}
+
+type SnapshotResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The attempt to open has failed with this error, which may concern another table than the header's. Unless the error is
+	// final, the client updates that table's route, pauses and makes the next attempt. Nothing else is set.
+	Failure       *Error `protobuf:"bytes,1,opt,name=failure,proto3" json:"failure,omitempty"`
+	FailedTableId uint64 `protobuf:"varint,2,opt,name=failed_table_id,json=failedTableId,proto3" json:"failed_table_id,omitempty"`
+	// The next four answer `open`. They also answer `renew`, unless a user has sent it.
+	Id     *SnapshotId      `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`
+	ViewId uint64           `protobuf:"fixed64,4,opt,name=view_id,json=viewId,proto3" json:"view_id,omitempty"`
+	Shards []*SnapshotShard `protobuf:"bytes,5,rep,name=shards,proto3" json:"shards,omitempty"` // The only store id of each shard is that of the store which has its view.
+	Stores []*StoreLocation `protobuf:"bytes,6,rep,name=stores,proto3" json:"stores,omitempty"`
+	// The next three answer a step.
+	Refusals      []*ShardRefusal  `protobuf:"bytes,7,rep,name=refusals,proto3" json:"refusals,omitempty"`
+	Locks         []*HeldLock      `protobuf:"bytes,8,rep,name=locks,proto3" json:"locks,omitempty"`
+	Committed     []*CommittedPart `protobuf:"bytes,9,rep,name=committed,proto3" json:"committed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SnapshotResponse) Reset() {
+	*x = SnapshotResponse{}
+	mi := &file_undb_v1_kv_proto_msgTypes[51]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SnapshotResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SnapshotResponse) ProtoMessage() {}
+
+func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[51]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
+func (*SnapshotResponse) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{51}
+}
+
+func (x *SnapshotResponse) GetFailure() *Error {
+	if x != nil {
+		return x.Failure
+	}
+	return nil
+}
+
+func (x *SnapshotResponse) GetFailedTableId() uint64 {
+	if x != nil {
+		return x.FailedTableId
+	}
+	return 0
+}
+
+func (x *SnapshotResponse) GetId() *SnapshotId {
+	if x != nil {
+		return x.Id
+	}
+	return nil
+}
+
+func (x *SnapshotResponse) GetViewId() uint64 {
+	if x != nil {
+		return x.ViewId
+	}
+	return 0
+}
+
+func (x *SnapshotResponse) GetShards() []*SnapshotShard {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+func (x *SnapshotResponse) GetStores() []*StoreLocation {
+	if x != nil {
+		return x.Stores
+	}
+	return nil
+}
+
+func (x *SnapshotResponse) GetRefusals() []*ShardRefusal {
+	if x != nil {
+		return x.Refusals
+	}
+	return nil
+}
+
+func (x *SnapshotResponse) GetLocks() []*HeldLock {
+	if x != nil {
+		return x.Locks
+	}
+	return nil
+}
+
+func (x *SnapshotResponse) GetCommitted() []*CommittedPart {
+	if x != nil {
+		return x.Committed
+	}
+	return nil
+}
+
+type StoreLocation struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	StoreId       uint64                 `protobuf:"varint,1,opt,name=store_id,json=storeId,proto3" json:"store_id,omitempty"`
+	Address       string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoreLocation) Reset() {
+	*x = StoreLocation{}
+	mi := &file_undb_v1_kv_proto_msgTypes[52]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoreLocation) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoreLocation) ProtoMessage() {}
+
+func (x *StoreLocation) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[52]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoreLocation.ProtoReflect.Descriptor instead.
+func (*StoreLocation) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{52}
+}
+
+func (x *StoreLocation) GetStoreId() uint64 {
+	if x != nil {
+		return x.StoreId
+	}
+	return 0
+}
+
+func (x *StoreLocation) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+// What the coordinator of a snapshot asks of one store, for all shards of the snapshot that this store leads.
+type SnapshotStep struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          SnapshotStep_Kind      `protobuf:"varint,1,opt,name=kind,proto3,enum=undb.v1.SnapshotStep_Kind" json:"kind,omitempty"`
+	ViewId        uint64                 `protobuf:"fixed64,2,opt,name=view_id,json=viewId,proto3" json:"view_id,omitempty"`
+	Shards        []*SnapshotShard       `protobuf:"bytes,3,rep,name=shards,proto3" json:"shards,omitempty"`
+	HoldMs        uint32                 `protobuf:"varint,4,opt,name=hold_ms,json=holdMs,proto3" json:"hold_ms,omitempty"`    // A hold ends after this time, even without RELEASE.
+	IsReady       bool                   `protobuf:"varint,5,opt,name=is_ready,json=isReady,proto3" json:"is_ready,omitempty"` // READY has preceded this HOLD.
+	Committed     []*CommittedPart       `protobuf:"bytes,6,rep,name=committed,proto3" json:"committed,omitempty"`             // With RELEASE: the decisions of the locks that this store has reported.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SnapshotStep) Reset() {
+	*x = SnapshotStep{}
+	mi := &file_undb_v1_kv_proto_msgTypes[53]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SnapshotStep) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SnapshotStep) ProtoMessage() {}
+
+func (x *SnapshotStep) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[53]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SnapshotStep.ProtoReflect.Descriptor instead.
+func (*SnapshotStep) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{53}
+}
+
+func (x *SnapshotStep) GetKind() SnapshotStep_Kind {
+	if x != nil {
+		return x.Kind
+	}
+	return SnapshotStep_KIND_UNSPECIFIED
+}
+
+func (x *SnapshotStep) GetViewId() uint64 {
+	if x != nil {
+		return x.ViewId
+	}
+	return 0
+}
+
+func (x *SnapshotStep) GetShards() []*SnapshotShard {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+func (x *SnapshotStep) GetHoldMs() uint32 {
+	if x != nil {
+		return x.HoldMs
+	}
+	return 0
+}
+
+func (x *SnapshotStep) GetIsReady() bool {
+	if x != nil {
+		return x.IsReady
+	}
+	return false
+}
+
+func (x *SnapshotStep) GetCommitted() []*CommittedPart {
+	if x != nil {
+		return x.Committed
+	}
+	return nil
+}
+
+type ShardRefusal struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	ShardId       uint64                 `protobuf:"varint,1,opt,name=shard_id,json=shardId,proto3" json:"shard_id,omitempty"`
+	Error         *Error                 `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShardRefusal) Reset() {
+	*x = ShardRefusal{}
+	mi := &file_undb_v1_kv_proto_msgTypes[54]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShardRefusal) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShardRefusal) ProtoMessage() {}
+
+func (x *ShardRefusal) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[54]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShardRefusal.ProtoReflect.Descriptor instead.
+func (*ShardRefusal) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{54}
+}
+
+func (x *ShardRefusal) GetShardId() uint64 {
+	if x != nil {
+		return x.ShardId
+	}
+	return 0
+}
+
+func (x *ShardRefusal) GetError() *Error {
+	if x != nil {
+		return x.Error
+	}
+	return nil
+}
+
+// Names one prepared part of a transaction.
+type PartId struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Clock         uint64                 `protobuf:"varint,1,opt,name=clock,proto3" json:"clock,omitempty"`
+	Nonce         uint64                 `protobuf:"fixed64,2,opt,name=nonce,proto3" json:"nonce,omitempty"`
+	Part          uint32                 `protobuf:"varint,3,opt,name=part,proto3" json:"part,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PartId) Reset() {
+	*x = PartId{}
+	mi := &file_undb_v1_kv_proto_msgTypes[55]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PartId) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PartId) ProtoMessage() {}
+
+func (x *PartId) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[55]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PartId.ProtoReflect.Descriptor instead.
+func (*PartId) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{55}
+}
+
+func (x *PartId) GetClock() uint64 {
+	if x != nil {
+		return x.Clock
+	}
+	return 0
+}
+
+func (x *PartId) GetNonce() uint64 {
+	if x != nil {
+		return x.Nonce
+	}
+	return 0
+}
+
+func (x *PartId) GetPart() uint32 {
+	if x != nil {
+		return x.Part
+	}
+	return 0
+}
+
+type HeldLock struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            *PartId                `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Home          *ShardAddress          `protobuf:"bytes,2,opt,name=home,proto3" json:"home,omitempty"`
+	Anchor        []byte                 `protobuf:"bytes,3,opt,name=anchor,proto3" json:"anchor,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HeldLock) Reset() {
+	*x = HeldLock{}
+	mi := &file_undb_v1_kv_proto_msgTypes[56]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HeldLock) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HeldLock) ProtoMessage() {}
+
+func (x *HeldLock) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[56]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HeldLock.ProtoReflect.Descriptor instead.
+func (*HeldLock) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{56}
+}
+
+func (x *HeldLock) GetId() *PartId {
+	if x != nil {
+		return x.Id
+	}
+	return nil
+}
+
+func (x *HeldLock) GetHome() *ShardAddress {
+	if x != nil {
+		return x.Home
+	}
+	return nil
+}
+
+func (x *HeldLock) GetAnchor() []byte {
+	if x != nil {
+		return x.Anchor
+	}
+	return nil
+}
+
+type CommittedPart struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            *PartId                `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Receipt       uint64                 `protobuf:"varint,2,opt,name=receipt,proto3" json:"receipt,omitempty"`
+	Stamp         uint64                 `protobuf:"varint,3,opt,name=stamp,proto3" json:"stamp,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CommittedPart) Reset() {
+	*x = CommittedPart{}
+	mi := &file_undb_v1_kv_proto_msgTypes[57]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CommittedPart) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CommittedPart) ProtoMessage() {}
+
+func (x *CommittedPart) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[57]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CommittedPart.ProtoReflect.Descriptor instead.
+func (*CommittedPart) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{57}
+}
+
+func (x *CommittedPart) GetId() *PartId {
+	if x != nil {
+		return x.Id
+	}
+	return nil
+}
+
+func (x *CommittedPart) GetReceipt() uint64 {
+	if x != nil {
+		return x.Receipt
+	}
+	return 0
+}
+
+func (x *CommittedPart) GetStamp() uint64 {
+	if x != nil {
+		return x.Stamp
+	}
+	return 0
+}
+
 var File_undb_v1_kv_proto protoreflect.FileDescriptor
 
 const file_undb_v1_kv_proto_rawDesc = "" +
@@ -4509,9 +5420,10 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\x10undb/v1/kv.proto\x12\aundb.v1\x1a\x14undb/v1/common.proto\"<\n" +
 	"\n" +
 	"KvRequests\x12.\n" +
-	"\brequests\x18\x01 \x03(\v2\x12.undb.v1.KvRequestR\brequests\"@\n" +
+	"\brequests\x18\x01 \x03(\v2\x12.undb.v1.KvRequestR\brequests\"T\n" +
 	"\vKvResponses\x121\n" +
-	"\tresponses\x18\x01 \x03(\v2\x13.undb.v1.KvResponseR\tresponses\"_\n" +
+	"\tresponses\x18\x01 \x03(\v2\x13.undb.v1.KvResponseR\tresponses\x12\x12\n" +
+	"\x04mark\x18\x02 \x01(\x06R\x04mark\"_\n" +
 	"\tRequestId\x12\x16\n" +
 	"\x06client\x18\x01 \x01(\x04R\x06client\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12(\n" +
@@ -4540,7 +5452,7 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\vraw_records\x18\x8c\x01 \x01(\bH\x01R\n" +
 	"rawRecords\x88\x01\x01B\v\n" +
 	"\t_after_msB\x0e\n" +
-	"\f_raw_records\"\x89\x05\n" +
+	"\f_raw_records\"\xc2\x05\n" +
 	"\tKvRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12'\n" +
 	"\x06header\x18\x02 \x01(\v2\x0f.undb.v1.HeaderR\x06header\x12'\n" +
@@ -4555,8 +5467,9 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\rguarded_write\x18\xae\x01 \x01(\v2\x15.undb.v1.WriteRequestH\x00R\fguardedWrite\x121\n" +
 	"\x06commit\x18\xaf\x01 \x01(\v2\x16.undb.v1.CommitRequestH\x00R\x06commit\x127\n" +
 	"\bvalidate\x18\xb0\x01 \x01(\v2\x18.undb.v1.ValidateRequestH\x00R\bvalidate\x12+\n" +
-	"\x04step\x18\xb1\x01 \x01(\v2\x14.undb.v1.StepRequestH\x00R\x04stepB\x04\n" +
-	"\x02op\"\x92\x05\n" +
+	"\x04step\x18\xb1\x01 \x01(\v2\x14.undb.v1.StepRequestH\x00R\x04step\x127\n" +
+	"\bsnapshot\x18\xb2\x01 \x01(\v2\x18.undb.v1.SnapshotRequestH\x00R\bsnapshotB\x04\n" +
+	"\x02op\"\xcc\x05\n" +
 	"\n" +
 	"KvResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12&\n" +
@@ -4571,14 +5484,15 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\x04turn\x18\xad\x01 \x01(\v2\x15.undb.v1.TurnResponseH\x00R\x04turn\x122\n" +
 	"\x06commit\x18\xaf\x01 \x01(\v2\x17.undb.v1.CommitResponseH\x00R\x06commit\x128\n" +
 	"\bvalidate\x18\xb0\x01 \x01(\v2\x19.undb.v1.ValidateResponseH\x00R\bvalidate\x12,\n" +
-	"\x04step\x18\xb1\x01 \x01(\v2\x15.undb.v1.StepResponseH\x00R\x04step\x12\x15\n" +
+	"\x04step\x18\xb1\x01 \x01(\v2\x15.undb.v1.StepResponseH\x00R\x04step\x128\n" +
+	"\bsnapshot\x18\xb2\x01 \x01(\v2\x19.undb.v1.SnapshotResponseH\x00R\bsnapshot\x12\x15\n" +
 	"\x06now_ms\x18\x06 \x01(\x04R\x05nowMs\x12)\n" +
 	"\x05clock\x18\a \x01(\v2\x13.undb.v1.TableClockR\x05clockB\b\n" +
 	"\x06result\"@\n" +
 	"\n" +
 	"TableClock\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12\x17\n" +
-	"\atime_ms\x18\x02 \x01(\x04R\x06timeMs\"\xa8\x02\n" +
+	"\atime_ms\x18\x02 \x01(\x04R\x06timeMs\"\xc0\x02\n" +
 	"\n" +
 	"GetRequest\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x126\n" +
@@ -4588,7 +5502,8 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\x05sites\x18\x04 \x01(\x0e2\x11.undb.v1.SiteRuleR\x05sites\x12!\n" +
 	"\fwants_checks\x18\x05 \x01(\bR\vwantsChecks\x12\x19\n" +
 	"\bis_probe\x18n \x01(\bR\aisProbe\x12)\n" +
-	"\x05batch\x18\x06 \x03(\v2\x13.undb.v1.BatchedGetR\x05batch\"\x8f\x01\n" +
+	"\x05batch\x18\x06 \x03(\v2\x13.undb.v1.BatchedGetR\x05batch\x12\x16\n" +
+	"\x06moment\x18\a \x01(\x06R\x06moment\"\x8f\x01\n" +
 	"\n" +
 	"BatchedGet\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x19\n" +
@@ -4611,7 +5526,7 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\fexpire_at_ms\x18\x04 \x01(\x04R\n" +
 	"expireAtMs\x12\x12\n" +
 	"\x04kind\x18\x05 \x01(\rR\x04kind\x12\x1b\n" +
-	"\tvalue_len\x18\x06 \x01(\rR\bvalueLen\"\xc5\x02\n" +
+	"\tvalue_len\x18\x06 \x01(\rR\bvalueLen\"\xdd\x02\n" +
 	"\vScanRequest\x12'\n" +
 	"\x05range\x18\x01 \x01(\v2\x11.undb.v1.KeyRangeR\x05range\x12\x18\n" +
 	"\areverse\x18\x02 \x01(\bR\areverse\x12\x14\n" +
@@ -4621,7 +5536,8 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\vconsistency\x18\x06 \x01(\x0e2\x14.undb.v1.ConsistencyR\vconsistency\x12'\n" +
 	"\x05sites\x18\a \x01(\x0e2\x11.undb.v1.SiteRuleR\x05sites\x12\x1f\n" +
 	"\vwants_check\x18\b \x01(\bR\n" +
-	"wantsCheck\x12!\n" +
+	"wantsCheck\x12\x16\n" +
+	"\x06moment\x18\t \x01(\x06R\x06moment\x12!\n" +
 	"\fstaleness_ms\x18Z \x01(\rR\vstalenessMs\"s\n" +
 	"\fScanResponse\x12)\n" +
 	"\arecords\x18\x01 \x03(\v2\x0f.undb.v1.RecordR\arecords\x12\x12\n" +
@@ -4688,7 +5604,7 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\x05State\x12\b\n" +
 	"\x04NONE\x10\x00\x12\v\n" +
 	"\aWAITING\x10\x01\x12\b\n" +
-	"\x04HELD\x10\x02\"\xad\x02\n" +
+	"\x04HELD\x10\x02\"\xc5\x02\n" +
 	"\fQueryRequest\x12\x14\n" +
 	"\x05plans\x18\x01 \x01(\fR\x05plans\x12(\n" +
 	"\x05parts\x18\x02 \x03(\v2\x12.undb.v1.QueryPartR\x05parts\x126\n" +
@@ -4697,7 +5613,8 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\brows_max\x18\x05 \x01(\rR\arowsMax\x12\x1b\n" +
 	"\tbytes_max\x18\x06 \x01(\rR\bbytesMax\x12!\n" +
 	"\fexamined_max\x18\a \x01(\rR\vexaminedMax\x12'\n" +
-	"\x05sites\x18\b \x01(\x0e2\x11.undb.v1.SiteRuleR\x05sites\"y\n" +
+	"\x05sites\x18\b \x01(\x0e2\x11.undb.v1.SiteRuleR\x05sites\x12\x16\n" +
+	"\x06moment\x18\t \x01(\x06R\x06moment\"y\n" +
 	"\tQueryPart\x12\x19\n" +
 	"\bshard_id\x18\x01 \x01(\x04R\ashardId\x12$\n" +
 	"\x05epoch\x18\x02 \x01(\v2\x0e.undb.v1.EpochR\x05epoch\x12+\n" +
@@ -4878,11 +5795,78 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\n" +
 	"is_pending\x18\x02 \x01(\bR\tisPending\x12\x1d\n" +
 	"\n" +
-	"must_yield\x18\x03 \x01(\bR\tmustYield*;\n" +
+	"must_yield\x18\x03 \x01(\bR\tmustYield\"\xf5\x01\n" +
+	"\x0fSnapshotRequest\x12$\n" +
+	"\x04mark\x18\x01 \x01(\v2\x0e.undb.v1.EmptyH\x00R\x04mark\x12+\n" +
+	"\x04open\x18\x02 \x01(\v2\x15.undb.v1.OpenSnapshotH\x00R\x04open\x12+\n" +
+	"\x05renew\x18\x03 \x01(\v2\x13.undb.v1.SnapshotIdH\x00R\x05renew\x12+\n" +
+	"\x05close\x18\x04 \x01(\v2\x13.undb.v1.SnapshotIdH\x00R\x05close\x12+\n" +
+	"\x04step\x18\x05 \x01(\v2\x15.undb.v1.SnapshotStepH\x00R\x04stepB\b\n" +
+	"\x06action\"X\n" +
+	"\fOpenSnapshot\x12.\n" +
+	"\x06shards\x18\x01 \x03(\v2\x16.undb.v1.SnapshotShardR\x06shards\x12\x18\n" +
+	"\aattempt\x18\x02 \x01(\rR\aattempt\"\x81\x01\n" +
+	"\rSnapshotShard\x12/\n" +
+	"\aaddress\x18\x01 \x01(\v2\x15.undb.v1.ShardAddressR\aaddress\x12'\n" +
+	"\x05range\x18\x02 \x01(\v2\x11.undb.v1.KeyRangeR\x05range\x12\x16\n" +
+	"\x06ticket\x18\x03 \x01(\fR\x06ticket\"=\n" +
+	"\n" +
+	"SnapshotId\x12\x19\n" +
+	"\bstore_id\x18\x01 \x01(\x04R\astoreId\x12\x14\n" +
+	"\x05nonce\x18\x02 \x01(\x06R\x05nonce\"\x94\x03\n" +
+	"\x10SnapshotResponse\x12(\n" +
+	"\afailure\x18\x01 \x01(\v2\x0e.undb.v1.ErrorR\afailure\x12&\n" +
+	"\x0ffailed_table_id\x18\x02 \x01(\x04R\rfailedTableId\x12#\n" +
+	"\x02id\x18\x03 \x01(\v2\x13.undb.v1.SnapshotIdR\x02id\x12\x17\n" +
+	"\aview_id\x18\x04 \x01(\x06R\x06viewId\x12.\n" +
+	"\x06shards\x18\x05 \x03(\v2\x16.undb.v1.SnapshotShardR\x06shards\x12.\n" +
+	"\x06stores\x18\x06 \x03(\v2\x16.undb.v1.StoreLocationR\x06stores\x121\n" +
+	"\brefusals\x18\a \x03(\v2\x15.undb.v1.ShardRefusalR\brefusals\x12'\n" +
+	"\x05locks\x18\b \x03(\v2\x11.undb.v1.HeldLockR\x05locks\x124\n" +
+	"\tcommitted\x18\t \x03(\v2\x16.undb.v1.CommittedPartR\tcommitted\"D\n" +
+	"\rStoreLocation\x12\x19\n" +
+	"\bstore_id\x18\x01 \x01(\x04R\astoreId\x12\x18\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\"\xda\x02\n" +
+	"\fSnapshotStep\x12.\n" +
+	"\x04kind\x18\x01 \x01(\x0e2\x1a.undb.v1.SnapshotStep.KindR\x04kind\x12\x17\n" +
+	"\aview_id\x18\x02 \x01(\x06R\x06viewId\x12.\n" +
+	"\x06shards\x18\x03 \x03(\v2\x16.undb.v1.SnapshotShardR\x06shards\x12\x17\n" +
+	"\ahold_ms\x18\x04 \x01(\rR\x06holdMs\x12\x19\n" +
+	"\bis_ready\x18\x05 \x01(\bR\aisReady\x124\n" +
+	"\tcommitted\x18\x06 \x03(\v2\x16.undb.v1.CommittedPartR\tcommitted\"g\n" +
+	"\x04Kind\x12\x14\n" +
+	"\x10KIND_UNSPECIFIED\x10\x00\x12\t\n" +
+	"\x05READY\x10\x01\x12\b\n" +
+	"\x04HOLD\x10\x02\x12\x0e\n" +
+	"\n" +
+	"HOLD_HOMES\x10\x03\x12\v\n" +
+	"\aRELEASE\x10\x04\x12\n" +
+	"\n" +
+	"\x06EXTEND\x10\x05\x12\v\n" +
+	"\aDISCARD\x10\x06\"O\n" +
+	"\fShardRefusal\x12\x19\n" +
+	"\bshard_id\x18\x01 \x01(\x04R\ashardId\x12$\n" +
+	"\x05error\x18\x02 \x01(\v2\x0e.undb.v1.ErrorR\x05error\"H\n" +
+	"\x06PartId\x12\x14\n" +
+	"\x05clock\x18\x01 \x01(\x04R\x05clock\x12\x14\n" +
+	"\x05nonce\x18\x02 \x01(\x06R\x05nonce\x12\x12\n" +
+	"\x04part\x18\x03 \x01(\rR\x04part\"n\n" +
+	"\bHeldLock\x12\x1f\n" +
+	"\x02id\x18\x01 \x01(\v2\x0f.undb.v1.PartIdR\x02id\x12)\n" +
+	"\x04home\x18\x02 \x01(\v2\x15.undb.v1.ShardAddressR\x04home\x12\x16\n" +
+	"\x06anchor\x18\x03 \x01(\fR\x06anchor\"`\n" +
+	"\rCommittedPart\x12\x1f\n" +
+	"\x02id\x18\x01 \x01(\v2\x0f.undb.v1.PartIdR\x02id\x12\x18\n" +
+	"\areceipt\x18\x02 \x01(\x04R\areceipt\x12\x14\n" +
+	"\x05stamp\x18\x03 \x01(\x04R\x05stamp*S\n" +
 	"\vConsistency\x12\x10\n" +
 	"\fLINEARIZABLE\x10\x00\x12\x11\n" +
 	"\rBOUNDED_STALE\x10\x01\x12\a\n" +
-	"\x03ANY\x10\x02*L\n" +
+	"\x03ANY\x10\x02\x12\n" +
+	"\n" +
+	"\x06MARKED\x10\x03\x12\n" +
+	"\n" +
+	"\x06PINNED\x10\x04*L\n" +
 	"\bSiteRule\x12\x16\n" +
 	"\x12SITE_RULE_WRITABLE\x10\x00\x12\x11\n" +
 	"\rSITE_RULE_ANY\x10\x01\x12\x15\n" +
@@ -4903,8 +5887,8 @@ func file_undb_v1_kv_proto_rawDescGZIP() []byte {
 	return file_undb_v1_kv_proto_rawDescData
 }
 
-var file_undb_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
-var file_undb_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
+var file_undb_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
+var file_undb_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
 var file_undb_v1_kv_proto_goTypes = []any{
 	(Consistency)(0),              // 0: undb.v1.Consistency
 	(SiteRule)(0),                 // 1: undb.v1.SiteRule
@@ -4914,148 +5898,184 @@ var file_undb_v1_kv_proto_goTypes = []any{
 	(ValidateResponse_Verdict)(0), // 5: undb.v1.ValidateResponse.Verdict
 	(CommitResponse_Outcome)(0),   // 6: undb.v1.CommitResponse.Outcome
 	(StepRequest_Payment)(0),      // 7: undb.v1.StepRequest.Payment
-	(*KvRequests)(nil),            // 8: undb.v1.KvRequests
-	(*KvResponses)(nil),           // 9: undb.v1.KvResponses
-	(*RequestId)(nil),             // 10: undb.v1.RequestId
-	(*Header)(nil),                // 11: undb.v1.Header
-	(*KvRequest)(nil),             // 12: undb.v1.KvRequest
-	(*KvResponse)(nil),            // 13: undb.v1.KvResponse
-	(*TableClock)(nil),            // 14: undb.v1.TableClock
-	(*GetRequest)(nil),            // 15: undb.v1.GetRequest
-	(*BatchedGet)(nil),            // 16: undb.v1.BatchedGet
-	(*GetResponse)(nil),           // 17: undb.v1.GetResponse
-	(*MaybeRecord)(nil),           // 18: undb.v1.MaybeRecord
-	(*Record)(nil),                // 19: undb.v1.Record
-	(*ScanRequest)(nil),           // 20: undb.v1.ScanRequest
-	(*ScanResponse)(nil),          // 21: undb.v1.ScanResponse
-	(*ChangeBoundsRequest)(nil),   // 22: undb.v1.ChangeBoundsRequest
-	(*ChangeBounds)(nil),          // 23: undb.v1.ChangeBounds
-	(*SiteWritesRequest)(nil),     // 24: undb.v1.SiteWritesRequest
-	(*SiteWritesResponse)(nil),    // 25: undb.v1.SiteWritesResponse
-	(*TurnRequest)(nil),           // 26: undb.v1.TurnRequest
-	(*TurnResponse)(nil),          // 27: undb.v1.TurnResponse
-	(*QueryRequest)(nil),          // 28: undb.v1.QueryRequest
-	(*QueryPart)(nil),             // 29: undb.v1.QueryPart
-	(*QueryRange)(nil),            // 30: undb.v1.QueryRange
-	(*QueryResponse)(nil),         // 31: undb.v1.QueryResponse
-	(*QueryPartAnswer)(nil),       // 32: undb.v1.QueryPartAnswer
-	(*QueryRows)(nil),             // 33: undb.v1.QueryRows
-	(*WriteRequest)(nil),          // 34: undb.v1.WriteRequest
-	(*Mutation)(nil),              // 35: undb.v1.Mutation
-	(*Replicate)(nil),             // 36: undb.v1.Replicate
-	(*SiteRecord)(nil),            // 37: undb.v1.SiteRecord
-	(*Condition)(nil),             // 38: undb.v1.Condition
-	(*Put)(nil),                   // 39: undb.v1.Put
-	(*Delete)(nil),                // 40: undb.v1.Delete
-	(*Increment)(nil),             // 41: undb.v1.Increment
-	(*SetExpiry)(nil),             // 42: undb.v1.SetExpiry
-	(*DeleteRange)(nil),           // 43: undb.v1.DeleteRange
-	(*WriteResponse)(nil),         // 44: undb.v1.WriteResponse
-	(*MutationResult)(nil),        // 45: undb.v1.MutationResult
-	(*Check)(nil),                 // 46: undb.v1.Check
-	(*ValidateRequest)(nil),       // 47: undb.v1.ValidateRequest
-	(*ValidateResponse)(nil),      // 48: undb.v1.ValidateResponse
-	(*CommitRequest)(nil),         // 49: undb.v1.CommitRequest
-	(*TransactionPart)(nil),       // 50: undb.v1.TransactionPart
-	(*ShardAddress)(nil),          // 51: undb.v1.ShardAddress
-	(*CommitResponse)(nil),        // 52: undb.v1.CommitResponse
-	(*StepRequest)(nil),           // 53: undb.v1.StepRequest
-	(*StepResponse)(nil),          // 54: undb.v1.StepResponse
-	(*Epoch)(nil),                 // 55: undb.v1.Epoch
-	(*Error)(nil),                 // 56: undb.v1.Error
-	(*KeyRange)(nil),              // 57: undb.v1.KeyRange
-	(*LinkRole)(nil),              // 58: undb.v1.LinkRole
-	(*Empty)(nil),                 // 59: undb.v1.Empty
+	(SnapshotStep_Kind)(0),        // 8: undb.v1.SnapshotStep.Kind
+	(*KvRequests)(nil),            // 9: undb.v1.KvRequests
+	(*KvResponses)(nil),           // 10: undb.v1.KvResponses
+	(*RequestId)(nil),             // 11: undb.v1.RequestId
+	(*Header)(nil),                // 12: undb.v1.Header
+	(*KvRequest)(nil),             // 13: undb.v1.KvRequest
+	(*KvResponse)(nil),            // 14: undb.v1.KvResponse
+	(*TableClock)(nil),            // 15: undb.v1.TableClock
+	(*GetRequest)(nil),            // 16: undb.v1.GetRequest
+	(*BatchedGet)(nil),            // 17: undb.v1.BatchedGet
+	(*GetResponse)(nil),           // 18: undb.v1.GetResponse
+	(*MaybeRecord)(nil),           // 19: undb.v1.MaybeRecord
+	(*Record)(nil),                // 20: undb.v1.Record
+	(*ScanRequest)(nil),           // 21: undb.v1.ScanRequest
+	(*ScanResponse)(nil),          // 22: undb.v1.ScanResponse
+	(*ChangeBoundsRequest)(nil),   // 23: undb.v1.ChangeBoundsRequest
+	(*ChangeBounds)(nil),          // 24: undb.v1.ChangeBounds
+	(*SiteWritesRequest)(nil),     // 25: undb.v1.SiteWritesRequest
+	(*SiteWritesResponse)(nil),    // 26: undb.v1.SiteWritesResponse
+	(*TurnRequest)(nil),           // 27: undb.v1.TurnRequest
+	(*TurnResponse)(nil),          // 28: undb.v1.TurnResponse
+	(*QueryRequest)(nil),          // 29: undb.v1.QueryRequest
+	(*QueryPart)(nil),             // 30: undb.v1.QueryPart
+	(*QueryRange)(nil),            // 31: undb.v1.QueryRange
+	(*QueryResponse)(nil),         // 32: undb.v1.QueryResponse
+	(*QueryPartAnswer)(nil),       // 33: undb.v1.QueryPartAnswer
+	(*QueryRows)(nil),             // 34: undb.v1.QueryRows
+	(*WriteRequest)(nil),          // 35: undb.v1.WriteRequest
+	(*Mutation)(nil),              // 36: undb.v1.Mutation
+	(*Replicate)(nil),             // 37: undb.v1.Replicate
+	(*SiteRecord)(nil),            // 38: undb.v1.SiteRecord
+	(*Condition)(nil),             // 39: undb.v1.Condition
+	(*Put)(nil),                   // 40: undb.v1.Put
+	(*Delete)(nil),                // 41: undb.v1.Delete
+	(*Increment)(nil),             // 42: undb.v1.Increment
+	(*SetExpiry)(nil),             // 43: undb.v1.SetExpiry
+	(*DeleteRange)(nil),           // 44: undb.v1.DeleteRange
+	(*WriteResponse)(nil),         // 45: undb.v1.WriteResponse
+	(*MutationResult)(nil),        // 46: undb.v1.MutationResult
+	(*Check)(nil),                 // 47: undb.v1.Check
+	(*ValidateRequest)(nil),       // 48: undb.v1.ValidateRequest
+	(*ValidateResponse)(nil),      // 49: undb.v1.ValidateResponse
+	(*CommitRequest)(nil),         // 50: undb.v1.CommitRequest
+	(*TransactionPart)(nil),       // 51: undb.v1.TransactionPart
+	(*ShardAddress)(nil),          // 52: undb.v1.ShardAddress
+	(*CommitResponse)(nil),        // 53: undb.v1.CommitResponse
+	(*StepRequest)(nil),           // 54: undb.v1.StepRequest
+	(*StepResponse)(nil),          // 55: undb.v1.StepResponse
+	(*SnapshotRequest)(nil),       // 56: undb.v1.SnapshotRequest
+	(*OpenSnapshot)(nil),          // 57: undb.v1.OpenSnapshot
+	(*SnapshotShard)(nil),         // 58: undb.v1.SnapshotShard
+	(*SnapshotId)(nil),            // 59: undb.v1.SnapshotId
+	(*SnapshotResponse)(nil),      // 60: undb.v1.SnapshotResponse
+	(*StoreLocation)(nil),         // 61: undb.v1.StoreLocation
+	(*SnapshotStep)(nil),          // 62: undb.v1.SnapshotStep
+	(*ShardRefusal)(nil),          // 63: undb.v1.ShardRefusal
+	(*PartId)(nil),                // 64: undb.v1.PartId
+	(*HeldLock)(nil),              // 65: undb.v1.HeldLock
+	(*CommittedPart)(nil),         // 66: undb.v1.CommittedPart
+	(*Epoch)(nil),                 // 67: undb.v1.Epoch
+	(*Error)(nil),                 // 68: undb.v1.Error
+	(*KeyRange)(nil),              // 69: undb.v1.KeyRange
+	(*LinkRole)(nil),              // 70: undb.v1.LinkRole
+	(*Empty)(nil),                 // 71: undb.v1.Empty
 }
 var file_undb_v1_kv_proto_depIdxs = []int32{
-	12, // 0: undb.v1.KvRequests.requests:type_name -> undb.v1.KvRequest
-	13, // 1: undb.v1.KvResponses.responses:type_name -> undb.v1.KvResponse
-	55, // 2: undb.v1.Header.epoch:type_name -> undb.v1.Epoch
-	10, // 3: undb.v1.Header.request_id:type_name -> undb.v1.RequestId
-	11, // 4: undb.v1.KvRequest.header:type_name -> undb.v1.Header
-	15, // 5: undb.v1.KvRequest.get:type_name -> undb.v1.GetRequest
-	20, // 6: undb.v1.KvRequest.scan:type_name -> undb.v1.ScanRequest
-	34, // 7: undb.v1.KvRequest.write:type_name -> undb.v1.WriteRequest
-	28, // 8: undb.v1.KvRequest.query:type_name -> undb.v1.QueryRequest
-	22, // 9: undb.v1.KvRequest.change_bounds:type_name -> undb.v1.ChangeBoundsRequest
-	24, // 10: undb.v1.KvRequest.site_writes:type_name -> undb.v1.SiteWritesRequest
-	26, // 11: undb.v1.KvRequest.turn:type_name -> undb.v1.TurnRequest
-	34, // 12: undb.v1.KvRequest.guarded_write:type_name -> undb.v1.WriteRequest
-	49, // 13: undb.v1.KvRequest.commit:type_name -> undb.v1.CommitRequest
-	47, // 14: undb.v1.KvRequest.validate:type_name -> undb.v1.ValidateRequest
-	53, // 15: undb.v1.KvRequest.step:type_name -> undb.v1.StepRequest
-	56, // 16: undb.v1.KvResponse.error:type_name -> undb.v1.Error
-	17, // 17: undb.v1.KvResponse.get:type_name -> undb.v1.GetResponse
-	21, // 18: undb.v1.KvResponse.scan:type_name -> undb.v1.ScanResponse
-	44, // 19: undb.v1.KvResponse.write:type_name -> undb.v1.WriteResponse
-	31, // 20: undb.v1.KvResponse.query:type_name -> undb.v1.QueryResponse
-	23, // 21: undb.v1.KvResponse.change_bounds:type_name -> undb.v1.ChangeBounds
-	25, // 22: undb.v1.KvResponse.site_writes:type_name -> undb.v1.SiteWritesResponse
-	27, // 23: undb.v1.KvResponse.turn:type_name -> undb.v1.TurnResponse
-	52, // 24: undb.v1.KvResponse.commit:type_name -> undb.v1.CommitResponse
-	48, // 25: undb.v1.KvResponse.validate:type_name -> undb.v1.ValidateResponse
-	54, // 26: undb.v1.KvResponse.step:type_name -> undb.v1.StepResponse
-	14, // 27: undb.v1.KvResponse.clock:type_name -> undb.v1.TableClock
-	0,  // 28: undb.v1.GetRequest.consistency:type_name -> undb.v1.Consistency
-	1,  // 29: undb.v1.GetRequest.sites:type_name -> undb.v1.SiteRule
-	16, // 30: undb.v1.GetRequest.batch:type_name -> undb.v1.BatchedGet
-	18, // 31: undb.v1.GetResponse.records:type_name -> undb.v1.MaybeRecord
-	46, // 32: undb.v1.GetResponse.checks:type_name -> undb.v1.Check
-	19, // 33: undb.v1.MaybeRecord.record:type_name -> undb.v1.Record
-	57, // 34: undb.v1.ScanRequest.range:type_name -> undb.v1.KeyRange
-	0,  // 35: undb.v1.ScanRequest.consistency:type_name -> undb.v1.Consistency
-	1,  // 36: undb.v1.ScanRequest.sites:type_name -> undb.v1.SiteRule
-	19, // 37: undb.v1.ScanResponse.records:type_name -> undb.v1.Record
-	46, // 38: undb.v1.ScanResponse.check:type_name -> undb.v1.Check
-	57, // 39: undb.v1.ChangeBoundsRequest.range:type_name -> undb.v1.KeyRange
-	58, // 40: undb.v1.ChangeBounds.link:type_name -> undb.v1.LinkRole
-	57, // 41: undb.v1.SiteWritesRequest.range:type_name -> undb.v1.KeyRange
-	1,  // 42: undb.v1.SiteWritesRequest.sites:type_name -> undb.v1.SiteRule
-	37, // 43: undb.v1.SiteWritesResponse.records:type_name -> undb.v1.SiteRecord
-	2,  // 44: undb.v1.TurnResponse.state:type_name -> undb.v1.TurnResponse.State
-	29, // 45: undb.v1.QueryRequest.parts:type_name -> undb.v1.QueryPart
-	0,  // 46: undb.v1.QueryRequest.consistency:type_name -> undb.v1.Consistency
-	1,  // 47: undb.v1.QueryRequest.sites:type_name -> undb.v1.SiteRule
-	55, // 48: undb.v1.QueryPart.epoch:type_name -> undb.v1.Epoch
-	30, // 49: undb.v1.QueryPart.ranges:type_name -> undb.v1.QueryRange
-	32, // 50: undb.v1.QueryResponse.parts:type_name -> undb.v1.QueryPartAnswer
-	56, // 51: undb.v1.QueryPartAnswer.error:type_name -> undb.v1.Error
-	33, // 52: undb.v1.QueryPartAnswer.ranges:type_name -> undb.v1.QueryRows
-	35, // 53: undb.v1.WriteRequest.mutations:type_name -> undb.v1.Mutation
-	38, // 54: undb.v1.Mutation.condition:type_name -> undb.v1.Condition
-	39, // 55: undb.v1.Mutation.put:type_name -> undb.v1.Put
-	40, // 56: undb.v1.Mutation.delete:type_name -> undb.v1.Delete
-	41, // 57: undb.v1.Mutation.increment:type_name -> undb.v1.Increment
-	42, // 58: undb.v1.Mutation.set_expiry:type_name -> undb.v1.SetExpiry
-	43, // 59: undb.v1.Mutation.delete_range:type_name -> undb.v1.DeleteRange
-	59, // 60: undb.v1.Mutation.check:type_name -> undb.v1.Empty
-	36, // 61: undb.v1.Mutation.replicate:type_name -> undb.v1.Replicate
-	37, // 62: undb.v1.Replicate.record:type_name -> undb.v1.SiteRecord
-	3,  // 63: undb.v1.SiteRecord.presence:type_name -> undb.v1.SiteRecord.Presence
-	59, // 64: undb.v1.Condition.absent:type_name -> undb.v1.Empty
-	59, // 65: undb.v1.Condition.present:type_name -> undb.v1.Empty
-	45, // 66: undb.v1.WriteResponse.results:type_name -> undb.v1.MutationResult
-	19, // 67: undb.v1.MutationResult.previous:type_name -> undb.v1.Record
-	46, // 68: undb.v1.ValidateRequest.checks:type_name -> undb.v1.Check
-	4,  // 69: undb.v1.ValidateRequest.marks:type_name -> undb.v1.ValidateRequest.Marks
-	5,  // 70: undb.v1.ValidateResponse.verdict:type_name -> undb.v1.ValidateResponse.Verdict
-	50, // 71: undb.v1.CommitRequest.parts:type_name -> undb.v1.TransactionPart
-	51, // 72: undb.v1.TransactionPart.shard:type_name -> undb.v1.ShardAddress
-	46, // 73: undb.v1.TransactionPart.checks:type_name -> undb.v1.Check
-	35, // 74: undb.v1.TransactionPart.mutations:type_name -> undb.v1.Mutation
-	55, // 75: undb.v1.ShardAddress.epoch:type_name -> undb.v1.Epoch
-	6,  // 76: undb.v1.CommitResponse.outcome:type_name -> undb.v1.CommitResponse.Outcome
-	45, // 77: undb.v1.CommitResponse.results:type_name -> undb.v1.MutationResult
-	56, // 78: undb.v1.CommitResponse.part_error:type_name -> undb.v1.Error
-	50, // 79: undb.v1.StepRequest.parts:type_name -> undb.v1.TransactionPart
-	7,  // 80: undb.v1.StepRequest.payment:type_name -> undb.v1.StepRequest.Payment
-	8,  // 81: undb.v1.Kv.Session:input_type -> undb.v1.KvRequests
-	9,  // 82: undb.v1.Kv.Session:output_type -> undb.v1.KvResponses
-	82, // [82:83] is the sub-list for method output_type
-	81, // [81:82] is the sub-list for method input_type
-	81, // [81:81] is the sub-list for extension type_name
-	81, // [81:81] is the sub-list for extension extendee
-	0,  // [0:81] is the sub-list for field type_name
+	13,  // 0: undb.v1.KvRequests.requests:type_name -> undb.v1.KvRequest
+	14,  // 1: undb.v1.KvResponses.responses:type_name -> undb.v1.KvResponse
+	67,  // 2: undb.v1.Header.epoch:type_name -> undb.v1.Epoch
+	11,  // 3: undb.v1.Header.request_id:type_name -> undb.v1.RequestId
+	12,  // 4: undb.v1.KvRequest.header:type_name -> undb.v1.Header
+	16,  // 5: undb.v1.KvRequest.get:type_name -> undb.v1.GetRequest
+	21,  // 6: undb.v1.KvRequest.scan:type_name -> undb.v1.ScanRequest
+	35,  // 7: undb.v1.KvRequest.write:type_name -> undb.v1.WriteRequest
+	29,  // 8: undb.v1.KvRequest.query:type_name -> undb.v1.QueryRequest
+	23,  // 9: undb.v1.KvRequest.change_bounds:type_name -> undb.v1.ChangeBoundsRequest
+	25,  // 10: undb.v1.KvRequest.site_writes:type_name -> undb.v1.SiteWritesRequest
+	27,  // 11: undb.v1.KvRequest.turn:type_name -> undb.v1.TurnRequest
+	35,  // 12: undb.v1.KvRequest.guarded_write:type_name -> undb.v1.WriteRequest
+	50,  // 13: undb.v1.KvRequest.commit:type_name -> undb.v1.CommitRequest
+	48,  // 14: undb.v1.KvRequest.validate:type_name -> undb.v1.ValidateRequest
+	54,  // 15: undb.v1.KvRequest.step:type_name -> undb.v1.StepRequest
+	56,  // 16: undb.v1.KvRequest.snapshot:type_name -> undb.v1.SnapshotRequest
+	68,  // 17: undb.v1.KvResponse.error:type_name -> undb.v1.Error
+	18,  // 18: undb.v1.KvResponse.get:type_name -> undb.v1.GetResponse
+	22,  // 19: undb.v1.KvResponse.scan:type_name -> undb.v1.ScanResponse
+	45,  // 20: undb.v1.KvResponse.write:type_name -> undb.v1.WriteResponse
+	32,  // 21: undb.v1.KvResponse.query:type_name -> undb.v1.QueryResponse
+	24,  // 22: undb.v1.KvResponse.change_bounds:type_name -> undb.v1.ChangeBounds
+	26,  // 23: undb.v1.KvResponse.site_writes:type_name -> undb.v1.SiteWritesResponse
+	28,  // 24: undb.v1.KvResponse.turn:type_name -> undb.v1.TurnResponse
+	53,  // 25: undb.v1.KvResponse.commit:type_name -> undb.v1.CommitResponse
+	49,  // 26: undb.v1.KvResponse.validate:type_name -> undb.v1.ValidateResponse
+	55,  // 27: undb.v1.KvResponse.step:type_name -> undb.v1.StepResponse
+	60,  // 28: undb.v1.KvResponse.snapshot:type_name -> undb.v1.SnapshotResponse
+	15,  // 29: undb.v1.KvResponse.clock:type_name -> undb.v1.TableClock
+	0,   // 30: undb.v1.GetRequest.consistency:type_name -> undb.v1.Consistency
+	1,   // 31: undb.v1.GetRequest.sites:type_name -> undb.v1.SiteRule
+	17,  // 32: undb.v1.GetRequest.batch:type_name -> undb.v1.BatchedGet
+	19,  // 33: undb.v1.GetResponse.records:type_name -> undb.v1.MaybeRecord
+	47,  // 34: undb.v1.GetResponse.checks:type_name -> undb.v1.Check
+	20,  // 35: undb.v1.MaybeRecord.record:type_name -> undb.v1.Record
+	69,  // 36: undb.v1.ScanRequest.range:type_name -> undb.v1.KeyRange
+	0,   // 37: undb.v1.ScanRequest.consistency:type_name -> undb.v1.Consistency
+	1,   // 38: undb.v1.ScanRequest.sites:type_name -> undb.v1.SiteRule
+	20,  // 39: undb.v1.ScanResponse.records:type_name -> undb.v1.Record
+	47,  // 40: undb.v1.ScanResponse.check:type_name -> undb.v1.Check
+	69,  // 41: undb.v1.ChangeBoundsRequest.range:type_name -> undb.v1.KeyRange
+	70,  // 42: undb.v1.ChangeBounds.link:type_name -> undb.v1.LinkRole
+	69,  // 43: undb.v1.SiteWritesRequest.range:type_name -> undb.v1.KeyRange
+	1,   // 44: undb.v1.SiteWritesRequest.sites:type_name -> undb.v1.SiteRule
+	38,  // 45: undb.v1.SiteWritesResponse.records:type_name -> undb.v1.SiteRecord
+	2,   // 46: undb.v1.TurnResponse.state:type_name -> undb.v1.TurnResponse.State
+	30,  // 47: undb.v1.QueryRequest.parts:type_name -> undb.v1.QueryPart
+	0,   // 48: undb.v1.QueryRequest.consistency:type_name -> undb.v1.Consistency
+	1,   // 49: undb.v1.QueryRequest.sites:type_name -> undb.v1.SiteRule
+	67,  // 50: undb.v1.QueryPart.epoch:type_name -> undb.v1.Epoch
+	31,  // 51: undb.v1.QueryPart.ranges:type_name -> undb.v1.QueryRange
+	33,  // 52: undb.v1.QueryResponse.parts:type_name -> undb.v1.QueryPartAnswer
+	68,  // 53: undb.v1.QueryPartAnswer.error:type_name -> undb.v1.Error
+	34,  // 54: undb.v1.QueryPartAnswer.ranges:type_name -> undb.v1.QueryRows
+	36,  // 55: undb.v1.WriteRequest.mutations:type_name -> undb.v1.Mutation
+	39,  // 56: undb.v1.Mutation.condition:type_name -> undb.v1.Condition
+	40,  // 57: undb.v1.Mutation.put:type_name -> undb.v1.Put
+	41,  // 58: undb.v1.Mutation.delete:type_name -> undb.v1.Delete
+	42,  // 59: undb.v1.Mutation.increment:type_name -> undb.v1.Increment
+	43,  // 60: undb.v1.Mutation.set_expiry:type_name -> undb.v1.SetExpiry
+	44,  // 61: undb.v1.Mutation.delete_range:type_name -> undb.v1.DeleteRange
+	71,  // 62: undb.v1.Mutation.check:type_name -> undb.v1.Empty
+	37,  // 63: undb.v1.Mutation.replicate:type_name -> undb.v1.Replicate
+	38,  // 64: undb.v1.Replicate.record:type_name -> undb.v1.SiteRecord
+	3,   // 65: undb.v1.SiteRecord.presence:type_name -> undb.v1.SiteRecord.Presence
+	71,  // 66: undb.v1.Condition.absent:type_name -> undb.v1.Empty
+	71,  // 67: undb.v1.Condition.present:type_name -> undb.v1.Empty
+	46,  // 68: undb.v1.WriteResponse.results:type_name -> undb.v1.MutationResult
+	20,  // 69: undb.v1.MutationResult.previous:type_name -> undb.v1.Record
+	47,  // 70: undb.v1.ValidateRequest.checks:type_name -> undb.v1.Check
+	4,   // 71: undb.v1.ValidateRequest.marks:type_name -> undb.v1.ValidateRequest.Marks
+	5,   // 72: undb.v1.ValidateResponse.verdict:type_name -> undb.v1.ValidateResponse.Verdict
+	51,  // 73: undb.v1.CommitRequest.parts:type_name -> undb.v1.TransactionPart
+	52,  // 74: undb.v1.TransactionPart.shard:type_name -> undb.v1.ShardAddress
+	47,  // 75: undb.v1.TransactionPart.checks:type_name -> undb.v1.Check
+	36,  // 76: undb.v1.TransactionPart.mutations:type_name -> undb.v1.Mutation
+	67,  // 77: undb.v1.ShardAddress.epoch:type_name -> undb.v1.Epoch
+	6,   // 78: undb.v1.CommitResponse.outcome:type_name -> undb.v1.CommitResponse.Outcome
+	46,  // 79: undb.v1.CommitResponse.results:type_name -> undb.v1.MutationResult
+	68,  // 80: undb.v1.CommitResponse.part_error:type_name -> undb.v1.Error
+	51,  // 81: undb.v1.StepRequest.parts:type_name -> undb.v1.TransactionPart
+	7,   // 82: undb.v1.StepRequest.payment:type_name -> undb.v1.StepRequest.Payment
+	71,  // 83: undb.v1.SnapshotRequest.mark:type_name -> undb.v1.Empty
+	57,  // 84: undb.v1.SnapshotRequest.open:type_name -> undb.v1.OpenSnapshot
+	59,  // 85: undb.v1.SnapshotRequest.renew:type_name -> undb.v1.SnapshotId
+	59,  // 86: undb.v1.SnapshotRequest.close:type_name -> undb.v1.SnapshotId
+	62,  // 87: undb.v1.SnapshotRequest.step:type_name -> undb.v1.SnapshotStep
+	58,  // 88: undb.v1.OpenSnapshot.shards:type_name -> undb.v1.SnapshotShard
+	52,  // 89: undb.v1.SnapshotShard.address:type_name -> undb.v1.ShardAddress
+	69,  // 90: undb.v1.SnapshotShard.range:type_name -> undb.v1.KeyRange
+	68,  // 91: undb.v1.SnapshotResponse.failure:type_name -> undb.v1.Error
+	59,  // 92: undb.v1.SnapshotResponse.id:type_name -> undb.v1.SnapshotId
+	58,  // 93: undb.v1.SnapshotResponse.shards:type_name -> undb.v1.SnapshotShard
+	61,  // 94: undb.v1.SnapshotResponse.stores:type_name -> undb.v1.StoreLocation
+	63,  // 95: undb.v1.SnapshotResponse.refusals:type_name -> undb.v1.ShardRefusal
+	65,  // 96: undb.v1.SnapshotResponse.locks:type_name -> undb.v1.HeldLock
+	66,  // 97: undb.v1.SnapshotResponse.committed:type_name -> undb.v1.CommittedPart
+	8,   // 98: undb.v1.SnapshotStep.kind:type_name -> undb.v1.SnapshotStep.Kind
+	58,  // 99: undb.v1.SnapshotStep.shards:type_name -> undb.v1.SnapshotShard
+	66,  // 100: undb.v1.SnapshotStep.committed:type_name -> undb.v1.CommittedPart
+	68,  // 101: undb.v1.ShardRefusal.error:type_name -> undb.v1.Error
+	64,  // 102: undb.v1.HeldLock.id:type_name -> undb.v1.PartId
+	52,  // 103: undb.v1.HeldLock.home:type_name -> undb.v1.ShardAddress
+	64,  // 104: undb.v1.CommittedPart.id:type_name -> undb.v1.PartId
+	9,   // 105: undb.v1.Kv.Session:input_type -> undb.v1.KvRequests
+	10,  // 106: undb.v1.Kv.Session:output_type -> undb.v1.KvResponses
+	106, // [106:107] is the sub-list for method output_type
+	105, // [105:106] is the sub-list for method input_type
+	105, // [105:105] is the sub-list for extension type_name
+	105, // [105:105] is the sub-list for extension extendee
+	0,   // [0:105] is the sub-list for field type_name
 }
 
 func init() { file_undb_v1_kv_proto_init() }
@@ -5077,6 +6097,7 @@ func file_undb_v1_kv_proto_init() {
 		(*KvRequest_Commit)(nil),
 		(*KvRequest_Validate)(nil),
 		(*KvRequest_Step)(nil),
+		(*KvRequest_Snapshot)(nil),
 	}
 	file_undb_v1_kv_proto_msgTypes[5].OneofWrappers = []any{
 		(*KvResponse_Error)(nil),
@@ -5090,6 +6111,7 @@ func file_undb_v1_kv_proto_init() {
 		(*KvResponse_Commit)(nil),
 		(*KvResponse_Validate)(nil),
 		(*KvResponse_Step)(nil),
+		(*KvResponse_Snapshot)(nil),
 	}
 	file_undb_v1_kv_proto_msgTypes[10].OneofWrappers = []any{}
 	file_undb_v1_kv_proto_msgTypes[15].OneofWrappers = []any{}
@@ -5111,13 +6133,20 @@ func file_undb_v1_kv_proto_init() {
 		(*Condition_Value)(nil),
 	}
 	file_undb_v1_kv_proto_msgTypes[37].OneofWrappers = []any{}
+	file_undb_v1_kv_proto_msgTypes[47].OneofWrappers = []any{
+		(*SnapshotRequest_Mark)(nil),
+		(*SnapshotRequest_Open)(nil),
+		(*SnapshotRequest_Renew)(nil),
+		(*SnapshotRequest_Close)(nil),
+		(*SnapshotRequest_Step)(nil),
+	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_undb_v1_kv_proto_rawDesc), len(file_undb_v1_kv_proto_rawDesc)),
-			NumEnums:      8,
-			NumMessages:   47,
+			NumEnums:      9,
+			NumMessages:   58,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

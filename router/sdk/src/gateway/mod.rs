@@ -5,6 +5,7 @@
 //! table.rs         the calls on a table
 //! gets.rs          the stream that carries single gets
 //! transactions.rs  reads with checks, and commits
+//! snapshots.rs     opening, renewing and closing snapshots
 //! catalog.rs       creating, listing and deleting tables
 //! check_token.rs   the tokens that carry checks
 //! watch.rs         a change stream that resumes from its cursor
@@ -19,6 +20,7 @@
 mod catalog;
 mod check_token;
 mod gets;
+mod snapshots;
 mod table;
 mod transactions;
 mod watch;

@@ -141,6 +141,7 @@ impl Call<'_> {
             && self.table.other_site(self.sites, self.consistency).is_none()
             && self.table.identity.is_none()
             && self.core.gateway.is_none()
+            && !self.route.is_frozen
             && self.started < self.deadline
             && !trace::is_sampled()
             && !self.route.is_gone();

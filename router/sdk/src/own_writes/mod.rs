@@ -112,7 +112,7 @@ impl Table {
     /// Returns `None` if all calls of this client go to one site.
     pub(crate) fn own_writes(&self, timeout: Duration) -> Option<OwnWrites<'_>> {
         let link = (!self.core.sites.is_empty()).then(|| self.route.current().link)?;
-        if link.access.is_primary() {
+        if link.access.is_primary() || self.moment.is_some() {
             return None;
         }
         let members = SiteSession::current().writes(self);

@@ -62,6 +62,8 @@ pub(crate) struct LiveRoute {
     pub split_hold: crate::splits::SplitHold,
     /// Set if a gateway serves the table. The route then has one shard without replicas.
     pub described: Option<crate::gateway::Described>,
+    /// It says where the views of a snapshot are, and never changes.
+    pub is_frozen: bool,
 }
 
 impl LiveRoute {
@@ -80,12 +82,18 @@ impl LiveRoute {
             watermarks: Default::default(),
             split_hold: Default::default(),
             described: None,
+            is_frozen: false,
         }
     }
 
     /// Returns the route of a table that a gateway serves.
     pub fn described(table: RouteTable, described: crate::gateway::Described) -> Self {
         Self { described: Some(described), ..Self::new(table) }
+    }
+
+    /// Returns the route of a table in a pinned snapshot.
+    pub fn frozen(table: RouteTable) -> Self {
+        Self { is_frozen: true, ..Self::new(table) }
     }
 
     pub fn current(&self) -> Arc<RouteTable> {
@@ -269,6 +277,9 @@ impl LiveRoute {
         needs_new_route: bool,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
+            if self.is_frozen {
+                return Ok(());
+            }
             let mut last = self.refreshing.lock().await;
             if let Some(ended) = *last {
                 if ended >= since {

@@ -46,6 +46,15 @@ impl ShardRoute {
         self.replicas.iter().find(|r| r.replica_id == self.leader && self.leader != 0).map(|r| r.store_id)
     }
 
+    /// Returns the stores of its voters, with the presumed leader first.
+    pub fn address(&self, table_id: u64) -> v1::ShardAddress {
+        let voters = self.replicas.iter().filter(|replica| replica.role() == v1::Role::Voter);
+        let others =
+            voters.map(|replica| replica.store_id).filter(|store| Some(*store) != self.leader_store());
+        let store_ids = self.leader_store().into_iter().chain(others).collect();
+        v1::ShardAddress { table_id, shard_id: self.id, epoch: Some(self.epoch.into()), store_ids }
+    }
+
     /// None: known already, or older than what is known.
     fn with_leader(&self, leader: u64, term: u64) -> Option<Self> {
         let is_news = term > self.term || (term == self.term && self.leader == 0 && leader != 0);
@@ -188,6 +197,36 @@ impl RouteTable {
         let mut stores = self.stores.clone();
         stores.extend(named.map(|(id, address)| (*id, address.clone())));
         (stores != self.stores).then(|| Self { stores, ..self.clone() })
+    }
+
+    /// Returns the route to this table's views in a snapshot. The keys that the snapshot lacks lead to a store that refuses them.
+    pub fn of_views(&self, snapshot: &v1::SnapshotResponse) -> Result<Self, Refused> {
+        let at = |id, range, store_id| {
+            let replicas = vec![v1::Replica { replica_id: 1, store_id, role: v1::Role::Voter.into() }];
+            Arc::new(ShardRoute { id, range, epoch: Epoch::default(), replicas, leader: 1, term: 0 })
+        };
+        let view = |shard: &v1::SnapshotShard| {
+            let address = shard.address.as_ref().filter(|address| address.table_id == self.table_id)?;
+            Some(at(address.shard_id, shard.range.clone()?.into(), *address.store_ids.first()?))
+        };
+        let mut shards: Vec<_> = snapshot.shards.iter().filter_map(view).collect();
+        shards.sort_by(|a, b| a.range.start.cmp(&b.range.start));
+        let store_id = shards.first().and_then(|shard| shard.leader_store()).ok_or(Refused::Empty)?;
+        let ends = [Bytes::new()].into_iter().chain(shards.iter().map(|shard| shard.range.end.clone()));
+        let starts = shards.iter().map(|shard| shard.range.start.clone()).chain([Bytes::new()]);
+        let gaps = ends.zip(starts).filter(|(start, end)| start != end).zip((0..=u64::MAX).rev());
+        let gaps: Vec<_> = gaps.map(|((start, end), id)| at(id, KeyRange { start, end }, store_id)).collect();
+        shards.extend(gaps);
+        Ok(Self {
+            shards: ordered(shards)?,
+            stores: snapshot.stores.iter().map(|store| (store.store_id, store.address.clone())).collect(),
+            ..self.clone()
+        })
+    }
+
+    /// Returns the id and the address of each store that has a replica.
+    pub fn stores(&self) -> impl Iterator<Item = (u64, &str)> {
+        self.stores.iter().map(|(id, address)| (*id, address.as_str()))
     }
 
     /// With this leader. `None`: known already, or older than what is known.

@@ -66,6 +66,7 @@ pub(super) fn combine(requests: Vec<v1::KvRequest>) -> Vec<v1::KvRequest> {
 fn can_join(request: &v1::KvRequest) -> bool {
     let (Some(header), Some(Op::Get(get))) = (&request.header, &request.op) else { return false };
     let is_plain = (get.keys.len() == 1 || !get.batch.is_empty()) && !get.wants_checks && !get.is_probe;
+    let is_plain = is_plain && get.consistency != v1::Consistency::Pinned as i32;
     is_plain && header.ticket.is_empty() && header.traceparent.is_empty() && header.after_ms.is_none()
 }
 

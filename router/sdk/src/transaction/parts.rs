@@ -128,16 +128,8 @@ impl Part<'_> {
     }
 
     pub fn to_wire(&self, table_id: u64, ticket: Bytes) -> v1::TransactionPart {
-        let leader = self.shard.leader_store();
-        let voters = self.shard.replicas.iter().filter(|replica| replica.role() == v1::Role::Voter);
-        let others = voters.map(|replica| replica.store_id).filter(|store| Some(*store) != leader);
         v1::TransactionPart {
-            shard: Some(v1::ShardAddress {
-                table_id,
-                shard_id: self.shard.id,
-                epoch: Some(self.shard.epoch.into()),
-                store_ids: leader.into_iter().chain(others).collect(),
-            }),
+            shard: Some(self.shard.address(table_id)),
             checks: self.checks.iter().copied().cloned().collect(),
             mutations: self.mutations.iter().map(|(_, mutation)| mutation.clone()).collect(),
             indexes: self.mutations.iter().map(|(index, _)| *index).collect(),

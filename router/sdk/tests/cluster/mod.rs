@@ -255,7 +255,7 @@ impl kv_server::Kv for Store {
                         Handled::Break => return,
                     }
                 }
-                if answers.send(Ok(v1::KvResponses { responses })).await.is_err() {
+                if answers.send(Ok(v1::KvResponses { responses, mark: 0 })).await.is_err() {
                     return;
                 }
             }
@@ -407,6 +407,7 @@ impl World {
             kv_request::Op::Query(_)
             | kv_request::Op::Turn(_)
             | kv_request::Op::Step(_)
+            | kv_request::Op::Snapshot(_)
             | kv_request::Op::GuardedWrite(_)
             | kv_request::Op::ChangeBounds(_)
             | kv_request::Op::SiteWrites(_) => {

@@ -6,7 +6,7 @@
 
 use super::stored::{self, Lock};
 use super::waiters::{LockWait, Waiters};
-use super::{LockInfo, TransactionStats};
+use super::{LockInfo, PinnedLocks, TransactionStats};
 use crate::command::{AttemptId, LockHolder, LockId};
 use crate::shard::Result;
 use crate::transaction::CommitRecord;
@@ -60,7 +60,7 @@ impl LockChanges {
 
 pub(super) struct Held {
     pub lock: Lock,
-    info: LockInfo,
+    pub info: LockInfo,
     acquired: u64,
     /// It is `u64::MAX` until the lock is released.
     released: AtomicU64,
@@ -270,6 +270,10 @@ impl Locks {
 
     pub(super) fn list(&self) -> Vec<LockInfo> {
         self.table.lock().held.values().map(|held| held.info.clone()).collect()
+    }
+
+    pub(in crate::shard) fn pin(&self) -> PinnedLocks {
+        PinnedLocks(self.table.lock().held.values().cloned().collect())
     }
 
     pub(super) fn records(&self) -> Vec<Arc<CommitRecord>> {

@@ -6,6 +6,7 @@
 //! stored.rs     locks and commit records as system records
 //! locks.rs      their mirror in memory, and the locks that a read's view had
 //! passed.rs     the keys that a query has read
+//! pinned_locks.rs  the locks that a snapshot keeps
 //! waiters.rs    waiting until locks change
 //! checks.rs     checks of reads, and their validation without a log entry
 //! removals.rs   the evidence that no record has come and gone
@@ -21,6 +22,7 @@ mod checks;
 mod conflicts;
 mod locks;
 mod passed;
+mod pinned_locks;
 mod removals;
 mod stored;
 mod waiters;
@@ -35,6 +37,7 @@ pub(crate) use apply::{can_remember_results, remembered_refusal};
 pub use checks::{CheckBasis, Validation, Validity};
 pub(super) use locks::{LockChanges, LockWatch, Locks};
 pub(super) use passed::NotingReader;
+pub(super) use pinned_locks::PinnedLocks;
 pub(super) use removals::Removals;
 pub use waiters::LockWait;
 

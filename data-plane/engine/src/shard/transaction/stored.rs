@@ -45,7 +45,7 @@ pub(crate) struct Lock {
     pub(super) part: u32,
     pub(super) receipt: u64,
     pub(super) prepared_ms: u64,
-    /// Each key occurs once.
+    /// They are sorted, and each key occurs once.
     pub(super) writes: Vec<(Bytes, PendingChange)>,
     /// They are sorted, and each occurs once.
     pub(super) shared_keys: Vec<Bytes>,

@@ -156,6 +156,9 @@ impl Watched {
     }
 
     fn look(&mut self, took: Duration) {
+        if let Ok(open) = self.replica.serving() {
+            open.machine.shard().age_recent_changes();
+        }
         let load = &self.replica.load;
         let counts = load.take_counts();
         self.smoother.look(counts, took);

@@ -29,10 +29,8 @@ pub struct Tally {
 impl LoadMonitor {
     /// Takes note of a request for a replica.
     pub fn tally(&self, replica: &Arc<Replica>, open: &Open, op: &Op) -> Tally {
+        self.watch(replica);
         let load = replica.load.clone();
-        if !load.is_watched.load(Relaxed) && !load.is_watched.swap(true, Relaxed) {
-            self.asked.lock().push(replica.clone());
-        }
         let mut ask = Ask::default();
         each_key(op, |key, value_len| {
             load.offer(replica.partitioning, key);
@@ -62,6 +60,13 @@ impl LoadMonitor {
         }
     }
 
+    /// Makes the loop look at a replica that has a request.
+    pub fn watch(&self, replica: &Arc<Replica>) {
+        if !replica.load.is_watched.load(Relaxed) && !replica.load.is_watched.swap(true, Relaxed) {
+            self.asked.lock().push(replica.clone());
+        }
+    }
+
     /// Counts a page of a stream as load, and charges it to the table's quota of bytes.
     pub fn charge_page(&self, replica: &Arc<Replica>, open: &Open, bytes: usize) {
         self.tally(replica, open, &Op::Scan(v1::ScanRequest::default())).examined(0, bytes as u64);
@@ -69,6 +74,22 @@ impl LoadMonitor {
 }
 
 impl Load {
+    /// Holds the opening or a read of a pinned snapshot to the leader's share of the quota, even if the replica no longer leads or
+    /// exists. It costs at least one request.
+    pub fn admit_pinned(self: &Arc<Self>, op: &Op) -> Result<Tally, v1::Error> {
+        let mut ask = Ask::default();
+        each_key(op, |key, _| (ask.keys, ask.bytes) = (ask.keys + 1, ask.bytes + key.len() as u64));
+        ask.keys = ask.keys.max(1);
+        let tally = Tally { load: self.clone(), ask, is_write: false, is_passed_on: false };
+        match self.limits.lock().as_mut().map_or(Ok(()), |limits| limits.admit(ask, Instant::now())) {
+            Ok(()) => Ok(tally),
+            Err(error) => {
+                self.refused_reads.fetch_add(ask.keys, Relaxed);
+                Err(error)
+            }
+        }
+    }
+
     /// Waits until the table's quota of bytes allows another page of a stream.
     pub async fn await_page(&self) {
         let wait = || self.limits.lock().as_mut()?.stream_wait(Instant::now());
@@ -269,6 +290,6 @@ fn each_key(op: &Op, mut visit: impl FnMut(&[u8], usize)) {
             mutations_of(op).iter().for_each(|m| visit(&m.key, value_len(m)));
         }
         Op::Validate(asked) => asked.checks.iter().for_each(|check| visit(&check.start, 0)),
-        Op::Turn(_) => {}
+        Op::Turn(_) | Op::Snapshot(_) => {}
     }
 }

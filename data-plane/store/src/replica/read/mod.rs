@@ -1,6 +1,8 @@
 //! What a read waits for at a replica: the leader lease or a read index (`barrier`), or a bound on staleness (`stale`).
+//! A marked read passes a further check afterwards (`marked`).
 
 pub(crate) mod barrier;
+pub(crate) mod marked;
 pub(crate) mod stale;
 
 use super::Open;

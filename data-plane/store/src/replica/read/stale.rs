@@ -38,7 +38,7 @@ impl Freshness {
             Op::Get(get) => Self::of_get(get),
             Op::Scan(scan) => Self::of_scan(scan),
             Op::Query(query) => Self::of_query(query),
-            Op::Commit(_) | Op::Validate(_) | Op::Step(_) => Self::Now,
+            Op::Commit(_) | Op::Validate(_) | Op::Step(_) | Op::Snapshot(_) => Self::Now,
             Op::Write(_) | Op::GuardedWrite(_) | Op::Turn(_) | Op::ChangeBounds(_) | Op::SiteWrites(_) => {
                 Self::Now
             }
@@ -59,7 +59,7 @@ impl Freshness {
 
     fn new(consistency: Consistency, staleness_ms: u32) -> Self {
         match consistency {
-            Consistency::Linearizable => Self::Now,
+            Consistency::Linearizable | Consistency::Marked | Consistency::Pinned => Self::Now,
             Consistency::BoundedStale => Self::Within(Duration::from_millis(staleness_ms.into())),
             Consistency::Any => Self::Any,
         }

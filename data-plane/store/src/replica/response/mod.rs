@@ -45,7 +45,7 @@ pub fn count_by_table(answers: &[Outgoing], window: &RequestWindow) {
     for Outgoing { response, table_id, took, .. } in answers {
         match &response.result {
             Some(Answer::Error(error)) => recorder.refused(*table_id, error.code()),
-            Some(Answer::Turn(_) | Answer::Step(_)) => {}
+            Some(Answer::Turn(_) | Answer::Step(_) | Answer::Snapshot(_)) => {}
             Some(answer) => {
                 let is_write = matches!(answer, Answer::Write(_) | Answer::Commit(_));
                 recorder.served(*table_id, is_write, *took, requests_in(answer));
@@ -171,6 +171,7 @@ pub fn size_of_answer(response: &v1::KvResponse) -> usize {
             Answer::Write(v1::WriteResponse { results, .. })
             | Answer::Commit(v1::CommitResponse { results, .. }),
         ) => results.iter().map(|r| 48 + r.previous.as_ref().map_or(0, |p| p.value.len())).sum(),
+        Some(Answer::Snapshot(snapshot)) => 64 + snapshot.encoded_len(),
         Some(Answer::Step(step)) => 64 + step.outcome.len(),
         Some(Answer::SiteWrites(writes)) => writes.encoded_len() + size_of_val(&writes.records[..]),
         Some(Answer::Error(error)) => error.encoded_len() + size_of_val(&error.shards[..]),
@@ -184,7 +185,7 @@ fn is_by_leader(response: &v1::KvResponse) -> bool {
     match &response.result {
         Some(Answer::Error(error)) => error.code() == v1::ErrorCode::TooOld,
         // It may lead none of its shards.
-        Some(Answer::Query(_)) => false,
+        Some(Answer::Query(_) | Answer::Snapshot(_)) => false,
         _ => true,
     }
 }
@@ -213,6 +214,8 @@ pub struct Reply {
     pub audience: Audience,
     pub comparisons: LongComparisons,
     pub table_id: u64,
+    /// It reads a pinned view, so its store may lead no shard.
+    pub is_pinned: bool,
     pub began: Instant,
     /// From when its replica is known.
     pub tally: Option<Tally>,
@@ -258,7 +261,7 @@ impl Reply {
             }
         };
         self.span.end();
-        let is_by_follower = self.tally.as_ref().is_some_and(Tally::is_by_follower);
+        let is_by_follower = self.is_pinned || self.tally.as_ref().is_some_and(Tally::is_by_follower);
         if let Some(tally) = self.tally {
             tally.answered(&answer);
         }

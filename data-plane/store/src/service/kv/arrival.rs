@@ -8,7 +8,7 @@ use crate::admission::kind_guards;
 use crate::admission::quota::throttled::ThrottledTables;
 use crate::admission::rights::{Authorizer, Shown};
 use crate::common::meters::Kind;
-use crate::protocol::check::{check_op, fits};
+use crate::protocol::check::{check_op, fits, pinned_view};
 use crate::protocol::wire::{Write, busy, write_from_wire};
 use crate::replica::clock_bound::ClockBound;
 use crate::replica::load::{LoadMonitor, overdraws};
@@ -22,9 +22,10 @@ use crate::replica::{Open, restore_fence};
 use crate::storage::level::Level;
 use std::sync::{Arc, Weak};
 use tokio::time::Instant;
-use undb_engine::command::Action;
+use undb_engine::command;
 use undb_guard::Caller;
 use undb_proto::v1::kv_request::Op;
+use undb_proto::v1::snapshot_request::Action;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
 use undb_raft::Host;
@@ -48,6 +49,10 @@ pub(super) enum Admitted<'a> {
     Query(v1::QueryRequest, Caller),
     /// A step of a transaction, sent by another store. The participant checks its shard.
     Step(v1::StepRequest),
+    /// A get or a scan of the pinned view with this id. The view decides which keys it has, and not the replica.
+    Pinned(u64, Op, Caller),
+    /// A request that opens or keeps a snapshot.
+    Snapshot(Option<Action>, Caller),
     /// A read, a commit or a request for a turn.
     Other {
         target: &'a mut Target,
@@ -125,10 +130,21 @@ impl ArrivalChecks {
             order.admit(&self.clock_bound, &op)?;
         }
         let is_user = caller.pass.is_some();
+        if let Op::Snapshot(request) = &op {
+            if let Some(Action::Open(opening)) = &request.action {
+                shown.check_tables(opening)?;
+            }
+            self.authorizer.allow_op(&caller, &mut op)?;
+        }
         match op {
             Op::Query(query) => return Ok(Admitted::Query(query, caller)),
             Op::Step(step) if !is_user => return Ok(Admitted::Step(step)),
+            Op::Snapshot(request) => return Ok(Admitted::Snapshot(request.action, caller)),
             _ => {}
+        }
+        if let Some(view_id) = pinned_view(&op) {
+            self.authorizer.allow_op(&caller, &mut op)?;
+            return Ok(Admitted::Pinned(view_id, op, caller));
         }
 
         // 3. The shard, its epoch and range, the caller's rights, and the replica's state.
@@ -163,7 +179,7 @@ impl ArrivalChecks {
         let partitioning = target.replica.partitioning;
         let mut write = write_from_wire(request, header.request_id, &target.shape.range, partitioning)?;
         if let Write::One(command) = &mut write {
-            if let Action::Write(mutations) = &mut command.action {
+            if let command::Action::Write(mutations) = &mut command.action {
                 self.level.clear_unsupported_flags(mutations);
             }
             kind_guards::apply(&self.level, reply.audience, command, partitioning)?;

@@ -32,9 +32,13 @@ impl GetBatch {
     pub fn serve(self, kv: &KvService, shown: &mut Shown, message: &mut Message, reads: &mut Reads) {
         let Self { mut header, request: mut options, lacking_bytes, mut reply } = self;
         let gets = std::mem::take(&mut options.batch);
-        if gets.len() > GET_BATCH_LEN_MAX || !options.keys.is_empty() {
-            let problem =
-                format!("a batch has at most {GET_BATCH_LEN_MAX} gets, and its request has no other keys");
+        if gets.len() > GET_BATCH_LEN_MAX
+            || !options.keys.is_empty()
+            || options.consistency() == v1::Consistency::Pinned
+        {
+            let problem = format!(
+                "a batch has at most {GET_BATCH_LEN_MAX} gets, reads no pinned snapshot, and its request has no other keys"
+            );
             return reply.send(Err(wire_error(ErrorCode::InvalidArgument, problem)));
         }
         // A shared answer has no room for checks or clocks, and cannot refuse one record to a client that would misread it.

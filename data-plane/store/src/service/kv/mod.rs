@@ -2,6 +2,7 @@
 
 pub(crate) mod arrival;
 mod get_batch;
+mod pinned;
 mod query;
 pub(crate) mod range_deletion;
 pub(crate) mod read;

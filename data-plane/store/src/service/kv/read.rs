@@ -18,12 +18,14 @@ use crate::protocol::wire::{busy, check_key, row_to_wire};
 use crate::replica::load::LoadMonitor;
 use crate::replica::locks::{Footprint, Role, halfway};
 use crate::replica::mend::{Failure, ValueRepair, is_unreadable};
+use crate::replica::read::marked::Mark;
 use crate::replica::read::stale::Freshness;
 use crate::replica::read::{pass, require_leader, tick};
 use crate::replica::response::{Outlet, Reply};
 use crate::replica::router::{ReplicaRouter, Target};
 use crate::replica::site::{check_get, check_read};
 use crate::replica::{Open, Replica};
+use crate::service::snapshot::views::PinnedViews;
 use crate::storage::level::Level;
 use bytes::Bytes;
 use std::collections::HashMap;
@@ -31,12 +33,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use tokio::time::Instant;
 use undb_engine::command::{Check, LockHolder};
-use undb_engine::shard::{CheckBasis, Page, Reading, ScanRequest};
+use undb_engine::shard::{ChangedKeys, CheckBasis, Page, Reading, ScanRequest};
 use undb_engine::tree::Row;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
 use undb_raft::Host;
-use undb_types::{GroupId, KeyRange, VALUE_BYTES_MAX};
+use undb_types::{GroupId, KeyRange, Partitioning, VALUE_BYTES_MAX};
 use v1::kv_response::Result as Answer;
 
 /// Every full page ends a little behind what was paid for; that alone must not get it refused.
@@ -73,6 +75,7 @@ pub struct ReadExecutor {
     pub router: Arc<ReplicaRouter>,
     pub repair: Arc<ValueRepair>,
     pub load: Arc<LoadMonitor>,
+    pub views: Arc<PinnedViews>,
 }
 
 impl Reads {
@@ -113,6 +116,7 @@ impl Reads {
         check_get(open, get)?;
         reply.span.phase("read");
         let loaded = get_at_once(&reply.outlet.answers, open, get, now_ms);
+        loaded.iter().try_for_each(|loaded| loaded.check_mark(open, get))?;
         self.answered += usize::from(loaded.is_some());
         Ok(loaded)
     }
@@ -228,7 +232,7 @@ async fn read_gets(reader: &Arc<ReadExecutor>, gets: Gets, freshness: Freshness)
         reply.span.phase("read");
         // Most came here only because the shard slept. Once one needs a thread, the others go along.
         match requests.is_empty().then(|| get_at_once(&reply.outlet.answers, &open, &get, now_ms)).flatten() {
-            Some(loaded) => loaded.answer(reply),
+            Some(loaded) => loaded.answer_unless_changed(&open, &get, reply),
             None => {
                 requests.push((get, reply.outlet.answers.clone()));
                 replies.push(reply);
@@ -267,7 +271,7 @@ async fn read_gets(reader: &Arc<ReadExecutor>, gets: Gets, freshness: Freshness)
             {
                 locked.push((get.clone(), reply, holder));
             }
-            Ok(loaded) => loaded.answer(reply),
+            Ok(loaded) => loaded.answer_unless_changed(&open, get, reply),
             Err(failure) => reply.send(Err(reader.repair.read_failed(&replica, failure))),
         }
     }
@@ -293,8 +297,20 @@ impl Loaded {
         self.reading.rows.pop().flatten()
     }
 
+    fn check_mark(&self, open: &Open, get: &v1::GetRequest) -> Result<(), v1::Error> {
+        let has_passed = |changed: &ChangedKeys| get.keys.iter().any(|key| changed.contains(key));
+        Mark::of(get.consistency(), get.moment).check(open, self.reading.met_expired, has_passed)
+    }
+
+    fn answer_unless_changed(self, open: &Open, get: &v1::GetRequest, reply: Reply) {
+        match self.check_mark(open, get) {
+            Ok(()) => self.answer(reply),
+            Err(error) => reply.send(Err(error)),
+        }
+    }
+
     pub fn answer(self, reply: Reply) {
-        reply.send(Ok(Answer::Get(get_to_wire(self.reading, self.basis))));
+        reply.send(Ok(Answer::Get(get_to_wire(self.reading.rows, self.basis))));
         // It stands for the values until the reply does.
         drop(self.held);
     }
@@ -314,17 +330,17 @@ fn read_together(
     let shard = open.machine.shard();
     if let [(get, budget)] = gets {
         // A get that is alone takes the direct path, which is cheaper for one key.
-        let read = read_get(budget, open, get, |wants| {
-            shard.get_where(&get.keys, now_ms, wants).map_err(Failure::Shard)
-        });
-        return vec![read.map(|(reading, held, basis)| Loaded { reading, held, basis })];
+        let basis = check_basis(open, get.wants_checks);
+        let read =
+            read_get(budget, get, |wants| shard.get_where(&get.keys, now_ms, wants).map_err(Failure::Shard));
+        return vec![read.map(|(reading, held)| Loaded { reading, held, basis })];
     }
     let (mut pending, mut payments) = (Vec::with_capacity(gets.len()), Vec::with_capacity(gets.len()));
     for (get, budget) in gets {
-        let begun = read_get(budget, open, get, |wants| {
-            shard.begin_get(&get.keys, now_ms, wants).map_err(Failure::Shard)
-        });
-        payments.push(begun.map(|(begun, held, basis)| {
+        let basis = check_basis(open, get.wants_checks);
+        let begun =
+            read_get(budget, get, |wants| shard.begin_get(&get.keys, now_ms, wants).map_err(Failure::Shard));
+        payments.push(begun.map(|(begun, held)| {
             pending.push(begun);
             (held, basis)
         }));
@@ -340,12 +356,11 @@ fn read_together(
 
 /// Runs `read`, which asks before it reads each value. A value that is larger than what the request was counted as is paid for
 /// at that point, because a few bytes of gets may ask for more memory than there is.
-fn read_get<T>(
+pub(super) fn read_get<T>(
     budget: &Budget,
-    open: &Open,
     get: &v1::GetRequest,
     read: impl FnOnce(&mut dyn FnMut(u64) -> bool) -> Result<T, Failure>,
-) -> Result<(T, Permit, Option<CheckBasis>), Failure> {
+) -> Result<(T, Permit), Failure> {
     let (mut held, mut bytes, mut refusal) = (budget.nothing(), 0, None);
     let mut wants = |len: u64| {
         if get.no_value || refusal.is_some() {
@@ -360,20 +375,19 @@ fn read_get<T>(
         }
         refusal.is_none()
     };
-    let basis = check_basis(open, get.wants_checks);
     let found = read(&mut wants)?;
     match refusal {
         Some(error) => Err(Failure::Wire(error)),
-        None => Ok((found, held, basis)),
+        None => Ok((found, held)),
     }
 }
 
-fn get_to_wire(reading: Reading, basis: Option<CheckBasis>) -> v1::GetResponse {
+pub(super) fn get_to_wire(rows: Vec<Option<Row>>, basis: Option<CheckBasis>) -> v1::GetResponse {
     let checks = basis.map_or_else(Vec::new, |basis| {
-        reading.rows.iter().map(|row| check_to_wire(basis.of_key(&Bytes::new(), row.as_ref()))).collect()
+        rows.iter().map(|row| check_to_wire(basis.of_key(&Bytes::new(), row.as_ref()))).collect()
     });
     let record = |row: Option<Row>| v1::MaybeRecord { record: row.map(|row| row_to_wire(row, Bytes::new())) };
-    v1::GetResponse { records: reading.rows.into_iter().map(record).collect(), checks, batch_ids: Vec::new() }
+    v1::GetResponse { records: rows.into_iter().map(record).collect(), checks, batch_ids: Vec::new() }
 }
 
 /// Serves one scan.
@@ -387,22 +401,36 @@ pub async fn serve_scan(
 ) {
     let reverse = scan.reverse;
     let page = scan_page(&reader, &replica, &open, scan, deadline, &mut reply).await;
-    if let (Ok((page, _)), Some(tally)) = (&page, &reply.tally) {
-        tally.charge(page.skipped_bytes as u64);
+    let answer =
+        page.and_then(|(page, check)| page_answer(page, check, replica.partitioning, reverse, &mut reply));
+    reply.send(answer.map_err(|failure| reader.repair.read_failed(&replica, failure)));
+}
+
+/// Charges for a page, and removes what its reader must not see.
+pub(super) fn page_answer(
+    page: Page,
+    check: Option<Check>,
+    partitioning: Partitioning,
+    reverse: bool,
+    reply: &mut Reply,
+) -> Result<Answer, Failure> {
+    let (mut unsent_bytes, mut page) = (page.skipped_bytes as u64, page_to_wire(page, check));
+    if reply.audience.is_application() {
+        unsent_bytes += crate::admission::audience::hide_in_page(&mut page, partitioning, reverse);
     }
-    let answer = page.and_then(|(page, check)| {
-        let mut page = page_to_wire(page, check);
-        if reply.audience.is_application() {
-            let hidden_bytes =
-                crate::admission::audience::hide_in_page(&mut page, replica.partitioning, reverse);
-            reply.tally.iter().for_each(|tally| tally.charge(hidden_bytes));
-        }
-        pay(page, &mut reply.bytes)
-    });
-    reply.send(match answer {
-        Ok(page) => Ok(Answer::Scan(page)),
-        Err(failure) => Err(reader.repair.read_failed(&replica, failure)),
-    });
+    reply.tally.iter().for_each(|tally| tally.charge(unsent_bytes));
+    pay(page, &mut reply.bytes).map(Answer::Scan)
+}
+
+pub(super) fn scan_from_wire(scan: &v1::ScanRequest) -> ScanRequest {
+    ScanRequest {
+        range: KeyRange::from(scan.range.clone().unwrap_or_default()),
+        reverse: scan.reverse,
+        limit: scan.limit as usize,
+        bytes_max: scan.max_bytes as usize,
+        keys_only: scan.keys_only,
+        stops_at_limit: scan.wants_check,
+    }
 }
 
 /// The last record of a page may be many times what the scan was counted as. Unpaid, a hundred scans that meet one of the
@@ -429,19 +457,16 @@ async fn scan_page(
     deadline: Instant,
     reply: &mut Reply,
 ) -> Result<(Page, Option<Check>), Failure> {
-    let request = ScanRequest {
-        range: KeyRange::from(scan.range.clone().unwrap_or_default()),
-        reverse: scan.reverse,
-        limit: scan.limit as usize,
-        bytes_max: scan.max_bytes as usize,
-        keys_only: scan.keys_only,
-        stops_at_limit: scan.wants_check,
-    };
+    let request = scan_from_wire(&scan);
     let mut waiter = open.locks.waiter(Role::Reader, halfway(deadline));
     loop {
         let basis = check_basis(open, scan.wants_check);
         let page = scan_once(reader, replica, open, &scan, request.clone(), deadline, reply).await?;
         let Some(holder) = page.locked.filter(|_| Freshness::of_scan(&scan) != Freshness::Any) else {
+            let has_passed = |changed: &ChangedKeys| changed.has_any_in(&page.passed(&request));
+            Mark::of(scan.consistency(), scan.moment)
+                .check(open, page.met_expired, has_passed)
+                .map_err(Failure::Wire)?;
             let check = basis.map(|basis| basis.of_page(&request, &page));
             return Ok((page, check));
         };

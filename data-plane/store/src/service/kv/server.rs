@@ -18,7 +18,8 @@ use undb_engine::tree::TREE_KEY_BYTES_MAX;
 use undb_guard::Caller;
 use undb_proto::v1::kv_request::Op;
 use undb_proto::v1::{
-    BatchedGet, Check, KvRequest, KvRequests, Mutation, QueryPart, QueryRange, TransactionPart, kv_server,
+    BatchedGet, Check, KvRequest, KvRequests, Mutation, QueryPart, QueryRange, SnapshotShard,
+    TransactionPart, kv_server,
 };
 use undb_runtime::listen::Peer;
 use undb_runtime::rpc::{Halves, framing};
@@ -121,6 +122,13 @@ fn parts_bytes(message: &[u8]) -> usize {
     const TURN: u64 = 173;
     const GUARDED_WRITE: u64 = 174;
     const VALIDATE: u64 = 176;
+    const SNAPSHOT: u64 = 178;
+    // The store ids of an address take one byte each on the wire.
+    let snapshot_shard_bytes = |(_, shard)| {
+        let addresses = Fields(shard).filter(|(tag, _)| *tag == 1);
+        size_of::<SnapshotShard>()
+            + addresses.map(|(_, address)| address.len() * size_of::<u64>()).sum::<usize>()
+    };
     let part = |(_, part)| size_of::<QueryPart>() + Fields(part).count() * size_of::<QueryRange>();
     let get_field = |(tag, _)| if tag == BATCH { size_of::<BatchedGet>() } else { size_of::<Bytes>() };
     let inside = |(tag, op)| match tag {
@@ -129,6 +137,7 @@ fn parts_bytes(message: &[u8]) -> usize {
         TURN => Fields(op).count() * size_of::<Bytes>(),
         WRITE | GUARDED_WRITE => Fields(op).count() * size_of::<Mutation>(),
         COMMIT | STEP => Fields(op).map(transaction_part_bytes).sum(),
+        SNAPSHOT => Fields(op).flat_map(|(_, action)| Fields(action)).map(snapshot_shard_bytes).sum(),
         VALIDATE => Fields(op).count() * size_of::<Check>(),
         _ => 0,
     };
@@ -219,6 +228,7 @@ mod tests {
             consistency: 1,
             no_value: true,
             staleness_ms: 9,
+            moment: 0,
             is_probe: false,
             sites: 0,
             wants_checks: false,

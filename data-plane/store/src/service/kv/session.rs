@@ -10,6 +10,7 @@
 
 use super::arrival::{Admitted, AdmittedWrite, Arrival, ArrivalChecks};
 use super::get_batch::GetBatch;
+use super::pinned::serve_pinned;
 use super::query::{query_cost, serve_query};
 use super::range_deletion::{RangeDeleter, RangeDeletion};
 use super::read::{ReadExecutor, Reads, serve_scan};
@@ -30,6 +31,7 @@ use crate::replica::response::{Answers, Outlet, Reply, count_by_table, pack, que
 use crate::replica::router::Message;
 use crate::replica::write::{CheckedWrite, respond, turns};
 use crate::service::changes::ChangeBoundsReader;
+use crate::service::snapshot::SnapshotService;
 use crate::service::transaction::home::{CommitScheduler, begin_commit};
 use crate::service::transaction::step::TransactionParticipant;
 use crate::storage::level::Level;
@@ -43,6 +45,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 use tonic::Status;
 use undb_guard::{Caller, Guard};
 use undb_proto::v1::kv_request::Op;
+use undb_proto::v1::snapshot_request::Action;
 use undb_proto::v1::{self, ErrorCode, KvRequest, KvRequests, KvResponses};
 use undb_proto::{GET_BATCH_LEN_MAX, wire_error};
 use undb_raft::Host;
@@ -85,6 +88,7 @@ pub struct KvService {
     pub participant: Arc<TransactionParticipant>,
     pub scheduler: Arc<CommitScheduler>,
     pub bounds: Arc<ChangeBoundsReader>,
+    pub snapshots: Arc<SnapshotService>,
 }
 
 impl KvService {
@@ -197,7 +201,7 @@ fn packed(taking: Taking) -> impl Stream<Item = Result<(KvResponses, Untaken), S
             }
         }
         let untaken = Untaken { _held: held, len: responses.len(), flow: taking.flow.clone() };
-        Some((Ok((KvResponses { responses }, untaken)), taking))
+        Some((Ok((KvResponses { responses, mark: undb_engine::shard::new_mark() }, untaken)), taking))
     })
 }
 
@@ -287,8 +291,10 @@ impl Session {
             }
             let cost = cost(&request);
             // Of a read the answer counts, and that from now on: thousands may be on their way.
-            let is_write =
-                matches!(request.op, Some(Op::Write(_) | Op::Turn(_) | Op::Commit(_) | Op::Step(_)));
+            let is_write = matches!(
+                request.op,
+                Some(Op::Write(_) | Op::Turn(_) | Op::Commit(_) | Op::Step(_) | Op::Snapshot(_))
+            );
             let (budget, answer) =
                 if is_write { (&self.write_memory, 1) } else { (&self.outlet.answers, cost) };
             while !self.outlet.answers.has_room(answer) {
@@ -312,8 +318,13 @@ impl Session {
                 permit = budget.take_by(cost, Instant::now() + WAITS_FOR).await;
             }
             // A Finish or an Ask frees the requests that hold the memory, so it is never refused.
-            let over =
-                permit.is_none() && !matches!(&request.op, Some(Op::Step(step)) if step.parts.is_empty());
+            // The same holds for the step that ends the hold of a snapshot.
+            let over = permit.is_none()
+                && !matches!(&request.op, Some(Op::Step(step)) if step.parts.is_empty())
+                && !matches!(
+                    &request.op,
+                    Some(Op::Snapshot(v1::SnapshotRequest { action: Some(Action::Step(_)) }))
+                );
             let bytes = permit.unwrap_or_else(|| budget.nothing());
             let kind = match &request.op {
                 Some(Op::Write(_) | Op::Commit(_)) => Kind::Write,
@@ -321,6 +332,7 @@ impl Session {
                 Some(Op::Scan(_)) => Kind::Scan,
                 Some(Op::Query(_)) => Kind::Query,
                 Some(Op::Turn(_)) => Kind::Turn,
+                Some(Op::Snapshot(_)) => Kind::Snapshot,
                 _ => Kind::Get,
             };
             let reply = Reply {
@@ -335,6 +347,7 @@ impl Session {
                     &self.kv.level,
                 ),
                 table_id: request.header.as_ref().map_or(0, |header| header.table_id),
+                is_pinned: false,
                 began: message.received,
                 tally: None,
                 order: None,
@@ -387,6 +400,18 @@ impl Session {
                         reply.send(response.map(v1::kv_response::Result::Step));
                     });
                 }
+                Ok(Admitted::Pinned(view_id, op, caller)) => {
+                    let view = self.kv.reader.views.find(view_id, header.shard_id, &caller);
+                    let serve = serve_pinned(self.kv.reader.clone(), view, op, deadline, reply);
+                    return self.kv.lifecycle.tasks.spawn("kv pinned read", serve);
+                }
+                Ok(Admitted::Snapshot(action, caller)) => {
+                    let snapshots = self.kv.snapshots.clone();
+                    return self.kv.lifecycle.spawn_until_closing("kv snapshot", async move {
+                        let response = snapshots.serve(&header, &caller, action, deadline).await;
+                        reply.send(response.map(v1::kv_response::Result::Snapshot));
+                    });
+                }
                 Ok(Admitted::Other { target, open, op, is_user }) => (target, open, op, is_user),
             };
         match op {
@@ -419,10 +444,12 @@ impl Session {
                 });
             }
             // `Admitted` has other variants for these.
-            Op::Query(_) | Op::Step(_) | Op::Write(_) | Op::GuardedWrite(_) => reply.send(Err(wire_error(
-                ErrorCode::NotSupported,
-                "this request cannot be addressed to a single replica",
-            ))),
+            Op::Query(_) | Op::Step(_) | Op::Snapshot(_) | Op::Write(_) | Op::GuardedWrite(_) => {
+                reply.send(Err(wire_error(
+                    ErrorCode::NotSupported,
+                    "this request cannot be addressed to a single replica",
+                )))
+            }
             Op::Commit(commit) => {
                 begin_commit(&self.kv.scheduler, target, open, header, commit, deadline, reply)
             }
@@ -505,7 +532,7 @@ fn slots_needed(request: &KvRequest) -> usize {
             write.mutations[..],
             [v1::Mutation { op: Some(v1::mutation::Op::DeleteRange(_)), .. }]
         )),
-        Some(Op::Turn(_) | Op::Commit(_) | Op::Step(_)) => 0,
+        Some(Op::Turn(_) | Op::Commit(_) | Op::Step(_) | Op::Snapshot(_)) => 0,
         _ => 1,
     }
 }
@@ -527,6 +554,7 @@ fn cost(request: &KvRequest) -> u64 {
         Some(Op::Commit(v1::CommitRequest { parts, .. }) | Op::Step(v1::StepRequest { parts, .. })) => {
             parts.iter().map(part_bytes).sum()
         }
+        Some(Op::Snapshot(snapshot)) => 8 * prost::Message::encoded_len(snapshot) as u64,
         None => 0,
     };
     256 + bytes

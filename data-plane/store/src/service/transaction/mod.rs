@@ -29,7 +29,7 @@
 
 pub(crate) mod home;
 mod payment;
-mod peers;
+pub(crate) mod peers;
 pub(crate) mod resolve;
 pub(crate) mod route;
 pub(crate) mod step;

@@ -1,4 +1,4 @@
-//! The Kv sessions in which this store sends the steps of transactions to other stores.
+//! The Kv sessions in which this store sends the steps of transactions and snapshots to other stores.
 //!
 //! There is one session for each store, which is opened on first use. The steps that are queued together share a message.
 
@@ -58,21 +58,31 @@ impl StepSender {
         deadline: Instant,
     ) -> Result<v1::StepResponse, v1::Error> {
         let store_id = header.store_id;
+        match self.call_store(header, v1::kv_request::Op::Step(step), deadline).await? {
+            v1::kv_response::Result::Step(response) => Ok(response),
+            _ => Err(unexpected_response(store_id)),
+        }
+    }
+
+    /// The same for any request.
+    pub(crate) async fn call_store(
+        &self,
+        header: v1::Header,
+        op: v1::kv_request::Op,
+        deadline: Instant,
+    ) -> Result<v1::kv_response::Result, v1::Error> {
+        let store_id = header.store_id;
         let silent = || wire_error(ErrorCode::Unavailable, format!("store {store_id} does not answer"));
         let peer = self.peer(store_id).ok_or_else(silent)?;
         let call = Call { peer: &peer, id: peer.last_id.fetch_add(1, Relaxed) + 1 };
         let (sender, response) = oneshot::channel();
         peer.waiting.lock().as_mut().ok_or_else(silent)?.insert(call.id, sender);
-        let request =
-            v1::KvRequest { id: call.id, header: Some(header), op: Some(v1::kv_request::Op::Step(step)) };
+        let request = v1::KvRequest { id: call.id, header: Some(header), op: Some(op) };
         peer.requests.send(request).map_err(|_| silent())?;
         let response = timeout_at(deadline, response).await.ok().and_then(Result::ok).ok_or_else(silent)?;
         match response.result {
-            Some(v1::kv_response::Result::Step(response)) => Ok(response),
             Some(v1::kv_response::Result::Error(error)) => Err(error),
-            _ => {
-                Err(wire_error(ErrorCode::Internal, format!("store {store_id} sent an unexpected response")))
-            }
+            result => result.ok_or_else(|| unexpected_response(store_id)),
         }
     }
 
@@ -99,6 +109,10 @@ impl StepSender {
         });
         Some(peer)
     }
+}
+
+pub(crate) fn unexpected_response(store_id: u64) -> v1::Error {
+    wire_error(ErrorCode::Internal, format!("store {store_id} sent an unexpected response"))
 }
 
 impl Peers {

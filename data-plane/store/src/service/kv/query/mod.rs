@@ -13,15 +13,18 @@ mod shard;
 
 use super::read::ReadExecutor;
 use crate::admission::budget::Permit;
+use crate::protocol::check::pinned_view;
 use crate::protocol::wire::{busy, locked};
 use crate::replica::load::Tally;
 use crate::replica::locks::{Footprint, LockWaiter, Role, halfway};
 use crate::replica::mend::{Failure, is_unreadable};
+use crate::replica::read::marked::Mark;
 use crate::replica::read::stale::Freshness;
 use crate::replica::read::{pass, require_leader, tick};
 use crate::replica::response::{Outlet, Reply};
 use crate::replica::site::check_read;
 use crate::replica::{Open, Replica};
+use crate::service::snapshot::views::PinnedView;
 use futures::future::join_all;
 use shard::{Read, Reading, Trouble, fits};
 use std::sync::Arc;
@@ -33,7 +36,7 @@ use undb_proto::v1::kv_response::Result as Answer;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
 use undb_rows::{Bounds, PARTS_MAX, Plan, RANGES_MAX, decode_plans};
-use undb_types::{KEY_BYTES_MAX, KeyRange};
+use undb_types::{KEY_BYTES_MAX, KeyRange, Partitioning};
 
 /// Of one request; what is left goes to the end of the queue with the next.
 const BOUNDS: Bounds = Bounds { rows: 100_000, bytes: 4 << 20, examined: 200_000, examined_bytes: 64 << 20 };
@@ -50,15 +53,36 @@ const RANGE_COST_BYTES: u64 = 384;
 /// A part that is being served.
 struct Part {
     nth: usize,
-    replica: Arc<Replica>,
-    open: Arc<Open>,
+    source: Source,
     ranges: Vec<v1::QueryRange>,
     tally: Tally,
     /// Set for the one part that keeps a place among the requests that wait for locks.
     waiter: Option<LockWaiter>,
 }
 
+/// Where a part is read.
+enum Source {
+    Live(Arc<Replica>, Arc<Open>),
+    Pinned(Arc<PinnedView>),
+}
+
+impl Source {
+    fn partitioning(&self) -> Partitioning {
+        match self {
+            Self::Live(replica, _) => replica.partitioning,
+            Self::Pinned(view) => view.partitioning,
+        }
+    }
+}
+
 impl Part {
+    /// Waits until the part is as new as the query needs, and refuses it at the wrong site.
+    async fn pass(&self, query: &Query, until: Instant) -> Result<(), v1::Error> {
+        let Source::Live(_, open) = &self.source else { return Ok(()) };
+        pass(open, query.freshness, until).await?;
+        check_read(open, query.sites.0, query.sites.1)
+    }
+
     /// Waits for the lock that a reading has met, if any. `may_begin` allows a part without a waiter to wait.
     async fn await_lock(
         &mut self,
@@ -66,8 +90,10 @@ impl Part {
         may_begin: bool,
         until: Instant,
     ) -> Result<(), v1::Error> {
-        let Some(Trouble::Locked(holder)) = trouble else { return Ok(()) };
-        require_leader(&self.open)?;
+        let (Some(Trouble::Locked(holder)), Source::Live(_, open)) = (trouble, &self.source) else {
+            return Ok(());
+        };
+        require_leader(open)?;
         let footprint = || {
             let (points, ranges): (Vec<_>, Vec<_>) =
                 self.ranges.iter().cloned().partition(|range| range.is_point);
@@ -76,7 +102,7 @@ impl Part {
         };
         match &mut self.waiter {
             Some(waiter) => waiter.wait(*holder, footprint).await,
-            None if may_begin => self.open.locks.waiter(Role::Reader, until).wait(*holder, footprint).await,
+            None if may_begin => open.locks.waiter(Role::Reader, until).wait(*holder, footprint).await,
             None => Err(locked()),
         }
     }
@@ -88,6 +114,7 @@ struct Query {
     plans: Arc<[Plan]>,
     bounds: Bounds,
     freshness: Freshness,
+    mark: Mark,
     sites: (v1::Consistency, v1::SiteRule),
     deadline: Instant,
     parts: Vec<Part>,
@@ -135,19 +162,20 @@ impl Query {
         };
         let answers = vec![v1::QueryPartAnswer::default(); request.parts.len()];
         let sites = (request.consistency(), request.sites());
+        let mark = Mark::of(request.consistency(), request.moment);
         let mut op = Op::Query(request);
+        let view_id = pinned_view(&op);
         reader.authorizer.allow_op(caller, &mut op)?;
         let mut query =
-            Query { reader, plans, bounds, freshness, sites, deadline, parts: Vec::new(), answers };
+            Query { reader, plans, bounds, freshness, mark, sites, deadline, parts: Vec::new(), answers };
         let Op::Query(v1::QueryRequest { parts, consistency, staleness_ms, .. }) = op else {
             return Ok(query);
         };
         for (nth, part) in parts.into_iter().enumerate() {
             (header.shard_id, header.epoch) = (part.shard_id, part.epoch);
-            let found = query.reader.router.replica_for(&header, caller, |range| fits(&part.ranges, range));
             let alone =
                 v1::QueryRequest { parts: vec![part], consistency, staleness_ms, ..Default::default() };
-            match found.and_then(|replica| query.admit_part(nth, replica, Op::Query(alone))) {
+            match query.admit_part(&header, caller, view_id, nth, Op::Query(alone)) {
                 Ok(part) => query.parts.push(part),
                 Err(error) => query.answers[nth].error = Some(error),
             }
@@ -156,26 +184,39 @@ impl Query {
     }
 
     /// `alone`: the part as a request of its own, which is what quotas know.
-    fn admit_part(&self, nth: usize, replica: Arc<Replica>, alone: Op) -> Result<Part, v1::Error> {
-        let open = replica.serving()?;
-        crate::replica::restore_fence::check(&open, 0)?;
-        let mut tally = self.reader.load.tally(&replica, &open, &alone);
-        if let Err(error) = tally.admit(&open, &alone) {
-            tally.answered(&Answer::Error(error.clone()));
-            return Err(error);
-        }
+    fn admit_part(
+        &self,
+        header: &v1::Header,
+        caller: &Caller,
+        view_id: Option<u64>,
+        nth: usize,
+        alone: Op,
+    ) -> Result<Part, v1::Error> {
+        let fits = |range: &KeyRange| matches!(&alone, Op::Query(query) if query.parts.iter().all(|part| fits(&part.ranges, range)));
+        let (source, tally) = if let Some(view_id) = view_id {
+            let view = self.reader.views.find(view_id, header.shard_id, caller)?;
+            let tally = self.reader.views.admit_read(&view, &alone, fits)?;
+            (Source::Pinned(view), tally)
+        } else {
+            let replica = self.reader.router.replica_for(header, caller, fits)?;
+            let open = replica.serving()?;
+            crate::replica::restore_fence::check(&open, 0)?;
+            let mut tally = self.reader.load.tally(&replica, &open, &alone);
+            if let Err(error) = tally.admit(&open, &alone) {
+                tally.answered(&Answer::Error(error.clone()));
+                return Err(error);
+            }
+            (Source::Live(replica, open), tally)
+        };
         let part = if let Op::Query(mut query) = alone { query.parts.pop() } else { None };
-        Ok(Part { nth, replica, open, ranges: part.unwrap_or_default().ranges, tally, waiter: None })
+        Ok(Part { nth, source, ranges: part.unwrap_or_default().ranges, tally, waiter: None })
     }
 
     async fn answer(mut self, reply: &mut Reply) -> Result<v1::QueryResponse, v1::Error> {
         // A shard without a quorum leaves the others time.
         let until = halfway(self.deadline);
-        let passed = join_all(self.parts.iter().map(|part| pass(&part.open, self.freshness, until))).await;
+        let passed = join_all(self.parts.iter().map(|part| part.pass(&self, until))).await;
         self.keep_parts(passed);
-        let served =
-            self.parts.iter().map(|part| check_read(&part.open, self.sites.0, self.sites.1)).collect();
-        self.keep_parts(served);
         // All readings are as of the same time: what a tick covers is all that the one before has met.
         let now_ms = self.reader.host.now_ms();
         let paid_bytes = reply.bytes.bytes();
@@ -187,6 +228,12 @@ impl Query {
                 .read(&reply.outlet, reply.audience.queries_as_application(), now_ms, held, paid_bytes)
                 .await?;
             reply.bytes = held;
+            // The client repeats all its reads anyway.
+            if let Some(Err(Trouble::Changed(error))) =
+                reading.parts.iter().find(|part| matches!(part, Err(Trouble::Changed(_))))
+            {
+                return Err(error.clone());
+            }
             if reading.parts.iter().all(Result::is_ok) {
                 return Ok(self.response(reading));
             }
@@ -196,8 +243,9 @@ impl Query {
             let may_begin = locked_readings < LOCKED_READINGS_MAX;
             if let Some(first) =
                 first_locked.filter(|_| !may_begin && self.parts.iter().all(|part| part.waiter.is_none()))
+                && let Source::Live(_, open) = &self.parts[first].source
             {
-                self.parts[first].waiter = Some(self.parts[first].open.locks.waiter(Role::Reader, until));
+                self.parts[first].waiter = Some(open.locks.waiter(Role::Reader, until));
             }
             let waits = self.parts.iter_mut().zip(&troubles);
             let waited =
@@ -240,6 +288,7 @@ impl Query {
         let mut read = Read {
             bounds: self.bounds,
             freshness: self.freshness,
+            mark: self.mark,
             now_ms,
             until,
             held,
@@ -257,15 +306,19 @@ impl Query {
 
     /// After `Ok` the part is worth another reading.
     async fn mend(&self, part: &Part, trouble: Option<Trouble>) -> Result<(), v1::Error> {
-        match trouble {
-            None | Some(Trouble::Locked(_)) => Ok(()),
-            Some(Trouble::PagedString) => Err(crate::admission::audience::paged_string_refusal()),
-            Some(Trouble::NeedsTick) => tick(&part.open, halfway(self.deadline)).await,
-            Some(Trouble::Failed { error, keys }) => {
-                if is_unreadable(&error) && self.reader.repair.mend(&part.replica, &part.open, keys).await {
+        match (trouble, &part.source) {
+            (None | Some(Trouble::Locked(_)), _) | (Some(Trouble::NeedsTick), Source::Pinned(_)) => Ok(()),
+            (Some(Trouble::Changed(error)), _) => Err(error),
+            (Some(Trouble::PagedString), _) => Err(crate::admission::audience::paged_string_refusal()),
+            (Some(Trouble::NeedsTick), Source::Live(_, open)) => tick(open, halfway(self.deadline)).await,
+            (Some(Trouble::Failed { error, keys }), Source::Live(replica, open)) => {
+                if is_unreadable(&error) && self.reader.repair.mend(replica, open, keys).await {
                     return Ok(());
                 }
-                Err(self.reader.repair.read_failed(&part.replica, Failure::Shard(error)))
+                Err(self.reader.repair.read_failed(replica, Failure::Shard(error)))
+            }
+            (Some(Trouble::Failed { error, .. }), Source::Pinned(view)) => {
+                Err(self.reader.views.read_failed(view, Failure::Shard(error)).await)
             }
         }
     }

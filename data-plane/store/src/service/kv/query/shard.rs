@@ -1,12 +1,13 @@
 //! The records of shards, as the evaluator takes them. All of this blocks.
 
-use super::{COST_BYTES, Part};
+use super::{COST_BYTES, Part, Source};
 use crate::admission::budget::Permit;
+use crate::replica::read::marked::Mark;
 use crate::replica::read::stale::Freshness;
 use bytes::Bytes;
 use std::time::Instant;
 use undb_engine::command::LockHolder;
-use undb_engine::shard::{Caveats, ShardError, Sight};
+use undb_engine::shard::{Caveats, ChangedKeys, ShardError, Sight};
 use undb_engine::tree::entry::Entry;
 use undb_engine::tree::{Caching, DELETED_KEY_BYTES, DELETED_KEYS_MAX, Entries, Found, TreeReader};
 use undb_proto::v1;
@@ -20,6 +21,7 @@ const STEP_BYTES: u64 = COST_BYTES;
 pub struct Read {
     pub bounds: Bounds,
     pub freshness: Freshness,
+    pub mark: Mark,
     pub now_ms: u64,
     pub until: Instant,
     pub held: Permit,
@@ -47,6 +49,8 @@ pub enum Trouble {
     /// It has met an expiry that only this store's clock knows.
     NeedsTick,
     Locked(LockHolder),
+    /// It is a marked read, and its keys may have changed since the mark.
+    Changed(v1::Error),
     /// It needs the value of a paged Redis string.
     PagedString,
     /// `keys`: whose values were being read.
@@ -94,7 +98,7 @@ impl Read {
             return Ok(PartRows::default());
         }
         let (before, now_ms, mut keys) = (evaluation.spent().examined_bytes, self.now_ms, Vec::new());
-        let (partitioning, deleted_before) = (part.replica.partitioning, self.deleted_keys);
+        let (partitioning, deleted_before) = (part.source.partitioning(), self.deleted_keys);
         let is_narrow = part.ranges.iter().all(|range| is_of_one_hash_key(partitioning, range));
         let mut has_paged_string = false;
         let run = |reader: &dyn TreeReader, sight: &mut Sight| {
@@ -111,7 +115,23 @@ impl Read {
             };
             evaluation.run(&mut records, part.ranges.iter().map(ask))
         };
-        match part.open.machine.shard().read_many(now_ms, |range| fits(&part.ranges, range), run) {
+        let read = match &part.source {
+            Source::Live(_, open) => {
+                open.machine.shard().read_many(now_ms, |range| fits(&part.ranges, range), run)
+            }
+            Source::Pinned(view) => {
+                view.records.read_many(run).map(|outcomes| (outcomes, Caveats::default()))
+            }
+        };
+        if let (Source::Live(_, open), Ok((outcomes, Caveats { met_expired, locked: None, .. }))) =
+            (&part.source, &read)
+        {
+            let has_passed = |changed: &ChangedKeys| {
+                part.ranges.iter().zip(outcomes).any(|(range, outcome)| has_passed(range, outcome, changed))
+            };
+            self.mark.check(open, *met_expired, has_passed).map_err(Trouble::Changed)?;
+        }
+        match read {
             Err(error) => Err(Trouble::Failed { error, keys }),
             Ok((_, Caveats { locked: Some(holder), .. })) if self.freshness != Freshness::Any => {
                 Err(Trouble::Locked(holder))
@@ -206,6 +226,15 @@ fn is_of_one_hash_key(partitioning: Partitioning, range: &v1::QueryRange) -> boo
     // The end of all its keys differs in the last byte of the terminator.
     let is_within = |start: &[u8]| range.end.starts_with(&start[..start.len() - 1]);
     range.is_point || hash_key_start(partitioning, &range.start).is_some_and(is_within)
+}
+
+/// Returns true if a changed key is in the part of a range that was read.
+fn has_passed(range: &v1::QueryRange, outcome: &Outcome, changed: &ChangedKeys) -> bool {
+    let end = || outcome.next.clone().unwrap_or_else(|| range.end.clone());
+    match range.is_point {
+        true => changed.contains(&range.start),
+        false => changed.has_any_in(&KeyRange { start: range.start.clone(), end: end() }),
+    }
 }
 
 fn ask(range: &v1::QueryRange) -> Ask {

@@ -663,3 +663,59 @@ class DeleteTableRequest(_message.Message):
 class DeleteTableResponse(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
+
+class OpenSnapshotRequest(_message.Message):
+    __slots__ = ("tables",)
+    TABLES_FIELD_NUMBER: _ClassVar[int]
+    tables: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, tables: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class OpenSnapshotResponse(_message.Message):
+    __slots__ = ("snapshot",)
+    SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
+    snapshot: str
+    def __init__(self, snapshot: _Optional[str] = ...) -> None: ...
+
+class RenewSnapshotRequest(_message.Message):
+    __slots__ = ("snapshot",)
+    SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
+    snapshot: str
+    def __init__(self, snapshot: _Optional[str] = ...) -> None: ...
+
+class RenewSnapshotResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class CloseSnapshotRequest(_message.Message):
+    __slots__ = ("snapshot",)
+    SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
+    snapshot: str
+    def __init__(self, snapshot: _Optional[str] = ...) -> None: ...
+
+class CloseSnapshotResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class SnapshotGetRequest(_message.Message):
+    __slots__ = ("snapshot", "get")
+    SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
+    GET_FIELD_NUMBER: _ClassVar[int]
+    snapshot: str
+    get: GetRequest
+    def __init__(self, snapshot: _Optional[str] = ..., get: _Optional[_Union[GetRequest, _Mapping]] = ...) -> None: ...
+
+class SnapshotMultiGetRequest(_message.Message):
+    __slots__ = ("snapshot", "multi_get")
+    SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
+    MULTI_GET_FIELD_NUMBER: _ClassVar[int]
+    snapshot: str
+    multi_get: MultiGetRequest
+    def __init__(self, snapshot: _Optional[str] = ..., multi_get: _Optional[_Union[MultiGetRequest, _Mapping]] = ...) -> None: ...
+
+class SnapshotScanRequest(_message.Message):
+    __slots__ = ("snapshot", "scan")
+    SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
+    SCAN_FIELD_NUMBER: _ClassVar[int]
+    snapshot: str
+    scan: ScanRequest
+    def __init__(self, snapshot: _Optional[str] = ..., scan: _Optional[_Union[ScanRequest, _Mapping]] = ...) -> None: ...
