@@ -308,7 +308,7 @@ mod tests {
         });
         let homes = outside_homes(&held, locks.iter());
         let found: Vec<_> =
-            homes.iter().map(|home| (ids_of(home).0, home.range.clone().unwrap().start)).collect();
+            homes.iter().map(|home| (ids_of(home).0, home.range.clone().expect("a range").start)).collect();
         assert_eq!(found, [(1, "b".into()), (1, "m".into()), (2, "d".into())]);
     }
 
@@ -317,9 +317,9 @@ mod tests {
         let mut shard = SnapshotShard { address: address(1), ..Default::default() };
         let hint = |leader_store_id| v1::Error { leader_store_id, ..wire_error(ErrorCode::NotLeader, "") };
         assert!(try_elsewhere(&mut shard, &hint(3), &[1]));
-        assert_eq!(shard.address.as_ref().unwrap().store_ids[0], 3);
+        assert_eq!(shard.address.as_ref().expect("an address").store_ids[0], 3);
         assert!(try_elsewhere(&mut shard, &hint(1), &[1, 3]));
-        assert_eq!(shard.address.as_ref().unwrap().store_ids, [2]);
+        assert_eq!(shard.address.as_ref().expect("an address").store_ids, [2]);
         assert!(!try_elsewhere(&mut shard, &hint(0), &[1, 3, 2]));
     }
 }
