@@ -17,7 +17,7 @@ use undb_spec::{AccessRule, ControlPlaneRef, Subject};
     category = "undb",
     namespaced,
     derive = "PartialEq",
-    status = "DeclaredStatus"
+    status = "TenantStatus"
 )]
 #[serde(rename_all = "camelCase")]
 pub struct TenantSpec {
@@ -26,6 +26,12 @@ pub struct TenantSpec {
     pub control_plane_ref: Option<ControlPlaneRef>,
     /// Table names, or prefixes such as `shop-*`. The tenant's policies apply only to these tables.
     pub tables: Vec<String>,
+    /// Limits on the totals over these tables. Lowering one deletes nothing. Default: no limits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limits: Option<undb_spec::TenantResources>,
+    /// Applies to each quota field that one of these tables omits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_quota: Option<undb_spec::QuotaSpec>,
 }
 
 /// Desired state of the AccessPolicy. Policies are additive: none takes a right away.
@@ -69,6 +75,23 @@ pub struct DeclaredStatus {
     /// The last generation that was fully applied. It stays in effect if a later one is rejected.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub applied_generation: Option<i64>,
+    /// Ready, Reconciling, Stalled.
+    pub conditions: Vec<Condition>,
+}
+
+/// Observed state of the Tenant.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TenantStatus {
+    /// The spec generation that this status describes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub observed_generation: Option<i64>,
+    /// The last generation that was fully applied. It stays in effect if a later one is rejected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub applied_generation: Option<i64>,
+    /// What counts against `spec.limits`. Set only for a Tenant with limits or a default quota.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub used: Option<undb_spec::TenantResources>,
     /// Ready, Reconciling, Stalled.
     pub conditions: Vec<Condition>,
 }

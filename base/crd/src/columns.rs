@@ -57,8 +57,12 @@ pub(super) fn face(kind: &str) -> Face {
             true,
         ),
         "Tenant" => (
-            vec![column("Tables", "string", ".spec.tables")],
-            Vec::new(),
+            vec![
+                column("Tables", "string", ".spec.tables"),
+                integer("Tables-Used", ".status.used.tables"),
+                integer("Tables-Limit", ".spec.limits.tables"),
+            ],
+            vec![wide("Used", "string", ".status.used"), wide("Limits", "string", ".spec.limits")],
             &[".spec.controlPlaneRef.name"],
             false,
         ),

@@ -39,7 +39,7 @@ mod store_cluster;
 mod table;
 mod upgrade;
 
-pub use access::{AccessPolicy, AccessPolicySpec, DeclaredStatus, Tenant, TenantSpec};
+pub use access::{AccessPolicy, AccessPolicySpec, DeclaredStatus, Tenant, TenantSpec, TenantStatus};
 pub use backup::{
     Backup, BackupSchedule, BackupScheduleSpec, BackupScheduleStatus, BackupSpec, BackupStatus, PlaceSpec,
     Restore, RestoreSpec, RestoreStatus, RunStatus, SourceSpec,

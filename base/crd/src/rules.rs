@@ -99,6 +99,9 @@ pub(super) const RULES: &[Rule] = &[
     //
     rule(TN, "", "self.metadata.name.size() <= 63 && self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')", "metadata.name must be 1 to 63 characters from a-z, 0-9 and -, with a letter or digit at both ends"),
     rule(TN, "spec", KEPT_REF, "a Tenant cannot move to another ControlPlane; create another Tenant there").field(".controlPlaneRef"),
+    rule(TN, "spec.defaultQuota", "!has(self.bytes) || quantity(string(self.bytes)).compareTo(quantity('1')) >= 0", "0 would reject every write; omit the field for no limit").field(".bytes"),
+    rule(TN, "spec.defaultQuota", "!has(self.bytesPerSecond) || quantity(string(self.bytesPerSecond)).compareTo(quantity('1')) >= 0", "0 would reject every request; omit the field for no limit").field(".bytesPerSecond"),
+    rule(TN, "spec.defaultQuota", "!has(self.softBytes) || !has(self.bytes) || quantity(string(self.softBytes)).compareTo(quantity(string(self.bytes))) <= 0", "softBytes must not exceed bytes, or the warning would come after writes are rejected").field(".softBytes"),
     //
     rule(AP, "", "self.metadata.name.size() <= 56 && self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')", "metadata.name must be 1 to 56 characters from a-z, 0-9 and -, with a letter or digit at both ends; a user name is derived from it"),
     rule(AP, "spec", KEPT_REF, "an AccessPolicy cannot move to another ControlPlane; create another AccessPolicy").field(".controlPlaneRef"),
@@ -246,6 +249,7 @@ pub(super) fn bounds() -> Vec<(&'static str, &'static str, Value)> {
         (TB, "spec.ttlSeconds", json!({"maximum": 3_155_760_000_u64})),
         (TB, "spec.changes.retentionSeconds", json!({"minimum": 3600, "maximum": 31_536_000})),
         (TB, "spec.quota.requestsPerSecond", json!({"minimum": 1})),
+        (TN, "spec.defaultQuota.requestsPerSecond", json!({"minimum": 1})),
     ];
     all.extend(bounds_of_access());
     for place in ["spec.resources", "spec.metadata.resources", "spec.control.resources"].into_iter().chain([

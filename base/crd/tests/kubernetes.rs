@@ -65,6 +65,8 @@ fn more() -> Vec<(Option<Value>, Value)> {
     let plan = |field: &str, value: Value| object("Plan", "p", json!({field: value}));
     let steps = |to: u32| json!([{"action": {"scale": {"storeCluster": "a", "from": 3, "to": to}}}]);
     let image = |image: Value| object("ControlPlane", "undb", json!({"databaseImage": image}));
+    let tenant =
+        |quota: Value| object("Tenant", "shop", json!({"tables": ["shop-*"], "defaultQuota": quota}));
     let upgraded = |upgrade: Value| {
         let mut parent = image(json!("undb:2"));
         parent["status"] = json!({"upgrade": upgrade});
@@ -110,6 +112,9 @@ fn more() -> Vec<(Option<Value>, Value)> {
         ),
         (None, object("Backup", "a", backup)),
         (None, object("Table", "packages", json!({"storeCluster": "Small"}))),
+        (None, tenant(json!({"bytes": 0}))),
+        (None, tenant(json!({"bytesPerSecond": 0}))),
+        (None, tenant(json!({"bytes": "1Gi", "softBytes": "2Gi"}))),
         (None, object("TableMigration", "a.b", json!({"table": "t", "to": "fast"}))),
         (None, object("TableMigration", "a", json!({"table": "t", "to": "fast", "replicationFactor": 2}))),
     ]

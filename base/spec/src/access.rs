@@ -31,6 +31,12 @@ impl AccessPolicy {
 pub struct TenantSpec {
     /// Table names, or prefixes such as `shop-*`. The tenant's policies apply only to these tables.
     pub tables: Vec<String>,
+    /// Limits on the totals over these tables. Lowering one deletes nothing. Default: no limits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limits: Option<crate::TenantResources>,
+    /// Applies to each quota field that one of these tables omits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_quota: Option<crate::QuotaSpec>,
 }
 
 /// Desired state of the AccessPolicy. Policies are additive: none takes a right away.
@@ -127,6 +133,9 @@ pub fn check_name(text: &str) -> Result<(), String> {
 
 pub(crate) fn tenant(rules: &mut Rules, spec: &TenantSpec) {
     patterns(rules, "spec.tables", &spec.tables);
+    if let Some(quota) = &spec.default_quota {
+        crate::check::quota_fields(rules, "spec.defaultQuota", quota);
+    }
 }
 
 pub(crate) fn policy(rules: &mut Rules, spec: &AccessPolicySpec) {

@@ -34,6 +34,8 @@ pub fn changes(old: &Object, new: &Object) -> Result<Vec<Change>, Vec<Violation>
         }
         (Object::Tenant(a), Object::Tenant(b)) => {
             diff.allow("spec.tables", json(&a.spec.tables), json(&b.spec.tables));
+            diff.allow("spec.limits", json(&a.spec.limits), json(&b.spec.limits));
+            diff.allow("spec.defaultQuota", json(&a.spec.default_quota), json(&b.spec.default_quota));
         }
         (Object::AccessPolicy(a), Object::AccessPolicy(b)) => {
             diff.fixed("spec.tenant", &a.spec.tenant, &b.spec.tenant, "delete the policy and apply it again");

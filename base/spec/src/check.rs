@@ -157,20 +157,24 @@ fn table(rules: &mut Rules, spec: &TableSpec) {
         });
     }
     if let Some(quota) = &spec.quota {
-        rules.require(quota.bytes.is_none_or(|b| b.0 > 0), "spec.quota.bytes", || {
-            "0 would reject every write; omit the field for no limit".into()
-        });
-        rules.require(quota.requests_per_second != Some(0), "spec.quota.requestsPerSecond", || {
-            "0 would reject every request; omit the field for no limit".into()
-        });
-        rules.require(quota.bytes_per_second.is_none_or(|b| b.0 > 0), "spec.quota.bytesPerSecond", || {
-            "0 would reject every request; omit the field for no limit".into()
-        });
-        let is_earlier = quota.soft_bytes.zip(quota.bytes).is_none_or(|(soft, hard)| soft <= hard);
-        rules.require(is_earlier, "spec.quota.softBytes", || {
-            "softBytes must not exceed bytes, or the warning would come after writes are rejected".into()
-        });
+        quota_fields(rules, "spec.quota", quota);
     }
+}
+
+pub(crate) fn quota_fields(rules: &mut Rules, path: &str, quota: &crate::QuotaSpec) {
+    rules.require(quota.bytes.is_none_or(|b| b.0 > 0), &format!("{path}.bytes"), || {
+        "0 would reject every write; omit the field for no limit".into()
+    });
+    rules.require(quota.requests_per_second != Some(0), &format!("{path}.requestsPerSecond"), || {
+        "0 would reject every request; omit the field for no limit".into()
+    });
+    rules.require(quota.bytes_per_second.is_none_or(|b| b.0 > 0), &format!("{path}.bytesPerSecond"), || {
+        "0 would reject every request; omit the field for no limit".into()
+    });
+    let is_earlier = quota.soft_bytes.zip(quota.bytes).is_none_or(|(soft, hard)| soft <= hard);
+    rules.require(is_earlier, &format!("{path}.softBytes"), || {
+        "softBytes must not exceed bytes, or the warning would come after writes are rejected".into()
+    });
 }
 
 fn migration(rules: &mut Rules, spec: &TableMigrationSpec) {

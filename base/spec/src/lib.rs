@@ -30,6 +30,7 @@ mod quantity;
 mod router_group;
 mod store_cluster;
 mod table;
+mod tenant_resources;
 mod tree;
 mod unavailable;
 pub mod unknown;
@@ -62,5 +63,6 @@ pub use table::{
     ChangesSpec, DeletionPolicy, PartitioningSpec, PartitioningType, QuotaSpec, RESTORED_AT, RESTORED_FROM,
     RESTORING, ReplicationSpec, SYSTEM_TABLE, SplitPolicy, Table, TableSpec,
 };
+pub use tenant_resources::{TenantResource, TenantResources};
 pub use unavailable::MaxUnavailable;
 pub use wording::{paste_hint, toml_cause, yaml_cause};

@@ -81,6 +81,8 @@ pub enum Feature {
     WholeValues,
     /// Every scan cursor of a proxy names its table. An older proxy would misread some of these cursors.
     TableCursors,
+    /// A tenant's limits and default quota. An older metadata member would accept the commands that a limit refuses.
+    TenantQuotas,
 }
 
 impl Feature {
@@ -122,6 +124,7 @@ impl Feature {
             Self::JointPositions => 5,
             Self::WholeValues => 5,
             Self::TableCursors => 5,
+            Self::TenantQuotas => 5,
         }
     }
 
