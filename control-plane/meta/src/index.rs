@@ -5,6 +5,7 @@ use crate::State;
 use crate::apply::replicas;
 use crate::id_map::{IdMap, IdSet};
 use crate::state::shard_of;
+use crate::tenant_limits::TableTerms;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Deref;
 use undb_proto::v1::{self, Role};
@@ -21,6 +22,8 @@ pub(crate) struct Shards {
     /// Of those, by the store that is listed first.
     new_by_founder: IdMap<IdSet>,
     with_learner: IdSet,
+    /// The shards that have a planned split, by table.
+    splitting: IdMap<IdSet>,
 }
 
 impl Shards {
@@ -45,6 +48,7 @@ impl Shards {
                 Place::New(table_id) => unlist(&mut self.new, table_id, &id),
                 Place::Founder(store_id) => unlist(&mut self.new_by_founder, store_id, &id),
                 Place::Learner => self.with_learner.remove(&id),
+                Place::Splitting(table_id) => unlist(&mut self.splitting, table_id, &id),
             }
         }
         for place in new.iter().filter(|place| !old.contains(place)) {
@@ -55,6 +59,7 @@ impl Shards {
                 Place::New(table_id) => list(&mut self.new, table_id, id),
                 Place::Founder(store_id) => list(&mut self.new_by_founder, store_id, id),
                 Place::Learner => self.with_learner.insert(id),
+                Place::Splitting(table_id) => list(&mut self.splitting, table_id, id),
             }
         }
     }
@@ -73,6 +78,7 @@ enum Place {
     New(u64),
     Founder(u64),
     Learner,
+    Splitting(u64),
 }
 
 fn places(record: &v1::ShardRecord) -> Vec<Place> {
@@ -81,6 +87,7 @@ fn places(record: &v1::ShardRecord) -> Vec<Place> {
     places.push(Place::Table(table_id));
     places.extend(replicas.iter().flat_map(|r| [Place::Store(r.store_id), Place::Replica(r.replica_id)]));
     places.extend(replicas.iter().any(|r| r.role() == Role::Learner).then_some(Place::Learner));
+    places.extend(record.split.is_some().then_some(Place::Splitting(table_id)));
     if record.bootstrapping {
         places.push(Place::New(table_id));
         places.extend(replicas.first().map(|founder| Place::Founder(founder.store_id)));
@@ -94,11 +101,15 @@ pub(crate) struct Tables {
     records: IdMap<v1::TableRecord>,
     /// By a hash of the name.
     by_name: IdMap<IdSet>,
+    /// Parsed from the specs, so that a sum over tables parses nothing.
+    terms: IdMap<TableTerms>,
 }
 
 impl Tables {
     pub fn insert(&mut self, id: u64, record: v1::TableRecord) {
+        let terms = self.terms_of(&record);
         self.remove(&id);
+        self.terms.insert(id, terms);
         list(&mut self.by_name, hash(&record.name), id);
         self.records.insert(id, record);
     }
@@ -106,7 +117,18 @@ impl Tables {
     pub fn remove(&mut self, id: &u64) -> Option<v1::TableRecord> {
         let record = self.records.remove(id)?;
         unlist(&mut self.by_name, hash(&record.name), id);
+        self.terms.remove(id);
         Some(record)
+    }
+
+    /// Parses the spec only if it is not the stored one.
+    pub fn terms_of(&self, table: &v1::TableRecord) -> TableTerms {
+        let is_stored =
+            self.records.get(&table.table_id).is_some_and(|known| known.spec_json == table.spec_json);
+        match self.terms.get(&table.table_id) {
+            Some(terms) if is_stored => terms.clone(),
+            _ => TableTerms::parse(&table.spec_json),
+        }
     }
 
     /// Deleted ones too, by id.
@@ -151,6 +173,12 @@ impl State {
     /// The shards of a table; `table_shards` has them in the order of their keys.
     pub fn shards_of_table(&self, table_id: u64) -> impl Iterator<Item = &v1::ShardRecord> + Clone {
         self.shards.of(self.shards.by_table.get(&table_id))
+    }
+
+    /// Returns the number of shards that a table has once its planned splits have finished.
+    pub(crate) fn planned_shard_count(&self, table_id: u64) -> usize {
+        let count = |index: &IdMap<IdSet>| index.get(&table_id).map_or(0, IdSet::len);
+        count(&self.shards.by_table) + count(&self.shards.splitting)
     }
 
     /// The shards that list a replica on a store.

@@ -27,7 +27,8 @@
 //! Where to start: a command -> `apply/`; a file or a wire form -> `image`; a copy -> `mirror`;
 //! what cluster control will do -> `plan/`; whether a store may be stopped -> `gate/`; whose clock counts
 //! -> `clock`; when data may go -> `destruction`; a table that moves -> `migration`; when all of it is lost -> `cold`,
-//! `rebuild/`; what is held back -> `intercept`; who may do what -> `rights/`.
+//! `rebuild/`; what is held back -> `intercept`; who may do what -> `rights/`; how much a tenant may have ->
+//! `tenant_limits`.
 
 mod apply;
 mod check;
@@ -54,6 +55,7 @@ mod roll_group;
 mod room;
 pub mod splits;
 mod state;
+mod tenant_limits;
 
 pub use apply::log_marks::is_later_mark;
 pub use apply::{DECISION_MS_MAX, GIVEN_UP, era, is_reshaping};
@@ -66,6 +68,7 @@ pub use restore::restore_fence;
 pub use rights::Identity;
 pub use roll_group::{ROLL_GROUPS_MAX, RollGroup, roll_group};
 pub use state::{Applied, State, TABLE_RETENTION_MS};
+pub use tenant_limits::TenantUsage;
 pub use undb_types::Feature;
 
 /// Name of the store cluster and of the table that exist from the start.

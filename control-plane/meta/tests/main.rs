@@ -17,4 +17,5 @@ mod plan_scenarios;
 mod plan_spreads_tables;
 mod plan_stores;
 mod random_commands;
+mod tenant_limits;
 mod version_floors;

@@ -49,6 +49,7 @@ impl State {
         self.allow_tracking(&table)?;
         self.allow_restore_fence(&table)?;
         super::link::check_tracked(&table)?;
+        self.check_tenant_limits(&table, 0)?;
         if crate::migration::mutable_options(&table) != crate::migration::mutable_options(&known)
             || crate::restore_fence(&table) != crate::restore_fence(&known)
         {

@@ -117,6 +117,10 @@ impl State {
                 parent.shard_id
             )));
         }
+        // An automatic split keeps a shard healthy, so no limit stops it.
+        if by_hand && let Some(table) = self.table(parent.table_id) {
+            self.check_tenant_limits(table, 1)?;
+        }
         let shard_id = self.cluster.next_id;
         self.cluster.next_id += 1 + parent.replicas.len() as u64;
         let replicas = parent

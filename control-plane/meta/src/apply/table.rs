@@ -43,6 +43,7 @@ impl State {
         }
         let mut shards = op.shards;
         self.check_first_shards(&table, &shards)?;
+        self.check_tenant_limits(&table, shards.len() as u64)?;
         let is_tracked = self.allow_tracking(&table)?;
         let is_fenced = self.allow_restore_fence(&table)?;
         let revision = self.next_revision();
@@ -129,6 +130,7 @@ impl State {
         if altered == known {
             return unchanged(table_result(known));
         }
+        self.check_tenant_limits(&altered, 0)?;
         self.finish_table(altered)
     }
 
@@ -182,6 +184,7 @@ impl State {
             }
             return Err(Reject::new(ErrorCode::TableNotFound, message));
         }
+        self.check_tenant_limits(&known, 0)?;
         self.inherit_version_floor(&mut known);
         // A metadata rebuild retains a table again whose purge was being prepared.
         let known = match crate::restore_fence(&known) {

@@ -109,7 +109,8 @@ fn take_no_more_than(kept: &v1::MetaImage, later: &mut Backup) -> BTreeSet<Strin
     let tenants: BTreeMap<_, _> = kept.tenants.iter().map(|tenant| (&tenant.name, tenant)).collect();
     let policies: BTreeMap<_, _> = kept.policies.iter().map(|policy| (&policy.name, policy)).collect();
     let users: BTreeMap<_, _> = kept.users.iter().map(|user| (&user.name, user)).collect();
-    rights.tenants.retain(|tenant| tenants.get(&tenant.name).is_some_and(|old| *old == tenant));
+    // Only a tenant's patterns grant rights. Leaving it out for a changed limit would leave its tables without any limit.
+    rights.tenants.retain(|tenant| tenants.get(&tenant.name).is_some_and(|old| old.tables == tenant.tables));
     rights.policies.retain(|policy| policies.get(&policy.name).is_some_and(|old| *old == policy));
     rights.users.retain_mut(|user| {
         let Some(old) = users.get(&user.name).filter(|old| old.tenant == user.tenant) else { return false };

@@ -15,6 +15,7 @@ mod signing;
 #[cfg(test)]
 mod tests;
 
+use crate::tenant_limits::LimitedTenants;
 use crate::{IdMap, NameMap, State};
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -39,6 +40,8 @@ pub(crate) struct Declared {
     pub tenants: NameMap<v1::TenantRecord>,
     pub users: NameMap<v1::UserRecord>,
     pub policies: NameMap<v1::PolicyRecord>,
+    /// An index of `tenants`.
+    pub limited: LimitedTenants,
     /// By subject: the policies that name it.
     naming: NameMap<BTreeSet<String>>,
 }
@@ -209,7 +212,10 @@ impl Rights {
 
 impl Declared {
     fn absorb(&mut self, change: v1::Rights) {
-        change.tenants.into_iter().for_each(|tenant| self.tenants.insert(tenant.name.clone(), tenant));
+        for tenant in change.tenants {
+            self.limited.insert(&tenant);
+            self.tenants.insert(tenant.name.clone(), tenant);
+        }
         change.users.into_iter().for_each(|user| self.users.insert(user.name.clone(), user));
         for policy in change.policies {
             self.remove_policy(&policy.name);
@@ -221,6 +227,7 @@ impl Declared {
             self.policies.insert(policy.name.clone(), policy);
         }
         for name in &change.deleted_tenants {
+            self.limited.remove(name);
             self.tenants.remove(name);
         }
         for name in &change.deleted_users {

@@ -1,7 +1,9 @@
 //! The mirror of a control process beside the cold backup: which of them counts, and for what.
 
 use super::{backup, cluster, sources};
+use crate::tenant_limits::put_tenant;
 use crate::world::run::Run;
+use serde_json::json;
 use undb_meta::State;
 use undb_meta::cold::Backup;
 use undb_meta::rebuild::{ControlMirror, Rebuilt, Sources, rebuild};
@@ -57,6 +59,25 @@ fn all_that_people_declare_comes_back_from_the_backup_alone_and_from_the_last_mi
     };
     for back in [rebuilt(&run, backup(&run.state), None), rebuilt(&run, None, of_holder(&run.state))] {
         assert_eq!((declared(&back.state), kinds(&back)), (declared(&run.state), vec![]));
+    }
+}
+
+#[test]
+fn a_tenants_limits_and_use_come_back_from_the_backup_and_from_a_later_mirror() {
+    let mut run = cluster(1);
+    let spec = |tables: u64| json!({"limits": {"tables": tables}, "defaultQuota": {"bytes": "1Gi"}});
+    put_tenant(&mut run, "shop", "t*", spec(5));
+    let earlier = backup(&run.state);
+    put_tenant(&mut run, "shop", "t*", spec(1));
+    let mut standby = of_holder(&run.state);
+    standby.iter_mut().for_each(|mirror| mirror.head.is_holder = false);
+    let usage = run.state.tenant_usage("shop").expect("a tenant with limits");
+    let another = v1::TableRecord { name: "t2".into(), ..Default::default() };
+    for (kept, mirror) in [(backup(&run.state), None), (None, of_holder(&run.state)), (earlier, standby)] {
+        let state = rebuilt(&run, kept, mirror).state;
+        assert_eq!(state.tenant_usage("shop").as_ref(), Some(&usage));
+        let reject = state.check_tenant_limits(&another, 1).expect_err("no place is left");
+        assert!(reject.message.contains("uses 1 of its limit of 1"), "{reject}");
     }
 }
 
