@@ -84,7 +84,7 @@ fn create(dev: &Dev, name: &str, factor: u32) -> u64 {
     get(dev, &["get", "table", name])["status"]["tableId"].as_u64().expect("an id")
 }
 
-fn http_get(address: &str, path: &str) -> String {
+pub fn http_get(address: &str, path: &str) -> String {
     let Ok(mut stream) = std::net::TcpStream::connect(address) else { return String::new() };
     write!(stream, "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").expect("sent");
     let mut response = String::new();

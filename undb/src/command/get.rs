@@ -5,6 +5,7 @@ use crate::connect::Connect;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output::{self, Column, Format, field};
 use serde_json::Value;
+use undb_spec::{TenantResource, TenantResources};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -326,8 +327,21 @@ fn count(o: &Value, pointer: &str) -> String {
     o.pointer(pointer).and_then(Value::as_array).map_or(0, Vec::len).to_string()
 }
 
+/// A tenant's use of each of its limits, `tables=2/10,bytes=20Gi/100Gi`.
+fn tenant_use(tenant: &Value) -> String {
+    let read = |value: &Value| serde_json::from_value::<TenantResources>(value.clone()).ok();
+    let both = read(&tenant["status"]["used"]).zip(read(&tenant["spec"]["limits"]));
+    let cell = |(resource, used, limit): (TenantResource, u64, u64)| {
+        format!("{}={}/{}", resource.field(), resource.format(used), resource.format(limit))
+    };
+    let cells: Vec<String> =
+        both.into_iter().flat_map(|(used, limits)| used.against(&limits)).map(cell).collect();
+    if cells.is_empty() { "-".into() } else { cells.join(",") }
+}
+
 const TENANT: Column = column("TENANT", |o| field(o, "/spec/tenant"));
-const TENANTS: &[Column] = &[NAME, column("TABLES", |o| texts(o, "/spec/tables"))];
+const TENANTS: &[Column] =
+    &[NAME, column("TABLES", |o| texts(o, "/spec/tables")), column("USED", tenant_use), REASON];
 
 const POLICIES: &[Column] = &[
     NAME,

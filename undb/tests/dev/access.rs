@@ -178,6 +178,73 @@ fn only_an_allowed_batch_holds_splits_and_the_audit_log_names_it() {
     });
 }
 
+#[test]
+fn a_tenants_admin_stays_within_its_limits_and_a_default_quota_is_enforced() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let cluster = Cluster::start(dir.path());
+    until("the level allows tenants", || cluster.run(ADMIN, &["apply", "-f", SHOP]).code == 0);
+    cluster.good(ADMIN, &["access", "add-user", "ann", "--tenant", "shop"]);
+    let ann = cluster.good(ADMIN, &["access", "token", "ann"]);
+    let tenant = |default_bytes: &str| {
+        let spec = serde_json::json!({
+            "tables": ["shop-*"], "limits": {"tables": 3, "bytes": "32Ki"}, "defaultQuota": {"bytes": default_bytes},
+        });
+        let head = "apiVersion: undb.io/v1alpha1\nkind: Tenant\nmetadata: {name: shop}";
+        put(dir.path(), "tenant.yaml", &format!("{head}\nspec: {spec}\n"))
+    };
+    let refused = |args: &[&str], words: &str| {
+        let ran = cluster.run(&ann, args);
+        assert!(ran.code != 0 && ran.says(words), "{args:?}: {}{}", ran.text(), ran.stderr);
+    };
+
+    let value = "v".repeat(5000);
+    cluster.good(ADMIN, &["kv", "put", "--table", "shop-carts", "a", &value]);
+    until("a default below a table's size is blocked", || {
+        cluster.run(ADMIN, &["apply", "--dry-run", "-f", &tenant("1Ki")]).says("quota_below_use")
+    });
+    cluster.good(ADMIN, &["apply", "-f", &tenant("8Ki")]);
+    cluster.denied(&ann, &["apply", "-f", &tenant("16Ki")]);
+    until("the default quota rejects writes", || {
+        cluster.run(ADMIN, &["kv", "put", "--table", "shop-carts", "b", &value]).says("quota")
+    });
+
+    cluster.good(&ann, &["apply", "-f", &cluster.table("shop-test-1", "ttlSeconds: 0")]);
+    let (dev, token_file) = (&cluster.dev, &put(dir.path(), "ann", &ann));
+    let raced = std::thread::scope(|scope| {
+        let create = |name: &'static str| {
+            scope.spawn(move || dev.run(&["create", "table", name, "--no-wait", "--token-file", token_file]))
+        };
+        ["shop-test-2", "shop-test-3", "shop-test-4"]
+            .map(create)
+            .map(|thread| thread.join().expect("no panic"))
+    });
+    assert_eq!(raced.iter().filter(|ran| ran.code == 0).count(), 1);
+    assert_eq!(
+        raced.iter().filter(|ran| ran.says("uses 3 of its limit of 3 (spec.limits.tables)")).count(),
+        2
+    );
+    refused(&["create", "table", "shop-test-5", "--dry-run"], "spec.limits.tables");
+    refused(
+        &["apply", "-f", &cluster.table("shop-test-1", "quota: {bytes: 17Ki}")],
+        "uses 24Ki of its limit of 32Ki",
+    );
+    cluster.good(&ann, &["apply", "-f", &cluster.table("shop-test-1", "quota: {bytes: 16Ki}")]);
+    assert!(cluster.good(&ann, &["get", "tenants"]).contains("tables=3/3,bytes=32Ki/32Ki"));
+    assert!(cluster.run(ADMIN, &["status"]).says("tenant shop: it uses 3 of its limit of 3"));
+
+    cluster.good(&ann, &["delete", "table", "shop-test-1"]);
+    cluster.good(&ann, &["create", "table", "shop-test-5", "--no-wait"]);
+    refused(&["undelete", "table", "shop-test-1"], "spec.limits.tables");
+    let is_use_of_tables = |line: &str| {
+        line.starts_with("undb_control_tenant_used{")
+            && line.contains(r#"resource="tables""#)
+            && line.ends_with(" 3")
+    };
+    until("the use is a metric", || {
+        crate::planner::http_get(&dev.http, "/metrics").lines().any(is_use_of_tables)
+    });
+}
+
 fn rights_on_keys(cluster: &Cluster<'_>, ann: &str) {
     assert!(cluster.good(ann, &["access", "whoami"]).starts_with("ann of tenant shop"));
     cluster.good(ann, &["access", "can-i", "write", "shop-carts", "ann/1"]);

@@ -66,7 +66,7 @@ pub fn pages(table: &str, store_cluster: &str) -> Vec<String> {
          /heatmap?table={table} /shards /shards?table={table} /shards?store=1 /shards/1000 /shards?id=1000 \
          /shards/1000?table={table} /links /forecasts /plans /plans/plan-1 /activity /activity?view=migrations /activity?view=moves \
          /activity?view=leases /activity?view=audit /requests /requests?view=tables /processes /events /backups \
-         /keys?table={table}"
+         /tenants /keys?table={table}"
     );
     all.split(' ').map(str::to_owned).collect()
 }

@@ -155,6 +155,10 @@ impl Cluster {
                 let status = json!({"phase": "NeedsRepair", "reason": text, "role": text, "primary": text, "lagMs": 1500});
                 vec![object(text.clone(), json!({"table": table.name, "site": text}), status)]
             }
+            "tenants" => {
+                let spec = json!({"limits": {"tables": 4, "bytes": "10Gi"}});
+                vec![object(text.clone(), spec, json!({"used": {"tables": 3, "shards": 7, "bytes": "1Gi"}}))]
+            }
             "processes" => vec![object(
                 text.clone(),
                 json!({"role": text, "group": text, "host": text, "node": text, "address": text, "storeId": 1}),

@@ -87,3 +87,9 @@ async fn a_link_shows_its_phase_and_lag() {
     let console = Console::new(Cluster::new(vec![table(1, "orders", 1)], 3), false).await;
     console.get("/links", "").await.assert_has(200, &["/tables/orders", "Needs repair", "1.5 s"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_tenant_shows_its_use_of_each_limit() {
+    let console = Console::new(Cluster::new(vec![table(1, "orders", 1)], 3), false).await;
+    console.get("/tenants", "").await.assert_has(200, &["2 tenant limits", "75%", "1 GiB", "10 GiB"]);
+}

@@ -82,6 +82,7 @@ async fn a_user_sees_its_own_tables_and_makes_no_call_that_is_refused() {
         "/storeclusters/default",
         "/activity",
         "/links",
+        "/tenants",
         "/plans",
         "/plans/plan-1",
     ] {

@@ -5,7 +5,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use undb_meta::{Identity, State};
 use undb_proto::v1::{self, change_access_request::Change};
-use undb_spec::Object;
+use undb_spec::{Object, QuotaSpec, Table};
 
 const OF_CLUSTER: &str = "only cluster administrators may do that";
 const NOT_ITS_TABLE: &str = "no policy grants the admin role on that table";
@@ -43,6 +43,22 @@ fn administers(state: &State, user: &Identity, table: &str) -> Verdict {
 
 fn is_table(kind: &str) -> bool {
     ["table", "tables", "utb"].contains(&&kind.to_ascii_lowercase()[..])
+}
+
+fn is_tenant(kind: &str) -> bool {
+    ["tenant", "tenants"].contains(&&kind.to_ascii_lowercase()[..])
+}
+
+/// Returns the part of a table's quota that a user may not change or remove. The user's tenant divides a limited sum among
+/// its tables as it likes, because metadata keeps it within the limit.
+fn fixed_quota(state: &State, user: &Identity, table: &Table) -> QuotaSpec {
+    let (quota, limits) = (table.spec.quota.clone().unwrap_or_default(), state.tenant_limits(&user.tenant));
+    QuotaSpec {
+        bytes: quota.bytes.filter(|_| limits.bytes.is_none()),
+        soft_bytes: quota.soft_bytes.filter(|_| limits.bytes.is_none()),
+        requests_per_second: quota.requests_per_second.filter(|_| limits.requests_per_second.is_none()),
+        bytes_per_second: quota.bytes_per_second.filter(|_| limits.bytes_per_second.is_none()),
+    }
 }
 
 fn json(text: &str) -> Value {
@@ -100,7 +116,7 @@ impl Asked for v1::ApplyRequest {
         let Some(known) = state.live_table(table.name()) else { return Ok(()) };
         match undb_spec::parse_stored(&known.spec_json) {
             Ok(Object::Table(old))
-                if old.spec.quota == table.spec.quota
+                if fixed_quota(state, user, &old) == fixed_quota(state, user, &table)
                     && old.spec.planning == table.spec.planning
                     && old.spec.store_cluster == table.spec.store_cluster =>
             {
@@ -137,6 +153,10 @@ impl Asked for v1::GetObjectsRequest {
             }
             (kind, name) if is_table(kind) => administers(state, user, name),
             ("shards", "") if !self.table.is_empty() => administers(state, user, &self.table),
+            (kind, name) if is_tenant(kind) && self.backup_place.is_empty() => {
+                let is_admin = state.rules_of(user).any(|rule| rule.role() == v1::AccessRole::Admin);
+                (is_admin && (name.is_empty() || name == user.tenant)).then_some(()).ok_or(OF_CLUSTER)
+            }
             _ => Err(OF_CLUSTER),
         }
     }
@@ -149,6 +169,7 @@ impl Answer for v1::GetObjectsResponse {
             let table = match object["kind"].as_str() {
                 Some("Table") => object["metadata"]["name"].as_str(),
                 Some("Shard") => object["spec"]["table"].as_str(),
+                Some("Tenant") => return object["metadata"]["name"] == user.tenant,
                 _ => None,
             };
             table.is_some_and(|table| state.administers(user, table))
@@ -175,7 +196,9 @@ impl Asked for v1::DeleteObjectRequest {
         // Else it could apply the table anew, without.
         match state.live_table(&self.name).map(|known| undb_spec::parse_stored(&known.spec_json)) {
             None => Ok(()),
-            Some(Ok(Object::Table(table))) if table.spec.quota.is_none() => Ok(()),
+            Some(Ok(Object::Table(table))) if fixed_quota(state, user, &table) == QuotaSpec::default() => {
+                Ok(())
+            }
             Some(_) => Err("only cluster administrators may delete a table that has a quota"),
         }
     }

@@ -3,7 +3,7 @@
 use super::kind::Kind;
 use super::migrations::ATTEMPTS_MAX;
 use super::shared::Control;
-use super::table_spec::{check_key_naming, parse_stored, require_features};
+use super::table_spec::{check_key_naming, parse_stored, require_features, with_spec};
 use super::usage::system;
 use super::{describe, explain, gate, health, restoring};
 use tonic::{Request, Response, Status};
@@ -160,7 +160,9 @@ impl Control {
             self.save_mark(epoch, known, object, fence, dry_run).await?;
             return Ok(Applied::Configured);
         }
-        let quota_bytes = object.spec.quota.as_ref().and_then(|quota| quota.bytes).map(|size| size.0);
+        let wanted = with_spec(known, object);
+        state.check_tenant_limits(&wanted, 0)?;
+        let quota_bytes = state.quota_of(&wanted).and_then(|quota| quota.bytes).map(|size| size.0);
         self.check_table_change(known, object.spec.replication.factor, quota_bytes)?;
         if self.reaches_replicas(known, object) || fence != undb_meta::restore_fence(known) {
             let mut record = self.moved_record(known, object)?;

@@ -107,7 +107,8 @@ impl Census {
         self.moved.clear();
         let records = shards.iter().filter_map(|id| view.state.shard(*id).or_else(|| self.state.shard(*id)));
         let of_shards = records.filter_map(|record| Some(record.shard.as_ref()?.table_id));
-        let tables = of_shards.chain(changed.tables).collect();
+        let of_tenants = view.state.default_quotas_changed_since(&self.state);
+        let tables = of_shards.chain(changed.tables).chain(of_tenants).collect();
         // A tombstone can end a problem, and is no record.
         shards.extend(self.replica_problems.keys());
         (shards, tables)
@@ -127,7 +128,7 @@ impl Counted {
             clocks: ShardClocks::of(view, table.table_id),
             majorities: placement::majorities(view, table, nodes),
             notes: restoring.into_iter().chain(usage.notes(view, table)).collect(),
-            usage: usage.into_row(table, &health),
+            usage: usage.into_row(view, table, &health),
             health,
         }
     }

@@ -3,7 +3,6 @@
 //! The rules are in `undb_meta::intercept`. What is remembered here goes with the process; what people decide does not.
 
 use super::health::problem::Cause;
-use super::quotas::spec_of;
 use super::shared::Control;
 use super::stopped::{RECENT_MS, SHOWN_MS, ago};
 use crate::error::CallError;
@@ -70,9 +69,9 @@ impl Control {
         replication: u32,
         quota_bytes: Option<u64>,
     ) -> Result<(), v1::Error> {
-        let before = spec_of(known).and_then(|quota| quota.bytes);
-        let lower_quota_bytes = quota_bytes.filter(|now| before.is_none_or(|before| *now < before.0));
         let state = self.0.meta.state();
+        let before = state.quota_of(known).and_then(|quota| quota.bytes);
+        let lower_quota_bytes = quota_bytes.filter(|now| before.is_none_or(|before| *now < before.0));
         let live_bytes = lower_quota_bytes.map_or(0, |_| self.view(&state, |view| live_bytes(view, known)));
         let change = TableChange { replication, lower_quota_bytes, live_bytes };
         let checked = state.check_table_change(known, change, self.now().wall_ms);

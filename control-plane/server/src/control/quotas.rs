@@ -6,28 +6,19 @@
 
 use super::execute::authority;
 use super::shared::Control;
-use super::table_spec::parse_stored;
 use futures::StreamExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use undb_meta::plan::{Observations, View};
 use undb_meta::{Feature, State, quota};
 use undb_proto::v1;
-use undb_spec::{Object, QuotaSpec};
+use undb_spec::QuotaSpec;
 
 const ROUND: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const CALLS_MAX: usize = 64;
 
-/// Of a table, if it has one.
-pub(super) fn spec_of(table: &v1::TableRecord) -> Option<QuotaSpec> {
-    match parse_stored(&table.spec_json) {
-        Ok(Object::Table(table)) => table.spec.quota,
-        _ => None,
-    }
-}
-
-/// What stores enforce of it; none: nothing.
+/// What stores enforce of a quota; none: nothing.
 pub(super) fn enforced(spec: QuotaSpec) -> Option<v1::Quota> {
     let quota = v1::Quota {
         bytes: spec.bytes.map_or(0, |size| size.0),
@@ -66,9 +57,11 @@ impl Sharing {
 
     fn due(&mut self, view: &View<'_>) -> BTreeSet<u64> {
         let (mut due, changed) = (std::mem::take(&mut self.unsettled), view.state.changed_since(&self.state));
-        for table_id in changed.tables {
+        let of_tenants = view.state.default_quotas_changed_since(&self.state);
+        for table_id in changed.tables.into_iter().chain(of_tenants) {
             let before = self.quotas.remove(&table_id);
-            let now = view.state.table(table_id).and_then(spec_of).and_then(enforced);
+            let now =
+                view.state.table(table_id).and_then(|table| view.state.quota_of(table)).and_then(enforced);
             self.quotas.extend(now.map(|quota| (table_id, quota)));
             due.extend((before != now).then_some(table_id));
         }

@@ -5,7 +5,7 @@ use super::shared::Control;
 use super::table_spec::parse_stored;
 use serde_json::{Value, json};
 use std::time::Duration;
-use undb_meta::{NameMap, State};
+use undb_meta::{Feature, NameMap, State, TenantUsage};
 use undb_proto::v1::{self, ErrorCode, change_access_request, change_rights::Change, meta_command::Op};
 use undb_proto::wire_error;
 use undb_spec::{API_VERSION, AccessPolicy, AccessRole, Manifest, Object, Tenant};
@@ -30,19 +30,37 @@ impl Control {
         object: &Tenant,
         dry_run: bool,
     ) -> Result<&'static str, v1::Error> {
-        let is_new = !self.0.meta.state().tenants().contains_key(object.name());
+        let state = self.0.meta.state();
+        if object.spec.limits.is_some() || object.spec.default_quota.is_some() {
+            state.require(Feature::TenantQuotas, "spec.limits or spec.defaultQuota")?;
+        }
+        let is_new = !state.tenants().contains_key(object.name());
         let change = Change::PutTenant(v1::TenantRecord {
             name: object.name().into(),
             spec_json: Object::Tenant(declared(object)).to_json(),
             revision: 0,
             tables: object.spec.tables.clone(),
         });
+        self.check_default_quota(&state, change.clone())?;
         let changed = self.change_rights(change, dry_run).await?;
         if !dry_run {
             // So that the first user can log in at once.
             self.tend_trust().await?;
         }
         Ok(word(changed.then_some(is_new)))
+    }
+
+    /// A default quota reaches existing tables, so it must pass the same safety check as a table's own quota.
+    fn check_default_quota(&self, state: &State, change: Change) -> Result<(), v1::Error> {
+        let rights = Some(state.rights_after(v1::ChangeRights { change: Some(change) })?);
+        let mut after = state.clone();
+        after.absorb(state.revision(), v1::MetaChange { rights, ..Default::default() });
+        let changed = after.default_quotas_changed_since(state).into_iter().filter_map(|id| state.table(id));
+        for table in changed.filter(|table| table.state() != v1::TableState::TableDeleted) {
+            let quota_bytes = after.quota_of(table).and_then(|quota| quota.bytes).map(|size| size.0);
+            self.check_table_change(table, table.replication, quota_bytes)?;
+        }
+        Ok(())
     }
 
     pub(super) async fn apply_policy(
@@ -171,7 +189,29 @@ fn applied(spec_json: &str, reason: &str) -> Value {
 }
 
 pub(super) fn tenants(state: &State, name: &str) -> Result<Vec<Value>, v1::Error> {
-    listed(state.tenants(), "tenant", name, |tenant| applied(&tenant.spec_json, ""))
+    if !name.is_empty() {
+        let usage = state.tenant_usage(name);
+        return listed(state.tenants(), "tenant", name, |tenant| with_usage(tenant, usage.as_ref()));
+    }
+    let usages = state.tenant_usages();
+    listed(state.tenants(), "tenant", name, |tenant| with_usage(tenant, usages.get(&tenant.name)))
+}
+
+/// The status has `used` only while the tenant's limits are in force, which the operator relies on.
+fn with_usage(tenant: &v1::TenantRecord, usage: Option<&TenantUsage>) -> Value {
+    let mut object = applied(&tenant.spec_json, "");
+    if let Some(usage) = usage {
+        object["status"]["used"] = json!(usage.used);
+        if let Some((reason, message)) = usage.warnings().first() {
+            object["status"]["reason"] = format!("{reason}: {message}").into();
+        }
+    } else if !object["spec"]["limits"].is_null() || !object["spec"]["defaultQuota"].is_null() {
+        let level = Feature::TenantQuotas.level();
+        let reason =
+            format!("NotEnforced: an older version saved these limits, and they need cluster level {level}");
+        object["status"] = json!({"ready": false, "reason": reason});
+    }
+    object
 }
 
 pub(super) fn policies(state: &State, name: &str) -> Result<Vec<Value>, v1::Error> {

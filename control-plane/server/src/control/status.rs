@@ -79,7 +79,18 @@ pub(super) fn answer(
             store.store_id
         )
     }));
+    status.notes.extend(tenant_notes(view));
     status
+}
+
+/// Returns a note for each limit that a tenant has reached, or that does not bound one of its tables.
+fn tenant_notes(view: &View<'_>) -> Vec<String> {
+    let mut notes = Vec::new();
+    for (name, usage) in view.state.tenant_usages() {
+        notes.extend(usage.warnings().into_iter().map(|(_, message)| format!("tenant {name}: {message}")));
+    }
+    notes.truncate(NOTES_MAX);
+    notes
 }
 
 /// Returns a warning for each table whose move waits for an administrator.

@@ -48,7 +48,8 @@ impl Control {
         let spec = &table.spec;
         let state = self.0.meta.state();
         let engine = engine_in(&state, &spec.store_cluster)?;
-        if split_points(table).len() >= SHARDS_PER_TABLE_MAX {
+        let shards = split_points(table).len() + 1;
+        if shards > SHARDS_PER_TABLE_MAX {
             let message = format!("spec.partitioning: at most {SHARDS_PER_TABLE_MAX} shards are possible");
             return Err(wire_error(ErrorCode::InvalidArgument, message));
         }
@@ -56,7 +57,7 @@ impl Control {
             PartitioningType::Range => v1::Partitioning::Range,
             PartitioningType::Hash => v1::Partitioning::Hash,
         } as i32;
-        Ok(v1::TableRecord {
+        let record = v1::TableRecord {
             name: table.name().into(),
             spec_json: Object::Table(table.clone()).to_json(),
             replication: spec.replication.factor,
@@ -75,7 +76,10 @@ impl Control {
                 restore_fence: 0,
             }),
             ..Default::default()
-        })
+        };
+        // Metadata decides. This check refuses a dry run too, and spends no ids on a table that cannot be created.
+        state.check_tenant_limits(&record, shards as u64)?;
+        Ok(record)
     }
 
     /// The record of a table after a change that can be made in place.

@@ -1,6 +1,7 @@
 //! The fields of the objects of `Admin::get` that pages use.
 
 use serde::{Deserialize, Serialize};
+use undb_spec::TenantResources;
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
@@ -14,6 +15,7 @@ pub(in crate::web) type Table = Object<TableSpec, TableStatus>;
 pub(in crate::web) type Shard = Object<ShardSpec, ShardStatus>;
 pub(in crate::web) type Migration = Object<MigrationSpec, MigrationStatus>;
 pub(in crate::web) type Link = Object<LinkSpec, LinkStatus>;
+pub(in crate::web) type Tenant = Object<TenantSpec, TenantStatus>;
 pub(in crate::web) type Lease = Object<LeaseSpec, LeaseStatus>;
 pub(in crate::web) type Process = Object<ProcessSpec, ProcessStatus>;
 pub(in crate::web) type Requests = Object<EmptySpec, RequestStatus>;
@@ -120,6 +122,12 @@ records! {
         epoch: u32,
         lag_ms: Option<u64>,
         conflicts: u64,
+    }
+    TenantSpec {
+        limits: Option<TenantResources>,
+    }
+    TenantStatus {
+        used: Option<TenantResources>,
     }
     EmptySpec {}
     ProcessSpec {

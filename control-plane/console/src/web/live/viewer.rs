@@ -1,7 +1,7 @@
 //! A viewer: one token, its rights, and the calls that are made with it.
 
 use super::cache::{Cache, DEADLINE, Panel, RIGHTS, Timing};
-use super::objects::{BackupReport, Event, Lease, Link, Migration, Process, Requests, Shard, Table};
+use super::objects::{BackupReport, Event, Lease, Link, Migration, Process, Requests, Shard, Table, Tenant};
 use super::{AdminCalls, Connect, RecordPage, RecordQuery};
 use crate::web::problem::Problem;
 use serde::de::DeserializeOwned;
@@ -158,6 +158,10 @@ impl Viewer {
 
     pub async fn links(&self) -> Panel<Vec<Link>> {
         self.objects("links", "", "", self.expensive()).await
+    }
+
+    pub async fn tenants(&self) -> Panel<Vec<Tenant>> {
+        self.objects("tenants", "", "", self.expensive()).await
     }
 
     pub async fn leases(&self) -> Panel<Vec<Lease>> {

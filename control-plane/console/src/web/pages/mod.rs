@@ -20,6 +20,7 @@ mod store_clusters;
 mod stores;
 mod table;
 mod tables;
+mod tenants;
 
 pub(super) use plan::decide;
 
@@ -118,6 +119,7 @@ async fn route(context: &Context, section: &str, name: &str) -> Result<Page, Pro
         ("events", "") => events::page(context).await,
         ("backups", "") => backups::page(context).await,
         ("keys", "") => keys::page(context).await,
+        ("tenants", "") => tenants::page(context).await,
         ("links", "") => links::page(context).await,
         ("forecasts", "") => forecasts::page(context),
         ("plans", "") => plans::page(context).await,

@@ -4,7 +4,7 @@ use crate::web::assets::address;
 use maud::{DOCTYPE, Markup, html};
 
 /// The first path segment, title and icon of each section, and whether only administrators may open it.
-const SECTIONS: [(&str, &str, &str, bool); 15] = [
+const SECTIONS: [(&str, &str, &str, bool); 16] = [
     ("", "Overview", "M2 2h5v7H2zM9 2h5v4H9zM2 11h5v3H2zM9 8h5v6H9z", false),
     ("requests", "Requests", "M8 14A6 6 0 108 2a6 6 0 000 12zM8 5v3l2 2", true),
     (
@@ -25,6 +25,7 @@ const SECTIONS: [(&str, &str, &str, bool); 15] = [
         false,
     ),
     ("shards", "Shards", "M2 3h3v10H2zM6.5 3h3v10h-3zM11 3h3v10h-3z", false),
+    ("tenants", "Tenants", "M8 7.5a2.5 2.5 0 100-5 2.5 2.5 0 000 5zM3 14a5 4.5 0 0110 0", true),
     ("links", "Links", "M2 5h11M10.5 2.5L13 5l-2.5 2.5M14 11H3M5.5 8.5L3 11l2.5 2.5", true),
     ("backups", "Backups", "M2 3h12v3H2zM3 6v7h10V6M6.5 9h3", true),
     ("forecasts", "Forecasts", "M1.5 12.5L6 8l2.5 2.5L14 4M10.5 4H14v3.5", false),

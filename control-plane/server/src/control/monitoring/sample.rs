@@ -51,6 +51,13 @@ pub(super) fn take(view: &View<'_>, census: &mut Census) -> Sample {
         sample.set("undb_control_mode", &[("mode", name)], f64::from(u8::from(view.state.mode() == mode)));
     }
     sample.set("undb_control_cluster_level", &[], f64::from(view.state.cluster().level));
+    for (tenant, usage) in view.state.tenant_usages() {
+        for (resource, used, limit) in usage.used.against(&usage.limits) {
+            let labels = [("tenant", tenant.as_str()), ("resource", resource.field())];
+            sample.set("undb_control_tenant_used", &labels, used as f64);
+            sample.set("undb_control_tenant_limit", &labels, limit as f64);
+        }
+    }
     sample
 }
 

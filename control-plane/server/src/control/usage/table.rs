@@ -1,7 +1,7 @@
 //! What a table is asked, how it stands with its quota, and its hot keys: for `undb describe table` and `undb status`.
 
 use super::super::describe::Health;
-use super::super::quotas::{enforced, spec_of};
+use super::super::quotas::enforced;
 use super::splits::BlockedSplits;
 use serde_json::{Value, json};
 use undb_meta::plan::View;
@@ -94,8 +94,11 @@ impl Usage {
 
     /// What a table's owner should know. The cluster is fine all the same.
     pub fn notes(&self, view: &View<'_>, table: &v1::TableRecord) -> Vec<String> {
-        let standing =
-            spec_of(table).map(|quota| self.standing(view, &quota).1).filter(|words| !words.is_empty());
+        let standing = view
+            .state
+            .quota_of(table)
+            .map(|quota| self.standing(view, &quota).1)
+            .filter(|words| !words.is_empty());
         let hot = self.hot_keys.iter().map(|(_, words)| format!("the hot key {words}"));
         let splits = BlockedSplits::of(table, self.overdue_shards).filter(|splits| splits.needs_attention);
         standing
@@ -107,7 +110,7 @@ impl Usage {
     }
 
     /// Returns the table's row in the response to `ReadUsage`, without the load by key range.
-    pub fn into_row(self, table: &v1::TableRecord, health: &Health) -> v1::TableUsage {
+    pub fn into_row(self, view: &View<'_>, table: &v1::TableRecord, health: &Health) -> v1::TableUsage {
         v1::TableUsage {
             table_id: table.table_id,
             name: table.name.clone(),
@@ -129,7 +132,7 @@ impl Usage {
             bytes_per_s: self.bytes_per_s,
             write_bytes_per_s: self.write_bytes_per_s,
             refused_per_s: self.refused_per_s,
-            quota: spec_of(table).and_then(enforced),
+            quota: view.state.quota_of(table).and_then(enforced),
             hot_keys: self.hot_keys.into_iter().map(|(_, words)| words).collect(),
             heat: Vec::new(),
             planning_store_clusters: planning_store_clusters(table),
@@ -170,9 +173,9 @@ pub(in crate::control) fn describe(view: &View<'_>, table: &v1::TableRecord, sta
         "readsPerSecond": usage.reads_per_s, "writesPerSecond": usage.writes_per_s,
         "bytesPerSecond": usage.bytes_per_s, "refusedPerSecond": usage.refused_per_s,
     });
-    if let Some(quota) = spec_of(table) {
+    if let Some(quota) = view.state.quota_of(table) {
         let (state, message) = usage.standing(view, &quota);
-        status["quota"] = json!({"state": state, "message": message});
+        status["quota"] = json!({"state": state, "message": message, "effective": quota});
     }
     if let Some(BlockedSplits { state, message, .. }) = BlockedSplits::of(table, usage.overdue_shards) {
         status["splits"] = json!({"state": state, "overdueShards": usage.overdue_shards, "message": message});
