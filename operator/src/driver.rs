@@ -254,7 +254,8 @@ reported!(
     undb_crd::StoreClusterStatus,
     undb_crd::TableLinkStatus,
     undb_crd::TableMigrationStatus,
-    undb_crd::TableStatus
+    undb_crd::TableStatus,
+    undb_crd::TenantStatus
 );
 
 /// Looks after all objects of a kind until told to end.

@@ -15,8 +15,10 @@ use crate::workload::{FIELD_MANAGER, LABEL_MANAGED_BY};
 use kube::ResourceExt;
 use kube::runtime::reflector::ObjectRef;
 use kube::runtime::watcher;
-use undb_crd::{AccessPolicy, Tenant};
-use undb_spec::{ControlPlaneRef, Manifest, Object};
+use undb_crd::{AccessPolicy, DeclaredStatus, Tenant, TenantStatus};
+use undb_sdk::ErrorCode;
+use undb_spec::{ControlPlaneRef, Manifest, Object, TenantResources};
+use undb_types::Feature;
 
 impl Finalized for Tenant {
     const FINALIZER: &'static str = "undb.io/tenant";
@@ -41,13 +43,37 @@ impl Declared for Tenant {
     }
 
     async fn keep(ctx: &Ctx, control: &dyn ControlApi, subject: &Subject<Self>) -> Result<Condition> {
-        let spec = undb_spec::TenantSpec { tables: subject.object.spec.tables.clone() };
+        let spec = undb_spec::TenantSpec {
+            tables: subject.object.spec.tables.clone(),
+            limits: subject.object.spec.limits,
+            default_quota: subject.object.spec.default_quota.clone(),
+        };
         let wanted = Object::Tenant(manifest(undb_spec::Tenant::KIND, subject, spec)).to_json();
         let shown = declared::shown(control, TENANTS, &subject.name).await?;
         if !declared::is_same(&wanted, shown.as_ref()) {
             declared::apply(ctx, control, &subject.object, &wanted).await?;
         }
         Ok(in_force())
+    }
+
+    async fn used(control: &dyn ControlApi, subject: &Subject<Self>) -> Result<Option<TenantResources>> {
+        if subject.object.spec.limits.is_none() && subject.object.spec.default_quota.is_none() {
+            return Ok(None);
+        }
+        let shown = declared::shown(control, TENANTS, &subject.name).await?.unwrap_or_default();
+        if let Ok(used) = serde_json::from_value::<TenantResources>(shown["status"]["used"].clone()) {
+            return Ok(Some(used));
+        }
+        // An older control plane saves the fields without enforcing them, and reports no use.
+        let level = Feature::TenantQuotas.level();
+        let message = format!(
+            "spec.limits and spec.defaultQuota are not enforced below cluster level {level}; finish the upgrade"
+        );
+        Err(undb_sdk::Error::Rejected { code: ErrorCode::NotSupported, message }.into())
+    }
+
+    fn record(status: &mut TenantStatus, generation: Option<i64>, used: Option<TenantResources>) {
+        (status.applied_generation, status.used) = (generation, used);
     }
 
     async fn withdraw(control: &dyn ControlApi, name: &str) -> Result<()> {
@@ -97,6 +123,10 @@ impl Declared for AccessPolicy {
             return Ok(Condition::new("Ready", false, "NoTokenReview", message));
         }
         Ok(in_force())
+    }
+
+    fn record(status: &mut DeclaredStatus, generation: Option<i64>, _: Option<TenantResources>) {
+        status.applied_generation = generation;
     }
 
     async fn withdraw(control: &dyn ControlApi, name: &str) -> Result<()> {

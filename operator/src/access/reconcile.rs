@@ -18,11 +18,11 @@ use std::collections::HashMap;
 use std::future::Future;
 use std::marker::PhantomData;
 use std::time::Duration;
-use undb_crd::{ControlPlane, DeclaredStatus};
-use undb_spec::ControlPlaneRef;
+use undb_crd::ControlPlane;
+use undb_spec::{ControlPlaneRef, TenantResources};
 
 /// What is a kind's own.
-pub trait Declared: Finalized + HasStatus<Status = DeclaredStatus> {
+pub trait Declared: Finalized + HasStatus<Status: Reported> {
     fn control_plane_ref(&self) -> Option<&ControlPlaneRef>;
 
     /// What else wakes it.
@@ -36,6 +36,17 @@ pub trait Declared: Finalized + HasStatus<Status = DeclaredStatus> {
         control: &dyn ControlApi,
         subject: &Subject<Self>,
     ) -> impl Future<Output = Result<Condition>> + Send;
+
+    /// Returns how much of its limits the object uses, if it has any.
+    fn used(
+        _: &dyn ControlApi,
+        _: &Subject<Self>,
+    ) -> impl Future<Output = Result<Option<TenantResources>>> + Send {
+        async { Ok(None) }
+    }
+
+    /// Records in the status that a generation has been applied.
+    fn record(status: &mut Self::Status, generation: Option<i64>, used: Option<TenantResources>);
 
     /// By its name alone, so that it works without the object too.
     fn withdraw(control: &dyn ControlApi, name: &str) -> impl Future<Output = Result<()>> + Send;
@@ -56,17 +67,23 @@ impl Approvals {
     }
 }
 
+/// What a pass has found. It is empty for an object that is gone.
+#[derive(Default)]
+pub struct Kept {
+    ready: Option<Condition>,
+    used: Option<TenantResources>,
+}
+
 /// The controller of such a kind.
 pub struct Declarations<K>(PhantomData<K>);
 
 impl<K: Declared> Reconcile for Declarations<K> {
     type Kind = K;
-    type Status = DeclaredStatus;
+    type Status = K::Status;
     type Desired = ();
     type Observed = Fate;
     type Plan = Fate;
-    /// Its condition Ready, while it stays.
-    type Done = Option<Condition>;
+    type Done = Kept;
 
     const CONCURRENCY: u16 = 8;
     const BUSY: Duration = Duration::from_secs(15);
@@ -108,7 +125,7 @@ impl<K: Declared> Reconcile for Declarations<K> {
         Ok(*seen.observed)
     }
 
-    async fn act(ctx: &Ctx, seen: &Seen<'_, Self>, fate: &Fate) -> Result<Acted<Option<Condition>>> {
+    async fn act(ctx: &Ctx, seen: &Seen<'_, Self>, fate: &Fate) -> Result<Acted<Kept>> {
         let subject = seen.subject;
         if *fate == (Fate::Keep { hold: true }) {
             finalizer::hold(ctx, &subject.object).await?;
@@ -117,36 +134,29 @@ impl<K: Declared> Reconcile for Declarations<K> {
             let control_plane = subject.control_plane()?.name_any();
             let control = ctx.control.connect(&subject.namespace, &control_plane).await?;
             if *fate != Fate::Delete {
-                return Ok(Acted::new(Some(K::keep(ctx, control.as_ref(), subject).await?)));
+                let ready = Some(K::keep(ctx, control.as_ref(), subject).await?);
+                let used = K::used(control.as_ref(), subject).await?;
+                return Ok(Acted::new(Kept { ready, used }));
             }
             K::withdraw(control.as_ref(), &subject.name).await?;
             tracing::info!(kind = %K::kind(&()), object = subject.name, "withdrawn");
         }
         finalizer::let_go(ctx, &subject.object).await?;
-        Ok(Acted { is_gone: true, ..Acted::new(None) })
+        Ok(Acted { is_gone: true, ..Acted::new(Kept::default()) })
     }
 
-    fn status(
-        seen: &Seen<'_, Self>,
-        _: &Fate,
-        acted: &Acted<Option<Condition>>,
-        status: &mut DeclaredStatus,
-    ) {
+    fn status(seen: &Seen<'_, Self>, _: &Fate, acted: &Acted<Kept>, status: &mut K::Status) {
         let generation = seen.subject.object.meta().generation;
-        status.applied_generation = generation;
+        K::record(status, generation, acted.done.used);
         let still = [
             Condition::new("Reconciling", false, "Reconciled", ""),
             Condition::new("Stalled", false, "NotStalled", ""),
         ];
-        status.set_conditions(acted.done.clone().into_iter().chain(still), generation, seen.now_ms);
+        status.set_conditions(acted.done.ready.clone().into_iter().chain(still), generation, seen.now_ms);
     }
 
-    fn is_settled(
-        _: &Seen<'_, Self>,
-        _: &Fate,
-        _: &Acted<Option<Condition>>,
-        status: &DeclaredStatus,
-    ) -> bool {
-        conditions::is_true(&status.conditions, "Ready")
+    fn is_settled(_: &Seen<'_, Self>, _: &Fate, acted: &Acted<Kept>, status: &K::Status) -> bool {
+        // The use changes in the control plane, which wakes nobody.
+        conditions::is_true(status.conditions(), "Ready") && acted.done.used.is_none()
     }
 }

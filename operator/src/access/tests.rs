@@ -187,6 +187,26 @@ async fn a_secret_of_somebody_else_is_left_alone_and_keeps_no_rule_from_changing
 }
 
 #[tokio::test]
+async fn a_tenant_passes_its_limits_on_and_is_ready_only_once_the_control_plane_reports_their_use() {
+    let world = world().await;
+    let spec = json!({"tables": ["team-*"], "limits": {"tables": 3}, "defaultQuota": {"bytes": "1Gi"}});
+    world.server.put(TENANT, object("Tenant", "team", spec.clone()));
+    let pass = async || {
+        let tenant: Tenant = world.read(TENANT, "team");
+        reconcile::<Tenants>(by_name(&tenant), world.ctx.clone()).await.expect("a pass");
+        let status = world.read::<Tenant>(TENANT, "team").status.expect("a status");
+        (crate::conditions::is_true(&status.conditions, "Ready"), status.used.and_then(|used| used.tables))
+    };
+    assert_eq!(pass().await, (false, None));
+    assert_eq!(world.shown(TENANTS, "team").expect("applied")["spec"], spec);
+    world.control.with(|state| {
+        let shown = state.declared.0.get_mut(&(TENANTS.to_owned(), "team".to_owned())).expect("applied");
+        shown["status"]["used"] = json!({"tables": 2});
+    });
+    assert_eq!(pass().await, (true, Some(2)));
+}
+
+#[tokio::test]
 async fn a_policy_says_what_it_lacks() {
     let world = world().await;
     let accounts = json!([{"serviceAccount": "shop/web"}]);
