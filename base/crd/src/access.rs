@@ -24,6 +24,10 @@ pub struct TenantSpec {
     /// The ControlPlane to use. Default: the oldest in the namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub control_plane_ref: Option<ControlPlaneRef>,
+    /// Other namespaces whose Table resources may create and manage tables that match `tables`.
+    /// Removing a namespace deletes no data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub namespaces: Vec<String>,
     /// Table names, or prefixes such as `shop-*`. The tenant's policies apply only to these tables.
     pub tables: Vec<String>,
     /// Limits on the totals over these tables. Lowering one deletes nothing. Default: no limits.

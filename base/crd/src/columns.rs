@@ -150,7 +150,7 @@ pub(super) fn face(kind: &str) -> Face {
                 wide("Move-Seconds-Left", "integer", ".status.migration.secondsLeft"),
                 wide("3-2-1", "string", ".status.conditions[?(@.type==\"ThreeTwoOne\")].reason"),
             ],
-            &[".spec.storeCluster", ".spec.controlPlaneRef.name"],
+            &[".spec.storeCluster", ".spec.controlPlaneRef.name", ".spec.controlPlaneRef.namespace"],
             false,
         ),
     };

@@ -98,7 +98,7 @@ pub struct ProxySpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourcesSpec>,
     /// The Tables to serve. The first is used for `SELECT 0` and for Bolt clients that name no database. Default:
-    /// `default`, or `graph` for graph proxies.
+    /// `default`, or `graph` for graph proxies. In `proxy`, the entry `*` serves all other tables by name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tables: Vec<String>,
     /// TLS for client connections.

@@ -86,7 +86,7 @@ pub(super) const RULES: &[Rule] = &[
     //
     rule(RT, "", SHORT_NAME, SHORT_NAME_MESSAGE),
     rule(RT, "spec", KEPT_REF, "a Router cannot move to another ControlPlane; create another Router").field(".controlPlaneRef"),
-    rule(RT, "spec.proxy.tables", "self.all(t, t.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'))", "each entry must be a Table name: a-z, 0-9 and -, with a letter or digit at both ends"),
+    rule(RT, "spec.proxy.tables", "self.all(t, t == '*' || t.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'))", "each entry must be a Table name: a-z, 0-9 and -, with a letter or digit at both ends"),
     rule(RT, "spec.routing.resources", RESOURCES, RESOURCES_MESSAGE),
     rule(RT, "spec.proxy.resources", RESOURCES, RESOURCES_MESSAGE),
     rule(RT, "spec.graph.tables", "self.all(t, t.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'))", "each entry must be a Table name: a-z, 0-9 and -, with a letter or digit at both ends"),
@@ -153,6 +153,8 @@ pub(super) const RULES: &[Rule] = &[
     //
     rule(TB, "", "self.metadata.name.size() <= 63 && self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')", "metadata.name must be 1 to 63 characters from a-z, 0-9 and -, with a letter or digit at both ends"),
     rule(TB, "spec", KEPT_REF, "a Table cannot move to another ControlPlane; create another Table and import into it").field(".controlPlaneRef"),
+    // `namespace` is a reserved word in CEL, so the API server escapes the field's name.
+    rule(TB, "spec", "(has(self.controlPlaneRef) && has(self.controlPlaneRef.__namespace__)) ? (has(oldSelf.controlPlaneRef) && has(oldSelf.controlPlaneRef.__namespace__) && self.controlPlaneRef.__namespace__ == oldSelf.controlPlaneRef.__namespace__) : !(has(oldSelf.controlPlaneRef) && has(oldSelf.controlPlaneRef.__namespace__))", "the database's namespace cannot be changed; create another Table").field(".controlPlaneRef.namespace"),
     rule(TB, "spec.storeCluster", "self.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')", "must be a StoreCluster name: 1 to 40 characters from a-z, 0-9 and -"),
     rule(TB, "spec.replication.factor", "self in [1, 3, 5, 7]", "use 1, 3, 5 or 7 (an even number tolerates no more failures than the odd number below it)"),
     rule(TB, "spec.replication", "!has(self.minAvailable) || ((self.minAvailable >= 1 || self.factor == 1) && self.minAvailable <= self.factor)", "use a value from 1 to factor, or omit the field for a majority").field(".minAvailable"),
@@ -271,6 +273,9 @@ fn bounds_of_access() -> Vec<(&'static str, &'static str, Value)> {
     vec![
         (RT, "spec.tenants", json!({"minItems": 1, "maxItems": 10_000, "x-kubernetes-list-type": "set"})),
         (RT, "spec.tenants[]", name.clone()),
+        (TB, "spec.controlPlaneRef.namespace", name.clone()),
+        (TN, "spec.namespaces", json!({"maxItems": 256, "x-kubernetes-list-type": "set"})),
+        (TN, "spec.namespaces[]", name.clone()),
         (TN, "spec.tables", list.clone()),
         (TN, "spec.tables[]", tables.clone()),
         (AP, "spec.tenant", name.clone()),

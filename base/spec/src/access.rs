@@ -29,6 +29,10 @@ impl AccessPolicy {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TenantSpec {
+    /// Kubernetes only. Other namespaces whose Table resources may create and manage tables that match `tables`.
+    /// Removing a namespace deletes no data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub namespaces: Vec<String>,
     /// Table names, or prefixes such as `shop-*`. The tenant's policies apply only to these tables.
     pub tables: Vec<String>,
     /// Limits on the totals over these tables. Lowering one deletes nothing. Default: no limits.
@@ -132,6 +136,7 @@ pub fn check_name(text: &str) -> Result<(), String> {
 }
 
 pub(crate) fn tenant(rules: &mut Rules, spec: &TenantSpec) {
+    spec.namespaces.iter().for_each(|namespace| name(rules, "spec.namespaces", namespace));
     patterns(rules, "spec.tables", &spec.tables);
     if let Some(quota) = &spec.default_quota {
         crate::check::quota_fields(rules, "spec.defaultQuota", quota);

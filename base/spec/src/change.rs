@@ -17,7 +17,8 @@ pub struct Change {
 }
 
 /// The fields that differ, or those that must not. No differences: nothing is to be done. Fields
-/// that only Kubernetes has, labels and annotations do not count.
+/// that only Kubernetes has, labels and annotations do not count, except for the label that assigns a table to a
+/// namespace.
 pub fn changes(old: &Object, new: &Object) -> Result<Vec<Change>, Vec<Violation>> {
     let mut diff = Diff::default();
     match (old, new) {
@@ -25,7 +26,11 @@ pub fn changes(old: &Object, new: &Object) -> Result<Vec<Change>, Vec<Violation>
         (Object::RouterGroup(a), Object::RouterGroup(b)) => {
             diff.allow("spec", serde_json::json!(a.spec), serde_json::json!(b.spec));
         }
-        (Object::Table(a), Object::Table(b)) => table(&mut diff, &a.spec, &b.spec),
+        (Object::Table(a), Object::Table(b)) => {
+            table(&mut diff, &a.spec, &b.spec);
+            let label = format!("metadata.labels.{}", crate::TEAM_NAMESPACE);
+            diff.allow(&label, or_unset(a.team_namespace()), or_unset(b.team_namespace()));
+        }
         (Object::TableMigration(a), Object::TableMigration(b)) => migration(&mut diff, &a.spec, &b.spec),
         (Object::TableLink(a), Object::TableLink(b)) => {
             let instead = "remove the link and add it again";

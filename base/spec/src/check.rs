@@ -305,7 +305,8 @@ pub(crate) fn warnings(object: &Object) -> Vec<String> {
             }
         }
         Object::Tenant(o) => {
-            ignored(&mut out, kubernetes_metadata(&o.metadata).into_iter());
+            let namespaces = ("spec.namespaces", !o.spec.namespaces.is_empty());
+            ignored(&mut out, kubernetes_metadata(&o.metadata).into_iter().chain([namespaces]));
             server_side(&mut out, o.status.is_some());
         }
         Object::AccessPolicy(o) => {

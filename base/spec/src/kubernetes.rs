@@ -16,6 +16,17 @@ pub struct ControlPlaneRef {
     pub name: String,
 }
 
+/// Names the ControlPlane of a Table, which may be in another namespace.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct TableControlPlaneRef {
+    /// Name of the ControlPlane.
+    pub name: String,
+    /// Namespace of the ControlPlane. Immutable. Default: the Table's namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
+}
+
 /// What a container asks for, and what it may use at most.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

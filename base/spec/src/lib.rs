@@ -44,8 +44,8 @@ pub use change::{Change, changes};
 pub use error::{Problem, SpecError, Violation};
 pub use kubernetes::{
     Amount, ControlPlaneRef, DisruptionPolicySpec, EvictionWebhook, OnTimeout, PodMetadata, PodTemplate,
-    ReplacementMode, ReplacementPolicySpec, ResourcesSpec, ServerSettings, TopologySpec, UpdateStrategySpec,
-    UpdateStrategyType, VolumeRetention, VolumeRetentionSpec, is_default,
+    ReplacementMode, ReplacementPolicySpec, ResourcesSpec, ServerSettings, TableControlPlaneRef,
+    TopologySpec, UpdateStrategySpec, UpdateStrategyType, VolumeRetention, VolumeRetentionSpec, is_default,
 };
 pub use link::{LinkMode, LinkPrimary, LinkProgress, LinkSite, PeerProgress, TableLink, TableLinkSpec};
 pub use manifest::{API_VERSION, Manifest, Metadata, Object, Parsed};
@@ -61,7 +61,7 @@ pub use store_cluster::{
 };
 pub use table::{
     ChangesSpec, DeletionPolicy, PartitioningSpec, PartitioningType, QuotaSpec, RESTORED_AT, RESTORED_FROM,
-    RESTORING, ReplicationSpec, SYSTEM_TABLE, SplitPolicy, Table, TableSpec,
+    RESTORING, ReplicationSpec, SYSTEM_TABLE, SplitPolicy, TEAM_NAMESPACE, Table, TableSpec,
 };
 pub use tenant_resources::{TenantResource, TenantResources};
 pub use unavailable::MaxUnavailable;

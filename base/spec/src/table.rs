@@ -3,7 +3,7 @@
 //! `partitioning` is one flat struct: a tagged enum loses the line of an error, and resource definitions
 //! cannot say oneOf.
 
-use crate::{ByteSize, ControlPlaneRef, Manifest};
+use crate::{ByteSize, Manifest, TableControlPlaneRef};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -17,12 +17,21 @@ pub const RESTORED_FROM: &str = "undb.io/restored-from";
 /// The annotation of a table in which UNDB keeps its own data. Its value says what the table holds.
 pub const SYSTEM_TABLE: &str = "undb.io/system";
 
+/// The label of a table that a Table resource outside the database's namespace manages. Its value is that resource's
+/// namespace.
+pub const TEAM_NAMESPACE: &str = "undb.io/namespace";
+
 /// The object.
 pub type Table = Manifest<TableSpec>;
 
 impl Table {
     /// Its kind.
     pub const KIND: &'static str = "Table";
+
+    /// Returns the value of the label [`TEAM_NAMESPACE`].
+    pub fn team_namespace(&self) -> Option<&str> {
+        self.metadata.labels.get(TEAM_NAMESPACE).map(String::as_str)
+    }
 }
 
 /// Desired state of the Table.
@@ -65,9 +74,10 @@ pub struct TableSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub split_policy: Option<SplitPolicy>,
 
-    /// Kubernetes only. The ControlPlane to use. Default: the oldest in the namespace.
+    /// Kubernetes only. The ControlPlane to use. Its `namespace` selects a database whose Tenant lists this Table's
+    /// namespace. Default: the oldest in the namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub control_plane_ref: Option<ControlPlaneRef>,
+    pub control_plane_ref: Option<TableControlPlaneRef>,
 }
 
 fn default_store_cluster() -> String {

@@ -393,3 +393,13 @@ fn no_slip_in_a_policy_opens_more_than_was_meant() {
     let of_newer = good[0].object.to_json().replace(r#""tenant""#, r#""onlyFrom":"10.0.0.1","tenant""#);
     assert!(parse_json(&of_newer).expect_err("it would be ignored").to_string().contains("onlyFrom"));
 }
+
+#[test]
+fn only_the_namespace_label_of_a_table_counts_as_a_change() {
+    let labelled = |labels: &str| {
+        let text = table("  ttlSeconds: 0\n").replace("{name: t}", &format!("{{name: t, labels: {labels}}}"));
+        parse_yaml(&text, "t.yaml").expect("a Table").remove(0).object
+    };
+    let count = |labels: &str| changes(&labelled("{}"), &labelled(labels)).expect("allowed").len();
+    assert_eq!((count("{team: shop}"), count("{undb.io/namespace: shop}")), (0, 1));
+}

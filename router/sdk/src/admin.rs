@@ -56,6 +56,12 @@ impl Admin {
             .await
     }
 
+    /// Creates a table from its manifest. A table that exists stays as it is, and the result is then `unchanged`.
+    #[doc(hidden)]
+    pub async fn apply_if_absent(&self, object_json: String) -> Result<ApplyOutcome> {
+        self.send_apply(v1::ApplyRequest { object_json, create_only: true, ..Default::default() }).await
+    }
+
     pub(crate) async fn send_apply(&self, request: v1::ApplyRequest) -> Result<ApplyOutcome> {
         let response = call!(self, apply, request.clone())?;
         Ok(ApplyOutcome { result: response.result, warnings: response.warnings })

@@ -115,6 +115,10 @@ impl Asked for v1::ApplyRequest {
         }
         let Some(known) = state.live_table(table.name()) else { return Ok(()) };
         match undb_spec::parse_stored(&known.spec_json) {
+            // A user could otherwise hand the table to a Table resource, which the operator applies as an administrator.
+            Ok(Object::Table(old)) if old.team_namespace() != table.team_namespace() => {
+                Err("only cluster administrators may change a table's label undb.io/namespace")
+            }
             Ok(Object::Table(old))
                 if fixed_quota(state, user, &old) == fixed_quota(state, user, &table)
                     && old.spec.planning == table.spec.planning

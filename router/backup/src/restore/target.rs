@@ -27,6 +27,10 @@ pub(super) fn adapted(stored: TableObject, done: &TableDone, wanted: &Restore) -
     let Metadata { name, labels, .. } = stored.metadata;
     let mut object = TableObject::new(TableObject::KIND, wanted.name.as_ref().unwrap_or(&name), stored.spec);
     object.metadata.labels = labels;
+    // The Table resource that managed the original does not manage a copy.
+    if object.name() != name {
+        object.metadata.labels.remove(undb_spec::TEAM_NAMESPACE);
+    }
     object.metadata.labels.extend(wanted.labels.iter().cloned());
     // A table without them would be another one, and nobody be told.
     object.newer = stored.newer;
