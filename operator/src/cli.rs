@@ -104,6 +104,10 @@ pub struct Run {
     /// Comma-separated namespaces to watch. Default: all namespaces
     #[arg(long, env = "UNDB_WATCH_NAMESPACES", value_delimiter = ',', value_name = "NAMESPACES")]
     pub watch_namespaces: Vec<String>,
+    /// Watch Tables in all namespaces, so that teams can use the databases in the watched namespaces
+    #[arg(long, env = "UNDB_TEAMS", action = ArgAction::Set, num_args = 0..=1, default_value = "false",
+        default_missing_value = "true", value_name = "BOOL", value_parser = parse_switch)]
+    pub teams: bool,
     /// Name of the Lease used for leader election
     #[arg(long, default_value = "undb-operator", value_name = "NAME")]
     pub lease: String,
@@ -159,6 +163,7 @@ impl Run {
             namespace: self.namespace.clone(),
             pod_name: self.pod_name.clone(),
             watch_namespaces: namespaces.filter(|name| !name.is_empty()).collect(),
+            has_teams: self.teams,
             unsafe_gate_off: self.unsafe_gate == UnsafeGate::Off,
         }
     }

@@ -29,6 +29,10 @@ pub trait ControlApi: Send + Sync {
     async fn status(&self) -> Result<v1::StatusResponse>;
     /// Creates or changes an object {apiVersion, kind, metadata, spec}.
     async fn apply(&self, object_json: String) -> Result<ApplyOutcome>;
+    /// Creates a table, and never changes one that exists. A stand-in for the gate need not implement it.
+    async fn create_table(&self, _object_json: String) -> Result<ApplyOutcome> {
+        Err(crate::error::Error::Fatal("this control plane creates no tables".into()))
+    }
     /// Whether it would be taken; nothing is changed.
     async fn check(&self, object_json: String) -> Result<()>;
     /// Objects of a kind (tables, stores, shards, storeclusters) with their status, as JSON.

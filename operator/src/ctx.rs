@@ -20,6 +20,8 @@ pub struct Ctx {
     pub clock: Clock,
     /// Tables of which the last pass found nothing to write.
     pub quiet: crate::table::Quiet,
+    /// What each database last allowed the Tables of other namespaces.
+    pub teams: crate::table::team::Directories,
     /// The fresh Backups of each namespace.
     pub copies: crate::backup::copies::Copies,
     /// Control planes that have been searched for policies without an object.
@@ -41,6 +43,8 @@ pub struct Settings {
     pub pod_name: String,
     /// Namespaces to look after; empty: all.
     pub watch_namespaces: Vec<String>,
+    /// Tables in all namespaces may use the databases of `watch_namespaces`, if a Tenant allows it.
+    pub has_teams: bool,
     /// Test setting: every question for a lease is answered yes. Shards will go down.
     pub unsafe_gate_off: bool,
 }
@@ -67,6 +71,7 @@ impl Ctx {
             recorder,
             clock: Clock::real(),
             quiet: Default::default(),
+            teams: Default::default(),
             copies: Default::default(),
             swept: Default::default(),
         })

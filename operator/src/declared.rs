@@ -8,7 +8,7 @@ use crate::read::Newer;
 use kube::ResourceExt;
 use kube::runtime::events::EventType;
 use serde_json::Value;
-use undb_sdk::ErrorCode;
+use undb_sdk::{ApplyOutcome, ErrorCode};
 
 /// Kinds, as the control plane is asked for them.
 pub const TENANTS: &str = "tenants";
@@ -41,8 +41,14 @@ pub fn is_same(wanted: &str, shown: Option<&Value>) -> bool {
 /// Applies it, and tells in events of `about` what the control plane says.
 pub async fn apply<K: Object>(ctx: &Ctx, control: &dyn ControlApi, about: &K, wanted: &str) -> Result<()> {
     let outcome = control.apply(wanted.to_owned()).await?;
+    report(ctx, about, &outcome).await;
+    Ok(())
+}
+
+/// Records the control plane's answer to an apply as events of `about`.
+pub async fn report<K: Object>(ctx: &Ctx, about: &K, outcome: &ApplyOutcome) {
     if outcome.result == "unchanged" {
-        return Ok(());
+        return;
     }
     tracing::info!(kind = %K::kind(&()), object = about.name_any(), result = outcome.result, "applied");
     let note = format!("applied to the control plane: {}", outcome.result);
@@ -52,7 +58,6 @@ pub async fn apply<K: Object>(ctx: &Ctx, control: &dyn ControlApi, about: &K, wa
     for warning in &outcome.warnings {
         ctx.event(about, EventType::Warning, "ControlPlaneWarns", warning.as_str()).await;
     }
-    Ok(())
 }
 
 /// Afterwards the control plane has no such object.

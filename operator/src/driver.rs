@@ -72,6 +72,22 @@ pub trait Reconcile: Sized + Send + Sync + 'static {
         None
     }
 
+    /// Where to find that ControlPlane. Only a kind that may name another namespace overrides this.
+    fn control_plane_address(object: &Self::Kind) -> Option<ControlPlaneAddress<'_>> {
+        let name = Self::control_plane_ref(object)?.map(|named| named.name.as_str());
+        Some(ControlPlaneAddress { namespace: None, name })
+    }
+
+    /// Whether objects of this kind are also watched outside the operator's namespaces.
+    fn is_watched_everywhere(_: &Settings) -> bool {
+        false
+    }
+
+    /// Returns when to look again at an object that this operator sees but does not manage.
+    fn unmanaged(_: &Ctx, _: &Named<Self::Kind>) -> impl Future<Output = Result<Option<Requeue>>> + Send {
+        async { Ok(None) }
+    }
+
     /// Whether there is something to do for an object that is being deleted: where it has a finalizer of ours.
     fn outlives_deletion(_: &Self::Kind) -> bool {
         false
@@ -131,6 +147,15 @@ pub trait Reconcile: Sized + Send + Sync + 'static {
 
     /// Sets the gauges, in this process's memory, that follow from the status.
     fn measure(_: &Seen<'_, Self>, _: &Self::Status) {}
+}
+
+/// The ControlPlane that an object refers to.
+#[derive(Clone, Copy, Debug)]
+pub struct ControlPlaneAddress<'a> {
+    /// Default: the namespace of the object.
+    pub namespace: Option<&'a str>,
+    /// Default: the oldest ControlPlane in the namespace.
+    pub name: Option<&'a str>,
 }
 
 /// A Kubernetes event about the object of a pass.
@@ -260,7 +285,11 @@ reported!(
 
 /// Looks after all objects of a kind until told to end.
 pub async fn run<R: Reconcile>(ctx: Arc<Ctx>, shutdown: Shutdown) -> Result<()> {
-    scope::each(&ctx, |namespace| one_scope::<R>(ctx.clone(), namespace, shutdown.clone())).await;
+    if R::is_watched_everywhere(&ctx.settings) {
+        one_scope::<R>(ctx, None, shutdown).await;
+    } else {
+        scope::each(&ctx, |namespace| one_scope::<R>(ctx.clone(), namespace, shutdown.clone())).await;
+    }
     Ok(())
 }
 
@@ -284,6 +313,9 @@ pub async fn reconcile<R: Reconcile>(named: Arc<Named<R::Kind>>, ctx: Arc<Ctx>) 
     let (namespace, name) = (apply::namespace(named.as_ref())?, named.name_any());
     if let Some(pause) = R::unchanged(&ctx, &named).await {
         return Ok(Requeue::requeue(pause));
+    }
+    if let Some(requeue) = Box::pin(R::unmanaged(&ctx, &named)).await? {
+        return Ok(requeue);
     }
     let found = match Box::pin(read::<R::Kind>(&ctx, &namespace, &name)).await {
         // A newer version wrote it, and its status says so.
@@ -335,8 +367,8 @@ impl From<Error> for Failed {
 }
 
 async fn pass<R: Reconcile>(ctx: &Ctx, subject: &mut Subject<R::Kind>) -> Result<Requeue, Failed> {
-    if let Some(named) = R::control_plane_ref(&subject.object) {
-        let found = control_plane(ctx, &subject.namespace, named.map(|named| named.name.as_str())).await;
+    if let Some(address) = R::control_plane_address(&subject.object) {
+        let found = control_plane(ctx, address.namespace.unwrap_or(&subject.namespace), address.name).await;
         subject.control_plane = match found {
             // One that goes needs nothing of it.
             Err(Error::Missing { .. }) if subject.object.meta().deletion_timestamp.is_some() => None,

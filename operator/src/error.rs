@@ -80,6 +80,13 @@ pub enum Error {
          restore it; to start with an empty table, delete this Table and create it again"
     )]
     TableLost(String),
+    /// A Table may not manage the table of its name.
+    #[error("{message}")]
+    TableRefused {
+        /// The reason of its conditions.
+        reason: &'static str,
+        message: String,
+    },
     /// Certificates and keys.
     #[error("certificate {name}: {problem}")]
     Certificate {
@@ -191,7 +198,7 @@ impl Error {
     /// It comes back until somebody changes the object.
     pub fn needs_a_person(&self) -> bool {
         match self {
-            Self::OwnedByAnother { .. } => true,
+            Self::OwnedByAnother { .. } | Self::TableRefused { .. } => true,
             Self::InvalidSpec { .. } | Self::TableLost(_) | Self::NotOurs { .. } | Self::Refused { .. } => {
                 true
             }
@@ -221,6 +228,7 @@ impl Error {
             Self::Missing { .. } => "DependencyNotFound",
             Self::InvalidSpec { .. } => "InvalidSpec",
             Self::TableLost(_) => "TableLost",
+            Self::TableRefused { reason, .. } => reason,
             Self::TokensUnusable { .. } => "TokensUnusable",
             Self::Certificate { .. } => "CertificateError",
             Self::CertificateUnusable { .. } => "CertificateUnusable",

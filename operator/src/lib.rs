@@ -23,6 +23,7 @@
 //! Where to look: what every controller does -> `driver`; stores -> `store_cluster`; moves -> `migration`; capacity plans -> `plan`;
 //! backups -> `backup`; who runs controllers ->
 //! `elector`; in which order a budget is opened -> `permit`; `kubectl drain` -> `webhook`;
+//! Tables in other namespaces than their database -> `table::team`;
 //! tenants and policies -> `access`; what holds a deleted object -> `finalizer`; objects that lost their owner -> `adopt`;
 //! leases of the gate -> `gate`; a store's disruption budget -> `fence`; the tests' API server -> `testing`.
 

@@ -102,15 +102,26 @@ async fn report(ctx: &Ctx, api: &Api<DynamicObject>, raw: &Value, error: &Error)
 pub async fn control_plane(ctx: &Ctx, namespace: &str, reference: Option<&str>) -> Result<ControlPlane> {
     let name = match reference {
         Some(name) => name.to_owned(),
-        // The oldest, so that one that is made beside it takes over nothing.
-        None => {
-            let all = named::<ControlPlane>(ctx, namespace).await?;
-            let age = |found: &&Named<ControlPlane>| (found.creation_timestamp(), found.name_any());
-            all.iter().min_by_key(age).map_or_else(|| "undb".into(), ResourceExt::name_any)
-        }
+        None => default_control_plane(ctx, namespace).await?,
     };
     let found = crate::apply::api::<ControlPlane>(ctx, namespace).get_opt(&name).await?;
     found.ok_or_else(|| no_control_plane(namespace, &name))
+}
+
+/// Returns the name of the oldest ControlPlane, so that a second one in the namespace takes over nothing.
+pub async fn default_control_plane(ctx: &Ctx, namespace: &str) -> Result<String> {
+    let all = named::<ControlPlane>(ctx, namespace).await?;
+    let age = |found: &&Named<ControlPlane>| (found.creation_timestamp(), found.name_any());
+    Ok(all.iter().min_by_key(age).map_or_else(|| "undb".into(), ResourceExt::name_any))
+}
+
+/// Accesses the objects of a kind as JSON, which cannot fail on what a newer version wrote. `None` means all namespaces.
+pub fn untyped<K: Object>(ctx: &Ctx, namespace: Option<&str>) -> Api<DynamicObject> {
+    let resource = ApiResource::erase::<K>(&());
+    match namespace {
+        Some(namespace) => Api::namespaced_with(ctx.client.clone(), namespace, &resource),
+        None => Api::all_with(ctx.client.clone(), &resource),
+    }
 }
 
 pub fn no_control_plane(namespace: &str, name: &str) -> Error {

@@ -138,7 +138,7 @@ async fn release(ctx: &Ctx) -> Result<()> {
     finalizer::release::<undb_crd::Router>(ctx).await?;
     finalizer::release::<undb_crd::TableLink>(ctx).await?;
     finalizer::release::<undb_crd::Table>(ctx).await?;
-    Ok(())
+    crate::table::scope::release_team_tables(ctx).await
 }
 
 fn serve_webhook(

@@ -45,6 +45,7 @@ impl Declared for Tenant {
     async fn keep(ctx: &Ctx, control: &dyn ControlApi, subject: &Subject<Self>) -> Result<Condition> {
         let spec = undb_spec::TenantSpec {
             tables: subject.object.spec.tables.clone(),
+            namespaces: Vec::new(),
             limits: subject.object.spec.limits,
             default_quota: subject.object.spec.default_quota.clone(),
         };
@@ -53,7 +54,7 @@ impl Declared for Tenant {
         if !declared::is_same(&wanted, shown.as_ref()) {
             declared::apply(ctx, control, &subject.object, &wanted).await?;
         }
-        Ok(in_force())
+        Ok(unwatched_namespace(ctx, &subject.object).unwrap_or_else(in_force))
     }
 
     async fn used(control: &dyn ControlApi, subject: &Subject<Self>) -> Result<Option<TenantResources>> {
@@ -141,6 +142,18 @@ impl Declared for AccessPolicy {
 
 fn in_force() -> Condition {
     Condition::new("Ready", true, "Reconciled", "the control plane has applied this spec")
+}
+
+/// Reports a namespace of the tenant whose Tables would never get a status.
+fn unwatched_namespace(ctx: &Ctx, tenant: &Tenant) -> Option<Condition> {
+    let settings = &ctx.settings;
+    let namespace =
+        tenant.spec.namespaces.iter().find(|name| !settings.has_teams && !settings.watches(name))?;
+    let message = format!(
+        "the tenant is in effect, but the operator does not watch the Tables of namespace {namespace}; \
+         upgrade the chart with teams.enabled=true"
+    );
+    Some(Condition::new("Ready", false, "NamespaceNotWatched", message))
 }
 
 /// The holder of its Secret is one more subject.

@@ -17,6 +17,7 @@ mod sweep;
 mod tests;
 
 pub use reconcile::Declarations;
+pub(crate) use secret::whereabouts;
 pub use sweep::{Swept, sweep};
 
 /// The controller of this kind.

@@ -53,7 +53,7 @@ pub(super) async fn keep(
     let Subject { object: policy, namespace, .. } = subject;
     let Some(name) = &policy.spec.secret_name else { return Ok(()) };
     let (secrets, user) = (api::<Secret>(ctx, namespace), user_of(&subject.name));
-    let mut data = whereabouts(ctx, subject).await?;
+    let mut data = whereabouts(ctx, namespace, &subject.control_plane()?.name_any()).await?;
     let found = secrets.get_opt(name).await?;
     let held = found.as_ref().map(|found| token_in(found, policy)).transpose()?.flatten();
     let held_id = held.as_deref().map(|token| token_id(&token_hash(token)));
@@ -86,9 +86,13 @@ pub(super) async fn keep(
 }
 
 /// Endpoint and authorities, as every client gets them.
-async fn whereabouts(ctx: &Ctx, subject: &Subject<AccessPolicy>) -> Result<BTreeMap<String, ByteString>> {
-    let name = names::client_secret(&subject.control_plane()?.name_any());
-    let Some(found) = api::<Secret>(ctx, &subject.namespace).get_opt(&name).await? else {
+pub(crate) async fn whereabouts(
+    ctx: &Ctx,
+    namespace: &str,
+    control_plane: &str,
+) -> Result<BTreeMap<String, ByteString>> {
+    let name = names::client_secret(control_plane);
+    let Some(found) = api::<Secret>(ctx, namespace).get_opt(&name).await? else {
         let remedy = "the operator creates it for the ControlPlane; check the ControlPlane's status".into();
         return Err(Error::Missing { what: "Secret", name, remedy });
     };

@@ -11,6 +11,7 @@ use crate::ctx::{Ctx, Settings};
 use crate::driver::{Acted, Event, Reconcile, Reported, Seen, Subject, Watched};
 use crate::error::{Error, Result};
 use crate::scope::Scope;
+use crate::table::team;
 use k8s_openapi::api::batch::v1::Job;
 use kube::api::{ApiResource, DynamicObject, ListParams, PostParams};
 use kube::{Api, ResourceExt};
@@ -216,11 +217,12 @@ pub(super) async fn is_any_reading(ctx: &Ctx, subject: &Subject<Backup>) -> Resu
 
 /// Returns the name of an unfinished Restore that may fill this table.
 pub async fn awaited_restore(ctx: &Ctx, table: &Subject<Table>) -> Result<Option<String>> {
-    let restores = match api::<Restore>(ctx, &table.namespace).list(&ListParams::default()).await {
-        // An installation without the kind Restore, or without the right to list it, runs no Restores.
-        Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => return Ok(None),
-        listed => listed?.items,
-    };
+    let restores =
+        match api::<Restore>(ctx, team::database_namespace(table)).list(&ListParams::default()).await {
+            // An installation without the kind Restore, or without the right to list it, runs no Restores.
+            Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => return Ok(None),
+            listed => listed?.items,
+        };
     let control_plane = table.control_plane()?.name_any();
     let fills = |restore: &&Restore| {
         let is_here = restore.spec.control_plane_ref.as_ref().is_none_or(|named| named.name == control_plane);
@@ -324,6 +326,10 @@ async fn make_tables(ctx: &Ctx, subject: &Subject<Restore>) -> Result<()> {
         let found: Value = serde_json::from_str(&json).map_err(kube::Error::SerdeError)?;
         let name = found["metadata"]["name"].as_str().unwrap_or_default();
         if found["metadata"]["labels"][RESTORED_BY] != mark && !named.iter().any(|one| one == name) {
+            continue;
+        }
+        // A team's table has its Table in the team's namespace.
+        if found["metadata"]["labels"][undb_spec::TEAM_NAMESPACE].is_string() {
             continue;
         }
         let mut spec = found["spec"].as_object().cloned().unwrap_or_default();

@@ -260,7 +260,10 @@ async fn a_restore_waits_for_its_backup_checks_fills_and_makes_tables() {
 
     let spec = json!({"partitioning": {"type": "hash", "shards": 4}, "ofNewerVersion": 1});
     let table = |name: &str, mark: &str| json!({"metadata": {"name": name, "labels": {RESTORED_BY: mark}}, "spec": spec});
-    let all = [table("made", &target.mark), table("there", &target.mark), table("of-another", "uid-0")];
+    let mut of_team = table("of-team", &target.mark);
+    of_team["metadata"]["labels"][undb_spec::TEAM_NAMESPACE] = json!("shop");
+    let all =
+        [table("made", &target.mark), table("there", &target.mark), table("of-another", "uid-0"), of_team];
     world.control.with(|state| state.objects = all.iter().map(Value::to_string).collect());
     world.put::<Tables>("there", json!({"ttlSeconds": 5}));
     world.pod_ends("r-fill", 0, world.report());

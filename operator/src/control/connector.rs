@@ -155,6 +155,10 @@ impl ControlApi for AdminApi {
         self.named(self.admin.apply(object_json, false).await)
     }
 
+    async fn create_table(&self, object_json: String) -> Result<ApplyOutcome> {
+        self.named(self.admin.apply_if_absent(object_json).await)
+    }
+
     async fn check(&self, object_json: String) -> Result<()> {
         self.named(self.admin.apply(object_json, true).await).map(|_| ())
     }

@@ -31,6 +31,10 @@ pub struct State {
     pub status: v1::StatusResponse,
     pub leases: Vec<v1::DisruptionLease>,
     pub objects: Vec<String>,
+    /// A table that somebody else creates just before the next `create_table`.
+    pub rival_table: Option<String>,
+    /// The namespace of the last connection.
+    pub connected_namespace: String,
     /// The objects of this kind.
     pub migrations: Vec<String>,
     /// Tenants, policies, users and router groups: it keeps what it is told.
@@ -95,6 +99,18 @@ impl ControlApi for FakeControl {
             s.down = s.ends_at_apply;
             s.declared.apply(&object_json);
             ApplyOutcome { result: "configured".into(), warnings: Vec::new() }
+        })
+    }
+
+    async fn create_table(&self, object_json: String) -> Result<ApplyOutcome> {
+        self.called(format!("create {object_json}"), |s| {
+            let mut table: serde_json::Value = serde_json::from_str(&object_json).expect("JSON");
+            table["status"] = serde_json::json!({
+                "ready": true, "tableId": 9, "shards": 1, "shardsAvailable": 1,
+                "storeCluster": table["spec"]["storeCluster"],
+            });
+            s.objects = vec![s.rival_table.take().unwrap_or_else(|| table.to_string())];
+            ApplyOutcome { result: "created".into(), warnings: Vec::new() }
         })
     }
 
@@ -190,7 +206,8 @@ impl ControlApi for FakeControl {
 
 #[async_trait]
 impl Connector for FakeControl {
-    async fn connect(&self, _namespace: &str, _control_plane: &str) -> Result<Arc<dyn ControlApi>> {
+    async fn connect(&self, namespace: &str, _control_plane: &str) -> Result<Arc<dyn ControlApi>> {
+        self.with(|state| state.connected_namespace = namespace.into());
         Ok(Arc::new(self.clone()))
     }
 

@@ -24,6 +24,10 @@ impl ControlApi for Ungated {
         self.0.apply(object_json).await
     }
 
+    async fn create_table(&self, object_json: String) -> Result<ApplyOutcome> {
+        self.0.create_table(object_json).await
+    }
+
     async fn check(&self, object_json: String) -> Result<()> {
         self.0.check(object_json).await
     }

@@ -20,11 +20,12 @@ use crate::ctx::Ctx;
 use crate::driver::{Seen, Subject};
 use crate::error::{Error, Result};
 use crate::read;
+use crate::table::scope as table_scope;
 use crate::workload::{LABEL_CONTROL_PLANE, LABEL_STORE_CLUSTER, names};
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::api::{ApiResource, DynamicObject, ListParams};
+use kube::ResourceExt;
+use kube::api::{DynamicObject, ListParams};
 use kube::runtime::events::EventType;
-use kube::{Api, ResourceExt};
 use std::sync::Arc;
 use undb_crd::{ControlPlane, ControlPlaneStatus, RecoveryStatus, Store, Table};
 use undb_proto::v1;
@@ -111,14 +112,15 @@ async fn store_addresses(ctx: &Ctx, subject: &Subject<ControlPlane>) -> Result<V
 /// Not as Tables: one that a newer version wrote must not keep metadata away.
 async fn declared_tables(ctx: &Ctx, subject: &Subject<ControlPlane>) -> Result<Vec<String>> {
     let unnamed = read::control_plane(ctx, &subject.namespace, None).await?.name_any();
-    let resource = ApiResource::erase::<Table>(&());
-    let tables: Api<DynamicObject> = Api::namespaced_with(ctx.client.clone(), &subject.namespace, &resource);
     let is_ours = |table: &&DynamicObject| {
         let control_plane = table.data["spec"]["controlPlaneRef"]["name"].as_str().unwrap_or(&unnamed);
         let is_wanted = table.metadata.deletion_timestamp.is_none();
-        control_plane == subject.name && is_wanted && !table.data["status"]["tableId"].is_null()
+        let is_here = table_scope::database_namespace(table) == subject.namespace;
+        is_here && control_plane == subject.name && is_wanted && !table.data["status"]["tableId"].is_null()
     };
-    let all = tables.list(&ListParams::default()).await?.items;
+    let mut all =
+        read::untyped::<Table>(ctx, Some(&subject.namespace)).list(&ListParams::default()).await?.items;
+    all.extend(table_scope::team_tables(ctx, &subject.namespace).await?);
     Ok(all.iter().filter(is_ours).map(ResourceExt::name_any).collect())
 }
 

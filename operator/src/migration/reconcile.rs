@@ -9,7 +9,7 @@ use crate::driver::{Acted, Event, Reconcile, Seen, Subject, Watched};
 use crate::error::{Error, Result};
 use crate::read::{self, Named, Newer};
 use crate::scope::Scope;
-use crate::table::place;
+use crate::table::{place, team};
 use kube::ResourceExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,6 +56,11 @@ impl Reconcile for Migrations {
         let Some(table) = table.filter(|t| t.metadata.deletion_timestamp.is_none()) else {
             return Ok(Scene::default());
         };
+        if team::namespace_of(&table).is_some() {
+            let problem = "this Table uses a database in another namespace; ask the database's administrator to \
+                 run `undb move table`";
+            return Err(Error::invalid("spec.table", problem));
+        }
         let reference = table.spec.control_plane_ref.as_ref().map(|named| named.name.as_str());
         let control_plane = read::control_plane(ctx, namespace, reference).await?;
         let control = ctx.control.connect(namespace, &control_plane.name_any()).await?;

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use undb_crd::{Plan, StoreCluster, Table, TableMigration};
 use undb_planner::{Action, Decision, MigrationState, Move, Specs, StoredPlan, TableSpec, next_step};
 use undb_proto::v1::change_plan_request::Change;
-use undb_spec::{ControlPlaneRef, MigrationPhase};
+use undb_spec::MigrationPhase;
 
 pub(super) async fn advance(
     ctx: &Ctx,
@@ -96,7 +96,13 @@ async fn specs(
                 wanted.insert(&change.to);
                 if let Some(table) = api::<Table>(ctx, &subject.namespace).get_opt(&change.table).await?
                     && table.metadata.deletion_timestamp.is_none()
-                    && is_same_cluster(ctx, subject, table.spec.control_plane_ref.as_ref()).await?
+                    && crate::table::team::namespace_of(&table).is_none()
+                    && is_same_cluster(
+                        ctx,
+                        subject,
+                        table.spec.control_plane_ref.as_ref().map(|named| named.name.as_str()),
+                    )
+                    .await?
                 {
                     let store_clusters = table.spec.planning.unwrap_or_default().store_clusters;
                     specs.tables.insert(change.table.clone(), TableSpec { store_clusters });
@@ -107,7 +113,12 @@ async fn specs(
     for name in wanted {
         if let Some(found) = api::<StoreCluster>(ctx, &subject.namespace).get_opt(name).await?
             && found.metadata.deletion_timestamp.is_none()
-            && is_same_cluster(ctx, subject, found.spec.control_plane_ref.as_ref()).await?
+            && is_same_cluster(
+                ctx,
+                subject,
+                found.spec.control_plane_ref.as_ref().map(|named| named.name.as_str()),
+            )
+            .await?
         {
             specs.store_clusters.insert(name.clone(), (&found.spec).into());
             store_clusters.insert(name.clone(), found);
@@ -116,13 +127,9 @@ async fn specs(
     Ok((specs, store_clusters))
 }
 
-async fn is_same_cluster(
-    ctx: &Ctx,
-    subject: &Subject<Plan>,
-    reference: Option<&ControlPlaneRef>,
-) -> Result<bool> {
+async fn is_same_cluster(ctx: &Ctx, subject: &Subject<Plan>, reference: Option<&str>) -> Result<bool> {
     let name = match reference {
-        Some(reference) => reference.name.clone(),
+        Some(reference) => reference.to_owned(),
         None => read::control_plane(ctx, &subject.namespace, None).await?.name_any(),
     };
     Ok(name == subject.control_plane()?.name_any())

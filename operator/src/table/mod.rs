@@ -6,12 +6,16 @@
 //! ```
 //!
 //! Where to look: what a pass does -> `reconcile`; where it belongs -> `place`; passes that are left out -> `quiet`;
-//! words -> `status`.
+//! words -> `status`; Tables in other namespaces -> `team`; which Table manages a table -> `owner`; which operator
+//! manages a Table -> `scope`.
 
+mod owner;
 pub mod place;
 mod quiet;
 mod reconcile;
+pub mod scope;
 mod status;
+pub mod team;
 #[cfg(test)]
 mod tests;
 

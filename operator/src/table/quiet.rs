@@ -5,6 +5,7 @@
 //! be silent and each Table is read anew twice an hour.
 
 use super::status::Shown;
+use super::team::Grant;
 use crate::backup::copies::Held;
 use crate::conditions::Condition;
 use crate::control::ControlApi;
@@ -24,6 +25,8 @@ pub(super) struct Note {
     pub held: Option<Held>,
     /// It changes with Backups and with time, which change neither the object nor the table.
     pub three_two_one: Option<Condition>,
+    /// It changes with Tenants, Routers and certificates.
+    pub grant: Option<Grant>,
     pub control: Arc<dyn ControlApi>,
     pub read_at_ms: u64,
     /// Until the next look.

@@ -1,28 +1,36 @@
 //! One pass over one Table.
 
-use super::place;
 use super::quiet::Note;
 use super::status::{self, Shown};
-use super::{FINALIZER, Tables};
+use super::team::{self, Grant};
+use super::{FINALIZER, Tables, owner, place};
 use crate::backup::copies::{self, Held};
 use crate::conditions::{self, Condition};
 use crate::control::ControlApi;
 use crate::ctx::{Ctx, Settings};
 use crate::declared;
-use crate::driver::{Acted, Reconcile, Reported, Seen, Subject, Watched};
+use crate::driver::{Acted, ControlPlaneAddress, Reconcile, Reported, Seen, Subject, Watched};
 use crate::error::{Error, Result};
 use crate::finalizer::{self, Fate, Finalized, is_held};
 use crate::read::{Named, Newer};
 use crate::scope::Scope;
 use kube::ResourceExt;
+use kube::runtime::controller::Action as Requeue;
 use kube::runtime::events::EventType;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use undb_crd::{Table, TableSpec, TableStatus};
 use undb_sdk::ErrorCode;
-use undb_spec::{ControlPlaneRef, DeletionPolicy};
+use undb_spec::{DeletionPolicy, TEAM_NAMESPACE};
 use undb_types::Feature;
+
+/// What a pass knows before it asks the control plane.
+pub struct Observed {
+    fate: Fate,
+    /// Set for every team's Table that is kept or deleted.
+    grant: Option<Grant>,
+}
 
 /// What a pass has learnt.
 #[derive(Default)]
@@ -43,7 +51,7 @@ impl Reconcile for Tables {
     type Status = TableStatus;
     /// As the control plane takes it.
     type Desired = String;
-    type Observed = Fate;
+    type Observed = Observed;
     type Plan = Fate;
     type Done = Kept;
 
@@ -58,8 +66,20 @@ impl Reconcile for Tables {
         finalizer::watch(controller, scope)
     }
 
-    fn control_plane_ref(table: &Table) -> Option<Option<&ControlPlaneRef>> {
-        Some(table.spec.control_plane_ref.as_ref())
+    fn control_plane_address(table: &Table) -> Option<ControlPlaneAddress<'_>> {
+        let reference = table.spec.control_plane_ref.as_ref();
+        Some(ControlPlaneAddress {
+            namespace: reference.and_then(|named| named.namespace.as_deref()),
+            name: reference.map(|named| named.name.as_str()),
+        })
+    }
+
+    fn is_watched_everywhere(settings: &Settings) -> bool {
+        settings.has_teams
+    }
+
+    async fn unmanaged(ctx: &Ctx, named: &Named<Table>) -> Result<Option<Requeue>> {
+        super::scope::unmanaged(ctx, named).await
     }
 
     fn outlives_deletion(table: &Table) -> bool {
@@ -70,7 +90,14 @@ impl Reconcile for Tables {
         let uid = named.uid()?;
         let note = ctx.quiet.take(&uid, &named.resource_version()?, ctx.clock.now_ms())?;
         let shown = shown_by(note.control.as_ref(), &named.name_any()).await.ok()??;
-        let said = three_two_one(ctx, &named.namespace()?, note.held.as_ref()).await;
+        let mut namespace = named.namespace()?;
+        if let Some(grant) = &note.grant {
+            if !grant.is_current(ctx, &namespace, &named.name_any()).await {
+                return None;
+            }
+            namespace.clone_from(&grant.database.namespace);
+        }
+        let said = three_two_one(ctx, &namespace, note.held.as_ref()).await;
         let pause = (shown == note.shown && said == note.three_two_one).then_some(note.pause)?;
         ctx.quiet.note(uid, note);
         Some(pause)
@@ -80,24 +107,35 @@ impl Reconcile for Tables {
         Ok(object_json(&subject.object, subject.newer.clone()))
     }
 
-    async fn observe(ctx: &Ctx, subject: &Subject<Table>, _: &String) -> Result<Fate> {
-        finalizer::fate(ctx, subject).await
+    async fn observe(ctx: &Ctx, subject: &Subject<Table>, _: &String) -> Result<Observed> {
+        let fate = finalizer::fate(ctx, subject).await?;
+        if fate == Fate::LetGo || team::namespace_of(&subject.object).is_none() {
+            return Ok(Observed { fate, grant: None });
+        }
+        match team::admit(ctx, subject).await {
+            // A namespace that has been withdrawn can delete its Tables, but not their data.
+            Err(Error::TableRefused { .. }) if fate == Fate::Delete => {
+                Ok(Observed { fate: Fate::LetGo, grant: None })
+            }
+            grant => Ok(Observed { fate, grant: Some(grant?) }),
+        }
     }
 
     fn plan(seen: &Seen<'_, Self>) -> Result<Fate> {
-        Ok(*seen.observed)
+        Ok(seen.observed.fate)
     }
 
     fn first(seen: &Seen<'_, Self>, status: &mut TableStatus) {
         status.last_place = place::agreed(&seen.subject.object).cloned();
-        if *seen.observed == Fate::Delete {
+        if seen.observed.fate == Fate::Delete {
             let now = goes_at_once(&seen.subject.object);
             status::leaving(leaving(now), status, seen.subject.object.metadata.generation, seen.now_ms);
         }
     }
 
     async fn act(ctx: &Ctx, seen: &Seen<'_, Self>, fate: &Fate) -> Result<Acted<Kept>> {
-        let Subject { object: table, namespace, name, .. } = seen.subject;
+        let Subject { object: table, name, .. } = seen.subject;
+        let namespace = team::database_namespace(seen.subject);
         match fate {
             Fate::Keep { hold } => {
                 if *hold {
@@ -105,6 +143,9 @@ impl Reconcile for Tables {
                 }
                 let control =
                     ctx.control.connect(namespace, &seen.subject.control_plane()?.name_any()).await?;
+                if let Some(grant) = &seen.observed.grant {
+                    grant.publish_connection(ctx, &seen.subject.namespace).await?;
+                }
                 let mut shown = keep(ctx, seen, control.as_ref()).await?;
                 if let Some(shown) = &mut shown {
                     hold_for_restore(ctx, seen.subject, shown).await?;
@@ -120,17 +161,22 @@ impl Reconcile for Tables {
                 let control_plane = seen.subject.control_plane()?.name_any();
                 let control = ctx.control.connect(namespace, &control_plane).await?;
                 let known = table.status.as_ref().and_then(|status| status.table_id);
-                let found = shown_by(control.as_ref(), name).await?.and_then(|shown| shown.table_id);
+                let shown = shown_by(control.as_ref(), name).await?;
+                let found = shown.as_ref().and_then(|shown| shown.table_id);
+                let is_owner = match &shown {
+                    Some(shown) => owner::is_owner(ctx, seen.subject, shown).await?,
+                    None => false,
+                };
                 // IMPORTANT: only the table that this object became. One of the same name may have been made by
                 // `undb apply`, and the object refused; it must outlive the object.
-                if found.is_some() && found == known {
+                if is_owner && found.is_some() && found == known {
                     match control.delete("table", name, now).await {
                         Err(error) if !is_no_table(&error) => return Err(error),
                         _ => ctx.event(table, EventType::Normal, "Deleted", leaving(now)).await,
                     }
                 } else if found.is_some() {
                     let note = format!(
-                        "table {name} was not deleted, because this object never managed it; to \
+                        "table {name} was not deleted, because this object does not manage it; to \
                          delete it, run `undb delete table {name}`"
                     );
                     ctx.event(table, EventType::Warning, "TableKept", note).await;
@@ -139,6 +185,11 @@ impl Reconcile for Tables {
                 Ok(Acted { is_gone: true, ..Acted::new(Kept::default()) })
             }
             Fate::LetGo => {
+                if team::namespace_of(table).is_some() && seen.subject.control_plane.is_some() {
+                    let note =
+                        format!("table {name} was not deleted, because this namespace no longer manages it");
+                    ctx.event(table, EventType::Warning, "TableKept", note).await;
+                }
                 finalizer::let_go(ctx, table).await?;
                 Ok(Acted { is_gone: true, ..Acted::new(Kept::default()) })
             }
@@ -212,9 +263,11 @@ fn note_if_quiet(ctx: &Ctx, seen: &Seen<'_, Tables>, control: Arc<dyn ControlApi
         let resource_version = table.resource_version().unwrap_or_default();
         let pause = if is_whole(&status) { Tables::IDLE } else { Tables::BUSY };
         let (shown, held, three_two_one) = (shown.clone(), kept.held.clone(), kept.three_two_one.clone());
-        let read_at_ms = seen.now_ms;
-        ctx.quiet
-            .note(uid, Note { resource_version, shown, held, three_two_one, control, read_at_ms, pause });
+        let (grant, read_at_ms) = (seen.observed.grant.clone(), seen.now_ms);
+        ctx.quiet.note(
+            uid,
+            Note { resource_version, shown, held, three_two_one, grant, control, read_at_ms, pause },
+        );
     }
 }
 
@@ -234,6 +287,9 @@ fn leaving(now: bool) -> &'static str {
 pub(super) fn object_json(table: &Table, newer: Newer) -> String {
     let spec = TableSpec { control_plane_ref: None, ..table.spec.clone() };
     let mut object = undb_spec::Table::new(undb_spec::Table::KIND, &table.name_any(), spec);
+    if let Some(namespace) = team::namespace_of(table) {
+        object.metadata.labels.insert(TEAM_NAMESPACE.into(), namespace.into());
+    }
     object.newer = declared::handed_on(newer);
     undb_spec::Object::Table(object).to_json()
 }
@@ -241,7 +297,16 @@ pub(super) fn object_json(table: &Table, newer: Newer) -> String {
 /// What the control plane shows of it, once it has it as it is written here.
 async fn keep(ctx: &Ctx, seen: &Seen<'_, Tables>, control: &dyn ControlApi) -> Result<Option<Shown>> {
     let Subject { object: table, namespace, name, .. } = seen.subject;
-    if let Some(shown) = shown_by(control, name).await? {
+    let found = shown_by(control, name).await?;
+    let (grant, is_new) = (seen.observed.grant.as_ref(), found.is_none());
+    if let Some(shown) = &found {
+        owner::check(ctx, seen.subject, shown).await?;
+    }
+    if grant.is_some() && table.spec.planning.is_some() {
+        let problem = "capacity plans cannot move a Table outside the database's namespace; remove the field";
+        return Err(Error::invalid("spec.planning", problem));
+    }
+    if let Some(shown) = found {
         if let Some(there) = place::moved_by_another(table, &shown) {
             place::edit(ctx, table, &there, None).await?;
             let note = format!(
@@ -251,9 +316,14 @@ async fn keep(ctx: &Ctx, seen: &Seen<'_, Tables>, control: &dyn ControlApi) -> R
             ctx.event(table, EventType::Normal, "Followed", note).await;
             return Ok(Some(shown));
         }
-        if let Some(migration) = place::mark_of(table) {
+        if grant.is_some() {
+            team::refuse_move(table, &shown)?;
+        }
+        // IMPORTANT: a team can write the mark and a TableMigration, which would be applied with the administrator's token.
+        if let Some(migration) = place::mark_of(table).filter(|_| grant.is_none()) {
             crate::migration::hand_over(ctx, control, namespace, migration, table).await?;
-        } else if serde_json::from_str(seen.desired).is_ok_and(|desired: Value| desired["spec"] == shown.spec)
+        } else if shown.team_namespace.as_deref() == team::namespace_of(table)
+            && serde_json::from_str(seen.desired).is_ok_and(|desired: Value| desired["spec"] == shown.spec)
         {
             // Not applied for nothing: that would call off a move that has begun since it was read.
             return Ok(Some(shown));
@@ -269,8 +339,16 @@ async fn keep(ctx: &Ctx, seen: &Seen<'_, Tables>, control: &dyn ControlApi) -> R
             return Err(undb_sdk::Error::Rejected { code: ErrorCode::NotSupported, message }.into());
         }
     }
-    declared::apply(ctx, control, table, seen.desired).await?;
-    shown_by(control, name).await
+    match grant {
+        Some(grant) if is_new => grant.create_table(ctx, control, table, seen.desired).await?,
+        _ => declared::apply(ctx, control, table, seen.desired).await?,
+    }
+    let shown = shown_by(control, name).await?;
+    // Another namespace may have created the table first.
+    if let Some(shown) = &shown {
+        owner::check(ctx, seen.subject, shown).await?;
+    }
+    Ok(shown)
 }
 
 /// None: there is no such table.

@@ -16,6 +16,8 @@ pub struct Shown {
     /// Why it is not fine, if it is not: a word, a colon, a sentence.
     pub reason: String,
     pub shards: ShardCounts,
+    /// The namespace whose Table manages it, if that is not the database's namespace.
+    pub team_namespace: Option<String>,
     /// As it was last applied there, by whomever.
     pub spec: Value,
     pub store_cluster: Option<String>,
@@ -55,6 +57,7 @@ pub fn shown(json: &str) -> Option<Shown> {
         reason: status.get("reason").and_then(Value::as_str).unwrap_or_default().into(),
         quota: status.pointer("/quota/state").and_then(Value::as_str).map(Into::into),
         splits: status.pointer("/splits/state").and_then(Value::as_str).map(Into::into),
+        team_namespace: object["metadata"]["labels"][undb_spec::TEAM_NAMESPACE].as_str().map(Into::into),
         spec: object["spec"].clone(),
         store_cluster: status["storeCluster"].as_str().map(Into::into),
         placed_at_revision: status["placedAtRevision"].as_u64().unwrap_or(0),

@@ -1,5 +1,7 @@
 //! A Table against a scripted API server and a fake control plane, pass by pass.
 
+mod teams;
+
 use super::reconcile::object_json;
 use super::status::{of_table, shown};
 use super::{FINALIZER, Tables};

@@ -1,0 +1,260 @@
+//! Tables in a team's namespace, which use a database in another namespace.
+//!
+//! ## Invariants
+//! - The operator calls the control plane for such a Table only with a [`Grant`]: a Tenant in the database's namespace lists
+//!   the Table's namespace, and matches its name.
+//! - A pass that can change anything reads the Tenants anew. The cached copy only decides whether a pass can be skipped.
+//! - The team's namespace receives addresses and the CA, but never a token.
+
+use super::status::Shown;
+use crate::apply::{self, Object};
+use crate::control::ControlApi;
+use crate::ctx::Ctx;
+use crate::driver::Subject;
+use crate::error::{Error, Result};
+use crate::workload::{FIELD_MANAGER, LABEL_COMPONENT, LABEL_MANAGED_BY, Role, names};
+use crate::{access, declared, read};
+use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::ResourceExt;
+use kube::api::{DynamicObject, ListParams};
+use parking_lot::Mutex;
+use serde_json::Value;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use undb_crd::{Router, Table, Tenant};
+use undb_spec::matches_table;
+
+/// How long a cached directory may be used to skip passes.
+const TRUSTED_MS: u64 = 15_000;
+/// Below this cluster level, the control plane may change an existing table when it is asked only to create one.
+const CREATE_ONLY_LEVEL: u32 = 4;
+
+/// Returns the namespace of a Table whose database is in another namespace.
+pub fn namespace_of(table: &Table) -> Option<&str> {
+    let database = table.spec.control_plane_ref.as_ref()?.namespace.as_deref()?;
+    table.metadata.namespace.as_deref().filter(|own| *own != database)
+}
+
+/// Returns the namespace of a Table's ControlPlane.
+pub fn database_namespace(subject: &Subject<Table>) -> &str {
+    let named = subject.object.spec.control_plane_ref.as_ref().and_then(|named| named.namespace.as_deref());
+    named.unwrap_or(&subject.namespace)
+}
+
+/// Identifies a ControlPlane.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Database {
+    pub namespace: String,
+    pub name: String,
+}
+
+/// The permission of a team's Table to use a database.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Grant {
+    pub database: Database,
+    /// A Tenant that grants it, but whose current spec the control plane does not have yet.
+    pending_tenant: Option<String>,
+    /// The data of the namespace's ConfigMap.
+    connection: BTreeMap<String, String>,
+}
+
+/// The last directory that was read for each database. Clones share it.
+#[derive(Clone, Default)]
+pub struct Directories(
+    // Leaf lock.
+    Arc<Mutex<HashMap<Database, Arc<Directory>>>>,
+);
+
+/// What the resources of a database say about its teams.
+struct Directory {
+    database: Database,
+    tenants: Vec<TenantEntry>,
+    /// The Routers that have proxies, by name, with their tenants.
+    routers: BTreeMap<String, Vec<String>>,
+    /// `endpoint`, and `ca.crt` if the database uses TLS.
+    connection: BTreeMap<String, String>,
+    read_at_ms: u64,
+}
+
+struct TenantEntry {
+    name: String,
+    namespaces: Vec<String>,
+    tables: Vec<String>,
+    is_applied: bool,
+}
+
+/// Returns the grant of a team's Table, or [`Error::TableRefused`].
+pub(super) async fn admit(ctx: &Ctx, subject: &Subject<Table>) -> Result<Grant> {
+    let name = subject.control_plane()?.name_any();
+    let database = Database { namespace: database_namespace(subject).into(), name };
+    Directory::read(ctx, &database).await?.grant(&subject.namespace, &subject.name)
+}
+
+/// Refuses to move a team's table. A tenant's administrators may not do that through the control plane either.
+pub(super) fn refuse_move(table: &Table, shown: &Shown) -> Result<()> {
+    let Some(current) = shown.store_cluster.as_ref().filter(|name| **name != table.spec.store_cluster) else {
+        return Ok(());
+    };
+    let problem = format!(
+        "the table is on StoreCluster {current}; name that one, or ask the database's administrator to run \
+         `undb move table`"
+    );
+    Err(Error::invalid("spec.storeCluster", problem))
+}
+
+impl Grant {
+    /// Whether the Table `table` in `namespace` would get the same grant, according to a recent directory.
+    pub async fn is_current(&self, ctx: &Ctx, namespace: &str, table: &str) -> bool {
+        let cached = ctx.teams.0.lock().get(&self.database).cloned();
+        let directory =
+            match cached.filter(|known| ctx.clock.now_ms().abs_diff(known.read_at_ms) < TRUSTED_MS) {
+                Some(known) => Ok(known),
+                None => Directory::read(ctx, &self.database).await,
+            };
+        directory.and_then(|known| known.grant(namespace, table)).is_ok_and(|grant| grant == *self)
+    }
+
+    /// Maintains the ConfigMap `CONTROLPLANE.NAMESPACE` in the team's namespace. The chart's RBAC rules depend on this name.
+    ///
+    /// The ConfigMap has no owner, because Pods may go on using the database after the last Table has been deleted.
+    pub async fn publish_connection(&self, ctx: &Ctx, namespace: &str) -> Result<()> {
+        let labels = [(LABEL_COMPONENT, "connection"), (LABEL_MANAGED_BY, FIELD_MANAGER)];
+        let metadata = ObjectMeta {
+            name: Some(format!("{}.{}", self.database.name, self.database.namespace)),
+            namespace: Some(namespace.into()),
+            labels: Some(labels.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()),
+            ..ObjectMeta::default()
+        };
+        apply::keep(ctx, ConfigMap { metadata, data: Some(self.connection.clone()), ..ConfigMap::default() })
+            .await
+    }
+
+    /// Creates the table, unless another one of its name has appeared meanwhile.
+    pub async fn create_table(
+        &self,
+        ctx: &Ctx,
+        control: &dyn ControlApi,
+        table: &Table,
+        wanted: &str,
+    ) -> Result<()> {
+        // The table would otherwise escape the tenant's limits.
+        if let Some(tenant) = &self.pending_tenant {
+            let remedy = "the table is created once the control plane has accepted that Tenant".into();
+            return Err(Error::Missing { what: "the current spec of Tenant", name: tenant.clone(), remedy });
+        }
+        if control.status().await?.level < CREATE_ONLY_LEVEL {
+            let message = "this database is too old for Tables in other namespaces; ask its administrator to upgrade it";
+            return Err(Error::TableRefused { reason: "DatabaseTooOld", message: message.into() });
+        }
+        let outcome = control.create_table(wanted.to_owned()).await?;
+        declared::report(ctx, table, &outcome).await;
+        Ok(())
+    }
+}
+
+impl Directory {
+    /// Reads the directory from the API server, and caches it.
+    async fn read(ctx: &Ctx, database: &Database) -> Result<Arc<Directory>> {
+        let read_at_ms = ctx.clock.now_ms();
+        let default = read::default_control_plane(ctx, &database.namespace).await?;
+        let tenants = resources::<Tenant>(ctx, database, &default).await?;
+        let routers = resources::<Router>(ctx, database, &default).await?;
+        let connection = access::whereabouts(ctx, &database.namespace, &database.name).await?;
+        let directory = Arc::new(Directory {
+            database: database.clone(),
+            tenants: tenants.iter().map(TenantEntry::of).collect(),
+            routers: routers
+                .iter()
+                .filter(|router| router.data["spec"]["proxy"]["replicas"].as_u64() != Some(0))
+                .map(|router| (router.name_any(), strings(&router.data["spec"]["tenants"])))
+                .collect(),
+            connection: connection
+                .into_iter()
+                .map(|(key, value)| (key, String::from_utf8_lossy(&value.0).into_owned()))
+                .collect(),
+            read_at_ms,
+        });
+        ctx.teams.0.lock().insert(database.clone(), directory.clone());
+        Ok(directory)
+    }
+
+    fn grant(&self, namespace: &str, table: &str) -> Result<Grant> {
+        let database = format!("{}/{}", self.database.namespace, self.database.name);
+        let tenants: Vec<&TenantEntry> = self
+            .tenants
+            .iter()
+            .filter(|tenant| tenant.namespaces.iter().any(|name| name == namespace))
+            .collect();
+        if tenants.is_empty() {
+            let message = format!(
+                "no Tenant of database {database} lists namespace {namespace}, so this Table has no effect on any \
+                 table; ask the database's administrator to add the namespace to spec.namespaces of a Tenant"
+            );
+            return Err(Error::TableRefused { reason: "NamespaceNotAllowed", message });
+        }
+        let granting: Vec<&TenantEntry> =
+            tenants.iter().copied().filter(|tenant| tenant.matches(table)).collect();
+        if granting.is_empty() {
+            let patterns: Vec<&str> =
+                tenants.iter().flat_map(|tenant| &tenant.tables).map(String::as_str).collect();
+            let message = format!(
+                "in database {database}, namespace {namespace} may use only the table names {}; choose such a name, \
+                 or ask the database's administrator to extend spec.tables of the Tenant",
+                patterns.join(", ")
+            );
+            return Err(Error::TableRefused { reason: "NameNotAllowed", message });
+        }
+        let mut connection = self.connection.clone();
+        if let Some(gateway) = self.gateway(&tenants) {
+            connection.insert("gateway".into(), gateway);
+        }
+        let pending_tenant =
+            granting.iter().find(|tenant| !tenant.is_applied).map(|tenant| tenant.name.clone());
+        Ok(Grant { database: self.database.clone(), pending_tenant, connection })
+    }
+
+    /// Returns the address of the gateway for all tenants of a namespace, so that its Tables agree on the ConfigMap.
+    fn gateway(&self, tenants: &[&TenantEntry]) -> Option<String> {
+        let dedicated = self
+            .routers
+            .iter()
+            .find(|(_, served)| tenants.iter().any(|tenant| served.contains(&tenant.name)));
+        let (router, _) = dedicated.or_else(|| self.routers.iter().find(|(_, served)| served.is_empty()))?;
+        Some(names::address(
+            &names::service_name(router, Role::Proxy),
+            &self.database.namespace,
+            names::GATEWAY_PORT,
+        ))
+    }
+}
+
+impl TenantEntry {
+    fn of(tenant: &DynamicObject) -> Self {
+        Self {
+            name: tenant.name_any(),
+            namespaces: strings(&tenant.data["spec"]["namespaces"]),
+            tables: strings(&tenant.data["spec"]["tables"]),
+            is_applied: tenant.data["status"]["appliedGeneration"].as_i64() == tenant.metadata.generation,
+        }
+    }
+
+    fn matches(&self, table: &str) -> bool {
+        self.tables.iter().any(|pattern| matches_table(pattern, table))
+    }
+}
+
+/// Lists the resources of a database that are not being deleted. `default` is the ControlPlane of those that name none.
+async fn resources<K: Object>(ctx: &Ctx, database: &Database, default: &str) -> Result<Vec<DynamicObject>> {
+    let api = read::untyped::<K>(ctx, Some(&database.namespace));
+    let mut all = api.list(&ListParams::default()).await?.items;
+    all.retain(|found| {
+        let control_plane = found.data["spec"]["controlPlaneRef"]["name"].as_str().unwrap_or(default);
+        control_plane == database.name && found.metadata.deletion_timestamp.is_none()
+    });
+    Ok(all)
+}
+
+fn strings(list: &Value) -> Vec<String> {
+    list.as_array().into_iter().flatten().filter_map(Value::as_str).map(String::from).collect()
+}
