@@ -53,6 +53,13 @@ operator:
     annotations: {}
   extraEnv: []                   # same format as `env` of a container
 
+# Lets the namespaces that a Tenant lists have Tables in its database. See docs/operate/teams.md. The operator can then
+# read and update the Tables of all namespaces, and write one ConfigMap per database there, but gets no access to their
+# Secrets. Delete the teams' Tables before you disable this, because only the operator removes their finalizers.
+teams:
+  enabled: false
+  controlPlanes: []              # the names of the ControlPlanes that teams use; default: controlPlane.name
+
 # The Pods of `helm test`. They take imagePullSecrets, tolerations and nodeSelector from controlPlane.spec.podTemplate.
 tests:
   podLabels: {}

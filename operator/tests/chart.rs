@@ -60,7 +60,7 @@ fn values_of_the_first_database_are_checked_like_the_resources() {
 #[test]
 fn the_operator_has_no_right_that_is_not_listed() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../charts/undb/templates");
-    for file in ["rbac.yaml", "finalizer-rbac.yaml", "token-review.yaml", "_helpers.tpl"] {
+    for file in ["rbac.yaml", "finalizer-rbac.yaml", "teams-rbac.yaml", "token-review.yaml", "_helpers.tpl"] {
         let text = std::fs::read_to_string(root.join(file)).expect("committed");
         for line in
             text.lines().filter(|l| ["verbs:", "resources:", "apiGroups:"].iter().any(|k| l.contains(k)))
@@ -174,6 +174,19 @@ fn what_tables_are_on_is_not_deleted_by_a_slip() {
 }
 
 #[test]
+fn a_control_plane_is_not_deleted_while_a_tenant_shares_it_with_other_namespaces() {
+    let control_plane = object("ControlPlane", "undb", json!({}));
+    // The helper also evaluates the policy for Tables, whose messages are left out here.
+    let is_refused = |spec: Value| {
+        let messages = refusals("alice", "controlplanes", &control_plane, &object("Tenant", "shop", spec));
+        messages.iter().any(|message| message.contains("Delete the Tenant first"))
+    };
+    assert!(is_refused(json!({"namespaces": ["shop"]})));
+    assert!(!is_refused(json!({})) && !is_refused(json!({"namespaces": []})));
+    assert!(!is_refused(json!({"namespaces": ["shop"], "controlPlaneRef": {"name": "other"}})));
+}
+
+#[test]
 fn a_store_cluster_is_not_deleted_before_a_table_has_left_it() {
     let mut stores = object("StoreCluster", "old", json!({}));
     let refused = |stores: &Value, status: Value| {
@@ -244,6 +257,7 @@ fn everything_that_is_released_has_the_version_of_the_programs() {
         ("charts/undb/Chart.yaml", chart.clone()),
         ("charts/undb-crds/Chart.yaml", chart),
         ("examples/kubernetes/quickstart/application.yaml", format!("/undb-example:{version}\n")),
+        ("examples/kubernetes/teams/pom.xml", format!("undb-client</artifactId><version>{version}<")),
         ("router/sdk-python/pyproject.toml", format!("\nversion = \"{version}\"\n")),
     ] {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(file);

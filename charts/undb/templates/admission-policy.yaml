@@ -118,4 +118,44 @@ spec:
   matchResources:
     {{- include "undb.namespaceSelector" $ | nindent 4 }}
   {{- end }}
+---
+# The policy above cannot see the Tables of other namespaces, so a Tenant that lists such namespaces stands for them.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: undb-shared-{{ .Release.Namespace }}
+  labels: {{- include "undb.labels" . | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  paramKind: {apiVersion: undb.io/v1alpha1, kind: Tenant}
+  matchConstraints:
+    resourceRules:
+      - apiGroups: [undb.io]
+        apiVersions: [v1alpha1]
+        operations: [DELETE]
+        resources: [controlplanes]
+  matchConditions:
+    {{- include "undb.aPerson" . | nindent 4 }}
+  validations:
+    - expression: >-
+        has(params.metadata.deletionTimestamp) || !has(params.spec.namespaces) || size(params.spec.namespaces) == 0 ||
+        (has(params.spec.controlPlaneRef) && params.spec.controlPlaneRef.name != oldObject.metadata.name)
+      messageExpression: >-
+        'Tenant ' + params.metadata.name + ' shares ControlPlane ' + oldObject.metadata.name +
+        ' with other namespaces, whose Tables would stop. Delete the Tenant first, or remove its spec.namespaces'
+      reason: Forbidden
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: undb-shared-{{ .Release.Namespace }}
+  labels: {{- include "undb.labels" . | nindent 4 }}
+spec:
+  policyName: undb-shared-{{ .Release.Namespace }}
+  validationActions: [Deny]
+  paramRef: {selector: {}, parameterNotFoundAction: Allow}
+  {{- with include "undb.watched" . | fromJsonArray }}
+  matchResources:
+    {{- include "undb.namespaceSelector" $ | nindent 4 }}
+  {{- end }}
 {{- end }}

@@ -63,6 +63,9 @@ spec:
             {{- if include "undb.hasPermissiveBudgets" . }}
             - {name: UNDB_PERMISSIVE_BUDGETS, value: "true"}
             {{- end }}
+            {{- if (.Values.teams).enabled }}
+            - {name: UNDB_TEAMS, value: "true"}
+            {{- end }}
             - {name: UNDB_WATCH_NAMESPACES, value: {{ include "undb.watched" . | fromJsonArray | join "," | quote }}}
             - {name: UNDB_LEASE_SECONDS, value: {{ .Values.operator.leaseSeconds | quote }}}
             - {name: UNDB_LOG, value: {{ .Values.operator.log | quote }}}
