@@ -200,6 +200,8 @@ pub enum Case {
     K8sRepair,
     /// Kubernetes: checks that a Pod can read only its own table, by ServiceAccount and by Secret, that revoking a policy takes effect within 10 s, and that a tenant gets its own Router
     K8sAccess,
+    /// Kubernetes: checks that two namespaces share a database with different limits, and that neither can read or change the other's tables
+    K8sTeams,
     /// Kubernetes: checks that graph proxies follow `spec.graph` of a Router, and serve Bolt to clients that have the token
     K8sGraph,
     /// Kubernetes: upgrades, uninstalls, reinstalls and deletes everything
@@ -277,6 +279,7 @@ impl Case {
             Case::K8sRecover => k8s::recover::run(run).await,
             Case::K8sTiers => k8s::tiers::run(run).await,
             Case::K8sAccess => k8s::access::run(run).await,
+            Case::K8sTeams => k8s::teams::run(run).await,
             Case::K8sGraph => k8s::graph::run(run).await,
             Case::K8sMove => k8s::moves::run(run).await,
             Case::K8sPlan => k8s::plan::run(run).await,

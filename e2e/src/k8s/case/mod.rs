@@ -22,6 +22,7 @@ pub mod repair;
 pub mod restore_at;
 pub mod short;
 pub mod sites;
+pub mod teams;
 pub mod tiers;
 pub mod upgrade;
 
