@@ -121,6 +121,7 @@ impl World {
             control: self.gate.connector(&link),
             clock: self.clock.clone(),
             quiet: Default::default(),
+            teams: Default::default(),
             copies: Default::default(),
             swept: Default::default(),
         });
