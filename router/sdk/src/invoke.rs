@@ -259,9 +259,7 @@ impl Call<'_> {
                 }
                 return Err(Unanswered::Regroup);
             };
-            if self.table.moment.is_some() && !crate::snapshot::is_plain_read(&op) {
-                return Err(crate::snapshot::read_only().into());
-            }
+            self.table.moment.iter().try_for_each(|moment| moment.admit(&op))?;
             // A read is checked after its answer instead, because its refusal updates a route that is older than its cursor.
             let leaves_table =
                 is_write(&op) && self.table.pinned_id().is_some_and(|id| id != self.table.id());

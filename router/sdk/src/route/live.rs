@@ -6,8 +6,8 @@
 use arc_swap::ArcSwap;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 use undb_proto::v1::{self, ErrorCode, Rule};
@@ -64,6 +64,8 @@ pub(crate) struct LiveRoute {
     pub described: Option<crate::gateway::Described>,
     /// It says where the views of a snapshot are, and never changes.
     pub is_frozen: bool,
+    /// The result of `RouteTable::leader_stores`, and the route that it is for. Leaf lock.
+    leader_stores: Mutex<(Weak<RouteTable>, Arc<[u64]>)>,
 }
 
 impl LiveRoute {
@@ -83,6 +85,7 @@ impl LiveRoute {
             split_hold: Default::default(),
             described: None,
             is_frozen: false,
+            leader_stores: Mutex::default(),
         }
     }
 
@@ -98,6 +101,15 @@ impl LiveRoute {
 
     pub fn current(&self) -> Arc<RouteTable> {
         self.current.load_full()
+    }
+
+    /// Returns the stores that lead the shards of a route. They are listed only once for each change of the route.
+    pub fn leader_stores(&self, routes: &Arc<RouteTable>) -> Arc<[u64]> {
+        let mut known = self.leader_stores.lock();
+        if known.0.as_ptr() != Arc::as_ptr(routes) {
+            *known = (Arc::downgrade(routes), routes.leader_stores().into());
+        }
+        known.1.clone()
     }
 
     /// True when a router said that the table is no more.

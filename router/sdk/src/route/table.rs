@@ -224,9 +224,18 @@ impl RouteTable {
         })
     }
 
-    /// Returns the id and the address of each store that has a replica.
-    pub fn stores(&self) -> impl Iterator<Item = (u64, &str)> {
-        self.stores.iter().map(|(id, address)| (*id, address.as_str()))
+    /// Returns the stores that lead a shard, or have a replica of a shard whose leader is not known.
+    pub fn leader_stores(&self) -> Vec<u64> {
+        let mut stores = Vec::with_capacity(self.shards.len());
+        for shard in self.shards.iter() {
+            match shard.leader_store() {
+                Some(leader) => stores.push(leader),
+                None => stores.extend(shard.replicas.iter().map(|replica| replica.store_id)),
+            }
+        }
+        stores.sort_unstable();
+        stores.dedup();
+        stores
     }
 
     /// With this leader. `None`: known already, or older than what is known.

@@ -56,7 +56,7 @@ impl StoreMark {
     }
 }
 
-/// Returns a mark for each store of these tables. Marks that are older than `age_max` are asked for again.
+/// Returns a mark for each store that leads a shard of these tables. Marks that are older than `age_max` are asked for again.
 pub(super) async fn fix_marks<'a>(
     tables: impl Iterator<Item = &'a Table>,
     age_max: Duration,
@@ -64,7 +64,8 @@ pub(super) async fn fix_marks<'a>(
     let (now, mut sessions, mut awaited) = (Instant::now(), HashMap::default(), Vec::new());
     for table in tables {
         let routes = table.route.current();
-        for (store, address) in routes.stores() {
+        for &store in table.route.leader_stores(&routes).iter() {
+            let Some(address) = routes.address(store) else { continue };
             let session = table.core.session(store, address);
             if sessions.insert(store, session.clone()).is_some() {
                 continue;

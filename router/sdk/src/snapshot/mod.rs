@@ -82,6 +82,18 @@ impl Moment {
         }
     }
 
+    /// Refuses a request that is no read, and any request after `close`. The stores may keep the views for other clients.
+    pub fn admit(&self, op: &kv_request::Op) -> Result<()> {
+        if self.lease.as_ref().is_some_and(Lease::is_released) {
+            let message = "the snapshot was closed; repeat the reads in a new snapshot".into();
+            return Err(Error::Rejected { code: ErrorCode::SnapshotExpired, message });
+        }
+        match op {
+            kv_request::Op::Get(_) | kv_request::Op::Scan(_) | kv_request::Op::Query(_) => Ok(()),
+            _ => Err(read_only()),
+        }
+    }
+
     /// Says in a read to this store which moment it wants.
     pub fn stamp(&self, store: u64, op: &mut kv_request::Op) {
         let said = match &self.proof {
@@ -106,11 +118,6 @@ impl Moment {
             Proof::Gateway(token) => Some(token),
         }
     }
-}
-
-/// Returns true for the requests that a snapshot can answer.
-pub(crate) fn is_plain_read(op: &kv_request::Op) -> bool {
-    matches!(op, kv_request::Op::Get(_) | kv_request::Op::Scan(_) | kv_request::Op::Query(_))
 }
 
 pub(crate) fn read_only() -> Error {

@@ -94,6 +94,10 @@ impl Lease {
         Self { handle, is_released, _alive: alive }
     }
 
+    pub fn is_released(&self) -> bool {
+        self.is_released.load(Ordering::Relaxed)
+    }
+
     pub async fn close(&self) -> Result<()> {
         self.is_released.store(true, Ordering::Relaxed);
         self.handle.close().await

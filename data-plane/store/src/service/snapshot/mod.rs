@@ -77,6 +77,7 @@ impl SnapshotService {
             self.sessions.sweep();
             self.participant.views.sweep();
         }
+        self.sessions.clear();
         self.participant.views.clear();
     }
 }

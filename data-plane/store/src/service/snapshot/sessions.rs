@@ -190,6 +190,10 @@ impl SnapshotSessions {
         self.coordinator.ask(id.store_id, action, deadline).await.map_err(of_other_store)
     }
 
+    pub(super) fn clear(&self) {
+        let _sessions = std::mem::take(&mut *self.sessions.lock());
+    }
+
     /// Forgets the snapshots that their clients have abandoned.
     pub(super) fn sweep(&self) {
         let abandoned: Vec<_> =
