@@ -2,6 +2,10 @@
 //!
 //! Only `undb` and `undb-operator` run this script, because Cargo compiles a crate and all its dependents again whenever
 //! its script runs. The script reads Git's files itself, because `cargo install --git` works without the program `git`.
+//!
+//! The commit is that of the Git checkout, whether or not it has uncommitted changes. Without a checkout, as in a source
+//! archive, it is `unknown`. To override it, set `UNDB_COMMIT` during the build to at most 64 letters, digits and the
+//! characters `._+-`. A full hash is shortened to eight digits.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,4 +1,22 @@
 //! `transactions`: what commits cost compared with plain writes, and transfers compared with etcd (docs/benchmarks/transactions.md).
+//!
+//! ## Method
+//!
+//! | Operation | What it does |
+//! |---|---|
+//! | Put | Writes one value of 100 bytes. |
+//! | Batch | Writes two such values to one shard. |
+//! | One-shard commit | Writes the same two values as a transaction. |
+//! | Two-shard commit | Writes one value to each of two shards. |
+//! | Transfer | Reads two of 10,000 accounts, and writes both if they are unchanged. After a conflict, it starts again. |
+//! | Transfer in etcd | Does the same with two calls of `Txn`: one reads both keys, and one compares their revisions and writes them. |
+//!
+//! Latencies come from one client on a table with two shards, so half of those transfers stay within one shard. Rates come
+//! from 64 clients on a table with 64 shards. etcd has one Raft group, so its transfers never need a second round. The
+//! operations take turns of half a second, and the first round is not counted. CPU time is that of the stores or of etcd,
+//! including the work that follows a reply.
+//!
+//! The count of bytes written includes the logs, the indexes and garbage collection, until the stores write nothing more.
 
 use crate::Result;
 use crate::scale::figures::{Comparison, Figures};

@@ -1,4 +1,7 @@
 //! `watchers`: thousands of gateway clients watch single keys through one proxy.
+//!
+//! The table has 8 shards on three stores. Each key is written three times with 100 bytes, at 1,000 writes per second, and
+//! once more while the proxy is down.
 
 use crate::Result;
 use crate::engines::usage::take_memory_peak_bytes;

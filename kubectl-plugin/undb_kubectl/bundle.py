@@ -1,4 +1,14 @@
-"""Collects a support bundle. Each item is fetched separately, so that a broken cluster still yields most of them."""
+"""Collects a support bundle. Each item is fetched separately, so that a broken cluster still yields most of them.
+
+report.txt            What could not be collected, and why.
+versions.json         The versions of kubectl and Kubernetes.
+status/CONTROLPLANE/  `undb status` with its events and processes, and the tables, shards, stores, leases, moves,
+                      links and plans.
+objects/              UNDB's resources and the objects that belong to them; volumes, quotas, StorageClasses and nodes.
+events/               The events of those objects.
+pods/NAMESPACE/POD/   The metrics, and the last 2,000 lines (`--tail`) of the current and of the previous
+                      container's log.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,13 @@
 """Removes credentials and user data from what goes into a support bundle. Nothing here does I/O.
 
 Where users can write anything, such as annotations and environment variables, only known values are kept.
+
+The following are replaced with `[removed]`:
+
+- Hot keys, split keys, shard bounds, the key prefixes of policies, and the input that a message quotes.
+- The values of environment variables and annotations, except short settings of UNDB and Kubernetes.
+- The commands and arguments of sidecars, the headers of probes, and termination messages.
+- Passwords and queries in URLs, tokens, private keys, and the webhook's secret path.
 """
 
 from __future__ import annotations

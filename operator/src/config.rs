@@ -6,6 +6,9 @@
 //! Values that differ from Pod to Pod are references to its environment, `${POD_NAME}`, which the role
 //! replaces when it starts. A ConfigMap never changes: another text is another ConfigMap, and the Pods
 //! that were made with the old one keep it until they are gone.
+//!
+//! A StoreCluster's `engine.memory` becomes `engine.memory_bytes`, capped at 70% of the limit, and the store still scales it
+//! down if it does not fit.
 
 pub mod releases;
 pub mod settings;

@@ -4,6 +4,9 @@
 //! here: hold, before the control plane has it     gone: tell the control plane, then let go
 //! ```
 //! Never keeps anybody waiting for a control plane that goes as well: with its ControlPlane, or with the namespace.
+//!
+//! An operator that watches other namespaces than its own needs a cluster-wide role to remove its finalizers while a
+//! namespace is being deleted, and an admission policy limits that role's writes to the listed namespaces.
 
 use crate::apply::{self, Object, api};
 use crate::ctx::Ctx;

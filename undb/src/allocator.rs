@@ -2,6 +2,12 @@
 //!
 //! Left alone, glibc keeps freed buffers of up to 32 MiB, in each of eight arenas a core. With large values that is more than
 //! all budgets of a store together. Without `unsafe` it can be told otherwise only by the environment, at the start of a program.
+//!
+//! Servers keep glibc's allocator. Neither mimalloc 2.0 nor a larger thread cache makes GETs through the proxy faster.
+//! Transparent huge pages make them about 5 % faster and do nothing for writes, but they make resident memory less
+//! predictable. The memory limits rest on glibc's settings, and are tested with them.
+//!
+//! Messages use no buffer pool. The allocator already reuses buffers, and log segments are preallocated and recycled.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;

@@ -5,6 +5,9 @@
 //!                                          `-> Failure { exit, message } -> stderr, exit code
 //! ```
 //! Never: logic of a role. A command composes what the crates below offer.
+//!
+//! Distributed programs are statically linked on Linux (`images/program`). Only the last crate gets the flag, which is why
+//! this crate is a library with a tiny `main.rs`.
 
 mod allocator;
 #[cfg(test)]

@@ -7,6 +7,13 @@
 //! roll.rs      every store restarts, in waves, each asked of the real gate
 //! proxies.rs   apart from these, in real time: real proxies before stores that only count their connections
 //! ```
+//!
+//! ## Method
+//!
+//! The metadata state machine, heartbeat processing, replica placement and the availability gate are the real code. Stores,
+//! Raft groups and the loop that sends commands are modelled, so replica transfers and elections take no time. The network,
+//! metadata's own Raft group and routers are left out. Workers take turns in virtual time, and CPU figures are those of the
+//! busiest worker.
 
 mod metadata;
 mod proxies;

@@ -27,6 +27,11 @@
 //!
 //! After a load, UNDB copies nothing until garbage reaches its space cap. Without a warm-up, the write amplification
 //! includes that cheap start. The figure for the second half of the mixed phase shows whether the state was steady.
+//!
+//! ## Differences from a store
+//!
+//! UNDB runs one replica of each of eight shards. Unlike in a store, compactions never pause, and 448 files of each kind stay
+//! open (a store's limits depend on its machine).
 
 mod child;
 mod clock;

@@ -1,4 +1,8 @@
 //! Makes forecasts once a day from the seventh day of a series on, and compares them with what followed.
+//!
+//! The rows on peaks count series with at least 14 forecasts.
+//!
+//! The traces have no table sizes, so growth is tested on the running sum of the load.
 
 use undb_planner::{
     HISTORY_DAYS_MIN, HORIZON_DAYS, Hour, Series, forecast_growth, forecast_load, forecast_peak, history_days,

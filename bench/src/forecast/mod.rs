@@ -4,6 +4,15 @@
 //! trace.rs     reads CSV files into hourly series      time.rs        reads their timestamps
 //! backtest.rs  compares forecasts with what followed   simulation.rs  runs 180 days of automatically approved plans
 //! ```
+//!
+//! ## The sets of traces
+//!
+//! | Set | Series | Use |
+//! |---|---|---|
+//! | Microsoft | `api-01`, `ingress-01`, `ingress-02`, `machine-01`, `mongo-01`, `mongo-02` and `purchase-03` | Choosing the methods |
+//! | NAB | 26 series of tweet volumes, taxi rides, and the CPU, network and request metrics of cloud servers | Choosing the methods |
+//! | Held-out load | Microsoft's other 10 series of purchases, ingress and database requests | Accepting or rejecting a method |
+//! | Held-out other | Microsoft's 43 series of crashes, latency and unavailability | Accepting or rejecting a method |
 
 mod backtest;
 mod simulation;

@@ -1,4 +1,6 @@
 //! Reads CSV files of load into hourly series. An error names the file and the line.
+//!
+//! A trace is a CSV file of at most 128 MiB, with a column of times and one or more columns of rates.
 
 use super::time::TimeFormat;
 use csv::StringRecord;

@@ -1,5 +1,10 @@
 //! `growth`: whether a record costs as much in a large table as in a table of a tenth of the size, and whether a small write
 //! costs as much after a restart as before it.
+//!
+//! ## Capacity
+//!
+//! Each store's capacity is 30 % of the free disk space, and a tenth of that in the smaller run. On a small disk, this leaves
+//! less space for garbage, which raises the write amplification. Use the same `--capacity` to compare two runs.
 
 use super::figures::{Comparison, Figures};
 use super::records::{RecordSize, Records, import_args};

@@ -1,4 +1,6 @@
 //! `motion`: how fast data is loaded, moved and recovered, relative to a synced copy of a file on the same disk.
+//!
+//! A move builds three replicas, and then reads old and new ones to compare them.
 
 use super::figures::{Comparison, Figures};
 use super::records::{RecordSize, Records, import_args};

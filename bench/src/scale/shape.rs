@@ -1,4 +1,11 @@
 //! `shape`: one store that has as many shards and files as a store of terabytes, but small segments and values.
+//!
+//! ## Method
+//!
+//! The store has the 5,500 shards and 32,000 files of a store with 2 TB. Such a store has that many shards if they are
+//! limited to about 512 MiB; the default limit gives fewer. The benchmark needs 34 GB of free disk space. A cgroup limits the
+//! store's memory by the sizing rule (docs/operate/sizing.md), without the part for disk. The retained log is limited to 256
+//! MiB, because a start reads a checkpoint of all shards in each of its segments.
 
 use super::figures::{Comparison, Figures};
 use super::records::Records;

@@ -3,6 +3,14 @@
 //! Fair means: a write is answered when it has been synced to disk. Redis runs alone with
 //! `appendfsync always`; etcd with three members, each on its own directory, syncs by itself. And their clients
 //! hold nothing back: Redis gets all requests pipelined, etcd's go straight to its leader.
+//!
+//! ## Where the peers come from
+//!
+//! | Peer | Where it comes from |
+//! |---|---|
+//! | etcd | The benchmark builds etcd 3.7 from the small Go module in `bench/etcd`, which needs Go 1.26. `--etcd PATH` selects another binary. |
+//! | redis-server | It must be on `PATH`, as must `redis-benchmark`. |
+//! | Kvrocks | It is skipped unless it is on `PATH`. Install it with `micromamba create -p DIR -c conda-forge kvrocks`, and append `DIR/bin` to `PATH`. It runs with its default settings, except that it syncs every write. |
 
 use super::etcd_program::EtcdProgram;
 use crate::shards::say;

@@ -1,5 +1,9 @@
 //! The parts `writes`, `latency`, `reads` and `keys`. In each round every table and every peer has a turn, so that a
 //! machine that is slow for a while is slow for all.
+//!
+//! For docs/benchmarks/shards.md, writes were measured for three seconds in each round. Server CPU is the sum over all
+//! servers. With 1,000 shards, leaders announce their last commits ten seconds after the load ends, so that row includes the
+//! 11 seconds after each turn.
 
 use super::cluster::{Cluster, DEFAULT_SETTINGS, settings_to_cache};
 use super::runner::{Runner, System, Track};

@@ -1,4 +1,6 @@
 //! The part `overview`: a short selection from `proxy`, `reads` and `single` that shows what a request costs.
+//!
+//! With `--baseline PATH`, it also compares one shard's CPU time per write, latency and memory with those of another build.
 
 use super::runner::Runner;
 use super::table::Findings;

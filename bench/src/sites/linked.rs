@@ -1,4 +1,6 @@
 //! A primary and a standby with a round trip of 50 ms between their link processes. Clients reach both sites without delay.
+//!
+//! The delays until a watcher sees a write come from 2,400 writes to eight keys, in addition to the load.
 
 use super::{Args, apply, completed, quantile, row, tracked_table, writes};
 use crate::Result;

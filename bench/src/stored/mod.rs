@@ -1,4 +1,14 @@
 //! `undb-bench stored`: the disk space that data takes in UNDB and in RocksDB, and when garbage collection copies.
+//!
+//! ## What the sizes count
+//!
+//! - *Extra writes* are the bytes written in the idle hour per byte of data. They include the first flush of the values below
+//!   1 KiB, which make up most of the Debian index.
+//! - UNDB's size is that of its log, data files and index. It excludes the unused part of the preallocated log segment (up to
+//!   64 MiB) and the log's reserve (16 MiB). RocksDB is fully compacted, has no Bloom filters, and only its table files
+//!   count.
+//! - A full compaction enlarges the random data, because it flushes the small values to the index while the log still has
+//!   them.
 
 mod data;
 mod rocksdb;

@@ -1,4 +1,7 @@
 //! Days of uniform overwrites whose rate follows a sine, and the hours in which garbage collection copies.
+//!
+//! The write rate follows a sine, with a fifth of the noon rate at midnight, and overwrites 8,000 incompressible values of
+//! 4,000 bytes uniformly. *Peak* is the twelve hours around noon. The table shows the second simulated day.
 
 use super::store::Store;
 use super::{Args, MINUTE_MS, temporary};

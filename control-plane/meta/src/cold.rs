@@ -6,6 +6,9 @@
 //! ```
 //! Shards are not in it: they change all the time, and the stores know them better (`rebuild`).
 //!
+//! Each object is a row of `undb_records` (`SELECT spec FROM undb_records WHERE kind = 'table'`), and `undb_head` holds the
+//! incarnation and revision. Both tables are created automatically.
+//!
 //! ## Invariants
 //! - Only the history that began a backup writes to it, and never an earlier state than it holds.
 //! - A row is deleted only by the incarnation that wrote it. A later one that lacks it may have forgotten it.

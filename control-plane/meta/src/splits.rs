@@ -13,6 +13,16 @@
 //! - A hold is recorded under every policy and is never cleared, so it still applies after the policy has changed.
 //! - No automatic split begins once splits are blocked. The planner aborts one that had already begun, unless its leader
 //!   has applied it. A client is told of its hold only after that, so it never succeeds first and fails later.
+//!
+//! ## Holds and other events
+//!
+//! | Event | Effect on the hold |
+//! |---|---|
+//! | A split is under way | The split is aborted, unless the leader has already applied it. The first batch waits for the outcome. |
+//! | The control plane is down | Batches wait for three seconds once, and then proceed. The proxy keeps asking, and normally records the hold before cluster control can split anything. |
+//! | The table is moved, or deleted and undeleted | The hold stays. |
+//! | The table is restored from a backup | The hold and the policy are those at the time of the backup. The restore adds no shard boundaries, unless you give `--shards`. |
+//! | The table is linked to other sites | If one site does not split the table, the others record a hold within seconds. Boundaries that they already have stay. To allow splits again, set `Always` at every site. |
 
 use undb_proto::v1::{self, SplitPolicy};
 

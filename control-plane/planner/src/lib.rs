@@ -17,6 +17,9 @@
 //! propose/    the search for steps
 //! execute/    the checks on a plan that has been proposed
 //! ```
+//!
+//! An unapproved plan stays for a day while it is needed and sufficient, and is then superseded. A plan has at most 32 steps,
+//! one plan is open at a time, and the last 20 are kept.
 
 mod error;
 mod execute;

@@ -7,6 +7,11 @@
 //! ```
 //! All Tables of a namespace share one list of its Backups, read four times a minute. The condition names no Backup and no time:
 //! else each backup of all would write 10,000 statuses.
+//!
+//! The condition follows changes within a minute and does not affect `Ready`. `Met` becomes `Unknown` while the control plane
+//! is unavailable or rejects the Table.
+//!
+//! A table with missing replicas counts only a majority, and a moving table counts one.
 
 use super::status;
 use crate::apply::api;

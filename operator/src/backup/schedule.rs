@@ -2,6 +2,13 @@
 //!
 //! Only the last of its times counts: of those that were missed, however many and why, one Backup is made. That is named after
 //! the time, so a pass that is cut off makes no second one.
+//!
+//! Pruning is postponed while an unfinished Restore names a backup in the folder. A Job that was already told to prune is
+//! replaced within five seconds. If that is too late, the Restore fails before it changes anything. Once the Restore's second
+//! Job has started, its pin protects the backup, also after a failure and from other clusters.
+//!
+//! The first Backup starts immediately, and later ones within 20 s of their time. Only one runs at a time, and missed times
+//! are made up by a single Backup.
 
 use super::{LABEL_SCHEDULE, Schedules, follower, freshness, status, take};
 use crate::apply::{self, api};

@@ -2,6 +2,8 @@
 //!
 //! It is verified the way the roles verify each other, and only then copied into the Secret that the Pods mount. A
 //! bad renewal therefore never reaches a Pod.
+//!
+//! The operator verifies a provided certificate within 30 seconds of a change, and only then copies it to `NAME-tls`.
 
 use super::decide::SPREAD_SECONDS;
 use super::secrets::{Data, bytes, number, text};

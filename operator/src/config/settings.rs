@@ -3,6 +3,20 @@
 //! The operator cannot import the servers. It takes the names, types and defaults of their settings from the files that
 //! `undb run ROLE --print-config` prints, and repeats their rules here. `e2e/tests/operator_configs.rs` checks that the
 //! servers, except the planner, accept whatever these rules accept.
+//!
+//! ## Refused settings
+//!
+//! The operator refuses:
+//!
+//! - An unknown name, a wrong type, and a value with which the server would not start.
+//! - A newly added setting that the database's image does not know. During an upgrade, or for a resource with its own image,
+//!   `kubectl apply` only warns.
+//! - A setting that the operator must control, such as an address, a directory, a token or a certificate.
+//! - A setting that has a field of its own, such as `engine.memory_bytes`. The message names that field.
+//!
+//! `kubectl apply` reports the refusal. If the operator is not running at that moment, the resource later becomes `Stalled`,
+//! and no Pod restarts. A setting that is only too new for the image stalls nothing, and causes a warning in the health
+//! verdict.
 
 use crate::error::{Error, Result};
 use crate::workload::Role;

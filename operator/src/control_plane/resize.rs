@@ -8,6 +8,12 @@
 //!
 //! Invariants: a Pod stops only after its member has left the group. A removed member cannot return with its old disk,
 //! so a removal that has begun is completed before the number changes again.
+//!
+//! The operator adds or removes one member at a time, and only while all members that stay are ready. It deletes the volume
+//! claim of a removed member. The remaining members, cluster control, access and routing then restart, because their
+//! configuration lists the members. Stores do not restart.
+//!
+//! A removal that has begun is completed before the number changes again.
 
 use super::desired::Desired;
 use super::observe::member_name;

@@ -1,4 +1,7 @@
 //! Connects a ControlPlane to the health verdict of cluster control.
+//!
+//! The operator retires a role when it removes the role's last Deployment, unless the role has also run elsewhere. It
+//! recognizes its own processes by the environment variable `UNDB_MANAGED_BY`.
 
 use crate::apply::api;
 use crate::conditions::{Condition, Status};

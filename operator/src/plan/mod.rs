@@ -5,6 +5,10 @@
 //! ```
 //! Metadata has the steps and the progress, so a pass that is cut off anywhere neither repeats nor skips a step. A step only
 //! edits what an administrator would edit. Stores therefore stop only through the availability gate, as always.
+//!
+//! Plans are metadata records, and the Plan resource only mirrors them. Approvals from `kubectl`, the CLI, the console and
+//! the policy then meet in one state machine, with one audit log, and plans also work without Kubernetes. The operator passes
+//! an approval on only if the resource's steps equal the record's.
 
 mod execute;
 pub mod mirror;

@@ -3,6 +3,10 @@
 //! The next Pod is created as a dry run under its real name. The API server notices that the name is taken only after
 //! admission, so a conflict means that the Pod was admitted. Quotas are the last step of admission, and they still
 //! count the current Pod. An exceeded quota is therefore evaluated again without that Pod.
+//!
+//! Before the operator stops a store for an update or a node drain, it creates the store's next Pod as a dry run. If a quota,
+//! Pod Security or a policy refuses that Pod, the store keeps running. A quota needs no spare room unless the new Pod
+//! requests more.
 
 use super::StoreClusters;
 use super::build::{self, Spread};

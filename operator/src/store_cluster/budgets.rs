@@ -8,6 +8,16 @@
 //! - The API server refuses evictions that the webhook does not answer.
 //! - Its Store has the label by which the chart's admission policy refuses evictions after an uninstall.
 //! - Its Pod has the annotations that keep node autoscalers away, unless they may remove it.
+//!
+//! ## What protects the stores
+//!
+//! Permissive budgets have these protections:
+//!
+//! | Situation | What protects the stores |
+//! |---|---|
+//! | The webhook is down or unreachable. | The API server refuses to evict any Pod in the watched namespaces whose name ends in a hyphen and a number. |
+//! | The chart is uninstalled, or the namespace is no longer watched. | The admission policy `undb-eviction-NAMESPACE`, which Helm keeps, refuses evictions of stores once the operator's Role is gone. Do not uninstall during a drain. **If `admissionPolicy` is disabled, or your tool deletes kept objects, nothing protects them**, so switch to `Blocking` first. |
+//! | The webhook's configuration is deleted or set to `Ignore`. | Nothing, until a running operator makes the budgets blocking about 15 seconds later. |
 
 use super::observe::Children;
 use crate::apply::{self, Object, api};

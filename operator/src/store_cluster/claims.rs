@@ -2,6 +2,11 @@
 //!
 //! A store reads its configuration once. If the configuration limits it to the size that a volume had then, the store
 //! must restart to use a larger one. Its Pod records these limits.
+//!
+//! A mistyped size can be lowered again. New stores get the lower size, and claims that were never bound are recreated. A
+//! claim whose expansion has failed requests the lower size, if that still exceeds its volume and Kubernetes has the feature
+//! `RecoverVolumeExpansionFailure`. If its volume is already large enough, the failed request stays in the claim and is
+//! ignored.
 
 use super::desired::Desired;
 use super::model::{ClaimSeen, Observed};

@@ -1,4 +1,12 @@
 //! Whether a Pod may be evicted: looked up, asked of the gate, never waited for.
+//!
+//! ## Node drains
+//!
+//! - All stores of a StoreCluster on the node share one disruption lease. Stores that have a shard in common stop one after
+//!   the other. When a store serves again, it is removed from the lease and no longer blocks other stores, even if another
+//!   store's Pod is still Pending.
+//! - A replica that is being copied for rebalancing or for a table move does not delay the drain: the copy is cancelled and
+//!   restarted later.
 
 use super::review::{Denied, Review, cause};
 use super::{claims, node};

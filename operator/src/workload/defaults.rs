@@ -2,6 +2,18 @@
 //!
 //! Kubernetes restarts the Pods of a Deployment for any change of its template. A workload that an earlier operator
 //! created therefore keeps its earlier defaults until the user changes something that restarts it anyway.
+//!
+//! ## Resource requests
+//!
+//! A Pod with neither a request nor a limit for CPU or memory gets the request below. These values let a whole database fit
+//! on one node with two cores. They take precedence over the default request of a LimitRange. Set `resources` for production,
+//! or if your LimitRange has a higher minimum.
+//!
+//! | Pods | CPU | Memory |
+//! |---|---|---|
+//! | Stores | 50m | 256Mi |
+//! | Metadata members, proxies, graph proxies, link processes, and backup and restore Jobs | 50m | 128Mi |
+//! | Control, access, routing and planner | 10m | 64Mi |
 
 use super::{ANNOTATION_TEMPLATE_HASH, CONTAINER, Role};
 use k8s_openapi::api::core::v1::{PodTemplateSpec, ResourceRequirements};

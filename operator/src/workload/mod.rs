@@ -10,6 +10,16 @@
 //!
 //! Where to look: names and addresses -> `names`; the Pod -> `pod`; what users may set -> `merge`;
 //! Services, budgets, network policies -> `service`.
+//!
+//! ## What the operator repairs
+//!
+//! - The operator recreates a store's Pod that the kubelet has ended, for example under node pressure or during a node
+//!   shutdown.
+//! - Kubernetes restarts a process without data if its health endpoint has not responded for two minutes. Stores and metadata
+//!   members have no liveness probe, because such a restart would bypass the availability gate and could interrupt a long
+//!   recovery.
+//! - The operator spreads new stores strictly over zones. A store that has a volume returns to it, however uneven the zones
+//!   are.
 
 mod defaults;
 mod deployment;

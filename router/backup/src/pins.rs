@@ -9,6 +9,10 @@
 //!
 //! The marks of the tables are the truth, but a prune has no cluster. Every backup and restore therefore brings the pins of its
 //! cluster up to date, which also covers a restore that was abandoned or that could not write to the location.
+//!
+//! If the location is read-only, the restore prints a warning, and the cluster's next backup to that location writes the pin.
+//! After a restore is abandoned, the cluster's next backup or restore in that location removes the pin, unless it uses a
+//! user's token. The pin of a restore that was killed during verification stays for seven days.
 
 use crate::format::is_id;
 use crate::table_state::TableState;

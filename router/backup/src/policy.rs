@@ -1,4 +1,21 @@
 //! Which backups are kept. Pure, and without the time of day: a schedule that has stopped loses nothing.
+//!
+//! ## What a prune keeps
+//!
+//! - A backup is kept if any option keeps it, and the newest backup is always kept. Unfinished backups and backups dated in
+//!   the future are neither counted nor pruned.
+//! - A backup that is not a consistent cut never displaces a cut: the options also apply to the cuts alone. If no new backup
+//!   is a cut, the last cuts, and the changes that were saved after them, stay until you delete them.
+//! - Only periods that have a backup count, so a stopped schedule loses nothing.
+//! - The options apply separately to each series of backups: those of one cluster and one selection of tables. Partial
+//!   backups that lack the same tables form their own series. The last partial backup stays until you delete it. Partial
+//!   backups, and backups without tables, never displace complete backups.
+//! - A cluster that was rebuilt with the same `cluster_id` begins new series, and so does a metadata rebuild that has to
+//!   recover tables from the stores. The last backups from before stay until you delete them.
+//! - If a table was deleted and recreated, the last backup with its old records is kept while the new table is empty.
+//! - A prune deletes nothing while a kept backup has missing files or unreadable file lists. It does not check the data, so
+//!   run `verify` first.
+//! - A prune can run concurrently with backups and other prunes.
 
 use crate::format::Head;
 use std::collections::{BTreeMap, BTreeSet};

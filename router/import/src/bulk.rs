@@ -4,6 +4,21 @@
 //! There is no checkpoint: the table says how far it came. A shard is empty, and is loaded; or it has all its rows, from an attempt
 //! or a run before, and is passed over; or it ends with a row that is not its last, having been merged with an empty one, and gets the
 //! rest through its log; or it has something else, and that is the end.
+//!
+//! ## Interruptions and quotas
+//!
+//! After an interruption, the command sorts again, and skips shards that already hold their rows with the same expiry (with
+//! `--ttl`, at least half of the TTL must remain), and refuses a different `--ttl`. If a loaded shard has merged with an
+//! empty one, the missing rows are written through the log, which is slower and not atomic. Stores free the files of an
+//! abandoned load after ten minutes, or after ten seconds if another attempt follows or the disk is nearly full.
+//!
+//! Quotas apply as follows:
+//!
+//! - `requestsPerSecond` and `bytesPerSecond` do not slow a bulk load.
+//! - Input larger than `bytes` is rejected before anything is loaded, if the client is allowed to read the Table.
+//! - A shard that needs more than its share of `bytes` waits a second or two for a larger share, and is rejected if the table
+//!   is full. Concurrent loads of many shards can exceed `bytes` by a sixteenth.
+//! - In a shard's first three seconds, the load waits to learn whether the table has a quota.
 
 use super::expired::remove_expired;
 use super::ledger::{Done, Ledger};

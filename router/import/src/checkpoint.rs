@@ -1,4 +1,7 @@
 //! How far an import came, in a small JSON file beside the source.
+//!
+//! A resumed import first reads the rows before the checkpoint again, and starts over if any of them has changed, or if the
+//! table was created again.
 
 use crate::failure::{Failure, FailureKind, Outcome};
 use serde::{Deserialize, Serialize};

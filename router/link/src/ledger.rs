@@ -17,6 +17,14 @@
 //!
 //! Marks need cluster level 4. Below it, cursors are saved in the system table `undb-links`, from which each link takes them
 //! over once.
+//!
+//! ## Whole reads and restores
+//!
+//! A link process sets a bit in the sequence of a mark after its first complete group, and a claim clears it. Shards
+//! therefore report no state during a copy or a repair.
+//!
+//! Before a backup follower saves a file, it asks all shards twice, and records their latest changes if the states are equal.
+//! A restore with `--as-received` ends at the last such positions before its time.
 
 use crate::collections::phases;
 use crate::site::{Linked, Site, advance_watermark_ms};

@@ -5,6 +5,15 @@
 //!
 //! The stores note in each record when it was last written together with another value. A value without such a lost write is in no
 //! group. The groups of the other values are known only while the change stream still has every lost write.
+//!
+//! ## Groups in the saved file
+//!
+//! - A value that no lost write has changed together with another has `"group": 1`, and is replayed on its own. A repair
+//!   knows this for every write that its own site has made. Pipelined Redis commands that have shared a commit count as one
+//!   write.
+//! - A repair can tell the groups apart only while the site's stores still have its lost writes in memory. Otherwise, and for
+//!   the writes of another site, it saves `"group": 0`, and all values except those with `"group": 1` are one group. Replay
+//!   only the file of a repair that has ended.
 
 use crate::Result;
 use crate::fork::Fork;

@@ -4,6 +4,8 @@
 //! may have built on different states of it, and this site needs a repair. So it does if both have changed a number, which may be a
 //! counter: a merge would drop the increments of one site without naming the key. And so it does if the new primary has changed a key
 //! of a lost batch or transaction, because a merge would keep only the other keys of that write.
+//!
+//! A site that had applied only a part of a catch-up needs a repair too.
 
 use crate::fork::Fork;
 use crate::ledger::{cursor_of, table_marks};

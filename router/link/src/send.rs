@@ -1,4 +1,8 @@
 //! Turns the change stream of a table into the responses of one `Pull`.
+//!
+//! A site leaves out the caller's own writes, and a write that loses is no change. A third site thus relays each change once.
+//! A seeded model test removes the conflict rules (docs/internals/links.md) one at a time, and requires each removal to make
+//! sites diverge.
 
 use crate::boundary::Boundaries;
 use crate::collections::{HoldBack, Outgoing, is_page_deletion};

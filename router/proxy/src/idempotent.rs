@@ -8,6 +8,9 @@
 //! ```
 //! The user is part of it, so that nobody gets another user's result. The mutations are part of it, so that a key that is used
 //! again for a different write does not drop that write. Proxies of different versions must derive the same id.
+//!
+//! An idempotency key carries its creation time. A shard remembers a bounded number of requests. Only with that time can it
+//! tell a new key from one that it has forgotten, and refuse the second instead of applying it twice.
 
 use crate::Failure;
 use crate::records::{ReplacedHashes, guarded};

@@ -6,6 +6,12 @@
 //!
 //! Idle watchers share a rate of progress messages. Without that limit, thousands of them could keep the proxy so busy that new
 //! streams never catch up.
+//!
+//! A proxy ends a stream with `SERVER_BUSY` if a response above 4 KiB waits ten seconds for memory, if 256 MiB of responses
+//! are waiting, or if the proxy is short of memory. The SDKs resume automatically.
+//!
+//! A watcher without changes gets its cursor and watermark every second. A proxy with more than 2,000 watchers lengthens that
+//! interval in proportion, to five seconds for 10,000. Changes are not delayed.
 
 use crate::Failure;
 use crate::room::Room;

@@ -2,6 +2,9 @@
 //!
 //! One request is in flight at a time, and a failed request is not retried. The memory for traces is therefore limited
 //! to the queue and one batch, whatever the collector does.
+//!
+//! Traces use the OTLP messages but not the OpenTelemetry SDK's exporter. Spans are recorded in `undb-runtime` and exported
+//! only by the `undb` binary, so applications that use the SDK gain no dependency.
 
 mod collector;
 mod encode;

@@ -1,4 +1,7 @@
 //! Reads the standard `OTEL_*` variables. Errors never quote a value, because endpoints and headers can hold secrets.
+//!
+//! An unsupported choice or number is logged as a warning, and replaced by the default or the maximum. A malformed endpoint,
+//! list or CA file stops the process at startup with an error that names the variable.
 
 use crate::exit::{Failure, Outcome};
 use percent_encoding::percent_decode_str;

@@ -11,6 +11,15 @@
 //!   same name starts empty.
 //! - Memory does not grow with time: `recent` has a size limit, and `forecast` keeps 28 days.
 //! - All times are those of cluster control, so the clock of this machine does not matter.
+//!
+//! ## What is kept
+//!
+//! For the heat map, the planner records the load of up to 128 key ranges of the 100 busiest tables, with the first 64 bytes
+//! of each range's first key. It keeps five-minute means for 8 days and hourly means for 400 days, which takes at most 250 KB
+//! for each table. A heat map is kept for 8 days, and takes about 30 KB for one range and 3 MB for 128.
+//!
+//! While the planner cannot save, it keeps up to a day of history in memory, or about two hours with 10,000 tables, and logs
+//! the reason.
 
 mod forecast;
 mod frame;

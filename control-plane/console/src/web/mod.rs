@@ -6,6 +6,9 @@
 //!                                                     '-- Usage: samples, history and forecasts
 //! ```
 //!
+//! The console has no token of its own for viewers. The admin token and the users' tokens already say who may see what, and a
+//! third kind of token would have to be configured in every role.
+//!
 //! ## Invariants
 //! - [`Usage`] is collected with the administrators' token. Pages read it only through `Context`, which applies the
 //!   viewer's rights.

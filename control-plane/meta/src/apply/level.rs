@@ -5,6 +5,15 @@
 //! ```
 //! Without the first step a store that is taken back just then would open a directory that nothing marks, and get entries
 //! that it cannot read.
+//!
+//! ## After the level has risen
+//!
+//! | Older process | What happens |
+//! |---|---|
+//! | A store or metadata member with data | It exits at startup, because its directory has a newer format. |
+//! | A store with an empty directory | Its registration is refused, and it exits. |
+//! | An empty metadata member | `undb meta add` and `undb meta replace` refuse it. |
+//! | Control, router or access | Metadata refuses it, and it logs the reason. Control gets no lease, and a router serves the routes that it already had. |
 
 use super::{Done, unchanged};
 use crate::{Reject, State};

@@ -6,6 +6,8 @@
 //! ```text
 //! delete --> DeletedName --create, undelete--> TableRecord::version_floor --options--> every shard --> the table is ready
 //! ```
+//!
+//! Metadata keeps the 256 highest floors. Once it has forgotten a name or has been restored, every new table uses stamps.
 
 use super::{Done, unchanged};
 use crate::{Feature, Reject, State};

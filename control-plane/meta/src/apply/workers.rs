@@ -7,6 +7,12 @@
 //! Each deal has an epoch, and each partition that of the deal in which it last changed hands. An order names the
 //! partitions and the deal that it was planned under (`Share`), and is fenced once one of them has changed hands since.
 //! So a partition can be taken from a worker that lives, without asking it.
+//!
+//! A control partition is a hash of the table alone. If it included the StoreCluster, a table would change workers in the
+//! middle of a migration.
+//!
+//! When a worker dies, the status of its tables stays as it was last known, for up to 20 seconds. A worker that hears from
+//! fewer than half of the stores for 20 seconds gives up its partitions.
 
 use super::Done;
 use crate::{Feature, Reject, State};

@@ -13,6 +13,17 @@
 //!
 //! Costs nothing for a table that stays, and a look at each shard of one that moves; stores are gone through for
 //! `concurrency` and `TRIES_MAX` of these.
+//!
+//! After the comparison, each learner replaces one old replica, so the shard has its full number of replicas throughout. With
+//! a bandwidth limit, the replicas of a shard move one at a time. If any process crashes, the move resumes from its recorded
+//! step.
+//!
+//! If a store refuses a copy for ten seconds, another store is chosen. A shard that fits on no store of the destination is
+//! split, provided that one of them has space for 512 MiB (or `tuning.split_bytes`, if set). Otherwise, or if it cannot be
+//! split automatically, the move waits and says why.
+//!
+//! All work that the copy rate paces, except repairs, lets commits go first and counts each record as 256 bytes more. While a
+//! store sends or receives a repair, its other copies in that direction share a quarter of the limit.
 
 use super::place::Choice;
 use super::shard::learners;

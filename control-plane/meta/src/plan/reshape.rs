@@ -12,6 +12,9 @@
 //! a key that a person has chosen.
 //!
 //! Costs a look at each shard that is due; for one that may merge, a search among the shards of its table.
+//!
+//! By default, cluster control merges a shard of at most 8 MiB into a left neighbour of at most 64 MiB, if both are old and
+//! get at most 100 requests per second.
 
 use super::{Action, Due, LeaderView, Planner, View};
 use crate::apply::{is_reshaping, keys_of};

@@ -8,6 +8,15 @@
 //! ```
 //! Any source may be stale, or missing. Whose word counts: `mirror`, `stores`, `ranges`, `tables`.
 //!
+//! ## After metadata is rebuilt
+//!
+//! Rebuilt metadata has a higher **incarnation** number than any source has seen. Stores reject commands from older
+//! incarnations, routers and clients reject older routes, and a member with an old disk steps down. New IDs start at least
+//! 131,072 above the highest known ID.
+//!
+//! After any restore or rebuild, metadata adopts the newer TTL, change retention and link role that a table's shards report,
+//! and refuses to change them until a shard has a leader.
+//!
 //! ## Invariants
 //! - The state has no tombstone, no table that is being purged, and no shard that is to be made. So the plan destroys no
 //!   replica but with its leader's agreement, and makes no empty shard.

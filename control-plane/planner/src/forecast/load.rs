@@ -3,6 +3,9 @@
 //! A pattern's weight falls steeply with its error over the last seven days, so a pattern that is clearly best decides
 //! alone, and patterns that are about equally good average out each other's noise. If the latest hours were all above or
 //! all below the patterns, the forecast starts from that level and returns to the patterns gradually.
+//!
+//! Choosing the single best pattern was barely better than repeating yesterday on the recorded traces
+//! (docs/benchmarks/planner.md).
 
 use super::{BacktestError, HISTORY_DAYS_MIN, history_days, history_start, median, present_use};
 use crate::{Hour, Series};

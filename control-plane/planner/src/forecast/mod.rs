@@ -3,6 +3,8 @@
 //! Every function reads only the 28 days before `now`, so a backtest cannot see the future and an unfinished hour does not
 //! count. Every result is finite, whatever the history contains.
 //!
+//! A table's growth stops at its `quota.bytes`, and space that a shrinking table will free is not counted in advance.
+//!
 //! ## Methods
 //!
 //! | Question | Method |

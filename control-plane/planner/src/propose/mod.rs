@@ -6,6 +6,17 @@
 //! retire.rs     empties a StoreCluster           shortfall.rs  reports what is still lacking
 //! target.rs     chooses where a table goes       advice.rs     reports findings that have no step
 //! ```
+//!
+//! ## What is proposed
+//!
+//! Once an hour, first ten minutes after it starts, and at `undb plan propose`, the planner does this:
+//!
+//! 1. Where the rule breaks, it moves tables to StoreClusters that have room, and then adds stores evenly across zones. It
+//!    replays 28 days of hourly load, so tables that peak at different hours end up together.
+//! 2. If the rule holds everywhere, it looks for savings. It moves tables and removes stores only if that saves a tenth of
+//!    the cost and leaves the disk under 60% and the CPU under 70%. This needs 28 days of history. Unless the rule breaks, a
+//!    table that has moved stays for 14 days, and a StoreCluster that was scaled keeps its size for 28.
+//! 3. It reports what no step can solve as a *shortfall*, and gives *advice* on quotas, hot keys, engines and idle tables.
 
 mod advice;
 mod relieve;

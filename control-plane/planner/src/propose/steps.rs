@@ -2,6 +2,9 @@
 //!
 //! Scale-outs come first, because they are quick and make room for moves. Scale-ins come last, because moves make room for
 //! them. So no step takes a StoreCluster beyond the use that it has before or after the plan.
+//!
+//! Durations assume a copy rate of 16 MiB/s for each store, below which only very busy stores fall. A plan sets no bandwidth
+//! limit, so its steps are faster on other stores.
 
 use super::window::{QuietHours, WINDOW_HOURS};
 use crate::model::{Cluster, Model, RULE, SAVING};

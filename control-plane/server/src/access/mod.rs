@@ -4,6 +4,9 @@
 //! ```text
 //! call --> caller (who; `review` asks Kubernetes) --> discover | login | guard (may it? `acts`) --> forward
 //! ```
+//!
+//! An access process that starts without metadata learns the cluster's name from a router. It reports ready only if that
+//! router cannot reach metadata either, so a rolling update stops at an access process that alone is cut off.
 
 /// Hands every admin call, with its request and its answer, to a macro.
 macro_rules! admin_calls {

@@ -2,6 +2,9 @@
 //!
 //! The hold goes directly to metadata, so it does not depend on cluster control. A user needs the right to write some of
 //! the table's keys, because the hold is permanent. A proxy names the user for whom it asks.
+//!
+//! A user causes a hold only with an operation on keys that it may all write, or with an allowed write, and the audit log
+//! names that user.
 
 use super::caller::{Caller, from_of};
 use super::guard::{asker, passed_on};

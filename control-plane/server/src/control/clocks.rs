@@ -1,4 +1,12 @@
 //! Shards that are ahead of the time, and the requests of `undb clock` (docs/internals/clocks.md).
+//!
+//! ## Shards that are ahead
+//!
+//! - A transaction, a cut or a write in causal order is refused if it would move a shard more than 15 seconds beyond both the
+//!   present and the shard's own clock.
+//! - Shards that are ahead are not merged.
+//! - A link does not report a stored watermark that is in the future.
+//! - `undb backup follow` marks the times up to a future stamp as a gap, and also those that a forward correction skips.
 
 use super::census::Census;
 use super::health::problem::{Cause, some_of, span};

@@ -5,6 +5,9 @@
 //!
 //! Heartbeats, where this process gets them, can only make the answer stricter, or stand in for what an older build
 //! does not say when it is asked.
+//!
+//! The availability gate asks followers as well as leaders. Only the follower knows that it is shutting down, or that it is
+//! still applying entries that it has acknowledged.
 
 use super::execute::{authority, client};
 use super::shared::Control;

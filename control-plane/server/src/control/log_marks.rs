@@ -2,6 +2,14 @@
 //!
 //! The holder of the control lease knows the mark of the last heartbeat. Metadata gets the marks every few seconds, for its
 //! successors.
+//!
+//! A process compares its disk with what others have seen of it:
+//!
+//! | Who | What it knows | For how long |
+//! |---|---|---|
+//! | A Raft peer | Everything that the process has acknowledged to it | Until the peer restarts |
+//! | Cluster control | A store's last heartbeat, which is sent every second | Until that control process restarts |
+//! | Metadata | A heartbeat of the last 2 seconds, or of the last 30 with 1,000 stores | Permanently |
 
 use super::shared::Control;
 use parking_lot::Mutex;

@@ -5,6 +5,10 @@
 //! it those stores look dead, and it must keep the lease when they are.
 //!
 //! A holder that hears stores but cannot call them knows that they are alive, so it lets its lease expire.
+//!
+//! If most stores can reach a standby but not the holder for 20 seconds (`tuning.disconnected_ms`), the standby takes the
+//! lease over. The stores' `control` setting must include the standby. A holder that cannot call any store lets its lease
+//! expire, at most once in ten minutes.
 
 use super::duty::{cannot_call, heard_stores};
 use super::shared::Control;

@@ -10,6 +10,12 @@
 //! Invariants: a shard's epoch and term never go back; a route with a hole is refused and the last
 //! good one stays; only what metadata says removes a route, never its absence; one that takes much away
 //! waits until stores bear it out (`held`).
+//!
+//! ## Blocked updates
+//!
+//! A router, like a client, probes the stores while a route update is blocked. It accepts the update when at least one probe
+//! confirms it, and no probed key is served only by the old route. If no store responds, the update stays blocked
+//! (`undb_router_held_tables`), except for key ranges that a metadata recovery reported as missing.
 
 mod build;
 mod config;

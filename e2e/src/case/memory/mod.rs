@@ -2,6 +2,9 @@
 //!
 //! The first store gets all the data. One table gets copies on two others later: by snapshots, by writes, and by catching up.
 //! No store is told anything about memory; each finds its limit itself.
+//!
+//! With `--seconds 500`, the case needs root and 45 GB in `TMPDIR`. Values have 100 bytes to 16 MiB, with at most 400,000
+//! keys of each size.
 
 mod records;
 pub mod shards;

@@ -11,6 +11,11 @@
 //! 2. The loud tenant takes all connections that it may and loops; the quiet one is measured (`rounds`).
 //! 3. The loud tenant is refused more, and its neighbour is served; likewise with memory and commands (`greedy`).
 //! 4. The quiet tenant moves to the other group under load (`remap`).
+//!
+//! ## Measurement
+//!
+//! Rounds of 250 ms with and without the loud tenant alternate. *Rise* is the median change in the quiet tenant's p99. The
+//! test needs an otherwise idle machine, and gives no verdict with `--seconds` below 60.
 
 mod clients;
 mod greedy;

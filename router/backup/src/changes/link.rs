@@ -6,6 +6,10 @@
 //! - nothing arrived from another site between T and that moment.
 //!
 //! The follower samples the link before it saves a segment, and stores the sample in the name of an empty file.
+//!
+//! With `--as-received`, batches and transactions are whole: if the link was writing, the restore ends at the last whole
+//! state that the follower recorded, usually at most one `--interval` earlier, and names the time from which changes are left
+//! out. It is refused if there is no such state, for example at the primary of an active link that was never idle.
 
 use crate::format::{LinkCopy, TableDone};
 

@@ -1,4 +1,7 @@
 //! The times to which a table can be restored. They follow from the backups and the names of the segments.
+//!
+//! The times of a file cannot be restored if it is dated more than 15 minutes after the storage received it, so the storage's
+//! clock must be right too.
 
 use super::link::{self, TimeBasis};
 use super::segment::{self, Name, Source, TableFiles};

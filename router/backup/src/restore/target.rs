@@ -1,4 +1,7 @@
 //! The table that a backup goes into: what it is to be, and making it.
+//!
+//! A new table gets more shards if it would exceed 512 MiB per shard: up to 64 shards of 256 MiB, or one for every 2 GiB or
+//! half a million records if that is more. A `range` table with text hash keys is divided into shards of equal size.
 
 use super::Restore;
 use crate::chunk::bytes_of;

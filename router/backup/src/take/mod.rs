@@ -3,6 +3,9 @@
 //! Each part is written down when it is whole. So going on with a backup that was cut off is the same as taking one: read the keys
 //! that no part has yet, from the shards that have them now.
 //!
+//! All tables share one `--retry-for`: once a shard has used it up, other failing shards get three attempts. Concurrent
+//! backups queue at the stores, and that wait does not count.
+//!
 //! ## File layout
 //!
 //! ```text

@@ -1,5 +1,8 @@
 //! Creating, listing and deleting tables.
 //!
+//! Checking the right in the proxy would require the admin token there, and a second copy of the control plane's rules. The
+//! cost of forwarding is that the audit log has the proxy's address instead of the caller's.
+//!
 //! ## Invariant
 //! The proxy lends no rights to these calls. It sends them to the access service with the caller's token, and with neither its own
 //! token nor its certificate. The control plane therefore authorizes and audits them as it does the caller's `undb` commands.

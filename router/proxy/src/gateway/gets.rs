@@ -1,4 +1,7 @@
 //! The stream of gets. Each get runs by itself, so an unavailable shard delays only its own keys.
+//!
+//! Single gets share a stream, and are not merged into a multi-get, in which one unavailable shard would delay unrelated
+//! reads.
 
 use super::{CallError, Caller, Responses, Result, invalid, reads, wire};
 use futures::future::BoxFuture;

@@ -1,5 +1,8 @@
 //! Keeps one proxy connected to the relay of one table, for as long as its clients use the relay.
 //!
+//! A proxy opens its stream when a client first needs it, and closes it after five unused minutes, unless it has used
+//! scripts.
+//!
 //! ## Messages
 //!
 //! Each proxy tells the relay how many of its clients subscribe to each channel and pattern. The relay matches patterns, so it

@@ -2,6 +2,9 @@
 //!
 //! A call runs in its own task, and at most once at a time. A page waits until the call is [`DEADLINE`] old, and then
 //! shows the last answer with its age. The call continues, so a slow answer or a late error reaches the next page.
+//!
+//! Answers that are expensive for cluster control, such as explanations, are reused for one second per 2,000 shards in the
+//! cluster, up to 50 seconds.
 
 use crate::web::problem::Problem;
 use parking_lot::Mutex;

@@ -19,6 +19,10 @@
 //!
 //! A move of a replica is a record of metadata like that of a person, with its reason; `shard` takes its steps. It gives
 //! way to everything: it is given up for a repair and for a disruption lease, and none begins while a lease is live.
+//!
+//! Bytes are measured as a fraction of the disk, so a disk twice as large receives twice as much. A store with less than 10 %
+//! free space receives replicas only from a store that is as full. A single hot shard keeps its leader, and the other leaders
+//! move off that store.
 
 mod leaders;
 mod memory;

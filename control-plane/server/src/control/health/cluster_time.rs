@@ -4,6 +4,23 @@
 //! - A process that has just started cannot outvote one whose clock the cluster has confirmed.
 //! - Proxies have no vote, because they need only the client token.
 //! - Wall clocks that jump move the agreed time only when an administrator accepts the jump.
+//!
+//! ## The agreed time
+//!
+//! A process is *confirmed* once it has received an agreed time. Stores and the processes of the control plane vote. The
+//! cluster's time is the first of these that exists:
+//!
+//! 1. The time that an administrator has accepted in the last 15 seconds.
+//! 2. The median of the confirmed processes whose wall clocks agree with their time.
+//! 3. The median of all confirmed processes.
+//! 4. After a cold start, the time of most stores, if cluster control or metadata agrees with it.
+//!
+//! | The process receives | It then uses |
+//! |---|---|
+//! | An agreed time with which its wall clock agrees | Its wall clock. This is how the correction of one machine takes effect. |
+//! | Another agreed time, and is not confirmed | That time. |
+//! | Another agreed time, and is confirmed | Its own time. Cluster control alone cannot move a running store. |
+//! | No agreed time, and is not confirmed | The earlier of its own time and that of the control plane. |
 
 use super::problem::{Cause, some_of, span};
 use super::roster::Roster;

@@ -1,4 +1,8 @@
 //! Turns the concerns that processes report into lines of the verdict, one for each role and kind. It is pure.
+//!
+//! A condition that lasts, such as a certificate, token or key file that cannot be read again, a missing cache tier or a
+//! halted table move, is a warning until it ends. Any other logged error, such as corruption that was repaired, is a warning
+//! for an hour or until the process restarts. Processes of one role share a line for each cause.
 
 use super::problem::{Cause, some_of};
 use super::roster::Roster;

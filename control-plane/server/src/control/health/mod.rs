@@ -11,6 +11,21 @@
 //! - The cluster is healthy only with evidence. A new holder of the control lease reports a problem for each store and
 //!   each remembered role until it has heard from it.
 //! - Only an administrator retires a role. A graceful stop of its last process is an outage like any other.
+//!
+//! ## Evidence
+//!
+//! The cluster is healthy only with all of this evidence:
+//!
+//! | Claim | Evidence |
+//! |---|---|
+//! | A new client can log in, get a route and connect to a store. | Every 3 seconds, each access process checks that it can sign tickets, asks its `routers` for a route, and opens a session at a store of that route. Three failures in a row are a problem. |
+//! | Every shard is available and has all its replicas. | The heartbeats of the stores. |
+//! | Metadata and cluster control work. | Every member and every worker responds, and no disruption lease has expired. The cluster is not frozen. |
+//! | Every role that has run still responds. | Every process reports itself every 3 seconds. A role is down when none of its processes has reported for 15 seconds. Each RouterGroup needs its own routers and proxies. |
+//! | No process reports a problem of its own. | The reports include an expired certificate, a full metadata disk and a used-up disk reserve. |
+//! | Links make progress. | The reports of the link processes. No link is interrupted or a minute behind, and first copies have advanced within five minutes. A paused link is a warning. |
+//! | Scheduled backups make progress. | Each schedule that reports its results has a fresh backup. |
+//! | The clocks are right. | The clock of every process is within 5 seconds of the cluster's time, and no shard is more than 15 seconds ahead of it. |
 
 mod backups;
 mod clock_vote;

@@ -1,6 +1,11 @@
 //! Warns about majorities that one zone or one node can take down. It is pure.
 //!
 //! These are warnings, because a cluster with two zones cannot avoid them, and rebalancing removes the others in time.
+//!
+//! The verdict warns if one zone or node holds a majority of a shard's replicas, or one node a majority of the metadata
+//! members, although the cluster has more zones or nodes. A process's node is the environment variable `UNDB_NODE`, or else
+//! its host name. On Kubernetes, the operator adds a warning if one zone runs a majority of the metadata members, or if a
+//! volume claim is being deleted.
 
 use super::problem::some_of;
 use crate::control::census::Census;

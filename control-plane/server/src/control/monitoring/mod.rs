@@ -2,6 +2,8 @@
 //!
 //! `sample` computes the values, and `gauges` publishes them. The alerts in charts/undb/monitoring read them.
 //!
+//! A gauge whose value is unknown is NaN, because the recorder cannot remove a series, and 0 would look healthy.
+//!
 //! ## Invariants
 //! - A process publishes only what it knows now. All of these gauges are NaN while it does not hold the lease.
 //! - A new holder has heard from no store, so every shard looks unavailable to it. It publishes nothing until the

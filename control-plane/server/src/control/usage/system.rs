@@ -6,6 +6,8 @@
 //! control therefore chooses its StoreCluster and replication factor, and changes them when stores leave. This does not
 //! depend on the process that uses the table.
 //!
+//! A reserved name would need a new cluster level, because earlier releases could not read the metadata after a rollback.
+//!
 //! ## Placement of the history table
 //!
 //! - Cluster control places it, even when no planner runs. It has three replicas if a StoreCluster has three stores, and
