@@ -12,8 +12,6 @@
 //! The operator adds or removes one member at a time, and only while all members that stay are ready. It deletes the volume
 //! claim of a removed member. The remaining members, cluster control, access and routing then restart, because their
 //! configuration lists the members. Stores do not restart.
-//!
-//! A removal that has begun is completed before the number changes again.
 
 use super::desired::Desired;
 use super::observe::member_name;

@@ -74,6 +74,10 @@ struct ChangeStreamsManual;
 struct TransactionsManual;
 
 #[cfg(doctest)]
+#[doc = include_str!("../../../docs/develop/snapshots.md")]
+struct SnapshotsManual;
+
+#[cfg(doctest)]
 #[doc = include_str!("../../../docs/develop/locks.md")]
 struct LocksManual;
 

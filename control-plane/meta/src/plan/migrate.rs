@@ -21,9 +21,6 @@
 //! If a store refuses a copy for ten seconds, another store is chosen. A shard that fits on no store of the destination is
 //! split, provided that one of them has space for 512 MiB (or `tuning.split_bytes`, if set). Otherwise, or if it cannot be
 //! split automatically, the move waits and says why.
-//!
-//! All work that the copy rate paces, except repairs, lets commits go first and counts each record as 256 bytes more. While a
-//! store sends or receives a repair, its other copies in that direction share a quarter of the limit.
 
 use super::place::Choice;
 use super::shard::learners;

@@ -2,9 +2,6 @@
 //!
 //! A sample costs one look at each store and each table. Shards are visited only in tables that have changed since the
 //! census was last updated, and in tables that are being created.
-//!
-//! The cost grows with the number of shards in the changed tables, so it stays below 2% of a core while about a tenth of the
-//! tables change between two samples.
 
 use super::gauges::Sample;
 use crate::control::census::Census;

@@ -6,7 +6,8 @@
 //! control therefore chooses its StoreCluster and replication factor, and changes them when stores leave. This does not
 //! depend on the process that uses the table.
 //!
-//! A reserved name would need a new cluster level, because earlier releases could not read the metadata after a rollback.
+//! A reserved name instead of the annotation would need a new cluster level, because earlier releases could not read the
+//! metadata after a rollback.
 //!
 //! ## Placement of the history table
 //!
