@@ -210,7 +210,7 @@ impl Call {
         crate::replica::restore_fence::check(open, 0)?;
         // Whoever wonders why no space is freed finds here who holds it.
         let client = self.peer.as_ref().map(|peer| peer.address);
-        tracing::info!(group = %replica.id, ?client, "an export begins; no file is deleted before it ends");
+        tracing::info!(group = %replica.id, ?client, "an export begins; the files that exist now are kept until it ends");
         let is_encrypted = exporter.config.encryption_key_file.is_some();
         let begun = v1::ExportBegun {
             // A transaction can carry the clock of a faster store here. The view must have no change that is later than its moment.

@@ -52,8 +52,8 @@ pub(crate) struct Moment {
 /// How stores know the moment.
 #[derive(Debug)]
 enum Proof {
-    /// The mark of each store, from before the first read.
-    Marks(HashMap<u64, u64>),
+    /// The mark of each store from before the first read, and the tables that the caller has named.
+    Marks(HashMap<u64, u64>, Vec<Arc<LiveRoute>>),
     Views(Arc<Views>),
     /// A gateway knows the snapshot by this token.
     Gateway(String),
@@ -98,7 +98,9 @@ impl Moment {
     pub fn stamp(&self, store: u64, op: &mut kv_request::Op) {
         let said = match &self.proof {
             // A store refuses the mark 0, and its refusal brings a mark for the next run.
-            Proof::Marks(marks) => (v1::Consistency::Marked.into(), marks.get(&store).copied().unwrap_or(0)),
+            Proof::Marks(marks, _) => {
+                (v1::Consistency::Marked.into(), marks.get(&store).copied().unwrap_or(0))
+            }
             Proof::Views(views) => (v1::Consistency::Pinned.into(), views.described.view_id),
             Proof::Gateway(_) => return,
         };
@@ -113,7 +115,7 @@ impl Moment {
     /// Returns the token of a pinned snapshot.
     pub fn token(&self) -> Option<&str> {
         match &self.proof {
-            Proof::Marks(_) => None,
+            Proof::Marks(..) => None,
             Proof::Views(views) => Some(&views.token),
             Proof::Gateway(token) => Some(token),
         }
@@ -234,6 +236,11 @@ impl Table {
             let error = Error::Rejected { code: ErrorCode::SnapshotExpired, message };
             moment.note_failure(&error);
             return Err(error);
+        }
+        // A marked run could read it, but the caller would then meet this error only under contention.
+        if matches!(&moment.proof, Proof::Marks(_, named) if !named.iter().any(|route| route.name == table.name()))
+        {
+            return Err(not_included(self));
         }
         if let Proof::Views(views) = &moment.proof {
             let (live, mut routes) = (table.route.current(), views.routes.lock());

@@ -125,7 +125,8 @@ impl SnapshotRuns {
         let age_max = if self.marked_runs == 0 { MARK_AGE_MAX } else { Duration::ZERO };
         let marks = fix_marks(at_site.iter().map(|(table, _)| table), age_max).await;
         self.marked_runs += 1;
-        Ok(Snapshot::new(core, Proof::Marks(marks), None))
+        let named = at_site.into_iter().map(|(table, _)| table.route).collect();
+        Ok(Snapshot::new(core, Proof::Marks(marks, named), None))
     }
 
     /// Returns true if the latest run has failed for lack of its moment, and another is due. It returns false if the run's error
