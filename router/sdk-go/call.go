@@ -99,7 +99,7 @@ func (c *call) run(ctx context.Context) (served, error) {
 			continue
 		}
 		request.Header = c.header(routes, shard, store)
-		address := routes.Stores[store].GetAddress()
+		address := c.live.addressOf(routes, store)
 		response, failed := c.attempt(ctx, request, address, shown, now)
 		if failed == nil {
 			if !c.isStale && store != shard.LeaderStore() {
@@ -135,6 +135,8 @@ func (c *call) checkRunning(ctx context.Context, now time.Time) error {
 	switch {
 	case c.live.client.ctx.Err() != nil:
 		return c.stop(ErrClosed)
+	case c.live.snapshot != nil && c.live.snapshot.lease.isClosed.Load():
+		return snapshotExpired("the snapshot was closed")
 	case ctx.Err() == nil && c.isTooLate(now) && c.last != nil && c.last.refusal.GetCode() == pb.ErrorCode_QUOTA_EXCEEDED:
 		return c.stop(fromWire(c.last.refusal))
 	case ctx.Err() != nil || c.isTooLate(now):
@@ -157,6 +159,9 @@ func (c *call) ticketFor(ctx context.Context, routes *route.Route) (*ticket, err
 	renewed, err := c.renew(ctx, held)
 	if err != nil || (renewed != nil && renewed.says.GetTableId() == routes.TableID) {
 		return renewed, err
+	}
+	if renewed != nil && c.live.snapshot != nil {
+		return nil, snapshotExpired("table %q was deleted and created again since the snapshot was opened", c.live.name)
 	}
 	c.live.refresh()
 	c.nextRound(ctx, 20*time.Millisecond, backoffMax)

@@ -8,7 +8,7 @@
 //	_, err = table.Put(ctx, undb.K("greeting"), []byte("hello"))
 //
 // Create one Client per process. Clients and tables are safe for concurrent use. [Client.Transact] reads and writes keys of any
-// shards and tables atomically.
+// shards and tables atomically, and [Client.Snapshot] reads them as of one moment.
 //
 // # Errors
 //

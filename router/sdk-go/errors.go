@@ -53,6 +53,8 @@ var (
 	ErrNotPrimary = errors.New("undb: another site is the primary")
 	// ErrCursorExpired means that the changes after a watch's cursor are no longer known. Watch again from the start.
 	ErrCursorExpired = errors.New("undb: the cursor has expired")
+	// ErrSnapshotExpired means that a snapshot can no longer answer a read. Repeat all its reads in a new snapshot.
+	ErrSnapshotExpired = errors.New("undb: the snapshot has expired")
 	// ErrFull means that the table or the stores have no space left. Deletes still work.
 	ErrFull = errors.New("undb: there is no space left")
 	// ErrClosed means that the client or watcher was closed.
@@ -74,6 +76,7 @@ var sentinels = map[pb.ErrorCode]error{
 	pb.ErrorCode_NOT_SUPPORTED:     ErrNotSupported,
 	pb.ErrorCode_NOT_PRIMARY:       ErrNotPrimary,
 	pb.ErrorCode_CURSOR_EXPIRED:    ErrCursorExpired,
+	pb.ErrorCode_SNAPSHOT_EXPIRED:  ErrSnapshotExpired,
 	pb.ErrorCode_DISK_FULL:         ErrFull,
 	pb.ErrorCode_TABLE_FULL:        ErrFull,
 }

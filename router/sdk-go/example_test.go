@@ -107,6 +107,32 @@ func ExampleClient_Transact() {
 	fmt.Println(err)
 }
 
+func ExampleClient_Snapshot() {
+	shipped, err := client.Table(ctx, "shipped")
+	if err != nil {
+		log.Fatal(err)
+	}
+	snapshot, err := client.Snapshot(ctx, table, shipped)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer snapshot.Close()
+	// An order that a transaction moves between the tables is listed exactly once.
+	for _, live := range []*undb.Table{table, shipped} {
+		orders, err := snapshot.Table(live)
+		if err != nil {
+			log.Fatal(err)
+		}
+		for order, err := range orders.Scan(ctx, undb.ScanOptions{}) {
+			if err != nil {
+				// After undb.ErrSnapshotExpired, repeat all reads in a new snapshot.
+				log.Fatal(err)
+			}
+			fmt.Println(orders.Name(), order.Key.Hash)
+		}
+	}
+}
+
 func ExampleTable_Lock() {
 	lock, err := table.Lock(ctx, undb.K("locks/report"), undb.LockOptions{Label: "worker-1"})
 	if err != nil {

@@ -24,7 +24,8 @@ type getBatches map[getOptions][]*pb.BatchedGet
 // canJoinBatch reports whether a request is a get of one key whose answer a store can share with others.
 func canJoinBatch(request *pb.KvRequest) bool {
 	get := request.GetGet()
-	return len(get.GetKeys()) == 1 && !get.GetWantsChecks() && !get.GetIsProbe() && len(request.GetHeader().GetTicket()) == 0
+	isPlain := !get.GetWantsChecks() && !get.GetIsProbe() && get.GetConsistency() != pb.Consistency_PINNED
+	return len(get.GetKeys()) == 1 && isPlain && len(request.GetHeader().GetTicket()) == 0
 }
 
 // add puts a get into its batch. If that batch is then full, it is removed and returned.

@@ -21,6 +21,9 @@ type liveRoute struct {
 	route  atomic.Pointer[route.Route]
 	// gone is set while routers say that the table was deleted.
 	gone atomic.Bool
+	// snapshot is set if the route says where the views of that snapshot are, and never changes. origin is then the table's live route.
+	snapshot *Snapshot
+	origin   *liveRoute
 
 	changing   sync.Mutex
 	refreshing singleFlight
@@ -66,6 +69,10 @@ func (l *liveRoute) learnShards(shards []*pb.Shard) bool {
 
 // refresh asks a router in the background. If none answers, the known route stays in use.
 func (l *liveRoute) refresh() *flight {
+	if l.origin != nil {
+		// Only the address of a store can change.
+		return l.origin.refresh()
+	}
 	return l.refreshing.start(refreshInterval, func() error {
 		ctx, cancel := context.WithTimeout(l.client.ctx, defaultTimeout)
 		defer cancel()

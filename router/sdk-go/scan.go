@@ -153,7 +153,7 @@ func (o *ScanOptions) from(left keys.Range, cursor []byte) keys.Range {
 func (t *Table) scanPage(ctx context.Context, options *ScanOptions, left keys.Range, wantsCheck bool) (Page, served, error) {
 	scan := &pb.ScanRequest{
 		Reverse: options.Reverse, KeysOnly: options.KeysOnly, Limit: uint32(min(max(options.PageSize, 0), pageSizeMax)),
-		Consistency: t.consistency, StalenessMs: t.stalenessMs, Sites: t.sites, WantsCheck: wantsCheck,
+		Consistency: t.consistency, StalenessMs: t.stalenessMs, Sites: t.sites, WantsCheck: wantsCheck, Moment: t.live.viewID(),
 	}
 	read := call{key: left.Start, before: options.Reverse, build: func(shard *route.Shard, request *pb.KvRequest) bool {
 		scan.Range, request.Op = rangeToWire(left.Intersect(shard.Range)), &pb.KvRequest_Scan{Scan: scan}

@@ -83,6 +83,7 @@ func TestSitesAlone(t *testing.T) {
 		"a range delete keeps the registry":       testDeleteAroundRegistry,
 		"a get of a paged string is refused":      testPagedString,
 		"a scan of a replaced table fails":        testReplacedTable,
+		"a snapshot keeps its moment":             testSnapshot,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, site) })
 	}

@@ -230,6 +230,8 @@ func TestSitesNewClientFindsThePrimary(t *testing.T) {
 		awaitValue(t, west.open(t, name).AtThisSite(), "n", "1")
 	}
 
+	t.Run("for a snapshot", func(t *testing.T) { testSnapshotsOfLinkedTables(t, east, west) })
+
 	t.Run("the wait is bounded", func(t *testing.T) {
 		listener, err := net.Listen("tcp", anyPort)
 		check(t, err)

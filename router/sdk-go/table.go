@@ -85,7 +85,7 @@ func (t *Table) get(ctx context.Context, key Key, noValue bool) (Record, error) 
 // getEncoded reads keys of one shard.
 func (t *Table) getEncoded(ctx context.Context, encoded []string, noValue, wantsChecks bool) (*pb.GetResponse, error) {
 	get := &pb.GetRequest{Keys: make([][]byte, len(encoded)), NoValue: noValue, Consistency: t.consistency, StalenessMs: t.stalenessMs, Sites: t.sites}
-	get.WantsChecks = wantsChecks
+	get.WantsChecks, get.Moment = wantsChecks, t.live.viewID()
 	read := call{key: encoded[0]}
 	for i, key := range encoded {
 		get.Keys[i], read.bytes = []byte(key), read.bytes+len(key)

@@ -142,6 +142,25 @@ func (r *Route) WithShards(reported []*pb.Shard) *Route {
 	return r.overlay(shards)
 }
 
+// OfViews returns the route to the table's views in a snapshot. Each shard has one replica, at the store that has its view. The
+// route has no link, because a snapshot stays at its site.
+func (r *Route) OfViews(opened *pb.SnapshotResponse) (*Route, error) {
+	views := &Route{TableID: r.TableID, Version: r.Version, Hashed: r.Hashed, HashTags: r.HashTags, Stores: map[uint64]*pb.RouteStore{}}
+	for _, store := range opened.GetStores() {
+		views.Stores[store.GetStoreId()] = &pb.RouteStore{StoreId: store.GetStoreId(), Address: store.GetAddress()}
+	}
+	for _, view := range opened.GetShards() {
+		if at := view.GetAddress(); at.GetTableId() == r.TableID && len(at.GetStoreIds()) > 0 {
+			replicas := []*pb.Replica{{ReplicaId: 1, StoreId: at.GetStoreIds()[0]}}
+			views.Shards = append(views.Shards, newShard(&pb.Shard{ShardId: at.GetShardId(), Range: view.GetRange(), Epoch: at.GetEpoch(), Replicas: replicas}))
+		}
+	}
+	if !order(views.Shards) {
+		return nil, ErrInvalid
+	}
+	return views, nil
+}
+
 func (r *Route) passLeader(shard *Shard) {
 	if r == nil {
 		return

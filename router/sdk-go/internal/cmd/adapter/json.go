@@ -37,6 +37,8 @@ func (k *key) UnmarshalJSON(written []byte) error {
 type request struct {
 	ID               uint64
 	Op, Table, Name  string
+	Snapshot         string
+	With             []string
 	Key              key
 	Keys             []key
 	Mutations        []mutation
@@ -164,6 +166,7 @@ var errorNames = map[error]string{
 	undb.ErrOverflow: "OVERFLOW", undb.ErrPermissionDenied: "PERMISSION_DENIED", undb.ErrTableNotFound: "TABLE_NOT_FOUND",
 	undb.ErrTooLarge: "TOO_LARGE", undb.ErrUnauthenticated: "UNAUTHENTICATED", undb.ErrUnavailable: "UNAVAILABLE",
 	undb.ErrLockLost: "LOCK_LOST", undb.ErrTableExists: "ALREADY_EXISTS", undb.ErrWrongKind: "WRONG_KIND",
+	undb.ErrSnapshotExpired: "SNAPSHOT_EXPIRED",
 }
 
 func showError(err error) object {

@@ -27,7 +27,7 @@ type object = map[string]any
 type adapter struct {
 	connect func() (*undb.Client, error)
 	// These are by the name in their requests.
-	watchers, locks, observers sync.Map
+	watchers, locks, observers, snapshots sync.Map
 }
 
 func main() {
@@ -89,11 +89,17 @@ func (a *adapter) run(ctx context.Context, r *request) (object, error) {
 	} else if r.StaleMs != nil {
 		table = table.Stale(milliseconds(*r.StaleMs))
 	}
+	var source reader = table
+	if r.Snapshot != "" {
+		if source, err = a.snapshot(r.Snapshot).Table(table); err != nil {
+			return nil, err
+		}
+	}
 	switch r.Op {
 	case "get":
-		return get(ctx, table, r)
+		return get(ctx, source, r)
 	case "get_many":
-		records, err := table.GetMany(ctx, each(r.Keys, func(k key) undb.Key { return undb.Key(k) })...)
+		records, err := source.GetMany(ctx, each(r.Keys, func(k key) undb.Key { return undb.Key(k) })...)
 		return object{"records": each(records, showRecord)}, err
 	case "write":
 		results, err := table.Write(ctx, each(r.Mutations, mutation.build)...)
@@ -109,7 +115,13 @@ func (a *adapter) run(ctx context.Context, r *request) (object, error) {
 		deleted, err := table.DeletePrefix(ctx, r.Key.Hash)
 		return object{"deleted": deleted}, err
 	case "scan":
-		return scan(ctx, table, r)
+		return scan(ctx, source, r)
+	case "snapshot":
+		return object{}, a.openSnapshot(ctx, client, table, r)
+	case "close_snapshot":
+		return object{}, a.snapshot(r.Name).Close()
+	case "read_snapshot":
+		return readSnapshot(ctx, client, table, r.Keys)
 	case "transact":
 		return a.transact(ctx, client, table, r)
 	case "watch":
@@ -139,7 +151,7 @@ func listTables(ctx context.Context, client *undb.Client, name string) (object, 
 	return response, err
 }
 
-func get(ctx context.Context, table *undb.Table, r *request) (object, error) {
+func get(ctx context.Context, table reader, r *request) (object, error) {
 	read := table.Get
 	if r.Meta {
 		read = table.Meta
@@ -151,7 +163,7 @@ func get(ctx context.Context, table *undb.Table, r *request) (object, error) {
 	return object{"record": showRecord(&record)}, err
 }
 
-func scan(ctx context.Context, table *undb.Table, r *request) (object, error) {
+func scan(ctx context.Context, table reader, r *request) (object, error) {
 	options := undb.ScanOptions{Span: r.Span.build(), Reverse: r.Reverse, KeysOnly: r.KeysOnly, PageSize: r.PageSize, Cursor: []byte(r.Cursor), Limit: r.Limit}
 	records, response := []object{}, object{"cursor": nil}
 	for page, err := range table.ScanPages(ctx, options) {
