@@ -1,7 +1,7 @@
 //! Stores that are cordoned, drained and removed, and replicas that are moved, by command line and on
 //! real stores: nothing that was written is lost, and every answer says what is next.
 
-use crate::harness::{Dev, Poll, must};
+use crate::harness::{Dev, Poll, must, shared};
 use serde_json::Value;
 use std::collections::BTreeSet;
 const TABLE: &str = "apiVersion: undb.io/v1alpha1
@@ -10,6 +10,23 @@ metadata: {name: t}
 spec:
   partitioning: {type: hash, shards: 6}
 ";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn explain_shows_the_snapshots_that_stores_report() {
+    const NAME: &str = "stores-snapshot";
+    let table = shared::table(NAME, 1).await;
+    let client = shared::client().await;
+    let snapshot = must(client.snapshot(&[&table]).await);
+    let poll = Poll::new("a heartbeat with the snapshot");
+    loop {
+        let explained = must(client.admin().explain("table", NAME).await).join("\n");
+        if explained.contains("snapshots of this or other tables are open") {
+            break;
+        }
+        must(poll.pause(explained).await);
+    }
+    must(snapshot.close().await);
+}
 
 /// In the gate, `workers.rs` drains and removes a store, and the `plan_stores::` tests of metadata cover each step.
 #[test]

@@ -61,7 +61,7 @@ mod view;
 
 pub use adopt_options::UnconfirmedOptions;
 pub use agenda::Agenda;
-pub use balance::{balance_of_shard, balance_of_store, move_reason};
+pub use balance::{balance_of_shard, balance_of_store, move_reason, size};
 pub use gathered::{Gathered, Told};
 pub use heard::{Heard, is_stale};
 pub use hold::Held;

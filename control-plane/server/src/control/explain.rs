@@ -8,7 +8,7 @@ use super::health::problem::span;
 use super::shared::no_store;
 use std::collections::BTreeSet;
 use undb_meta::plan::{
-    Action, Plan, Subject, View, balance_of_shard, balance_of_store, move_step, plan_and_waits,
+    Action, Plan, Subject, View, balance_of_shard, balance_of_store, move_step, plan_and_waits, size,
 };
 use undb_proto::v1::{self, ErrorCode, Role, TableState};
 use undb_proto::wire_error;
@@ -121,9 +121,40 @@ fn outside(view: &View<'_>, shards: &[&v1::Shard]) -> Vec<String> {
         shards.iter().flat_map(|s| view.reports_of(s.shard_id)).filter(|(_, report)| report.is_leader);
     let full: BTreeSet<u64> = leaders.map(|(id, _)| id).filter(|id| is_full(view, *id)).collect();
     waits.extend(full.iter().map(|id| {
-        format!("space on store {id}, whose leaders reject writes; see docs/operate/runbooks/full-disk.md")
+        let kept = snapshots_at(view, *id).map(|kept| format!("it {}; ", snapshot_words(kept)));
+        format!(
+            "space on store {id}, whose leaders reject writes; {}see docs/operate/runbooks/full-disk.md",
+            kept.unwrap_or_default()
+        )
     }));
     waits
+}
+
+/// Returns the snapshots that a store keeps now, if there are any.
+fn snapshots_at(view: &View<'_>, store_id: u64) -> Option<v1::PinnedSnapshots> {
+    view.fresh(store_id)?.stats.snapshots
+}
+
+/// Describes a store's snapshots. The store is the subject of the sentence.
+fn snapshot_words(kept: v1::PinnedSnapshots) -> String {
+    format!(
+        "keeps {}, the oldest for {}, and cannot free {} that snapshots, backups or replica copies still need",
+        counted(kept.count, "snapshot"),
+        span(kept.oldest_seconds.saturating_mul(1000)),
+        size(kept.retained_bytes)
+    )
+}
+
+/// Describes the store of these shards whose snapshots hold back the most. Stores do not report the tables of their snapshots.
+fn snapshot_line(view: &View<'_>, shards: &[&v1::Shard]) -> Option<String> {
+    let stores: BTreeSet<u64> = shards.iter().flat_map(|s| &s.replicas).map(|r| r.store_id).collect();
+    let keeping: Vec<_> = stores.into_iter().filter_map(|id| Some((id, snapshots_at(view, id)?))).collect();
+    let &(id, kept) = keeping.iter().max_by_key(|(_, kept)| (kept.retained_bytes, kept.oldest_seconds))?;
+    Some(format!(
+        "snapshots of this or other tables are open on {}; store {id} {}",
+        counted(keeping.len(), "store"),
+        snapshot_words(kept)
+    ))
 }
 
 /// Describes the old locks or commit records that a shard's leader reports.
@@ -215,6 +246,7 @@ fn explain_store(view: &View<'_>, plan: &Plan, id: u64) -> Result<Vec<String>, v
     }
     lines.extend(balance);
     lines.extend(lease_line(view, id));
+    lines.extend(snapshots_at(view, id).map(snapshot_words));
     if let Some(why) = view.leaders_leave(id) {
         lines.push(format!("wanted: no leaders on it, because {why}"));
     }
@@ -277,6 +309,7 @@ fn explain_table(view: &View<'_>, plan: &Plan, name: &str) -> Result<Vec<String>
     lines.extend(warnings.into_iter().map(|warning| format!("warning: {warning}")));
     let all: Vec<&v1::Shard> =
         view.state.table_shards(table.table_id).into_iter().filter_map(|s| s.shard.as_ref()).collect();
+    lines.extend(snapshot_line(view, &all));
     let shards: Vec<u64> = all.iter().map(|s| s.shard_id).collect();
     let concerns = |action: &Action| match action {
         Action::CreateReplica { shard, .. } => shards.contains(&shard.shard_id),
@@ -361,8 +394,8 @@ mod tests {
         assert_eq!(short_words(restored), restored);
     }
 
-    #[test]
-    fn a_shard_waits_for_its_silent_store_and_says_until_when() {
+    /// Returns a state with two stores, and a shard that has a replica on each.
+    fn shard_on_two_stores() -> (State, v1::Shard) {
         let replica = |id| v1::Replica { replica_id: id, store_id: id, role: Role::Voter as i32 };
         let shard = v1::Shard { shard_id: 5, replicas: vec![replica(1), replica(2)], ..Default::default() };
         let store = |store_id| v1::StoreRecord {
@@ -374,7 +407,45 @@ mod tests {
         };
         let stores = vec![store(1), store(2)];
         let image = v1::MetaImage { format_version: 1, stores, ..Default::default() };
-        let state = State::from_image(image).expect("whole");
+        (State::from_image(image).expect("whole"), shard)
+    }
+
+    #[test]
+    fn snapshots_are_explained_for_a_store_a_table_and_a_full_disk() {
+        let (state, shard) = shard_on_two_stores();
+        let (mut observations, settings) = (Observations::new(0), Settings::default());
+        let now = Now { monotonic_ms: 1, wall_ms: 1 };
+        observations.note_report(1, 1, settings.disconnected_ms, Vec::new());
+        assert_eq!(snapshot_line(&View::new(&state, &observations, &settings, now), &[&shard]), None);
+
+        let report = v1::ReplicaReport {
+            shard: Some(shard.clone()),
+            replica_id: 1,
+            is_leader: true,
+            ..Default::default()
+        };
+        let stats = &mut observations.note_report(1, 1, settings.disconnected_ms, vec![report]).stats;
+        stats.disk_full = true;
+        stats.snapshots =
+            Some(v1::PinnedSnapshots { count: 2, oldest_seconds: 300, retained_bytes: 3 << 29 });
+        observations.note_report(2, 1, settings.disconnected_ms, Vec::new()).stats.snapshots =
+            Some(v1::PinnedSnapshots { count: 1, oldest_seconds: 900, retained_bytes: 0 });
+        let view = View::new(&state, &observations, &settings, now);
+        let kept = "keeps 2 snapshots, the oldest for 5 min, and cannot free 1.5 GiB";
+        let of_store = explain_store(&view, &Plan::default(), 1).expect("a known store");
+        assert!(of_store.iter().any(|line| line.starts_with(kept)), "{of_store:?}");
+        let of_table = snapshot_line(&view, &[&shard]).expect("a line");
+        assert!(of_table.contains(&format!("open on 2 stores; store 1 {kept}")), "{of_table}");
+        let waits = outside(&view, &[&shard]);
+        assert!(
+            waits.iter().any(|wait| wait.starts_with("space on store 1") && wait.contains(kept)),
+            "{waits:?}"
+        );
+    }
+
+    #[test]
+    fn a_shard_waits_for_its_silent_store_and_says_until_when() {
+        let (state, shard) = shard_on_two_stores();
         let (mut observations, settings) = (Observations::new(0), Settings::default());
         let waits = |observations: &Observations| {
             let now = Now { monotonic_ms: 29_000, wall_ms: 1 };

@@ -6,6 +6,7 @@ use crate::common::lifecycle::Lifecycle;
 use crate::common::meters::Meters;
 use crate::directory::Tier;
 use crate::maintenance::compact::outline;
+use crate::service::snapshot::views::PinnedViews;
 use crate::storage::disk_gate::DiskGate;
 use crate::storage::disks::DiskMonitor;
 use crate::storage::home::Home;
@@ -31,12 +32,23 @@ pub struct StatsCollector {
     pub log: Log,
     pub engine: Arc<Engine>,
     pub disks: Arc<DiskMonitor>,
+    pub views: Arc<PinnedViews>,
 }
 
 impl StatsCollector {
     /// Allocated by the log and the engine.
     fn disk_bytes(&self, engine: &EngineStats) -> u64 {
         self.log.total_bytes() + self.log.spare_bytes() + engine.data_bytes + engine.index_bytes
+    }
+
+    /// Returns `None` if the store keeps no snapshot, so that most heartbeats do not grow.
+    fn snapshots(&self) -> Option<v1::PinnedSnapshots> {
+        let usage = self.views.usage();
+        (usage.count > 0).then_some(v1::PinnedSnapshots {
+            count: usage.count,
+            oldest_seconds: usage.oldest.as_secs(),
+            retained_bytes: usage.retained_bytes,
+        })
     }
 
     /// The counters of a heartbeat. Blocks on the file system.
@@ -73,6 +85,7 @@ impl StatsCollector {
             memory_limit_bytes: undb_runtime::memory_bytes(),
             uptime_ms: process::uptime().as_millis() as u64,
             space_amplification_max_percent: (self.engine.space_amplification_max() * 100.0).round() as u32,
+            snapshots: self.snapshots(),
         }
     }
 }

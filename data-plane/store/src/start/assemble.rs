@@ -546,8 +546,19 @@ impl ControlLayer {
         let MaintenanceLayer { compactor, checker, .. } = maintenance;
         let authority = part!(AuthorityCheck { names, lifecycle, home, workers, rules });
         let level_tracker = part!(LevelTracker { home, level, engine });
-        let stats =
-            part!(StatsCollector { config, meters, lifecycle, home, level, disk, trash, log, engine, disks });
+        let stats = part!(StatsCollector {
+            config,
+            meters,
+            lifecycle,
+            home,
+            level,
+            disk,
+            trash,
+            log,
+            engine,
+            disks,
+            views: services.kv.reader.views.clone()
+        });
         let heartbeat = part!(HeartbeatSender {
             config,
             names,

@@ -37,7 +37,7 @@ mod words;
 pub(super) use memory::{LoadSeen, Memory};
 pub(super) use spread::clashes;
 pub(super) use table_scan::TableScan;
-pub use words::{balance_of_shard, balance_of_store, move_reason};
+pub use words::{balance_of_shard, balance_of_store, move_reason, size};
 
 use super::{Action, Due, LeaderView, MoveStep, Planner, Subject, View, move_step};
 use crate::Feature;

@@ -121,7 +121,8 @@ pub fn balance_of_shard(view: &View<'_>, record: &v1::ShardRecord) -> Vec<String
     lines
 }
 
-fn size(bytes: u64) -> String {
+/// Formats a size such as `1.5 GiB`.
+pub fn size(bytes: u64) -> String {
     match bytes {
         ..0x10_0000 => format!("{} KiB", bytes >> 10),
         0x10_0000..0x4000_0000 => format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20)),
