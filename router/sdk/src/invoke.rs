@@ -432,7 +432,11 @@ impl Call<'_> {
         issued: Option<&Arc<Issued>>,
         timeouts: u32,
     ) -> Result<kv_response::Result, Trouble> {
-        let Some(address) = routes.address(store) else {
+        // A store that has restarted at another address must be reached, so that it can say that the snapshot has expired.
+        let live = self.route.is_frozen.then(|| self.core.open_table(&self.route.name)).flatten();
+        let live = live.map(|route| route.current());
+        let Some(address) = live.as_ref().and_then(|live| live.address(store)).or(routes.address(store))
+        else {
             self.route.refresh_soon(self.core);
             return Err(Trouble::Lost { sent: false, reason: format!("store {store} has no known address") });
         };

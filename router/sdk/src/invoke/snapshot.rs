@@ -1,7 +1,7 @@
 //! The requests that open, renew and close a pinned snapshot, and those that ask stores for marks.
 
-use super::{Anchor, Call, Progress, Unanswered};
-use crate::retry::{Trouble, backoff};
+use super::{Anchor, Call, Failed, Progress, Unanswered};
+use crate::retry::{Trouble, backoff, leaderless_pause_max};
 use crate::route::{RouteTable, ShardRoute};
 use crate::table::unfit;
 use crate::{Error, ErrorCode, Kind, Result, Table};
@@ -25,14 +25,9 @@ impl Table {
     pub(crate) async fn call_snapshot(&self, key: Bytes, action: Action) -> Result<v1::SnapshotResponse> {
         let op = kv_request::Op::Snapshot(v1::SnapshotRequest { action: Some(action) });
         let call = self.call("snapshot", self.core.options.timeouts.read);
-        match call.run(&Anchor::At(key), &|_| Some(op.clone())).await.map_err(Unanswered::into_error) {
-            Ok((kv_response::Result::Snapshot(response), _)) => Ok(response),
-            Ok(_) => Err(unfit()),
-            Err(Error::Rejected { code: code @ ErrorCode::NotSupported, .. }) => Err(Error::Rejected {
-                code,
-                message: "a store runs a version without snapshots; finish the upgrade".into(),
-            }),
-            Err(error) => Err(error),
+        match call.run(&Anchor::At(key), &|_| Some(op.clone())).await.map_err(explained)? {
+            (kv_response::Result::Snapshot(response), _) => Ok(response),
+            _ => Err(unfit()),
         }
     }
 
@@ -60,10 +55,10 @@ impl Call<'_> {
                     return Err(self.late(&progress));
                 }
                 let Some(shards) = self.shards_of(tables, &mut progress).await? else { continue };
-                let first = shards[0].range.clone().unwrap_or_default().start;
-                let opening = Action::Open(v1::OpenSnapshot { shards, attempt });
-                let table = self.table.clone().with_deadline(Some(self.deadline));
-                let response = table.call_snapshot(first, opening).await?;
+                let opening = v1::OpenSnapshot { shards, attempt };
+                let Some(response) = self.ask_coordinator(tables, opening, &mut progress).await? else {
+                    continue;
+                };
                 let Some(failure) = response.failure.clone() else { return Ok(response) };
                 let trouble = Trouble::Wire(failure.clone());
                 metrics::counter!("undb_sdk_retries_total", "reason" => trouble.label()).increment(1);
@@ -89,6 +84,52 @@ impl Call<'_> {
         })
     }
 
+    /// Sends an opening to one replica of its first shard. Returns `None` if it must be built and sent again.
+    async fn ask_coordinator(
+        &self,
+        tables: &[TableScope],
+        opening: v1::OpenSnapshot,
+        progress: &mut Progress,
+    ) -> Result<Option<v1::SnapshotResponse>> {
+        let (began, routes) = (Instant::now(), self.route.current());
+        let shard = routes.locate(&opening.shards[0].range.clone().unwrap_or_default().start).clone();
+        let Some(store) = self.pick(&shard, progress) else {
+            self.next_round(progress, Duration::ZERO..=leaderless_pause_max(rand::random())).await;
+            return Ok(None);
+        };
+        let held = |table: &Table| self.core.login.as_ref()?.held(table.name());
+        let (issued, others): (_, Vec<_>) =
+            (held(self.table), tables[1..].iter().map(|(table, _)| held(table)).collect());
+        // Later attempts get more time, as they do after timeouts.
+        let patience = progress.timeouts.max(opening.attempt);
+        let op = kv_request::Op::Snapshot(v1::SnapshotRequest { action: Some(Action::Open(opening)) });
+        let trouble = match self.attempt(&routes, &shard, store, op, issued.as_ref(), patience).await {
+            Ok(kv_response::Result::Snapshot(response)) => {
+                self.route.prove_leader(shard.id, store);
+                progress.asked.clear();
+                return Ok(Some(response));
+            }
+            Ok(_) => return Err(unfit()),
+            Err(trouble) => trouble,
+        };
+        // The store does not say which table's ticket it has refused.
+        if let (Trouble::Wire(v1::Error { log_in_again: true, .. }), Some(login)) =
+            (&trouble, &self.core.login)
+        {
+            for ((table, _), shown) in tables[1..].iter().zip(others) {
+                let Some(shown) = shown else { continue };
+                self.on(table).mend_ticket(login, shown, &trouble, progress).await?;
+            }
+        }
+        let failed = Failed { trouble, shard, store, began, issued, only_asks: false };
+        self.recover(failed, progress).await.map(|()| None).map_err(explained)
+    }
+
+    /// Returns the same call on another table of this site.
+    fn on<'b>(&'b self, table: &'b Table) -> Call<'b> {
+        Call { table, core: &table.core, route: &table.route, ..*self }
+    }
+
     /// Returns the shards by the latest routes, or `None` if the wait for a ticket has taken some time in vain.
     async fn shards_of(
         &self,
@@ -103,8 +144,7 @@ impl Call<'_> {
             }
             let (routes, mut ticket) = (table.route.current(), Bytes::new());
             if let Some(login) = &table.core.login {
-                let call = Call { table, core: &table.core, route: &table.route, ..*self };
-                let Some(issued) = call.next_ticket(login, routes.table_id, progress).await? else {
+                let Some(issued) = self.on(table).next_ticket(login, routes.table_id, progress).await? else {
                     return Ok(None);
                 };
                 ticket = issued.signed.clone();
@@ -123,5 +163,16 @@ impl Call<'_> {
             }));
         }
         Ok(Some(all))
+    }
+}
+
+/// Says what it means that a store does not support a request about a snapshot.
+fn explained(unanswered: Unanswered) -> Error {
+    match unanswered.into_error() {
+        Error::Rejected { code: code @ ErrorCode::NotSupported, .. } => Error::Rejected {
+            code,
+            message: "a store runs a version without snapshots; finish the upgrade".into(),
+        },
+        error => error,
     }
 }

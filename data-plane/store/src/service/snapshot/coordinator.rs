@@ -212,9 +212,15 @@ impl SnapshotCoordinator {
                 .max(1),
             ..Default::default()
         };
-        match self.steps.call_store(header, Op::Snapshot(v1::SnapshotRequest { action }), deadline).await? {
-            kv_response::Result::Snapshot(response) => Ok(response),
-            _ => Err(unexpected_response(store_id)),
+        match self.steps.call_store(header, Op::Snapshot(v1::SnapshotRequest { action }), deadline).await {
+            Ok(kv_response::Result::Snapshot(response)) => Ok(response),
+            Ok(_) => Err(unexpected_response(store_id)),
+            Err(error) if error.code() == ErrorCode::NotSupported => {
+                let message =
+                    format!("store {store_id} runs a version without snapshots; finish the upgrade");
+                Err(wire_error(ErrorCode::NotSupported, message))
+            }
+            Err(error) => Err(error),
         }
     }
 }
