@@ -76,6 +76,9 @@ impl Failure {
         INVALID,
         None,
     );
+    /// The table's engine or site keeps no snapshots.
+    pub const CANNOT_PIN: Failure =
+        Failure(Cow::Borrowed("ERR this table cannot keep a snapshot"), ErrorCode::NotSupported, None);
     /// The task that ran a command has ended without a result.
     pub const INTERRUPTED: Failure = Failure(
         Cow::Borrowed("AMBIGUOUS the command was interrupted, and may or may not have been applied"),

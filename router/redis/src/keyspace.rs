@@ -148,6 +148,16 @@ pub trait Keyspace: Send + Sync + 'static {
         Box::pin(std::future::ready(None))
     }
 
+    /// Pins the shards of these keys, or the whole table if there are none. The result is read-only, and the snapshot ends with it.
+    fn pin(&self, _keys: Vec<Key>) -> Answer<'_, Arc<dyn Keyspace>> {
+        Box::pin(std::future::ready(Err(Failure::CANNOT_PIN)))
+    }
+
+    /// Returns true if all reads are of one moment, so that none needs to be checked.
+    fn is_at_snapshot(&self) -> bool {
+        false
+    }
+
     /// Reads or discards the marks of some keys, which change with every write. A mark is 0 if the table keeps none.
     fn marks(&self, keys: Vec<Key>, _action: Marks) -> Answer<'_, Vec<u32>> {
         Box::pin(std::future::ready(Ok(vec![0; keys.len()])))

@@ -70,6 +70,17 @@ impl Keyspace for Tagged {
         })
     }
 
+    fn pin(&self, keys: Vec<Key>) -> Answer<'_, Arc<dyn Keyspace>> {
+        Box::pin(async move {
+            let pinned = self.0.pin(keys.into_iter().map(placed).collect()).await?;
+            Ok(Arc::new(Tagged(pinned)) as Arc<dyn Keyspace>)
+        })
+    }
+
+    fn is_at_snapshot(&self) -> bool {
+        self.0.is_at_snapshot()
+    }
+
     fn marks(&self, keys: Vec<Key>, action: Marks) -> Answer<'_, Vec<u32>> {
         self.0.marks(keys.into_iter().map(placed).collect(), action)
     }

@@ -9,12 +9,16 @@ use crate::layout::{named, placed};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
 use undb_sdk::{Batch, Check, Commit, CommitOutcome, Consistency, Error, Key, Mutation, Record};
-use undb_sdk::{ErrorCode, ScanOptions, Span, Table, TurnExtent, TurnMode, WriteOutcome};
+use undb_sdk::{ErrorCode, ScanOptions, SnapshotRuns, Span, Table, TurnExtent, TurnMode, WriteOutcome};
 use undb_types::TRANSACTION_RECORDS_MAX;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const CHECKED_PAGE_LEN: u32 = 1000;
+/// An opening waits while the table has too many snapshots. After this time, a command continues without one.
+const PINNED_WITHIN: Duration = Duration::from_secs(2);
 
 fn found(page: Vec<(Key, Record)>) -> Vec<Found> {
     page.into_iter().map(|(key, record)| Found { key, record }).collect()
@@ -68,6 +72,22 @@ impl Keyspace for Table {
         })
     }
 
+    fn pin(&self, keys: Vec<Key>) -> Answer<'_, Arc<dyn Keyspace>> {
+        Box::pin(async move {
+            if self.is_at_secondary_site() {
+                return Err(Failure::CANNOT_PIN);
+            }
+            let hurried = self.clone().with_deadline(Some(Instant::now() + PINNED_WITHIN));
+            let mut runs = SnapshotRuns::of_keys(&hurried, keys)?.pinned();
+            let snapshot = runs.next().await?;
+            Ok(Arc::new(self.at(&snapshot)?) as Arc<dyn Keyspace>)
+        })
+    }
+
+    fn is_at_snapshot(&self) -> bool {
+        Table::is_at_snapshot(self)
+    }
+
     fn marks(&self, keys: Vec<Key>, action: Marks) -> Answer<'_, Vec<u32>> {
         Box::pin(async move {
             match Table::marks(self, &keys, action).await.map_err(Failure::from) {
@@ -107,7 +127,10 @@ impl Keyspace for Table {
     }
 
     fn view(&self, keys: Vec<Key>) -> Answer<'_, (Vec<Option<Record>>, bool)> {
-        Box::pin(async move { Ok(self.view_large(keys).await?) })
+        Box::pin(async move {
+            let (records, is_one_view) = self.view_large(keys).await?;
+            Ok((records, is_one_view || Table::is_at_snapshot(self)))
+        })
     }
 
     fn write(&self, batch: Batch) -> Answer<'_, WriteOutcome> {
@@ -115,10 +138,16 @@ impl Keyspace for Table {
     }
 
     fn get_atomic(&self, keys: Vec<Key>, values: bool) -> Answer<'_, Vec<Option<Record>>> {
+        if Table::is_at_snapshot(self) {
+            return Keyspace::get(self, keys, values);
+        }
         Box::pin(async move { Ok(Table::get_atomic(self, keys, values).await?) })
     }
 
     fn get_whole(&self, keys: Vec<Key>, values: bool) -> Answer<'_, Vec<Option<Record>>> {
+        if Table::is_at_snapshot(self) {
+            return Keyspace::get(self, keys, values);
+        }
         Box::pin(async move { Ok(Table::get_whole(self, keys, values).await?) })
     }
 

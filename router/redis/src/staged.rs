@@ -35,6 +35,7 @@
 //!
 //! A group that writes nothing and has read several shards takes no locks. It reads the versions again at one moment, and runs
 //! again if they differ. The proxy does the same before it reports a failure that reads of different moments could have caused.
+//! A command that has read a pinned snapshot needs neither check.
 //!
 //! A transaction that lists keys and creates one reads the listed ranges again just before its commit, and commits with their
 //! checks. An earlier check would fail on the transaction's own registry entries and pages.
@@ -131,6 +132,8 @@ struct State {
     versions: u64,
     /// What was read does not belong to one moment.
     is_torn: bool,
+    /// A snapshot has refused a read, probably because it lacks the shard of a key.
+    has_left_snapshot: bool,
     watch_lost: bool,
     is_relaxed: bool,
     listings: Vec<listings::Listing>,
@@ -341,6 +344,11 @@ impl Staged {
         self.state.lock().is_torn
     }
 
+    /// Returns true if a read has failed in a way that a snapshot of the whole table may avoid.
+    pub fn has_left_snapshot(&self) -> bool {
+        self.state.lock().has_left_snapshot
+    }
+
     async fn load(&self, keys: Vec<Key>, values: bool) -> Result<(), Failure> {
         let (mut missing, mut known) = (Vec::new(), Vec::new());
         {
@@ -380,7 +388,9 @@ impl Staged {
         result.inspect_err(|failure| {
             // Of too much at once is asked for again in parts.
             if failure.1 != ErrorCode::TooLarge {
-                self.state.lock().failure.get_or_insert_with(|| failure.clone());
+                let mut state = self.state.lock();
+                state.has_left_snapshot |= failure.1 == ErrorCode::InvalidArgument && self.is_at_snapshot();
+                state.failure.get_or_insert_with(|| failure.clone());
             }
         })
     }
@@ -535,7 +545,8 @@ impl Staged {
                 ));
             }
             let is_read_only = state.records.values().all(|staging| staging.written.is_none());
-            if is_read_only && self.watched.is_empty() && (state.records.len() <= 1 || state.moments <= 1) {
+            let is_one_moment = state.records.len() <= 1 || state.moments <= 1 || self.is_at_snapshot();
+            if is_read_only && self.watched.is_empty() && is_one_moment {
                 return Ok(Committed::Done);
             }
             let unread = self.watched.iter().filter(|(key, _)| !state.records.contains_key(key));
@@ -661,6 +672,10 @@ impl Keyspace for Staged {
 
     fn scope(&self) -> Scope {
         self.table.scope()
+    }
+
+    fn is_at_snapshot(&self) -> bool {
+        self.table.is_at_snapshot()
     }
 
     fn shards(&self, keys: &[Key]) -> Vec<usize> {

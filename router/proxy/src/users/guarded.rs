@@ -112,6 +112,18 @@ impl Keyspace for Guarded {
         })
     }
 
+    /// A snapshot shows nothing by itself, and each of its reads is checked.
+    fn pin(&self, keys: Vec<Key>) -> Answer<'_, Arc<dyn Keyspace>> {
+        Box::pin(async move {
+            let keys = self.keys.pin(keys).await?;
+            Ok(Arc::new(Self { keys, ..self.clone() }) as Arc<dyn Keyspace>)
+        })
+    }
+
+    fn is_at_snapshot(&self) -> bool {
+        self.keys.is_at_snapshot()
+    }
+
     fn marks(&self, keys: Vec<Key>, action: Marks) -> Answer<'_, Vec<u32>> {
         Box::pin(async move {
             self.allow(if action == Marks::Discard { Verb::Write } else { Verb::Read }, &keys, of_key)

@@ -1,16 +1,20 @@
-//! What a command does after it has lost a conflict: how long it pauses, when it asks the shard's leader for a turn, and when it
-//! gives up. See docs/internals/turns.md.
+//! What a command does after it has lost a conflict: how long it pauses, when it pins a snapshot or asks the shard's leader for a
+//! turn, and when it gives up. See docs/internals/turns.md.
+//!
+//! A first attempt always reads the live table. A reader that keeps losing pins the shards of its keys, and then cannot lose
+//! again. It takes a turn only if it gets no snapshot.
 
 use super::{Context, top};
 use crate::Failure;
-use crate::keyspace::Turn;
+use crate::keyspace::{Keyspace, Turn};
 use bytes::Bytes;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use undb_runtime::Backoff;
-use undb_sdk::{TurnExtent, TurnMode};
+use undb_sdk::{ErrorCode, Key, TurnExtent, TurnMode};
 use undb_types::{KeyRange, LARGE_BATCH_LEN_MAX};
 
 /// A command that keeps losing conflicts, or has waited in its lane for this long, fails without effect.
@@ -21,10 +25,12 @@ const CONFLICTS_MIN: u32 = 8;
 const CONFLICTS_WITHOUT_PAUSE: u32 = 2;
 /// After losing an attempt that took this long, which is half of an ordinary turn, a writer asks for long turns.
 const SLOW_ATTEMPT: Duration = Duration::from_secs(4);
+/// A reader that has tried for this long pins after its first conflict, because it would probably lose again.
+const SLOW_READ: Duration = Duration::from_millis(100);
 const PAUSE_FIRST: Duration = Duration::from_micros(800);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// The conflicts that one command, or one group of commands, has lost, and its turn.
+/// The conflicts that one command, or one group of commands, has lost, and its turn or snapshot.
 ///
 /// IMPORTANT: a command must write through `context`. Any other write would wait for the command's own turn.
 pub struct Contender {
@@ -38,7 +44,20 @@ pub struct Contender {
     /// The keys of all attempts so far, because a script may use other keys each time.
     keys: BTreeSet<Bytes>,
     turn: Option<Turn>,
+    snapshot: Option<Arc<dyn Keyspace>>,
+    pin_scope: PinScope,
     has_met_others: bool,
+}
+
+/// What a contender pins after a conflict.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PinScope {
+    /// It writes, or its table keeps no snapshots.
+    Nothing,
+    /// It pins the shards of the keys that it has used.
+    Keys,
+    /// It finds its keys while it runs, and one of them was outside its snapshot.
+    Table,
 }
 
 impl Contender {
@@ -47,7 +66,7 @@ impl Contender {
         Self::new(TurnMode::Exclusive, 1)
     }
 
-    /// Creates a contender that holds up writers only once it has lost repeatedly.
+    /// Creates a contender for a command that writes nothing.
     pub fn reader() -> Self {
         Self::new(TurnMode::Shared, 3)
     }
@@ -68,11 +87,13 @@ impl Contender {
             pauses: Backoff::new(PAUSE_FIRST, PAUSE_MAX),
             keys: BTreeSet::new(),
             turn: None,
+            snapshot: None,
+            pin_scope: if mode == TurnMode::Shared { PinScope::Keys } else { PinScope::Nothing },
             has_met_others: false,
         }
     }
 
-    /// Releases the turn, and begins to count the conflicts of the next transaction.
+    /// Releases the turn or snapshot, and begins to count the conflicts of the next transaction.
     pub fn restart(&mut self) {
         *self =
             Self { has_met_others: self.has_met_others, ..Self::new(self.mode, self.conflicts_before_turn) };
@@ -101,8 +122,36 @@ impl Contender {
         !self.extent.ranges.is_empty()
     }
 
-    /// Returns the context for the next attempt, whose writes carry the turn.
+    /// Returns true if its next snapshot would cover only the keys that `lost` is given.
+    pub fn pins_keys(&self) -> bool {
+        self.pin_scope == PinScope::Keys
+    }
+
+    /// Returns true if a read has failed because the contender's own snapshot has ended.
+    fn has_lost_snapshot(&self, failure: &Failure) -> bool {
+        self.snapshot.is_some() && matches!(failure.1, ErrorCode::SnapshotExpired | ErrorCode::NotPrimary)
+    }
+
+    /// Returns the result of an attempt, or `None` if it must be repeated because of a conflict or because its snapshot has ended.
+    pub fn unless_expired<T>(&self, attempt: Result<Option<T>, Failure>) -> Result<Option<T>, Failure> {
+        attempt.or_else(|failure| if self.has_lost_snapshot(&failure) { Ok(None) } else { Err(failure) })
+    }
+
+    /// Records that the table has failed a read. Returns true if another snapshot may answer it.
+    pub fn note_unreadable(&mut self, failure: &Failure) -> bool {
+        let is_outside =
+            self.snapshot.is_some() && self.pins_keys() && failure.1 == ErrorCode::InvalidArgument;
+        if is_outside {
+            self.pin_scope = PinScope::Table;
+        }
+        is_outside || self.has_lost_snapshot(failure)
+    }
+
+    /// Returns the context for the next attempt, whose reads see the snapshot, or whose writes carry the turn.
     pub fn context<'a>(&self, cx: &'a Context) -> Cow<'a, Context> {
+        if let Some(snapshot) = &self.snapshot {
+            return Cow::Owned(Context { keys: snapshot.clone(), ..cx.clone() });
+        }
         match &self.turn {
             Some(turn) if self.covers_shards() => {
                 let whole = turn.keys.unconfined().unwrap_or_else(|| turn.keys.clone());
@@ -114,10 +163,14 @@ impl Contender {
     }
 
     /// Records a conflict at these keys, and returns when the next attempt should begin. Inside a transaction it fails at
-    /// once, because a transaction is repeated as a whole.
+    /// once, because a transaction is repeated as a whole. So it does in the caller's snapshot, which would give the same result.
     pub async fn lost(&mut self, cx: &Context, keys: &[Bytes]) -> Result<(), Failure> {
         self.turn = None;
-        if cx.is_staged() || (self.conflicts >= CONFLICTS_MIN && self.began.elapsed() > PATIENCE) {
+        self.snapshot = None;
+        if cx.is_staged()
+            || cx.is_at_snapshot()
+            || (self.conflicts >= CONFLICTS_MIN && self.began.elapsed() > PATIENCE)
+        {
             return Err(Failure::CONTENDED);
         }
         self.conflicts += 1;
@@ -125,19 +178,41 @@ impl Contender {
         if self.conflicts > CONFLICTS_WITHOUT_PAUSE {
             tokio::time::sleep(self.pauses.next_delay()).await;
         }
-        if self.conflicts >= self.conflicts_before_turn {
+        let keeps_losing = self.conflicts >= self.conflicts_before_turn;
+        if self.pin_scope != PinScope::Nothing && (keeps_losing || self.began.elapsed() >= SLOW_READ) {
+            self.pin(cx, keys).await;
+        }
+        if keeps_losing && self.snapshot.is_none() {
             self.take_turn(cx, keys).await;
         }
         Ok(())
     }
 
-    /// Waits for a turn at these keys and those of earlier attempts. If the leader grants none, the next attempt goes without.
-    pub async fn take_turn(&mut self, cx: &Context, keys: &[Bytes]) {
+    /// Opens a snapshot for the next attempt. If the table has a lasting problem, that attempt reports it.
+    async fn pin(&mut self, cx: &Context, keys: &[Bytes]) {
+        let is_partial = self.pins_keys() && keys.len() <= LARGE_BATCH_LEN_MAX;
+        let tops = if is_partial { self.add_keys(keys) } else { Vec::new() };
+        match cx.keys.pin(tops).await {
+            Ok(snapshot) => self.snapshot = Some(snapshot),
+            Err(Failure(_, ErrorCode::NotSupported | ErrorCode::NotPrimary, _)) => {
+                self.pin_scope = PinScope::Nothing
+            }
+            Err(failure) => tracing::debug!(reason = %failure.0, "a read continues without a snapshot"),
+        }
+    }
+
+    /// Adds keys to those of earlier attempts, and returns the top records' keys of all.
+    fn add_keys(&mut self, keys: &[Bytes]) -> Vec<Key> {
         if self.keys.len() + keys.len() > LARGE_BATCH_LEN_MAX {
             self.keys.clear();
         }
         self.keys.extend(keys.iter().take(LARGE_BATCH_LEN_MAX).cloned());
-        let tops = self.keys.iter().map(top).collect();
+        self.keys.iter().map(top).collect()
+    }
+
+    /// Waits for a turn at these keys and those of earlier attempts. If the leader grants none, the next attempt goes without.
+    pub async fn take_turn(&mut self, cx: &Context, keys: &[Bytes]) {
+        let tops = self.add_keys(keys);
         self.turn = cx.keys.clone().take_turn(tops, self.mode, self.extent.clone()).await;
         self.attempt_began = Instant::now();
         self.has_met_others |=

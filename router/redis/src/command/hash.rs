@@ -275,23 +275,35 @@ async fn read(
 ) -> Result<Vec<Option<Record>>, Failure> {
     let mut contender = Contender::reader();
     loop {
-        let item = cx.item(key).await?;
-        let Some(hash) = item.hash()? else { return Ok(vec![None; names.len()]) };
-        // IMPORTANT: the hash's own record is read behind the fields. If it is still the same hash, they were its
-        // fields; otherwise they may be missing only because another hash has taken its place.
-        let fields = names.iter().map(|name| hash.field(key, name));
-        let keys: Vec<Key> = fields.chain([top(key)]).collect();
-        let mut found = match names {
-            [_] => cx.records(&keys, Key::clone, values).await?,
-            _ => cx.view(&keys).await?,
-        };
-        let last = found.pop().flatten();
-        let is_unchanged = last.as_ref().map(|record| record.version) == item.version();
-        if is_unchanged || Item::from_record(last).is_ok_and(|item| item.is_generation(hash)) {
+        let attempt = try_read(&contender.context(cx), key, names, values).await;
+        if let Some(found) = contender.unless_expired(attempt)? {
             return Ok(found);
         }
         contender.lost(cx, std::slice::from_ref(key)).await?;
     }
+}
+
+/// Returns `None` if another hash has taken the key meanwhile.
+async fn try_read(
+    cx: &Context,
+    key: &Bytes,
+    names: &[Bytes],
+    values: bool,
+) -> Result<Option<Vec<Option<Record>>>, Failure> {
+    let item = cx.item(key).await?;
+    let Some(hash) = item.hash()? else { return Ok(Some(vec![None; names.len()])) };
+    // IMPORTANT: the hash's own record is read behind the fields. If it is still the same hash, they were its
+    // fields; otherwise they may be missing only because another hash has taken its place.
+    let fields = names.iter().map(|name| hash.field(key, name));
+    let keys: Vec<Key> = fields.chain([top(key)]).collect();
+    let mut found = match names {
+        [_] => cx.records(&keys, Key::clone, values).await?,
+        _ => cx.view(&keys).await?,
+    };
+    let last = found.pop().flatten();
+    let is_unchanged = last.as_ref().map(|record| record.version) == item.version();
+    let is_same_hash = is_unchanged || Item::from_record(last).is_ok_and(|item| item.is_generation(hash));
+    Ok(is_same_hash.then_some(found))
 }
 
 /// HGET key field
@@ -327,25 +339,32 @@ pub async fn hlen(cx: Context, args: Vec<Bytes>) -> Outcome {
 async fn all(cx: &Context, key: &Bytes, values: bool) -> Result<Vec<(Bytes, Bytes)>, Failure> {
     let mut contender = Contender::reader();
     loop {
-        let item = cx.item(key).await?;
-        let Some(hash) = item.hash()? else { return Ok(Vec::new()) };
-        if let Some(fields) = shrunk::read(cx, key, &item, values).await? {
+        let attempt = try_all(&contender.context(cx), key, values).await;
+        if let Some(fields) = contender.unless_expired(attempt)? {
             return Ok(fields);
-        }
-        let seen = look(cx, key, hash, values).await?;
-        shrunk::remember(cx, hash, &seen.fields);
-        if seen.pages == 1 && seen.fields.len() as u64 == hash.len {
-            return Ok(seen.fields);
-        }
-        // Pages are read at different moments; and where fields are missing, the hash may be another by now. If
-        // nothing has changed up to a second look, all was there when the first one ended.
-        let again = look(cx, key, hash, false).await?;
-        let is_same = (again.fields.len(), again.versions) == (seen.fields.len(), seen.versions);
-        if is_same && cx.item(key).await?.is_generation(hash) {
-            return Ok(seen.fields);
         }
         contender.lost(cx, std::slice::from_ref(key)).await?;
     }
+}
+
+/// Returns `None` if the hash has changed meanwhile.
+async fn try_all(cx: &Context, key: &Bytes, values: bool) -> Result<Option<Vec<(Bytes, Bytes)>>, Failure> {
+    let item = cx.item(key).await?;
+    let Some(hash) = item.hash()? else { return Ok(Some(Vec::new())) };
+    if let Some(fields) = shrunk::read(cx, key, &item, values).await? {
+        return Ok(Some(fields));
+    }
+    let seen = look(cx, key, hash, values).await?;
+    shrunk::remember(cx, hash, &seen.fields);
+    if cx.is_at_snapshot() || (seen.pages == 1 && seen.fields.len() as u64 == hash.len) {
+        return Ok(Some(seen.fields));
+    }
+    // Pages are read at different moments; and where fields are missing, the hash may be another by now. If
+    // nothing has changed up to a second look, all was there when the first one ended.
+    let again = look(cx, key, hash, false).await?;
+    let is_same = (again.fields.len(), again.versions) == (seen.fields.len(), seen.versions);
+    let is_one_moment = is_same && cx.item(key).await?.is_generation(hash);
+    Ok(is_one_moment.then_some(seen.fields))
 }
 
 /// The fields of a hash, page by page.

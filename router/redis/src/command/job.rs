@@ -175,12 +175,18 @@ async fn run_all(
     let Some(first) = jobs.first() else { return outcomes };
     let (mut source, mut at_once) = (PageSource::new(&first.cx), jobs.len());
     while let Some(next) = jobs.get(outcomes.len()) {
-        let attempt = if jobs.len() > 1 && next.created.elapsed() > PATIENCE {
+        let mut attempt = if jobs.len() > 1 && next.created.elapsed() > PATIENCE {
             Attempt::Answered(vec![Err(Failure::CONTENDED)])
         } else {
             let group = &jobs[outcomes.len()..jobs.len().min(outcomes.len() + at_once)];
             attempt(group, watched, &source, contender, Splits::Held).await
         };
+        if let Attempt::Unreadable(failed) = &attempt
+            && let Some(Err(failure)) = failed.first()
+            && contender.note_unreadable(failure)
+        {
+            attempt = Attempt::Conflict(Vec::new(), Vec::new());
+        }
         match attempt {
             Attempt::Unreadable(failed) if failed.len() > 1 && conflicts_max != u32::MAX => break,
             Attempt::Answered(answered) | Attempt::Unreadable(answered) => {
@@ -193,7 +199,11 @@ async fn run_all(
             }
             Attempt::Fewer(count) => at_once = count,
             Attempt::Conflict(..) if contender.conflicts() + 1 >= conflicts_max => break,
-            Attempt::Conflict(used, listed) => {
+            Attempt::Conflict(mut used, listed) => {
+                // The attempt may have ended before it came to all its keys.
+                if contender.pins_keys() {
+                    used.extend(next.names());
+                }
                 contender.note_listed(listed);
                 if let Err(failure) = contender.lost(&first.cx, &used).await {
                     outcomes.push(Err(failure));
@@ -258,7 +268,7 @@ async fn stage_and_commit(cx: &Context, jobs: &[Job], staged: Arc<Staged>, split
         // A refusal may be the fault of one job, or of their number.
         match staged.failure() {
             _ if staged.is_torn() => return conflict(),
-            Some(failure) if !is_refusal(&failure) => {
+            Some(failure) if !is_refusal(&failure) || staged.has_left_snapshot() => {
                 return Attempt::Unreadable(vec![Err(failure); jobs.len()]);
             }
             Some(_) if outcomes.len() > 1 => return Attempt::Fewer(outcomes.len() - 1),

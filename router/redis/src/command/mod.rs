@@ -195,6 +195,11 @@ impl Context {
     pub fn is_staged(&self) -> bool {
         self.staged.is_some()
     }
+
+    /// Returns true if all reads are of one moment, and nothing can be written.
+    pub fn is_at_snapshot(&self) -> bool {
+        self.keys.is_at_snapshot()
+    }
 }
 
 /// The fields in one step of work on a hash that exceeds a transaction. An ordinary batch holds 1,000 mutations.

@@ -304,20 +304,28 @@ impl Context {
                 Err(failure) => return Err(failure),
             }
         }
-        let versions = |found: &[Option<Record>]| -> Vec<u64> {
-            found.iter().map(|record| record.as_ref().map_or(0, |record| record.version)).collect()
-        };
         let mut names: Vec<Bytes> = keys.iter().map(|key| key.hash.clone()).collect();
         names.dedup();
         let mut contender = Contender::reader();
         loop {
-            let found = self.records(keys, Key::clone, true).await?;
-            // Unchanged from the last read of the one round to the first of the next.
-            if versions(&found) == versions(&self.records(keys, Key::clone, false).await?) {
+            let attempt = contender.context(self).try_view(keys).await;
+            if let Some(found) = contender.unless_expired(attempt)? {
                 return Ok(found);
             }
             contender.lost(self, &names).await?;
         }
+    }
+
+    /// Reads records in several requests. Returns `None` if one has changed meanwhile.
+    async fn try_view(&self, keys: &[Key]) -> Result<Option<Vec<Option<Record>>>, Failure> {
+        let versions = |found: &[Option<Record>]| -> Vec<u64> {
+            found.iter().map(|record| record.as_ref().map_or(0, |record| record.version)).collect()
+        };
+        let found = self.records(keys, Key::clone, true).await?;
+        // Unchanged from the last read of the one round to the first of the next.
+        let is_one_moment = self.is_at_snapshot()
+            || versions(&found) == versions(&self.records(keys, Key::clone, false).await?);
+        Ok(is_one_moment.then_some(found))
     }
 
     /// Records with their values, as many as one client may have in memory.

@@ -51,7 +51,7 @@ impl Context {
             Some(entry.when(Expect::Absent).overdrawing())
         };
         let entries: Vec<Mutation> = first.into_iter().chain(later).filter_map(entry).collect();
-        if entries.is_empty() {
+        if entries.is_empty() || self.is_at_snapshot() {
             return;
         }
         let Ok(guard) = self.collections.registering_orphans.clone().try_lock_owned() else { return };

@@ -137,17 +137,25 @@ impl Context {
         let (source, mut contender) = (PageSource::new(&current), Contender::reader());
         let mut known = Some(record).filter(|_| !self.is_stale && !self.is_staged());
         loop {
-            let staged = self.staged.clone().unwrap_or_else(|| current.begin(Arc::default(), source.clone()));
+            let staged = self
+                .staged
+                .clone()
+                .unwrap_or_else(|| contender.context(&current).begin(Arc::default(), source.clone()));
             if let Some(record) = known.take() {
                 staged.assume_read(top(key), record);
             }
             let cx = current.inside(&staged);
-            let opened = open(&cx, key, cx.item(key).await?, wanted).await;
+            let opened = match cx.item(key).await {
+                Ok(item) => open(&cx, key, item, wanted).await,
+                Err(failure) => Err(failure),
+            };
             // One top record and the immutable pages that it refers to need no commit.
-            if !staged.is_torn() {
-                return Ok(opened?.map(|(excerpt, _)| excerpt));
+            if !staged.is_torn()
+                && let Some(opened) = contender.unless_expired(opened.map(Some))?
+            {
+                return Ok(opened.map(|(excerpt, _)| excerpt));
             }
-            contender.lost(self, std::slice::from_ref(key)).await?;
+            contender.lost(&current, std::slice::from_ref(key)).await?;
         }
     }
 

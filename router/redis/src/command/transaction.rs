@@ -59,7 +59,7 @@ pub fn check_key_count(keys: &[Bytes]) -> Result<(), Failure> {
 /// Below cluster level 4, fails unless the keys are in one shard. If only the table's present shape puts them there, its automatic
 /// splits are held.
 pub async fn require_one_shard_below_level_4(cx: &Context, keys: &[Bytes]) -> Result<(), Failure> {
-    if same_slot(keys) || cx.allows(Feature::Transactions).await {
+    if same_slot(keys) || cx.is_at_snapshot() || cx.allows(Feature::Transactions).await {
         return Ok(());
     }
     let tops: Vec<_> = keys.iter().map(super::top).collect();

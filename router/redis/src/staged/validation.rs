@@ -45,6 +45,7 @@ impl Staged {
     pub async fn is_outdated(&self) -> bool {
         let moments = self.state.lock().moments;
         let is_outdated = moments > 1
+            && !self.table.is_at_snapshot()
             && self.is_at_level_4().await
             && self.validate().await.is_ok_and(|committed| committed != Committed::Done);
         self.state.lock().is_torn |= is_outdated;

@@ -14,29 +14,35 @@ use undb_rdb::{self as rdb, Value};
 pub async fn payload(cx: &Context, key: &Bytes) -> Outcome {
     let mut contender = Contender::reader();
     loop {
-        let outcome = match cx.item(key).await? {
-            Item::Absent => Ok(Reply::Null),
-            Item::Text(record) => Ok(encoded(&Value::String(record.value))),
-            item if item.is_paged_string() => cx
-                .text(key)
-                .await
-                .map(|text| text.map_or(Reply::Null, |text| encoded(&Value::String(text.value)))),
-            Item::Hash(..) => hash_payload(cx, key).await,
-            Item::Collection(record) if cx.is_staged() => {
-                collection_payload(cx.clone(), key.clone(), record.kind).await
-            }
-            Item::Collection(record) => {
-                let name = key.clone();
-                cx.job(key, move |cx| collection_payload(cx, name.clone(), record.kind)).read().await
-            }
-        };
-        match outcome {
-            // The key has changed its type since it was first read.
-            Err(failure) if failure == Failure::WRONG_TYPE => {
-                contender.lost(cx, std::slice::from_ref(key)).await?
-            }
-            outcome => return outcome,
+        let attempt = try_payload(&contender.context(cx), key).await;
+        if let Some(reply) = contender.unless_expired(attempt)? {
+            return Ok(reply);
         }
+        contender.lost(cx, std::slice::from_ref(key)).await?;
+    }
+}
+
+/// Returns `None` if the key has changed its type since it was first read.
+async fn try_payload(cx: &Context, key: &Bytes) -> Result<Option<Reply>, Failure> {
+    let outcome = match cx.item(key).await? {
+        Item::Absent => Ok(Reply::Null),
+        Item::Text(record) => Ok(encoded(&Value::String(record.value))),
+        item if item.is_paged_string() => cx
+            .text(key)
+            .await
+            .map(|text| text.map_or(Reply::Null, |text| encoded(&Value::String(text.value)))),
+        Item::Hash(..) => hash_payload(cx, key).await,
+        Item::Collection(record) if cx.is_staged() => {
+            collection_payload(cx.clone(), key.clone(), record.kind).await
+        }
+        Item::Collection(record) => {
+            let name = key.clone();
+            cx.job(key, move |cx| collection_payload(cx, name.clone(), record.kind)).read().await
+        }
+    };
+    match outcome {
+        Err(failure) if failure == Failure::WRONG_TYPE => Ok(None),
+        outcome => outcome.map(Some),
     }
 }
 

@@ -5,9 +5,10 @@
 //!
 //! ## Turns in the Redis proxy
 //!
-//! A command takes no turn until it has lost a conflict, and a command that only reads takes a shared one after three. The turn
-//! covers the keys that its attempts have used. If they are in several shards, the SDK takes a turn in each, in the order of
-//! the keys, so that two commands cannot wait for each other.
+//! A command takes no turn until it has lost a conflict. A command that only reads pins a snapshot instead (`contender.rs`), and
+//! takes a shared turn only if it gets none and has lost three conflicts. The turn covers the keys that its attempts have used.
+//! If they are in several shards, the SDK takes a turn in each, in the order of the keys, so that two commands cannot wait for
+//! each other.
 //!
 //! With turns, several proxies alternate on a busy key with large groups and without lost commits. The lane stops taking turns
 //! after four groups that met nobody. If that leads to a conflict at once, it doubles the number, up to 128.
@@ -19,8 +20,8 @@
 //! not stall the groups behind it. It also leaves when one of its commands cannot read its keys, so that an unavailable shard
 //! fails only the commands that use it.
 //!
-//! A command can still fail with `BUSY` if one attempt takes longer than a long turn lasts, if the stores run an older release,
-//! or if its keys keep changing through writes that never wait.
+//! A command without a snapshot can still fail with `BUSY` if one attempt takes longer than a long turn lasts, if the stores
+//! run an older release, or if its keys keep changing through writes that never wait.
 //!
 //! The metrics `undb_store_turn_wait_seconds`, `undb_store_held_write_seconds` and `undb_store_expired_turns_total` show how
 //! much a store's clients compete.
