@@ -112,7 +112,7 @@ pub fn exit_of(code: ErrorCode) -> Exit {
         ErrorCode::Unauthenticated | ErrorCode::PermissionDenied => Exit::Denied,
         ErrorCode::TableNotFound | ErrorCode::NotFound => Exit::NotFound,
         ErrorCode::NotSupported => Exit::Unsupported,
-        ErrorCode::DeadlineExceeded => Exit::Unavailable,
+        ErrorCode::DeadlineExceeded | ErrorCode::SnapshotExpired => Exit::Unavailable,
         ErrorCode::Corruption => Exit::Corrupt,
         ErrorCode::Internal | ErrorCode::Unspecified => Exit::Internal,
         code if (code as i32) < 40 => Exit::Unavailable,

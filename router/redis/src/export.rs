@@ -1,7 +1,8 @@
 //! Reads a Redis value of any size in batches, for `undb export`.
 //!
 //! Pages never change, so a collection is read as it was when its top record was read, or the read ends with
-//! [`ReadError::Changed`]. The fields of a hash change in place, so each batch of fields is of its own moment.
+//! [`ReadError::Changed`]. The fields of a hash change in place, so its batches are of one moment only if the table
+//! reads a snapshot.
 
 use crate::Failure;
 use crate::collection::{RdbPieces, TreeEntry, Walk};
@@ -61,7 +62,7 @@ pub struct ValueReader {
 
 impl ValueReader {
     /// Begins at a record for which [`crate::is_redis_top`] holds. `following` are the records that the same page of a scan
-    /// has after it. If they include all fields of a hash, nothing more is read.
+    /// has after it, at the same moment. If they include all fields of a hash, nothing more is read.
     pub fn new(table: &Table, key: Key, top: Record, following: &[(Key, Record)]) -> Result<Self, ReadError> {
         let suffix = redis_kind::parts_prefix(top.kind, &top.value).ok_or(ReadError::Corrupt)?;
         let prefix = Bytes::from([&key.sort[..], &suffix].concat());
@@ -84,6 +85,11 @@ impl ValueReader {
             State::Collection(walk, pieces)
         };
         Ok(Self { table: table.clone(), key, top, prefix, state })
+    }
+
+    /// Returns true if the batches may be of different moments without an error.
+    pub fn may_mix_moments(&self) -> bool {
+        matches!(self.state, State::Hash { scan: Some(_), .. }) && !self.table.is_at_snapshot()
     }
 
     /// Returns true for a paged string to which HTTP has given a content type.
@@ -140,7 +146,7 @@ impl ValueReader {
             State::Hash { hash, scan, fields_read, .. } => (hash, scan.is_some(), fields_read),
         };
         let mut top = self.top;
-        if is_scanned {
+        if is_scanned && !self.table.is_at_snapshot() {
             // The fields of a hash that was deleted or has expired can disappear in the middle of the scan.
             let is_same = |now: &Record| {
                 now.kind == KIND_HASH

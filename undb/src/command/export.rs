@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use undb_import::export::{self, Destination, Error, Omission, OnProgress, Options};
 use undb_runtime::Shutdown;
-use undb_sdk::{Span, Table};
+use undb_sdk::{ErrorCode, Span, Table};
 use undb_terminal::progress::Progress;
 
 const EXAMPLES: &str = "\
@@ -23,8 +23,8 @@ Examples:
   undb export --format csv | gzip > all.csv.gz
   undb export graph social.jsonl                 vertices, edges and indexes
 
-An export is not a snapshot: a key that is written meanwhile has its old or its new value. Stop the
-writers first, or export a restored backup. FILE appears only when the export has succeeded.
+Without --snapshot, a key that is written meanwhile has its old or its new value. FILE appears only
+when the export has succeeded.
 The export stops with exit code 6 at a record that the format cannot hold, such as one with a sort
 key in an RDB file. In CSV, a cell that a spreadsheet would interpret begins with an apostrophe,
 which `undb import` removes.";
@@ -64,6 +64,9 @@ struct Target {
     /// Replace FILE if it exists
     #[arg(long)]
     overwrite: bool,
+    /// Export everything as of one moment, within one hour
+    #[arg(long)]
+    snapshot: bool,
     /// Do not show progress
     #[arg(long, short)]
     quiet: bool,
@@ -134,6 +137,7 @@ pub async fn run(args: Args) -> Outcome {
         },
         span: args.prefix.clone().map_or(Span::All, |prefix| Span::Prefix(prefix.into_vec().into())),
         skips_tagged: args.skip_tagged,
+        is_snapshot: args.target.snapshot,
         allows_omissions: args.allow_partial,
         spool_dir: destination.spool_dir(),
     };
@@ -144,7 +148,7 @@ pub async fn run(args: Args) -> Outcome {
         export::write_records(&table, &options, to, on_progress).await
     };
     let summary = args.target.write(destination, format, &progress, work).await?;
-    report(&counted(summary.keys, "key"), &progress);
+    args.target.report(&counted(summary.keys, "key"), &progress);
     report_portability(&summary, &args);
     match summary.first_omission {
         None => Ok(Exit::Ok),
@@ -167,19 +171,13 @@ async fn graph(args: &GraphArgs) -> Outcome {
     let progress =
         Progress::new(table_bytes(&args.connect, &table).await, 0, 0, args.target.quiet).counting("element");
     let work = async |to: &mut dyn Write, on_progress: OnProgress<'_>| {
-        export::graph::write_graph(&table, to, on_progress).await
+        export::graph::write_graph(&table, args.target.snapshot, to, on_progress).await
     };
     let summary = args.target.write(destination, export::Format::Jsonl, &progress, work).await?;
     let vertices = if summary.vertices == 1 { "vertex" } else { "vertices" };
-    report(&format!("{} {vertices} and {}", summary.vertices, counted(summary.edges, "edge")), &progress);
+    let what = format!("{} {vertices} and {}", summary.vertices, counted(summary.edges, "edge"));
+    args.target.report(&what, &progress);
     Ok(Exit::Ok)
-}
-
-fn report(what: &str, progress: &Progress) {
-    output::note(format_args!(
-        "{what} exported in {}; this is not a snapshot, so writes during that time may be included only in part",
-        span(progress.elapsed().as_secs_f64())
-    ));
 }
 
 /// Names the keys that other tools may not read as the user expects.
@@ -282,6 +280,18 @@ impl Target {
         }
     }
 
+    fn report(&self, what: &str, progress: &Progress) {
+        let isolation = if self.snapshot {
+            " from one snapshot"
+        } else {
+            "; this is not a snapshot, so writes during that time may be included only in part"
+        };
+        output::note(format_args!(
+            "{what} exported in {}{isolation}",
+            span(progress.elapsed().as_secs_f64())
+        ));
+    }
+
     fn unwritable(&self, error: &io::Error) -> Failure {
         match error.kind() {
             _ if self.is_stdout() => {
@@ -296,7 +306,16 @@ impl Target {
 
     fn failure(&self, error: Error) -> Failure {
         let omission = match error {
+            Error::Table(error) if self.snapshot && error.code() == ErrorCode::SnapshotExpired => {
+                let message =
+                    format!("the export has lost its snapshot: {error}; run it again, or omit --snapshot");
+                return Failure::new(Exit::Unavailable, message);
+            }
             Error::Table(error) => return error.into(),
+            Error::Snapshot(error) => {
+                let cause = Failure::from(error);
+                return Failure::new(cause.exit, format!("cannot open a snapshot: {}", cause.message));
+            }
             Error::Graph(error) => return error.into(),
             Error::Write(error) => return self.unwritable(&error),
             Error::Incomplete(omission) => omission,

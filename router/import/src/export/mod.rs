@@ -4,6 +4,7 @@
 //! records.rs  Selection --pages--> json.rs, csv.rs or undb-rdb --> destination.rs
 //!                 `-> undb_redis::export --batches--> spool --^
 //! graph/      scan --> lines of vertices and edges -------------^
+//! snapshot.rs the pinned snapshots that both read
 //! ```
 //! **Invariants.** Memory holds one page of a scan and one batch of a Redis value. A Redis value is written completely or not at
 //! all. A file gets its name only when it is complete.
@@ -15,6 +16,7 @@ mod destination;
 pub mod graph;
 mod json;
 mod records;
+mod snapshot;
 
 pub use destination::Destination;
 pub use json::record_json;
@@ -33,6 +35,9 @@ pub type OnProgress<'a> = &'a dyn Fn(u64, u64);
 pub enum Error {
     #[error(transparent)]
     Table(#[from] undb_sdk::Error),
+    /// The snapshot of the whole table could not be opened.
+    #[error(transparent)]
+    Snapshot(undb_sdk::Error),
     #[error(transparent)]
     Graph(#[from] undb_graph_model::Error),
     #[error(transparent)]

@@ -2,7 +2,10 @@
 //!
 //! The scan skips the fields and pages of Redis values. Each value is instead read from its top record into a spool, so that it
 //! can start over when a write interferes, and so that its length is known before its elements are written.
+//!
+//! A plain export reads a value from a snapshot of its shard if a write has interfered, or if it is a hash that exceeds the scan's page.
 
+use super::snapshot::{PinnedTable, ShardSnapshot};
 use super::{Error, LITERAL, NAMING, Omission, OnProgress, csv, record_json, stored_bytes};
 use futures::future::LocalBoxFuture;
 use std::io::{self, BufWriter, Seek, Write};
@@ -10,13 +13,14 @@ use std::path::PathBuf;
 use undb_rdb::{FileChecksum, KeyEncoder, StreamEncoding, Value};
 use undb_redis::export::{ReadError, ValueReader};
 use undb_redis::{RedisPart, Selection, is_redis_top, stored_key};
-use undb_sdk::{Key, Record, Span, Table};
+use undb_sdk::{ErrorCode, Key, Record, Span, Table, Turn, TurnMode};
 use undb_terminal::bytes_text::escaped;
 
 const PAGE_LEN: u32 = 1000;
 /// A larger Redis value goes through a temporary file.
 const SPOOL_MEMORY_BYTES: usize = 8 << 20;
 const READ_ATTEMPTS: u32 = 10;
+const ATTEMPTS_WITHOUT_TURN: u32 = 2;
 
 /// The format of a file of records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +47,8 @@ pub struct Options {
     pub stream_encoding: StreamEncoding,
     pub span: Span,
     pub skips_tagged: bool,
+    /// All records are of one moment.
+    pub is_snapshot: bool,
     /// An omission is counted, instead of stopping the export.
     pub allows_omissions: bool,
     pub spool_dir: PathBuf,
@@ -99,6 +105,7 @@ impl Write for Output<'_> {
 
 struct Export<'a> {
     table: &'a Table,
+    shard: ShardSnapshot,
     selection: Selection,
     options: &'a Options,
     out: Output<'a>,
@@ -108,6 +115,8 @@ struct Export<'a> {
 /// Why a Redis value was not written.
 #[derive(Debug, thiserror::Error)]
 enum ValueError {
+    #[error("the value cannot be read at one moment without a snapshot")]
+    NeedsSnapshot,
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error(transparent)]
@@ -121,7 +130,16 @@ pub fn write_records<'a>(
     to: &'a mut dyn Write,
     on_progress: OnProgress<'a>,
 ) -> LocalBoxFuture<'a, Result<Summary, Error>> {
-    Box::pin(async move { export_records(&table.pinned(), options, to, on_progress).await })
+    Box::pin(async move {
+        let live = table.pinned();
+        if !options.is_snapshot {
+            return export_records(&live, options, to, on_progress).await;
+        }
+        let pinned = PinnedTable::open(&live).await?;
+        let summary = export_records(&pinned.table, options, to, on_progress).await;
+        pinned.close().await;
+        summary
+    })
 }
 
 async fn export_records(
@@ -131,32 +149,18 @@ async fn export_records(
     on_progress: OnProgress<'_>,
 ) -> Result<Summary, Error> {
     let selection = Selection::new(table.clone(), options.span.clone(), options.skips_tagged)?;
-    let mut scan = selection.scan(false, false, PAGE_LEN)?;
     let out = Output { to, checksum: (options.format == Format::Rdb).then(FileChecksum::default) };
-    let (mut export, mut bytes) = (Export { table, selection, options, out, summary: Summary::default() }, 0);
+    let shard = ShardSnapshot::new(table);
+    let mut export = Export { table, shard, selection, options, out, summary: Summary::default() };
     match options.format {
         Format::Jsonl => {}
         Format::Csv if table.hash_tags() => writeln!(export.out, "{}", csv::COLUMNS.join(","))?,
         Format::Csv => writeln!(export.out, "{},{NAMING}", csv::COLUMNS.join(","))?,
         Format::Rdb => export.out.write_all(undb_rdb::FILE_START)?,
     }
-    while let Some(page) = scan.next_page().await? {
-        for (at, (key, record)) in page.iter().enumerate() {
-            match RedisPart::of(key, record.kind) {
-                None => export.write_key(key, record.clone(), &page[at + 1..]).await?,
-                // A bulk import loads records as they are, so it needs the registry of collections.
-                Some(RedisPart::Registry) => {
-                    export.out.write_all(&line(options.format, table, key, record))?
-                }
-                Some(RedisPart::Field(_) | RedisPart::Page(_)) => {}
-            }
-        }
-        bytes += page.iter().map(stored_bytes).sum::<u64>();
-        on_progress(bytes, export.summary.keys);
-    }
-    if scan.is_search_denied {
-        export.omit(Omission::TaggedKeys)?;
-    }
+    let scanned = export.write_pages(on_progress).await;
+    export.shard.close().await;
+    scanned?;
     if let Some(checksum) = export.out.checksum.take() {
         export.out.write_all(&checksum.end())?;
     }
@@ -193,13 +197,38 @@ impl Export<'_> {
         Ok(())
     }
 
+    async fn write_pages(&mut self, on_progress: OnProgress<'_>) -> Result<(), Error> {
+        let (mut scan, mut bytes) = (self.selection.scan(false, false, PAGE_LEN)?, 0);
+        while let Some(page) = scan.next_page().await? {
+            self.shard.close_if_old().await;
+            for (at, (key, record)) in page.iter().enumerate() {
+                let following = if scan.is_page_of_one_moment { &page[at + 1..] } else { &[] };
+                match RedisPart::of(key, record.kind) {
+                    None => self.write_key(key, record.clone(), following).await?,
+                    // A bulk import loads records as they are, so it needs the registry of collections.
+                    Some(RedisPart::Registry) => {
+                        self.out.write_all(&line(self.options.format, self.table, key, record))?
+                    }
+                    Some(RedisPart::Field(_) | RedisPart::Page(_)) => {}
+                }
+            }
+            bytes += page.iter().map(stored_bytes).sum::<u64>();
+            on_progress(bytes, self.summary.keys);
+        }
+        if scan.is_search_denied {
+            self.omit(Omission::TaggedKeys)?;
+        }
+        Ok(())
+    }
+
     async fn write_key(
         &mut self,
         key: &Key,
-        mut record: Record,
-        mut following: &[(Key, Record)],
+        record: Record,
+        following: &[(Key, Record)],
     ) -> Result<(), Error> {
         let (name, is_rdb) = (self.selection.name(key), self.options.format == Format::Rdb);
+        let table = self.table;
         let shown = || format!("{:.200}", escaped(&name.hash));
         if is_rdb && !name.sort.is_empty() {
             return self.omit(Omission::SortKey(shown()));
@@ -211,37 +240,76 @@ impl Export<'_> {
                 return self.omit(Omission::SameName(shown()));
             }
         }
-        for _ in 0..READ_ATTEMPTS {
-            let loses_kind = if is_redis_top(key, record.kind, &record.value) {
-                match self.write_value(key, &name, record, following).await {
-                    Ok(loses_kind) => loses_kind,
-                    Err(ValueError::Write(error)) => return Err(error.into()),
-                    Err(ValueError::Read(ReadError::Table(error))) => return Err(error.into()),
-                    Err(ValueError::Read(ReadError::Corrupt)) => {
-                        return self.omit(Omission::Corrupt(shown()));
-                    }
-                    Err(ValueError::Read(ReadError::Changed)) => {
-                        let Some(current) = self.table.get(key).await? else { return Ok(()) };
-                        (record, following) = (current, &[]);
-                        continue;
-                    }
+        let mut written = self.write_record(table, key, &name, record, following, None).await;
+        for attempt in 1..READ_ATTEMPTS {
+            match &written {
+                Err(ValueError::NeedsSnapshot | ValueError::Read(ReadError::Changed)) => {}
+                Err(ValueError::Read(ReadError::Table(error)))
+                    if error.code() == ErrorCode::SnapshotExpired && !table.is_at_snapshot() =>
+                {
+                    self.shard.close().await;
                 }
-            } else if is_rdb {
-                let string = Value::String(record.value.clone());
-                let parts = KeyEncoder::default().finish(&name.hash, expiry(&record), &string);
-                parts.iter().try_for_each(|part| self.out.write_all(part))?;
-                record.kind != 0
-            } else {
-                self.out.write_all(&line(self.options.format, self.table, key, &record))?;
-                false
-            };
-            self.summary.keys += 1;
-            if !is_rdb && name != *key {
-                self.summary.tagged_keys.add(&name);
+                _ => break,
             }
-            return if loses_kind { self.omit(Omission::Kind(shown())) } else { Ok(()) };
+            written = self.write_again(key, &name, attempt).await;
         }
-        self.omit(Omission::Changing(shown()))
+        match written {
+            Ok(false) => Ok(()),
+            Ok(true) => self.omit(Omission::Kind(shown())),
+            Err(ValueError::Write(error)) => Err(error.into()),
+            Err(ValueError::Read(ReadError::Table(error))) => Err(error.into()),
+            Err(ValueError::Read(ReadError::Corrupt)) => self.omit(Omission::Corrupt(shown())),
+            Err(ValueError::NeedsSnapshot | ValueError::Read(ReadError::Changed)) => {
+                self.omit(Omission::Changing(shown()))
+            }
+        }
+    }
+
+    /// Reads a key again, from a snapshot if the table can be pinned. Otherwise later attempts make its writers wait.
+    async fn write_again(&mut self, key: &Key, name: &Key, attempt: u32) -> Result<bool, ValueError> {
+        let live = self.table;
+        let pinned = self.shard.table_for(live, key).await.map_err(ReadError::Table)?;
+        let turn = if pinned.is_none() && attempt >= ATTEMPTS_WITHOUT_TURN {
+            live.take_turn(std::slice::from_ref(key), TurnMode::Shared).await.ok().flatten()
+        } else {
+            None
+        };
+        let table = pinned.as_ref().unwrap_or(live);
+        let Some(record) = table.get(key).await.map_err(ReadError::Table)? else { return Ok(false) };
+        self.write_record(table, key, name, record, &[], turn).await
+    }
+
+    /// Writes a key whose record was read from `table`. Returns true if the format loses its kind.
+    async fn write_record(
+        &mut self,
+        table: &Table,
+        key: &Key,
+        name: &Key,
+        record: Record,
+        following: &[(Key, Record)],
+        turn: Option<Turn>,
+    ) -> Result<bool, ValueError> {
+        let is_rdb = self.options.format == Format::Rdb;
+        let loses_kind = if is_redis_top(key, record.kind, &record.value) {
+            let reader = ValueReader::new(table, key.clone(), record, following)?;
+            if reader.may_mix_moments() && self.shard.can_pin {
+                return Err(ValueError::NeedsSnapshot);
+            }
+            self.write_value(key, name, reader, turn).await?
+        } else if is_rdb {
+            let string = Value::String(record.value.clone());
+            let parts = KeyEncoder::default().finish(&name.hash, expiry(&record), &string);
+            parts.iter().try_for_each(|part| self.out.write_all(part))?;
+            record.kind != 0
+        } else {
+            self.out.write_all(&line(self.options.format, self.table, key, &record))?;
+            false
+        };
+        self.summary.keys += 1;
+        if !is_rdb && name != key {
+            self.summary.tagged_keys.add(name);
+        }
+        Ok(loses_kind)
     }
 
     /// Writes a Redis value once all of it has been read. Returns true if the format loses its content type.
@@ -249,12 +317,11 @@ impl Export<'_> {
         &mut self,
         key: &Key,
         name: &Key,
-        top: Record,
-        following: &[(Key, Record)],
+        mut reader: ValueReader,
+        turn: Option<Turn>,
     ) -> Result<bool, ValueError> {
         let (format, mut encoder) = (self.options.format, KeyEncoder::new(self.options.stream_encoding));
         let mut is_unportable = false;
-        let mut reader = ValueReader::new(self.table, key.clone(), top, following)?;
         let mut spool =
             BufWriter::new(tempfile::spooled_tempfile_in(SPOOL_MEMORY_BYTES, &self.options.spool_dir));
         while let Some(batch) = reader.next_batch().await? {
@@ -271,6 +338,8 @@ impl Export<'_> {
         }
         let has_content_type = reader.has_content_type();
         let (top, pieces) = reader.finish().await?;
+        // Writers must not wait for a slow destination.
+        drop(turn);
         let [before, after] = if format == Format::Rdb {
             let (last, earlier) = pieces.split_last().ok_or(ReadError::Corrupt)?;
             earlier.iter().try_for_each(|piece| spool.write_all(&encoder.piece(piece)))?;

@@ -28,6 +28,8 @@ pub struct SelectionScan {
     pub searched: u64,
     /// The client may not read all tags that could match, so the search has ended early.
     pub is_search_denied: bool,
+    /// The records of the last page were read at one moment.
+    pub is_page_of_one_moment: bool,
 }
 
 impl Selection {
@@ -78,6 +80,7 @@ impl Selection {
             page_len: page_len.max(1) as usize,
             searched: 0,
             is_search_denied: false,
+            is_page_of_one_moment: true,
         })
     }
 }
@@ -119,7 +122,8 @@ impl SelectionScan {
             return Ok(Some(page));
         }
         let keys: Vec<Key> = page.into_iter().map(|(key, _)| key).collect();
-        let records = self.selection.table.get_many(keys.clone()).await?;
+        let (records, is_one_view) = self.selection.table.view_large(keys.clone()).await?;
+        self.is_page_of_one_moment = is_one_view || self.selection.table.is_at_snapshot();
         Ok(Some(keys.into_iter().zip(records).filter_map(|(key, record)| Some((key, record?))).collect()))
     }
 

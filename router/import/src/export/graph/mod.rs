@@ -3,6 +3,7 @@
 //! It scans the table's records instead of querying the graph, so a vertex with any number of edges takes no more memory than another.
 
 mod line;
+mod snapshot;
 
 pub use line::Line;
 
@@ -20,13 +21,23 @@ pub struct Summary {
     pub edges: u64,
 }
 
-/// Writes the graph of a table.
+/// Writes the graph of a table. With `is_snapshot`, all of it is of one moment.
 pub fn write_graph<'a>(
     table: &'a Table,
+    is_snapshot: bool,
     to: &'a mut dyn Write,
     on_progress: OnProgress<'a>,
 ) -> LocalBoxFuture<'a, Result<Summary, Error>> {
-    Box::pin(async move { export_graph(&table.pinned(), to, on_progress).await })
+    Box::pin(async move {
+        let live = table.pinned();
+        if !is_snapshot {
+            return export_graph(&live, to, on_progress).await;
+        }
+        let pinned = snapshot::pin_graph(&live).await?;
+        let summary = export_graph(&pinned.table, to, on_progress).await;
+        pinned.close().await;
+        summary
+    })
 }
 
 async fn export_graph(
