@@ -12,6 +12,7 @@ mod compat;
 mod completions;
 mod dev;
 mod encryption;
+mod export_snapshots;
 mod files;
 mod full_disk;
 mod gate;
