@@ -131,6 +131,13 @@ impl Table {
         Self { is_causal: true, ..self.clone() }
     }
 
+    /// Returns the table at the site that serves this handle's calls now. A handle of another site does not follow a switchover,
+    /// and does not see this client's writes at a secondary site.
+    #[doc(hidden)] // For graphs, which write only at the primary.
+    pub fn at_serving_site(&self) -> Self {
+        self.other_site(self.sites, self.consistency).as_deref().unwrap_or(self).clone()
+    }
+
     /// Returns true if the table is linked to other sites that take writes too.
     pub fn is_active_active(&self) -> bool {
         self.route.current().link.access.is_active()

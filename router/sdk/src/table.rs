@@ -117,6 +117,12 @@ impl Table {
         &self.route.name
     }
 
+    /// Returns true if the handle reads a pinned snapshot, which no write can end.
+    #[doc(hidden)] // For data models.
+    pub fn is_at_pinned_snapshot(&self) -> bool {
+        self.moment.as_ref().is_some_and(|moment| moment.token().is_some())
+    }
+
     /// How its keys are ordered, and so which scans it can do.
     pub fn partitioning(&self) -> Partitioning {
         self.route.current().partitioning

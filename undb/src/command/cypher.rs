@@ -134,7 +134,7 @@ pub async fn run(args: Args) -> Outcome {
     }
     if answer.snapshot == Some(false) {
         output::note(
-            "warning: the graph kept changing, so the result may show a part of a transaction; add --snapshot to get an error instead",
+            "warning: the stores could not provide a snapshot, so the result may show a part of a transaction; add --snapshot to get an error instead",
         );
     }
     match answer.partial {

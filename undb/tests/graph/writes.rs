@@ -6,6 +6,7 @@ mod endpoints;
 mod isolation;
 mod records;
 mod repair;
+mod snapshots;
 mod stall;
 mod stores;
 mod transactions;

@@ -164,6 +164,16 @@ impl Recorder {
         self.0.lock().bytes
     }
 
+    /// Returns true if nothing has been read.
+    pub fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
+    }
+
+    /// Returns true if the reads have been dropped, so that no commit can validate them.
+    pub fn is_too_large(&self) -> bool {
+        self.0.lock().is_too_large
+    }
+
     /// Drops the reads for lack of memory. The transaction is then treated like any other that has read too much.
     pub fn abandon(&self) {
         *self.0.lock() = ReadSet { is_too_large: true, ..ReadSet::default() };

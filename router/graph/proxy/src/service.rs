@@ -50,8 +50,8 @@ pub struct Caller {
 }
 
 impl Caller {
-    pub fn reader(&self, opened: &Opened, budget: Budget) -> Reader {
-        opened.graph.reader_for(self.user.as_ref().map(|user| user.tenant.as_str()), budget)
+    pub fn tenant(&self) -> Option<&str> {
+        self.user.as_ref().map(|user| user.tenant.as_str())
     }
 }
 
@@ -238,7 +238,8 @@ impl Service {
         budget: Budget,
         query: impl AsyncFnOnce(&Reader) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        self.read_with(caller, opened, Arc::new(caller.reader(opened, budget)), query).await
+        let reader = Arc::new(opened.graph.reader_for(caller.tenant(), budget));
+        self.read_with(caller, opened, reader, query).await
     }
 
     pub async fn read_with<T: Send + 'static>(
@@ -266,8 +267,7 @@ impl Service {
         work: impl AsyncFnOnce() -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let patience = Duration::from_millis(self.config.budget.time_ms).min(crate::retry::WAIT_MAX);
-        let tenant = caller.user.as_ref().map(|user| user.tenant.as_str());
-        let Ok(thread) = timeout(patience, self.threads.take(tenant)).await else {
+        let Ok(thread) = timeout(patience, self.threads.take(caller.tenant())).await else {
             return Err(Code::BUSY.says(format!(
                 "this proxy stayed at its limit of {THREADS_MAX} concurrent queries, or \
                  {TENANT_THREADS_MAX} for this tenant; try again"

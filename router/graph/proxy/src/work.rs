@@ -25,7 +25,7 @@ pub struct Terms {
     pub deadline: Option<Instant>,
     pub takes_partial: bool,
     pub is_read_only: bool,
-    /// A read that is not confirmed to be of one moment fails, instead of returning a warning.
+    /// A read that cannot get a snapshot fails, instead of returning a warning.
     pub requires_snapshot: bool,
 }
 
@@ -94,6 +94,8 @@ pub struct Work {
     reads: Arc<Recorder>,
     /// A statement had write clauses, so the commit validates the reads even if nothing was changed.
     has_write_clauses: bool,
+    /// All reads so far were of one snapshot, and nothing was changed. The commit then has nothing to validate.
+    is_one_snapshot: bool,
     held: Held,
 }
 
@@ -114,6 +116,7 @@ impl Work {
             changes: Arc::default(),
             reads: Arc::default(),
             has_write_clauses: false,
+            is_one_snapshot: false,
             held,
         }
     }
@@ -121,7 +124,7 @@ impl Work {
     /// Forgets the transaction's changes and reads.
     pub fn restart(&mut self, service: &Service) {
         (self.changes, self.reads, self.held) = (Arc::default(), Arc::default(), service.share(&self.caller));
-        self.has_write_clauses = false;
+        (self.has_write_clauses, self.is_one_snapshot) = (false, false);
     }
 
     pub async fn run(
@@ -162,30 +165,52 @@ impl Work {
         }
         let takes_partial = self.terms.takes_partial && !writes;
         let may_write_later = !self.is_auto_commit && !self.terms.is_read_only;
-        let execution = |reads| Execution {
+        let (began, is_first) = (Instant::now(), self.reads.is_empty() && self.changes.is_empty());
+        let (mut is_one_snapshot, mut repeated_changes) = (false, None);
+        let execution = |changes, reads| Execution {
             query: query.clone(),
             parameters: parameters.clone(),
-            changes: self.changes.clone(),
+            changes,
             reads,
             takes_partial,
             render,
             out: self.buffer(service),
         };
         let (summary, out) = if writes {
-            let execution = execution(Some(self.reads.clone()));
-            let run = async move |reader: &Reader| execution.run(reader).await;
+            let first = execution(self.changes.clone(), Some(self.reads.clone()));
+            let run = async move |reader: &Reader| first.run(reader).await;
             let ran = service.read(&self.caller, &self.opened, budget, run).await;
             // A statement that saw half of a concurrent commit can find a node missing, or still connected.
             if ran.as_ref().is_err_and(|failure| [Code::NO_ELEMENT, Code::VIOLATION].contains(&failure.code))
             {
                 self.opened.graph.validate(&self.reads.take()).await?;
             }
-            ran?
+            let ran = ran?;
+            if is_first && self.changes.is_empty() && self.reads.is_too_large() {
+                // No commit can validate these reads. If the statement changes nothing in a snapshot either, it is only a read.
+                drop(ran);
+                let budget = Budget { time: budget.time.saturating_sub(began.elapsed()), ..budget };
+                let mut read = SnapshotRead::new(&self.opened, budget, false)?;
+                loop {
+                    let changes = Arc::<Transaction>::default();
+                    let execution = execution(changes.clone(), None);
+                    let run = async move |reader: &Reader| execution.run(reader).await;
+                    if let Some((ran, is_snapshot)) =
+                        read.attempt(service, &self.caller, &self.opened, run).await?
+                    {
+                        is_one_snapshot = is_snapshot == Some(true) && changes.is_empty();
+                        repeated_changes = Some(changes);
+                        break ran;
+                    }
+                }
+            } else {
+                ran
+            }
         } else {
-            let mut read = SnapshotRead::new(budget, self.terms.requires_snapshot);
+            let mut read = SnapshotRead::new(&self.opened, budget, self.terms.requires_snapshot)?;
             loop {
                 let reads = may_write_later.then(Arc::<Recorder>::default);
-                let execution = execution(reads.clone());
+                let execution = execution(self.changes.clone(), reads.clone());
                 let run = async move |reader: &Reader| execution.run(reader).await;
                 if let Some(((summary, out), is_snapshot)) =
                     read.attempt(service, &self.caller, &self.opened, run).await?
@@ -197,7 +222,11 @@ impl Work {
                 }
             }
         };
+        if let Some(changes) = repeated_changes {
+            self.changes = changes;
+        }
         self.has_write_clauses |= writes;
+        self.is_one_snapshot = is_one_snapshot;
         if may_write_later {
             self.record_versions().await?;
         }
@@ -286,7 +315,8 @@ impl Work {
     pub async fn commit(&mut self, service: &Service, retries: Option<&mut Retries>) -> Result<()> {
         let (changes, reads) = (std::mem::take(&mut self.changes), self.reads.take());
         let held = std::mem::replace(&mut self.held, service.share(&self.caller));
-        if !std::mem::take(&mut self.has_write_clauses) {
+        let is_one_snapshot = std::mem::take(&mut self.is_one_snapshot);
+        if !std::mem::take(&mut self.has_write_clauses) || is_one_snapshot {
             return Ok(());
         }
         let changes =

@@ -18,6 +18,7 @@ pub(crate) fn from_sdk(error: undb_sdk::Error) -> Error {
         (ErrorCode::ServerBusy | ErrorCode::QuotaExceeded | ErrorCode::DeadlineExceeded, _) => {
             Error::Busy(text)
         }
+        (ErrorCode::SnapshotExpired, _) => Error::Unavailable(text),
         (ErrorCode::Corruption, _) => Error::Damaged(text),
         (ErrorCode::DiskFull | ErrorCode::TooOld | ErrorCode::NotPrimary, _) => Error::Unavailable(text),
         (_, Kind::Reject) => Error::Invalid(text),

@@ -4,9 +4,9 @@
 //! [`Reader`] for each query (`read/`). [`layout`] says which records a graph is made of.
 //!
 //! **What it never does.** Keeps anything outside the table that matters after a crash; starts a task; relies on a
-//! clock, or on a process coming back, to be right; makes a reader wait for more than a store's short locks.
+//! clock, or on a process coming back, to be right; makes a reader wait for more than a store's short locks, or a staged commit.
 //!
-//! **Invariants** (`write/transaction.rs` and `read/snapshot.rs` say why they hold).
+//! **Invariants** (`write/transaction.rs` and `read/run.rs` say why they hold).
 //! - A commit is applied wholly or not at all, and wholly before it is acknowledged.
 //! - Each record takes the commits that touch it once each, in one order, which is the same for all records.
 //! - A commit succeeds only if its reads still give the same answers at its place in that order.
@@ -30,7 +30,7 @@ use undb_sdk::{Consistency, Table};
 
 pub use layout::{Index, IndexState};
 pub use level::{require_temporal_level, stores_temporal};
-pub use read::{Budget, Isolation, Reader, Shared, SharedOptions, Statistics};
+pub use read::{Budget, Isolation, QueryRuns, Reader, Shared, SharedOptions, Statistics};
 pub use write::{CHANGES_LEN_MAX, MissingEndpoints, Transport, TurnKeys, check_edge, check_vertex};
 
 /// How a process writes. Processes on one table need not agree.
@@ -81,6 +81,9 @@ pub struct GraphTable {
 
 impl GraphTable {
     /// Only reads. An empty table is an empty graph; one that holds something else is refused.
+    ///
+    /// A table from `Table::at` gives a read-only graph as of that snapshot. If the snapshot has a part of a staged commit, the error
+    /// is `Conflict`, and a later snapshot will do.
     pub fn open(table: Table, settings: Settings) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
             let table = for_graph(&table);
@@ -94,6 +97,7 @@ impl GraphTable {
                 checks: None,
             };
             graph.check_table().await?;
+            graph.check_snapshot().await?;
             Ok(graph)
         })
     }

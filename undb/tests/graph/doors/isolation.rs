@@ -107,11 +107,12 @@ fn an_http_write_checks_the_endpoints_of_its_edges_on_request() {
 }
 
 #[test]
-fn a_read_sees_no_half_of_a_transfer_unless_it_says_so() {
+fn a_read_sees_no_half_of_a_transfer() {
     const TABLE: &str = "doors-snapshots";
     const SUM: &str = "MATCH (a:A) RETURN sum(a.n)";
     make_table(TABLE);
     cypher(TABLE, "UNWIND range(0, 7) AS id CREATE (:A {id: id, n: 10})");
+    cypher(TABLE, "CREATE INDEX FOR (a:A) ON (a.id)");
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
             for id in 0..7 {
@@ -123,20 +124,18 @@ fn a_read_sees_no_half_of_a_transfer_unless_it_says_so() {
             }
         });
         while !writer.is_finished() {
-            let answer = cypher(TABLE, SUM);
-            assert!(answer["rows"] == json!([[80]]) || answer["snapshot"] == false, "{answer}");
+            for query in [SUM, "UNWIND range(0, 7) AS id MATCH (a:A {id: id}) RETURN sum(a.n)"] {
+                let answer = cypher(TABLE, query);
+                assert!(answer["rows"] == json!([[80]]) && answer["snapshot"] == true, "{query}: {answer}");
+            }
         }
     });
     for (what, body) in
         [("cypher", json!({"query": SUM, "snapshot": true})), ("vertices", json!({"ids": [1]}))]
     {
-        // A read during which a leader changes is not confirmed.
-        crate::harness::until("a confirmed read", || {
-            let (status, answer) =
-                post(&world::dev().graph_http, &format!("{TABLE}/{what}"), JSON, &body.to_string());
-            assert_eq!(status, 200, "{answer}");
-            answer["snapshot"] == true
-        });
+        let (status, answer) =
+            post(&world::dev().graph_http, &format!("{TABLE}/{what}"), JSON, &body.to_string());
+        assert!(status == 200 && answer["snapshot"] == true, "{answer}");
     }
 }
 

@@ -45,3 +45,23 @@ fn in_and_or_read_only_the_indexed_values() {
         assert!(answer["statistics"]["rows_read"].as_u64().is_some_and(|read| read < 50), "{answer}");
     }
 }
+
+#[test]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
+fn a_write_with_too_many_reads_succeeds_only_if_it_changes_nothing() {
+    const TABLE: &str = "doors-unvalidated";
+    make_table(TABLE);
+    open(TABLE).run("CREATE CONSTRAINT FOR (n:User) REQUIRE n.id IS UNIQUE").expect("a constraint");
+    // The read set counts each lookup by its escaped text, which makes these 2 MB each.
+    let parameters = json!({"long": "\u{1}".repeat(400_000)});
+    let ending_with = |clause: &str| {
+        let query = format!(
+            "UNWIND range(1, 70) AS i OPTIONAL MATCH (n:User {{id: $long + toString(i)}}) WITH count(n) AS found {clause}"
+        );
+        ask(TABLE, &json!({"query": query, "parameters": parameters}))
+    };
+    let refusal = ending_with("CREATE (:Note) RETURN found");
+    assert!(refusal.to_string().contains("read too much"), "{refusal}");
+    let answer = ending_with("FOREACH (i IN range(1, found) | CREATE (:Note)) RETURN found");
+    assert_eq!(answer["rows"], json!([[0]]), "{answer}");
+}

@@ -1,22 +1,22 @@
-//! Commits through the stores' transactions, staged commits, the upgrade from intents, and confirmed reads.
+//! Commits through the stores' transactions, staged commits, and the upgrade from intents.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use undb_cypher::Value;
-use undb_graph::{Budget, GraphTable, Isolation, Settings, Transport};
-use undb_graph_model::{Error, Graph, Properties, VertexId};
+use undb_graph::{GraphTable, Isolation, Settings, Transport};
+use undb_graph_model::{Error, Graph, Properties, Recorder, VertexId};
 use undb_sdk::{Batch, Commit, CommitOutcome, ErrorCode, Key, Table, WriteOutcome};
-use undb_test_support::eventually;
 
 use super::Do::{Delete, Put, Set};
 use super::isolation::{commit_unqueued, execute, reset, run};
 use super::records::{Records, after};
+use super::snapshots::{BUDGET, open_pinned, read_two};
 use super::stall::{self, Run};
-use super::{PATIENCE, PATIENT, TRANSACTIONAL, another, changes, world};
+use super::{PATIENT, TRANSACTIONAL, another, changes, refusal, world};
 
 const HASTY: Settings = Settings { replay_after: Duration::ZERO, ..TRANSACTIONAL };
 
@@ -56,33 +56,6 @@ impl Transport for Interfering {
         }
         commit.run().await
     }
-}
-
-/// Reads the vertices 1 and 2, and runs `between` in between.
-async fn read_two(graph: &GraphTable, with_checks: bool, between: impl AsyncFnOnce()) -> Isolation {
-    let reader = graph.reader(Budget { time: PATIENCE, ..Budget::default() }).confirmable(with_checks);
-    reader.vertices(&[VertexId::Int(1)], &Properties::All).await.expect("read");
-    between().await;
-    reader.vertices(&[VertexId::Int(2)], &Properties::All).await.expect("read");
-    reader.isolation().await.expect("answered")
-}
-
-/// The first reads after a write lack the marks to compare with.
-async fn is_readable(graph: &GraphTable) -> bool {
-    for with_checks in [false, true, true] {
-        if read_two(graph, with_checks, async || {}).await == Isolation::Snapshot {
-            return true;
-        }
-    }
-    false
-}
-
-/// A leader that moves, or a slow write, can leave any read unconfirmed.
-async fn await_readable(graph: &GraphTable) {
-    eventually("a snapshot", async || {
-        is_readable(graph).await.then_some(()).ok_or("none is confirmed".to_owned())
-    })
-    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -147,11 +120,14 @@ async fn a_commit_beyond_the_stores_limits_is_all_or_nothing_wherever_it_stops()
         assert!(matches!(outcome, Ok(()) | Err(Error::Ambiguous(_))), "{outcome:?}");
         let is_unfinished = dies_at > 2 && outcome.is_err();
         if is_unfinished {
-            assert!(!is_readable(&graph).await, "{dies_at}");
-        } else {
-            await_readable(&graph).await;
+            let reader = graph.query_runs(BUDGET).expect("a table").reader(None);
+            assert!(reader.vertices(&[VertexId::Int(1)], &Properties::All).await.is_err(), "{dies_at}");
+            assert!(matches!(open_pinned(&graph).await, Err(Error::Conflict(_))), "{dies_at}");
         }
-        assert_eq!(hasty.sweep().await, Ok(usize::from(is_unfinished)), "{dies_at}");
+        let (read, swept) = join(read_two(&graph, async |_| {}), hasty.sweep()).await;
+        let ages = if dies_at > 2 { [Some(2), Some(3)] } else { [Some(1), None] };
+        assert_eq!((read.ages, read.isolation), (ages, Isolation::Snapshot), "{dies_at}");
+        assert_eq!(swept, Ok(usize::from(is_unfinished)), "{dies_at}");
         let records = Records::whole(&graph).await;
         assert_eq!(records.content, if dies_at > 2 { after(&[&start, &large]) } else { after(&[&start]) });
         if outcome.is_ok() {
@@ -175,7 +151,7 @@ async fn the_upgrade_settles_an_intent_at_any_step() {
         table.delete_range(undb_sdk::Span::All).await.expect("emptied");
         let graph = GraphTable::open(table.clone(), PATIENT).await.expect("empty");
         graph.commit(&start).await.expect("committed");
-        assert_eq!(read_two(&graph, false, async || {}).await, Isolation::Unsupported);
+        assert_eq!(read_two(&graph, async |_| {}).await.isolation, Isolation::Unsupported);
         let write = old.clone();
         let Run::Stalled(owner) =
             stall::before(&graph, step, |graph| async move { graph.commit(&write).await }).await
@@ -192,22 +168,11 @@ async fn the_upgrade_settles_an_intent_at_any_step() {
 }
 
 #[tokio::test]
-async fn a_read_around_a_commit_is_never_confirmed() {
-    let graph = world::graph("transactions-reads", TRANSACTIONAL).await;
-    let both = changes(&[(1, Put(&[])), (2, Put(&[]))], &[]);
-    graph.commit(&both).await.expect("committed");
-    for with_checks in [false, true] {
-        await_readable(&graph).await;
-        let transfer = async || graph.commit(&both).await.expect("committed");
-        assert_eq!(read_two(&graph, with_checks, transfer).await, Isolation::Unconfirmed);
-    }
-    let others: Vec<_> = (3..20).map(|id| (id, Put(&[]))).collect();
-    eventually("a snapshot despite writes to other keys", async || {
-        let aside = async || graph.commit(&changes(&others, &[])).await.expect("committed");
-        match read_two(&graph, true, aside).await {
-            Isolation::Snapshot => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
-    })
-    .await;
+async fn a_commit_without_changes_is_refused_if_its_reads_cannot_be_validated() {
+    let graph = world::graph("transactions-unvalidated", TRANSACTIONAL).await;
+    graph.commit(&changes(&[(1, Put(&[]))], &[])).await.expect("committed");
+    let recorder = Recorder::default();
+    recorder.abandon();
+    let outcome = graph.commit_if_unchanged(&changes(&[], &[]), &recorder.take()).await;
+    assert!(refusal(outcome).contains("read too much"));
 }

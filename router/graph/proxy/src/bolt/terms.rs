@@ -111,7 +111,7 @@ pub fn of_summary(summary: &Summary, database: &str) -> BoltDict {
         notifications.push(BoltValue::from(notification));
     }
     if summary.is_snapshot == Some(false) {
-        let description = "The graph kept changing during the query, so the result may show a part of a transaction. \
+        let description = "The stores could not provide a snapshot for this query, so the result may show a part of a transaction. \
                            Set the transaction metadata undb.snapshot to true to get an error instead.";
         notifications.push(BoltValue::from(dict([
             ("code", "Neo.ClientNotification.Statement.ReadCommitted".into()),

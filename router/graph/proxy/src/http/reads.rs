@@ -93,7 +93,8 @@ impl Question {
         opened: &Opened,
         terms: Terms,
     ) -> Result<Bytes> {
-        let (question, mut read) = (Arc::new(self), SnapshotRead::new(terms.budget, terms.requires_snapshot));
+        let question = Arc::new(self);
+        let mut read = SnapshotRead::new(opened, terms.budget, terms.requires_snapshot)?;
         loop {
             let (question, out) = (question.clone(), Buffer::new(service.share(caller), terms.budget.bytes));
             let run = async move |reader: &Reader| question.run(reader, out).await;

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use undb_graph_model::{
-    Compare, Cursor, Error, Fields, Filter, Found, Limit, Lookup, Name, Result, Value, Vertex, VertexId,
+    Compare, Cursor, Error, Fields, Filter, Found, Lookup, Name, Result, Value, Vertex, VertexId,
     fields_bytes,
 };
 use undb_sdk::{Keys, Query, QueryRange, Span};
@@ -60,6 +60,9 @@ impl Reader {
     /// `None`: its index is ready no more.
     async fn page_at(&self, lookup: &Lookup, place: Place) -> Result<Option<Found>> {
         let Some((spans, index)) = self.spans(lookup, place.index) else { return Ok(None) };
+        if let Some(run) = self.run.as_ref().filter(|_| index.is_none()) {
+            run.expect_long();
+        }
         let (ids, left) = self.read_entries(spans, place.left).await?;
         // A drop removes entries, so the index must be ready *after* they were read. Its id does not tell: a table that
         // is made anew gives the same ids to other indexes.
@@ -120,20 +123,31 @@ impl Reader {
         let Some(id) = index else {
             return Some((layout::label_spans(lookup.labels.first().map(|label| &**label)), None));
         };
-        let indexes = self.graph.shared.indexes.lock();
-        let index = indexes.iter().find(|index| index.id == id)?;
-        Some((layout::value_spans(index, value_for(lookup, index)?), Some(index.clone())))
+        let index = self.find_index(|index| index.id == id)?;
+        Some((layout::value_spans(&index, value_for(lookup, &index)?), Some(index)))
     }
 
     fn index_for(&self, lookup: &Lookup) -> Option<u32> {
-        let indexes = self.graph.shared.indexes.lock();
-        indexes.iter().find(|index| value_for(lookup, index).is_some()).map(|index| index.id)
+        self.find_index(|index| value_for(lookup, index).is_some()).map(|index| index.id)
+    }
+
+    /// Searches the indexes of the snapshot if they are known, and otherwise those that the process last saw.
+    fn find_index(&self, is_wanted: impl Fn(&Index) -> bool) -> Option<Index> {
+        let find = |indexes: &[Index]| indexes.iter().find(|&index| is_wanted(index)).cloned();
+        match self.run.as_ref().and_then(|run| run.known_indexes()) {
+            Some(indexes) => find(indexes),
+            None => find(self.graph.shared.indexes.lock().as_slice()),
+        }
     }
 
     async fn learn_indexes(&self) -> Result<Vec<Index>> {
+        if let Some(run) = &self.run
+            && let Some(indexes) = self.in_time(run.indexes()).await?
+        {
+            return Ok(indexes);
+        }
         self.meter.count(|statistics| statistics.requests += 1);
-        let asked = tokio::time::timeout_at(self.meter.until.into(), self.graph.indexes()).await;
-        let indexes = asked.map_err(|_| self.meter.spent(Limit::Time))??;
+        let indexes = self.in_time(self.graph.indexes()).await?;
         self.graph.shared.indexes.lock().clone_from(&indexes);
         Ok(indexes)
     }

@@ -3,10 +3,11 @@
 //! ```text
 //! edges.rs, vertices.rs, find.rs ── ranges ──> pages.rs ── Table::query ──> one request a store
 //!    └ cache.rs                                   └ meter.rs (this query) ── shared.rs (all of the process)
+//! runs.rs (repeats a query) ── run.rs (the snapshot of one run)
 //! ```
 //!
 //! **Invariants.** Room for an answer of the stores is taken before they are asked, and they are told to keep within
-//! it. What is kept of an answer is charged row by row. No task is started: a query that is dropped has ended, and its
+//! it. What is kept of an answer is charged row by row. No task reads for it: a query that is dropped has ended, and its
 //! memory is free once its [`Reader`] is dropped too.
 
 mod cache;
@@ -15,15 +16,17 @@ mod edges;
 mod find;
 mod meter;
 mod pages;
+mod run;
+mod runs;
 mod shared;
-mod snapshot;
 mod vertices;
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use async_trait::async_trait;
 use undb_graph_model::{
-    Answer, Cursor, Edge, Found, Graph, Lookup, Properties, Result, Step, Vertex, VertexId,
+    Answer, Cursor, Edge, Found, Graph, Limit, Lookup, Properties, Result, Step, Vertex, VertexId,
 };
 
 use crate::GraphTable;
@@ -32,16 +35,14 @@ use meter::Meter;
 pub(crate) use checks::{CHECKED_RECORDS_MAX, Checks};
 pub(crate) use find::{entry_spans, is_served_by};
 pub use meter::{Budget, Statistics};
+pub use runs::{Isolation, QueryRuns};
 pub use shared::{Shared, SharedOptions};
-pub use snapshot::Isolation;
-pub(crate) use snapshot::Marks;
 
-/// A graph as one query sees it: each read shows the table as it is then, and [`Reader::isolation`] tells whether
-/// all of them were of one moment.
+/// A graph as one query sees it: each read shows the table as it is then, unless the reader comes from [`QueryRuns`].
 pub struct Reader {
     graph: GraphTable,
     meter: Meter,
-    footprint: Option<snapshot::Footprint>,
+    run: Option<Arc<run::Run>>,
     /// The average size of the properties that the last page of a lookup read for each of its entries.
     bytes_per_entry: AtomicU64,
 }
@@ -63,7 +64,7 @@ impl GraphTable {
         Reader {
             graph: self.clone(),
             meter: Meter::new(budget, self.shared.memory(tenant)),
-            footprint: None,
+            run: None,
             bytes_per_entry: AtomicU64::new(0),
         }
     }
@@ -77,6 +78,12 @@ impl Reader {
     /// Its time is over now. That ends also a query that only computes, and so cannot be dropped.
     pub fn stop(&self) {
         self.meter.stop();
+    }
+
+    /// Ends a read when the query's time is over.
+    async fn in_time<T>(&self, read: impl Future<Output = Result<T>>) -> Result<T> {
+        let ended = tokio::time::timeout_at(self.meter.until.into(), read).await;
+        ended.map_err(|_| self.meter.spent(Limit::Time))?
     }
 }
 

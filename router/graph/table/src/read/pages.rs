@@ -81,10 +81,14 @@ impl Reader {
         query.rows_max = Some(page.bytes / 2 / ROW_BYTES);
         query.bytes_max = Some(page.bytes / 4);
         query.until = Some(self.meter.until);
-        let answer = self.graph.query(query).await.map_err(from_sdk)?;
-        if let Some(footprint) = &self.footprint {
-            footprint.add(&self.graph.table, query);
-        }
+        let in_snapshot = match &self.run {
+            Some(run) => self.in_time(run.query(query)).await?,
+            None => None,
+        };
+        let answer = match in_snapshot {
+            Some(answer) => answer,
+            None => self.graph.query(query).await.map_err(from_sdk)?,
+        };
         self.meter.count(|statistics| {
             statistics.requests += u64::from(answer.requests);
             statistics.rows_read += answer.examined;

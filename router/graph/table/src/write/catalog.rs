@@ -14,7 +14,6 @@ use super::requests::put;
 use crate::GraphTable;
 use crate::error::{damaged, from_sdk, recreated, unwritten};
 use crate::layout::catalog::{Catalog, Protocol, catalog_key, ids_key, probe_key, spread_span};
-use crate::read::Marks;
 
 const FIRST_ID: i64 = 1 << 52;
 const ID_BLOCK_LEN: i64 = 4096;
@@ -29,7 +28,6 @@ pub(crate) struct Known {
     ids: Mutex<(u64, Range<i64>)>,
     /// Held while this process finishes the staged commit of another.
     pub(super) finishing: tokio::sync::Mutex<()>,
-    pub marks: Marks,
 }
 
 /// The catalog of one moment.

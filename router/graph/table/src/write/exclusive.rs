@@ -10,7 +10,8 @@
 //! 3. Anybody applies them, in small transactions that check the lock. A late one thus cannot undo a later write.
 //! 4. One batch removes the lock and the stored writes.
 //!
-//! Steps 2 and 4 give the catalog a new version, through which readers notice them (`read/snapshot.rs`).
+//! A reader whose snapshot has the permanent lock waits and runs again (`read/runs.rs`). Steps 2 and 4 also give the catalog a new
+//! version, through which the proxies of version 0.1.1 notice them.
 //!
 //! ## Why a graph has a lock
 //!

@@ -86,9 +86,6 @@ impl GraphTable {
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             check::changes(changes)?;
-            if !is_empty(changes) {
-                check::reads(reads)?;
-            }
             self.commit_checked(changes, reads, turn).await
         })
     }
@@ -142,9 +139,10 @@ impl GraphTable {
 
     async fn commit_checked(&self, changes: &Changes, reads: &ReadSet, turn: Option<Turn>) -> Result<()> {
         // Without changes, a commit only confirms that the reads were of one moment.
-        if is_empty(changes) && (reads.is_empty() || reads.is_too_large || !self.upgrade().await?) {
+        if is_empty(changes) && (reads.is_empty() || !self.upgrade().await?) {
             return Ok(());
         }
+        check::reads(reads)?;
         let outcome = self.commit_by_protocol(changes, reads, turn).await;
         let result = match &outcome {
             Ok(()) => "ok",

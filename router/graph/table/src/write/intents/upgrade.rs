@@ -25,6 +25,13 @@ impl GraphTable {
             if self.known.uses_transactions() {
                 return Ok(true);
             }
+            self.upgrade_now().await
+        })
+    }
+
+    /// Like [`GraphTable::upgrade`], but it reads the catalog even if this process has seen an upgraded one.
+    pub(crate) fn upgrade_now(&self) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move {
             let Some(view) = self.view_now().await? else { return Ok(false) };
             self.upgrade_from(view).await.map_err(unwritten)
         })
