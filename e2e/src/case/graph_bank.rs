@@ -2,6 +2,8 @@
 //!
 //! Each transfer also creates a receipt in the same transaction. At the end, every acknowledged transfer has exactly one
 //! receipt, and each balance equals what the receipts say, so the sum is unchanged.
+//!
+//! Meanwhile, two readers add up the balances. Every sum must be exact and without a warning, and few reads may be refused.
 
 use super::{Failure, Run, ask_until, say};
 use crate::harness::{Cluster, HarnessError, Shape, hash_table};
@@ -30,6 +32,14 @@ const TRANSFER: &str = "MATCH (a:Account {id: $from}), (b:Account {id: $to}) \
 const AUDIT: &str = "MATCH (r:Receipt) WITH collect([r.number, r.source, r.target, r.amount]) AS receipts \
     MATCH (a:Account) SET a.audited = true \
     WITH receipts, a ORDER BY a.id RETURN receipts, collect(a.balance)";
+/// The first is a label scan, which pins. The second uses the index, and begins with marked runs.
+const SUMS: [&str; 2] = [
+    "MATCH (a:Account) RETURN sum(a.balance)",
+    "MATCH (z:Account {id: 0}) UNWIND range(1, z.last) AS id MATCH (a:Account {id: id}) \
+     WITH z.balance AS first, sum(a.balance) AS others RETURN first + others",
+];
+/// At most one of this many reads may end with a transient error.
+const READS_PER_REFUSAL: u64 = 100;
 
 /// What the clients share with the task that kills proxies.
 struct Bank {
@@ -55,7 +65,7 @@ async fn play(cluster: &mut Cluster, run: Run) -> Result<String, Failure> {
         addresses.clone().map(|address| Bolt::new(BoltOptions { address, database: None, user: None }));
     let bank = Bank { proxies, next_number: 0.into(), progress: Semaphore::new(0), is_closed: false.into() };
     let open = format!(
-        "UNWIND range(0, {}) AS id MERGE (a:Account {{id: id}}) SET a.balance = {OPENING_BALANCE}",
+        "UNWIND range(0, {0}) AS id MERGE (a:Account {{id: id}}) SET a.balance = {OPENING_BALANCE}, a.last = {0}",
         ACCOUNTS - 1
     );
     for statement in [CONSTRAINT, &open] {
@@ -68,11 +78,13 @@ async fn play(cluster: &mut Cluster, run: Run) -> Result<String, Failure> {
         bank.is_closed.store(true, Relaxed);
         kills
     };
-    let (acknowledged, kills) = tokio::join!(clients, killer);
+    let (acknowledged, kills, scans, lookups) =
+        tokio::join!(clients, killer, bank.reader(SUMS[0]), bank.reader(SUMS[1]));
     let (acknowledged, kills) = (acknowledged.concat(), kills?);
+    let reads = scans.map_err(Failure::Found)? + lookups.map_err(Failure::Found)?;
     let receipts = audit(&bank.ask(AUDIT).await?, &acknowledged).map_err(Failure::Found)?;
     Ok(format!(
-        "{kills} kills; {} of {} transfers were acknowledged and {receipts} applied, each once; every balance is exact, and the sum is still {}",
+        "{kills} kills; {} of {} transfers were acknowledged and {receipts} applied, each once; every balance is exact, and the sum is still {}, as in all {reads} reads",
         acknowledged.len(),
         bank.next_number.load(Relaxed),
         OPENING_BALANCE * ACCOUNTS as i64,
@@ -105,6 +117,37 @@ impl Bank {
             }
         }
         acknowledged
+    }
+
+    /// Reads the sum until the bank closes. Returns the number of answers.
+    async fn reader(&self, statement: &str) -> Result<u64, String> {
+        let (mut answers, mut refusals) = (0_u64, Vec::new());
+        while !self.is_closed.load(Relaxed) {
+            let proxy = &self.proxies[usize::from(rand::random::<bool>())];
+            match proxy.run_with_summary(statement).await {
+                Ok((rows, summary)) => {
+                    let sum = rows.first().and_then(|row| row.first()?.as_int());
+                    let warnings = summary.get("notifications");
+                    if sum != Some(OPENING_BALANCE * ACCOUNTS as i64) || warnings.is_some() {
+                        return Err(format!(
+                            "`{statement}` returned {rows:?}, with the warnings {warnings:?}"
+                        ));
+                    }
+                    answers += 1;
+                }
+                Err(failure) => match failure.code() {
+                    // The proxy has been killed.
+                    None => {}
+                    Some(code) if code.contains(".TransientError.") => refusals.push(failure.to_string()),
+                    Some(_) => return Err(format!("`{statement}` failed: {failure}")),
+                },
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        if answers == 0 || refusals.len() as u64 > 1 + answers / READS_PER_REFUSAL {
+            return Err(format!("`{statement}` got {answers} answers, and these refusals: {refusals:?}"));
+        }
+        Ok(answers)
     }
 
     async fn await_progress(&self) -> Result<(), Failure> {

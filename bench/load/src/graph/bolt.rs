@@ -52,6 +52,11 @@ impl BoltFailure {
     pub fn is_unauthorized(&self) -> bool {
         self.code.as_deref() == Some("Neo.ClientError.Security.Unauthorized")
     }
+
+    /// Returns the server's status code. A failure of the connection has none.
+    pub fn code(&self) -> Option<&str> {
+        self.code.as_deref()
+    }
 }
 
 /// A server, and as many connections to it as were needed at once.
@@ -82,6 +87,13 @@ impl Bolt {
         let mut rows = 0;
         self.stream(text, HashMap::new(), &mut |_| rows += 1).await?;
         Ok(rows)
+    }
+
+    /// Returns the rows and the summary of a statement without parameters.
+    pub async fn run_with_summary(&self, text: &str) -> Result<(Vec<Vec<BoltValue>>, BoltDict), BoltFailure> {
+        let mut rows = Vec::new();
+        let summary = self.request(text, HashMap::new(), &mut |row| rows.push(row)).await?;
+        Ok((rows, summary))
     }
 
     /// Checks that the server accepts the credentials and runs a statement.
