@@ -261,8 +261,8 @@ impl Table {
         self.moment.is_some()
     }
 
-    /// Returns the same handle for linearizable reads at the primary site. Only a standby passes snapshots on to another site. A
-    /// secondary site refuses them, because the primary may lack the client's own writes.
+    /// Returns the same handle for linearizable reads at the primary site. A secondary site refuses snapshots unless the
+    /// handle is [`Table::at_primary`], because the client's own writes must first reach the primary.
     fn at_snapshot_site(&self) -> Table {
         let mut table = Table { consistency: Consistency::Linearizable, turn: None, ..self.clone() };
         if let Some(primary) = self

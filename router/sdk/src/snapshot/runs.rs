@@ -3,12 +3,14 @@
 use super::marks::fix_marks;
 use super::{Proof, Snapshot, pinned};
 use crate::invoke::TableScope;
+use crate::own_writes::Touched;
 use crate::{Error, ErrorCode, Key, Result, Table};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use undb_proto::v1::SiteRule;
+use undb_types::KeyRange;
 
 const MARKED_RUNS_MAX: u32 = 2;
 /// A read of tables that cannot be pinned gets this many marked runs.
@@ -109,6 +111,11 @@ impl SnapshotRuns {
     }
 
     async fn open(&mut self) -> Result<Snapshot> {
+        for (table, _) in self.tables.iter().filter(|(table, _)| table.sites == SiteRule::Primary) {
+            if let Some(own) = table.own_writes(table.core.options.timeouts.read) {
+                own.bring_to_primary(&[Touched::Range(KeyRange::all())]).await?;
+            }
+        }
         let at_site: Vec<TableScope> =
             self.tables.iter().map(|(table, keys)| (table.at_snapshot_site(), keys.clone())).collect();
         let core = at_site[0].0.core.clone();

@@ -16,7 +16,7 @@ const FORMAT_UNIQUE: u8 = 2;
 const FORMAT_TRANSACTIONS: u8 = 3;
 
 /// The kind of the record at [`lock_key`] once its commit is decided.
-pub(crate) const STAGED: u32 = 1;
+pub(crate) const STAGED: u32 = undb_types::graph_catalog::STAGED_KIND;
 
 /// How the writers of a graph commit. It only advances.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -140,7 +140,7 @@ pub(crate) fn probe_key() -> Key {
 /// The lock of the whole graph. Its value is its holder's random token, followed by the time of the decision once it is
 /// [`STAGED`]. Both are big-endian numbers of 8 bytes.
 pub(crate) fn lock_key() -> Key {
-    Key::new(HASH, vec![5])
+    Key::new(HASH, undb_types::graph_catalog::LOCK_SORT)
 }
 
 /// One piece of the encoded `Intent` of a staged commit.
