@@ -38,6 +38,7 @@ mod records;
 mod seat;
 mod server;
 mod session;
+mod snapshots;
 mod statistics;
 mod tables;
 #[cfg(test)]
@@ -123,8 +124,8 @@ pub fn start(
         let tables = tables::Tables::new(&config.tables);
         let room = room::Room::new(undb_runtime::memory_bytes());
         let relays = bus::Connector::cluster(client.clone());
-        let shared = server::Shared::new(check, tables, config.connections_max, room, opener(client));
-        let shared = Arc::new(shared.behind(door).with_relays(relays));
+        let shared = server::Shared::new(check, tables, config.connections_max, room, opener(client.clone()));
+        let shared = Arc::new(shared.behind(door).with_relays(relays).with_client(client));
         if let Some(encoding) = config.dump_stream_encoding {
             shared.collections.dump_stream_encoding.get_or_init(|| encoding.into());
         }
@@ -167,11 +168,13 @@ fn serving_tls(config: &Config) -> Result<Option<Tls>, StartError> {
 fn opener(client: Client) -> server::Opener {
     Box::new(move |name| {
         let client = client.clone();
-        Box::pin(async move {
-            let table = client.table(&name).await?.reading_raw();
-            let has_tags = table.hash_tags();
-            let table: Arc<dyn keyspace::Keyspace> = Arc::new(table);
-            Ok(if has_tags { Arc::new(layout::Tagged(table)) } else { table })
-        })
+        Box::pin(async move { Ok(keyspace_of(client.table(&name).await?.reading_raw())) })
     })
+}
+
+/// Returns a table with the key names of Redis and HTTP.
+fn keyspace_of(table: undb_sdk::Table) -> Arc<dyn keyspace::Keyspace> {
+    let has_tags = table.hash_tags();
+    let table: Arc<dyn keyspace::Keyspace> = Arc::new(table);
+    if has_tags { Arc::new(layout::Tagged(table)) } else { table }
 }

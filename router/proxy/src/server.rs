@@ -21,8 +21,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use undb_runtime::listen::{self, Listener};
 use undb_runtime::{Shutdown, Tasks, TokenCheck};
-use undb_sdk::ErrorCode;
 use undb_sdk::groups::{DEFAULT_GROUP, Door, Host};
+use undb_sdk::{Client, ErrorCode};
 
 /// Finds a table by its name.
 pub type Opener = Box<dyn Fn(String) -> BoxFuture<'static, Result<Arc<dyn Keyspace>, Failure>> + Send + Sync>;
@@ -57,6 +57,8 @@ pub struct Shared {
     pub door: Arc<Door>,
     /// The limits for change streams over HTTP and gRPC.
     pub watchers: WatcherLimits,
+    /// Opens, renews and closes snapshots. It is `None` if the tables are not those of a cluster.
+    pub client: Option<Client>,
     resources: Resources,
     open: Opener,
     connections: AtomicUsize,
@@ -90,6 +92,7 @@ impl Shared {
             connections_max,
             door: Door::new(Host::Proxy(DEFAULT_GROUP.into())),
             watchers: WatcherLimits::new(undb_runtime::memory_bytes()),
+            client: None,
             resources,
             open,
             connections: AtomicUsize::new(0),
@@ -105,6 +108,11 @@ impl Shared {
     /// Exchanges messages with other proxies through the relays that `connector` reaches.
     pub fn with_relays(self, connector: Connector) -> Self {
         Self { buses: Buses::new(connector), ..self }
+    }
+
+    /// Serves snapshots through the client that opens its tables.
+    pub fn with_client(self, client: Client) -> Self {
+        Self { client: Some(client), ..self }
     }
 
     /// Clients now.

@@ -19,7 +19,7 @@ use undb_runtime::trace::{Span, TraceContext};
 use undb_sdk::ErrorCode;
 
 /// The values of the metrics' label `method`.
-const METHODS: [&str; 16] = [
+const METHODS: [&str; 22] = [
     "Get",
     "Batch",
     "Put",
@@ -36,6 +36,12 @@ const METHODS: [&str; 16] = [
     "CreateTable",
     "ListTables",
     "DeleteTable",
+    "OpenSnapshot",
+    "RenewSnapshot",
+    "CloseSnapshot",
+    "SnapshotGet",
+    "SnapshotMultiGet",
+    "SnapshotScan",
 ];
 
 #[derive(Clone)]

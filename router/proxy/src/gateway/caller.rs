@@ -1,15 +1,17 @@
 //! The client of one call: its rights, and its share of the proxy.
 
 use super::deadline::WriteDeadline;
-use super::{CallError, Result, invalid};
+use super::{CallError, Result, invalid, wire};
 use crate::room::Unwritten;
 use crate::server::Shared;
+use crate::snapshots;
 use crate::users::Who;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tonic::codegen::http::request::Parts;
 use undb_access::Verb;
+use undb_gateway::v1 as gw;
 use undb_runtime::listen::{Peer, Standing};
 use undb_sdk::groups::{Limit, Pass, Refusal};
 use undb_sdk::{Error, ErrorCode, Table};
@@ -39,6 +41,13 @@ pub(super) fn busy(message: String) -> CallError {
     Error::Unavailable { code: ErrorCode::ServerBusy, message }.into()
 }
 
+fn require_name(table: &str) -> Result<()> {
+    if table.is_empty() {
+        return Err(invalid("table: the name is missing; the first table of a cluster is called `default`"));
+    }
+    Ok(())
+}
+
 impl Caller {
     /// Checks the token of a call, and waits until its tenant may make it.
     pub async fn admit(shared: Arc<Shared>, head: &Parts, deadline: WriteDeadline) -> Result<Arc<Self>> {
@@ -54,12 +63,23 @@ impl Caller {
 
     /// Returns a table on which the caller has some right. Its keys must still be checked.
     pub async fn open(&self, name: &str) -> Result<Table> {
-        if name.is_empty() {
-            return Err(invalid(
-                "table: the name is missing; the first table of a cluster is called `default`",
-            ));
-        }
+        require_name(name)?;
         Ok(self.shared.open_served(&self.who, name).await?.sdk_table()?.for_application())
+    }
+
+    /// Like `open`, for a read with these options. If `snapshot` is set, the table reads the snapshot with that token.
+    pub async fn open_reading(
+        &self,
+        name: &str,
+        options: gw::ReadOptions,
+        snapshot: Option<&str>,
+    ) -> Result<Table> {
+        let Some(token) = snapshot else { return Ok(wire::reading(self.open(name).await?, options)?) };
+        require_name(name)?;
+        if options.staleness.is_some() || options.site != 0 || options.with_checks {
+            return Err(invalid("options: a read of a snapshot can only set no_value"));
+        }
+        Ok(Box::pin(snapshots::table(&self.shared, &self.who, token, name)).await?.for_application())
     }
 
     /// Refuses a user who may not read or write every key of a range.

@@ -5,7 +5,7 @@
 //! caller.rs   what a caller may open, read, write and hold in memory
 //! catalog.rs  creating, listing and deleting tables, with the caller's own token
 //! deadline.rs ends a write before its client stops waiting
-//! reads.rs    gets and scans
+//! reads.rs    gets and scans, also of snapshots
 //! gets.rs     the stream of gets
 //! writes.rs   writes and commits
 //! watch.rs    change streams
@@ -25,6 +25,7 @@ pub use catalog::AccessService;
 use crate::Failure;
 use crate::idempotent::WriteError;
 use crate::server::Shared;
+use crate::snapshots;
 use caller::Caller;
 use futures::stream::BoxStream;
 use std::sync::Arc;
@@ -100,12 +101,13 @@ impl From<Error> for CallError {
 impl From<Failure> for CallError {
     fn from(failure: Failure) -> Self {
         let (code, message) = (failure.1, failure.message().to_owned());
-        match code.kind() {
+        let error = match code.kind() {
             Kind::Reject => Error::Rejected { code, message },
             Kind::Fatal => Error::Fatal { code, message },
             Kind::Redirect | Kind::Retry | Kind::Unknown => Error::Unavailable { code, message },
-        }
-        .into()
+        };
+        let retry_after_ms = failure.2.map_or(0, |wait| wait.as_millis().try_into().unwrap_or(u32::MAX));
+        Self(Box::new(gw::Error { retry_after_ms, ..*wire::error_to_wire(&error) }))
     }
 }
 
@@ -149,6 +151,7 @@ fn parts<T>(request: Request<T>) -> Result<(Arc<Caller>, T), Status> {
 impl Gateway for Service {
     type StreamGetsStream = Responses<gw::StreamGetsResponse>;
     type ScanStream = Responses<gw::ScanResponse>;
+    type SnapshotScanStream = Responses<gw::ScanResponse>;
     type WatchStream = Responses<gw::WatchResponse>;
 
     async fn describe(&self, request: Request<gw::DescribeRequest>) -> Reply<gw::DescribeResponse> {
@@ -159,12 +162,12 @@ impl Gateway for Service {
 
     async fn get(&self, request: Request<gw::GetRequest>) -> Reply<gw::GetResponse> {
         let (caller, request) = parts(request)?;
-        Ok(Response::new(reads::get(&caller, request).await?))
+        Ok(Response::new(reads::get(&caller, request, None).await?))
     }
 
     async fn multi_get(&self, request: Request<gw::MultiGetRequest>) -> Reply<gw::MultiGetResponse> {
         let (caller, request) = parts(request)?;
-        Ok(Response::new(reads::multi_get(&caller, request).await?))
+        Ok(Response::new(reads::multi_get(&caller, request, None).await?))
     }
 
     async fn stream_gets(
@@ -237,12 +240,62 @@ impl Gateway for Service {
 
     async fn scan(&self, request: Request<gw::ScanRequest>) -> Reply<Self::ScanStream> {
         let (caller, request) = parts(request)?;
-        Ok(Response::new(reads::scan(caller, request).await?))
+        Ok(Response::new(reads::scan(caller, request, None).await?))
     }
 
     async fn watch(&self, request: Request<gw::WatchRequest>) -> Reply<Self::WatchStream> {
         let (caller, request) = parts(request)?;
         Ok(watch::open(caller, request).await?)
+    }
+
+    async fn open_snapshot(
+        &self,
+        request: Request<gw::OpenSnapshotRequest>,
+    ) -> Reply<gw::OpenSnapshotResponse> {
+        let (caller, request) = parts(request)?;
+        let opened = snapshots::open(&caller.shared, &caller.who, &request.tables).await;
+        Ok(Response::new(gw::OpenSnapshotResponse { snapshot: opened.map_err(CallError::from)? }))
+    }
+
+    async fn renew_snapshot(
+        &self,
+        request: Request<gw::RenewSnapshotRequest>,
+    ) -> Reply<gw::RenewSnapshotResponse> {
+        let (caller, request) = parts(request)?;
+        snapshots::renew(&caller.shared, &caller.who, &request.snapshot).await.map_err(CallError::from)?;
+        Ok(Response::new(gw::RenewSnapshotResponse {}))
+    }
+
+    async fn close_snapshot(
+        &self,
+        request: Request<gw::CloseSnapshotRequest>,
+    ) -> Reply<gw::CloseSnapshotResponse> {
+        let (caller, request) = parts(request)?;
+        snapshots::close(&caller.shared, &caller.who, &request.snapshot).await.map_err(CallError::from)?;
+        Ok(Response::new(gw::CloseSnapshotResponse {}))
+    }
+
+    async fn snapshot_get(&self, request: Request<gw::SnapshotGetRequest>) -> Reply<gw::GetResponse> {
+        let (caller, gw::SnapshotGetRequest { snapshot, get }) = parts(request)?;
+        Ok(Response::new(reads::get(&caller, get.unwrap_or_default(), Some(snapshot.as_str())).await?))
+    }
+
+    async fn snapshot_multi_get(
+        &self,
+        request: Request<gw::SnapshotMultiGetRequest>,
+    ) -> Reply<gw::MultiGetResponse> {
+        let (caller, gw::SnapshotMultiGetRequest { snapshot, multi_get }) = parts(request)?;
+        Ok(Response::new(
+            reads::multi_get(&caller, multi_get.unwrap_or_default(), Some(snapshot.as_str())).await?,
+        ))
+    }
+
+    async fn snapshot_scan(
+        &self,
+        request: Request<gw::SnapshotScanRequest>,
+    ) -> Reply<Self::SnapshotScanStream> {
+        let (caller, gw::SnapshotScanRequest { snapshot, scan }) = parts(request)?;
+        Ok(Response::new(reads::scan(caller, scan.unwrap_or_default(), Some(snapshot)).await?))
     }
 
     async fn create_table(&self, request: Request<gw::CreateTableRequest>) -> Reply<gw::CreateTableResponse> {

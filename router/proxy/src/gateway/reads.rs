@@ -1,8 +1,9 @@
-//! Gets and scans.
+//! Gets and scans. Each takes the token of the snapshot that it reads, if there is one.
 
 use super::{Caller, Responses, Result, invalid, wire};
 use crate::command::ANSWER_BYTES_MAX;
 use crate::records::{needs_pages, read_paged_string};
+use crate::snapshots;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use prost::Message;
@@ -56,14 +57,18 @@ pub(super) async fn record(
     }
 }
 
-pub(super) async fn get(caller: &Caller, request: gw::GetRequest) -> Result<gw::GetResponse> {
+pub(super) async fn get(
+    caller: &Caller,
+    request: gw::GetRequest,
+    token: Option<&str>,
+) -> Result<gw::GetResponse> {
     let options = request.options.unwrap_or_default();
     if options.with_checks {
         let keys = vec![gw::Key { key: request.key, sort_key: request.sort_key }];
         let request = gw::MultiGetRequest { table: request.table, keys, options: Some(options) };
-        return Ok(Box::pin(multi_get(caller, request)).await?.results.pop().unwrap_or_default());
+        return Ok(Box::pin(multi_get(caller, request, token)).await?.results.pop().unwrap_or_default());
     }
-    let table = wire::reading(caller.open(&request.table).await?, options)?;
+    let table = caller.open_reading(&request.table, options, token).await?;
     let record = record(caller, &table, Key::new(request.key, request.sort_key), options.no_value).await?;
     caller.may_send(record.as_ref().map_or(0, |record| record.value.len()))?;
     Ok(gw::GetResponse { record: record.map(wire::record_to_wire), check: Bytes::new() })
@@ -85,13 +90,17 @@ async fn get_checked(
     Ok(records)
 }
 
-pub(super) async fn multi_get(caller: &Caller, request: gw::MultiGetRequest) -> Result<gw::MultiGetResponse> {
+pub(super) async fn multi_get(
+    caller: &Caller,
+    request: gw::MultiGetRequest,
+    token: Option<&str>,
+) -> Result<gw::MultiGetResponse> {
     let size = request.keys.len();
     if size > MULTI_GET_KEYS_MAX {
         return Err(Error::TooLarge { what: "keys of a multi-get", size, max: MULTI_GET_KEYS_MAX }.into());
     }
     let options = request.options.unwrap_or_default();
-    let table = wire::reading(caller.open(&request.table).await?, options)?;
+    let table = caller.open_reading(&request.table, options, token).await?;
     let keys: Vec<Key> = request.keys.into_iter().map(wire::key_from_wire).collect();
     caller
         .who
@@ -146,7 +155,7 @@ pub(super) async fn multi_get(caller: &Caller, request: gw::MultiGetRequest) -> 
         };
         results.extend(records.into_iter().zip(tokens).map(result));
     }
-    Ok(gw::MultiGetResponse { results, snapshot })
+    Ok(gw::MultiGetResponse { results, snapshot: snapshot || token.is_some() })
 }
 
 /// A scan between two of its pages. It reads a page only when the client has room for one.
@@ -157,14 +166,17 @@ struct Pages {
     range: KeyRange,
     /// Its cursor and limit advance with each page.
     request: gw::ScanRequest,
+    /// Each page renews the snapshot with this token.
+    token: Option<String>,
 }
 
 pub(super) async fn scan(
     caller: Arc<Caller>,
     mut request: gw::ScanRequest,
+    token: Option<String>,
 ) -> Result<Responses<gw::ScanResponse>> {
-    let table = wire::reading(caller.open(&request.table).await?, request.options.unwrap_or_default())?;
-    let table = table.pinned();
+    let options = request.options.unwrap_or_default();
+    let table = caller.open_reading(&request.table, options, token.as_deref()).await?.pinned();
     request.cursor = table.accept_cursor(request.cursor.clone())?;
     let span = wire::span_from_wire(request.span.take());
     let range = span.encode(table.partitioning())?;
@@ -175,10 +187,13 @@ pub(super) async fn scan(
     if request.limit == 0 {
         request.limit = u64::MAX;
     }
-    let (first, rest) = Pages { caller, table, span, range, request }.next().await?;
+    let (first, rest) = Pages { caller, table, span, range, request, token }.next().await?;
     let rest = futures::stream::try_unfold(rest, |pages| async move {
         let Some(pages) = pages else { return Ok(None) };
         pages.caller.charge(1).await?;
+        if let Some(token) = &pages.token {
+            Box::pin(snapshots::attach(&pages.caller.shared, &pages.caller.who, token)).await?;
+        }
         pages.next().await.map(Some)
     });
     Ok(futures::stream::iter([Ok(first)]).chain(rest).err_into().boxed())

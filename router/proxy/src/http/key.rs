@@ -26,6 +26,8 @@ pub(super) struct KeyQuery {
 
 /// The table and key of `/v1/tables/TABLE/RESOURCE/KEY`. Unlike axum's `Path`, it accepts keys that are not UTF-8.
 pub(super) struct KeyPath {
+    /// The token, if the path begins with `/v1/snapshots/TOKEN/tables`.
+    pub snapshot: Option<String>,
     table: String,
     key: Vec<u8>,
 }
@@ -34,18 +36,32 @@ impl<S: Send + Sync> FromRequestParts<S> for KeyPath {
     type Rejection = Refused;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Refused> {
-        let mut segments = parts.uri.path().splitn(6, '/').skip(3).step_by(2).map(percent_decode_str);
+        let path = parts.uri.path().strip_prefix("/v1/").unwrap_or_default();
+        let (snapshot, path) = match path.strip_prefix("snapshots/").and_then(|rest| rest.split_once('/')) {
+            Some((token, rest)) => (Some(percent_decode_str(token).decode_utf8_lossy().into_owned()), rest),
+            None => (None, path),
+        };
+        let mut segments = path.splitn(4, '/').skip(1).step_by(2).map(percent_decode_str);
         let (Some(table), Some(key)) = (segments.next(), segments.next()) else {
             return Err(bad("the path has no key"));
         };
-        // It is refused for every method, because ignoring it would address another record.
-        let mut names =
-            parts.uri.query().unwrap_or_default().split('&').filter_map(|pair| pair.split('=').next());
-        if names.any(|name| percent_decode_str(name).eq("sort_key".bytes())) {
+        // These are refused for every method, because ignoring them would address another record, or another moment.
+        let has_parameter = |wanted: &str| {
+            let pairs = parts.uri.query().unwrap_or_default().split('&');
+            pairs
+                .filter_map(|pair| pair.split('=').next())
+                .any(|name| percent_decode_str(name).eq(wanted.bytes()))
+        };
+        if has_parameter("snapshot") {
+            return Err(bad(
+                "snapshot is not a parameter; read a snapshot with GET /v1/snapshots/TOKEN/tables/TABLE/kv/KEY",
+            ));
+        }
+        if has_parameter("sort_key") {
             return Err(bad("HTTP cannot address a record by its sort key; use an SDK or the gRPC gateway"));
         }
         let table = table.decode_utf8().map_err(|_| bad("the table name is not UTF-8"))?;
-        Ok(Self { table: table.into_owned(), key: key.collect() })
+        Ok(Self { snapshot, table: table.into_owned(), key: key.collect() })
     }
 }
 

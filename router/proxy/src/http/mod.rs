@@ -11,6 +11,8 @@
 //! POST   /v1/commit                             a transaction in JSON, with the checks of reads that had check=true
 //! GET    /v1/tables/{table}/scan?prefix=P&limit=N&values=true&encoding=text&cursor=C
 //! GET    /v1/tables/{table}/changes?prefix=P&from=now&cursor=C&follow=false
+//! POST   /v1/snapshots                          the body names the tables; PUT /v1/snapshots/{snapshot} renews, and DELETE closes
+//! GET    /v1/snapshots/{snapshot}/tables/{table}/kv/{key}    also .../scan, and POST .../get for several keys
 //! ```
 //! Both kinds of reads take `stale_ms=N` or `stale_ms=any`: then any replica may answer.
 //!
@@ -26,6 +28,7 @@ mod commit;
 mod content_type;
 mod key;
 mod scan;
+mod snapshots;
 mod tagged_keys;
 mod tenant;
 #[cfg(test)]
@@ -36,6 +39,7 @@ mod wanted;
 
 use crate::Failure;
 use crate::command::{Contender, Context, top};
+use crate::keyspace::Keyspace;
 use crate::room::Incoming;
 use crate::server::Shared;
 use crate::users::Who;
@@ -46,7 +50,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post, put};
+use axum::routing::{MethodRouter, get, post, put};
 use body::{discard, received, sent, too_large};
 use key::{KeyEncoding, KeyPath, KeyQuery};
 use scan::scan;
@@ -67,10 +71,14 @@ const SERVED: &str = "this proxy serves GET, PUT and DELETE on /v1/tables/TABLE/
                       /v1/tables/TABLE/increment/KEY, /v1/tables/TABLE/batch and /v1/commit, PUT and DELETE on \
                       /v1/tables/TABLE/ttl/KEY, and GET on \
                       /v1/tables/TABLE/scan, /v1/tables/TABLE/changes, /v1/tables, /v1/openapi.json, /healthz, \
-                      /readyz and /metrics";
+                      /readyz and /metrics; for snapshots, it serves POST on /v1/snapshots and \
+                      /v1/snapshots/TOKEN/tables/TABLE/get, PUT and DELETE on /v1/snapshots/TOKEN, and GET on \
+                      /v1/snapshots/TOKEN/tables/TABLE/kv/KEY and /v1/snapshots/TOKEN/tables/TABLE/scan";
 
 /// The routes beside those of `pages`, which need no token.
 pub fn router(shared: Arc<Shared>, pages: Router) -> Router {
+    let scans: MethodRouter<Arc<Shared>> =
+        get(scan).layer(Extension(Arc::<tagged_keys::LargeTables>::default()));
     let keys = Router::new()
         .route("/v1/tables", get(tables))
         .route("/v1/tables/{table}/kv/{*key}", get(read).put(write).delete(remove))
@@ -78,11 +86,13 @@ pub fn router(shared: Arc<Shared>, pages: Router) -> Router {
         .route("/v1/tables/{table}/ttl/{*key}", put(update::set_ttl).delete(update::remove_ttl))
         .route("/v1/tables/{table}/batch", post(batch::batch))
         .route("/v1/commit", post(commit::commit))
-        .route(
-            "/v1/tables/{table}/scan",
-            get(scan).layer(Extension(Arc::<tagged_keys::LargeTables>::default())),
-        )
+        .route("/v1/tables/{table}/scan", scans.clone())
         .route("/v1/tables/{table}/changes", get(changes::changes).post(changes::changes))
+        .route("/v1/snapshots", post(snapshots::open))
+        .route("/v1/snapshots/{snapshot}", put(snapshots::renew).delete(snapshots::close))
+        .route("/v1/snapshots/{snapshot}/tables/{table}/kv/{*key}", get(read))
+        .route("/v1/snapshots/{snapshot}/tables/{table}/get", post(snapshots::multi_get))
+        .route("/v1/snapshots/{snapshot}/tables/{table}/scan", scans)
         .with_state(shared.clone())
         .layer(from_fn_with_state(shared.clone(), tenant::admit))
         .layer(from_fn_with_state(shared.clone(), authorize));
@@ -165,7 +175,7 @@ impl From<Failure> for Refused {
             (ErrorCode::NotSupported, _) => StatusCode::NOT_IMPLEMENTED,
             (ErrorCode::DiskFull | ErrorCode::TableFull, _) => StatusCode::INSUFFICIENT_STORAGE,
             (ErrorCode::NotPrimary, _) => StatusCode::MISDIRECTED_REQUEST,
-            (ErrorCode::CursorExpired, _) => StatusCode::GONE,
+            (ErrorCode::CursorExpired | ErrorCode::SnapshotExpired, _) => StatusCode::GONE,
             (ErrorCode::WrongKind | ErrorCode::NotAnInteger | ErrorCode::Overflow, _) => StatusCode::CONFLICT,
             (_, Kind::Reject) => StatusCode::BAD_REQUEST,
             (_, Kind::Unknown) => StatusCode::GATEWAY_TIMEOUT,
@@ -213,17 +223,33 @@ struct NoQuery {}
 type Client = Asked<Extension<Who>>;
 
 async fn open(shared: &Arc<Shared>, who: &Who, table: &str) -> Result<Context, Refused> {
-    let whole = shared.open_served(who, table).await?;
-    Ok(Context { keys: crate::users::confine(who, table, whole.clone()), ..Context::new(shared, whole) })
+    Ok(confined(shared, who, table, shared.open_served(who, table).await?))
 }
 
-/// For a read; `stale_ms` is its parameter.
+async fn open_in_snapshot(shared: &Shared, who: &Who, table: &str, token: &str) -> Result<Context, Refused> {
+    let at_snapshot = Box::pin(crate::snapshots::table(shared, who, token, table)).await?;
+    Ok(confined(shared, who, table, crate::keyspace_of(at_snapshot)))
+}
+
+fn confined(shared: &Shared, who: &Who, table: &str, whole: Arc<dyn Keyspace>) -> Context {
+    Context { keys: crate::users::confine(who, table, whole.clone()), ..Context::new(shared, whole) }
+}
+
+/// For a read; `snapshot` is the token in its path, and `stale_ms` is its parameter.
 async fn open_reading(
     shared: &Arc<Shared>,
     who: &Who,
     table: &str,
+    snapshot: Option<String>,
     stale_ms: Option<String>,
+    with_checks: bool,
 ) -> Result<Context, Refused> {
+    if let Some(token) = snapshot {
+        if stale_ms.is_some() || with_checks {
+            return Err(bad("a read of a snapshot takes neither stale_ms nor check; remove the parameter"));
+        }
+        return open_in_snapshot(shared, who, table, &token).await;
+    }
     let consistency =
         stale_ms.map(|text| text.parse()).transpose().map_err(|why| bad(&format!("stale_ms: {why}")))?;
     Ok(open(shared, who, table).await?.reading(consistency))
@@ -255,14 +281,15 @@ struct ReadQuery {
 async fn read(
     State(shared): State<Arc<Shared>>,
     Asked(Extension(who)): Client,
-    path: KeyPath,
+    mut path: KeyPath,
     Asked(Query(query)): Asked<Query<ReadQuery>>,
     headers: HeaderMap,
 ) -> Result<Response, Refused> {
+    let snapshot = path.snapshot.take();
     let (table, key) = path.decode(query.key_encoding)?;
     let wanted = Wanted::from(&headers)?;
     let wants_check = checked::wants_checks(query.check, query.stale_ms.as_deref())?;
-    let cx = open_reading(&shared, &who, &table, query.stale_ms).await?;
+    let cx = open_reading(&shared, &who, &table, snapshot, query.stale_ms, wants_check).await?;
     let (record, check) = match wants_check {
         true => Box::pin(checked::text(&cx, &who, &key)).await?,
         false => (cx.text(&key).await?, None),

@@ -33,10 +33,28 @@ const SCAN_LIMIT_MAX: usize = 10_000;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Encoding {
+pub(super) enum Encoding {
     #[default]
     Base64,
     Text,
+}
+
+impl Encoding {
+    pub fn name(self) -> &'static str {
+        if self == Self::Text { "text" } else { "base64" }
+    }
+
+    /// Returns a record in JSON, or `None` if this encoding omits it.
+    pub fn show(self, found: &Found) -> Option<Value> {
+        if self == Self::Text { in_text(found) } else { Some(in_base64(found)) }
+    }
+}
+
+/// The table of a scan, and the token of the snapshot that it reads.
+#[derive(Deserialize)]
+pub struct ScanPath {
+    table: String,
+    snapshot: Option<String>,
 }
 
 /// How far a prefix scan searches for keys that are stored under a hash tag.
@@ -92,11 +110,11 @@ pub async fn scan(
     State(shared): State<Arc<Shared>>,
     Asked(Extension(who)): Client,
     Asked(Extension(large_tables)): Asked<Extension<Arc<LargeTables>>>,
-    Asked(Path(table)): Asked<Path<String>>,
+    Asked(Path(ScanPath { table, snapshot })): Asked<Path<ScanPath>>,
     Asked(Query(query)): Asked<Query<ScanQuery>>,
 ) -> Result<Response, Refused> {
     let with_checks = wants_checks(query.check, query.stale_ms.as_deref())?;
-    let cx = open_reading(&shared, &who, &table, query.stale_ms).await?;
+    let cx = open_reading(&shared, &who, &table, snapshot, query.stale_ms, with_checks).await?;
     let mut reader = ScanReader::new(&cx, with_checks)?;
     let tagged_cursor = query.cursor.as_deref().and_then(|cursor| cursor.strip_prefix(TAGGED_CURSOR));
     let is_searching = tagged_cursor.is_some();
@@ -147,15 +165,11 @@ pub async fn scan(
         return Err(bad(INCOMPLETE));
     }
     page.retain(|found| !redis_kind::is_internal(found.record.kind));
-    let mut records: Vec<Value> = match query.encoding {
-        Encoding::Base64 => page.iter().map(in_base64).collect(),
-        Encoding::Text => page.iter().filter_map(in_text).collect(),
-    };
+    let mut records: Vec<Value> = page.iter().filter_map(|found| query.encoding.show(found)).collect();
     if query.values == Some(false) {
         records.iter_mut().filter_map(Value::as_object_mut).for_each(|record| drop(record.remove("value")));
     }
-    let encoding = if query.encoding == Encoding::Text { "text" } else { "base64" };
-    let mut page = json!({"encoding": encoding, "records": records, "cursor": cursor});
+    let mut page = json!({"encoding": query.encoding.name(), "records": records, "cursor": cursor});
     if is_incomplete {
         page["warning"] = INCOMPLETE.into();
     }

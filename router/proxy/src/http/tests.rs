@@ -51,6 +51,9 @@ const K: &str = "/v1/tables/default/kv/k";
 fn is_documented(method: &str, path: &str, status: StatusCode) -> bool {
     let file: Value = serde_json::from_str(OPENAPI).expect("JSON");
     let path = match path.split('?').next().unwrap_or_default() {
+        path if path.starts_with("/v1/snapshots/") && path.contains("/kv/") => {
+            "/v1/snapshots/{snapshot}/tables/{table}/kv/{key}"
+        }
         path if path.contains("/kv/") => "/v1/tables/{table}/kv/{key}",
         path if path.ends_with("/scan") => "/v1/tables/{table}/scan",
         path => path,
@@ -412,9 +415,9 @@ async fn the_openapi_file_says_what_is_served() {
     let api = Api::new();
     let file = api.ask("GET /v1/openapi.json", &[], "").await.json();
     let paths = file["paths"].as_object().expect("paths");
-    assert_eq!(paths.len(), 9);
+    assert_eq!(paths.len(), 14);
     for (path, item) in paths {
-        let path = path.replace("{table}", "default").replace("{key}", "k");
+        let path = path.replace("{table}", "default").replace("{key}", "k").replace("{snapshot}", "s");
         let documented: Vec<&str> = ["get", "put", "post", "delete", "patch"]
             .into_iter()
             .filter(|method| !item[*method].is_null())
@@ -433,11 +436,14 @@ async fn the_openapi_file_says_what_is_served() {
             let named: Vec<&str> = names.collect();
             // The refusal of an unknown one names those that there are.
             let refused = api.ask(&format!("{} {path}?nosuch=1", method.to_uppercase()), &[], "").await;
-            if path == "/v1/openapi.json" || (method, path.as_str()) == ("get", K) {
+            if path == "/v1/openapi.json" || (method == "get" && path.ends_with("/kv/k")) {
                 continue;
             }
             let message = refused.json()["message"].as_str().expect("text").to_owned();
-            let served: Vec<&str> = message.split('`').skip(3).step_by(2).collect();
+            let mut served: Vec<&str> = message.split('`').skip(3).step_by(2).collect();
+            // A scan of a snapshot knows these two only to refuse them.
+            served
+                .retain(|name| !(path.starts_with("/v1/snapshots") && ["stale_ms", "check"].contains(name)));
             assert_eq!((refused.status, served), (400, named), "{method} {path}: {message}");
         }
     }
@@ -476,4 +482,26 @@ async fn a_malformed_transaction_is_refused_with_the_place_of_its_mistake() {
             answer.status
         );
     }
+}
+
+#[tokio::test]
+async fn a_malformed_snapshot_request_is_refused_and_never_answered_with_current_data() {
+    let api = Api::new();
+    assert_eq!(api.ask(&format!("PUT {K}"), &[], "current").await.status, 204);
+    for (line, body, expected) in [
+        ("GET /v1/tables/default/kv/k?snapshot=s", "", "GET /v1/snapshots/TOKEN/"),
+        ("GET /v1/tables/default/scan?snapshot=s", "", "unknown field `snapshot`"),
+        ("DELETE /v1/tables/default/kv/k?snapshot=s", "", "GET /v1/snapshots/TOKEN/"),
+        ("GET /v1/snapshots/s/tables/default/kv/k?stale_ms=any", "", "neither stale_ms nor check"),
+        ("GET /v1/snapshots/s/tables/default/scan?check=true", "", "neither stale_ms nor check"),
+        ("POST /v1/snapshots/s/tables/default/get", "{}", "either keys or keys_base64"),
+        ("POST /v1/snapshots/s/tables/default/get", r#"{"keys_base64": ["YQ", "?"]}"#, "keys_base64[1]"),
+        ("POST /v1/snapshots", r#"{"tables": []}"#, "at least one table"),
+        ("PUT /v1/snapshots/s", "", "not the token of a snapshot"),
+    ] {
+        let answer = api.ask(line, &[], body).await;
+        let message = answer.json()["message"].to_string();
+        assert!(answer.status == 400 && message.contains(expected), "{line}: {} {message}", answer.status);
+    }
+    assert_eq!(api.ask("PUT /v1/snapshots/s/tables/default/kv/k", &[], "new").await.status, 405);
 }
