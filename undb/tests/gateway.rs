@@ -1,5 +1,7 @@
 //! The gRPC gateway as a generated client sees it. `e2e/run sdks` tests the SDKs that are built on it.
 
+mod snapshots;
+
 use crate::harness::{Dev, must, patient_timeouts, undb, until};
 use bytes::Bytes;
 use std::path::Path;

@@ -5,7 +5,7 @@
 //! table.rs         the calls on a table
 //! gets.rs          the stream that carries single gets
 //! transactions.rs  reads with checks, and commits
-//! snapshots.rs     opening, renewing and closing snapshots
+//! snapshots.rs     opening, reading, renewing and closing snapshots
 //! catalog.rs       creating, listing and deleting tables
 //! check_token.rs   the tokens that carry checks
 //! watch.rs         a change stream that resumes from its cursor
@@ -16,6 +16,7 @@
 //! - A write keeps its idempotency key once any attempt may have been applied.
 //! - A write goes only to an endpoint that has answered since its last failure. A proxy that is down therefore does not make
 //!   the outcome ambiguous.
+//! - A handle that has a snapshot sends no ordinary read, and no write.
 
 mod catalog;
 mod check_token;

@@ -1,22 +1,36 @@
-//! Opens, renews and closes snapshots through a gateway.
+//! Opens, reads, renews and closes snapshots through a gateway.
+//!
+//! Snapshot reads are separate calls, so that a proxy of an earlier release refuses them instead of returning current data.
 
-use super::{Gateway, timed};
-use crate::Result;
+use super::table::GatewayTable;
+use super::{Endpoint, Failure, Gateway, timed, traced, wire};
+use crate::{Error, ErrorCode, Result, Table};
 use std::time::Duration;
+use tonic::{Code, Response, Status};
 use undb_gateway::v1 as gw;
+
+/// Returns the message of a response to a call that earlier releases lack.
+fn answer<T>(response: Result<Response<T>, Status>) -> Result<T, Failure> {
+    response.map(Response::into_inner).map_err(|status| match status.code() {
+        Code::Unimplemented => {
+            let message = "the proxy runs a version without snapshots; upgrade it".into();
+            Failure::Refused(wire::error_to_wire(&Error::Rejected { code: ErrorCode::NotSupported, message }))
+        }
+        _ => status.into(),
+    })
+}
+
+/// Refuses a call that is not a plain read, if the handle reads a snapshot.
+pub(super) fn refuse_in_snapshot(table: &Table) -> Result<()> {
+    if table.is_at_snapshot() { Err(crate::snapshot::read_only()) } else { Ok(()) }
+}
 
 impl Gateway {
     /// Returns the token of a new snapshot. One whose answer is lost ends when its time is over.
     pub async fn open_snapshot(&self, tables: Vec<String>, timeout: Duration) -> Result<String> {
         let request = &gw::OpenSnapshotRequest { tables };
         self.read(timeout, |endpoint| async move {
-            Ok(endpoint
-                .stub
-                .clone()
-                .open_snapshot(timed(request.clone(), timeout))
-                .await?
-                .into_inner()
-                .snapshot)
+            Ok(answer(endpoint.stub.clone().open_snapshot(timed(request.clone(), timeout)).await)?.snapshot)
         })
         .await
     }
@@ -24,7 +38,7 @@ impl Gateway {
     pub async fn renew_snapshot(&self, token: &str, timeout: Duration) -> Result<()> {
         self.read(timeout, |endpoint| async move {
             let request = gw::RenewSnapshotRequest { snapshot: token.into() };
-            Ok(endpoint.stub.clone().renew_snapshot(timed(request, timeout)).await.map(drop)?)
+            answer(endpoint.stub.clone().renew_snapshot(timed(request, timeout)).await).map(drop)
         })
         .await
     }
@@ -32,8 +46,57 @@ impl Gateway {
     pub async fn close_snapshot(&self, token: &str, timeout: Duration) -> Result<()> {
         self.read(timeout, |endpoint| async move {
             let request = gw::CloseSnapshotRequest { snapshot: token.into() };
-            Ok(endpoint.stub.clone().close_snapshot(timed(request, timeout)).await.map(drop)?)
+            answer(endpoint.stub.clone().close_snapshot(timed(request, timeout)).await).map(drop)
         })
         .await
+    }
+}
+
+/// Each `send` method makes one attempt, and reads the handle's snapshot if it has one.
+impl GatewayTable<'_> {
+    /// A gateway's snapshots always have a token. If one did not, the proxy would refuse the empty token.
+    fn snapshot_token(self) -> Option<String> {
+        self.table.moment.as_ref().map(|moment| moment.token().unwrap_or_default().to_owned())
+    }
+
+    pub(super) async fn send_get(
+        self,
+        endpoint: &Endpoint,
+        get: gw::GetRequest,
+    ) -> Result<gw::GetResponse, Failure> {
+        let mut stub = endpoint.stub.clone();
+        let Some(snapshot) = self.snapshot_token() else {
+            return Ok(stub.get(traced(get)).await?.into_inner());
+        };
+        answer(stub.snapshot_get(traced(gw::SnapshotGetRequest { snapshot, get: Some(get) })).await)
+    }
+
+    pub(super) async fn send_multi_get(
+        self,
+        endpoint: &Endpoint,
+        request: gw::MultiGetRequest,
+    ) -> Result<gw::MultiGetResponse, Failure> {
+        let mut stub = endpoint.stub.clone();
+        let Some(snapshot) = self.snapshot_token() else {
+            return Ok(stub.multi_get(traced(request)).await?.into_inner());
+        };
+        let request = gw::SnapshotMultiGetRequest { snapshot, multi_get: Some(request) };
+        answer(stub.snapshot_multi_get(traced(request)).await)
+    }
+
+    /// Returns the first page.
+    pub(super) async fn send_scan(
+        self,
+        endpoint: &Endpoint,
+        scan: gw::ScanRequest,
+    ) -> Result<Option<gw::ScanResponse>, Failure> {
+        let mut stub = endpoint.stub.clone();
+        let mut pages = match self.snapshot_token() {
+            None => stub.scan(traced(scan)).await?.into_inner(),
+            Some(snapshot) => answer(
+                stub.snapshot_scan(traced(gw::SnapshotScanRequest { snapshot, scan: Some(scan) })).await,
+            )?,
+        };
+        Ok(pages.message().await?)
     }
 }

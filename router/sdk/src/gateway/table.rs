@@ -1,5 +1,6 @@
 //! The calls on a table that a gateway serves.
 
+use super::snapshots::refuse_in_snapshot;
 use super::{Endpoint, Failure, Gateway, WriteKind, invalid_response, timed, traced, wire};
 use crate::route::{LiveRoute, RouteTable};
 use crate::table::{DELETE_RANGE_TIMEOUT, ValueWanted};
@@ -103,6 +104,9 @@ impl<'a> GatewayTable<'a> {
         if error.code() == ErrorCode::TableNotFound {
             self.table.route.set_gone();
         }
+        if let Some(moment) = &self.table.moment {
+            moment.note_failure(&error);
+        }
         naming(self.table.name(), error)
     }
 
@@ -125,8 +129,11 @@ impl<'a> GatewayTable<'a> {
     pub fn get(self, key: Key, wanted: ValueWanted) -> BoxFuture<'a, Result<Option<Record>>> {
         Box::pin(async move {
             let (key, options, is_large) = (&key, self.options(wanted), &self.described.has_large_values);
-            // The gets of one stream cannot belong to different traces.
-            if !is_large.load(Ordering::Relaxed) && undb_runtime::trace::current().is_none() {
+            // The gets of one stream cannot belong to different traces, or to a snapshot.
+            if !is_large.load(Ordering::Relaxed)
+                && undb_runtime::trace::current().is_none()
+                && !self.table.is_at_snapshot()
+            {
                 let result =
                     self.read(|endpoint| endpoint.gets.get(&endpoint.stub, self.table, options, key)).await?;
                 if !result.too_large {
@@ -140,7 +147,7 @@ impl<'a> GatewayTable<'a> {
                     sort_key: key.sort.clone(),
                     options: Some(options),
                 };
-                Ok(endpoint.stub.clone().get(traced(request)).await?.into_inner().record)
+                Ok(self.send_get(endpoint, request).await?.record)
             };
             let record = Box::pin(self.read(get)).await?;
             is_large.store(
@@ -175,7 +182,7 @@ impl<'a> GatewayTable<'a> {
             let get = move |endpoint: &'a Endpoint| async move {
                 let keys = part.iter().map(wire::key_to_wire).collect();
                 let request = gw::MultiGetRequest { table: self.name(), keys, options: Some(options) };
-                Ok(endpoint.stub.clone().multi_get(traced(request)).await?.into_inner())
+                self.send_multi_get(endpoint, request).await
             };
             let response = self.read(get).await?;
             if response.results.len() != part.len() {
@@ -210,9 +217,7 @@ impl<'a> GatewayTable<'a> {
             page_bytes: options.page_bytes,
             cursor,
         };
-        let scan = move |endpoint: &'a Endpoint| async move {
-            Ok(endpoint.stub.clone().scan(traced(request.clone())).await?.into_inner().message().await?)
-        };
+        let scan = move |endpoint: &'a Endpoint| self.send_scan(endpoint, request.clone());
         let page = self.read(scan).await?.ok_or_else(invalid_response)?;
         let entries = page.entries.into_iter().map(|entry| {
             (Key::new(entry.key, entry.sort_key), wire::record_from_wire(entry.record.unwrap_or_default()))
@@ -227,11 +232,15 @@ impl<'a> GatewayTable<'a> {
             Ok(endpoint.stub.clone().delete_range(request).await?.into_inner().deleted)
         };
         let timeout = self.table.core.options.timeouts.write.max(DELETE_RANGE_TIMEOUT);
-        Box::pin(async move { self.gateway.read(timeout, delete).await.map_err(|error| self.failed(error)) })
+        Box::pin(async move {
+            refuse_in_snapshot(self.table)?;
+            self.gateway.read(timeout, delete).await.map_err(|error| self.failed(error))
+        })
     }
 
     pub fn write(self, batch: Batch) -> BoxFuture<'a, Result<WriteOutcome>> {
         Box::pin(async move {
+            refuse_in_snapshot(self.table)?;
             if batch.clone().encode(self.table.partitioning())?.is_empty() {
                 return Ok(WriteOutcome::Applied(Vec::new()));
             }

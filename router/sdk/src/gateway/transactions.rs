@@ -1,5 +1,6 @@
 //! Reads with checks, and commits, through a gateway.
 
+use super::snapshots::refuse_in_snapshot;
 use super::table::GatewayTable;
 use super::wire::{self, CheckToken};
 use super::{Endpoint, WriteKind, invalid_response, timed};
@@ -25,6 +26,7 @@ impl<'a> GatewayTable<'a> {
 
     pub fn get_checked(self, keys: Vec<Key>) -> BoxFuture<'a, Result<Vec<CheckedRecord>>> {
         Box::pin(async move {
+            refuse_in_snapshot(self.table)?;
             let options =
                 gw::ReadOptions { with_checks: true, staleness: None, ..self.options(ValueWanted::Yes) };
             let (results, _) = self.get_results(&keys, options).await?;
@@ -41,6 +43,7 @@ impl<'a> GatewayTable<'a> {
         cursor: Bytes,
     ) -> BoxFuture<'a, Result<CheckedPage>> {
         Box::pin(async move {
+            refuse_in_snapshot(self.table)?;
             let read = wire::read_options_to_wire(self.table, options.keys_only);
             let read = gw::ReadOptions { with_checks: true, staleness: None, ..read };
             let ((records, cursor), token) = self.read_page(options, read, cursor).await?;
@@ -51,6 +54,7 @@ impl<'a> GatewayTable<'a> {
     /// Commits exactly once. Without writes, it only validates the checks. `self` is any table of the transaction.
     pub fn commit(self, commit: &'a Commit) -> BoxFuture<'a, Result<CommitOutcome>> {
         Box::pin(async move {
+            commit.tables.iter().try_for_each(refuse_in_snapshot)?;
             let mut request = gw::CommitRequest {
                 return_results: commit.wants_results,
                 began_ms: commit.began_ms,

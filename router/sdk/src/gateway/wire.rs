@@ -59,6 +59,10 @@ pub fn at_site(table: Table, site: i32) -> Result<Table> {
 }
 
 pub fn read_options_to_wire(table: &Table, no_value: bool) -> gw::ReadOptions {
+    // The snapshot determines the site and the moment.
+    if table.is_at_snapshot() {
+        return gw::ReadOptions { no_value, ..Default::default() };
+    }
     let staleness = match table.consistency {
         Consistency::Linearizable => None,
         Consistency::BoundedStale(bound) => {
