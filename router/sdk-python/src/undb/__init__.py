@@ -9,7 +9,7 @@ b'hello'
 
 from undb import aio
 from undb._catalog import TableInfo
-from undb._client import Client, Table, Transaction, Watcher
+from undb._client import Client, Snapshot, Table, Transaction, Watcher
 from undb._errors import (
     AmbiguousError,
     ClosedError,
@@ -26,6 +26,7 @@ from undb._errors import (
     PartialWriteError,
     PermissionDeniedError,
     QuotaExceededError,
+    SnapshotExpiredError,
     TableExistsError,
     TableNotFoundError,
     TooLargeError,
@@ -73,6 +74,8 @@ __all__ = [
     "QuotaExceededError",
     "Record",
     "Result",
+    "Snapshot",
+    "SnapshotExpiredError",
     "Span",
     "Table",
     "TableExistsError",

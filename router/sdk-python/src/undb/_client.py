@@ -5,10 +5,11 @@ from __future__ import annotations
 import inspect
 import threading
 import time
+import weakref
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, nullcontext
+from contextlib import closing, contextmanager, nullcontext, suppress
 from datetime import datetime
 from typing import Any, Self, TypeAlias, TypeVar, Unpack, cast
 
@@ -34,6 +35,7 @@ from undb._mutations import (
 )
 from undb._operations import CONCURRENT_WRITES_MAX, BaseTable, BaseWatcher, ScanOptions, all_results, by_key
 from undb._retry import SUPERVISION_SECONDS, Call, CallError, Operation, Step, send_heartbeats, supervise
+from undb._snapshots import RENEWAL_SECONDS, BaseSnapshot, SnapshotLease, open_snapshot
 from undb._sync_locks import Election, Lock, acquire
 from undb._transaction import Attempts, BaseTransaction
 from undb._types import Data, Event, KeyLike, Page, Record, Result, Span
@@ -131,6 +133,13 @@ class Client:
                     raise
             self._run(attempts.pause())
 
+    def snapshot(self, *tables: Table) -> Snapshot:
+        """Opens a read-only view of these tables as of one moment, for at most one hour.
+
+        It has every write that was acknowledged before this call, and all of a transaction or nothing.
+        """
+        return Snapshot(self, self._run(open_snapshot(self._gateways, tables)))
+
     def _run(self, operation: Operation[T]) -> T:
         with closing(operation):
             try:
@@ -216,7 +225,7 @@ class Client:
             with self._supervising(step, running):
                 return running.result()
         except grpc.RpcError as failure:
-            raise CallError.of(step.address, failure) from None
+            raise CallError.of(step.address, failure, step.method) from None
         except (StopIteration, grpc.FutureCancelledError):
             raise CallError.lost(f"the gateway at {step.address} sent no response") from None
         except ValueError:
@@ -379,6 +388,58 @@ class Transaction(BaseTransaction[Client]):
         no record has been added among them.
         """
         return self._client._run(self._scan(table, span, limit, reverse))
+
+
+class Snapshot(BaseSnapshot[Client]):
+    """Some tables as of one moment. A thread renews it until it is closed or garbage-collected.
+
+    A read that cannot be answered for that moment raises `SnapshotExpiredError`. Reads use the key names and the
+    timeout of their table, but not its staleness or site. As a context manager, it is closed at the end of the block.
+    """
+
+    def __init__(self, client: Client, lease: SnapshotLease) -> None:
+        super().__init__(client, lease)
+        self._ended = ended = threading.Event()
+        snapshot = weakref.ref(self)
+
+        def keep_renewing() -> None:
+            while not ended.wait(RENEWAL_SECONDS) and snapshot() is not None and client._run(lease.renew()):
+                pass
+
+        threading.Thread(target=keep_renewing, name="undb snapshot", daemon=True).start()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        # The reads remain valid, and a snapshot that is not renewed ends automatically.
+        with suppress(UndbError):
+            self.close()
+
+    def close(self) -> None:
+        """Stops the renewals, and releases what the stores keep for the snapshot. It is safe to repeat."""
+        self._ended.set()
+        self._client._run(self._lease.close())
+
+    def get(self, table: Table, key: KeyLike) -> Record | None:
+        """Returns a record, or None if there was none."""
+        return self._table(table).get(key)
+
+    def meta(self, table: Table, key: KeyLike) -> Record | None:
+        """Is like `get`, but does not read the value."""
+        return self._table(table).meta(key)
+
+    def get_many(self, table: Table, keys: Iterable[KeyLike]) -> list[Record | None]:
+        """Returns the records of `keys` in their order."""
+        return self._table(table).get_many(keys)
+
+    def scan(self, table: Table, span: Span | None = None, **options: Unpack[ScanOptions]) -> Iterator[Record]:
+        """Iterates over records in key order."""
+        return self._table(table).scan(span, **options)
+
+    def scan_pages(self, table: Table, span: Span | None = None, **options: Unpack[ScanOptions]) -> Iterator[Page]:
+        """Is like `scan`, but yields pages with their cursors."""
+        return self._table(table).scan_pages(span, **options)
 
 
 class Watcher(BaseWatcher[Client]):

@@ -106,6 +106,10 @@ class CursorExpiredError(UndbError):
     """The changes after a watcher's cursor are no longer known. Watch again with `from_start`."""
 
 
+class SnapshotExpiredError(UndbError):
+    """The snapshot was closed, has reached a limit, or was lost. Open a new one, and repeat all its reads."""
+
+
 class FullError(UndbError):
     """The table or the stores have no space left. Deletes still work."""
 
@@ -123,6 +127,7 @@ _BY_CODE: dict[str, type[UndbError]] = {
     "NOT_SUPPORTED": NotSupportedError,
     "OVERFLOW": IntegerOverflowError,
     "PERMISSION_DENIED": PermissionDeniedError,
+    "SNAPSHOT_EXPIRED": SnapshotExpiredError,
     "TABLE_FULL": FullError,
     "TABLE_NOT_FOUND": TableNotFoundError,
     "TOO_LARGE": TooLargeError,

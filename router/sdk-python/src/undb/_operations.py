@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from itertools import groupby
-from typing import Any, Generic, Literal, Self, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Literal, Self, TypedDict, TypeVar
 
 from undb import _errors as errors
 from undb._gateways import Gateways, check_timeout
@@ -37,6 +37,9 @@ from undb._types import (
 )
 from undb.gateway.v1 import gateway_pb2 as pb
 
+if TYPE_CHECKING:
+    from undb._snapshots import BaseSnapshot
+
 CONCURRENT_WRITES_MAX = 32
 _BATCH_LEN_MAX = 1000
 _MULTI_GET_KEYS_MAX = 10_000
@@ -45,6 +48,12 @@ _PAGE_BYTES = 8 << 20
 _REOPEN_PAUSES = (0.1, 1.0)
 _DELETE_RANGE_TIMEOUT = 60.0
 _EVENT_TYPES: dict[int, EventType] = {1: "put", 2: "delete", 3: "expire", 4: "set_expiry"}
+_READS: dict[type, tuple[str, str]] = {
+    pb.GetRequest: ("Get", "get"),
+    pb.MultiGetRequest: ("MultiGet", "multi_get"),
+    pb.ScanRequest: ("Scan", "scan"),
+}
+"""The method of each read, and its field in the request to a snapshot."""
 
 ClientT = TypeVar("ClientT")
 
@@ -104,6 +113,7 @@ class BaseTable(Generic[ClientT]):
         self._client, self._gateways, self._timeout = client, gateways, gateways.timeout
         self._keys, self._options = IdempotencyKeys(), pb.ReadOptions()
         self._uses_tags = False
+        self._snapshot: BaseSnapshot[Any] | None = None
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r}>"
@@ -150,13 +160,21 @@ class BaseTable(Generic[ClientT]):
     def _read_options(self, no_value: bool) -> pb.ReadOptions:
         return self._with(pb.ReadOptions(no_value=True))._options if no_value else self._options
 
+    def _read(self, request: pb.GetRequest | pb.MultiGetRequest | pb.ScanRequest) -> Operation[Any]:
+        """A snapshot is read with separate methods, which a proxy of an earlier release refuses."""
+        method, field_name = _READS[type(request)]
+        if self._snapshot is not None:
+            method = f"Snapshot{method}"
+            request = getattr(pb, f"{method}Request")(snapshot=self._snapshot._lease.token, **{field_name: request})
+        return repeatable(self._gateways, self._timeout, method, request, is_stream=field_name == "scan")
+
     def _get(self, key: KeyLike, no_value: bool) -> Operation[Record | None]:
         key = to_key(key)
         stored = self._stored_key(key)
         request = pb.GetRequest(
             table=self.name, key=stored.hash, sort_key=stored.sort, options=self._read_options(no_value)
         )
-        response = yield from repeatable(self._gateways, self._timeout, "Get", request)
+        response = yield from self._read(request)
         return to_record(key, response.record) if response.HasField("record") else None
 
     def _get_many(self, keys: Iterable[KeyLike]) -> Operation[list[Record | None]]:
@@ -174,7 +192,7 @@ class BaseTable(Generic[ClientT]):
             messages = [pb.Key(key=key.hash, sort_key=key.sort) for key in part]
             request = pb.MultiGetRequest(table=self.name, keys=messages, options=options)
             try:
-                response = yield from repeatable(self._gateways, self._timeout, "MultiGet", request)
+                response = yield from self._read(request)
             except errors.TooLargeError:
                 # Only the gateway knows the size of the values.
                 if len(part) == 1:
@@ -292,7 +310,7 @@ class BaseTable(Generic[ClientT]):
             yield from scan.identity.confirm(self)
         while True:
             request.limit = request.page_size = count
-            page, stream = yield from repeatable(self._gateways, self._timeout, "Scan", request, is_stream=True)
+            page, stream = yield from self._read(request)
             stream.cancel()
             stored = [to_record(Key(one.key, one.sort_key), one.record) for one in page.entries]
             count = _fitting_count(scan, stored, wanted)

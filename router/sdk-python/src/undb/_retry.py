@@ -33,7 +33,7 @@ SUPERVISION_SECONDS = 1.0
 """A call on a patient channel is supervised once it has lasted this long."""
 # A gateway pings a client that has sent no request for this long, and closes the connection if the answer is late.
 _GATEWAY_PING_SECONDS = 10
-_LARGE_READS = frozenset({"Get", "MultiGet", "Scan"})
+_LARGE_READS = frozenset({"Get", "MultiGet", "Scan", "SnapshotGet", "SnapshotMultiGet", "SnapshotScan"})
 # A larger request would delay pings too long on a slow line.
 _ORDINARY_BYTES_MAX = 256 << 10
 # gRPC tells only in these texts that a call was never sent. If they change, such a write is reported as ambiguous.
@@ -77,7 +77,8 @@ class Call:
 
     @property
     def response_type(self) -> Any:
-        return getattr(pb, f"{self.method}Response")
+        # The reads of a snapshot have the responses of ordinary reads.
+        return getattr(pb, f"{self.method.removeprefix('Snapshot')}Response")
 
 
 Step: TypeAlias = Call | float | Callable[[], object]
@@ -98,7 +99,7 @@ class CallError(Exception):
         return cls(pb.Error(code="UNAVAILABLE", kind=kind, message=reason), is_lost=True)
 
     @classmethod
-    def of(cls, address: str, failure: Any) -> CallError:
+    def of(cls, address: str, failure: Any, method: str = "") -> CallError:
         """Converts the `RpcError` of either API."""
         for name, value in failure.trailing_metadata() or ():
             if name == "undb-error-bin":
@@ -107,7 +108,9 @@ class CallError(Exception):
         if code is None:
             is_unsent = failure.code() == grpc.StatusCode.UNAVAILABLE and (details or "").startswith(_UNSENT_DETAILS)
             return cls.lost(f"the gateway at {address}: {details}", is_unsent)
-        if code == "NOT_SUPPORTED":
+        if code == "NOT_SUPPORTED" and "Snapshot" in method:
+            details = f"the proxy at {address} runs a version without snapshots, or is not a gateway; upgrade it"
+        elif code == "NOT_SUPPORTED":
             details = f"{address} is not a gateway; use the `grpc` address of a proxy, which `undb dev` prints"
             details += ", or upgrade the proxy if it is too old for this call"
         return cls(pb.Error(code=code, kind=pb.Error.KIND_REJECTED, message=details))

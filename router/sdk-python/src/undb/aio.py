@@ -6,6 +6,7 @@ A write that is cancelled may still be applied.
 from __future__ import annotations
 
 import asyncio
+import weakref
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
@@ -15,7 +16,7 @@ from typing import Any, Self, TypeAlias, TypeVar, Unpack, cast
 import grpc
 
 from undb import _catalog
-from undb._aio_locks import Election, Leadership, Lock, acquire
+from undb._aio_locks import Election, Leadership, Lock, _start, acquire
 from undb._catalog import TableInfo, TableOptions
 from undb._channels import Channels
 from undb._errors import ClosedError, UndbError
@@ -35,13 +36,14 @@ from undb._mutations import (
 )
 from undb._operations import CONCURRENT_WRITES_MAX, BaseTable, BaseWatcher, ScanOptions, all_results, by_key
 from undb._retry import SUPERVISION_SECONDS, Call, CallError, Operation, Step, send_heartbeats, supervise
+from undb._snapshots import RENEWAL_SECONDS, BaseSnapshot, SnapshotLease, open_snapshot
 from undb._transaction import Attempts, BaseTransaction
 from undb._types import Data, Event, KeyLike, Page, Record, Result, Span
 
 T = TypeVar("T")
 TransactionFunction: TypeAlias = Callable[["Transaction"], Awaitable[T]]
 
-__all__ = ["Client", "Election", "Leadership", "Lock", "Table", "Transaction", "Watcher"]
+__all__ = ["Client", "Election", "Leadership", "Lock", "Snapshot", "Table", "Transaction", "Watcher"]
 
 
 def _is_cancelled() -> bool:
@@ -117,6 +119,13 @@ class Client:
                     raise
             await self._run(attempts.pause())
 
+    async def snapshot(self, *tables: Table) -> Snapshot:
+        """Opens a read-only view of these tables as of one moment, for at most one hour.
+
+        It has every write that was acknowledged before this call, and all of a transaction or nothing.
+        """
+        return Snapshot(self, await self._run(open_snapshot(self._gateways, tables)))
+
     async def _run(self, operation: Operation[T]) -> T:
         with closing(operation):
             try:
@@ -189,7 +198,7 @@ class Client:
                     if (first := await stream.read()) is not grpc.aio.EOF:
                         return first, stream
         except grpc.RpcError as failure:
-            raise CallError.of(call.address, failure) from None
+            raise CallError.of(call.address, failure, call.method) from None
         except TimeoutError:
             pass
         except asyncio.CancelledError:
@@ -340,6 +349,59 @@ class Transaction(BaseTransaction[Client]):
         no record has been added among them.
         """
         return await self._client._run(self._scan(table, span, limit, reverse))
+
+
+class Snapshot(BaseSnapshot[Client]):
+    """Some tables as of one moment. A task of the opening loop renews it until it is closed or garbage-collected.
+
+    A read that cannot be answered for that moment raises `SnapshotExpiredError`. Reads use the key names and the
+    timeout of their table, but not its staleness or site. As a context manager, it is closed at the end of the block.
+    """
+
+    def __init__(self, client: Client, lease: SnapshotLease) -> None:
+        super().__init__(client, lease)
+        snapshot = weakref.ref(self)
+
+        async def keep_renewing() -> None:
+            while True:
+                await asyncio.sleep(RENEWAL_SECONDS)
+                if snapshot() is None or not await client._run(lease.renew()):
+                    return
+
+        self._renewals = _start(keep_renewing())
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        # The reads remain valid, and a snapshot that is not renewed ends automatically.
+        with suppress(UndbError):
+            await self.close()
+
+    async def close(self) -> None:
+        """Stops the renewals, and releases what the stores keep for the snapshot. It is safe to repeat."""
+        self._renewals.cancel()
+        await self._client._run(self._lease.close())
+
+    async def get(self, table: Table, key: KeyLike) -> Record | None:
+        """Returns a record, or None if there was none."""
+        return await self._table(table).get(key)
+
+    async def meta(self, table: Table, key: KeyLike) -> Record | None:
+        """Is like `get`, but does not read the value."""
+        return await self._table(table).meta(key)
+
+    async def get_many(self, table: Table, keys: Iterable[KeyLike]) -> list[Record | None]:
+        """Returns the records of `keys` in their order."""
+        return await self._table(table).get_many(keys)
+
+    def scan(self, table: Table, span: Span | None = None, **options: Unpack[ScanOptions]) -> AsyncIterator[Record]:
+        """Iterates over records in key order."""
+        return self._table(table).scan(span, **options)
+
+    def scan_pages(self, table: Table, span: Span | None = None, **options: Unpack[ScanOptions]) -> AsyncIterator[Page]:
+        """Is like `scan`, but yields pages with their cursors."""
+        return self._table(table).scan_pages(span, **options)
 
 
 class Watcher(BaseWatcher[Client]):
