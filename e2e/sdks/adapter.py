@@ -7,6 +7,8 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from functools import partial
+from types import SimpleNamespace
 
 import undb
 
@@ -21,6 +23,7 @@ ERRORS = {
     undb.NotAnIntegerError: "NOT_AN_INTEGER",
     undb.NotSupportedError: "NOT_SUPPORTED",
     undb.PermissionDeniedError: "PERMISSION_DENIED",
+    undb.SnapshotExpiredError: "SNAPSHOT_EXPIRED",
     undb.TableExistsError: "ALREADY_EXISTS",
     undb.TableNotFoundError: "TABLE_NOT_FOUND",
     undb.TooLargeError: "TOO_LARGE",
@@ -96,13 +99,19 @@ def holder(h):
     return {"holder": h and {"id": h.id, "label": h.label}}
 
 
+def in_snapshot(snapshot: undb.Snapshot | undb.aio.Snapshot, table: undb.Table | undb.aio.Table) -> SimpleNamespace:
+    """Returns the reads of a snapshot with the signatures of a table's reads."""
+    names = ("get", "meta", "get_many", "scan_pages")
+    return SimpleNamespace(**{name: partial(getattr(snapshot, name), table) for name in names})
+
+
 class Adapter:
     def __init__(self, api, config):
         self.is_async = api == "asyncio"
         client = undb.aio.Client if self.is_async else undb.Client
         options = {"token": config["token"], "ca_file": config["ca_file"], "timeout": config["timeout_ms"] / 1000}
         self.client = client(config["gateways"], **options)
-        self.watchers, self.locks, self.observers = {}, {}, {}
+        self.watchers, self.locks, self.observers, self.snapshots = {}, {}, {}, {}
 
     async def call(self, function, *args, **keywords):
         if inspect.iscoroutinefunction(function):
@@ -166,6 +175,14 @@ class Adapter:
         await self.call(self.client.transact, work_async if self.is_async else work)
         return response
 
+    async def read_snapshot(self, table: undb.Table | undb.aio.Table, r: dict) -> dict:
+        snapshot = await self.call(self.client.snapshot, table)
+        try:
+            return {"records": [record(await self.call(snapshot.get, table, key(one))) for one in r["keys"]]}
+        finally:
+            with suppress(undb.UndbError):
+                await self.call(snapshot.close)
+
     async def acquire(self, table, r):
         options = {name: r[field] / 1000 for name, field in (("ttl", "ttl_ms"), ("timeout", "wait_ms")) if field in r}
         options["label"] = r.get("label", "")
@@ -201,6 +218,8 @@ class Adapter:
             table = await self.call(table.tagged)
         if "stale_ms" in r:
             table = table.stale("any" if r["stale_ms"] < 0 else r["stale_ms"] / 1000)
+        if "snapshot" in r:
+            table = in_snapshot(self.snapshots[r["snapshot"]], table)
         match r["op"]:
             case "get":
                 return {"record": record(await self.call(table.meta if r.get("meta") else table.get, key(r["key"])))}
@@ -211,8 +230,8 @@ class Adapter:
             case "write_many":
                 try:
                     outcomes = await self.call(table.write_many, map(mutation, r["mutations"]))
-                except undb.PartialWriteError as partial:
-                    outcomes = partial.outcomes
+                except undb.PartialWriteError as failed:
+                    outcomes = failed.outcomes
                 return {"results": list(map(outcome, outcomes))}
             case "delete_range":
                 return {"deleted": await self.call(table.delete_range, span(r))}
@@ -222,6 +241,13 @@ class Adapter:
                 return await self.scan(table, r)
             case "transact":
                 return await self.transact(table, r)
+            case "snapshot":
+                others = map(self.client.table, r.get("with", []))
+                self.snapshots[r["name"]] = await self.call(self.client.snapshot, table, *others)
+            case "close_snapshot":
+                await self.call(self.snapshots[r["name"]].close)
+            case "read_snapshot":
+                return await self.read_snapshot(table, r)
             case "watch":
                 start = {
                     "from_start": r.get("from_start", False),

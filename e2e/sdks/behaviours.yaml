@@ -13,6 +13,9 @@
 # `intruder` is a batch that is written outside the transaction, at the end of its first run. The step `intrude` writes such a batch
 # earlier, and `first_reads` has the reads of that run.
 #
+# `snapshot` opens a snapshot of the table and of those in `with`, under a `name`. A get or scan with `snapshot` reads it, also after
+# `close_snapshot`. `read_snapshot` opens one, reads each of its `keys` with a separate get, and closes it.
+#
 # A step with `only` is for those clients alone, and a step with `redis` sends that command to the proxy. "$soon" is one second after
 # the start of the behaviour, and "$later" is 55 seconds after it. The table "$fragile" is unavailable in the phase `outage`, which is
 # followed by `recovered`. With `as: impatient`, the client has a timeout of two seconds.
@@ -123,6 +126,57 @@
     - {as: user, op: transact, steps: [{op: write, mutations: [{op: put, key: own1, value: x}, {op: put, key: z, value: x}]}], expect: {error: PERMISSION_DENIED}}
     - {as: user, op: transact, steps: [{op: get_many, keys: [shared1]}, {op: write, mutations: [{op: put, key: own2, value: copy}]}], expect: {runs: 1}}
     - {op: scan, expect: {records: [{value: copy}, {value: text}]}}
+
+- name: a snapshot keeps one moment of several tables until it is closed
+  table: ordered
+  steps:
+    - {op: write_many, mutations: [{op: put, key: a, value: "1"}, {op: put, key: g, value: "2"}, {op: put, key: z, value: "3"}]}
+    - {op: write, table: default, mutations: [{op: put, key: $new, value: before}]}
+    - {op: get, key: a, expect: {record: {version: =v}}}
+    - {op: snapshot, name: s, with: [default]}
+    - {op: write_many, mutations: [{op: put, key: a, value: changed}, {op: delete, key: g}, {op: put, key: p, value: added}]}
+    - {op: write, table: default, mutations: [{op: delete, key: $new}]}
+    - {op: get, snapshot: s, key: a, expect: {record: {value: "1", version: $v}}}
+    - {op: get, snapshot: s, key: a, meta: true, expect: {record: {value: "", size: 1, version: $v}}}
+    - {op: get, snapshot: s, table: default, key: $new, expect: {record: {value: before}}}
+    - {op: get_many, snapshot: s, keys: [z, p, g], expect: {records: [{value: "3"}, null, {value: "2"}]}}
+    - {op: scan, snapshot: s, limit: 1, expect: {records: [{value: "1"}], cursor: =next}}
+    - {op: scan, snapshot: s, cursor: $next, page_size: 1, expect: {records: [{value: "2"}, {value: "3"}], cursor: null}}
+    - {op: scan, snapshot: s, span: {between: [a, q]}, reverse: true, keys_only: true, expect: {records: [{key: [g, ""], value: ""}, {key: [a, ""]}]}}
+    - {op: read_snapshot, keys: [a, g, p], expect: {records: [{value: changed}, null, {value: added}]}}
+    - {op: close_snapshot, name: s}
+    - {op: get, snapshot: s, key: a, expect: {error: SNAPSHOT_EXPIRED}}
+    - {op: get_many, snapshot: s, keys: [a, z], expect: {error: SNAPSHOT_EXPIRED}}
+    - {op: scan, snapshot: s, expect: {error: SNAPSHOT_EXPIRED}}
+    - {op: close_snapshot, name: s}
+
+- name: a snapshot has only its own tables, and grants no rights
+  table: ordered
+  steps:
+    - {op: write_many, mutations: [{op: put, key: shared1, value: public}, {op: put, key: secret, value: private}]}
+    - {op: snapshot, name: s, with: [t-missing], expect: {error: TABLE_NOT_FOUND}}
+    - {op: snapshot, name: s}
+    - {op: get, snapshot: s, table: default, key: a, expect: {error: INVALID_ARGUMENT}}
+    - {op: close_snapshot, name: s}
+    - {as: user, op: snapshot, name: s, with: [default], expect: {error: PERMISSION_DENIED}}
+    - {as: user, op: snapshot, name: s}
+    - {op: write, mutations: [{op: delete, key: shared1}]}
+    - {as: user, op: get, snapshot: s, key: shared1, expect: {record: {value: public}}}
+    - {as: user, op: scan, snapshot: s, span: {prefix: shared}, expect: {records: [{value: public}]}}
+    - {as: user, op: get, snapshot: s, key: secret, expect: {error: PERMISSION_DENIED}}
+    - {as: user, op: get_many, snapshot: s, keys: [shared1, secret], expect: {error: PERMISSION_DENIED}}
+    - {as: user, op: scan, snapshot: s, span: {prefix: s}, expect: {error: PERMISSION_DENIED}}
+    - {as: user, op: close_snapshot, name: s}
+
+- name: a tagged table keeps the names of Redis in a snapshot
+  table: ordered
+  steps:
+    - {op: write, tagged: true, mutations: [{op: put, key: "user:{42}:cart", value: before}]}
+    - {op: snapshot, name: s}
+    - {op: write, tagged: true, mutations: [{op: put, key: "user:{42}:cart", value: after}, {op: put, key: "user:{42}:name", value: after}]}
+    - {op: get, snapshot: s, tagged: true, key: "user:{42}:cart", expect: {record: {value: before}}}
+    - {op: scan, snapshot: s, tagged: true, span: {prefix: "user:"}, expect: {records: [{key: ["user:{42}:cart", ""], value: before}]}}
+    - {op: close_snapshot, name: s}
 
 - name: an increment is exact over all 64 bits
   table: hashed

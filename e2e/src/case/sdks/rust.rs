@@ -12,14 +12,15 @@ use std::time::Duration;
 use tokio::sync::OnceCell;
 use undb_sdk::{
     Change, ChangeStream, ChangesFrom, Client, Consistency, Error, Expect, Expiry, Key, Kind, Mutation,
-    Options, PutOptions, Record, Result, ScanOptions, Span, Table, TableOptions, TlsFiles, Transaction,
-    WriteOutcome,
+    Options, PutOptions, Record, Result, ScanOptions, Snapshot, Span, Table, TableOptions, TlsFiles,
+    Transaction, WriteOutcome,
 };
 
 pub(super) struct RustAdapter {
     options: Options,
     client: OnceCell<Client>,
     streams: Mutex<HashMap<String, Arc<tokio::sync::Mutex<ChangeStream>>>>,
+    snapshots: Mutex<HashMap<String, Snapshot>>,
     locks: Locks,
 }
 
@@ -40,7 +41,13 @@ impl RustAdapter {
         let timeout = Duration::from_millis(config.timeout_ms);
         (options.timeouts.connect, options.timeouts.read, options.timeouts.write) =
             (timeout, timeout, timeout);
-        Self { options, client: OnceCell::new(), streams: Mutex::default(), locks: Locks::default() }
+        Self {
+            options,
+            client: OnceCell::new(),
+            streams: Mutex::default(),
+            snapshots: Mutex::default(),
+            locks: Locks::default(),
+        }
     }
 
     pub async fn answer(&self, request: &Value) -> Value {
@@ -58,6 +65,10 @@ impl RustAdapter {
             Some(ms) => u64::try_from(ms)
                 .map_or(Consistency::Any, |ms| Consistency::BoundedStale(Duration::from_millis(ms))),
         });
+        let table = match &request["snapshot"] {
+            Value::Null => table,
+            name => table.at(&self.snapshot(name)?)?,
+        };
         let (asked, mutations) = (key(&request["key"]), each(&request["mutations"], mutation));
         let keys: Vec<Key> = mutations.iter().map(|mutation| mutation.key().clone()).collect();
         Ok(match request["op"].as_str().unwrap_or_default() {
@@ -88,10 +99,32 @@ impl RustAdapter {
             "delete_prefix" => json!({"deleted": table.delete_prefix(&asked.hash).await?}),
             "scan" => scan(&table, request).await?,
             "transact" => transact(client, &table, &self.locks, request).await?,
+            "snapshot" => self.open_snapshot(client, table, request).await?,
+            "close_snapshot" => {
+                self.snapshot(&request["name"])?.close().await?;
+                json!({})
+            }
+            "read_snapshot" => read_snapshot(client, &table, request).await?,
             "watch" => self.watch(&table, request).await?,
             "next" => self.next(request).await?,
             _ => self.locks.run(&table, asked, request).await?,
         })
+    }
+
+    fn snapshot(&self, name: &Value) -> Result<Snapshot> {
+        let snapshot = self.snapshots.lock().get(&name.to_string()).cloned();
+        snapshot.ok_or_else(|| Error::InvalidArgument { message: format!("there is no snapshot {name}") })
+    }
+
+    async fn open_snapshot(&self, client: &Client, first: Table, request: &Value) -> Result<Value> {
+        let mut opened = vec![first];
+        for name in request["with"].as_array().map_or(&[][..], Vec::as_slice) {
+            opened.push(client.table(name.as_str().unwrap_or_default()).await?);
+        }
+        let tables: Vec<&Table> = opened.iter().collect();
+        let snapshot = client.snapshot(&tables).await?;
+        self.snapshots.lock().insert(request["name"].to_string(), snapshot);
+        Ok(json!({}))
     }
 
     async fn watch(&self, table: &Table, request: &Value) -> Result<Value> {
@@ -131,6 +164,15 @@ impl RustAdapter {
 async fn open(client: &Client, name: &str, request: &Value) -> Result<Table> {
     let table = client.table(name).await?;
     Ok(if request["tagged"] == true { table.tagged() } else { table })
+}
+
+/// Reads each key with a get of its own, so that only the snapshot keeps them consistent. Dropping it closes it.
+async fn read_snapshot(client: &Client, table: &Table, request: &Value) -> Result<Value> {
+    let (snapshot, mut records) = (client.snapshot(&[table]).await?, Vec::new());
+    for asked in each(&request["keys"], key) {
+        records.push(show_record(&asked, snapshot.get(table, asked.clone()).await?));
+    }
+    Ok(json!({"records": records}))
 }
 
 /// Returns `None` for a request that does not create, list or delete tables.
