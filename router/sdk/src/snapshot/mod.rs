@@ -265,10 +265,7 @@ impl Table {
     /// handle is [`Table::at_primary`], because the client's own writes must first reach the primary.
     fn at_snapshot_site(&self) -> Table {
         let mut table = Table { consistency: Consistency::Linearizable, turn: None, ..self.clone() };
-        if let Some(primary) = self
-            .other_site(SiteRule::Writable, Consistency::Linearizable)
-            .filter(|_| self.sites != SiteRule::Any)
-        {
+        if let Some(primary) = self.other_site(self.sites, Consistency::Linearizable) {
             // Each site has its own id for the table.
             (table.core, table.route, table.identity) = (primary.core.clone(), primary.route.clone(), None);
         }
