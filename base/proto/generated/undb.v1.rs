@@ -4066,6 +4066,20 @@ pub struct StoreStats {
     /// the configured cap, such as 160; 0 from an older store
     #[prost(uint32, tag = "240")]
     pub space_amplification_max_percent: u32,
+    /// now; absent if the store keeps none, and from an older store
+    #[prost(message, optional, tag = "250")]
+    pub snapshots: ::core::option::Option<PinnedSnapshots>,
+}
+/// The snapshots that a store keeps for readers, of any tables.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PinnedSnapshots {
+    #[prost(uint64, tag = "1")]
+    pub count: u64,
+    #[prost(uint64, tag = "2")]
+    pub oldest_seconds: u64,
+    /// The dead files that garbage collection keeps for them, for backups and for replica copies.
+    #[prost(uint64, tag = "3")]
+    pub retained_bytes: u64,
 }
 /// The index that all tables of a store share, but those of sled.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
