@@ -2,10 +2,12 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 use undb_engine::Result;
+use undb_engine::tree::entry::{Entry, Place};
 use undb_engine::tree::*;
 use undb_types::{KeyRange, LogId};
 
@@ -38,6 +40,31 @@ impl MemTree {
         let content = Mutex::new(disk.0.lock().clone());
         let (system_scans, looks, system_looks, fails_once) = Default::default();
         MemTree { disk, content, system_scans, looks, system_looks, fails_once }
+    }
+}
+
+/// A moment inside [`Tree::write`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum WritePoint {
+    BeforeChange,
+    AfterChange,
+}
+
+type Interruption = (WritePoint, Box<dyn FnOnce()>);
+
+thread_local! {
+    static INTERRUPTION: RefCell<Option<Interruption>> = const { RefCell::new(None) };
+}
+
+/// Runs `work` inside this thread's next write, as another thread could.
+pub fn interrupt_next_write(point: WritePoint, work: impl FnOnce() + 'static) {
+    let interruption: Interruption = (point, Box::new(work));
+    INTERRUPTION.set(Some(interruption));
+}
+
+fn reach(point: WritePoint) {
+    if let Some((_, work)) = INTERRUPTION.with_borrow_mut(|next| next.take_if(|(at, _)| *at == point)) {
+        work();
     }
 }
 
@@ -92,6 +119,10 @@ impl Tree for MemTree {
         Ok(Box::new(rows.into_iter()))
     }
 
+    fn pin(&self) -> Result<Option<Box<dyn PinnedTree>>> {
+        Ok(Some(Box::new(MemPin(self.content.lock().clone()))))
+    }
+
     fn system(&self, key: &[u8]) -> Result<Option<Bytes>> {
         *self.system_looks.lock() += 1;
         Ok(self.content.lock().system.get(key).cloned())
@@ -111,6 +142,7 @@ impl Tree for MemTree {
         if std::mem::take(&mut *self.fails_once.lock()) {
             return Err(undb_engine::EngineError::DiskFull { what: "a test".into() });
         }
+        reach(WritePoint::BeforeChange);
         let mut content = self.content.lock();
         for op in batch.ops {
             match op {
@@ -134,6 +166,8 @@ impl Tree for MemTree {
             };
         }
         content.applied = batch.applied;
+        drop(content);
+        reach(WritePoint::AfterChange);
         Ok(())
     }
 
@@ -170,6 +204,42 @@ impl Tree for MemTree {
         let content = self.content.lock();
         let live_bytes = content.rows.iter().map(|(key, (_, value))| (key.len() + value.len()) as u64).sum();
         TreeStats { keys: content.rows.len() as u64, live_bytes }
+    }
+}
+
+struct MemPin(Content);
+
+fn found((key, (meta, value)): (&Bytes, &(RecordMeta, Bytes))) -> Found {
+    (key.clone(), Entry { meta: *meta, place: Place::Inline(value.clone()) })
+}
+
+impl MemPin {
+    fn within(&self, range: &KeyRange) -> Vec<Result<Found>> {
+        self.0.rows.iter().filter(|(key, _)| range.contains(key)).map(found).map(Ok).collect()
+    }
+}
+
+impl TreeReader for MemPin {
+    fn find(&self, key: &Bytes) -> Result<Option<Found>> {
+        Ok(self.0.rows.get_key_value(key).map(found))
+    }
+
+    fn range(&self, range: &KeyRange) -> Result<Entries> {
+        Ok(Box::new(self.within(range).into_iter()))
+    }
+
+    fn values(&self, wanted: &[Found], _: Caching) -> Result<Vec<Bytes>> {
+        let value = |(_, entry): &Found| match &entry.place {
+            Place::Inline(value) => value.clone(),
+            Place::At(_) => unreachable!("this tree has no data files"),
+        };
+        Ok(wanted.iter().map(value).collect())
+    }
+}
+
+impl PinnedTree for MemPin {
+    fn range_back(&self, range: &KeyRange) -> Result<Entries> {
+        Ok(Box::new(self.within(range).into_iter().rev()))
     }
 }
 

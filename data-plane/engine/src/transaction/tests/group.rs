@@ -37,6 +37,7 @@ pub struct Group {
     pub now_ms: u64,
     /// The leader comes first.
     pub replicas: [Replica; 2],
+    term: u64,
     /// The entries since the last change of shape.
     log: Vec<AppliedEntry>,
 }
@@ -45,7 +46,7 @@ impl Group {
     pub fn new(id: u64, start: impl Into<Bytes>, end: impl Into<Bytes>) -> Self {
         let range = KeyRange { start: start.into(), end: end.into() };
         let replicas = [(); 2].map(|()| Replica::open(Arc::default()));
-        let mut group = Self { id, range: range.clone(), now_ms: NOW_MS, replicas, log: Vec::new() };
+        let mut group = Self { id, range: range.clone(), now_ms: NOW_MS, replicas, term: 1, log: Vec::new() };
         assert!(group.reshape(range, |_| Change::Settle));
         group
     }
@@ -55,7 +56,9 @@ impl Group {
     }
 
     pub fn next_id(&self) -> LogId {
-        LogId { term: 1, leader: 1, index: self.shard().applied().log_id.map_or(1, |id| id.index + 1) }
+        let applied = self.shard().applied().log_id.map_or(0, |id| id.index);
+        let logged = self.log.last().map_or(0, |entry| entry.id.index);
+        LogId { term: self.term, leader: 1, index: applied.max(logged) + 1 }
     }
 
     pub fn entry(&self, commands: &[Command]) -> AppliedEntry {
@@ -124,6 +127,7 @@ impl Group {
             range,
             now_ms: self.now_ms,
             replicas: disks.map(Replica::open),
+            term: self.term,
             log: Vec::new(),
         })
     }
@@ -143,9 +147,37 @@ impl Group {
     /// The leader loses what it has not flushed, and applies its log again.
     pub fn restart(&mut self) {
         self.replicas[0] = Replica::open(self.replicas[0].disk.clone());
+        self.catch_up(0);
+    }
+
+    /// One replica applies the entries that it lacks.
+    pub fn catch_up(&self, replica: usize) {
         for entry in &self.log {
-            self.shard().apply_unanswered(entry.clone()).expect("applied again");
+            self.replicas[replica].shard.apply_unanswered(entry.clone()).expect("applied");
         }
+    }
+
+    /// Commits a command that only one replica applies for now.
+    pub fn run_only_at(&mut self, replica: usize, command: Command) {
+        let entry = self.entry(&[command]);
+        self.log.push(entry);
+        self.catch_up(replica);
+    }
+
+    /// The follower becomes the leader of a new term, and commits a blank entry. Neither replica applies anything yet.
+    pub fn elect(&mut self) {
+        self.term += 1;
+        let blank = AppliedEntry { id: self.next_id(), body: Payload::Blank, at: None };
+        self.log.push(blank);
+        self.replicas.swap(0, 1);
+    }
+
+    /// Returns false for a deposed leader. The leader first applies everything that is committed.
+    pub fn pass_barrier(&self, replica: usize) -> bool {
+        if replica == 0 {
+            self.catch_up(0);
+        }
+        replica == 0
     }
 
     /// The follower is replaced by a new one with a snapshot, and becomes the leader.

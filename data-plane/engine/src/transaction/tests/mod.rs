@@ -8,3 +8,6 @@ mod history;
 mod mem_tree;
 mod public_bugs;
 mod simulation;
+mod snapshot_clients;
+mod snapshot_rules;
+mod snapshot_simulation;

@@ -41,7 +41,7 @@ struct Running {
 }
 
 #[derive(Default)]
-struct World {
+pub(super) struct World {
     random: Cell<u64>,
     ids: Cell<u64>,
     now: Cell<u64>,
@@ -55,27 +55,27 @@ struct World {
     groups: RefCell<Vec<Group>>,
     requests: RefCell<BTreeMap<u64, Request>>,
     /// Every state that each key has had in the index.
-    changes: RefCell<[Vec<Row>; KEYS]>,
+    pub(super) changes: RefCell<[Vec<Row>; KEYS]>,
     commits: RefCell<Vec<Committed>>,
-    history: RefCell<Vec<Operation>>,
+    pub(super) history: RefCell<Vec<Operation>>,
     backup: Cell<Option<(u64, Values)>>,
     fault: Cell<Option<&'static str>>,
-    counts: RefCell<BTreeMap<&'static str, u64>>,
+    pub(super) counts: RefCell<BTreeMap<&'static str, u64>>,
 }
 
-fn encoded(key: usize) -> Bytes {
+pub(super) fn encoded(key: usize) -> Bytes {
     Bytes::from_static(&b"abcde"[key..=key])
 }
 
-fn decoded(key: &Bytes) -> usize {
+pub(super) fn decoded(key: &Bytes) -> usize {
     usize::from(key[0] - b'a')
 }
 
-fn number(value: &Option<Bytes>) -> Option<i64> {
+pub(super) fn number(value: &Option<Bytes>) -> Option<i64> {
     std::str::from_utf8(value.as_ref()?).ok()?.parse().ok()
 }
 
-fn mutation(key: usize, write: Write) -> Mutation {
+pub(super) fn mutation(key: usize, write: Write) -> Mutation {
     let put = |value: i64, expiry| Op::Put { value: value.to_string().into(), kind: 0, expiry };
     let op = match write {
         Write::Put(value) => put(value, Expiry::Never),
@@ -89,20 +89,20 @@ fn mutation(key: usize, write: Write) -> Mutation {
 
 /// The scheduler and the network.
 impl World {
-    fn below(&self, bound: u64) -> u64 {
+    pub(super) fn below(&self, bound: u64) -> u64 {
         self.random.set(self.random.get().wrapping_add(0x9E37_79B9_7F4A_7C15));
         xxhash_rust::xxh3::xxh3_64(&self.random.get().to_le_bytes()) % bound
     }
 
-    fn choose<T: Copy>(&self, among: &[T]) -> T {
+    pub(super) fn choose<T: Copy>(&self, among: &[T]) -> T {
         among[self.below(among.len() as u64) as usize]
     }
 
-    fn id(&self) -> u64 {
+    pub(super) fn id(&self) -> u64 {
         self.ids.replace(self.ids.get() + 1) + 1
     }
 
-    fn count(&self, what: &'static str) {
+    pub(super) fn count(&self, what: &'static str) {
         *self.counts.borrow_mut().entry(what).or_default() += 1;
     }
 
@@ -110,12 +110,12 @@ impl World {
         self.now.get() < FAULTS_UNTIL_MS && self.below(100) < self.loss_percent
     }
 
-    fn spawn(self: &Rc<Self>, after_ms: u64, process: impl AsyncFnOnce(Rc<Self>) + 'static) {
+    pub(super) fn spawn(self: &Rc<Self>, after_ms: u64, process: impl AsyncFnOnce(Rc<Self>) + 'static) {
         let process = Box::pin(process(self.clone()));
         self.queue.borrow_mut().insert((self.now.get() + after_ms, self.id()), process);
     }
 
-    async fn sleep(&self, ms: u64) {
+    pub(super) async fn sleep(&self, ms: u64) {
         self.pause.set(ms);
         let mut has_slept = false;
         std::future::poll_fn(|_| {
@@ -163,18 +163,18 @@ impl World {
 
 /// The stores.
 impl World {
-    fn at<T>(&self, key: usize, work: impl FnOnce(&mut Group) -> T) -> T {
+    pub(super) fn at<T>(&self, key: usize, work: impl FnOnce(&mut Group) -> T) -> T {
         let mut groups = self.groups.borrow_mut();
         let group = groups.iter_mut().find(|group| group.range.contains(&encoded(key))).expect("an owner");
         group.now_ms = NOW_MS + self.now.get() + self.skew_ms[decoded(&group.range.start)];
         work(group)
     }
 
-    fn owner(&self, key: usize) -> u64 {
+    pub(super) fn owner(&self, key: usize) -> u64 {
         self.at(key, |group| group.id)
     }
 
-    fn apply(self: &Rc<Self>, key: usize, mut command: Command) -> Outcome {
+    pub(super) fn apply(self: &Rc<Self>, key: usize, mut command: Command) -> Outcome {
         let client = command.request.map(|request| request.client);
         command.request = command.request.filter(|_| enforces("request_ids"));
         let (locks, records) = self.at(key, |group| (group.shard().locks(), group.shard().commit_records()));
@@ -562,7 +562,7 @@ impl World {
 }
 
 impl World {
-    fn new(seed: u64) -> Rc<Self> {
+    pub(super) fn new(seed: u64) -> Rc<Self> {
         let mut world = World { random: seed.wrapping_mul(1 << 32).into(), ..World::default() };
         (world.loss_percent, world.slow_percent) = (world.choose(&[0, 5, 20]), world.choose(&[2, 10, 30]));
         world.skew_ms = [(); KEYS].map(|()| world.choose(&[0, 0, 300, 3000]));
@@ -601,7 +601,7 @@ impl World {
     }
 
     /// Returns what went wrong.
-    fn run(self: &Rc<Self>) -> Result<(), &'static str> {
+    pub(super) fn run(self: &Rc<Self>) -> Result<(), &'static str> {
         loop {
             let Some(((at, _), mut process)) = self.queue.borrow_mut().pop_first() else { break };
             if at > END_MS {
