@@ -39,7 +39,7 @@ fn compress(engine: &Engine, now_ms: u64) -> Result<(), EngineError> {
     Ok(())
 }
 
-fn compact(engine: &Engine) -> Result<FullCompaction, EngineError> {
+pub fn compact(engine: &Engine) -> Result<FullCompaction, EngineError> {
     let mut progress = engine.begin_full_compaction()?;
     while matches!(progress, FullCompaction::Merging { .. }) {
         progress = engine.step_full_compaction(1)?;

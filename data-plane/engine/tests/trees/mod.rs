@@ -23,6 +23,8 @@ mod many;
 mod model;
 mod multi_get;
 mod no_wait;
+mod pinned;
+mod recent_changes;
 mod recovery;
 mod reshape;
 mod shared;

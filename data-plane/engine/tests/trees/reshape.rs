@@ -47,7 +47,7 @@ fn timed(key: &'static str) -> Mutation {
 }
 
 impl<'a> Replica<'a> {
-    fn open(world: &'a World, id: u64, kind: EngineKind) -> Result<Self, Failed> {
+    pub fn open(world: &'a World, id: u64, kind: EngineKind) -> Result<Self, Failed> {
         let tree = world.engine.open_tree(group(id), kind, THRESHOLD)?;
         Ok(Replica { world, id, shard: Shard::open(tree, ShardOptions::default())? })
     }

@@ -43,11 +43,11 @@ fn attempt(nonce: u64) -> Attempt {
     }
 }
 
-fn part(checks: Vec<Check>, mutations: Vec<Mutation>) -> Part {
+pub fn part(checks: Vec<Check>, mutations: Vec<Mutation>) -> Part {
     Part { checks, indexes: (0..mutations.len() as u32).collect(), mutations }
 }
 
-fn prepare(nonce: u64, part: Part) -> Command {
+pub fn prepare(nonce: u64, part: Part) -> Command {
     TransactionCommand::Prepare(Prepare { attempt: attempt(nonce), number: 1, part, wants_results: true })
         .into()
 }
