@@ -15,6 +15,7 @@ mod moves;
 mod older_disk;
 mod recovery;
 mod reshape;
+mod snapshots;
 mod three_stores;
 mod tiers;
 mod transactions;

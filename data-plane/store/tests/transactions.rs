@@ -7,9 +7,9 @@ mod clocks;
 #[path = "transactions/failures.rs"]
 mod failures;
 #[path = "transactions/gate.rs"]
-mod gate;
+pub mod gate;
 #[path = "transactions/quotas.rs"]
-mod quotas;
+pub mod quotas;
 #[path = "transactions/repeats.rs"]
 mod repeats;
 #[path = "transactions/reshape.rs"]

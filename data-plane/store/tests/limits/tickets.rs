@@ -471,3 +471,41 @@ async fn a_transaction_needs_the_right_to_every_key_of_every_table() {
     );
     assert_eq!(session.ask(Op::Step(v1::StepRequest::default())).await, DENIED);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_grants_no_rights_and_takes_no_steps_from_a_user() {
+    use crate::snapshots::{all_of, open, pinned_get, pinned_scan, request};
+    use v1::snapshot_request::Action;
+    use v1::snapshot_step::Kind;
+    let cluster = Cluster::start(1).await;
+    let other = crate::transactions::client::shard(&cluster, (6, 21), ("", ""), &[0]).await;
+    let snapshot = open(&cluster, &[&cluster.shard, &other]).await;
+    let view_id = snapshot.view_id;
+    tell(&cluster, 1, 0).await;
+    let mut session = Session::open(&cluster, &signed(ada(1))).await.expect("let in");
+    for (op, wanted) in [
+        (pinned_get(view_id, "price:1"), Ok(())),
+        (pinned_scan(view_id, range("price:", "price;")), Ok(())),
+        (pinned_get(view_id, "secret"), DENIED),
+        (pinned_scan(view_id, range("price:", "")), DENIED),
+    ] {
+        assert_eq!(session.ask(op.clone()).await, wanted, "{op:?}");
+    }
+    let of_other_table = v1::Header { shard_id: other.shard_id, ..header(&cluster) };
+    assert_eq!(session.show(of_other_table, pinned_get(view_id, "price:1")).await, DENIED);
+    for kind in [Kind::Ready, Kind::Hold, Kind::HoldHomes, Kind::Release, Kind::Extend, Kind::Discard] {
+        let shards = vec![all_of(&cluster.shard)];
+        let step = v1::SnapshotStep { kind: kind.into(), view_id, shards, ..Default::default() };
+        assert_eq!(session.ask(request(Action::Step(step))).await, DENIED, "{kind:?}");
+    }
+    let renewed = session.answer(header(&cluster), request(Action::Renew(snapshot.id.expect("an id")))).await;
+    assert_eq!(renewed, Answer::Snapshot(Default::default()), "a user learns nothing of the other table");
+
+    let of_table_6 = signed(v1::Ticket { table_id: 6, ..ada(1) });
+    for (ticket, wanted) in [(signed(ada(1)), DENIED), (Bytes::new(), STALE), (of_table_6, Ok(()))] {
+        let shards = vec![all_of(&cluster.shard), v1::SnapshotShard { ticket, ..all_of(&other) }];
+        assert_eq!(session.ask(request(Action::Open(v1::OpenSnapshot { shards, attempt: 0 }))).await, wanted);
+    }
+    tell(&cluster, 2, 0).await;
+    assert_eq!(session.ask(pinned_get(view_id, "price:1")).await, STALE);
+}
