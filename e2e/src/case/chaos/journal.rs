@@ -3,7 +3,7 @@
 use super::{CASE, Result, now_ms};
 use crate::case::say;
 use crate::harness::HarnessError;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::fs::File;
@@ -18,6 +18,7 @@ pub struct Journal {
     operation: RefCell<Option<String>>,
     fault: RefCell<Option<String>>,
     overlaps: RefCell<BTreeSet<String>>,
+    ended_faults: Cell<u64>,
 }
 
 /// Formats a time of day as the logs of the processes do.
@@ -36,8 +37,8 @@ impl Journal {
     pub fn create(dir: &Path) -> Result<Self> {
         let create = |name| File::create(dir.join(name)).map_err(HarnessError::io("creating the journal"));
         let (schedule, history) = (create("schedule.log")?, create("history.log")?);
-        let (operation, fault, overlaps) = Default::default();
-        Ok(Self { began: Instant::now(), schedule, history, operation, fault, overlaps })
+        let (operation, fault, overlaps, ended_faults) = Default::default();
+        Ok(Self { began: Instant::now(), schedule, history, operation, fault, overlaps, ended_faults })
     }
 
     /// Prints a line, and saves it in the schedule.
@@ -65,6 +66,11 @@ impl Journal {
     /// Waits while a fault is in effect.
     pub async fn fault(&self, name: &str, wait: impl Future<Output = ()>) {
         self.during(&self.fault, name, wait).await;
+        self.ended_faults.update(|count| count + 1);
+    }
+
+    pub fn ended_faults(&self) -> u64 {
+        self.ended_faults.get()
     }
 
     async fn during<T>(

@@ -120,6 +120,7 @@ async fn supervise(plan: Plan, schedule: impl AsyncFnOnce(&World) -> Result<Stri
             failure = world.load.run(&world).boxed_local() => Err(failure),
             failure = world.mirror.run(&world).boxed_local() => Err(failure),
             failure = world.watchers.run(&world).boxed_local() => Err(failure),
+            failure = world.snapshots.run(&world).boxed_local() => Err(failure),
             failure = check::watch_processes(&world).boxed_local() => Err(failure),
             figure = schedule(&world).boxed_local() => figure,
         }
@@ -173,9 +174,10 @@ async fn rounds(world: &World, rounds_min: usize, duration: Duration) -> Result<
     }
     world.journal.note(format_args!("acknowledged writes: {:?}", world.load.progress()));
     Ok(format!(
-        "{count} rounds, {} acknowledged writes, {} pairs of operation and fault; the model agrees",
+        "{count} rounds, {} acknowledged writes, {} pairs of operation and fault; the model agrees{}",
         world.load.progress().values().sum::<u64>(),
-        world.journal.overlaps().len()
+        world.journal.overlaps().len(),
+        world.snapshots.report()
     ))
 }
 
@@ -202,7 +204,7 @@ async fn start_transactions(world: &World) -> Result {
     world.load.await_progress().await
 }
 
-/// Fails unless every interface has committed a transaction, so that a run cannot pass by refusing them.
+/// Fails unless every interface has committed a transaction and read a snapshot, so that a run cannot pass by refusing them.
 async fn conclude_transactions(world: &World) -> Result {
     let (plan, ledger) = (&world.plan, &world.load.ledger);
     let stays_old = plan.options.upgrade_from.is_some() && !plan.allows(&plan::name(&Operation::Upgrade));
@@ -213,6 +215,7 @@ async fn conclude_transactions(world: &World) -> Result {
     // Only the transactions go on, so that the last history is checked quickly.
     let _others = world.load.pause(|subject| subject.table != world::LEDGER).await;
     ledger.await_every_interface(&Default::default()).await?;
+    world.snapshots.conclude(world).await?;
     check::transactions(world).await?;
     world.journal.note(format_args!("commits: {:?}", ledger.commits()));
     Ok(())

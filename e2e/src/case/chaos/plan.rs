@@ -3,6 +3,7 @@
 //! The *occasional* choices are too slow for every run. Each is made by one of every few consecutive seeds, and is added to the
 //! seed's other choices.
 
+use super::workload::ledger::snapshots;
 use super::workload::{WORKLOADS, msets};
 use super::{Options, fast_path, large_commands};
 use clap::ValueEnum;
@@ -160,7 +161,15 @@ pub fn names() -> Vec<&'static str> {
     WORKLOADS
         .iter()
         .map(|workload| workload.name)
-        .chain([MIRROR, TRANSACTIONS, REPLAY, SMALL_CATCH_UP, OVERLOAD, large_commands::NAME])
+        .chain([
+            MIRROR,
+            TRANSACTIONS,
+            snapshots::NAME,
+            REPLAY,
+            SMALL_CATCH_UP,
+            OVERLOAD,
+            large_commands::NAME,
+        ])
         .chain([OCCASIONAL, STAGGERED_CRASH, TLS, LITERAL_KEYS])
         .chain(choices)
         .collect()
@@ -208,10 +217,11 @@ impl Plan {
         let is_active = rng.random_bool(0.35) && count > 1;
         let layout = pick(rng, &[Layout::OneShard, Layout::Range, Layout::Hash, Layout::Hash]);
         let is_chosen = |name: &str, share| rng_for(seed, name).random_bool(share);
-        let workloads = WORKLOADS
-            .iter()
-            .map(|workload| (workload.name, workload.share))
-            .chain([(MIRROR, 0.6), (TRANSACTIONS, 1.0)]);
+        let workloads = WORKLOADS.iter().map(|workload| (workload.name, workload.share)).chain([
+            (MIRROR, 0.6),
+            (TRANSACTIONS, 1.0),
+            (snapshots::NAME, 1.0),
+        ]);
         let workloads = workloads
             .filter(|(name, share)| is_chosen(name, *share) && !options.without.iter().any(|it| it == name))
             .map(|(name, _)| name)
@@ -219,7 +229,8 @@ impl Plan {
             .filter(|name| *name != "own-writes" || options.upgrade_from.is_none() || options.upgrade)
             // These workloads use the table of the transactions.
             .filter(|name| {
-                !["locks", msets::NAME].contains(name) || !options.without.iter().any(|it| it == TRANSACTIONS)
+                !["locks", msets::NAME, snapshots::NAME].contains(name)
+                    || !options.without.iter().any(|it| it == TRANSACTIONS)
             })
             .collect();
         let kinds = FaultKind::value_variants().iter().copied().filter(|kind| !DISASTERS.contains(kind));

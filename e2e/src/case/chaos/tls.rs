@@ -96,6 +96,10 @@ impl Tls {
         }
     }
 
+    pub fn ca_file(&self) -> PathBuf {
+        self.dir.join("ca.crt")
+    }
+
     /// Returns the fields that an entry of a proxy's `sites` needs besides its endpoints.
     pub fn site_fields(&self) -> String {
         format!(", token_file = {:?}, ca_file = {:?}", self.dir.join("token"), self.dir.join("ca.crt"))

@@ -6,8 +6,11 @@ use super::plan::{FaultKind, Layout, Plan, TRANSACTIONS};
 use super::site::{STORE_CLUSTER, Site, manifest};
 use super::tls::Tls;
 use super::wan::Wan;
+use super::workload::ledger::snapshots::{self, SnapshotReaders};
 use super::workload::{Client, Load, Watchers, allow_full_disks, ledger};
 use super::{CASE, Result, eventually};
+use crate::case::Failure;
+use crate::case::sdks::processes::SdkPrograms;
 use crate::harness::{HarnessError, apply};
 use futures::future::try_join_all;
 use serde_json::json;
@@ -40,6 +43,7 @@ pub struct World {
     pub load: Load,
     pub mirror: Mirror,
     pub watchers: Watchers,
+    pub snapshots: SnapshotReaders,
     pub journal: Rc<Journal>,
     pub tls: Option<Rc<Tls>>,
     clients: BTreeMap<(usize, &'static str), Client>,
@@ -82,6 +86,7 @@ impl World {
             load,
             mirror,
             watchers,
+            snapshots: SnapshotReaders::default(),
             journal,
             tls,
             clients,
@@ -96,7 +101,18 @@ impl World {
         let numbers = 0..self.plan.sites.len();
         let start =
             |site| Site::start(&self.plan, site, self.dir.path(), self.tls.clone(), self.journal.clone());
-        self.sites = try_join_all(numbers.clone().map(start)).await?;
+        let build_clients = async {
+            if !self.plan.workloads.contains(&snapshots::NAME) {
+                return Ok(None);
+            }
+            SdkPrograms::build().await.map(Some).map_err(|error| {
+                Failure::Missing(format!(
+                    "snapshots need Go and Python; install them, or add --without snapshots: {error}"
+                ))
+            })
+        };
+        let (sites, programs) = tokio::try_join!(try_join_all(numbers.clone().map(start)), build_clients)?;
+        self.sites = sites;
         try_join_all(numbers.clone().map(|site| self.create_tables(site))).await?;
         for site in numbers {
             if self.sites.len() > 1 {
@@ -107,6 +123,9 @@ impl World {
             }
         }
         try_join_all(self.sites.iter().map(Site::await_health)).await?;
+        if let Some(programs) = programs {
+            self.snapshots = SnapshotReaders::start(&self.sites, self.tls.as_deref(), &programs).await?;
+        }
         self.journal.note("the sites are running");
         Ok(())
     }

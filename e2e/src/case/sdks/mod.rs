@@ -8,6 +8,7 @@
 //! shared_lock.rs  all clients contend for one lock
 //! workload.rs     all clients work on the same keys, and their history is checked
 //! faults.rs       that workload under kills, splits and a table move, and through switchovers
+//! processes.rs    lends the Go and Python clients to other cases
 //! examples.rs     the case `sdk-examples`
 //! ```
 
@@ -15,6 +16,7 @@ mod adapter;
 mod behaviours;
 pub mod examples;
 mod faults;
+pub(super) mod processes;
 mod rust;
 mod rust_locks;
 mod shared_lock;

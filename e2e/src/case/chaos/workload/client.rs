@@ -122,9 +122,18 @@ impl Client {
 
     /// Sends a request to the proxy. Unless it reports a fault, the response must have one of the `expected` statuses.
     pub async fn http(&self, request: &str, json: &str, expected: &[u16]) -> Reply<HttpResponse> {
-        let sent =
-            tokio::time::timeout(PATIENCE, http_response(&self.http_address, request, json, self.token))
-                .await;
+        self.http_at(&self.http_address, request, json, expected).await
+    }
+
+    /// Like [`Self::http`], for any proxy of the site.
+    pub async fn http_at(
+        &self,
+        address: &str,
+        request: &str,
+        json: &str,
+        expected: &[u16],
+    ) -> Reply<HttpResponse> {
+        let sent = tokio::time::timeout(PATIENCE, http_response(address, request, json, self.token)).await;
         let sent = sent.map_err(|_| CallError::Wrong(format!("{request} hangs")))?;
         let response = sent.map_err(|error| CallError::Ambiguous(error.to_string()))?;
         let text = format!("{request} has the status {}: {}", response.status, response.body);

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-const BACKOFF_MAX: Duration = Duration::from_secs(4);
+pub const BACKOFF_MAX: Duration = Duration::from_secs(4);
 
 pub struct Load {
     pub subjects: Vec<Subject>,

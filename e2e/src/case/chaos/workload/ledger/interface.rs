@@ -57,13 +57,13 @@ pub const INTERFACES: [Interface; 7] = [
     Interface::RedisScript,
 ];
 
-fn number(key: &str, text: &[u8]) -> Reply<i64> {
+pub fn number(key: &str, text: &[u8]) -> Reply<i64> {
     let text = String::from_utf8_lossy(text);
     text.parse().map_err(|_| CallError::Wrong(format!("{key} is {text:?}, which nobody wrote")))
 }
 
 /// Pairs keys with the numbers that a read has returned for them.
-fn paired(keys: &[Name], found: Vec<Option<i64>>) -> Reply<Values> {
+pub fn paired(keys: &[Name], found: Vec<Option<i64>>) -> Reply<Values> {
     require(found.len() == keys.len(), || format!("a read of {keys:?} has returned {found:?}"))?;
     Ok(keys.iter().copied().zip(found).collect())
 }
@@ -74,7 +74,7 @@ pub fn numbers(keys: &[Name], records: Vec<Option<Record>>) -> Reply<Values> {
 }
 
 /// Returns the values of all keys, from the names and values that a scan of the table has found.
-fn scanned<'a>(found: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Reply<Values> {
+pub fn scanned<'a>(found: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Reply<Values> {
     let mut values: Values = all_keys().into_iter().map(|key| (key, None)).collect();
     let is_own = |name: &[u8]| {
         ![locks::KEY_PREFIX, msets::KEY_PREFIX].iter().any(|it| name.starts_with(it.as_bytes()))
@@ -88,7 +88,7 @@ fn scanned<'a>(found: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Reply<Value
     Ok(values)
 }
 
-fn scanned_records(records: &[(Key, Record)]) -> Reply<Values> {
+pub fn scanned_records(records: &[(Key, Record)]) -> Reply<Values> {
     scanned(records.iter().map(|(key, record)| (&key.hash[..], &record.value[..])))
 }
 

@@ -3,6 +3,7 @@
 //! ```text
 //! intent.rs     what the transactions do, and their invariants
 //! interface.rs  how the SDK, the gateway, HTTP and Redis run them
+//! snapshots/    further clients, which read all records from snapshots
 //! history.rs    the record of all calls, and Porcupine
 //! ```
 //! All its records are one subject. Every read must keep the invariants, and the history of each round must be strictly
@@ -11,6 +12,7 @@
 mod history;
 mod intent;
 mod interface;
+pub mod snapshots;
 
 use super::client::{CallError, Client, Reply};
 use super::{Atomicity, Model, Period, State, Subject};
