@@ -32,6 +32,7 @@ mod redis_parts;
 pub mod redis_suite;
 pub mod sdks;
 pub mod sites;
+pub mod snapshot_hold;
 pub mod tenants;
 pub mod upgrade;
 
@@ -61,6 +62,8 @@ pub struct Options {
     chaos: chaos::Options,
     #[command(flatten)]
     redis_busy: redis_busy::Options,
+    #[command(flatten)]
+    snapshot_hold: snapshot_hold::Options,
 }
 
 /// How a case ended without a figure.
@@ -86,10 +89,12 @@ impl From<TimedOut> for Failure {
 /// A case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Case {
-    /// Combines the workloads, operations and faults that the seed chooses, at one to three sites. Checks every value, copy and backup against a model. Needs Go
+    /// Combines the workloads, operations and faults that the seed chooses, at one to three sites. Checks every value, snapshot, copy and backup against a model. Needs Go and Python
     Chaos,
     /// Runs transfers, write skew and phantoms through every interface while stores, the proxy and the control plane are killed. Checks the histories with Porcupine, that restores are consistent cuts, and how long locks outlive a killed store. Needs Go
     Transactions,
+    /// Holds a snapshot for ten minutes (--hold-seconds) under overwrites, garbage collection, splits and a table move. Checks its records and the disk bound, that an abandoned snapshot ends, and that the servers of UNDB_BEFORE_BIN refuse snapshots
+    SnapshotHold,
     /// Kills a process with SIGKILL every 1-3 s under writes, with some shards quiescent. Checks that no acknowledged write is lost and the history is linearizable
     Kill9,
     /// Pauses leaders for longer than their lease while others write, and reads from them as they resume. Checks that no lease read or read-index read is stale
@@ -230,6 +235,7 @@ impl Case {
         match self {
             Case::Chaos => chaos::run(run, &options.chaos).await,
             Case::Transactions => chaos::transactions::run(run).await,
+            Case::SnapshotHold => snapshot_hold::run(run, &options.snapshot_hold).await,
             Case::Kill9 => kill9::run(run).await,
             Case::Frozen => frozen::run(run).await,
             Case::Import => import::run(run).await,
