@@ -15,6 +15,7 @@ mod servers;
 mod shards;
 mod sites;
 mod size;
+mod snapshots;
 mod stored;
 mod transactions;
 mod watchers;
@@ -53,6 +54,7 @@ enum Command {
     Shape(scale::shape::Args),
     Shards(shards::Args),
     Sites(sites::Args),
+    Snapshots(snapshots::Args),
     Stored(stored::Args),
     Transactions(transactions::Args),
     Watchers(watchers::Args),
@@ -84,6 +86,7 @@ fn main() -> ExitCode {
         Command::Shape(args) => in_directory(async |dir| scale::shape::run(args, dir).await),
         Command::Shards(args) => in_directory(async |dir| shards::run(args, dir).await),
         Command::Sites(args) => in_directory(async |dir| sites::run(args, dir).await),
+        Command::Snapshots(args) => in_directory(async |dir| snapshots::run(args, dir).await),
         Command::Transactions(args) => in_directory(async |dir| transactions::run(args, dir).await),
         Command::Watchers(args) => in_directory(async |dir| watchers::run(args, dir).await),
         Command::Floor(args) => shards::floor::serve(&args),

@@ -76,6 +76,13 @@ pub struct Args {
     builds: Builds,
 }
 
+impl Args {
+    /// Returns the arguments of a run that takes about a minute for each build.
+    pub fn short(builds: Builds, limit: StepLimit) -> Self {
+        Self { tables: 64, rounds: 30, in_flight: 16, slowdown: 20, profiles: None, limit, builds }
+    }
+}
+
 /// Measures and prints the table, after an error with the figures so far.
 pub async fn run(args: Args, dir: &Path) -> Result<()> {
     let programs = args.builds.find()?;

@@ -17,6 +17,8 @@ mod records;
 pub mod shape;
 mod step;
 
+pub use step::StepLimit;
+
 use crate::Result;
 use crate::servers::program::Program;
 use crate::shards::Programs;
@@ -26,16 +28,16 @@ const MIB: f64 = (1 << 20) as f64;
 
 /// The flags that name the measured programs.
 #[derive(clap::Args)]
-struct Builds {
+pub struct Builds {
     #[command(flatten)]
-    undb: Program,
+    pub undb: Program,
     /// Another undb binary, which is measured afterwards in the same way
     #[arg(long, value_name = "PATH")]
-    baseline: Option<PathBuf>,
+    pub baseline: Option<PathBuf>,
 }
 
 impl Builds {
-    fn find(&self) -> Result<Programs> {
+    pub fn find(&self) -> Result<Programs> {
         Programs::find(&self.undb, self.baseline.as_ref())
     }
 }
