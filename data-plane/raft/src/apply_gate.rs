@@ -28,6 +28,34 @@ struct State {
     applies: usize,
     /// The waits of entries so far have used the holds' part of the time up to here.
     used_until: Option<Instant>,
+    /// An entry has been waiting since then.
+    waiting_since: Option<Instant>,
+}
+
+impl State {
+    /// Includes the wait in progress. Otherwise overlapping holds could keep an entry waiting for ever.
+    fn used_until(&self) -> Option<Instant> {
+        let Some(began) = self.waiting_since else { return self.used_until };
+        let earliest = began.checked_sub(CREDIT).unwrap_or(began);
+        Some(self.used_until.map_or(earliest, |used| used.max(earliest)) + began.elapsed() * TIME_PARTS)
+    }
+}
+
+/// Charges an entry's wait to the holds when it is dropped.
+struct Waiting<'a>(&'a ApplyGate);
+
+impl<'a> Waiting<'a> {
+    fn begin(gate: &'a ApplyGate) -> Self {
+        gate.state.lock().waiting_since.get_or_insert_with(Instant::now);
+        Self(gate)
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.state.lock();
+        (state.used_until, state.waiting_since) = (state.used_until(), None);
+    }
 }
 
 /// An apply is in progress until this is dropped.
@@ -40,12 +68,9 @@ impl ApplyGate {
     /// Waits until there is no hold.
     pub async fn pass(&self) -> Passage<'_> {
         if !self.try_pass() {
-            let began = Instant::now();
+            let _waiting = Waiting::begin(self);
             // Boxed, because few entries wait.
             Box::pin(self.wait_until(|| self.try_pass())).await;
-            let (mut state, earliest) = (self.state.lock(), began.checked_sub(CREDIT).unwrap_or(began));
-            let from = state.used_until.map_or(earliest, |used| used.max(earliest));
-            state.used_until = Some(from + began.elapsed() * TIME_PARTS);
         }
         Passage(self)
     }
@@ -72,7 +97,7 @@ impl ApplyGate {
     }
 
     fn next_hold_at(&self) -> Option<Instant> {
-        self.state.lock().used_until.filter(|until| *until > Instant::now())
+        self.state.lock().used_until().filter(|until| *until > Instant::now())
     }
 }
 
@@ -132,6 +157,18 @@ mod tests {
         assert!(next.as_mut().now_or_never().is_none());
         drop(second);
         assert!(next.now_or_never().is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn overlapping_holds_are_refused_before_they_starve_an_entry() {
+        let gate = Arc::new(ApplyGate::default());
+        let _hold = gate.hold();
+        let mut entry = pin!(gate.pass());
+        assert!(entry.as_mut().now_or_never().is_none());
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        assert_eq!(gate.next_hold_at(), None);
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        assert!(gate.next_hold_at().is_some());
     }
 
     #[tokio::test(start_paused = true)]

@@ -20,7 +20,11 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
+use std::time::Duration;
 use undb_types::{KeyRange, LogId};
+
+/// Concurrent openings hold the writer's lock for a moment. An apply may hold it for long, and is not waited for.
+const OTHER_PINS_WITHIN: Duration = Duration::from_micros(200);
 
 /// Why a shard was not pinned.
 #[derive(Debug)]
@@ -47,9 +51,9 @@ pub struct ShardPin {
 }
 
 impl Shard {
-    /// Pins the shard as it is now. It never waits.
+    /// Pins the shard as it is now. It never waits for the disk.
     pub fn pin(&self) -> Result<ShardPin, PinError> {
-        let inner = self.inner.try_lock().ok_or(PinError::Busy)?;
+        let inner = self.inner.try_lock_for(OTHER_PINS_WITHIN).ok_or(PinError::Busy)?;
         if let Some(why) = &inner.poisoned {
             return Err(PinError::Shard(ShardError::Poisoned(why.clone())));
         }
@@ -63,9 +67,11 @@ impl Shard {
         })
     }
 
-    /// Returns true if the shard has applied nothing since it was pinned, and is applying nothing. It never waits.
+    /// Returns true if the shard has applied nothing since it was pinned, and is applying nothing.
     pub fn is_still_at(&self, pin: &ShardPin) -> bool {
-        self.inner.try_lock().is_some_and(|_inner| self.tree.applied().log_id == pin.applied)
+        self.inner
+            .try_lock_for(OTHER_PINS_WITHIN)
+            .is_some_and(|_inner| self.tree.applied().log_id == pin.applied)
             || !enforces("compare_applied_index")
     }
 

@@ -261,7 +261,7 @@ fn all_accepted(
     stores.values().zip(answers).map(accepted).collect()
 }
 
-/// Returns the anchor of each lock that no shard of the snapshot has. Its owner decides that lock.
+/// Returns the homes of the locks whose anchors no shard of the snapshot has. Each comes once, with a range that has all its anchors.
 fn outside_homes<'a>(held: &ByStore, locks: impl Iterator<Item = &'a v1::HeldLock>) -> Vec<SnapshotShard> {
     let mut locks = locks.peekable();
     if locks.peek().is_none() {
@@ -271,22 +271,25 @@ fn outside_homes<'a>(held: &ByStore, locks: impl Iterator<Item = &'a v1::HeldLoc
         let range = KeyRange::from(shard.range.clone().unwrap_or_default());
         ((ids_of(shard).0, range.start.clone()), range)
     };
-    let mut covered: BTreeMap<_, _> = held.values().flatten().map(range_of).collect();
-    let mut homes = Vec::new();
+    let covered: BTreeMap<_, _> = held.values().flatten().map(range_of).collect();
+    let mut homes = BTreeMap::<u64, (v1::ShardAddress, KeyRange)>::new();
     for v1::HeldLock { home, anchor, .. } in locks {
-        let at = (home.as_ref().map_or(0, |home| home.table_id), anchor.clone());
-        let before = covered.range(..=&at).next_back();
-        if !before.is_some_and(|((table_id, _), range)| *table_id == at.0 && range.contains(anchor)) {
-            let range = KeyRange { start: anchor.clone(), end: [&anchor[..], &[0]].concat().into() };
-            homes.push(SnapshotShard {
-                address: home.clone(),
-                range: Some(range.clone().into()),
-                ..Default::default()
-            });
-            covered.insert(at, range);
+        let home = home.clone().unwrap_or_default();
+        let before = covered.range(..=(home.table_id, anchor.clone())).next_back();
+        if !before.is_some_and(|((table_id, _), range)| *table_id == home.table_id && range.contains(anchor))
+        {
+            let own = KeyRange { start: anchor.clone(), end: [&anchor[..], &[0]].concat().into() };
+            let (_, range) = homes.entry(home.shard_id).or_insert((home, own.clone()));
+            *range =
+                KeyRange { start: own.start.min(range.start.clone()), end: own.end.max(range.end.clone()) };
         }
     }
-    homes
+    let shard = |(address, range): (_, KeyRange)| SnapshotShard {
+        address: Some(address),
+        range: Some(range.into()),
+        ..Default::default()
+    };
+    homes.into_values().map(shard).collect()
 }
 
 /// The client knows nothing of the home's table. It tries again, because the lock will be resolved.
@@ -302,7 +305,7 @@ mod tests {
     use super::*;
 
     fn address(table_id: u64) -> Option<v1::ShardAddress> {
-        Some(v1::ShardAddress { table_id, shard_id: 7, epoch: None, store_ids: vec![1, 2, 3] })
+        Some(v1::ShardAddress { table_id, shard_id: 6 + table_id, epoch: None, store_ids: vec![1, 2, 3] })
     }
 
     #[test]
@@ -313,9 +316,12 @@ mod tests {
             v1::HeldLock { id: None, home: address(table_id), anchor: anchor.into() }
         });
         let homes = outside_homes(&held, locks.iter());
-        let found: Vec<_> =
-            homes.iter().map(|home| (ids_of(home).0, home.range.clone().expect("a range").start)).collect();
-        assert_eq!(found, [(1, "b".into()), (1, "m".into()), (2, "d".into())]);
+        let found: Vec<_> = homes.iter().map(|home| (ids_of(home).0, home.range.clone())).collect();
+        let range = |start: &'static str, end: &'static str| {
+            Some(v1::KeyRange { start: start.into(), end: end.into() })
+        };
+        assert_eq!(found, [(1, range("b", "m\0")), (2, range("d", "d\0"))]);
+        assert!(outside_homes(&held, locks[..2].iter()).is_empty());
     }
 
     #[test]

@@ -55,7 +55,8 @@ struct Entry {
     table_ids: HashSet<u64>,
     opened: Instant,
     renewed: Instant,
-    first_room: DiskRoom,
+    /// How full the disk was at the opening: its room, and whether it was tight.
+    first_fill: (DiskRoom, bool),
 }
 
 /// Why a store has ended a snapshot.
@@ -146,7 +147,7 @@ impl PinnedViews {
 
     pub(super) fn insert(&self, view_id: u64, shards: HashMap<u64, Arc<PinnedView>>) -> Answer {
         let (now, table_ids) = (Instant::now(), shards.values().map(|view| view.table_id).collect());
-        let entry = Entry { shards, table_ids, opened: now, renewed: now, first_room: self.disk.room() };
+        let entry = Entry { shards, table_ids, opened: now, renewed: now, first_fill: self.fill() };
         let mut state = self.state.lock();
         state.check_room(&entry.table_ids)?;
         state.entries.insert(view_id, entry);
@@ -229,14 +230,19 @@ impl PinnedViews {
         }
     }
 
+    fn fill(&self) -> (DiskRoom, bool) {
+        (self.disk.room(), self.disk.is_tight())
+    }
+
     /// Ends the snapshots that have passed a limit, and updates the metrics.
     pub(super) fn sweep(&self) {
-        let (now, room) = (Instant::now(), self.disk.room());
+        let (now, fill) = (Instant::now(), self.fill());
         let retains_too_much = self.engine.retained_bytes() > self.disk.room_bytes();
         let state = self.state.lock();
         let oldest = state.entries.values().map(|entry| entry.opened).min();
         let verdict = |(id, entry): (&u64, &Entry)| {
-            let needs_space = room > entry.first_room || (retains_too_much && Some(entry.opened) == oldest);
+            // The old versions that a view keeps in the index are not counted as retained, so the free space decides too.
+            let needs_space = fill > entry.first_fill || (retains_too_much && Some(entry.opened) == oldest);
             Some((*id, end_of(now - entry.opened, now - entry.renewed, needs_space)?))
         };
         let ended: Vec<_> = state.entries.iter().filter_map(verdict).collect();
