@@ -252,6 +252,7 @@ fn an_operator_that_is_away_holds_up_no_eviction_and_is_ready_once_its_webhook_i
 #[test]
 fn everything_that_is_released_has_the_version_of_the_programs() {
     let version = env!("CARGO_PKG_VERSION");
+    let dependency = format!("<artifactId>undb-client</artifactId><version>{version}</version>");
     let chart = format!("\nversion: {version}\nappVersion: {version}\n");
     for (file, expected) in [
         ("charts/undb/Chart.yaml", chart.clone()),
@@ -259,6 +260,9 @@ fn everything_that_is_released_has_the_version_of_the_programs() {
         ("examples/kubernetes/quickstart/application.yaml", format!("/undb-example:{version}\n")),
         ("examples/kubernetes/teams/pom.xml", format!("undb-client</artifactId><version>{version}<")),
         ("router/sdk-python/pyproject.toml", format!("\nversion = \"{version}\"\n")),
+        ("router/sdk-java/pom.xml", format!("\n  <version>{version}</version>\n")),
+        ("examples/clients/java-sdk/pom.xml", dependency),
+        ("docs/develop/java-sdk.md", format!("`undb:undb-client:{version}`")),
     ] {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(file);
         let text = std::fs::read_to_string(path).expect("committed");

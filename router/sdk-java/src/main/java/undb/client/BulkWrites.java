@@ -1,0 +1,127 @@
+package undb.client;
+
+import java.time.Duration;
+import java.util.ArrayDeque;
+import java.util.Arrays;
+import java.util.Deque;
+import java.util.Iterator;
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Queue;
+import java.util.TreeMap;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ConcurrentLinkedQueue;
+import java.util.concurrent.atomic.AtomicLong;
+import java.util.function.Function;
+import java.util.stream.Collectors;
+import java.util.stream.IntStream;
+import undb.client.internal.GatewayGrpc;
+import undb.client.internal.Pb;
+
+/** The writes that take several requests, and are not atomic. */
+final class BulkWrites {
+  private static final int CONCURRENT_WRITES_MAX = 32;
+  private static final Duration DELETE_RANGE_TIMEOUT = Duration.ofSeconds(60);
+
+  private BulkWrites() {}
+
+  static CompletableFuture<List<WriteResult>> writeMany(
+      Operation operation, TableRef table, List<Mutation> mutations) {
+    Map<Key, Deque<Integer>> byKey = new LinkedHashMap<>();
+    for (int index = 0; index < mutations.size(); index++) {
+      byKey.computeIfAbsent(mutations.get(index).key(), unused -> new ArrayDeque<>(1)).add(index);
+    }
+    Queue<Deque<Integer>> groups = new ConcurrentLinkedQueue<>(byKey.values());
+    Map<Integer, WriteResult> results = new ConcurrentHashMap<>();
+    Map<Integer, UndbException> failures = new ConcurrentHashMap<>();
+    Function<Integer, CompletableFuture<Void>> write =
+        index ->
+            Futures.recover(
+                Futures.call(() -> table.write(operation, mutations.get(index)))
+                    .thenAccept(result -> results.put(index, result)),
+                UndbException.class,
+                error -> {
+                  failures.put(index, error);
+                  return Futures.done();
+                });
+    var workers = new CompletableFuture<?>[Math.min(byKey.size(), CONCURRENT_WRITES_MAX)];
+    Arrays.setAll(
+        workers,
+        unused ->
+            Futures.whileTrue(
+                () -> !groups.isEmpty(),
+                () -> {
+                  Deque<Integer> group = groups.poll();
+                  return Futures.whileTrue(
+                      () -> group != null && !group.isEmpty(), () -> write.apply(group.remove()));
+                }));
+    return CompletableFuture.allOf(workers)
+        .thenApply(
+            unused -> {
+              if (!failures.isEmpty()) {
+                throw new PartialWriteException(new TreeMap<>(results), new TreeMap<>(failures));
+              }
+              return IntStream.range(0, mutations.size()).mapToObj(results::get).toList();
+            });
+  }
+
+  static CompletableFuture<Long> deleteRange(Operation operation, TableRef table, Span span) {
+    Arguments.check(
+        !span.isWholeTable() || span == Span.all(),
+        "an empty prefix would delete every record of table \""
+            + table.name()
+            + "\"; pass Span.all() if you mean that");
+    var selection = new Selection(span, table.usesTags());
+    Pb.Site site = table.options().getSite();
+    if (!selection.isExact) {
+      return deleteEach(
+          operation, table.withOptions(Pb.ReadOptions.newBuilder().setSite(site)), span);
+    }
+    var request =
+        Pb.DeleteRangeRequest.newBuilder()
+            .setTable(table.name())
+            .setSpan(selection.stored.message)
+            .setSite(site)
+            .build();
+    return Retries.call(
+            operation,
+            Arguments.max(table.timeout(), DELETE_RANGE_TIMEOUT),
+            GatewayGrpc.getDeleteRangeMethod(),
+            request)
+        .thenApply(Pb.DeleteRangeResponse::getDeleted);
+  }
+
+  /** Deletes the records of a span by their keys, because other records are stored among them. */
+  private static CompletableFuture<Long> deleteEach(
+      Operation operation, TableRef table, Span span) {
+    var scan = new Scan(table, span, ScanOptions.defaults().keysOnly());
+    var deleted = new AtomicLong();
+    return scan.forEachPage(
+            operation,
+            page -> {
+              // A batch of different hash keys would stop the table's splits.
+              Iterator<List<Mutation>> batches =
+                  page.records().stream()
+                      .map(record -> Mutation.delete(record.key()))
+                      .collect(Collectors.groupingBy(delete -> table.stored(delete.key()).hash))
+                      .values()
+                      .iterator();
+              return Futures.whileTrue(
+                  batches::hasNext,
+                  () ->
+                      table
+                          .batch(
+                              operation,
+                              batches.next(),
+                              Pb.BatchRequest.newBuilder().setTableId(scan.identity.id()))
+                          .thenAccept(
+                              results ->
+                                  deleted.addAndGet(
+                                      results.stream().filter(WriteResult::existed).count())));
+            })
+        .thenCompose(unused -> scan.identity.confirm(operation, table))
+        .thenApply(unused -> deleted.get());
+  }
+}
