@@ -530,7 +530,7 @@
     - {only: &direct [Rust, Go], op: get, key: paged, expect: {error: WRONG_KIND}}
     - {only: *direct, op: scan, expect: {error: WRONG_KIND}}
     - {only: *direct, op: transact, steps: [{op: scan, span: {prefix: p}, limit: 5}], expect: {error: WRONG_KIND}}
-    - {only: &proxied [RustGateway, Python, PythonAsyncio], op: get, key: paged, expect: {record: {length: 40003}}}
+    - {only: &proxied [RustGateway, Python, PythonAsyncio, Java], op: get, key: paged, expect: {record: {length: 40003}}}
     - {only: *proxied, op: scan, expect: {records: [{length: 40003}]}}
     - {only: *proxied, op: transact, steps: [{op: scan, span: {prefix: p}, limit: 5}], expect: {reads: [[{length: 40003}]]}}
     - {op: scan, keys_only: true, expect: {records: [{key: [paged, ""]}]}}
@@ -553,7 +553,7 @@
   table: hashed
   steps:
     # The synchronous Python API has no cancellation.
-    - only: [Rust, RustGateway, Go, PythonAsyncio]
+    - only: [Rust, RustGateway, Go, PythonAsyncio, Java]
       op: abandon
       key: job
       ttl_ms: 3600000
@@ -590,5 +590,5 @@
     - {op: get, table: $fragile, key: a, expect: {record: null}}
     - {op: get, table: default, key: $new, expect: {record: null}}
     # In Rust, a release consumes the lock, and is repeated in the background.
-    - {only: [Go, Python, PythonAsyncio], as: impatient, op: release, name: outage, eventually: true}
+    - {only: [Go, Python, PythonAsyncio, Java], as: impatient, op: release, name: outage, eventually: true}
     - {op: holder, table: $fragile, key: $new, eventually: true, expect: {holder: null}}

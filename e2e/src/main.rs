@@ -15,7 +15,7 @@ use undb_e2e::tool::{self, CompareArgs, GatewayGetArgs, PlaceArgs, SpreadArgs};
 struct Args {
     #[command(subcommand)]
     tool: Option<Tool>,
-    /// The cases to run. Default: all that need neither Kubernetes nor Java
+    /// The cases to run. Default: all that need neither Kubernetes nor Neo4j
     #[arg(value_enum)]
     cases: Vec<Case>,
     /// How long each case runs

@@ -1,4 +1,4 @@
-//! A client under test. The Go and Python clients are processes that answer one line of JSON for each request.
+//! A client under test. The Go, Python and Java clients are processes that answer one line of JSON for each request.
 
 use super::output_of;
 use super::rust::RustAdapter;
@@ -25,10 +25,11 @@ pub(super) enum Kind {
     Go,
     Python,
     PythonAsyncio,
+    Java,
 }
 
-pub(super) const KINDS: [Kind; 5] =
-    [Kind::Rust, Kind::RustGateway, Kind::Go, Kind::Python, Kind::PythonAsyncio];
+pub(super) const KINDS: [Kind; 6] =
+    [Kind::Rust, Kind::RustGateway, Kind::Go, Kind::Python, Kind::PythonAsyncio, Kind::Java];
 
 /// How a client reaches its cluster. It uses either `endpoints` and `sites`, or `gateways`.
 #[derive(Clone, Debug, Serialize)]
@@ -54,10 +55,11 @@ impl Config {
     }
 }
 
-/// The Go adapter, and a Python with the package installed from its wheel.
+/// The Go and Java adapters, and a Python with the package installed from its wheel.
 pub(super) struct Programs {
     dir: TempDir,
     python: PathBuf,
+    java_class_path: String,
 }
 
 impl Programs {
@@ -71,7 +73,8 @@ impl Programs {
         )
         .await?;
         let environment = output_of(Command::new("router/sdks").arg("install")).await?;
-        Ok(Self { dir, python: PathBuf::from(environment).join("bin/python") })
+        let java_class_path = output_of(Command::new("router/sdks").arg("classpath")).await?;
+        Ok(Self { dir, python: PathBuf::from(environment).join("bin/python"), java_class_path })
     }
 
     pub fn start(&self, kind: Kind, config: &Config) -> Result<Adapter> {
@@ -87,6 +90,13 @@ impl Programs {
             Kind::Go => Command::new(self.dir.path().join("adapter")),
             Kind::Python => python("sync"),
             Kind::PythonAsyncio => python("asyncio"),
+            Kind::Java => {
+                // Several adapters start at once, so their virtual machines must be light.
+                let mut command = Command::new("java");
+                command.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp"]);
+                command.arg(&self.java_class_path).arg("undb.client.conformance.Adapter");
+                command
+            }
         };
         command
             .arg(json!(config).to_string())

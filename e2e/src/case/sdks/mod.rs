@@ -1,4 +1,4 @@
-//! The conformance suite of the Rust, Go and Python clients (docs/reference/protocol.md).
+//! The conformance suite of the Rust, Go, Python and Java clients (docs/reference/protocol.md).
 //!
 //! ```text
 //! adapter.rs      starts a client, and exchanges JSON with it
