@@ -4077,7 +4077,7 @@ pub struct PinnedSnapshots {
     pub count: u64,
     #[prost(uint64, tag = "2")]
     pub oldest_seconds: u64,
-    /// The dead files that garbage collection keeps for them, for backups and for replica copies.
+    /// The dead files that garbage collection keeps for them.
     #[prost(uint64, tag = "3")]
     pub retained_bytes: u64,
 }

@@ -73,7 +73,7 @@ pub struct Engine {
     pub(crate) heat: Mutex<Heat>,
     /// What may still be written to the disk, as its owner said last.
     pub(crate) free_bytes: AtomicU64,
-    /// The size of the dead files that pins kept in the last step of garbage collection.
+    /// The size of the dead files that snapshot reads kept in the last step of garbage collection.
     pub(crate) retained_bytes: AtomicU64,
     /// What the log may take of a disk of its own; `u64::MAX`: it has none.
     pub(crate) log_room_bytes: AtomicU64,

@@ -138,7 +138,7 @@ fn snapshots_at(view: &View<'_>, store_id: u64) -> Option<v1::PinnedSnapshots> {
 /// Describes a store's snapshots. The store is the subject of the sentence.
 fn snapshot_words(kept: v1::PinnedSnapshots) -> String {
     format!(
-        "keeps {}, the oldest for {}, and cannot free {} that snapshots, backups or replica copies still need",
+        "keeps {}, the oldest for {}, and cannot free {} of garbage because of them",
         counted(kept.count, "snapshot"),
         span(kept.oldest_seconds.saturating_mul(1000)),
         size(kept.retained_bytes)

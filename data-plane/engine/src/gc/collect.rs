@@ -98,7 +98,7 @@ impl Engine {
         self.free_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Returns the size of the dead files that the last step had to keep for snapshots, backups and copies.
+    /// Returns the size of the dead files that the last step had to keep for snapshot reads.
     pub fn retained_bytes(&self) -> u64 {
         self.retained_bytes.load(Ordering::Relaxed)
     }
@@ -294,7 +294,8 @@ impl Engine {
             let absent = state.absent_at.get(&segment).copied().unwrap_or(0);
             match segment.origin {
                 _ if self.shared.pins.retain(absent, moment) => {
-                    retained_bytes += bytes;
+                    retained_bytes +=
+                        if self.shared.pins.retain_for_snapshot(absent, moment) { bytes } else { 0 };
                     left.push(file);
                 }
                 Origin::Data => data.push((segment, bytes)),

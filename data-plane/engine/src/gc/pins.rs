@@ -2,7 +2,7 @@
 //! pin from before n is gone, except the pins whose view is older than the file.
 
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 #[derive(Debug, Default)]
@@ -10,6 +10,8 @@ struct Open {
     next: u64,
     /// Each pin, with the moment at which its view was open, or `u64::MAX` if it may still open one.
     numbers: BTreeMap<u64, u64>,
+    /// The pins of snapshot reads.
+    of_snapshots: BTreeSet<u64>,
 }
 
 /// The pins of a store.
@@ -36,6 +38,15 @@ impl Pins {
     /// Returns true if a pin may need a file that did not exist at the moment `absent`, and was found dead at the moment `dead`.
     pub fn retain(&self, absent: u64, dead: u64) -> bool {
         self.0.lock().numbers.range(..dead).any(|(_, viewed)| *viewed >= absent)
+    }
+
+    /// The same, but only for the pins of snapshot reads. Other readers are brief, or have limits of their own.
+    pub fn retain_for_snapshot(&self, absent: u64, dead: u64) -> bool {
+        let open = self.0.lock();
+        open.of_snapshots
+            .range(..dead)
+            .filter_map(|number| open.numbers.get(number))
+            .any(|viewed| *viewed >= absent)
     }
 
     /// Pins that are open.
@@ -66,11 +77,18 @@ impl Pin {
         drop(open);
         self
     }
+
+    /// Counts what it retains as the cost of snapshot reads.
+    pub fn count_as_snapshot(&self) {
+        self.pins.0.lock().of_snapshots.insert(self.number);
+    }
 }
 
 impl Drop for Pin {
     fn drop(&mut self) {
-        self.pins.0.lock().numbers.remove(&self.number);
+        let mut open = self.pins.0.lock();
+        open.numbers.remove(&self.number);
+        open.of_snapshots.remove(&self.number);
     }
 }
 
@@ -97,8 +115,12 @@ mod tests {
         let pin = pins.pin();
         let before_view = pins.moment();
         assert!(pins.retain(before_view, pins.moment()));
-        let _pin = pin.exempt_later_files();
-        assert!(pins.retain(before_view, pins.moment()));
+        let pin = pin.exempt_later_files();
+        assert!(
+            pins.retain(before_view, pins.moment()) && !pins.retain_for_snapshot(before_view, pins.moment())
+        );
+        pin.count_as_snapshot();
+        assert!(pins.retain_for_snapshot(before_view, pins.moment()));
         assert!(!pins.retain(pins.moment(), pins.moment()));
     }
 }

@@ -461,7 +461,9 @@ impl Tree for IndexTree {
     }
 
     fn pin(&self) -> Result<Option<Box<dyn PinnedTree>>> {
-        Ok(Some(Box::new(self.open_reader()?)))
+        let reader = self.open_reader()?;
+        reader._pin.count_as_snapshot();
+        Ok(Some(Box::new(reader)))
     }
 
     fn scan_with_markers(&self, range: &KeyRange, order: RowOrder) -> Result<Rows<'static>> {

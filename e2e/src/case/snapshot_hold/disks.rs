@@ -103,11 +103,11 @@ impl<'a> Disks<'a> {
         Ok(Self { cluster, stores })
     }
 
-    /// Checks the bounds. During a move the metric also counts what the copies of replicas retain, so only the files are checked.
-    pub async fn check(&mut self, is_moving: bool) -> Result {
+    /// Checks the bounds.
+    pub async fn check(&mut self) -> Result {
         for store in &mut self.stores {
             let (process, had) = (store.process, store.opening_bytes);
-            let retained = if is_moving { 0 } else { metric(process, RETAINED).await? };
+            let retained = metric(process, RETAINED).await?;
             let disk = Usage::of(&store.dir)?.bytes;
             ensure(retained <= had + SLACK_BYTES && disk <= had + WORKING_BYTES, || {
                 format!(

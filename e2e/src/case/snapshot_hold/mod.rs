@@ -128,7 +128,7 @@ async fn work(cluster: &Cluster, seed: u64, hold_seconds: u64) -> Result<String>
                 write_batch(&table, rng).await?;
                 batches += 1;
                 if batches.is_multiple_of(BATCHES_PER_SAMPLE) {
-                    disks.check(period == MOVE_PERIOD).await?;
+                    disks.check().await?;
                 }
             }
             Ok::<_, Failure>(())

@@ -2,7 +2,7 @@
 //!
 //! A cluster of that build is upgraded in part, opens snapshots, and is rolled back. Its metadata stays old, which holds the level.
 
-use super::{CASE, Result, TABLE, connect, create_table, ensure, eventually, open_over_http, read_over_http};
+use super::{CASE, Result, connect, create_table, ensure, eventually, open_over_http, read_over_http};
 use crate::harness::{Cluster, Env, HarnessError, Shape, binary, unused_address};
 use serde_json::json;
 use std::fmt::Debug;

@@ -99,7 +99,7 @@ pub struct State {
 pub struct SnapshotUsage {
     pub count: u64,
     pub oldest: Duration,
-    /// The size of the dead files that snapshots, backups and copies of replicas keep.
+    /// The size of the dead files that they keep.
     pub retained_bytes: u64,
 }
 
