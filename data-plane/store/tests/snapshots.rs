@@ -274,6 +274,23 @@ async fn a_hold_whose_coordinator_vanishes_ends_and_gives_no_view() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_release_fails_at_a_store_that_has_lost_its_hold_and_holds_only_homes() {
+    let cluster = Cluster::start(1).await;
+    let (leader, store, began) = (cluster.caller(), cluster.nodes[0].store_id, Instant::now());
+    let step = |kind: Kind| {
+        let (kind, shards) = (kind.into(), vec![all_of(&cluster.shard)]);
+        Action::Step(v1::SnapshotStep { kind, view_id: 7, shards, hold_ms: u32::MAX, ..Default::default() })
+    };
+    leader.put("a", "old").await.expect("written");
+    while !ask(&leader, step(Kind::HoldHomes)).await.expect("an answer").refusals.is_empty() {
+        assert!(began.elapsed() < PATIENCE, "the shard is not held");
+        cluster.control.next_heartbeat().await;
+    }
+    let released = leader.attempt(store, leader.header(store), request(step(Kind::Release))).await;
+    assert_eq!(released.expect("an answer").map_err(|error| error.code()), Err(ErrorCode::ServerBusy));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_table_has_at_most_64_snapshots() {
     let cluster = Cluster::start(1).await;
     let (full, other) = (&cluster.shard, &shard(&cluster, (6, 21), ("", ""), &[0]).await);

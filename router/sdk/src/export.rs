@@ -94,6 +94,7 @@ impl Table {
     /// Like [`Table::export`], but waits up to `wait_ms` in the store's queue if all of its views are in use.
     #[doc(hidden)]
     pub async fn export_queued(&self, wanted: &KeyRange, wait_ms: u32) -> Result<Export> {
+        crate::snapshot::refuse_in_snapshot(self)?;
         self.probe_export(wanted).await?;
         let (routes, discovery) = (self.route.current(), self.core.discovery.load_full());
         let shard = routes.locate(&wanted.start);

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tonic::Code;
 use undb_gateway::v1 as gw;
 use undb_runtime::{Bearer, rpc};
-use undb_sdk::{Client, ErrorCode, Options, ScanOptions, Span, Table, TableOptions};
+use undb_sdk::{ChangesFrom, Client, ErrorCode, Options, ScanOptions, Span, Table, TableOptions};
 
 const ORDERS: &str = "orders";
 
@@ -166,6 +166,7 @@ async fn assert_the_sdk_only_reads_a_snapshot(client: &Client, orders: &Table) {
         at.delete_range(Span::All).await.map(drop),
         at.get_checked(["1"]).await.map(drop),
         scan.next_page_checked().await.map(drop),
+        at.changes(Span::All, ChangesFrom::Now).await.map(drop),
     ] {
         let error = refused.expect_err("not a plain read");
         assert!(
@@ -218,4 +219,11 @@ async fn a_token_reads_one_moment_through_any_proxy_and_grants_no_rights() {
     assert_a_second_proxy_serves_its_own_tables(&cluster, token).await;
     assert_closed_and_malformed_tokens_are_refused(&cluster, token).await;
     assert_the_sdk_only_reads_a_snapshot(&client, &orders).await;
+
+    let options =
+        Options::new([&cluster.dev.endpoint]).token(Some(TOKEN.into())).timeouts(patient_timeouts());
+    let direct = must(Client::connect(options).await);
+    let orders = must(direct.table(ORDERS).await);
+    must(orders.put("1", "new").await);
+    assert_the_sdk_only_reads_a_snapshot(&direct, &orders).await;
 }

@@ -249,6 +249,8 @@ impl Export<'_> {
                 {
                     self.shard.close().await;
                 }
+                // Other clients have all the places for snapshots.
+                Err(ValueError::Read(ReadError::Table(error))) if error.code() == ErrorCode::ServerBusy => {}
                 _ => break,
             }
             written = self.write_again(key, &name, attempt).await;

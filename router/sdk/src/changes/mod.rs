@@ -208,6 +208,7 @@ impl Table {
     }
 
     async fn open_changes(&self, span: Span, from: &ChangesFrom, may_share: bool) -> Result<ChangeStream> {
+        crate::snapshot::refuse_in_snapshot(self)?;
         let (span, selection) = self.select(span);
         let range = span.encode(self.partitioning()).map_err(|error| match error.code() {
             code @ ErrorCode::NotSupported => {

@@ -4,7 +4,7 @@
 
 use super::table::GatewayTable;
 use super::{Endpoint, Failure, Gateway, timed, traced, wire};
-use crate::{Error, ErrorCode, Result, Table};
+use crate::{Error, ErrorCode, Result};
 use std::time::Duration;
 use tonic::{Code, Response, Status};
 use undb_gateway::v1 as gw;
@@ -18,11 +18,6 @@ fn answer<T>(response: Result<Response<T>, Status>) -> Result<T, Failure> {
         }
         _ => status.into(),
     })
-}
-
-/// Refuses a call that is not a plain read, if the handle reads a snapshot.
-pub(super) fn refuse_in_snapshot(table: &Table) -> Result<()> {
-    if table.is_at_snapshot() { Err(crate::snapshot::read_only()) } else { Ok(()) }
 }
 
 impl Gateway {

@@ -1,8 +1,8 @@
 //! The calls on a table that a gateway serves.
 
-use super::snapshots::refuse_in_snapshot;
 use super::{Endpoint, Failure, Gateway, WriteKind, invalid_response, timed, traced, wire};
 use crate::route::{LiveRoute, RouteTable};
+use crate::snapshot::refuse_in_snapshot;
 use crate::table::{DELETE_RANGE_TIMEOUT, ValueWanted};
 use crate::{Batch, Error, ErrorCode, Key, Mutation, Record, Result, ScanOptions, Span, Table, WriteOutcome};
 use bytes::Bytes;

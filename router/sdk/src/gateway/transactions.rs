@@ -1,9 +1,9 @@
 //! Reads with checks, and commits, through a gateway.
 
-use super::snapshots::refuse_in_snapshot;
 use super::table::GatewayTable;
 use super::wire::{self, CheckToken};
 use super::{Endpoint, WriteKind, invalid_response, timed};
+use crate::snapshot::refuse_in_snapshot;
 use crate::table::ValueWanted;
 use crate::{Check, Commit, CommitOutcome, Error, ErrorCode, Key, Record, Result, ScanOptions};
 use bytes::Bytes;

@@ -1,6 +1,5 @@
 //! A change stream through a gateway. After an interruption it resumes from the cursor of the last returned batch.
 
-use super::snapshots::refuse_in_snapshot;
 use super::{Endpoint, Failure, Stub, connect_stub, invalid_response, wire};
 use crate::{ChangeBatch, ChangeCursor, ChangesFrom, Error, Kind, Result, Span, Table};
 use futures::future::BoxFuture;
@@ -58,7 +57,6 @@ impl Watch {
     pub fn open(table: Table, span: &Span, from: ChangesFrom) -> BoxFuture<'static, Result<Self>> {
         let span = wire::span_to_wire(span);
         Box::pin(async move {
-            refuse_in_snapshot(&table)?;
             let start = match from {
                 ChangesFrom::Now => None,
                 ChangesFrom::Start => Some(Start::FromStart(true)),

@@ -21,6 +21,7 @@ impl Call<'_> {
         request: &'a v1::CommitRequest,
     ) -> BoxFuture<'a, Result<v1::CommitResponse, Unanswered>> {
         Box::pin(async move {
+            tables.iter().try_for_each(crate::snapshot::refuse_in_snapshot)?;
             let calls: Vec<Call> = tables
                 .iter()
                 .map(|table| Call { table, core: &table.core, route: &table.route, ..*self })

@@ -16,6 +16,8 @@ use undb_proto::v1::{self, kv_request, kv_response};
 
 /// The pause between attempts to open a snapshot grows up to that of this round.
 const BACKOFF_ROUND_MAX: u32 = 7;
+/// An opening waits this long for other snapshots to close, or for half of its time if that is shorter.
+const ROOM_WITHIN: Duration = Duration::from_secs(1);
 
 /// A table of a snapshot, and some encoded keys if only their shards are needed.
 pub(crate) type TableScope = (Table, Option<Vec<Bytes>>);
@@ -65,7 +67,9 @@ impl Call<'_> {
                 let (error, wait) =
                     (Error::from_wire(&failure), Duration::from_millis(failure.retry_after_ms.into()));
                 let is_over_quota = error.code() == ErrorCode::QuotaExceeded && began + wait >= self.deadline;
-                if matches!(error.kind(), Kind::Reject | Kind::Fatal) || is_over_quota {
+                let patience = ROOM_WITHIN.min(self.deadline.saturating_duration_since(self.started) / 2);
+                let is_at_limit = failure.store_is_overloaded && self.started.elapsed() >= patience;
+                if matches!(error.kind(), Kind::Reject | Kind::Fatal) || is_over_quota || is_at_limit {
                     return Err(error);
                 }
                 // The coordinator finds leaders itself, so only a second failure suggests that the route is out of date.

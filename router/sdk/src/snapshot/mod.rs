@@ -122,7 +122,12 @@ impl Moment {
     }
 }
 
-pub(crate) fn read_only() -> Error {
+/// Refuses a call that is not a plain read, if the handle reads a snapshot.
+pub(crate) fn refuse_in_snapshot(table: &Table) -> Result<()> {
+    if table.is_at_snapshot() { Err(read_only()) } else { Ok(()) }
+}
+
+fn read_only() -> Error {
     Error::invalid("a snapshot is read-only; write through the table itself")
 }
 

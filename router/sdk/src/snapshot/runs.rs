@@ -32,6 +32,8 @@ pub struct SnapshotRuns {
     /// A marked run has been slow.
     is_long: bool,
     cannot_pin: bool,
+    /// Why the latest run is marked although it should have been pinned.
+    refusal: Option<Error>,
     /// The snapshot of the latest run, and when that began.
     current: Option<(Snapshot, Instant)>,
 }
@@ -59,6 +61,7 @@ impl SnapshotRuns {
             pinned_runs: 0,
             is_long: false,
             cannot_pin: false,
+            refusal: None,
             current: None,
         })
     }
@@ -80,6 +83,11 @@ impl SnapshotRuns {
     /// Pins from the next run on, if the tables allow it, because the read is known to be long.
     pub fn expect_long(&mut self) {
         self.is_long = true;
+    }
+
+    /// Returns true if the latest run is marked because the stores had no room for a pinned snapshot.
+    pub fn lacks_room(&self) -> bool {
+        self.refusal.is_some()
     }
 
     /// Returns true if the stores have refused to pin, because of their engine or their version.
@@ -125,9 +133,17 @@ impl SnapshotRuns {
         }
         let wants_pin = self.is_always_pinned || self.is_long || self.marked_runs >= MARKED_RUNS_MAX;
         if wants_pin && !self.cannot_pin {
-            let snapshot = pinned::open(at_site).await?;
-            self.pinned_runs += 1;
-            return Ok(snapshot);
+            match pinned::open(at_site.clone()).await {
+                // Other clients have all the places for snapshots. A marked run needs none.
+                Err(error) if error.code() == ErrorCode::ServerBusy && !self.is_always_pinned => {
+                    self.refusal = Some(error);
+                }
+                opened => {
+                    let snapshot = opened?;
+                    (self.pinned_runs, self.refusal) = (self.pinned_runs + 1, None);
+                    return Ok(snapshot);
+                }
+            }
         }
         let age_max = if self.marked_runs == 0 { MARK_AGE_MAX } else { Duration::ZERO };
         let marks = fix_marks(at_site.iter().map(|(table, _)| table), age_max).await;
@@ -149,7 +165,7 @@ impl SnapshotRuns {
             self.is_long |= is_slow;
             let is_hopeless = self.cannot_pin && self.marked_runs >= MARKED_RUNS_MAX && is_slow;
             if is_hopeless || self.marked_runs >= UNPINNABLE_RUNS_MAX || self.pinned_runs >= PINNED_RUNS_MAX {
-                return Err(error);
+                return Err(self.refusal.take().unwrap_or(error));
             }
             Ok(true)
         })

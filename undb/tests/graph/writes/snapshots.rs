@@ -4,7 +4,7 @@ use serde_json::json;
 use std::time::Duration;
 use undb_graph::{Budget, GraphTable, Isolation, Reader};
 use undb_graph_model::{Graph, Lookup, Properties, Result, Value, VertexId};
-use undb_sdk::SnapshotRuns;
+use undb_sdk::{ErrorCode, SnapshotRuns};
 use undb_test_support::eventually;
 
 use super::Do::Put;
@@ -71,6 +71,38 @@ async fn a_read_that_every_commit_disturbs_ends_pinned() {
         if read.runs == 1 { Ok(()) } else { Err(format!("{read:?}")) }
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_long_read_needs_no_place_for_a_snapshot_if_nothing_disturbs_it() {
+    let graph = world::graph("snapshots-full", TRANSACTIONAL).await;
+    set_ages(&graph, 7).await;
+    let pin = async || SnapshotRuns::new(&[graph.table()]).expect("a table").pinned().next().await;
+    let mut open = Vec::new();
+    // A new leader has places again.
+    loop {
+        let refusal = loop {
+            match pin().await {
+                Ok(snapshot) => open.push(snapshot),
+                Err(error) => break error,
+            }
+        };
+        assert_eq!(refusal.code(), ErrorCode::ServerBusy, "{refusal}");
+        assert!(refusal.to_string().contains("open snapshots"), "{refusal}");
+        let mut runs = SnapshotRuns::new(&[graph.table()]).expect("a table");
+        runs.expect_long();
+        let at = graph.table().at(&runs.next().await.expect("a run")).expect("included");
+        if runs.lacks_room() {
+            assert!(!at.is_at_pinned_snapshot());
+            break;
+        }
+    }
+    // A run of more than a second asks for a pinned snapshot.
+    let read = read_two(&graph, async |_| tokio::time::sleep(Duration::from_millis(1100)).await).await;
+    assert_eq!((read.ages, read.isolation), ([Some(7); 2], Isolation::Snapshot));
+    for snapshot in open {
+        snapshot.close().await.expect("closed");
+    }
 }
 
 #[tokio::test]

@@ -140,7 +140,9 @@ impl SnapshotCoordinator {
             decisions.insert(*store_id, decided.collect());
         }
         let release = |(store_id, committed)| async move {
-            let release = SnapshotStep { kind: Kind::Release.into(), committed, ..step.clone() };
+            // One shard of the store's Hold tells it that it must have views.
+            let shards = leaders.get(&store_id).map(|shards| shards[..1].to_vec()).unwrap_or_default();
+            let release = SnapshotStep { kind: Kind::Release.into(), committed, shards, ..step.clone() };
             self.ask(store_id, Action::Step(release), deadline).await.map_err(|error| {
                 match leaders.get(&store_id) {
                     Some(shards) => Failed { table_id: ids_of(&shards[0]).0, error },

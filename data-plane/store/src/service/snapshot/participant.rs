@@ -223,7 +223,10 @@ impl SnapshotParticipant {
     async fn release(&self, step: &v1::SnapshotStep, deadline: Instant) -> Answer {
         let held = self.held.lock().remove(&step.view_id).ok_or_else(moved_on)?;
         let is_still = |one: &Pinned| one.led.open.machine.shard().is_still_at(&one.pin);
-        if !held.iter().flat_map(|held| &held.shards).all(is_still) {
+        let pinned = || held.iter().flat_map(|held| &held.shards);
+        // The timer may have dropped the Hold before a late HoldHomes arrived.
+        let has_lost_views = !step.shards.is_empty() && pinned().all(|one| one.memory.is_none());
+        if has_lost_views || !pinned().all(is_still) {
             return Err(moved_on());
         }
         // This ends the holds, so writers do not wait for the barriers.

@@ -230,7 +230,9 @@ fn scope_of(opening: &v1::OpenSnapshot) -> Answer<Scope> {
 }
 
 fn unknown() -> v1::Error {
-    snapshot_expired("the snapshot was closed or not renewed for 30 seconds, or a store has restarted")
+    snapshot_expired(
+        "the snapshot is unknown: it was closed or not renewed for 30 seconds, or a store has restarted",
+    )
 }
 
 /// Keeps the client from trying other replicas of its own shard, which would meet the same store.

@@ -118,7 +118,11 @@ pub struct PinnedViews {
 impl State {
     fn check_room(&self, table_ids: &HashSet<u64>) -> Answer {
         let refusal = |what: &str, limit: usize| {
-            Err(busy(&format!("{what} already has {limit} open snapshots; close some, or share one"), 100))
+            let message = format!(
+                "{what} already has {limit} open snapshots, including those of exports and long graph queries; \
+                 close some, or try again later"
+            );
+            Err(v1::Error { store_is_overloaded: true, ..busy(&message, 100) })
         };
         if self.entries.len() >= PER_STORE_MAX {
             return refusal("a store", PER_STORE_MAX);

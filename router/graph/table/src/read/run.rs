@@ -70,6 +70,8 @@ struct Opened {
     table: Table,
     at: Instant,
     cannot_pin: bool,
+    /// The run is marked because the stores have just refused to pin it.
+    lacks_room: bool,
 }
 
 pub(super) struct Run {
@@ -121,9 +123,10 @@ impl Run {
     /// Returns `None` if the caller must read without the snapshot.
     pub fn query<'a>(&'a self, query: &'a Query) -> BoxFuture<'a, Result<Option<Answer>>> {
         Box::pin(self.unless_faulty(async move {
-            let Opened { table, at, cannot_pin } = self.open().await?;
+            let Opened { table, at, cannot_pin, lacks_room } = self.open().await?;
             let is_long = self.is_long.load(SeqCst) || at.elapsed() > MARKED_FOR;
-            if is_long && !cannot_pin && !table.is_at_pinned_snapshot() && self.is_repeatable() {
+            if is_long && !cannot_pin && !lacks_room && !table.is_at_pinned_snapshot() && self.is_repeatable()
+            {
                 return Err(self.interrupt(Fault::Long));
             }
             let rows = async { table.query(query).await.map_err(|error| self.failed(error)) };
@@ -160,7 +163,7 @@ impl Run {
         })?;
         // This fails if the table has been recreated, or has another primary site.
         let table = self.source.table.at(&snapshot).map_err(|_| self.interrupt(Fault::Expired))?;
-        Ok(Opened { table, at: Instant::now(), cannot_pin: runs.cannot_pin() })
+        Ok(Opened { table, at: Instant::now(), cannot_pin: runs.cannot_pin(), lacks_room: runs.lacks_room() })
     }
 
     async fn read_indexes(&self) -> Result<&[Index]> {

@@ -29,7 +29,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 pub enum Isolation {
     /// All reads were of one moment.
     Snapshot,
-    /// The graph may have changed between two reads, because its table cannot be pinned or its format could not be raised.
+    /// The graph may have changed between two reads, because its table cannot be pinned.
     Unconfirmed,
     /// The graph may have changed between two reads, because a store runs a release without snapshots.
     OldStores,
@@ -111,7 +111,7 @@ impl QueryRuns {
                 Some(Fault::Intents) => match timeout(UPGRADED_WITHIN, self.graph.upgrade_now()).await {
                     Ok(Ok(true)) => {}
                     Ok(Ok(false)) => return Ok(Some(Isolation::Unsupported)),
-                    _ => return Ok(Some(Isolation::Unconfirmed)),
+                    _ => return Err(no_snapshot("the graph's format could not be raised")),
                 },
                 Some(Fault::Long) => self.source.runs.lock().await.expect_long(),
                 Some(Fault::Expired) => self.after_expiry().await?,
