@@ -1,6 +1,6 @@
 //! The resources that a Tenant's limits bound. One type describes the limits, their use, and one table's part of that use.
 
-use crate::ByteSize;
+use crate::{ByteSize, QuotaSpec};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -60,6 +60,16 @@ impl TenantResource {
 }
 
 impl TenantResources {
+    /// Returns the fields of a table's quota whose sums these limits do not bound.
+    pub fn unlimited_part(&self, quota: QuotaSpec) -> QuotaSpec {
+        QuotaSpec {
+            bytes: quota.bytes.filter(|_| self.bytes.is_none()),
+            soft_bytes: quota.soft_bytes.filter(|_| self.bytes.is_none()),
+            requests_per_second: quota.requests_per_second.filter(|_| self.requests_per_second.is_none()),
+            bytes_per_second: quota.bytes_per_second.filter(|_| self.bytes_per_second.is_none()),
+        }
+    }
+
     /// Returns the amount of a resource, if its field is set.
     pub fn get(&self, resource: TenantResource) -> Option<u64> {
         match resource {

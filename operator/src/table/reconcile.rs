@@ -316,8 +316,9 @@ async fn keep(ctx: &Ctx, seen: &Seen<'_, Tables>, control: &dyn ControlApi) -> R
             ctx.event(table, EventType::Normal, "Followed", note).await;
             return Ok(Some(shown));
         }
-        if grant.is_some() {
+        if let Some(grant) = grant {
             team::refuse_move(table, &shown)?;
+            grant.check_quota(table, &shown)?;
         }
         // IMPORTANT: a team can write the mark and a TableMigration, which would be applied with the administrator's token.
         if let Some(migration) = place::mark_of(table).filter(|_| grant.is_none()) {

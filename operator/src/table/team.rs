@@ -23,7 +23,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use undb_crd::{Router, Table, Tenant};
-use undb_spec::matches_table;
+use undb_spec::{QuotaSpec, TenantResources, matches_table};
 
 /// How long a cached directory may be used to skip passes.
 const TRUSTED_MS: u64 = 15_000;
@@ -55,6 +55,8 @@ pub(super) struct Grant {
     pub database: Database,
     /// A Tenant that grants it, but whose current spec the control plane does not have yet.
     pending_tenant: Option<String>,
+    /// The limits of the Tenants that grant it, as far as the control plane has them.
+    limits: Vec<TenantResources>,
     /// The data of the namespace's ConfigMap.
     connection: BTreeMap<String, String>,
 }
@@ -81,6 +83,7 @@ struct TenantEntry {
     name: String,
     namespaces: Vec<String>,
     tables: Vec<String>,
+    limits: TenantResources,
     is_applied: bool,
 }
 
@@ -128,6 +131,22 @@ impl Grant {
         };
         apply::keep(ctx, ConfigMap { metadata, data: Some(self.connection.clone()), ..ConfigMap::default() })
             .await
+    }
+
+    /// Refuses to change a quota whose sum no Tenant limits. A tenant's administrators may not do that either.
+    pub fn check_quota(&self, table: &Table, shown: &Shown) -> Result<()> {
+        let fixed = |quota| self.limits.iter().fold(quota, |quota, limits| limits.unlimited_part(quota));
+        let current: QuotaSpec = serde_json::from_value(shown.spec["quota"].clone()).unwrap_or_default();
+        let current = fixed(current);
+        if fixed(table.spec.quota.clone().unwrap_or_default()) == current {
+            return Ok(());
+        }
+        let problem = format!(
+            "a team can change only the quotas whose sum its Tenant limits; restore the others to {}, or ask the \
+             database's administrator to add spec.limits to the Tenant",
+            serde_json::json!(current)
+        );
+        Err(Error::invalid("spec.quota", problem))
     }
 
     /// Creates the table, unless another one of its name has appeared meanwhile.
@@ -211,7 +230,8 @@ impl Directory {
         }
         let pending_tenant =
             granting.iter().find(|tenant| !tenant.is_applied).map(|tenant| tenant.name.clone());
-        Ok(Grant { database: self.database.clone(), pending_tenant, connection })
+        let limits = granting.iter().filter(|tenant| tenant.is_applied).map(|tenant| tenant.limits).collect();
+        Ok(Grant { database: self.database.clone(), pending_tenant, limits, connection })
     }
 
     /// Returns the address of the gateway for all tenants of a namespace, so that its Tables agree on the ConfigMap.
@@ -235,6 +255,7 @@ impl TenantEntry {
             name: tenant.name_any(),
             namespaces: strings(&tenant.data["spec"]["namespaces"]),
             tables: strings(&tenant.data["spec"]["tables"]),
+            limits: serde_json::from_value(tenant.data["spec"]["limits"].clone()).unwrap_or_default(),
             is_applied: tenant.data["status"]["appliedGeneration"].as_i64() == tenant.metadata.generation,
         }
     }

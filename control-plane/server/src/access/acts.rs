@@ -52,13 +52,7 @@ fn is_tenant(kind: &str) -> bool {
 /// Returns the part of a table's quota that a user may not change or remove. The user's tenant divides a limited sum among
 /// its tables as it likes, because metadata keeps it within the limit.
 fn fixed_quota(state: &State, user: &Identity, table: &Table) -> QuotaSpec {
-    let (quota, limits) = (table.spec.quota.clone().unwrap_or_default(), state.tenant_limits(&user.tenant));
-    QuotaSpec {
-        bytes: quota.bytes.filter(|_| limits.bytes.is_none()),
-        soft_bytes: quota.soft_bytes.filter(|_| limits.bytes.is_none()),
-        requests_per_second: quota.requests_per_second.filter(|_| limits.requests_per_second.is_none()),
-        bytes_per_second: quota.bytes_per_second.filter(|_| limits.bytes_per_second.is_none()),
-    }
+    state.tenant_limits(&user.tenant).unlimited_part(table.spec.quota.clone().unwrap_or_default())
 }
 
 fn json(text: &str) -> Value {

@@ -331,6 +331,26 @@ async fn a_team_cannot_move_its_table_and_follows_an_administrators_move() {
 }
 
 #[tokio::test]
+async fn a_team_changes_a_quota_only_if_its_tenant_limits_the_sum() {
+    let world = World::new().await;
+    assert_eq!(world.create(SHOP).await, READY);
+    world.server.change(CRD, SHOP, NAME, |table| table["spec"]["quota"] = json!({"bytes": "100Ti"}));
+    assert_eq!(world.pass(SHOP, NAME).await, "False InvalidSpec");
+    assert_eq!(world.writes(), ["create"]);
+
+    world.server.change(TENANTS, DB, SHOP, |tenant| tenant["spec"]["limits"] = json!({"bytes": "200Ti"}));
+    world.list_namespaces(&[SHOP]).await;
+    assert_eq!(world.pass(SHOP, NAME).await, "False InvalidSpec", "the limit is not in force yet");
+    world.control.with(|state| {
+        let shown = state.declared.0.get_mut(&("tenants".to_owned(), SHOP.to_owned())).expect("applied");
+        shown["status"]["used"] = json!({"bytes": 0});
+    });
+    world.list_namespaces(&[SHOP]).await;
+    assert_eq!(world.pass(SHOP, NAME).await, READY);
+    assert_eq!(world.writes(), ["apply"]);
+}
+
+#[tokio::test]
 async fn a_table_of_an_unwatched_database_is_reported_only_if_no_operator_has() {
     let world = World::new().await;
     let elsewhere = json!({"controlPlaneRef": {"name": "undb", "namespace": "typo"}});
