@@ -110,7 +110,9 @@ fn take_no_more_than(kept: &v1::MetaImage, later: &mut Backup) -> BTreeSet<Strin
     let policies: BTreeMap<_, _> = kept.policies.iter().map(|policy| (&policy.name, policy)).collect();
     let users: BTreeMap<_, _> = kept.users.iter().map(|user| (&user.name, user)).collect();
     // Only a tenant's patterns grant rights. Leaving it out for a changed limit would leave its tables without any limit.
-    rights.tenants.retain(|tenant| tenants.get(&tenant.name).is_some_and(|old| old.tables == tenant.tables));
+    rights
+        .tenants
+        .retain_mut(|tenant| tenants.get(&tenant.name).is_some_and(|old| keep_common_patterns(tenant, old)));
     rights.policies.retain(|policy| policies.get(&policy.name).is_some_and(|old| *old == policy));
     rights.users.retain_mut(|user| {
         let Some(old) = users.get(&user.name).filter(|old| old.tenant == user.tenant) else { return false };
@@ -118,6 +120,19 @@ fn take_no_more_than(kept: &v1::MetaImage, later: &mut Backup) -> BTreeSet<Strin
         true
     });
     differing_rights(&whole, &later.image)
+}
+
+/// Removes the patterns that `old` lacks. Returns false if the records have none in common.
+fn keep_common_patterns(tenant: &mut v1::TenantRecord, old: &v1::TenantRecord) -> bool {
+    if tenant.tables == old.tables {
+        return true;
+    }
+    let Ok(mut object) = serde_json::from_str::<serde_json::Value>(&tenant.spec_json) else { return false };
+    let Some(patterns) = object.pointer_mut("/spec/tables") else { return false };
+    tenant.tables.retain(|pattern| old.tables.contains(pattern));
+    *patterns = tenant.tables.clone().into();
+    tenant.spec_json = object.to_string();
+    !tenant.tables.is_empty()
 }
 
 fn differing(a: &v1::MetaImage, b: &v1::MetaImage) -> BTreeSet<String> {

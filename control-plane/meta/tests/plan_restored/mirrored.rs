@@ -82,6 +82,26 @@ fn a_tenants_limits_and_use_come_back_from_the_backup_and_from_a_later_mirror() 
 }
 
 #[test]
+fn a_tenant_whose_patterns_differ_from_the_backup_keeps_its_limits_for_the_common_ones() {
+    let mut run = cluster(1);
+    let put = |run: &mut Run, tables: Vec<String>| {
+        let spec_json = json!({"spec": {"tables": tables, "limits": {"tables": 1}}}).to_string();
+        let tenant = v1::TenantRecord { name: "shop".into(), tables, spec_json, revision: 0 };
+        let change = Some(v1::change_rights::Change::PutTenant(tenant));
+        run.apply(v1::meta_command::Op::ChangeRights(v1::ChangeRights { change }));
+    };
+    put(&mut run, vec!["t*".into(), "withdrawn".into()]);
+    let earlier = backup(&run.state);
+    put(&mut run, vec!["t*".into(), "granted".into()]);
+    let mut standby = of_holder(&run.state);
+    standby.iter_mut().for_each(|mirror| mirror.head.is_holder = false);
+    let state = rebuilt(&run, earlier, standby).state;
+    let tenant = state.tenants().get("shop").expect("the tenant");
+    assert!(tenant.tables == ["t*"] && !tenant.spec_json.contains("granted"), "{tenant:?}");
+    assert_eq!(state.tenant_limits("shop").tables, Some(1));
+}
+
+#[test]
 fn the_last_mirror_brings_what_happened_while_the_database_was_down() {
     let mut run = cluster(1);
     declare(&mut run, &["a", "withdrawn"]);
