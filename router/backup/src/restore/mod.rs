@@ -295,6 +295,7 @@ impl Restoring<'_> {
                 }
             }
         }
+        target::check_default_quota(&state, done.size)?;
         self.pacer.patiently(|| self.fence.raise(&state, true)).await?;
         Ok(Found::Fillable(Box::new(state)))
     }

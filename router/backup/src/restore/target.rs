@@ -10,7 +10,9 @@ use crate::table_state::TableState;
 use crate::{Error, Place, Result, boundaries, read};
 use std::collections::BTreeSet;
 use undb_sdk::{Client, ErrorCode, Partitioning, Table};
-use undb_spec::{Metadata, PartitioningSpec, PartitioningType, ReplicationSpec, Table as TableObject};
+use undb_spec::{
+    Metadata, PartitioningSpec, PartitioningType, QuotaSpec, ReplicationSpec, Table as TableObject,
+};
 use undb_types::{KeyRange, RESTORE_INSPECTION, decode_key};
 
 /// By default, cluster control splits a shard at this size on small disks.
@@ -134,6 +136,23 @@ pub(super) fn check_quota(object: &TableObject, size: Size) -> Result<()> {
     }
 }
 
+/// Refuses a table that names no size quota, if the default of its tenant is too small. Only a table that exists shows that.
+pub(super) fn check_default_quota(state: &TableState, size: Size) -> Result<()> {
+    let quota = serde_json::from_value::<QuotaSpec>(state.status["quota"]["effective"].clone());
+    match quota.ok().and_then(|quota| quota.bytes).map(|bytes| bytes.bytes()) {
+        Some(quota)
+            if state.object["spec"]["quota"]["bytes"].is_null() && (1..size.bytes).contains(&quota) =>
+        {
+            Err(Error::Invalid(format!(
+                "table {} would get {} bytes, but its tenant's default quota is {quota}; delete the table, \
+                 create it with `undb apply` and a larger spec.quota.bytes, then restore again",
+                state.name, size.bytes
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Keys are encoded for one kind of table.
 pub(super) fn check_keys(table: &Table, object: &TableObject) -> Result<()> {
     match (table.partitioning(), object.spec.partitioning.kind) {
@@ -171,6 +190,21 @@ pub async fn check_target(client: &Client, name: &str, backup: &str) -> Result<b
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_default_quota_below_the_size_of_the_backup_is_refused() {
+        let check = |spec: &str, bytes| {
+            let status = r#"{"tableId": 1, "quota": {"effective": {"bytes": "1Ki"}}}"#;
+            let json = format!(r#"{{"metadata": {{"name": "t"}}, "spec": {spec}, "status": {status}}}"#);
+            check_default_quota(
+                &TableState::parse(&json).expect("a table"),
+                Size { bytes, ..Size::default() },
+            )
+        };
+        assert!(check("{}", 1024).is_ok() && check(r#"{"quota": {"bytes": "1Ki"}}"#, 1025).is_ok());
+        let refusal = check("{}", 1025).expect_err("too large").to_string();
+        assert!(refusal.contains("default quota is 1024"), "{refusal}");
+    }
 
     #[test]
     fn a_large_table_gets_large_shards_unless_its_records_are_small() {
