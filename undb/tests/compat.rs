@@ -184,6 +184,11 @@ fn the_data_directory_of_each_release_opens_with_every_record() {
         until("a healthy cluster", || dev.run(&["status"]).code == 0);
         assert_same_records(&dev, &release, fixture.path(), None);
         level_4::assert_keys_and_locks(&dev, &release, fixture.path());
+        if let Ok(tenants) = std::fs::read_to_string(fixture.path().join("tenants.txt")) {
+            let shown = dev.good(&["get", "tenants"]);
+            let is_in_both = |used| tenants.contains(used) && shown.contains(used);
+            assert!(["tables=1/1", "bytes=1Gi/3Gi"].into_iter().all(is_in_both), "{release}: {shown}");
+        }
         for table in ["default", "ranged", "hashed", "sled"] {
             assert_eq!(dev.good(&["kv", "incr", "counter", "--table", table]).trim(), "3", "{release}");
         }
