@@ -19,6 +19,12 @@ spec:
     - jsonPath: .spec.tables
       name: Tables
       type: string
+    - jsonPath: .status.used.tables
+      name: Tables-Used
+      type: integer
+    - jsonPath: .spec.limits.tables
+      name: Tables-Limit
+      type: integer
     - jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
@@ -28,6 +34,14 @@ spec:
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
+    - jsonPath: .status.used
+      name: Used
+      priority: 1
+      type: string
+    - jsonPath: .spec.limits
+      name: Limits
+      priority: 1
+      type: string
     - jsonPath: .status.conditions[?(@.type=="Ready")].message
       name: Message
       priority: 1
@@ -53,6 +67,84 @@ spec:
                 required:
                 - name
                 type: object
+              defaultQuota:
+                description: Applies to each quota field that one of these tables omits.
+                properties:
+                  bytes:
+                    description: |-
+                      Size of keys and values, counting one replica, at which writes other than deletes are rejected. Default: no
+                      limit.
+                    maxLength: 32
+                    pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
+                    x-kubernetes-int-or-string: true
+                  bytesPerSecond:
+                    description: "Bytes of keys and values read plus written per second. Default: no limit."
+                    maxLength: 32
+                    pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
+                    x-kubernetes-int-or-string: true
+                  requestsPerSecond:
+                    description: "Reads plus writes per second, counting each key. Excess requests are told how long to wait. Default: no limit."
+                    format: int64
+                    minimum: 1
+                    type: integer
+                  softBytes:
+                    description: "Size at which the status shows a warning, at most `bytes`. Default: no warning."
+                    maxLength: 32
+                    pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
+                    x-kubernetes-int-or-string: true
+                type: object
+                x-kubernetes-validations:
+                - fieldPath: .bytes
+                  message: 0 would reject every write; omit the field for no limit
+                  rule: "!has(self.bytes) || quantity(string(self.bytes)).compareTo(quantity('1')) >= 0"
+                - fieldPath: .bytesPerSecond
+                  message: 0 would reject every request; omit the field for no limit
+                  rule: "!has(self.bytesPerSecond) || quantity(string(self.bytesPerSecond)).compareTo(quantity('1')) >= 0"
+                - fieldPath: .softBytes
+                  message: >-
+                    softBytes must not exceed bytes, or the warning would come after writes are
+                    rejected
+                  rule: "!has(self.softBytes) || !has(self.bytes) || quantity(string(self.softBytes)).compareTo(quantity(string(self.bytes))) <= 0"
+              limits:
+                description: "Limits on the totals over these tables. Lowering one deletes nothing. Default: no limits."
+                properties:
+                  bytes:
+                    description: Sum of `quota.bytes`.
+                    maxLength: 32
+                    pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
+                    x-kubernetes-int-or-string: true
+                  bytesPerSecond:
+                    description: Sum of `quota.bytesPerSecond`.
+                    maxLength: 32
+                    pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
+                    x-kubernetes-int-or-string: true
+                  requestsPerSecond:
+                    description: Sum of `quota.requestsPerSecond`.
+                    format: int64
+                    minimum: 0
+                    type: integer
+                  shards:
+                    description: Number of shards.
+                    format: int64
+                    minimum: 0
+                    type: integer
+                  tables:
+                    description: Number of tables.
+                    format: int64
+                    minimum: 0
+                    type: integer
+                type: object
+              namespaces:
+                description: |-
+                  Other namespaces whose Table resources may create and manage tables that match `tables`.
+                  Removing a namespace deletes no data.
+                items:
+                  maxLength: 63
+                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                  type: string
+                maxItems: 256
+                type: array
+                x-kubernetes-list-type: set
               tables:
                 description: >-
                   Table names, or prefixes such as `shop-*`. The tenant's policies apply only to
@@ -73,7 +165,7 @@ spec:
               message: a Tenant cannot move to another ControlPlane; create another Tenant there
               rule: "!has(oldSelf.controlPlaneRef) || (has(self.controlPlaneRef) && self.controlPlaneRef.name == oldSelf.controlPlaneRef.name)"
           status:
-            description: Observed state of the object.
+            description: Observed state of the Tenant.
             properties:
               appliedGeneration:
                 description: >-
@@ -122,6 +214,37 @@ spec:
                 description: The spec generation that this status describes.
                 format: int64
                 type: integer
+              used:
+                description: >-
+                  What counts against `spec.limits`. Set only for a Tenant with limits or a
+                  default quota.
+                properties:
+                  bytes:
+                    description: Sum of `quota.bytes`.
+                    maxLength: 32
+                    pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
+                    x-kubernetes-int-or-string: true
+                  bytesPerSecond:
+                    description: Sum of `quota.bytesPerSecond`.
+                    maxLength: 32
+                    pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
+                    x-kubernetes-int-or-string: true
+                  requestsPerSecond:
+                    description: Sum of `quota.requestsPerSecond`.
+                    format: int64
+                    minimum: 0
+                    type: integer
+                  shards:
+                    description: Number of shards.
+                    format: int64
+                    minimum: 0
+                    type: integer
+                  tables:
+                    description: Number of tables.
+                    format: int64
+                    minimum: 0
+                    type: integer
+                type: object
             type: object
         required:
         - spec

@@ -193,7 +193,7 @@ spec:
                   tables:
                     description: |-
                       The Tables to serve. The first is used for `SELECT 0` and for Bolt clients that name no database. Default:
-                      `default`, or `graph` for graph proxies.
+                      `default`, or `graph` for graph proxies. In `proxy`, the entry `*` serves all other tables by name.
                     items:
                       maxLength: 63
                       minLength: 1
@@ -577,7 +577,7 @@ spec:
                   tables:
                     description: |-
                       The Tables to serve. The first is used for `SELECT 0` and for Bolt clients that name no database. Default:
-                      `default`, or `graph` for graph proxies.
+                      `default`, or `graph` for graph proxies. In `proxy`, the entry `*` serves all other tables by name.
                     items:
                       maxLength: 63
                       minLength: 1
@@ -587,7 +587,7 @@ spec:
                     x-kubernetes-list-type: atomic
                     x-kubernetes-validations:
                     - message: "each entry must be a Table name: a-z, 0-9 and -, with a letter or digit at both ends"
-                      rule: self.all(t, t.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'))
+                      rule: self.all(t, t == '*' || t.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'))
                   tls:
                     description: TLS for client connections.
                     properties:

@@ -79,12 +79,19 @@ spec:
                     type: integer
                 type: object
               controlPlaneRef:
-                description: "Kubernetes only. The ControlPlane to use. Default: the oldest in the namespace."
+                description: |-
+                  Kubernetes only. The ControlPlane to use. Its `namespace` selects a database whose Tenant lists this Table's
+                  namespace. Default: the oldest in the namespace.
                 properties:
                   name:
-                    description: Name of a ControlPlane in the same namespace.
+                    description: Name of the ControlPlane.
                     maxLength: 40
                     minLength: 1
+                    type: string
+                  namespace:
+                    description: "Namespace of the ControlPlane. Immutable. Default: the Table's namespace."
+                    maxLength: 63
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                     type: string
                 required:
                 - name
@@ -262,6 +269,9 @@ spec:
                 a Table cannot move to another ControlPlane; create another Table and import
                 into it
               rule: "!has(oldSelf.controlPlaneRef) || (has(self.controlPlaneRef) && self.controlPlaneRef.name == oldSelf.controlPlaneRef.name)"
+            - fieldPath: .controlPlaneRef.namespace
+              message: the database's namespace cannot be changed; create another Table
+              rule: "(has(self.controlPlaneRef) && has(self.controlPlaneRef.__namespace__)) ? (has(oldSelf.controlPlaneRef) && has(oldSelf.controlPlaneRef.__namespace__) && self.controlPlaneRef.__namespace__ == oldSelf.controlPlaneRef.__namespace__) : !(has(oldSelf.controlPlaneRef) && has(oldSelf.controlPlaneRef.__namespace__))"
           status:
             description: Observed state of the Table.
             properties:
@@ -421,6 +431,7 @@ spec:
     selectableFields:
     - jsonPath: .spec.storeCluster
     - jsonPath: .spec.controlPlaneRef.name
+    - jsonPath: .spec.controlPlaneRef.namespace
     served: true
     storage: true
     subresources:

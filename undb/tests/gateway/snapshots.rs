@@ -220,8 +220,7 @@ async fn a_token_reads_one_moment_through_any_proxy_and_grants_no_rights() {
     assert_closed_and_malformed_tokens_are_refused(&cluster, token).await;
     assert_the_sdk_only_reads_a_snapshot(&client, &orders).await;
 
-    let options =
-        Options::new([&cluster.dev.endpoint]).token(Some(TOKEN.into())).timeouts(patient_timeouts());
+    let options = Options::new([&cluster.dev.api]).token(Some(TOKEN.into())).timeouts(patient_timeouts());
     let direct = must(Client::connect(options).await);
     let orders = must(direct.table(ORDERS).await);
     must(orders.put("1", "new").await);
