@@ -8,7 +8,7 @@ use std::time::Duration;
 use undb_runtime::listen::unused_address;
 use undb_sdk::{
     Batch, BulkRecord, Client, Consistency, ErrorCode, Expect, Key, LockOptions, Mutation, Options,
-    PutOptions, Table, Timeouts,
+    PutOptions, Snapshot, Table, Timeouts,
 };
 
 /// Two sites with one store each, whose proxies know each other.
@@ -214,6 +214,25 @@ async fn a_standby_is_filled_switched_to_failed_over_to_and_repaired() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
+    // A proxy that serves a snapshot's token returns its data until the switchover, and then reports that it has expired.
+    let proxy = Client::connect(options(&east.dev).site(options(&west.dev))).await.expect("connected");
+    let served = proxy.table("t").await.expect("a table");
+    let snapshot = proxy.snapshot(&[&served]).await.and_then(Snapshot::into_token).expect("opened");
+    let original = table.get(key(4)).await.expect("read").map(|record| record.value);
+    let read_by_token = async {
+        while !is_over.load(Ordering::Relaxed) {
+            match async { served.at(&proxy.attach_snapshot(&snapshot).await?)?.get(key(4)).await }.await {
+                Ok(record) => assert_eq!(record.map(|record| record.value), original),
+                Err(error) => {
+                    assert!(
+                        matches!(error.code(), ErrorCode::SnapshotExpired | ErrorCode::NotPrimary),
+                        "{error}"
+                    )
+                }
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
     let switch = async {
         let long = || LockOptions::new().ttl(Duration::from_secs(3600));
         let lock = client.lock("job", long()).await.expect("acquired");
@@ -234,7 +253,7 @@ async fn a_standby_is_filled_switched_to_failed_over_to_and_repaired() {
         assert!(beside(&east, &["link", "switch", "t", "--to", "east"]).await.contains("epoch 3"));
         is_over.store(true, Ordering::Relaxed);
     };
-    tokio::join!(count, switch);
+    tokio::join!(count, read_by_token, switch);
     assert_eq!(standby.put("k", "v").await.expect_err("a standby again").code(), ErrorCode::NotPrimary);
 
     // The standby misses two writes, and then the primary is lost.

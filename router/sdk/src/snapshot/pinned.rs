@@ -163,7 +163,8 @@ impl Client {
     #[doc(hidden)] // For proxies.
     pub async fn attach_snapshot(&self, token: &str) -> Result<Snapshot> {
         let (table, id) = self.table_of_token(token).await?;
-        let attached = &self.core.attached_snapshots.0;
+        // After a switchover, the other site must not use these views, because it has its own ids for tables.
+        let attached = &table.core.attached_snapshots.0;
         let known = attached.lock().get(token).filter(|(_, at)| at.elapsed() < ATTACHED_FOR).cloned();
         let views = match known {
             Some((views, _)) => views,
@@ -190,7 +191,7 @@ impl Client {
     #[doc(hidden)] // For proxies.
     pub async fn close_snapshot(&self, token: &str) -> Result<()> {
         let (table, id) = self.table_of_token(token).await?;
-        self.core.attached_snapshots.0.lock().remove(token);
+        table.core.attached_snapshots.0.lock().remove(token);
         Handle::Store(table, Bytes::new(), id).close().await
     }
 
