@@ -135,16 +135,21 @@ impl Grant {
 
     /// Refuses to change a quota whose sum no Tenant limits. A tenant's administrators may not do that either.
     pub fn check_quota(&self, table: &Table, shown: &Shown) -> Result<()> {
-        let fixed = |quota| self.limits.iter().fold(quota, |quota, limits| limits.unlimited_part(quota));
-        let current: QuotaSpec = serde_json::from_value(shown.spec["quota"].clone()).unwrap_or_default();
-        let current = fixed(current);
-        if fixed(table.spec.quota.clone().unwrap_or_default()) == current {
-            return Ok(());
-        }
+        let fixed = |quota: QuotaSpec| {
+            serde_json::json!(self.limits.iter().fold(quota, |quota, limits| limits.unlimited_part(quota)))
+        };
+        let current = fixed(serde_json::from_value(shown.spec["quota"].clone()).unwrap_or_default());
+        let wanted = fixed(table.spec.quota.clone().unwrap_or_default());
+        let mut fields =
+            [&current, &wanted].into_iter().filter_map(Value::as_object).flat_map(|quota| quota.keys());
+        let Some(field) = fields.find(|field| current[*field] != wanted[*field]) else { return Ok(()) };
+        let undo = match &current[field] {
+            Value::Null => "remove it".to_owned(),
+            value => format!("set it to {value}"),
+        };
         let problem = format!(
-            "a team can change only the quotas whose sum its Tenant limits; restore the others to {}, or ask the \
-             database's administrator to add spec.limits to the Tenant",
-            serde_json::json!(current)
+            "a team cannot change {field}, because its Tenant has no limit in force for that quota; {undo}, or ask \
+             the database's administrator to extend spec.limits of the Tenant"
         );
         Err(Error::invalid("spec.quota", problem))
     }
