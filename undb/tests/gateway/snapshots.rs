@@ -169,10 +169,10 @@ async fn assert_the_sdk_only_reads_a_snapshot(client: &Client, orders: &Table) {
         at.changes(Span::All, ChangesFrom::Now).await.map(drop),
     ] {
         let error = refused.expect_err("not a plain read");
-        assert!(
-            error.code() == ErrorCode::InvalidArgument && error.to_string().contains("read-only"),
-            "{error}"
-        );
+        // Without a gateway, the store is the one that refuses checks.
+        let is_clear =
+            ["read-only", "can return checks"].iter().any(|words| error.to_string().contains(words));
+        assert!(error.code() == ErrorCode::InvalidArgument && is_clear, "{error}");
     }
     assert_eq!(must(orders.get("1").await).expect("a record").value, "newest");
     must(snapshot.close().await);
