@@ -1549,7 +1549,7 @@ pub struct StepResponse {
 /// Opens and keeps snapshots (docs/internals/snapshots.md).
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SnapshotRequest {
-    #[prost(oneof = "snapshot_request::Action", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "snapshot_request::Action", tags = "1, 2, 3, 4, 5, 6")]
     pub action: ::core::option::Option<snapshot_request::Action>,
 }
 /// Nested message and enum types in `SnapshotRequest`.
@@ -1571,7 +1571,40 @@ pub mod snapshot_request {
         /// Between stores. It needs a token of the cluster.
         #[prost(message, tag = "5")]
         Step(super::SnapshotStep),
+        #[prost(message, tag = "6")]
+        RecentChanges(super::RecentChangesRequest),
     }
+}
+/// Asks which keys have changed in at most 256 shards of the header's table, all of which this store leads. It is a linearizable
+/// read at the primary site, needs the right to read the whole shards, and costs no quota. It fails if any shard cannot answer.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecentChangesRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub shards: ::prost::alloc::vec::Vec<recent_changes_request::Shard>,
+}
+/// Nested message and enum types in `RecentChangesRequest`.
+pub mod recent_changes_request {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Shard {
+        #[prost(uint64, tag = "1")]
+        pub shard_id: u64,
+        #[prost(message, optional, tag = "2")]
+        pub epoch: ::core::option::Option<super::Epoch>,
+        /// The mark of the previous answer for this shard, or 0.
+        #[prost(fixed64, tag = "3")]
+        pub since: u64,
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecentChanges {
+    #[prost(fixed64, tag = "1")]
+    pub mark: u64,
+    /// If this is false, any key may have changed. A leader lists about one second of changes, and at most 4,096 keys.
+    #[prost(bool, tag = "2")]
+    pub is_complete: bool,
+    /// They have been written since the request's mark, or are locked for a write. Expiry is not listed.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// One attempt to pin at most 16,384 shards at one moment.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1626,6 +1659,9 @@ pub struct SnapshotResponse {
     pub locks: ::prost::alloc::vec::Vec<HeldLock>,
     #[prost(message, repeated, tag = "9")]
     pub committed: ::prost::alloc::vec::Vec<CommittedPart>,
+    /// One for each shard of a RecentChangesRequest, in its order.
+    #[prost(message, repeated, tag = "10")]
+    pub recent_changes: ::prost::alloc::vec::Vec<RecentChanges>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StoreLocation {

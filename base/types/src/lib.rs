@@ -26,7 +26,8 @@ pub use key::{
 pub use level::{Feature, LEVEL};
 pub use limit::{
     BATCH_BYTES_MAX, BATCH_LEN_MAX, KEY_BYTES_MAX, LARGE_BATCH_LEN_MAX, MERGE_BYTES_MAX,
-    TRANSACTION_BYTES_MAX, TRANSACTION_PARTS_MAX, TRANSACTION_RECORDS_MAX, VALUE_BYTES_MAX, merge_bytes,
+    RECENT_CHANGES_SHARDS_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_PARTS_MAX, TRANSACTION_RECORDS_MAX,
+    VALUE_BYTES_MAX, merge_bytes,
 };
 pub use link::{
     ERASED_VERSION, LinkRole, Replicated, Replication, SITE_ID_MAX, SiteAccess, link_term, site_of,

@@ -12,6 +12,8 @@ pub const LARGE_BATCH_LEN_MAX: usize = 50_000;
 pub const BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// The most parts of one transaction. A part is at most one large batch for one shard.
 pub const TRANSACTION_PARTS_MAX: usize = 256;
+/// The most shards of a table whose recent changes a client may ask for.
+pub const RECENT_CHANGES_SHARDS_MAX: usize = 256;
 /// The most bytes of keys and values in the mutations and checks of one transaction.
 pub const TRANSACTION_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The most records that one transaction writes or checks. A check counts as its records, and at least as one.

@@ -28,6 +28,7 @@
 mod commit;
 mod each;
 mod query;
+mod recent_changes;
 mod snapshot;
 mod user;
 
@@ -40,6 +41,7 @@ use tokio::time::Instant;
 use undb_proto::v1::{self, kv_request, kv_response};
 use undb_runtime::trace::Span;
 
+pub use recent_changes::ChangeMarks;
 pub(crate) use snapshot::TableScope;
 
 use crate::client::Core;

@@ -148,6 +148,8 @@ pub use export::Export;
 #[doc(hidden)] // For proxies.
 pub use gateway::wire as gateway_wire;
 pub use intercept::finish_reports;
+#[doc(hidden)] // For data models.
+pub use invoke::ChangeMarks;
 #[doc(hidden)]
 pub use link_state::LinkCopy;
 pub use lock::{Lock, LockHolder, LockOptions};

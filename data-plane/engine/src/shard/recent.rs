@@ -147,6 +147,20 @@ impl Shard {
         Some(ChangedKeys(keys))
     }
 
+    /// Returns the mark for the next call, and the keys whose marked read with `mark` would now be refused or wait for a lock.
+    /// `None` stands for all keys. Records that expire are not considered.
+    pub fn outdated_since(&self, mark: u64) -> (u64, Option<Vec<Bytes>>) {
+        // IMPORTANT: the order matters. A change that the list lacks is numbered after the new mark, and a lock is released only
+        // after its writes are listed.
+        let next = new_mark();
+        let locked = self
+            .locks
+            .written_keys(KEYS_MAX)
+            .map(|keys| if enforces("locks_outdate_caches") { keys } else { Vec::new() });
+        let keys = self.changed_since(mark).zip(locked).map(|(changed, locked)| [changed.0, locked].concat());
+        (next, keys)
+    }
+
     /// Forgets the changes from before the previous call. The store calls it once a second while the shard has requests.
     pub fn age_recent_changes(&self) {
         let mut list = self.recent.0.lock();

@@ -90,7 +90,7 @@ impl Authorizer {
             Op::Step(_) | Op::Snapshot(v1::SnapshotRequest { action: Some(Action::Step(_)) }) => {
                 (Verb::Write, false)
             }
-            // A snapshot shows nothing by itself. Each of its reads is checked like any other.
+            // A snapshot shows nothing by itself. Each of its reads is checked like any other, and so is each list of recent changes.
             Op::Snapshot(_) => return Ok(()),
             Op::Scan(v1::ScanRequest { range, .. })
             | Op::SiteWrites(v1::SiteWritesRequest { range, .. })

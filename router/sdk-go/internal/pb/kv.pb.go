@@ -493,7 +493,7 @@ func (x SnapshotStep_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SnapshotStep_Kind.Descriptor instead.
 func (SnapshotStep_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{53, 0}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{55, 0}
 }
 
 type KvRequests struct {
@@ -4644,6 +4644,7 @@ type SnapshotRequest struct {
 	//	*SnapshotRequest_Renew
 	//	*SnapshotRequest_Close
 	//	*SnapshotRequest_Step
+	//	*SnapshotRequest_RecentChanges
 	Action        isSnapshotRequest_Action `protobuf_oneof:"action"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4731,6 +4732,15 @@ func (x *SnapshotRequest) GetStep() *SnapshotStep {
 	return nil
 }
 
+func (x *SnapshotRequest) GetRecentChanges() *RecentChangesRequest {
+	if x != nil {
+		if x, ok := x.Action.(*SnapshotRequest_RecentChanges); ok {
+			return x.RecentChanges
+		}
+	}
+	return nil
+}
+
 type isSnapshotRequest_Action interface {
 	isSnapshotRequest_Action()
 }
@@ -4756,6 +4766,10 @@ type SnapshotRequest_Step struct {
 	Step *SnapshotStep `protobuf:"bytes,5,opt,name=step,proto3,oneof"` // Between stores. It needs a token of the cluster.
 }
 
+type SnapshotRequest_RecentChanges struct {
+	RecentChanges *RecentChangesRequest `protobuf:"bytes,6,opt,name=recent_changes,json=recentChanges,proto3,oneof"`
+}
+
 func (*SnapshotRequest_Mark) isSnapshotRequest_Action() {}
 
 func (*SnapshotRequest_Open) isSnapshotRequest_Action() {}
@@ -4765,6 +4779,115 @@ func (*SnapshotRequest_Renew) isSnapshotRequest_Action() {}
 func (*SnapshotRequest_Close) isSnapshotRequest_Action() {}
 
 func (*SnapshotRequest_Step) isSnapshotRequest_Action() {}
+
+func (*SnapshotRequest_RecentChanges) isSnapshotRequest_Action() {}
+
+// Asks which keys have changed in at most 256 shards of the header's table, all of which this store leads. It is a linearizable
+// read at the primary site, needs the right to read the whole shards, and costs no quota. It fails if any shard cannot answer.
+type RecentChangesRequest struct {
+	state         protoimpl.MessageState        `protogen:"open.v1"`
+	Shards        []*RecentChangesRequest_Shard `protobuf:"bytes,1,rep,name=shards,proto3" json:"shards,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecentChangesRequest) Reset() {
+	*x = RecentChangesRequest{}
+	mi := &file_undb_v1_kv_proto_msgTypes[48]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecentChangesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecentChangesRequest) ProtoMessage() {}
+
+func (x *RecentChangesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[48]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecentChangesRequest.ProtoReflect.Descriptor instead.
+func (*RecentChangesRequest) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{48}
+}
+
+func (x *RecentChangesRequest) GetShards() []*RecentChangesRequest_Shard {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+type RecentChanges struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Mark  uint64                 `protobuf:"fixed64,1,opt,name=mark,proto3" json:"mark,omitempty"`
+	// If this is false, any key may have changed. A leader lists about one second of changes, and at most 4,096 keys.
+	IsComplete    bool     `protobuf:"varint,2,opt,name=is_complete,json=isComplete,proto3" json:"is_complete,omitempty"`
+	Keys          [][]byte `protobuf:"bytes,3,rep,name=keys,proto3" json:"keys,omitempty"` // They have been written since the request's mark, or are locked for a write. Expiry is not listed.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecentChanges) Reset() {
+	*x = RecentChanges{}
+	mi := &file_undb_v1_kv_proto_msgTypes[49]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecentChanges) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecentChanges) ProtoMessage() {}
+
+func (x *RecentChanges) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[49]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecentChanges.ProtoReflect.Descriptor instead.
+func (*RecentChanges) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{49}
+}
+
+func (x *RecentChanges) GetMark() uint64 {
+	if x != nil {
+		return x.Mark
+	}
+	return 0
+}
+
+func (x *RecentChanges) GetIsComplete() bool {
+	if x != nil {
+		return x.IsComplete
+	}
+	return false
+}
+
+func (x *RecentChanges) GetKeys() [][]byte {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
 
 // One attempt to pin at most 16,384 shards at one moment.
 type OpenSnapshot struct {
@@ -4777,7 +4900,7 @@ type OpenSnapshot struct {
 
 func (x *OpenSnapshot) Reset() {
 	*x = OpenSnapshot{}
-	mi := &file_undb_v1_kv_proto_msgTypes[48]
+	mi := &file_undb_v1_kv_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4789,7 +4912,7 @@ func (x *OpenSnapshot) String() string {
 func (*OpenSnapshot) ProtoMessage() {}
 
 func (x *OpenSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[48]
+	mi := &file_undb_v1_kv_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4802,7 +4925,7 @@ func (x *OpenSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSnapshot.ProtoReflect.Descriptor instead.
 func (*OpenSnapshot) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{48}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *OpenSnapshot) GetShards() []*SnapshotShard {
@@ -4830,7 +4953,7 @@ type SnapshotShard struct {
 
 func (x *SnapshotShard) Reset() {
 	*x = SnapshotShard{}
-	mi := &file_undb_v1_kv_proto_msgTypes[49]
+	mi := &file_undb_v1_kv_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4842,7 +4965,7 @@ func (x *SnapshotShard) String() string {
 func (*SnapshotShard) ProtoMessage() {}
 
 func (x *SnapshotShard) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[49]
+	mi := &file_undb_v1_kv_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4855,7 +4978,7 @@ func (x *SnapshotShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotShard.ProtoReflect.Descriptor instead.
 func (*SnapshotShard) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{49}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SnapshotShard) GetAddress() *ShardAddress {
@@ -4889,7 +5012,7 @@ type SnapshotId struct {
 
 func (x *SnapshotId) Reset() {
 	*x = SnapshotId{}
-	mi := &file_undb_v1_kv_proto_msgTypes[50]
+	mi := &file_undb_v1_kv_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4901,7 +5024,7 @@ func (x *SnapshotId) String() string {
 func (*SnapshotId) ProtoMessage() {}
 
 func (x *SnapshotId) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[50]
+	mi := &file_undb_v1_kv_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4914,7 +5037,7 @@ func (x *SnapshotId) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotId.ProtoReflect.Descriptor instead.
 func (*SnapshotId) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{50}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *SnapshotId) GetStoreId() uint64 {
@@ -4946,13 +5069,14 @@ type SnapshotResponse struct {
 	Refusals      []*ShardRefusal  `protobuf:"bytes,7,rep,name=refusals,proto3" json:"refusals,omitempty"`
 	Locks         []*HeldLock      `protobuf:"bytes,8,rep,name=locks,proto3" json:"locks,omitempty"`
 	Committed     []*CommittedPart `protobuf:"bytes,9,rep,name=committed,proto3" json:"committed,omitempty"`
+	RecentChanges []*RecentChanges `protobuf:"bytes,10,rep,name=recent_changes,json=recentChanges,proto3" json:"recent_changes,omitempty"` // One for each shard of a RecentChangesRequest, in its order.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_undb_v1_kv_proto_msgTypes[51]
+	mi := &file_undb_v1_kv_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4964,7 +5088,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[51]
+	mi := &file_undb_v1_kv_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4977,7 +5101,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{51}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *SnapshotResponse) GetFailure() *Error {
@@ -5043,6 +5167,13 @@ func (x *SnapshotResponse) GetCommitted() []*CommittedPart {
 	return nil
 }
 
+func (x *SnapshotResponse) GetRecentChanges() []*RecentChanges {
+	if x != nil {
+		return x.RecentChanges
+	}
+	return nil
+}
+
 type StoreLocation struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	StoreId       uint64                 `protobuf:"varint,1,opt,name=store_id,json=storeId,proto3" json:"store_id,omitempty"`
@@ -5053,7 +5184,7 @@ type StoreLocation struct {
 
 func (x *StoreLocation) Reset() {
 	*x = StoreLocation{}
-	mi := &file_undb_v1_kv_proto_msgTypes[52]
+	mi := &file_undb_v1_kv_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5065,7 +5196,7 @@ func (x *StoreLocation) String() string {
 func (*StoreLocation) ProtoMessage() {}
 
 func (x *StoreLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[52]
+	mi := &file_undb_v1_kv_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5078,7 +5209,7 @@ func (x *StoreLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreLocation.ProtoReflect.Descriptor instead.
 func (*StoreLocation) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{52}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *StoreLocation) GetStoreId() uint64 {
@@ -5110,7 +5241,7 @@ type SnapshotStep struct {
 
 func (x *SnapshotStep) Reset() {
 	*x = SnapshotStep{}
-	mi := &file_undb_v1_kv_proto_msgTypes[53]
+	mi := &file_undb_v1_kv_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5122,7 +5253,7 @@ func (x *SnapshotStep) String() string {
 func (*SnapshotStep) ProtoMessage() {}
 
 func (x *SnapshotStep) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[53]
+	mi := &file_undb_v1_kv_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5135,7 +5266,7 @@ func (x *SnapshotStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotStep.ProtoReflect.Descriptor instead.
 func (*SnapshotStep) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{53}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *SnapshotStep) GetKind() SnapshotStep_Kind {
@@ -5190,7 +5321,7 @@ type ShardRefusal struct {
 
 func (x *ShardRefusal) Reset() {
 	*x = ShardRefusal{}
-	mi := &file_undb_v1_kv_proto_msgTypes[54]
+	mi := &file_undb_v1_kv_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5202,7 +5333,7 @@ func (x *ShardRefusal) String() string {
 func (*ShardRefusal) ProtoMessage() {}
 
 func (x *ShardRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[54]
+	mi := &file_undb_v1_kv_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5215,7 +5346,7 @@ func (x *ShardRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardRefusal.ProtoReflect.Descriptor instead.
 func (*ShardRefusal) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{54}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ShardRefusal) GetShardId() uint64 {
@@ -5244,7 +5375,7 @@ type PartId struct {
 
 func (x *PartId) Reset() {
 	*x = PartId{}
-	mi := &file_undb_v1_kv_proto_msgTypes[55]
+	mi := &file_undb_v1_kv_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5256,7 +5387,7 @@ func (x *PartId) String() string {
 func (*PartId) ProtoMessage() {}
 
 func (x *PartId) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[55]
+	mi := &file_undb_v1_kv_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5269,7 +5400,7 @@ func (x *PartId) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartId.ProtoReflect.Descriptor instead.
 func (*PartId) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{55}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *PartId) GetClock() uint64 {
@@ -5304,7 +5435,7 @@ type HeldLock struct {
 
 func (x *HeldLock) Reset() {
 	*x = HeldLock{}
-	mi := &file_undb_v1_kv_proto_msgTypes[56]
+	mi := &file_undb_v1_kv_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5316,7 +5447,7 @@ func (x *HeldLock) String() string {
 func (*HeldLock) ProtoMessage() {}
 
 func (x *HeldLock) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[56]
+	mi := &file_undb_v1_kv_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5329,7 +5460,7 @@ func (x *HeldLock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldLock.ProtoReflect.Descriptor instead.
 func (*HeldLock) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{56}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *HeldLock) GetId() *PartId {
@@ -5364,7 +5495,7 @@ type CommittedPart struct {
 
 func (x *CommittedPart) Reset() {
 	*x = CommittedPart{}
-	mi := &file_undb_v1_kv_proto_msgTypes[57]
+	mi := &file_undb_v1_kv_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5376,7 +5507,7 @@ func (x *CommittedPart) String() string {
 func (*CommittedPart) ProtoMessage() {}
 
 func (x *CommittedPart) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[57]
+	mi := &file_undb_v1_kv_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5389,7 +5520,7 @@ func (x *CommittedPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommittedPart.ProtoReflect.Descriptor instead.
 func (*CommittedPart) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{57}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *CommittedPart) GetId() *PartId {
@@ -5409,6 +5540,66 @@ func (x *CommittedPart) GetReceipt() uint64 {
 func (x *CommittedPart) GetStamp() uint64 {
 	if x != nil {
 		return x.Stamp
+	}
+	return 0
+}
+
+type RecentChangesRequest_Shard struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	ShardId       uint64                 `protobuf:"varint,1,opt,name=shard_id,json=shardId,proto3" json:"shard_id,omitempty"`
+	Epoch         *Epoch                 `protobuf:"bytes,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Since         uint64                 `protobuf:"fixed64,3,opt,name=since,proto3" json:"since,omitempty"` // The mark of the previous answer for this shard, or 0.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecentChangesRequest_Shard) Reset() {
+	*x = RecentChangesRequest_Shard{}
+	mi := &file_undb_v1_kv_proto_msgTypes[60]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecentChangesRequest_Shard) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecentChangesRequest_Shard) ProtoMessage() {}
+
+func (x *RecentChangesRequest_Shard) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[60]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecentChangesRequest_Shard.ProtoReflect.Descriptor instead.
+func (*RecentChangesRequest_Shard) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{48, 0}
+}
+
+func (x *RecentChangesRequest_Shard) GetShardId() uint64 {
+	if x != nil {
+		return x.ShardId
+	}
+	return 0
+}
+
+func (x *RecentChangesRequest_Shard) GetEpoch() *Epoch {
+	if x != nil {
+		return x.Epoch
+	}
+	return nil
+}
+
+func (x *RecentChangesRequest_Shard) GetSince() uint64 {
+	if x != nil {
+		return x.Since
 	}
 	return 0
 }
@@ -5795,14 +5986,26 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\n" +
 	"is_pending\x18\x02 \x01(\bR\tisPending\x12\x1d\n" +
 	"\n" +
-	"must_yield\x18\x03 \x01(\bR\tmustYield\"\xf5\x01\n" +
+	"must_yield\x18\x03 \x01(\bR\tmustYield\"\xbd\x02\n" +
 	"\x0fSnapshotRequest\x12$\n" +
 	"\x04mark\x18\x01 \x01(\v2\x0e.undb.v1.EmptyH\x00R\x04mark\x12+\n" +
 	"\x04open\x18\x02 \x01(\v2\x15.undb.v1.OpenSnapshotH\x00R\x04open\x12+\n" +
 	"\x05renew\x18\x03 \x01(\v2\x13.undb.v1.SnapshotIdH\x00R\x05renew\x12+\n" +
 	"\x05close\x18\x04 \x01(\v2\x13.undb.v1.SnapshotIdH\x00R\x05close\x12+\n" +
-	"\x04step\x18\x05 \x01(\v2\x15.undb.v1.SnapshotStepH\x00R\x04stepB\b\n" +
-	"\x06action\"X\n" +
+	"\x04step\x18\x05 \x01(\v2\x15.undb.v1.SnapshotStepH\x00R\x04step\x12F\n" +
+	"\x0erecent_changes\x18\x06 \x01(\v2\x1d.undb.v1.RecentChangesRequestH\x00R\rrecentChangesB\b\n" +
+	"\x06action\"\xb3\x01\n" +
+	"\x14RecentChangesRequest\x12;\n" +
+	"\x06shards\x18\x01 \x03(\v2#.undb.v1.RecentChangesRequest.ShardR\x06shards\x1a^\n" +
+	"\x05Shard\x12\x19\n" +
+	"\bshard_id\x18\x01 \x01(\x04R\ashardId\x12$\n" +
+	"\x05epoch\x18\x02 \x01(\v2\x0e.undb.v1.EpochR\x05epoch\x12\x14\n" +
+	"\x05since\x18\x03 \x01(\x06R\x05since\"X\n" +
+	"\rRecentChanges\x12\x12\n" +
+	"\x04mark\x18\x01 \x01(\x06R\x04mark\x12\x1f\n" +
+	"\vis_complete\x18\x02 \x01(\bR\n" +
+	"isComplete\x12\x12\n" +
+	"\x04keys\x18\x03 \x03(\fR\x04keys\"X\n" +
 	"\fOpenSnapshot\x12.\n" +
 	"\x06shards\x18\x01 \x03(\v2\x16.undb.v1.SnapshotShardR\x06shards\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\"\x81\x01\n" +
@@ -5813,7 +6016,7 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\n" +
 	"SnapshotId\x12\x19\n" +
 	"\bstore_id\x18\x01 \x01(\x04R\astoreId\x12\x14\n" +
-	"\x05nonce\x18\x02 \x01(\x06R\x05nonce\"\x94\x03\n" +
+	"\x05nonce\x18\x02 \x01(\x06R\x05nonce\"\xd3\x03\n" +
 	"\x10SnapshotResponse\x12(\n" +
 	"\afailure\x18\x01 \x01(\v2\x0e.undb.v1.ErrorR\afailure\x12&\n" +
 	"\x0ffailed_table_id\x18\x02 \x01(\x04R\rfailedTableId\x12#\n" +
@@ -5823,7 +6026,9 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\x06stores\x18\x06 \x03(\v2\x16.undb.v1.StoreLocationR\x06stores\x121\n" +
 	"\brefusals\x18\a \x03(\v2\x15.undb.v1.ShardRefusalR\brefusals\x12'\n" +
 	"\x05locks\x18\b \x03(\v2\x11.undb.v1.HeldLockR\x05locks\x124\n" +
-	"\tcommitted\x18\t \x03(\v2\x16.undb.v1.CommittedPartR\tcommitted\"D\n" +
+	"\tcommitted\x18\t \x03(\v2\x16.undb.v1.CommittedPartR\tcommitted\x12=\n" +
+	"\x0erecent_changes\x18\n" +
+	" \x03(\v2\x16.undb.v1.RecentChangesR\rrecentChanges\"D\n" +
 	"\rStoreLocation\x12\x19\n" +
 	"\bstore_id\x18\x01 \x01(\x04R\astoreId\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\"\xda\x02\n" +
@@ -5888,85 +6093,88 @@ func file_undb_v1_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_undb_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
-var file_undb_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
+var file_undb_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
 var file_undb_v1_kv_proto_goTypes = []any{
-	(Consistency)(0),              // 0: undb.v1.Consistency
-	(SiteRule)(0),                 // 1: undb.v1.SiteRule
-	(TurnResponse_State)(0),       // 2: undb.v1.TurnResponse.State
-	(SiteRecord_Presence)(0),      // 3: undb.v1.SiteRecord.Presence
-	(ValidateRequest_Marks)(0),    // 4: undb.v1.ValidateRequest.Marks
-	(ValidateResponse_Verdict)(0), // 5: undb.v1.ValidateResponse.Verdict
-	(CommitResponse_Outcome)(0),   // 6: undb.v1.CommitResponse.Outcome
-	(StepRequest_Payment)(0),      // 7: undb.v1.StepRequest.Payment
-	(SnapshotStep_Kind)(0),        // 8: undb.v1.SnapshotStep.Kind
-	(*KvRequests)(nil),            // 9: undb.v1.KvRequests
-	(*KvResponses)(nil),           // 10: undb.v1.KvResponses
-	(*RequestId)(nil),             // 11: undb.v1.RequestId
-	(*Header)(nil),                // 12: undb.v1.Header
-	(*KvRequest)(nil),             // 13: undb.v1.KvRequest
-	(*KvResponse)(nil),            // 14: undb.v1.KvResponse
-	(*TableClock)(nil),            // 15: undb.v1.TableClock
-	(*GetRequest)(nil),            // 16: undb.v1.GetRequest
-	(*BatchedGet)(nil),            // 17: undb.v1.BatchedGet
-	(*GetResponse)(nil),           // 18: undb.v1.GetResponse
-	(*MaybeRecord)(nil),           // 19: undb.v1.MaybeRecord
-	(*Record)(nil),                // 20: undb.v1.Record
-	(*ScanRequest)(nil),           // 21: undb.v1.ScanRequest
-	(*ScanResponse)(nil),          // 22: undb.v1.ScanResponse
-	(*ChangeBoundsRequest)(nil),   // 23: undb.v1.ChangeBoundsRequest
-	(*ChangeBounds)(nil),          // 24: undb.v1.ChangeBounds
-	(*SiteWritesRequest)(nil),     // 25: undb.v1.SiteWritesRequest
-	(*SiteWritesResponse)(nil),    // 26: undb.v1.SiteWritesResponse
-	(*TurnRequest)(nil),           // 27: undb.v1.TurnRequest
-	(*TurnResponse)(nil),          // 28: undb.v1.TurnResponse
-	(*QueryRequest)(nil),          // 29: undb.v1.QueryRequest
-	(*QueryPart)(nil),             // 30: undb.v1.QueryPart
-	(*QueryRange)(nil),            // 31: undb.v1.QueryRange
-	(*QueryResponse)(nil),         // 32: undb.v1.QueryResponse
-	(*QueryPartAnswer)(nil),       // 33: undb.v1.QueryPartAnswer
-	(*QueryRows)(nil),             // 34: undb.v1.QueryRows
-	(*WriteRequest)(nil),          // 35: undb.v1.WriteRequest
-	(*Mutation)(nil),              // 36: undb.v1.Mutation
-	(*Replicate)(nil),             // 37: undb.v1.Replicate
-	(*SiteRecord)(nil),            // 38: undb.v1.SiteRecord
-	(*Condition)(nil),             // 39: undb.v1.Condition
-	(*Put)(nil),                   // 40: undb.v1.Put
-	(*Delete)(nil),                // 41: undb.v1.Delete
-	(*Increment)(nil),             // 42: undb.v1.Increment
-	(*SetExpiry)(nil),             // 43: undb.v1.SetExpiry
-	(*DeleteRange)(nil),           // 44: undb.v1.DeleteRange
-	(*WriteResponse)(nil),         // 45: undb.v1.WriteResponse
-	(*MutationResult)(nil),        // 46: undb.v1.MutationResult
-	(*Check)(nil),                 // 47: undb.v1.Check
-	(*ValidateRequest)(nil),       // 48: undb.v1.ValidateRequest
-	(*ValidateResponse)(nil),      // 49: undb.v1.ValidateResponse
-	(*CommitRequest)(nil),         // 50: undb.v1.CommitRequest
-	(*TransactionPart)(nil),       // 51: undb.v1.TransactionPart
-	(*ShardAddress)(nil),          // 52: undb.v1.ShardAddress
-	(*CommitResponse)(nil),        // 53: undb.v1.CommitResponse
-	(*StepRequest)(nil),           // 54: undb.v1.StepRequest
-	(*StepResponse)(nil),          // 55: undb.v1.StepResponse
-	(*SnapshotRequest)(nil),       // 56: undb.v1.SnapshotRequest
-	(*OpenSnapshot)(nil),          // 57: undb.v1.OpenSnapshot
-	(*SnapshotShard)(nil),         // 58: undb.v1.SnapshotShard
-	(*SnapshotId)(nil),            // 59: undb.v1.SnapshotId
-	(*SnapshotResponse)(nil),      // 60: undb.v1.SnapshotResponse
-	(*StoreLocation)(nil),         // 61: undb.v1.StoreLocation
-	(*SnapshotStep)(nil),          // 62: undb.v1.SnapshotStep
-	(*ShardRefusal)(nil),          // 63: undb.v1.ShardRefusal
-	(*PartId)(nil),                // 64: undb.v1.PartId
-	(*HeldLock)(nil),              // 65: undb.v1.HeldLock
-	(*CommittedPart)(nil),         // 66: undb.v1.CommittedPart
-	(*Epoch)(nil),                 // 67: undb.v1.Epoch
-	(*Error)(nil),                 // 68: undb.v1.Error
-	(*KeyRange)(nil),              // 69: undb.v1.KeyRange
-	(*LinkRole)(nil),              // 70: undb.v1.LinkRole
-	(*Empty)(nil),                 // 71: undb.v1.Empty
+	(Consistency)(0),                   // 0: undb.v1.Consistency
+	(SiteRule)(0),                      // 1: undb.v1.SiteRule
+	(TurnResponse_State)(0),            // 2: undb.v1.TurnResponse.State
+	(SiteRecord_Presence)(0),           // 3: undb.v1.SiteRecord.Presence
+	(ValidateRequest_Marks)(0),         // 4: undb.v1.ValidateRequest.Marks
+	(ValidateResponse_Verdict)(0),      // 5: undb.v1.ValidateResponse.Verdict
+	(CommitResponse_Outcome)(0),        // 6: undb.v1.CommitResponse.Outcome
+	(StepRequest_Payment)(0),           // 7: undb.v1.StepRequest.Payment
+	(SnapshotStep_Kind)(0),             // 8: undb.v1.SnapshotStep.Kind
+	(*KvRequests)(nil),                 // 9: undb.v1.KvRequests
+	(*KvResponses)(nil),                // 10: undb.v1.KvResponses
+	(*RequestId)(nil),                  // 11: undb.v1.RequestId
+	(*Header)(nil),                     // 12: undb.v1.Header
+	(*KvRequest)(nil),                  // 13: undb.v1.KvRequest
+	(*KvResponse)(nil),                 // 14: undb.v1.KvResponse
+	(*TableClock)(nil),                 // 15: undb.v1.TableClock
+	(*GetRequest)(nil),                 // 16: undb.v1.GetRequest
+	(*BatchedGet)(nil),                 // 17: undb.v1.BatchedGet
+	(*GetResponse)(nil),                // 18: undb.v1.GetResponse
+	(*MaybeRecord)(nil),                // 19: undb.v1.MaybeRecord
+	(*Record)(nil),                     // 20: undb.v1.Record
+	(*ScanRequest)(nil),                // 21: undb.v1.ScanRequest
+	(*ScanResponse)(nil),               // 22: undb.v1.ScanResponse
+	(*ChangeBoundsRequest)(nil),        // 23: undb.v1.ChangeBoundsRequest
+	(*ChangeBounds)(nil),               // 24: undb.v1.ChangeBounds
+	(*SiteWritesRequest)(nil),          // 25: undb.v1.SiteWritesRequest
+	(*SiteWritesResponse)(nil),         // 26: undb.v1.SiteWritesResponse
+	(*TurnRequest)(nil),                // 27: undb.v1.TurnRequest
+	(*TurnResponse)(nil),               // 28: undb.v1.TurnResponse
+	(*QueryRequest)(nil),               // 29: undb.v1.QueryRequest
+	(*QueryPart)(nil),                  // 30: undb.v1.QueryPart
+	(*QueryRange)(nil),                 // 31: undb.v1.QueryRange
+	(*QueryResponse)(nil),              // 32: undb.v1.QueryResponse
+	(*QueryPartAnswer)(nil),            // 33: undb.v1.QueryPartAnswer
+	(*QueryRows)(nil),                  // 34: undb.v1.QueryRows
+	(*WriteRequest)(nil),               // 35: undb.v1.WriteRequest
+	(*Mutation)(nil),                   // 36: undb.v1.Mutation
+	(*Replicate)(nil),                  // 37: undb.v1.Replicate
+	(*SiteRecord)(nil),                 // 38: undb.v1.SiteRecord
+	(*Condition)(nil),                  // 39: undb.v1.Condition
+	(*Put)(nil),                        // 40: undb.v1.Put
+	(*Delete)(nil),                     // 41: undb.v1.Delete
+	(*Increment)(nil),                  // 42: undb.v1.Increment
+	(*SetExpiry)(nil),                  // 43: undb.v1.SetExpiry
+	(*DeleteRange)(nil),                // 44: undb.v1.DeleteRange
+	(*WriteResponse)(nil),              // 45: undb.v1.WriteResponse
+	(*MutationResult)(nil),             // 46: undb.v1.MutationResult
+	(*Check)(nil),                      // 47: undb.v1.Check
+	(*ValidateRequest)(nil),            // 48: undb.v1.ValidateRequest
+	(*ValidateResponse)(nil),           // 49: undb.v1.ValidateResponse
+	(*CommitRequest)(nil),              // 50: undb.v1.CommitRequest
+	(*TransactionPart)(nil),            // 51: undb.v1.TransactionPart
+	(*ShardAddress)(nil),               // 52: undb.v1.ShardAddress
+	(*CommitResponse)(nil),             // 53: undb.v1.CommitResponse
+	(*StepRequest)(nil),                // 54: undb.v1.StepRequest
+	(*StepResponse)(nil),               // 55: undb.v1.StepResponse
+	(*SnapshotRequest)(nil),            // 56: undb.v1.SnapshotRequest
+	(*RecentChangesRequest)(nil),       // 57: undb.v1.RecentChangesRequest
+	(*RecentChanges)(nil),              // 58: undb.v1.RecentChanges
+	(*OpenSnapshot)(nil),               // 59: undb.v1.OpenSnapshot
+	(*SnapshotShard)(nil),              // 60: undb.v1.SnapshotShard
+	(*SnapshotId)(nil),                 // 61: undb.v1.SnapshotId
+	(*SnapshotResponse)(nil),           // 62: undb.v1.SnapshotResponse
+	(*StoreLocation)(nil),              // 63: undb.v1.StoreLocation
+	(*SnapshotStep)(nil),               // 64: undb.v1.SnapshotStep
+	(*ShardRefusal)(nil),               // 65: undb.v1.ShardRefusal
+	(*PartId)(nil),                     // 66: undb.v1.PartId
+	(*HeldLock)(nil),                   // 67: undb.v1.HeldLock
+	(*CommittedPart)(nil),              // 68: undb.v1.CommittedPart
+	(*RecentChangesRequest_Shard)(nil), // 69: undb.v1.RecentChangesRequest.Shard
+	(*Epoch)(nil),                      // 70: undb.v1.Epoch
+	(*Error)(nil),                      // 71: undb.v1.Error
+	(*KeyRange)(nil),                   // 72: undb.v1.KeyRange
+	(*LinkRole)(nil),                   // 73: undb.v1.LinkRole
+	(*Empty)(nil),                      // 74: undb.v1.Empty
 }
 var file_undb_v1_kv_proto_depIdxs = []int32{
 	13,  // 0: undb.v1.KvRequests.requests:type_name -> undb.v1.KvRequest
 	14,  // 1: undb.v1.KvResponses.responses:type_name -> undb.v1.KvResponse
-	67,  // 2: undb.v1.Header.epoch:type_name -> undb.v1.Epoch
+	70,  // 2: undb.v1.Header.epoch:type_name -> undb.v1.Epoch
 	11,  // 3: undb.v1.Header.request_id:type_name -> undb.v1.RequestId
 	12,  // 4: undb.v1.KvRequest.header:type_name -> undb.v1.Header
 	16,  // 5: undb.v1.KvRequest.get:type_name -> undb.v1.GetRequest
@@ -5981,7 +6189,7 @@ var file_undb_v1_kv_proto_depIdxs = []int32{
 	48,  // 14: undb.v1.KvRequest.validate:type_name -> undb.v1.ValidateRequest
 	54,  // 15: undb.v1.KvRequest.step:type_name -> undb.v1.StepRequest
 	56,  // 16: undb.v1.KvRequest.snapshot:type_name -> undb.v1.SnapshotRequest
-	68,  // 17: undb.v1.KvResponse.error:type_name -> undb.v1.Error
+	71,  // 17: undb.v1.KvResponse.error:type_name -> undb.v1.Error
 	18,  // 18: undb.v1.KvResponse.get:type_name -> undb.v1.GetResponse
 	22,  // 19: undb.v1.KvResponse.scan:type_name -> undb.v1.ScanResponse
 	45,  // 20: undb.v1.KvResponse.write:type_name -> undb.v1.WriteResponse
@@ -5992,7 +6200,7 @@ var file_undb_v1_kv_proto_depIdxs = []int32{
 	53,  // 25: undb.v1.KvResponse.commit:type_name -> undb.v1.CommitResponse
 	49,  // 26: undb.v1.KvResponse.validate:type_name -> undb.v1.ValidateResponse
 	55,  // 27: undb.v1.KvResponse.step:type_name -> undb.v1.StepResponse
-	60,  // 28: undb.v1.KvResponse.snapshot:type_name -> undb.v1.SnapshotResponse
+	62,  // 28: undb.v1.KvResponse.snapshot:type_name -> undb.v1.SnapshotResponse
 	15,  // 29: undb.v1.KvResponse.clock:type_name -> undb.v1.TableClock
 	0,   // 30: undb.v1.GetRequest.consistency:type_name -> undb.v1.Consistency
 	1,   // 31: undb.v1.GetRequest.sites:type_name -> undb.v1.SiteRule
@@ -6000,24 +6208,24 @@ var file_undb_v1_kv_proto_depIdxs = []int32{
 	19,  // 33: undb.v1.GetResponse.records:type_name -> undb.v1.MaybeRecord
 	47,  // 34: undb.v1.GetResponse.checks:type_name -> undb.v1.Check
 	20,  // 35: undb.v1.MaybeRecord.record:type_name -> undb.v1.Record
-	69,  // 36: undb.v1.ScanRequest.range:type_name -> undb.v1.KeyRange
+	72,  // 36: undb.v1.ScanRequest.range:type_name -> undb.v1.KeyRange
 	0,   // 37: undb.v1.ScanRequest.consistency:type_name -> undb.v1.Consistency
 	1,   // 38: undb.v1.ScanRequest.sites:type_name -> undb.v1.SiteRule
 	20,  // 39: undb.v1.ScanResponse.records:type_name -> undb.v1.Record
 	47,  // 40: undb.v1.ScanResponse.check:type_name -> undb.v1.Check
-	69,  // 41: undb.v1.ChangeBoundsRequest.range:type_name -> undb.v1.KeyRange
-	70,  // 42: undb.v1.ChangeBounds.link:type_name -> undb.v1.LinkRole
-	69,  // 43: undb.v1.SiteWritesRequest.range:type_name -> undb.v1.KeyRange
+	72,  // 41: undb.v1.ChangeBoundsRequest.range:type_name -> undb.v1.KeyRange
+	73,  // 42: undb.v1.ChangeBounds.link:type_name -> undb.v1.LinkRole
+	72,  // 43: undb.v1.SiteWritesRequest.range:type_name -> undb.v1.KeyRange
 	1,   // 44: undb.v1.SiteWritesRequest.sites:type_name -> undb.v1.SiteRule
 	38,  // 45: undb.v1.SiteWritesResponse.records:type_name -> undb.v1.SiteRecord
 	2,   // 46: undb.v1.TurnResponse.state:type_name -> undb.v1.TurnResponse.State
 	30,  // 47: undb.v1.QueryRequest.parts:type_name -> undb.v1.QueryPart
 	0,   // 48: undb.v1.QueryRequest.consistency:type_name -> undb.v1.Consistency
 	1,   // 49: undb.v1.QueryRequest.sites:type_name -> undb.v1.SiteRule
-	67,  // 50: undb.v1.QueryPart.epoch:type_name -> undb.v1.Epoch
+	70,  // 50: undb.v1.QueryPart.epoch:type_name -> undb.v1.Epoch
 	31,  // 51: undb.v1.QueryPart.ranges:type_name -> undb.v1.QueryRange
 	33,  // 52: undb.v1.QueryResponse.parts:type_name -> undb.v1.QueryPartAnswer
-	68,  // 53: undb.v1.QueryPartAnswer.error:type_name -> undb.v1.Error
+	71,  // 53: undb.v1.QueryPartAnswer.error:type_name -> undb.v1.Error
 	34,  // 54: undb.v1.QueryPartAnswer.ranges:type_name -> undb.v1.QueryRows
 	36,  // 55: undb.v1.WriteRequest.mutations:type_name -> undb.v1.Mutation
 	39,  // 56: undb.v1.Mutation.condition:type_name -> undb.v1.Condition
@@ -6026,12 +6234,12 @@ var file_undb_v1_kv_proto_depIdxs = []int32{
 	42,  // 59: undb.v1.Mutation.increment:type_name -> undb.v1.Increment
 	43,  // 60: undb.v1.Mutation.set_expiry:type_name -> undb.v1.SetExpiry
 	44,  // 61: undb.v1.Mutation.delete_range:type_name -> undb.v1.DeleteRange
-	71,  // 62: undb.v1.Mutation.check:type_name -> undb.v1.Empty
+	74,  // 62: undb.v1.Mutation.check:type_name -> undb.v1.Empty
 	37,  // 63: undb.v1.Mutation.replicate:type_name -> undb.v1.Replicate
 	38,  // 64: undb.v1.Replicate.record:type_name -> undb.v1.SiteRecord
 	3,   // 65: undb.v1.SiteRecord.presence:type_name -> undb.v1.SiteRecord.Presence
-	71,  // 66: undb.v1.Condition.absent:type_name -> undb.v1.Empty
-	71,  // 67: undb.v1.Condition.present:type_name -> undb.v1.Empty
+	74,  // 66: undb.v1.Condition.absent:type_name -> undb.v1.Empty
+	74,  // 67: undb.v1.Condition.present:type_name -> undb.v1.Empty
 	46,  // 68: undb.v1.WriteResponse.results:type_name -> undb.v1.MutationResult
 	20,  // 69: undb.v1.MutationResult.previous:type_name -> undb.v1.Record
 	47,  // 70: undb.v1.ValidateRequest.checks:type_name -> undb.v1.Check
@@ -6041,41 +6249,45 @@ var file_undb_v1_kv_proto_depIdxs = []int32{
 	52,  // 74: undb.v1.TransactionPart.shard:type_name -> undb.v1.ShardAddress
 	47,  // 75: undb.v1.TransactionPart.checks:type_name -> undb.v1.Check
 	36,  // 76: undb.v1.TransactionPart.mutations:type_name -> undb.v1.Mutation
-	67,  // 77: undb.v1.ShardAddress.epoch:type_name -> undb.v1.Epoch
+	70,  // 77: undb.v1.ShardAddress.epoch:type_name -> undb.v1.Epoch
 	6,   // 78: undb.v1.CommitResponse.outcome:type_name -> undb.v1.CommitResponse.Outcome
 	46,  // 79: undb.v1.CommitResponse.results:type_name -> undb.v1.MutationResult
-	68,  // 80: undb.v1.CommitResponse.part_error:type_name -> undb.v1.Error
+	71,  // 80: undb.v1.CommitResponse.part_error:type_name -> undb.v1.Error
 	51,  // 81: undb.v1.StepRequest.parts:type_name -> undb.v1.TransactionPart
 	7,   // 82: undb.v1.StepRequest.payment:type_name -> undb.v1.StepRequest.Payment
-	71,  // 83: undb.v1.SnapshotRequest.mark:type_name -> undb.v1.Empty
-	57,  // 84: undb.v1.SnapshotRequest.open:type_name -> undb.v1.OpenSnapshot
-	59,  // 85: undb.v1.SnapshotRequest.renew:type_name -> undb.v1.SnapshotId
-	59,  // 86: undb.v1.SnapshotRequest.close:type_name -> undb.v1.SnapshotId
-	62,  // 87: undb.v1.SnapshotRequest.step:type_name -> undb.v1.SnapshotStep
-	58,  // 88: undb.v1.OpenSnapshot.shards:type_name -> undb.v1.SnapshotShard
-	52,  // 89: undb.v1.SnapshotShard.address:type_name -> undb.v1.ShardAddress
-	69,  // 90: undb.v1.SnapshotShard.range:type_name -> undb.v1.KeyRange
-	68,  // 91: undb.v1.SnapshotResponse.failure:type_name -> undb.v1.Error
-	59,  // 92: undb.v1.SnapshotResponse.id:type_name -> undb.v1.SnapshotId
-	58,  // 93: undb.v1.SnapshotResponse.shards:type_name -> undb.v1.SnapshotShard
-	61,  // 94: undb.v1.SnapshotResponse.stores:type_name -> undb.v1.StoreLocation
-	63,  // 95: undb.v1.SnapshotResponse.refusals:type_name -> undb.v1.ShardRefusal
-	65,  // 96: undb.v1.SnapshotResponse.locks:type_name -> undb.v1.HeldLock
-	66,  // 97: undb.v1.SnapshotResponse.committed:type_name -> undb.v1.CommittedPart
-	8,   // 98: undb.v1.SnapshotStep.kind:type_name -> undb.v1.SnapshotStep.Kind
-	58,  // 99: undb.v1.SnapshotStep.shards:type_name -> undb.v1.SnapshotShard
-	66,  // 100: undb.v1.SnapshotStep.committed:type_name -> undb.v1.CommittedPart
-	68,  // 101: undb.v1.ShardRefusal.error:type_name -> undb.v1.Error
-	64,  // 102: undb.v1.HeldLock.id:type_name -> undb.v1.PartId
-	52,  // 103: undb.v1.HeldLock.home:type_name -> undb.v1.ShardAddress
-	64,  // 104: undb.v1.CommittedPart.id:type_name -> undb.v1.PartId
-	9,   // 105: undb.v1.Kv.Session:input_type -> undb.v1.KvRequests
-	10,  // 106: undb.v1.Kv.Session:output_type -> undb.v1.KvResponses
-	106, // [106:107] is the sub-list for method output_type
-	105, // [105:106] is the sub-list for method input_type
-	105, // [105:105] is the sub-list for extension type_name
-	105, // [105:105] is the sub-list for extension extendee
-	0,   // [0:105] is the sub-list for field type_name
+	74,  // 83: undb.v1.SnapshotRequest.mark:type_name -> undb.v1.Empty
+	59,  // 84: undb.v1.SnapshotRequest.open:type_name -> undb.v1.OpenSnapshot
+	61,  // 85: undb.v1.SnapshotRequest.renew:type_name -> undb.v1.SnapshotId
+	61,  // 86: undb.v1.SnapshotRequest.close:type_name -> undb.v1.SnapshotId
+	64,  // 87: undb.v1.SnapshotRequest.step:type_name -> undb.v1.SnapshotStep
+	57,  // 88: undb.v1.SnapshotRequest.recent_changes:type_name -> undb.v1.RecentChangesRequest
+	69,  // 89: undb.v1.RecentChangesRequest.shards:type_name -> undb.v1.RecentChangesRequest.Shard
+	60,  // 90: undb.v1.OpenSnapshot.shards:type_name -> undb.v1.SnapshotShard
+	52,  // 91: undb.v1.SnapshotShard.address:type_name -> undb.v1.ShardAddress
+	72,  // 92: undb.v1.SnapshotShard.range:type_name -> undb.v1.KeyRange
+	71,  // 93: undb.v1.SnapshotResponse.failure:type_name -> undb.v1.Error
+	61,  // 94: undb.v1.SnapshotResponse.id:type_name -> undb.v1.SnapshotId
+	60,  // 95: undb.v1.SnapshotResponse.shards:type_name -> undb.v1.SnapshotShard
+	63,  // 96: undb.v1.SnapshotResponse.stores:type_name -> undb.v1.StoreLocation
+	65,  // 97: undb.v1.SnapshotResponse.refusals:type_name -> undb.v1.ShardRefusal
+	67,  // 98: undb.v1.SnapshotResponse.locks:type_name -> undb.v1.HeldLock
+	68,  // 99: undb.v1.SnapshotResponse.committed:type_name -> undb.v1.CommittedPart
+	58,  // 100: undb.v1.SnapshotResponse.recent_changes:type_name -> undb.v1.RecentChanges
+	8,   // 101: undb.v1.SnapshotStep.kind:type_name -> undb.v1.SnapshotStep.Kind
+	60,  // 102: undb.v1.SnapshotStep.shards:type_name -> undb.v1.SnapshotShard
+	68,  // 103: undb.v1.SnapshotStep.committed:type_name -> undb.v1.CommittedPart
+	71,  // 104: undb.v1.ShardRefusal.error:type_name -> undb.v1.Error
+	66,  // 105: undb.v1.HeldLock.id:type_name -> undb.v1.PartId
+	52,  // 106: undb.v1.HeldLock.home:type_name -> undb.v1.ShardAddress
+	66,  // 107: undb.v1.CommittedPart.id:type_name -> undb.v1.PartId
+	70,  // 108: undb.v1.RecentChangesRequest.Shard.epoch:type_name -> undb.v1.Epoch
+	9,   // 109: undb.v1.Kv.Session:input_type -> undb.v1.KvRequests
+	10,  // 110: undb.v1.Kv.Session:output_type -> undb.v1.KvResponses
+	110, // [110:111] is the sub-list for method output_type
+	109, // [109:110] is the sub-list for method input_type
+	109, // [109:109] is the sub-list for extension type_name
+	109, // [109:109] is the sub-list for extension extendee
+	0,   // [0:109] is the sub-list for field type_name
 }
 
 func init() { file_undb_v1_kv_proto_init() }
@@ -6139,6 +6351,7 @@ func file_undb_v1_kv_proto_init() {
 		(*SnapshotRequest_Renew)(nil),
 		(*SnapshotRequest_Close)(nil),
 		(*SnapshotRequest_Step)(nil),
+		(*SnapshotRequest_RecentChanges)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -6146,7 +6359,7 @@ func file_undb_v1_kv_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_undb_v1_kv_proto_rawDesc), len(file_undb_v1_kv_proto_rawDesc)),
 			NumEnums:      9,
-			NumMessages:   58,
+			NumMessages:   61,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

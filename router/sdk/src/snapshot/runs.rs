@@ -13,6 +13,8 @@ use undb_proto::v1::SiteRule;
 use undb_types::KeyRange;
 
 const MARKED_RUNS_MAX: u32 = 2;
+/// A run that reads mostly from a cache costs much less than a pinned one, which cannot use that cache.
+const CACHED_RUNS_MAX: u32 = 5;
 /// A read of tables that cannot be pinned gets this many marked runs.
 const UNPINNABLE_RUNS_MAX: u32 = 8;
 const PINNED_RUNS_MAX: u32 = 3;
@@ -27,6 +29,7 @@ pub struct SnapshotRuns {
     tables: Vec<TableScope>,
     started: Instant,
     marked_runs: u32,
+    marked_runs_max: u32,
     pinned_runs: u32,
     is_always_pinned: bool,
     /// A marked run has been slow.
@@ -58,6 +61,7 @@ impl SnapshotRuns {
             tables: scopes,
             started: Instant::now(),
             marked_runs: 0,
+            marked_runs_max: MARKED_RUNS_MAX,
             pinned_runs: 0,
             is_long: false,
             cannot_pin: false,
@@ -83,6 +87,11 @@ impl SnapshotRuns {
     /// Pins from the next run on, if the tables allow it, because the read is known to be long.
     pub fn expect_long(&mut self) {
         self.is_long = true;
+    }
+
+    /// Allows more marked runs before a pinned one, because they read from a cache.
+    pub fn expect_cached(&mut self) {
+        self.marked_runs_max = CACHED_RUNS_MAX;
     }
 
     /// Returns true if the latest run is marked because the stores had no room for a pinned snapshot.
@@ -131,7 +140,7 @@ impl SnapshotRuns {
             let message = "the tables of a snapshot must have the same primary site".into();
             return Err(Error::Rejected { code: ErrorCode::InvalidArgument, message });
         }
-        let wants_pin = self.is_always_pinned || self.is_long || self.marked_runs >= MARKED_RUNS_MAX;
+        let wants_pin = self.is_always_pinned || self.is_long || self.marked_runs >= self.marked_runs_max;
         if wants_pin && !self.cannot_pin {
             match pinned::open(at_site.clone()).await {
                 // Other clients have all the places for snapshots. A marked run needs none.

@@ -272,6 +272,17 @@ impl Locks {
         self.table.lock().held.values().map(|held| held.info.clone()).collect()
     }
 
+    /// Returns the keys that have an exclusive lock, or `None` if they are unknown or more than `len_max`.
+    pub(in crate::shard) fn written_keys(&self, len_max: usize) -> Option<Vec<Bytes>> {
+        if self.is_empty() {
+            return Some(Vec::new());
+        }
+        let table = self.table.lock();
+        let writes = table.held.values().flat_map(|held| &held.lock.writes);
+        let keys: Vec<Bytes> = writes.take(len_max + 1).map(|(key, _)| key.clone()).collect();
+        (table.known_from != u64::MAX && keys.len() <= len_max).then_some(keys)
+    }
+
     pub(in crate::shard) fn pin(&self) -> PinnedLocks {
         PinnedLocks(self.table.lock().held.values().cloned().collect())
     }

@@ -1,11 +1,12 @@
-//! Marked and pinned readers in the seeded simulation, among its transactions, splits, merges, restarts and expiries.
+//! Marked, cached and pinned readers in the seeded simulation, among its transactions, splits, merges, restarts and expiries.
 //!
 //! They draw from the world's random numbers, so they have runs of their own. The seeds in `simulation.rs` stay as they are.
 
 use super::history::{KEYS, Operation, Writes};
 use super::simulation::{World, decoded};
-use super::snapshot_clients::{ACCESSES, MarkedReader, Opening, Refusal, values};
+use super::snapshot_clients::{ACCESSES, Access, MarkedReader, Opening, Refusal, values};
 use crate::command::Command;
+use crate::rules::REMOVED;
 use crate::tree::Row;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -13,7 +14,8 @@ use std::ops::Range;
 use std::rc::Rc;
 
 /// What the runs must contain, or they would show nothing.
-const EVENTS: [&str; 7] = [
+const EVENTS: [&str; 8] = [
+    "cache hits",
     "marked reads",
     "refused marked reads",
     "pinned snapshots",
@@ -25,6 +27,15 @@ const EVENTS: [&str; 7] = [
 
 /// Every record that the readers of one run were given.
 type Returned = Rc<RefCell<Vec<Row>>>;
+
+/// What a client keeps between its cached runs.
+#[derive(Default)]
+struct Cache {
+    /// By group.
+    marks: BTreeMap<u64, u64>,
+    /// The answer to a marked read of each key, which has one row or none.
+    rows: BTreeMap<usize, Vec<Row>>,
+}
 
 impl World {
     fn spans(&self) -> Vec<Range<usize>> {
@@ -62,6 +73,54 @@ impl World {
         }
         self.count("marked reads");
         let end = end.expect("at least one read");
+        self.history.borrow_mut().push(Operation { call, end, reads, writes: Writes::new() });
+    }
+
+    /// Asks each shard in turn what has changed. Returns false if a split or a merge has come between.
+    async fn validate_cache(&self, cache: &mut Cache) -> bool {
+        let owners = self.owners();
+        for key in (0..KEYS).filter(|key| *key == 0 || owners[*key] != owners[key - 1]) {
+            self.sleep(self.below(10)).await;
+            if self.owners() != owners {
+                return false;
+            }
+            let mark = cache.marks.entry(owners[key]).or_default();
+            let changed;
+            (*mark, changed) = self.at(key, |group| group.shard().outdated_since(*mark));
+            match changed {
+                Some(keys) => keys.iter().for_each(|key| drop(cache.rows.remove(&decoded(key)))),
+                None => cache.rows.clear(),
+            }
+        }
+        true
+    }
+
+    async fn read_cached(&self, cache: &mut Cache) {
+        let (call, reader, mut reads) = (self.id(), MarkedReader::begin(), Vec::new());
+        if !self.validate_cache(cache).await {
+            return;
+        }
+        let end = self.id();
+        for key in self.spans().into_iter().flatten() {
+            let rows = match cache.rows.get(&key) {
+                Some(rows) => {
+                    self.count("cache hits");
+                    rows.clone()
+                }
+                None => {
+                    self.sleep(self.below(5)).await;
+                    let Ok(rows) = self.at(key, |group| reader.read(group, &(key..key + 1), Access::Get))
+                    else {
+                        return;
+                    };
+                    rows
+                }
+            };
+            reads.extend(values(key..key + 1, &rows));
+            if rows.iter().all(|row| row.meta.expire_at_ms == 0) {
+                cache.rows.insert(key, rows);
+            }
+        }
         self.history.borrow_mut().push(Operation { call, end, reads, writes: Writes::new() });
     }
 
@@ -130,6 +189,13 @@ impl World {
             self.spawn(self.below(500), async move |world| world.read_marked(&of_marked).await);
             self.spawn(self.below(500), async move |world| world.read_pinned(&of_pinned).await);
         }
+        self.spawn(0, async |world| {
+            let mut cache = Cache::default();
+            for _ in 0..8 {
+                world.read_cached(&mut cache).await;
+                world.sleep(world.below(80)).await;
+            }
+        });
         for _ in 0..self.choose::<usize>(&[0, 3]) {
             self.spawn(self.below(500), async |world| world.elect_somewhere());
         }
@@ -183,4 +249,15 @@ fn no_snapshot_is_wrong_in_any_run() {
         EVENTS.iter().all(|event| counts.get(event).is_some_and(|count| *count >= seeds / 50)),
         "{counts:?}"
     );
+}
+
+#[test]
+fn a_cache_that_ignores_locks_is_wrong_in_some_run() {
+    REMOVED.set("locks_outdate_caches");
+    let is_wrong = |seed| {
+        let world = World::new(seed);
+        world.add_snapshot_readers(&Returned::default());
+        world.run().is_err()
+    };
+    assert!((0..2000).any(is_wrong));
 }

@@ -4,6 +4,7 @@
 //! coordinator.rs  opens a snapshot in the rounds Ready, Hold and Release, and asks the stores of its shards
 //! sessions.rs     the coordinator's list of open snapshots, and their renewal
 //! participant.rs  one store's part in those rounds
+//! recent.rs       the list of changed keys, with which a client validates its cache
 //! views.rs        the views that a store keeps, their limits and their end
 //! ```
 //! ## Invariants
@@ -14,6 +15,7 @@
 
 pub(crate) mod coordinator;
 pub(crate) mod participant;
+mod recent;
 pub(crate) mod sessions;
 pub(crate) mod views;
 
@@ -59,6 +61,9 @@ impl SnapshotService {
         }
         match action {
             Action::Mark(_) => Ok(v1::SnapshotResponse::default()),
+            Action::RecentChanges(asked) => {
+                recent::list_changes(&self.router, header, caller, asked, deadline).await
+            }
             Action::Step(step) => self.participant.serve_step(step, deadline).await,
             Action::Open(opening) => self.sessions.open(opening, deadline).await,
             Action::Close(id) => self.sessions.close(id, deadline).await,
