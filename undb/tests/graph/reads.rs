@@ -1,5 +1,6 @@
-//! Reads of graphs on real stores: their answers, what they cost, their budgets and their cache.
+//! Reads of graphs on real stores: their answers, what they cost, and their budgets.
 
+mod cache;
 mod plain;
 
 use std::collections::BTreeSet;
@@ -20,10 +21,6 @@ const HUB: [VertexId; 1] = [VertexId::Int(0)];
 
 fn budget() -> Budget {
     Budget { time: PATIENCE, ..Budget::default() }
-}
-
-fn cached() -> Budget {
-    Budget { cache_age: Duration::MAX, ..budget() }
 }
 
 fn edge(from: i64, to: i64) -> Edge {
@@ -87,10 +84,11 @@ async fn compare_with_a_plain_search(seed: u64, questions: usize) -> usize {
         graph.put_all(&[], edges).await.expect("written");
     }
     assert!(is_spread(&graph, &plain::id(0)).await && is_spread(&graph, &plain::id(1)).await);
-    let mut rich = 0;
+    let (mut rich, cached) = (0, cache::RunForEachCall(graph.clone().sharing(&Shared::default())));
     for question in 0..questions {
-        let reader = graph.reader(if question % 3 == 0 { cached() } else { budget() });
-        rich += usize::from(plain.compare(&reader, &mut dice).await > 0);
+        let reader = graph.reader(budget());
+        let asked: &dyn Graph = if question % 3 == 0 { &cached } else { &reader };
+        rich += usize::from(plain.compare(asked, &mut dice).await > 0);
     }
     rich
 }
@@ -204,42 +202,6 @@ async fn all_queries_share_one_memory_and_give_it_back() {
     drop(query);
     drop(reader);
     assert_eq!(shared.memory_bytes(), 0);
-}
-
-#[tokio::test]
-async fn the_cache_keeps_to_age_and_bytes_and_forgets_what_was_written() {
-    let shared = Shared::new(SharedOptions { memory_bytes: 1 << 30, cache_bytes: 32 << 10 });
-    let elsewhere = ring("reads-cache", 80, 4).await;
-    let (graph, step) = (elsewhere.clone().sharing(&shared), Step::default());
-    let read = async |graph: &GraphTable, budget: Budget| {
-        let reader = graph.reader(budget);
-        let len = edges_of(&reader, 0, &step).await.len();
-        (len, reader.statistics().cache_hits, reader.statistics().requests > 0)
-    };
-    assert_eq!((read(&graph, budget()).await, shared.cache_bytes()), ((4, 0, true), 0), "not without an age");
-    assert_eq!(read(&graph, cached()).await, (4, 0, true));
-    assert_eq!(read(&graph, cached()).await, (4, 1, false));
-    assert_eq!(read(&graph.on(graph.table().clone()), cached()).await, (4, 0, true), "another client");
-    let limited = Step { limit: Some(1), ..Step::default() };
-    assert_eq!(edges_of(&graph.reader(cached()), 0, &limited).await.len(), 1, "another step");
-
-    elsewhere.put_all(&[], &[edge(0, 50)]).await.expect("written");
-    assert_eq!(read(&graph, cached()).await, (4, 1, false), "another process wrote it");
-    assert_eq!(read(&graph, Budget { cache_age: Duration::from_nanos(1), ..budget() }).await, (5, 0, true));
-    let changes = Changes { edges: [(edge(0, 1).id, EdgeChange::Delete)].into(), ..Changes::default() };
-    graph.commit(&changes).await.expect("written");
-    let partial =
-        neighbours(&graph.reader(Budget { edges: 2, ..cached() }), &HUB, &step).await.expect("edges");
-    assert_eq!(partial.spent, Some(Limit::Edges));
-    assert_eq!(
-        read(&graph, cached()).await,
-        (4, 0, true),
-        "this one wrote it, and what is partial is not kept"
-    );
-
-    let all: Vec<VertexId> = (0..80).map(VertexId::Int).collect();
-    graph.reader(cached()).edges(&all, &step).await.expect("edges");
-    assert!((1..=32 << 10).contains(&shared.cache_bytes()), "{}", shared.cache_bytes());
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 use crate::error::{Code, Failure, Result};
 use crate::service::{Caller, Opened, Service};
 use std::sync::Arc;
+use std::time::Duration;
 use undb_graph::{Budget, Isolation, QueryRuns, Reader};
 
 /// Whether a result is of one moment. `None` means that this was not examined.
@@ -10,17 +11,17 @@ pub type IsSnapshot = Option<bool>;
 
 /// The attempts of one read.
 pub struct SnapshotRead {
-    budget: Budget,
     is_required: bool,
-    /// A read that may use the cache has none.
-    runs: Option<QueryRuns>,
+    /// The result may be older than the read, so it is not reported as a snapshot.
+    may_be_stale: bool,
+    runs: QueryRuns,
 }
 
 impl SnapshotRead {
     pub fn new(opened: &Opened, budget: Budget, is_required: bool) -> Result<Self> {
-        let is_uncached = is_required || budget.cache_age.is_zero();
-        let runs = is_uncached.then(|| opened.graph.query_runs(budget)).transpose()?;
-        Ok(Self { budget, is_required, runs })
+        let cache_age = if is_required { Duration::ZERO } else { budget.cache_age };
+        let runs = opened.graph.query_runs(Budget { cache_age, ..budget })?;
+        Ok(Self { is_required, may_be_stale: !cache_age.is_zero(), runs })
     }
 
     /// Runs the query once. Returns `None` if the caller should run it again.
@@ -31,12 +32,9 @@ impl SnapshotRead {
         opened: &Opened,
         query: impl AsyncFnOnce(&Reader) -> Result<T> + Send + 'static,
     ) -> Result<Option<(T, IsSnapshot)>> {
-        let Some(runs) = &mut self.runs else {
-            return Ok(Some((service.read(caller, opened, self.budget, query).await?, None)));
-        };
-        let reader = Arc::new(runs.reader(caller.tenant()));
+        let reader = Arc::new(self.runs.reader(caller.tenant()));
         let result = service.read_with(caller, opened, reader, query).await;
-        let concluded = runs.conclude().await.map_err(Failure::from);
+        let concluded = self.runs.conclude().await.map_err(Failure::from);
         let is_unconfirmed = match &concluded {
             Ok(isolation) => matches!(isolation, Some(Isolation::Unconfirmed | Isolation::OldStores)),
             Err(failure) => failure.code == Code::CONFLICT,
@@ -53,7 +51,7 @@ impl SnapshotRead {
             Err(failure) if failure.code.status != Code::ARGUMENT.status => return Err(failure),
             result => result,
         };
-        let is_snapshot = status(isolation, self.is_required)?;
+        let is_snapshot = status(isolation, self.is_required)?.filter(|_| !self.may_be_stale);
         Ok(Some((result?, is_snapshot)))
     }
 }

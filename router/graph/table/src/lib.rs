@@ -23,6 +23,7 @@ mod write;
 
 use futures::future::BoxFuture;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use undb_graph_model::Result;
@@ -73,6 +74,8 @@ pub struct GraphTable {
     pub(crate) shared: Shared,
     settings: Settings,
     known: Arc<write::Known>,
+    /// Counts the commits that have ended through any handle of this graph.
+    commits: Arc<AtomicU64>,
     transport: Option<Arc<dyn Transport>>,
     seniority: Duration,
     /// Collects the checks of all reads through this handle.
@@ -80,7 +83,8 @@ pub struct GraphTable {
 }
 
 impl GraphTable {
-    /// Only reads. An empty table is an empty graph; one that holds something else is refused.
+    /// Only reads. An empty table is an empty graph; one that holds something else is refused. It has no cache without
+    /// [`sharing`](Self::sharing).
     ///
     /// A table from `Table::at` gives a read-only graph as of that snapshot. If the snapshot has a part of a staged commit, the error
     /// is `Conflict`, and a later snapshot will do.
@@ -89,9 +93,10 @@ impl GraphTable {
             let table = for_graph(&table);
             let graph = Self {
                 table,
-                shared: Shared::default(),
+                shared: Shared::new(SharedOptions { cache_bytes: 0, ..SharedOptions::default() }),
                 settings,
                 known: Arc::default(),
+                commits: Arc::default(),
                 transport: None,
                 seniority: Duration::ZERO,
                 checks: None,

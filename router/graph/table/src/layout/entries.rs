@@ -47,6 +47,15 @@ pub(crate) fn value_group(entry: &Key) -> Bytes {
     entry.hash.iter().skip(2).chain(entry.sort.iter().skip(1).take(size_of::<u64>())).copied().collect()
 }
 
+/// Returns the [`value_group`] of the entries of a value.
+pub(crate) fn value_group_of(index: &Index, value: &Value) -> Bytes {
+    [&index.id.to_be_bytes()[..], &digest(value).to_be_bytes()[..]].concat().into()
+}
+
+pub(crate) fn is_value_entry(key: &Key) -> bool {
+    key.hash.first() == Some(&OF_VALUE)
+}
+
 pub(crate) fn label_entry(label: Option<&str>, id: &VertexId) -> Key {
     Key::new(label_hash(label, xxh3_64(&home(id)) % LABEL_BUCKETS), with_id(vec![ENTRY], id))
 }

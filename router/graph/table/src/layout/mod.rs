@@ -35,7 +35,8 @@ use crate::error::damaged;
 
 pub use catalog::{Index, IndexState};
 pub(crate) use entries::{
-    digest_spans, index_spans, is_ready_entry, label_entry, label_turn_key, value_entry, value_group,
+    digest_spans, index_spans, is_ready_entry, is_value_entry, label_entry, label_turn_key, value_entry,
+    value_group, value_group_of,
 };
 pub use entries::{entry_vertex, label_spans, value_spans};
 

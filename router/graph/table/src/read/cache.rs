@@ -1,46 +1,41 @@
-//! The cache of hot neighbourhoods: the whole answer of one step at one vertex, for queries that allow an age.
-//!
-//! A write does not look for entries; it counts up a number that stands for its vertex (and some others). An entry has
-//! the number from *before* its read, so it is void also if the write came while it was being read.
+//! The cache of decoded answers that all graphs of a process share. `generation.rs` decides which of them a run may use.
 
-use std::hash::BuildHasher;
+use std::any::Any;
+use std::fmt::Debug;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
-use std::time::Instant;
 
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
-use undb_graph_model::{Answer, Edge, Result, Step, VertexId};
+use undb_graph_model::VertexId;
 
-use super::Reader;
-use super::edges::edge_bytes;
-use super::pages::answer;
+use super::edges::text_bytes;
+use super::generation::{Generation, Topic};
+use super::shared::Shared;
 
-const WRITE_COUNTERS: usize = 1 << 15;
-/// Beside its edges, its step and its vertex's text.
-const ENTRY_BYTES: usize = 192;
+/// The memory of an entry, in addition to its answer and the text of its vertex's ID.
+const ENTRY_BYTES: usize = 160;
 
-pub(super) struct Neighbourhoods {
+pub(super) struct Answers {
     entries: Cache<Key, Entry, ByBytes>,
-    writes: Vec<AtomicU64>,
-    hasher: std::hash::RandomState,
+    /// It has a random key, so that nobody can make two questions with the same digest.
+    hasher: RandomState,
     openings: AtomicU64,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Key {
     opening: u64,
-    vertex: VertexId,
-    /// Written out: a filter may have floats, which have no hash.
-    step: Arc<str>,
+    question: u64,
+    version: u64,
+    vertex: Option<VertexId>,
 }
 
 #[derive(Clone)]
 struct Entry {
-    edges: Arc<[Edge]>,
+    answer: Arc<dyn Any + Send + Sync>,
     bytes: usize,
-    asked_at: Instant,
-    writes: u64,
 }
 
 #[derive(Clone)]
@@ -48,17 +43,15 @@ struct ByBytes;
 
 impl Weighter<Key, Entry> for ByBytes {
     fn weight(&self, key: &Key, entry: &Entry) -> u64 {
-        let text = if let VertexId::Text(text) = &key.vertex { text.len() } else { 0 };
-        (ENTRY_BYTES + key.step.len() + text + entry.bytes) as u64
+        (ENTRY_BYTES + key.vertex.as_ref().map_or(0, text_bytes) + entry.bytes) as u64
     }
 }
 
-impl Neighbourhoods {
+impl Answers {
     pub fn new(bytes_max: u64) -> Self {
         Self {
-            entries: Cache::with_weighter((bytes_max / 4096).clamp(1, 1 << 20) as usize, bytes_max, ByBytes),
-            writes: (0..WRITE_COUNTERS).map(|_| AtomicU64::new(0)).collect(),
-            hasher: Default::default(),
+            entries: Cache::with_weighter((bytes_max / 1024).clamp(1, 1 << 20) as usize, bytes_max, ByBytes),
+            hasher: RandomState::new(),
             openings: AtomicU64::new(0),
         }
     }
@@ -67,80 +60,47 @@ impl Neighbourhoods {
         self.openings.fetch_add(1, SeqCst)
     }
 
+    pub fn is_enabled(&self) -> bool {
+        self.entries.capacity() > 0
+    }
+
     pub fn bytes(&self) -> u64 {
         self.entries.weight()
     }
-
-    pub fn forget(&self, vertex: &VertexId) {
-        self.writes_of(vertex).fetch_add(1, SeqCst);
-    }
-
-    fn writes_of(&self, vertex: &VertexId) -> &AtomicU64 {
-        &self.writes[self.hasher.hash_one(vertex) as usize % WRITE_COUNTERS]
-    }
 }
 
-impl Reader {
-    pub(super) async fn cached_edges(
-        &self,
-        from: &[VertexId],
-        step: &Step,
-    ) -> Result<Answer<Vec<Vec<Edge>>>> {
-        let mut found = vec![Vec::new(); from.len()];
-        let ended = self.fill_through_cache(from, step, &mut found).await;
-        answer(found, ended)
+/// The answers to one question, as one run sees them.
+pub(super) struct CachedAnswers<'a> {
+    shared: &'a Shared,
+    generation: &'a Generation,
+    question: u64,
+}
+
+impl<'a> CachedAnswers<'a> {
+    /// `question` must tell apart all that the answers depend on, except for their vertex.
+    pub fn new(shared: &'a Shared, generation: &'a Generation, question: &impl Debug) -> Self {
+        // Filters contain floats, so they have no `Hash`.
+        Self { shared, generation, question: shared.cache.hasher.hash_one(format!("{question:?}")) }
     }
 
-    async fn fill_through_cache(
-        &self,
-        from: &[VertexId],
-        step: &Step,
-        found: &mut [Vec<Edge>],
-    ) -> Result<()> {
-        self.meter.check_time()?;
-        let (cache, opening) = (&self.graph.shared.cache, self.graph.shared.opening);
-        let (written_out, asked_at): (Arc<str>, _) = (format!("{step:?}").into(), Instant::now());
-        let key = |vertex: &VertexId| Key { opening, vertex: vertex.clone(), step: written_out.clone() };
-        let (mut missed, mut places) = (Vec::new(), Vec::new());
-        for (at, vertex) in from.iter().enumerate() {
-            // Each hashes the step, whose filter may have megabytes.
-            self.meter.check_time()?;
-            let writes = cache.writes_of(vertex).load(SeqCst);
-            let is_young =
-                |entry: &Entry| asked_at.duration_since(entry.asked_at) <= self.meter.budget.cache_age;
-            let hit =
-                cache.entries.get(&key(vertex)).filter(|entry| entry.writes == writes && is_young(entry));
-            // What a budget has no room for is read, as far as it goes.
-            match hit.filter(|entry| self.meter.has_room(entry.edges.len() as u64, entry.bytes as u64)) {
-                Some(entry) => {
-                    self.meter.look_at(entry.edges.len() as u64)?;
-                    self.meter.keep(entry.bytes)?;
-                    found[at] = entry.edges.to_vec();
-                }
-                None => {
-                    missed.push(vertex.clone());
-                    places.push((at, writes));
-                }
-            }
-        }
-        let hits = (from.len() - missed.len()) as u64;
-        self.meter.count(|statistics| statistics.cache_hits += hits);
-        metrics::counter!("undb_graph_cache_lookups_total", "result" => "hit").increment(hits);
-        metrics::counter!("undb_graph_cache_lookups_total", "result" => "miss")
-            .increment(missed.len() as u64);
+    /// Returns an answer and its size.
+    pub fn get<T: Any + Send + Sync>(&self, topic: Topic<'_>) -> Option<(Arc<T>, usize)> {
+        let key = self.key(topic, self.generation.settled_version(topic)?);
+        let Entry { answer, bytes } = self.shared.cache.entries.get(&key)?;
+        Some((answer.downcast().ok()?, bytes))
+    }
 
-        let Answer { found: read, spent } = self.read_edges(&missed, step).await?;
-        for ((at, writes), edges) in places.into_iter().zip(read) {
-            let bytes: usize =
-                edges.iter().map(|edge| edge_bytes(edge.id.other(&from[at]), &edge.properties)).sum();
-            if spent.is_none() && bytes as u64 <= cache.entries.shard_capacity() {
-                cache
-                    .entries
-                    .insert(key(&from[at]), Entry { edges: edges[..].into(), bytes, asked_at, writes });
-            }
-            found[at] = edges;
-        }
-        metrics::gauge!("undb_graph_cache_bytes").set(cache.bytes() as f64);
-        Answer { found: (), spent }.whole()
+    /// Adds the complete answer of a marked read.
+    pub fn add<T: Any + Send + Sync>(&self, topic: Topic<'_>, answer: Arc<T>, bytes: usize) {
+        let key = self.key(topic, self.generation.version(topic));
+        self.shared.cache.entries.insert(key, Entry { answer, bytes });
+    }
+
+    fn key(&self, topic: Topic<'_>, version: u64) -> Key {
+        let vertex = match topic {
+            Topic::Vertex(id) | Topic::Edges(id) => Some(id.clone()),
+            Topic::Header | Topic::Entries(_) => None,
+        };
+        Key { opening: self.shared.opening, question: self.question, version, vertex }
     }
 }

@@ -110,6 +110,13 @@ impl Checks {
         state.has_writes && len > 0 && state.scans + len <= CHECKED_RANGES_MAX
     }
 
+    /// Adds the checks of earlier reads.
+    pub fn extend(&self, earlier: &[Check]) {
+        let mut state = self.0.lock();
+        state.records += earlier.len();
+        state.checks.extend_from_slice(earlier);
+    }
+
     pub fn add_empty_range(&self, check: Check) {
         let mut state = self.0.lock();
         state.scans += 1;

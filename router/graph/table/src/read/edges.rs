@@ -68,7 +68,7 @@ impl Hop {
 impl Reader {
     pub(super) async fn read_edges(&self, from: &[VertexId], step: &Step) -> Result<Answer<Vec<Vec<Edge>>>> {
         let mut found: Vec<Vec<Edge>> = vec![Vec::new(); from.len()];
-        if step.limit == Some(0) {
+        if step.limit == Some(0) || from.is_empty() {
             return answer(found, Ok(()));
         }
         let (hop, mut decoder, mut spread) = (Hop::new(step), Decoder::default(), Vec::new());
@@ -105,25 +105,30 @@ impl Reader {
         answer(found, ended)
     }
 
-    /// In no order, and one may be there several times. The step has no limit.
+    /// Gives `found` each far end with the place of its near end in `from`. With `is_distinct`, the stores leave out most
+    /// duplicates. The step has no limit.
     pub(super) async fn read_far_ends(
         &self,
         from: &[VertexId],
         step: &Step,
-    ) -> Result<Answer<Vec<VertexId>>> {
+        is_distinct: bool,
+        found: &mut (dyn FnMut(usize, VertexId) + Send),
+    ) -> Result<()> {
+        if from.is_empty() {
+            return Ok(());
+        }
         let (mut hop, mut decoder) = (Hop::new(step), Decoder::default());
-        let mut found: Vec<VertexId> = Vec::new();
         for plan in &mut hop.plans[..MARKER_PLAN] {
-            (plan.wanted, plan.distinct) = (undb_rows::Wanted::Keys, vec![Source::Column(FAR_END)]);
+            plan.wanted = undb_rows::Wanted::Keys;
+            plan.distinct.extend(is_distinct.then_some(Source::Column(FAR_END)));
         }
         let mut take = |at: usize, row: Row| -> Result<()> {
             let (_, _, far) = decoder.decode(&from[at], &row.key.sort).ok_or_else(|| self.damaged())?;
-            self.meter.keep(size_of::<VertexId>() + text_bytes(&far))?;
-            found.push(far);
+            self.meter.keep(id_bytes(&far))?;
+            found(at, far);
             Ok(())
         };
-        let ended = self.read_hop(from, &hop, &mut Vec::new(), &mut take).await;
-        answer(found, ended)
+        self.read_hop(from, &hop, &mut Vec::new(), &mut take).await
     }
 
     /// `take` gets each half of an edge, with the place of its vertex in `from`; `spread` the places of spread ones.
@@ -135,7 +140,8 @@ impl Reader {
         take: &mut Take<'_>,
     ) -> Result<()> {
         let (plans, of, prefixes) = (&hop.plans[..], Records::Edges, hop.prefixes.len());
-        let each = prefixes + usize::from(hop.asks_for_marker);
+        let may_be_spread = self.run.as_ref().is_none_or(|run| run.may_have_supernodes());
+        let each = prefixes + usize::from(hop.asks_for_marker && may_be_spread);
         let of_home = |range: usize| match (&from[range / each], range % each) {
             (id, prefix) if prefix < prefixes => hop.range(layout::home(id), prefix),
             (id, _) => QueryRange::new(MARKER_PLAN, Keys::One(layout::marker_key(id, Side::Out))),
@@ -175,7 +181,11 @@ pub(super) fn edge_bytes(far: &VertexId, properties: &Fields) -> usize {
     size_of::<Edge>() + text_bytes(far) + fields_bytes(properties)
 }
 
-fn text_bytes(id: &VertexId) -> usize {
+pub(super) fn id_bytes(id: &VertexId) -> usize {
+    size_of::<VertexId>() + text_bytes(id)
+}
+
+pub(super) fn text_bytes(id: &VertexId) -> usize {
     match id {
         VertexId::Int(_) => 0,
         VertexId::Text(text) => 16 + text.len(),

@@ -1,6 +1,7 @@
 //! Lookups: a page of entries, of an index if there is one and else of a label or of all vertices, and then their
 //! vertices. An entry proves nothing; the stores judge the vertex's properties, and its labels are judged here.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
@@ -11,6 +12,8 @@ use undb_graph_model::{
 use undb_sdk::{Keys, Query, QueryRange, Span};
 
 use super::Reader;
+use super::edges::id_bytes;
+use super::generation::Topic;
 use super::vertices::plan_of;
 use crate::{Index, IndexState, layout};
 
@@ -29,7 +32,23 @@ struct Place {
     /// A lookup stays with the entries that it began with.
     index: Option<u32>,
     /// The spans that are not read to their end, by their number. `None`: none is begun.
-    left: Option<Vec<(usize, Bytes)>>,
+    left: Option<Left>,
+}
+
+/// The spans that are not read to their end, each with its number and where it continues.
+type Left = Vec<(usize, Bytes)>;
+
+/// One page of entries.
+struct Entries {
+    ids: Vec<VertexId>,
+    left: Left,
+}
+
+/// A page that was read before it was asked for.
+pub(super) struct ReadAhead {
+    spans: Vec<Span>,
+    from: Left,
+    entries: Entries,
 }
 
 impl Reader {
@@ -63,14 +82,28 @@ impl Reader {
         if let Some(run) = self.run.as_ref().filter(|_| index.is_none()) {
             run.expect_long();
         }
-        let (ids, left) = self.read_entries(spans, place.left).await?;
+        let is_first = place.left.is_none();
+        let Entries { ids, left } = match (place.left, &index) {
+            (Some(from), _) => self.later_entries(&spans, from).await?,
+            (None, Some(index)) => self.first_entries(&spans, lookup, index).await?,
+            (None, None) => self.read_entries(&spans, None).await?,
+        };
+        // A query that wants a second page will probably want all of them.
+        let ahead = async {
+            if !is_first && !left.is_empty() {
+                let entries = self.read_entries(&spans, Some(left.clone())).await?;
+                *self.read_ahead.lock() = Some(ReadAhead { spans, from: left.clone(), entries });
+            }
+            Ok(())
+        };
         // A drop removes entries, so the index must be ready *after* they were read. Its id does not tell: a table that
         // is made anew gives the same ids to other indexes.
         let check = async {
             let Some(index) = &index else { return Ok::<_, Error>(true) };
             Ok(self.learn_indexes().await?.contains(index))
         };
-        let (is_ready, vertices) = futures::future::try_join(check, self.matches(lookup, &ids)).await?;
+        let (is_ready, vertices, ()) =
+            futures::future::try_join3(check, self.matches(lookup, &ids), ahead).await?;
         let vertices: Vec<Vertex> = vertices.into_iter().flatten().collect();
         let bytes: usize = vertices.iter().map(|vertex| fields_bytes(&vertex.properties)).sum();
         self.bytes_per_entry.store((bytes / ids.len().max(1)) as u64, Relaxed);
@@ -84,16 +117,39 @@ impl Reader {
 
     /// In the order of `ids`; `None` for a vertex that the lookup does not find.
     pub(crate) async fn matches(&self, lookup: &Lookup, ids: &[VertexId]) -> Result<Vec<Option<Vertex>>> {
-        let vertices = self.read_vertices(ids, &lookup.properties, filter_of(lookup)).await?.whole()?;
+        let vertices = self.cached_vertices(ids, &lookup.properties, filter_of(lookup)).await?.whole()?;
         let has_labels = |vertex: &Vertex| lookup.labels.iter().all(|label| vertex.labels.contains(label));
         Ok(vertices.into_iter().map(|vertex| vertex.filter(has_labels)).collect())
     }
 
-    async fn read_entries(
-        &self,
-        spans: Vec<Span>,
-        left: Option<Vec<(usize, Bytes)>>,
-    ) -> Result<(Vec<VertexId>, Vec<(usize, Bytes)>)> {
+    /// Only the entries of a value that fit one page are cached.
+    async fn first_entries(&self, spans: &[Span], lookup: &Lookup, index: &Index) -> Result<Entries> {
+        let group = layout::value_group_of(index, value_for(lookup, index).ok_or_else(not_ours)?);
+        let Some(cache) = self.cached_answers(&("entries", &group)).await? else {
+            return self.read_entries(spans, None).await;
+        };
+        if let Some((ids, _)) = cache.get::<Vec<VertexId>>(Topic::Entries(&group)) {
+            self.count_lookups(1, 0);
+            return Ok(Entries { ids: ids.to_vec(), left: Left::new() });
+        }
+        self.count_lookups(0, 1);
+        let entries = self.read_entries(spans, None).await?;
+        if entries.left.is_empty() && self.may_cache() {
+            let bytes = entries.ids.iter().map(id_bytes).sum();
+            cache.add(Topic::Entries(&group), Arc::new(entries.ids.clone()), bytes);
+        }
+        Ok(entries)
+    }
+
+    async fn later_entries(&self, spans: &[Span], from: Left) -> Result<Entries> {
+        let ahead = self.read_ahead.lock().take_if(|ahead| ahead.from == from && ahead.spans == spans);
+        match ahead {
+            Some(ahead) => Ok(ahead.entries),
+            None => self.read_entries(spans, Some(from)).await,
+        }
+    }
+
+    async fn read_entries(&self, spans: &[Span], left: Option<Left>) -> Result<Entries> {
         let wanted = if left.is_none() { PAGE_BYTES_FIRST } else { PAGE_BYTES_LATER };
         let vertex_bytes = VERTEX_BYTES + self.bytes_per_entry.load(Relaxed);
         let entries_max = self.meter.bytes_left() / BUDGET_DIVISOR / vertex_bytes;
@@ -115,7 +171,7 @@ impl Reader {
             }
             left.extend(rows.next.map(|next| (span, next)));
         }
-        Ok((ids, left))
+        Ok(Entries { ids, left })
     }
 
     /// With the index that they are of, which was ready when it was last seen.

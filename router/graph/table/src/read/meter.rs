@@ -16,7 +16,7 @@ pub struct Budget {
     /// The memory that the query may hold at once. What it reads counts until it is released.
     pub bytes: u64,
     pub time: Duration,
-    /// How old edges from the cache may be. Zero: the cache is neither asked nor filled.
+    /// A query that the cache answers wholly may miss the writes that other processes have made within this time.
     pub cache_age: Duration,
 }
 
@@ -38,7 +38,7 @@ pub struct Statistics {
     pub edges: u64,
     /// The most that the query held at once, as the budget counts them.
     pub bytes: u64,
-    /// Vertices whose edges came from the cache.
+    /// The vertices, edge lists and index lookups that came from the cache.
     pub cache_hits: u64,
 }
 
@@ -62,6 +62,7 @@ struct Used {
     bytes: u64,
     /// What it has taken of the process's memory for that.
     held_bytes: u64,
+    cache_misses: u64,
     is_out_of_bytes: bool,
     first_spent: Option<Limit>,
 }
@@ -78,6 +79,10 @@ impl Meter {
 
     pub fn count(&self, change: impl FnOnce(&mut Statistics)) {
         change(&mut self.used.lock().statistics);
+    }
+
+    pub fn count_cache_misses(&self, misses: u64) {
+        self.used.lock().cache_misses += misses;
     }
 
     pub fn spent(&self, limit: Limit) -> Error {
@@ -160,6 +165,9 @@ impl Drop for Meter {
         self.memory.give_back(used.held_bytes);
         metrics::counter!("undb_graph_read_requests_total").increment(used.statistics.requests);
         metrics::counter!("undb_graph_read_edges_total").increment(used.statistics.edges);
+        metrics::counter!("undb_graph_cache_lookups_total", "result" => "hit")
+            .increment(used.statistics.cache_hits);
+        metrics::counter!("undb_graph_cache_lookups_total", "result" => "miss").increment(used.cache_misses);
         if let Some(limit) = used.first_spent {
             metrics::counter!("undb_graph_budgets_spent_total", "budget" => limit.to_string()).increment(1);
         }

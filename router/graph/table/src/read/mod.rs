@@ -2,8 +2,9 @@
 //!
 //! ```text
 //! edges.rs, vertices.rs, find.rs ── ranges ──> pages.rs ── Table::query ──> one request a store
-//!    └ cache.rs                                   └ meter.rs (this query) ── shared.rs (all of the process)
-//! runs.rs (repeats a query) ── run.rs (the snapshot of one run)
+//!    │                                            └ meter.rs (this query) ── shared.rs (all of the process)
+//! cached.rs (reads what the cache lacks) ── cache.rs (the answers)
+//! runs.rs (repeats a query) ── run.rs (the snapshot of one run) ── generation.rs (which answers that run may use)
 //! ```
 //!
 //! **Invariants.** Room for an answer of the stores is taken before they are asked, and they are told to keep within
@@ -11,9 +12,11 @@
 //! memory is free once its [`Reader`] is dropped too.
 
 mod cache;
+mod cached;
 mod checks;
 mod edges;
 mod find;
+mod generation;
 mod meter;
 mod pages;
 mod run;
@@ -39,12 +42,15 @@ pub use runs::{Isolation, QueryRuns};
 pub use shared::{Shared, SharedOptions};
 
 /// A graph as one query sees it: each read shows the table as it is then, unless the reader comes from [`QueryRuns`].
+/// Only such a reader uses the cache.
 pub struct Reader {
     graph: GraphTable,
     meter: Meter,
     run: Option<Arc<run::Run>>,
     /// The average size of the properties that the last page of a lookup read for each of its entries.
     bytes_per_entry: AtomicU64,
+    /// The entries of a lookup's next page, which were read together with the vertices of its last one. Leaf lock.
+    read_ahead: parking_lot::Mutex<Option<find::ReadAhead>>,
 }
 
 impl GraphTable {
@@ -66,6 +72,7 @@ impl GraphTable {
             meter: Meter::new(budget, self.shared.memory(tenant)),
             run: None,
             bytes_per_entry: AtomicU64::new(0),
+            read_ahead: Default::default(),
         }
     }
 }
@@ -127,20 +134,17 @@ impl Graph for Reader {
         ids: &[VertexId],
         properties: &Properties,
     ) -> Result<Answer<Vec<Option<Vertex>>>> {
-        self.read_vertices(ids, properties, None).await
+        self.cached_vertices(ids, properties, None).await
     }
 
     async fn some_edges(&self, from: &[VertexId], step: &Step) -> Result<Answer<Vec<Vec<Edge>>>> {
-        match self.meter.budget.cache_age.is_zero() {
-            true => self.read_edges(from, step).await,
-            false => self.cached_edges(from, step).await,
-        }
+        self.cached_edges(from, step).await
     }
 
     async fn far_ends(&self, from: &[VertexId], step: &Step) -> Result<Answer<Vec<VertexId>>> {
-        // A limit and the cache are for each vertex, so they need to know whose an edge is.
-        let mut answer = if step.limit.is_none() && self.meter.budget.cache_age.is_zero() {
-            self.read_far_ends(from, step).await?
+        // A limit is for each vertex, so it needs to know whose an edge is.
+        let mut answer = if step.limit.is_none() {
+            self.cached_far_ends(from, step).await?
         } else {
             let Answer { found, spent } = self.some_edges(from, step).await?;
             let mut ends = Vec::new();

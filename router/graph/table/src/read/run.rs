@@ -6,10 +6,11 @@
 //! - No answer is used before the catalog and the graph's lock have been read in the same snapshot. They are read concurrently with
 //!   the first request. A snapshot shows half of a commit only if the lock is staged, or if the graph still uses intents.
 //! - The run uses the indexes of that catalog. What the process has cached only chooses the first request.
-//! - Supernodes need nothing more, because every hop reads their markers.
+//! - A hop reads the markers of supernodes, unless the catalog lists none. No edge lies in a part before its vertex is listed.
+//! - A marked run validates the cache while it opens its snapshot (`generation.rs`).
 //! - The first [`Fault`] decides how the run ends, whatever the query makes of the error.
 
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -18,6 +19,9 @@ use tokio::sync::{Mutex, OnceCell};
 use undb_graph_model::{Error, Result};
 use undb_sdk::{Answer, ErrorCode, Query, Record, SnapshotRuns, Table};
 
+use super::Shared;
+use super::cache::CachedAnswers;
+use super::generation::{Generation, Topic};
 use crate::error::from_sdk;
 use crate::layout::catalog::{Catalog, Protocol, STAGED, catalog_key, lock_key};
 use crate::{GraphTable, Index};
@@ -30,6 +34,8 @@ const MARKED_FOR: Duration = Duration::from_secs(1);
 pub(super) enum Fault {
     /// The run is marked, but has turned out to be long.
     Long,
+    /// The run has used an earlier validation of the cache, which lacks one of its answers.
+    Uncached,
     /// A staged commit was being applied at the snapshot's moment.
     Staged,
     /// The stores cannot answer for the snapshot's moment.
@@ -72,31 +78,50 @@ struct Opened {
     cannot_pin: bool,
     /// The run is marked because the stores have just refused to pin it.
     lacks_room: bool,
+    /// Without it, the run does not use the cache.
+    generation: Option<Arc<Generation>>,
+}
+
+/// What a run needs of the catalog.
+#[derive(Default)]
+struct Schema {
+    indexes: Vec<Index>,
+    has_supernodes: bool,
 }
 
 pub(super) struct Run {
     source: SnapshotSource,
-    /// The indexes that the process last saw.
-    cached_indexes: Arc<parking_lot::Mutex<Vec<Index>>>,
+    shared: Shared,
+    commits: Arc<AtomicU64>,
+    /// A run that has this generation reads only from the cache, and opens no snapshot.
+    recent: Option<Arc<Generation>>,
     began: Instant,
     /// After this time, the run is interrupted only if it must be.
     repeatable_for: Duration,
     is_long: AtomicBool,
     opened: OnceCell<Opened>,
-    indexes: OnceCell<Vec<Index>>,
+    schema: OnceCell<Arc<Schema>>,
     fault: OnceLock<Fault>,
 }
 
 impl Run {
-    pub fn new(graph: &GraphTable, source: SnapshotSource, repeatable_for: Duration) -> Self {
+    /// `cache_age` allows a validation of the cache from before the run.
+    pub fn new(
+        graph: &GraphTable,
+        source: SnapshotSource,
+        repeatable_for: Duration,
+        cache_age: Duration,
+    ) -> Self {
         Self {
             source,
-            cached_indexes: graph.shared.indexes.clone(),
+            shared: graph.shared.clone(),
+            commits: graph.commits.clone(),
+            recent: graph.shared.validations.recent(cache_age, &graph.commits),
             began: Instant::now(),
             repeatable_for,
             is_long: AtomicBool::new(false),
             opened: OnceCell::new(),
-            indexes: OnceCell::new(),
+            schema: OnceCell::new(),
             fault: OnceLock::new(),
         }
     }
@@ -112,7 +137,33 @@ impl Run {
 
     /// Returns the indexes of the snapshot, if they have been read and the run still uses it.
     pub fn known_indexes(&self) -> Option<&[Index]> {
-        self.indexes.get().filter(|_| self.fault().is_none()).map(Vec::as_slice)
+        self.known_schema().map(|schema| &schema.indexes[..])
+    }
+
+    pub fn may_have_supernodes(&self) -> bool {
+        self.known_schema().is_none_or(|schema| schema.has_supernodes)
+    }
+
+    fn known_schema(&self) -> Option<&Schema> {
+        self.schema.get().filter(|_| self.fault().is_none()).map(|schema| &**schema)
+    }
+
+    /// Returns the generation of the cache that the run reads, once the catalog has shown that it has only whole commits.
+    pub fn generation(&self) -> BoxFuture<'_, Result<Option<&Generation>>> {
+        Box::pin(async move {
+            let checked = self.unless_faulty(async move {
+                let Some(generation) = self.unchecked_generation().await? else { return Ok(None) };
+                self.read_indexes().await.map(|_| Some(generation))
+            });
+            Ok(checked.await?.flatten())
+        })
+    }
+
+    async fn unchecked_generation(&self) -> Result<Option<&Generation>> {
+        match &self.recent {
+            Some(recent) => Ok(Some(recent)),
+            None => Ok(self.open().await?.generation.as_deref()),
+        }
     }
 
     /// Returns `None` if the caller must read without the snapshot.
@@ -123,7 +174,7 @@ impl Run {
     /// Returns `None` if the caller must read without the snapshot.
     pub fn query<'a>(&'a self, query: &'a Query) -> BoxFuture<'a, Result<Option<Answer>>> {
         Box::pin(self.unless_faulty(async move {
-            let Opened { table, at, cannot_pin, lacks_room } = self.open().await?;
+            let Opened { table, at, cannot_pin, lacks_room, .. } = self.open().await?;
             let is_long = self.is_long.load(SeqCst) || at.elapsed() > MARKED_FOR;
             if is_long && !cannot_pin && !lacks_room && !table.is_at_pinned_snapshot() && self.is_repeatable()
             {
@@ -148,6 +199,9 @@ impl Run {
     }
 
     async fn open_snapshot(&self) -> Result<Opened> {
+        if self.recent.is_some() {
+            return Err(self.interrupt(Fault::Uncached));
+        }
         let mut runs = self.source.runs.lock().await;
         // A concurrent read may have failed to open it.
         if self.fault().is_some() {
@@ -163,18 +217,35 @@ impl Run {
         })?;
         // This fails if the table has been recreated, or has another primary site.
         let table = self.source.table.at(&snapshot).map_err(|_| self.interrupt(Fault::Expired))?;
-        Ok(Opened { table, at: Instant::now(), cannot_pin: runs.cannot_pin(), lacks_room: runs.lacks_room() })
+        let mut generation = None;
+        if self.shared.cache.is_enabled() && !self.is_long.load(SeqCst) && !table.is_at_pinned_snapshot() {
+            generation = self.shared.validations.next(&self.source.table, &self.commits).await;
+        }
+        if generation.is_some() {
+            runs.expect_cached();
+        }
+        let (cannot_pin, lacks_room) = (runs.cannot_pin(), runs.lacks_room());
+        Ok(Opened { table, at: Instant::now(), cannot_pin, lacks_room, generation })
     }
 
     async fn read_indexes(&self) -> Result<&[Index]> {
-        self.indexes.get_or_try_init(|| self.read_catalog()).await.map(Vec::as_slice)
+        self.schema.get_or_try_init(|| self.read_schema()).await.map(|schema| &schema.indexes[..])
     }
 
-    async fn read_catalog(&self) -> Result<Vec<Index>> {
+    async fn read_schema(&self) -> Result<Arc<Schema>> {
+        let generation = self.unchecked_generation().await?;
+        let cache = generation.map(|generation| CachedAnswers::new(&self.shared, generation, &"schema"));
+        if let Some((schema, _)) = cache.as_ref().and_then(|cache| cache.get(Topic::Header)) {
+            return Ok(schema);
+        }
         let header = Header::read(&self.open().await?.table).await.map_err(|error| self.failed(error))?;
-        let indexes = header.indexes()?.map_err(|fault| self.interrupt(fault))?;
-        self.cached_indexes.lock().clone_from(&indexes);
-        Ok(indexes)
+        let bytes = header.catalog.as_ref().map_or(0, |record| 4 * record.value.len());
+        let schema = Arc::new(header.schema()?.map_err(|fault| self.interrupt(fault))?);
+        self.shared.indexes.lock().clone_from(&schema.indexes);
+        if let Some(cache) = cache {
+            cache.add(Topic::Header, schema.clone(), bytes);
+        }
+        Ok(schema)
     }
 
     fn is_repeatable(&self) -> bool {
@@ -219,16 +290,16 @@ impl Header {
         Ok(Self { catalog: records.next().flatten(), lock: records.next().flatten() })
     }
 
-    /// Returns the indexes, or the reason why the snapshot may have a part of a commit.
-    fn indexes(self) -> Result<Result<Vec<Index>, Fault>> {
-        let Some(record) = self.catalog else { return Ok(Ok(Vec::new())) };
+    /// Returns the schema, or the reason why the snapshot may have a part of a commit.
+    fn schema(self) -> Result<Result<Schema, Fault>> {
+        let Some(record) = self.catalog else { return Ok(Ok(Schema::default())) };
         let catalog = Catalog::decode(&record.value)?;
         Ok(if catalog.protocol != Protocol::Transactions {
             Err(Fault::Intents)
         } else if self.lock.is_some_and(|lock| lock.kind == STAGED) {
             Err(Fault::Staged)
         } else {
-            Ok(catalog.indexes)
+            Ok(Schema { indexes: catalog.indexes, has_supernodes: catalog.spread_len > 0 })
         })
     }
 }
@@ -239,7 +310,7 @@ impl GraphTable {
         if !self.table.is_at_snapshot() {
             return Ok(());
         }
-        match Header::read(&self.table).await.map_err(from_sdk)?.indexes()? {
+        match Header::read(&self.table).await.map_err(from_sdk)?.schema()? {
             Ok(_) => Ok(()),
             Err(Fault::Staged) => Err(Error::Conflict(
                 "a large transaction was being applied to the graph at the moment of the snapshot; try again"

@@ -52,11 +52,11 @@ pub struct QueryRuns {
 }
 
 impl GraphTable {
-    /// Prepares a query that reads one moment, and whose time begins now. It does not use the cache of edges.
+    /// Prepares a query that reads one moment, and whose time begins now.
     pub fn query_runs(&self, budget: Budget) -> Result<QueryRuns> {
         Ok(QueryRuns {
             graph: self.clone(),
-            budget: Budget { cache_age: Duration::ZERO, ..budget },
+            budget,
             began: Instant::now(),
             source: SnapshotSource::new(self)?,
             current: None,
@@ -83,7 +83,8 @@ impl QueryRuns {
             true => Duration::ZERO,
             false => (self.budget.time / TIME_DIVISOR).saturating_sub(self.began.elapsed()),
         };
-        let run = Arc::new(Run::new(&self.graph, self.source.clone(), repeatable_for));
+        let cache_age = if self.runs_len == 0 { self.budget.cache_age } else { Duration::ZERO };
+        let run = Arc::new(Run::new(&self.graph, self.source.clone(), repeatable_for, cache_age));
         self.current = Some(run.clone());
         self.runs_len += 1;
         let mut reader = self.graph.reader_for(tenant, Budget { time: self.time_left(), ..self.budget });
@@ -113,6 +114,7 @@ impl QueryRuns {
                     Ok(Ok(false)) => return Ok(Some(Isolation::Unsupported)),
                     _ => return Err(no_snapshot("the graph's format could not be raised")),
                 },
+                Some(Fault::Uncached) => {}
                 Some(Fault::Long) => self.source.runs.lock().await.expect_long(),
                 Some(Fault::Expired) => self.after_expiry().await?,
                 Some(Fault::Staged) => {

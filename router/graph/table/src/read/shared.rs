@@ -5,16 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use parking_lot::Mutex;
-use undb_graph_model::{Error, Result, VertexId};
+use undb_graph_model::{Error, Result};
 
-use super::cache::Neighbourhoods;
+use super::cache::Answers;
+use super::generation::Validations;
 use crate::Index;
 
 #[derive(Clone, Copy, Debug)]
 pub struct SharedOptions {
     /// Of all queries together; beyond it they fail with [`Error::Busy`].
     pub memory_bytes: u64,
-    /// Beside that.
+    /// Beside that. 0 turns the cache off.
     pub cache_bytes: u64,
 }
 
@@ -30,9 +31,10 @@ pub struct Shared {
     memory: Arc<Memory>,
     /// Only tenants that have proven who they are have an entry. Leaf lock.
     tenants: Arc<Mutex<HashMap<String, Arc<Memory>>>>,
-    pub(super) cache: Arc<Neighbourhoods>,
+    pub(super) cache: Arc<Answers>,
     /// Part of each key of the cache: what one client has read of one table is shown to no other.
     pub(super) opening: u64,
+    pub(super) validations: Arc<Validations>,
     /// As last seen; a guess, which each lookup checks.
     pub(super) indexes: Arc<Mutex<Vec<Index>>>,
 }
@@ -47,8 +49,9 @@ impl Shared {
     pub fn new(options: SharedOptions) -> Self {
         let pool = Arc::new(Pool { bytes_max: options.memory_bytes, bytes: 0.into(), pages: 0.into() });
         let memory = Arc::new(Memory { pool, tenant_bytes: None });
-        let cache = Arc::new(Neighbourhoods::new(options.cache_bytes));
-        Self { memory, tenants: Arc::default(), opening: cache.open(), cache, indexes: Arc::default() }
+        let cache = Arc::new(Answers::new(options.cache_bytes));
+        let (tenants, validations, indexes) = Default::default();
+        Self { memory, tenants, opening: cache.open(), cache, validations, indexes }
     }
 
     /// What the queries hold now.
@@ -62,12 +65,12 @@ impl Shared {
 
     /// For another table, or another client of one.
     pub(crate) fn apart(&self) -> Self {
-        Self { opening: self.cache.open(), indexes: Arc::default(), ..self.clone() }
-    }
-
-    /// To be called after edges of these vertices were written, or may have been.
-    pub(crate) fn forget<'a>(&self, ends: impl IntoIterator<Item = &'a VertexId>) {
-        ends.into_iter().for_each(|end| self.cache.forget(end));
+        Self {
+            opening: self.cache.open(),
+            validations: Arc::default(),
+            indexes: Arc::default(),
+            ..self.clone()
+        }
     }
 
     pub(super) fn memory(&self, tenant: Option<&str>) -> Arc<Memory> {

@@ -20,6 +20,9 @@ impl Reader {
         properties: &Properties,
         filter: Option<Filter>,
     ) -> Result<Answer<Vec<Option<Vertex>>>> {
+        if ids.is_empty() {
+            return answer(Vec::new(), Ok(()));
+        }
         let records = if wanted(properties) == Wanted::Keys && filter.is_none() { 1 } else { 2 };
         let mut plans = [
             Plan { wanted: Wanted::Value, ..plan_of(layout::LABELS) },
@@ -50,10 +53,9 @@ impl Reader {
             let properties =
                 if properties.is_empty() { Fields::new() } else { layout::decode_properties(&properties)? };
             let Some(properties) = judged(here.as_ref(), properties) else { return Ok(()) };
-            self.meter
-                .keep(size_of::<Vertex>() + LABELS_BYTES + 4 * labels.len() + fields_bytes(&properties))?;
-            found[at] =
-                Some(Vertex { id: ids[at].clone(), labels: layout::decode_labels(&labels)?, properties });
+            let vertex = Vertex { id: ids[at].clone(), labels: layout::decode_labels(&labels)?, properties };
+            self.meter.keep(vertex_bytes(&vertex))?;
+            found[at] = Some(vertex);
             Ok(())
         };
         let ranges =
@@ -61,6 +63,11 @@ impl Reader {
         let ended = self.read(ranges, &mut take).await;
         answer(found, ended)
     }
+}
+
+pub(super) fn vertex_bytes(vertex: &Vertex) -> usize {
+    let labels: usize = vertex.labels.iter().map(|label| 16 + label.len()).sum();
+    size_of::<Vertex>() + LABELS_BYTES + labels + fields_bytes(&vertex.properties)
 }
 
 /// What a store would have given by this plan.

@@ -26,6 +26,8 @@ pub(crate) struct Known {
     view: Mutex<Option<Arc<View>>>,
     /// Of which graph, and those that are left.
     ids: Mutex<(u64, Range<i64>)>,
+    /// The header of the last attempt, unless that has failed.
+    pub(super) header: Mutex<Option<Arc<super::transaction::Header>>>,
     /// Held while this process finishes the staged commit of another.
     pub(super) finishing: tokio::sync::Mutex<()>,
 }

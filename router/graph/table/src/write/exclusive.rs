@@ -125,7 +125,8 @@ impl GraphTable {
         let checks = Arc::new(Checks::default());
         let view = self.checking(checks.clone()).transactional_view().await?;
         let commit = self.commit_with(checks.take().expect("the check of one key is within the limits"));
-        let Plan { resolved, violation } = self.plan(changes, reads, &view).await?;
+        let Plan { resolved, violation } =
+            self.plan(changes, reads, &view, super::resolve::fresh(changes, &view)).await?;
         if let Some(violation) = violation {
             return Ok(Decision::Violation(violation));
         }
@@ -175,9 +176,7 @@ impl GraphTable {
                 return Ok(());
             }
             let Some(staged) = self.read_staged(lock).await? else { return Ok(()) };
-            let applied = self.apply_staged(&staged, &check).await;
-            self.forget_cached(&staged.units);
-            if applied? {
+            if self.apply_staged(&staged, &check).await? {
                 let pieces = (0..PIECES_MAX).map(|number| Mutation::delete(staged_key(number)));
                 let end: Batch = pieces.chain([release(lock), touch(catalog_key()).overdrawing()]).collect();
                 return self.write_batch(end).await.map(drop);

@@ -34,18 +34,17 @@ mod turn;
 mod unique;
 mod validate;
 
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures::future::BoxFuture;
-use undb_graph_model::{Changes, Edge, EdgeChange, Error, ReadSet, Result, Vertex, VertexChange, VertexId};
+use undb_graph_model::{Changes, Edge, EdgeChange, Error, ReadSet, Result, Vertex, VertexChange};
 use undb_runtime::Backoff;
 use undb_sdk::Turn;
 use undb_types::TRANSACTION_PARTS_MAX;
 
 use crate::GraphTable;
 use crate::error::unwritten;
-use crate::layout;
-use crate::layout::intent::{Effect, Unit};
 
 pub(crate) use catalog::Known;
 pub use check::{CHANGES_LEN_MAX, check_edge, check_vertex};
@@ -144,6 +143,7 @@ impl GraphTable {
         }
         check::reads(reads)?;
         let outcome = self.commit_by_protocol(changes, reads, turn).await;
+        self.commits.fetch_add(1, SeqCst);
         let result = match &outcome {
             Ok(()) => "ok",
             Err(Error::Ambiguous(_)) => "ambiguous",
@@ -178,13 +178,6 @@ impl GraphTable {
             }
             self.check_time(first)?;
         }
-    }
-
-    /// To be called after the units were written, or may have been.
-    fn forget_cached(&self, units: &[Unit]) {
-        let changed = units.iter().filter(|unit| unit.effect != Effect::Nothing);
-        let ends: Vec<VertexId> = changed.filter_map(|unit| layout::vertex_of(&unit.hash).ok()).collect();
-        self.shared.forget(&ends);
     }
 
     /// The stores' time where it is known: all processes have about the same.

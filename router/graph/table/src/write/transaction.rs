@@ -7,6 +7,9 @@
 //! A check is coarser than a digest: it also fails after a change to a property that the transaction did not use. A failed
 //! check therefore only starts another attempt, and the caller gets a conflict only if a digest differs.
 //!
+//! A first attempt with writes reuses the catalog and the checks of the process's last commit, and assumes that a few fresh IDs are
+//! unused. The stores verify both, and the next attempt reads them. An insert therefore needs no read before its commit.
+//!
 //! ## Why the proxy validates before the stores do
 //!
 //! A statement reads through pushdown queries, which return no checks. A check is also coarser than what a statement uses: it
@@ -35,7 +38,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::{join, try_join};
 use undb_graph_model::{Changes, Error, ReadSet, Result};
-use undb_sdk::{Check, Commit, ErrorCode, Key, Mutation, Turn};
+use undb_sdk::{Check, Commit, ErrorCode, Key, Mutation, Span, Turn};
 
 use super::catalog::View;
 use super::requests::{Piece, put};
@@ -53,6 +56,8 @@ const CONFLICTS_MAX: u32 = 5;
 const OPTIMISTIC_FOR: Duration = Duration::from_secs(5);
 /// Together with the checks, this is well within a store's limit.
 const MUTATIONS_MAX: usize = 100_000;
+/// More fresh IDs are read, because the check of an assumption locks a range, which costs the stores more than a key.
+const ASSUMED_IDS_MAX: usize = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
@@ -62,6 +67,12 @@ pub(super) enum Outcome {
     /// Another commit holds the graph's lock.
     Locked,
     TooLarge,
+}
+
+/// The catalog, with the checks that it is unchanged and that the graph is not locked.
+pub(super) struct Header {
+    view: Arc<View>,
+    checks: Vec<Check>,
 }
 
 /// What a commit would write.
@@ -88,8 +99,18 @@ impl GraphTable {
         if is_optimistic && turn.is_none() {
             label_turn = self.take_label_turn(changes, reads).await;
         }
+        let mut assumed = self.known.header.lock().clone().filter(|_| !is_empty(changes) && turn.is_none());
         while is_optimistic {
-            let outcome = self.attempt(changes, reads, turn.take(), began_ms).await?;
+            let is_assumed = assumed.is_some();
+            let attempted = self.attempt(changes, reads, assumed.take(), turn.take(), began_ms).await;
+            if matches!(attempted, Ok(Outcome::Conflict | Outcome::Locked) | Err(Error::Invalid(_))) {
+                *self.known.header.lock() = None;
+            }
+            let outcome = match attempted {
+                // The checks may belong to an earlier table of this name, or to another site.
+                Err(Error::Invalid(_)) if is_assumed => continue,
+                other => other?,
+            };
             match outcome {
                 Outcome::Committed => return Ok(()),
                 Outcome::TooLarge => break,
@@ -121,16 +142,26 @@ impl GraphTable {
         &self,
         changes: &Changes,
         reads: &ReadSet,
+        assumed: Option<Arc<Header>>,
         turn: Option<Turn>,
         began_ms: u64,
     ) -> Result<Outcome> {
+        let assumes_fresh_ids = assumed.is_some();
+        let header = match assumed {
+            Some(header) => Some(header),
+            None => self.read_header().await?,
+        };
+        let Some(header) = header else { return Ok(Outcome::Locked) };
         let checks = Arc::new(Checks::for_commit(!is_empty(changes)));
-        let graph = self.checking(checks.clone());
-        let (view, lock) = try_join(graph.transactional_view(), graph.metas_of(vec![lock_key()])).await?;
-        if !lock.is_empty() {
-            return Ok(Outcome::Locked);
+        checks.extend(&header.checks);
+        let mut fresh = resolve::fresh(changes, &header.view);
+        if assumes_fresh_ids && fresh.len() <= ASSUMED_IDS_MAX {
+            for Key { hash, sort } in fresh.drain(..) {
+                checks.add_empty_range(self.table.empty_check(&Span::Within(hash, sort)).map_err(from_sdk)?);
+            }
         }
-        let Plan { resolved, violation } = graph.plan(changes, reads, &view).await?;
+        let Plan { resolved, violation } =
+            self.checking(checks.clone()).plan(changes, reads, &header.view, fresh).await?;
         if checks.is_outdated() {
             return Ok(Outcome::Conflict);
         }
@@ -146,6 +177,17 @@ impl GraphTable {
         }
     }
 
+    /// Returns `None` if another commit holds the graph's lock.
+    async fn read_header(&self) -> Result<Option<Arc<Header>>> {
+        let checks = Arc::new(Checks::default());
+        let graph = self.checking(checks.clone());
+        let (view, lock) = try_join(graph.transactional_view(), graph.metas_of(vec![lock_key()])).await?;
+        let checks = checks.take().expect("the checks of two keys are within the limits");
+        let header = lock.is_empty().then(|| Arc::new(Header { view, checks }));
+        self.known.header.lock().clone_from(&header);
+        Ok(header)
+    }
+
     pub(super) async fn transactional_view(&self) -> Result<Arc<View>> {
         self.view_now()
             .await?
@@ -154,11 +196,18 @@ impl GraphTable {
     }
 
     /// A conflict wins over other errors: a MERGE that lost a race must run again and match the winner's vertex.
-    pub(super) async fn plan(&self, changes: &Changes, reads: &ReadSet, view: &View) -> Result<Plan> {
+    /// No record may exist at the keys in `fresh`.
+    pub(super) async fn plan(
+        &self,
+        changes: &Changes,
+        reads: &ReadSet,
+        view: &View,
+        fresh: Vec<Key>,
+    ) -> Result<Plan> {
         let validator = Validator::new(self, &view.catalog.indexes);
         let plan = async {
             let labels = self.values_of(resolve::labels_wanted(changes));
-            let (labels, used) = try_join(labels, self.metas_of(resolve::fresh(changes, view))).await?;
+            let (labels, used) = try_join(labels, self.metas_of(fresh)).await?;
             self.refuse_used_ids(&used).await?;
             let found = self.read_changed(changes, view, labels).await?;
             let resolved = resolve::resolve(changes, view, &found)?;
@@ -204,9 +253,7 @@ impl GraphTable {
         }
         let commit =
             mutations.into_iter().fold(commit, |commit, mutation| commit.write(&self.table, mutation));
-        let outcome = self.run_commit(commit).await;
-        self.forget_cached(&resolved.units);
-        outcome
+        self.run_commit(commit).await
     }
 
     pub(super) async fn run_commit(&self, commit: Commit) -> Result<Outcome> {

@@ -52,13 +52,11 @@ impl GraphTable {
             return Ok(false);
         }
         let update = Update { unit: &resolved.units[0], version: labels.version, view: &view };
-        let is_done = if reads.is_empty() {
+        if reads.is_empty() {
             self.write_update(&update, Mutation::check(update.unit.claim_key(), Expect::Absent)).await
         } else {
             self.update_under_claim(&update, reads).await
-        };
-        self.shared.forget([id]);
-        is_done
+        }
     }
 
     async fn update_under_claim(&self, update: &Update<'_>, reads: &ReadSet) -> Result<bool> {

@@ -118,12 +118,6 @@ impl GraphTable {
 
     /// Uses up the claims that the intent still has on these.
     pub(in crate::write) async fn apply(&self, id: IntentId, units: &[Unit]) -> Result<()> {
-        let outcome = self.use_claims(id, units).await;
-        self.forget_cached(units);
-        outcome
-    }
-
-    async fn use_claims(&self, id: IntentId, units: &[Unit]) -> Result<()> {
         let (mut left, owner) = (units.to_vec(), id.encode());
         while !left.is_empty() {
             let mut pieces = Vec::with_capacity(left.len());
