@@ -1,17 +1,19 @@
 //! Exports and large Redis reads see one moment while other clients write.
 
-use crate::harness::shared::{dev, table};
-use crate::harness::{RedisClient, eventually, must};
+use crate::backup::world::PATIENCE;
+use crate::harness::shared::{client, dev, table, table_with};
+use crate::harness::{Dev, RedisClient, Result, Site, eventually, must};
 use bytes::Bytes;
 use futures::future::join;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use undb_redis::command::{Contender, Context, Resources, command};
+use undb_redis::export::{ReadError, ValueReader};
 use undb_redis::resp::Reply;
 use undb_redis::room::Room;
-use undb_sdk::Table;
+use undb_sdk::{Client, Key, Options, Table, Timeouts};
 
 const MEMBERS: usize = 3000;
 
@@ -21,11 +23,11 @@ async fn connect(table: &Table) -> RedisClient {
 
 /// Runs `work` while another connection repeats the transactions that `lines` returns for 0, 1 and so on.
 async fn during_writes<T>(
-    table: &Table,
+    writer: RedisClient,
     lines: impl Fn(usize) -> Vec<String>,
     work: impl Future<Output = T>,
 ) -> T {
-    let (writer, is_over) = (connect(table).await, Cell::new(false));
+    let is_over = Cell::new(false);
     let write = async {
         let mut committed = 0;
         while !is_over.get() {
@@ -91,22 +93,117 @@ async fn a_snapshot_export_of_a_bank_has_the_exact_total() {
             assert_eq!(lines.lines().map(balance).sum::<i64>(), 100 * accounts.len() as i64, "{lines}");
         }
     };
-    during_writes(&bank, transfer, exports).await;
+    during_writes(connect(&bank).await, transfer, exports).await;
 }
 
 #[tokio::test]
 async fn exports_and_commands_read_each_busy_value_at_one_moment() {
-    let (source, copy) = (table("export-busy", 2).await, table("export-busy-copy", 1).await);
-    let (redis, dir) = (connect(&source).await, tempfile::tempdir().expect("temp dir"));
+    let source = table("export-busy", 2).await;
+    let redis = connect(&source).await;
+    export_busy_values(&source, expect_balanced_values(&redis)).await;
+}
+
+#[tokio::test]
+async fn on_sled_an_export_reads_each_busy_value_at_one_moment() {
+    const NAME: &str = "export-sled";
+    let class = json!({"apiVersion": "undb.io/v1alpha1", "kind": "StoreCluster", "metadata": {"name": NAME},
+        "spec": {"engine": {"type": "sled"}}});
+    client().await.admin().apply(class.to_string(), false).await.expect("applied");
+    let spec = json!({"storeCluster": NAME, "partitioning": {"type": "hash", "shards": 1}});
+    export_busy_values(&table_with(NAME, spec).await, async {}).await;
+}
+
+/// Fills a table, runs `reads` and an export while its values change, and checks a copy that is imported from the export.
+async fn export_busy_values(source: &Table, reads: impl Future<Output = ()>) {
+    let (redis, dir) = (connect(source).await, tempfile::tempdir().expect("temp dir"));
+    let copy = table(&format!("{}-copy", source.name()), 1).await;
     fill(&redis).await;
     let file = dir.path().join("dump.rdb").display().to_string();
     let reads = async {
-        expect_balanced_values(&redis).await;
-        run(format!("export --table export-busy {file}")).await;
+        reads.await;
+        run(format!("export --table {} {file}", source.name())).await;
     };
-    during_writes(&source, move_point, reads).await;
-    run(format!("import --table export-busy-copy {file}")).await;
+    during_writes(redis, move_point, reads).await;
+    run(format!("import --table {} {file}", copy.name())).await;
     expect_balanced_values(&connect(&copy).await).await;
+}
+
+/// Reads the hash of `fill` without a snapshot, and runs `between` after its first batch. Returns the number of its fields.
+async fn read_hash(api: &str, table: &str, between: impl Future<Output = ()>) -> Result<usize, ReadError> {
+    let timeouts = Timeouts { connect: PATIENCE, read: PATIENCE, ..Timeouts::default() };
+    let options = Options::new([api]).timeouts(timeouts).with_raw_records();
+    let table = Client::connect(options).await?.table(table).await?;
+    let top = table.get("hash").await?.expect("the hash");
+    let mut reader = ValueReader::new(&table, Key::from("hash"), top, &[])?;
+    let mut fields = reader.next_batch().await?.expect("a batch").records.len();
+    assert!(fields < MEMBERS, "the hash needs several batches");
+    between.await;
+    while let Some(batch) = reader.next_batch().await? {
+        fields += batch.records.len();
+    }
+    reader.finish().await.map(|_| fields)
+}
+
+#[tokio::test]
+async fn a_hash_that_changes_between_two_batches_is_not_returned() {
+    let table = table("export-two-passes", 1).await;
+    let redis = connect(&table).await;
+    fill(&redis).await;
+    for change in ["HSET hash player0000 -1 player2999 1", "HSET hash a 0", "HDEL hash a"] {
+        let between = async { must(redis.repeat(&[change.into()]).await) };
+        let read = read_hash(&dev().api, table.name(), between).await;
+        assert!(matches!(read, Err(ReadError::Changed)), "{change}: {read:?}");
+    }
+    let between = async { must(redis.repeat(&["HSET other field 1".into()]).await) };
+    assert_eq!(must(read_hash(&dev().api, table.name(), between).await), MEMBERS);
+}
+
+/// Returns the number of the hash fields in an export in JSON Lines, and the sum of their values.
+fn field_totals(lines: &str) -> (usize, i64) {
+    let records = lines.lines().map(|line| must(serde_json::from_str::<Value>(line)));
+    let fields = records.filter(|record| record["kind"] == undb_types::redis_kind::FIELD);
+    let points: Vec<i64> =
+        fields.map(|field| must(field["value"].as_str().expect("a value").parse())).collect();
+    (points.len(), points.iter().sum())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_secondary_site_exports_whole_hashes_or_says_what_to_do() -> Result<()> {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let [east, west] = ["east", "west"]
+        .map(|name| Dev::start_at(&dir.path().join(name), ["127.0.0.1:0"; 3], &["--stores", "1"]));
+    let primary = Site::new("east", &east.api, &east.resp, dir.path())?;
+    let secondary = Site::new("west", &west.api, &west.resp, dir.path())?;
+    for site in [&primary, &secondary] {
+        site.table("t", json!({"replication": {"factor": 1}, "changes": {}})).await?;
+    }
+    primary.good(&format!("link add t --to {} --active", west.api)).await?;
+    let redis = primary.redis("t").await?;
+    fill(&redis).await;
+    redis.repeat(&["HSET small a 0 b 0".into()]).await?;
+    secondary.catch_up("t").await?;
+    let whole = (MEMBERS + 2, 0);
+    assert_eq!(field_totals(&secondary.good("export --table t").await?), whole);
+
+    let between = async {
+        must(redis.repeat(&["HSET hash player0000 -1 player2999 1".into()]).await);
+        must(secondary.catch_up("t").await);
+    };
+    let read = read_hash(&west.api, "t", between).await;
+    assert!(matches!(read, Err(ReadError::Changed)), "{read:?}");
+
+    let change_small = |_| vec!["HINCRBY small a -1".to_owned(), "HINCRBY small b 1".to_owned()];
+    let lines =
+        during_writes(primary.redis("t").await?, change_small, secondary.good("export --table t")).await?;
+    assert_eq!(field_totals(&lines), whole);
+
+    // Whether a large value ever holds still depends on the pace of the link.
+    let ran = during_writes(redis, move_point, secondary.run("export --table t")).await?;
+    match ran.code {
+        0 => assert_eq!(field_totals(&ran.text()), whole),
+        code => assert!(code == 3 && ran.says("pause its writers"), "{ran}"),
+    }
+    Ok(())
 }
 
 async fn call(cx: &Context, line: &str) -> Reply {

@@ -1,13 +1,18 @@
 //! Reads a Redis value of any size in batches, for `undb export`.
 //!
 //! Pages never change, so a collection is read as it was when its top record was read, or the read ends with
-//! [`ReadError::Changed`]. The fields of a hash change in place, so its batches are of one moment only if the table
-//! reads a snapshot.
+//! [`ReadError::Changed`]. The fields of a hash change in place, so a hash that is not read from a snapshot ends with the same
+//! error unless a second pass finds it unchanged (`confirm.rs`). The table's reads must be linearizable.
+
+mod confirm;
+
+pub use confirm::{read_again, unconfirmed_hashes};
 
 use crate::Failure;
 use crate::collection::{RdbPieces, TreeEntry, Walk};
 use crate::command::{Hash, KIND_HASH};
 use bytes::{Buf, Bytes};
+use confirm::{FieldsSeen, confirm_fields};
 use undb_rdb::Value;
 use undb_sdk::{Key, Record, Scan, ScanOptions, Span, Table};
 use undb_types::redis_kind;
@@ -46,7 +51,7 @@ pub struct ValueBatch {
 }
 
 enum State {
-    Hash { hash: Hash, scan: Option<Box<Scan>>, known: Vec<(Key, Record)>, fields_read: u64 },
+    Hash { hash: Hash, scan: Option<Box<Scan>>, known: Vec<(Key, Record)>, seen: FieldsSeen },
     Collection(Walk, RdbPieces),
 }
 
@@ -64,8 +69,7 @@ impl ValueReader {
     /// Begins at a record for which [`crate::is_redis_top`] holds. `following` are the records that the same page of a scan
     /// has after it, at the same moment. If they include all fields of a hash, nothing more is read.
     pub fn new(table: &Table, key: Key, top: Record, following: &[(Key, Record)]) -> Result<Self, ReadError> {
-        let suffix = redis_kind::parts_prefix(top.kind, &top.value).ok_or(ReadError::Corrupt)?;
-        let prefix = Bytes::from([&key.sort[..], &suffix].concat());
+        let prefix = parts_prefix(&key, &top).ok_or(ReadError::Corrupt)?;
         let state = if top.kind == KIND_HASH {
             let hash = Hash::decode(&top.value)?;
             let is_field =
@@ -78,7 +82,7 @@ impl ValueReader {
                     table.scan(ScanOptions::over(Span::Within(key.hash.clone(), prefix.clone())))?,
                 ));
             }
-            State::Hash { hash, scan, known, fields_read: 0 }
+            State::Hash { hash, scan, known, seen: FieldsSeen::default() }
         } else {
             let walk = Walk::new(&top.value).ok_or(ReadError::Corrupt)?;
             let pieces = RdbPieces::new(top.kind, walk.header.clone());
@@ -87,8 +91,8 @@ impl ValueReader {
         Ok(Self { table: table.clone(), key, top, prefix, state })
     }
 
-    /// Returns true if the batches may be of different moments without an error.
-    pub fn may_mix_moments(&self) -> bool {
+    /// Returns true if [`Self::finish`] must read the fields of a hash again, which a snapshot would save.
+    pub fn needs_second_pass(&self) -> bool {
         matches!(self.state, State::Hash { scan: Some(_), .. }) && !self.table.is_at_snapshot()
     }
 
@@ -103,13 +107,13 @@ impl ValueReader {
     pub async fn next_batch(&mut self) -> Result<Option<ValueBatch>, ReadError> {
         let (walk, pieces) = match &mut self.state {
             State::Collection(walk, pieces) => (walk, pieces),
-            State::Hash { scan, known, fields_read, .. } => {
+            State::Hash { scan, known, seen, .. } => {
                 let records = match scan {
                     Some(scan) => scan.next_page().await?,
                     None => Some(std::mem::take(known)).filter(|known| !known.is_empty()),
                 };
                 let Some(records) = records else { return Ok(None) };
-                *fields_read += records.len() as u64;
+                seen.add(&records);
                 let field = |(key, record): &(Key, Record)| {
                     (key.sort.slice(self.prefix.len()..), record.value.clone())
                 };
@@ -141,28 +145,27 @@ impl ValueReader {
 
     /// After the last batch, returns the top record that matches the batches, and the last pieces. There is at least one piece.
     pub async fn finish(self) -> Result<(Record, Vec<Value>), ReadError> {
-        let (hash, is_scanned, len) = match self.state {
+        let needs_second_pass = self.needs_second_pass();
+        let (hash, seen) = match self.state {
             State::Collection(_, pieces) => return Ok((self.top, pieces.finish()?)),
-            State::Hash { hash, scan, fields_read, .. } => (hash, scan.is_some(), fields_read),
+            State::Hash { hash, seen, .. } => (hash, seen),
         };
         let mut top = self.top;
-        if is_scanned && !self.table.is_at_snapshot() {
-            // The fields of a hash that was deleted or has expired can disappear in the middle of the scan.
-            let is_same = |now: &Record| {
-                now.kind == KIND_HASH
-                    && Hash::decode(&now.value).is_ok_and(|it| it.generation == hash.generation)
-            };
-            let now = self.table.get(&self.key).await?.filter(is_same).ok_or(ReadError::Changed)?;
-            if len == 0 && now.version != top.version {
-                return Err(ReadError::Changed);
-            }
+        if needs_second_pass {
+            let fields = Span::Within(self.key.hash.clone(), self.prefix);
+            confirm_fields(&self.table, &self.key, top.version, fields, seen).await?;
         }
-        if len == 0 {
+        if seen.count == 0 {
             return Err(ReadError::Corrupt);
         }
-        top.value = Hash { len, ..hash }.encode();
+        top.value = Hash { len: seen.count, ..hash }.encode();
         Ok((top, vec![Value::Hash(Vec::new())]))
     }
+}
+
+/// Returns what the sort keys of a value's fields or pages begin with.
+fn parts_prefix(key: &Key, top: &Record) -> Option<Bytes> {
+    Some([&key.sort[..], &redis_kind::parts_prefix(top.kind, &top.value)?].concat().into())
 }
 
 /// Reads as many of the first pages as fit into a batch. Returns `None` if one is missing.

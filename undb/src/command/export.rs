@@ -324,7 +324,9 @@ impl Target {
             Omission::SortKey(_) | Omission::Kind(_) | Omission::SameName(_) => {
                 (Exit::Invalid, "use --format jsonl")
             }
-            Omission::Changing(_) => (Exit::Unavailable, "pause its writers"),
+            Omission::Changing(_) => {
+                (Exit::Unavailable, "pause its writers, export a linked table at its primary site")
+            }
             Omission::Corrupt(_) => (Exit::Corrupt, "delete or restore the key"),
             Omission::TaggedKeys => (Exit::Denied, "add --skip-tagged if there are none"),
         };

@@ -4,6 +4,8 @@
 //! can start over when a write interferes, and so that its length is known before its elements are written.
 //!
 //! A plain export reads a value from a snapshot of its shard if a write has interfered, or if it is a hash that exceeds the scan's page.
+//! Where nothing can be pinned, it reads the value until the reader finds it unchanged, and later attempts take a turn. Marked reads would
+//! save the second pass over a hash, but a secondary site refuses them, and writes to other keys of a busy shard can fail them.
 
 use super::snapshot::{PinnedTable, ShardSnapshot};
 use super::{Error, LITERAL, NAMING, Omission, OnProgress, csv, record_json, stored_bytes};
@@ -11,7 +13,7 @@ use futures::future::LocalBoxFuture;
 use std::io::{self, BufWriter, Seek, Write};
 use std::path::PathBuf;
 use undb_rdb::{FileChecksum, KeyEncoder, StreamEncoding, Value};
-use undb_redis::export::{ReadError, ValueReader};
+use undb_redis::export::{ReadError, ValueReader, read_again, unconfirmed_hashes};
 use undb_redis::{RedisPart, Selection, is_redis_top, stored_key};
 use undb_sdk::{ErrorCode, Key, Record, Span, Table, Turn, TurnMode};
 use undb_terminal::bytes_text::escaped;
@@ -115,7 +117,7 @@ struct Export<'a> {
 /// Why a Redis value was not written.
 #[derive(Debug, thiserror::Error)]
 enum ValueError {
-    #[error("the value cannot be read at one moment without a snapshot")]
+    #[error("the value should be read from a snapshot")]
     NeedsSnapshot,
     #[error(transparent)]
     Read(#[from] ReadError),
@@ -201,8 +203,10 @@ impl Export<'_> {
         let (mut scan, mut bytes) = (self.selection.scan(false, false, PAGE_LEN)?, 0);
         while let Some(page) = scan.next_page().await? {
             self.shard.close_if_old().await;
+            let unconfirmed = unconfirmed_hashes(self.table, &page).await?;
             for (at, (key, record)) in page.iter().enumerate() {
-                let following = if scan.is_page_of_one_moment { &page[at + 1..] } else { &[] };
+                let is_whole = scan.is_page_of_one_moment && !unconfirmed.contains(&key.hash);
+                let following = if is_whole { &page[at + 1..] } else { &[] };
                 match RedisPart::of(key, record.kind) {
                     None => self.write_key(key, record.clone(), following).await?,
                     // A bulk import loads records as they are, so it needs the registry of collections.
@@ -271,14 +275,16 @@ impl Export<'_> {
     async fn write_again(&mut self, key: &Key, name: &Key, attempt: u32) -> Result<bool, ValueError> {
         let live = self.table;
         let pinned = self.shard.table_for(live, key).await.map_err(ReadError::Table)?;
-        let turn = if pinned.is_none() && attempt >= ATTEMPTS_WITHOUT_TURN {
+        let turn = if pinned.is_none() && attempt >= ATTEMPTS_WITHOUT_TURN && !live.is_at_secondary_site() {
             live.take_turn(std::slice::from_ref(key), TurnMode::Shared).await.ok().flatten()
         } else {
             None
         };
         let table = pinned.as_ref().unwrap_or(live);
-        let Some(record) = table.get(key).await.map_err(ReadError::Table)? else { return Ok(false) };
-        self.write_record(table, key, name, record, &[], turn).await
+        let Some((record, following)) = read_again(table, key).await.map_err(ReadError::Table)? else {
+            return Ok(false);
+        };
+        self.write_record(table, key, name, record, &following, turn).await
     }
 
     /// Writes a key whose record was read from `table`. Returns true if the format loses its kind.
@@ -294,7 +300,7 @@ impl Export<'_> {
         let is_rdb = self.options.format == Format::Rdb;
         let loses_kind = if is_redis_top(key, record.kind, &record.value) {
             let reader = ValueReader::new(table, key.clone(), record, following)?;
-            if reader.may_mix_moments() && self.shard.can_pin {
+            if reader.needs_second_pass() && self.shard.can_pin {
                 return Err(ValueError::NeedsSnapshot);
             }
             self.write_value(key, name, reader, turn).await?
