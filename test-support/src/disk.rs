@@ -24,9 +24,16 @@ impl SmallDisk {
 
     /// Allocates a file that leaves only `free_bytes` available.
     pub fn fill(&self, free_bytes: u64) -> Result<()> {
-        // An allocation of the very last block fails, but keeps what it has allocated.
-        let script = r#"available() { echo $(($(stat --file-system --format '%a * %S' .))); }
-            fallocate --length $(($(available) - $0)) filler || [ "$(available)" -le "$0" ]"#;
+        // An allocation fails at the very last block, or if a store has written since the measurement, but keeps what it has
+        // allocated. The store may then free other files, so each attempt measures again and appends the difference.
+        let script = r#"excess() { echo $(($(stat --file-system --format '%a * %S' .) - $0)); }
+            touch filler || exit
+            for attempt in $(seq 20); do
+                length=$(excess)
+                [ "$length" -le 0 ] && exit
+                fallocate --offset "$(stat --format %s filler)" --length "$length" filler && exit
+            done
+            [ "$(excess)" -le 0 ]"#;
         run(Command::new("sh").args(["-c", script, &free_bytes.to_string()]).current_dir(&self.at))
     }
 
