@@ -1,7 +1,7 @@
 //! A Redis connection that writes test data, and reads whole values of every type.
 
 use crate::{HarnessError, PATIENCE, Poll, Result, ensure};
-use redis::aio::MultiplexedConnection;
+use redis::aio::{ConnectionLike, MultiplexedConnection};
 use redis::{FromRedisValue, Value};
 use std::collections::BTreeMap;
 
@@ -36,6 +36,14 @@ fn command(line: &str) -> redis::Cmd {
 
 fn failed(line: &str) -> impl FnOnce(redis::RedisError) -> HarnessError {
     move |error| HarnessError::Other(format!("{line:.80}: {error}"))
+}
+
+fn first(lines: &[String]) -> &str {
+    lines.first().map_or("", |line| line)
+}
+
+fn in_transaction(lines: &[String]) -> Vec<String> {
+    [&["MULTI".to_owned()], lines, &["EXEC".to_owned()]].concat()
 }
 
 impl RedisClient {
@@ -77,23 +85,43 @@ impl RedisClient {
 
     /// Runs commands between `MULTI` and `EXEC`.
     pub async fn transaction(&self, lines: &[String]) -> Result<()> {
-        self.send(redis::pipe().atomic(), lines).await
+        self.send(&in_transaction(lines)).await.map_err(failed(first(lines)))
+    }
+
+    /// Runs one write, or a transaction of several, and repeats it after the errors of an overloaded cluster. Returns the number
+    /// of earlier attempts that may have been applied too.
+    pub async fn write_patiently(&self, lines: &[String]) -> Result<i64> {
+        let sent = if lines.len() == 1 { lines.to_vec() } else { in_transaction(lines) };
+        let (poll, mut ambiguous) = (Poll::new(format!("a reply to {:.80}", first(lines))), 0);
+        while let Err(error) = self.send(&sent).await {
+            match error.code() {
+                Some("AMBIGUOUS") => ambiguous += 1,
+                // These attempts had no effect.
+                Some("DEADLINE_EXCEEDED" | "BUSY") => {}
+                _ => return Err(failed(first(lines))(error)),
+            }
+            poll.pause(error).await?;
+        }
+        Ok(ambiguous)
     }
 
     /// Runs idempotent commands in a pipeline, and repeats them until all succeed.
     pub async fn repeat(&self, lines: &[String]) -> Result<()> {
         let poll = Poll::new("Redis commands to succeed");
-        while let Err(error) = self.send(&mut redis::pipe(), lines).await {
+        while let Err(error) = self.send(lines).await.map_err(failed(first(lines))) {
             poll.pause(error).await?;
         }
         Ok(())
     }
 
-    async fn send(&self, pipeline: &mut redis::Pipeline, lines: &[String]) -> Result<()> {
+    /// Sends a pipeline, and returns the first error in its replies. The atomic pipelines of redis-rs hide the error of an `EXEC`.
+    async fn send(&self, lines: &[String]) -> redis::RedisResult<()> {
+        let mut pipeline = redis::pipe();
         for line in lines {
             pipeline.add_command(command(line));
         }
-        pipeline.query_async(&mut self.0.clone()).await.map_err(failed(lines.first().map_or("", |line| line)))
+        let replies = self.0.clone().req_packed_commands(&pipeline, 0, lines.len()).await?;
+        Value::Array(replies).extract_error().map(drop)
     }
 
     /// Sets `count` keys that begin with `prefix` to random strings of `len` bytes, and returns the keys in order.

@@ -71,25 +71,28 @@ async fn multi_and_scripts_keep_the_total(table: &Table, keys: &[String]) {
     let keys = &keys[..3];
     let redis = connect(table).await;
     must(redis.run(&mset(keys, 0)).await);
-    let multis = async {
-        for _ in 0..ROUNDS {
-            must(
-                redis
-                    .transaction(&[format!("DECRBY {} 10", keys[0]), format!("INCRBY {} 10", keys[1])])
-                    .await,
-            );
-        }
-    };
-    let scripts = async {
+    // An attempt with an ambiguous outcome is repeated, so its transfer may be applied twice.
+    let transfer = async |lines: &[String], ambiguous: &Cell<i64>| {
         let redis = connect(table).await;
         for _ in 0..ROUNDS {
-            must(redis.run(&format!("EVAL {TRANSFER} 2 {} {}", keys[1], keys[2])).await);
+            ambiguous.set(ambiguous.get() + must(redis.write_patiently(lines).await));
         }
     };
+    let multi = [format!("DECRBY {} 10", keys[0]), format!("INCRBY {} 10", keys[1])];
+    let script = [format!("EVAL {TRANSFER} 2 {} {}", keys[1], keys[2])];
+    let (ambiguous_multis, ambiguous_scripts) = (Cell::new(0), Cell::new(0));
+    let writes = join(transfer(&multi, &ambiguous_multis), transfer(&script, &ambiguous_scripts));
     let check = |seen: &[i64]| assert_eq!(seen.iter().sum::<i64>(), 0, "MGET returns {seen:?}");
-    read_during(table, keys, join(multis, scripts), check).await;
-    let balances: Vec<i64> = must(redis.query(&format!("MGET {}", keys.join(" "))).await);
-    assert_eq!(balances, [-10 * ROUNDS, 9 * ROUNDS, ROUNDS]);
+    read_during(table, keys, writes, check).await;
+    let balances: Vec<i64> = must(redis.query_patiently(&format!("MGET {}", keys.join(" "))).await);
+    let (multis, scripts) = (-balances[0] / 10, balances[2]);
+    assert_eq!(balances, [-10 * multis, 10 * multis - scripts, scripts]);
+    for (applied, ambiguous) in [(multis, ambiguous_multis.get()), (scripts, ambiguous_scripts.get())] {
+        assert!(
+            (ROUNDS..=ROUNDS + ambiguous).contains(&applied),
+            "{balances:?} after {ambiguous} ambiguous attempts"
+        );
+    }
 }
 
 async fn a_watched_key_of_another_shard_aborts_exec(table: &Table, keys: &[String]) {
