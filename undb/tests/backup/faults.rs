@@ -2,6 +2,7 @@
 
 use crate::backup::stepped::{Stepped, Stop};
 use crate::backup::world::{World, copy_of, files, key, memory, named, put, verify};
+use crate::harness::eventually;
 use object_store::ObjectStoreExt;
 use object_store::memory::InMemory;
 use object_store::path::Path;
@@ -264,10 +265,28 @@ async fn a_table_beyond_its_quota_is_refused_before_anything_is_made() {
     store.put(&path, file.into()).await.expect("written");
 
     let refused = world.restore(&place, &id, &named("again")).await.expect_err("too large");
-    assert!(refused.to_string().contains("its quota was 1024"), "{refused}");
+    assert!(refused.to_string().contains("quota is 1024"), "{refused}");
     assert!(world.object("again").await.is_none());
     world.table("again", json!({})).await;
     assert_eq!(world.restored(&place, &id, "again").await.len(), 40);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_default_quota_that_is_too_small_is_refused_before_the_table_is_made() {
+    let (world, (_store, place)) = (World::single_store().await, memory());
+    world.filled("t", 1, 40).await;
+    let id = world.back_up(&place, "t").await.expect("taken").id;
+    let tenant = json!({"apiVersion": "undb.io/v1alpha1", "kind": "Tenant", "metadata": {"name": "shop"},
+        "spec": {"tables": ["shop-*"], "defaultQuota": {"bytes": "1Ki"}}});
+    let apply = async || {
+        world.client.admin().apply(tenant.to_string(), false).await.map_err(|error| error.to_string())
+    };
+    eventually("the level to allow default quotas", apply).await;
+
+    let refused = world.restore(&place, &id, &named("shop-copy")).await.expect_err("too large");
+    assert!(refused.to_string().contains("default quota is 1024"), "{refused}");
+    assert!(world.object("shop-copy").await.is_none());
+    assert_eq!(world.restored(&place, &id, "elsewhere").await.len(), 40);
 }
 
 #[tokio::test(flavor = "multi_thread")]

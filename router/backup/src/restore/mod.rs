@@ -237,7 +237,7 @@ impl Restoring<'_> {
         };
         let Some((table, state)) = self.pacer.patiently(|| target::open(self.client, object.name())).await?
         else {
-            target::check_quota(&object, done.size)?;
+            target::check_quota(object.name(), target::quota_of_new(self.client, &object).await, done.size)?;
             let parts = read::parts(self.place, done).await?;
             target::partition(self.place, done, &parts, self.wanted.shards, &mut object.spec.partitioning)
                 .await?;
@@ -295,7 +295,7 @@ impl Restoring<'_> {
                 }
             }
         }
-        target::check_default_quota(&state, done.size)?;
+        target::check_quota(&state.name, target::default_quota(&state), done.size)?;
         self.pacer.patiently(|| self.fence.raise(&state, true)).await?;
         Ok(Found::Fillable(Box::new(state)))
     }

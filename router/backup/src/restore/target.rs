@@ -8,10 +8,12 @@ use crate::chunk::bytes_of;
 use crate::format::{Part, Size, TableDone};
 use crate::table_state::TableState;
 use crate::{Error, Place, Result, boundaries, read};
+use serde_json::Value;
 use std::collections::BTreeSet;
 use undb_sdk::{Client, ErrorCode, Partitioning, Table};
 use undb_spec::{
     Metadata, PartitioningSpec, PartitioningType, QuotaSpec, ReplicationSpec, Table as TableObject,
+    matches_table,
 };
 use undb_types::{KeyRange, RESTORE_INSPECTION, decode_key};
 
@@ -123,34 +125,42 @@ fn as_text(key: &[u8]) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
 
-/// A table that was full holds more than its quota. Its stores would refuse the last shards, after hours.
-pub(super) fn check_quota(object: &TableObject, size: Size) -> Result<()> {
-    match object.spec.quota.as_ref().and_then(|quota| quota.bytes).map(|bytes| bytes.bytes()) {
-        Some(quota) if (1..size.bytes).contains(&quota) => Err(Error::Invalid(format!(
-            "table {} would get {} bytes, but its quota was {quota}; create it with `undb apply` and a \
-             larger spec.quota.bytes, then restore again",
-            object.name(),
-            size.bytes
-        ))),
-        _ => Ok(()),
-    }
+/// Refuses a size quota that is below the size of the backup. The stores would refuse the last shards, after hours.
+pub(super) fn check_quota(table: &str, quota: Option<u64>, size: Size) -> Result<()> {
+    let Some(quota) = quota.filter(|quota| (1..size.bytes).contains(quota)) else { return Ok(()) };
+    Err(Error::Invalid(format!(
+        "table {table} would get {} bytes, but its quota or its tenant's default quota is {quota}; delete the table if \
+         it exists, create it with `undb apply` and a larger spec.quota.bytes, then restore again",
+        size.bytes
+    )))
 }
 
-/// Refuses a table that names no size quota, if the default of its tenant is too small. Only a table that exists shows that.
-pub(super) fn check_default_quota(state: &TableState, size: Size) -> Result<()> {
-    let quota = serde_json::from_value::<QuotaSpec>(state.status["quota"]["effective"].clone());
-    match quota.ok().and_then(|quota| quota.bytes).map(|bytes| bytes.bytes()) {
-        Some(quota)
-            if state.object["spec"]["quota"]["bytes"].is_null() && (1..size.bytes).contains(&quota) =>
-        {
-            Err(Error::Invalid(format!(
-                "table {} would get {} bytes, but its tenant's default quota is {quota}; delete the table, \
-                 create it with `undb apply` and a larger spec.quota.bytes, then restore again",
-                state.name, size.bytes
-            )))
-        }
-        _ => Ok(()),
+/// Returns the size quota that a new table would get: its own, or else the smallest default of its tenants.
+pub(super) async fn quota_of_new(client: &Client, object: &TableObject) -> Option<u64> {
+    if let Some(bytes) = object.spec.quota.as_ref().and_then(|quota| quota.bytes) {
+        return Some(bytes.bytes());
     }
+    // A user may not see every tenant, so the default is checked again once the table exists.
+    let tenants = client.admin().get("tenants", "", "").await.ok()?;
+    let default = |json: &String| {
+        let tenant: Value = serde_json::from_str(json).ok()?;
+        let mut patterns = tenant["spec"]["tables"].as_array()?.iter().filter_map(Value::as_str);
+        // The status has `used` only while the tenant's quotas are in force.
+        let applies = !tenant["status"]["used"].is_null()
+            && patterns.any(|pattern| matches_table(pattern, object.name()));
+        quota_bytes(&tenant["spec"]["defaultQuota"]).filter(|_| applies)
+    };
+    tenants.iter().filter_map(default).min()
+}
+
+/// Returns the size quota that an existing table has from its tenants.
+pub(super) fn default_quota(state: &TableState) -> Option<u64> {
+    quota_bytes(&state.status["quota"]["effective"])
+        .filter(|_| state.object["spec"]["quota"]["bytes"].is_null())
+}
+
+fn quota_bytes(quota: &Value) -> Option<u64> {
+    Some(serde_json::from_value::<QuotaSpec>(quota.clone()).ok()?.bytes?.bytes())
 }
 
 /// Keys are encoded for one kind of table.
@@ -196,8 +206,9 @@ mod tests {
         let check = |spec: &str, bytes| {
             let status = r#"{"tableId": 1, "quota": {"effective": {"bytes": "1Ki"}}}"#;
             let json = format!(r#"{{"metadata": {{"name": "t"}}, "spec": {spec}, "status": {status}}}"#);
-            check_default_quota(
-                &TableState::parse(&json).expect("a table"),
+            check_quota(
+                "t",
+                default_quota(&TableState::parse(&json).expect("a table")),
                 Size { bytes, ..Size::default() },
             )
         };
