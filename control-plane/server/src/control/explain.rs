@@ -137,12 +137,13 @@ fn snapshots_at(view: &View<'_>, store_id: u64) -> Option<v1::PinnedSnapshots> {
 
 /// Describes a store's snapshots. The store is the subject of the sentence.
 fn snapshot_words(kept: v1::PinnedSnapshots) -> String {
-    format!(
-        "keeps {}, the oldest for {}, and cannot free {} of garbage because of them",
-        counted(kept.count, "snapshot"),
-        span(kept.oldest_seconds.saturating_mul(1000)),
-        size(kept.retained_bytes)
-    )
+    let (snapshots, age) = (counted(kept.count, "snapshot"), span(kept.oldest_seconds.saturating_mul(1000)));
+    let words = format!("keeps {snapshots}, the oldest for {age}");
+    // Sizes are shown in whole KiB.
+    if kept.retained_bytes < 1024 {
+        return words;
+    }
+    format!("{words}, and cannot free {} of garbage because of them", size(kept.retained_bytes))
 }
 
 /// Describes the store of these shards whose snapshots hold back the most. Stores do not report the tables of their snapshots.
@@ -434,6 +435,11 @@ mod tests {
         let kept = "keeps 2 snapshots, the oldest for 5 min, and cannot free 1.5 GiB";
         let of_store = explain_store(&view, &Plan::default(), 1).expect("a known store");
         assert!(of_store.iter().any(|line| line.starts_with(kept)), "{of_store:?}");
+        let of_store = explain_store(&view, &Plan::default(), 2).expect("a known store");
+        assert!(
+            of_store.iter().any(|line| line == "keeps 1 snapshot, the oldest for 15 min"),
+            "{of_store:?}"
+        );
         let of_table = snapshot_line(&view, &[&shard]).expect("a line");
         assert!(of_table.contains(&format!("open on 2 stores; store 1 {kept}")), "{of_table}");
         let waits = outside(&view, &[&shard]);
