@@ -245,19 +245,21 @@ async fn a_committed_transaction_is_seen_whole_before_its_finish_even_if_its_hom
     gate.open();
 }
 
+/// Returns a coordinator's step for view 7 of the cluster's shard, with the longest possible hold.
+fn step(cluster: &Cluster, kind: Kind) -> Action {
+    let (kind, shards) = (kind.into(), vec![all_of(&cluster.shard)]);
+    Action::Step(v1::SnapshotStep { kind, view_id: 7, shards, hold_ms: u32::MAX, ..Default::default() })
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hold_whose_coordinator_vanishes_ends_and_gives_no_view() {
     const HOLD_MAX: Duration = Duration::from_millis(400);
     let cluster = Cluster::start(1).await;
     let (leader, store, began) = (cluster.caller(), cluster.nodes[0].store_id, Instant::now());
-    let step = |kind: Kind| {
-        let (kind, shards) = (kind.into(), vec![all_of(&cluster.shard)]);
-        Action::Step(v1::SnapshotStep { kind, view_id: 7, shards, hold_ms: u32::MAX, ..Default::default() })
-    };
     leader.put("a", "old").await.expect("written");
     let held_from = loop {
         let asked = Instant::now();
-        let refusals = ask(&leader, step(Kind::Hold)).await.expect("an answer").refusals;
+        let refusals = ask(&leader, step(&cluster, Kind::Hold)).await.expect("an answer").refusals;
         if refusals.is_empty() {
             break asked;
         }
@@ -267,7 +269,7 @@ async fn a_hold_whose_coordinator_vanishes_ends_and_gives_no_view() {
     leader.put("a", "new").await.expect("written");
     assert!(held_from.elapsed() >= HOLD_MAX, "the write has not waited for the hold");
 
-    let late = leader.attempt(store, leader.header(store), request(step(Kind::Release))).await;
+    let late = leader.attempt(store, leader.header(store), request(step(&cluster, Kind::Release))).await;
     assert_eq!(late.expect("an answer").map_err(|error| error.code()), Err(ErrorCode::ServerBusy));
     let read = read_at(&cluster, store, &cluster.shard, pinned_get(7, "a")).await;
     assert_eq!(read, Err(ErrorCode::SnapshotExpired));
@@ -277,16 +279,12 @@ async fn a_hold_whose_coordinator_vanishes_ends_and_gives_no_view() {
 async fn a_release_fails_at_a_store_that_has_lost_its_hold_and_holds_only_homes() {
     let cluster = Cluster::start(1).await;
     let (leader, store, began) = (cluster.caller(), cluster.nodes[0].store_id, Instant::now());
-    let step = |kind: Kind| {
-        let (kind, shards) = (kind.into(), vec![all_of(&cluster.shard)]);
-        Action::Step(v1::SnapshotStep { kind, view_id: 7, shards, hold_ms: u32::MAX, ..Default::default() })
-    };
     leader.put("a", "old").await.expect("written");
-    while !ask(&leader, step(Kind::HoldHomes)).await.expect("an answer").refusals.is_empty() {
+    while !ask(&leader, step(&cluster, Kind::HoldHomes)).await.expect("an answer").refusals.is_empty() {
         assert!(began.elapsed() < PATIENCE, "the shard is not held");
         cluster.control.next_heartbeat().await;
     }
-    let released = leader.attempt(store, leader.header(store), request(step(Kind::Release))).await;
+    let released = leader.attempt(store, leader.header(store), request(step(&cluster, Kind::Release))).await;
     assert_eq!(released.expect("an answer").map_err(|error| error.code()), Err(ErrorCode::ServerBusy));
 }
 

@@ -17,7 +17,7 @@ use undb_types::TRANSACTION_RECORDS_MAX;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const CHECKED_PAGE_LEN: u32 = 1000;
-/// An opening waits while the table has too many snapshots. After this time, a command continues without one.
+/// The SDK repeats an opening whose holds keep failing until the read timeout. After this time, a command takes a turn instead.
 const PINNED_WITHIN: Duration = Duration::from_secs(2);
 
 fn found(page: Vec<(Key, Record)>) -> Vec<Found> {
