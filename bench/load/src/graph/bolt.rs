@@ -53,6 +53,11 @@ impl BoltFailure {
         self.code.as_deref() == Some("Neo.ClientError.Security.Unauthorized")
     }
 
+    /// Returns true if the statement had no effect, and may succeed when it is repeated.
+    pub fn is_transient(&self) -> bool {
+        self.code().is_some_and(|code| code.contains(".TransientError."))
+    }
+
     /// Returns the server's status code. A failure of the connection has none.
     pub fn code(&self) -> Option<&str> {
         self.code.as_deref()
@@ -112,7 +117,7 @@ impl Bolt {
     }
 
     /// Returns the summary. A connection on which anything has failed is not used again.
-    async fn request(
+    pub(super) async fn request(
         &self,
         text: &str,
         parameters: BoltDict,

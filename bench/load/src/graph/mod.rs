@@ -8,6 +8,7 @@
 
 mod bolt;
 mod check;
+mod churn;
 mod csv;
 mod dice;
 mod direct;
@@ -18,6 +19,7 @@ mod social;
 
 pub use bolt::{Bolt, BoltFailure, BoltOptions};
 pub use check::{Doubt, check};
+pub use churn::Churn;
 pub use csv::Written;
 pub use direct::Direct;
 pub use measure::{Measured, Plan, Report, measure};

@@ -144,7 +144,7 @@ impl Social {
 
     /// Degrees have a tail that falls with the square (Lomax). Those who are not near are mostly of low numbers, so
     /// that some are known by many.
-    fn knows(self, id: u64) -> Vec<Edge> {
+    pub(super) fn knows(self, id: u64) -> Vec<Edge> {
         let mut dice = self.dice("knows", id);
         let degree = (KNOWS_MEAN * (1.0 / dice.fraction().sqrt() - 1.0)).ceil() as u64;
         let degree = degree.min(KNOWS_MAX).min(self.persons / 2);
