@@ -3,17 +3,18 @@
 //! Each transfer also creates a receipt in the same transaction. At the end, every acknowledged transfer has exactly one
 //! receipt, and each balance equals what the receipts say, so the sum is unchanged.
 //!
-//! Meanwhile, two readers add up the balances. Every sum must be exact and without a warning, and few reads may be refused.
+//! Meanwhile, readers add up the balances and reconcile single accounts, through both proxies and their caches. Every result
+//! must be exact, have no warning, and include the transfers that were acknowledged before it began. Few reads may be refused.
 
 use super::{Failure, Run, ask_until, say};
-use crate::harness::{Cluster, HarnessError, Shape, hash_table};
+use crate::harness::{Cluster, HarnessError, Process, Shape, hash_table};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
-use undb_load::graph::{Bolt, BoltOptions};
+use undb_load::graph::{Bolt, BoltFailure, BoltOptions};
 
 const CASE: &str = "graph-bank";
 const SHAPE: Shape = Shape { members: 1, stores: 3, tokens: None, descriptors: None };
@@ -27,24 +28,49 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const CONSTRAINT: &str = "CREATE CONSTRAINT IF NOT EXISTS FOR (a:Account) REQUIRE a.id IS UNIQUE";
 const TRANSFER: &str = "MATCH (a:Account {id: $from}), (b:Account {id: $to}) \
     SET a.balance = a.balance - $amount, b.balance = b.balance + $amount \
-    CREATE (:Receipt {number: $number, source: $from, target: $to, amount: $amount})";
+    CREATE (a)-[:SENT]->(:Receipt {number: $number, source: $from, target: $to, amount: $amount})<-[:GOT]-(b)";
 /// A write that reads every account and receipt. Its commit settles each transfer that a dead proxy left behind.
 const AUDIT: &str = "MATCH (r:Receipt) WITH collect([r.number, r.source, r.target, r.amount]) AS receipts \
     MATCH (a:Account) SET a.audited = true \
     WITH receipts, a ORDER BY a.id RETURN receipts, collect(a.balance)";
-/// The first is a label scan, which pins. The second uses the index, and begins with marked runs.
-const SUMS: [&str; 2] = [
-    "MATCH (a:Account) RETURN sum(a.balance)",
-    "MATCH (z:Account {id: 0}) UNWIND range(1, z.last) AS id MATCH (a:Account {id: id}) \
-     WITH z.balance AS first, sum(a.balance) AS others RETURN first + others",
+/// Gives the first account an edge to each of the others.
+const LIST_ACCOUNTS: &str = "MATCH (z:Account {id: 0}), (a:Account) WHERE a.id > 0 MERGE (z)-[:LISTS]->(a)";
+const READS: [Read; 4] = [
+    // A label scan pins a snapshot, and bypasses the cache.
+    Read::Sum("MATCH (a:Account) RETURN sum(a.balance)"),
+    Read::Sum(
+        "MATCH (z:Account {id: 0}) UNWIND range(1, z.last) AS id MATCH (a:Account {id: id}) \
+         WITH z.balance AS first, sum(a.balance) AS others RETURN first + others",
+    ),
+    Read::Sum(
+        "MATCH (z:Account {id: 0})-[:LISTS]->(a) WITH z.balance AS first, sum(a.balance) AS others RETURN first + others",
+    ),
+    Read::Account,
 ];
+/// Follows a match of the account `a`. It returns the balance before all its receipts, and their number.
+const RECONCILE: &str = "OPTIONAL MATCH (a)-[:SENT]->(s) WITH a, count(s) AS debits, sum(s.amount) AS sent \
+    OPTIONAL MATCH (a)-[:GOT]->(g) WITH a, debits, sent, count(g) AS credits, sum(g.amount) AS got \
+    RETURN a.balance + sent - got, debits + credits";
+/// The number of transfers that run alone at the end, between reads that fill the caches.
+const LONE_TRANSFERS: usize = 8;
+const CACHE_HITS: &str = "undb_graph_cache_lookups_total{result=\"hit\"}";
 /// At most one of this many reads may end with a transient error.
 const READS_PER_REFUSAL: u64 = 100;
+
+#[derive(Clone, Copy, Debug)]
+enum Read {
+    /// A statement that returns the sum of all balances.
+    Sum(&'static str),
+    /// Reconciles one account with its receipts.
+    Account,
+}
 
 /// What the clients share with the task that kills proxies.
 struct Bank {
     proxies: [Bolt; 2],
     next_number: AtomicI64,
+    /// The number of acknowledged transfers from or to each account.
+    transfers: [AtomicI64; ACCOUNTS],
     /// Gets a permit for each acknowledged transfer.
     progress: Semaphore,
     is_closed: AtomicBool,
@@ -63,12 +89,18 @@ async fn play(cluster: &mut Cluster, run: Run) -> Result<String, Failure> {
         [cluster.add_graph("graph-1", |_| {}).await?.bolt, cluster.add_graph("graph-2", |_| {}).await?.bolt];
     let proxies =
         addresses.clone().map(|address| Bolt::new(BoltOptions { address, database: None, user: None }));
-    let bank = Bank { proxies, next_number: 0.into(), progress: Semaphore::new(0), is_closed: false.into() };
+    let bank = Bank {
+        proxies,
+        next_number: 0.into(),
+        transfers: Default::default(),
+        progress: Semaphore::new(0),
+        is_closed: false.into(),
+    };
     let open = format!(
         "UNWIND range(0, {0}) AS id MERGE (a:Account {{id: id}}) SET a.balance = {OPENING_BALANCE}, a.last = {0}",
         ACCOUNTS - 1
     );
-    for statement in [CONSTRAINT, &open] {
+    for statement in [CONSTRAINT, &open, LIST_ACCOUNTS] {
         bank.ask(statement).await?;
     }
     let clients =
@@ -78,13 +110,23 @@ async fn play(cluster: &mut Cluster, run: Run) -> Result<String, Failure> {
         bank.is_closed.store(true, Relaxed);
         kills
     };
-    let (acknowledged, kills, scans, lookups) =
-        tokio::join!(clients, killer, bank.reader(SUMS[0]), bank.reader(SUMS[1]));
-    let (acknowledged, kills) = (acknowledged.concat(), kills?);
-    let reads = scans.map_err(Failure::Found)? + lookups.map_err(Failure::Found)?;
+    let readers = futures::future::join_all(READS.map(|read| bank.reader(read)));
+    let (acknowledged, kills, reads) = tokio::join!(clients, killer, readers);
+    let (mut acknowledged, (kills, hits_before_kills)) = (acknowledged.concat(), kills?);
+    let reads = reads.into_iter().sum::<Result<u64, String>>().map_err(Failure::Found)?;
+    acknowledged.extend(bank.transfer_between_reads().await?);
+    let mut hits = hits_before_kills;
+    for address in &addresses {
+        hits += cache_hits(proxy_at(cluster, address)?).await?;
+    }
+    if hits == 0 {
+        return Err(Failure::Found(
+            "the proxies report no cache hit, so the reads have not checked the cache".into(),
+        ));
+    }
     let receipts = audit(&bank.ask(AUDIT).await?, &acknowledged).map_err(Failure::Found)?;
     Ok(format!(
-        "{kills} kills; {} of {} transfers were acknowledged and {receipts} applied, each once; every balance is exact, and the sum is still {}, as in all {reads} reads",
+        "{kills} kills; {} of {} transfers were acknowledged and {receipts} applied, each once; every balance is exact, and the sum is still {}, as in all {reads} reads; {hits} cache hits, {hits_before_kills} of them before the last kill",
         acknowledged.len(),
         bank.next_number.load(Relaxed),
         OPENING_BALANCE * ACCOUNTS as i64,
@@ -98,56 +140,108 @@ impl Bank {
         ask_until(statement, PATIENCE, Duration::from_millis(200), ask).await
     }
 
-    /// Returns the numbers of the acknowledged transfers. A failed transfer may have been applied, so it is not repeated.
+    /// Returns the transfer's number if it was acknowledged. A failed transfer may have been applied, so it is not repeated.
+    async fn transfer(&self, proxy: usize, from: usize, to: usize, amount: i64) -> Option<i64> {
+        let number = self.next_number.fetch_add(1, Relaxed);
+        let values = [("number", number), ("from", from as i64), ("to", to as i64), ("amount", amount)];
+        let parameters = values.into_iter().map(|(name, value)| (name.to_owned(), value.into())).collect();
+        self.proxies[proxy].run(TRANSFER, parameters).await.ok()?;
+        for account in [from, to] {
+            self.transfers[account].fetch_add(1, Relaxed);
+        }
+        self.progress.add_permits(1);
+        Some(number)
+    }
+
+    /// Returns the numbers of the acknowledged transfers.
     async fn client(&self, seed: u64) -> Vec<i64> {
         let (mut random, mut acknowledged) = (StdRng::seed_from_u64(seed), Vec::new());
         while !self.is_closed.load(Relaxed) {
-            let (number, from) =
-                (self.next_number.fetch_add(1, Relaxed), random.random_range(0..ACCOUNTS as i64));
-            let to = (from + random.random_range(1..ACCOUNTS as i64)) % ACCOUNTS as i64;
-            let values =
-                [("number", number), ("from", from), ("to", to), ("amount", random.random_range(1..100))];
-            let parameters =
-                values.into_iter().map(|(name, value)| (name.to_owned(), value.into())).collect();
-            if self.proxies[random.random_range(0..2)].run(TRANSFER, parameters).await.is_ok() {
-                acknowledged.push(number);
-                self.progress.add_permits(1);
-            } else {
-                tokio::time::sleep(Duration::from_millis(50)).await;
+            let from = random.random_range(0..ACCOUNTS);
+            let to = (from + random.random_range(1..ACCOUNTS)) % ACCOUNTS;
+            match self.transfer(random.random_range(0..2), from, to, random.random_range(1..100)).await {
+                Some(number) => acknowledged.push(number),
+                None => tokio::time::sleep(Duration::from_millis(50)).await,
             }
         }
         acknowledged
     }
 
-    /// Reads the sum until the bank closes. Returns the number of answers.
-    async fn reader(&self, statement: &str) -> Result<u64, String> {
+    /// Reads once. The outer error is a wrong result, and the inner error says why there was no result.
+    async fn check(
+        &self,
+        proxy: usize,
+        read: Read,
+        account: usize,
+    ) -> Result<Result<(), BoltFailure>, String> {
+        let (statement, balance, receipts_min) = match read {
+            Read::Sum(statement) => (statement.to_owned(), OPENING_BALANCE * ACCOUNTS as i64, None),
+            Read::Account => (
+                format!("MATCH (a:Account {{id: {account}}}) {RECONCILE}"),
+                OPENING_BALANCE,
+                Some(self.transfers[account].load(Relaxed)),
+            ),
+        };
+        let (rows, summary) = match self.proxies[proxy].run_with_summary(&statement).await {
+            Ok(result) => result,
+            // A failure without a code means that the proxy has been killed.
+            Err(failure) if failure.is_transient() || failure.code().is_none() => return Ok(Err(failure)),
+            Err(failure) => return Err(format!("`{statement}` failed: {failure}")),
+        };
+        let column = |nth: usize| rows.first().and_then(|row| row.get(nth)?.as_int());
+        let warnings = summary.get("notifications");
+        if column(0) != Some(balance) || warnings.is_some() {
+            return Err(format!("`{statement}` returned {rows:?}, with the warnings {warnings:?}"));
+        }
+        match receipts_min {
+            Some(count) if column(1) < Some(count) => Err(format!(
+                "`{statement}` returned {rows:?}, although {count} transfers had been acknowledged"
+            )),
+            _ => Ok(Ok(())),
+        }
+    }
+
+    /// Repeats a read until the bank closes. Returns the number of answers.
+    async fn reader(&self, read: Read) -> Result<u64, String> {
         let (mut answers, mut refusals) = (0_u64, Vec::new());
         while !self.is_closed.load(Relaxed) {
-            let proxy = &self.proxies[usize::from(rand::random::<bool>())];
-            match proxy.run_with_summary(statement).await {
-                Ok((rows, summary)) => {
-                    let sum = rows.first().and_then(|row| row.first()?.as_int());
-                    let warnings = summary.get("notifications");
-                    if sum != Some(OPENING_BALANCE * ACCOUNTS as i64) || warnings.is_some() {
-                        return Err(format!(
-                            "`{statement}` returned {rows:?}, with the warnings {warnings:?}"
-                        ));
-                    }
-                    answers += 1;
-                }
-                Err(failure) => match failure.code() {
-                    // The proxy has been killed.
-                    None => {}
-                    Some(code) if code.contains(".TransientError.") => refusals.push(failure.to_string()),
-                    Some(_) => return Err(format!("`{statement}` failed: {failure}")),
-                },
+            match self.check(rand::random_range(0..2), read, rand::random_range(0..ACCOUNTS)).await? {
+                Ok(()) => answers += 1,
+                Err(failure) => refusals.extend(failure.is_transient().then(|| failure.to_string())),
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         if answers == 0 || refusals.len() as u64 > 1 + answers / READS_PER_REFUSAL {
-            return Err(format!("`{statement}` got {answers} answers, and these refusals: {refusals:?}"));
+            return Err(format!("{read:?} got {answers} answers, and these refusals: {refusals:?}"));
         }
         Ok(answers)
+    }
+
+    /// Under constant writes, cached data may never be current. So this fills both caches in a quiet bank, makes one transfer,
+    /// and reads again, first through the proxy that has not seen the transfer. Returns the acknowledged transfers.
+    async fn transfer_between_reads(&self) -> Result<Vec<i64>, Failure> {
+        let check_all = async |proxy: usize, account: usize| {
+            for read in READS.into_iter().rev() {
+                let check = async || match self.check(proxy, read, account).await {
+                    Ok(result) => result.map(Ok).map_err(|failure| failure.to_string()),
+                    Err(wrong) => Ok(Err(Failure::Found(wrong))),
+                };
+                ask_until("a read of the quiet bank", PATIENCE, Duration::from_millis(200), check).await??;
+            }
+            Ok::<_, Failure>(())
+        };
+        let mut acknowledged = Vec::new();
+        for account in 0..LONE_TRANSFERS {
+            let (writer, other) = (account % 2, 1 - account % 2);
+            for proxy in [writer, other, writer, other] {
+                check_all(proxy, account).await?;
+            }
+            acknowledged.extend(self.transfer(writer, account, account + 1, 1).await);
+            for proxy in [other, writer] {
+                check_all(proxy, account).await?;
+            }
+        }
+        Ok(acknowledged)
     }
 
     async fn await_progress(&self) -> Result<(), Failure> {
@@ -159,20 +253,19 @@ impl Bank {
     }
 }
 
-/// Kills and restarts both proxies in each round. Returns the number of kills.
+/// Kills and restarts both proxies in each round. Returns the number of kills, and the cache hits of the killed processes.
 async fn kill_in_rounds(
     cluster: &mut Cluster,
     addresses: &[String],
     bank: &Bank,
     duration: Duration,
-) -> Result<usize, Failure> {
-    let (began, mut kills) = (Instant::now(), 0);
+) -> Result<(usize, u64), Failure> {
+    let (began, mut kills, mut hits) = (Instant::now(), 0, 0);
     bank.await_progress().await?;
     while kills == 0 || began.elapsed() < duration {
         for address in addresses {
-            let process = cluster
-                .process_at(address)
-                .ok_or_else(|| HarnessError::Other(format!("no process listens at {address}")))?;
+            let process = proxy_at(cluster, address)?;
+            hits += cache_hits(process).await?;
             process.kill();
             process.start()?;
             process.wait_ready().await?;
@@ -181,7 +274,15 @@ async fn kill_in_rounds(
         bank.await_progress().await?;
         say(CASE, format_args!("{kills} kills, {} transfers attempted", bank.next_number.load(Relaxed)));
     }
-    Ok(kills)
+    Ok((kills, hits))
+}
+
+fn proxy_at<'a>(cluster: &'a mut Cluster, address: &str) -> Result<&'a mut Process, HarnessError> {
+    cluster.process_at(address).ok_or_else(|| HarnessError::Other(format!("no process listens at {address}")))
+}
+
+async fn cache_hits(proxy: &Process) -> Result<u64, HarnessError> {
+    proxy.counter(CACHE_HITS).await.ok_or_else(|| proxy.failed("does not report its metrics"))
 }
 
 /// Checks the answer to [`AUDIT`], and returns the number of receipts.

@@ -1,18 +1,26 @@
 //! A bank in a graph with uniqueness constraints. A transfer moves money, swaps two unique seats, and creates an edge.
 //!
 //! The state has four numbers for each account, in the order of their IDs: the ID, the balance, the seat and the number of edges.
+//!
+//! Every acknowledged write is followed by reads that a proxy's cache can serve, and that must show the write.
 
-use super::client::{CallError, Client, Reply};
+use super::client::{CallError, Client, Reply, require};
 use super::timeline::{Timeline, Value};
 use super::{State, Subject};
 use crate::case::chaos::plan::Plan;
 use crate::case::chaos::world::GRAPH;
+use boltr::BoltValue;
 use rand::Rng;
 use rand::rngs::StdRng;
 
 const OPENING_BALANCE: u64 = 1_000_000;
 const ACCOUNTS_MAX: u64 = 12;
 const FIELDS: usize = 4;
+/// A write returns this many leading fields of each account that it has changed.
+const WRITTEN_FIELDS: usize = 3;
+/// Follows a clause that finds the accounts `a`, and returns the state.
+const RETURN_STATE: &str = "OPTIONAL MATCH (a)-[e:PAID]-() \
+    WITH a, count(e) AS edges RETURN a.id AS id, a.balance, a.seat, edges ORDER BY id";
 
 struct Bank;
 
@@ -71,24 +79,55 @@ impl Value for Bank {
         }
         let statement = match write {
             Write::Open(id) => format!(
-                "MERGE (a:Account {{id: {id}}}) ON CREATE SET a.balance = {OPENING_BALANCE}, a.seat = {id}"
+                "MERGE (a:Account {{id: {id}}}) ON CREATE SET a.balance = {OPENING_BALANCE}, a.seat = {id} \
+                 RETURN a.id, a.balance, a.seat"
             ),
             Write::Transfer { from, to, amount } => format!(
                 "MATCH (a:Account {{id: {from}}}), (b:Account {{id: {to}}}) WITH a, b, a.seat AS s, b.seat AS t \
                  SET a.balance = a.balance - {amount}, b.balance = b.balance + {amount}, a.seat = t, b.seat = s \
-                 CREATE (a)-[:PAID]->(b)"
+                 CREATE (a)-[:PAID]->(b) RETURN a.id, a.balance, a.seat, b.id, b.balance, b.seat"
             ),
         };
-        client.cypher(&statement).await.map(drop)
+        let written = numbers(&client.cypher(&statement).await?)?;
+        let shows_write = |state: &State| {
+            let has = |account: &[u64]| state.chunks(FIELDS).any(|found| found.starts_with(account));
+            written.chunks(WRITTEN_FIELDS).all(has)
+        };
+        check_lookups(client, shows_write).await
     }
 
-    /// Only a transaction that writes is serializable, so this one marks every account.
     async fn read(&self, client: &Client) -> Reply<State> {
-        let audit = "MATCH (a:Account) SET a.audits = coalesce(a.audits, 0) + 1 WITH a OPTIONAL MATCH (a)-[e:PAID]-() \
-            WITH a, count(e) AS edges RETURN a.id AS id, a.balance, a.seat, edges ORDER BY id";
-        let rows = client.cypher(audit).await?;
-        let numbers: Option<State> =
-            rows.iter().flatten().map(|value| value.as_int().map(i64::cast_unsigned)).collect();
-        numbers.ok_or_else(|| CallError::Wrong(format!("an account is incomplete: {rows:?}")))
+        let state = audit(client).await?;
+        check_lookups(client, |seen| *seen == state).await.map(|()| state)
     }
+}
+
+/// Only a transaction that writes is serializable, so this one marks every account.
+async fn audit(client: &Client) -> Reply<State> {
+    let audit = format!("MATCH (a:Account) SET a.audits = coalesce(a.audits, 0) + 1 WITH a {RETURN_STATE}");
+    numbers(&client.cypher(&audit).await?)
+}
+
+/// Reads the state through the index and one hop. The first read meets what the cache kept from before the last write,
+/// and the second meets what the first has cached. A read that a fault prevents is not a finding.
+async fn check_lookups(client: &Client, is_current: impl Fn(&State) -> bool) -> Reply {
+    let lookup = format!("UNWIND range(0, {ACCOUNTS_MAX}) AS n MATCH (a:Account {{id: n}}) {RETURN_STATE}");
+    for _ in 0..2 {
+        let Ok(rows) = client.cypher(&lookup).await else { break };
+        let seen = numbers(&rows);
+        if !seen.as_ref().is_ok_and(&is_current) {
+            // A write with an unknown outcome may have been applied meanwhile, or a failover may have lost the last write.
+            let Ok(now) = audit(client).await else { break };
+            return require(!is_current(&now), || {
+                format!("a lookup after an acknowledged write returned {seen:?}, but the graph has {now:?}")
+            });
+        }
+    }
+    Ok(())
+}
+
+fn numbers(rows: &[Vec<BoltValue>]) -> Reply<State> {
+    let numbers: Option<State> =
+        rows.iter().flatten().map(|value| value.as_int().map(i64::cast_unsigned)).collect();
+    numbers.ok_or_else(|| CallError::Wrong(format!("an account is incomplete: {rows:?}")))
 }
