@@ -61,6 +61,8 @@ pub struct Options {
     #[command(flatten)]
     chaos: chaos::Options,
     #[command(flatten)]
+    graph_neo4j: graph_neo4j::Options,
+    #[command(flatten)]
     redis_busy: redis_busy::Options,
     #[command(flatten)]
     snapshot_hold: snapshot_hold::Options,
@@ -103,7 +105,7 @@ pub enum Case {
     Import,
     /// Measures `undb import graph` across concurrency, batch size and shards in 6 minutes (only the extreme setting if --seconds is below 60). Checks that nothing crashes and the automatic mode is within 10% of the best
     GraphImport,
-    /// Runs the same graph queries over Bolt in UNDB and Neo4j Community, and compares the results. Takes 5 minutes (a small graph if --seconds is below 60), needs Maven and Java 17, and runs only when named
+    /// Measures graph queries over Bolt in UNDB, Neo4j Community and the release in UNDB_BEFORE_BIN, and checks that the results are equal. Takes about 25 minutes for all --parts (small graphs if --seconds is below 10), needs Maven and Java 17, and runs only when named
     GraphNeo4j,
     /// Takes full and incremental backups of 2 GB (34 MB times --seconds; 4 MB if that is below 10) under load, to a directory and to S3. Restores them into an empty cluster with different shards, and compares every key
     Backup,
@@ -145,7 +147,7 @@ pub enum Case {
     GraphDrivers,
     /// Kills graph proxies with SIGKILL under writes. Checks that acknowledged transactions are complete, and that others are complete or absent after the sweep
     GraphCrash,
-    /// Eight clients transfer between accounts through two graph proxies, which are killed with SIGKILL. Checks that every balance is exact
+    /// Eight clients transfer between accounts through two graph proxies, which are killed with SIGKILL. Checks that every balance is exact, also in reads from the cache
     GraphBank,
     /// Sends thousands of idle, slow and half-open connections and garbage to every port, then adds a greedy client. Checks that other clients are served throughout
     Hostile,
@@ -240,7 +242,7 @@ impl Case {
             Case::Frozen => frozen::run(run).await,
             Case::Import => import::run(run).await,
             Case::GraphImport => graph_import::run(run).await,
-            Case::GraphNeo4j => graph_neo4j::run(run).await,
+            Case::GraphNeo4j => graph_neo4j::run(run, &options.graph_neo4j).await,
             Case::Backup => backup::run(run).await,
             Case::LostDisk => lost_disk::run(run).await,
             Case::Changes => changes::run(run).await,
