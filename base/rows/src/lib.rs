@@ -17,6 +17,7 @@ mod filter;
 mod packed;
 mod plan;
 mod prepared;
+mod summary;
 mod value;
 mod wire;
 
@@ -27,5 +28,6 @@ pub use fields::{DEPTH_MAX, ITEMS_MAX, decode_fields, encode_fields};
 pub use filter::{Compare, Filter, int_to_float};
 pub use packed::{Picked, pack, unpack};
 pub use plan::{Layout, Plan, Source, Wanted};
+pub use summary::{Aggregate, SortField, Top};
 pub use value::{Fields, Name, Value};
 pub use wire::{PARTS_MAX, PLANS_MAX, RANGES_MAX, decode_plans, encode_plans};
