@@ -10,12 +10,17 @@
 //! - It stops only between two records, when nothing waits. All before `next` is done, and nothing behind it.
 //! - It gets on by a record or a range, whatever the bounds, unless it gets no memory.
 
+mod summarize;
+
 use std::collections::{BinaryHeap, HashSet};
 
 use bytes::Bytes;
 
 use crate::prepared::{Kept, Prepared, Sight};
 use crate::{Picked, Plan};
+use summarize::Summarizer;
+
+pub use summarize::SummaryRecords;
 
 /// Values that are read together: enough to keep a disk busy.
 const WAITING_MAX: usize = 256;
@@ -95,12 +100,22 @@ pub struct Evaluation<'a> {
     seen: HashSet<Bytes>,
     has_got_on: bool,
     has_stopped: bool,
+    /// Set if the rows are reduced to a summary instead of being returned.
+    summarizer: Option<Summarizer<'a>>,
 }
 
 impl<'a> Evaluation<'a> {
     pub fn new(plans: &'a [Plan], bounds: Bounds) -> Self {
         let (plans, spent) = (plans.iter().map(Prepared::new).collect(), Spent::default());
-        Evaluation { plans, bounds, spent, seen: HashSet::new(), has_got_on: false, has_stopped: false }
+        Evaluation {
+            plans,
+            bounds,
+            spent,
+            seen: HashSet::new(),
+            has_got_on: false,
+            has_stopped: false,
+            summarizer: None,
+        }
     }
 
     /// The outcomes of the first of these ranges; the others were not begun. After an error rows may be missing from later
@@ -157,6 +172,7 @@ struct Waiting<P> {
     range: usize,
     record: Record<P>,
     sort_at: usize,
+    /// In a summary, it is the sibling.
     is_head: bool,
     needs_value: bool,
     draw: u64,
@@ -191,6 +207,10 @@ impl<R: Records> Run<'_, '_, R> {
 
     /// Whether there is room for a record of so many bytes. If not, nothing waits any more.
     fn may_go_on(&mut self, bytes: usize) -> Result<bool, R::Error> {
+        self.is_within_bounds(bytes, true)
+    }
+
+    fn is_within_bounds(&mut self, bytes: usize, reads_clock: bool) -> Result<bool, R::Error> {
         let (spent, bounds) = (self.all.spent, self.all.bounds);
         if self.waiting.len() >= WAITING_MAX.min(bounds.rows.saturating_sub(spent.rows))
             || self.waiting_bytes >= WAITING_BYTES_MAX.min(bounds.bytes.saturating_sub(spent.bytes))
@@ -202,9 +222,14 @@ impl<R: Records> Run<'_, '_, R> {
             || spent.bytes >= bounds.bytes
             || spent.examined >= bounds.examined
             || spent.examined_bytes >= bounds.examined_bytes;
-        let held = spent.bytes + (spent.rows + self.waiting.len()) * ROW_BYTES + self.waiting_bytes + bytes;
+        let summary_bytes = self.all.summarizer.as_ref().map_or(0, Summarizer::held_bytes);
+        let held = spent.bytes
+            + (spent.rows + self.waiting.len()) * ROW_BYTES
+            + self.waiting_bytes
+            + summary_bytes
+            + bytes;
         self.all.has_stopped = self.all.has_stopped
-            || (self.all.has_got_on && (is_spent || self.records.is_late()))
+            || (self.all.has_got_on && (is_spent || (reads_clock && self.records.is_late())))
             || !self.records.may_hold(held);
         if self.all.has_stopped {
             self.settle()?;
@@ -257,7 +282,7 @@ impl<R: Records> Run<'_, '_, R> {
         for one in waiting.drain(..) {
             let value = if one.needs_value { values.next().expect("a value for each") } else { Bytes::new() };
             self.all.spent.examined_bytes += value.len();
-            self.pick(one, value);
+            if self.all.summarizer.is_some() { self.fold(&one, &value) } else { self.pick(one, value) }
         }
         (self.waiting, self.waiting_bytes) = (waiting, 0);
         self.ranges[first..].iter_mut().for_each(|range| range.settle(&mut self.all.spent));

@@ -42,7 +42,11 @@ pub struct Kept {
 
 impl<'a> Prepared<'a> {
     pub fn new(plan: &'a Plan) -> Self {
-        let mut names = Vec::new();
+        Self::naming(plan, Vec::new())
+    }
+
+    /// Treats `names` as if the filter had them too, so that [`Self::decode`] gives their values.
+    pub fn naming(plan: &'a Plan, mut names: Vec<&'a str>) -> Self {
         plan.filter.iter().for_each(|filter| filter.add_names(&mut names));
         let place =
             |name: &str| plan.layout.columns.iter().position(|own| !name.is_empty() && **own == *name);
@@ -70,7 +74,8 @@ impl<'a> Prepared<'a> {
             return Ok(Sight::Head);
         }
         layout.columns.iter().try_for_each(|_| column::skip(&mut rest).map(|_| ()))?;
-        let is_wanted = self.filters_values || self.passes(&self.named_columns(sort)?);
+        let is_wanted =
+            self.filters_values || self.plan.filter.is_none() || self.passes(&self.named_columns(sort)?);
         Ok(if is_wanted { Sight::Row } else { Sight::Unwanted })
     }
 
@@ -106,7 +111,23 @@ impl<'a> Prepared<'a> {
         Ok(Some(Kept { value, identity }))
     }
 
-    fn nth(&self, name: &str) -> Option<usize> {
+    /// Decodes the named columns and fields of a row into `named`, in the order of [`Self::nth`]. Returns true if the row
+    /// passes the filter. Only strings and lists allocate.
+    pub fn decode(&self, sort: &[u8], value: &[u8], named: &mut Vec<Value>) -> Result<bool> {
+        named.clear();
+        named.resize(self.names.len(), Value::Null);
+        self.put_columns(sort, named)?;
+        let mut room = Room::of_value();
+        each_field(if self.has_fields { value } else { &[] }, |name, mut bytes| {
+            if let Some(nth) = self.nth(name).filter(|nth| self.names[*nth].1.is_none()) {
+                named[nth] = take_value(&mut bytes, &mut room, 0)?;
+            }
+            Ok(())
+        })?;
+        Ok(self.passes(named))
+    }
+
+    pub fn nth(&self, name: &str) -> Option<usize> {
         self.names.binary_search_by(|(own, _)| (*own).cmp(name)).ok()
     }
 
@@ -118,8 +139,13 @@ impl<'a> Prepared<'a> {
     /// As `names`; the fields are null.
     fn named_columns(&self, sort: &[u8]) -> Result<Vec<Value>> {
         let mut named = vec![Value::Null; self.names.len()];
+        self.put_columns(sort, &mut named)?;
+        Ok(named)
+    }
+
+    fn put_columns(&self, sort: &[u8], named: &mut [Value]) -> Result<()> {
         if named.is_empty() {
-            return Ok(named);
+            return Ok(());
         }
         let mut rest = &sort[self.plan.layout.kind.len()..];
         for (place, name) in self.plan.layout.columns.iter().enumerate() {
@@ -131,7 +157,7 @@ impl<'a> Prepared<'a> {
                 };
             }
         }
-        Ok(named)
+        Ok(())
     }
 
     fn identity(&self, sort: &[u8], fields: &[(&str, &[u8])]) -> Result<Bytes> {

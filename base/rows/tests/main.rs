@@ -2,3 +2,4 @@
 
 mod evaluate;
 mod formats;
+mod summary;
