@@ -7,6 +7,7 @@
 //! ## Invariants
 //! - What is wrong with one shard costs only its part.
 //! - An answer is of one reading in which no part had trouble: a row may have been left out as the twin of one in any part.
+//! - A summary is one for the whole answer, and travels with its first range. It therefore needs that reading too.
 //! - A request gets on by a record at least, or is refused.
 
 mod shard;
@@ -35,7 +36,7 @@ use undb_proto::v1::kv_request::Op;
 use undb_proto::v1::kv_response::Result as Answer;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
-use undb_rows::{Bounds, PARTS_MAX, Plan, RANGES_MAX, decode_plans};
+use undb_rows::{Bounds, PARTS_MAX, Plan, RANGES_MAX, Summary, decode_plans, decode_summary};
 use undb_types::{KEY_BYTES_MAX, KeyRange, Partitioning};
 
 /// Of one request; what is left goes to the end of the queue with the next.
@@ -108,10 +109,16 @@ impl Part {
     }
 }
 
+/// What a request asks of its ranges.
+enum Plans {
+    Rows(Vec<Plan>),
+    Summary(Box<Summary>),
+}
+
 /// One request, from its parts to their answers.
 struct Query {
     reader: Arc<ReadExecutor>,
-    plans: Arc<[Plan]>,
+    plans: Arc<Plans>,
     bounds: Bounds,
     freshness: Freshness,
     mark: Mark,
@@ -332,7 +339,7 @@ impl Query {
     }
 }
 
-fn checked_plans(request: &v1::QueryRequest) -> Result<Vec<Plan>, v1::Error> {
+fn checked_plans(request: &v1::QueryRequest) -> Result<Plans, v1::Error> {
     let ranges = || request.parts.iter().flat_map(|part| &part.ranges);
     // The end of a range may be the first key behind the longest.
     let is_long = |range: &v1::QueryRange| range.start.len().max(range.end.len()) > KEY_BYTES_MAX + 1;
@@ -343,7 +350,11 @@ fn checked_plans(request: &v1::QueryRequest) -> Result<Vec<Plan>, v1::Error> {
         );
         return Err(wire_error(ErrorCode::TooLarge, message));
     }
-    let plans = decode_plans(&request.plans).map_err(|error| {
+    let plans = decode_summary(&request.plans).and_then(|summary| match summary {
+        Some(summary) => Ok(Plans::Summary(summary.into())),
+        None => decode_plans(&request.plans).map(Plans::Rows),
+    });
+    let plans = plans.map_err(|error| {
         let code = match error {
             undb_rows::Error::Malformed(_) => ErrorCode::InvalidArgument,
             undb_rows::Error::TooLarge(_) => ErrorCode::TooLarge,
@@ -351,7 +362,14 @@ fn checked_plans(request: &v1::QueryRequest) -> Result<Vec<Plan>, v1::Error> {
         };
         wire_error(code, format!("the plans of the query: {error}"))
     })?;
-    if ranges().any(|range| range.plan as usize >= plans.len()) {
+    let len = match &plans {
+        Plans::Rows(plans) => plans.len(),
+        Plans::Summary(_) if ranges().any(|range| range.limit.is_some()) => {
+            return Err(wire_error(ErrorCode::InvalidArgument, "a range of a summary cannot have a limit"));
+        }
+        Plans::Summary(_) => 1,
+    };
+    if ranges().any(|range| range.plan as usize >= len) {
         return Err(wire_error(
             ErrorCode::InvalidArgument,
             "a range names a plan that the query does not have",

@@ -1,6 +1,6 @@
 //! The records of shards, as the evaluator takes them. All of this blocks.
 
-use super::{COST_BYTES, Part, Source};
+use super::{COST_BYTES, Part, Plans, Source};
 use crate::admission::budget::Permit;
 use crate::replica::read::marked::Mark;
 use crate::replica::read::stale::Freshness;
@@ -8,11 +8,11 @@ use bytes::Bytes;
 use std::time::Instant;
 use undb_engine::command::LockHolder;
 use undb_engine::shard::{Caveats, ChangedKeys, ShardError, Sight};
-use undb_engine::tree::entry::Entry;
+use undb_engine::tree::entry::{Entry, Place};
 use undb_engine::tree::{Caching, DELETED_KEY_BYTES, DELETED_KEYS_MAX, Entries, Found, TreeReader};
 use undb_proto::v1;
-use undb_rows::{Ask, Bounds, Evaluation, Outcome, Plan, Record, Records, pack};
-use undb_types::{KeyRange, Partitioning, hash_key_start, redis_kind};
+use undb_rows::{Ask, Bounds, Evaluation, Outcome, Record, Records, SummaryRecords, pack};
+use undb_types::{KeyRange, Partitioning, encode_key, hash_key_start, key_prefix, prefix_end, redis_kind};
 
 /// Memory is taken in such steps; the first is paid for with the request.
 const STEP_BYTES: u64 = COST_BYTES;
@@ -68,9 +68,17 @@ pub fn fits(ranges: &[v1::QueryRange], shard: &KeyRange) -> bool {
 
 impl Read {
     /// None: there was no memory for the first record.
-    pub(super) fn all(&mut self, plans: &[Plan], parts: &[Part]) -> Option<Reading> {
-        let mut evaluation = Evaluation::new(plans, self.bounds);
-        let parts = parts.iter().map(|part| self.part(&mut evaluation, part)).collect();
+    pub(super) fn all(&mut self, plans: &Plans, parts: &[Part]) -> Option<Reading> {
+        let mut evaluation = match plans {
+            Plans::Rows(plans) => Evaluation::new(plans, self.bounds),
+            Plans::Summary(summary) => Evaluation::of_summary(summary, self.bounds),
+        };
+        let mut parts: Vec<_> = parts.iter().map(|part| self.part(&mut evaluation, plans, part)).collect();
+        if let Some(partial) = evaluation.partial()
+            && let Some(first) = parts.iter_mut().flatten().find_map(|part| part.ranges.first_mut())
+        {
+            first.rows = partial.encode();
+        }
         let is_stuck = evaluation.has_stopped() && !evaluation.has_got_on();
         (!is_stuck).then_some(Reading { parts, examined: evaluation.spent().examined as u64 })
     }
@@ -93,14 +101,19 @@ impl Read {
         Ok(None)
     }
 
-    fn part(&mut self, evaluation: &mut Evaluation<'_>, part: &Part) -> Result<PartRows, Trouble> {
+    fn part(
+        &mut self,
+        evaluation: &mut Evaluation<'_>,
+        plans: &Plans,
+        part: &Part,
+    ) -> Result<PartRows, Trouble> {
         if evaluation.has_stopped() {
             return Ok(PartRows::default());
         }
         let (before, now_ms, mut keys) = (evaluation.spent().examined_bytes, self.now_ms, Vec::new());
         let (partitioning, deleted_before) = (part.source.partitioning(), self.deleted_keys);
         let is_narrow = part.ranges.iter().all(|range| is_of_one_hash_key(partitioning, range));
-        let mut has_paged_string = false;
+        let (mut has_paged_string, mut siblings) = (false, Vec::new());
         let run = |reader: &dyn TreeReader, sight: &mut Sight| {
             let mut records = ShardRecords {
                 read: &mut *self,
@@ -110,10 +123,21 @@ impl Read {
                 ranges: &part.ranges,
                 caching: if is_narrow { Caching::Keep } else { Caching::Pass },
                 cursor: Cursor::Point(None),
+                end: Bytes::new(),
+                hash_prefix: Bytes::new(),
+                hash_key_at: 0,
+                siblings: &mut siblings,
                 unread: &mut keys,
                 has_paged_string: &mut has_paged_string,
             };
-            evaluation.run(&mut records, part.ranges.iter().map(ask))
+            match plans {
+                Plans::Rows(_) => evaluation.run(&mut records, part.ranges.iter().map(ask)),
+                Plans::Summary(summary) => {
+                    records.hash_prefix = key_prefix(summary.hash_prefix());
+                    records.hash_key_at = hash_key_offset(partitioning);
+                    evaluation.summarize(&mut records, part.ranges.len())
+                }
+            }
         };
         let read = match &part.source {
             Source::Live(_, open) => {
@@ -128,6 +152,7 @@ impl Read {
         {
             let has_passed = |changed: &ChangedKeys| {
                 part.ranges.iter().zip(outcomes).any(|(range, outcome)| has_passed(range, outcome, changed))
+                    || siblings.iter().any(|key| changed.contains(key))
             };
             self.mark.check(open, *met_expired, has_passed).map_err(Trouble::Changed)?;
         }
@@ -158,6 +183,13 @@ struct ShardRecords<'a> {
     ranges: &'a [v1::QueryRange],
     caching: Caching,
     cursor: Cursor,
+    /// The end of the current range.
+    end: Bytes,
+    /// The escaped hash prefix of a summary, and where a hash key begins in an encoded key.
+    hash_prefix: Bytes,
+    hash_key_at: usize,
+    /// The keys that a summary has looked up, which may precede its ranges.
+    siblings: &'a mut Vec<Bytes>,
     /// The keys of values of which one could not be read.
     unread: &'a mut Vec<Bytes>,
     has_paged_string: &'a mut bool,
@@ -168,12 +200,28 @@ enum Cursor {
     Range(Entries),
 }
 
+impl ShardRecords<'_> {
+    fn record(&mut self, (key, entry): Found) -> Record<Entry> {
+        Record {
+            sort_at: hash_key_start(self.partitioning, &key).map(<[u8]>::len),
+            is_live: self.sight.sees(&entry.meta)
+                && !(self.read.is_for_application
+                    && redis_kind::is_hidden(self.partitioning, &key, entry.meta.kind)),
+            key,
+            version: entry.meta.version,
+            value_len: entry.meta.value_len as usize,
+            place: entry,
+        }
+    }
+}
+
 impl Records for ShardRecords<'_> {
     type Place = Entry;
     type Error = ShardError;
 
     fn seek(&mut self, nth: usize) -> Result<(), ShardError> {
         let v1::QueryRange { start, end, is_point, .. } = &self.ranges[nth];
+        self.end = end.clone();
         self.cursor = match is_point {
             true => Cursor::Point(self.reader.find(start)?),
             false => Cursor::Range(self.reader.range(&KeyRange { start: start.clone(), end: end.clone() })?),
@@ -186,16 +234,7 @@ impl Records for ShardRecords<'_> {
             Cursor::Point(found) => found.take(),
             Cursor::Range(entries) => self.read.next_of(entries)?,
         };
-        Ok(found.map(|(key, entry)| Record {
-            sort_at: hash_key_start(self.partitioning, &key).map(<[u8]>::len),
-            is_live: self.sight.sees(&entry.meta)
-                && !(self.read.is_for_application
-                    && redis_kind::is_hidden(self.partitioning, &key, entry.meta.kind)),
-            key,
-            version: entry.meta.version,
-            value_len: entry.meta.value_len as usize,
-            place: entry,
-        }))
+        Ok(found.map(|found| self.record(found)))
     }
 
     fn values(&mut self, records: &[&Record<Entry>]) -> Result<Vec<Bytes>, ShardError> {
@@ -219,6 +258,37 @@ impl Records for ShardRecords<'_> {
     fn is_late(&self) -> bool {
         self.read.must_stop()
     }
+}
+
+impl SummaryRecords for ShardRecords<'_> {
+    fn has_hash_prefix(&self, hash_part: &[u8]) -> bool {
+        hash_part.get(self.hash_key_at..).is_some_and(|escaped| escaped.starts_with(&self.hash_prefix))
+    }
+
+    fn skip_hash_key(&mut self, hash_part: &[u8]) -> Result<(), ShardError> {
+        if let Cursor::Range(entries) = &mut self.cursor {
+            let rest = KeyRange { start: prefix_end(hash_part), end: self.end.clone() };
+            *entries =
+                if rest.is_empty() { Box::new(std::iter::empty()) } else { self.reader.range(&rest)? };
+        }
+        Ok(())
+    }
+
+    fn find(&mut self, key: Bytes) -> Result<Option<Record<Entry>>, ShardError> {
+        let found = self.reader.find(&key)?;
+        self.siblings.push(key);
+        Ok(found.map(|found| self.record(found)))
+    }
+
+    fn inline_value<'r>(&self, record: &'r Record<Entry>) -> Option<&'r [u8]> {
+        let Entry { meta, place: Place::Inline(value) } = &record.place else { return None };
+        (record.place.is_whole() && !redis_kind::is_paged_string(meta.kind, value)).then_some(value)
+    }
+}
+
+/// Returns the length of what precedes the hash key in an encoded key.
+fn hash_key_offset(partitioning: Partitioning) -> usize {
+    encode_key(partitioning, b"", b"").len() - encode_key(Partitioning::Range, b"", b"").len()
 }
 
 /// Such reads come again, as gets do. Wider ones would push those out of the cache.
