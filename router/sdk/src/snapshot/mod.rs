@@ -35,7 +35,7 @@ pub struct Snapshot(Arc<Moment>);
 
 /// One table of a [`Snapshot`]. It keeps the snapshot open.
 #[derive(Clone, Debug)]
-pub struct SnapshotTable(Table);
+pub struct SnapshotTable(pub(crate) Table);
 
 /// What the reads of one snapshot share.
 #[derive(Debug)]
