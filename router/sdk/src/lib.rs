@@ -162,7 +162,7 @@ pub use op::{Batch, Change, Expect, Expiry, Key, Mutation, PutOptions, Record, W
 pub use options::{Options, Timeouts};
 #[doc(hidden)] // For proxies.
 pub use own_writes::SiteSession;
-pub use query::{Answer, Cut, Keys, Query, QueryRange, Row, Rows};
+pub use query::{Answer, Cut, Keys, NoSummary, Query, QueryRange, Row, Rows, SummaryAnswer, SummaryQuery};
 #[doc(hidden)] // For proxies.
 pub use quota_waits::limit_quota_waits;
 #[doc(hidden)] // For proxies.

@@ -2,6 +2,7 @@
 
 #[path = "../../../examples/sensors/model.rs"]
 mod sensors;
+mod summary;
 
 use crate::graph::world;
 use crate::harness::store::{eventually, healthy, start_cluster, stop};

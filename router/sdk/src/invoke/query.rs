@@ -27,18 +27,25 @@ impl Table {
     /// It fails when no store has got on for [`crate::Timeouts::read`]; [`Query::until`] bounds the whole.
     pub async fn query(&self, query: &Query) -> Result<Answer> {
         self.core.require_direct_routing()?;
-        let (started, mut work) = (Instant::now(), Work::new(query, self.partitioning())?);
+        let mut work = Work::new(query, self.partitioning())?;
+        let cut = self.complete(query, &mut work).await?;
+        work.answer(cut)
+    }
+
+    /// Asks the stores until the work is done, or a bound of the query is reached.
+    pub(crate) async fn complete(&self, query: &Query, work: &mut Work<'_>) -> Result<Option<Cut>> {
+        let started = Instant::now();
         let cut = match query.until.map(Instant::from_std) {
             Some(until) if until <= started => Ok(Some(Cut::Time)),
             Some(until) => {
-                timeout_at(until, self.run_query(query, &mut work)).await.unwrap_or(Ok(Some(Cut::Time)))
+                timeout_at(until, self.run_query(query, work)).await.unwrap_or(Ok(Some(Cut::Time)))
             }
-            None => self.run_query(query, &mut work).await,
+            None => self.run_query(query, work).await,
         };
         let (calls, seconds) = meters("query", cut.as_ref().map_or_else(Error::code_name, |_| "ok"));
         calls.increment(1);
         seconds.record(started.elapsed().as_secs_f64());
-        work.answer(cut?)
+        cut
     }
 
     async fn run_query(&self, query: &Query, work: &mut Work<'_>) -> Result<Option<Cut>> {

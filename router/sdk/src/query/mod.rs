@@ -1,6 +1,7 @@
 //! Queries: many ranges of a table, filtered beside the data (docs/develop/pushdown.md). `work.rs` (pure) knows what is left of each
 //! range; `invoke/query.rs` asks the stores for it.
 
+mod summary;
 mod work;
 
 use bytes::Bytes;
@@ -9,6 +10,7 @@ use undb_rows::Plan;
 
 use crate::{Key, Span};
 
+pub use summary::{NoSummary, SummaryAnswer, SummaryQuery};
 pub(crate) use work::{Batch, Work};
 
 /// What [`crate::Table::query`] asks. Its bounds end it with what it has found, not with an error; each store that is asked

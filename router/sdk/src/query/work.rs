@@ -4,12 +4,13 @@
 //! - Of each range, all before `left.start` is done, and nothing behind it. Only an answer moves that on, so whatever fails is
 //!   simply asked again, of the shard that has the key then.
 //! - A sample is the rows with the lowest draws, in whatever pieces they have come.
+//! - A summary takes the partial result of an answer in the same step that moves its ranges on, so it has each row once.
 
 use bytes::Bytes;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use undb_proto::v1;
-use undb_rows::{PARTS_MAX, Picked, RANGES_MAX, encode_plans, unpack};
+use undb_rows::{PARTS_MAX, Partial, Picked, RANGES_MAX, encode_plans, unpack};
 use undb_types::{KeyRange, Partitioning, decode_key};
 
 use super::{Answer, Cut, Keys, Query, QueryRange, Row, Rows};
@@ -20,6 +21,8 @@ use crate::{Error, Key, Result};
 /// Of the keys in one request.
 const KEYS_BYTES_MAX: usize = 2 << 20;
 const WINDOW_MIN: usize = 256;
+/// One thread of a store reads all shards of a request, and a summary usually reads whole shards.
+const SUMMARY_REQUESTS_PER_STORE: usize = 2;
 
 pub(crate) struct Work<'a> {
     query: &'a Query,
@@ -35,12 +38,23 @@ pub(crate) struct Work<'a> {
     bytes: u64,
     examined: u64,
     requests: u32,
+    summary: Option<Summarizing>,
+}
+
+/// The state of a query whose rows are reduced to a summary.
+pub(super) struct Summarizing {
+    pub partial: Partial,
+    /// What the summary of one request may keep.
+    pub bytes_max: u32,
+    pub examined_per_request: Option<u32>,
 }
 
 #[derive(Default)]
 struct Range {
     /// None: it is done. Of a point only the start counts.
     left: Option<KeyRange>,
+    plan: usize,
+    is_point: bool,
     /// What is left of it.
     limit: Option<u32>,
     is_sample: bool,
@@ -75,10 +89,38 @@ impl<'a> Work<'a> {
             bytes: 0,
             examined: 0,
             requests: 0,
+            summary: None,
         })
     }
 
+    /// Sends an encoded summary in place of the plans. Spans are divided at the shards' boundaries, so that all shards are
+    /// read at once. Outdated routes only make that division less even.
+    pub(super) fn summarize(&mut self, encoded: Bytes, summary: Summarizing, routes: &RouteTable) {
+        for range in std::mem::take(&mut self.ranges) {
+            let Some(mut left) = range.left.clone().filter(|_| !range.is_point) else {
+                self.ranges.push(range);
+                continue;
+            };
+            loop {
+                let end = smaller_end(&left.end, &routes.locate(&left.start).range.end);
+                let start = std::mem::replace(&mut left.start, end.clone());
+                self.ranges.push(Range { left: Some(KeyRange { start, end }), ..Range::default() });
+                if left.start == left.end {
+                    break;
+                }
+            }
+        }
+        (self.plans, self.summary, self.open) = (encoded, Some(summary), (0..self.ranges.len()).collect());
+    }
+
+    pub(super) fn take_partial(&mut self) -> Option<Partial> {
+        self.summary.take().map(|summary| summary.partial)
+    }
+
     pub fn is_done(&mut self) -> bool {
+        if self.summary.as_ref().is_some_and(|summary| summary.partial.refusal().is_some()) {
+            self.open.clear();
+        }
         self.open.retain(|nth| self.ranges[*nth].left.is_some());
         self.open.is_empty()
     }
@@ -102,7 +144,7 @@ impl<'a> Work<'a> {
         &self,
         routes: &RouteTable,
         mut choose: impl FnMut(&ShardRoute) -> Option<u64>,
-    ) -> BTreeMap<u64, Batch> {
+    ) -> Vec<(u64, Batch)> {
         let (mut batches, mut stores, mut passed_over) = (BTreeMap::<u64, Batch>::new(), HashMap::new(), 0);
         for &nth in &self.open {
             let Some(left) = &self.ranges[nth].left else { continue };
@@ -124,14 +166,21 @@ impl<'a> Work<'a> {
             batch.bytes += left.start.len() + left.end.len().max(shard.range.end.len());
             batch.parts.entry(shard.id).or_insert_with(|| (shard.clone(), Vec::new())).1.push(nth);
         }
-        batches
+        let per_store = if self.summary.is_some() { SUMMARY_REQUESTS_PER_STORE } else { 1 };
+        let divided = |(store, batch): (u64, Batch)| batch.divide(per_store).map(move |batch| (store, batch));
+        batches.into_iter().flat_map(divided).collect()
     }
 
     /// The request for a batch, which is one of so many that share what is left of the bounds.
     pub fn request(&mut self, batch: &Batch, batches: usize) -> v1::QueryRequest {
         self.requests += 1;
         let share = |room: u64| u32::try_from(room.div_ceil(batches as u64)).unwrap_or(u32::MAX);
-        let [rows_max, bytes_max, examined_max] = self.room().map(|(_, room)| room.map_or(0, share));
+        let [rows_max, mut bytes_max, mut examined_max] = self.room().map(|(_, room)| room.map_or(0, share));
+        if let Some(summary) = &self.summary {
+            bytes_max = summary.bytes_max;
+            let bounds = [examined_max, summary.examined_per_request.unwrap_or(0)];
+            examined_max = bounds.into_iter().filter(|bound| *bound > 0).min().unwrap_or(0);
+        }
         let part = |(shard, ranges): &(Arc<ShardRoute>, Vec<usize>)| v1::QueryPart {
             shard_id: shard.id,
             epoch: Some(shard.epoch.into()),
@@ -142,11 +191,11 @@ impl<'a> Work<'a> {
     }
 
     fn piece(&self, nth: usize, shard: &ShardRoute) -> v1::QueryRange {
-        let (asked, range) = (&self.query.ranges[nth], &self.ranges[nth]);
+        let range = &self.ranges[nth];
         let KeyRange { start, end } = range.left.clone().unwrap_or_default();
-        let is_point = matches!(asked.keys, Keys::One(_));
+        let is_point = range.is_point;
         let end = if is_point { Bytes::new() } else { smaller_end(&end, &shard.range.end) };
-        let (plan, limit, draw_below) = (asked.plan as u32, range.limit, range.draw_below);
+        let (plan, limit, draw_below) = (range.plan as u32, range.limit, range.draw_below);
         v1::QueryRange { start, end, is_point, plan, limit, draw_below }
     }
 
@@ -182,7 +231,13 @@ impl<'a> Work<'a> {
 
     fn take_rows(&mut self, nth: usize, shard: &KeyRange, found: v1::QueryRows) -> Result<()> {
         let range = &mut self.ranges[nth];
-        let mut rows = unpack(&found.rows).map_err(|_| unfit())?;
+        let rows = match &mut self.summary {
+            Some(summary) if !found.rows.is_empty() => {
+                summary.partial.merge(&found.rows).map(|()| Vec::new())
+            }
+            _ => unpack(&found.rows),
+        };
+        let mut rows = rows.map_err(|_| unfit())?;
         if !range.is_sample {
             rows.retain(|row| is_first(&mut self.seen, row));
         }
@@ -203,7 +258,7 @@ impl<'a> Work<'a> {
         }
         let is_full = range.limit.is_some_and(|limit| found.passed >= limit);
         range.limit = range.limit.map(|limit| limit.saturating_sub(found.passed));
-        let is_span = matches!(self.query.ranges[nth].keys, Keys::Span(_));
+        let is_span = !range.is_point;
         range.left = range.left.take().and_then(|left| match found.next.is_empty() {
             false => Some(KeyRange { start: found.next, end: left.end }),
             true if is_span && !is_full && !shard.end.is_empty() => {
@@ -234,6 +289,19 @@ impl<'a> Work<'a> {
     }
 }
 
+impl Batch {
+    /// Deals the shards out to at most `count` batches.
+    fn divide(mut self, count: usize) -> impl Iterator<Item = Batch> {
+        let mut others = Vec::new();
+        for left in (2..=count.min(self.parts.len())).rev() {
+            let share = self.parts.len() / left;
+            let parts = std::iter::from_fn(|| self.parts.pop_last()).take(share).collect();
+            others.push(Batch { parts, ..Batch::default() });
+        }
+        std::iter::once(self).chain(others)
+    }
+}
+
 impl Range {
     fn new(query: &Query, asked: &QueryRange, partitioning: Partitioning) -> Result<Self> {
         let Some(plan) = query.plans.get(asked.plan) else {
@@ -251,6 +319,8 @@ impl Range {
         let is_sample = plan.sample.is_some() && asked.limit.is_some_and(|limit| limit > 0);
         Ok(Range {
             left: (!left.is_empty()).then_some(left),
+            plan: asked.plan,
+            is_point: matches!(asked.keys, Keys::One(_)),
             limit: asked.limit,
             is_sample,
             ..Range::default()
