@@ -173,6 +173,14 @@ impl Run {
 
     /// Returns `None` if the caller must read without the snapshot.
     pub fn query<'a>(&'a self, query: &'a Query) -> BoxFuture<'a, Result<Option<Answer>>> {
+        self.read(|table| table.query(query))
+    }
+
+    /// Runs any read on the snapshot's table. Returns `None` if the caller must read without the snapshot.
+    pub fn read<'a, T: Send + 'a, F: Future<Output = undb_sdk::Result<T>> + Send + 'a>(
+        &'a self,
+        read: impl FnOnce(&'a Table) -> F + Send + 'a,
+    ) -> BoxFuture<'a, Result<Option<T>>> {
         Box::pin(self.unless_faulty(async move {
             let Opened { table, at, cannot_pin, lacks_room, .. } = self.open().await?;
             let is_long = self.is_long.load(SeqCst) || at.elapsed() > MARKED_FOR;
@@ -180,7 +188,7 @@ impl Run {
             {
                 return Err(self.interrupt(Fault::Long));
             }
-            let rows = async { table.query(query).await.map_err(|error| self.failed(error)) };
+            let rows = async { read(table).await.map_err(|error| self.failed(error)) };
             try_join(self.read_indexes(), rows).await.map(|(_, answer)| answer)
         }))
     }
