@@ -22,6 +22,7 @@ mod pages;
 mod run;
 mod runs;
 mod shared;
+mod summary;
 mod vertices;
 
 use std::sync::Arc;
