@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 
-use crate::{Direction, Edge, Error, Filter, Limit, Name, Result, Value, Vertex, VertexId};
+use crate::{Aggregate, Direction, Edge, Error, Filter, Limit, Name, Result, Top, Value, Vertex, VertexId};
 
 /// Which properties an answer has. Without any, no value is read, which is what separation pays for.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -82,6 +82,18 @@ pub trait Graph: Send + Sync {
     /// once instead.
     async fn is_indexed(&self, _lookup: &Lookup) -> Result<bool> {
         Ok(false)
+    }
+
+    /// One value for each aggregate over the vertices of `lookup`, with Cypher's semantics: the minimum and the maximum
+    /// of nothing are null, and its sum is 0. `None` means that the caller must compute them from [`Graph::find`].
+    async fn aggregate(&self, _lookup: &Lookup, _aggregates: &[Aggregate]) -> Result<Option<Vec<Value>>> {
+        Ok(None)
+    }
+
+    /// The first `top.len` vertices of `lookup` in Cypher's order, with their labels and `lookup.properties`. `None`
+    /// means that the caller must select them from [`Graph::find`].
+    async fn top(&self, _lookup: &Lookup, _top: &Top) -> Result<Option<Vec<Vertex>>> {
+        Ok(None)
     }
 
     /// A number that this graph has never given, as the id of a vertex or the rank of an edge. From 2^52 on: imports

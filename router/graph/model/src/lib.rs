@@ -24,4 +24,4 @@ pub use traverse::{
     Hops, Path, Search, Subgraph, Wanted, hop_edges, hop_ids, hop_paths, hop_vertices, neighbours,
     shortest_paths, subgraph,
 };
-pub use undb_rows::{Compare, Fields, Filter, Name, Value};
+pub use undb_rows::{Aggregate, Compare, Fields, Filter, Name, SortField, Top, Value};

@@ -58,7 +58,8 @@ pub struct EdgeRead {
 #[derive(Debug, Default)]
 pub struct Recorder(Mutex<ReadSet>);
 
-/// A graph whose answers are added to a [`Recorder`].
+/// A graph whose answers are added to a [`Recorder`]. It does not forward requests for far ends, aggregates or top
+/// vertices, because a commit validates the edges and vertices that those are computed from.
 pub struct Recording<'a> {
     recorder: &'a Recorder,
     below: &'a dyn Graph,

@@ -6,8 +6,8 @@ use async_trait::async_trait;
 use super::Transaction;
 use super::pending::{Pending, concerns};
 use crate::meaning::{changed_edge, changed_vertex, cut, is_found, is_on_step, keep, passes};
+use crate::{Aggregate, Top, Value, Vertex, VertexChange, VertexId};
 use crate::{Answer, Cursor, Edge, EdgeChange, Found, Graph, Lookup, Properties, Result, Step};
-use crate::{Vertex, VertexChange, VertexId};
 
 #[derive(Clone, Copy)]
 pub struct Overlay<'a> {
@@ -104,6 +104,9 @@ impl Graph for Overlay<'_> {
 
     /// What the changes add comes with the last page.
     async fn find(&self, lookup: &Lookup, from: Option<Cursor>) -> Result<Found> {
+        if self.transaction.is_empty() {
+            return self.below.find(lookup, from).await;
+        }
         let Found { vertices, next } = self.below.find(lookup, from).await?;
         let mut vertices: Vec<Vertex> = self.look(|pending| {
             let now = |vertex: Vertex| match pending.changes.vertices.get_key_value(&vertex.id) {
@@ -122,6 +125,15 @@ impl Graph for Overlay<'_> {
 
     async fn is_indexed(&self, lookup: &Lookup) -> Result<bool> {
         self.below.is_indexed(lookup).await
+    }
+
+    /// Changes cannot be applied to a summary, so a transaction that has any gets none.
+    async fn aggregate(&self, lookup: &Lookup, aggregates: &[Aggregate]) -> Result<Option<Vec<Value>>> {
+        if self.transaction.is_empty() { self.below.aggregate(lookup, aggregates).await } else { Ok(None) }
+    }
+
+    async fn top(&self, lookup: &Lookup, top: &Top) -> Result<Option<Vec<Vertex>>> {
+        if self.transaction.is_empty() { self.below.top(lookup, top).await } else { Ok(None) }
     }
 
     async fn fresh_id(&self) -> Result<i64> {
