@@ -100,10 +100,11 @@ impl Query {
     /// The writes stay in the graph's transaction, for the caller to commit. After an error it may hold half a
     /// statement: drop it.
     pub async fn run(&self, graph: &Overlay<'_>, parameters: &Parameters) -> Result<Answer> {
+        let plan = self.plan.for_indexes_of(graph).await?;
         if !self.is_explained {
-            return run::run(&self.plan, graph, parameters).await;
+            return run::run(plan, graph, parameters).await;
         }
-        let rows = self.plan.explain().into_iter().map(|line| vec![line.into()]).collect();
+        let rows = plan.explain().into_iter().map(|line| vec![line.into()]).collect();
         Ok(Answer { columns: self.columns.to_vec(), rows, ..Answer::default() })
     }
 }

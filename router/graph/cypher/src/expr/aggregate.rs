@@ -1,9 +1,9 @@
 //! The functions that make one value of many rows. All of them pass over null.
 
-use std::collections::HashSet;
-
+use foldhash::HashSet;
 use open_cypher::ast::visit::{Visitor, walk_expr};
 use open_cypher::ast::{self, ExprKind, SetQuantifier};
+use undb_graph_model::{self as model, Name};
 
 use super::function::{check_count, out_of_range};
 use super::lower::{function_name, lower_aggregated};
@@ -138,10 +138,21 @@ impl Aggregate {
         Ok(Aggregate { arguments, of, how, is_distinct })
     }
 
+    /// The same function of a property, if a graph can compute it.
+    pub fn of_property(&self, name: &Name) -> Option<model::Aggregate> {
+        match self.how {
+            How::Min => Some(model::Aggregate::Min(name.clone())),
+            How::Max => Some(model::Aggregate::Max(name.clone())),
+            How::Count if !self.is_distinct => Some(model::Aggregate::CountOf(name.clone())),
+            How::Sum if !self.is_distinct => Some(model::Aggregate::Sum(name.clone())),
+            _ => None,
+        }
+    }
+
     pub fn start(&self) -> Accumulator {
         Accumulator {
             how: self.how,
-            seen: self.is_distinct.then(HashSet::new),
+            seen: self.is_distinct.then(HashSet::default),
             count: 0,
             value: if self.how == How::Sum { Value::Int(0) } else { Value::Null },
             kept: Vec::new(),
@@ -189,7 +200,9 @@ impl Accumulator {
             How::Min if self.count > 1 && *value >= self.value => {}
             How::Max if self.count > 1 && *value <= self.value => {}
             How::Min | How::Max => {
-                host.charge(value.weight().saturating_sub(self.value.weight()))?;
+                if value.weight() > self.value.weight() {
+                    host.charge(value.weight() - self.value.weight())?;
+                }
                 self.value = value.clone();
             }
             How::Sum | How::Mean if self.count == 1 && value.as_duration().is_some() => {

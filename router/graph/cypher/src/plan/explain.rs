@@ -2,7 +2,7 @@
 
 use undb_graph_model::{Direction, Properties};
 
-use super::{Hop, Length, Operator, Plan, Pushed, Write};
+use super::{Hop, Length, Operator, Plan, Pushed, Summary, Write};
 use crate::expr::Slot;
 
 impl Plan {
@@ -55,11 +55,21 @@ impl Plan {
                     keys.push(format!("several values of {}", names.join(" or ")));
                 }
                 let by = if keys.is_empty() { String::new() } else { format!(" by {}", keys.join(", ")) };
-                format!("Find ({}{labels}){by}{}", self.name(scan.slot), self.read(scan.slot, &scan.pushed))
+                let summary = match scan.summary {
+                    None => "",
+                    Some(Summary::Aggregates(_)) => "; aggregates in the store if possible",
+                    Some(Summary::Top(_)) => "; selects the first rows in the store if possible",
+                };
+                let (name, read) = (self.name(scan.slot), self.read(scan.slot, &scan.pushed));
+                format!("Find ({name}{labels}){by}{read}{summary}")
             }
             Operator::Expand(hop) => format!("Expand {}", self.hop(hop, None)),
             Operator::Walk(hop, length) if hop.is_pruned => format!("Reach {}", self.hop(hop, Some(*length))),
             Operator::Walk(hop, length) => format!("Walk {}", self.hop(hop, Some(*length))),
+            Operator::FarEnds(it) if it.is_distinct => {
+                format!("Distinct far ends {}", self.hop(&it.hop, it.length))
+            }
+            Operator::FarEnds(it) => format!("Far ends {}", self.hop(&it.hop, it.length)),
             Operator::Shortest(it) => format!("Shortest {}", self.hop(&it.hop, Some(it.length))),
             Operator::Path(path) => format!("Path {}", self.name(path.slot)),
             Operator::Filter(condition) => format!("Filter on {}", self.list(condition.slots())),

@@ -5,6 +5,7 @@
 
 mod clauses;
 mod explain;
+mod far_ends;
 mod nested;
 mod operator;
 mod order;
@@ -13,6 +14,8 @@ mod projection;
 mod push;
 mod repeats;
 mod scope;
+mod start;
+mod summary;
 mod update;
 mod uses;
 
@@ -25,7 +28,8 @@ use crate::expr::Slot;
 use crate::{Error, Procedures, Result, syntax};
 pub use operator::*;
 use scope::Planner;
-pub use uses::{Use, widen};
+use start::Starts;
+pub use uses::{Use, widen, widen_by};
 
 #[derive(Debug, Default)]
 pub struct Plan {
@@ -41,6 +45,7 @@ pub struct Plan {
     names: Vec<Option<Name>>,
     /// That planning has taken.
     steps: usize,
+    starts: Starts,
 }
 
 #[derive(Debug, Default)]
@@ -71,12 +76,22 @@ pub enum Gives {
 }
 
 pub fn plan(branches: &[syntax::Branch<'_>], procedures: &Procedures) -> Result<Plan> {
-    let mut plan = Plan::default();
+    let mut plan = plan_with(branches, procedures, Starts::default())?;
+    plan.add_alternatives(|starts| plan_with(branches, procedures, starts));
+    Ok(plan)
+}
+
+fn plan_with(branches: &[syntax::Branch<'_>], procedures: &Procedures, starts: Starts) -> Result<Plan> {
+    let mut plan = Plan { starts, ..Plan::default() };
     let planned = branches
         .iter()
         .map(|branch| Planner::branch(&mut plan, procedures, branch))
         .collect::<Result<_>>()?;
     (plan.columns, plan.branches, plan.is_distinct) = union(branches, planned)?;
+    for branch in &mut plan.branches {
+        far_ends::introduce(&mut branch.operators);
+        summary::introduce(&mut branch.operators);
+    }
     plan.uses = uses::of(&plan);
     Ok(plan)
 }

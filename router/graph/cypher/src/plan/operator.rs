@@ -1,6 +1,6 @@
 //! The steps of a plan. Each takes rows and gives rows; those that match a pattern keep the order of their input.
 
-use undb_graph_model::{Compare, Direction, Filter, Name};
+use undb_graph_model::{self as model, Compare, Direction, Filter, Name, SortField};
 
 use super::Branch;
 use crate::Procedure;
@@ -12,6 +12,7 @@ pub enum Operator {
     Scan(Scan),
     Expand(Hop),
     Walk(Hop, Length),
+    FarEnds(FarEnds),
     Shortest(Shortest),
     Path(PathOf),
     Filter(Expr),
@@ -72,6 +73,16 @@ pub struct Scan {
     pub equal: Vec<(Name, Expr)>,
     pub choices: Vec<Choice>,
     pub pushed: Pushed,
+    pub summary: Option<Summary>,
+}
+
+/// What the graph is asked for instead of all vertices of a scan. If it declines, the operators run as usual.
+#[derive(Debug)]
+pub enum Summary {
+    /// These replace all operators up to and including the first [`Operator::Group`].
+    Aggregates(Vec<(Slot, model::Aggregate)>),
+    /// The order of the first [`Operator::Sort`], which a LIMIT follows. The first vertices replace the scan.
+    Top(Vec<SortField>),
 }
 
 /// A condition that names a finite set of values: `IN`, or `OR` of equalities and of `IN`. It holds if any term holds.
@@ -125,6 +136,16 @@ pub struct Hop {
 pub struct Length {
     pub min: usize,
     pub max: usize,
+}
+
+/// The vertices that a hop or a walk reaches from any input row. An output row has only `hop.to`.
+#[derive(Debug)]
+pub struct FarEnds {
+    pub hop: Hop,
+    /// `None` for a single hop. It starts at 0 or 1.
+    pub length: Option<Length>,
+    /// No vertex is given twice. Otherwise that holds only among the vertices of one read.
+    pub is_distinct: bool,
 }
 
 #[derive(Debug)]
@@ -267,7 +288,7 @@ impl Operator {
 
     /// What it makes of a row does not depend on the other rows.
     pub fn is_row_wise(&self) -> bool {
-        !self.blocks() && !matches!(self, Operator::Distinct(_) | Operator::Slice(_))
+        !self.blocks() && !matches!(self, Operator::Distinct(_) | Operator::Slice(_) | Operator::FarEnds(_))
     }
 }
 

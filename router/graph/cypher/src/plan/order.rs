@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use undb_graph_model::{Compare, Direction, Name};
 
 use super::push::{self, Condition};
+use super::start::{Start, Starts};
 use super::{By, Choice, Hop, Length, Operator, PathOf, Pushed, Scan, Seek, Shortest};
 use crate::Type;
 use crate::expr::{Expr, Labels, Op, Slot};
@@ -38,17 +39,20 @@ pub struct Link {
     pub shortest: Option<bool>,
 }
 
-pub fn solve(mut puzzle: Puzzle) -> Vec<Operator> {
+pub fn solve(mut puzzle: Puzzle, starts: &mut Starts) -> Vec<Operator> {
     let slots = puzzle.links.iter().map(|it| it.slot).chain(puzzle.paths.iter().map(|it| it.slot));
     puzzle.open = slots.chain(puzzle.nodes.iter().copied()).collect();
     let mut operators = Vec::new();
     loop {
         puzzle.settle(&mut operators);
-        let next = match (puzzle.next_link(), puzzle.next_node()) {
-            (Some(link), _) => puzzle.hop(link),
-            (None, Some(node)) => puzzle.anchor(node),
-            (None, None) if !puzzle.links.is_empty() => puzzle.hop(0),
-            (None, None) => break,
+        let next = if let Some(link) = puzzle.next_link() {
+            puzzle.hop(link)
+        } else if let Some(node) = puzzle.next_node(starts) {
+            puzzle.anchor(node)
+        } else if !puzzle.links.is_empty() {
+            puzzle.hop(0)
+        } else {
+            break;
         };
         operators.push(next);
     }
@@ -103,8 +107,32 @@ impl Puzzle {
         reachable.min_by_key(|(_, link)| (open_ends(link), link.length.is_some())).map(|(at, _)| at)
     }
 
-    fn next_node(&self) -> Option<Slot> {
-        self.nodes.iter().copied().filter(|node| self.open.contains(node)).min_by_key(|node| self.cost(*node))
+    fn next_node(&self, starts: &mut Starts) -> Option<Slot> {
+        let open = self.nodes.iter().copied().filter(|node| self.open.contains(node));
+        let mut nodes: Vec<(u8, Slot)> = open.map(|node| (self.cost(node), node)).collect();
+        nodes.sort_by_key(|(cost, _)| *cost);
+        let &(cost, cheapest) = nodes.first()?;
+        // Without a hop, every node is looked up anyway.
+        if cost == 0 || self.links.iter().all(|link| link.shortest.is_some()) {
+            return Some(cheapest);
+        }
+        let candidates = nodes.into_iter().filter_map(|(_, node)| Some((node, self.start(node)?)));
+        Some(starts.choose(candidates.collect()).unwrap_or(cheapest))
+    }
+
+    /// Returns `None` if no index can serve the conditions on `node`.
+    fn start(&self, node: Slot) -> Option<Start> {
+        let mut start = Start::default();
+        for condition in self.conditions.iter().filter(|it| it.slots.contains(&node)) {
+            start.labels.extend(condition.label(node).cloned());
+            start.properties.extend(condition.equality(node, &self.open).map(|(name, _)| name.clone()));
+            if let Some([first, rest @ ..]) = condition.terms(node, &self.open).as_deref()
+                && rest.iter().all(|term| term.property == first.property)
+            {
+                start.properties.insert(first.property.clone());
+            }
+        }
+        (!start.labels.is_empty() && !start.properties.is_empty()).then_some(start)
     }
 
     fn cost(&self, node: Slot) -> u8 {
@@ -171,7 +199,7 @@ impl Puzzle {
             let at = self.conditions.iter().position(|it| it.expr == expr);
             choices.push(Choice { terms, condition: at.map(|at| self.conditions.remove(at).expr) });
         }
-        Scan { slot, labels, equal, choices, pushed }
+        Scan { slot, labels, equal, choices, pushed, summary: None }
     }
 
     fn hop(&mut self, at: usize) -> Operator {

@@ -247,7 +247,7 @@ impl Planner<'_> {
             puzzle.require(expr::lower_predicate(condition, self)?);
         }
         self.spend(puzzle.steps())?;
-        Ok(order::solve(puzzle))
+        Ok(order::solve(puzzle, &mut self.plan.starts))
     }
 
     fn node_conditions(&mut self, node: &Node<'_>, puzzle: &mut Puzzle) -> Result<()> {

@@ -120,7 +120,7 @@ pub fn take(conditions: &mut Vec<Condition>, slot: Slot) -> Pushed {
     pushed
 }
 
-fn property(expr: &Expr, slot: Slot) -> Option<&Name> {
+pub fn property(expr: &Expr, slot: Slot) -> Option<&Name> {
     match &expr.op {
         Op::Property(element, name) if element.op == Op::Slot(slot) => Some(name),
         _ => None,
@@ -202,6 +202,21 @@ impl Pushed {
             parts.extend(value.map(|value| Filter::Compare(name.clone(), *how, value)));
         }
         Some(if parts.len() > 1 { Some(Filter::All(parts)) } else { parts.pop() })
+    }
+
+    /// Whether `condition` consists only of comparisons that are in `compares`.
+    pub fn has_compares_of(&self, condition: &Expr, slot: Slot) -> bool {
+        let parts = if let Op::And(parts) = &condition.op { parts } else { std::slice::from_ref(condition) };
+        parts.iter().all(|part| {
+            let compare = comparison(part, slot);
+            self.compares.iter().any(|(name, how, value)| compare == Some((name, *how, value)))
+        })
+    }
+
+    /// Whether [`Pushed::filter`] tests all of `compares` for these values.
+    pub fn is_exact(&self, values: &[Value]) -> bool {
+        let mut compares = self.compares.iter().zip(values);
+        compares.all(|((_, how, _), value)| *how == Compare::Equal || scalar(value).is_some())
     }
 
     /// `None`: no property equals it.

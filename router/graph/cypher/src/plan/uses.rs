@@ -17,18 +17,21 @@ const BLIND: [&str; 8] = ["id", "elementid", "type", "startnode", "endnode", "le
 pub fn widen(properties: &mut Properties, more: &Properties) {
     match (&mut *properties, more) {
         (Properties::All, _) | (_, Properties::None) => {}
-        (Properties::Named(names), Properties::Named(more)) => {
-            for name in more {
-                if let Err(at) = names.binary_search(name) {
-                    names.insert(at, name.clone());
-                }
+        (_, Properties::Named(more)) => more.iter().for_each(|name| widen_by(properties, name)),
+        (_, Properties::All) => *properties = Properties::All,
+    }
+}
+
+/// Adds one name to `properties`, and keeps their names sorted.
+pub fn widen_by(properties: &mut Properties, name: &Name) {
+    match properties {
+        Properties::None => *properties = Properties::Named(vec![name.clone()]),
+        Properties::Named(names) => {
+            if let Err(at) = names.binary_search(name) {
+                names.insert(at, name.clone());
             }
         }
-        (Properties::None, Properties::Named(_)) => {
-            *properties = Properties::Named(Vec::new());
-            widen(properties, more);
-        }
-        (_, Properties::All) => *properties = Properties::All,
+        Properties::All => {}
     }
 }
 
@@ -89,7 +92,7 @@ impl<'p> Uses<'p> {
                         it.aggregate.arguments.iter().for_each(|argument| visit(self, argument));
                     }
                 }
-                Operator::Distinct(_) | Operator::Sort(_) | Operator::Slice(_) => {}
+                Operator::FarEnds(_) | Operator::Distinct(_) | Operator::Sort(_) | Operator::Slice(_) => {}
                 Operator::Write(write) => self.write(write),
                 Operator::Nested(nested) => {
                     for branch in &nested.branches {

@@ -101,7 +101,7 @@ impl<'r> Choosing<'r> {
     pub fn new(scan: &'r Scan, charge: Charge<'r>) -> Self {
         Choosing {
             scan,
-            plain: Scanning::new(scan),
+            plain: Scanning::new(scan, None),
             indexed: None,
             chosen: None,
             lookup: Lookup::default(),

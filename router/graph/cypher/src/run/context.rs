@@ -2,14 +2,15 @@
 //! any of them lacked, evaluate those again.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::SystemTime;
 
+use foldhash::{HashMap, HashSet};
 use undb_graph_model::{Edge, Graph, Overlay, Properties, Vertex};
 
-use super::charge::Charge;
+use super::charge::{Charge, STEP_BYTES};
 use super::elements::{Elements, Wanted};
 use super::row::{self, ELEMENT_BYTES, Row};
 use super::subquery::{self, Key};
@@ -114,8 +115,11 @@ impl<'r> Context<'r> {
         let peak =
             self.peaks.entry(std::ptr::from_ref(holder).addr() ^ size_of::<T>().reverse_bits()).or_default();
         let more = bytes.saturating_sub(*peak);
+        if more < STEP_BYTES {
+            return Ok(());
+        }
         *peak += more;
-        if more > 0 { self.charge(more) } else { Ok(()) }
+        self.charge(more)
     }
 
     /// To be called when no pipeline is running.

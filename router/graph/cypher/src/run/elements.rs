@@ -3,10 +3,11 @@
 //!
 //! Until the statement first writes, [`Table::sweep`] may drop what no row refers to. It is read again if it is needed.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hash;
 use std::sync::{Arc, Weak};
 
+use foldhash::{HashMap, HashSet};
 use undb_graph_model::{
     Direction, Edge, EdgeId, Fields, Graph, Name, Properties, Step, Vertex, VertexId, fields_bytes,
 };
@@ -14,7 +15,7 @@ use undb_graph_model::{
 use super::charge::released_after;
 use super::row::{self, ELEMENT_BYTES};
 use crate::expr::{Flow, Halt, Need};
-use crate::plan::widen;
+use crate::plan::{widen, widen_by};
 use crate::{Error, Kind, Result, Value};
 
 /// A set takes room for 11 labels at once.
@@ -61,8 +62,8 @@ pub enum State {
 
 /// What is to be read. All of `some` are read with the same properties, to make one call of it.
 pub struct Wanted<T: Element> {
-    pub whole: BTreeSet<T::Id>,
-    pub some: BTreeSet<T::Id>,
+    pub whole: HashSet<T::Id>,
+    pub some: HashSet<T::Id>,
     properties: Properties,
 }
 
@@ -100,7 +101,7 @@ impl Element for Edge {
     }
 }
 
-fn id_bytes(id: &VertexId) -> usize {
+pub fn id_bytes(id: &VertexId) -> usize {
     if let VertexId::Text(text) = id { 16 + text.len() } else { 0 }
 }
 
@@ -148,7 +149,7 @@ impl<T> Known<T> {
 
 impl<T: Element> Default for Table<T> {
     fn default() -> Self {
-        Table { known: HashMap::new(), tracked: Vec::new() }
+        Table { known: HashMap::default(), tracked: Vec::new() }
     }
 }
 
@@ -173,7 +174,10 @@ impl<T: Element> Table<T> {
             (Some(known), Need::Property(name)) if known.has(name) => return Ok(known.element.clone()),
             (Some(known), _) if known.covers(&Properties::All) => return Ok(known.element.clone()),
             (_, Need::Labels) => wanted.add(id, &Properties::None),
-            (_, Need::Property(name)) => wanted.add(id, &Properties::Named(vec![name.clone()])),
+            (_, Need::Property(name)) => {
+                wanted.some.insert(id.clone());
+                widen_by(&mut wanted.properties, name);
+            }
             (_, Need::All) => wanted.add(id, &Properties::All),
         }
         Err(Halt::Waiting)
@@ -230,7 +234,7 @@ impl<T: Element> Table<T> {
 
 impl<T: Element> Default for Wanted<T> {
     fn default() -> Self {
-        Wanted { whole: BTreeSet::new(), some: BTreeSet::new(), properties: Properties::None }
+        Wanted { whole: HashSet::default(), some: HashSet::default(), properties: Properties::None }
     }
 }
 
@@ -248,35 +252,54 @@ impl<T: Element> Wanted<T> {
         self.whole.len() + self.some.len()
     }
 
-    fn calls(self) -> impl Iterator<Item = (Vec<T::Id>, Properties)> {
+    /// The IDs of each call are sorted.
+    pub fn calls(self) -> impl Iterator<Item = (Vec<T::Id>, Properties)> {
         let some = self.some.difference(&self.whole).cloned().collect::<Vec<_>>();
-        let calls = [(some, self.properties), (self.whole.into_iter().collect(), Properties::All)];
+        let mut calls = [(some, self.properties), (self.whole.into_iter().collect(), Properties::All)];
+        calls.iter_mut().for_each(|(ids, _)| ids.sort_unstable());
         calls.into_iter().filter(|(ids, _)| !ids.is_empty())
     }
 }
 
 impl Elements {
+    /// Returns a vertex for a row, which has only its ID. Its memory is added to `bytes`, as by [`Table::track`].
+    pub fn bare_vertex(&mut self, id: VertexId, bytes: &mut usize) -> Value {
+        let vertex = Vertex { id, labels: Default::default(), properties: Default::default() };
+        Value::Vertex(self.vertices.track(vertex, bytes))
+    }
+
     pub async fn load_vertices(&mut self, wanted: Wanted<Vertex>, graph: &dyn Graph) -> Result<()> {
         for (ids, properties) in wanted.calls() {
             let found = released_after(graph, graph.vertices(&ids, &properties)).await?;
-            let (mut found, mut bytes) = (found.into_iter(), 0);
-            for id in ids {
-                let entry_bytes = match found.next().flatten() {
-                    Some(vertex) => {
-                        // A vertex that is already known is merged into its entry, which tracks the result.
-                        let vertex = match self.vertices.get(&id) {
-                            Some(_) => Arc::new(vertex),
-                            None => self.vertices.track(vertex, &mut bytes),
-                        };
-                        self.vertices.learn(&vertex, &properties)
-                    }
-                    None => usize::from(self.vertices.mark(&row::vertex(id), State::Missing)) * ELEMENT_BYTES,
-                };
-                bytes += entry_bytes;
-            }
-            graph.charge(bytes)?;
+            graph.charge(self.learn_vertices(ids, found, &properties))?;
         }
         Ok(())
+    }
+
+    /// Notes the answer of [`Graph::vertices`], and returns the bytes that the caller must charge for it.
+    pub fn learn_vertices(
+        &mut self,
+        ids: Vec<VertexId>,
+        found: Vec<Option<Vertex>>,
+        properties: &Properties,
+    ) -> usize {
+        self.vertices.known.reserve(ids.len());
+        let (mut found, mut bytes) = (found.into_iter(), 0);
+        for id in ids {
+            let entry_bytes = match found.next().flatten() {
+                Some(vertex) => {
+                    // A vertex that is already known is merged into its entry, which tracks the result.
+                    let vertex = match self.vertices.get(&id) {
+                        Some(_) => Arc::new(vertex),
+                        None => self.vertices.track(vertex, &mut bytes),
+                    };
+                    self.vertices.learn(&vertex, properties)
+                }
+                None => usize::from(self.vertices.mark(&row::vertex(id), State::Missing)) * ELEMENT_BYTES,
+            };
+            bytes += entry_bytes;
+        }
+        bytes
     }
 
     /// An edge is found only among all of its type at its vertex: hence a plan reads properties along with a hop.

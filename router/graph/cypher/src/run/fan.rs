@@ -1,20 +1,19 @@
 //! The stages that make several rows of one: Seek, Expand, Shortest, Unwind, Call. Each finds what belongs to a whole
 //! batch at once, but makes the rows only as they are taken.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use undb_graph_model::{self as model, Edge, Graph, Limit, Step, Vertex, VertexId};
+use undb_graph_model::{self as model, Limit, VertexId};
 
-use super::charge::released_after;
 use super::context::{Context, Wants};
 use super::elements::State;
 use super::pipeline::Stage;
 use super::row::{self, ELEMENT_BYTES, Row};
-use super::{names, shortest};
+use super::{expand, names, shortest};
 use crate::expr::{Expr, Slot};
-use crate::plan::{By, Call, Hop, Operator, Seek};
+use crate::plan::{By, Call, Operator, Seek};
 use crate::{Error, Kind, List, Result, Type, Value, vertex_of_element_id};
 
 /// For one row: the values of the new slots, for each new row in turn.
@@ -49,79 +48,6 @@ impl<'r> Fan<'r> {
         };
         Fan { operator, slots, most, queue: VecDeque::new(), at: 0, allows_partial: false, spent: None }
     }
-
-    async fn expand(&mut self, hop: &Hop, rows: &[Row], cx: &mut Context<'r>) -> Result<Vec<Items>> {
-        let mut ends = Vec::new();
-        for row in rows {
-            let (from, to) = (row::vertex_id(row, hop.from)?, row::vertex_id(row, hop.to)?);
-            ends.push(from.filter(|_| to.is_some() == hop.is_into).map(|from| (from, to)));
-        }
-        // By the near end, and the far one if the row has it.
-        let mut found: BTreeMap<&VertexId, HashMap<Option<VertexId>, Vec<Value>>> = BTreeMap::new();
-        for (from, to) in ends.iter().flatten() {
-            found.entry(from).or_default().entry(to.cloned()).or_default();
-        }
-        let from: Vec<VertexId> = found.keys().copied().cloned().collect();
-        let read = self.read(hop, &from, cx).await?;
-        let mut held = 0;
-        for ((from, lists), edges) in found.iter_mut().zip(read) {
-            cx.tick(edges.len()).await?;
-            let mut learnt = 0;
-            for edge in edges {
-                let to = edge.id.other(from).clone();
-                let Some(list) = lists.get_mut(&hop.is_into.then(|| to.clone())) else { continue };
-                let to = Vertex { id: to, labels: Default::default(), properties: Default::default() };
-                list.extend([
-                    Value::Edge(keep_edge(edge, hop, cx, &mut learnt)),
-                    Value::Vertex(cx.elements.vertices.track(to, &mut learnt)),
-                ]);
-                held += 2 * size_of::<Value>();
-            }
-            cx.charge(learnt)?;
-            cx.hold(hop, held)?;
-        }
-        let mut shared: HashMap<_, Arc<[Value]>> = HashMap::new();
-        for (from, lists) in found {
-            shared.extend(lists.into_iter().map(|(to, values)| ((from, to), values.into())));
-        }
-        let items = |(from, to): (_, Option<&VertexId>)| shared.get(&(from, to.cloned())).cloned();
-        Ok(ends.into_iter().map(|ends| Items::Shared(ends.and_then(items).unwrap_or_default())).collect())
-    }
-
-    async fn read(&mut self, hop: &Hop, from: &[VertexId], cx: &mut Context<'r>) -> Result<Vec<Vec<Edge>>> {
-        let Some(mut step) = step(hop, cx).await?.filter(|_| !from.is_empty()) else { return Ok(Vec::new()) };
-        if !hop.is_into && hop.others.is_empty() {
-            step.limit = self.most.and_then(|most| u32::try_from(most).ok());
-        }
-        if !self.allows_partial {
-            return Ok(released_after(&cx.graph, cx.graph.edges(from, &step)).await?);
-        }
-        let answer = released_after(&cx.graph, cx.graph.some_edges(from, &step)).await?;
-        self.spent = answer.spent;
-        Ok(answer.found)
-    }
-}
-
-/// `None`: no edge can pass.
-pub async fn step(hop: &Hop, cx: &mut Context<'_>) -> Result<Option<Step>> {
-    let properties = cx.plan.uses[hop.edge].clone().unwrap_or_default();
-    let step = |filter| Step {
-        direction: hop.direction,
-        types: hop.types.clone(),
-        filter,
-        properties,
-        ..Step::default()
-    };
-    Ok(cx.filter(&hop.pushed).await?.map(step))
-}
-
-/// It was read by [`step`].
-pub fn keep_edge(edge: Edge, hop: &Hop, cx: &mut Context<'_>, bytes: &mut usize) -> Arc<Edge> {
-    let edge = cx.elements.edges.track(edge, bytes);
-    if let Some(properties) = &cx.plan.uses[hop.edge] {
-        *bytes += cx.elements.edges.learn(&edge, properties);
-    }
-    edge
 }
 
 fn ids(seek: &Seek, value: &Value) -> Result<Vec<VertexId>> {
@@ -223,7 +149,14 @@ impl<'r> Stage<'r> for Fan<'r> {
         cx.sweep();
         let items = match self.operator {
             Operator::Seek(it) => seek(it, &rows, cx).await?,
-            Operator::Expand(hop) => self.expand(hop, &rows, cx).await?,
+            Operator::Expand(hop) => {
+                let found = expand::find(hop, &rows, self.most, cx).await?;
+                if let Some(limit) = found.spent.filter(|_| !self.allows_partial) {
+                    return Err(model::Error::Spent(limit).into());
+                }
+                self.spent = found.spent;
+                found.found.into_iter().map(Items::Shared).collect()
+            }
             Operator::Shortest(it) => {
                 shortest::find(it, &rows, cx).await?.into_iter().map(Items::Shared).collect()
             }

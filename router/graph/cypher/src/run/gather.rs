@@ -1,10 +1,10 @@
 //! The stages that read nothing by themselves: those that pass rows on at once, and those that first gather all.
 
 use std::cmp::Ordering;
-use std::collections::{HashMap, HashSet};
 use std::mem;
 
 use async_trait::async_trait;
+use foldhash::{HashMap, HashSet};
 
 use super::charge::Charge;
 use super::context::{Context, Wants};
@@ -29,7 +29,7 @@ pub struct Streaming<'r> {
 
 impl<'r> Streaming<'r> {
     pub fn new(operator: &'r Operator, skip: usize, limit: Option<usize>, charge: Charge<'r>) -> Self {
-        Streaming { operator, rows: Default::default(), seen: HashSet::new(), skip, limit, charge }
+        Streaming { operator, rows: Default::default(), seen: HashSet::default(), skip, limit, charge }
     }
 
     async fn distinct(&mut self, slots: &[Slot], rows: Vec<Row>, cx: &mut Context<'r>) -> Result<Vec<Row>> {
@@ -217,7 +217,7 @@ impl<'r> Grouping<'r> {
         Grouping {
             group,
             base,
-            numbers: HashMap::new(),
+            numbers: HashMap::default(),
             groups: Vec::new(),
             done: Default::default(),
             charge,
@@ -229,10 +229,16 @@ impl<'r> Grouping<'r> {
     }
 
     /// Gives the steps that it took.
-    fn add(&mut self, row: Row, mut arguments: &[Value], cx: &Context<'r>) -> Result<usize> {
+    fn add(
+        &mut self,
+        row: Row,
+        mut arguments: &[Value],
+        wants: &mut Wants,
+        cx: &Context<'r>,
+    ) -> Result<usize> {
         let key = row::values(&row, &self.group.keys);
         let (key_bytes, count) = (row::weight(&key), self.groups.len());
-        let number = *self.numbers.entry(key).or_insert(count);
+        let number = if key.is_empty() { 0 } else { *self.numbers.entry(key).or_insert(count) };
         if number == count {
             let accumulators = self.group.aggregates.len() * size_of::<Accumulator>();
             self.charge
@@ -243,7 +249,7 @@ impl<'r> Grouping<'r> {
         for (accumulator, it) in self.groups[number].1.iter_mut().zip(&self.group.aggregates) {
             let own;
             (own, arguments) = arguments.split_at(it.aggregate.arguments.len());
-            cx.ask(&mut Wants::default(), &self.charge, 0, |host| accumulator.add(own, host)).0?;
+            cx.ask(wants, &self.charge, 0, |host| accumulator.add(own, host)).0?;
         }
         Ok(steps)
     }
@@ -254,8 +260,9 @@ impl<'r> Stage<'r> for Grouping<'r> {
     async fn feed(&mut self, rows: Vec<Row>, cx: &mut Context<'r>) -> Result<()> {
         let exprs: Vec<&Expr> = self.group.aggregates.iter().flat_map(|it| &it.aggregate.arguments).collect();
         let values = cx.evaluate(&exprs, &rows).await?;
+        let mut wants = Wants::default();
         for (at, row) in rows.into_iter().enumerate() {
-            let steps = self.add(row, &values[at * exprs.len()..][..exprs.len()], cx)?;
+            let steps = self.add(row, &values[at * exprs.len()..][..exprs.len()], &mut wants, cx)?;
             cx.tick(steps).await?;
         }
         Ok(())
@@ -276,7 +283,7 @@ impl<'r> Stage<'r> for Grouping<'r> {
             let base = mem::take(&mut self.base);
             self.open(base);
         }
-        self.numbers = HashMap::new();
+        self.numbers = HashMap::default();
         self.done = mem::take(&mut self.groups).into_iter();
     }
 }

@@ -6,11 +6,14 @@
 //! A write takes all rows before it and is done before any read after it starts. So no read meets the writes of a later
 //! clause, and LIMIT never cuts a write short.
 
+mod adjacency;
 mod charge;
 mod choose;
 mod context;
 mod elements;
+mod expand;
 mod fan;
+mod far_ends;
 mod fill;
 mod gather;
 mod merge;
@@ -21,15 +24,16 @@ mod row;
 mod scan;
 mod shortest;
 mod subquery;
+mod summary;
 mod walk;
 mod write;
 
-use std::collections::HashSet;
-
+use foldhash::HashSet;
 use undb_graph_model::{self as model, Overlay};
 
 use crate::plan::{Branch, Plan};
 use crate::{Answer, Error, Kind, Parameters, Result, Value};
+use charge::STEP_BYTES;
 use context::Context;
 use row::Row;
 use write::Writer;
@@ -40,7 +44,7 @@ pub async fn run(plan: &Plan, graph: &Overlay<'_>, parameters: &Parameters) -> R
         return Err(Error::new(Kind::ParameterMissing, "MissingParameter", text));
     }
     let cx = Context::new(plan, *graph, parameters);
-    let mut run = Run { cx, writer: Writer::default(), rows: Vec::new(), seen: HashSet::new() };
+    let mut run = Run { cx, writer: Writer::default(), rows: Vec::new(), seen: HashSet::default() };
     let partial = match run.branches().await {
         Ok(()) => None,
         // What has come out is true. But no rows from a count or a sort would be taken for its result.
@@ -88,16 +92,20 @@ impl<'r> Run<'r> {
             rows.retain(|row| self.seen.insert(row.clone()));
         }
         fill::load(&rows, &mut self.cx).await?;
+        let mut uncharged = 0;
         for row in rows {
             let row = row
                 .into_iter()
                 .map(|value| fill::filled(value, &self.cx.elements))
                 .collect::<Result<Vec<_>>>()?;
             let bytes = row::weight(&row);
-            self.cx.charge(bytes)?;
+            uncharged += bytes;
+            if uncharged >= STEP_BYTES {
+                self.cx.charge(std::mem::take(&mut uncharged))?;
+            }
             self.rows.push(row);
             self.cx.tick(bytes / 256).await?;
         }
-        Ok(())
+        self.cx.charge(uncharged)
     }
 }

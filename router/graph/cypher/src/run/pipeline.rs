@@ -8,11 +8,13 @@ use super::charge::Charge;
 use super::choose::Choosing;
 use super::context::Context;
 use super::fan::Fan;
+use super::far_ends::Reaching;
 use super::gather::{Grouping, Sorting, Streaming};
 use super::nested::Calling;
 use super::row::{self, BATCH_ROWS, Row};
-use super::scan::Scanning;
+use super::scan::{self, Scanning};
 use super::subquery::Optional;
+use super::summary;
 use super::walk::Walking;
 use crate::Result;
 use crate::expr::Expr;
@@ -99,21 +101,30 @@ impl<'r> Pipeline<'r> {
     /// `base` has the variables around a subquery, which an aggregate of no rows must keep.
     pub async fn within(
         operators: &'r [Operator],
-        rows: Vec<Row>,
+        mut rows: Vec<Row>,
         base: &Row,
         cx: &mut Context<'r>,
     ) -> Result<Self> {
         let (mut stations, mut demand) = (Vec::new(), Demand::All);
-        for operator in operators.iter().rev() {
+        let mut pages = if rows.is_empty() { Vec::new() } else { scan::first_pages(operators, cx).await? };
+        // How many rows are wanted of the first sort.
+        let mut top = None;
+        for (at, operator) in operators.iter().enumerate().rev() {
             let (mut before, charge) = (demand.before(operator), Charge::new(cx.graph));
             let stage: Box<dyn Stage<'r> + 'r> = match operator {
                 Operator::Scan(scan) if !scan.choices.is_empty() => Box::new(Choosing::new(scan, charge)),
-                Operator::Scan(scan) => Box::new(Scanning::new(scan)),
+                Operator::Scan(scan) => {
+                    Box::new(Scanning::new(scan, if at < pages.len() { pages.pop() } else { None }))
+                }
+                Operator::FarEnds(it) => Box::new(Reaching::new(it, matches!(demand, Demand::All), cx)),
                 Operator::Walk(hop, length) => Box::new(Walking::new(hop, *length, charge)),
                 Operator::Optional(inner) => Box::new(Optional::new(inner)),
                 Operator::Nested(nested) => Box::new(Calling::new(nested)),
                 Operator::Group(group) => Box::new(Grouping::new(group, base.clone(), charge)),
-                Operator::Sort(keys) => Box::new(Sorting::new(keys, demand.most())),
+                Operator::Sort(keys) => {
+                    top = demand.most();
+                    Box::new(Sorting::new(keys, top))
+                }
                 Operator::Slice(window) => {
                     let skip = count(window.skip.as_ref(), cx).await?.unwrap_or(0);
                     let limit = count(window.limit.as_ref(), cx).await?;
@@ -129,6 +140,10 @@ impl<'r> Pipeline<'r> {
             demand = before;
         }
         stations.reverse();
+        if let Some((replaced, summary)) = summary::read(operators, top, cx).await? {
+            stations.drain(..replaced);
+            rows = summary;
+        }
         cx.tick(1 + stations.len()).await?;
         Ok(Pipeline { input: rows.into_iter(), stations })
     }

@@ -3,9 +3,11 @@
 //! - several, with an index: a lookup for each, side by side;
 //! - many, without one: all with the labels, once, and a join by hash.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::VecDeque;
 
 use async_trait::async_trait;
+use foldhash::{HashMap, HashSet};
+use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use undb_graph_model::{Cursor, Graph, Lookup, Overlay, Properties, Vertex};
 
@@ -13,11 +15,12 @@ use super::charge::released_after;
 use super::context::Context;
 use super::pipeline::Stage;
 use super::row::{self, BATCH_ROWS, ELEMENT_BYTES, Row};
-use crate::expr::Expr;
-use crate::plan::{Pushed, Scan, widen};
+use crate::expr::{Expr, Op};
+use crate::plan::{Operator, Pushed, Scan, widen};
 use crate::{Result, Value};
 
 pub const LOOKUPS_AT_ONCE: usize = 32;
+const EARLY_PAGES_MAX: usize = 4;
 
 /// The values of `Scan::equal`.
 type Key = Vec<Value>;
@@ -33,6 +36,62 @@ pub struct Scanning<'r> {
     /// Of the only key, if it has more pages.
     paging: Option<(Lookup, Option<Cursor>)>,
     is_closed: bool,
+    first_page: Option<Page>,
+}
+
+/// A page of a lookup.
+pub struct Page {
+    vertices: Vec<Value>,
+    next: Option<Cursor>,
+}
+
+/// Returns the lookup of a scan whose values use no variable, or `None` if no vertex can match.
+pub async fn fixed_lookup(scan: &Scan, cx: &mut Context<'_>) -> Result<Option<Lookup>> {
+    let exprs: Vec<&Expr> = scan.equal.iter().map(|(_, value)| value).collect();
+    let key = cx.evaluate(&exprs, &[Row::new()]).await?;
+    Ok(without_key(scan, cx).await?.and_then(|lookup| with_key(scan, &lookup, &key)))
+}
+
+async fn without_key(scan: &Scan, cx: &mut Context<'_>) -> Result<Option<Lookup>> {
+    let properties = cx.plan.uses[scan.slot].clone().unwrap_or_default();
+    let lookup = |filter| Lookup { labels: scan.labels.clone(), equal: Vec::new(), filter, properties };
+    Ok(cx.filter(&scan.pushed).await?.map(lookup))
+}
+
+/// `None`: nothing can have these values.
+fn with_key(scan: &Scan, lookup: &Lookup, key: &Key) -> Option<Lookup> {
+    let equal =
+        scan.equal.iter().zip(key).map(|((name, _), value)| Some((name.clone(), Pushed::comparable(value)?)));
+    Some(Lookup { equal: equal.collect::<Option<_>>()?, ..lookup.clone() })
+}
+
+/// If the operators begin with several lookups of constants or parameters, reads their first pages concurrently.
+/// Returns the page of each of these operators.
+pub async fn first_pages(operators: &[Operator], cx: &mut Context<'_>) -> Result<Vec<Page>> {
+    // These values cannot fail, which matters because a later scan may never run.
+    let is_plain = |value: &Expr| matches!(value.op, Op::Constant(_) | Op::Parameter(_));
+    let is_independent = |scan: &&Scan| {
+        let compared = scan.pushed.compares.iter().map(|(_, _, value)| value);
+        let mut values = scan.equal.iter().map(|(_, value)| value).chain(compared);
+        !scan.equal.is_empty() && scan.choices.is_empty() && values.all(is_plain)
+    };
+    let scans =
+        operators.iter().map_while(|it| if let Operator::Scan(scan) = it { Some(scan) } else { None });
+    let scans: Vec<&Scan> = scans.take_while(is_independent).take(EARLY_PAGES_MAX).collect();
+    if scans.len() < 2 {
+        return Ok(Vec::new());
+    }
+    let (graph, mut lookups) = (cx.graph, Vec::new());
+    for scan in &scans {
+        let Some(lookup) = fixed_lookup(scan, cx).await? else { return Ok(Vec::new()) };
+        lookups.push(lookup);
+    }
+    let reads: Vec<_> = lookups.iter().map(|lookup| graph.find(lookup, None)).collect();
+    let mut pages = Vec::new();
+    for (scan, found) in scans.into_iter().zip(released_after(&graph, try_join_all(reads)).await?) {
+        pages.push(Page { vertices: keep(scan, found.vertices, cx)?, next: found.next });
+    }
+    Ok(pages)
 }
 
 async fn find_all(graph: Overlay<'_>, lookup: Lookup) -> Result<Vec<Vertex>> {
@@ -63,31 +122,19 @@ pub fn keep(scan: &Scan, vertices: Vec<Vertex>, cx: &mut Context<'_>) -> Result<
 }
 
 impl<'r> Scanning<'r> {
-    pub fn new(scan: &'r Scan) -> Self {
+    /// `first_page` comes from [`first_pages`].
+    pub fn new(scan: &'r Scan, first_page: Option<Page>) -> Self {
         let (queue, found) = Default::default();
-        Scanning { scan, queue, at: 0, found, is_joined: false, paging: None, is_closed: false }
-    }
-
-    /// `None`: nothing can have these values.
-    fn with_key(&self, lookup: &Lookup, key: &Key) -> Option<Lookup> {
-        let equal = self
-            .scan
-            .equal
-            .iter()
-            .zip(key)
-            .map(|((name, _), value)| Some((name.clone(), Pushed::comparable(value)?)));
-        Some(Lookup { equal: equal.collect::<Option<_>>()?, ..lookup.clone() })
+        Scanning { scan, queue, at: 0, found, is_joined: false, paging: None, is_closed: false, first_page }
     }
 
     async fn look_up(&mut self, keys: Vec<Key>, cx: &mut Context<'r>) -> Result<()> {
         self.found.clear();
         self.paging = None;
-        let Some(filter) = cx.filter(&self.scan.pushed).await? else { return Ok(()) };
-        let properties = cx.plan.uses[self.scan.slot].clone().unwrap_or_default();
-        let lookup = Lookup { labels: self.scan.labels.clone(), equal: Vec::new(), filter, properties };
+        let Some(lookup) = without_key(self.scan, cx).await? else { return Ok(()) };
         let (keys, mut lookups): (Vec<Key>, Vec<Lookup>) = keys
             .into_iter()
-            .filter_map(|key| self.with_key(&lookup, &key).map(|lookup| (key, lookup)))
+            .filter_map(|key| with_key(self.scan, &lookup, &key).map(|lookup| (key, lookup)))
             .unzip();
         if lookups.len() <= 1 {
             self.found.extend(keys.into_iter().map(|key| (key, Vec::new())));
@@ -132,12 +179,17 @@ impl<'r> Scanning<'r> {
             self.at = 0;
             cx.sweep();
         }
-        let page = released_after(&cx.graph, cx.graph.find(&lookup, cursor)).await?;
+        let page = match self.first_page.take() {
+            Some(page) => page,
+            None => {
+                let found = released_after(&cx.graph, cx.graph.find(&lookup, cursor)).await?;
+                Page { vertices: keep(self.scan, found.vertices, cx)?, next: found.next }
+            }
+        };
         cx.tick(1 + page.vertices.len()).await?;
         self.paging = page.next.map(|cursor| (lookup, Some(cursor)));
-        let values = keep(self.scan, page.vertices, cx)?;
         let Some(all) = self.found.values_mut().next() else { return Ok(()) };
-        all.extend(values);
+        all.extend(page.vertices);
         cx.hold(self.scan, all.len() * size_of::<Value>())
     }
 }
@@ -147,7 +199,7 @@ impl<'r> Stage<'r> for Scanning<'r> {
     async fn feed(&mut self, rows: Vec<Row>, cx: &mut Context<'r>) -> Result<()> {
         let exprs: Vec<&Expr> = self.scan.equal.iter().map(|(_, value)| value).collect();
         let mut values = cx.evaluate(&exprs, &rows).await?.into_iter();
-        let (mut keys, mut bytes) = (HashSet::new(), 0);
+        let (mut keys, mut bytes) = (HashSet::default(), 0);
         for row in rows {
             let key: Key = values.by_ref().take(exprs.len()).collect();
             let key_bytes = row::weight(&key);

@@ -1,9 +1,10 @@
 //! Operators within operators: OPTIONAL MATCH, and patterns and queries in expressions. They run once for many outer
 //! rows, each tagged with its number.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 
 use async_trait::async_trait;
+use foldhash::HashMap;
 use futures::future::BoxFuture;
 
 use super::charge::Charge;
@@ -62,7 +63,7 @@ pub fn answer<'a, 'r>(number: usize, keys: Vec<Key>, cx: &'a mut Context<'r>) ->
                 };
                 let graph = cx.graph;
                 let (answers, charge) =
-                    cx.answers.entry(number).or_insert_with(|| (HashMap::new(), Charge::new(graph)));
+                    cx.answers.entry(number).or_insert_with(|| (HashMap::default(), Charge::new(graph)));
                 charge.add(ELEMENT_BYTES + row::weight(&key.values) + value.weight())?;
                 answers.insert(key.clone(), value);
             }

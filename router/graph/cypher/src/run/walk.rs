@@ -1,60 +1,60 @@
 //! Relationships of variable length. Paths are listed depth first, so that only one is held; edges are read breadth
 //! first, so that there is about one call a level.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use undb_graph_model::{Edge, Graph, Properties, VertexId};
+use foldhash::{HashMap, HashSet};
+use undb_graph_model::{Edge, Graph, VertexId};
 
-use super::charge::{Charge, released_after};
+use super::charge::{Charge, STEP_BYTES, released_after};
 use super::context::Context;
-use super::fan;
+use super::expand;
 use super::pipeline::Stage;
 use super::row::{self, BATCH_ROWS, ELEMENT_BYTES, Row};
 use crate::expr::Expr;
-use crate::plan::{Hop, Length, widen};
+use crate::plan::{Hop, Length};
 use crate::{Result, Value};
 
 /// The edges that a hop can take, of the vertices that were read.
-pub struct Neighbours<'r> {
+struct Neighbours<'r> {
     hop: Hop,
     edges: HashMap<VertexId, Arc<[Arc<Edge>]>>,
     charge: Charge<'r>,
 }
 
 impl<'r> Neighbours<'r> {
-    pub fn new(hop: Hop, charge: Charge<'r>) -> Self {
-        Neighbours { hop, edges: HashMap::new(), charge }
+    fn new(hop: Hop, charge: Charge<'r>) -> Self {
+        Neighbours { hop, edges: HashMap::default(), charge }
     }
 
-    pub fn of(&self, vertex: &VertexId) -> Option<&Arc<[Arc<Edge>]>> {
+    fn of(&self, vertex: &VertexId) -> Option<&Arc<[Arc<Edge>]>> {
         self.edges.get(vertex)
     }
 
-    pub async fn read(&mut self, mut from: Vec<VertexId>, cx: &mut Context<'_>) -> Result<()> {
+    async fn read(&mut self, mut from: Vec<VertexId>, cx: &mut Context<'_>) -> Result<()> {
         from.retain(|id| !self.edges.contains_key(id));
         from.sort_unstable();
         from.dedup();
         let mut read = Vec::new();
-        if let Some(mut step) = fan::step(&self.hop, cx).await?.filter(|_| !from.is_empty()) {
-            for (name, _) in &self.hop.equal {
-                widen(&mut step.properties, &Properties::Named(vec![name.clone()]));
-            }
+        if let Some(step) = expand::step(&self.hop, cx).await?.filter(|_| !from.is_empty()) {
             read = released_after(&cx.graph, cx.graph.edges(&from, &step)).await?;
         }
         read.resize(from.len(), Vec::new());
+        let mut bytes = 0;
         for (id, edges) in from.into_iter().zip(read) {
             cx.tick(edges.len()).await?;
             self.charge.add(ELEMENT_BYTES + edges.len() * size_of::<Value>())?;
-            let mut bytes = 0;
             self.edges.insert(
                 id,
-                edges.into_iter().map(|it| fan::keep_edge(it, &self.hop, cx, &mut bytes)).collect(),
+                edges.into_iter().map(|it| expand::keep_edge(it, &self.hop, cx, &mut bytes)).collect(),
             );
-            cx.charge(bytes)?;
+            if bytes >= STEP_BYTES {
+                cx.charge(std::mem::take(&mut bytes))?;
+            }
         }
-        Ok(())
+        cx.charge(bytes)
     }
 }
 
@@ -119,7 +119,7 @@ impl<'r> Walking<'r> {
             starts,
             stack,
             trail,
-            reached: HashMap::new(),
+            reached: HashMap::default(),
             longest: 0,
         }
     }
@@ -148,7 +148,7 @@ impl<'r> Walking<'r> {
         let Some(start) = self.starts.front() else { return false };
         let Some((vertex, next)) = self.stack.last_mut() else {
             self.stack.push((start.from.clone(), 0));
-            self.reached = HashMap::new();
+            self.reached = HashMap::default();
             return true;
         };
         let edges = self.neighbours.of(vertex).filter(|_| self.trail.len() < self.length.max);

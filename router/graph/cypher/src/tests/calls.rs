@@ -26,7 +26,9 @@ fn letters(graph: &Watched) -> String {
     let letter = |call: &Call| match call {
         Call::Vertices(..) => 'v',
         Call::Edges(..) => 'e',
+        Call::FarEnds(_) => 'd',
         Call::Find(_) => 'f',
+        Call::Summary => 's',
     };
     calls.iter().map(letter).collect()
 }
@@ -74,7 +76,7 @@ fn the_query_of_source_001_takes_seven_calls_and_reads_two_properties() {
     assert_eq!(letters(&graph), "vevevev");
     let read = graph.calls().into_iter().filter_map(|call| match call {
         Call::Vertices(_, properties) | Call::Edges(_, model::Step { properties, .. }) => Some(properties),
-        Call::Find(_) => None,
+        _ => None,
     });
     assert_eq!(
         read.filter(|it| *it != Properties::None).collect::<Vec<_>>(),
@@ -170,4 +172,100 @@ fn a_spent_budget_gives_true_rows_or_an_error() {
         let kind = graph.run(query).expect_err(query).kind;
         assert_eq!(kind, Kind::Graph(model::Error::Spent(Limit::Edges)));
     }
+}
+
+#[test]
+fn distinct_far_ends_are_read_without_their_edges() {
+    let start = "MATCH (a:Person {number: 0})";
+    for (rest, row, calls) in [
+        ("-->(b) WITH DISTINCT b MATCH (b)-->(c) WITH DISTINCT c RETURN sum(c.age)", "54", "fddv"),
+        ("-[r]->(b) WHERE b.age > 1 RETURN count(DISTINCT b), min(b.age)", "4 2", "fdv"),
+        ("-[*..3]->(b) RETURN count(DISTINCT b)", "15", "fddd"),
+        ("-->(b) MATCH (b)-->(c) RETURN count(DISTINCT c)", "9", "fdd"),
+        ("-->(b) MATCH (b)-->(c) RETURN count(DISTINCT b), count(DISTINCT c)", "5 9", "fde"),
+        ("-->(b) RETURN count(b)", "5", "fe"),
+        ("-[r]->(b) RETURN count(DISTINCT b), max(r.since)", "5 5", "fe"),
+    ] {
+        let mut graph = people();
+        assert_eq!(graph.rows(&format!("{start}{rest}")), [row], "{rest}");
+        assert_eq!(letters(&graph), calls, "{rest}");
+    }
+    let plan = people().rows(&format!("EXPLAIN {start}-[r]->(b) RETURN DISTINCT b"));
+    assert_eq!(plan[1..], ["'Distinct far ends (a)-[r]->(b); reads no properties'", "'Return b'"]);
+}
+
+#[test]
+fn far_ends_respect_order_limits_and_budgets() {
+    let mut graph = people();
+    let ordered =
+        "MATCH (a) WITH a ORDER BY a.number DESC MATCH (a)-[{since: 1}]->(b) WITH DISTINCT b RETURN id(b)";
+    assert_eq!(graph.rows(ordered)[..3], ["0", "299", "298"]);
+    assert_eq!(graph.rows("MATCH (a)-->(b) WITH DISTINCT b RETURN id(b) LIMIT 3").len(), 3);
+    assert!(matches!(graph.calls()[..], [Call::Find(_), Call::FarEnds(..=16)]), "{:?}", graph.calls());
+
+    graph.budget = Some(0);
+    let hop = "MATCH (a)-->(b) WHERE id(a) IN [0, 100] WITH DISTINCT b";
+    let answer = graph.run(&format!("{hop} RETURN id(b)")).expect("it is partial");
+    assert_eq!(
+        (answer.rows, answer.partial),
+        ((1..=5).map(|id| vec![Value::Int(id)]).collect(), Some(Limit::Edges))
+    );
+    for rest in ["RETURN count(b)", "CREATE (b)-[:SEEN]->(b)"] {
+        let kind = graph.run(&format!("{hop} {rest}")).expect_err(rest).kind;
+        assert_eq!(kind, Kind::Graph(model::Error::Spent(Limit::Edges)));
+    }
+}
+
+#[test]
+fn independent_reads_share_a_round() {
+    let ends = "MATCH (a:Person {number: 0}), (b:Person {number: 20})";
+    for (query, row, rounds) in [
+        (format!("{ends} RETURN a.age, b.age"), "0 20", 1),
+        (format!("{ends} MATCH p = shortestPath((a)-[*]->(b)) RETURN length(p)"), "4", 3),
+        ("MATCH (a)-->(b) WHERE id(a) = 7 RETURN sum(a.age)".to_owned(), "35", 1),
+        ("MATCH (a)-->(b:Person) WHERE id(a) = 7 AND b.age > 10 RETURN sum(b.number)".to_owned(), "23", 2),
+    ] {
+        let mut graph = people();
+        assert_eq!(graph.rows(&query), [row], "{query}");
+        assert_eq!(graph.rounds(), rounds, "{query}: {:?}", graph.calls());
+    }
+    // Later pages follow the first pages, which were read together.
+    assert_eq!(people().rows("MATCH (a {large: 0}), (b {large: 0}) RETURN count(*)"), ["90000"]);
+}
+
+#[test]
+fn a_pattern_starts_at_the_end_that_has_an_index() {
+    for (condition, index, start) in [
+        ("b.number = 9", None, "a"),
+        ("b.number = 9", Some("age"), "a"),
+        ("b.number = 9", Some("number"), "b"),
+        ("b.number IN [9, 20]", Some("number"), "b"),
+    ] {
+        let mut graph = Watched { only_index: index, ..people() };
+        let query = format!("MATCH (a:Person {{age: 7}})-->(b:Person) WHERE {condition} RETURN id(a), id(b)");
+        let plan = graph.rows(&format!("EXPLAIN {query}"));
+        assert!(plan[0].starts_with(&format!("'Find ({start}:Person)")), "{query}: {plan:?}");
+        assert_eq!(graph.rows(&query), ["7 9"], "{query}");
+        let Call::Find(lookup) = &graph.calls()[0] else { panic!("{:?}", graph.calls()) };
+        assert_eq!(&*lookup.equal[0].0, index.unwrap_or("age"), "{query}");
+    }
+}
+
+#[test]
+fn a_shortest_path_reads_all_edges_of_a_supernode_only_if_it_needs_them() {
+    let mut graph = people();
+    (0..PEOPLE).for_each(|id| graph.put_edge([id, 0, 1000], "LIKES", &[]));
+    graph.put_vertex(1000, &[], &[]);
+    let query =
+        "MATCH p = shortestPath((a)-[:LIKES*]->(b)) WHERE id(a) = 299 AND id(b) = 1000 RETURN length(p)";
+    assert_eq!(graph.rows(query), ["1"]);
+    let is_whole = |call: &Call| matches!(call, Call::Edges(_, step) if step.direction == Direction::In && step.limit.is_none());
+    assert!(!graph.calls().iter().any(is_whole), "{:?}", graph.calls());
+
+    // The only way leads over the supernode's last edge, which the early read has left out.
+    (280..300).for_each(|id| graph.put_edge([2000, 0, 3000 + id], "SEES", &[]));
+    graph.put_edge([3299, 0, 299], "SEES", &[]);
+    let query = "MATCH p = shortestPath((a)-[:SEES|LIKES*]->(b)) WHERE id(a) = 2000 AND id(b) = 1000 RETURN length(p)";
+    assert_eq!(graph.rows(query), ["3"]);
+    assert!(graph.calls().iter().any(is_whole), "{:?}", graph.calls());
 }

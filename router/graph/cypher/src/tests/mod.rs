@@ -7,8 +7,11 @@ mod hostile;
 mod memory;
 mod random;
 mod statements;
+mod summaries;
 
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::task::Poll;
 
 use async_trait::async_trait;
 use futures::executor::block_on;
@@ -27,13 +30,22 @@ struct Watched {
     /// Of calls.
     budget: Option<usize>,
     calls: Mutex<Vec<Call>>,
+    /// If it is set, only this property has an index.
+    only_index: Option<&'static str>,
+    /// It computes aggregates and top vertices.
+    summarises: bool,
+    /// The calls that are waiting, and how often a call began while none was.
+    waiting: AtomicUsize,
+    rounds: AtomicUsize,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 enum Call {
     Vertices(usize, Properties),
     Edges(usize, Step),
+    FarEnds(usize),
     Find(Lookup),
+    Summary,
 }
 
 impl Watched {
@@ -55,7 +67,7 @@ impl Watched {
         fn sendable<T: Send>(future: T) -> T {
             future
         }
-        self.calls = Mutex::default();
+        (self.calls, self.waiting, self.rounds) = Default::default();
         let Statement::Query(query) = prepare(text)? else { panic!("{text} is no query") };
         let transaction = Transaction::default();
         let answer = block_on(sendable(query.run(&transaction.over(self), parameters)))?;
@@ -82,10 +94,25 @@ impl Watched {
         self.calls.lock().expect("no test panics under it").clone()
     }
 
-    fn note(&self, call: Call) -> model::Result<()> {
+    fn rounds(&self) -> usize {
+        self.rounds.load(Relaxed)
+    }
+
+    /// Yields once, so that concurrent calls share a round.
+    async fn note(&self, call: Call) -> model::Result<()> {
         if matches!(call, Call::Vertices(0, _)) {
             return Ok(());
         }
+        if self.waiting.fetch_add(1, Relaxed) == 0 {
+            self.rounds.fetch_add(1, Relaxed);
+        }
+        let mut has_yielded = false;
+        std::future::poll_fn(|task| {
+            task.waker().wake_by_ref();
+            if std::mem::replace(&mut has_yielded, true) { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+        self.waiting.fetch_sub(1, Relaxed);
         let mut calls = self.calls.lock().expect("no test panics under it");
         calls.push(call);
         if self.budget.is_some_and(|most| calls.len() > most) {
@@ -107,22 +134,49 @@ impl Graph for Watched {
         ids: &[VertexId],
         properties: &Properties,
     ) -> model::Result<Vec<Option<Vertex>>> {
-        self.note(Call::Vertices(ids.len(), properties.clone()))?;
+        self.note(Call::Vertices(ids.len(), properties.clone())).await?;
         self.graph.vertices(ids, properties).await
     }
 
     async fn edges(&self, from: &[VertexId], step: &Step) -> model::Result<Vec<Vec<Edge>>> {
-        self.note(Call::Edges(from.len(), step.clone()))?;
+        self.note(Call::Edges(from.len(), step.clone())).await?;
         self.graph.edges(from, step).await
     }
 
     async fn find(&self, lookup: &Lookup, from: Option<Cursor>) -> model::Result<Found> {
-        self.note(Call::Find(lookup.clone()))?;
+        self.note(Call::Find(lookup.clone())).await?;
         self.graph.find(lookup, from).await
     }
 
-    async fn is_indexed(&self, _: &Lookup) -> model::Result<bool> {
-        Ok(self.is_indexed)
+    /// A spent budget leaves the far ends of the first vertex.
+    async fn far_ends(&self, from: &[VertexId], step: &Step) -> model::Result<model::Answer<Vec<VertexId>>> {
+        let spent = self.note(Call::FarEnds(from.len())).await.err().map(|_| Limit::Edges);
+        let answer = self.graph.far_ends(if spent.is_some() { &from[..1] } else { from }, step).await?;
+        Ok(model::Answer { spent, ..answer })
+    }
+
+    async fn aggregate(
+        &self,
+        lookup: &Lookup,
+        aggregates: &[model::Aggregate],
+    ) -> model::Result<Option<Vec<model::Value>>> {
+        if !self.summarises {
+            return Ok(None);
+        }
+        self.note(Call::Summary).await?;
+        Ok(Some(summaries::aggregate(&self.graph, lookup, aggregates).await))
+    }
+
+    async fn top(&self, lookup: &Lookup, top: &model::Top) -> model::Result<Option<Vec<Vertex>>> {
+        if !self.summarises {
+            return Ok(None);
+        }
+        self.note(Call::Summary).await?;
+        Ok(Some(summaries::top(&self.graph, lookup, top).await))
+    }
+
+    async fn is_indexed(&self, lookup: &Lookup) -> model::Result<bool> {
+        Ok(self.is_indexed || lookup.equal.iter().any(|(name, _)| Some(&**name) == self.only_index))
     }
 
     async fn fresh_id(&self) -> model::Result<i64> {

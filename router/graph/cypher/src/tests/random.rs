@@ -4,7 +4,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use super::Watched;
+use super::{Call, Watched};
 
 const VERTICES: usize = 6;
 const NODES: usize = 3;
@@ -185,6 +185,68 @@ fn a_pruned_walk_reaches_what_all_trails_do() {
         let reached = pairs.filter(|ends| !link.trails(&world, *ends, &[]).is_empty());
         let expected: Vec<String> = reached.map(|[from, to]| format!("{from} {to}")).collect();
         let query = format!("MATCH {} RETURN DISTINCT id(n0), id(n1)", link.text().replace("..9", ".."));
+        assert_eq!(sorted(graph.rows(&query)), expected, "seed {seed}: {query}");
+    }
+}
+
+/// Without DISTINCT, the same statement lists every path.
+#[test]
+fn far_ends_are_the_distinct_ends_of_all_paths() {
+    let mut uses = 0;
+    for seed in 0..400 {
+        let rng = &mut StdRng::seed_from_u64(seed);
+        let [mut graph, mut plain] = [(); 2].map(|()| world(&mut rng.clone()).1);
+        let change = "MATCH (x)-[r {n: 0}]->(y) DELETE r CREATE (y)-[:T {k: 1}]->(x) WITH 1 AS one ";
+        let mut query = if rng.random_bool(0.2) { change.to_owned() } else { String::new() };
+        query +=
+            ["MATCH (n0)", "MATCH (n0:A)", "OPTIONAL MATCH (n0 {k: 1})"].choose(rng).expect("there are some");
+        let hops = rng.random_range(1..4);
+        for at in 0..hops {
+            let to = if rng.random_bool(0.1) { 0 } else { at + 1 };
+            let link = Link { nodes: [at, to], ..Link::random(rng) };
+            query += &format!("{} {}", if rng.random_bool(0.7) { " MATCH" } else { "," }, link.text());
+            query += &format!(", (n{}{})", at + 1, if rng.random_bool(0.2) { ":A" } else { "" });
+        }
+        let values = match rng.random_range(0..5) {
+            0 => format!("id(n{}), id(n{hops})", rng.random_range(0..hops)),
+            1 => format!("n{hops}.k"),
+            _ => format!("n{hops}"),
+        };
+        // Different vertices may be written alike.
+        let shown = if values == format!("n{hops}") { format!("id({values})") } else { values.clone() };
+        let mut expected = sorted(plain.rows(&format!("{query} RETURN {shown}")));
+        expected.dedup();
+        if values.contains(',') || rng.random() {
+            query += &match shown == values {
+                true => format!(" RETURN DISTINCT {values}"),
+                false => format!(" WITH DISTINCT {values} RETURN {shown}"),
+            };
+            assert_eq!(sorted(graph.rows(&query)), expected, "seed {seed}: {query}");
+        } else {
+            let count = expected.iter().filter(|value| *value != "null").count();
+            let found = graph.rows(&format!("{query} RETURN count(DISTINCT {values})"));
+            assert_eq!(found, [count.to_string()], "seed {seed}: {query} RETURN count(DISTINCT {values})");
+        }
+        uses += usize::from(graph.calls().iter().any(|call| matches!(call, Call::FarEnds(_))));
+    }
+    assert!(uses > 100, "{uses}");
+}
+
+/// Unnamed relationships are not kept in rows unless something needs them.
+#[test]
+fn unnamed_relationships_match_what_brute_force_finds() {
+    for seed in 0..200 {
+        let rng = &mut StdRng::seed_from_u64(seed);
+        let (world, mut graph) = world(rng);
+        let links: Vec<Link> = (0..rng.random_range(1..4)).map(|_| Link::random(rng)).collect();
+        let parts: String = links.iter().map(|link| format!("{}, ", link.text())).collect();
+        let query = format!("MATCH {parts}(n0), (n1), (n2) RETURN id(n0), id(n1), id(n2)");
+        let mut expected = Vec::new();
+        for number in 0..VERTICES.pow(3) {
+            let at = [number / VERTICES / VERTICES, number / VERTICES % VERTICES, number % VERTICES];
+            expected
+                .extend(vec![format!("{} {} {}", at[0], at[1], at[2]); matches(&world, &links, &at).len()]);
+        }
         assert_eq!(sorted(graph.rows(&query)), expected, "seed {seed}: {query}");
     }
 }

@@ -1,0 +1,129 @@
+//! One hop from a batch of rows.
+
+use std::sync::Arc;
+
+use foldhash::HashMap;
+use futures::future::join;
+use undb_graph_model::{self as model, Answer, Edge, Graph, Properties, Step, VertexId};
+
+use super::charge::{STEP_BYTES, released_after};
+use super::context::Context;
+use super::elements::Wanted;
+use super::row::{self, Row};
+use crate::plan::{Hop, widen_by};
+use crate::{Result, Value};
+
+/// The properties of up to this many start vertices are read along with their edges. That saves a round trip, but is
+/// wasted on vertices whose rows are dropped later.
+const EARLY_VERTICES_MAX: usize = 64;
+
+/// Returns the values of the edge and of the far end for each match of each row. The edge is null if nothing uses it.
+/// No more than `most` matches are wanted.
+pub async fn find(
+    hop: &Hop,
+    rows: &[Row],
+    most: Option<usize>,
+    cx: &mut Context<'_>,
+) -> Result<Answer<Vec<Arc<[Value]>>>> {
+    // Rows share a list of matches if they have the same near end, and the same far end if that is given.
+    let mut numbers: HashMap<(&VertexId, Option<&VertexId>), usize> = HashMap::default();
+    let mut numbers_of_rows = Vec::with_capacity(rows.len());
+    for row in rows {
+        let (from, to, next) = (row::vertex_id(row, hop.from)?, row::vertex_id(row, hop.to)?, numbers.len());
+        let from = from.filter(|_| to.is_some() == hop.is_into);
+        numbers_of_rows.push(from.map(|from| *numbers.entry((from, to)).or_insert(next)));
+    }
+    let mut from: Vec<VertexId> = numbers.keys().map(|(from, _)| (*from).clone()).collect();
+    from.sort_unstable();
+    from.dedup();
+    let Answer { found, spent } = read(hop, &from, most, cx).await?;
+
+    let uses_edge = hop.is_kept || !hop.others.is_empty() || cx.plan.uses[hop.edge].is_some();
+    let mut lists = vec![Vec::new(); numbers.len()];
+    let mut far_ends: HashMap<VertexId, Value> = HashMap::default();
+    let mut bytes = 0;
+    for (from, edges) in from.iter().zip(found) {
+        cx.tick(edges.len()).await?;
+        let only = numbers.get(&(from, None)).copied();
+        only.iter().for_each(|number| lists[*number].reserve_exact(2 * edges.len()));
+        for edge in edges {
+            let to = edge.id.other(from);
+            let Some(number) = only.or_else(|| numbers.get(&(from, Some(to))).copied()) else { continue };
+            let to =
+                far_ends.entry(to.clone()).or_insert_with(|| cx.elements.bare_vertex(to.clone(), &mut bytes));
+            let edge =
+                if uses_edge { Value::Edge(keep_edge(edge, hop, cx, &mut bytes)) } else { Value::Null };
+            lists[number].extend([edge, to.clone()]);
+        }
+        if bytes >= STEP_BYTES {
+            cx.charge(std::mem::take(&mut bytes))?;
+        }
+    }
+    cx.charge(bytes)?;
+    cx.hold(hop, lists.iter().map(|list| size_of_val(&list[..])).sum())?;
+    let lists: Vec<Arc<[Value]>> = lists.into_iter().map(Arc::from).collect();
+    let list = |number: Option<usize>| number.map(|number| lists[number].clone()).unwrap_or_default();
+    Ok(Answer { found: numbers_of_rows.into_iter().map(list).collect(), spent })
+}
+
+async fn read(
+    hop: &Hop,
+    from: &[VertexId],
+    most: Option<usize>,
+    cx: &mut Context<'_>,
+) -> Result<Answer<Vec<Vec<Edge>>>> {
+    let Some(mut step) = step(hop, cx).await?.filter(|_| !from.is_empty()) else {
+        return Ok(Answer::default());
+    };
+    if !hop.is_into && hop.others.is_empty() {
+        step.limit = most.and_then(|most| u32::try_from(most).ok());
+    }
+    let graph = cx.graph;
+    let Some((ids, properties)) = early_vertices(hop, from, cx) else {
+        return Ok(released_after(&graph, graph.some_edges(from, &step)).await?);
+    };
+    let reads = join(graph.some_edges(from, &step), graph.vertices(&ids, &properties));
+    let (edges, vertices) = released_after(&graph, reads).await;
+    match vertices {
+        Ok(vertices) => graph.charge(cx.elements.learn_vertices(ids, vertices, &properties))?,
+        // The budget ends the statement only if it really needs these vertices.
+        Err(model::Error::Spent(_)) => {}
+        Err(error) => return Err(error.into()),
+    }
+    Ok(edges?)
+}
+
+/// Returns the start vertices of which the statement uses labels or named properties that it has not read yet.
+fn early_vertices(hop: &Hop, from: &[VertexId], cx: &Context<'_>) -> Option<(Vec<VertexId>, Properties)> {
+    let properties = cx.plan.uses[hop.from].as_ref().filter(|it| **it != Properties::All)?;
+    if from.len() > EARLY_VERTICES_MAX {
+        return None;
+    }
+    let mut wanted = Wanted::default();
+    from.iter().for_each(|id| cx.elements.vertices.want(id, properties, &mut wanted));
+    // In a statement that writes, a needless read could cause a conflict.
+    wanted.calls().next().filter(|_| !cx.plan.writes())
+}
+
+/// `None`: no edge can pass.
+pub async fn step(hop: &Hop, cx: &mut Context<'_>) -> Result<Option<Step>> {
+    let mut properties = cx.plan.uses[hop.edge].clone().unwrap_or_default();
+    hop.equal.iter().for_each(|(name, _)| widen_by(&mut properties, name));
+    let step = |filter| Step {
+        direction: hop.direction,
+        types: hop.types.clone(),
+        filter,
+        properties,
+        ..Step::default()
+    };
+    Ok(cx.filter(&hop.pushed).await?.map(step))
+}
+
+/// It was read by [`step`].
+pub fn keep_edge(edge: Edge, hop: &Hop, cx: &mut Context<'_>, bytes: &mut usize) -> Arc<Edge> {
+    let edge = cx.elements.edges.track(edge, bytes);
+    if let Some(properties) = &cx.plan.uses[hop.edge] {
+        *bytes += cx.elements.edges.learn(&edge, properties);
+    }
+    edge
+}
