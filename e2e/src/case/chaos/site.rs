@@ -177,6 +177,7 @@ impl Site {
         }
         if plan.workloads.contains(&"graph") {
             cluster.add_graph("graph", &configure).await?;
+            cluster.add_graph("graph-2", &configure).await?;
         }
         if plan.sites.len() > 1 {
             let mut link = roles::plain_link(cluster.addresses())?;

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use undb_sdk::{Options, TlsFiles};
 
 pub const TOKENS: Tokens = Tokens { client: "chaos-client-token", admin: "chaos-admin-token" };
-const PROXIES: [&str; 2] = ["proxy", "graph"];
+const PROXIES: [&str; 3] = ["proxy", "graph", "graph-2"];
 const EXPIRY_METRIC: &str = "undb_tls_certificate_expiry_seconds";
 /// Each certificate expires a year after the one before it, so its expiry identifies it.
 const FIRST_EXPIRY_YEAR: i32 = 2200;

@@ -86,14 +86,18 @@ pub struct Client {
     gateway: OnceCell<(undb_sdk::Client, Table)>,
     redis_url: String,
     idle: RefCell<Vec<MultiplexedConnection>>,
-    bolt: Bolt,
+    /// The two graph proxies of the site.
+    bolts: [Bolt; 2],
 }
 
 impl Client {
     pub fn new(sdk: undb_sdk::Client, options: Options, table: Table, site: &Site) -> Self {
-        let address = site.addresses.get("graph").cloned().unwrap_or_default();
         let (token, database) = (site.client_token(), Some(table.name().into()));
         let user = token.map(|token| ("neo4j".into(), token.into()));
+        let bolt = |name: &str| {
+            let address = site.addresses.get(name).cloned().unwrap_or_default();
+            Bolt::new(BoltOptions { address, database: database.clone(), user: user.clone() })
+        };
         Self {
             token,
             sdk,
@@ -104,7 +108,7 @@ impl Client {
             gateway: OnceCell::new(),
             redis_url: format!("redis://{}", site.redis_address()),
             idle: RefCell::default(),
-            bolt: Bolt::new(BoltOptions { address, database, user }),
+            bolts: ["graph", "graph-2"].map(bolt),
             table,
         }
     }
@@ -190,6 +194,11 @@ impl Client {
     }
 
     pub async fn cypher(&self, statement: &str) -> Reply<Vec<Vec<BoltValue>>> {
-        self.bolt.run(statement, HashMap::new()).await.map_err(|error| CallError::Ambiguous(error.0))
+        self.cypher_at(0, statement).await
+    }
+
+    /// Like [`Self::cypher`], through the graph proxy 0 or 1.
+    pub async fn cypher_at(&self, proxy: usize, statement: &str) -> Reply<Vec<Vec<BoltValue>>> {
+        self.bolts[proxy].run(statement, HashMap::new()).await.map_err(|error| CallError::Ambiguous(error.0))
     }
 }

@@ -112,8 +112,9 @@ async fn audit(client: &Client) -> Reply<State> {
 /// and the second meets what the first has cached. A read that a fault prevents is not a finding.
 async fn check_lookups(client: &Client, is_current: impl Fn(&State) -> bool) -> Reply {
     let lookup = format!("UNWIND range(0, {ACCOUNTS_MAX}) AS n MATCH (a:Account {{id: n}}) {RETURN_STATE}");
-    for _ in 0..2 {
-        let Ok(rows) = client.cypher(&lookup).await else { break };
+    // Writes go through proxy 0, so proxy 1 learns of them only from the stores.
+    for proxy in [1, 1, 0] {
+        let Ok(rows) = client.cypher_at(proxy, &lookup).await else { break };
         let seen = numbers(&rows);
         if !seen.as_ref().is_ok_and(&is_current) {
             // A write with an unknown outcome may have been applied meanwhile, or a failover may have lost the last write.
