@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use undb_graph::layout::{self, Side};
 use undb_graph::{Budget, GraphTable, Reader, Settings, Shared, SharedOptions};
 use undb_graph_model::{
-    Changes, Direction, Edge, EdgeChange, EdgeId, Error, Fields, Graph, Hops, Limit, Lookup, Properties,
-    Search, Step, Value, Vertex, VertexId, hop_ids, hop_paths, hop_vertices, neighbours, shortest_paths,
+    Direction, Edge, EdgeId, Error, Fields, Graph, Hops, Limit, Lookup, Properties, Search, Step, Value,
+    Vertex, VertexId, hop_ids, hop_paths, hop_vertices, neighbours, shortest_paths,
 };
 
 use crate::graph::world::{self, PATIENCE};

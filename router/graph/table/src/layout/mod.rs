@@ -50,7 +50,8 @@ pub const ENTRY: u8 = 6;
 /// The hash keys that a spread vertex has beside its home.
 pub const PARTS: u8 = 64;
 
-const HOME: u8 = b'v';
+/// The first byte of every vertex's hash key, which no other hash key has.
+pub(crate) const HOME: u8 = b'v';
 const PART: u8 = b'p';
 
 /// The half of an edge that lies with its source, or with its target.

@@ -227,7 +227,7 @@ fn value_for<'a>(lookup: &'a Lookup, index: &Index) -> Option<&'a Value> {
     lookup.equal.iter().find(|(name, _)| serves && *name == index.property).map(|(_, value)| value)
 }
 
-fn filter_of(lookup: &Lookup) -> Option<Filter> {
+pub(super) fn filter_of(lookup: &Lookup) -> Option<Filter> {
     let equal =
         lookup.equal.iter().map(|(name, value)| Filter::Compare(name.clone(), Compare::Equal, value.clone()));
     let mut parts: Vec<Filter> = equal.chain(lookup.filter.clone()).collect();

@@ -139,10 +139,6 @@ impl Meter {
         self.budget.edges - self.statistics().edges
     }
 
-    pub fn has_room(&self, edges: u64, bytes: u64) -> bool {
-        edges <= self.edges_left() && bytes <= self.bytes_left()
-    }
-
     pub fn look_at(&self, edges: u64) -> Result<()> {
         let mut used = self.used.lock();
         let sum = used.statistics.edges.saturating_add(edges);

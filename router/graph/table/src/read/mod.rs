@@ -4,6 +4,7 @@
 //! edges.rs, vertices.rs, find.rs ── ranges ──> pages.rs ── Table::query ──> one request a store
 //!    │                                            └ meter.rs (this query) ── shared.rs (all of the process)
 //! cached.rs (reads what the cache lacks) ── cache.rs (the answers)
+//! summary.rs (aggregates and top vertices, which the stores compute)
 //! runs.rs (repeats a query) ── run.rs (the snapshot of one run) ── generation.rs (which answers that run may use)
 //! ```
 //!
@@ -30,7 +31,8 @@ use std::sync::atomic::AtomicU64;
 
 use async_trait::async_trait;
 use undb_graph_model::{
-    Answer, Cursor, Edge, Found, Graph, Limit, Lookup, Properties, Result, Step, Vertex, VertexId,
+    Aggregate, Answer, Cursor, Edge, Found, Graph, Limit, Lookup, Properties, Result, Step, Top, Value,
+    Vertex, VertexId,
 };
 
 use crate::GraphTable;
@@ -107,6 +109,14 @@ impl Graph for Reader {
 
     async fn find(&self, lookup: &Lookup, from: Option<Cursor>) -> Result<Found> {
         self.find_page(lookup, from).await
+    }
+
+    async fn aggregate(&self, lookup: &Lookup, aggregates: &[Aggregate]) -> Result<Option<Vec<Value>>> {
+        self.aggregate_in_stores(lookup, aggregates).await
+    }
+
+    async fn top(&self, lookup: &Lookup, top: &Top) -> Result<Option<Vec<Vertex>>> {
+        self.top_in_stores(lookup, top).await
     }
 
     async fn is_indexed(&self, lookup: &Lookup) -> Result<bool> {

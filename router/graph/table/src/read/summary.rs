@@ -3,15 +3,14 @@
 //! Label entries can be stale, so they serve only to estimate whether the scan pays. The result comes from the vertices' own
 //! records. Each method returns `None` if the caller must find the vertices and compute the result itself.
 
-#![allow(dead_code, reason = "the `Graph` trait does not offer summaries yet")]
-
 use bytes::Bytes;
 use futures::future::try_join;
-use undb_graph_model::{Compare, Filter, Limit, Lookup, Name, Result, Value, Vertex, VertexId, fields_bytes};
+use undb_graph_model::{Filter, Limit, Lookup, Name, Result, Value, Vertex, fields_bytes};
 use undb_rows::{Aggregate, Goal, Layout, Selection, Sibling, Summary, Top, Wanted, encode_summary};
 use undb_sdk::{Cut, ErrorCode, Keys, NoSummary, Span, SummaryAnswer, SummaryQuery, Table};
 
 use super::Reader;
+use super::find::filter_of;
 use crate::error::from_sdk;
 use crate::layout::{self, LABELS, PROPERTIES};
 
@@ -140,12 +139,10 @@ impl Reader {
 
 /// Selects one record of each vertex that the lookup finds: its properties if any are needed, and otherwise its labels.
 fn selection_of(lookup: &Lookup, reads_properties: bool) -> Selection {
-    let all = |parts: Vec<Filter>| (!parts.is_empty()).then_some(Filter::All(parts));
     let has_label = |label: &Name| Filter::Not(Box::new(Filter::IsNull(label.clone())));
-    let labels = all(lookup.labels.iter().map(has_label).collect());
-    let equal =
-        lookup.equal.iter().map(|(name, value)| Filter::Compare(name.clone(), Compare::Equal, value.clone()));
-    let properties = all(equal.chain(lookup.filter.clone()).collect());
+    let labels =
+        (!lookup.labels.is_empty()).then(|| Filter::All(lookup.labels.iter().map(has_label).collect()));
+    let properties = filter_of(lookup);
     let (kind, filter, sibling) = if reads_properties || properties.is_some() {
         let sibling =
             labels.map(|labels| Sibling { sort: Bytes::from_static(&[LABELS]), filter: Some(labels) });
@@ -154,10 +151,5 @@ fn selection_of(lookup: &Lookup, reads_properties: bool) -> Selection {
         (LABELS, labels, None)
     };
     let layout = Layout { kind: vec![kind].into(), ..Layout::default() };
-    Selection { layout, filter, hash_prefix: home_prefix(), sibling }
-}
-
-/// The first byte of every vertex's hash key, which no other hash key has.
-fn home_prefix() -> Bytes {
-    layout::home(&VertexId::Int(0)).slice(..1)
+    Selection { layout, filter, hash_prefix: Bytes::from_static(&[layout::HOME]), sibling }
 }
