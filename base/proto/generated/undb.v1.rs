@@ -1599,7 +1599,7 @@ pub mod recent_changes_request {
 pub struct RecentChanges {
     #[prost(fixed64, tag = "1")]
     pub mark: u64,
-    /// If this is false, any key may have changed. A leader lists about one second of changes, and at most 4,096 keys.
+    /// If this is false, any key may have changed. A leader lists at most 4,096 keys, for at least a minute after this request.
     #[prost(bool, tag = "2")]
     pub is_complete: bool,
     /// They have been written since the request's mark, or are locked for a write. Expiry is not listed.

@@ -26,6 +26,9 @@ const KEYS_MAX: usize = 4096;
 const KEY_BYTES_MAX: usize = 1024;
 /// Listing ends after this many calls of [`Shard::age_recent_changes`] without a marked read.
 const UNREAD_AGES_MAX: u8 = 10;
+/// After a call of [`Shard::outdated_since`], only the length of the list makes it forget keys for this many of those calls. A cache
+/// must drop everything if its mark is refused.
+const CACHED_AGES: u8 = 60;
 /// The number of a change that is being written.
 const PENDING: u64 = u64::MAX;
 
@@ -48,6 +51,8 @@ struct List {
     keys: VecDeque<(u64, Bytes)>,
     /// Keys are listed while this is above 0.
     ages_left: u8,
+    /// The list does not age while this is above 0.
+    cached_ages_left: u8,
     /// The counter at the last call of [`Shard::age_recent_changes`].
     aged_at: u64,
 }
@@ -64,6 +69,7 @@ impl Default for RecentChanges {
             has_unlisted: false,
             keys: VecDeque::new(),
             ages_left: 0,
+            cached_ages_left: 0,
             aged_at: floor,
         }))
     }
@@ -153,6 +159,7 @@ impl Shard {
         // IMPORTANT: the order matters. A change that the list lacks is numbered after the new mark, and a lock is released only
         // after its writes are listed.
         let next = new_mark();
+        self.recent.0.lock().cached_ages_left = CACHED_AGES;
         let locked = self
             .locks
             .written_keys(KEYS_MAX)
@@ -164,6 +171,10 @@ impl Shard {
     /// Forgets the changes from before the previous call. The store calls it once a second while the shard has requests.
     pub fn age_recent_changes(&self) {
         let mut list = self.recent.0.lock();
+        if list.cached_ages_left > 0 {
+            list.cached_ages_left -= 1;
+            return;
+        }
         let aged_at = std::mem::replace(&mut list.aged_at, new_mark());
         let old = list.keys.partition_point(|(number, _)| *number < aged_at);
         list.forget_first(old);

@@ -90,6 +90,24 @@ fn old_changes_become_refusals_and_an_idle_shard_accepts_old_marks() -> Result<(
 }
 
 #[test]
+fn a_shard_keeps_its_changes_for_a_cache_for_a_minute() -> Result<(), Failed> {
+    let world = World::new();
+    let replica = listing_shard(&world, Separated)?;
+    let age = |seconds| (0..seconds).for_each(|_| replica.shard.age_recent_changes());
+    let (mark, unknown) = replica.shard.outdated_since(0);
+    assert_eq!(unknown, None);
+    age(30);
+    mark_and_put(&replica, 1..3);
+    age(30);
+    let (next, keys) = replica.shard.outdated_since(mark);
+    assert_eq!(keys, Some(vec![key(1), key(2)]));
+    mark_and_put(&replica, 3..4);
+    age(62);
+    assert_eq!(replica.shard.outdated_since(next).1, None);
+    Ok(())
+}
+
+#[test]
 fn a_range_delete_is_listed_and_no_mark_outlives_a_split_an_install_or_a_restart() -> Result<(), Failed> {
     let world = World::new();
     let replica = listing_shard(&world, Separated)?;
