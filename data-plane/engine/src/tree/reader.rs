@@ -86,6 +86,10 @@ impl TreeReader for IndexReader {
     }
 
     fn values(&self, found: &[Found], caching: Caching) -> Result<Vec<Bytes>> {
+        if !undb_vfs::is_waiting_allowed() {
+            let read = |(key, entry): &Found| self.shared.values.read(self.view.group(), key, entry);
+            return found.iter().map(read).collect();
+        }
         let values = match caching {
             Caching::Keep => self.shared.values.read_all_cached(self.view.group(), found),
             Caching::Pass => self.shared.values.read_all(self.view.group(), found),

@@ -456,7 +456,6 @@ impl Tree for IndexTree {
     }
 
     fn reader(&self) -> Result<Box<dyn TreeReader + '_>> {
-        may_wait()?;
         Ok(Box::new(self.open_reader()?))
     }
 

@@ -1,7 +1,7 @@
 //! Queries (docs/develop/pushdown.md): plans over many ranges of many shards, in one request.
 //!
 //! ```text
-//! rights ─> each part: epoch, quota ─> all barriers at once ─> one blocking task for all parts ─> answer
+//! rights ─> each part: epoch, quota ─> all barriers at once ─> one reading of all parts ─> answer
 //!                                                                  ^── tick, mend, or give a part up ──┘
 //! ```
 //! ## Invariants
@@ -303,6 +303,10 @@ impl Query {
             deleted_keys: 0,
             is_for_application,
         };
+        // Handing a small query to another thread would cost more than reading it.
+        if let Some(reading) = read.try_all(&self.plans, &self.parts) {
+            return Ok((reading, read.held));
+        }
         let (parts, plans) = (std::mem::take(&mut self.parts), self.plans.clone());
         let done = tokio::task::spawn_blocking(move || (read.all(&plans, &parts), read.held, parts)).await;
         // The thread panicked: a read changes nothing, so it costs this answer and no replica.

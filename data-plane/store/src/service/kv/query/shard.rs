@@ -5,7 +5,8 @@ use crate::admission::budget::Permit;
 use crate::replica::read::marked::Mark;
 use crate::replica::read::stale::Freshness;
 use bytes::Bytes;
-use std::time::Instant;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::{Duration, Instant};
 use undb_engine::command::LockHolder;
 use undb_engine::shard::{Caveats, ChangedKeys, ShardError, Sight};
 use undb_engine::tree::entry::{Entry, Place};
@@ -16,6 +17,12 @@ use undb_types::{KeyRange, Partitioning, encode_key, hash_key_start, key_prefix,
 
 /// Memory is taken in such steps; the first is paid for with the request.
 const STEP_BYTES: u64 = COST_BYTES;
+
+/// What a reading may take on a thread that serves other requests too.
+const QUICK_RANGES_MAX: usize = 64;
+const QUICK_RECORDS_MAX: usize = 512;
+const QUICK_BYTES_MAX: usize = 256 << 10;
+const QUICK_TIME_MAX: Duration = Duration::from_millis(1);
 
 /// One reading of all parts.
 pub struct Read {
@@ -37,6 +44,8 @@ pub struct Read {
 pub struct Reading {
     pub parts: Vec<Result<PartRows, Trouble>>,
     pub examined: u64,
+    /// A bound has ended it.
+    is_cut: bool,
 }
 
 #[derive(Default)]
@@ -80,7 +89,33 @@ impl Read {
             first.rows = partial.encode();
         }
         let is_stuck = evaluation.has_stopped() && !evaluation.has_got_on();
-        (!is_stuck).then_some(Reading { parts, examined: evaluation.spent().examined as u64 })
+        (!is_stuck).then_some(Reading {
+            parts,
+            examined: evaluation.spent().examined as u64,
+            is_cut: evaluation.has_stopped(),
+        })
+    }
+
+    /// Reads on a thread that must not wait. Returns `None` unless that has been quick, complete and without trouble.
+    pub(super) fn try_all(&mut self, plans: &Plans, parts: &[Part]) -> Option<Reading> {
+        let ranges = || parts.iter().flat_map(|part| part.ranges.iter().map(move |range| (part, range)));
+        let is_narrow =
+            || ranges().all(|(part, range)| is_of_one_hash_key(part.source.partitioning(), range));
+        if ranges().nth(QUICK_RANGES_MAX).is_some() || !is_narrow() || !matches!(plans, Plans::Rows(_)) {
+            return None;
+        }
+        let (bounds, until) = (self.bounds, self.until);
+        self.bounds.examined = bounds.examined.min(QUICK_RECORDS_MAX);
+        self.bounds.examined_bytes = bounds.examined_bytes.min(QUICK_BYTES_MAX);
+        self.until = until.min(Instant::now() + QUICK_TIME_MAX);
+        let read = || {
+            let is_whole = |reading: &Reading| !reading.is_cut && reading.parts.iter().all(Result::is_ok);
+            self.all(plans, parts).filter(|reading| is_whole(reading) && !undb_vfs::was_refused()).ok_or(())
+        };
+        // The blocking task reports a panic, if it recurs.
+        let tried = catch_unwind(AssertUnwindSafe(|| undb_vfs::without_waiting(read)));
+        (self.bounds, self.until, self.deleted_keys) = (bounds, until, 0);
+        tried.ok()??.ok()
     }
 
     fn must_stop(&self) -> bool {
