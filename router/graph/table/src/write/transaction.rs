@@ -7,8 +7,9 @@
 //! A check is coarser than a digest: it also fails after a change to a property that the transaction did not use. A failed
 //! check therefore only starts another attempt, and the caller gets a conflict only if a digest differs.
 //!
-//! A first attempt with writes reuses the catalog and the checks of the process's last commit, and assumes that a few fresh IDs are
-//! unused. The stores verify both, and the next attempt reads them. An insert therefore needs no read before its commit.
+//! The first attempt of a transaction without reads reuses the catalog and the checks of the process's last commit, and assumes that
+//! a few fresh IDs are unused. The stores verify both, and the next attempt reads them. An insert therefore needs no read before its
+//! commit. Reads are never validated under an assumed catalog, which might lack their index.
 //!
 //! ## Why the proxy validates before the stores do
 //!
@@ -99,15 +100,15 @@ impl GraphTable {
         if is_optimistic && turn.is_none() {
             label_turn = self.take_label_turn(changes, reads).await;
         }
-        let mut assumed = self.known.header.lock().clone().filter(|_| !is_empty(changes) && turn.is_none());
+        let mut assumed = self.known.header.lock().clone().filter(|_| reads.is_empty() && turn.is_none());
         while is_optimistic {
             let is_assumed = assumed.is_some();
             let attempted = self.attempt(changes, reads, assumed.take(), turn.take(), began_ms).await;
-            if matches!(attempted, Ok(Outcome::Conflict | Outcome::Locked) | Err(Error::Invalid(_))) {
+            if attempted != Ok(Outcome::Committed) {
                 *self.known.header.lock() = None;
             }
             let outcome = match attempted {
-                // The checks may belong to an earlier table of this name, or to another site.
+                // The header may belong to an earlier table of this name or to another site.
                 Err(Error::Invalid(_)) if is_assumed => continue,
                 other => other?,
             };
