@@ -2,6 +2,7 @@
 
 mod cache;
 mod plain;
+mod summary;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -93,6 +93,15 @@ impl Query {
         self.plan.writes() && !self.is_explained
     }
 
+    /// Returns true if the query begins by reading vertices by their IDs or by values, and not with a scan or a computation.
+    pub fn starts_with_lookup(&self) -> bool {
+        let is_lookup = match self.plan.branches.first().and_then(|branch| branch.operators.first()) {
+            Some(plan::Operator::Scan(scan)) => !scan.labels.is_empty() && !scan.equal.is_empty(),
+            first => matches!(first, Some(plan::Operator::Seek(_))),
+        };
+        is_lookup && !self.is_explained
+    }
+
     pub fn columns(&self) -> &[Name] {
         &self.columns
     }

@@ -66,17 +66,19 @@ impl EdgeId {
     }
 }
 
+/// About the memory that a value points to.
+pub fn value_bytes(value: &Value) -> usize {
+    match value {
+        Value::Text(text) => 16 + text.len(),
+        Value::Bytes(bytes) => bytes.len(),
+        Value::Temporal(bytes) => 16 + bytes.len(),
+        Value::List(items) => size_of_val(&items[..]) + items.iter().map(value_bytes).sum::<usize>(),
+        _ => 0,
+    }
+}
+
 /// About the memory that properties take, for budgets.
 pub fn fields_bytes(fields: &Fields) -> usize {
-    fn value_bytes(value: &Value) -> usize {
-        match value {
-            Value::Text(text) => 16 + text.len(),
-            Value::Bytes(bytes) => bytes.len(),
-            Value::Temporal(bytes) => 16 + bytes.len(),
-            Value::List(items) => size_of_val(&items[..]) + items.iter().map(value_bytes).sum::<usize>(),
-            _ => 0,
-        }
-    }
     // A map takes room for 11 entries at once, and may leave half of it empty.
     let nodes = fields.len().div_ceil(8) * 11 * size_of::<(Name, Value)>();
     nodes + fields.iter().map(|(name, value)| 16 + name.len() + value_bytes(value)).sum::<usize>()

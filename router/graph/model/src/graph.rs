@@ -73,6 +73,15 @@ pub trait Graph: Send + Sync {
     /// In the order of `ids`, always with their labels.
     async fn vertices(&self, ids: &[VertexId], properties: &Properties) -> Result<Vec<Option<Vertex>>>;
 
+    /// Like [`Graph::vertices`], but it may leave out the labels, which are a record of their own.
+    async fn unlabeled_vertices(
+        &self,
+        ids: &[VertexId],
+        properties: &Properties,
+    ) -> Result<Vec<Option<Vertex>>> {
+        self.vertices(ids, properties).await
+    }
+
     /// The edges of each of `from`, in its order. An end of an edge may be a vertex that is not there.
     async fn edges(&self, from: &[VertexId], step: &Step) -> Result<Vec<Vec<Edge>>>;
 

@@ -203,7 +203,7 @@ impl Service {
     }
 
     /// A table that was deleted is forgotten: another may come under its name.
-    fn noting<T>(&self, name: &str, result: Result<T>) -> Result<T> {
+    pub fn noting<T>(&self, name: &str, result: Result<T>) -> Result<T> {
         if result.as_ref().is_err_and(|failure| failure.code == Code::NO_TABLE) {
             self.graphs.lock().remove(name);
         }

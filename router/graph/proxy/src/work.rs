@@ -207,7 +207,8 @@ impl Work {
                 ran
             }
         } else {
-            let mut read = SnapshotRead::new(&self.opened, budget, self.terms.requires_snapshot)?;
+            let mut read = SnapshotRead::new(&self.opened, budget, self.terms.requires_snapshot)?
+                .opening_early(query.starts_with_lookup());
             loop {
                 let reads = may_write_later.then(Arc::<Recorder>::default);
                 let execution = execution(self.changes.clone(), reads.clone());

@@ -28,6 +28,8 @@ pub trait Element: Clone {
 
     fn id(&self) -> &Self::Id;
     fn fields(&mut self) -> &mut Fields;
+    /// Takes the labels of another copy of this element.
+    fn copy_labels(&mut self, _other: &Self) {}
     /// The approximate memory that it points to.
     fn heap_bytes(&self) -> usize;
 }
@@ -48,6 +50,8 @@ pub struct Known<T> {
     pub element: Arc<T>,
     /// Of these it is known which it has. The names are sorted.
     pub properties: Properties,
+    /// Only a statement that does not write reads named properties without the labels.
+    has_labels: bool,
     pub state: State,
 }
 
@@ -65,6 +69,7 @@ pub struct Wanted<T: Element> {
     pub whole: HashSet<T::Id>,
     pub some: HashSet<T::Id>,
     properties: Properties,
+    needs_labels: bool,
 }
 
 impl Element for Vertex {
@@ -76,6 +81,10 @@ impl Element for Vertex {
 
     fn fields(&mut self) -> &mut Fields {
         &mut self.properties
+    }
+
+    fn copy_labels(&mut self, other: &Self) {
+        self.labels.clone_from(&other.labels);
     }
 
     fn heap_bytes(&self) -> usize {
@@ -140,7 +149,7 @@ impl<T> Known<T> {
     fn covers(&self, properties: &Properties) -> bool {
         match properties {
             _ if self.state != State::There => true,
-            Properties::None => true,
+            Properties::None => self.has_labels,
             Properties::Named(names) => names.iter().all(|name| self.has(name)),
             Properties::All => self.properties == Properties::All,
         }
@@ -170,7 +179,7 @@ impl<T: Element> Table<T> {
     pub fn need(&self, id: &T::Id, need: Need, wanted: &mut Wanted<T>) -> Flow<Arc<T>> {
         match (self.get(id), need) {
             (Some(known), _) if known.state == State::Deleted => return Err(deleted().into()),
-            (Some(known), Need::Labels) => return Ok(known.element.clone()),
+            (Some(known), Need::Labels) if known.has_labels => return Ok(known.element.clone()),
             (Some(known), Need::Property(name)) if known.has(name) => return Ok(known.element.clone()),
             (Some(known), _) if known.covers(&Properties::All) => return Ok(known.element.clone()),
             (_, Need::Labels) => wanted.add(id, &Properties::None),
@@ -191,14 +200,21 @@ impl<T: Element> Table<T> {
 
     /// It was just read with these properties, or made. Gives the bytes that this takes.
     pub fn learn(&mut self, element: &Arc<T>, properties: &Properties) -> usize {
+        self.learn_part(element, properties, true)
+    }
+
+    fn learn_part(&mut self, element: &Arc<T>, properties: &Properties, has_labels: bool) -> usize {
         let names = names_bytes(properties);
         let Some(known) = self.known.get_mut(element.id()) else {
-            let known =
-                Known { element: element.clone(), properties: properties.clone(), state: State::There };
-            self.known.insert(element.id().clone(), known);
+            let (element, properties) = (element.clone(), properties.clone());
+            self.known
+                .insert(element.id().clone(), Known { element, properties, has_labels, state: State::There });
             return ELEMENT_BYTES + names;
         };
-        if known.covers(properties) {
+        if has_labels && !known.has_labels {
+            Arc::make_mut(&mut known.element).copy_labels(element);
+            known.has_labels = true;
+        } else if known.covers(properties) {
             return 0;
         }
         Arc::make_mut(&mut known.element).fields().append(T::clone(element).fields());
@@ -226,7 +242,12 @@ impl<T: Element> Table<T> {
 
     /// Whether it was in another state before.
     pub fn mark(&mut self, element: &Arc<T>, state: State) -> bool {
-        let new = || Known { element: element.clone(), properties: Properties::None, state: State::There };
+        let new = || Known {
+            element: element.clone(),
+            properties: Properties::None,
+            has_labels: true,
+            state: State::There,
+        };
         std::mem::replace(&mut self.known.entry(element.id().clone()).or_insert_with(new).state, state)
             != state
     }
@@ -234,7 +255,12 @@ impl<T: Element> Table<T> {
 
 impl<T: Element> Default for Wanted<T> {
     fn default() -> Self {
-        Wanted { whole: HashSet::default(), some: HashSet::default(), properties: Properties::None }
+        Wanted {
+            whole: HashSet::default(),
+            some: HashSet::default(),
+            properties: Properties::None,
+            needs_labels: false,
+        }
     }
 }
 
@@ -245,6 +271,7 @@ impl<T: Element> Wanted<T> {
         } else {
             self.some.insert(id.clone());
             widen(&mut self.properties, properties);
+            self.needs_labels |= *properties == Properties::None;
         }
     }
 
@@ -268,10 +295,21 @@ impl Elements {
         Value::Vertex(self.vertices.track(vertex, bytes))
     }
 
-    pub async fn load_vertices(&mut self, wanted: Wanted<Vertex>, graph: &dyn Graph) -> Result<()> {
+    pub async fn load_vertices(
+        &mut self,
+        wanted: Wanted<Vertex>,
+        writes: bool,
+        graph: &dyn Graph,
+    ) -> Result<()> {
+        let needs_labels = wanted.needs_labels || writes;
         for (ids, properties) in wanted.calls() {
-            let found = released_after(graph, graph.vertices(&ids, &properties)).await?;
-            graph.charge(self.learn_vertices(ids, found, &properties))?;
+            let has_labels = needs_labels || properties == Properties::All;
+            let read = match has_labels {
+                true => graph.vertices(&ids, &properties),
+                false => graph.unlabeled_vertices(&ids, &properties),
+            };
+            let found = released_after(graph, read).await?;
+            graph.charge(self.learn_vertices(ids, found, &properties, has_labels))?;
         }
         Ok(())
     }
@@ -282,6 +320,7 @@ impl Elements {
         ids: Vec<VertexId>,
         found: Vec<Option<Vertex>>,
         properties: &Properties,
+        has_labels: bool,
     ) -> usize {
         self.vertices.known.reserve(ids.len());
         let (mut found, mut bytes) = (found.into_iter(), 0);
@@ -293,7 +332,7 @@ impl Elements {
                         Some(_) => Arc::new(vertex),
                         None => self.vertices.track(vertex, &mut bytes),
                     };
-                    self.vertices.learn(&vertex, properties)
+                    self.vertices.learn_part(&vertex, properties, has_labels)
                 }
                 None => usize::from(self.vertices.mark(&row::vertex(id), State::Missing)) * ELEMENT_BYTES,
             };

@@ -9,20 +9,20 @@ use undb_graph_model::{self as model, Answer, Edge, Graph, Properties, Step, Ver
 use super::charge::{STEP_BYTES, released_after};
 use super::context::Context;
 use super::elements::Wanted;
+use super::pipeline::Demand;
 use super::row::{self, Row};
 use crate::plan::{Hop, widen_by};
 use crate::{Result, Value};
 
 /// The properties of up to this many start vertices are read along with their edges. That saves a round trip, but is
-/// wasted on vertices whose rows are dropped later.
+/// wasted on vertices whose rows are dropped later, so it is not done before a LIMIT.
 const EARLY_VERTICES_MAX: usize = 64;
 
 /// Returns the values of the edge and of the far end for each match of each row. The edge is null if nothing uses it.
-/// No more than `most` matches are wanted.
 pub async fn find(
     hop: &Hop,
     rows: &[Row],
-    most: Option<usize>,
+    demand: Demand,
     cx: &mut Context<'_>,
 ) -> Result<Answer<Vec<Arc<[Value]>>>> {
     // Rows share a list of matches if they have the same near end, and the same far end if that is given.
@@ -36,7 +36,7 @@ pub async fn find(
     let mut from: Vec<VertexId> = numbers.keys().map(|(from, _)| (*from).clone()).collect();
     from.sort_unstable();
     from.dedup();
-    let Answer { found, spent } = read(hop, &from, most, cx).await?;
+    let Answer { found, spent } = read(hop, &from, demand, cx).await?;
 
     let uses_edge = hop.is_kept || !hop.others.is_empty() || cx.plan.uses[hop.edge].is_some();
     let mut lists = vec![Vec::new(); numbers.len()];
@@ -69,24 +69,25 @@ pub async fn find(
 async fn read(
     hop: &Hop,
     from: &[VertexId],
-    most: Option<usize>,
+    demand: Demand,
     cx: &mut Context<'_>,
 ) -> Result<Answer<Vec<Vec<Edge>>>> {
     let Some(mut step) = step(hop, cx).await?.filter(|_| !from.is_empty()) else {
         return Ok(Answer::default());
     };
     if !hop.is_into && hop.others.is_empty() {
-        step.limit = most.and_then(|most| u32::try_from(most).ok());
+        step.limit = demand.most().and_then(|most| u32::try_from(most).ok());
     }
     let graph = cx.graph;
-    let Some((ids, properties)) = early_vertices(hop, from, cx) else {
+    let Some((ids, properties)) = early_vertices(hop, from, cx).filter(|_| matches!(demand, Demand::All))
+    else {
         return Ok(released_after(&graph, graph.some_edges(from, &step)).await?);
     };
     let reads = join(graph.some_edges(from, &step), graph.vertices(&ids, &properties));
     let (edges, vertices) = released_after(&graph, reads).await;
     match vertices {
-        Ok(vertices) => graph.charge(cx.elements.learn_vertices(ids, vertices, &properties))?,
-        // The budget ends the statement only if it really needs these vertices.
+        Ok(vertices) => graph.charge(cx.elements.learn_vertices(ids, vertices, &properties, true))?,
+        // The edges may still give a partial answer.
         Err(model::Error::Spent(_)) => {}
         Err(error) => return Err(error.into()),
     }

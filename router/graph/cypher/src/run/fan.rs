@@ -9,7 +9,7 @@ use undb_graph_model::{self as model, Limit, VertexId};
 
 use super::context::{Context, Wants};
 use super::elements::State;
-use super::pipeline::Stage;
+use super::pipeline::{Demand, Stage};
 use super::row::{self, ELEMENT_BYTES, Row};
 use super::{expand, names, shortest};
 use crate::expr::{Expr, Slot};
@@ -26,8 +26,7 @@ enum Items {
 pub struct Fan<'r> {
     operator: &'r Operator,
     slots: Vec<Slot>,
-    /// No more rows are wanted.
-    most: Option<usize>,
+    demand: Demand,
     queue: VecDeque<(Row, Items)>,
     /// Within the first of the queue.
     at: usize,
@@ -36,7 +35,7 @@ pub struct Fan<'r> {
 }
 
 impl<'r> Fan<'r> {
-    pub fn new(operator: &'r Operator, most: Option<usize>) -> Self {
+    pub fn new(operator: &'r Operator, demand: Demand) -> Self {
         let slots = match operator {
             Operator::Seek(Seek { slot, .. }) | Operator::Unwind(slot, _) => vec![*slot],
             Operator::Expand(hop) => vec![hop.edge, hop.to],
@@ -46,7 +45,7 @@ impl<'r> Fan<'r> {
             Operator::Call(call) => call.yields.iter().map(|(_, slot)| *slot).collect(),
             other => unreachable!("{other:?} is no stage"),
         };
-        Fan { operator, slots, most, queue: VecDeque::new(), at: 0, allows_partial: false, spent: None }
+        Fan { operator, slots, demand, queue: VecDeque::new(), at: 0, allows_partial: false, spent: None }
     }
 }
 
@@ -150,7 +149,7 @@ impl<'r> Stage<'r> for Fan<'r> {
         let items = match self.operator {
             Operator::Seek(it) => seek(it, &rows, cx).await?,
             Operator::Expand(hop) => {
-                let found = expand::find(hop, &rows, self.most, cx).await?;
+                let found = expand::find(hop, &rows, self.demand, cx).await?;
                 if let Some(limit) = found.spent.filter(|_| !self.allows_partial) {
                     return Err(model::Error::Spent(limit).into());
                 }

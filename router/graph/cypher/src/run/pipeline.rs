@@ -58,7 +58,7 @@ struct Station<'r> {
 
 /// How many rows of a stage are wanted.
 #[derive(Clone, Copy)]
-enum Demand {
+pub enum Demand {
     All,
     /// Stages in between may drop rows.
     About(usize),
@@ -75,7 +75,7 @@ impl Demand {
         }
     }
 
-    fn most(self) -> Option<usize> {
+    pub fn most(self) -> Option<usize> {
         if let Demand::AtMost(count) = self { Some(count) } else { None }
     }
 
@@ -134,7 +134,7 @@ impl<'r> Pipeline<'r> {
                 Operator::Filter(_) | Operator::Project(_) | Operator::Path(_) | Operator::Distinct(_) => {
                     Box::new(Streaming::new(operator, 0, None, charge))
                 }
-                _ => Box::new(Fan::new(operator, demand.most())),
+                _ => Box::new(Fan::new(operator, demand)),
             };
             stations.push(Station { operator, stage, size: demand.first_size(), is_closed: false });
             demand = before;

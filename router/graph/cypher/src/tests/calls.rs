@@ -269,3 +269,13 @@ fn a_shortest_path_reads_all_edges_of_a_supernode_only_if_it_needs_them() {
     assert_eq!(graph.rows(query), ["3"]);
     assert!(graph.calls().iter().any(is_whole), "{:?}", graph.calls());
 }
+
+#[test]
+fn labels_are_read_when_they_are_needed_after_the_properties() {
+    let mut graph = Watched::default();
+    graph.rows("CREATE (:A {n: 1})-[:T]->(:B {n: 2})");
+    let after_filter = "MATCH (:A)-->(b) WITH b WHERE b.n + 0 = 2";
+    assert_eq!(graph.rows(&format!("{after_filter} RETURN labels(b), b:B, b.n")), ["['B'] true 2"]);
+    assert_eq!(graph.rows(&format!("{after_filter} RETURN b")), ["(:B {n: 2})"]);
+    assert_eq!(graph.rows(&format!("{after_filter} SET b:C RETURN labels(b)")), ["['B', 'C']"]);
+}

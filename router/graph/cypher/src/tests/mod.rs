@@ -129,6 +129,16 @@ fn fields(properties: &[(&str, i64)]) -> Fields {
 
 #[async_trait]
 impl Graph for Watched {
+    async fn unlabeled_vertices(
+        &self,
+        ids: &[VertexId],
+        properties: &Properties,
+    ) -> model::Result<Vec<Option<Vertex>>> {
+        let mut found = self.vertices(ids, properties).await?;
+        found.iter_mut().flatten().for_each(|vertex| vertex.labels.clear());
+        Ok(found)
+    }
+
     async fn vertices(
         &self,
         ids: &[VertexId],

@@ -78,6 +78,17 @@ impl Graph for Overlay<'_> {
         }))
     }
 
+    async fn unlabeled_vertices(
+        &self,
+        ids: &[VertexId],
+        properties: &Properties,
+    ) -> Result<Vec<Option<Vertex>>> {
+        match self.transaction.is_empty() {
+            true => self.below.unlabeled_vertices(ids, properties).await,
+            false => self.vertices(ids, properties).await,
+        }
+    }
+
     async fn edges(&self, from: &[VertexId], step: &Step) -> Result<Vec<Vec<Edge>>> {
         if self.transaction.is_empty() {
             return self.below.edges(from, step).await;

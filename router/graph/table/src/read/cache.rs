@@ -1,6 +1,5 @@
 //! The cache of decoded answers that all graphs of a process share. `generation.rs` decides which of them a run may use.
 
-use std::any::Any;
 use std::fmt::Debug;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -8,14 +7,25 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
-use undb_graph_model::VertexId;
+use undb_graph_model::{Edge, Name, Value, VertexId, value_bytes};
 
 use super::edges::text_bytes;
 use super::generation::{Generation, Topic};
+use super::run::Schema;
 use super::shared::Shared;
 
 /// The memory of an entry, in addition to its answer and the text of its vertex's ID.
-const ENTRY_BYTES: usize = 160;
+const ENTRY_BYTES: usize = 192;
+
+/// An answer in one allocation, because a hit spends most of its time waiting for memory.
+#[derive(Clone)]
+pub(super) enum Cached {
+    /// Its labels and properties. A label has the value null, which no property has.
+    Vertex(Option<Arc<[(Name, Value)]>>),
+    Edges(Arc<[Edge]>),
+    Ids(Arc<[VertexId]>),
+    Schema(Arc<Schema>),
+}
 
 pub(super) struct Answers {
     entries: Cache<Key, Entry, ByBytes>,
@@ -34,7 +44,8 @@ struct Key {
 
 #[derive(Clone)]
 struct Entry {
-    answer: Arc<dyn Any + Send + Sync>,
+    answer: Cached,
+    /// What it counts for in a query's budget.
     bytes: usize,
 }
 
@@ -43,14 +54,21 @@ struct ByBytes;
 
 impl Weighter<Key, Entry> for ByBytes {
     fn weight(&self, key: &Key, entry: &Entry) -> u64 {
-        (ENTRY_BYTES + key.vertex.as_ref().map_or(0, text_bytes) + entry.bytes) as u64
+        let bytes = match &entry.answer {
+            Cached::Vertex(Some(items)) => {
+                size_of_val(&items[..])
+                    + items.iter().map(|(name, value)| name.len() + value_bytes(value)).sum::<usize>()
+            }
+            _ => entry.bytes,
+        };
+        (ENTRY_BYTES + key.vertex.as_ref().map_or(0, text_bytes) + bytes) as u64
     }
 }
 
 impl Answers {
     pub fn new(bytes_max: u64) -> Self {
         Self {
-            entries: Cache::with_weighter((bytes_max / 1024).clamp(1, 1 << 20) as usize, bytes_max, ByBytes),
+            entries: Cache::with_weighter((bytes_max / 512).clamp(1, 1 << 20) as usize, bytes_max, ByBytes),
             hasher: RandomState::new(),
             openings: AtomicU64::new(0),
         }
@@ -83,15 +101,14 @@ impl<'a> CachedAnswers<'a> {
         Self { shared, generation, question: shared.cache.hasher.hash_one(format!("{question:?}")) }
     }
 
-    /// Returns an answer and its size.
-    pub fn get<T: Any + Send + Sync>(&self, topic: Topic<'_>) -> Option<(Arc<T>, usize)> {
+    /// Returns an answer, and what it counts for in a budget.
+    pub fn get(&self, topic: Topic<'_>) -> Option<(Cached, usize)> {
         let key = self.key(topic, self.generation.settled_version(topic)?);
-        let Entry { answer, bytes } = self.shared.cache.entries.get(&key)?;
-        Some((answer.downcast().ok()?, bytes))
+        self.shared.cache.entries.get(&key).map(|entry| (entry.answer, entry.bytes))
     }
 
     /// Adds the complete answer of a marked read.
-    pub fn add<T: Any + Send + Sync>(&self, topic: Topic<'_>, answer: Arc<T>, bytes: usize) {
+    pub fn add(&self, topic: Topic<'_>, answer: Cached, bytes: usize) {
         let key = self.key(topic, self.generation.version(topic));
         self.shared.cache.entries.insert(key, Entry { answer, bytes });
     }

@@ -1,68 +1,22 @@
 //! Reads through the cache: what it has is charged to the budgets as if it had been read, and the rest is read in one round.
 
-use std::any::Any;
 use std::fmt::Debug;
 use std::sync::Arc;
 
 use foldhash::HashSet;
-use undb_graph_model::{Answer, Edge, Filter, Properties, Result, Step, Vertex, VertexId};
+use undb_graph_model::{Answer, Edge, Name, Result, Step, Value, Vertex, VertexId};
 
 use super::Reader;
-use super::cache::CachedAnswers;
+use super::cache::{Cached, CachedAnswers};
 use super::edges::{edge_bytes, id_bytes};
 use super::generation::Topic;
 use super::pages::answer;
-use super::vertices::vertex_bytes;
+use super::vertices::{VertexParts, vertex_bytes};
 
-/// What the cache has for one vertex.
-trait Cacheable: Any + Send + Sync {
-    fn topic(id: &VertexId) -> Topic<'_>;
-    /// How many edges it counts for in a budget.
-    fn edges_len(&self) -> usize;
-    fn bytes(&self, id: &VertexId) -> usize;
-}
-
-impl Cacheable for Option<Vertex> {
-    fn topic(id: &VertexId) -> Topic<'_> {
-        Topic::Vertex(id)
-    }
-
-    fn edges_len(&self) -> usize {
-        0
-    }
-
-    fn bytes(&self, _: &VertexId) -> usize {
-        self.as_ref().map_or(0, vertex_bytes)
-    }
-}
-
-impl Cacheable for Vec<Edge> {
-    fn topic(id: &VertexId) -> Topic<'_> {
-        Topic::Edges(id)
-    }
-
-    fn edges_len(&self) -> usize {
-        self.len()
-    }
-
-    fn bytes(&self, id: &VertexId) -> usize {
-        self.iter().map(|edge| edge_bytes(edge.id.other(id), &edge.properties)).sum()
-    }
-}
-
-/// The far ends of a vertex's edges.
-impl Cacheable for Vec<VertexId> {
-    fn topic(id: &VertexId) -> Topic<'_> {
-        Topic::Edges(id)
-    }
-
-    fn edges_len(&self) -> usize {
-        self.len()
-    }
-
-    fn bytes(&self, _: &VertexId) -> usize {
-        self.iter().map(id_bytes).sum()
-    }
+/// The vertices whose answers the cache lacks, and their places among all that were asked for.
+struct Missed {
+    ids: Vec<VertexId>,
+    places: Vec<usize>,
 }
 
 impl Reader {
@@ -92,18 +46,31 @@ impl Reader {
     pub(super) async fn cached_vertices(
         &self,
         ids: &[VertexId],
-        properties: &Properties,
-        filter: Option<Filter>,
+        parts: VertexParts<'_>,
     ) -> Result<Answer<Vec<Option<Vertex>>>> {
-        let Some(cache) = self.cached_answers(&("vertices", properties, &filter)).await? else {
-            return self.read_vertices(ids, properties, filter).await;
+        let Some(cache) = self.cached_answers(&parts).await? else {
+            return self.read_vertices(ids, parts).await;
         };
         let mut found = vec![None; ids.len()];
-        let (missed, places) =
-            self.take_hits(&cache, ids, |at, vertex: &Option<Vertex>| found[at] = vertex.clone())?;
-        let read = self.read_vertices(&missed, properties, filter).await?;
-        self.add_misses(&cache, &missed, &read);
-        places.into_iter().zip(read.found).for_each(|(at, vertex)| found[at] = vertex);
+        let missed = self.take_hits(
+            &cache,
+            ids,
+            |id| Topic::Vertex(id),
+            |at, hit| {
+                if let Cached::Vertex(Some(items)) = hit {
+                    found[at] = Some(unpack(&ids[at], items));
+                }
+            },
+        )?;
+        let (read, mut names) = (self.read_vertices(&missed.ids, parts).await?, HashSet::default());
+        let is_kept = read.spent.is_none() && self.may_cache();
+        for (at, vertex) in missed.places.into_iter().zip(read.found) {
+            if is_kept {
+                let packed = Cached::Vertex(vertex.as_ref().map(|vertex| pack(vertex, &mut names)));
+                cache.add(Topic::Vertex(&ids[at]), packed, vertex.as_ref().map_or(0, vertex_bytes));
+            }
+            found[at] = vertex;
+        }
         Ok(Answer { found, spent: read.spent })
     }
 
@@ -112,15 +79,28 @@ impl Reader {
         from: &[VertexId],
         step: &Step,
     ) -> Result<Answer<Vec<Vec<Edge>>>> {
-        let Some(cache) = self.cached_answers(&("edges", step)).await? else {
-            return self.read_edges(from, step).await;
-        };
+        let Some(cache) = self.cached_answers(step).await? else { return self.read_edges(from, step).await };
         let mut found = vec![Vec::new(); from.len()];
-        let (missed, places) =
-            self.take_hits(&cache, from, |at, edges: &Vec<Edge>| found[at].clone_from(edges))?;
-        let read = self.read_edges(&missed, step).await?;
-        self.add_misses(&cache, &missed, &read);
-        places.into_iter().zip(read.found).for_each(|(at, edges)| found[at] = edges);
+        let missed = self.take_hits(
+            &cache,
+            from,
+            |id| Topic::Edges(id),
+            |at, hit| {
+                if let Cached::Edges(edges) = hit {
+                    found[at] = edges.to_vec();
+                }
+            },
+        )?;
+        let read = self.read_edges(&missed.ids, step).await?;
+        let is_kept = read.spent.is_none() && self.may_cache();
+        for (at, edges) in missed.places.into_iter().zip(read.found) {
+            if is_kept {
+                let bytes =
+                    edges.iter().map(|edge| edge_bytes(edge.id.other(&from[at]), &edge.properties)).sum();
+                cache.add(Topic::Edges(&from[at]), Cached::Edges(edges[..].into()), bytes);
+            }
+            found[at] = edges;
+        }
         Ok(Answer { found, spent: read.spent })
     }
 
@@ -137,59 +117,88 @@ impl Reader {
             return answer(found, ended);
         };
         let mut found = HashSet::default();
-        let (missed, _) = self.take_hits(&cache, from, |_, ends: &Vec<VertexId>| {
-            ends.iter().for_each(|end| _ = found.insert(end.clone()));
-        })?;
+        let missed = self.take_hits(
+            &cache,
+            from,
+            |id| Topic::Edges(id),
+            |_, hit| {
+                if let Cached::Ids(ends) = hit {
+                    ends.iter().for_each(|end| _ = found.insert(end.clone()));
+                }
+            },
+        )?;
         // The cache needs all ends of each vertex, so the stores must not deduplicate them.
-        let mut lists = vec![Vec::new(); missed.len()];
-        let ended = self.read_far_ends(&missed, step, false, &mut |at, far| lists[at].push(far)).await;
-        let read = answer(lists, ended)?;
-        self.add_misses(&cache, &missed, &read);
-        found.extend(read.found.into_iter().flatten());
-        Ok(Answer { found: found.into_iter().collect(), spent: read.spent })
+        let mut lists = vec![Vec::new(); missed.ids.len()];
+        let ended = self.read_far_ends(&missed.ids, step, false, &mut |at, far| lists[at].push(far)).await;
+        let is_kept = ended.is_ok() && self.may_cache();
+        for (id, ends) in missed.ids.iter().zip(lists) {
+            if is_kept {
+                cache.add(Topic::Edges(id), Cached::Ids(ends[..].into()), ends.iter().map(id_bytes).sum());
+            }
+            found.extend(ends);
+        }
+        answer(found.into_iter().collect(), ended)
     }
 
-    /// Gives `take` each cached answer with its place in `ids`. Returns the other IDs and their places.
-    fn take_hits<T: Cacheable>(
+    /// Gives `take` each cached answer with its place in `ids`.
+    fn take_hits(
         &self,
         cache: &CachedAnswers<'_>,
         ids: &[VertexId],
-        mut take: impl FnMut(usize, &T),
-    ) -> Result<(Vec<VertexId>, Vec<usize>)> {
+        topic: fn(&VertexId) -> Topic<'_>,
+        mut take: impl FnMut(usize, &Cached),
+    ) -> Result<Missed> {
         let (edges_left, bytes_left) = (self.meter.edges_left(), self.meter.bytes_left());
-        let (mut edges, mut bytes, mut missed, mut places) = (0, 0, Vec::new(), Vec::new());
+        let (mut edges, mut bytes, mut missed) = (0, 0, Missed { ids: Vec::new(), places: Vec::new() });
         for (at, id) in ids.iter().enumerate() {
             // What a budget has no room for is read instead, as far as it goes.
-            let fits = |(hit, more): &(Arc<T>, usize)| {
-                edges + hit.edges_len() as u64 <= edges_left && (bytes + more) as u64 <= bytes_left
+            let fits = |(hit, more): &(Cached, usize)| {
+                edges + edges_len(hit) <= edges_left && (bytes + more) as u64 <= bytes_left
             };
-            match cache.get(T::topic(id)).filter(fits) {
+            match cache.get(topic(id)).filter(fits) {
                 Some((hit, more)) => {
-                    (edges, bytes) = (edges + hit.edges_len() as u64, bytes + more);
+                    (edges, bytes) = (edges + edges_len(&hit), bytes + more);
                     take(at, &hit);
                 }
                 None => {
-                    missed.push(id.clone());
-                    places.push(at);
+                    missed.ids.push(id.clone());
+                    missed.places.push(at);
                 }
             }
         }
-        self.count_lookups(ids.len() - missed.len(), missed.len());
+        self.count_lookups(ids.len() - missed.ids.len(), missed.ids.len());
         self.meter.look_at(edges)?;
         self.meter.keep(bytes)?;
-        Ok((missed, places))
+        Ok(missed)
     }
+}
 
-    fn add_misses<T: Cacheable + Clone>(
-        &self,
-        cache: &CachedAnswers<'_>,
-        ids: &[VertexId],
-        read: &Answer<Vec<T>>,
-    ) {
-        if read.spent.is_none() && self.may_cache() {
-            for (id, answer) in ids.iter().zip(&read.found) {
-                cache.add(T::topic(id), Arc::new(answer.clone()), size_of::<T>() + answer.bytes(id));
-            }
+fn edges_len(hit: &Cached) -> u64 {
+    match hit {
+        Cached::Edges(edges) => edges.len() as u64,
+        Cached::Ids(ends) => ends.len() as u64,
+        Cached::Vertex(_) | Cached::Schema(_) => 0,
+    }
+}
+
+/// The vertices of one read share their `names`.
+fn pack(vertex: &Vertex, names: &mut HashSet<Name>) -> Arc<[(Name, Value)]> {
+    let labels = vertex.labels.iter().map(|label| (label, &Value::Null));
+    let item = |(name, value): (&Name, &Value)| {
+        let name = names.get(name).unwrap_or(name).clone();
+        names.insert(name.clone());
+        (name, value.clone())
+    };
+    labels.chain(&vertex.properties).map(item).collect()
+}
+
+fn unpack(id: &VertexId, items: &[(Name, Value)]) -> Vertex {
+    let mut vertex = Vertex { id: id.clone(), labels: Default::default(), properties: Default::default() };
+    for (name, value) in items {
+        match value {
+            Value::Null => _ = vertex.labels.insert(name.clone()),
+            _ => _ = vertex.properties.insert(name.clone(), value.clone()),
         }
     }
+    vertex
 }

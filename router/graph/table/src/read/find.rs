@@ -1,7 +1,6 @@
 //! Lookups: a page of entries, of an index if there is one and else of a label or of all vertices, and then their
 //! vertices. An entry proves nothing; the stores judge the vertex's properties, and its labels are judged here.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
@@ -12,9 +11,10 @@ use undb_graph_model::{
 use undb_sdk::{Keys, Query, QueryRange, Span};
 
 use super::Reader;
+use super::cache::Cached;
 use super::edges::id_bytes;
 use super::generation::Topic;
-use super::vertices::plan_of;
+use super::vertices::{VertexParts, plan_of};
 use crate::{Index, IndexState, layout};
 
 /// About 1,400 entries, as a query may want only a few; then about 11,000.
@@ -117,7 +117,9 @@ impl Reader {
 
     /// In the order of `ids`; `None` for a vertex that the lookup does not find.
     pub(crate) async fn matches(&self, lookup: &Lookup, ids: &[VertexId]) -> Result<Vec<Option<Vertex>>> {
-        let vertices = self.cached_vertices(ids, &lookup.properties, filter_of(lookup)).await?.whole()?;
+        let parts =
+            VertexParts { has_labels: true, properties: &lookup.properties, filter: filter_of(lookup) };
+        let vertices = self.cached_vertices(ids, parts).await?.whole()?;
         let has_labels = |vertex: &Vertex| lookup.labels.iter().all(|label| vertex.labels.contains(label));
         Ok(vertices.into_iter().map(|vertex| vertex.filter(has_labels)).collect())
     }
@@ -128,7 +130,7 @@ impl Reader {
         let Some(cache) = self.cached_answers(&("entries", &group)).await? else {
             return self.read_entries(spans, None).await;
         };
-        if let Some((ids, _)) = cache.get::<Vec<VertexId>>(Topic::Entries(&group)) {
+        if let Some((Cached::Ids(ids), _)) = cache.get(Topic::Entries(&group)) {
             self.count_lookups(1, 0);
             return Ok(Entries { ids: ids.to_vec(), left: Left::new() });
         }
@@ -136,7 +138,7 @@ impl Reader {
         let entries = self.read_entries(spans, None).await?;
         if entries.left.is_empty() && self.may_cache() {
             let bytes = entries.ids.iter().map(id_bytes).sum();
-            cache.add(Topic::Entries(&group), Arc::new(entries.ids.clone()), bytes);
+            cache.add(Topic::Entries(&group), Cached::Ids(entries.ids[..].into()), bytes);
         }
         Ok(entries)
     }

@@ -37,6 +37,7 @@ use undb_graph_model::{
 
 use crate::GraphTable;
 use meter::Meter;
+use vertices::VertexParts;
 
 pub(crate) use checks::{CHECKED_RECORDS_MAX, Checks};
 pub(crate) use find::{entry_spans, is_served_by};
@@ -90,6 +91,12 @@ impl Reader {
         self.meter.stop();
     }
 
+    /// Opens the snapshot and validates the cache now, instead of at the first read.
+    pub async fn open(&self) -> Result<()> {
+        let Some(run) = &self.run else { return Ok(()) };
+        self.in_time(run.generation()).await.map(drop)
+    }
+
     /// Ends a read when the query's time is over.
     async fn in_time<T>(&self, read: impl Future<Output = Result<T>>) -> Result<T> {
         let ended = tokio::time::timeout_at(self.meter.until.into(), read).await;
@@ -101,6 +108,14 @@ impl Reader {
 impl Graph for Reader {
     async fn vertices(&self, ids: &[VertexId], properties: &Properties) -> Result<Vec<Option<Vertex>>> {
         self.some_vertices(ids, properties).await?.whole()
+    }
+
+    async fn unlabeled_vertices(
+        &self,
+        ids: &[VertexId],
+        properties: &Properties,
+    ) -> Result<Vec<Option<Vertex>>> {
+        self.cached_vertices(ids, VertexParts { has_labels: false, properties, filter: None }).await?.whole()
     }
 
     async fn edges(&self, from: &[VertexId], step: &Step) -> Result<Vec<Vec<Edge>>> {
@@ -145,7 +160,7 @@ impl Graph for Reader {
         ids: &[VertexId],
         properties: &Properties,
     ) -> Result<Answer<Vec<Option<Vertex>>>> {
-        self.cached_vertices(ids, properties, None).await
+        self.cached_vertices(ids, VertexParts { has_labels: true, properties, filter: None }).await
     }
 
     async fn some_edges(&self, from: &[VertexId], step: &Step) -> Result<Answer<Vec<Vec<Edge>>>> {

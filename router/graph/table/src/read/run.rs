@@ -20,7 +20,7 @@ use undb_graph_model::{Error, Result};
 use undb_sdk::{Answer, ErrorCode, Query, Record, SnapshotRuns, Table};
 
 use super::Shared;
-use super::cache::CachedAnswers;
+use super::cache::{Cached, CachedAnswers};
 use super::generation::{Generation, Topic};
 use crate::error::from_sdk;
 use crate::layout::catalog::{Catalog, Protocol, STAGED, catalog_key, lock_key};
@@ -84,7 +84,7 @@ struct Opened {
 
 /// What a run needs of the catalog.
 #[derive(Default)]
-struct Schema {
+pub(super) struct Schema {
     indexes: Vec<Index>,
     has_supernodes: bool,
 }
@@ -243,7 +243,7 @@ impl Run {
     async fn read_schema(&self) -> Result<Arc<Schema>> {
         let generation = self.unchecked_generation().await?;
         let cache = generation.map(|generation| CachedAnswers::new(&self.shared, generation, &"schema"));
-        if let Some((schema, _)) = cache.as_ref().and_then(|cache| cache.get(Topic::Header)) {
+        if let Some((Cached::Schema(schema), _)) = cache.as_ref().and_then(|cache| cache.get(Topic::Header)) {
             return Ok(schema);
         }
         let header = Header::read(&self.open().await?.table).await.map_err(|error| self.failed(error))?;
@@ -251,7 +251,7 @@ impl Run {
         let schema = Arc::new(header.schema()?.map_err(|fault| self.interrupt(fault))?);
         self.shared.indexes.lock().clone_from(&schema.indexes);
         if let Some(cache) = cache {
-            cache.add(Topic::Header, schema.clone(), bytes);
+            cache.add(Topic::Header, Cached::Schema(schema.clone()), bytes);
         }
         Ok(schema)
     }

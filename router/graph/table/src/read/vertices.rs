@@ -1,4 +1,4 @@
-//! Vertices by their ids: two point reads each, or only that of the labels.
+//! Vertices by their ids: two point reads each, or only one if the labels or the properties are not needed.
 
 use bytes::Bytes;
 use undb_graph_model::{Answer, Fields, Filter, Properties, Result, Vertex, VertexId, fields_bytes};
@@ -12,18 +12,26 @@ use crate::layout;
 /// A set takes room for 11 names at once.
 const LABELS_BYTES: usize = 192;
 
+/// What is read of each vertex.
+#[derive(Debug)]
+pub(super) struct VertexParts<'a> {
+    pub has_labels: bool,
+    pub properties: &'a Properties,
+    /// A vertex whose properties do not pass it counts as absent.
+    pub filter: Option<Filter>,
+}
+
 impl Reader {
-    /// One whose properties do not pass `filter` is `None`.
     pub(super) async fn read_vertices(
         &self,
         ids: &[VertexId],
-        properties: &Properties,
-        filter: Option<Filter>,
+        VertexParts { has_labels, properties, filter }: VertexParts<'_>,
     ) -> Result<Answer<Vec<Option<Vertex>>>> {
         if ids.is_empty() {
             return answer(Vec::new(), Ok(()));
         }
-        let records = if wanted(properties) == Wanted::Keys && filter.is_none() { 1 } else { 2 };
+        let has_properties = !has_labels || wanted(properties) != Wanted::Keys || filter.is_some();
+        let records = usize::from(has_labels) + usize::from(has_properties);
         let mut plans = [
             Plan { wanted: Wanted::Value, ..plan_of(layout::LABELS) },
             Plan { wanted: wanted(properties), filter, ..plan_of(layout::PROPERTIES) },
@@ -33,7 +41,7 @@ impl Reader {
             std::mem::replace(&mut plans[1], Plan { wanted: Wanted::Value, ..plan_of(layout::PROPERTIES) })
         });
         let make = |range: usize| match range % records {
-            0 => QueryRange::new(0, Keys::One(layout::labels_key(&ids[range / records]))),
+            0 if has_labels => QueryRange::new(0, Keys::One(layout::labels_key(&ids[range / records]))),
             _ => QueryRange::new(1, Keys::One(layout::properties_key(&ids[range / records]))),
         };
         let mut found = vec![None; ids.len()];
@@ -42,7 +50,8 @@ impl Reader {
         let mut take = |range: usize, row: Row| -> Result<()> {
             let at = range / records;
             let (labels, properties) = match halves.get_mut(at).map(Option::take) {
-                None => (row.value, Bytes::new()),
+                None if has_labels => (row.value, Bytes::new()),
+                None => (Bytes::new(), row.value),
                 Some(Some(properties)) if range == at * records => (row.value, properties),
                 Some(Some(labels)) => (labels, row.value),
                 Some(None) => {
@@ -58,8 +67,7 @@ impl Reader {
             found[at] = Some(vertex);
             Ok(())
         };
-        let ranges =
-            Ranges { plans: &plans[..records], len: ids.len() * records, make: &make, of: Records::Vertices };
+        let ranges = Ranges { plans: &plans, len: ids.len() * records, make: &make, of: Records::Vertices };
         let ended = self.read(ranges, &mut take).await;
         answer(found, ended)
     }
@@ -67,7 +75,7 @@ impl Reader {
 
 pub(super) fn vertex_bytes(vertex: &Vertex) -> usize {
     let labels: usize = vertex.labels.iter().map(|label| 16 + label.len()).sum();
-    size_of::<Vertex>() + LABELS_BYTES + labels + fields_bytes(&vertex.properties)
+    size_of::<Vertex>() + usize::from(labels > 0) * LABELS_BYTES + labels + fields_bytes(&vertex.properties)
 }
 
 /// What a store would have given by this plan.
