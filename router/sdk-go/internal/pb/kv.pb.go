@@ -4831,7 +4831,7 @@ func (x *RecentChangesRequest) GetShards() []*RecentChangesRequest_Shard {
 type RecentChanges struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Mark  uint64                 `protobuf:"fixed64,1,opt,name=mark,proto3" json:"mark,omitempty"`
-	// If this is false, any key may have changed. A leader lists about one second of changes, and at most 4,096 keys.
+	// If this is false, any key may have changed. A leader lists at most 4,096 keys, for at least a minute after this request.
 	IsComplete    bool     `protobuf:"varint,2,opt,name=is_complete,json=isComplete,proto3" json:"is_complete,omitempty"`
 	Keys          [][]byte `protobuf:"bytes,3,rep,name=keys,proto3" json:"keys,omitempty"` // They have been written since the request's mark, or are locked for a write. Expiry is not listed.
 	unknownFields protoimpl.UnknownFields
