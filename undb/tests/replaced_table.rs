@@ -109,3 +109,32 @@ async fn scans_cursors_watches_commits_and_locks_stay_with_their_table() {
     let ends: Vec<_> = changes.lines().map(|line| line.contains(r#""end":true"#)).collect();
     assert_eq!(ends.iter().position(|is_end| *is_end), Some(ends.len() - 1), "{changes}");
 }
+
+/// The stores serve a deleted table while its data is retained, so only the routers can tell a client of the deletion.
+#[tokio::test]
+async fn handles_that_have_followed_a_name_notice_every_later_deletion() {
+    const NAME: &str = "replaced-often";
+    let (owner, client) = (crate::harness::shared::client().await, crate::harness::shared::client().await);
+    let mut handles: Vec<Table> = Vec::new();
+    for round in 0..3 {
+        let id = must(owner.create_table(NAME, TableOptions::new().replicas(1)).await).id();
+        let follow = async |table: &Table| match table.get("k").await {
+            Ok(_) if table.id() == id => Ok(table.clone()),
+            other => Err(format!("{other:?}")),
+        };
+        // The name is opened again before the earlier handles follow it, and in the next round only after that.
+        if round == 2 {
+            eventually("the first handle to follow", async || follow(&handles[0]).await).await;
+        }
+        let open = async || follow(&client.table(NAME).await.map_err(|error| error.to_string())?).await;
+        handles.push(eventually("the table", open).await);
+        for handle in &handles {
+            eventually("a handle to follow the name", async || follow(handle).await).await;
+        }
+        must(owner.delete_table(NAME).await);
+        for handle in &handles {
+            let fails = async || handle.get("k").await.err().ok_or_else(|| "it still answers".to_owned());
+            assert_gone::<()>(Err(eventually("a handle to see the deletion", fails).await));
+        }
+    }
+}

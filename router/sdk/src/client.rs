@@ -216,7 +216,8 @@ impl Core {
     fn share(&self, route: LiveRoute) -> Arc<LiveRoute> {
         let (route, mut tables) = (Arc::new(route), self.tables.lock());
         let slot = tables.entry(route.name.clone()).or_insert_with(|| route.clone());
-        if slot.is_gone() {
+        // A gateway's route has no subscription, so its earlier handles do not depend on this entry.
+        if slot.is_gone() && self.gateway.is_some() {
             *slot = route;
         }
         slot.clone()
@@ -244,7 +245,7 @@ impl Core {
         }
     }
 
-    fn open<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Arc<LiveRoute>>> {
+    fn open<'a>(self: &'a Arc<Self>, name: &'a str) -> BoxFuture<'a, Result<Arc<LiveRoute>>> {
         Box::pin(async move {
             let deadline = Instant::now() + self.options.timeouts.connect;
             let mut round = 0;
@@ -279,12 +280,15 @@ impl Core {
                 }
                 tokio::time::sleep(pause).await;
             };
-            let table = RouteTable::from_snapshot(route)
+            let table = RouteTable::from_snapshot(route.clone())
                 .map_err(|refused| Error::invalid(format!("the route of table {name:?}: {refused}")))?;
             self.cache.save_route(|| table.to_snapshot());
-            let route = self.share(LiveRoute::new(table));
+            let live = self.share(LiveRoute::new(table));
+            if live.is_gone() && live.take_snapshot(route, self).is_err() {
+                return Err(Error::TableNotFound { table: name.to_owned() });
+            }
             self.tables_changed.notify_one();
-            Ok(route)
+            Ok(live)
         })
     }
 
@@ -292,15 +296,26 @@ impl Core {
         self.tables.lock().get(name).cloned()
     }
 
+    /// Forgets the deleted tables that have no handle, and returns all others.
     pub fn open_tables(&self) -> Vec<Arc<LiveRoute>> {
-        self.tables.lock().values().cloned().collect()
+        let mut tables = self.tables.lock();
+        tables.retain(|_, route| !route.is_gone() || Arc::strong_count(route) > 1);
+        tables.values().cloned().collect()
     }
 
     /// The table is no more. Handles to it find out with their next call.
+    ///
+    /// IMPORTANT: their route stays subscribed. They follow the name to a later table, and must hear of its deletion too,
+    /// because the stores still serve a deleted table while its data is retained.
     pub fn close_table(&self, name: &str) {
-        if let Some(route) = self.tables.lock().remove(name) {
+        let mut tables = self.tables.lock();
+        if let Some(route) = tables.get(name) {
             route.set_gone();
+            if self.gateway.is_some() || Arc::strong_count(route) == 1 {
+                tables.remove(name);
+            }
         }
+        drop(tables);
         self.cache.forget_route(name);
     }
 

@@ -25,6 +25,10 @@ impl Table {
     #[doc(hidden)] // For data models.
     pub async fn recent_changes(&self, since: &ChangeMarks) -> Result<(ChangeMarks, Option<Vec<Key>>)> {
         self.core.require_direct_routing()?;
+        // The stores still answer for a deleted table while its data is retained.
+        if self.route.is_gone() {
+            return Err(Error::TableNotFound { table: self.name().into() });
+        }
         let routes = self.route.current();
         if routes.shards().len() > RECENT_CHANGES_SHARDS_MAX {
             return Err(Error::invalid(format!(

@@ -302,7 +302,7 @@ impl LiveRoute {
                 let spread = 0.5 + rand::random::<f64>();
                 tokio::time::sleep_until(ended + REFRESH_INTERVAL.mul_f64(spread)).await;
             }
-            let known = self.current().version;
+            let (known, was_gone) = (self.current().version, self.is_gone());
             match resolve(core, &self.name, Some(known), Duration::default).await {
                 Ok(Resolved::Same) if needs_new_route => {}
                 Ok(Resolved::Route(route)) if needs_new_route && version_of(&route.version) <= known => {}
@@ -318,6 +318,10 @@ impl LiveRoute {
                     self.note(core, Rule::NoRouter);
                     tracing::debug!(table = self.name, %error, "route refresh failed");
                 }
+            }
+            if was_gone && !self.is_gone() {
+                // The router of the subscription may never have seen this table, and would then not announce its deletion.
+                core.tables_changed.notify_one();
             }
             *last = Some(Instant::now());
             drop(last);
@@ -338,8 +342,8 @@ impl LiveRoute {
         });
     }
 
-    /// Takes the route of a table that has been created under the name of this deleted one, if there is such a table. Routers
-    /// do not announce it, because the deletion has ended the subscription.
+    /// Takes the route of a table that has been created under the name of this deleted one, if there is such a table. The
+    /// subscription may announce it later.
     pub async fn follow_name(self: &Arc<Self>, core: &Arc<Core>) {
         if self.is_gone() {
             let _is_still_gone = self.ask_router(core, Instant::now(), true).await;

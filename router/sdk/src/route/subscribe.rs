@@ -128,7 +128,8 @@ fn request(core: &Core, unfit: &[String]) -> v1::SubscribeRequest {
     let mut tickets_bytes = 0;
     let known = |route: Arc<super::LiveRoute>| {
         let (incarnation, version) = route.current().version;
-        let fits = !unfit.contains(&route.name);
+        // A deleted table needs the whole route of its successor, even if a late notice has outdated that very route.
+        let fits = !unfit.contains(&route.name) && !route.is_gone();
         let held = core.login.as_ref().and_then(|login| login.held(&route.name));
         tickets_bytes += held.as_ref().map_or(0, |held| held.signed.len());
         v1::KnownTable {
@@ -170,7 +171,10 @@ fn handle(core: &Arc<Core>, update: v1::RouteUpdate) -> Handled {
             Handled::Fine
         }
         Some(Update::Delta(delta)) => {
-            let Some(live) = core.open_table(&delta.name) else { return Handled::Fine };
+            // A delta that was on its way when this client deleted the table must not bring it back.
+            let Some(live) = core.open_table(&delta.name).filter(|live| !live.is_gone()) else {
+                return Handled::Fine;
+            };
             match live.take_delta(delta, core) {
                 Ok(()) | Err(Refused::Older | Refused::Held) => Handled::Fine,
                 Err(refused) => {

@@ -5,8 +5,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use undb_graph::{Budget, GraphTable, Isolation, Reader, Settings, Shared, SharedOptions, Statistics};
 use undb_graph_model::{
-    Answer, Changes, Cursor, Edge, EdgeChange, Found, Graph, Limit, Lookup, Properties, Result, Step, Value,
-    Vertex, VertexChange, VertexId,
+    Answer, Changes, Cursor, Edge, EdgeChange, Error, Found, Graph, Limit, Lookup, Properties, Result, Step,
+    Value, Vertex, VertexChange, VertexId,
 };
 use undb_test_support::eventually;
 
@@ -212,4 +212,13 @@ async fn the_cache_keeps_to_its_bytes_to_budgets_to_clients_and_to_the_age_that_
     let all: Vec<VertexId> = (0..200).map(VertexId::Int).collect();
     run(&graph, budget(), async |reader| reader.edges(&all, &step).await).await;
     assert!((1..=64 << 10).contains(&shared.cache_bytes()), "{}", shared.cache_bytes());
+
+    warm_up(&graph, budget(), degree, 6).await;
+    super::world::client().await.delete_table("cache-bounds").await.expect("deleted");
+    eventually("the deletion", async || {
+        graph.table().get("k").await.err().ok_or("it still answers".to_owned())
+    })
+    .await;
+    let read = degree(&graph.query_runs(budget()).expect("a table").reader(None)).await;
+    assert!(matches!(read, Err(Error::NotFound(_))), "{read:?}");
 }
