@@ -111,7 +111,8 @@ impl Generation {
     /// Returns the floor and the versions after the validation `number`, which has listed these keys.
     fn versions_after(previous: Option<&Self>, number: u64, changed: Option<&[Key]>) -> (u64, Arc<Chunks>) {
         let Some((previous, changed)) = previous.zip(changed) else {
-            return (number, Arc::new(vec![Arc::new([0; CHUNK_LEN]); CHUNKS_LEN]));
+            let unchanged = Arc::new([0; CHUNK_LEN]);
+            return (number, Arc::new(vec![unchanged; CHUNKS_LEN]));
         };
         let mut chunks = previous.chunks.clone();
         for (chunk, at) in changed.iter().filter_map(Topic::slot_of) {
