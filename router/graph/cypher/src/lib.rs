@@ -90,16 +90,14 @@ pub fn prepare_with(text: &str, procedures: &Procedures) -> Result<Statement> {
 
 impl Query {
     pub fn writes(&self) -> bool {
-        self.plan.writes() && !self.is_explained
+        self.plan.writes && !self.is_explained
     }
 
-    /// Returns true if the query begins by reading vertices by their IDs or by values, and not with a scan or a computation.
-    pub fn starts_with_lookup(&self) -> bool {
-        let is_lookup = match self.plan.branches.first().and_then(|branch| branch.operators.first()) {
-            Some(plan::Operator::Scan(scan)) => !scan.labels.is_empty() && !scan.equal.is_empty(),
-            first => matches!(first, Some(plan::Operator::Seek(_))),
-        };
-        is_lookup && !self.is_explained
+    /// Returns true if a run with these parameters yields after every short step, so that it can share a thread with other tasks.
+    pub fn has_short_steps(&self, parameters: &Parameters) -> bool {
+        const PARAMETERS_BYTES_MAX: usize = 64 << 10;
+        self.plan.has_short_steps
+            && parameters.values().map(Value::weight).sum::<usize>() <= PARAMETERS_BYTES_MAX
     }
 
     pub fn columns(&self) -> &[Name] {

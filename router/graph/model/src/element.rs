@@ -66,6 +66,18 @@ impl EdgeId {
     }
 }
 
+/// About the memory that an ID points to.
+pub fn id_heap_bytes(id: &VertexId) -> usize {
+    if let VertexId::Text(text) = id { 16 + text.len() } else { 0 }
+}
+
+/// About the memory that labels take, for budgets.
+pub fn labels_bytes(labels: &BTreeSet<Name>) -> usize {
+    // A set takes room for 11 names at once.
+    let node = if labels.is_empty() { 0 } else { 192 };
+    node + labels.iter().map(|label| 16 + label.len()).sum::<usize>()
+}
+
 /// About the memory that a value points to.
 pub fn value_bytes(value: &Value) -> usize {
     match value {

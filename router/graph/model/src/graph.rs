@@ -82,6 +82,11 @@ pub trait Graph: Send + Sync {
         self.vertices(ids, properties).await
     }
 
+    /// Returns whether each vertex passes `filter`, which names only these properties. One that does not exist has none.
+    async fn passing(&self, ids: &[VertexId], properties: &Properties, filter: &Filter) -> Result<Vec<bool>> {
+        Ok(passing(self.unlabeled_vertices(ids, properties).await?, filter))
+    }
+
     /// The edges of each of `from`, in its order. An end of an edge may be a vertex that is not there.
     async fn edges(&self, from: &[VertexId], step: &Step) -> Result<Vec<Vec<Edge>>>;
 
@@ -139,4 +144,9 @@ pub trait Graph: Send + Sync {
         let Answer { found, spent } = self.some_edges(from, step).await?;
         Ok(Answer { found: crate::traverse::far_ends(from, &found), spent })
     }
+}
+
+/// Computes the answer of [`Graph::passing`] from the vertices.
+pub(crate) fn passing(vertices: Vec<Option<Vertex>>, filter: &Filter) -> Vec<bool> {
+    vertices.into_iter().map(|it| filter.passes(&it.map(|it| it.properties).unwrap_or_default())).collect()
 }

@@ -14,7 +14,10 @@ mod transaction;
 mod traverse;
 
 pub use changes::{Changes, EdgeChange, VertexChange};
-pub use element::{Direction, Edge, EdgeId, ElementId, Vertex, VertexId, fields_bytes, value_bytes};
+pub use element::{
+    Direction, Edge, EdgeId, ElementId, Vertex, VertexId, fields_bytes, id_heap_bytes, labels_bytes,
+    value_bytes,
+};
 pub use error::{Error, Limit, Result, SchemaFault};
 pub use graph::{Answer, Cursor, Found, Graph, Lookup, Properties, Step};
 pub use memory::MemoryGraph;

@@ -13,6 +13,7 @@
 
 mod bolt;
 mod config;
+mod dispatch;
 mod error;
 mod http;
 mod retry;

@@ -1,6 +1,7 @@
 //! What both protocols share: who may do what, the open graphs and their sweeper, the threads of queries.
 
 use crate::Config;
+use crate::dispatch::{self, move_to_own_thread};
 use crate::error::{Code, Failure, Result};
 use crate::retry::{ConflictQueues, Retries};
 use crate::room::{Held, Seat};
@@ -217,7 +218,8 @@ impl Service {
             return Ok((statement, held));
         }
         // On the thread, which parses on when its client has gone.
-        let prepare = async move || {
+        let prepare = async move {
+            move_to_own_thread().await;
             held.set(text.len() * PARSED_BYTES)?;
             let statement = undb_cypher::prepare(&text)?;
             held.set(text.len() * PLANNED_BYTES)?;
@@ -231,23 +233,23 @@ impl Service {
     }
 
     /// Runs a query. Dropping this ends it, also where it only computes.
-    pub async fn read<T: Send + 'static>(
+    pub async fn read<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
         &self,
         caller: &Caller,
         opened: &Opened,
         budget: Budget,
-        query: impl AsyncFnOnce(&Reader) -> Result<T> + Send + 'static,
+        query: impl FnOnce(Arc<Reader>) -> F,
     ) -> Result<T> {
         let reader = Arc::new(opened.graph.reader_for(caller.tenant(), budget));
         self.read_with(caller, opened, reader, query).await
     }
 
-    pub async fn read_with<T: Send + 'static>(
+    pub async fn read_with<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
         &self,
         caller: &Caller,
         opened: &Opened,
         reader: Arc<Reader>,
-        query: impl AsyncFnOnce(&Reader) -> Result<T> + Send + 'static,
+        query: impl FnOnce(Arc<Reader>) -> F,
     ) -> Result<T> {
         struct Stopping(Arc<Reader>);
         impl Drop for Stopping {
@@ -256,15 +258,14 @@ impl Service {
             }
         }
         let _stopping = Stopping(reader.clone());
-        self.noting(&opened.name, self.apart(caller, async move || query(&reader).await).await)
+        self.noting(&opened.name, self.apart(caller, query(reader)).await)
     }
 
-    /// On a thread of its own: a query may compute for all of its time, and connections, health and the answers of stores must
-    /// not wait for it.
+    /// Runs `work` within the limits on concurrent queries. It must follow the rule of [`dispatch`] about long steps.
     pub async fn apart<T: Send + 'static>(
         &self,
         caller: &Caller,
-        work: impl AsyncFnOnce() -> Result<T> + Send + 'static,
+        work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
         let patience = Duration::from_millis(self.config.budget.time_ms).min(crate::retry::WAIT_MAX);
         let Ok(thread) = timeout(patience, self.threads.take(caller.tenant())).await else {
@@ -273,21 +274,12 @@ impl Service {
                  {TENANT_THREADS_MAX} for this tenant; try again"
             )));
         };
-        let (mut answer, answered) = oneshot::channel();
-        let runtime = tokio::runtime::Handle::current();
-        let context = trace::current();
-        // Ends with `answered`.
-        tokio::task::spawn_blocking(move || {
+        let work = async move {
             let _thread = thread;
-            runtime.block_on(async {
-                tokio::select! {
-                    result = with_trace_context(context, work()) => drop(answer.send(result)),
-                    () = answer.closed() => {}
-                }
-            });
-        });
+            work.await
+        };
         let panicked = "the query failed with an internal error; see the proxy's log; nothing was written";
-        answered.await.unwrap_or_else(|_| Err(Code::INTERNAL.says(panicked)))
+        dispatch::run(work).await.unwrap_or_else(|| Err(Code::INTERNAL.says(panicked)))
     }
 
     /// Refuses a constraint while the cluster can be rolled back to a build that would not open the graph.

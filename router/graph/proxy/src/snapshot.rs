@@ -14,7 +14,6 @@ pub struct SnapshotRead {
     is_required: bool,
     /// The result may be older than the read, so it is not reported as a snapshot.
     may_be_stale: bool,
-    opens_early: bool,
     runs: QueryRuns,
 }
 
@@ -22,30 +21,19 @@ impl SnapshotRead {
     pub fn new(opened: &Opened, budget: Budget, is_required: bool) -> Result<Self> {
         let cache_age = if is_required { Duration::ZERO } else { budget.cache_age };
         let runs = opened.graph.query_runs(Budget { cache_age, ..budget })?;
-        Ok(Self { is_required, may_be_stale: !cache_age.is_zero(), opens_early: false, runs })
-    }
-
-    /// Lets the first run open its snapshot before it takes a thread. If the cache has its data, that thread never waits.
-    pub fn opening_early(self, opens_early: bool) -> Self {
-        Self { opens_early, ..self }
+        Ok(Self { is_required, may_be_stale: !cache_age.is_zero(), runs })
     }
 
     /// Runs the query once. Returns `None` if the caller should run it again.
-    pub async fn attempt<T: Send + 'static>(
+    pub async fn attempt<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
         &mut self,
         service: &Service,
         caller: &Caller,
         opened: &Opened,
-        query: impl AsyncFnOnce(&Reader) -> Result<T> + Send + 'static,
+        query: impl FnOnce(Arc<Reader>) -> F,
     ) -> Result<Option<(T, IsSnapshot)>> {
         let reader = Arc::new(self.runs.reader(caller.tenant()));
-        let result = async {
-            if std::mem::take(&mut self.opens_early) {
-                service.noting(&opened.name, reader.open().await.map_err(Failure::from))?;
-            }
-            service.read_with(caller, opened, reader, query).await
-        };
-        let result = result.await;
+        let result = service.read_with(caller, opened, reader, query).await;
         let concluded = self.runs.conclude().await.map_err(Failure::from);
         let is_unconfirmed = match &concluded {
             Ok(isolation) => matches!(isolation, Some(Isolation::Unconfirmed | Isolation::OldStores)),

@@ -1,4 +1,4 @@
-//! Whose turn it is to run a query. Each runs on a thread of its own, so their number is bounded; and so is each tenant's
+//! Whose turn it is to run a query. Each may need a thread of its own, so their number is bounded; and so is each tenant's
 //! part of it, since a query of a few words may keep its thread for all of its time. A few tenants together can still
 //! take them all, so there is a reserve, of which nobody gets more than one.
 

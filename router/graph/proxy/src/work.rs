@@ -2,6 +2,7 @@
 //! Its reads are recorded, so that the commit can validate them.
 
 use crate::BudgetConfig;
+use crate::dispatch::move_to_own_thread;
 use crate::error::{Code, Result};
 use crate::retry::Retries;
 use crate::room::{Buffer, Held};
@@ -15,6 +16,9 @@ use undb_access::Verb;
 use undb_cypher::{Answer, Counters, Listing, Parameters, Query, Schema, Statement, Value};
 use undb_graph::{Budget, Reader, Statistics};
 use undb_graph_model::{Error, Graph, Limit, Name, Recorder, Transaction};
+
+/// The rows of a query that has never held more than this are rendered in a short step.
+const SHORT_RENDER_BYTES: u64 = 1 << 20;
 
 /// What a client has asked for.
 #[derive(Clone, Copy, Debug)]
@@ -178,7 +182,7 @@ impl Work {
         };
         let (summary, out) = if writes {
             let first = execution(self.changes.clone(), Some(self.reads.clone()));
-            let run = async move |reader: &Reader| first.run(reader).await;
+            let run = |reader| first.run(reader);
             let ran = service.read(&self.caller, &self.opened, budget, run).await;
             // A statement that saw half of a concurrent commit can find a node missing, or still connected.
             if ran.as_ref().is_err_and(|failure| [Code::NO_ELEMENT, Code::VIOLATION].contains(&failure.code))
@@ -194,7 +198,7 @@ impl Work {
                 loop {
                     let changes = Arc::<Transaction>::default();
                     let execution = execution(changes.clone(), None);
-                    let run = async move |reader: &Reader| execution.run(reader).await;
+                    let run = |reader| execution.run(reader);
                     if let Some((ran, is_snapshot)) =
                         read.attempt(service, &self.caller, &self.opened, run).await?
                     {
@@ -207,12 +211,11 @@ impl Work {
                 ran
             }
         } else {
-            let mut read = SnapshotRead::new(&self.opened, budget, self.terms.requires_snapshot)?
-                .opening_early(query.starts_with_lookup());
+            let mut read = SnapshotRead::new(&self.opened, budget, self.terms.requires_snapshot)?;
             loop {
                 let reads = may_write_later.then(Arc::<Recorder>::default);
                 let execution = execution(self.changes.clone(), reads.clone());
-                let run = async move |reader: &Reader| execution.run(reader).await;
+                let run = |reader| execution.run(reader);
                 if let Some(((summary, out), is_snapshot)) =
                     read.attempt(service, &self.caller, &self.opened, run).await?
                 {
@@ -338,7 +341,11 @@ struct Execution {
 }
 
 impl Execution {
-    async fn run(mut self, reader: &Reader) -> Result<(Summary, Buffer)> {
+    async fn run(mut self, reader: Arc<Reader>) -> Result<(Summary, Buffer)> {
+        if !self.query.has_short_steps(&self.parameters) || !self.changes.is_empty() {
+            move_to_own_thread().await;
+        }
+        let reader = &*reader;
         let recording = self.reads.as_ref().map(|reads| reads.over(reader));
         let graph: &dyn Graph = match &recording {
             Some(recording) => recording,
@@ -348,6 +355,9 @@ impl Execution {
             self.query.run(&self.changes.over(graph), &self.parameters).await?;
         if let Some(limit) = partial.filter(|_| !self.takes_partial) {
             return Err(Error::Spent(limit).into());
+        }
+        if reader.statistics().bytes > SHORT_RENDER_BYTES {
+            move_to_own_thread().await;
         }
         (self.render)(&rows, &mut self.out)?;
         let effect = if self.query.writes() { Effect::Writes } else { Effect::Reads };

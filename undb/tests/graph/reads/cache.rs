@@ -5,8 +5,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use undb_graph::{Budget, GraphTable, Isolation, Reader, Settings, Shared, SharedOptions, Statistics};
 use undb_graph_model::{
-    Answer, Changes, Cursor, Edge, EdgeChange, Error, Found, Graph, Limit, Lookup, Properties, Result, Step,
-    Value, Vertex, VertexChange, VertexId,
+    Answer, Changes, Compare, Cursor, Edge, EdgeChange, Error, Filter, Found, Graph, Limit, Lookup,
+    Properties, Result, Step, Value, Vertex, VertexChange, VertexId,
 };
 use undb_test_support::eventually;
 
@@ -221,4 +221,19 @@ async fn the_cache_keeps_to_its_bytes_to_budgets_to_clients_and_to_the_age_that_
     .await;
     let read = degree(&graph.query_runs(budget()).expect("a table").reader(None)).await;
     assert!(matches!(read, Err(Error::NotFound(_))), "{read:?}");
+}
+
+#[tokio::test]
+async fn a_filter_is_tested_on_cached_vertices_and_sees_their_changes() {
+    let writer = ring("cache-filters", 20, 1).await;
+    writer.put_all(&[account(0, 1), account(1, 7)], &[]).await.expect("written");
+    let graph = with_cache(&writer, &Shared::default()).await;
+    let (ids, named) = ([0, 1, 999].map(VertexId::Int), Properties::Named(vec!["balance".into()]));
+    let rich = Filter::Compare("balance".into(), Compare::Greater, Value::Int(5));
+    let filter = Filter::Any(vec![rich, Filter::IsNull("balance".into())]);
+    let passing = async |reader: &Reader| reader.passing(&ids, &named, &filter).await;
+    warm_up(&graph, budget(), passing, vec![false, true, true]).await;
+
+    writer.put_all(&[account(0, 9), account(1, 2), account(999, 3)], &[]).await.expect("written");
+    warm_up(&graph, budget(), passing, vec![true, false, false]).await;
 }

@@ -149,6 +149,11 @@ impl Aggregate {
         }
     }
 
+    /// Returns true if the result is made of all the values at once.
+    pub fn keeps_values(&self) -> bool {
+        self.how == How::Collect || self.how.is_percentile()
+    }
+
     pub fn start(&self) -> Accumulator {
         Accumulator {
             how: self.how,

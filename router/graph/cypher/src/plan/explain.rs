@@ -73,6 +73,7 @@ impl Plan {
             Operator::Shortest(it) => format!("Shortest {}", self.hop(&it.hop, Some(it.length))),
             Operator::Path(path) => format!("Path {}", self.name(path.slot)),
             Operator::Filter(condition) => format!("Filter on {}", self.list(condition.slots())),
+            Operator::Test(test) => format!("Filter on {}", self.name(test.slot)),
             Operator::Optional(_) => "Optional".to_owned(),
             Operator::Project(values) => {
                 format!("Project {}", self.list(values.iter().map(|(slot, _)| *slot)))

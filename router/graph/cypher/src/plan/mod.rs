@@ -15,7 +15,9 @@ mod push;
 mod repeats;
 mod scope;
 mod start;
+mod steps;
 mod summary;
+mod test;
 mod update;
 mod uses;
 
@@ -41,6 +43,9 @@ pub struct Plan {
     pub parameters: BTreeSet<Name>,
     /// By slot: what the statement reads of the element in it.
     pub uses: Vec<Use>,
+    pub writes: bool,
+    /// No step between two yields of a run takes long, unless the parameters are large.
+    pub has_short_steps: bool,
     /// By slot, for EXPLAIN.
     names: Vec<Option<Name>>,
     /// That planning has taken.
@@ -88,9 +93,15 @@ fn plan_with(branches: &[syntax::Branch<'_>], procedures: &Procedures, starts: S
         .map(|branch| Planner::branch(&mut plan, procedures, branch))
         .collect::<Result<_>>()?;
     (plan.columns, plan.branches, plan.is_distinct) = union(branches, planned)?;
+    let writes = plan.operators().any(|operator| operator.contains(|it| matches!(it, Operator::Write(_))));
+    let has_short_steps = plan.operators().all(steps::are_short);
+    (plan.writes, plan.has_short_steps) = (writes, has_short_steps);
     for branch in &mut plan.branches {
         far_ends::introduce(&mut branch.operators);
         summary::introduce(&mut branch.operators);
+        if !writes {
+            test::introduce(&mut branch.operators);
+        }
     }
     plan.uses = uses::of(&plan);
     Ok(plan)
@@ -123,10 +134,6 @@ fn union(
 }
 
 impl Plan {
-    pub fn writes(&self) -> bool {
-        self.operators().any(|operator| operator.contains(|it| matches!(it, Operator::Write(_))))
-    }
-
     /// Whether some rows can come only after all is read.
     pub fn blocks(&self) -> bool {
         self.operators().any(|operator| operator.contains(Operator::blocks))

@@ -1,6 +1,6 @@
 //! The steps of a plan. Each takes rows and gives rows; those that match a pattern keep the order of their input.
 
-use undb_graph_model::{self as model, Compare, Direction, Filter, Name, SortField};
+use undb_graph_model::{self as model, Compare, Direction, Filter, Name, Properties, SortField};
 
 use super::Branch;
 use crate::Procedure;
@@ -16,6 +16,7 @@ pub enum Operator {
     Shortest(Shortest),
     Path(PathOf),
     Filter(Expr),
+    Test(Test),
     /// A row for which the operators give nothing goes on as it is.
     Optional(Tagged),
     Project(Vec<(Slot, Expr)>),
@@ -146,6 +147,17 @@ pub struct FarEnds {
     pub length: Option<Length>,
     /// No vertex is given twice. Otherwise that holds only among the vertices of one read.
     pub is_distinct: bool,
+}
+
+/// A filter on the properties of one vertex, which the graph can test for a column of IDs.
+#[derive(Debug)]
+pub struct Test {
+    pub slot: Slot,
+    pub condition: Expr,
+    /// It means the same as `condition` if [`Pushed::is_exact`] holds.
+    pub pushed: Pushed,
+    /// The properties that the condition names.
+    pub properties: Properties,
 }
 
 #[derive(Debug)]

@@ -92,6 +92,8 @@ impl<'p> Uses<'p> {
                         it.aggregate.arguments.iter().for_each(|argument| visit(self, argument));
                     }
                 }
+                // It reads by itself, unless the statement reads more of the vertex anyway.
+                Operator::Test(_) => {}
                 Operator::FarEnds(_) | Operator::Distinct(_) | Operator::Sort(_) | Operator::Slice(_) => {}
                 Operator::Write(write) => self.write(write),
                 Operator::Nested(nested) => {

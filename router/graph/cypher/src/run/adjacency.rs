@@ -69,7 +69,7 @@ impl<'r> Adjacency<'r> {
             Direction::Both => Direction::Both,
         };
         // The limit does not bound the edges that a filter examines, and a needless read could make a write conflict.
-        let early = if along.filter.is_none() && !cx.plan.writes() { early } else { Default::default() };
+        let early = if along.filter.is_none() && !cx.plan.writes { early } else { Default::default() };
         let mut requests = Vec::new();
         for ([mut first, mut second], limit) in [(needed, None), (early, Some(EARLY_EDGES_MAX))] {
             if self.table(1) == 0 {

@@ -264,7 +264,7 @@ impl<'r> Context<'r> {
     }
 
     pub async fn fetch(&mut self, wants: Wants) -> Result<()> {
-        self.elements.load_vertices(wants.vertices, self.plan.writes(), &self.graph).await?;
+        self.elements.load_vertices(wants.vertices, self.plan.writes, &self.graph).await?;
         self.elements.load_edges(wants.edges, &self.graph).await?;
         for (number, keys) in wants.subqueries {
             subquery::answer(number, keys.into_iter().collect(), self).await?;

@@ -10,6 +10,7 @@ use std::sync::{Arc, Weak};
 use foldhash::{HashMap, HashSet};
 use undb_graph_model::{
     Direction, Edge, EdgeId, Fields, Graph, Name, Properties, Step, Vertex, VertexId, fields_bytes,
+    id_heap_bytes, labels_bytes,
 };
 
 use super::charge::released_after;
@@ -18,8 +19,6 @@ use crate::expr::{Flow, Halt, Need};
 use crate::plan::{widen, widen_by};
 use crate::{Error, Kind, Result, Value};
 
-/// A set takes room for 11 labels at once.
-const LABELS_BYTES: usize = 192;
 /// The counters of an `Arc`, and an entry of `Table::tracked`.
 const TRACKING_BYTES: usize = 32;
 
@@ -88,9 +87,7 @@ impl Element for Vertex {
     }
 
     fn heap_bytes(&self) -> usize {
-        let names: usize = self.labels.iter().map(|label| 16 + label.len()).sum();
-        let labels = if names == 0 { 0 } else { LABELS_BYTES + names };
-        id_bytes(&self.id) + labels + fields_bytes(&self.properties)
+        id_heap_bytes(&self.id) + labels_bytes(&self.labels) + fields_bytes(&self.properties)
     }
 }
 
@@ -106,12 +103,8 @@ impl Element for Edge {
     }
 
     fn heap_bytes(&self) -> usize {
-        id_bytes(&self.id.from).max(id_bytes(&self.id.to)) + fields_bytes(&self.properties)
+        id_heap_bytes(&self.id.from).max(id_heap_bytes(&self.id.to)) + fields_bytes(&self.properties)
     }
-}
-
-pub fn id_bytes(id: &VertexId) -> usize {
-    if let VertexId::Text(text) = id { 16 + text.len() } else { 0 }
 }
 
 fn names_bytes(properties: &Properties) -> usize {

@@ -1,5 +1,6 @@
 //! One hop from a batch of rows.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use foldhash::HashMap;
@@ -18,15 +19,19 @@ use crate::{Result, Value};
 /// wasted on vertices whose rows are dropped later, so it is not done before a LIMIT.
 const EARLY_VERTICES_MAX: usize = 64;
 
-/// Returns the values of the edge and of the far end for each match of each row. The edge is null if nothing uses it.
-pub async fn find(
-    hop: &Hop,
-    rows: &[Row],
-    demand: Demand,
-    cx: &mut Context<'_>,
-) -> Result<Answer<Vec<Arc<[Value]>>>> {
+/// The matches of a batch of rows.
+#[derive(Default)]
+pub struct Matches {
+    /// The edge and the far end of each match. The edge is null if nothing uses it.
+    pub values: Vec<Value>,
+    /// The part of `values` that belongs to each row.
+    pub ranges: Vec<Range<usize>>,
+}
+
+pub async fn find(hop: &Hop, rows: &[Row], demand: Demand, cx: &mut Context<'_>) -> Result<Answer<Matches>> {
     // Rows share a list of matches if they have the same near end, and the same far end if that is given.
     let mut numbers: HashMap<(&VertexId, Option<&VertexId>), usize> = HashMap::default();
+    numbers.reserve(rows.len());
     let mut numbers_of_rows = Vec::with_capacity(rows.len());
     for row in rows {
         let (from, to, next) = (row::vertex_id(row, hop.from)?, row::vertex_id(row, hop.to)?, numbers.len());
@@ -39,31 +44,38 @@ pub async fn find(
     let Answer { found, spent } = read(hop, &from, demand, cx).await?;
 
     let uses_edge = hop.is_kept || !hop.others.is_empty() || cx.plan.uses[hop.edge].is_some();
-    let mut lists = vec![Vec::new(); numbers.len()];
+    let most = if hop.is_into { 0 } else { found.iter().map(Vec::len).sum() };
+    cx.hold(hop, 2 * most * size_of::<Value>())?;
+    let (mut values, mut ranges) = (Vec::with_capacity(2 * most), vec![0..0; numbers.len()]);
     let mut far_ends: HashMap<VertexId, Value> = HashMap::default();
+    far_ends.reserve(most.min(row::BATCH_ROWS));
     let mut bytes = 0;
-    for (from, edges) in from.iter().zip(found) {
+    for (from, mut edges) in from.iter().zip(found) {
         cx.tick(edges.len()).await?;
         let only = numbers.get(&(from, None)).copied();
-        only.iter().for_each(|number| lists[*number].reserve_exact(2 * edges.len()));
+        if only.is_none() {
+            // The matches of each list must be neighbours.
+            edges.retain(|edge| numbers.contains_key(&(from, Some(edge.id.other(from)))));
+            edges.sort_by(|left, right| left.id.other(from).cmp(right.id.other(from)));
+        }
         for edge in edges {
             let to = edge.id.other(from);
-            let Some(number) = only.or_else(|| numbers.get(&(from, Some(to))).copied()) else { continue };
+            let range = &mut ranges[only.unwrap_or_else(|| numbers[&(from, Some(to))])];
+            *range = values.len() - range.len()..values.len() + 2;
             let to =
                 far_ends.entry(to.clone()).or_insert_with(|| cx.elements.bare_vertex(to.clone(), &mut bytes));
             let edge =
                 if uses_edge { Value::Edge(keep_edge(edge, hop, cx, &mut bytes)) } else { Value::Null };
-            lists[number].extend([edge, to.clone()]);
+            values.extend([edge, to.clone()]);
         }
         if bytes >= STEP_BYTES {
             cx.charge(std::mem::take(&mut bytes))?;
         }
     }
     cx.charge(bytes)?;
-    cx.hold(hop, lists.iter().map(|list| size_of_val(&list[..])).sum())?;
-    let lists: Vec<Arc<[Value]>> = lists.into_iter().map(Arc::from).collect();
-    let list = |number: Option<usize>| number.map(|number| lists[number].clone()).unwrap_or_default();
-    Ok(Answer { found: numbers_of_rows.into_iter().map(list).collect(), spent })
+    cx.hold(hop, size_of_val(&values[..]))?;
+    let range = |number: Option<usize>| number.map(|number| ranges[number].clone()).unwrap_or_default();
+    Ok(Answer { found: Matches { values, ranges: numbers_of_rows.into_iter().map(range).collect() }, spent })
 }
 
 async fn read(
@@ -103,7 +115,7 @@ fn early_vertices(hop: &Hop, from: &[VertexId], cx: &Context<'_>) -> Option<(Vec
     let mut wanted = Wanted::default();
     from.iter().for_each(|id| cx.elements.vertices.want(id, properties, &mut wanted));
     // In a statement that writes, a needless read could cause a conflict.
-    wanted.calls().next().filter(|_| !cx.plan.writes())
+    wanted.calls().next().filter(|_| !cx.plan.writes)
 }
 
 /// `None`: no edge can pass.

@@ -2,6 +2,7 @@
 //! batch at once, but makes the rows only as they are taken.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -21,6 +22,8 @@ use crate::{Error, Kind, List, Result, Type, Value, vertex_of_element_id};
 enum Items {
     List(List),
     Shared(Arc<[Value]>),
+    /// A part of `Fan::matches`.
+    Matches(Range<usize>),
 }
 
 pub struct Fan<'r> {
@@ -28,6 +31,8 @@ pub struct Fan<'r> {
     slots: Vec<Slot>,
     demand: Demand,
     queue: VecDeque<(Row, Items)>,
+    /// The values that a hop has found for all rows of the queue.
+    matches: Vec<Value>,
     /// Within the first of the queue.
     at: usize,
     allows_partial: bool,
@@ -45,7 +50,16 @@ impl<'r> Fan<'r> {
             Operator::Call(call) => call.yields.iter().map(|(_, slot)| *slot).collect(),
             other => unreachable!("{other:?} is no stage"),
         };
-        Fan { operator, slots, demand, queue: VecDeque::new(), at: 0, allows_partial: false, spent: None }
+        Fan {
+            operator,
+            slots,
+            demand,
+            queue: VecDeque::new(),
+            matches: Vec::new(),
+            at: 0,
+            allows_partial: false,
+            spent: None,
+        }
     }
 }
 
@@ -153,8 +167,8 @@ impl<'r> Stage<'r> for Fan<'r> {
                 if let Some(limit) = found.spent.filter(|_| !self.allows_partial) {
                     return Err(model::Error::Spent(limit).into());
                 }
-                self.spent = found.spent;
-                found.found.into_iter().map(Items::Shared).collect()
+                (self.spent, self.matches) = (found.spent, found.found.values);
+                found.found.ranges.into_iter().map(Items::Matches).collect()
             }
             Operator::Shortest(it) => {
                 shortest::find(it, &rows, cx).await?.into_iter().map(Items::Shared).collect()
@@ -171,11 +185,12 @@ impl<'r> Stage<'r> for Fan<'r> {
         let others = if let Operator::Expand(hop) = self.operator { &hop.others[..] } else { &[] };
         let (mut rows, width) = (Vec::new(), self.slots.len().max(1));
         while rows.len() < size
-            && let Some((row, items)) = self.queue.front()
+            && let Some((row, items)) = self.queue.front_mut()
         {
             let items = match items {
                 Items::List(items) => &items[..],
                 Items::Shared(items) => items,
+                Items::Matches(range) => &self.matches[range.clone()],
             };
             let Some(values) = items.get(self.at..self.at + width) else {
                 self.queue.pop_front();
@@ -185,8 +200,14 @@ impl<'r> Stage<'r> for Fan<'r> {
             self.at += width;
             match &values[0] {
                 Value::Edge(edge) if row::has_edge(row, others, &edge.id) => cx.tick(1).await?,
+                _ if self.at == items.len() => {
+                    rows.push(row::extended(std::mem::take(row), &self.slots, values))
+                }
                 _ => rows.push(row::with(row, &self.slots, values)),
             }
+        }
+        if self.queue.is_empty() {
+            self.matches = Vec::new();
         }
         match self.spent {
             Some(limit) if rows.is_empty() => Err(model::Error::Spent(limit).into()),

@@ -4,11 +4,10 @@ use std::mem;
 
 use async_trait::async_trait;
 use foldhash::HashSet;
-use undb_graph_model::{self as model, Answer, Graph, Limit, Properties, Step, VertexId};
+use undb_graph_model::{self as model, Answer, Graph, Limit, Properties, Step, VertexId, id_heap_bytes};
 
 use super::charge::{Charge, released_after};
 use super::context::Context;
-use super::elements::id_bytes;
 use super::expand;
 use super::pipeline::Stage;
 use super::row::{self, BATCH_ROWS, Row};
@@ -41,8 +40,8 @@ pub struct Reaching<'r> {
 }
 
 /// The memory of these IDs in a set that is half full.
-fn bytes_of(ids: &[VertexId]) -> usize {
-    2 * size_of_val(ids) + ids.iter().map(id_bytes).sum::<usize>()
+pub fn bytes_of(ids: &[VertexId]) -> usize {
+    2 * size_of_val(ids) + ids.iter().map(id_heap_bytes).sum::<usize>()
 }
 
 impl<'r> Reaching<'r> {

@@ -25,6 +25,7 @@ mod scan;
 mod shortest;
 mod subquery;
 mod summary;
+mod test;
 mod walk;
 mod write;
 
@@ -49,7 +50,7 @@ pub async fn run(plan: &Plan, graph: &Overlay<'_>, parameters: &Parameters) -> R
         Ok(()) => None,
         // What has come out is true. But no rows from a count or a sort would be taken for its result.
         Err(Error { kind: Kind::Graph(model::Error::Spent(limit)), .. })
-            if !plan.writes() && (!plan.blocks() || !run.rows.is_empty()) =>
+            if !plan.writes && (!plan.blocks() || !run.rows.is_empty()) =>
         {
             Some(limit)
         }

@@ -15,6 +15,7 @@ use super::row::{self, BATCH_ROWS, Row};
 use super::scan::{self, Scanning};
 use super::subquery::Optional;
 use super::summary;
+use super::test::Testing;
 use super::walk::Walking;
 use crate::Result;
 use crate::expr::Expr;
@@ -118,6 +119,7 @@ impl<'r> Pipeline<'r> {
                 }
                 Operator::FarEnds(it) => Box::new(Reaching::new(it, matches!(demand, Demand::All), cx)),
                 Operator::Walk(hop, length) => Box::new(Walking::new(hop, *length, charge)),
+                Operator::Test(test) => Box::new(Testing::new(test, charge)),
                 Operator::Optional(inner) => Box::new(Optional::new(inner)),
                 Operator::Nested(nested) => Box::new(Calling::new(nested)),
                 Operator::Group(group) => Box::new(Grouping::new(group, base.clone(), charge)),

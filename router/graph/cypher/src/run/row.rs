@@ -31,10 +31,22 @@ pub fn set(row: &mut Row, slot: Slot, value: Value) {
 
 /// A copy with more values.
 pub fn with(row: &[Value], slots: &[Slot], values: &[Value]) -> Row {
-    let mut copy = Vec::with_capacity(slots.iter().fold(row.len(), |width, slot| width.max(slot + 1)));
+    let mut copy = Vec::with_capacity(width_with(row, slots));
     copy.extend_from_slice(row);
-    slots.iter().zip(values).for_each(|(slot, value)| set(&mut copy, *slot, value.clone()));
-    copy
+    extended(copy, slots, values)
+}
+
+/// Returns the row with more values.
+pub fn extended(mut row: Row, slots: &[Slot], values: &[Value]) -> Row {
+    let width = width_with(&row, slots);
+    row.reserve_exact(width - row.len());
+    row.resize_with(width, || Value::Null);
+    slots.iter().zip(values).for_each(|(slot, value)| row[*slot] = value.clone());
+    row
+}
+
+fn width_with(row: &[Value], slots: &[Slot]) -> usize {
+    slots.iter().fold(row.len(), |width, slot| width.max(slot + 1))
 }
 
 pub fn values(row: &[Value], slots: &[Slot]) -> Vec<Value> {

@@ -3,10 +3,12 @@
 mod calls;
 mod choices;
 mod everyday;
+mod filters;
 mod hostile;
 mod memory;
 mod random;
 mod statements;
+mod steps;
 mod summaries;
 
 use std::sync::Mutex;

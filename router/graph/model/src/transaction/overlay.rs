@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use super::Transaction;
 use super::pending::{Pending, concerns};
 use crate::meaning::{changed_edge, changed_vertex, cut, is_found, is_on_step, keep, passes};
-use crate::{Aggregate, Top, Value, Vertex, VertexChange, VertexId};
+use crate::{Aggregate, Filter, Top, Value, Vertex, VertexChange, VertexId};
 use crate::{Answer, Cursor, Edge, EdgeChange, Found, Graph, Lookup, Properties, Result, Step};
 
 #[derive(Clone, Copy)]
@@ -86,6 +86,13 @@ impl Graph for Overlay<'_> {
         match self.transaction.is_empty() {
             true => self.below.unlabeled_vertices(ids, properties).await,
             false => self.vertices(ids, properties).await,
+        }
+    }
+
+    async fn passing(&self, ids: &[VertexId], properties: &Properties, filter: &Filter) -> Result<Vec<bool>> {
+        match self.transaction.is_empty() {
+            true => self.below.passing(ids, properties, filter).await,
+            false => Ok(crate::graph::passing(self.vertices(ids, properties).await?, filter)),
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::meaning::{hash, update};
 use crate::{Changes, EdgeChange, EdgeId, Error, Filter, Lookup, Name, Result, Value};
-use crate::{ElementId, VertexChange, VertexId};
+use crate::{ElementId, VertexChange, VertexId, id_heap_bytes};
 
 /// About what an entry takes in the maps, beside its texts.
 const ELEMENT_BYTES: usize = 256;
@@ -230,7 +230,7 @@ fn vertex_bytes(id: &VertexId, change: &VertexChange) -> usize {
         }
         VertexChange::Delete => 0,
     };
-    ELEMENT_BYTES + id_bytes(id) + content
+    ELEMENT_BYTES + id_heap_bytes(id) + content
 }
 
 fn edge_bytes(id: &EdgeId, change: &EdgeChange) -> usize {
@@ -238,11 +238,7 @@ fn edge_bytes(id: &EdgeId, change: &EdgeChange) -> usize {
         EdgeChange::Put { properties, .. } | EdgeChange::Update { properties } => fields_bytes(properties),
         EdgeChange::Delete => 0,
     };
-    ELEMENT_BYTES + id_bytes(&id.from) + id.edge_type.len() + id_bytes(&id.to) + content
-}
-
-fn id_bytes(id: &VertexId) -> usize {
-    if let VertexId::Text(text) = id { text.len() } else { 0 }
+    ELEMENT_BYTES + id_heap_bytes(&id.from) + id.edge_type.len() + id_heap_bytes(&id.to) + content
 }
 
 fn fields_bytes(fields: &BTreeMap<Name, Value>) -> usize {

@@ -2,6 +2,7 @@
 
 use super::asked::{Asked, Object, wrong};
 use super::shown::{self, Show, Shown};
+use crate::dispatch::move_to_own_thread;
 use crate::error::Result;
 use crate::room::Buffer;
 use crate::service::{Caller, Opened, Service};
@@ -97,7 +98,10 @@ impl Question {
         let mut read = SnapshotRead::new(opened, terms.budget, terms.requires_snapshot)?;
         loop {
             let (question, out) = (question.clone(), Buffer::new(service.share(caller), terms.budget.bytes));
-            let run = async move |reader: &Reader| question.run(reader, out).await;
+            let run = |reader: Arc<Reader>| async move {
+                move_to_own_thread().await;
+                question.run(&reader, out).await
+            };
             if let Some(((partial, statistics, out), is_snapshot)) =
                 read.attempt(service, caller, opened, run).await?
             {

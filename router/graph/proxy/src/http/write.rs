@@ -1,12 +1,14 @@
 //! Vertices and edges by their ids, put and deleted in one commit.
 
 use super::asked::{Asked, Object, id, wrong};
+use crate::dispatch::move_to_own_thread;
 use crate::error::{Code, Result};
 use crate::retry::Retries;
 use crate::service::{Caller, Opened, Service};
 use crate::work::Terms;
 use bytes::Bytes;
 use serde_json::{Value as Json, json};
+use std::sync::Arc;
 use std::time::Duration;
 use undb_access::Verb;
 use undb_graph::{Budget, Reader};
@@ -57,8 +59,9 @@ async fn attempt(
     let (required, named) = (changes.other_endpoints(), changes.vertices.len());
     if !deleted.is_empty() || !required.is_empty() {
         let step = Step { direction: Direction::Both, ..Step::default() };
-        let find = async move |reader: &Reader| -> Result<_> {
-            let recorder = Recorder::default();
+        let find = |reader: Arc<Reader>| async move {
+            move_to_own_thread().await;
+            let (reader, recorder) = (&*reader, Recorder::default());
             let found = recorder.over(reader).vertices(&required, &Properties::None).await?;
             let missing: Vec<VertexId> = required
                 .into_iter()

@@ -7,9 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
-use undb_graph_model::{Edge, Name, Value, VertexId, value_bytes};
+use undb_graph_model::{Edge, Name, Value, VertexId, id_heap_bytes, value_bytes};
 
-use super::edges::text_bytes;
 use super::generation::{Generation, Topic};
 use super::run::Schema;
 use super::shared::Shared;
@@ -61,7 +60,7 @@ impl Weighter<Key, Entry> for ByBytes {
             }
             _ => entry.bytes,
         };
-        (ENTRY_BYTES + key.vertex.as_ref().map_or(0, text_bytes) + bytes) as u64
+        (ENTRY_BYTES + key.vertex.as_ref().map_or(0, id_heap_bytes) + bytes) as u64
     }
 }
 

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use foldhash::HashSet;
-use undb_graph_model::{Answer, Edge, Name, Result, Step, Value, Vertex, VertexId};
+use undb_graph_model::{Answer, Edge, Filter, Name, Properties, Result, Step, Value, Vertex, VertexId};
 
 use super::Reader;
 use super::cache::{Cached, CachedAnswers};
@@ -48,17 +48,46 @@ impl Reader {
         ids: &[VertexId],
         parts: VertexParts<'_>,
     ) -> Result<Answer<Vec<Option<Vertex>>>> {
-        let Some(cache) = self.cached_answers(&parts).await? else {
-            return self.read_vertices(ids, parts).await;
+        self.map_vertices(ids, parts, |id, items| Some(unpack(id, items?)), |vertex| vertex).await
+    }
+
+    /// Tests a cached vertex in place, without making a [`Vertex`] of it.
+    pub(super) async fn cached_passing(
+        &self,
+        ids: &[VertexId],
+        properties: &Properties,
+        filter: &Filter,
+    ) -> Result<Answer<Vec<bool>>> {
+        let of_hit = |_: &VertexId, items: Option<&[(Name, Value)]>| {
+            let item = |name: &str| items.unwrap_or_default().iter().find(|item| &*item.0 == name);
+            filter.truth(&|name| item(name).map_or(Value::Null, |item| item.1.clone())) == Some(true)
         };
-        let mut found = vec![None; ids.len()];
+        let of_read =
+            |vertex: Option<Vertex>| filter.passes(&vertex.map(|it| it.properties).unwrap_or_default());
+        self.map_vertices(ids, VertexParts { has_labels: false, properties, filter: None }, of_hit, of_read)
+            .await
+    }
+
+    /// Returns what `of_hit` makes of each cached vertex, and what `of_read` makes of each other one.
+    async fn map_vertices<T: Clone + Default>(
+        &self,
+        ids: &[VertexId],
+        parts: VertexParts<'_>,
+        of_hit: impl Fn(&VertexId, Option<&[(Name, Value)]>) -> T,
+        of_read: impl Fn(Option<Vertex>) -> T,
+    ) -> Result<Answer<Vec<T>>> {
+        let Some(cache) = self.cached_answers(&parts).await? else {
+            let Answer { found, spent } = self.read_vertices(ids, parts).await?;
+            return Ok(Answer { found: found.into_iter().map(of_read).collect(), spent });
+        };
+        let mut found = vec![T::default(); ids.len()];
         let missed = self.take_hits(
             &cache,
             ids,
             |id| Topic::Vertex(id),
             |at, hit| {
-                if let Cached::Vertex(Some(items)) = hit {
-                    found[at] = Some(unpack(&ids[at], items));
+                if let Cached::Vertex(items) = hit {
+                    found[at] = of_hit(&ids[at], items.as_deref());
                 }
             },
         )?;
@@ -69,7 +98,7 @@ impl Reader {
                 let packed = Cached::Vertex(vertex.as_ref().map(|vertex| pack(vertex, &mut names)));
                 cache.add(Topic::Vertex(&ids[at]), packed, vertex.as_ref().map_or(0, vertex_bytes));
             }
-            found[at] = vertex;
+            found[at] = of_read(vertex);
         }
         Ok(Answer { found, spent: read.spent })
     }

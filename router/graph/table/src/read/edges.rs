@@ -2,7 +2,9 @@
 //! those cost a second round, for their parts.
 
 use bytes::Bytes;
-use undb_graph_model::{Answer, Direction, Edge, EdgeId, Fields, Name, Result, Step, VertexId, fields_bytes};
+use undb_graph_model::{
+    Answer, Direction, Edge, EdgeId, Fields, Name, Result, Step, VertexId, fields_bytes, id_heap_bytes,
+};
 use undb_rows::{Column, Plan, Source};
 use undb_sdk::{Keys, QueryRange, Row, Span};
 
@@ -159,7 +161,7 @@ impl Reader {
 
         let mut parts: Vec<(usize, Bytes)> = Vec::new();
         for &at in spread.iter() {
-            self.meter.keep(usize::from(layout::PARTS) * (64 + text_bytes(&from[at])))?;
+            self.meter.keep(usize::from(layout::PARTS) * (64 + id_heap_bytes(&from[at])))?;
             parts.extend(layout::parts(&from[at]).map(|hash| (at, hash)));
         }
         let of_part = |range: usize| hop.range(parts[range / prefixes].1.clone(), range % prefixes);
@@ -178,18 +180,11 @@ fn keep_lowest(edges: &mut Vec<Edge>, draws: Vec<u64>, limit: usize) {
 }
 
 pub(super) fn edge_bytes(far: &VertexId, properties: &Fields) -> usize {
-    size_of::<Edge>() + text_bytes(far) + fields_bytes(properties)
+    size_of::<Edge>() + id_heap_bytes(far) + fields_bytes(properties)
 }
 
 pub(super) fn id_bytes(id: &VertexId) -> usize {
-    size_of::<VertexId>() + text_bytes(id)
-}
-
-pub(super) fn text_bytes(id: &VertexId) -> usize {
-    match id {
-        VertexId::Int(_) => 0,
-        VertexId::Text(text) => 16 + text.len(),
-    }
+    size_of::<VertexId>() + id_heap_bytes(id)
 }
 
 /// Neighbouring edges mostly have one type; this makes its name once for all of them.

@@ -31,8 +31,8 @@ use std::sync::atomic::AtomicU64;
 
 use async_trait::async_trait;
 use undb_graph_model::{
-    Aggregate, Answer, Cursor, Edge, Found, Graph, Limit, Lookup, Properties, Result, Step, Top, Value,
-    Vertex, VertexId,
+    Aggregate, Answer, Cursor, Edge, Filter, Found, Graph, Limit, Lookup, Properties, Result, Step, Top,
+    Value, Vertex, VertexId,
 };
 
 use crate::GraphTable;
@@ -91,12 +91,6 @@ impl Reader {
         self.meter.stop();
     }
 
-    /// Opens the snapshot and validates the cache now, instead of at the first read.
-    pub async fn open(&self) -> Result<()> {
-        let Some(run) = &self.run else { return Ok(()) };
-        self.in_time(run.generation()).await.map(drop)
-    }
-
     /// Ends a read when the query's time is over.
     async fn in_time<T>(&self, read: impl Future<Output = Result<T>>) -> Result<T> {
         let ended = tokio::time::timeout_at(self.meter.until.into(), read).await;
@@ -116,6 +110,10 @@ impl Graph for Reader {
         properties: &Properties,
     ) -> Result<Vec<Option<Vertex>>> {
         self.cached_vertices(ids, VertexParts { has_labels: false, properties, filter: None }).await?.whole()
+    }
+
+    async fn passing(&self, ids: &[VertexId], properties: &Properties, filter: &Filter) -> Result<Vec<bool>> {
+        self.cached_passing(ids, properties, filter).await?.whole()
     }
 
     async fn edges(&self, from: &[VertexId], step: &Step) -> Result<Vec<Vec<Edge>>> {

@@ -1,16 +1,15 @@
 //! Vertices by their ids: two point reads each, or only one if the labels or the properties are not needed.
 
 use bytes::Bytes;
-use undb_graph_model::{Answer, Fields, Filter, Properties, Result, Vertex, VertexId, fields_bytes};
+use undb_graph_model::{
+    Answer, Fields, Filter, Properties, Result, Vertex, VertexId, fields_bytes, labels_bytes,
+};
 use undb_rows::{Layout, Plan, Wanted, encode_plans};
 use undb_sdk::{Keys, QueryRange, Row};
 
 use super::Reader;
 use super::pages::{Ranges, Records, answer};
 use crate::layout;
-
-/// A set takes room for 11 names at once.
-const LABELS_BYTES: usize = 192;
 
 /// What is read of each vertex.
 #[derive(Debug)]
@@ -74,8 +73,7 @@ impl Reader {
 }
 
 pub(super) fn vertex_bytes(vertex: &Vertex) -> usize {
-    let labels: usize = vertex.labels.iter().map(|label| 16 + label.len()).sum();
-    size_of::<Vertex>() + usize::from(labels > 0) * LABELS_BYTES + labels + fields_bytes(&vertex.properties)
+    size_of::<Vertex>() + labels_bytes(&vertex.labels) + fields_bytes(&vertex.properties)
 }
 
 /// What a store would have given by this plan.
