@@ -535,7 +535,12 @@ impl Call<'_> {
         } else if let Some(Step::Turn(_, over_quota)) = progress.last.as_ref().map(next_step) {
             over_quota
         } else {
-            Error::DeadlineExceeded { waited, last: progress.last() }
+            let error = Error::DeadlineExceeded { waited, last: progress.last() };
+            let is_overload = progress.last.as_ref().is_some_and(Trouble::is_overload);
+            match self.table.core.options.reports_outages && !is_overload {
+                true => Error::Unavailable { code: v1::ErrorCode::Unavailable, message: error.to_string() },
+                false => error,
+            }
         }
     }
 

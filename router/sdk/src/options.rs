@@ -45,6 +45,10 @@ pub struct Options {
     /// For proxies: a zone that becomes known after the client has connected. It replaces `zone`.
     #[doc(hidden)]
     pub late_zone: std::sync::Arc<std::sync::OnceLock<String>>,
+    /// For proxies: a call that runs out of time fails with `DeadlineExceeded` only if its store is overloaded, and otherwise
+    /// with `Unavailable`.
+    #[doc(hidden)]
+    pub reports_outages: bool,
 }
 
 impl Options {
@@ -66,6 +70,7 @@ impl Options {
             raw_records: false,
             door: None,
             late_zone: std::sync::Arc::default(),
+            reports_outages: false,
         }
     }
 

@@ -42,6 +42,18 @@ impl Trouble {
         }
     }
 
+    /// Returns true if the store serves requests, but has too many.
+    pub(crate) fn is_overload(&self) -> bool {
+        match self {
+            Trouble::Wire(error) => {
+                error.store_is_overloaded
+                    || matches!(error.code(), ErrorCode::ServerBusy | ErrorCode::QuotaExceeded)
+            }
+            Trouble::Lost { .. } | Trouble::TimedOut => false,
+            Trouble::Slow | Trouble::SlowTransfer | Trouble::Throttled | Trouble::Unsent => true,
+        }
+    }
+
     /// For metrics; from a closed set.
     pub(crate) fn label(&self) -> &'static str {
         match self {

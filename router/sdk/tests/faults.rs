@@ -276,6 +276,28 @@ async fn without_any_answer_a_read_runs_out_of_time_and_a_write_is_ambiguous() {
 }
 
 #[tokio::test]
+async fn a_client_that_reports_outages_tells_them_from_overload() {
+    let cluster = one_shard().await;
+    let (read, attempt) = (Duration::from_millis(300), Duration::from_millis(100));
+    let mut options = cluster.options().timeouts(Timeouts { read, attempt, ..Timeouts::default() });
+    options.reports_outages = true;
+    let table = Client::connect(options).await.expect("there").table("default").await.expect("exists");
+    cluster.world.lock().silent.extend([1, 2, 3]);
+    assert_eq!(table.get("k").await.expect_err("no store answers").code(), ErrorCode::Unavailable);
+
+    cluster.world.lock().silent.clear();
+    // On a loaded machine, the last attempt can time out before its refusal arrives.
+    for _ in 0..50 {
+        (0..100).for_each(|_| cluster.fault(Fault::Busy));
+        let error = table.get("k").await.expect_err("the store is busy");
+        if error.to_string().contains("SERVER_BUSY") {
+            return assert_eq!(error.code(), ErrorCode::DeadlineExceeded);
+        }
+    }
+    panic!("no call has ended with a refusal");
+}
+
+#[tokio::test]
 async fn a_busy_store_is_asked_again() {
     let cluster = one_shard().await;
     let table = cluster.client().await.table("default").await.expect("exists");

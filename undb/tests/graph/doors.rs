@@ -5,6 +5,7 @@ mod greedy;
 mod isolation;
 mod large;
 mod limits;
+mod outage;
 mod temporal;
 
 use super::world;

@@ -85,6 +85,7 @@ pub fn start(
         options.cache_dir = config.cache_dir.clone();
         options.sites = config.sites.iter().map(undb_front::OtherSite::options).collect();
         options.door = Some(door.clone());
+        options.reports_outages = true;
         let client = undb_front::connect(options, &shutdown).await?;
 
         let tasks = Tasks::new(shutdown.clone());
