@@ -6,6 +6,7 @@ mod isolation;
 mod large;
 mod limits;
 mod outage;
+mod recreated;
 mod temporal;
 
 use super::world;

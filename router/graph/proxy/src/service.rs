@@ -83,8 +83,9 @@ pub struct Service {
     client: Client,
     maker: Option<tokio::sync::Mutex<Maker>>,
     shared: Shared,
-    /// Opened by the proxy's own token, for all callers: each of them may read all of a graph or nothing. Leaf lock.
-    graphs: Mutex<HashMap<String, GraphTable>>,
+    /// Opened by the proxy's own token, for all callers: each of them may read all of a graph or nothing. Each has the id
+    /// of the table for which it was opened. Leaf lock.
+    graphs: Mutex<HashMap<String, (u64, GraphTable)>>,
     statements: quick_cache::sync::Cache<String, Statement, TextLen>,
     threads: Threads,
     wrong_tokens: Unlogged,
@@ -181,15 +182,24 @@ impl Service {
         Ok(Opened { name: name.to_owned(), graph })
     }
 
+    /// Returns the graph of the table that has this name now. A recreated table gets a new graph, because the catalog, the IDs
+    /// and the cache of the earlier one do not apply to it.
     async fn graph(&self, name: &str) -> Result<GraphTable> {
-        let known = self.graphs.lock().get(name).cloned();
-        if let Some(graph) = known {
+        // This asks a router only if the table is new to the client, or is known to be deleted.
+        let table = self.noting(name, self.client.table(name).await.map_err(Failure::from))?;
+        let id = table.id();
+        let known = |graphs: &HashMap<String, (u64, GraphTable)>| {
+            graphs.get(name).filter(|(known_id, _)| *known_id == id).map(|(_, graph)| graph.clone())
+        };
+        if let Some(graph) = known(&self.graphs.lock()) {
             return Ok(graph);
         }
         // A commit changes several records, and must read what the last one wrote.
-        let table = self.client.table(name).await?.at_primary();
-        let graph = GraphTable::open(table, Settings::default()).await?.sharing(&self.shared);
-        Ok(self.graphs.lock().entry(name.to_owned()).or_insert(graph).clone())
+        let graph = GraphTable::open(table.at_primary(), Settings::default()).await?.sharing(&self.shared);
+        let mut graphs = self.graphs.lock();
+        let graph = known(&graphs).unwrap_or(graph);
+        graphs.insert(name.to_owned(), (id, graph.clone()));
+        Ok(graph)
     }
 
     async fn graph_once_known(&self, name: &str) -> Result<GraphTable> {
