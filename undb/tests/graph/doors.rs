@@ -11,7 +11,7 @@ mod temporal;
 
 use super::world;
 use crate::harness::roles::Roles;
-use crate::harness::{Dev, until};
+use crate::harness::{Dev, Ran, until};
 use boltr::message::ClientMessage;
 use client::{Bolt, dict, encoded, post};
 use rand::{Rng, SeedableRng};
@@ -257,30 +257,109 @@ fn policy(user: &str, rule: &str) -> String {
     )
 }
 
+/// A cluster that requires tokens.
+struct Shop {
+    dev: Dev,
+    admin_token_file: String,
+    files: Roles,
+}
+
+impl Shop {
+    fn start() -> Self {
+        let files = Roles::new();
+        let (clients, admins) =
+            (files.write("clients", "token-of-clients"), files.write("admins", "token-of-admins"));
+        let flags = ["--token-file", &clients, "--admin-token-file", &admins];
+        let dev = Dev::start_at(files.file("data").as_ref(), ["127.0.0.1:0"; 3], &flags);
+        Self { dev, admin_token_file: admins, files }
+    }
+
+    fn admin(&self, args: &[&str]) -> Ran {
+        self.dev.run(&[args, &["--token-file", &self.admin_token_file]].concat())
+    }
+
+    /// Creates the tenant `shop`, its table `shop-graph`, and users with one rule each. Returns their tokens.
+    fn add_users<const N: usize>(&self, rules: [(&str, &str); N]) -> [String; N] {
+        let objects = "apiVersion: undb.io/v1alpha1\nkind: Tenant\nmetadata: {name: shop}\nspec: {tables: [shop-*]}\n---\n\
+            apiVersion: undb.io/v1alpha1\nkind: Table\nmetadata: {name: shop-graph}\nspec: {partitioning: {type: hash, shards: 1}}\n";
+        let objects = self.files.write(
+            "shop.yaml",
+            &rules.iter().fold(objects.to_owned(), |text, (user, rule)| text + &policy(user, rule)),
+        );
+        until("the level allows tenants", || self.admin(&["apply", "-f", &objects]).code == 0);
+        rules.map(|(user, _)| self.add_user(user))
+    }
+
+    /// Returns the token of a new user.
+    fn add_user(&self, user: &str) -> String {
+        assert_eq!(self.admin(&["access", "add-user", user, "--tenant", "shop"]).code, 0);
+        self.admin(&["access", "token", user, "--ttl", "1d"]).text().trim().to_owned()
+    }
+}
+
+#[test]
+fn a_warm_cache_answers_only_users_who_may_read_the_graph() {
+    const QUERY: &str = "MATCH (n:Secret {name: 'a'}) RETURN n.code";
+    let shop = Shop::start();
+    let [owner, former] =
+        shop.add_users([("owner", "allKeys: true, role: write"), ("former", "allKeys: true, role: read")]);
+    let stranger = shop.add_user("stranger");
+    let log_in = |token: &str| Bolt::log_in(&shop.dev.bolt, "neo4j", token, "shop-graph");
+    until("the table is there", || log_in(&owner).and_then(|mut bolt| bolt.run(QUERY)).is_ok());
+    let mut bolt = log_in(&owner).expect("a user");
+    bolt.run("CREATE INDEX FOR (n:Secret) ON (n.name)").expect("it may");
+    bolt.run("CREATE (:Secret {name: 'a', code: 7})").expect("it may");
+
+    // With `cache_age_ms`, a hit sends nothing to a store, so only the proxy can refuse it.
+    let budget = json!({"cache_age_ms": 3_600_000});
+    let requests = [
+        ("cypher", json!({"query": QUERY, "budget": budget})),
+        ("vertices", json!({"ids": [1], "budget": budget})),
+    ];
+    let ask = |token: &str, (what, body): &(&str, Value)| {
+        let headers = format!("{JSON}authorization: Bearer {token}\r\n");
+        post(&shop.dev.graph_http, &format!("shop-graph/{what}"), &headers, &body.to_string())
+    };
+    let await_hit = |token: &str, request: &(&str, Value)| {
+        until("an answer from the cache", || {
+            let (status, answer) = ask(token, request);
+            let statistics = &answer["statistics"];
+            status == 200 && statistics["requests"] == 0 && statistics["cache_hits"].as_u64() > Some(0)
+        });
+    };
+    let connect = |token: &str| {
+        let mut bolt = log_in(token).expect("a user");
+        bolt.extra.insert("tx_metadata".into(), dict([("undb.cache_age_ms", 3_600_000.into())]).into());
+        bolt
+    };
+    let assert_refused = |token: &str, bolt: &mut Bolt| {
+        for request in &requests {
+            await_hit(&owner, request);
+            let (status, answer) = ask(token, request);
+            assert_eq!(status, 403, "{answer}");
+        }
+        bolt.refused(QUERY, "Security.Forbidden");
+    };
+    assert_refused(&stranger, &mut connect(&stranger));
+
+    requests.iter().for_each(|request| await_hit(&former, request));
+    let mut in_transaction = connect(&former);
+    in_transaction.begin();
+    assert_eq!(in_transaction.int(QUERY), 7);
+    assert_eq!(shop.admin(&["delete", "accesspolicy", "former"]).code, 0);
+    until("the proxy hears of it", || ask(&former, &requests[0]).0 == 403);
+    assert_refused(&former, &mut in_transaction);
+}
+
 #[test]
 fn a_user_has_its_rights_on_the_whole_graph_or_none_and_loses_them_within_a_transaction() {
-    let files = Roles::new();
-    let (clients, admins) =
-        (files.write("clients", "token-of-clients"), files.write("admins", "token-of-admins"));
-    let flags = ["--token-file", &clients, "--admin-token-file", &admins];
-    let dev = Dev::start_at(files.file("data").as_ref(), ["127.0.0.1:0"; 3], &flags);
-    let admin = |args: &[&str]| dev.run(&[args, &["--token-file", &admins]].concat());
-    let objects = "apiVersion: undb.io/v1alpha1\nkind: Tenant\nmetadata: {name: shop}\nspec: {tables: [shop-*]}\n---\n\
-        apiVersion: undb.io/v1alpha1\nkind: Table\nmetadata: {name: shop-graph}\nspec: {partitioning: {type: hash, shards: 1}}\n";
-    let rules = [
+    let shop = Shop::start();
+    let (dev, admin) = (&shop.dev, |args: &[&str]| shop.admin(args));
+    let tokens = shop.add_users([
         ("writer", "allKeys: true, role: write"),
         ("reader", "allKeys: true, role: read"),
         ("narrow", "prefixes: [a], role: write"),
-    ];
-    let objects = files.write(
-        "shop.yaml",
-        &rules.iter().fold(objects.to_owned(), |text, (user, rule)| text + &policy(user, rule)),
-    );
-    until("the level allows tenants", || admin(&["apply", "-f", &objects]).code == 0);
-    let tokens = rules.map(|(user, _)| {
-        assert_eq!(admin(&["access", "add-user", user, "--tenant", "shop"]).code, 0);
-        admin(&["access", "token", user, "--ttl", "1d"]).text().trim().to_owned()
-    });
+    ]);
     let log_in = |name: &str, token: &str| Bolt::log_in(&dev.bolt, name, token, "shop-graph");
     for (name, token) in [("neo4j", ""), ("neo4j", "guessed"), ("writer", &tokens[1])] {
         assert!(log_in(name, token).is_err_and(|why| why.contains("Security.Unauthorized")), "{name}");
