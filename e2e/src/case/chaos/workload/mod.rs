@@ -13,6 +13,7 @@ pub mod msets;
 mod records;
 mod register;
 mod scripts;
+mod summaries;
 mod timeline;
 mod watchers;
 
@@ -48,6 +49,7 @@ pub const WORKLOADS: &[Workload] = &[
     Workload { name: "ttls", share: 0.6, subjects: records::leases },
     Workload { name: "relative-ttls", share: 1.0, subjects: records::sessions },
     Workload { name: "batches", share: 0.5, subjects: records::batches },
+    Workload { name: "summaries", share: 1.0, subjects: summaries::subjects },
     Workload { name: "strings", share: 0.5, subjects: |_| collections::subjects(Kind::String) },
     Workload { name: "paged-strings", share: 0.5, subjects: |_| collections::subjects(Kind::PagedString) },
     Workload { name: "hashes", share: 0.5, subjects: |_| collections::subjects(Kind::Hash) },
