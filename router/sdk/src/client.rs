@@ -280,11 +280,12 @@ impl Core {
                 }
                 tokio::time::sleep(pause).await;
             };
-            let table = RouteTable::from_snapshot(route.clone())
+            let table = RouteTable::from_snapshot(route)
                 .map_err(|refused| Error::invalid(format!("the route of table {name:?}: {refused}")))?;
             self.cache.save_route(|| table.to_snapshot());
-            let live = self.share(LiveRoute::new(table));
-            if live.is_gone() && live.take_snapshot(route, self).is_err() {
+            let opened = LiveRoute::new(table);
+            let (table, live) = (opened.current(), self.share(opened));
+            if live.is_gone() && live.take_snapshot(table.to_snapshot(), self).is_err() {
                 return Err(Error::TableNotFound { table: name.to_owned() });
             }
             self.tables_changed.notify_one();
