@@ -3,7 +3,8 @@
 //! ## Invariants
 //! - The operator calls the control plane for such a Table only with a [`Grant`]: a Tenant in the database's namespace lists
 //!   the Table's namespace, and matches its name.
-//! - A pass that can change anything reads the Tenants anew. The cached copy only decides whether a pass can be skipped.
+//! - A pass that can change anything uses a read of the Tenants that began after the pass did. An earlier read only decides
+//!   whether a pass can be skipped.
 //! - The team's namespace receives addresses and the CA, but never a token.
 
 use super::status::Shown;
@@ -22,6 +23,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use undb_crd::{Router, Table, Tenant};
 use undb_spec::{QuotaSpec, TenantResources, matches_table};
 
@@ -65,8 +67,17 @@ pub(super) struct Grant {
 #[derive(Clone, Default)]
 pub struct Directories(
     // Leaf lock.
-    Arc<Mutex<HashMap<Database, Arc<Directory>>>>,
+    Arc<Mutex<HashMap<Database, Arc<DirectoryReads>>>>,
 );
+
+/// The reads of one database's directory, which run one after the other.
+#[derive(Default)]
+struct DirectoryReads {
+    /// The number of reads that have begun.
+    begun: AtomicU64,
+    /// The last directory, and the number of its read. It is locked during a read.
+    latest: tokio::sync::Mutex<Option<(u64, Arc<Directory>)>>,
+}
 
 /// What the resources of a database say about its teams.
 struct Directory {
@@ -91,7 +102,7 @@ struct TenantEntry {
 pub(super) async fn admit(ctx: &Ctx, subject: &Subject<Table>) -> Result<Grant> {
     let name = subject.control_plane()?.name_any();
     let database = Database { namespace: database_namespace(subject).into(), name };
-    Directory::read(ctx, &database).await?.grant(&subject.namespace, &subject.name)
+    Directory::find(ctx, &database, 0).await?.grant(&subject.namespace, &subject.name)
 }
 
 /// Refuses to move a team's table. A tenant's administrators may not do that through the control plane either.
@@ -109,12 +120,7 @@ pub(super) fn refuse_move(table: &Table, shown: &Shown) -> Result<()> {
 impl Grant {
     /// Whether the Table `table` in `namespace` would get the same grant, according to a recent directory.
     pub async fn is_current(&self, ctx: &Ctx, namespace: &str, table: &str) -> bool {
-        let cached = ctx.teams.0.lock().get(&self.database).cloned();
-        let directory =
-            match cached.filter(|known| ctx.clock.now_ms().abs_diff(known.read_at_ms) < TRUSTED_MS) {
-                Some(known) => Ok(known),
-                None => Directory::read(ctx, &self.database).await,
-            };
+        let directory = Directory::find(ctx, &self.database, TRUSTED_MS).await;
         directory.and_then(|known| known.grant(namespace, table)).is_ok_and(|grant| grant == *self)
     }
 
@@ -178,14 +184,29 @@ impl Grant {
 }
 
 impl Directory {
-    /// Reads the directory from the API server, and caches it.
-    async fn read(ctx: &Ctx, database: &Database) -> Result<Arc<Directory>> {
+    /// Returns a directory whose read began after this call, or that is younger than `trusted_ms`. Concurrent passes share a read.
+    async fn find(ctx: &Ctx, database: &Database, trusted_ms: u64) -> Result<Arc<Directory>> {
+        let reads = ctx.teams.0.lock().entry(database.clone()).or_default().clone();
+        let begun = reads.begun.load(SeqCst);
+        let mut latest = reads.latest.lock().await;
+        if let Some((number, known)) = &*latest
+            && (*number > begun || ctx.clock.now_ms().abs_diff(known.read_at_ms) < trusted_ms)
+        {
+            return Ok(known.clone());
+        }
+        let number = reads.begun.fetch_add(1, SeqCst) + 1;
+        let directory = Arc::new(Directory::read(ctx, database).await?);
+        *latest = Some((number, directory.clone()));
+        Ok(directory)
+    }
+
+    async fn read(ctx: &Ctx, database: &Database) -> Result<Directory> {
         let read_at_ms = ctx.clock.now_ms();
         let default = read::default_control_plane(ctx, &database.namespace).await?;
         let tenants = resources::<Tenant>(ctx, database, &default).await?;
         let routers = resources::<Router>(ctx, database, &default).await?;
         let connection = access::whereabouts(ctx, &database.namespace, &database.name).await?;
-        let directory = Arc::new(Directory {
+        Ok(Directory {
             database: database.clone(),
             tenants: tenants.iter().map(TenantEntry::of).collect(),
             routers: routers
@@ -198,9 +219,7 @@ impl Directory {
                 .map(|(key, value)| (key, String::from_utf8_lossy(&value.0).into_owned()))
                 .collect(),
             read_at_ms,
-        });
-        ctx.teams.0.lock().insert(database.clone(), directory.clone());
-        Ok(directory)
+        })
     }
 
     fn grant(&self, namespace: &str, table: &str) -> Result<Grant> {

@@ -9,7 +9,7 @@ use crate::driver::reconcile;
 use crate::migration::Migrations;
 use crate::read::by_name;
 use crate::table::{Tables, place, scope};
-use crate::testing::{ApiServer, Link};
+use crate::testing::{ApiServer, Link, Verb};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::de::DeserializeOwned;
@@ -168,6 +168,21 @@ async fn a_listed_namespace_creates_and_deletes_its_table_and_gets_no_token() {
     assert_eq!(world.server.names("secrets", SHOP), NOTHING);
     world.delete(SHOP).await;
     assert_eq!(world.writes(), ["delete"]);
+}
+
+#[tokio::test]
+async fn concurrent_passes_share_a_read_of_the_tenants_and_a_later_pass_reads_them_again() {
+    let world = World::new().await;
+    let names: Vec<String> = (0..8).map(|nth| format!("posts-{nth}")).collect();
+    names.iter().for_each(|name| world.put_table(SHOP, name));
+    world.link.clear();
+    let ready = futures::future::join_all(names.iter().map(|name| world.pass(SHOP, name))).await;
+    assert_eq!(ready, ["False NameNotAllowed"; 8]);
+    let lists = world.link.calls().iter().filter(|call| call.is(Verb::List, TENANTS)).count();
+    assert!((1..=2).contains(&lists), "{lists} lists");
+
+    world.list_namespaces(&["shop-test"]).await;
+    assert_eq!(world.pass(SHOP, &names[0]).await, "False NamespaceNotAllowed");
 }
 
 #[tokio::test]
