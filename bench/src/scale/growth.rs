@@ -11,7 +11,7 @@ use super::records::{RecordSize, Records, import_args};
 use super::step::{StepLimit, Usage, take_peak_mib};
 use super::{Builds, MIB, free_disk_bytes, require_disk};
 use crate::shards::cluster::{Cluster, STILL, STORES};
-use crate::shards::cpu::{CALM_SHARE_MAX, Meter};
+use crate::shards::cpu::{Meter, calm_within};
 use crate::shards::runner::System;
 use crate::shards::say;
 use crate::{Result, size};
@@ -229,14 +229,7 @@ impl Growth<'_> {
         let total = Meter::start(&pids)?;
         let calmed = async {
             self.cluster.wait_balanced().await?;
-            while started.elapsed() < CALM_PATIENCE {
-                let window = Meter::start(&pids)?;
-                tokio::time::sleep(CALM_WINDOW).await;
-                if window.shares()?.iter().sum::<f64>() <= CALM_SHARE_MAX {
-                    return Ok(true);
-                }
-            }
-            Ok(false)
+            calm_within(&pids, CALM_WINDOW, CALM_PATIENCE.saturating_sub(started.elapsed())).await
         };
         if !self.args.limit.run(&self.cluster, "wait for background work", calmed).await? {
             self.figures.notes.push(format!("the stores were still busy after {CALM_PATIENCE:?} {when}"));

@@ -70,15 +70,20 @@ impl Meter {
 
 /// Waits a little for what the last measurement left to do, which would slow the next one down.
 pub async fn calm(pids: &[u32]) -> Result<()> {
+    calm_within(pids, CALM_WINDOW, CALM_PATIENCE).await.map(drop)
+}
+
+/// Waits until the processes are idle for one `window`. Returns false if they are still busy after `patience`.
+pub async fn calm_within(pids: &[u32], window: Duration, patience: Duration) -> Result<bool> {
     let since = Instant::now();
-    while since.elapsed() < CALM_PATIENCE {
+    while since.elapsed() < patience {
         let meter = Meter::start(pids)?;
-        tokio::time::sleep(CALM_WINDOW).await;
+        tokio::time::sleep(window).await;
         if meter.shares()?.iter().sum::<f64>() <= CALM_SHARE_MAX {
-            break;
+            return Ok(true);
         }
     }
-    Ok(())
+    Ok(false)
 }
 
 /// What the hypervisor has withheld from all processors since the machine began, as its kernel knows (`steal`).
