@@ -107,7 +107,7 @@ async fn a_load_passes_the_log_and_leaves_equal_replicas_with_versions_and_expir
     stage_everywhere(&cluster, 1).await;
     assert_eq!(commit(&cluster, 1).await, Err(ErrorCode::AlreadyExists));
     let delete = support::caller::mutation("k0001", v1::mutation::Op::Delete(v1::Delete {}));
-    caller.write(vec![delete], None).await.expect("deleted");
+    caller.write_idempotent(vec![delete]).await.expect("deleted");
     assert_eq!(commit(&cluster, 1).await, Ok(()));
     let records = equal_records(&cluster).await;
     assert!(records.len() == KEYS && records[99].value == vec![99; 693]);

@@ -167,7 +167,8 @@ async fn a_full_disk_refuses_new_data_and_serves_again_when_there_is_room() {
         op: Some(v1::mutation::Op::Delete(v1::Delete {})),
         ..Default::default()
     };
-    assert!(caller.write(vec![delete], None).await.expect("deletes work").results[0].existed);
+    let id = Some(v1::RequestId { client: 10, seq: 1, first_attempt_ms: support::START_MS });
+    assert!(caller.write(vec![delete], id).await.expect("deletes work").results[0].existed);
     let leader = cluster.leader().await;
     cluster.down(leader).await;
     assert_eq!(caller.get("k0").await, None);
@@ -215,7 +216,7 @@ async fn stores_that_crash_on_full_disks_serve_reads_and_deletes_each_time() {
         let key = format!("k{round}");
         assert_eq!(caller.get(&key).await.expect("reads work").value.len(), 50_000);
         let delete = support::caller::mutation(&key, v1::mutation::Op::Delete(v1::Delete {}));
-        caller.write(vec![delete], None).await.expect("deletes work");
+        caller.write_idempotent(vec![delete]).await.expect("deletes work");
         assert_eq!(caller.get(&key).await, None);
         let refusal = caller.put_once("more", "v", 10 + round).await.expect_err("the disks are full");
         assert_eq!(refusal.code(), ErrorCode::DiskFull);

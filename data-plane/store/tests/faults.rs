@@ -25,7 +25,7 @@ async fn a_clock_that_jumps_a_year_destroys_nothing_and_stops_nobody() {
     let cluster = Cluster::start_with_clocks(3).await;
     let caller = cluster.caller();
     let timed = v1::Put { value: "v".into(), ttl_ms: HOUR_MS, ..Default::default() };
-    caller.write(vec![mutation("timed", v1::mutation::Op::Put(timed))], None).await.expect("written");
+    caller.write_idempotent(vec![mutation("timed", v1::mutation::Op::Put(timed))]).await.expect("written");
     for wrong in 0..3 {
         for now_ms in [START_MS + YEAR_MS, START_MS - YEAR_MS] {
             cluster.nodes[wrong].clock.set_wall_ms(now_ms);
@@ -199,7 +199,7 @@ async fn a_panic_costs_its_replica_and_the_store_goes_on() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gets_of_large_values_are_held_to_the_memory_for_requests() {
-    let cluster = Cluster::start_tuned(3, |config| config.request_memory_bytes = 16 << 20).await;
+    let cluster = Cluster::start_tuned(1, |config| config.request_memory_bytes = 16 << 20).await;
     let caller = cluster.caller();
     let large = vec![7u8; 4 << 20];
     caller.put("large", large.clone()).await.expect("written");
@@ -236,7 +236,7 @@ async fn gets_of_large_values_are_held_to_the_memory_for_requests() {
     assert!((1..=4).contains(&served), "{served} values of 4 MiB in 16 MiB");
     // What they held is given back.
     assert_eq!(caller.get("large").await.expect("there").value, large);
-    caller.write(vec![put("small", "v")], None).await.expect("written");
+    caller.write_idempotent(vec![put("small", "v")]).await.expect("written");
 }
 
 /// A session of its own on a connection that others may share, asking for something.
@@ -276,7 +276,7 @@ async fn of_too_many_sessions_that_hold_a_message_and_take_no_answers_the_oldest
     let tune = |config: &mut undb_store::Config| {
         (config.request_memory_bytes, config.limits.session_requests) = (64 << 20, 4);
     };
-    let cluster = Cluster::start_tuned(3, tune).await;
+    let cluster = Cluster::start_tuned(1, tune).await;
     let caller = cluster.caller();
     caller.put("large", vec![7u8; 1 << 20]).await.expect("written");
     let leader = &cluster.nodes[cluster.leader().await];

@@ -129,7 +129,7 @@ async fn a_sleeping_shard_is_swept_when_its_records_expire_and_not_before() {
     for (key, hours) in [("soon", 1), ("late", 100)] {
         let ttl_ms = (HOUR * hours).as_millis() as u64;
         let timed = v1::mutation::Op::Put(v1::Put { value: "v".into(), ttl_ms, ..Default::default() });
-        caller(&cluster, 30).write(vec![mutation(key, timed)], None).await.expect("written");
+        caller(&cluster, 30).write_idempotent(vec![mutation(key, timed)]).await.expect("written");
     }
     for (keys, hours) in [(2, 1), (1, 99)] {
         until_keys(&cluster, 30, keys).await;

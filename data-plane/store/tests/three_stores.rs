@@ -68,19 +68,22 @@ async fn what_was_written_is_read_scanned_swapped_and_counted() {
 
     let swap = |version| vec![when(put("a", "new"), v1::condition::Want::Version(version))];
     let version = caller.get("a").await.expect("there").version;
-    assert!(!caller.write(swap(version + 1), None).await.expect("answered").applied);
-    assert!(caller.write(swap(version), None).await.expect("answered").applied);
-    let refused = caller.write(swap(version), None).await.expect("answered");
+    assert!(!caller.write(swap(version + 1), request_id(1)).await.expect("answered").applied);
+    assert!(caller.write(swap(version), request_id(2)).await.expect("answered").applied);
+    let refused = caller.write(swap(version), request_id(3)).await.expect("answered");
     assert_eq!((refused.applied, refused.failed), (false, 0));
     let current = refused.results[0].previous.as_ref().expect("the record that failed it");
     assert!(current.version > version);
 
-    assert_eq!(caller.write(vec![increment("n", 5)], None).await.expect("counted").results[0].number, 5);
-    let error = caller.write(vec![increment("b", 1)], None).await.expect_err("no number");
+    assert_eq!(
+        caller.write(vec![increment("n", 5)], request_id(4)).await.expect("counted").results[0].number,
+        5
+    );
+    let error = caller.write(vec![increment("b", 1)], request_id(5)).await.expect_err("no number");
     assert_eq!(error.code(), ErrorCode::NotAnInteger);
 
     let range = v1::mutation::Op::DeleteRange(v1::DeleteRange { end: Bytes::from_static(b"c") });
-    let removed = caller.write(vec![mutation("a", range)], None).await.expect("removed");
+    let removed = caller.write(vec![mutation("a", range)], request_id(6)).await.expect("removed");
     assert_eq!(removed.results[0].number, 2);
     assert_eq!(caller.get("b").await, None);
     assert!(caller.get("c").await.is_some());
@@ -126,14 +129,17 @@ async fn requests_that_do_not_fit_are_refused_with_what_helps() {
     assert_eq!(error.shards[0].replicas.len(), 3);
     assert_eq!(error.shards[0].epoch, Some(v1::Epoch { version: 1, conf: 1 }));
 
-    let follower = cluster.nodes[(leader + 1) % 3].store_id;
-    let knows_leader = |control: &support::control::State| {
-        (control.report(follower, 11)?.leader_replica_id != 0).then_some(())
-    };
-    cluster.control.wait("the follower to hear of its leader", knows_leader).await;
-    let answer = caller.attempt(follower, caller.header(follower), get()).await.expect("an answer");
-    let error = answer.expect_err("it does not lead");
-    assert_eq!((error.code(), error.leader_store_id), (ErrorCode::NotLeader, store));
+    // An election can come between the choice of a follower and its answer.
+    let began = std::time::Instant::now();
+    loop {
+        let leader = cluster.agreed_leader(11).await;
+        let [leader, follower] = [leader, (leader + 1) % 3].map(|i| cluster.nodes[i].store_id);
+        match caller.attempt(follower, caller.header(follower), get()).await.expect("an answer") {
+            Err(error) if (error.code(), error.leader_store_id) == (ErrorCode::NotLeader, leader) => break,
+            other => assert!(began.elapsed() < support::PATIENCE, "no follower names its leader: {other:?}"),
+        }
+        cluster.control.next_heartbeat().await;
+    }
 
     let unknown =
         v1::GetRequest { keys: vec![Bytes::from_static(b"k")], consistency: 77, ..Default::default() };
@@ -259,7 +265,7 @@ async fn an_expired_record_is_gone_for_every_later_reader() {
     let cluster = Cluster::start(3).await;
     let caller = cluster.caller();
     let timed = v1::mutation::Op::Put(v1::Put { value: "v".into(), ttl_ms: 1000, ..Default::default() });
-    caller.write(vec![mutation("k", timed)], None).await.expect("written");
+    caller.write_idempotent(vec![mutation("k", timed)]).await.expect("written");
     assert!(caller.get("k").await.is_some());
     cluster.clock.advance(std::time::Duration::from_millis(1500));
     // A message that was under way in that jump tells the old time, until the next one comes.

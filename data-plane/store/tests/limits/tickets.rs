@@ -276,7 +276,7 @@ async fn for_weeks_without_control_stores_restart_and_elect_records_expire_and_t
     let (mut cluster, ticket) = (Cluster::start(3).await, signed(ada(1)));
     let caller = cluster.caller();
     let timed = v1::Put { value: "v".into(), ttl_ms: WEEK_MS * 3 / 2, ..Default::default() };
-    caller.write(vec![mutation("timed", v1::mutation::Op::Put(timed))], None).await.expect("written");
+    caller.write_idempotent(vec![mutation("timed", v1::mutation::Op::Put(timed))]).await.expect("written");
     tell(&cluster, 1, 0).await;
     let is_kept = |node: &Node| undb_vfs::read_file(&node.fs, &node.dir.join("trust")).is_ok();
     cluster.control.wait("the trust files", |_| cluster.nodes.iter().all(is_kept).then_some(())).await;

@@ -205,11 +205,19 @@ impl Caller {
         }
     }
 
-    /// A put without a request id. It is repeated if an election leaves its outcome unknown, so it may be applied twice.
+    /// A put without a request id, which may be applied twice.
     pub async fn put(&self, key: &str, value: impl Into<Bytes>) -> Result<v1::WriteResponse, v1::Error> {
-        let (mutation, began) = (put(key, value), tokio::time::Instant::now());
+        self.write_idempotent(vec![put(key, value)]).await
+    }
+
+    /// A write without a request id. It is repeated if an election leaves its outcome unknown, so it may be applied twice.
+    pub async fn write_idempotent(
+        &self,
+        mutations: Vec<v1::Mutation>,
+    ) -> Result<v1::WriteResponse, v1::Error> {
+        let began = tokio::time::Instant::now();
         loop {
-            match self.write(vec![mutation.clone()], None).await {
+            match self.write(mutations.clone(), None).await {
                 Err(error) if error.code() == ErrorCode::Ambiguous && began.elapsed() < PATIENCE => {}
                 answer => return answer,
             }
