@@ -5,7 +5,7 @@ mod turns;
 pub use turns::at_level_3;
 
 use crate::Failure;
-use crate::keyspace::{Answer, CheckedKeys, Fields, Found, Keyspace, Marks, Turn, Walk, Walked};
+use crate::keyspace::{Answer, CheckedKeys, Fields, Found, Keyspace, Marks, Omitted, Turn, Walk, Walked};
 use crate::semantics::{changed, holds};
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
@@ -57,6 +57,11 @@ pub struct Memory {
     pub unavailable: Mutex<Option<Bytes>>,
     /// How many long turns were requested.
     pub long_turns: AtomicUsize,
+    /// It can pin snapshots.
+    pub keeps_snapshots: AtomicBool,
+    /// What its long turns leave out, as they would for a user with few rights.
+    pub long_turns_omit: Mutex<Option<Omitted>>,
+    is_snapshot: bool,
     turns: turns::Locks,
     marks: Mutex<BTreeMap<Bytes, u32>>,
 }
@@ -225,7 +230,7 @@ impl Memory {
         mutations.into_iter().map(|m| self.apply(Batch::new().and(m))).collect()
     }
 
-    fn in_prefix(&self, hash: &Bytes, prefix: &[u8]) -> Vec<Found> {
+    pub fn in_prefix(&self, hash: &Bytes, prefix: &[u8]) -> Vec<Found> {
         let state = self.records.lock();
         let all = state.1.iter().filter_map(|(key, record)| {
             let key = decoded(key);
@@ -348,11 +353,26 @@ impl Keyspace for Memory {
     fn take_turn(
         self: Arc<Self>,
         keys: Vec<Key>,
-        _mode: TurnMode,
+        mode: TurnMode,
         extent: TurnExtent,
     ) -> BoxFuture<'static, Option<Turn>> {
         self.long_turns.fetch_add(extent.is_long.into(), Ordering::Relaxed);
-        Box::pin(turns::take(self, keys))
+        Box::pin(turns::take(self, keys, mode, extent))
+    }
+
+    fn pin(&self, _keys: Vec<Key>) -> Answer<'_, Arc<dyn Keyspace>> {
+        if !self.keeps_snapshots.load(Ordering::Relaxed) {
+            return Box::pin(ready(Err(Failure::CANNOT_PIN)));
+        }
+        let (records, now_ms) = (self.records.lock().clone(), self.now_ms.load(Ordering::Relaxed));
+        let snapshot =
+            Self { records: records.into(), now_ms: now_ms.into(), is_snapshot: true, ..Self::default() };
+        self.let_others_write();
+        Box::pin(ready(Ok(Arc::new(snapshot) as Arc<dyn Keyspace>)))
+    }
+
+    fn is_at_snapshot(&self) -> bool {
+        self.is_snapshot
     }
 
     fn fields(&self, fields: Fields, limit: usize) -> Answer<'_, Walked> {

@@ -4,6 +4,7 @@ use crate::Failure;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use std::sync::Arc;
+use std::time::Duration;
 use undb_sdk::{Batch, Check, Consistency, Key, Mutation, Record, TurnExtent, TurnMode, WriteOutcome};
 use undb_types::Feature;
 
@@ -74,8 +75,28 @@ pub struct Turn {
     pub keys: Arc<dyn Keyspace>,
     /// Others were using the keys when it was requested.
     pub was_contended: bool,
+    /// The leader ends it after this time.
+    pub length: Duration,
+    /// What it does not cover, because of its user's rights.
+    pub omitted: Option<Omitted>,
     /// Ends the turn when it is dropped.
     pub _guard: Box<dyn Send + Sync>,
+}
+
+impl Turn {
+    /// Returns how long a leader lets such a turn last.
+    pub fn length(mode: TurnMode, extent: &TurnExtent) -> Duration {
+        Duration::from_secs(if extent.is_long && mode == TurnMode::Exclusive { 60 } else { 8 })
+    }
+}
+
+/// What a turn leaves out of its request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Omitted {
+    /// The keys that the user may only read, because the turn is long.
+    ReadOnlyKeys,
+    /// The listed ranges, because they have keys that the user may not read.
+    Ranges,
 }
 
 /// A table as the commands see it. Every call is linearizable by itself.

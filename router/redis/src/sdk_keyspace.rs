@@ -68,7 +68,13 @@ impl Keyspace for Table {
             // If the shard has a lasting problem, the attempt that follows reports it.
             let turn = self.take_extended_turn(&keys, mode, &extent).await.ok()??;
             let (keys, was_contended) = (Arc::new(turn.table().clone()), turn.was_contended());
-            Some(Turn { keys, was_contended, _guard: Box::new(turn) })
+            Some(Turn {
+                keys,
+                was_contended,
+                length: Turn::length(mode, &extent),
+                omitted: None,
+                _guard: Box::new(turn),
+            })
         })
     }
 

@@ -52,7 +52,7 @@ impl Locks {
     }
 }
 
-pub async fn take(memory: Arc<Memory>, keys: Vec<Key>) -> Option<Turn> {
+pub async fn take(memory: Arc<Memory>, keys: Vec<Key>, mode: TurnMode, extent: TurnExtent) -> Option<Turn> {
     if memory.lacks_turns.load(Relaxed) {
         return None;
     }
@@ -65,8 +65,9 @@ pub async fn take(memory: Arc<Memory>, keys: Vec<Key>) -> Option<Turn> {
     }
     memory.granted_turns.fetch_add(1, Relaxed);
     let held = Arc::new(Mutex::new(guards));
+    let omitted = memory.long_turns_omit.lock().filter(|_| extent.is_long);
     let keys = Arc::new(Handle { memory, held: Arc::downgrade(&held), is_at_level_3: false });
-    Some(Turn { keys, was_contended, _guard: Box::new(held) })
+    Some(Turn { keys, was_contended, length: Turn::length(mode, &extent), omitted, _guard: Box::new(held) })
 }
 
 /// Returns the table for a proxy that has not yet learnt that the cluster has left level 3.

@@ -2,7 +2,7 @@
 
 use super::{User, Who};
 use crate::Failure;
-use crate::keyspace::{Answer, CheckedKeys, Fields, Keyspace, Marks, Scope, Turn, Walk, Walked};
+use crate::keyspace::{Answer, CheckedKeys, Fields, Keyspace, Marks, Omitted, Scope, Turn, Walk, Walked};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use std::net::IpAddr;
@@ -43,6 +43,35 @@ impl Guarded {
         let Some(table) = self.keys.table() else { return Ok(()) };
         Ok(Who { user: Some(self.user.clone()), from: self.from }.hold_splits(&table).await?)
     }
+}
+
+/// Reduces a request for a turn to the user's rights. `allows` is asked about a key, or with `None` about the whole table.
+///
+/// The turn leaves out the keys that the user cannot use. Those that it may only read make the turn shared, and so limited by the
+/// leader. A shared turn cannot be long, so a long turn leaves them out too.
+fn confine_turn(
+    allows: impl Fn(Verb, Option<&Key>) -> bool,
+    keys: &mut Vec<Key>,
+    mode: &mut TurnMode,
+    extent: &mut TurnExtent,
+) -> Option<Omitted> {
+    let may_write = |key: &Key| allows(Verb::Write, Some(key));
+    keys.retain(|key| may_write(key) || allows(Verb::Read, Some(key)));
+    let mut omitted = None;
+    if !extent.ranges.is_empty() && !allows(Verb::Read, None) {
+        extent.ranges.clear();
+        omitted = Some(Omitted::Ranges);
+    }
+    let may_write_ranges = extent.ranges.is_empty() || allows(Verb::Write, None);
+    if may_write_ranges && keys.iter().all(may_write) {
+        return omitted;
+    }
+    if may_write_ranges && extent.is_long && *mode == TurnMode::Exclusive && keys.iter().any(may_write) {
+        keys.retain(may_write);
+        return Some(Omitted::ReadOnlyKeys);
+    }
+    *mode = TurnMode::Shared;
+    omitted
 }
 
 fn of_key(key: &Key) -> &Bytes {
@@ -90,25 +119,21 @@ impl Keyspace for Guarded {
         })
     }
 
-    /// The turn leaves out the keys that the user cannot use. It is shared, and so limited by the leader, unless the user may
-    /// write all the others.
     fn take_turn(
         self: Arc<Self>,
         mut keys: Vec<Key>,
-        mode: TurnMode,
+        mut mode: TurnMode,
         mut extent: TurnExtent,
     ) -> BoxFuture<'static, Option<Turn>> {
         Box::pin(async move {
             let pass = self.user.pass(&self.table).await.ok()?;
-            let may_write = |key: &Key| pass.allows_hash_key(Verb::Write, &key.hash);
-            keys.retain(|key| may_write(key) || pass.allows_hash_key(Verb::Read, &key.hash));
-            if !pass.allows_all(Verb::Read) {
-                extent.ranges.clear();
-            }
-            let may_write_ranges = extent.ranges.is_empty() || pass.allows_all(Verb::Write);
-            let mode = if may_write_ranges && keys.iter().all(may_write) { mode } else { TurnMode::Shared };
+            let allows = |verb, key: Option<&Key>| match key {
+                Some(key) => pass.allows_hash_key(verb, &key.hash),
+                None => pass.allows_all(verb),
+            };
+            let omitted = confine_turn(allows, &mut keys, &mut mode, &mut extent);
             let turn = self.keys.clone().take_turn(keys, mode, extent).await?;
-            Some(Turn { keys: Arc::new(Self { keys: turn.keys, ..Self::clone(&self) }), ..turn })
+            Some(Turn { keys: Arc::new(Self { keys: turn.keys, ..Self::clone(&self) }), omitted, ..turn })
         })
     }
 
@@ -245,5 +270,36 @@ impl Keyspace for Guarded {
             self.user.allow(&self.table, self.from, Verb::Write, opens).await?;
             self.keys.clear().await
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use undb_types::KeyRange;
+
+    #[test]
+    fn a_turn_is_exclusive_only_at_keys_that_its_user_may_write() {
+        use TurnMode::{Exclusive, Shared};
+        let allows = |verb, key: Option<&Key>| {
+            key.is_some_and(|key| key.hash == "own" || (key.hash == "read" && verb == Verb::Read))
+        };
+        let keys_of = |names: &'static str| names.split(' ').map(Key::from).collect::<Vec<_>>();
+        for (asked, is_long, lists, kept, granted, omitted) in [
+            ("own hidden", true, false, "own", Exclusive, None),
+            ("own read hidden", false, false, "own read", Shared, None),
+            ("own read hidden", true, false, "own", Exclusive, Some(Omitted::ReadOnlyKeys)),
+            ("read", true, false, "read", Shared, None),
+            ("own", false, true, "own", Exclusive, Some(Omitted::Ranges)),
+        ] {
+            let (mut keys, mut mode) = (keys_of(asked), Exclusive);
+            let mut extent = TurnExtent { is_long, ranges: lists.then(KeyRange::all).into_iter().collect() };
+            let found = confine_turn(allows, &mut keys, &mut mode, &mut extent);
+            assert_eq!(
+                (keys, mode, found, extent.ranges.len()),
+                (keys_of(kept), granted, omitted, 0),
+                "{asked}"
+            );
+        }
     }
 }

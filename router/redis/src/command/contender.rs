@@ -6,7 +6,7 @@
 
 use super::{Context, top};
 use crate::Failure;
-use crate::keyspace::{Keyspace, Turn};
+use crate::keyspace::{Keyspace, Omitted, Turn};
 use bytes::Bytes;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -25,6 +25,8 @@ const CONFLICTS_MIN: u32 = 8;
 const CONFLICTS_WITHOUT_PAUSE: u32 = 2;
 /// After losing an attempt that took this long, which is half of an ordinary turn, a writer asks for long turns.
 const SLOW_ATTEMPT: Duration = Duration::from_secs(4);
+/// A command fails at once when this many of its attempts have outlasted the longest turn that can help it.
+const OUTLASTED_TURNS_MAX: u32 = 2;
 /// A reader that has tried for this long pins after its first conflict, because it would probably lose again.
 const SLOW_READ: Duration = Duration::from_millis(100);
 const PAUSE_FIRST: Duration = Duration::from_micros(800);
@@ -47,6 +49,40 @@ pub struct Contender {
     snapshot: Option<Arc<dyn Keyspace>>,
     pin_scope: PinScope,
     has_met_others: bool,
+    /// It has lost during a long turn that left out some of its keys, so it keeps to ordinary turns.
+    needs_all_keys: bool,
+    outlasted_turns: u32,
+    /// The limit that has last kept a turn from protecting an attempt.
+    limit: Option<Limit>,
+}
+
+/// Why turns cannot keep a command from losing.
+#[derive(Clone, Copy)]
+enum Limit {
+    /// An attempt takes longer than this length of a turn.
+    Length(Duration),
+    /// Its user may not hold up the writers of the ranges that it lists.
+    Ranges,
+}
+
+impl Limit {
+    fn failure(self) -> Failure {
+        let (cause, remedy) = match self {
+            Self::Length(length) => (
+                format!("an attempt took longer than the {} seconds for which it can make them wait", length.as_secs()),
+                "do less at a time",
+            ),
+            Self::Ranges => (
+                "it lists keys and creates one, which can make them wait only if its user may read the whole table".into(),
+                "list the keys in a separate command",
+            ),
+        };
+        let text = format!(
+            "BUSY the command kept losing against other writers, because {cause}; nothing was changed; {remedy}, or try \
+             again when they write less"
+        );
+        Failure(text.into(), ErrorCode::ServerBusy, None)
+    }
 }
 
 /// What a contender pins after a conflict.
@@ -90,6 +126,9 @@ impl Contender {
             snapshot: None,
             pin_scope: if mode == TurnMode::Shared { PinScope::Keys } else { PinScope::Nothing },
             has_met_others: false,
+            needs_all_keys: false,
+            outlasted_turns: 0,
+            limit: None,
         }
     }
 
@@ -165,16 +204,16 @@ impl Contender {
     /// Records a conflict at these keys, and returns when the next attempt should begin. Inside a transaction it fails at
     /// once, because a transaction is repeated as a whole. So it does in the caller's snapshot, which would give the same result.
     pub async fn lost(&mut self, cx: &Context, keys: &[Bytes]) -> Result<(), Failure> {
-        self.turn = None;
+        let has_better_turn = self.end_lost_turn();
         self.snapshot = None;
-        if cx.is_staged()
-            || cx.is_at_snapshot()
-            || (self.conflicts >= CONFLICTS_MIN && self.began.elapsed() > PATIENCE)
-        {
+        if cx.is_staged() || cx.is_at_snapshot() {
             return Err(Failure::CONTENDED);
         }
+        let has_run_out = self.conflicts >= CONFLICTS_MIN && self.began.elapsed() > PATIENCE;
+        if (has_run_out && !has_better_turn) || self.outlasted_turns >= OUTLASTED_TURNS_MAX {
+            return Err(self.limit.map_or(Failure::CONTENDED, Limit::failure));
+        }
         self.conflicts += 1;
-        self.extent.is_long |= self.attempt_began.elapsed() >= SLOW_ATTEMPT;
         if self.conflicts > CONFLICTS_WITHOUT_PAUSE {
             tokio::time::sleep(self.pauses.next_delay()).await;
         }
@@ -186,6 +225,27 @@ impl Contender {
             self.take_turn(cx, keys).await;
         }
         Ok(())
+    }
+
+    /// Releases the turn of an attempt that has lost, and chooses the length of the next. Returns true if the attempt had a turn,
+    /// and the next one is of another kind. That happens at most twice.
+    fn end_lost_turn(&mut self) -> bool {
+        let (elapsed, was_long) = (self.attempt_began.elapsed(), self.extent.is_long);
+        let turn = self.turn.take().map(|turn| (turn.length, turn.omitted));
+        let outlasted = turn.map(|(length, _)| length).filter(|length| elapsed >= *length);
+        match turn.and_then(|(_, omitted)| omitted) {
+            Some(Omitted::ReadOnlyKeys) => self.needs_all_keys |= outlasted.is_none(),
+            Some(Omitted::Ranges) => self.limit = Some(Limit::Ranges),
+            None => {}
+        }
+        let may_be_long = self.mode == TurnMode::Exclusive && !self.needs_all_keys;
+        self.extent.is_long = may_be_long && (was_long || elapsed >= SLOW_ATTEMPT);
+        let has_better_turn = turn.is_some() && self.extent.is_long != was_long;
+        if let Some(length) = outlasted.filter(|_| !has_better_turn) {
+            self.outlasted_turns += 1;
+            self.limit = Some(Limit::Length(length));
+        }
+        has_better_turn
     }
 
     /// Opens a snapshot for the next attempt. If the table has a lasting problem, that attempt reports it.

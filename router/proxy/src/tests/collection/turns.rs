@@ -2,13 +2,15 @@
 
 use super::busy::{drain, keep_writing};
 use super::{KEY, call, context, context_at_level_3};
-use crate::command::{Contender, HashFormat, top};
+use crate::command::{Contender, Context, HashFormat, Job, top};
+use crate::keyspace::Omitted;
 use crate::resp::Reply;
 use crate::tests::Client;
 use futures::future::join_all;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use undb_sdk::Mutation;
+use std::time::Duration;
+use undb_sdk::{Batch, Mutation};
 
 #[tokio::test]
 async fn steady_writers_of_another_proxy_do_not_starve_a_transaction() {
@@ -121,8 +123,55 @@ async fn a_group_reads_the_pages_that_another_proxy_has_changed_in_few_requests(
 async fn only_a_writer_that_has_lost_a_slow_attempt_asks_for_a_long_turn() {
     let (client, mut contender) = (Client::new(None), Contender::writer());
     for (seconds, long_turns) in [(3, 0), (3, 0), (5, 1)] {
-        tokio::time::sleep(std::time::Duration::from_secs(seconds)).await;
+        tokio::time::sleep(Duration::from_secs(seconds)).await;
         contender.lost(&context(&client), &[KEY]).await.expect("another attempt");
         assert_eq!(client.memory.long_turns.load(Relaxed), long_turns);
     }
+}
+
+/// Returns a transaction that takes `seconds`, and whose key another client overwrites during every attempt.
+fn slow_loser(client: &Client, seconds: u64) -> Job {
+    let memory = client.memory.clone();
+    context(client).job(&KEY, move |cx: Context| {
+        memory.others.lock().push_back(Batch::new().and(Mutation::put(top(&KEY), "other")));
+        async move {
+            let appended = call(cx, "APPEND k mine").await;
+            tokio::time::sleep(Duration::from_secs(seconds)).await;
+            appended
+        }
+    })
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_command_that_no_turn_can_protect_fails_promptly_and_names_the_limit() {
+    // The first attempt has no turn.
+    for (seconds, omitted, is_read, turns, long_turns, cause) in [
+        (61, None, false, 2, 2, "longer than the 60 seconds"),
+        (61, Some(Omitted::ReadOnlyKeys), false, 2, 2, "longer than the 60 seconds"),
+        (9, Some(Omitted::ReadOnlyKeys), false, 3, 1, "longer than the 8 seconds"),
+        (9, None, true, 2, 0, "longer than the 8 seconds"),
+        (5, Some(Omitted::Ranges), false, 8, 8, "only if its user may read the whole table"),
+    ] {
+        let mut client = Client::new(None);
+        *client.memory.long_turns_omit.lock() = omitted;
+        let job = slow_loser(&client, seconds);
+        let text = if is_read { job.read().await } else { job.run().await }.expect_err("it always loses").0;
+        assert!(
+            text.starts_with("BUSY ") && text.contains(cause) && text.contains("nothing was changed"),
+            "{text}"
+        );
+        let taken = (client.memory.granted_turns.load(Relaxed), client.memory.long_turns.load(Relaxed));
+        assert_eq!(taken, (turns, long_turns), "{text}");
+        assert_eq!(client.ask("GET k").await, "$5 other");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_writer_that_outlasts_its_last_ordinary_turn_still_gets_a_long_one() {
+    let (client, mut contender) = (Client::new(None), Contender::writer());
+    for seconds in [1, 1, 1, 1, 1, 1, 1, 1, 9] {
+        tokio::time::sleep(Duration::from_secs(seconds)).await;
+        contender.lost(&context(&client), &[KEY]).await.expect("another attempt");
+    }
+    assert_eq!(client.memory.long_turns.load(Relaxed), 1);
 }
