@@ -126,6 +126,10 @@ pub fn start(
         let relays = bus::Connector::cluster(client.clone());
         let shared = server::Shared::new(check, tables, config.connections_max, room, opener(client.clone()));
         let shared = Arc::new(shared.behind(door).with_relays(relays).with_client(client));
+        shared
+            .collections
+            .requires_atomic_multi_key
+            .store(config.require_atomic_multi_key, std::sync::atomic::Ordering::Relaxed);
         if let Some(encoding) = config.dump_stream_encoding {
             shared.collections.dump_stream_encoding.get_or_init(|| encoding.into());
         }

@@ -104,6 +104,20 @@ impl Failure {
         self.0.split_once(' ').map_or(&self.0[..], |(_, message)| message)
     }
 
+    /// The proxy's configuration forbids the parts in which a command would have to run.
+    pub fn not_atomic(cause: &Failure) -> Self {
+        // A passing cause keeps its code, so that the client tries again.
+        let is_passing =
+            matches!(cause.1, ErrorCode::ServerBusy | ErrorCode::Unavailable | ErrorCode::DeadlineExceeded);
+        let word = cause.0.split(' ').next().filter(|_| is_passing).unwrap_or("ERR");
+        let text = format!(
+            "{word} the command cannot run atomically, and the proxy's require_atomic_multi_key forbids running it in \
+             parts; nothing was changed; use fewer keys, or keys with one hash tag; the cause is: {}",
+            cause.message()
+        );
+        Self(text.into(), if is_passing { cause.1 } else { INVALID }, cause.2)
+    }
+
     /// More data than one client may have in the proxy's memory.
     pub fn too_much(what: &str) -> Self {
         let max = crate::command::ANSWER_BYTES_MAX >> 20;

@@ -204,3 +204,23 @@ async fn a_hash_of_thirty_thousand_fields_replaces_another() {
     assert!(must(redis.value("prices").await) == expected);
     assert!(must(redis.value("prices:new").await).is_none());
 }
+
+#[tokio::test]
+async fn past_the_limits_a_strict_proxy_refuses_a_del_and_answers_an_exists_from_a_snapshot() {
+    let table = table("transactions-redis-parts", 2).await;
+    let config = undb_proxy::Config {
+        resp: "127.0.0.1:0".into(),
+        http: "127.0.0.1:0".into(),
+        endpoints: vec![dev().api.clone()],
+        tables: vec![table.name().into()],
+        require_atomic_multi_key: true,
+        ..Default::default()
+    };
+    let proxy = must(undb_proxy::start(config, Default::default(), crate::harness::store::shutdown()).await);
+    let redis = must(RedisClient::connect(&proxy.resp, table.name()).await);
+    must(redis.query_patiently::<()>("MSET 0 v 7 v 250000 v").await);
+    let keys: String = (0..=undb_types::TRANSACTION_RECORDS_MAX).map(|n| format!(" {n}")).collect();
+    let refusal = redis.run(&format!("DEL{keys}")).await.expect_err("it needs parts");
+    assert!(format!("{refusal:#}").contains("require_atomic_multi_key"));
+    assert_eq!(must(redis.query_patiently::<i64>(&format!("EXISTS{keys}")).await), 3);
+}

@@ -7,6 +7,7 @@ mod errors;
 mod hashes;
 mod large;
 mod limits;
+mod parts;
 mod races;
 mod shards;
 mod sort;

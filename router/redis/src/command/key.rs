@@ -15,7 +15,9 @@ use undb_types::Feature;
 
 /// DEL key [key ...], UNLINK the same
 pub async fn del(cx: Context, args: Vec<Bytes>) -> Outcome {
-    if args.len() > 2 && !cx.is_staged() && cx.allows(Feature::Transactions).await {
+    if cx.refuses_parts(&args[1..])
+        || (args.len() > 2 && !cx.is_staged() && cx.allows(Feature::Transactions).await)
+    {
         let keys = distinct(&args[1..]);
         if let Some(changes) = cx.overwrite_together(&keys, &|| deletes(&keys)).await? {
             let existed = keys.into_iter().zip(changes).filter(|(_, change)| change.existed);

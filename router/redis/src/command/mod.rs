@@ -83,6 +83,8 @@ pub struct Collections {
     pub level: Arc<LevelCache>,
     /// How DUMP encodes the stream entries on which servers disagree, if the proxy's configuration says so.
     pub dump_stream_encoding: std::sync::OnceLock<undb_rdb::StreamEncoding>,
+    /// Set if `MSET`, `DEL`, `MGET` and `EXISTS` must fail instead of running in parts.
+    pub requires_atomic_multi_key: std::sync::atomic::AtomicBool,
     lanes: job::Lanes,
     blocked: blocking::Blocked,
     shrunk_hashes: hash::ShrunkHashes,
@@ -194,6 +196,13 @@ impl Context {
     /// True inside a transaction.
     pub fn is_staged(&self) -> bool {
         self.staged.is_some()
+    }
+
+    /// Returns true if a command on these keys must fail instead of running in parts. A transaction's parts are never visible.
+    fn refuses_parts(&self, keys: &[bytes::Bytes]) -> bool {
+        self.collections.requires_atomic_multi_key.load(std::sync::atomic::Ordering::Relaxed)
+            && keys.len() > 1
+            && !self.is_staged()
     }
 
     /// Returns true if all reads are of one moment, and nothing can be written.

@@ -92,7 +92,8 @@ impl Context {
         written
     }
 
-    /// Like `overwrite_keys` for unconditional writes. Returns `None`, and changes nothing, if they are only possible in parts.
+    /// Like `overwrite_keys` for unconditional writes. Returns `None`, and changes nothing, if they are only possible in parts
+    /// and the proxy allows that.
     pub async fn overwrite_together(
         &self,
         keys: &[Bytes],
@@ -101,12 +102,12 @@ impl Context {
         match self.overwrite_keys(keys, mutations).await {
             Ok(WriteOutcome::Applied(changes)) => Ok(Some(changes)),
             Ok(WriteOutcome::ConditionFailed { .. }) => Err(Failure::CONTENDED),
-            Err(Failure(_, ErrorCode::TooLarge | ErrorCode::InvalidArgument, _)) => {
+            Err(cause @ Failure(_, ErrorCode::TooLarge | ErrorCode::InvalidArgument, _)) => {
                 // A key or value that no part could hold must not leave the other parts written.
                 for mutation in mutations() {
                     mutation.map_key(placed).encode(Partitioning::Hash)?;
                 }
-                Ok(None)
+                if self.refuses_parts(keys) { Err(Failure::not_atomic(&cause)) } else { Ok(None) }
             }
             Err(failure) => Err(failure),
         }

@@ -171,7 +171,8 @@ pub async fn getset(cx: Context, args: Vec<Bytes>) -> Outcome {
 pub async fn mset(cx: Context, args: Vec<Bytes>) -> Outcome {
     let pairs: Vec<_> = pairs(&args, "mset")?.collect();
     let keys: Vec<Bytes> = pairs.iter().map(|(key, _)| (*key).clone()).collect();
-    let is_together = cx.allows(Feature::Transactions).await
+    let is_together = cx.refuses_parts(&keys)
+        || cx.allows(Feature::Transactions).await
         || same_slot(&keys)
             && (keys.len() <= BATCH_LEN_MAX
                 || (keys.len() <= LARGE_BATCH_LEN_MAX && cx.takes_large_batches().await));

@@ -9,9 +9,12 @@ use undb_types::{
     BATCH_LEN_MAX, Feature, LARGE_BATCH_LEN_MAX, TRANSACTION_PARTS_MAX, TRANSACTION_RECORDS_MAX,
 };
 
+/// A read opens at most this many snapshots, if they expire while it runs.
+const PINS_MAX: u32 = 3;
+
 impl Context {
     /// Returns the top records of keys as they were at one moment, or `None` if the caller should read them in parts. Parts are
-    /// enough for one key, inside a transaction and for stale reads. They are the only way past the limits of a transaction.
+    /// enough for one key, inside a transaction and for stale reads. Past the limits of a transaction, see `read_pinned`.
     pub async fn snapshot(
         &self,
         keys: &[Bytes],
@@ -21,12 +24,18 @@ impl Context {
             return Box::pin(self.whole_read(keys, values)).await.map(Some);
         }
         let is_needed = keys.len() > 1 && !self.is_staged() && !self.is_stale;
-        if !is_needed || keys.len() > TRANSACTION_RECORDS_MAX || !self.spans_shards().await {
+        if !is_needed {
             return Ok(None);
         }
+        if !self.spans_shards().await {
+            return Box::pin(self.read_without_transactions(keys, values)).await;
+        }
         let tops: Vec<Key> = keys.iter().map(top).collect();
-        if tops.len() > TRANSACTION_PARTS_MAX && self.keys.shards(&tops).contains(&TRANSACTION_PARTS_MAX) {
-            return Ok(None);
+        if tops.len() > TRANSACTION_RECORDS_MAX
+            || (tops.len() > TRANSACTION_PARTS_MAX
+                && self.keys.shards(&tops).contains(&TRANSACTION_PARTS_MAX))
+        {
+            return Box::pin(self.read_pinned(keys, values)).await;
         }
         if values && tops.len() > KEYS_MAX {
             self.count_ahead(&tops).await?;
@@ -37,9 +46,62 @@ impl Context {
             Some(Err(Failure(_, ErrorCode::TooLarge, _))) if values => {
                 Box::pin(self.view(&tops)).await.map(Some)
             }
-            None | Some(Err(Failure(_, ErrorCode::TooLarge, _))) => Ok(None),
+            Some(Err(Failure(_, ErrorCode::TooLarge, _))) => Box::pin(self.read_pinned(keys, values)).await,
             Some(Err(failure)) => Err(failure),
+            None => Box::pin(self.read_without_transactions(keys, values)).await,
         }
+    }
+
+    /// Reads keys from a pinned snapshot, with paged strings as if each were one record. Returns `None` if the caller should read
+    /// them in parts, because the client allows stale reads, or because there is no snapshot and the proxy allows parts.
+    pub async fn read_pinned(
+        &self,
+        keys: &[Bytes],
+        values: bool,
+    ) -> Result<Option<Vec<Option<Record>>>, Failure> {
+        if self.is_stale || self.is_at_snapshot() {
+            return Ok(None);
+        }
+        let mut pins = 0;
+        let cause = loop {
+            let pinned = match self.keys.pin(keys.iter().map(top).collect()).await {
+                Ok(keys) => Context { keys, ..self.clone() },
+                Err(cause) => break cause,
+            };
+            pins += 1;
+            let read = async {
+                let found = pinned.records(keys, top, values).await?;
+                if values { pinned.with_whole_strings(keys, found).await } else { Ok(found) }
+            };
+            match read.await {
+                Err(Failure(_, ErrorCode::SnapshotExpired, _)) if pins < PINS_MAX => {}
+                Err(cause @ Failure(_, ErrorCode::SnapshotExpired | ErrorCode::NotPrimary, _)) => {
+                    break cause;
+                }
+                found => return found.map(Some),
+            }
+        };
+        if self.refuses_parts(keys) {
+            return Err(Failure::not_atomic(&cause));
+        }
+        tracing::debug!(reason = %cause.0, "a read continues in parts without a snapshot");
+        Ok(None)
+    }
+
+    /// Below cluster level 4 and at a secondary site, a read runs in parts unless the proxy forbids that.
+    async fn read_without_transactions(
+        &self,
+        keys: &[Bytes],
+        values: bool,
+    ) -> Result<Option<Vec<Option<Record>>>, Failure> {
+        if !self.refuses_parts(keys) {
+            return Ok(None);
+        }
+        let tops: Vec<Key> = keys.iter().map(top).collect();
+        if self.keys.shards(&tops).contains(&1) || (!values && keys.len() > VIEW_KEYS_MAX) {
+            return self.read_pinned(keys, values).await;
+        }
+        if values { self.view(&tops).await } else { self.keys.get(tops, false).await }.map(Some)
     }
 
     /// Reads a large number of keys in one request if they are in one shard and fit. A quota admits such a request at once, but

@@ -61,11 +61,14 @@ async fn read_strings(cx: Context, args: Vec<Bytes>) -> Outcome {
         None if have_one_tag => cx.view(&tops()).await?,
         None => return values(&cx, keys, cx.records(keys, top, true).await?).await,
     };
-    let needs_transaction = !cx.is_staged()
-        && keys.len() <= LARGE_BATCH_LEN_MAX
-        && found.iter().flatten().any(is_paged_string)
+    if cx.is_staged() || !found.iter().flatten().any(is_paged_string) {
+        return values(&cx, keys, found).await;
+    }
+    // The pages must be of the same moment as the other keys.
+    let fits_transaction = keys.len() <= LARGE_BATCH_LEN_MAX
         && (cx.spans_shards().await || cx.keys.shards(&tops()).windows(2).all(|pair| pair[0] == pair[1]));
-    if !needs_transaction {
+    if !fits_transaction {
+        let found = Box::pin(cx.read_pinned(keys, true)).await?.unwrap_or(found);
         return values(&cx, keys, found).await;
     }
     let names = keys.to_vec();
