@@ -4,7 +4,7 @@ kind: ControlPlane
 metadata: {name: undb}
 spec:
   # databaseImage: localhost/undb:0.2.0    # default: none; upgrades the whole database
-  # image: localhost/undb:0.1.1            # default: the operator's image when the first Pod is created
+  # image: localhost/undb:0.1.2            # default: the operator's image when the first Pod is created
   metadata:
     replicas: 3                            # 1, 3 or 5
     storage: {size: 1Gi}                   # class: the cluster's default

@@ -15,7 +15,7 @@ const EXAMPLES: &str = "\
 Examples:
   undb-operator crds | kubectl apply --server-side --force-conflicts -f -
                                                            install or upgrade the resource definitions
-  undb-operator run --image registry.example/undb:0.1.1    run against the current kubectl context
+  undb-operator run --image registry.example/undb:0.1.2    run against the current kubectl context
   undb-operator crds ./crds                                write the definitions to one file per kind
 
 In a cluster, the Helm chart starts `run` and passes its settings as environment variables.

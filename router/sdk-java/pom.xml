@@ -3,7 +3,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>undb</groupId>
   <artifactId>undb-client</artifactId>
-  <version>0.1.1</version>
+  <version>0.1.2</version>
   <name>UNDB client</name>
   <description>The Java client of UNDB. It connects to the gRPC gateway of a proxy.</description>
   <licenses>

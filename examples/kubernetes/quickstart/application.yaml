@@ -9,7 +9,7 @@ spec:
       restartPolicy: OnFailure
       containers:
         - name: visits
-          image: localhost/undb-example:0.1.1
+          image: localhost/undb-example:0.1.2
           env:
             - {name: UNDB_ENDPOINT, valueFrom: {secretKeyRef: {name: undb-client, key: endpoint}}}
             - {name: UNDB_TOKEN_FILE, value: /undb/token}

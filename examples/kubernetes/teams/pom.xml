@@ -13,7 +13,7 @@
   </properties>
 
   <dependencies>
-    <dependency><groupId>undb</groupId><artifactId>undb-client</artifactId><version>0.1.1</version></dependency>
+    <dependency><groupId>undb</groupId><artifactId>undb-client</artifactId><version>0.1.2</version></dependency>
     <dependency><groupId>org.slf4j</groupId><artifactId>slf4j-simple</artifactId><version>2.0.20</version></dependency>
   </dependencies>
 
