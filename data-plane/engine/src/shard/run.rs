@@ -9,8 +9,8 @@ use super::transaction::{self, LockChanges, Locks};
 use super::whole_values::{AffectedValues, is_hidden, refuse_damage};
 use super::{Result, Shape, ShardError, Tracking};
 use crate::command::{
-    Action, Condition, DecodedCommand, Decoder, Expiry, LockHolder, Mutation, MutationResult, NewExpiry, Op,
-    Outcome, REMOVE_LEN_MAX, Record, RejectCode, RequestId, put_outcome,
+    Action, AttemptId, Condition, DecodedCommand, Decoder, Expiry, LockHolder, Mutation, MutationResult,
+    NewExpiry, Op, Outcome, REMOVE_LEN_MAX, Record, RejectCode, RequestId, put_outcome,
 };
 use crate::error::EngineError;
 use crate::rules::enforces;
@@ -184,14 +184,15 @@ impl Run<'_> {
             self.respect_locks(mutations, None)?;
         }
         self.check_site(mutations)?;
-        self.evaluate(mutations, records)
+        self.evaluate(mutations, records, None)
     }
 
-    /// Tests the guards and conditions of mutations, and runs them on the overlay.
+    /// Tests the guards and conditions of mutations, and runs them on the overlay. `own` is the attempt that they belong to.
     pub(super) fn evaluate(
         &mut self,
         mutations: &[Mutation],
         records: &[Option<u32>],
+        own: Option<AttemptId>,
     ) -> Result<Outcome, Stop> {
         self.check_kinds(mutations)?;
         // All conditions speak of the state before the command.
@@ -219,7 +220,7 @@ impl Run<'_> {
             };
             results.push(self.mutate(mutation, at)?);
         }
-        self.keep_values_whole(affected)?;
+        self.keep_values_whole(affected, own)?;
         if let Some(Mutation { op: Op::Mark(update), .. }) = mutations.last() {
             self.mark(update, &results);
         }
@@ -477,7 +478,7 @@ impl Run<'_> {
             result.number += i64::from(is_counted);
             self.remove(slot);
         }
-        result.number += self.keep_values_whole(affected)?;
+        result.number += self.keep_values_whole(affected, None)?;
         result.existed = result.number > 0;
         Ok(result)
     }

@@ -4,7 +4,7 @@
 //! A shard does not know its table's partitioning, so keys are interpreted in both ways.
 
 use super::run::{Run, Stop, reject};
-use crate::command::{Mutation, Op, RejectCode};
+use crate::command::{AttemptId, Mutation, Op, RejectCode};
 use crate::tree::RowOrder;
 use bytes::Bytes;
 use undb_types::redis_kind::{self, BOOKKEEPING, FIELD, HASH, PAGE};
@@ -71,8 +71,13 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Must be called after the mutations have run. Returns how many fields it has removed.
-    pub(super) fn keep_values_whole(&mut self, affected: AffectedValues) -> Result<i64, Stop> {
+    /// Must be called after the mutations have run. Returns how many fields it has removed, and stops at a field that another
+    /// attempt than `own` has locked.
+    pub(super) fn keep_values_whole(
+        &mut self,
+        affected: AffectedValues,
+        own: Option<AttemptId>,
+    ) -> Result<i64, Stop> {
         for (key, kind) in affected.parts {
             if self.has_live_owner(&key, kind)? {
                 return refuse_damage(kind);
@@ -94,14 +99,14 @@ impl Run<'_> {
                     continue;
                 }
                 bytes += FIELD_COST_BYTES + row.key.len();
+                // The fields that stay are found by the next walk of a proxy.
                 if bytes > FIELDS_BYTES_MAX {
                     break;
                 }
                 keys.push(row.key);
             }
             for key in keys {
-                // A field that stays is found by the next walk of a proxy.
-                if self.live_kind(&key)? == FIELD && !self.is_locked(&key) {
+                if self.live_kind(&key)? == FIELD && self.may_remove(&key, own)? {
                     let slot = self.overlay.load(self.tree, &key)?;
                     self.delete(slot);
                     removed += 1;

@@ -34,5 +34,6 @@ mod totals;
 mod transactions;
 mod transfers;
 mod upkeep;
+mod whole_values;
 mod world;
 mod written;

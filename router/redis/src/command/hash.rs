@@ -23,8 +23,8 @@
 //! the key holds a hash, and the proxy then repeats it as a transaction. For the gateway, the proxy registers the hash instead,
 //! and repeats the write.
 //!
-//! A small hash is in no registry, so its fields stay when an SDK replaces its header. `SCAN`, `KEYS` and `DBSIZE` pass these
-//! fields anyway, and enter their generation in the registry.
+//! A small hash is in no registry, so the store removes its fields when an SDK replaces its header. Some stay below cluster level 5,
+//! or after a very large write. `SCAN`, `KEYS` and `DBSIZE` pass these fields anyway, and enter their generation in the registry.
 
 pub mod expiry;
 pub mod rewrite;

@@ -3,8 +3,8 @@
 use super::conflicts::joined_ranges;
 use super::stored::{self, Lock, PendingChange};
 use crate::command::{
-    Action, Command, Commit, Decide, IndexedResults, LockId, MutationResult, Op, Outcome, PENDING_VERSION,
-    Part, Prepare, Record, RejectCode, TransactionCommand, first_refusal, resolve_results,
+    Action, AttemptId, Command, Commit, Decide, IndexedResults, LockId, MutationResult, Op, Outcome,
+    PENDING_VERSION, Part, Prepare, Record, RejectCode, TransactionCommand, first_refusal, resolve_results,
 };
 use crate::rules::enforces;
 use crate::shard::clients::OUTCOME_BYTES_MAX;
@@ -142,8 +142,13 @@ impl Run<'_> {
     }
 
     /// Runs a part's mutations on the overlay.
-    fn evaluate_part(&mut self, part: &Part, records: &[Option<u32>]) -> Result<Evaluation, Stop> {
-        Ok(match self.evaluate(&part.mutations, records)? {
+    fn evaluate_part(
+        &mut self,
+        part: &Part,
+        records: &[Option<u32>],
+        own: AttemptId,
+    ) -> Result<Evaluation, Stop> {
+        Ok(match self.evaluate(&part.mutations, records, Some(own))? {
             Outcome::Applied { results } => Ok(part.indexes.iter().copied().zip(results).collect()),
             Outcome::ConditionFailed { failed, current } => {
                 Err(Outcome::ConditionFailed { failed: part.indexes[failed as usize], current })
@@ -166,7 +171,7 @@ impl Run<'_> {
             return Ok(Outcome::Conflict);
         }
         let version = std::mem::replace(&mut self.version, PENDING_VERSION);
-        let evaluation = self.evaluate_part(part, records);
+        let evaluation = self.evaluate_part(part, records, attempt.id);
         self.version = version;
         let results = match evaluation? {
             Ok(results) => results,
@@ -286,7 +291,7 @@ impl Run<'_> {
         if let Some(highest) = participants.iter().map(|participant| participant.receipt).max() {
             self.transaction_stamp(if enforces("stamp_above_prepares") { highest } else { 0 });
         }
-        self.evaluate_part(part, records)
+        self.evaluate_part(part, records, *attempt)
     }
 
     /// Returns the refusal of another part, unless the home's part has one that takes precedence. Nothing is written.

@@ -84,6 +84,15 @@ impl Run<'_> {
         stop_at(locks.exclusive_in(passed).or_else(|| keys.iter().find_map(|key| locks.any_on(key))))
     }
 
+    /// Stops at another attempt's lock on a key that no mutation names. Returns false if another part of `own` writes the key.
+    pub(in crate::shard) fn may_remove(&self, key: &Bytes, own: Option<AttemptId>) -> Result<bool, Stop> {
+        if self.locks.is_empty() {
+            return Ok(true);
+        }
+        stop_at(self.locks.current(own).any_on(key))?;
+        Ok(self.locks.current(None).exclusive_on(key).is_none())
+    }
+
     /// Returns true if a sweep must leave this key.
     pub(in crate::shard) fn is_locked(&self, key: &Bytes) -> bool {
         !self.locks.is_empty() && self.locks.current(None).any_on(key).is_some() && enforces("expiry_waits")
