@@ -1,8 +1,11 @@
-//! The shared test harness, and the one helper that needs the load generator.
+//! The shared test harness, the one helper that needs the load generator, and the release that upgrades start from.
 
 pub use undb_test_support::{TempDev as Dev, *};
 
 use undb_sdk::{Admin, Options, Table};
+
+/// The revision of the latest release.
+pub const LATEST_RELEASE: &str = "868feb2e";
 
 /// Creates a hash table with three replicas, and waits until each of its shards has a leader.
 pub async fn hash_table(options: &Options, name: &str, shards: u32) -> Result<Table> {

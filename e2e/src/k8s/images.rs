@@ -17,8 +17,8 @@ pub const TAG: &str = "e2e";
 pub const NEXT: &str = "next";
 /// Its program is no program.
 pub const BROKEN: &str = "broken";
-/// The revision of the latest release, and the tag of its image.
-pub const RELEASED: &str = "b40cdce1";
+/// The tag of the latest release's image.
+pub const RELEASED: &str = crate::harness::LATEST_RELEASE;
 
 const BUILD_WAIT: Duration = Duration::from_secs(3600);
 /// The tree does not change while cases run one after the other.

@@ -38,8 +38,9 @@ mod wan;
 mod workload;
 mod world;
 
-use super::upgrade::before::{self, LATEST_RELEASE};
+use super::upgrade::before;
 use super::{Failure, Run, ask_until};
+use crate::harness::LATEST_RELEASE;
 use clap::builder::PossibleValuesParser;
 use fast_path::FastPath;
 use futures::FutureExt;

@@ -6,8 +6,6 @@ use crate::harness::{HarnessError, binary};
 use std::path::PathBuf;
 use std::process::Command;
 
-pub(in crate::case) const LATEST_RELEASE: &str = "868feb2e";
-
 /// Built once for each revision, beside this version's build.
 pub(in crate::case) fn program(release: &str) -> Result<PathBuf, Failure> {
     if let Some(path) = std::env::var_os("UNDB_BEFORE_BIN") {

@@ -30,7 +30,7 @@ const ORDER: [&str; 11] = [
 ];
 const LEFT: usize = 3;
 /// The second one is the oldest release to which a cluster can be rolled back.
-const RELEASES: [&str; 2] = [before::LATEST_RELEASE, "4008654c"];
+const RELEASES: [&str; 2] = [crate::harness::LATEST_RELEASE, "4008654c"];
 const HOLD: &str = "UNDB_HOLD_LEVEL";
 const PATIENCE: Duration = Duration::from_secs(120);
 /// Longer than the level waits after an election in metadata.
