@@ -26,7 +26,7 @@ pub struct TableLinkSpec {
     pub table: String,
     /// The name of this site in `sites`. Immutable.
     pub site: String,
-    /// `Standby`: only the primary takes writes. `Active`: every site does. Immutable. Default: Standby.
+    /// `Standby`: only the primary takes writes. `Active`: every site does. Immutable.
     #[serde(default)]
     pub mode: LinkMode,
     /// The primary site. The highest epoch at any site wins, so one edit starts a switchover.

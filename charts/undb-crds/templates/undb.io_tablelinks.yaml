@@ -87,7 +87,7 @@ spec:
                 type: integer
               mode:
                 default: Standby
-                description: "`Standby`: only the primary takes writes. `Active`: every site does. Immutable. Default: Standby."
+                description: "`Standby`: only the primary takes writes. `Active`: every site does. Immutable."
                 enum:
                 - Standby
                 - Active
