@@ -132,12 +132,13 @@ async fn past_its_lease(stage: &Stage, machines: Machines, load: &LoadPod) -> Re
     Ok(scenario::roll(stage, load, TAG, Duration::from_secs(600)).await?)
 }
 
-/// The Pod that holds the operator's lease.
+/// The Pod that holds the operator's lease. After a rolling update, it waits until a Pod that is not terminating holds it.
 async fn leader(stage: &Stage) -> Result<String> {
     let ask = || async {
         let lease = stage.kube.get(&["lease", LEASE]).await?;
         let holder = lease["spec"]["holderIdentity"].as_str().unwrap_or_default();
-        let pods = stage.kube.list(&["pods", "-l", PODS]).await?;
+        let mut pods = stage.kube.list(&["pods", "-l", PODS]).await?;
+        pods.retain(|pod| pod["metadata"]["deletionTimestamp"].is_null());
         let pod = pods.iter().map(state::name).find(|pod| holder.starts_with(pod.as_str()));
         Ok(pod.ok_or_else(|| format!("the lease is held by {holder:?}")))
     };
