@@ -337,7 +337,7 @@ async fn many_writers_of_large_values_all_get_through() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_merge_that_meets_a_rotten_value_costs_no_replica() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_with_rare_elections().await;
     let value = vec![0xA7u8; 100_000];
     cluster.caller().put_once("k", value.clone(), 1).await.expect("written");
     cluster.wait_for_keys(1).await;

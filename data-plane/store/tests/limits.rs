@@ -115,7 +115,7 @@ async fn a_full_table_takes_deletes_and_no_puts_from_its_next_leader_and_after_a
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_asks_beyond_a_share_is_told_how_long_to_wait_and_by_a_follower_to_ask_the_leader() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_with_rare_elections().await;
     let caller = cluster.caller();
     caller.put_once("k", vec![0; 50_000], 1).await.expect("no quota yet");
     let quota = Some(v1::Quota { bytes_per_s: 100, ..Default::default() });
@@ -165,7 +165,7 @@ async fn a_follower_serves_within_the_bound_also_after_its_group_has_slept() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_is_cut_off_serves_only_those_who_allow_its_age() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with_rare_elections().await;
     cluster.caller().put_once("k", "v", 1).await.expect("written");
     let alone = (cluster.leader().await + 1) % 3;
     served_at(&cluster, alone, get("k", BoundedStale, 0)).await;

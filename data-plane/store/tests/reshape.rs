@@ -154,7 +154,7 @@ async fn a_split_that_races_with_its_cancellation_succeeds_only_if_the_range_has
 /// tikv#6460, #8034: a merge fails and a later one succeeds while a replica is away; the right shard never answers again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_slept_through_a_failed_merge_and_a_good_one_ends_equal() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with_rare_elections().await;
     prepared(&cluster).await;
     split(&cluster).await;
     let (left, right) = (cluster.agreed_leader(LEFT).await, cluster.agreed_leader(RIGHT).await);
@@ -206,7 +206,7 @@ async fn a_replica_that_slept_through_a_failed_merge_and_a_good_one_ends_equal()
 /// Scenario 5, tikv#8034: the leader of the merged shard still leads, and has its lease.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shard_that_was_merged_away_never_answers_with_its_old_value() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_with_rare_elections().await;
     prepared(&cluster).await;
     split(&cluster).await;
     assert!(caller(&cluster, RIGHT, 2).get("x").await.is_some());
@@ -259,7 +259,7 @@ async fn an_order_to_split_that_comes_before_the_heirs_are_made_loses_no_key() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_order_to_merge_a_shard_of_another_table_or_no_neighbour_freezes_nothing() {
     const OTHER: u64 = 13;
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with_rare_elections().await;
     prepared(&cluster).await;
     split(&cluster).await;
     let first = cluster.shard.clone();

@@ -70,6 +70,14 @@ impl Cluster {
         Self::start_on(count, tune, None).await
     }
 
+    /// Three stores that elect a new leader only after a long silence, for steps that cannot be repeated after an election.
+    pub async fn start_with_rare_elections() -> Cluster {
+        Self::start_tuned(3, |config| {
+            (config.raft.election_min_ms, config.raft.election_max_ms) = (5000, 6000)
+        })
+        .await
+    }
+
     /// Each store with a clock of its own.
     pub async fn start_with_clocks(count: usize) -> Cluster {
         Self::start_with(count, |_| {}, Disk::Simulated(None), || Clock::manual(START_MS)).await

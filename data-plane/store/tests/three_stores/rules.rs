@@ -23,6 +23,20 @@ async fn twins<T>(story: impl AsyncFn(Cluster) -> T) -> (T, T) {
     tokio::join!(Box::pin(twin(|_| {})), Box::pin(twin(without_rules)))
 }
 
+/// Like [`twins`], but starts over if a story returns `None` because an election has replaced the leader that it had chosen.
+async fn twins_with_one_leader<T>(story: impl AsyncFn(Cluster) -> Option<T>) -> (T, T) {
+    for _ in 0..5 {
+        if let (Some(with), Some(without)) = twins(&story).await {
+            return (with, without);
+        }
+    }
+    panic!("the leaders keep changing");
+}
+
+fn is_not_leader(error: &Option<v1::Error>) -> bool {
+    error.as_ref().is_some_and(|error| error.code() == v1::ErrorCode::NotLeader)
+}
+
 async fn report(cluster: &Cluster, at: usize) -> Option<v1::ReplicaReport> {
     let request = v1::ListReplicasRequest {
         authority: cluster.authority(cluster.nodes[at].store_id),
@@ -132,11 +146,14 @@ async fn members_of_which_no_majority_lives_are_refused_and_would_stop_the_shard
             refusal = tokio::time::timeout(PATIENCE, answer) => refusal.expect("it is refused or begun"),
             () = is_begun => None,
         };
+        if is_not_leader(&refused) {
+            return None;
+        }
         let patience = if refused.is_some() { PATIENCE } else { Duration::from_secs(2) };
         let written = tokio::time::timeout(patience, cluster.caller().put_once("k", "v", 2)).await;
-        (refused.map(|error| error.rule()), written.is_ok_and(|written| written.is_ok()))
+        Some((refused.map(|error| error.rule()), written.is_ok_and(|written| written.is_ok())))
     };
-    assert_eq!(twins(story).await, ((Some(Rule::NoQuorum), true), (None, false)));
+    assert_eq!(twins_with_one_leader(story).await, ((Some(Rule::NoQuorum), true), (None, false)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -148,11 +165,14 @@ async fn a_handover_to_a_replica_that_is_away_is_refused_and_would_cost_an_elect
         let order =
             v1::TransferLeaderRequest { authority, shard_id: SHARD, to_replica_id: 101 + away as u64 };
         let answer = cluster.admin(leader).transfer_leader(order).await.expect("an answer").into_inner();
+        if is_not_leader(&answer.error) {
+            return None;
+        }
         cluster.caller().put_once("k", "v", 2).await.expect("written in the end");
         let was_deposed = report(&cluster, leader).await.expect("it is there").term > term;
-        (answer.error.map(|error| error.rule()) == Some(Rule::LaggingLeader), was_deposed)
+        Some((answer.error.map(|error| error.rule()) == Some(Rule::LaggingLeader), was_deposed))
     };
-    let ((is_refused, _), without) = twins(story).await;
+    let ((is_refused, _), without) = twins_with_one_leader(story).await;
     assert!(is_refused && without == (false, true), "{is_refused} {without:?}");
 }
 
