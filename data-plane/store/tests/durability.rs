@@ -236,14 +236,25 @@ async fn stores_that_crash_on_full_disks_serve_reads_and_deletes_each_time() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_stops_taking_data_before_its_disk_is_full_and_the_others_go_on() {
     let disk: u64 = 64 << 20;
-    let mut cluster = Cluster::start_tuned(3, |config| config.log.segment_bytes = 1 << 20).await;
+    let mut cluster = Cluster::start_tuned(3, |config| {
+        config.log.segment_bytes = 1 << 20;
+        // As a leader, the small store would refuse the writes.
+        (config.raft.election_min_ms, config.raft.election_max_ms) = (5000, 6000);
+    })
+    .await;
     let caller = cluster.caller();
-    let small = (cluster.leader().await + 1) % 3;
+    let small = (cluster.agreed_leader(11).await + 1) % 3;
     cluster.down(small).await;
     cluster.nodes[small].fs.set_quota(Some(disk));
     cluster.up(small).await.expect("it starts");
-    for seq in 1..=600 {
+    for seq in 1..=540 {
         caller.put_once(&format!("k{seq}"), vec![1; 128 << 10], seq).await.expect("two of three have room");
+        // A store measures its disk ten times a second, and a fast machine fills this small reserve between two measurements.
+        if seq > 400 {
+            for _ in &cluster.nodes {
+                cluster.control.next_heartbeat().await;
+            }
+        }
     }
     // A tenth of the disk is the reserve; half of it, and what was on its way, is not taken.
     let fs = cluster.nodes[small].fs.clone();

@@ -23,10 +23,14 @@ async fn twins<T>(story: impl AsyncFn(Cluster) -> T) -> (T, T) {
     tokio::join!(Box::pin(twin(|_| {})), Box::pin(twin(without_rules)))
 }
 
-/// Like [`twins`], but starts over if a story returns `None` because an election has replaced the leader that it had chosen.
-async fn twins_with_one_leader<T>(story: impl AsyncFn(Cluster) -> Option<T>) -> (T, T) {
+/// Like [`twins`], but starts over if the results show that an election has replaced the leader that a story had chosen.
+async fn twins_with_one_leader<T>(
+    story: impl AsyncFn(Cluster) -> T,
+    shows_election: impl Fn(&T, &T) -> bool,
+) -> (T, T) {
     for _ in 0..5 {
-        if let (Some(with), Some(without)) = twins(&story).await {
+        let (with, without) = twins(&story).await;
+        if !shows_election(&with, &without) {
             return (with, without);
         }
     }
@@ -146,14 +150,15 @@ async fn members_of_which_no_majority_lives_are_refused_and_would_stop_the_shard
             refusal = tokio::time::timeout(PATIENCE, answer) => refusal.expect("it is refused or begun"),
             () = is_begun => None,
         };
-        if is_not_leader(&refused) {
-            return None;
-        }
         let patience = if refused.is_some() { PATIENCE } else { Duration::from_secs(2) };
         let written = tokio::time::timeout(patience, cluster.caller().put_once("k", "v", 2)).await;
-        Some((refused.map(|error| error.rule()), written.is_ok_and(|written| written.is_ok())))
+        (refused, written.is_ok_and(|written| written.is_ok()))
     };
-    assert_eq!(twins_with_one_leader(story).await, ((Some(Rule::NoQuorum), true), (None, false)));
+    let ((refusal, is_written), without) =
+        twins_with_one_leader(story, |with, without| is_not_leader(&with.0) || is_not_leader(&without.0))
+            .await;
+    assert_eq!((refusal.map(|error| error.rule()), is_written), (Some(Rule::NoQuorum), true));
+    assert_eq!(without, (None, false));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -165,15 +170,15 @@ async fn a_handover_to_a_replica_that_is_away_is_refused_and_would_cost_an_elect
         let order =
             v1::TransferLeaderRequest { authority, shard_id: SHARD, to_replica_id: 101 + away as u64 };
         let answer = cluster.admin(leader).transfer_leader(order).await.expect("an answer").into_inner();
-        if is_not_leader(&answer.error) {
-            return None;
-        }
         cluster.caller().put_once("k", "v", 2).await.expect("written in the end");
         let was_deposed = report(&cluster, leader).await.expect("it is there").term > term;
-        Some((answer.error.map(|error| error.rule()) == Some(Rule::LaggingLeader), was_deposed))
+        (answer.error, was_deposed)
     };
-    let ((is_refused, _), without) = twins_with_one_leader(story).await;
-    assert!(is_refused && without == (false, true), "{is_refused} {without:?}");
+    // Without the rule, the handover itself deposes the leader, which then answers `NotLeader`.
+    let (with, without) = twins_with_one_leader(story, |with, _| is_not_leader(&with.0)).await;
+    let is_refused =
+        |error: &Option<v1::Error>| error.as_ref().is_some_and(|e| e.rule() == Rule::LaggingLeader);
+    assert!(is_refused(&with.0) && !is_refused(&without.0) && without.1, "{with:?} {without:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
