@@ -1,6 +1,6 @@
 //! Whole stores that are encrypted: what their disks show, keys that are wrong, and keys that change.
 
-use crate::support::Cluster;
+use crate::support::{Cluster, PATIENCE};
 use prost::Message;
 use rand::{RngCore, SeedableRng};
 use std::collections::BTreeMap;
@@ -111,7 +111,12 @@ async fn files_that_tell(tune: fn(&mut Config)) -> Vec<String> {
     };
     let mut bulk =
         BulkClient::new(undb_runtime::rpc::channel(&cluster.nodes[0].address).expect("an address"));
-    assert_eq!(bulk.stage(stage).await.expect("an answer").into_inner().error, None);
+    // After a burst of writes, a store with a small disk is busy until it has measured its free space again.
+    let began = std::time::Instant::now();
+    while let Some(error) = bulk.stage(stage.clone()).await.expect("an answer").into_inner().error {
+        assert!(error.code() == v1::ErrorCode::ServerBusy && began.elapsed() < PATIENCE, "{error:?}");
+        cluster.control.next_heartbeat().await;
+    }
     let first = cluster.shard.clone();
     cluster.shard.shard_id = 12;
     cluster.shard.range = Some(v1::KeyRange { start: SECRET.into(), ..Default::default() });
