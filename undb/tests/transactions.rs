@@ -1,4 +1,4 @@
-//! Transactions across shards and tables, through the SDK and Redis. All tests use the shared cluster.
+//! Transactions across shards and tables, through the SDK and Redis. The tests in this file use the shared cluster.
 
 mod redis;
 

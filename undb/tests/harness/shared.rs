@@ -1,7 +1,9 @@
 //! The cluster for tests that break nothing. Each test creates tables with names of its own.
 //!
 //! A test needs its own cluster if it stops or reconfigures a process, changes users or settings, or looks at all tables or at
-//! the metrics. Leaders can move at any time here, because other tests create tables.
+//! the metrics. So does a test that sends very large requests, or many Redis commands that it cannot repeat: a proxy allows a
+//! command ten seconds, which the other tests can use up on a busy machine. Leaders can move at any time here, because other
+//! tests create tables.
 
 use super::{Dev, Poll, connect, must};
 use serde_json::{Value, json};
@@ -31,7 +33,11 @@ pub async fn table(name: &str, shards: u32) -> Table {
 }
 
 pub async fn table_with(name: &str, spec: Value) -> Table {
-    let client = client().await;
+    create_table(&client().await, name, spec).await
+}
+
+/// Creates a table in the client's cluster, and waits until it is ready.
+pub async fn create_table(client: &Client, name: &str, spec: Value) -> Table {
     let object =
         json!({"apiVersion": "undb.io/v1alpha1", "kind": "Table", "metadata": {"name": name}, "spec": spec});
     client.admin().apply(object.to_string(), false).await.expect("applied");

@@ -1,41 +1,59 @@
 //! Redis commands on keys without hash tags, in a table with eight shards.
 
-use crate::harness::shared::{client, dev, table};
-use crate::harness::{RedisClient, eventually, must};
+use crate::harness::shared::create_table;
+use crate::harness::{RedisClient, TempDev, connect, eventually, must};
 use futures::future::{LocalBoxFuture, join, join_all};
+use serde_json::json;
 use std::cell::Cell;
-use undb_sdk::Table;
+use undb_sdk::{Client, Table};
 
 /// A command is given as words that are separated by spaces, so the script has none.
 const TRANSFER: &str = "redis.call('SET',KEYS[1],redis.call('GET',KEYS[1])-1);\
     redis.call('SET',KEYS[2],redis.call('GET',KEYS[2])+1)";
 const ROUNDS: i64 = 6;
 
-async fn connect(table: &Table) -> RedisClient {
-    must(RedisClient::connect(&dev().resp, table.name()).await)
+/// A cluster with one table. Each test has its own, because another test's load could make a command time out.
+struct World {
+    dev: TempDev,
+    client: Client,
+    table: Table,
+}
+
+impl World {
+    async fn start(shards: u32) -> Self {
+        let dev = must(TempDev::start().await);
+        let client = connect(dev.endpoint()).await;
+        let spec = json!({"partitioning": {"type": "hash", "shards": shards}});
+        let table = create_table(&client, "redis", spec).await;
+        Self { dev, client, table }
+    }
+
+    async fn connect(&self) -> RedisClient {
+        must(RedisClient::connect(self.dev.resp(), self.table.name()).await)
+    }
 }
 
 #[tokio::test]
 async fn commands_on_several_keys_are_atomic_across_shards_and_hold_no_splits() {
-    let table = table("transactions-redis", 8).await;
+    let world = World::start(8).await;
     let keys = |prefix: &str| {
-        let keys = undb_load::key_of_each_shard(&table, prefix);
+        let keys = undb_load::key_of_each_shard(&world.table, prefix);
         assert_eq!(keys.len(), 8);
         keys
     };
-    mget_never_sees_part_of_an_mset(&table, &keys("set-")).await;
-    multi_and_scripts_keep_the_total(&table, &keys("account-")).await;
-    a_watched_key_of_another_shard_aborts_exec(&table, &keys("watched-")).await;
-    rename_moves_every_type(&table, &keys("renamed-")).await;
-    blocking_pops_wait_for_every_shard(&table, &keys("queue-")).await;
-    let found = client().await.admin().get("tables", table.name(), "").await.expect("the table");
+    mget_never_sees_part_of_an_mset(&world, &keys("set-")).await;
+    multi_and_scripts_keep_the_total(&world, &keys("account-")).await;
+    a_watched_key_of_another_shard_aborts_exec(&world, &keys("watched-")).await;
+    rename_moves_every_type(&world, &keys("renamed-")).await;
+    blocking_pops_wait_for_every_shard(&world, &keys("queue-")).await;
+    let found = world.client.admin().get("tables", world.table.name(), "").await.expect("the table");
     let object: serde_json::Value = found[0].parse().expect("JSON");
     assert!(object["status"]["splits"].is_null(), "{object}");
 }
 
 /// Runs `check` on the numbers that MGET returns, again and again until `writes` has ended.
-async fn read_during(table: &Table, keys: &[String], writes: impl Future, check: impl Fn(&[i64])) {
-    let (reader, is_over) = (connect(table).await, Cell::new(false));
+async fn read_during(world: &World, keys: &[String], writes: impl Future, check: impl Fn(&[i64])) {
+    let (reader, is_over) = (world.connect().await, Cell::new(false));
     let read = async {
         while !is_over.get() {
             check(&must(reader.query_patiently::<Vec<i64>>(&format!("MGET {}", keys.join(" "))).await));
@@ -52,28 +70,28 @@ fn mset(keys: &[String], value: i64) -> String {
     keys.iter().fold("MSET".into(), |line, key| format!("{line} {key} {value}"))
 }
 
-async fn mget_never_sees_part_of_an_mset(table: &Table, keys: &[String]) {
-    let redis = connect(table).await;
+async fn mget_never_sees_part_of_an_mset(world: &World, keys: &[String]) {
+    let redis = world.connect().await;
     must(redis.run(&mset(keys, 0)).await);
     let writer = async |first: i64| {
-        let redis = connect(table).await;
+        let redis = world.connect().await;
         for value in first..first + ROUNDS {
             must(redis.query_patiently::<()>(&mset(keys, value)).await);
         }
     };
     let check = |seen: &[i64]| assert!(seen.iter().all(|value| *value == seen[0]), "MGET returns {seen:?}");
-    read_during(table, keys, join_all([100, 200].map(writer)), check).await;
+    read_during(world, keys, join_all([100, 200].map(writer)), check).await;
     assert_eq!(must(redis.query::<i64>(&format!("MSETNX absent 1 {} 1", keys[7])).await), 0);
     assert_eq!(must(redis.query::<i64>(&format!("DEL absent {}", keys.join(" "))).await), 8);
 }
 
-async fn multi_and_scripts_keep_the_total(table: &Table, keys: &[String]) {
+async fn multi_and_scripts_keep_the_total(world: &World, keys: &[String]) {
     let keys = &keys[..3];
-    let redis = connect(table).await;
+    let redis = world.connect().await;
     must(redis.run(&mset(keys, 0)).await);
     // An attempt with an ambiguous outcome is repeated, so its transfer may be applied twice.
     let transfer = async |lines: &[String], ambiguous: &Cell<i64>| {
-        let redis = connect(table).await;
+        let redis = world.connect().await;
         for _ in 0..ROUNDS {
             ambiguous.set(ambiguous.get() + must(redis.write_patiently(lines).await));
         }
@@ -83,7 +101,7 @@ async fn multi_and_scripts_keep_the_total(table: &Table, keys: &[String]) {
     let (ambiguous_multis, ambiguous_scripts) = (Cell::new(0), Cell::new(0));
     let writes = join(transfer(&multi, &ambiguous_multis), transfer(&script, &ambiguous_scripts));
     let check = |seen: &[i64]| assert_eq!(seen.iter().sum::<i64>(), 0, "MGET returns {seen:?}");
-    read_during(table, keys, writes, check).await;
+    read_during(world, keys, writes, check).await;
     let balances: Vec<i64> = must(redis.query_patiently(&format!("MGET {}", keys.join(" "))).await);
     let (multis, scripts) = (-balances[0] / 10, balances[2]);
     assert_eq!(balances, [-10 * multis, 10 * multis - scripts, scripts]);
@@ -95,8 +113,8 @@ async fn multi_and_scripts_keep_the_total(table: &Table, keys: &[String]) {
     }
 }
 
-async fn a_watched_key_of_another_shard_aborts_exec(table: &Table, keys: &[String]) {
-    let (redis, other) = join(connect(table), connect(table)).await;
+async fn a_watched_key_of_another_shard_aborts_exec(world: &World, keys: &[String]) {
+    let (redis, other) = join(world.connect(), world.connect()).await;
     for is_disturbed in [true, false] {
         must(redis.run(&format!("WATCH {}", keys[7])).await);
         if is_disturbed {
@@ -110,8 +128,8 @@ async fn a_watched_key_of_another_shard_aborts_exec(table: &Table, keys: &[Strin
     }
 }
 
-async fn rename_moves_every_type(table: &Table, keys: &[String]) {
-    let redis = connect(table).await;
+async fn rename_moves_every_type(world: &World, keys: &[String]) {
+    let redis = world.connect().await;
     // Each value replaces the one before it, which has another type.
     for (kind, source) in crate::harness::REDIS_TYPES.into_iter().zip(keys) {
         must(redis.grow(kind, source, 40, 500).await);
@@ -125,8 +143,8 @@ async fn rename_moves_every_type(table: &Table, keys: &[String]) {
     }
 }
 
-async fn blocking_pops_wait_for_every_shard(table: &Table, keys: &[String]) {
-    let (consumer, producer) = join(connect(table), connect(table)).await;
+async fn blocking_pops_wait_for_every_shard(world: &World, keys: &[String]) {
+    let (consumer, producer) = join(world.connect(), world.connect()).await;
     let pop = format!("BLPOP {} 60", keys.join(" "));
     let push = async {
         // Either order is valid, but the pause makes it likely that BLPOP has to wait.
@@ -144,8 +162,8 @@ async fn blocking_pops_wait_for_every_shard(table: &Table, keys: &[String]) {
 
 #[tokio::test]
 async fn watch_notices_an_absent_key_that_any_client_has_created_and_deleted() {
-    let table = table("transactions-redis-absent", 1).await;
-    let (watcher, other) = (connect(&table).await, connect(&table).await);
+    let world = World::start(1).await;
+    let (watcher, other) = (world.connect().await, world.connect().await);
     let commits_after = async |change: LocalBoxFuture<'_, ()>| {
         must(watcher.run("WATCH k").await);
         change.await;
@@ -154,8 +172,8 @@ async fn watch_notices_an_absent_key_that_any_client_has_created_and_deleted() {
         must(watcher.query::<Option<Vec<i64>>>("EXEC").await).is_some()
     };
     let through_sdk = async |key: &'static str| {
-        table.put(key, "v").await.expect("a put");
-        table.delete(key).await.expect("a delete");
+        world.table.put(key, "v").await.expect("a put");
+        world.table.delete(key).await.expect("a delete");
     };
     assert!(!commits_after(Box::pin(through_sdk("k"))).await);
     let in_one_commit = async { must(other.transaction(&["SET k v".into(), "DEL k".into()]).await) };
@@ -172,9 +190,9 @@ async fn watch_notices_an_absent_key_that_any_client_has_created_and_deleted() {
 #[tokio::test]
 #[ignore = "slow: runs with --ignored, and in the scheduled run"]
 async fn a_script_that_lists_keys_and_creates_one_commits_on_a_busy_table() {
-    let (table, is_over) = (table("transactions-redis-listing", 2).await, Cell::new(false));
+    let (world, is_over) = (World::start(2).await, Cell::new(false));
     let write = async |number: usize| {
-        let redis = connect(&table).await;
+        let redis = world.connect().await;
         while !is_over.get() {
             must(redis.query_patiently::<()>(&format!("SET busy-{number} v")).await);
         }
@@ -182,7 +200,7 @@ async fn a_script_that_lists_keys_and_creates_one_commits_on_a_busy_table() {
     // The hash is large enough for an entry in the collector's registry, which the script's own turn covers.
     let script = "redis.call('KEYS','*');redis.call('HSET',KEYS[1],unpack(ARGV))";
     let create = async {
-        let redis = connect(&table).await;
+        let redis = world.connect().await;
         let fields: String = (0..70).map(|n| format!(" {n} v")).collect();
         for round in 0..3 {
             must(redis.query_patiently::<()>(&format!("EVAL {script} 1 new-{round}{fields}")).await);
@@ -196,7 +214,8 @@ async fn a_script_that_lists_keys_and_creates_one_commits_on_a_busy_table() {
 #[tokio::test]
 #[ignore = "slow: runs with --ignored, and in the scheduled run"]
 async fn a_hash_of_thirty_thousand_fields_replaces_another() {
-    let redis = connect(&table("transactions-redis-rename", 2).await).await;
+    let world = World::start(2).await;
+    let redis = world.connect().await;
     must(redis.grow("hash", "prices:new", 30_000, 4).await);
     must(redis.run("HSET prices old 1").await);
     let expected = must(redis.value("prices:new").await);
@@ -206,18 +225,19 @@ async fn a_hash_of_thirty_thousand_fields_replaces_another() {
 }
 
 #[tokio::test]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
 async fn past_the_limits_a_strict_proxy_refuses_a_del_and_answers_an_exists_from_a_snapshot() {
-    let table = table("transactions-redis-parts", 2).await;
+    let world = World::start(2).await;
     let config = undb_proxy::Config {
         resp: "127.0.0.1:0".into(),
         http: "127.0.0.1:0".into(),
-        endpoints: vec![dev().api.clone()],
-        tables: vec![table.name().into()],
+        endpoints: vec![world.dev.api.clone()],
+        tables: vec![world.table.name().into()],
         require_atomic_multi_key: true,
         ..Default::default()
     };
     let proxy = must(undb_proxy::start(config, Default::default(), crate::harness::store::shutdown()).await);
-    let redis = must(RedisClient::connect(&proxy.resp, table.name()).await);
+    let redis = must(RedisClient::connect(&proxy.resp, world.table.name()).await);
     must(redis.query_patiently::<()>("MSET 0 v 7 v 250000 v").await);
     let keys: String = (0..=undb_types::TRANSACTION_RECORDS_MAX).map(|n| format!(" {n}")).collect();
     let refusal = redis.run(&format!("DEL{keys}")).await.expect_err("it needs parts");
