@@ -2,7 +2,9 @@
 
 use super::{EAST, SitePair, WEST, kill_site};
 use crate::case::{Failure, Run, say};
-use crate::harness::{Cluster, Poll, Result, Site, SmallDisk, ensure, roles, temp_dir};
+use crate::harness::{
+    Cluster, Poll, Result, Site, SmallDisk, TempDev, ensure, roles, temp_dir, unused_address,
+};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -15,7 +17,7 @@ const DISK_BYTES: u64 = 1 << 30;
 /// This is less than the reserve of a store, so the stores refuse new data.
 const FREE_BYTES: u64 = 48 << 20;
 
-/// Runs three scenarios, each with new sites. They take a fixed time.
+/// Runs four scenarios, each with new sites. They take a fixed time.
 pub async fn run(_: Run) -> Result<String, Failure> {
     let dir = temp_dir(None)?;
     let disk = SmallDisk::mount(dir.path(), DISK_BYTES)
@@ -23,10 +25,12 @@ pub async fn run(_: Run) -> Result<String, Failure> {
     let results = [
         play("a forced recovery at the standby", None, recovered_standby).await,
         play("a forced recovery at the primary", None, recovered_primary).await,
+        play("a forced recovery at the primary of three active sites", None, recovered_primary_of_three)
+            .await,
         play("full disks at the standby", Some(&disk.at), async |pair| full_standby(pair, &disk).await).await,
     ];
     results.into_iter().collect::<Result<(), Failure>>()?;
-    Ok(format!("two forced recoveries and a failover with full disks; each kept all {} keys", 2 * KEYS))
+    Ok("three forced recoveries and a failover with full disks kept all keys".into())
 }
 
 async fn play(
@@ -141,6 +145,52 @@ async fn recovered_primary(SitePair { clusters, sites }: &mut SitePair) -> Resul
     east.good(&format!("link replay {TABLE} {TABLE}.jsonl")).await?;
     redis.expect_values("after the replay", &expected).await?;
     west.expect_copy_of(TABLE, east).await
+}
+
+/// West is repaired first. It must not relay the primary's new writes to south before south has saved its lost ones.
+async fn recovered_primary_of_three(SitePair { clusters, sites }: &mut SitePair) -> Result<()> {
+    let [east, west] = &*sites;
+    let dev = TempDev::start_with(&["--link", &unused_address()?]).await?;
+    let south = Site::new("south", &dev.api, &dev.resp, dev.dir())?;
+    east.table(TABLE, json!({"partitioning": {"type": "hash", "shards": 1}})).await?;
+    east.repeat(&format!("link add {TABLE} --to {} --active --wait 120", west.api)).await?;
+    for site in [west, east] {
+        // The first of these commands ends before every site has confirmed the new spec.
+        site.run(&format!("link add {TABLE} --to {} --to-site south --active --wait 1", south.api)).await?;
+    }
+    for site in [east, west, &south] {
+        site.await_phase(TABLE, "Replicating").await?;
+    }
+    let redis = east.redis(TABLE).await?;
+    let writes = async {
+        redis.repeat(&["MSET debit lost credit lost".into()]).await?;
+        west.catch_up(TABLE).await?;
+        south.catch_up(TABLE).await
+    };
+    roll_back(&mut clusters[EAST], east, [1, 2, 3], writes).await?;
+    add_stores(&mut clusters[EAST], &[4, 5], "default").await?;
+    west.await_phase(TABLE, "NeedsRepair").await?;
+    west.repair(TABLE, east).await?;
+    redis.repeat(&["SET debit new".into()]).await?;
+    west.catch_up(TABLE).await?;
+
+    let now_ms = undb_runtime::Clock::real().now_ms();
+    let has_met_west = |status: &Value| {
+        let west = &status["peers"][1];
+        west["watermarkMs"].as_u64() > Some(now_ms) || west["reason"].to_string().contains("forced recovery")
+    };
+    south.await_link(TABLE, "the changes of west to arrive or to wait", has_met_west).await?;
+    let marked = south.repair(TABLE, east).await?;
+    ensure!(marked.iter().eq(["credit", "debit"]), "south has saved the lost writes of {marked:?}");
+    east.refuses(&format!("link replay {TABLE} {}/{TABLE}.jsonl", dev.dir().display()), "debit\tskipped")
+        .await?;
+    let found: Vec<Option<String>> = redis.query("MGET debit credit").await?;
+    ensure!(found == [Some("new".into()), None], "the replay has left {found:?}");
+    for site in [west, &south] {
+        site.await_phase(TABLE, "Replicating").await?;
+        site.good(&format!("link verify {TABLE} --with east")).await?;
+    }
+    Ok(())
 }
 
 async fn full_standby(SitePair { clusters, sites }: &mut SitePair, disk: &SmallDisk) -> Result<()> {
