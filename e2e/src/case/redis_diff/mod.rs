@@ -67,7 +67,11 @@ fn find(program: &str) -> Option<PathBuf> {
 async fn crate_smoke(address: &str) -> Result<(), Failure> {
     let wrong = |e: redis::RedisError| Failure::Found(format!("the redis crate failed: {e}"));
     let client = redis::Client::open(format!("redis://{address}/")).map_err(wrong)?;
-    let mut connection = client.get_multiplexed_async_connection().await.map_err(wrong)?;
+    // The crate's default allows a reply half a second, which a busy machine can exceed.
+    let patience = Some(crate::harness::PATIENCE);
+    let config =
+        redis::AsyncConnectionConfig::new().set_connection_timeout(patience).set_response_timeout(patience);
+    let mut connection = client.get_multiplexed_async_connection_with_config(&config).await.map_err(wrong)?;
     let mut pipe = redis::pipe();
     pipe.cmd("SET").arg("crate").arg(b"\x00\xff".as_slice()).ignore();
     pipe.cmd("HSET").arg("crate:h").arg("f").arg(1).ignore();
