@@ -99,7 +99,8 @@ fn a_table_moves_pauses_and_comes_back_and_only_its_spec_says_where_it_belongs()
     assert_eq!((engines(&dev), dev.good(&["kv", "get", "--table", "t", "k"])), ([2, 0, 0], "v".into()));
     dev.good(&["kv", "put", "--table", "t", "later", "v"]);
     let ttl = |key| dev.good(&["kv", "ttl", "--table", "t", key]);
-    assert!(ttl("later").starts_with("35") || ttl("later").starts_with("36"), "{}", ttl("later"));
+    let left = ttl("later");
+    assert!(left.starts_with("35") || left.starts_with("36"), "{left}");
     assert!(!ttl("k").starts_with('3'), "{}", ttl("k"));
 }
 
