@@ -121,6 +121,23 @@ impl Site {
             .map(drop)
     }
 
+    /// Makes an active link of three sites, with this one as the primary, and waits until it replicates.
+    pub async fn link_active(&self, table: &str, second: &Site, third: &Site) -> Result<()> {
+        self.repeat(&format!("link add {table} --to {} --active --wait 120", second.api)).await?;
+        for site in [second, self] {
+            // The first of these commands ends before every site has confirmed the new spec.
+            site.run(&format!(
+                "link add {table} --to {} --to-site {} --active --wait 1",
+                third.api, third.name
+            ))
+            .await?;
+        }
+        for site in [self, second, third] {
+            site.await_phase(table, "Replicating").await?;
+        }
+        Ok(())
+    }
+
     /// Waits until the site reports that it has every write that the other site has acknowledged so far.
     pub async fn catch_up(&self, table: &str) -> Result<()> {
         let now_ms = undb_runtime::Clock::real().now_ms();

@@ -7714,8 +7714,16 @@ pub struct LinkRecord {
     /// A forced failover was refused in this term, and is not tried again.
     #[prost(uint64, tag = "31")]
     pub refused_term: u64,
+    /// The next two number the forced recoveries at primary sites, by their times where the clocks allow it. They need level 5.
+    ///
+    /// The last one at this site since it has joined.
+    #[prost(uint64, tag = "32")]
+    pub own_recovery: u64,
+    /// The last one that its source had passed. Unset if an older version has recorded the join.
+    #[prost(uint64, optional, tag = "33")]
+    pub inherited_recovery: ::core::option::Option<u64>,
 }
-/// The request of Admin.ChangeLink, and the metadata command. Repeating a change has no further effect.
+/// The request of Admin.ChangeLink, and the metadata command. Repeating a change does no harm.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeLinkRequest {
     #[prost(uint64, tag = "1")]

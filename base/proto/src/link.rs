@@ -13,6 +13,20 @@ impl v1::LinkRecord {
     pub fn has_refused_failover(&self) -> bool {
         self.refused_term == self.term && self.opened_term != self.term
     }
+
+    /// Returns the last forced recovery at a primary site that this site's data has passed, or 0.
+    pub fn last_recovery(&self) -> u64 {
+        self.own_recovery.max(self.inherited_recovery.unwrap_or(0))
+    }
+
+    /// Returns true if this site has none of the writes that a forced recovery at a primary site has discarded. After a join that an
+    /// older version has recorded, only its time shows that.
+    pub fn has_passed(&self, recovery: u64) -> bool {
+        match self.inherited_recovery {
+            None if self.joined_ms == 0 => true,
+            inherited => self.own_recovery.max(inherited.unwrap_or(self.joined_ms)) >= recovery,
+        }
+    }
 }
 
 impl From<LinkRole> for v1::LinkRole {

@@ -83,6 +83,8 @@ pub enum Feature {
     TableCursors,
     /// A tenant's limits and default quota. An older metadata member would accept the commands that a limit refuses.
     TenantQuotas,
+    /// A link records which forced recoveries at its primary sites this site's data has passed.
+    LinkRecoveries,
 }
 
 impl Feature {
@@ -125,6 +127,7 @@ impl Feature {
             Self::WholeValues => 5,
             Self::TableCursors => 5,
             Self::TenantQuotas => 5,
+            Self::LinkRecoveries => 5,
         }
     }
 

@@ -15,6 +15,10 @@
 //! third site that returns later therefore still finds the fork point. A shard that is recovered by force records the loss of
 //! its own writes in the same way.
 //!
+//! A forced recovery at the primary expires the cursors of all other sites, so each needs a repair. The link records number these
+//! recoveries, and a repair inherits the number of its source. A site thus learns of a recovery from any site that could relay later
+//! writes to it, even if the primary is unreachable.
+//!
 //! A write can also arrive through a third site, ahead of its writer's mark. The mark of the relaying site therefore keeps the
 //! highest version that arrived in this way. If the new primary has replaced a record between the two, the repair reports it as
 //! *maybe lost*. Holding such writes back would remove the doubt, but would stall the relaying site's cursor for as long as

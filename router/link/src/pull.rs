@@ -169,8 +169,7 @@ impl Pull {
             joined_ms: *joined_ms,
             own_from_ms: match () {
                 () if !self.linked.is_ready() => 0,
-                // Writes that a recovery has lost must not be mixed with those that were made since.
-                () if own.is_active || self.current.borrow().may_be_primary(own.site as u8) => own.joined_ms,
+                () if self.current.borrow().omits_lost_writes() => own.joined_ms,
                 () => own.joined_ms.max(own.recovered_ms),
             },
             bytes_per_second: self.linked.spec.bytes_per_second.map_or(0, |rate| rate.bytes()),

@@ -49,6 +49,9 @@ pub(crate) async fn attempt(
     if !is_current || seal(table, own.term, Instant::now() + SEAL_WAIT).await?.is_none() {
         return Ok(None);
     }
+    if !own.has_passed(source.record.last_recovery()) || !source.record.has_passed(own.last_recovery()) {
+        return Ok(Some("only one of the sites has the writes that a forced recovery has discarded".into()));
+    }
     let marks = table_marks(table).await?;
     // The new primary completes its own changes, but not necessarily those of a site that is gone.
     if marks.sites.iter().any(|(id, mark)| mark.is_unsettled && *id != peer.site.id) {

@@ -32,10 +32,6 @@ pub(crate) struct Remote {
     inbound: Arc<Inbound>,
     /// When the site joined the link, as far as the progress is concerned.
     joined_ms: Option<u64>,
-    /// The last forced recovery that the site has reported. It is kept while the site is unreachable.
-    recovered_ms: u64,
-    /// The stream is stopped until this site has read past a forced recovery at the primary.
-    pub is_held: bool,
     stream: Option<(JoinHandle<()>, StreamSettings)>,
     stop: CancellationToken,
 }
@@ -55,8 +51,6 @@ impl Remote {
             greeting,
             inbound,
             joined_ms: None,
-            recovered_ms: 0,
-            is_held: false,
             stream: None,
             stop: CancellationToken::new(),
         }
@@ -68,11 +62,6 @@ impl Remote {
 
     pub fn is_streaming(&self) -> bool {
         self.stream.as_ref().is_some_and(|(task, _)| !task.is_finished())
-    }
-
-    /// Returns true if the site was recovered by force, and its own stream has not yet shown that it kept what this site had read.
-    pub fn has_unconfirmed_recovery(&self) -> bool {
-        self.recovered_ms > self.progress().watermark_ms
     }
 
     /// The stream first completes the group that it is writing.
@@ -106,7 +95,6 @@ impl Remote {
         else {
             return Ok(());
         };
-        self.recovered_ms = greeting.record.recovered_ms;
         // The application may run here after a switchover. A new site hears this before its first copy.
         if greeting.state.splits_blocked && !table.splits_blocked() {
             table.hold_splits().await?;
@@ -129,8 +117,7 @@ impl Remote {
         table: &Table,
     ) {
         let settings = (linked.record.stage, linked.spec.bytes_per_second, linked.has_marks);
-        let is_reading = matches!(linked.record.stage(), LinkStage::Copying | LinkStage::Ready);
-        if linked.spec.paused || self.is_held || !is_reading {
+        if linked.spec.paused || !matches!(linked.record.stage(), LinkStage::Copying | LinkStage::Ready) {
             return self.end_stream();
         }
         let Ok(Greeting { record: other, .. }) = &self.greeting else { return };
@@ -232,6 +219,20 @@ impl Remote {
                 State::NeedsRepair,
                 format!("it may have writes that this site lacks; {}", repair(source, &self.site.name)),
             ),
+            LinkStage::Ready if linked.is_parted_by_recovery(other) => {
+                let is_behind = !linked.record.has_passed(other.last_recovery());
+                let advice = match [own, &self.site.name].contains(&&primary) {
+                    true => repair_standby,
+                    false => repair(&primary, if is_behind { own } else { &self.site.name }),
+                };
+                let who = if is_behind { "this site" } else { "it" };
+                (
+                    State::NeedsRepair,
+                    format!(
+                        "{who} may have writes that a forced recovery at the primary has discarded; {advice}"
+                    ),
+                )
+            }
             _ if !linked.can_read(other) => (
                 State::Waiting,
                 "it has no complete copy of the table yet; `undb get links` there says why".into(),
@@ -246,12 +247,6 @@ impl Remote {
                 (State::NeedsRepair, format!("{}; {repair_standby}", progress.broken))
             }
             _ if linked.spec.paused && !self.is_streaming() => (State::Paused, "spec.paused is set".into()),
-            _ if self.is_held => (
-                State::Waiting,
-                format!(
-                    "its changes wait until this site has caught up with the forced recovery at site {primary}"
-                ),
-            ),
             _ if progress.ahead_ms > 0 => (
                 State::ClockAhead,
                 format!(

@@ -95,6 +95,23 @@ impl Linked {
     pub fn can_read(&self, other: &LinkRecord) -> bool {
         other.stage() == LinkStage::Ready
             && (other.origin, other.data_term) == (self.record.origin, self.record.data_term)
+            && !self.is_parted_by_recovery(other)
+    }
+
+    /// Returns true if another site and this one are on different sides of a forced recovery at a primary site.
+    ///
+    /// The one that needs a repair must not read the other, whose new writes would replace lost ones before the repair has saved
+    /// them. Nor may it be read, because it relays lost writes, except by the site that has made them.
+    pub fn is_parted_by_recovery(&self, other: &LinkRecord) -> bool {
+        let own = &self.record;
+        let needed =
+            if self.omits_lost_writes() { own.inherited_recovery.unwrap_or(0) } else { own.last_recovery() };
+        !own.has_passed(other.last_recovery()) || !other.has_passed(needed)
+    }
+
+    /// Returns true if this site must not get back the writes that a recovery has taken from it, because it may have made others since.
+    pub fn omits_lost_writes(&self) -> bool {
+        self.record.is_active || self.may_be_primary(self.record.site as u8)
     }
 
     /// Returns what this site tells the others.
@@ -347,6 +364,36 @@ fn publish(link: &watch::Sender<Arc<Linked>>, next: Arc<Linked>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use undb_types::link_term;
+
+    /// Site 1 is the primary, and has had the recovery 100.
+    fn site(id: u32, is_active: bool, inherited: u64) -> Linked {
+        let record = LinkRecord {
+            site: id,
+            is_active,
+            stage: LinkStage::Ready.into(),
+            term: link_term(1, 1),
+            joined_ms: 1,
+            own_recovery: if id == 1 { 100 } else { 0 },
+            inherited_recovery: Some(inherited),
+            ..Default::default()
+        };
+        Linked { table_id: 1, revision: 1, record, spec: Default::default(), report: None, has_marks: true }
+    }
+
+    #[test]
+    fn a_site_with_lost_writes_reads_no_site_without_them_and_only_their_writer_reads_it() {
+        for is_active in [false, true] {
+            let mut sites = [(1, 0), (2, 100), (3, 0)].map(|(id, inherited)| site(id, is_active, inherited));
+            let readable = |sites: &[Linked; 3]| {
+                sites.each_ref().map(|own| sites.each_ref().map(|other| own.can_read(&other.record)))
+            };
+            assert_eq!(readable(&sites), [[true, true, true], [true, true, false], [false, false, true]]);
+            sites.iter_mut().for_each(|site| site.record.term = link_term(2, 2));
+            let after_switchover = [[true, true, is_active], [true, true, false], [false, false, true]];
+            assert_eq!(readable(&sites), after_switchover);
+        }
+    }
 
     #[test]
     fn a_watermark_in_the_future_is_not_reported_and_gives_way_to_a_true_one() {

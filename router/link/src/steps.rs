@@ -184,7 +184,8 @@ async fn accept(linked: &Linked, table: &Table, remotes: &[Remote]) -> Result<St
         return Ok(Step::Record(Change::Accept(first)));
     }
     let whole = greetings.iter().filter(|(_, other)| other.record.stage() == LinkStage::Ready);
-    let Some((name, source)) = whole.max_by_key(|(_, other)| other.record.data_term) else {
+    let newest = whole.max_by_key(|(_, other)| (other.record.data_term, other.record.last_recovery()));
+    let Some((name, source)) = newest else {
         return Ok(Step::Wait("no other site has a complete copy of the table".into()));
     };
     if has_records {
@@ -285,6 +286,9 @@ fn unsealed(linked: &Linked, remote: &Remote) -> Option<String> {
         _ if linked.is_unrelated_to(&other.record) => "its table has another history",
         _ if !other.has_same_sites => "its spec.sites lists other sites",
         None => "it has not stopped taking writes yet",
+        Some(_) if !linked.record.has_passed(other.record.last_recovery()) => {
+            "this site was not repaired after a forced recovery at the primary; repair it, or force a failover"
+        }
         Some(_) if is_only_former_primary && !linked.can_read(&other.record) => {
             "it was the primary, but has no complete copy any more; let it finish, or force a failover"
         }

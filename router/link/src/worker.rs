@@ -13,7 +13,6 @@ use tokio::time::Instant;
 use undb_proto::v1::peer_report::State;
 use undb_proto::v1::{self, LinkStage};
 use undb_sdk::Table;
-use undb_types::site_of;
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// With many links, rounds become less frequent, but their reports must not expire.
@@ -158,13 +157,7 @@ impl Worker {
             self.known.remotes.iter().for_each(|remote| remote.progress().failure = explain(&error));
         }
         let Knowledge { inbound, remotes, obstacle, .. } = &mut self.known;
-        // Another site relays what the primary has written since its recovery. That could replace lost writes before a repair
-        // has saved them, and a replay would then restore only a part of their transaction.
-        let is_primary = |remote: &Remote| remote.site.id == site_of(linked.record.term);
-        let may_have_lost_writes = linked.is_ready()
-            && remotes.iter().any(|remote| is_primary(remote) && remote.has_unconfirmed_recovery());
         for remote in remotes.iter_mut() {
-            remote.is_held = may_have_lost_writes && !is_primary(remote);
             remote.keep_stream(&self.site, linked, &self.link, &table);
         }
         if linked.record.stage() == LinkStage::NeedsRepair {

@@ -31,14 +31,7 @@ async fn fail_over_after_a_relay(dir: &Path) -> Result<()> {
     let ((mut east_dev, east), (_west_dev, west), (_south_dev, south)) =
         tokio::try_join!(start("east", dir), start("west", dir), start("south", dir))?;
     east.table(TABLE, json!({"replication": {"factor": 1}})).await?;
-    east.repeat(&format!("link add {TABLE} --to {} --active --wait 120", west.api)).await?;
-    for site in [&west, &east] {
-        // The first of these commands ends before every site has confirmed the new spec.
-        site.run(&format!("link add {TABLE} --to {} --to-site south --active --wait 1", south.api)).await?;
-    }
-    for site in [&east, &west, &south] {
-        site.await_phase(TABLE, "Replicating").await?;
-    }
+    east.link_active(TABLE, &west, &south).await?;
 
     let old = east.redis(TABLE).await?;
     pause(&west).await?;

@@ -48,10 +48,18 @@ impl State {
             // The removal hides the stage, so this is what shows that the copy is incomplete.
             link.joined_ms = 0;
         }
+        table.link.iter_mut().for_each(|link| self.omit_unsupported_recoveries(link));
         if role_of(&table) != role_of(&known) {
             table.options_revision = revision;
         }
         if table == known { unchanged(table_result(known)) } else { self.finish_table(table) }
+    }
+
+    /// Older metadata members do not know these fields, and all members must have the same state.
+    pub(super) fn omit_unsupported_recoveries(&self, link: &mut LinkRecord) {
+        if !self.allows(Feature::LinkRecoveries) {
+            (link.own_recovery, link.inherited_recovery) = (0, None);
+        }
     }
 }
 
@@ -136,6 +144,7 @@ fn take_step(link: &mut LinkRecord, step: Change, revision: u64) -> Result<(), R
     match (step, link.stage()) {
         (Change::Accept(first), LinkStage::Pending) if first.joined_ms > 0 && site_of(link.term) == own => {
             (link.origin, link.joined_ms, link.opened_term) = (first.origin, first.joined_ms, link.term);
+            link.inherited_recovery = Some(0);
             link.set_stage(LinkStage::Ready);
         }
         (Change::Accept(source), LinkStage::Pending) if source.joined_ms == 0 => {
@@ -166,7 +175,7 @@ fn take_step(link: &mut LinkRecord, step: Change, revision: u64) -> Result<(), R
             check_history(link, revision);
         }
         (Change::RecoveredMs(time_ms), stage) => {
-            link.recovered_ms = link.recovered_ms.max(time_ms);
+            note_recovery(link, time_ms);
             if stage == LinkStage::Repairing {
                 // The recovery may undo a part of the repair, which must therefore start again.
                 link.fence = revision;
@@ -197,12 +206,23 @@ fn take_step(link: &mut LinkRecord, step: Change, revision: u64) -> Result<(), R
     Ok(())
 }
 
+/// Records that shards of the table lose their latest writes. If this site was the primary, other sites may still have those.
+pub(super) fn note_recovery(link: &mut LinkRecord, time_ms: u64) {
+    link.recovered_ms = link.recovered_ms.max(time_ms);
+    let was_primary = link.opened_term == link.term || link.former_primaries & 1 << link.site != 0;
+    if was_primary && link.stage() == LinkStage::Ready {
+        link.own_recovery = time_ms.max(link.last_recovery() + 1);
+    }
+}
+
 /// Takes over the history of the site from which this one is filled.
 fn adopt(link: &mut LinkRecord, source: &LinkRecord) {
     if link.origin != source.origin {
         link.forced_term = 0;
     }
     (link.origin, link.data_term) = (source.origin, source.data_term);
+    link.own_recovery = 0;
+    link.inherited_recovery = Some(source.own_recovery).filter(|own| *own > 0).or(source.inherited_recovery);
     link.forced_term = link.forced_term.max(source.forced_term);
     raise_term(link, source.term);
 }
@@ -293,5 +313,38 @@ mod tests {
         assert!(changed(Some(repairing.clone()), Change::Join(west.clone()), east.fence, 9).is_err());
         let east = after(&repairing, Change::Join(west));
         assert_eq!((east.stage(), access(&east)), (LinkStage::Ready, SiteAccess::Standby));
+    }
+
+    fn repaired(link: &LinkRecord, source: &LinkRecord, joined_ms: u64) -> LinkRecord {
+        let repairing = after(link, Change::Enter(LinkStage::Repairing.into()));
+        after(&repairing, Change::Join(LinkRecord { joined_ms, ..source.clone() }))
+    }
+
+    #[test]
+    fn a_site_passes_a_recovery_at_the_primary_only_by_a_repair_from_a_site_that_has_passed_it() {
+        let (mut east, mut west) = pair();
+        // The clock of the primary is wrong in both directions, and each repair has the time 500.
+        for time_ms in [100, 9_000, 50, 50] {
+            east = after(&east, Change::RecoveredMs(time_ms));
+            let (recovery, south) = (east.last_recovery(), west.clone());
+            west = repaired(&after(&west, Change::Hear(east.clone())), &south, 500);
+            assert!(east.has_passed(recovery) && !west.has_passed(recovery), "at {time_ms}");
+            west = repaired(&west, &east, 500);
+            assert_eq!(
+                (west.last_recovery(), repaired(&south, &west, 500).last_recovery()),
+                (recovery, recovery)
+            );
+        }
+        let recovered_standby = after(&west, Change::RecoveredMs(10_000));
+        assert!(east.has_passed(recovered_standby.last_recovery()));
+    }
+
+    #[test]
+    fn a_repair_by_an_older_version_passes_the_recoveries_before_its_time() {
+        let (east, west) = pair();
+        let east = after(&east, Change::RecoveredMs(100));
+        let source = LinkRecord { own_recovery: 0, inherited_recovery: None, ..east.clone() };
+        let passed = [50, 150].map(|ms| repaired(&west, &source, ms).has_passed(east.last_recovery()));
+        assert_eq!(passed, [false, true]);
     }
 }

@@ -153,7 +153,8 @@ impl State {
         }
         if let Some(link) = table.link.as_mut().filter(|_| self.allows(Feature::AdoptedOptions)) {
             // The other sites must treat the empty shards like those of a forced recovery.
-            link.recovered_ms = link.recovered_ms.max(self.now_ms);
+            super::link::note_recovery(link, self.now_ms);
+            self.omit_unsupported_recoveries(link);
         }
         let state = TableState::TableCreating as i32;
         let (result, change) = self.finish_table(v1::TableRecord { state, ..table })?;

@@ -30,7 +30,7 @@ pub async fn run(_: Run) -> Result<String, Failure> {
         play("full disks at the standby", Some(&disk.at), async |pair| full_standby(pair, &disk).await).await,
     ];
     results.into_iter().collect::<Result<(), Failure>>()?;
-    Ok("three forced recoveries and a failover with full disks kept all keys".into())
+    Ok("three forced recoveries and a failover with full disks, after which the sites were equal".into())
 }
 
 async fn play(
@@ -147,25 +147,21 @@ async fn recovered_primary(SitePair { clusters, sites }: &mut SitePair) -> Resul
     west.expect_copy_of(TABLE, east).await
 }
 
-/// West is repaired first. It must not relay the primary's new writes to south before south has saved its lost ones.
+/// West is repaired first. It must not relay the primary's new writes to south before south has saved its lost ones,
+/// although south has not heard of the recovery and cannot reach the primary.
 async fn recovered_primary_of_three(SitePair { clusters, sites }: &mut SitePair) -> Result<()> {
     let [east, west] = &*sites;
-    let dev = TempDev::start_with(&["--link", &unused_address()?]).await?;
+    let mut dev = TempDev::start_with(&["--link", &unused_address()?]).await?;
     let south = Site::new("south", &dev.api, &dev.resp, dev.dir())?;
     east.table(TABLE, json!({"partitioning": {"type": "hash", "shards": 1}})).await?;
-    east.repeat(&format!("link add {TABLE} --to {} --active --wait 120", west.api)).await?;
-    for site in [west, east] {
-        // The first of these commands ends before every site has confirmed the new spec.
-        site.run(&format!("link add {TABLE} --to {} --to-site south --active --wait 1", south.api)).await?;
-    }
-    for site in [east, west, &south] {
-        site.await_phase(TABLE, "Replicating").await?;
-    }
+    east.link_active(TABLE, west, &south).await?;
     let redis = east.redis(TABLE).await?;
     let writes = async {
         redis.repeat(&["MSET debit lost credit lost".into()]).await?;
         west.catch_up(TABLE).await?;
-        south.catch_up(TABLE).await
+        south.catch_up(TABLE).await?;
+        dev.process.kill();
+        Ok(())
     };
     roll_back(&mut clusters[EAST], east, [1, 2, 3], writes).await?;
     add_stores(&mut clusters[EAST], &[4, 5], "default").await?;
@@ -173,6 +169,9 @@ async fn recovered_primary_of_three(SitePair { clusters, sites }: &mut SitePair)
     west.repair(TABLE, east).await?;
     redis.repeat(&["SET debit new".into()]).await?;
     west.catch_up(TABLE).await?;
+    clusters[EAST].process("link")?.kill();
+    dev.process.start()?;
+    dev.process.wait_ready().await?;
 
     let now_ms = undb_runtime::Clock::real().now_ms();
     let has_met_west = |status: &Value| {
@@ -180,6 +179,9 @@ async fn recovered_primary_of_three(SitePair { clusters, sites }: &mut SitePair)
         west["watermarkMs"].as_u64() > Some(now_ms) || west["reason"].to_string().contains("forced recovery")
     };
     south.await_link(TABLE, "the changes of west to arrive or to wait", has_met_west).await?;
+    clusters[EAST].process("link")?.start()?;
+    let has_met_east = |status: &Value| status["peers"][0]["reason"].to_string().contains("forced recovery");
+    south.await_link(TABLE, "the answer of east", has_met_east).await?;
     let marked = south.repair(TABLE, east).await?;
     ensure!(marked.iter().eq(["credit", "debit"]), "south has saved the lost writes of {marked:?}");
     east.refuses(&format!("link replay {TABLE} {}/{TABLE}.jsonl", dev.dir().display()), "debit\tskipped")
