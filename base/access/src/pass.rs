@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use undb_proto::v1;
-use undb_types::{KeyRange, Partitioning, hash_key_start, key_prefix, prefix_end};
+use undb_types::{KeyPrefixes, KeyRange, Partitioning, hash_key_start, key_prefix, prefix_end};
 
 /// What stands before the hash key in a hash table.
 const HASH_LEN: usize = 8;
@@ -67,6 +67,12 @@ impl Pass {
     pub fn allows_hash_key(&self, verb: Verb, hash_key: &[u8]) -> bool {
         let escaped = key_prefix(hash_key);
         self.prefixes(verb).iter().any(|prefix| escaped.starts_with(prefix))
+    }
+
+    /// Returns the encoded keys that are allowed, or `None` if all are.
+    pub fn filter(&self, verb: Verb) -> Option<KeyPrefixes> {
+        let offset = if self.ticket.partitioning() == v1::Partitioning::Hash { HASH_LEN as u8 } else { 0 };
+        (!self.allows_all(verb)).then(|| KeyPrefixes::new(offset, self.prefixes(verb).to_vec()))
     }
 
     /// True when every key that can lie in the range is allowed.

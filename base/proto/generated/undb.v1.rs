@@ -685,8 +685,20 @@ pub struct ScanRequest {
     /// For the consistencies MARKED and PINNED.
     #[prost(fixed64, tag = "9")]
     pub moment: u64,
+    /// The `filter` of the Check. It is ignored below level 5, and does not affect the records.
+    #[prost(message, optional, tag = "10")]
+    pub check_filter: ::core::option::Option<KeyPrefixes>,
     #[prost(uint32, tag = "90")]
     pub staleness_ms: u32,
+}
+/// The encoded keys that have one of the prefixes after their first `offset` bytes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyPrefixes {
+    /// At most 255.
+    #[prost(uint32, tag = "1")]
+    pub offset: u32,
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub prefixes: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ScanResponse {
@@ -830,6 +842,9 @@ pub struct TurnRequest {
     /// The turn covers all keys of the shard. It needs the right to the whole table.
     #[prost(bool, tag = "6")]
     pub covers_shard: bool,
+    /// The turn also covers these keys. It needs the right to the whole table.
+    #[prost(message, optional, tag = "7")]
+    pub filter: ::core::option::Option<KeyPrefixes>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TurnResponse {
@@ -1225,6 +1240,9 @@ pub struct Check {
     pub shard_id: u64,
     #[prost(uint64, tag = "7")]
     pub index: u64,
+    /// If it has prefixes, only these keys of the range count. It needs level 5.
+    #[prost(message, optional, tag = "8")]
+    pub filter: ::core::option::Option<KeyPrefixes>,
 }
 /// Repeats checks of the header's shard without a log entry. It is a linearizable read, and needs the right to read.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -1,7 +1,7 @@
 //! Conversions between wire messages and the words.
 
 use crate::v1;
-use undb_types::{Epoch, KeyRange, Positions};
+use undb_types::{Epoch, KeyPrefixes, KeyRange, Positions};
 
 impl From<Epoch> for v1::Epoch {
     fn from(e: Epoch) -> Self {
@@ -24,6 +24,30 @@ impl From<KeyRange> for v1::KeyRange {
 impl From<v1::KeyRange> for KeyRange {
     fn from(r: v1::KeyRange) -> Self {
         Self { start: r.start, end: r.end }
+    }
+}
+
+impl From<&KeyPrefixes> for v1::KeyPrefixes {
+    fn from(set: &KeyPrefixes) -> Self {
+        Self { offset: set.offset().into(), prefixes: set.prefixes().to_vec() }
+    }
+}
+
+impl v1::KeyPrefixes {
+    /// Returns `None` if there are no prefixes, or if the offset is too large.
+    pub fn to_set(&self) -> Option<KeyPrefixes> {
+        Some(KeyPrefixes::new(self.offset.try_into().ok()?, self.prefixes.clone()))
+            .filter(|set| !set.is_empty())
+    }
+}
+
+impl v1::Check {
+    /// Returns what its keys and prefixes count against the limits of a transaction.
+    pub fn key_bytes(&self) -> usize {
+        let prefixes = self.filter.iter().flat_map(|filter| &filter.prefixes);
+        self.start.len()
+            + self.end.len()
+            + prefixes.map(|prefix| size_of_val(prefix) + prefix.len()).sum::<usize>()
     }
 }
 

@@ -85,6 +85,8 @@ pub enum Feature {
     TenantQuotas,
     /// A link records which forced recoveries at its primary sites this site's data has passed.
     LinkRecoveries,
+    /// Checks that cover only some keys of their range. An older replica could not read them from the log.
+    FilteredChecks,
 }
 
 impl Feature {
@@ -128,6 +130,7 @@ impl Feature {
             Self::TableCursors => 5,
             Self::TenantQuotas => 5,
             Self::LinkRecoveries => 5,
+            Self::FilteredChecks => 5,
         }
     }
 

@@ -5,6 +5,7 @@
 pub mod graph_catalog;
 mod id;
 mod key;
+mod key_prefixes;
 mod level;
 mod limit;
 mod link;
@@ -23,6 +24,7 @@ pub use key::{
     KeyError, KeyRange, Partitioning, decode_key, encode_key, encode_keys, hash_key_start, hash_split_points,
     is_encoded_key, key_prefix, prefix_end, split_point,
 };
+pub use key_prefixes::KeyPrefixes;
 pub use level::{Feature, LEVEL};
 pub use limit::{
     BATCH_BYTES_MAX, BATCH_LEN_MAX, KEY_BYTES_MAX, LARGE_BATCH_LEN_MAX, MERGE_BYTES_MAX,

@@ -171,6 +171,26 @@ fn merged_writes_keep_their_format() {
 }
 
 #[test]
+fn filtered_checks_keep_their_format() {
+    let filter = Some(undb_types::KeyPrefixes::new(8, vec!["ann/".into(), "bob/".into()]));
+    let check =
+        Check { start: "a".into(), end: "b".into(), filter, count: 2, position: 3, ..Check::default() };
+    let command = Command::from(TransactionCommand::Decide(Decide {
+        attempt: AttemptId { clock: 4, nonce: 5 },
+        anchor: "a".into(),
+        part: Part { checks: vec![check], ..Part::default() },
+        participants: Vec::new(),
+        refusal: None,
+        wants_results: false,
+        results: None,
+    }));
+    let header = EntryHeader { now_ms: 1, ..Default::default() };
+    let payload = golden("commands-filtered.hex", &encode(header, std::slice::from_ref(&command)));
+    assert_eq!(decode(&payload).expect("a valid entry").commands[0].command, command);
+    assert!((0..payload.len()).all(|len| decode(&payload.slice(..len)).is_err()));
+}
+
+#[test]
 fn a_newer_version_is_refused_with_both_versions() {
     let mut payload = encode(HEADER, &every_command()).to_vec();
     payload[0] = FORMAT_VERSION + 1;

@@ -5,7 +5,7 @@ mod turns;
 pub use turns::at_level_3;
 
 use crate::Failure;
-use crate::keyspace::{Answer, CheckedKeys, Fields, Found, Keyspace, Marks, Omitted, Turn, Walk, Walked};
+use crate::keyspace::{Answer, CheckedKeys, Fields, Found, Keyspace, Marks, Turn, Walk, Walked};
 use crate::semantics::{changed, holds};
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
@@ -18,7 +18,9 @@ use undb_proto::v1::{self, mutation::Op};
 use undb_sdk::{
     Batch, Change, Check, ErrorCode, Key, Mutation, Partitioning, Record, TurnExtent, TurnMode, WriteOutcome,
 };
-use undb_types::{Feature, TRANSACTION_BYTES_MAX, TRANSACTION_RECORDS_MAX, decode_key, encode_key};
+use undb_types::{
+    Feature, KeyPrefixes, TRANSACTION_BYTES_MAX, TRANSACTION_RECORDS_MAX, decode_key, encode_key,
+};
 
 #[derive(Default)]
 pub struct Memory {
@@ -60,7 +62,7 @@ pub struct Memory {
     /// It can pin snapshots.
     pub keeps_snapshots: AtomicBool,
     /// What its long turns leave out, as they would for a user with few rights.
-    pub long_turns_omit: Mutex<Option<Omitted>>,
+    pub long_turns_omit_keys: AtomicBool,
     is_snapshot: bool,
     turns: turns::Locks,
     marks: Mutex<BTreeMap<Bytes, u32>>,
@@ -340,7 +342,12 @@ impl Keyspace for Memory {
         Box::pin(self.write_as(batch, Some(checks), Writer::Other))
     }
 
-    fn walk_checked(&self, from: Option<Bytes>, until: Option<Bytes>) -> Answer<'_, CheckedKeys> {
+    fn walk_checked(
+        &self,
+        from: Option<Bytes>,
+        until: Option<Bytes>,
+        _filter: Option<KeyPrefixes>,
+    ) -> Answer<'_, CheckedKeys> {
         let (keys, check) = self.read_range(from.unwrap_or_default(), until.unwrap_or_default());
         self.let_others_write();
         Box::pin(ready(Ok((keys, vec![Check::from_wire(0, check)]))))

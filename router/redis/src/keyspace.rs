@@ -6,7 +6,7 @@ use futures::future::{BoxFuture, join_all};
 use std::sync::Arc;
 use std::time::Duration;
 use undb_sdk::{Batch, Check, Consistency, Key, Mutation, Record, TurnExtent, TurnMode, WriteOutcome};
-use undb_types::Feature;
+use undb_types::{Feature, KeyPrefixes};
 
 pub use undb_proto::v1::validate_request::Marks;
 
@@ -77,8 +77,8 @@ pub struct Turn {
     pub was_contended: bool,
     /// The leader ends it after this time.
     pub length: Duration,
-    /// What it does not cover, because of its user's rights.
-    pub omitted: Option<Omitted>,
+    /// It does not cover the keys that its user may only read, because it is long.
+    pub omits_read_only_keys: bool,
     /// Ends the turn when it is dropped.
     pub _guard: Box<dyn Send + Sync>,
 }
@@ -88,15 +88,6 @@ impl Turn {
     pub fn length(mode: TurnMode, extent: &TurnExtent) -> Duration {
         Duration::from_secs(if extent.is_long && mode == TurnMode::Exclusive { 60 } else { 8 })
     }
-}
-
-/// What a turn leaves out of its request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Omitted {
-    /// The keys that the user may only read, because the turn is long.
-    ReadOnlyKeys,
-    /// The listed ranges, because they have keys that the user may not read.
-    Ranges,
 }
 
 /// A table as the commands see it. Every call is linearizable by itself.
@@ -235,8 +226,14 @@ pub trait Keyspace: Send + Sync + 'static {
     /// About `limit` records in the table's order, and where to go on; none: the end.
     fn walk(&self, walk: Walk, limit: usize) -> Answer<'_, Walked>;
 
-    /// Returns all keys between two positions of a walk, and checks that fail once a record there has changed.
-    fn walk_checked(&self, from: Option<Bytes>, until: Option<Bytes>) -> Answer<'_, CheckedKeys>;
+    /// Returns all keys between two positions of a walk, and checks that fail once a record there has changed. The checks may
+    /// ignore the records outside `filter`.
+    fn walk_checked(
+        &self,
+        from: Option<Bytes>,
+        until: Option<Bytes>,
+        filter: Option<KeyPrefixes>,
+    ) -> Answer<'_, CheckedKeys>;
 
     /// Removes everything. Not atomic.
     fn clear(&self) -> Answer<'_, ()>;

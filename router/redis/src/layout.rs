@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use undb_sdk::{Batch, Check, Key, Mutation, Record, TurnExtent, TurnMode, WriteOutcome};
-use undb_types::Feature;
+use undb_types::{Feature, KeyPrefixes};
 
 pub use undb_sdk::hash_tags::{named, placed, slot};
 
@@ -147,9 +147,14 @@ impl Keyspace for Tagged {
         })
     }
 
-    fn walk_checked(&self, from: Option<Bytes>, until: Option<Bytes>) -> Answer<'_, CheckedKeys> {
+    fn walk_checked(
+        &self,
+        from: Option<Bytes>,
+        until: Option<Bytes>,
+        filter: Option<KeyPrefixes>,
+    ) -> Answer<'_, CheckedKeys> {
         Box::pin(async move {
-            let (keys, checks) = self.0.walk_checked(from, until).await?;
+            let (keys, checks) = self.0.walk_checked(from, until, filter).await?;
             Ok((keys.into_iter().map(named).collect(), checks))
         })
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use undb_sdk::{Batch, Check, Commit, CommitOutcome, Consistency, Error, Key, Mutation, Record};
 use undb_sdk::{ErrorCode, ScanOptions, SnapshotRuns, Span, Table, TurnExtent, TurnMode, WriteOutcome};
-use undb_types::TRANSACTION_RECORDS_MAX;
+use undb_types::{KeyPrefixes, TRANSACTION_RECORDS_MAX};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const CHECKED_PAGE_LEN: u32 = 1000;
@@ -72,7 +72,7 @@ impl Keyspace for Table {
                 keys,
                 was_contended,
                 length: Turn::length(mode, &extent),
-                omitted: None,
+                omits_read_only_keys: false,
                 _guard: Box::new(turn),
             })
         })
@@ -232,9 +232,14 @@ impl Keyspace for Table {
         })
     }
 
-    fn walk_checked(&self, from: Option<Bytes>, until: Option<Bytes>) -> Answer<'_, CheckedKeys> {
+    fn walk_checked(
+        &self,
+        from: Option<Bytes>,
+        until: Option<Bytes>,
+        filter: Option<KeyPrefixes>,
+    ) -> Answer<'_, CheckedKeys> {
         Box::pin(async move {
-            let options = ScanOptions::all().keys_only().page_len(CHECKED_PAGE_LEN);
+            let options = ScanOptions::all().keys_only().page_len(CHECKED_PAGE_LEN).check_only(filter);
             let mut scan = self.scan(from.into_iter().fold(options, ScanOptions::resume))?;
             let is_inside = |position: Bytes| until.as_ref().is_none_or(|until| position < *until);
             let (mut keys, mut checks) = (Vec::new(), Vec::new());

@@ -72,7 +72,7 @@ use undb_sdk::{
     Batch, Change, Check, ErrorCode, Expect, Expiry, Key, Mutation, Partitioning, PutOptions, Record,
     VIEW_KEYS_MAX, WriteOutcome,
 };
-use undb_types::{Feature, LARGE_BATCH_LEN_MAX, VALUE_BYTES_MAX, prefix_end};
+use undb_types::{Feature, KeyPrefixes, LARGE_BATCH_LEN_MAX, VALUE_BYTES_MAX, prefix_end};
 
 /// What must not have changed, by the versions of its records; 0: there was none.
 pub type Watched = BTreeMap<Key, u64>;
@@ -774,7 +774,12 @@ impl Keyspace for Staged {
         Box::pin(self.list(walk, limit))
     }
 
-    fn walk_checked(&self, _from: Option<Bytes>, _until: Option<Bytes>) -> Answer<'_, CheckedKeys> {
+    fn walk_checked(
+        &self,
+        _from: Option<Bytes>,
+        _until: Option<Bytes>,
+        _filter: Option<KeyPrefixes>,
+    ) -> Answer<'_, CheckedKeys> {
         Box::pin(std::future::ready(Err(Failure::NOT_IN_MULTI)))
     }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures::Stream;
 use std::collections::VecDeque;
 use undb_proto::v1::{self, kv_request, kv_response};
-use undb_types::{KeyRange, Partitioning, decode_key, encode_key, key_prefix, prefix_end};
+use undb_types::{KeyPrefixes, KeyRange, Partitioning, decode_key, encode_key, key_prefix, prefix_end};
 
 use crate::hash_tags::{Coverage, Selection};
 use crate::invoke::{Anchor, Unanswered};
@@ -75,6 +75,7 @@ pub struct ScanOptions {
     /// How many more records the scan may return.
     pub(crate) limit: usize,
     resume: Option<Bytes>,
+    check_filter: Option<KeyPrefixes>,
 }
 
 impl ScanOptions {
@@ -88,7 +89,14 @@ impl ScanOptions {
             page_bytes: 1 << 20,
             limit: usize::MAX,
             resume: None,
+            check_filter: None,
         }
+    }
+
+    /// Makes the checks of a direct scan ignore changes of all other keys, if the cluster's level allows that.
+    #[doc(hidden)] // For proxies.
+    pub fn check_only(self, check_filter: Option<KeyPrefixes>) -> Self {
+        Self { check_filter, ..self }
     }
 
     /// Over everything.
@@ -340,6 +348,7 @@ impl Scan {
                 max_bytes: options.page_bytes,
                 keys_only: options.keys_only,
                 wants_check,
+                check_filter: options.check_filter.as_ref().map(Into::into),
                 ..Default::default()
             }))
         };

@@ -28,7 +28,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use undb_proto::v1::{self, kv_request, kv_response, turn_response::State};
-use undb_types::{KeyRange, TRANSACTION_PARTS_MAX};
+use undb_types::{KeyPrefixes, KeyRange, TRANSACTION_PARTS_MAX};
 
 /// A renewal or a release that takes longer is useless, because the turn has expired by then.
 const UPKEEP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -53,6 +53,8 @@ pub struct TurnExtent {
     pub is_long: bool,
     /// The turn also covers every shard that has a part of these ranges of encoded keys.
     pub ranges: Vec<KeyRange>,
+    /// In those shards it covers only these keys.
+    pub filter: Option<KeyPrefixes>,
 }
 
 /// A turn that was granted. It is renewed until it is dropped, or until the leader's limit.
@@ -122,7 +124,9 @@ impl Table {
             let mut shard = routes.locate(&range.start).range.clone();
             loop {
                 let request = shards.entry(shard.start.clone()).or_default();
-                (request.covers_shard, request.is_shared) = (true, mode == TurnMode::Shared);
+                (request.covers_shard, request.is_shared) =
+                    (extent.filter.is_none(), mode == TurnMode::Shared);
+                request.filter = extent.filter.as_ref().map(Into::into);
                 if shard.end.is_empty() || !range.contains(&shard.end) || shards.len() > TRANSACTION_PARTS_MAX
                 {
                     break;

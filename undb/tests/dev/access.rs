@@ -6,6 +6,7 @@ use serde_json::Value;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 const ADMIN: &str = "token-of-admins";
 const SHOP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/access/shop.yaml");
@@ -176,6 +177,60 @@ fn only_an_allowed_batch_holds_splits_and_the_audit_log_names_it() {
     until("the hold is audited", || {
         cluster.audited("ann", "hold the automatic splits of table default", "act") == 1
     });
+}
+
+#[test]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
+fn a_restricted_users_script_that_lists_keys_and_creates_one_commits_on_a_busy_table() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let cluster = Cluster::start(dir.path());
+    let manifest = "{apiVersion: undb.io/v1alpha1, kind: Tenant, metadata: {name: t}, spec: {tables: [default]}}\n---\n\
+        {apiVersion: undb.io/v1alpha1, kind: AccessPolicy, metadata: {name: p}, spec: {tenant: t, subjects: [{user: ann}], \
+        rules: [{tables: [default], prefixes: [ann/], role: write}]}}";
+    let manifest = put(dir.path(), "tenant.yaml", manifest);
+    until("the level allows tenants", || cluster.run(ADMIN, &["apply", "-f", &manifest]).code == 0);
+    cluster.good(ADMIN, &["access", "add-user", "ann", "--tenant", "t"]);
+    let token = cluster.good(ADMIN, &["access", "token", "ann"]);
+    let client = redis::Client::open(format!("redis://{}", cluster.dev.resp)).expect("a valid URL");
+    let connect = |token: &str| {
+        let mut redis = client.get_connection().expect("the proxy");
+        until("the proxy knows the user", || redis::cmd("AUTH").arg(token.trim()).exec(&mut redis).is_ok());
+        redis
+    };
+    // In each round, only one of two rivals may find that the round has no key yet.
+    let script = "if #redis.call('KEYS', 'ann/new*') ~= tonumber(ARGV[1]) then return 0 end \
+        redis.call('SET', KEYS[1], 'v') return 1";
+    let is_over = AtomicBool::new(false);
+    let created = std::thread::scope(|scope| {
+        for prefix in ["ann/", "ann/", "bob/", "bob/"] {
+            let (mut redis, is_over) = (connect("token-of-clients"), &is_over);
+            scope.spawn(move || {
+                for number in (0..).take_while(|_| !is_over.load(Relaxed)) {
+                    let key = format!("{prefix}{}", number % 100);
+                    let _may_time_out = redis::pipe().set(&key, "v").del(&key).exec(&mut redis);
+                }
+            });
+        }
+        let rivals = ["a", "b"].map(|rival| {
+            let mut ann = connect(&token);
+            scope.spawn(move || {
+                let run = |round| {
+                    redis::cmd("EVAL")
+                        .arg(script)
+                        .arg(1)
+                        .arg(format!("ann/new{round}{rival}"))
+                        .arg(round)
+                        .query::<usize>(&mut ann)
+                };
+                (0..5).map(run).sum::<redis::RedisResult<usize>>()
+            })
+        });
+        let created = rivals.map(|rival| rival.join());
+        is_over.store(true, Relaxed);
+        created
+    });
+    let created = created.map(|count| count.expect("no panic").expect("no script is refused"));
+    assert_eq!(created.iter().sum::<usize>(), 5, "{created:?}");
 }
 
 #[test]

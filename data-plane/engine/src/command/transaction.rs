@@ -10,7 +10,7 @@
 
 use super::{Action, Command, Mutation, MutationResult, Op, Outcome};
 use bytes::Bytes;
-use undb_types::KeyRange;
+use undb_types::{KeyPrefixes, KeyRange};
 
 /// Stands for the commit's version in the results of a Prepare, which precedes the commit.
 pub const PENDING_VERSION: u64 = u64::MAX;
@@ -27,6 +27,8 @@ pub struct Check {
     pub end: Bytes,
     /// It covers only the key `start`.
     pub is_point: bool,
+    /// Only these keys of the range count. A point has no filter.
+    pub filter: Option<KeyPrefixes>,
     /// The number of live records.
     pub count: u64,
     /// Their highest position, or 0.
@@ -43,6 +45,11 @@ impl Check {
         KeyRange { start: self.start.clone(), end: self.end.clone() }
     }
 
+    /// Returns true unless the filter leaves out this key of the range.
+    pub fn counts(&self, key: &[u8]) -> bool {
+        self.filter.as_ref().is_none_or(|filter| filter.contains(key))
+    }
+
     /// Returns true if a shard with this range has all its keys.
     pub fn is_within(&self, shard: &KeyRange) -> bool {
         shard.contains(&self.start) && (self.is_point || shard.covers(&self.range()))
@@ -53,7 +60,7 @@ impl Check {
     /// IMPORTANT: a shard does not know its range before its first split or merge, so its store calls this for every check.
     pub fn restrict_to(&mut self, shard: &KeyRange) {
         if !self.is_within(shard) {
-            (self.is_point, self.end, self.count) = (true, Bytes::new(), u64::MAX);
+            (self.is_point, self.end, self.filter, self.count) = (true, Bytes::new(), None, u64::MAX);
         }
     }
 }

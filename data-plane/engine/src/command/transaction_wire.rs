@@ -12,7 +12,9 @@
 //! lock id        attempt id | part u32
 //! commit         has u8 [stamp u64 | receipt u64]
 //! participants   count u32 | (part u32, receipt u64, address)...
-//! part           count u32 | (is_point u8, start, end, count u64, position u64)... | count u32 | indexes u32... | count u32 | mutations
+//! part           count u32 | checks | count u32 | indexes u32... | count u32 | mutations
+//! check          shape u8 (0 range, 1 point, 2 filtered range) | start | end | count u64 | position u64 | [filter]
+//! filter         offset u8 | count u32 | prefixes
 //! ```
 
 use super::outcome::{put_indexed, read_indexed};
@@ -22,6 +24,10 @@ use super::{
     TransactionCommand, put_outcome, read_outcome,
 };
 use bytes::{BufMut, Bytes};
+use undb_types::KeyPrefixes;
+
+const POINT: u8 = 1;
+const FILTERED_RANGE: u8 = 2;
 
 /// Returns an upper bound of the bytes of a command, apart from its mutations.
 pub(super) fn transaction_len(command: &TransactionCommand) -> usize {
@@ -29,9 +35,9 @@ pub(super) fn transaction_len(command: &TransactionCommand) -> usize {
     let record = |record: &Option<Record>| {
         record.as_ref().map_or(0, |record| 29 + record.value.as_ref().map_or(0, Bytes::len))
     };
-    let part = command.part().map_or(0, |part| {
-        4 * part.indexes.len() + part.checks.iter().map(|c| 25 + c.start.len() + c.end.len()).sum::<usize>()
-    });
+    let part = command
+        .part()
+        .map_or(0, |part| 4 * part.indexes.len() + part.checks.iter().map(check_len).sum::<usize>());
     let rest = match command {
         TransactionCommand::Prepare(Prepare { attempt, .. }) => attempt.anchor.len() + attempt.home.len(),
         TransactionCommand::Decide(Decide { anchor, participants, refusal, results, .. }) => {
@@ -93,13 +99,7 @@ pub(super) fn put_transaction(out: &mut Vec<u8>, command: &TransactionCommand) {
     }
     let Some(part) = command.part() else { return };
     out.put_u32_le(part.checks.len() as u32);
-    for check in &part.checks {
-        out.put_u8(check.is_point.into());
-        put_bytes(out, &check.start);
-        put_bytes(out, &check.end);
-        out.put_u64_le(check.count);
-        out.put_u64_le(check.position);
-    }
+    part.checks.iter().for_each(|check| put_check(out, check));
     out.put_u32_le(part.indexes.len() as u32);
     part.indexes.iter().for_each(|index| out.put_u32_le(*index));
     out.put_u32_le(part.mutations.len() as u32);
@@ -148,13 +148,42 @@ fn read_part(
     Ok(Part { checks, indexes, mutations: read_mutations(reader)? })
 }
 
+fn check_len(check: &Check) -> usize {
+    let filter_len =
+        |filter: &KeyPrefixes| 5 + filter.prefixes().iter().map(|prefix| 4 + prefix.len()).sum::<usize>();
+    25 + check.start.len() + check.end.len() + check.filter.as_ref().map_or(0, filter_len)
+}
+
+fn put_check(out: &mut Vec<u8>, check: &Check) {
+    out.put_u8(if check.filter.is_some() { FILTERED_RANGE } else { check.is_point.into() });
+    put_bytes(out, &check.start);
+    put_bytes(out, &check.end);
+    out.put_u64_le(check.count);
+    out.put_u64_le(check.position);
+    if let Some(filter) = &check.filter {
+        out.put_u8(filter.offset());
+        out.put_u32_le(filter.prefixes().len() as u32);
+        filter.prefixes().iter().for_each(|prefix| put_bytes(out, prefix));
+    }
+}
+
+fn read_filter(reader: &mut Reader<'_>) -> Result<KeyPrefixes, FormatError> {
+    let (offset, count) = (reader.u8()?, reader.count("prefix count", 4)?);
+    Ok(KeyPrefixes::new(offset, (0..count).map(|_| reader.bytes()).collect::<Result<_, _>>()?))
+}
+
 fn read_check(reader: &mut Reader<'_>) -> Result<Check, FormatError> {
+    let shape = reader.u8()?;
+    if shape > FILTERED_RANGE {
+        return Err(reader.bad("shape of a check", shape.into(), 1));
+    }
     Ok(Check {
-        is_point: reader.flag("point flag")?,
+        is_point: shape == POINT,
         start: reader.bytes()?,
         end: reader.bytes()?,
         count: reader.u64()?,
         position: reader.u64()?,
+        filter: (shape == FILTERED_RANGE).then(|| read_filter(reader)).transpose()?,
         ..Check::default()
     })
 }

@@ -107,7 +107,7 @@ impl Authorizer {
             }
             Op::Turn(turn) => {
                 let verb = if turn.is_shared { Verb::Read } else { Verb::Write };
-                let may_cover = !turn.covers_shard || pass.allows_all(verb);
+                let may_cover = (!turn.covers_shard && turn.filter.is_none()) || pass.allows_all(verb);
                 (verb, may_cover && turn.prefixes.iter().all(|prefix| pass.allows(verb, prefix)))
             }
         };

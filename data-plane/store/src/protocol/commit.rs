@@ -53,7 +53,7 @@ fn check_limits(parts: &[v1::TransactionPart]) -> Answer {
     for v1::TransactionPart { checks, mutations, .. } in parts {
         check_max("mutations and checks in one part", checks.len() + mutations.len(), LARGE_BATCH_LEN_MAX)?;
         let written: usize = mutations.iter().map(mutation_bytes).sum();
-        let checked: usize = checks.iter().map(|check| check.start.len() + check.end.len()).sum();
+        let checked: usize = checks.iter().map(v1::Check::key_bytes).sum();
         // As in a batch, a single mutation may be as large as any record.
         let counted = if mutations.len() == 1 { checked } else { checked + written };
         check_max("bytes in one part", counted, BATCH_BYTES_MAX)?;
@@ -120,13 +120,14 @@ fn outside() -> v1::Error {
 
 /// Converts a check for the shard with this range. A check that the shard's end has cut never holds.
 pub(crate) fn check_from_wire(check: &v1::Check, range: &KeyRange) -> Answer<Check> {
-    let v1::Check { start, end, is_point, count, position, shard_id, index } = check.clone();
+    let v1::Check { start, end, is_point, filter, count, position, shard_id, index } = check.clone();
     // A bound may be the first key after the longest one.
     [&start, &end].into_iter().try_for_each(|bound| check_key_len(bound.get(1..).unwrap_or_default()))?;
     if !range.contains(&start) {
         return Err(outside());
     }
-    let mut check = Check { start, end, is_point, count, position, shard_id, index };
+    let filter = filter.filter(|_| !is_point).and_then(|filter| filter.to_set());
+    let mut check = Check { start, end, is_point, filter, count, position, shard_id, index };
     check.restrict_to(range);
     Ok(check)
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 use tokio::time::timeout;
 use undb_sdk::{Batch, Check, Key, Mutation, Partitioning, Record, TurnExtent, TurnMode, WriteOutcome};
-use undb_types::Feature;
+use undb_types::{Feature, KeyPrefixes};
 
 /// Nobody waits longer, as if the turn of a holder that has stopped had expired.
 const LEASE: Duration = Duration::from_secs(1);
@@ -65,9 +65,15 @@ pub async fn take(memory: Arc<Memory>, keys: Vec<Key>, mode: TurnMode, extent: T
     }
     memory.granted_turns.fetch_add(1, Relaxed);
     let held = Arc::new(Mutex::new(guards));
-    let omitted = memory.long_turns_omit.lock().filter(|_| extent.is_long);
+    let omits_read_only_keys = memory.long_turns_omit_keys.load(Relaxed) && extent.is_long;
     let keys = Arc::new(Handle { memory, held: Arc::downgrade(&held), is_at_level_3: false });
-    Some(Turn { keys, was_contended, length: Turn::length(mode, &extent), omitted, _guard: Box::new(held) })
+    Some(Turn {
+        keys,
+        was_contended,
+        length: Turn::length(mode, &extent),
+        omits_read_only_keys,
+        _guard: Box::new(held),
+    })
 }
 
 /// Returns the table for a proxy that has not yet learnt that the cluster has left level 3.
@@ -159,8 +165,13 @@ impl Keyspace for Handle {
         self.write_with(batch, Some(checks))
     }
 
-    fn walk_checked(&self, from: Option<Bytes>, until: Option<Bytes>) -> Answer<'_, CheckedKeys> {
-        self.memory.walk_checked(from, until)
+    fn walk_checked(
+        &self,
+        from: Option<Bytes>,
+        until: Option<Bytes>,
+        filter: Option<KeyPrefixes>,
+    ) -> Answer<'_, CheckedKeys> {
+        self.memory.walk_checked(from, until, filter)
     }
 
     fn write_each(&self, mutations: Vec<Mutation>) -> Answer<'_, Vec<WriteOutcome>> {

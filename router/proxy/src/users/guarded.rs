@@ -2,13 +2,14 @@
 
 use super::{User, Who};
 use crate::Failure;
-use crate::keyspace::{Answer, CheckedKeys, Fields, Keyspace, Marks, Omitted, Scope, Turn, Walk, Walked};
+use crate::keyspace::{Answer, CheckedKeys, Fields, Keyspace, Marks, Scope, Turn, Walk, Walked};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use std::net::IpAddr;
 use std::sync::Arc;
 use undb_access::{Pass, Verb};
 use undb_sdk::{Batch, Check, Consistency, Key, Mutation, Record, TurnExtent, TurnMode, WriteOutcome};
+use undb_types::KeyPrefixes;
 
 #[derive(Clone)]
 pub struct Guarded {
@@ -45,33 +46,24 @@ impl Guarded {
     }
 }
 
-/// Reduces a request for a turn to the user's rights. `allows` is asked about a key, or with `None` about the whole table.
+/// Reduces a request for a turn to the user's rights. Returns true if it leaves out keys that the user may read.
 ///
 /// The turn leaves out the keys that the user cannot use. Those that it may only read make the turn shared, and so limited by the
 /// leader. A shared turn cannot be long, so a long turn leaves them out too.
-fn confine_turn(
-    allows: impl Fn(Verb, Option<&Key>) -> bool,
-    keys: &mut Vec<Key>,
-    mode: &mut TurnMode,
-    extent: &mut TurnExtent,
-) -> Option<Omitted> {
-    let may_write = |key: &Key| allows(Verb::Write, Some(key));
-    keys.retain(|key| may_write(key) || allows(Verb::Read, Some(key)));
-    let mut omitted = None;
-    if !extent.ranges.is_empty() && !allows(Verb::Read, None) {
-        extent.ranges.clear();
-        omitted = Some(Omitted::Ranges);
-    }
-    let may_write_ranges = extent.ranges.is_empty() || allows(Verb::Write, None);
+fn confine_turn(pass: &Pass, keys: &mut Vec<Key>, mode: &mut TurnMode, extent: &mut TurnExtent) -> bool {
+    let may_write = |key: &Key| pass.allows_hash_key(Verb::Write, &key.hash);
+    keys.retain(|key| pass.allows_hash_key(Verb::Read, &key.hash));
+    extent.filter = pass.filter(Verb::Read);
+    let may_write_ranges = extent.ranges.is_empty() || pass.filter(Verb::Write) == extent.filter;
     if may_write_ranges && keys.iter().all(may_write) {
-        return omitted;
+        return false;
     }
     if may_write_ranges && extent.is_long && *mode == TurnMode::Exclusive && keys.iter().any(may_write) {
         keys.retain(may_write);
-        return Some(Omitted::ReadOnlyKeys);
+        return true;
     }
     *mode = TurnMode::Shared;
-    omitted
+    false
 }
 
 fn of_key(key: &Key) -> &Bytes {
@@ -127,13 +119,13 @@ impl Keyspace for Guarded {
     ) -> BoxFuture<'static, Option<Turn>> {
         Box::pin(async move {
             let pass = self.user.pass(&self.table).await.ok()?;
-            let allows = |verb, key: Option<&Key>| match key {
-                Some(key) => pass.allows_hash_key(verb, &key.hash),
-                None => pass.allows_all(verb),
-            };
-            let omitted = confine_turn(allows, &mut keys, &mut mode, &mut extent);
+            let omits_read_only_keys = confine_turn(&pass, &mut keys, &mut mode, &mut extent);
             let turn = self.keys.clone().take_turn(keys, mode, extent).await?;
-            Some(Turn { keys: Arc::new(Self { keys: turn.keys, ..Self::clone(&self) }), omitted, ..turn })
+            Some(Turn {
+                keys: Arc::new(Self { keys: turn.keys, ..Self::clone(&self) }),
+                omits_read_only_keys,
+                ..turn
+            })
         })
     }
 
@@ -254,11 +246,16 @@ impl Keyspace for Guarded {
         })
     }
 
-    /// The checks also cover the keys of others, but they never leave the proxy.
-    fn walk_checked(&self, from: Option<Bytes>, until: Option<Bytes>) -> Answer<'_, CheckedKeys> {
+    /// The bounds of the checks can be the keys of others, but they never leave the proxy.
+    fn walk_checked(
+        &self,
+        from: Option<Bytes>,
+        until: Option<Bytes>,
+        _filter: Option<KeyPrefixes>,
+    ) -> Answer<'_, CheckedKeys> {
         Box::pin(async move {
             let pass = self.user.pass(&self.table).await?;
-            let (mut keys, checks) = self.keys.walk_checked(from, until).await?;
+            let (mut keys, checks) = self.keys.walk_checked(from, until, pass.filter(Verb::Read)).await?;
             keys.retain(|key| pass.allows_hash_key(Verb::Read, &key.hash));
             Ok((keys, checks))
         })
@@ -276,30 +273,48 @@ impl Keyspace for Guarded {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use undb_proto::v1;
     use undb_types::KeyRange;
+
+    fn pass(read: &'static str) -> Pass {
+        Pass::unverified(v1::Ticket {
+            partitioning: v1::Partitioning::Hash.into(),
+            read_prefixes: vec![read.into()],
+            write_prefixes: vec!["own".into()],
+            ..Default::default()
+        })
+    }
 
     #[test]
     fn a_turn_is_exclusive_only_at_keys_that_its_user_may_write() {
         use TurnMode::{Exclusive, Shared};
-        let allows = |verb, key: Option<&Key>| {
-            key.is_some_and(|key| key.hash == "own" || (key.hash == "read" && verb == Verb::Read))
-        };
         let keys_of = |names: &'static str| names.split(' ').map(Key::from).collect::<Vec<_>>();
-        for (asked, is_long, lists, kept, granted, omitted) in [
-            ("own hidden", true, false, "own", Exclusive, None),
-            ("own read hidden", false, false, "own read", Shared, None),
-            ("own read hidden", true, false, "own", Exclusive, Some(Omitted::ReadOnlyKeys)),
-            ("read", true, false, "read", Shared, None),
-            ("own", false, true, "own", Exclusive, Some(Omitted::Ranges)),
+        for (asked, is_long, kept, granted, omits_keys) in [
+            ("own hidden", true, "own", Exclusive, false),
+            ("own read hidden", false, "own read", Shared, false),
+            ("own read hidden", true, "own", Exclusive, true),
+            ("read", true, "read", Shared, false),
         ] {
             let (mut keys, mut mode) = (keys_of(asked), Exclusive);
-            let mut extent = TurnExtent { is_long, ranges: lists.then(KeyRange::all).into_iter().collect() };
-            let found = confine_turn(allows, &mut keys, &mut mode, &mut extent);
-            assert_eq!(
-                (keys, mode, found, extent.ranges.len()),
-                (keys_of(kept), granted, omitted, 0),
-                "{asked}"
-            );
+            let mut extent = TurnExtent { is_long, ..Default::default() };
+            let found = confine_turn(&pass("read"), &mut keys, &mut mode, &mut extent);
+            assert_eq!((keys, mode, found), (keys_of(kept), granted, omits_keys), "{asked}");
+        }
+    }
+
+    #[test]
+    fn a_turn_at_listed_ranges_covers_only_the_keys_that_its_user_may_read() {
+        for (read, covered, granted) in [
+            ("own", Some(vec!["own"]), TurnMode::Exclusive),
+            ("read", Some(vec!["own", "read"]), TurnMode::Shared),
+            ("", None, TurnMode::Shared),
+        ] {
+            let mut extent = TurnExtent { ranges: vec![KeyRange::all()], ..Default::default() };
+            let mut mode = TurnMode::Exclusive;
+            confine_turn(&pass(read), &mut vec!["own".into()], &mut mode, &mut extent);
+            let covered =
+                covered.map(|names| KeyPrefixes::new(8, names.into_iter().map(Bytes::from).collect()));
+            assert_eq!((extent.filter, mode), (covered, granted), "{read}");
         }
     }
 }

@@ -6,7 +6,7 @@
 
 use super::{Context, top};
 use crate::Failure;
-use crate::keyspace::{Keyspace, Omitted, Turn};
+use crate::keyspace::{Keyspace, Turn};
 use bytes::Bytes;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -52,37 +52,18 @@ pub struct Contender {
     /// It has lost during a long turn that left out some of its keys, so it keeps to ordinary turns.
     needs_all_keys: bool,
     outlasted_turns: u32,
-    /// The limit that has last kept a turn from protecting an attempt.
-    limit: Option<Limit>,
+    /// The length of the last turn that an attempt has outlasted.
+    limit: Option<Duration>,
 }
 
-/// Why turns cannot keep a command from losing.
-#[derive(Clone, Copy)]
-enum Limit {
-    /// An attempt takes longer than this length of a turn.
-    Length(Duration),
-    /// Its user may not hold up the writers of the ranges that it lists.
-    Ranges,
-}
-
-impl Limit {
-    fn failure(self) -> Failure {
-        let (cause, remedy) = match self {
-            Self::Length(length) => (
-                format!("an attempt took longer than the {} seconds for which it can make them wait", length.as_secs()),
-                "do less at a time",
-            ),
-            Self::Ranges => (
-                "it lists keys and creates one, which can make them wait only if its user may read the whole table".into(),
-                "list the keys in a separate command",
-            ),
-        };
-        let text = format!(
-            "BUSY the command kept losing against other writers, because {cause}; nothing was changed; {remedy}, or try \
-             again when they write less"
-        );
-        Failure(text.into(), ErrorCode::ServerBusy, None)
-    }
+/// Returns the error of a command whose attempts take longer than this length of a turn.
+fn too_slow(length: Duration) -> Failure {
+    let text = format!(
+        "BUSY the command kept losing against other writers, because an attempt took longer than the {} seconds for which it \
+         can make them wait; nothing was changed; do less at a time, or try again when they write less",
+        length.as_secs()
+    );
+    Failure(text.into(), ErrorCode::ServerBusy, None)
 }
 
 /// What a contender pins after a conflict.
@@ -211,7 +192,7 @@ impl Contender {
         }
         let has_run_out = self.conflicts >= CONFLICTS_MIN && self.began.elapsed() > PATIENCE;
         if (has_run_out && !has_better_turn) || self.outlasted_turns >= OUTLASTED_TURNS_MAX {
-            return Err(self.limit.map_or(Failure::CONTENDED, Limit::failure));
+            return Err(self.limit.map_or(Failure::CONTENDED, too_slow));
         }
         self.conflicts += 1;
         if self.conflicts > CONFLICTS_WITHOUT_PAUSE {
@@ -231,19 +212,15 @@ impl Contender {
     /// and the next one is of another kind. That happens at most twice.
     fn end_lost_turn(&mut self) -> bool {
         let (elapsed, was_long) = (self.attempt_began.elapsed(), self.extent.is_long);
-        let turn = self.turn.take().map(|turn| (turn.length, turn.omitted));
+        let turn = self.turn.take().map(|turn| (turn.length, turn.omits_read_only_keys));
         let outlasted = turn.map(|(length, _)| length).filter(|length| elapsed >= *length);
-        match turn.and_then(|(_, omitted)| omitted) {
-            Some(Omitted::ReadOnlyKeys) => self.needs_all_keys |= outlasted.is_none(),
-            Some(Omitted::Ranges) => self.limit = Some(Limit::Ranges),
-            None => {}
-        }
+        self.needs_all_keys |= turn.is_some_and(|(_, omits_keys)| omits_keys) && outlasted.is_none();
         let may_be_long = self.mode == TurnMode::Exclusive && !self.needs_all_keys;
         self.extent.is_long = may_be_long && (was_long || elapsed >= SLOW_ATTEMPT);
         let has_better_turn = turn.is_some() && self.extent.is_long != was_long;
         if let Some(length) = outlasted.filter(|_| !has_better_turn) {
             self.outlasted_turns += 1;
-            self.limit = Some(Limit::Length(length));
+            self.limit = Some(length);
         }
         has_better_turn
     }

@@ -73,7 +73,7 @@ impl Staged {
             if self.must_check_listings() { self.state.lock().listings.clone() } else { Vec::new() };
         let mut all = Vec::new();
         for listing in listings {
-            let (keys, checks) = self.table.walk_checked(listing.from, listing.until).await?;
+            let (keys, checks) = self.table.walk_checked(listing.from, listing.until, None).await?;
             if digest(keys.iter()) != listing.digest {
                 return Ok(None);
             }

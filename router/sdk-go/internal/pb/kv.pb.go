@@ -174,7 +174,7 @@ func (x TurnResponse_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use TurnResponse_State.Descriptor instead.
 func (TurnResponse_State) EnumDescriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{19, 0}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{20, 0}
 }
 
 type SiteRecord_Presence int32
@@ -223,7 +223,7 @@ func (x SiteRecord_Presence) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SiteRecord_Presence.Descriptor instead.
 func (SiteRecord_Presence) EnumDescriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{29, 0}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{30, 0}
 }
 
 // A key's mark is a number in the leader's memory. It changes when the key is written, and when the leader has lost it.
@@ -273,7 +273,7 @@ func (x ValidateRequest_Marks) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ValidateRequest_Marks.Descriptor instead.
 func (ValidateRequest_Marks) EnumDescriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{39, 0}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{40, 0}
 }
 
 type ValidateResponse_Verdict int32
@@ -322,7 +322,7 @@ func (x ValidateResponse_Verdict) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ValidateResponse_Verdict.Descriptor instead.
 func (ValidateResponse_Verdict) EnumDescriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{40, 0}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{41, 0}
 }
 
 type CommitResponse_Outcome int32
@@ -379,7 +379,7 @@ func (x CommitResponse_Outcome) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CommitResponse_Outcome.Descriptor instead.
 func (CommitResponse_Outcome) EnumDescriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{44, 0}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{45, 0}
 }
 
 // How a transaction pays its rate quotas. PAY and REFUND have no command, so older stores refuse them with INVALID_ARGUMENT.
@@ -432,7 +432,7 @@ func (x StepRequest_Payment) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use StepRequest_Payment.Descriptor instead.
 func (StepRequest_Payment) EnumDescriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{45, 0}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{46, 0}
 }
 
 type SnapshotStep_Kind int32
@@ -493,7 +493,7 @@ func (x SnapshotStep_Kind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SnapshotStep_Kind.Descriptor instead.
 func (SnapshotStep_Kind) EnumDescriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{55, 0}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{56, 0}
 }
 
 type KvRequests struct {
@@ -1805,8 +1805,9 @@ type ScanRequest struct {
 	KeysOnly      bool                   `protobuf:"varint,5,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
 	Consistency   Consistency            `protobuf:"varint,6,opt,name=consistency,proto3,enum=undb.v1.Consistency" json:"consistency,omitempty"`
 	Sites         SiteRule               `protobuf:"varint,7,opt,name=sites,proto3,enum=undb.v1.SiteRule" json:"sites,omitempty"`
-	WantsCheck    bool                   `protobuf:"varint,8,opt,name=wants_check,json=wantsCheck,proto3" json:"wants_check,omitempty"` // The response has a Check. It needs the consistency LINEARIZABLE.
-	Moment        uint64                 `protobuf:"fixed64,9,opt,name=moment,proto3" json:"moment,omitempty"`                          // For the consistencies MARKED and PINNED.
+	WantsCheck    bool                   `protobuf:"varint,8,opt,name=wants_check,json=wantsCheck,proto3" json:"wants_check,omitempty"`    // The response has a Check. It needs the consistency LINEARIZABLE.
+	Moment        uint64                 `protobuf:"fixed64,9,opt,name=moment,proto3" json:"moment,omitempty"`                             // For the consistencies MARKED and PINNED.
+	CheckFilter   *KeyPrefixes           `protobuf:"bytes,10,opt,name=check_filter,json=checkFilter,proto3" json:"check_filter,omitempty"` // The `filter` of the Check. It is ignored below level 5, and does not affect the records.
 	StalenessMs   uint32                 `protobuf:"varint,90,opt,name=staleness_ms,json=stalenessMs,proto3" json:"staleness_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1905,11 +1906,71 @@ func (x *ScanRequest) GetMoment() uint64 {
 	return 0
 }
 
+func (x *ScanRequest) GetCheckFilter() *KeyPrefixes {
+	if x != nil {
+		return x.CheckFilter
+	}
+	return nil
+}
+
 func (x *ScanRequest) GetStalenessMs() uint32 {
 	if x != nil {
 		return x.StalenessMs
 	}
 	return 0
+}
+
+// The encoded keys that have one of the prefixes after their first `offset` bytes.
+type KeyPrefixes struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Offset        uint32                 `protobuf:"varint,1,opt,name=offset,proto3" json:"offset,omitempty"` // At most 255.
+	Prefixes      [][]byte               `protobuf:"bytes,2,rep,name=prefixes,proto3" json:"prefixes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KeyPrefixes) Reset() {
+	*x = KeyPrefixes{}
+	mi := &file_undb_v1_kv_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KeyPrefixes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KeyPrefixes) ProtoMessage() {}
+
+func (x *KeyPrefixes) ProtoReflect() protoreflect.Message {
+	mi := &file_undb_v1_kv_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KeyPrefixes.ProtoReflect.Descriptor instead.
+func (*KeyPrefixes) Descriptor() ([]byte, []int) {
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *KeyPrefixes) GetOffset() uint32 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+func (x *KeyPrefixes) GetPrefixes() [][]byte {
+	if x != nil {
+		return x.Prefixes
+	}
+	return nil
 }
 
 type ScanResponse struct {
@@ -1924,7 +1985,7 @@ type ScanResponse struct {
 
 func (x *ScanResponse) Reset() {
 	*x = ScanResponse{}
-	mi := &file_undb_v1_kv_proto_msgTypes[13]
+	mi := &file_undb_v1_kv_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1936,7 +1997,7 @@ func (x *ScanResponse) String() string {
 func (*ScanResponse) ProtoMessage() {}
 
 func (x *ScanResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[13]
+	mi := &file_undb_v1_kv_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1949,7 +2010,7 @@ func (x *ScanResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanResponse.ProtoReflect.Descriptor instead.
 func (*ScanResponse) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{13}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ScanResponse) GetRecords() []*Record {
@@ -1995,7 +2056,7 @@ type ChangeBoundsRequest struct {
 
 func (x *ChangeBoundsRequest) Reset() {
 	*x = ChangeBoundsRequest{}
-	mi := &file_undb_v1_kv_proto_msgTypes[14]
+	mi := &file_undb_v1_kv_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2007,7 +2068,7 @@ func (x *ChangeBoundsRequest) String() string {
 func (*ChangeBoundsRequest) ProtoMessage() {}
 
 func (x *ChangeBoundsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[14]
+	mi := &file_undb_v1_kv_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2020,7 +2081,7 @@ func (x *ChangeBoundsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeBoundsRequest.ProtoReflect.Descriptor instead.
 func (*ChangeBoundsRequest) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{14}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ChangeBoundsRequest) GetRange() *KeyRange {
@@ -2111,7 +2172,7 @@ type ChangeBounds struct {
 
 func (x *ChangeBounds) Reset() {
 	*x = ChangeBounds{}
-	mi := &file_undb_v1_kv_proto_msgTypes[15]
+	mi := &file_undb_v1_kv_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2123,7 +2184,7 @@ func (x *ChangeBounds) String() string {
 func (*ChangeBounds) ProtoMessage() {}
 
 func (x *ChangeBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[15]
+	mi := &file_undb_v1_kv_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2136,7 +2197,7 @@ func (x *ChangeBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeBounds.ProtoReflect.Descriptor instead.
 func (*ChangeBounds) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{15}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ChangeBounds) GetIsTracked() bool {
@@ -2246,7 +2307,7 @@ type SiteWritesRequest struct {
 
 func (x *SiteWritesRequest) Reset() {
 	*x = SiteWritesRequest{}
-	mi := &file_undb_v1_kv_proto_msgTypes[16]
+	mi := &file_undb_v1_kv_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2258,7 +2319,7 @@ func (x *SiteWritesRequest) String() string {
 func (*SiteWritesRequest) ProtoMessage() {}
 
 func (x *SiteWritesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[16]
+	mi := &file_undb_v1_kv_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2271,7 +2332,7 @@ func (x *SiteWritesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteWritesRequest.ProtoReflect.Descriptor instead.
 func (*SiteWritesRequest) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{16}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SiteWritesRequest) GetRange() *KeyRange {
@@ -2323,7 +2384,7 @@ type SiteWritesResponse struct {
 
 func (x *SiteWritesResponse) Reset() {
 	*x = SiteWritesResponse{}
-	mi := &file_undb_v1_kv_proto_msgTypes[17]
+	mi := &file_undb_v1_kv_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2335,7 +2396,7 @@ func (x *SiteWritesResponse) String() string {
 func (*SiteWritesResponse) ProtoMessage() {}
 
 func (x *SiteWritesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[17]
+	mi := &file_undb_v1_kv_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2348,7 +2409,7 @@ func (x *SiteWritesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteWritesResponse.ProtoReflect.Descriptor instead.
 func (*SiteWritesResponse) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{17}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *SiteWritesResponse) GetReceivedPosition() uint64 {
@@ -2402,13 +2463,14 @@ type TurnRequest struct {
 	Releases      bool                   `protobuf:"varint,4,opt,name=releases,proto3" json:"releases,omitempty"`                          // Ends the turn, or withdraws the request for it.
 	IsLong        bool                   `protobuf:"varint,5,opt,name=is_long,json=isLong,proto3" json:"is_long,omitempty"`                // An exclusive turn may then last 60 seconds instead of 8, and writes wait until it ends.
 	CoversShard   bool                   `protobuf:"varint,6,opt,name=covers_shard,json=coversShard,proto3" json:"covers_shard,omitempty"` // The turn covers all keys of the shard. It needs the right to the whole table.
+	Filter        *KeyPrefixes           `protobuf:"bytes,7,opt,name=filter,proto3" json:"filter,omitempty"`                               // The turn also covers these keys. It needs the right to the whole table.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TurnRequest) Reset() {
 	*x = TurnRequest{}
-	mi := &file_undb_v1_kv_proto_msgTypes[18]
+	mi := &file_undb_v1_kv_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2420,7 +2482,7 @@ func (x *TurnRequest) String() string {
 func (*TurnRequest) ProtoMessage() {}
 
 func (x *TurnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[18]
+	mi := &file_undb_v1_kv_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2433,7 +2495,7 @@ func (x *TurnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TurnRequest.ProtoReflect.Descriptor instead.
 func (*TurnRequest) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{18}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *TurnRequest) GetId() uint64 {
@@ -2478,6 +2540,13 @@ func (x *TurnRequest) GetCoversShard() bool {
 	return false
 }
 
+func (x *TurnRequest) GetFilter() *KeyPrefixes {
+	if x != nil {
+		return x.Filter
+	}
+	return nil
+}
+
 type TurnResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	State         TurnResponse_State     `protobuf:"varint,1,opt,name=state,proto3,enum=undb.v1.TurnResponse_State" json:"state,omitempty"`
@@ -2489,7 +2558,7 @@ type TurnResponse struct {
 
 func (x *TurnResponse) Reset() {
 	*x = TurnResponse{}
-	mi := &file_undb_v1_kv_proto_msgTypes[19]
+	mi := &file_undb_v1_kv_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2501,7 +2570,7 @@ func (x *TurnResponse) String() string {
 func (*TurnResponse) ProtoMessage() {}
 
 func (x *TurnResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[19]
+	mi := &file_undb_v1_kv_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2514,7 +2583,7 @@ func (x *TurnResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TurnResponse.ProtoReflect.Descriptor instead.
 func (*TurnResponse) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{19}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *TurnResponse) GetState() TurnResponse_State {
@@ -2558,7 +2627,7 @@ type QueryRequest struct {
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_undb_v1_kv_proto_msgTypes[20]
+	mi := &file_undb_v1_kv_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2570,7 +2639,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[20]
+	mi := &file_undb_v1_kv_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2583,7 +2652,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{20}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *QueryRequest) GetPlans() []byte {
@@ -2660,7 +2729,7 @@ type QueryPart struct {
 
 func (x *QueryPart) Reset() {
 	*x = QueryPart{}
-	mi := &file_undb_v1_kv_proto_msgTypes[21]
+	mi := &file_undb_v1_kv_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2672,7 +2741,7 @@ func (x *QueryPart) String() string {
 func (*QueryPart) ProtoMessage() {}
 
 func (x *QueryPart) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[21]
+	mi := &file_undb_v1_kv_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2685,7 +2754,7 @@ func (x *QueryPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryPart.ProtoReflect.Descriptor instead.
 func (*QueryPart) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{21}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *QueryPart) GetShardId() uint64 {
@@ -2723,7 +2792,7 @@ type QueryRange struct {
 
 func (x *QueryRange) Reset() {
 	*x = QueryRange{}
-	mi := &file_undb_v1_kv_proto_msgTypes[22]
+	mi := &file_undb_v1_kv_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2735,7 +2804,7 @@ func (x *QueryRange) String() string {
 func (*QueryRange) ProtoMessage() {}
 
 func (x *QueryRange) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[22]
+	mi := &file_undb_v1_kv_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2748,7 +2817,7 @@ func (x *QueryRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRange.ProtoReflect.Descriptor instead.
 func (*QueryRange) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{22}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *QueryRange) GetStart() []byte {
@@ -2804,7 +2873,7 @@ type QueryResponse struct {
 
 func (x *QueryResponse) Reset() {
 	*x = QueryResponse{}
-	mi := &file_undb_v1_kv_proto_msgTypes[23]
+	mi := &file_undb_v1_kv_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2816,7 +2885,7 @@ func (x *QueryResponse) String() string {
 func (*QueryResponse) ProtoMessage() {}
 
 func (x *QueryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[23]
+	mi := &file_undb_v1_kv_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2829,7 +2898,7 @@ func (x *QueryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryResponse.ProtoReflect.Descriptor instead.
 func (*QueryResponse) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{23}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *QueryResponse) GetParts() []*QueryPartAnswer {
@@ -2857,7 +2926,7 @@ type QueryPartAnswer struct {
 
 func (x *QueryPartAnswer) Reset() {
 	*x = QueryPartAnswer{}
-	mi := &file_undb_v1_kv_proto_msgTypes[24]
+	mi := &file_undb_v1_kv_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2869,7 +2938,7 @@ func (x *QueryPartAnswer) String() string {
 func (*QueryPartAnswer) ProtoMessage() {}
 
 func (x *QueryPartAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[24]
+	mi := &file_undb_v1_kv_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2882,7 +2951,7 @@ func (x *QueryPartAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryPartAnswer.ProtoReflect.Descriptor instead.
 func (*QueryPartAnswer) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{24}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *QueryPartAnswer) GetError() *Error {
@@ -2912,7 +2981,7 @@ type QueryRows struct {
 
 func (x *QueryRows) Reset() {
 	*x = QueryRows{}
-	mi := &file_undb_v1_kv_proto_msgTypes[25]
+	mi := &file_undb_v1_kv_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2924,7 +2993,7 @@ func (x *QueryRows) String() string {
 func (*QueryRows) ProtoMessage() {}
 
 func (x *QueryRows) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[25]
+	mi := &file_undb_v1_kv_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2937,7 +3006,7 @@ func (x *QueryRows) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRows.ProtoReflect.Descriptor instead.
 func (*QueryRows) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{25}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *QueryRows) GetRows() []byte {
@@ -2986,7 +3055,7 @@ type WriteRequest struct {
 
 func (x *WriteRequest) Reset() {
 	*x = WriteRequest{}
-	mi := &file_undb_v1_kv_proto_msgTypes[26]
+	mi := &file_undb_v1_kv_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2998,7 +3067,7 @@ func (x *WriteRequest) String() string {
 func (*WriteRequest) ProtoMessage() {}
 
 func (x *WriteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[26]
+	mi := &file_undb_v1_kv_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3011,7 +3080,7 @@ func (x *WriteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteRequest.ProtoReflect.Descriptor instead.
 func (*WriteRequest) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{26}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *WriteRequest) GetMutations() []*Mutation {
@@ -3047,7 +3116,7 @@ type Mutation struct {
 
 func (x *Mutation) Reset() {
 	*x = Mutation{}
-	mi := &file_undb_v1_kv_proto_msgTypes[27]
+	mi := &file_undb_v1_kv_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3059,7 +3128,7 @@ func (x *Mutation) String() string {
 func (*Mutation) ProtoMessage() {}
 
 func (x *Mutation) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[27]
+	mi := &file_undb_v1_kv_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3072,7 +3141,7 @@ func (x *Mutation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mutation.ProtoReflect.Descriptor instead.
 func (*Mutation) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{27}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Mutation) GetKey() []byte {
@@ -3249,7 +3318,7 @@ type Replicate struct {
 
 func (x *Replicate) Reset() {
 	*x = Replicate{}
-	mi := &file_undb_v1_kv_proto_msgTypes[28]
+	mi := &file_undb_v1_kv_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3261,7 +3330,7 @@ func (x *Replicate) String() string {
 func (*Replicate) ProtoMessage() {}
 
 func (x *Replicate) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[28]
+	mi := &file_undb_v1_kv_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3274,7 +3343,7 @@ func (x *Replicate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Replicate.ProtoReflect.Descriptor instead.
 func (*Replicate) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{28}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Replicate) GetRecord() *SiteRecord {
@@ -3329,7 +3398,7 @@ type SiteRecord struct {
 
 func (x *SiteRecord) Reset() {
 	*x = SiteRecord{}
-	mi := &file_undb_v1_kv_proto_msgTypes[29]
+	mi := &file_undb_v1_kv_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3341,7 +3410,7 @@ func (x *SiteRecord) String() string {
 func (*SiteRecord) ProtoMessage() {}
 
 func (x *SiteRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[29]
+	mi := &file_undb_v1_kv_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3354,7 +3423,7 @@ func (x *SiteRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SiteRecord.ProtoReflect.Descriptor instead.
 func (*SiteRecord) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{29}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SiteRecord) GetKey() []byte {
@@ -3428,7 +3497,7 @@ type Condition struct {
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_undb_v1_kv_proto_msgTypes[30]
+	mi := &file_undb_v1_kv_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3440,7 +3509,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[30]
+	mi := &file_undb_v1_kv_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3453,7 +3522,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{30}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Condition) GetWant() isCondition_Want {
@@ -3543,7 +3612,7 @@ type Put struct {
 
 func (x *Put) Reset() {
 	*x = Put{}
-	mi := &file_undb_v1_kv_proto_msgTypes[31]
+	mi := &file_undb_v1_kv_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3555,7 +3624,7 @@ func (x *Put) String() string {
 func (*Put) ProtoMessage() {}
 
 func (x *Put) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[31]
+	mi := &file_undb_v1_kv_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3568,7 +3637,7 @@ func (x *Put) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Put.ProtoReflect.Descriptor instead.
 func (*Put) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{31}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Put) GetValue() []byte {
@@ -3628,7 +3697,7 @@ type Delete struct {
 
 func (x *Delete) Reset() {
 	*x = Delete{}
-	mi := &file_undb_v1_kv_proto_msgTypes[32]
+	mi := &file_undb_v1_kv_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3640,7 +3709,7 @@ func (x *Delete) String() string {
 func (*Delete) ProtoMessage() {}
 
 func (x *Delete) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[32]
+	mi := &file_undb_v1_kv_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3653,7 +3722,7 @@ func (x *Delete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delete.ProtoReflect.Descriptor instead.
 func (*Delete) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{32}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{33}
 }
 
 // The value is an i64 in decimal; an absent record counts as `initial`.
@@ -3668,7 +3737,7 @@ type Increment struct {
 
 func (x *Increment) Reset() {
 	*x = Increment{}
-	mi := &file_undb_v1_kv_proto_msgTypes[33]
+	mi := &file_undb_v1_kv_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3680,7 +3749,7 @@ func (x *Increment) String() string {
 func (*Increment) ProtoMessage() {}
 
 func (x *Increment) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[33]
+	mi := &file_undb_v1_kv_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3693,7 +3762,7 @@ func (x *Increment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Increment.ProtoReflect.Descriptor instead.
 func (*Increment) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{33}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Increment) GetBy() int64 {
@@ -3728,7 +3797,7 @@ type SetExpiry struct {
 
 func (x *SetExpiry) Reset() {
 	*x = SetExpiry{}
-	mi := &file_undb_v1_kv_proto_msgTypes[34]
+	mi := &file_undb_v1_kv_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3740,7 +3809,7 @@ func (x *SetExpiry) String() string {
 func (*SetExpiry) ProtoMessage() {}
 
 func (x *SetExpiry) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[34]
+	mi := &file_undb_v1_kv_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3753,7 +3822,7 @@ func (x *SetExpiry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetExpiry.ProtoReflect.Descriptor instead.
 func (*SetExpiry) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{34}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SetExpiry) GetTtlMs() uint64 {
@@ -3781,7 +3850,7 @@ type DeleteRange struct {
 
 func (x *DeleteRange) Reset() {
 	*x = DeleteRange{}
-	mi := &file_undb_v1_kv_proto_msgTypes[35]
+	mi := &file_undb_v1_kv_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3793,7 +3862,7 @@ func (x *DeleteRange) String() string {
 func (*DeleteRange) ProtoMessage() {}
 
 func (x *DeleteRange) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[35]
+	mi := &file_undb_v1_kv_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3806,7 +3875,7 @@ func (x *DeleteRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRange.ProtoReflect.Descriptor instead.
 func (*DeleteRange) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{35}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DeleteRange) GetEnd() []byte {
@@ -3830,7 +3899,7 @@ type WriteResponse struct {
 
 func (x *WriteResponse) Reset() {
 	*x = WriteResponse{}
-	mi := &file_undb_v1_kv_proto_msgTypes[36]
+	mi := &file_undb_v1_kv_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3842,7 +3911,7 @@ func (x *WriteResponse) String() string {
 func (*WriteResponse) ProtoMessage() {}
 
 func (x *WriteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[36]
+	mi := &file_undb_v1_kv_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3855,7 +3924,7 @@ func (x *WriteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteResponse.ProtoReflect.Descriptor instead.
 func (*WriteResponse) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{36}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *WriteResponse) GetApplied() bool {
@@ -3898,7 +3967,7 @@ type MutationResult struct {
 
 func (x *MutationResult) Reset() {
 	*x = MutationResult{}
-	mi := &file_undb_v1_kv_proto_msgTypes[37]
+	mi := &file_undb_v1_kv_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3910,7 +3979,7 @@ func (x *MutationResult) String() string {
 func (*MutationResult) ProtoMessage() {}
 
 func (x *MutationResult) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[37]
+	mi := &file_undb_v1_kv_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3923,7 +3992,7 @@ func (x *MutationResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MutationResult.ProtoReflect.Descriptor instead.
 func (*MutationResult) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{37}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *MutationResult) GetVersion() uint64 {
@@ -3964,15 +4033,16 @@ type Check struct {
 	Count    uint64                 `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`                    // The number of live records.
 	Position uint64                 `protobuf:"varint,5,opt,name=position,proto3" json:"position,omitempty"`              // Their highest position, or 0.
 	// The shard that was read, and a log index that it had applied before the read. Only ValidateRequest uses them.
-	ShardId       uint64 `protobuf:"varint,6,opt,name=shard_id,json=shardId,proto3" json:"shard_id,omitempty"`
-	Index         uint64 `protobuf:"varint,7,opt,name=index,proto3" json:"index,omitempty"`
+	ShardId       uint64       `protobuf:"varint,6,opt,name=shard_id,json=shardId,proto3" json:"shard_id,omitempty"`
+	Index         uint64       `protobuf:"varint,7,opt,name=index,proto3" json:"index,omitempty"`
+	Filter        *KeyPrefixes `protobuf:"bytes,8,opt,name=filter,proto3" json:"filter,omitempty"` // If it has prefixes, only these keys of the range count. It needs level 5.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Check) Reset() {
 	*x = Check{}
-	mi := &file_undb_v1_kv_proto_msgTypes[38]
+	mi := &file_undb_v1_kv_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3984,7 +4054,7 @@ func (x *Check) String() string {
 func (*Check) ProtoMessage() {}
 
 func (x *Check) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[38]
+	mi := &file_undb_v1_kv_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3997,7 +4067,7 @@ func (x *Check) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Check.ProtoReflect.Descriptor instead.
 func (*Check) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{38}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Check) GetStart() []byte {
@@ -4049,6 +4119,13 @@ func (x *Check) GetIndex() uint64 {
 	return 0
 }
 
+func (x *Check) GetFilter() *KeyPrefixes {
+	if x != nil {
+		return x.Filter
+	}
+	return nil
+}
+
 // Repeats checks of the header's shard without a log entry. It is a linearizable read, and needs the right to read.
 type ValidateRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -4060,7 +4137,7 @@ type ValidateRequest struct {
 
 func (x *ValidateRequest) Reset() {
 	*x = ValidateRequest{}
-	mi := &file_undb_v1_kv_proto_msgTypes[39]
+	mi := &file_undb_v1_kv_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4072,7 +4149,7 @@ func (x *ValidateRequest) String() string {
 func (*ValidateRequest) ProtoMessage() {}
 
 func (x *ValidateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[39]
+	mi := &file_undb_v1_kv_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4085,7 +4162,7 @@ func (x *ValidateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ValidateRequest.ProtoReflect.Descriptor instead.
 func (*ValidateRequest) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{39}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ValidateRequest) GetChecks() []*Check {
@@ -4113,7 +4190,7 @@ type ValidateResponse struct {
 
 func (x *ValidateResponse) Reset() {
 	*x = ValidateResponse{}
-	mi := &file_undb_v1_kv_proto_msgTypes[40]
+	mi := &file_undb_v1_kv_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4125,7 +4202,7 @@ func (x *ValidateResponse) String() string {
 func (*ValidateResponse) ProtoMessage() {}
 
 func (x *ValidateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[40]
+	mi := &file_undb_v1_kv_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4138,7 +4215,7 @@ func (x *ValidateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ValidateResponse.ProtoReflect.Descriptor instead.
 func (*ValidateResponse) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{40}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ValidateResponse) GetVerdict() ValidateResponse_Verdict {
@@ -4179,7 +4256,7 @@ type CommitRequest struct {
 
 func (x *CommitRequest) Reset() {
 	*x = CommitRequest{}
-	mi := &file_undb_v1_kv_proto_msgTypes[41]
+	mi := &file_undb_v1_kv_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4191,7 +4268,7 @@ func (x *CommitRequest) String() string {
 func (*CommitRequest) ProtoMessage() {}
 
 func (x *CommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[41]
+	mi := &file_undb_v1_kv_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4204,7 +4281,7 @@ func (x *CommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitRequest.ProtoReflect.Descriptor instead.
 func (*CommitRequest) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{41}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *CommitRequest) GetParts() []*TransactionPart {
@@ -4246,7 +4323,7 @@ type TransactionPart struct {
 
 func (x *TransactionPart) Reset() {
 	*x = TransactionPart{}
-	mi := &file_undb_v1_kv_proto_msgTypes[42]
+	mi := &file_undb_v1_kv_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4258,7 +4335,7 @@ func (x *TransactionPart) String() string {
 func (*TransactionPart) ProtoMessage() {}
 
 func (x *TransactionPart) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[42]
+	mi := &file_undb_v1_kv_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4271,7 +4348,7 @@ func (x *TransactionPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactionPart.ProtoReflect.Descriptor instead.
 func (*TransactionPart) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{42}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *TransactionPart) GetShard() *ShardAddress {
@@ -4329,7 +4406,7 @@ type ShardAddress struct {
 
 func (x *ShardAddress) Reset() {
 	*x = ShardAddress{}
-	mi := &file_undb_v1_kv_proto_msgTypes[43]
+	mi := &file_undb_v1_kv_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4341,7 +4418,7 @@ func (x *ShardAddress) String() string {
 func (*ShardAddress) ProtoMessage() {}
 
 func (x *ShardAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[43]
+	mi := &file_undb_v1_kv_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4354,7 +4431,7 @@ func (x *ShardAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardAddress.ProtoReflect.Descriptor instead.
 func (*ShardAddress) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{43}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ShardAddress) GetTableId() uint64 {
@@ -4402,7 +4479,7 @@ type CommitResponse struct {
 
 func (x *CommitResponse) Reset() {
 	*x = CommitResponse{}
-	mi := &file_undb_v1_kv_proto_msgTypes[44]
+	mi := &file_undb_v1_kv_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4414,7 +4491,7 @@ func (x *CommitResponse) String() string {
 func (*CommitResponse) ProtoMessage() {}
 
 func (x *CommitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[44]
+	mi := &file_undb_v1_kv_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4427,7 +4504,7 @@ func (x *CommitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitResponse.ProtoReflect.Descriptor instead.
 func (*CommitResponse) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{44}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *CommitResponse) GetOutcome() CommitResponse_Outcome {
@@ -4490,7 +4567,7 @@ type StepRequest struct {
 
 func (x *StepRequest) Reset() {
 	*x = StepRequest{}
-	mi := &file_undb_v1_kv_proto_msgTypes[45]
+	mi := &file_undb_v1_kv_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4502,7 +4579,7 @@ func (x *StepRequest) String() string {
 func (*StepRequest) ProtoMessage() {}
 
 func (x *StepRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[45]
+	mi := &file_undb_v1_kv_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4515,7 +4592,7 @@ func (x *StepRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRequest.ProtoReflect.Descriptor instead.
 func (*StepRequest) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{45}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *StepRequest) GetKey() []byte {
@@ -4585,7 +4662,7 @@ type StepResponse struct {
 
 func (x *StepResponse) Reset() {
 	*x = StepResponse{}
-	mi := &file_undb_v1_kv_proto_msgTypes[46]
+	mi := &file_undb_v1_kv_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4597,7 +4674,7 @@ func (x *StepResponse) String() string {
 func (*StepResponse) ProtoMessage() {}
 
 func (x *StepResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[46]
+	mi := &file_undb_v1_kv_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4610,7 +4687,7 @@ func (x *StepResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepResponse.ProtoReflect.Descriptor instead.
 func (*StepResponse) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{46}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *StepResponse) GetOutcome() []byte {
@@ -4652,7 +4729,7 @@ type SnapshotRequest struct {
 
 func (x *SnapshotRequest) Reset() {
 	*x = SnapshotRequest{}
-	mi := &file_undb_v1_kv_proto_msgTypes[47]
+	mi := &file_undb_v1_kv_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4664,7 +4741,7 @@ func (x *SnapshotRequest) String() string {
 func (*SnapshotRequest) ProtoMessage() {}
 
 func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[47]
+	mi := &file_undb_v1_kv_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4677,7 +4754,7 @@ func (x *SnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{47}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SnapshotRequest) GetAction() isSnapshotRequest_Action {
@@ -4793,7 +4870,7 @@ type RecentChangesRequest struct {
 
 func (x *RecentChangesRequest) Reset() {
 	*x = RecentChangesRequest{}
-	mi := &file_undb_v1_kv_proto_msgTypes[48]
+	mi := &file_undb_v1_kv_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4805,7 +4882,7 @@ func (x *RecentChangesRequest) String() string {
 func (*RecentChangesRequest) ProtoMessage() {}
 
 func (x *RecentChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[48]
+	mi := &file_undb_v1_kv_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4818,7 +4895,7 @@ func (x *RecentChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecentChangesRequest.ProtoReflect.Descriptor instead.
 func (*RecentChangesRequest) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{48}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RecentChangesRequest) GetShards() []*RecentChangesRequest_Shard {
@@ -4840,7 +4917,7 @@ type RecentChanges struct {
 
 func (x *RecentChanges) Reset() {
 	*x = RecentChanges{}
-	mi := &file_undb_v1_kv_proto_msgTypes[49]
+	mi := &file_undb_v1_kv_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4852,7 +4929,7 @@ func (x *RecentChanges) String() string {
 func (*RecentChanges) ProtoMessage() {}
 
 func (x *RecentChanges) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[49]
+	mi := &file_undb_v1_kv_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4865,7 +4942,7 @@ func (x *RecentChanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecentChanges.ProtoReflect.Descriptor instead.
 func (*RecentChanges) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{49}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RecentChanges) GetMark() uint64 {
@@ -4900,7 +4977,7 @@ type OpenSnapshot struct {
 
 func (x *OpenSnapshot) Reset() {
 	*x = OpenSnapshot{}
-	mi := &file_undb_v1_kv_proto_msgTypes[50]
+	mi := &file_undb_v1_kv_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4912,7 +4989,7 @@ func (x *OpenSnapshot) String() string {
 func (*OpenSnapshot) ProtoMessage() {}
 
 func (x *OpenSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[50]
+	mi := &file_undb_v1_kv_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4925,7 +5002,7 @@ func (x *OpenSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenSnapshot.ProtoReflect.Descriptor instead.
 func (*OpenSnapshot) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{50}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *OpenSnapshot) GetShards() []*SnapshotShard {
@@ -4953,7 +5030,7 @@ type SnapshotShard struct {
 
 func (x *SnapshotShard) Reset() {
 	*x = SnapshotShard{}
-	mi := &file_undb_v1_kv_proto_msgTypes[51]
+	mi := &file_undb_v1_kv_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4965,7 +5042,7 @@ func (x *SnapshotShard) String() string {
 func (*SnapshotShard) ProtoMessage() {}
 
 func (x *SnapshotShard) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[51]
+	mi := &file_undb_v1_kv_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4978,7 +5055,7 @@ func (x *SnapshotShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotShard.ProtoReflect.Descriptor instead.
 func (*SnapshotShard) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{51}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *SnapshotShard) GetAddress() *ShardAddress {
@@ -5012,7 +5089,7 @@ type SnapshotId struct {
 
 func (x *SnapshotId) Reset() {
 	*x = SnapshotId{}
-	mi := &file_undb_v1_kv_proto_msgTypes[52]
+	mi := &file_undb_v1_kv_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5024,7 +5101,7 @@ func (x *SnapshotId) String() string {
 func (*SnapshotId) ProtoMessage() {}
 
 func (x *SnapshotId) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[52]
+	mi := &file_undb_v1_kv_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5037,7 +5114,7 @@ func (x *SnapshotId) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotId.ProtoReflect.Descriptor instead.
 func (*SnapshotId) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{52}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *SnapshotId) GetStoreId() uint64 {
@@ -5076,7 +5153,7 @@ type SnapshotResponse struct {
 
 func (x *SnapshotResponse) Reset() {
 	*x = SnapshotResponse{}
-	mi := &file_undb_v1_kv_proto_msgTypes[53]
+	mi := &file_undb_v1_kv_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5088,7 +5165,7 @@ func (x *SnapshotResponse) String() string {
 func (*SnapshotResponse) ProtoMessage() {}
 
 func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[53]
+	mi := &file_undb_v1_kv_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5101,7 +5178,7 @@ func (x *SnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{53}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SnapshotResponse) GetFailure() *Error {
@@ -5184,7 +5261,7 @@ type StoreLocation struct {
 
 func (x *StoreLocation) Reset() {
 	*x = StoreLocation{}
-	mi := &file_undb_v1_kv_proto_msgTypes[54]
+	mi := &file_undb_v1_kv_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5196,7 +5273,7 @@ func (x *StoreLocation) String() string {
 func (*StoreLocation) ProtoMessage() {}
 
 func (x *StoreLocation) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[54]
+	mi := &file_undb_v1_kv_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5209,7 +5286,7 @@ func (x *StoreLocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreLocation.ProtoReflect.Descriptor instead.
 func (*StoreLocation) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{54}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *StoreLocation) GetStoreId() uint64 {
@@ -5241,7 +5318,7 @@ type SnapshotStep struct {
 
 func (x *SnapshotStep) Reset() {
 	*x = SnapshotStep{}
-	mi := &file_undb_v1_kv_proto_msgTypes[55]
+	mi := &file_undb_v1_kv_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5253,7 +5330,7 @@ func (x *SnapshotStep) String() string {
 func (*SnapshotStep) ProtoMessage() {}
 
 func (x *SnapshotStep) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[55]
+	mi := &file_undb_v1_kv_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5266,7 +5343,7 @@ func (x *SnapshotStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotStep.ProtoReflect.Descriptor instead.
 func (*SnapshotStep) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{55}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *SnapshotStep) GetKind() SnapshotStep_Kind {
@@ -5321,7 +5398,7 @@ type ShardRefusal struct {
 
 func (x *ShardRefusal) Reset() {
 	*x = ShardRefusal{}
-	mi := &file_undb_v1_kv_proto_msgTypes[56]
+	mi := &file_undb_v1_kv_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5333,7 +5410,7 @@ func (x *ShardRefusal) String() string {
 func (*ShardRefusal) ProtoMessage() {}
 
 func (x *ShardRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[56]
+	mi := &file_undb_v1_kv_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5346,7 +5423,7 @@ func (x *ShardRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardRefusal.ProtoReflect.Descriptor instead.
 func (*ShardRefusal) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{56}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ShardRefusal) GetShardId() uint64 {
@@ -5375,7 +5452,7 @@ type PartId struct {
 
 func (x *PartId) Reset() {
 	*x = PartId{}
-	mi := &file_undb_v1_kv_proto_msgTypes[57]
+	mi := &file_undb_v1_kv_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5387,7 +5464,7 @@ func (x *PartId) String() string {
 func (*PartId) ProtoMessage() {}
 
 func (x *PartId) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[57]
+	mi := &file_undb_v1_kv_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5400,7 +5477,7 @@ func (x *PartId) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartId.ProtoReflect.Descriptor instead.
 func (*PartId) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{57}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *PartId) GetClock() uint64 {
@@ -5435,7 +5512,7 @@ type HeldLock struct {
 
 func (x *HeldLock) Reset() {
 	*x = HeldLock{}
-	mi := &file_undb_v1_kv_proto_msgTypes[58]
+	mi := &file_undb_v1_kv_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5447,7 +5524,7 @@ func (x *HeldLock) String() string {
 func (*HeldLock) ProtoMessage() {}
 
 func (x *HeldLock) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[58]
+	mi := &file_undb_v1_kv_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5460,7 +5537,7 @@ func (x *HeldLock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldLock.ProtoReflect.Descriptor instead.
 func (*HeldLock) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{58}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *HeldLock) GetId() *PartId {
@@ -5495,7 +5572,7 @@ type CommittedPart struct {
 
 func (x *CommittedPart) Reset() {
 	*x = CommittedPart{}
-	mi := &file_undb_v1_kv_proto_msgTypes[59]
+	mi := &file_undb_v1_kv_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5507,7 +5584,7 @@ func (x *CommittedPart) String() string {
 func (*CommittedPart) ProtoMessage() {}
 
 func (x *CommittedPart) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[59]
+	mi := &file_undb_v1_kv_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5520,7 +5597,7 @@ func (x *CommittedPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommittedPart.ProtoReflect.Descriptor instead.
 func (*CommittedPart) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{59}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *CommittedPart) GetId() *PartId {
@@ -5555,7 +5632,7 @@ type RecentChangesRequest_Shard struct {
 
 func (x *RecentChangesRequest_Shard) Reset() {
 	*x = RecentChangesRequest_Shard{}
-	mi := &file_undb_v1_kv_proto_msgTypes[60]
+	mi := &file_undb_v1_kv_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5567,7 +5644,7 @@ func (x *RecentChangesRequest_Shard) String() string {
 func (*RecentChangesRequest_Shard) ProtoMessage() {}
 
 func (x *RecentChangesRequest_Shard) ProtoReflect() protoreflect.Message {
-	mi := &file_undb_v1_kv_proto_msgTypes[60]
+	mi := &file_undb_v1_kv_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5580,7 +5657,7 @@ func (x *RecentChangesRequest_Shard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecentChangesRequest_Shard.ProtoReflect.Descriptor instead.
 func (*RecentChangesRequest_Shard) Descriptor() ([]byte, []int) {
-	return file_undb_v1_kv_proto_rawDescGZIP(), []int{48, 0}
+	return file_undb_v1_kv_proto_rawDescGZIP(), []int{49, 0}
 }
 
 func (x *RecentChangesRequest_Shard) GetShardId() uint64 {
@@ -5717,7 +5794,7 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\fexpire_at_ms\x18\x04 \x01(\x04R\n" +
 	"expireAtMs\x12\x12\n" +
 	"\x04kind\x18\x05 \x01(\rR\x04kind\x12\x1b\n" +
-	"\tvalue_len\x18\x06 \x01(\rR\bvalueLen\"\xdd\x02\n" +
+	"\tvalue_len\x18\x06 \x01(\rR\bvalueLen\"\x96\x03\n" +
 	"\vScanRequest\x12'\n" +
 	"\x05range\x18\x01 \x01(\v2\x11.undb.v1.KeyRangeR\x05range\x12\x18\n" +
 	"\areverse\x18\x02 \x01(\bR\areverse\x12\x14\n" +
@@ -5728,8 +5805,13 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\x05sites\x18\a \x01(\x0e2\x11.undb.v1.SiteRuleR\x05sites\x12\x1f\n" +
 	"\vwants_check\x18\b \x01(\bR\n" +
 	"wantsCheck\x12\x16\n" +
-	"\x06moment\x18\t \x01(\x06R\x06moment\x12!\n" +
-	"\fstaleness_ms\x18Z \x01(\rR\vstalenessMs\"s\n" +
+	"\x06moment\x18\t \x01(\x06R\x06moment\x127\n" +
+	"\fcheck_filter\x18\n" +
+	" \x01(\v2\x14.undb.v1.KeyPrefixesR\vcheckFilter\x12!\n" +
+	"\fstaleness_ms\x18Z \x01(\rR\vstalenessMs\"A\n" +
+	"\vKeyPrefixes\x12\x16\n" +
+	"\x06offset\x18\x01 \x01(\rR\x06offset\x12\x1a\n" +
+	"\bprefixes\x18\x02 \x03(\fR\bprefixes\"s\n" +
 	"\fScanResponse\x12)\n" +
 	"\arecords\x18\x01 \x03(\v2\x0f.undb.v1.RecordR\arecords\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\fR\x04next\x12$\n" +
@@ -5780,14 +5862,15 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\fnext_version\x18\x03 \x01(\x04R\vnextVersion\x12\x12\n" +
 	"\x04term\x18\x04 \x01(\x04R\x04term\x12-\n" +
 	"\arecords\x18\x05 \x03(\v2\x13.undb.v1.SiteRecordR\arecords\x12\x12\n" +
-	"\x04next\x18\x06 \x01(\fR\x04next\"\xae\x01\n" +
+	"\x04next\x18\x06 \x01(\fR\x04next\"\xdc\x01\n" +
 	"\vTurnRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x1a\n" +
 	"\bprefixes\x18\x02 \x03(\fR\bprefixes\x12\x1b\n" +
 	"\tis_shared\x18\x03 \x01(\bR\bisShared\x12\x1a\n" +
 	"\breleases\x18\x04 \x01(\bR\breleases\x12\x17\n" +
 	"\ais_long\x18\x05 \x01(\bR\x06isLong\x12!\n" +
-	"\fcovers_shard\x18\x06 \x01(\bR\vcoversShard\"\xab\x01\n" +
+	"\fcovers_shard\x18\x06 \x01(\bR\vcoversShard\x12,\n" +
+	"\x06filter\x18\a \x01(\v2\x14.undb.v1.KeyPrefixesR\x06filter\"\xab\x01\n" +
 	"\fTurnResponse\x121\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x1b.undb.v1.TurnResponse.StateR\x05state\x12#\n" +
 	"\rwas_contended\x18\x02 \x01(\bR\fwasContended\x12\x19\n" +
@@ -5910,7 +5993,7 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\aexisted\x18\x02 \x01(\bR\aexisted\x120\n" +
 	"\bprevious\x18\x03 \x01(\v2\x0f.undb.v1.RecordH\x00R\bprevious\x88\x01\x01\x12\x16\n" +
 	"\x06number\x18\x04 \x01(\x12R\x06numberB\v\n" +
-	"\t_previous\"\xad\x01\n" +
+	"\t_previous\"\xdb\x01\n" +
 	"\x05Check\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\fR\x05start\x12\x10\n" +
 	"\x03end\x18\x02 \x01(\fR\x03end\x12\x19\n" +
@@ -5918,7 +6001,8 @@ const file_undb_v1_kv_proto_rawDesc = "" +
 	"\x05count\x18\x04 \x01(\x04R\x05count\x12\x1a\n" +
 	"\bposition\x18\x05 \x01(\x04R\bposition\x12\x19\n" +
 	"\bshard_id\x18\x06 \x01(\x04R\ashardId\x12\x14\n" +
-	"\x05index\x18\a \x01(\x04R\x05index\"\x99\x01\n" +
+	"\x05index\x18\a \x01(\x04R\x05index\x12,\n" +
+	"\x06filter\x18\b \x01(\v2\x14.undb.v1.KeyPrefixesR\x06filter\"\x99\x01\n" +
 	"\x0fValidateRequest\x12&\n" +
 	"\x06checks\x18\x01 \x03(\v2\x0e.undb.v1.CheckR\x06checks\x124\n" +
 	"\x05marks\x18\x02 \x01(\x0e2\x1e.undb.v1.ValidateRequest.MarksR\x05marks\"(\n" +
@@ -6093,7 +6177,7 @@ func file_undb_v1_kv_proto_rawDescGZIP() []byte {
 }
 
 var file_undb_v1_kv_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
-var file_undb_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
+var file_undb_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
 var file_undb_v1_kv_proto_goTypes = []any{
 	(Consistency)(0),                   // 0: undb.v1.Consistency
 	(SiteRule)(0),                      // 1: undb.v1.SiteRule
@@ -6117,177 +6201,181 @@ var file_undb_v1_kv_proto_goTypes = []any{
 	(*MaybeRecord)(nil),                // 19: undb.v1.MaybeRecord
 	(*Record)(nil),                     // 20: undb.v1.Record
 	(*ScanRequest)(nil),                // 21: undb.v1.ScanRequest
-	(*ScanResponse)(nil),               // 22: undb.v1.ScanResponse
-	(*ChangeBoundsRequest)(nil),        // 23: undb.v1.ChangeBoundsRequest
-	(*ChangeBounds)(nil),               // 24: undb.v1.ChangeBounds
-	(*SiteWritesRequest)(nil),          // 25: undb.v1.SiteWritesRequest
-	(*SiteWritesResponse)(nil),         // 26: undb.v1.SiteWritesResponse
-	(*TurnRequest)(nil),                // 27: undb.v1.TurnRequest
-	(*TurnResponse)(nil),               // 28: undb.v1.TurnResponse
-	(*QueryRequest)(nil),               // 29: undb.v1.QueryRequest
-	(*QueryPart)(nil),                  // 30: undb.v1.QueryPart
-	(*QueryRange)(nil),                 // 31: undb.v1.QueryRange
-	(*QueryResponse)(nil),              // 32: undb.v1.QueryResponse
-	(*QueryPartAnswer)(nil),            // 33: undb.v1.QueryPartAnswer
-	(*QueryRows)(nil),                  // 34: undb.v1.QueryRows
-	(*WriteRequest)(nil),               // 35: undb.v1.WriteRequest
-	(*Mutation)(nil),                   // 36: undb.v1.Mutation
-	(*Replicate)(nil),                  // 37: undb.v1.Replicate
-	(*SiteRecord)(nil),                 // 38: undb.v1.SiteRecord
-	(*Condition)(nil),                  // 39: undb.v1.Condition
-	(*Put)(nil),                        // 40: undb.v1.Put
-	(*Delete)(nil),                     // 41: undb.v1.Delete
-	(*Increment)(nil),                  // 42: undb.v1.Increment
-	(*SetExpiry)(nil),                  // 43: undb.v1.SetExpiry
-	(*DeleteRange)(nil),                // 44: undb.v1.DeleteRange
-	(*WriteResponse)(nil),              // 45: undb.v1.WriteResponse
-	(*MutationResult)(nil),             // 46: undb.v1.MutationResult
-	(*Check)(nil),                      // 47: undb.v1.Check
-	(*ValidateRequest)(nil),            // 48: undb.v1.ValidateRequest
-	(*ValidateResponse)(nil),           // 49: undb.v1.ValidateResponse
-	(*CommitRequest)(nil),              // 50: undb.v1.CommitRequest
-	(*TransactionPart)(nil),            // 51: undb.v1.TransactionPart
-	(*ShardAddress)(nil),               // 52: undb.v1.ShardAddress
-	(*CommitResponse)(nil),             // 53: undb.v1.CommitResponse
-	(*StepRequest)(nil),                // 54: undb.v1.StepRequest
-	(*StepResponse)(nil),               // 55: undb.v1.StepResponse
-	(*SnapshotRequest)(nil),            // 56: undb.v1.SnapshotRequest
-	(*RecentChangesRequest)(nil),       // 57: undb.v1.RecentChangesRequest
-	(*RecentChanges)(nil),              // 58: undb.v1.RecentChanges
-	(*OpenSnapshot)(nil),               // 59: undb.v1.OpenSnapshot
-	(*SnapshotShard)(nil),              // 60: undb.v1.SnapshotShard
-	(*SnapshotId)(nil),                 // 61: undb.v1.SnapshotId
-	(*SnapshotResponse)(nil),           // 62: undb.v1.SnapshotResponse
-	(*StoreLocation)(nil),              // 63: undb.v1.StoreLocation
-	(*SnapshotStep)(nil),               // 64: undb.v1.SnapshotStep
-	(*ShardRefusal)(nil),               // 65: undb.v1.ShardRefusal
-	(*PartId)(nil),                     // 66: undb.v1.PartId
-	(*HeldLock)(nil),                   // 67: undb.v1.HeldLock
-	(*CommittedPart)(nil),              // 68: undb.v1.CommittedPart
-	(*RecentChangesRequest_Shard)(nil), // 69: undb.v1.RecentChangesRequest.Shard
-	(*Epoch)(nil),                      // 70: undb.v1.Epoch
-	(*Error)(nil),                      // 71: undb.v1.Error
-	(*KeyRange)(nil),                   // 72: undb.v1.KeyRange
-	(*LinkRole)(nil),                   // 73: undb.v1.LinkRole
-	(*Empty)(nil),                      // 74: undb.v1.Empty
+	(*KeyPrefixes)(nil),                // 22: undb.v1.KeyPrefixes
+	(*ScanResponse)(nil),               // 23: undb.v1.ScanResponse
+	(*ChangeBoundsRequest)(nil),        // 24: undb.v1.ChangeBoundsRequest
+	(*ChangeBounds)(nil),               // 25: undb.v1.ChangeBounds
+	(*SiteWritesRequest)(nil),          // 26: undb.v1.SiteWritesRequest
+	(*SiteWritesResponse)(nil),         // 27: undb.v1.SiteWritesResponse
+	(*TurnRequest)(nil),                // 28: undb.v1.TurnRequest
+	(*TurnResponse)(nil),               // 29: undb.v1.TurnResponse
+	(*QueryRequest)(nil),               // 30: undb.v1.QueryRequest
+	(*QueryPart)(nil),                  // 31: undb.v1.QueryPart
+	(*QueryRange)(nil),                 // 32: undb.v1.QueryRange
+	(*QueryResponse)(nil),              // 33: undb.v1.QueryResponse
+	(*QueryPartAnswer)(nil),            // 34: undb.v1.QueryPartAnswer
+	(*QueryRows)(nil),                  // 35: undb.v1.QueryRows
+	(*WriteRequest)(nil),               // 36: undb.v1.WriteRequest
+	(*Mutation)(nil),                   // 37: undb.v1.Mutation
+	(*Replicate)(nil),                  // 38: undb.v1.Replicate
+	(*SiteRecord)(nil),                 // 39: undb.v1.SiteRecord
+	(*Condition)(nil),                  // 40: undb.v1.Condition
+	(*Put)(nil),                        // 41: undb.v1.Put
+	(*Delete)(nil),                     // 42: undb.v1.Delete
+	(*Increment)(nil),                  // 43: undb.v1.Increment
+	(*SetExpiry)(nil),                  // 44: undb.v1.SetExpiry
+	(*DeleteRange)(nil),                // 45: undb.v1.DeleteRange
+	(*WriteResponse)(nil),              // 46: undb.v1.WriteResponse
+	(*MutationResult)(nil),             // 47: undb.v1.MutationResult
+	(*Check)(nil),                      // 48: undb.v1.Check
+	(*ValidateRequest)(nil),            // 49: undb.v1.ValidateRequest
+	(*ValidateResponse)(nil),           // 50: undb.v1.ValidateResponse
+	(*CommitRequest)(nil),              // 51: undb.v1.CommitRequest
+	(*TransactionPart)(nil),            // 52: undb.v1.TransactionPart
+	(*ShardAddress)(nil),               // 53: undb.v1.ShardAddress
+	(*CommitResponse)(nil),             // 54: undb.v1.CommitResponse
+	(*StepRequest)(nil),                // 55: undb.v1.StepRequest
+	(*StepResponse)(nil),               // 56: undb.v1.StepResponse
+	(*SnapshotRequest)(nil),            // 57: undb.v1.SnapshotRequest
+	(*RecentChangesRequest)(nil),       // 58: undb.v1.RecentChangesRequest
+	(*RecentChanges)(nil),              // 59: undb.v1.RecentChanges
+	(*OpenSnapshot)(nil),               // 60: undb.v1.OpenSnapshot
+	(*SnapshotShard)(nil),              // 61: undb.v1.SnapshotShard
+	(*SnapshotId)(nil),                 // 62: undb.v1.SnapshotId
+	(*SnapshotResponse)(nil),           // 63: undb.v1.SnapshotResponse
+	(*StoreLocation)(nil),              // 64: undb.v1.StoreLocation
+	(*SnapshotStep)(nil),               // 65: undb.v1.SnapshotStep
+	(*ShardRefusal)(nil),               // 66: undb.v1.ShardRefusal
+	(*PartId)(nil),                     // 67: undb.v1.PartId
+	(*HeldLock)(nil),                   // 68: undb.v1.HeldLock
+	(*CommittedPart)(nil),              // 69: undb.v1.CommittedPart
+	(*RecentChangesRequest_Shard)(nil), // 70: undb.v1.RecentChangesRequest.Shard
+	(*Epoch)(nil),                      // 71: undb.v1.Epoch
+	(*Error)(nil),                      // 72: undb.v1.Error
+	(*KeyRange)(nil),                   // 73: undb.v1.KeyRange
+	(*LinkRole)(nil),                   // 74: undb.v1.LinkRole
+	(*Empty)(nil),                      // 75: undb.v1.Empty
 }
 var file_undb_v1_kv_proto_depIdxs = []int32{
 	13,  // 0: undb.v1.KvRequests.requests:type_name -> undb.v1.KvRequest
 	14,  // 1: undb.v1.KvResponses.responses:type_name -> undb.v1.KvResponse
-	70,  // 2: undb.v1.Header.epoch:type_name -> undb.v1.Epoch
+	71,  // 2: undb.v1.Header.epoch:type_name -> undb.v1.Epoch
 	11,  // 3: undb.v1.Header.request_id:type_name -> undb.v1.RequestId
 	12,  // 4: undb.v1.KvRequest.header:type_name -> undb.v1.Header
 	16,  // 5: undb.v1.KvRequest.get:type_name -> undb.v1.GetRequest
 	21,  // 6: undb.v1.KvRequest.scan:type_name -> undb.v1.ScanRequest
-	35,  // 7: undb.v1.KvRequest.write:type_name -> undb.v1.WriteRequest
-	29,  // 8: undb.v1.KvRequest.query:type_name -> undb.v1.QueryRequest
-	23,  // 9: undb.v1.KvRequest.change_bounds:type_name -> undb.v1.ChangeBoundsRequest
-	25,  // 10: undb.v1.KvRequest.site_writes:type_name -> undb.v1.SiteWritesRequest
-	27,  // 11: undb.v1.KvRequest.turn:type_name -> undb.v1.TurnRequest
-	35,  // 12: undb.v1.KvRequest.guarded_write:type_name -> undb.v1.WriteRequest
-	50,  // 13: undb.v1.KvRequest.commit:type_name -> undb.v1.CommitRequest
-	48,  // 14: undb.v1.KvRequest.validate:type_name -> undb.v1.ValidateRequest
-	54,  // 15: undb.v1.KvRequest.step:type_name -> undb.v1.StepRequest
-	56,  // 16: undb.v1.KvRequest.snapshot:type_name -> undb.v1.SnapshotRequest
-	71,  // 17: undb.v1.KvResponse.error:type_name -> undb.v1.Error
+	36,  // 7: undb.v1.KvRequest.write:type_name -> undb.v1.WriteRequest
+	30,  // 8: undb.v1.KvRequest.query:type_name -> undb.v1.QueryRequest
+	24,  // 9: undb.v1.KvRequest.change_bounds:type_name -> undb.v1.ChangeBoundsRequest
+	26,  // 10: undb.v1.KvRequest.site_writes:type_name -> undb.v1.SiteWritesRequest
+	28,  // 11: undb.v1.KvRequest.turn:type_name -> undb.v1.TurnRequest
+	36,  // 12: undb.v1.KvRequest.guarded_write:type_name -> undb.v1.WriteRequest
+	51,  // 13: undb.v1.KvRequest.commit:type_name -> undb.v1.CommitRequest
+	49,  // 14: undb.v1.KvRequest.validate:type_name -> undb.v1.ValidateRequest
+	55,  // 15: undb.v1.KvRequest.step:type_name -> undb.v1.StepRequest
+	57,  // 16: undb.v1.KvRequest.snapshot:type_name -> undb.v1.SnapshotRequest
+	72,  // 17: undb.v1.KvResponse.error:type_name -> undb.v1.Error
 	18,  // 18: undb.v1.KvResponse.get:type_name -> undb.v1.GetResponse
-	22,  // 19: undb.v1.KvResponse.scan:type_name -> undb.v1.ScanResponse
-	45,  // 20: undb.v1.KvResponse.write:type_name -> undb.v1.WriteResponse
-	32,  // 21: undb.v1.KvResponse.query:type_name -> undb.v1.QueryResponse
-	24,  // 22: undb.v1.KvResponse.change_bounds:type_name -> undb.v1.ChangeBounds
-	26,  // 23: undb.v1.KvResponse.site_writes:type_name -> undb.v1.SiteWritesResponse
-	28,  // 24: undb.v1.KvResponse.turn:type_name -> undb.v1.TurnResponse
-	53,  // 25: undb.v1.KvResponse.commit:type_name -> undb.v1.CommitResponse
-	49,  // 26: undb.v1.KvResponse.validate:type_name -> undb.v1.ValidateResponse
-	55,  // 27: undb.v1.KvResponse.step:type_name -> undb.v1.StepResponse
-	62,  // 28: undb.v1.KvResponse.snapshot:type_name -> undb.v1.SnapshotResponse
+	23,  // 19: undb.v1.KvResponse.scan:type_name -> undb.v1.ScanResponse
+	46,  // 20: undb.v1.KvResponse.write:type_name -> undb.v1.WriteResponse
+	33,  // 21: undb.v1.KvResponse.query:type_name -> undb.v1.QueryResponse
+	25,  // 22: undb.v1.KvResponse.change_bounds:type_name -> undb.v1.ChangeBounds
+	27,  // 23: undb.v1.KvResponse.site_writes:type_name -> undb.v1.SiteWritesResponse
+	29,  // 24: undb.v1.KvResponse.turn:type_name -> undb.v1.TurnResponse
+	54,  // 25: undb.v1.KvResponse.commit:type_name -> undb.v1.CommitResponse
+	50,  // 26: undb.v1.KvResponse.validate:type_name -> undb.v1.ValidateResponse
+	56,  // 27: undb.v1.KvResponse.step:type_name -> undb.v1.StepResponse
+	63,  // 28: undb.v1.KvResponse.snapshot:type_name -> undb.v1.SnapshotResponse
 	15,  // 29: undb.v1.KvResponse.clock:type_name -> undb.v1.TableClock
 	0,   // 30: undb.v1.GetRequest.consistency:type_name -> undb.v1.Consistency
 	1,   // 31: undb.v1.GetRequest.sites:type_name -> undb.v1.SiteRule
 	17,  // 32: undb.v1.GetRequest.batch:type_name -> undb.v1.BatchedGet
 	19,  // 33: undb.v1.GetResponse.records:type_name -> undb.v1.MaybeRecord
-	47,  // 34: undb.v1.GetResponse.checks:type_name -> undb.v1.Check
+	48,  // 34: undb.v1.GetResponse.checks:type_name -> undb.v1.Check
 	20,  // 35: undb.v1.MaybeRecord.record:type_name -> undb.v1.Record
-	72,  // 36: undb.v1.ScanRequest.range:type_name -> undb.v1.KeyRange
+	73,  // 36: undb.v1.ScanRequest.range:type_name -> undb.v1.KeyRange
 	0,   // 37: undb.v1.ScanRequest.consistency:type_name -> undb.v1.Consistency
 	1,   // 38: undb.v1.ScanRequest.sites:type_name -> undb.v1.SiteRule
-	20,  // 39: undb.v1.ScanResponse.records:type_name -> undb.v1.Record
-	47,  // 40: undb.v1.ScanResponse.check:type_name -> undb.v1.Check
-	72,  // 41: undb.v1.ChangeBoundsRequest.range:type_name -> undb.v1.KeyRange
-	73,  // 42: undb.v1.ChangeBounds.link:type_name -> undb.v1.LinkRole
-	72,  // 43: undb.v1.SiteWritesRequest.range:type_name -> undb.v1.KeyRange
-	1,   // 44: undb.v1.SiteWritesRequest.sites:type_name -> undb.v1.SiteRule
-	38,  // 45: undb.v1.SiteWritesResponse.records:type_name -> undb.v1.SiteRecord
-	2,   // 46: undb.v1.TurnResponse.state:type_name -> undb.v1.TurnResponse.State
-	30,  // 47: undb.v1.QueryRequest.parts:type_name -> undb.v1.QueryPart
-	0,   // 48: undb.v1.QueryRequest.consistency:type_name -> undb.v1.Consistency
-	1,   // 49: undb.v1.QueryRequest.sites:type_name -> undb.v1.SiteRule
-	70,  // 50: undb.v1.QueryPart.epoch:type_name -> undb.v1.Epoch
-	31,  // 51: undb.v1.QueryPart.ranges:type_name -> undb.v1.QueryRange
-	33,  // 52: undb.v1.QueryResponse.parts:type_name -> undb.v1.QueryPartAnswer
-	71,  // 53: undb.v1.QueryPartAnswer.error:type_name -> undb.v1.Error
-	34,  // 54: undb.v1.QueryPartAnswer.ranges:type_name -> undb.v1.QueryRows
-	36,  // 55: undb.v1.WriteRequest.mutations:type_name -> undb.v1.Mutation
-	39,  // 56: undb.v1.Mutation.condition:type_name -> undb.v1.Condition
-	40,  // 57: undb.v1.Mutation.put:type_name -> undb.v1.Put
-	41,  // 58: undb.v1.Mutation.delete:type_name -> undb.v1.Delete
-	42,  // 59: undb.v1.Mutation.increment:type_name -> undb.v1.Increment
-	43,  // 60: undb.v1.Mutation.set_expiry:type_name -> undb.v1.SetExpiry
-	44,  // 61: undb.v1.Mutation.delete_range:type_name -> undb.v1.DeleteRange
-	74,  // 62: undb.v1.Mutation.check:type_name -> undb.v1.Empty
-	37,  // 63: undb.v1.Mutation.replicate:type_name -> undb.v1.Replicate
-	38,  // 64: undb.v1.Replicate.record:type_name -> undb.v1.SiteRecord
-	3,   // 65: undb.v1.SiteRecord.presence:type_name -> undb.v1.SiteRecord.Presence
-	74,  // 66: undb.v1.Condition.absent:type_name -> undb.v1.Empty
-	74,  // 67: undb.v1.Condition.present:type_name -> undb.v1.Empty
-	46,  // 68: undb.v1.WriteResponse.results:type_name -> undb.v1.MutationResult
-	20,  // 69: undb.v1.MutationResult.previous:type_name -> undb.v1.Record
-	47,  // 70: undb.v1.ValidateRequest.checks:type_name -> undb.v1.Check
-	4,   // 71: undb.v1.ValidateRequest.marks:type_name -> undb.v1.ValidateRequest.Marks
-	5,   // 72: undb.v1.ValidateResponse.verdict:type_name -> undb.v1.ValidateResponse.Verdict
-	51,  // 73: undb.v1.CommitRequest.parts:type_name -> undb.v1.TransactionPart
-	52,  // 74: undb.v1.TransactionPart.shard:type_name -> undb.v1.ShardAddress
-	47,  // 75: undb.v1.TransactionPart.checks:type_name -> undb.v1.Check
-	36,  // 76: undb.v1.TransactionPart.mutations:type_name -> undb.v1.Mutation
-	70,  // 77: undb.v1.ShardAddress.epoch:type_name -> undb.v1.Epoch
-	6,   // 78: undb.v1.CommitResponse.outcome:type_name -> undb.v1.CommitResponse.Outcome
-	46,  // 79: undb.v1.CommitResponse.results:type_name -> undb.v1.MutationResult
-	71,  // 80: undb.v1.CommitResponse.part_error:type_name -> undb.v1.Error
-	51,  // 81: undb.v1.StepRequest.parts:type_name -> undb.v1.TransactionPart
-	7,   // 82: undb.v1.StepRequest.payment:type_name -> undb.v1.StepRequest.Payment
-	74,  // 83: undb.v1.SnapshotRequest.mark:type_name -> undb.v1.Empty
-	59,  // 84: undb.v1.SnapshotRequest.open:type_name -> undb.v1.OpenSnapshot
-	61,  // 85: undb.v1.SnapshotRequest.renew:type_name -> undb.v1.SnapshotId
-	61,  // 86: undb.v1.SnapshotRequest.close:type_name -> undb.v1.SnapshotId
-	64,  // 87: undb.v1.SnapshotRequest.step:type_name -> undb.v1.SnapshotStep
-	57,  // 88: undb.v1.SnapshotRequest.recent_changes:type_name -> undb.v1.RecentChangesRequest
-	69,  // 89: undb.v1.RecentChangesRequest.shards:type_name -> undb.v1.RecentChangesRequest.Shard
-	60,  // 90: undb.v1.OpenSnapshot.shards:type_name -> undb.v1.SnapshotShard
-	52,  // 91: undb.v1.SnapshotShard.address:type_name -> undb.v1.ShardAddress
-	72,  // 92: undb.v1.SnapshotShard.range:type_name -> undb.v1.KeyRange
-	71,  // 93: undb.v1.SnapshotResponse.failure:type_name -> undb.v1.Error
-	61,  // 94: undb.v1.SnapshotResponse.id:type_name -> undb.v1.SnapshotId
-	60,  // 95: undb.v1.SnapshotResponse.shards:type_name -> undb.v1.SnapshotShard
-	63,  // 96: undb.v1.SnapshotResponse.stores:type_name -> undb.v1.StoreLocation
-	65,  // 97: undb.v1.SnapshotResponse.refusals:type_name -> undb.v1.ShardRefusal
-	67,  // 98: undb.v1.SnapshotResponse.locks:type_name -> undb.v1.HeldLock
-	68,  // 99: undb.v1.SnapshotResponse.committed:type_name -> undb.v1.CommittedPart
-	58,  // 100: undb.v1.SnapshotResponse.recent_changes:type_name -> undb.v1.RecentChanges
-	8,   // 101: undb.v1.SnapshotStep.kind:type_name -> undb.v1.SnapshotStep.Kind
-	60,  // 102: undb.v1.SnapshotStep.shards:type_name -> undb.v1.SnapshotShard
-	68,  // 103: undb.v1.SnapshotStep.committed:type_name -> undb.v1.CommittedPart
-	71,  // 104: undb.v1.ShardRefusal.error:type_name -> undb.v1.Error
-	66,  // 105: undb.v1.HeldLock.id:type_name -> undb.v1.PartId
-	52,  // 106: undb.v1.HeldLock.home:type_name -> undb.v1.ShardAddress
-	66,  // 107: undb.v1.CommittedPart.id:type_name -> undb.v1.PartId
-	70,  // 108: undb.v1.RecentChangesRequest.Shard.epoch:type_name -> undb.v1.Epoch
-	9,   // 109: undb.v1.Kv.Session:input_type -> undb.v1.KvRequests
-	10,  // 110: undb.v1.Kv.Session:output_type -> undb.v1.KvResponses
-	110, // [110:111] is the sub-list for method output_type
-	109, // [109:110] is the sub-list for method input_type
-	109, // [109:109] is the sub-list for extension type_name
-	109, // [109:109] is the sub-list for extension extendee
-	0,   // [0:109] is the sub-list for field type_name
+	22,  // 39: undb.v1.ScanRequest.check_filter:type_name -> undb.v1.KeyPrefixes
+	20,  // 40: undb.v1.ScanResponse.records:type_name -> undb.v1.Record
+	48,  // 41: undb.v1.ScanResponse.check:type_name -> undb.v1.Check
+	73,  // 42: undb.v1.ChangeBoundsRequest.range:type_name -> undb.v1.KeyRange
+	74,  // 43: undb.v1.ChangeBounds.link:type_name -> undb.v1.LinkRole
+	73,  // 44: undb.v1.SiteWritesRequest.range:type_name -> undb.v1.KeyRange
+	1,   // 45: undb.v1.SiteWritesRequest.sites:type_name -> undb.v1.SiteRule
+	39,  // 46: undb.v1.SiteWritesResponse.records:type_name -> undb.v1.SiteRecord
+	22,  // 47: undb.v1.TurnRequest.filter:type_name -> undb.v1.KeyPrefixes
+	2,   // 48: undb.v1.TurnResponse.state:type_name -> undb.v1.TurnResponse.State
+	31,  // 49: undb.v1.QueryRequest.parts:type_name -> undb.v1.QueryPart
+	0,   // 50: undb.v1.QueryRequest.consistency:type_name -> undb.v1.Consistency
+	1,   // 51: undb.v1.QueryRequest.sites:type_name -> undb.v1.SiteRule
+	71,  // 52: undb.v1.QueryPart.epoch:type_name -> undb.v1.Epoch
+	32,  // 53: undb.v1.QueryPart.ranges:type_name -> undb.v1.QueryRange
+	34,  // 54: undb.v1.QueryResponse.parts:type_name -> undb.v1.QueryPartAnswer
+	72,  // 55: undb.v1.QueryPartAnswer.error:type_name -> undb.v1.Error
+	35,  // 56: undb.v1.QueryPartAnswer.ranges:type_name -> undb.v1.QueryRows
+	37,  // 57: undb.v1.WriteRequest.mutations:type_name -> undb.v1.Mutation
+	40,  // 58: undb.v1.Mutation.condition:type_name -> undb.v1.Condition
+	41,  // 59: undb.v1.Mutation.put:type_name -> undb.v1.Put
+	42,  // 60: undb.v1.Mutation.delete:type_name -> undb.v1.Delete
+	43,  // 61: undb.v1.Mutation.increment:type_name -> undb.v1.Increment
+	44,  // 62: undb.v1.Mutation.set_expiry:type_name -> undb.v1.SetExpiry
+	45,  // 63: undb.v1.Mutation.delete_range:type_name -> undb.v1.DeleteRange
+	75,  // 64: undb.v1.Mutation.check:type_name -> undb.v1.Empty
+	38,  // 65: undb.v1.Mutation.replicate:type_name -> undb.v1.Replicate
+	39,  // 66: undb.v1.Replicate.record:type_name -> undb.v1.SiteRecord
+	3,   // 67: undb.v1.SiteRecord.presence:type_name -> undb.v1.SiteRecord.Presence
+	75,  // 68: undb.v1.Condition.absent:type_name -> undb.v1.Empty
+	75,  // 69: undb.v1.Condition.present:type_name -> undb.v1.Empty
+	47,  // 70: undb.v1.WriteResponse.results:type_name -> undb.v1.MutationResult
+	20,  // 71: undb.v1.MutationResult.previous:type_name -> undb.v1.Record
+	22,  // 72: undb.v1.Check.filter:type_name -> undb.v1.KeyPrefixes
+	48,  // 73: undb.v1.ValidateRequest.checks:type_name -> undb.v1.Check
+	4,   // 74: undb.v1.ValidateRequest.marks:type_name -> undb.v1.ValidateRequest.Marks
+	5,   // 75: undb.v1.ValidateResponse.verdict:type_name -> undb.v1.ValidateResponse.Verdict
+	52,  // 76: undb.v1.CommitRequest.parts:type_name -> undb.v1.TransactionPart
+	53,  // 77: undb.v1.TransactionPart.shard:type_name -> undb.v1.ShardAddress
+	48,  // 78: undb.v1.TransactionPart.checks:type_name -> undb.v1.Check
+	37,  // 79: undb.v1.TransactionPart.mutations:type_name -> undb.v1.Mutation
+	71,  // 80: undb.v1.ShardAddress.epoch:type_name -> undb.v1.Epoch
+	6,   // 81: undb.v1.CommitResponse.outcome:type_name -> undb.v1.CommitResponse.Outcome
+	47,  // 82: undb.v1.CommitResponse.results:type_name -> undb.v1.MutationResult
+	72,  // 83: undb.v1.CommitResponse.part_error:type_name -> undb.v1.Error
+	52,  // 84: undb.v1.StepRequest.parts:type_name -> undb.v1.TransactionPart
+	7,   // 85: undb.v1.StepRequest.payment:type_name -> undb.v1.StepRequest.Payment
+	75,  // 86: undb.v1.SnapshotRequest.mark:type_name -> undb.v1.Empty
+	60,  // 87: undb.v1.SnapshotRequest.open:type_name -> undb.v1.OpenSnapshot
+	62,  // 88: undb.v1.SnapshotRequest.renew:type_name -> undb.v1.SnapshotId
+	62,  // 89: undb.v1.SnapshotRequest.close:type_name -> undb.v1.SnapshotId
+	65,  // 90: undb.v1.SnapshotRequest.step:type_name -> undb.v1.SnapshotStep
+	58,  // 91: undb.v1.SnapshotRequest.recent_changes:type_name -> undb.v1.RecentChangesRequest
+	70,  // 92: undb.v1.RecentChangesRequest.shards:type_name -> undb.v1.RecentChangesRequest.Shard
+	61,  // 93: undb.v1.OpenSnapshot.shards:type_name -> undb.v1.SnapshotShard
+	53,  // 94: undb.v1.SnapshotShard.address:type_name -> undb.v1.ShardAddress
+	73,  // 95: undb.v1.SnapshotShard.range:type_name -> undb.v1.KeyRange
+	72,  // 96: undb.v1.SnapshotResponse.failure:type_name -> undb.v1.Error
+	62,  // 97: undb.v1.SnapshotResponse.id:type_name -> undb.v1.SnapshotId
+	61,  // 98: undb.v1.SnapshotResponse.shards:type_name -> undb.v1.SnapshotShard
+	64,  // 99: undb.v1.SnapshotResponse.stores:type_name -> undb.v1.StoreLocation
+	66,  // 100: undb.v1.SnapshotResponse.refusals:type_name -> undb.v1.ShardRefusal
+	68,  // 101: undb.v1.SnapshotResponse.locks:type_name -> undb.v1.HeldLock
+	69,  // 102: undb.v1.SnapshotResponse.committed:type_name -> undb.v1.CommittedPart
+	59,  // 103: undb.v1.SnapshotResponse.recent_changes:type_name -> undb.v1.RecentChanges
+	8,   // 104: undb.v1.SnapshotStep.kind:type_name -> undb.v1.SnapshotStep.Kind
+	61,  // 105: undb.v1.SnapshotStep.shards:type_name -> undb.v1.SnapshotShard
+	69,  // 106: undb.v1.SnapshotStep.committed:type_name -> undb.v1.CommittedPart
+	72,  // 107: undb.v1.ShardRefusal.error:type_name -> undb.v1.Error
+	67,  // 108: undb.v1.HeldLock.id:type_name -> undb.v1.PartId
+	53,  // 109: undb.v1.HeldLock.home:type_name -> undb.v1.ShardAddress
+	67,  // 110: undb.v1.CommittedPart.id:type_name -> undb.v1.PartId
+	71,  // 111: undb.v1.RecentChangesRequest.Shard.epoch:type_name -> undb.v1.Epoch
+	9,   // 112: undb.v1.Kv.Session:input_type -> undb.v1.KvRequests
+	10,  // 113: undb.v1.Kv.Session:output_type -> undb.v1.KvResponses
+	113, // [113:114] is the sub-list for method output_type
+	112, // [112:113] is the sub-list for method input_type
+	112, // [112:112] is the sub-list for extension type_name
+	112, // [112:112] is the sub-list for extension extendee
+	0,   // [0:112] is the sub-list for field type_name
 }
 
 func init() { file_undb_v1_kv_proto_init() }
@@ -6326,10 +6414,10 @@ func file_undb_v1_kv_proto_init() {
 		(*KvResponse_Snapshot)(nil),
 	}
 	file_undb_v1_kv_proto_msgTypes[10].OneofWrappers = []any{}
-	file_undb_v1_kv_proto_msgTypes[15].OneofWrappers = []any{}
 	file_undb_v1_kv_proto_msgTypes[16].OneofWrappers = []any{}
-	file_undb_v1_kv_proto_msgTypes[22].OneofWrappers = []any{}
-	file_undb_v1_kv_proto_msgTypes[27].OneofWrappers = []any{
+	file_undb_v1_kv_proto_msgTypes[17].OneofWrappers = []any{}
+	file_undb_v1_kv_proto_msgTypes[23].OneofWrappers = []any{}
+	file_undb_v1_kv_proto_msgTypes[28].OneofWrappers = []any{
 		(*Mutation_Put)(nil),
 		(*Mutation_Delete)(nil),
 		(*Mutation_Increment)(nil),
@@ -6338,14 +6426,14 @@ func file_undb_v1_kv_proto_init() {
 		(*Mutation_Check)(nil),
 		(*Mutation_Replicate)(nil),
 	}
-	file_undb_v1_kv_proto_msgTypes[30].OneofWrappers = []any{
+	file_undb_v1_kv_proto_msgTypes[31].OneofWrappers = []any{
 		(*Condition_Absent)(nil),
 		(*Condition_Present)(nil),
 		(*Condition_Version)(nil),
 		(*Condition_Value)(nil),
 	}
-	file_undb_v1_kv_proto_msgTypes[37].OneofWrappers = []any{}
-	file_undb_v1_kv_proto_msgTypes[47].OneofWrappers = []any{
+	file_undb_v1_kv_proto_msgTypes[38].OneofWrappers = []any{}
+	file_undb_v1_kv_proto_msgTypes[48].OneofWrappers = []any{
 		(*SnapshotRequest_Mark)(nil),
 		(*SnapshotRequest_Open)(nil),
 		(*SnapshotRequest_Renew)(nil),
@@ -6359,7 +6447,7 @@ func file_undb_v1_kv_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_undb_v1_kv_proto_rawDesc), len(file_undb_v1_kv_proto_rawDesc)),
 			NumEnums:      9,
-			NumMessages:   61,
+			NumMessages:   62,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

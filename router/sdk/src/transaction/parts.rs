@@ -42,10 +42,6 @@ pub(crate) struct Part<'a> {
     turn: u64,
 }
 
-fn check_bytes(check: &v1::Check) -> usize {
-    check.start.len() + check.end.len()
-}
-
 pub(super) fn check_records(records: usize) -> Result<()> {
     check_max("records that a transaction reads or writes", records, TRANSACTION_RECORDS_MAX)
 }
@@ -58,7 +54,7 @@ pub(super) fn check_limits(shares: &[TableShare]) -> Result<()> {
         bytes += share.mutations.iter().map(|(_, mutation)| mutation_bytes(mutation)).sum::<usize>();
         for check in &share.checks {
             records = records.saturating_add(usize::try_from(check.count.max(1)).unwrap_or(usize::MAX));
-            bytes += check_bytes(check);
+            bytes += check.key_bytes();
         }
     }
     check_records(records)?;
@@ -106,10 +102,7 @@ pub(crate) fn divide<'a>(shares: &'a [TableShare], routes: &[Arc<RouteTable>]) -
     }
     for (table, share) in shares.iter().enumerate() {
         for check in &share.checks {
-            division
-                .part(table, routes[table].locate(&check.start), 1, check_bytes(check))
-                .checks
-                .push(check);
+            division.part(table, routes[table].locate(&check.start), 1, check.key_bytes()).checks.push(check);
         }
     }
     let mut parts = division.parts;

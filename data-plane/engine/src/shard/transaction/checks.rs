@@ -5,10 +5,12 @@ use crate::rules::enforces;
 use crate::shard::{Page, Result, ScanRequest, Shard, Sight};
 use crate::tree::{RecordMeta, Row, TREE_KEY_BYTES_MAX, TreeReader};
 use bytes::Bytes;
-use undb_types::{KeyRange, TRANSACTION_RECORDS_MAX};
+use undb_types::{KeyPrefixes, KeyRange, TRANSACTION_RECORDS_MAX};
 
 /// A check fails if its range has more tombstones and expired records than this. A page of a scan passes far fewer.
 const DEAD_RECORDS_MAX: usize = TRANSACTION_RECORDS_MAX;
+/// The checks of one command fail if their filters leave out more records than this, because their counts do not limit that work.
+const FILTERED_RECORDS_MAX: usize = 2 * TRANSACTION_RECORDS_MAX;
 
 /// Makes the checks of reads that begin after [`Shard::check_basis`] has returned it.
 ///
@@ -25,9 +27,12 @@ impl CheckBasis {
         Check { is_point: true, ..self.of_rows(KeyRange { start: key.clone(), end: Bytes::new() }, row) }
     }
 
-    /// Returns the check of the keys that a page has passed.
-    pub fn of_page(self, request: &ScanRequest, page: &Page) -> Check {
-        self.of_rows(page.passed(request), &page.rows)
+    /// Returns the check of the keys that a page has passed, or only of those in `filter`.
+    pub fn of_page(self, request: &ScanRequest, page: &Page, filter: Option<KeyPrefixes>) -> Check {
+        let rows =
+            page.rows.iter().filter(|row| filter.as_ref().is_none_or(|filter| filter.contains(&row.key)));
+        let check = self.of_rows(page.passed(request), rows);
+        Check { filter, ..check }
     }
 
     fn of_rows<'a>(
@@ -38,7 +43,7 @@ impl CheckBasis {
         let mut tally = Tally::default();
         rows.into_iter().for_each(|row| tally.add_live(&row.meta));
         let (Self { shard_id, index }, Tally { count, position, .. }) = (self, tally);
-        Check { start, end, is_point: false, count, position, shard_id, index }
+        Check { start, end, is_point: false, filter: None, count, position, shard_id, index }
     }
 }
 
@@ -71,9 +76,21 @@ pub(super) struct Tally {
     position: u64,
     dead: usize,
     has_expired: bool,
+    /// The records that filters have left out, also in the earlier checks of the command.
+    filtered: usize,
 }
 
 impl Tally {
+    /// Begins the next check of a command.
+    pub fn next_check(self) -> Self {
+        Self { filtered: self.filtered, ..Self::default() }
+    }
+
+    /// Counts a record or a tombstone that the filter of the check leaves out.
+    pub fn skip(&mut self, meta: &RecordMeta) {
+        self.filtered += usize::from(meta.deleted_keys().is_none());
+    }
+
     fn add_live(&mut self, meta: &RecordMeta) {
         (self.count, self.position) = (self.count + 1, self.position.max(meta.position()));
     }
@@ -93,6 +110,7 @@ impl Tally {
         (self.count > check.count && enforces("check_count"))
             || (self.position > check.position && enforces("check_highest"))
             || self.dead > DEAD_RECORDS_MAX
+            || self.filtered > FILTERED_RECORDS_MAX
     }
 
     pub fn matches(&self, check: &Check) -> bool {
@@ -114,12 +132,12 @@ impl Shard {
         let applied = self.removals.activate();
         let fits = |range: &KeyRange| checks.iter().all(|check| range.contains(&check.start));
         let (validity, caveats) = self.read_many(now_ms, fits, |reader, sight| {
-            let (shape, mut validity) = (self.shape(), Validity::Unchanged);
+            let (shape, mut validity, mut tally) = (self.shape(), Validity::Unchanged, Tally::default());
             for (nth, check) in (0..).zip(checks) {
                 if shape.as_ref().is_some_and(|shape| !check.is_within(&shape.range)) {
                     return Ok(Validity::Changed(nth));
                 }
-                let tally = tally(reader, sight, check)?;
+                tally = count(reader, sight, check, tally.next_check())?;
                 if !tally.matches(check) {
                     return Ok(Validity::Changed(nth));
                 }
@@ -139,12 +157,14 @@ impl Shard {
     }
 }
 
-fn tally(reader: &dyn TreeReader, sight: &mut Sight, check: &Check) -> Result<Tally> {
-    let mut tally = Tally::default();
+fn count(reader: &dyn TreeReader, sight: &mut Sight, check: &Check, mut tally: Tally) -> Result<Tally> {
     if !check.is_point {
         for found in reader.range(&check.range())? {
-            let meta = found?.1.meta;
-            tally.add(&meta, sight.sees(&meta));
+            let (key, entry) = found?;
+            match check.counts(&key) {
+                true => tally.add(&entry.meta, sight.sees(&entry.meta)),
+                false => tally.skip(&entry.meta),
+            }
             if tally.exceeds(check) {
                 break;
             }

@@ -156,12 +156,13 @@ impl Run<'_> {
         let checks = &part.checks;
         let has_ranges = checks.iter().any(|check| !check.is_point);
         let changed = if has_ranges { self.overlay.changed() } else { BTreeMap::new() };
+        let mut tally = Tally::default();
         for check in checks {
-            let mut tally = Tally::default();
+            tally = tally.next_check();
             if self.shape.is_some_and(|shape| !check.is_within(&shape.range)) {
                 return Ok(false);
             } else if !check.is_point {
-                tally = self.tally_range(check, &changed, own)?;
+                tally = self.tally_range(check, &changed, own, tally)?;
             } else if let Some(meta) = self.meta_of(&check.start)? {
                 tally.add(&meta, meta.is_live(self.state.now_ms));
             }
@@ -178,8 +179,9 @@ impl Run<'_> {
         check: &Check,
         changed: &BTreeMap<Bytes, Option<RecordMeta>>,
         own: AttemptId,
+        mut tally: Tally,
     ) -> Result<Tally, Stop> {
-        let (range, now_ms, mut tally) = (check.range(), self.state.now_ms, Tally::default());
+        let (range, now_ms) = (check.range(), self.state.now_ms);
         if range.is_empty() {
             return Ok(tally);
         }
@@ -193,7 +195,10 @@ impl Run<'_> {
             if meta.has_expired(now_ms) && !self.locks.is_empty() {
                 stop_at(self.locks.current(Some(own)).any_on(&key))?;
             }
-            tally.add(&meta, meta.is_live(now_ms));
+            match check.counts(&key) {
+                true => tally.add(&meta, meta.is_live(now_ms)),
+                false => tally.skip(&meta),
+            }
             if tally.exceeds(check) {
                 break;
             }

@@ -268,6 +268,29 @@ fn locked_expired_records_block_reads_and_are_swept_only_after_their_release() {
 }
 
 #[test]
+fn a_filtered_check_fails_only_after_a_change_of_a_key_in_its_filter() {
+    for (change, holds) in [
+        (add("pb1"), true),
+        (add("pb2"), true),
+        (delete("pb1"), true),
+        (add("pa1"), false),
+        (add("ra2"), false),
+        (delete("pa1"), false),
+    ] {
+        let mut group = two_shards().1;
+        group.run(Command::write(vec![add("pa1"), add("pb1")]));
+        let (basis, request) = (group.shard().check_basis(group.id), scan("p", "s"));
+        let page = group.shard().scan(&request, group.now_ms).expect("a page");
+        let check = basis.of_page(&request, &page, Some(undb_types::KeyPrefixes::new(1, vec!["a".into()])));
+        group.write(change.clone());
+        assert_eq!(group.validity(&check) != Validity::Changed(0), holds, "{change:?}");
+        let outcome = group.run(prepare(&group.attempt(1), part(vec![check], Vec::new())));
+        assert_eq!(outcome != Outcome::Conflict, holds, "{change:?}: {outcome:?}");
+        group.assert_replicas_agree();
+    }
+}
+
+#[test]
 fn a_record_that_expires_between_two_parts_of_one_attempt_is_a_conflict() {
     let mut group = two_shards().1;
     group.write(timed("x"));

@@ -219,7 +219,7 @@ impl Group {
 
     pub fn check_range(&self, start: &'static str, end: &'static str) -> Check {
         let (basis, request) = (self.shard().check_basis(self.id), scan(start, end));
-        basis.of_page(&request, &self.shard().scan(&request, self.now_ms).expect("readable"))
+        basis.of_page(&request, &self.shard().scan(&request, self.now_ms).expect("readable"), None)
     }
 
     pub fn validity(&self, check: &Check) -> Validity {

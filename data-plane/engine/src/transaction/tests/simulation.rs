@@ -405,7 +405,7 @@ impl World {
             let request =
                 ScanRequest { range: KeyRange { start, end: encoded(keys.end) }, ..Default::default() };
             let page = shard.scan(&request, group.now_ms).ok()?;
-            let check = basis.of_page(&request, &page);
+            let check = basis.of_page(&request, &page, None);
             Some((page.rows, check, page.locked, page.needs_tick))
         })?;
         if needs_tick {

@@ -38,7 +38,7 @@ use undb_engine::tree::Row;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
 use undb_raft::Host;
-use undb_types::{GroupId, KeyRange, Partitioning, VALUE_BYTES_MAX};
+use undb_types::{Feature, GroupId, KeyRange, Partitioning, VALUE_BYTES_MAX};
 use v1::kv_response::Result as Answer;
 
 /// Every full page ends a little behind what was paid for; that alone must not get it refused.
@@ -178,8 +178,17 @@ fn check_basis(open: &Open, is_wanted: bool) -> Option<CheckBasis> {
 }
 
 fn check_to_wire(check: Check) -> v1::Check {
-    let Check { start, end, is_point, count, position, shard_id, index } = check;
-    v1::Check { start, end, is_point, count, position, shard_id, index }
+    let Check { start, end, is_point, filter, count, position, shard_id, index } = check;
+    v1::Check {
+        start,
+        end,
+        is_point,
+        filter: filter.as_ref().map(Into::into),
+        count,
+        position,
+        shard_id,
+        index,
+    }
 }
 
 /// A get that has met a lock.
@@ -467,7 +476,9 @@ async fn scan_page(
             Mark::of(scan.consistency(), scan.moment)
                 .check(open, page.met_expired, has_passed)
                 .map_err(Failure::Wire)?;
-            let check = basis.map(|basis| basis.of_page(&request, &page));
+            let filter = scan.check_filter.as_ref().filter(|_| reader.level.allows(Feature::FilteredChecks));
+            let check =
+                basis.map(|basis| basis.of_page(&request, &page, filter.and_then(v1::KeyPrefixes::to_set)));
             return Ok((page, check));
         };
         let passed = page.passed(&request);

@@ -543,7 +543,10 @@ fn cost(request: &KvRequest) -> u64 {
         Some(Op::Get(get)) => (get.keys.len() + get.batch.len()).min(BATCH_LEN_MAX) as u64 * GET_COST_BYTES,
         Some(Op::Scan(scan)) if scan.max_bytes == 0 => 1 << 20,
         Some(Op::Scan(scan)) => u64::from(scan.max_bytes.min(8 << 20)),
-        Some(Op::Turn(turn)) => turn.prefixes.iter().map(|prefix| 64 + prefix.len() as u64).sum(),
+        Some(Op::Turn(turn)) => {
+            let filtered = turn.filter.iter().flat_map(|filter| &filter.prefixes);
+            turn.prefixes.iter().chain(filtered).map(|prefix| 64 + prefix.len() as u64).sum()
+        }
         Some(Op::Write(write) | Op::GuardedWrite(write)) => {
             WRITE_COST_BYTES + write.mutations.iter().map(mutation_bytes).sum::<u64>()
         }
@@ -561,7 +564,7 @@ fn cost(request: &KvRequest) -> u64 {
 }
 
 fn check_bytes(check: &v1::Check) -> u64 {
-    (256 + check.start.len() + check.end.len()) as u64
+    (256 + check.key_bytes()) as u64
 }
 
 /// A part is kept in several forms while it waits, which share its keys and values.

@@ -135,6 +135,9 @@ impl TransactionParticipant {
             && open.machine.shard().link().access == undb_types::SiteAccess::ActiveSecondary
             && self.level.allows(Feature::SecondaryTransactions);
         let mut part = part_from_wire(part, &target.shape.range, Some(partitioning))?;
+        if part.checks.iter().any(|check| check.filter.is_some()) {
+            self.level.admit(Feature::FilteredChecks, "a check with a filter", ErrorCode::NotSupported)?;
+        }
         self.level.clear_unsupported_flags(&mut part.mutations);
         part.mutations.iter_mut().for_each(|mutation| mutation.is_local = is_local);
         kind_guards::apply_to_part(&mut part.mutations, partitioning, is_whole);

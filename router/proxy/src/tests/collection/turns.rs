@@ -3,7 +3,6 @@
 use super::busy::{drain, keep_writing};
 use super::{KEY, call, context, context_at_level_3};
 use crate::command::{Contender, Context, HashFormat, Job, top};
-use crate::keyspace::Omitted;
 use crate::resp::Reply;
 use crate::tests::Client;
 use futures::future::join_all;
@@ -145,15 +144,14 @@ fn slow_loser(client: &Client, seconds: u64) -> Job {
 #[tokio::test(start_paused = true)]
 async fn a_command_that_no_turn_can_protect_fails_promptly_and_names_the_limit() {
     // The first attempt has no turn.
-    for (seconds, omitted, is_read, turns, long_turns, cause) in [
-        (61, None, false, 2, 2, "longer than the 60 seconds"),
-        (61, Some(Omitted::ReadOnlyKeys), false, 2, 2, "longer than the 60 seconds"),
-        (9, Some(Omitted::ReadOnlyKeys), false, 3, 1, "longer than the 8 seconds"),
-        (9, None, true, 2, 0, "longer than the 8 seconds"),
-        (5, Some(Omitted::Ranges), false, 8, 8, "only if its user may read the whole table"),
+    for (seconds, omits_keys, is_read, turns, long_turns, cause) in [
+        (61, false, false, 2, 2, "longer than the 60 seconds"),
+        (61, true, false, 2, 2, "longer than the 60 seconds"),
+        (9, true, false, 3, 1, "longer than the 8 seconds"),
+        (9, false, true, 2, 0, "longer than the 8 seconds"),
     ] {
         let mut client = Client::new(None);
-        *client.memory.long_turns_omit.lock() = omitted;
+        client.memory.long_turns_omit_keys.store(omits_keys, Relaxed);
         let job = slow_loser(&client, seconds);
         let text = if is_read { job.read().await } else { job.run().await }.expect_err("it always loses").0;
         assert!(

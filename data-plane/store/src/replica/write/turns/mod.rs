@@ -9,7 +9,7 @@
 //!
 //! ## Order
 //!
-//! A turn covers the keys of one shard that begin with some prefixes, and is granted for all of them at once. Turns and writes
+//! A turn covers the keys of one shard that begin with some prefixes, or whose hash keys do, and is granted for all of them at once. Turns and writes
 //! proceed in order of arrival, so neither starves and there is no deadlock.
 //!
 //! | Request | Waits for |
@@ -178,7 +178,10 @@ pub(crate) fn serve(
     }
     let request = TurnRequest {
         id: asked.id,
-        prefixes: Prefixes::new(if asked.covers_shard { vec![bytes::Bytes::new()] } else { asked.prefixes }),
+        prefixes: Prefixes::new(
+            if asked.covers_shard { vec![bytes::Bytes::new()] } else { asked.prefixes },
+            asked.filter.and_then(|filter| filter.to_set()).unwrap_or_default(),
+        ),
         is_long: asked.is_long && !asked.is_shared,
         is_shared: asked.is_shared,
         session: Arc::as_ptr(&reply.outlet).addr(),

@@ -1,41 +1,28 @@
 //! The keys that a turn covers. Pure.
 
 use bytes::Bytes;
+use undb_types::KeyPrefixes;
 
-/// Prefixes of encoded keys in ascending order. None of them begins with another.
-pub struct Prefixes(Vec<Bytes>);
+/// The keys that begin with some prefixes, and those whose hash keys do.
+pub struct Prefixes([KeyPrefixes; 2]);
 
 impl Prefixes {
-    /// Copies the prefixes, so that a turn does not keep the message of its request in memory.
-    pub fn new(mut prefixes: Vec<Bytes>) -> Self {
-        prefixes.sort_unstable();
-        prefixes.dedup_by(|next, kept| next.starts_with(kept));
-        Self(prefixes.iter().map(|prefix| Bytes::copy_from_slice(prefix)).collect())
+    pub fn new(prefixes: Vec<Bytes>, of_hash_keys: KeyPrefixes) -> Self {
+        Self([KeyPrefixes::new(0, prefixes), of_hash_keys])
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.0.iter().all(KeyPrefixes::is_empty)
     }
 
-    /// Returns true if one of the keys begins with one of the prefixes.
+    /// Returns true if one of the keys is covered.
     pub fn cover_any(&self, keys: &[Bytes]) -> bool {
-        keys.iter().any(|key| self.cover(key))
+        self.0.iter().any(|set| !set.is_empty() && keys.iter().any(|key| set.contains(key)))
     }
 
-    /// Returns true if some key begins with a prefix of each set.
+    /// Returns true if some key is covered by both.
     pub fn overlap(&self, other: &Self) -> bool {
-        let (few, many) = if self.0.len() <= other.0.len() { (self, other) } else { (other, self) };
-        few.0.iter().any(|prefix| many.cover(prefix) || many.extend(prefix))
-    }
-
-    fn cover(&self, key: &Bytes) -> bool {
-        let end = self.0.partition_point(|prefix| prefix <= key);
-        self.0[..end].last().is_some_and(|prefix| key.starts_with(prefix))
-    }
-
-    fn extend(&self, shorter: &Bytes) -> bool {
-        let start = self.0.partition_point(|prefix| prefix < shorter);
-        self.0.get(start).is_some_and(|prefix| prefix.starts_with(shorter))
+        self.0.iter().any(|set| other.0.iter().any(|other| set.overlaps(other)))
     }
 }
 
@@ -45,18 +32,22 @@ mod tests {
     use proptest::prelude::*;
 
     fn words() -> impl Strategy<Value = Vec<Bytes>> {
-        prop::collection::vec(prop::collection::vec(0u8..3, 1..4).prop_map(Bytes::from), 0..5)
+        prop::collection::vec(prop::collection::vec(0u8..3, 1..4).prop_map(Bytes::from), 0..4)
     }
 
     proptest! {
         #[test]
-        fn the_searches_agree_with_a_comparison_of_all_pairs(a in words(), b in words()) {
-            let covers = |prefixes: &[Bytes], keys: &[Bytes]| {
-                prefixes.iter().any(|prefix| keys.iter().any(|key| key.starts_with(prefix)))
+        fn the_searches_agree_with_a_comparison_of_all_keys(a in [words(), words()], b in [words(), words()]) {
+            let covers = |[plain, shifted]: &[Vec<Bytes>; 2], key: &Bytes| {
+                plain.iter().any(|prefix| key.starts_with(prefix)) || shifted.iter().any(|prefix| key[2..].starts_with(prefix))
             };
-            let set = Prefixes::new(a.clone());
-            prop_assert_eq!(set.cover_any(&b), covers(&a, &b));
-            prop_assert_eq!(set.overlap(&Prefixes::new(b.clone())), covers(&a, &b) || covers(&b, &a));
+            let set = |[plain, shifted]: [Vec<Bytes>; 2]| Prefixes::new(plain, KeyPrefixes::new(2, shifted));
+            let keys: Vec<Bytes> = (0..243u8).map(|n| [1, 3, 9, 27, 81].map(|place| n / place % 3).to_vec().into()).collect();
+            let of_a = set(a.clone());
+            for key in &keys {
+                prop_assert_eq!(of_a.cover_any(std::slice::from_ref(key)), covers(&a, key));
+            }
+            prop_assert_eq!(of_a.overlap(&set(b.clone())), keys.iter().any(|key| covers(&a, key) && covers(&b, key)));
         }
     }
 }

@@ -41,7 +41,7 @@ impl Shard {
     }
 
     fn ask_as(&mut self, id: u64, names: &str, is_shared: bool) -> Vec<String> {
-        let prefixes = Prefixes::new(keys(names));
+        let prefixes = Prefixes::new(keys(names), Default::default());
         let request = TurnRequest {
             id,
             prefixes,
