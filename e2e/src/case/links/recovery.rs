@@ -180,7 +180,7 @@ async fn recovered_primary_of_three(SitePair { clusters, sites }: &mut SitePair)
     };
     south.await_link(TABLE, "the changes of west to arrive or to wait", has_met_west).await?;
     clusters[EAST].process("link")?.start()?;
-    let has_met_east = |status: &Value| status["peers"][0]["reason"].to_string().contains("forced recovery");
+    let has_met_east = |status: &Value| status["peers"][0]["state"] == "NeedsRepair";
     south.await_link(TABLE, "the answer of east", has_met_east).await?;
     let marked = south.repair(TABLE, east).await?;
     ensure!(marked.iter().eq(["credit", "debit"]), "south has saved the lost writes of {marked:?}");
