@@ -33,14 +33,6 @@ impl From<&KeyPrefixes> for v1::KeyPrefixes {
     }
 }
 
-impl v1::KeyPrefixes {
-    /// Returns `None` if there are no prefixes, or if the offset is too large.
-    pub fn to_set(&self) -> Option<KeyPrefixes> {
-        Some(KeyPrefixes::new(self.offset.try_into().ok()?, self.prefixes.clone()))
-            .filter(|set| !set.is_empty())
-    }
-}
-
 impl v1::Check {
     /// Returns what its keys and prefixes count against the limits of a transaction.
     pub fn key_bytes(&self) -> usize {

@@ -9,7 +9,7 @@ use undb_proto::v1::commit_response::Outcome as WireOutcome;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
 use undb_types::{
-    BATCH_BYTES_MAX, KeyRange, LARGE_BATCH_LEN_MAX, Partitioning, TRANSACTION_BYTES_MAX,
+    BATCH_BYTES_MAX, KeyPrefixes, KeyRange, LARGE_BATCH_LEN_MAX, Partitioning, TRANSACTION_BYTES_MAX,
     TRANSACTION_PARTS_MAX, TRANSACTION_RECORDS_MAX,
 };
 
@@ -118,6 +118,14 @@ fn outside() -> v1::Error {
     invalid("a key of the request is outside the shard that it names")
 }
 
+/// Converts the filter of a check or a turn. A filter without prefixes counts as absent.
+pub(crate) fn filter_from_wire(filter: Option<v1::KeyPrefixes>) -> Answer<Option<KeyPrefixes>> {
+    let v1::KeyPrefixes { offset, prefixes } = filter.unwrap_or_default();
+    let offset = u8::try_from(offset)
+        .map_err(|_| invalid(format!("the offset of a filter is {offset}, but it must be at most 255")))?;
+    Ok((!prefixes.is_empty()).then(|| KeyPrefixes::new(offset, prefixes)))
+}
+
 /// Converts a check for the shard with this range. A check that the shard's end has cut never holds.
 pub(crate) fn check_from_wire(check: &v1::Check, range: &KeyRange) -> Answer<Check> {
     let v1::Check { start, end, is_point, filter, count, position, shard_id, index } = check.clone();
@@ -126,7 +134,7 @@ pub(crate) fn check_from_wire(check: &v1::Check, range: &KeyRange) -> Answer<Che
     if !range.contains(&start) {
         return Err(outside());
     }
-    let filter = filter.filter(|_| !is_point).and_then(|filter| filter.to_set());
+    let filter = filter_from_wire(filter)?.filter(|_| !is_point);
     let mut check = Check { start, end, is_point, filter, count, position, shard_id, index };
     check.restrict_to(range);
     Ok(check)

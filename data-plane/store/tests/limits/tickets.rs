@@ -144,6 +144,7 @@ async fn no_request_shows_or_touches_a_key_outside_the_prefixes() {
     let v1::Header { shard_id, epoch, .. } = header(&cluster);
     let shards = vec![v1::recent_changes_request::Shard { shard_id, epoch, since: 0 }];
     let changes = v1::snapshot_request::Action::RecentChanges(v1::RecentChangesRequest { shards });
+    let secret = v1::KeyPrefixes { offset: 0, prefixes: vec!["secret".into()] };
     let peek = mutation("secret", v1::mutation::Op::Check(v1::Empty {}));
     for (op, wanted) in [
         (write(vec![put("cart:1", "v")]), Ok(())),
@@ -163,6 +164,7 @@ async fn no_request_shows_or_touches_a_key_outside_the_prefixes() {
         (turn(2, "price:9", true), Ok(())),
         (turn(3, "price:9", false), DENIED),
         (turn(4, "secret", true), DENIED),
+        (Op::Turn(v1::TurnRequest { id: 5, filter: Some(secret), ..Default::default() }), DENIED),
         (crate::snapshots::request(changes), DENIED),
     ] {
         assert_eq!(session.ask(op.clone()).await, wanted, "{op:?}");

@@ -14,6 +14,7 @@ use crate::admission::budget::{Budget, Permit};
 use crate::admission::rights::Authorizer;
 use crate::common::lifecycle::Lifecycle;
 use crate::protocol::check::GET_BYTES_MAX;
+use crate::protocol::commit::filter_from_wire;
 use crate::protocol::wire::{busy, check_key, row_to_wire};
 use crate::replica::load::LoadMonitor;
 use crate::replica::locks::{Footprint, Role, halfway};
@@ -462,10 +463,11 @@ async fn scan_page(
     reader: &Arc<ReadExecutor>,
     replica: &Arc<Replica>,
     open: &Arc<Open>,
-    scan: v1::ScanRequest,
+    mut scan: v1::ScanRequest,
     deadline: Instant,
     reply: &mut Reply,
 ) -> Result<(Page, Option<Check>), Failure> {
+    let filter = filter_from_wire(scan.check_filter.take()).map_err(Failure::Wire)?;
     let request = scan_from_wire(&scan);
     let mut waiter = open.locks.waiter(Role::Reader, halfway(deadline));
     loop {
@@ -476,9 +478,8 @@ async fn scan_page(
             Mark::of(scan.consistency(), scan.moment)
                 .check(open, page.met_expired, has_passed)
                 .map_err(Failure::Wire)?;
-            let filter = scan.check_filter.as_ref().filter(|_| reader.level.allows(Feature::FilteredChecks));
-            let check =
-                basis.map(|basis| basis.of_page(&request, &page, filter.and_then(v1::KeyPrefixes::to_set)));
+            let filter = filter.filter(|_| reader.level.allows(Feature::FilteredChecks));
+            let check = basis.map(|basis| basis.of_page(&request, &page, filter));
             return Ok((page, check));
         };
         let passed = page.passed(&request);

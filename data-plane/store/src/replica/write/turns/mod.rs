@@ -34,6 +34,7 @@ use super::batcher::request_of;
 use crate::admission::budget::Permit;
 use crate::common::lifecycle::Lifecycle;
 use crate::common::meters::Meters;
+use crate::protocol::commit::filter_from_wire;
 use crate::protocol::wire::{busy, raft_error};
 use crate::replica::response::{Outlet, Reply};
 use crate::replica::router::Target;
@@ -176,11 +177,15 @@ pub(crate) fn serve(
         change(open, |state| state.queue.release(asked.id, Instant::now()));
         return answer(reply, Status::None);
     }
+    let filter = match filter_from_wire(asked.filter) {
+        Ok(filter) => filter.unwrap_or_default(),
+        Err(error) => return reply.send(Err(error)),
+    };
     let request = TurnRequest {
         id: asked.id,
         prefixes: Prefixes::new(
             if asked.covers_shard { vec![bytes::Bytes::new()] } else { asked.prefixes },
-            asked.filter.and_then(|filter| filter.to_set()).unwrap_or_default(),
+            filter,
         ),
         is_long: asked.is_long && !asked.is_shared,
         is_shared: asked.is_shared,
