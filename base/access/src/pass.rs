@@ -5,7 +5,7 @@ use undb_proto::v1;
 use undb_types::{KeyPrefixes, KeyRange, Partitioning, hash_key_start, key_prefix, prefix_end};
 
 /// What stands before the hash key in a hash table.
-const HASH_LEN: usize = 8;
+const HASH_LEN: u8 = 8;
 
 /// What is done with a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -21,15 +21,15 @@ pub enum Verb {
 pub struct Pass {
     ticket: v1::Ticket,
     pub(crate) key_id: u64,
-    /// Escaped as in keys, sorted, and none begins with another.
-    read: Vec<Bytes>,
-    write: Vec<Bytes>,
+    read: KeyPrefixes,
+    write: KeyPrefixes,
 }
 
 impl Pass {
     pub(crate) fn new(ticket: v1::Ticket, key_id: u64) -> Self {
-        let read = fewest(ticket.read_prefixes.iter().chain(&ticket.write_prefixes));
-        let write = fewest(ticket.write_prefixes.iter());
+        let offset = if ticket.partitioning() == v1::Partitioning::Hash { HASH_LEN } else { 0 };
+        let read = escaped_set(offset, ticket.read_prefixes.iter().chain(&ticket.write_prefixes));
+        let write = escaped_set(offset, ticket.write_prefixes.iter());
         Self { ticket, key_id, read, write }
     }
 
@@ -54,13 +54,8 @@ impl Pass {
 
     /// For an encoded key.
     pub fn allows(&self, verb: Verb, key: &[u8]) -> bool {
-        let escaped = match self.ticket.partitioning() {
-            v1::Partitioning::Range => Some(key),
-            v1::Partitioning::Hash => key.get(HASH_LEN..),
-            v1::Partitioning::Unspecified => None,
-        };
         self.allows_all(verb)
-            || escaped.is_some_and(|key| self.prefixes(verb).iter().any(|prefix| key.starts_with(prefix)))
+            || (self.ticket.partitioning() != v1::Partitioning::Unspecified && self.keys(verb).contains(key))
     }
 
     /// For a hash key as the user writes it.
@@ -71,8 +66,7 @@ impl Pass {
 
     /// Returns the encoded keys that are allowed, or `None` if all are.
     pub fn filter(&self, verb: Verb) -> Option<KeyPrefixes> {
-        let offset = if self.ticket.partitioning() == v1::Partitioning::Hash { HASH_LEN as u8 } else { 0 };
-        (!self.allows_all(verb)).then(|| KeyPrefixes::new(offset, self.prefixes(verb).to_vec()))
+        (!self.allows_all(verb)).then(|| self.keys(verb).clone())
     }
 
     /// True when every key that can lie in the range is allowed.
@@ -97,19 +91,20 @@ impl Pass {
         if is_within { vec![range.clone()] } else { Vec::new() }
     }
 
-    fn prefixes(&self, verb: Verb) -> &[Bytes] {
+    fn keys(&self, verb: Verb) -> &KeyPrefixes {
         match verb {
             Verb::Read => &self.read,
             Verb::Write => &self.write,
         }
     }
+
+    fn prefixes(&self, verb: Verb) -> &[Bytes] {
+        self.keys(verb).prefixes()
+    }
 }
 
-fn fewest<'a>(prefixes: impl Iterator<Item = &'a Bytes>) -> Vec<Bytes> {
-    let mut all: Vec<Bytes> = prefixes.map(|prefix| key_prefix(prefix)).collect();
-    all.sort();
-    all.dedup_by(|later, kept| later.starts_with(&kept[..]));
-    all
+fn escaped_set<'a>(offset: u8, prefixes: impl Iterator<Item = &'a Bytes>) -> KeyPrefixes {
+    KeyPrefixes::new(offset, prefixes.map(|prefix| key_prefix(prefix)).collect())
 }
 
 #[cfg(test)]
