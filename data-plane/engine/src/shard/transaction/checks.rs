@@ -24,26 +24,20 @@ pub struct CheckBasis {
 impl CheckBasis {
     /// Returns the check of a key, given its row in a `Reading`.
     pub fn of_key(self, key: &Bytes, row: Option<&Row>) -> Check {
-        Check { is_point: true, ..self.of_rows(KeyRange { start: key.clone(), end: Bytes::new() }, row) }
+        self.with_rows(Check { start: key.clone(), is_point: true, ..Check::default() }, row)
     }
 
     /// Returns the check of the keys that a page has passed, or only of those in `filter`.
     pub fn of_page(self, request: &ScanRequest, page: &Page, filter: Option<KeyPrefixes>) -> Check {
-        let rows =
-            page.rows.iter().filter(|row| filter.as_ref().is_none_or(|filter| filter.contains(&row.key)));
-        let check = self.of_rows(page.passed(request), rows);
-        Check { filter, ..check }
+        let KeyRange { start, end } = page.passed(request);
+        self.with_rows(Check { start, end, filter, ..Check::default() }, &page.rows)
     }
 
-    fn of_rows<'a>(
-        self,
-        KeyRange { start, end }: KeyRange,
-        rows: impl IntoIterator<Item = &'a Row>,
-    ) -> Check {
+    fn with_rows<'a>(self, check: Check, rows: impl IntoIterator<Item = &'a Row>) -> Check {
         let mut tally = Tally::default();
-        rows.into_iter().for_each(|row| tally.add_live(&row.meta));
+        rows.into_iter().for_each(|row| tally.visit(&check, &row.key, &row.meta, |_| true));
         let (Self { shard_id, index }, Tally { count, position, .. }) = (self, tally);
-        Check { start, end, is_point: false, filter: None, count, position, shard_id, index }
+        Check { count, position, shard_id, index, ..check }
     }
 }
 
@@ -86,19 +80,25 @@ impl Tally {
         Self { filtered: self.filtered, ..Self::default() }
     }
 
-    /// Counts a record or a tombstone that the filter of the check leaves out.
-    pub fn skip(&mut self, meta: &RecordMeta) {
-        self.filtered += usize::from(meta.deleted_keys().is_none());
-    }
-
-    fn add_live(&mut self, meta: &RecordMeta) {
-        (self.count, self.position) = (self.count + 1, self.position.max(meta.position()));
+    /// Counts a record or a tombstone in the range of a check. It calls `is_live` only if the filter includes the key.
+    pub fn visit(
+        &mut self,
+        check: &Check,
+        key: &[u8],
+        meta: &RecordMeta,
+        is_live: impl FnOnce(&RecordMeta) -> bool,
+    ) {
+        if check.counts(key) {
+            self.add(meta, is_live(meta));
+        } else {
+            self.filtered += usize::from(meta.deleted_keys().is_none());
+        }
     }
 
     /// Counts a record or a tombstone. Markers of deleted keys differ between replicas, and count for nothing.
     pub fn add(&mut self, meta: &RecordMeta, is_live: bool) {
         if is_live {
-            self.add_live(meta);
+            (self.count, self.position) = (self.count + 1, self.position.max(meta.position()));
         } else if meta.deleted_keys().is_none() {
             self.dead += 1;
             self.has_expired |= !meta.is_tombstone();
@@ -161,10 +161,7 @@ fn count(reader: &dyn TreeReader, sight: &mut Sight, check: &Check, mut tally: T
     if !check.is_point {
         for found in reader.range(&check.range())? {
             let (key, entry) = found?;
-            match check.counts(&key) {
-                true => tally.add(&entry.meta, sight.sees(&entry.meta)),
-                false => tally.skip(&entry.meta),
-            }
+            tally.visit(check, &key, &entry.meta, |meta| sight.sees(meta));
             if tally.exceeds(check) {
                 break;
             }

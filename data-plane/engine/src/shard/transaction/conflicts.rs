@@ -195,10 +195,7 @@ impl Run<'_> {
             if meta.has_expired(now_ms) && !self.locks.is_empty() {
                 stop_at(self.locks.current(Some(own)).any_on(&key))?;
             }
-            match check.counts(&key) {
-                true => tally.add(&meta, meta.is_live(now_ms)),
-                false => tally.skip(&meta),
-            }
+            tally.visit(check, &key, &meta, |meta| meta.is_live(now_ms));
             if tally.exceeds(check) {
                 break;
             }

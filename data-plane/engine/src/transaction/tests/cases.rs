@@ -291,6 +291,19 @@ fn a_filtered_check_fails_only_after_a_change_of_a_key_in_its_filter() {
 }
 
 #[test]
+fn the_checks_of_a_command_fail_once_their_filters_have_left_out_too_many_records() {
+    let mut group = two_shards().1;
+    let other_key = |n| Mutation { key: format!("pb{n}").into(), ..add("pb") };
+    group.run(Command::write((0..1000).map(other_key).collect()));
+    let filter = Some(undb_types::KeyPrefixes::new(1, vec!["a".into()]));
+    let check = Check { start: "p".into(), end: "s".into(), filter, ..Check::default() };
+    let checks = vec![check; 501];
+    let validation = group.shard().validate(group.id, &checks, group.now_ms).expect("readable");
+    assert_eq!(validation.validity, Validity::Changed(500));
+    assert_eq!(group.run(prepare(&group.attempt(1), part(checks, Vec::new()))), Outcome::Conflict);
+}
+
+#[test]
 fn a_record_that_expires_between_two_parts_of_one_attempt_is_a_conflict() {
     let mut group = two_shards().1;
     group.write(timed("x"));
