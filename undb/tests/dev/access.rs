@@ -43,6 +43,25 @@ impl<'a> Cluster<'a> {
         put(self.dir, "table.yaml", &format!("{head}\nspec: {{partitioning: {{type: range}}, {spec}}}\n"))
     }
 
+    /// Creates the user `ann` with these rules for the default table, and returns her token.
+    fn add_ann(&self, rules: &str) -> String {
+        let tenant =
+            "{apiVersion: undb.io/v1alpha1, kind: Tenant, metadata: {name: t}, spec: {tables: [default]}}";
+        let head = "apiVersion: undb.io/v1alpha1\nkind: AccessPolicy\nmetadata: {name: p}";
+        let spec = format!("{{tenant: t, subjects: [{{user: ann}}], rules: [{rules}]}}");
+        let manifest = put(self.dir, "tenant.yaml", &format!("{tenant}\n---\n{head}\nspec: {spec}\n"));
+        until("the level allows tenants", || self.run(ADMIN, &["apply", "-f", &manifest]).code == 0);
+        self.good(ADMIN, &["access", "add-user", "ann", "--tenant", "t"]);
+        self.good(ADMIN, &["access", "token", "ann"])
+    }
+
+    fn redis(&self, token: &str) -> redis::Connection {
+        let client = redis::Client::open(format!("redis://{}", self.dev.resp)).expect("a valid URL");
+        let mut redis = client.get_connection().expect("the proxy");
+        until("the proxy knows the user", || redis::cmd("AUTH").arg(token.trim()).exec(&mut redis).is_ok());
+        redis
+    }
+
     /// How often it says so.
     fn audited(&self, who: &str, what: &str, kind: &str) -> u64 {
         let log = self.good(ADMIN, &["access", "audit", "--json", "--who", who]);
@@ -136,16 +155,10 @@ fn a_users_backup_of_all_pushes_out_none_that_has_more_and_slips_are_named() {
 fn only_an_allowed_batch_holds_splits_and_the_audit_log_names_it() {
     let dir = tempfile::tempdir().expect("temp dir");
     let cluster = Cluster::start(dir.path());
-    let manifest = "{apiVersion: undb.io/v1alpha1, kind: Tenant, metadata: {name: t}, spec: {tables: [default]}}\n---\n\
-        {apiVersion: undb.io/v1alpha1, kind: AccessPolicy, metadata: {name: p}, spec: {tenant: t, subjects: [{user: ann}], \
-        rules: [{tables: [default], prefixes: [r/], role: read}, {tables: [default], prefixes: [w/], role: write}]}}";
-    let manifest = put(dir.path(), "tenant.yaml", manifest);
-    until("the level allows tenants", || cluster.run(ADMIN, &["apply", "-f", &manifest]).code == 0);
-    cluster.good(ADMIN, &["access", "add-user", "ann", "--tenant", "t"]);
-    let token = cluster.good(ADMIN, &["access", "token", "ann"]);
-    let client = redis::Client::open(format!("redis://{}", cluster.dev.resp)).expect("a valid URL");
-    let mut ann = client.get_connection().expect("the proxy");
-    until("the proxy knows the user", || redis::cmd("AUTH").arg(token.trim()).exec(&mut ann).is_ok());
+    let token = cluster.add_ann(
+        "{tables: [default], prefixes: [r/], role: read}, {tables: [default], prefixes: [w/], role: write}",
+    );
+    let mut ann = cluster.redis(&token);
     let mut run = |line: &str| {
         let words: Vec<&str> = line.split(' ').collect();
         redis::cmd(words[0]).arg(&words[1..]).exec(&mut ann).map_err(|error| error.code().map(str::to_owned))
@@ -184,26 +197,14 @@ fn only_an_allowed_batch_holds_splits_and_the_audit_log_names_it() {
 fn a_restricted_users_script_that_lists_keys_and_creates_one_commits_on_a_busy_table() {
     let dir = tempfile::tempdir().expect("temp dir");
     let cluster = Cluster::start(dir.path());
-    let manifest = "{apiVersion: undb.io/v1alpha1, kind: Tenant, metadata: {name: t}, spec: {tables: [default]}}\n---\n\
-        {apiVersion: undb.io/v1alpha1, kind: AccessPolicy, metadata: {name: p}, spec: {tenant: t, subjects: [{user: ann}], \
-        rules: [{tables: [default], prefixes: [ann/], role: write}]}}";
-    let manifest = put(dir.path(), "tenant.yaml", manifest);
-    until("the level allows tenants", || cluster.run(ADMIN, &["apply", "-f", &manifest]).code == 0);
-    cluster.good(ADMIN, &["access", "add-user", "ann", "--tenant", "t"]);
-    let token = cluster.good(ADMIN, &["access", "token", "ann"]);
-    let client = redis::Client::open(format!("redis://{}", cluster.dev.resp)).expect("a valid URL");
-    let connect = |token: &str| {
-        let mut redis = client.get_connection().expect("the proxy");
-        until("the proxy knows the user", || redis::cmd("AUTH").arg(token.trim()).exec(&mut redis).is_ok());
-        redis
-    };
+    let token = cluster.add_ann("{tables: [default], prefixes: [ann/], role: write}");
     // In each round, only one of two rivals may find that the round has no key yet.
     let script = "if #redis.call('KEYS', 'ann/new*') ~= tonumber(ARGV[1]) then return 0 end \
         redis.call('SET', KEYS[1], 'v') return 1";
     let is_over = AtomicBool::new(false);
     let created = std::thread::scope(|scope| {
         for prefix in ["ann/", "ann/", "bob/", "bob/"] {
-            let (mut redis, is_over) = (connect("token-of-clients"), &is_over);
+            let (mut redis, is_over) = (cluster.redis("token-of-clients"), &is_over);
             scope.spawn(move || {
                 for number in (0..).take_while(|_| !is_over.load(Relaxed)) {
                     let key = format!("{prefix}{}", number % 100);
@@ -212,7 +213,7 @@ fn a_restricted_users_script_that_lists_keys_and_creates_one_commits_on_a_busy_t
             });
         }
         let rivals = ["a", "b"].map(|rival| {
-            let mut ann = connect(&token);
+            let mut ann = cluster.redis(&token);
             scope.spawn(move || {
                 let run = |round| {
                     redis::cmd("EVAL")
