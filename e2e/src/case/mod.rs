@@ -121,7 +121,7 @@ pub enum Case {
     LinkTables,
     /// Upgrades the two sites of links from release b40cdce1 at different times, in both orders. Checks replication, switchovers, failovers and repairs at each stage
     LinkUpgrade,
-    /// The conformance suite of the Rust, Go, Python and Java clients: a list of behaviours, then a shared workload while leaders and proxies are killed, shards split, the table moves and sites switch over. Needs Go, Python, Java and Maven
+    /// The conformance suite of the Rust, Go, Python and Java clients: a list of behaviours, then a shared workload while leaders and proxies are killed, shards split, the table moves and sites switch over (only the behaviours if --seconds is below 5). Needs Go, Python, Java and Maven
     Sdks,
     /// Installs the Go, Python and Java SDKs outside the checkout, imports the Debian package index with each (2,000 packages if --seconds is below 60), and runs the Java, TypeScript, grpcurl and OpenAPI examples
     SdkExamples,

@@ -29,10 +29,13 @@ use tokio::process::Command;
 
 const CASE: &str = "sdks";
 
-/// Runs the case.
+/// Runs the case. With less than 5 seconds, it checks only the behaviours.
 pub async fn run(run: Run) -> Result<String, Failure> {
     let programs = adapter::Programs::build().await?;
     let behaviours = behaviours::run(&programs).await?;
+    if run.duration.as_secs() < 5 {
+        return Ok(behaviours);
+    }
     say(CASE, &behaviours);
     let faults = faults::kills_splits_and_a_move(&programs, run).await?;
     say(CASE, &faults);
