@@ -1,7 +1,7 @@
 //! The control plane is away, or wrong.
 
 use super::load::Load;
-use super::{CASE, SHAPE, TABLE, expect, named, status_when, until};
+use super::{CASE, SHAPE, TABLE, expect, named, status_when, tool, until};
 use crate::case::{Failure, Run, say};
 use crate::harness::{Cluster, HarnessError, hash_table, unused_address};
 use std::path::Path;
@@ -148,13 +148,21 @@ pub(super) async fn restart_all(
     Ok(restarts)
 }
 
-/// For `forget_table`.
-pub(super) fn copy_metadata(cluster: &mut Cluster) -> Result<(), Failure> {
+/// For `forget_table`. The copy is frozen, because cluster control would otherwise adopt the forgotten tables within seconds.
+pub(super) async fn copy_metadata(cluster: &mut Cluster) -> Result<(), Failure> {
+    set_mode(cluster, "frozen").await?;
     named(cluster, "meta-1")?.kill();
     let mut copy = std::process::Command::new("cp");
     let copied = copy.args(["-a", "meta-1", "meta-copy"]).current_dir(cluster.dir()).status();
     expect(copied.is_ok_and(|status| status.success()), "the directory of metadata was not copied")?;
-    Ok(named(cluster, "meta-1")?.start()?)
+    named(cluster, "meta-1")?.start()?;
+    set_mode(cluster, "lively").await
+}
+
+async fn set_mode(cluster: &Cluster, mode: &str) -> Result<(), Failure> {
+    let arguments = ["mode", mode, "--who", "ada", "--reason", "metadata is copied and restored"];
+    let set = async || tool(cluster, &arguments).map(drop).map_err(|error| error.to_string());
+    until(&format!("the mode {mode}"), set).await
 }
 
 /// Scenario 22: metadata goes back to before the table.
@@ -194,5 +202,17 @@ pub(super) async fn forget_table(cluster: &mut Cluster, load: &Load) -> Result<(
     .await?;
     load.goes_on("while the client holds the table").await?;
     say(CASE, "a router without its file knows no such table; the client that has the route goes on");
+    Ok(())
+}
+
+/// Ends the freeze of the restored metadata. Cluster control then adopts the table, and a new client finds all of its keys.
+pub(super) async fn adopt_table(cluster: &Cluster, load: &Load) -> Result<(), Failure> {
+    set_mode(cluster, "lively").await?;
+    let options = Options::new([cluster.endpoint()]);
+    let table =
+        until("the adopted table", async || open(&options).await.map_err(|error| error.to_string())).await?;
+    load.goes_on("after the adoption").await?;
+    let count = load.verify(&table).await?;
+    say(CASE, format_args!("cluster control has adopted the table; a new client has read {count} keys"));
     Ok(())
 }

@@ -5,6 +5,7 @@
 //! 3. The control plane is killed, and everything else restarts (`away`).
 //! 4. Metadata is put back to before the table: router and client keep its route (`away`). The status says so, and a
 //!    person lets the route of another table go (`told`).
+//! 5. Cluster control adopts the table from its stores.
 
 mod away;
 mod load;
@@ -47,7 +48,7 @@ async fn steps(cluster: &mut Cluster, cache: &std::path::Path, run: Run) -> Resu
     let options = Options::new([cluster.endpoint()]);
     let admin = Admin::new(&options).map_err(HarnessError::client("reaching the admin API"))?;
     wait_for_table(&options, "default").await?;
-    away::copy_metadata(cluster)?;
+    away::copy_metadata(cluster).await?;
     let table = hash_table(&options, TABLE, SHARDS).await?;
     hash_table(&options, told::SPARE, 1).await?;
     let load = Load::start(&table);
@@ -66,6 +67,7 @@ async fn steps(cluster: &mut Cluster, cache: &std::path::Path, run: Run) -> Resu
     )?;
     away::forget_table(cluster, &load).await?;
     told::shown(cluster, "empties_table (client").await?;
+    away::adopt_table(cluster, &load).await?;
     let count = load.verify(&table).await?;
     Ok(format!(
         "froze and thawed, two changes let through, {restarts} restarts and {meanwhile} writes without the control plane, \
