@@ -198,8 +198,7 @@ func fromStatus(address string, err error) *Error {
 }
 
 func codeOf(err error) pb.ErrorCode {
-	var known *Error
-	if errors.As(err, &known) {
+	if known, ok := errors.AsType[*Error](err); ok {
 		return known.code
 	}
 	return pb.ErrorCode_ERROR_CODE_UNSPECIFIED

@@ -41,16 +41,14 @@ func testConcurrentGets(t *testing.T, site *devSite) {
 	}
 	var readers sync.WaitGroup
 	for i := range 200 {
-		readers.Add(1)
-		go func() {
-			defer readers.Done()
+		readers.Go(func() {
 			name := fmt.Sprint(i % 25)
 			record, err := table.Get(t.Context(), K(name))
 			want, exists := values[name]
 			if exists != (err == nil) || exists == errors.Is(err, ErrNotFound) || string(record.Value) != want {
 				t.Errorf("key %s: got %v, %v", name, record, err)
 			}
-		}()
+		})
 	}
 	readers.Wait()
 }

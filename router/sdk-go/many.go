@@ -184,13 +184,11 @@ func concurrently[T any](items []T, work func(T)) {
 	var next atomic.Int64
 	var workers sync.WaitGroup
 	for range min(len(items), concurrentRequestsMax) {
-		workers.Add(1)
-		go func() {
-			defer workers.Done()
+		workers.Go(func() {
 			for i := next.Add(1) - 1; i < int64(len(items)); i = next.Add(1) - 1 {
 				work(items[i])
 			}
-		}()
+		})
 	}
 	workers.Wait()
 }

@@ -205,14 +205,12 @@ func testSnapshot(t *testing.T, site *devSite) {
 	// Concurrent gets of other consistencies would share a batch.
 	var readers sync.WaitGroup
 	for i := range 100 {
-		readers.Add(1)
-		go func() {
-			defer readers.Done()
+		readers.Go(func() {
 			name := names[i%len(names)]
 			if record, err := before.Get(ctx, K(name)); err != nil || string(record.Value) != name {
 				t.Errorf("key %s: got %v, %v", name, record, err)
 			}
-		}()
+		})
 	}
 	readers.Wait()
 

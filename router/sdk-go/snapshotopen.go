@@ -49,7 +49,7 @@ func (c *Client) openSnapshot(ctx context.Context, tables []*Table, renewInterva
 		return nil, invalid("a snapshot needs at least one table")
 	}
 	for deadline := c.deadline(ctx, time.Now()); ; {
-		o := opening{call: call{started: time.Now(), deadline: deadline}, parts: parts}
+		o := opening{started: time.Now(), deadline: deadline, parts: parts}
 		opened, err := o.open(ctx)
 		if err == nil {
 			return newSnapshot(parts, opened, renewInterval)

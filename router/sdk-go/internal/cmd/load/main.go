@@ -45,9 +45,7 @@ func main() {
 	began := time.Now()
 	time.AfterFunc(*duration, func() { over.Store(true) })
 	for range *callers {
-		running.Add(1)
-		go func() {
-			defer running.Done()
+		running.Go(func() {
 			var err error
 			for ; !over.Load(); done.Add(1) {
 				if key := keys[mathrand.IntN(len(keys))]; len(value) > 0 {
@@ -57,7 +55,7 @@ func main() {
 				}
 				check(err)
 			}
-		}()
+		})
 	}
 	running.Wait()
 	fmt.Println(float64(done.Load()) / time.Since(began).Seconds())
