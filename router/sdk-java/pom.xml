@@ -11,10 +11,10 @@
   </licenses>
 
   <properties>
-    <maven.compiler.release>17</maven.compiler.release>
+    <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
-    <grpc.version>1.85.1</grpc.version>
-    <protobuf.version>4.36.2</protobuf.version>
+    <grpc.version>1.86.0</grpc.version>
+    <protobuf.version>4.37.1</protobuf.version>
     <slf4j.version>2.0.20</slf4j.version>
     <undb.target>${project.basedir}/target</undb.target>
   </properties>
@@ -76,8 +76,8 @@
         <executions><execution><goals><goal>compile</goal><goal>compile-custom</goal></goals></execution></executions>
       </plugin>
       <plugin><artifactId>maven-resources-plugin</artifactId><version>3.5.0</version></plugin>
-      <plugin><artifactId>maven-compiler-plugin</artifactId><version>3.13.0</version></plugin>
-      <plugin><artifactId>maven-surefire-plugin</artifactId><version>3.6.1</version></plugin>
+      <plugin><artifactId>maven-compiler-plugin</artifactId><version>3.16.0</version></plugin>
+      <plugin><artifactId>maven-surefire-plugin</artifactId><version>3.7.0</version></plugin>
       <plugin><artifactId>maven-dependency-plugin</artifactId><version>3.11.0</version></plugin>
       <plugin><artifactId>maven-install-plugin</artifactId><version>3.2.0</version></plugin>
       <plugin>
@@ -90,16 +90,16 @@
       <!-- An IDE shows the Javadoc from this archive. -->
       <plugin>
         <artifactId>maven-source-plugin</artifactId>
-        <version>3.4.0</version>
+        <version>3.5.0</version>
         <executions><execution><goals><goal>jar-no-fork</goal></goals></execution></executions>
       </plugin>
-      <!-- `mvn spotless:apply` formats the code. Newer versions of the formatter and of Error Prone need a newer Java. -->
+      <!-- `mvn spotless:apply` formats the code. -->
       <plugin>
         <groupId>com.diffplug.spotless</groupId>
         <artifactId>spotless-maven-plugin</artifactId>
-        <version>3.11.0</version>
+        <version>3.12.0</version>
         <configuration>
-          <java><googleJavaFormat><version>1.28.0</version></googleJavaFormat></java>
+          <java><googleJavaFormat><version>2.0.0</version></googleJavaFormat></java>
         </configuration>
       </plugin>
     </plugins>
@@ -116,7 +116,8 @@
             <configuration>
               <compilerArgs>
                 <arg>-Werror</arg>
-                <arg>-Xlint:all,-processing</arg>
+                <!-- The code that protoc generates fails the checks `fallthrough` and `serial`. -->
+                <arg>-Xlint:all,-fallthrough,-processing,-serial</arg>
                 <arg>-Xdoclint:all,-missing</arg>
                 <arg>-Xdoclint/package:undb.client</arg>
                 <arg>-XDcompilePolicy=simple</arg>
@@ -124,7 +125,7 @@
                 <arg>-Xplugin:ErrorProne -XepExcludedPaths:.*/generated-sources/.*</arg>
               </compilerArgs>
               <annotationProcessorPaths>
-                <path><groupId>com.google.errorprone</groupId><artifactId>error_prone_core</artifactId><version>2.42.0</version></path>
+                <path><groupId>com.google.errorprone</groupId><artifactId>error_prone_core</artifactId><version>2.54.0</version></path>
               </annotationProcessorPaths>
             </configuration>
           </plugin>

@@ -105,7 +105,7 @@ pub enum Case {
     Import,
     /// Measures `undb import graph` across concurrency, batch size and shards in 6 minutes (only the extreme setting if --seconds is below 60). Checks that nothing crashes and the automatic mode is within 10% of the best
     GraphImport,
-    /// Measures graph queries over Bolt in UNDB, Neo4j Community and the release in UNDB_BEFORE_BIN, and checks that the results are equal. Takes about 25 minutes for all --parts (small graphs if --seconds is below 10), needs Maven and Java 17, and runs only when named
+    /// Measures graph queries over Bolt in UNDB, Neo4j Community and the release in UNDB_BEFORE_BIN, and checks that the results are equal. Takes about 25 minutes for all --parts (small graphs if --seconds is below 10), needs Maven and Java 25, and runs only when named
     GraphNeo4j,
     /// Takes full and incremental backups of 2 GB (34 MB times --seconds; 4 MB if that is below 10) under load, to a directory and to S3. Restores them into an empty cluster with different shards, and compares every key
     Backup,

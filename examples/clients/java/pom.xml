@@ -7,10 +7,10 @@
   <version>1</version>
 
   <properties>
-    <maven.compiler.release>17</maven.compiler.release>
+    <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
-    <grpc.version>1.85.1</grpc.version>
-    <protobuf.version>4.36.2</protobuf.version>
+    <grpc.version>1.86.0</grpc.version>
+    <protobuf.version>4.37.1</protobuf.version>
     <exec.mainClass>Example</exec.mainClass>
   </properties>
 
@@ -37,10 +37,10 @@
       </plugin>
       <plugin>
         <artifactId>maven-compiler-plugin</artifactId>
-        <version>3.13.0</version>
-        <configuration><compilerArgs><arg>-Xlint:all,-deprecation,-serial,-processing</arg><arg>-Werror</arg></compilerArgs></configuration>
+        <version>3.16.0</version>
+        <configuration><compilerArgs><arg>-Xlint:all,-deprecation,-fallthrough,-serial,-processing</arg><arg>-Werror</arg></compilerArgs></configuration>
       </plugin>
-      <plugin><groupId>org.codehaus.mojo</groupId><artifactId>exec-maven-plugin</artifactId><version>3.5.0</version></plugin>
+      <plugin><groupId>org.codehaus.mojo</groupId><artifactId>exec-maven-plugin</artifactId><version>3.8.1</version></plugin>
     </plugins>
     <extensions>
       <extension><groupId>kr.motd.maven</groupId><artifactId>os-maven-plugin</artifactId><version>1.7.1</version></extension>

@@ -1,6 +1,6 @@
 //! Measures UNDB beside Neo4j Community and beside an earlier release, with the same data, indexes and queries over Bolt.
 //!
-//! It prints Markdown tables, and judges only the answers, never a rate. It needs Java 17 and Maven, and downloads Neo4j.
+//! It prints Markdown tables, and judges only the answers, never a rate. It needs Java 25 and Maven, and downloads Neo4j.
 
 mod neo4j;
 mod pair;

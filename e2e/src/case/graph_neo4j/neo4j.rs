@@ -25,7 +25,7 @@ pub async fn start(dir: &Path) -> Result<(Process, BoltOptions), Failure> {
     let mut maven = Command::new("mvn");
     maven.args(["-q", "-B", "dependency:build-classpath", "-Dmdep.outputFile=classpath"]).current_dir(dir);
     let output = maven.kill_on_drop(true).output().await;
-    let output = output.map_err(|e| Failure::Missing(format!("mvn: {e}; install Maven and a JDK 17")))?;
+    let output = output.map_err(|e| Failure::Missing(format!("mvn: {e}; install Maven and a JDK 25")))?;
     let Ok(classpath) = std::fs::read_to_string(at("classpath")) else {
         return Err(Failure::Missing(format!(
             "Maven gave no Neo4j: {}",

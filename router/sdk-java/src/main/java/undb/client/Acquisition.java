@@ -69,33 +69,32 @@ final class Acquisition {
   private CompletableFuture<Grant> waitForGrant(Operation operation) {
     Deadline deadline = Deadline.after(options.timeout);
     Backoff polls = Backoff.forPolling();
-    return Futures.untilResult(
-        () ->
-            Futures.then(
-                attempt(operation, where.within(Arguments.max(deadline.left(), ATTEMPT_TIME_MIN))),
-                (grant, error) -> {
-                  if (error == null && grant.isPresent()) {
-                    return completedFuture(grant.get());
-                  }
-                  if (error != null && !UndbException.isTransient(error)) {
-                    return failedFuture(error);
-                  }
-                  if (deadline.hasPassed()) {
-                    String reason =
-                        error instanceof UndbException outage
-                            ? outage.reason()
-                            : "another client holds it";
-                    throw new UnavailableException(
-                        "DEADLINE_EXCEEDED",
-                        "the lock "
-                            + where.key()
-                            + " was not acquired within "
-                            + Arguments.text(options.timeout)
-                            + ": "
-                            + reason);
-                  }
-                  return operation.sleep(Arguments.min(polls.next(), deadline.left()));
-                }));
+    return Futures.untilResult(() ->
+        Futures.then(
+            attempt(operation, where.within(Arguments.max(deadline.left(), ATTEMPT_TIME_MIN))),
+            (grant, error) -> {
+              if (error == null && grant.isPresent()) {
+                return completedFuture(grant.get());
+              }
+              if (error != null && !UndbException.isTransient(error)) {
+                return failedFuture(error);
+              }
+              if (deadline.hasPassed()) {
+                String reason =
+                    error instanceof UndbException outage
+                        ? outage.reason()
+                        : "another client holds it";
+                throw new UnavailableException(
+                    "DEADLINE_EXCEEDED",
+                    "the lock "
+                        + where.key()
+                        + " was not acquired within "
+                        + Arguments.text(options.timeout)
+                        + ": "
+                        + reason);
+              }
+              return operation.sleep(Arguments.min(polls.next(), deadline.left()));
+            }));
   }
 
   private CompletableFuture<Optional<Grant>> tryOnce(Operation operation, int attempts) {
@@ -112,11 +111,10 @@ final class Acquisition {
   private CompletableFuture<Optional<Grant>> attempt(Operation operation, LockKey limited) {
     return holders
         .read(operation, limited)
-        .thenCompose(
-            current ->
-                current.isEmpty() || isOwn(current.get())
-                    ? put(operation, limited, current)
-                    : completedFuture(Optional.empty()));
+        .thenCompose(current ->
+            current.isEmpty() || isOwn(current.get())
+                ? put(operation, limited, current)
+                : completedFuture(Optional.empty()));
   }
 
   private boolean isOwn(LockHolder holder) {
@@ -152,12 +150,11 @@ final class Acquisition {
   }
 
   private <T> CompletableFuture<T> cleaningUp(CompletableFuture<T> acquiring) {
-    return acquiring.whenComplete(
-        (value, error) -> {
-          if (mayHaveRecord) {
-            cleanUp();
-          }
-        });
+    return acquiring.whenComplete((value, error) -> {
+      if (mayHaveRecord) {
+        cleanUp();
+      }
+    });
   }
 
   /**
@@ -170,23 +167,22 @@ final class Acquisition {
     Deadline overdue = Deadline.after(LATE_PUT_TIME);
     Backoff polls = Backoff.forPolling();
     Futures.onDone(
-        Futures.<Boolean>untilResult(
-            () -> {
-              boolean isOverdue = overdue.hasPassed();
-              return Futures.then(
-                  deleteOwnRecord(operation),
-                  (unused, error) -> {
-                    if (error == null && (unanswered.isEmpty() || isOverdue)) {
-                      return completedFuture(true);
-                    }
-                    boolean givesUp =
-                        error != null
-                            && (!UndbException.isTransient(error)
-                                || overdue.plus(options.ttl).hasPassed());
-                    return givesUp ? failedFuture(error) : operation.sleep(polls.next());
-                  });
-            }),
-        (unused, error) -> {
+        Futures.<Boolean>untilResult(() -> {
+          boolean isOverdue = overdue.hasPassed();
+          return Futures.then(
+              deleteOwnRecord(operation),
+              (_, error) -> {
+                if (error == null && (unanswered.isEmpty() || isOverdue)) {
+                  return completedFuture(true);
+                }
+                boolean givesUp =
+                    error != null
+                        && (!UndbException.isTransient(error)
+                            || overdue.plus(options.ttl).hasPassed());
+                return givesUp ? failedFuture(error) : operation.sleep(polls.next());
+              });
+        }),
+        (_, error) -> {
           if (error != null) {
             LOG.debug(
                 "The lock {} may stay taken until its TTL has passed: {}",
@@ -199,13 +195,12 @@ final class Acquisition {
   private CompletableFuture<?> deleteOwnRecord(Operation operation) {
     return where
         .holder(operation)
-        .thenCompose(
-            current -> {
-              if (current.isEmpty() || !isOwn(current.get())) {
-                return completedFuture(Optional.empty());
-              }
-              unanswered.remove(current.get().id());
-              return where.delete(operation, current.get());
-            });
+        .thenCompose(current -> {
+          if (current.isEmpty() || !isOwn(current.get())) {
+            return completedFuture(Optional.empty());
+          }
+          unanswered.remove(current.get().id());
+          return where.delete(operation, current.get());
+        });
   }
 }

@@ -31,7 +31,7 @@ final class BulkWrites {
       Operation operation, TableRef table, List<Mutation> mutations) {
     Map<Key, Deque<Integer>> byKey = new LinkedHashMap<>();
     for (int index = 0; index < mutations.size(); index++) {
-      byKey.computeIfAbsent(mutations.get(index).key(), unused -> new ArrayDeque<>(1)).add(index);
+      byKey.computeIfAbsent(mutations.get(index).key(), _ -> new ArrayDeque<>(1)).add(index);
     }
     Queue<Deque<Integer>> groups = new ConcurrentLinkedQueue<>(byKey.values());
     Map<Integer, WriteResult> results = new ConcurrentHashMap<>();
@@ -49,7 +49,7 @@ final class BulkWrites {
     var workers = new CompletableFuture<?>[Math.min(byKey.size(), CONCURRENT_WRITES_MAX)];
     Arrays.setAll(
         workers,
-        unused ->
+        _ ->
             Futures.whileTrue(
                 () -> !groups.isEmpty(),
                 () -> {
@@ -58,13 +58,12 @@ final class BulkWrites {
                       () -> group != null && !group.isEmpty(), () -> write.apply(group.remove()));
                 }));
     return CompletableFuture.allOf(workers)
-        .thenApply(
-            unused -> {
-              if (!failures.isEmpty()) {
-                throw new PartialWriteException(new TreeMap<>(results), new TreeMap<>(failures));
-              }
-              return IntStream.range(0, mutations.size()).mapToObj(results::get).toList();
-            });
+        .thenApply(_ -> {
+          if (!failures.isEmpty()) {
+            throw new PartialWriteException(new TreeMap<>(results), new TreeMap<>(failures));
+          }
+          return IntStream.range(0, mutations.size()).mapToObj(results::get).toList();
+        });
   }
 
   static CompletableFuture<Long> deleteRange(Operation operation, TableRef table, Span span) {
@@ -116,12 +115,11 @@ final class BulkWrites {
                               operation,
                               batches.next(),
                               Pb.BatchRequest.newBuilder().setTableId(scan.identity.id()))
-                          .thenAccept(
-                              results ->
-                                  deleted.addAndGet(
-                                      results.stream().filter(WriteResult::existed).count())));
+                          .thenAccept(results ->
+                              deleted.addAndGet(
+                                  results.stream().filter(WriteResult::existed).count())));
             })
-        .thenCompose(unused -> scan.identity.confirm(operation, table))
-        .thenApply(unused -> deleted.get());
+        .thenCompose(_ -> scan.identity.confirm(operation, table))
+        .thenApply(_ -> deleted.get());
   }
 }

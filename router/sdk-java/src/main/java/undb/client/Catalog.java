@@ -47,51 +47,45 @@ final class Catalog {
             missing ->
                 change(GatewayGrpc.getCreateTableMethod(), request)
                     .thenApply(Pb.CreateTableResponse::getCreated));
-    return creation.thenCompose(
-        isCreated -> {
-          if (!isCreated && !options.acceptsExisting) {
-            throw new TableExistsException(
-                "table \""
-                    + table.name()
-                    + "\" exists, and was not changed; use the option ifNotExists, or change it with `undb apply`");
-          }
-          return waitUntilUsable(table, options.readyTimeout)
-              .thenAccept(
-                  described -> {
-                    if (options.settings.getLiteralKeys() && described.getHashTags()) {
-                      throw new TableExistsException(
-                          "table \""
-                              + table.name()
-                              + "\" exists without literal keys, and its naming cannot be changed; create a table with another name");
-                    }
-                  });
-        });
+    return creation.thenCompose(isCreated -> {
+      if (!isCreated && !options.acceptsExisting) {
+        throw new TableExistsException(
+            "table \""
+                + table.name()
+                + "\" exists, and was not changed; use the option ifNotExists, or change it with `undb apply`");
+      }
+      return waitUntilUsable(table, options.readyTimeout)
+          .thenAccept(described -> {
+            if (options.settings.getLiteralKeys() && described.getHashTags()) {
+              throw new TableExistsException(
+                  "table \""
+                      + table.name()
+                      + "\" exists without literal keys, and its naming cannot be changed; create a table with another name");
+            }
+          });
+    });
   }
 
   CompletableFuture<Void> delete(TableRef table, boolean isImmediate) {
     return find(table)
-        .thenCompose(
-            info ->
-                change(
-                    GatewayGrpc.getDeleteTableMethod(),
-                    Pb.DeleteTableRequest.newBuilder()
-                        .setTable(table.name())
-                        .setTableId(info.id())
-                        .setNow(isImmediate)
-                        .build()))
-        .thenApply(unused -> null);
+        .thenCompose(info ->
+            change(
+                GatewayGrpc.getDeleteTableMethod(),
+                Pb.DeleteTableRequest.newBuilder()
+                    .setTable(table.name())
+                    .setTableId(info.id())
+                    .setNow(isImmediate)
+                    .build()))
+        .thenApply(_ -> null);
   }
 
   private CompletableFuture<TableInfo> find(TableRef table) {
     return list(table.name())
-        .thenApply(
-            found ->
-                found.stream()
-                    .findFirst()
-                    .orElseThrow(
-                        () ->
-                            new TableNotFoundException(
-                                "table \"" + table.name() + "\" does not exist")));
+        .thenApply(found ->
+            found.stream()
+                .findFirst()
+                .orElseThrow(() ->
+                    new TableNotFoundException("table \"" + table.name() + "\" does not exist")));
   }
 
   private <Q extends Message, R> CompletableFuture<R> change(
@@ -112,47 +106,45 @@ final class Catalog {
 
   private CompletableFuture<Pb.DescribeResponse> waitUntilUsable(TableRef table, Duration wait) {
     Deadline deadline = Deadline.after(wait);
-    return Futures.untilResult(
-        () ->
-            Futures.recover(
-                describeIfUsable(table),
-                UnavailableException.class,
-                error -> {
-                  if (deadline.hasPassed()) {
-                    throw new UnavailableException(
-                        "DEADLINE_EXCEEDED",
-                        "table \""
-                            + table.name()
-                            + "\" exists, but is not ready yet: "
-                            + error.reason()
-                            + "; `undb describe table "
-                            + table.name()
-                            + "` shows more");
-                  }
-                  return operation.sleep(READY_POLL);
-                }));
+    return Futures.untilResult(() ->
+        Futures.recover(
+            describeIfUsable(table),
+            UnavailableException.class,
+            error -> {
+              if (deadline.hasPassed()) {
+                throw new UnavailableException(
+                    "DEADLINE_EXCEEDED",
+                    "table \""
+                        + table.name()
+                        + "\" exists, but is not ready yet: "
+                        + error.reason()
+                        + "; `undb describe table "
+                        + table.name()
+                        + "` shows more");
+              }
+              return operation.sleep(READY_POLL);
+            }));
   }
 
   /** Fails with an {@link UnavailableException} that says why the table cannot be used yet. */
   private CompletableFuture<Pb.DescribeResponse> describeIfUsable(TableRef table) {
     return find(table)
-        .thenCompose(
-            info -> {
-              if (!info.isReady()) {
-                throw new UnavailableException(
-                    "UNAVAILABLE",
-                    info.reason().isEmpty() ? "its shards are being configured" : info.reason());
-              }
-              return Futures.then(
-                  table.describe(operation),
-                  (described, error) -> {
-                    // The proxy can still have the route of a deleted table with the same name.
-                    if (error instanceof TableNotFoundException
-                        || (error == null && described.getTableId() != info.id())) {
-                      throw new UnavailableException("UNAVAILABLE", "its route has not arrived");
-                    }
-                    return error == null ? completedFuture(described) : failedFuture(error);
-                  });
-            });
+        .thenCompose(info -> {
+          if (!info.isReady()) {
+            throw new UnavailableException(
+                "UNAVAILABLE",
+                info.reason().isEmpty() ? "its shards are being configured" : info.reason());
+          }
+          return Futures.then(
+              table.describe(operation),
+              (described, error) -> {
+                // The proxy can still have the route of a deleted table with the same name.
+                if (error instanceof TableNotFoundException
+                    || (error == null && described.getTableId() != info.id())) {
+                  throw new UnavailableException("UNAVAILABLE", "its route has not arrived");
+                }
+                return error == null ? completedFuture(described) : failedFuture(error);
+              });
+        });
   }
 }

@@ -37,7 +37,7 @@ final class Connections {
   synchronized Connection reserve(Endpoint endpoint, boolean isWatch, int requestBytes) {
     Credentials.Tls tls = gateways.credentials.tls();
     List<Connection> pool =
-        pools.computeIfAbsent(new Pool(endpoint, isWatch), unused -> new ArrayList<>());
+        pools.computeIfAbsent(new Pool(endpoint, isWatch), _ -> new ArrayList<>());
     for (Connection connection : pool) {
       if (!Objects.equals(connection.tls, tls)) {
         connection.retire();

@@ -23,7 +23,7 @@ final class Futures {
 
   /** Turns an exception of {@code start} into a failed future. */
   static <T> CompletableFuture<T> call(Supplier<CompletableFuture<T>> start) {
-    return done().thenCompose(unused -> start.get());
+    return done().thenCompose(_ -> start.get());
   }
 
   /** Runs an action, which must not throw, when a future has completed. */
@@ -62,12 +62,9 @@ final class Futures {
   /** Runs a step for as long as a condition holds. */
   static CompletableFuture<Void> whileTrue(
       BooleanSupplier condition, Supplier<CompletableFuture<?>> step) {
-    return Futures.<Boolean>untilResult(
-            () ->
-                condition.getAsBoolean()
-                    ? step.get().thenApply(unused -> null)
-                    : completedFuture(true))
-        .thenApply(unused -> null);
+    return Futures.<Boolean>untilResult(() ->
+            condition.getAsBoolean() ? step.get().thenApply(_ -> null) : completedFuture(true))
+        .thenApply(_ -> null);
   }
 
   private static <T> void iterate(

@@ -12,13 +12,11 @@ final class HolderReader {
     // A new table looks like a change of the holder, so only such a change needs a check.
     return where
         .holder(operation)
-        .thenCompose(
-            holder ->
-                (holder.equals(last) ? Futures.done() : identity.confirm(operation, where.table()))
-                    .thenApply(
-                        unused -> {
-                          last = holder;
-                          return holder;
-                        }));
+        .thenCompose(holder ->
+            (holder.equals(last) ? Futures.done() : identity.confirm(operation, where.table()))
+                .thenApply(_ -> {
+                  last = holder;
+                  return holder;
+                }));
   }
 }

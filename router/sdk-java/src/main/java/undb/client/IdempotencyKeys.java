@@ -50,12 +50,11 @@ final class IdempotencyKeys {
             .setLinkTerm(linkTerm)
             .build();
     return Futures.call(() -> send.apply(key))
-        .whenComplete(
-            (value, error) -> {
-              synchronized (this) {
-                window.unfinished.remove(sequence);
-              }
-            });
+        .whenComplete((value, error) -> {
+          synchronized (this) {
+            window.unfinished.remove(sequence);
+          }
+        });
   }
 
   private Window windowWithRoom() {

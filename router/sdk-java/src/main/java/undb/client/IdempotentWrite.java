@@ -68,44 +68,37 @@ final class IdempotentWrite<Q extends Message, R> {
     }
     return table
         .describe(operation)
-        .thenAccept(
-            described -> {
-              operation.gateways.observeTime(described.getNowMs());
-              table.keys().linkTerm = described.getLinkTerm();
-            });
+        .thenAccept(described -> {
+          operation.gateways.observeTime(described.getNowMs());
+          table.keys().linkTerm = described.getLinkTerm();
+        });
   }
 
   private CompletableFuture<R> send(
       Function<Pb.IdempotencyKey, Q> request, Function<R, Long> clusterTime) {
     return prepare(operation, table)
-        .thenCompose(
-            unused -> {
-              createdMillis = operation.gateways.nowMillis();
-              return Futures.untilResult(
-                  () ->
-                      Futures.recover(
-                          table
-                              .keys()
-                              .withKey(createdMillis, key -> sendWithKey(request.apply(key))),
-                          CallFailure.class,
-                          this::changeKey));
-            })
-        .thenApply(
-            response -> {
-              operation.gateways.observeTime(clusterTime.apply(response));
-              return response;
-            });
+        .thenCompose(_ -> {
+          createdMillis = operation.gateways.nowMillis();
+          return Futures.untilResult(() ->
+              Futures.recover(
+                  table.keys().withKey(createdMillis, key -> sendWithKey(request.apply(key))),
+                  CallFailure.class,
+                  this::changeKey));
+        })
+        .thenApply(response -> {
+          operation.gateways.observeTime(clusterTime.apply(response));
+          return response;
+        });
   }
 
   /** Fails with a {@link CallFailure} only if the gateway asks for a new key. */
   private CompletableFuture<R> sendWithKey(Q request) {
-    return Futures.untilResult(
-        () ->
-            Futures.recover(
-                attempt(request),
-                CallFailure.class,
-                failure ->
-                    failure.error.hasNextKey() ? failedFuture(failure) : retries.pause(failure)));
+    return Futures.untilResult(() ->
+        Futures.recover(
+            attempt(request),
+            CallFailure.class,
+            failure ->
+                failure.error.hasNextKey() ? failedFuture(failure) : retries.pause(failure)));
   }
 
   private CompletableFuture<R> attempt(Q request) {
@@ -117,15 +110,14 @@ final class IdempotentWrite<Q extends Message, R> {
             : retries.attempt(
                 endpoint, GatewayGrpc.getDescribeMethod(), Pb.DescribeRequest.getDefaultInstance());
     return reachable
-        .thenCompose(
-            unused ->
-                Futures.recover(
-                    retries.attempt(endpoint, method, request),
-                    CallFailure.class,
-                    failure -> {
-                      retries.mayBeApplied |= !failure.isRefusal();
-                      return failedFuture(failure);
-                    }))
+        .thenCompose(_ ->
+            Futures.recover(
+                retries.attempt(endpoint, method, request),
+                CallFailure.class,
+                failure -> {
+                  retries.mayBeApplied |= !failure.isRefusal();
+                  return failedFuture(failure);
+                }))
         .thenApply(Retries.Reply::response);
   }
 

@@ -42,19 +42,17 @@ public final class LeaderObserver {
         OperationFuture.start(
             where.table().gateways(),
             operation ->
-                Futures.untilResult(
-                    () ->
-                        Futures.then(
-                            leaders.read(operation, where),
-                            (leader, error) -> {
-                              if (error == null
-                                  && (known == null || !leader.equals(known.join()))) {
-                                return completedFuture(leader);
-                              }
-                              return error == null || UndbException.isTransient(error)
-                                  ? operation.sleep(polls.next())
-                                  : failedFuture(error);
-                            })));
+                Futures.untilResult(() ->
+                    Futures.then(
+                        leaders.read(operation, where),
+                        (leader, error) -> {
+                          if (error == null && (known == null || !leader.equals(known.join()))) {
+                            return completedFuture(leader);
+                          }
+                          return error == null || UndbException.isTransient(error)
+                              ? operation.sleep(polls.next())
+                              : failedFuture(error);
+                        })));
     return latest;
   }
 }

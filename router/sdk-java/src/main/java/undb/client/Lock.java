@@ -99,12 +99,11 @@ public sealed class Lock implements AutoCloseable permits Leadership {
             isReleased
                 ? Futures.done()
                 : delete(operation, LockKey.ATTEMPTS_MAX)
-                    .whenComplete(
-                        (unused, error) -> {
-                          if (!isReleased && !isCleaningUp.getAndSet(true)) {
-                            cleanUp();
-                          }
-                        }));
+                    .whenComplete((_, error) -> {
+                      if (!isReleased && !isCleaningUp.getAndSet(true)) {
+                        cleanUp();
+                      }
+                    }));
   }
 
   /** Releases the lock, as {@link #release} does. */
@@ -120,7 +119,7 @@ public sealed class Lock implements AutoCloseable permits Leadership {
 
   /** Releases a lock that the application has never received. */
   void abandon() {
-    Futures.onDone(releaseAsync(), (unused, error) -> logFailedRelease(error));
+    Futures.onDone(releaseAsync(), (_, error) -> logFailedRelease(error));
   }
 
   void startRenewing() {
@@ -130,8 +129,8 @@ public sealed class Lock implements AutoCloseable permits Leadership {
             () ->
                 renewing
                     .sleep(renewed.plus(grant.ttl().dividedBy(3)).left())
-                    .thenCompose(unused -> renew())),
-        (unused, error) -> {
+                    .thenCompose(_ -> renew())),
+        (_, error) -> {
           if (!hasEnded && !gateways.isClosed()) {
             LOG.warn(
                 "Lost the lock {}: {}",
@@ -150,29 +149,28 @@ public sealed class Lock implements AutoCloseable permits Leadership {
   private CompletableFuture<Boolean> renew() {
     Mutation renewal = Mutation.expire(key(), grant.ttl()).ifValue(LockKey.value(holder()));
     Backoff polls = Backoff.forPolling();
-    return Futures.untilResult(
-        () -> {
-          Deadline sent = Deadline.now();
-          if (!isHeld()) {
-            throw where.lostError();
-          }
-          return Futures.then(
-              where.within(validUntil().left()).write(renewing, renewal),
-              (version, error) -> {
-                if (error != null) {
-                  return UndbException.isTransient(error)
-                      ? renewing.sleep(Arguments.min(polls.next(), validUntil().left()))
-                      : failedFuture(error);
-                }
-                synchronized (mutex) {
-                  if (version.isEmpty() || !isHeld()) {
-                    throw where.lostError();
-                  }
-                  renewed = sent;
-                }
-                return completedFuture(true);
-              });
-        });
+    return Futures.untilResult(() -> {
+      Deadline sent = Deadline.now();
+      if (!isHeld()) {
+        throw where.lostError();
+      }
+      return Futures.then(
+          where.within(validUntil().left()).write(renewing, renewal),
+          (version, error) -> {
+            if (error != null) {
+              return UndbException.isTransient(error)
+                  ? renewing.sleep(Arguments.min(polls.next(), validUntil().left()))
+                  : failedFuture(error);
+            }
+            synchronized (mutex) {
+              if (version.isEmpty() || !isHeld()) {
+                throw where.lostError();
+              }
+              renewed = sent;
+            }
+            return completedFuture(true);
+          });
+    });
   }
 
   /** Stops the renewals, and wakes those who wait for the loss. */
@@ -207,21 +205,18 @@ public sealed class Lock implements AutoCloseable permits Leadership {
     Deadline expiry = Deadline.after(grant.ttl());
     Backoff polls = Backoff.forPolling();
     Futures.onDone(
-        Futures.<Boolean>untilResult(
-            () ->
-                Futures.then(
-                    operation
-                        .sleep(polls.next())
-                        .thenCompose(unused -> where.delete(operation, holder())),
-                    (version, error) -> {
-                      if (error == null) {
-                        return completedFuture(true);
-                      }
-                      return UndbException.isTransient(error) && !expiry.hasPassed()
-                          ? completedFuture(null)
-                          : failedFuture(error);
-                    })),
-        (unused, error) -> logFailedRelease(error));
+        Futures.<Boolean>untilResult(() ->
+            Futures.then(
+                operation.sleep(polls.next()).thenCompose(_ -> where.delete(operation, holder())),
+                (version, error) -> {
+                  if (error == null) {
+                    return completedFuture(true);
+                  }
+                  return UndbException.isTransient(error) && !expiry.hasPassed()
+                      ? completedFuture(null)
+                      : failedFuture(error);
+                })),
+        (_, error) -> logFailedRelease(error));
   }
 
   private void logFailedRelease(Throwable error) {

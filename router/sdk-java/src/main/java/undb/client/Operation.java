@@ -64,7 +64,6 @@ final class Operation {
   <T> CompletableFuture<T> sleep(Duration pause) {
     CompletableFuture<Void> alarm = gateways.threads.alarm(pause);
     interruptWith(alarm, () -> alarm.complete(null));
-    return alarm.thenCompose(
-        unused -> isStopped() ? failedFuture(stopError()) : completedFuture(null));
+    return alarm.thenCompose(_ -> isStopped() ? failedFuture(stopError()) : completedFuture(null));
   }
 }

@@ -19,7 +19,7 @@ final class OperationFuture<T> extends CompletableFuture<T> {
 
   static <T> OperationFuture<T> start(
       Gateways gateways, Function<Operation, CompletableFuture<T>> work) {
-    return start(gateways, work, unused -> {});
+    return start(gateways, work, _ -> {});
   }
 
   /**
@@ -39,14 +39,13 @@ final class OperationFuture<T> extends CompletableFuture<T> {
     Futures.onDone(
         Futures.call(() -> work.apply(operation)),
         (value, error) ->
-            operation.gateways.threads.execute(
-                () -> {
-                  if (error != null) {
-                    completeExceptionally(error);
-                  } else if (!complete(value)) {
-                    discard.accept(value);
-                  }
-                }));
+            operation.gateways.threads.execute(() -> {
+              if (error != null) {
+                completeExceptionally(error);
+              } else if (!complete(value)) {
+                discard.accept(value);
+              }
+            }));
   }
 
   /**

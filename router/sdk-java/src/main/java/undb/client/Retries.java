@@ -49,25 +49,23 @@ final class Retries {
   static <Q extends Message, R> CompletableFuture<R> call(
       Operation operation, Duration timeout, MethodDescriptor<Q, R> method, Q request) {
     return open(operation, timeout, method, request)
-        .thenApply(
-            reply -> {
-              if (!method.getType().serverSendsOneMessage()) {
-                reply.rpc().cancel();
-              }
-              return reply.response();
-            });
+        .thenApply(reply -> {
+          if (!method.getType().serverSendsOneMessage()) {
+            reply.rpc().cancel();
+          }
+          return reply.response();
+        });
   }
 
   /** Is like {@link #call}, but leaves a stream open. */
   static <Q extends Message, R> CompletableFuture<Reply<R>> open(
       Operation operation, Duration timeout, MethodDescriptor<Q, R> method, Q request) {
     var retries = new Retries(operation, timeout, Set.of());
-    return Futures.untilResult(
-        () ->
-            Futures.recover(
-                retries.attempt(operation.gateways.current(), method, request),
-                CallFailure.class,
-                retries::pause));
+    return Futures.untilResult(() ->
+        Futures.recover(
+            retries.attempt(operation.gateways.current(), method, request),
+            CallFailure.class,
+            retries::pause));
   }
 
   /**
@@ -114,7 +112,7 @@ final class Retries {
                   && !endpoint.hasEverAnswered
                   && began.elapsed().compareTo(Duration.ofSeconds(1)) < 0;
           return (mayBeWrongPort ? checkPort(endpoint) : Futures.done())
-              .thenCompose(unused -> failedFuture(failure));
+              .thenCompose(_ -> failedFuture(failure));
         });
   }
 
@@ -123,16 +121,12 @@ final class Retries {
     return CompletableFuture.runAsync(
         () -> {
           protocols.computeIfAbsent(
-              endpoint, unused -> Ports.otherProtocol(endpoint, gateways.credentials.tls()));
+              endpoint, _ -> Ports.otherProtocol(endpoint, gateways.credentials.tls()));
           if (protocols.size() == gateways.endpoints.size() && !protocols.containsValue("")) {
             String ports =
                 protocols.entrySet().stream()
-                    .map(
-                        port ->
-                            port.getKey().address
-                                + " is a port for "
-                                + port.getValue()
-                                + " clients")
+                    .map(port ->
+                        port.getKey().address + " is a port for " + port.getValue() + " clients")
                     .collect(Collectors.joining(", and "));
             throw conclude(
                 new NotSupportedException(

@@ -78,11 +78,10 @@ public final class Scan {
         this::hasNextPage,
         () ->
             read(operation)
-                .thenCompose(
-                    page -> {
-                      advance(page);
-                      return action.apply(page);
-                    }));
+                .thenCompose(page -> {
+                  advance(page);
+                  return action.apply(page);
+                }));
   }
 
   private synchronized void advance(Page page) {
@@ -100,7 +99,7 @@ public final class Scan {
     return (selection.isExact || identity.id() != 0
             ? Futures.done()
             : identity.confirm(operation, table))
-        .thenCompose(unused -> readStored(operation, from, count, wanted));
+        .thenCompose(_ -> readStored(operation, from, count, wanted));
   }
 
   private CompletableFuture<Page> readStored(
@@ -108,30 +107,28 @@ public final class Scan {
     TableRef source = options.isKeysOnly || selection.isSearch ? table.withoutValues() : table;
     return source
         .scanPage(operation, selection.stored, options.isReverse, from, count)
-        .thenCompose(
-            page -> {
-              List<KeyValue> stored = page.getEntriesList().stream().map(KeyValue::of).toList();
-              int fitting = selection.isExact ? stored.size() : fittingCount(stored, wanted);
-              if (fitting < stored.size()) {
-                // Cursors are opaque, so a page that has too many matches is read again with fewer
-                // records.
-                return readStored(operation, from, fitting, wanted);
-              }
-              List<KeyValue> records = selection.filter(stored);
-              return (needsValues ? withValues(operation, records) : completedFuture(records))
-                  .thenApply(found -> new Page(found, page.getCursor()));
-            });
+        .thenCompose(page -> {
+          List<KeyValue> stored = page.getEntriesList().stream().map(KeyValue::of).toList();
+          int fitting = selection.isExact ? stored.size() : fittingCount(stored, wanted);
+          if (fitting < stored.size()) {
+            // Cursors are opaque, so a page that has too many matches is read again with fewer
+            // records.
+            return readStored(operation, from, fitting, wanted);
+          }
+          List<KeyValue> records = selection.filter(stored);
+          return (needsValues ? withValues(operation, records) : completedFuture(records))
+              .thenApply(found -> new Page(found, page.getCursor()));
+        });
   }
 
   private CompletableFuture<List<KeyValue>> withValues(
       Operation operation, List<KeyValue> records) {
     return table
         .getMany(operation, records.stream().map(KeyValue::key).toList())
-        .thenCompose(
-            found ->
-                identity
-                    .confirm(operation, table)
-                    .thenApply(unused -> found.stream().flatMap(Optional::stream).toList()));
+        .thenCompose(found ->
+            identity
+                .confirm(operation, table)
+                .thenApply(_ -> found.stream().flatMap(Optional::stream).toList()));
   }
 
   /**

@@ -50,12 +50,11 @@ public final class Snapshot implements AutoCloseable {
                   tables.get(0).ref.timeout(),
                   GatewayGrpc.getOpenSnapshotMethod(),
                   request)
-              .thenApply(
-                  response -> {
-                    var snapshot = new Snapshot(gateways, names, response.getSnapshot());
-                    snapshot.startRenewing();
-                    return snapshot;
-                  });
+              .thenApply(response -> {
+                var snapshot = new Snapshot(gateways, names, response.getSnapshot());
+                snapshot.startRenewing();
+                return snapshot;
+              });
         },
         unwanted -> Futures.onDone(unwanted.closeAsync(), (value, error) -> {}));
   }
@@ -101,16 +100,15 @@ public final class Snapshot implements AutoCloseable {
         gateways,
         operation ->
             Retries.call(operation, gateways.timeout, GatewayGrpc.getCloseSnapshotMethod(), request)
-                .handle(
-                    (response, error) -> {
-                      if (error != null) {
-                        LOG.debug(
-                            "Could not close the snapshot of {}: {}",
-                            tables,
-                            Futures.unwrap(error).getMessage());
-                      }
-                      return null;
-                    }));
+                .handle((response, error) -> {
+                  if (error != null) {
+                    LOG.debug(
+                        "Could not close the snapshot of {}: {}",
+                        tables,
+                        Futures.unwrap(error).getMessage());
+                  }
+                  return null;
+                }));
   }
 
   /** Returns the token for a read. */
@@ -124,8 +122,8 @@ public final class Snapshot implements AutoCloseable {
   private void startRenewing() {
     Futures.onDone(
         Futures.whileTrue(
-            () -> !isClosed, () -> renewing.sleep(RENEW_INTERVAL).thenCompose(unused -> renew())),
-        (unused, error) -> {
+            () -> !isClosed, () -> renewing.sleep(RENEW_INTERVAL).thenCompose(_ -> renew())),
+        (_, error) -> {
           if (error != null && !renewing.isStopped()) {
             LOG.warn("Stopped renewing the snapshot of {}: {}", tables, error.getMessage());
           }

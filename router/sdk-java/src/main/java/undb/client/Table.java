@@ -67,10 +67,9 @@ public final class Table extends TableReader {
 
   /** Is the asynchronous form of {@link #tagged}. */
   public CompletableFuture<Table> taggedAsync() {
-    return start(
-        operation ->
-            ref.describe(operation)
-                .thenApply(described -> new Table(ref.withTags(described.getHashTags()))));
+    return start(operation ->
+        ref.describe(operation)
+            .thenApply(described -> new Table(ref.withTags(described.getHashTags()))));
   }
 
   /** Writes a value. */
@@ -133,13 +132,12 @@ public final class Table extends TableReader {
   /** Is the asynchronous form of {@link #increment(Key, long)}. */
   public CompletableFuture<Long> incrementAsync(Key key, long by) {
     // Without its version, an increment can share a commit with others of its key.
-    return start(
-        operation ->
-            ref.batch(
-                    operation,
-                    List.of(Mutation.increment(key, by)),
-                    Pb.BatchRequest.newBuilder().setOmitVersions(true))
-                .thenApply(results -> results.get(0).number()));
+    return start(operation ->
+        ref.batch(
+                operation,
+                List.of(Mutation.increment(key, by)),
+                Pb.BatchRequest.newBuilder().setOmitVersions(true))
+            .thenApply(results -> results.get(0).number()));
   }
 
   /**

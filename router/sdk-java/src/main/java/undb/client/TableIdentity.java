@@ -23,15 +23,14 @@ final class TableIdentity {
     }
     return table
         .describe(operation)
-        .thenAccept(
-            described -> {
-              id.compareAndSet(0, described.getTableId());
-              if (id.get() != described.getTableId()) {
-                throw new TableNotFoundException(
-                    "table \""
-                        + table.name()
-                        + "\" was deleted and created again since this operation began; start it again, without a cursor");
-              }
-            });
+        .thenAccept(described -> {
+          id.compareAndSet(0, described.getTableId());
+          if (id.get() != described.getTableId()) {
+            throw new TableNotFoundException(
+                "table \""
+                    + table.name()
+                    + "\" was deleted and created again since this operation began; start it again, without a cursor");
+          }
+        });
   }
 }

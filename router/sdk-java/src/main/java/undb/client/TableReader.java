@@ -106,14 +106,13 @@ public sealed class TableReader permits Table {
    */
   public CompletableFuture<Void> scanAsync(
       Span span, ScanOptions options, Consumer<? super KeyValue> action) {
-    return start(
-        operation ->
-            scanPages(span, options)
-                .forEachPage(
-                    operation,
-                    page ->
-                        CompletableFuture.runAsync(
-                            () -> page.records().forEach(action), ref.gateways().threads)));
+    return start(operation ->
+        scanPages(span, options)
+            .forEachPage(
+                operation,
+                page ->
+                    CompletableFuture.runAsync(
+                        () -> page.records().forEach(action), ref.gateways().threads)));
   }
 
   /**

@@ -107,11 +107,10 @@ record TableRef(
 
   CompletableFuture<List<Optional<KeyValue>>> getMany(Operation operation, List<Key> names) {
     return getStored(operation, names.stream().map(this::stored).toList())
-        .thenApply(
-            found ->
-                IntStream.range(0, names.size())
-                    .mapToObj(index -> KeyValue.of(names.get(index), found.get(index)))
-                    .toList());
+        .thenApply(found ->
+            IntStream.range(0, names.size())
+                .mapToObj(index -> KeyValue.of(names.get(index), found.get(index)))
+                .toList());
   }
 
   /** Reads any number of stored keys, in as many requests as the gateway's limits need. */
@@ -134,7 +133,7 @@ record TableRef(
                     return part.size() == 1 ? failedFuture(error) : Futures.done();
                   });
             })
-        .thenApply(unused -> results);
+        .thenApply(_ -> results);
   }
 
   private CompletableFuture<Pb.MultiGetResponse> multiGet(Operation operation, List<Key> part) {
@@ -201,21 +200,19 @@ record TableRef(
         .setSite(options.getSite())
         .addAllMutations(mutations.stream().map(this::stored).toList());
     return IdempotentWrite.batch(operation, this, request.build())
-        .thenApply(
-            response -> {
-              if (!response.getApplied()) {
-                int index = response.getFailedIndex();
-                throw new ConditionFailedException(
-                    index,
-                    response.hasCurrent()
-                        ? new KeyValue(mutations.get(index).key(), response.getCurrent())
-                        : null);
-              }
-              return IntStream.range(0, mutations.size())
-                  .mapToObj(
-                      index ->
-                          new WriteResult(mutations.get(index).key(), response.getResults(index)))
-                  .toList();
-            });
+        .thenApply(response -> {
+          if (!response.getApplied()) {
+            int index = response.getFailedIndex();
+            throw new ConditionFailedException(
+                index,
+                response.hasCurrent()
+                    ? new KeyValue(mutations.get(index).key(), response.getCurrent())
+                    : null);
+          }
+          return IntStream.range(0, mutations.size())
+              .mapToObj(
+                  index -> new WriteResult(mutations.get(index).key(), response.getResults(index)))
+              .toList();
+        });
   }
 }

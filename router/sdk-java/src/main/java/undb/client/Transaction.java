@@ -123,7 +123,7 @@ public final class Transaction {
         "a write in a transaction takes no condition or returnPrevious; read the key instead");
     state
         .writes
-        .computeIfAbsent(new Key(stored.getKey(), stored.getSortKey()), unused -> new ArrayList<>())
+        .computeIfAbsent(new Key(stored.getKey(), stored.getSortKey()), _ -> new ArrayList<>())
         .add(stored);
   }
 
@@ -147,7 +147,7 @@ public final class Transaction {
     Arguments.check(
         table.gateways() == gateways,
         "a transaction takes tables of its own client, as client.table(name) returns them");
-    return tables.computeIfAbsent(table.name(), unused -> new TransactionTable(table));
+    return tables.computeIfAbsent(table.name(), _ -> new TransactionTable(table));
   }
 
   private static TableRef withChecks(TableRef table) {
@@ -169,19 +169,18 @@ public final class Transaction {
         names.stream().map(table::stored).distinct().filter(state::needsRead).toList();
     return withChecks(table)
         .getStored(operation, unread)
-        .thenApply(
-            results -> {
-              synchronized (this) {
-                for (int index = 0; index < unread.size(); index++) {
-                  Pb.GetResponse result = results.get(index);
-                  noteCheck(result.getCheck());
-                  state.noteGet(unread.get(index), result.hasRecord() ? result.getRecord() : null);
-                }
-                return names.stream()
-                    .map(name -> state.get(table.stored(name)).map(record -> record.withKey(name)))
-                    .toList();
-              }
-            });
+        .thenApply(results -> {
+          synchronized (this) {
+            for (int index = 0; index < unread.size(); index++) {
+              Pb.GetResponse result = results.get(index);
+              noteCheck(result.getCheck());
+              state.noteGet(unread.get(index), result.hasRecord() ? result.getRecord() : null);
+            }
+            return names.stream()
+                .map(name -> state.get(table.stored(name)).map(record -> record.withKey(name)))
+                .toList();
+          }
+        });
   }
 
   private CompletableFuture<List<KeyValue>> startScan(
@@ -209,32 +208,28 @@ public final class Transaction {
           .setMutation(
               table.stored(Mutation.check(lock.key()).ifValue(LockKey.value(lock.holder()))));
     }
-    tables.forEach(
-        (name, state) ->
-            state.writes.values().stream()
-                .flatMap(List::stream)
-                .forEach(
-                    mutation -> request.addWritesBuilder().setTable(name).setMutation(mutation)));
+    tables.forEach((name, state) ->
+        state.writes.values().stream()
+            .flatMap(List::stream)
+            .forEach(mutation -> request.addWritesBuilder().setTable(name).setMutation(mutation)));
     if (request.getWritesCount() == 0) {
       return validate(operation);
     }
     TableRef table = tables.get(request.getWrites(0).getTable()).ref;
     // This tells the client the cluster's time, which the age needs.
     return IdempotentWrite.prepare(operation, table)
-        .thenCompose(
-            unused -> {
-              isSent = true;
-              return IdempotentWrite.commit(
-                  operation, table, request.setBeganMs(beganMillis.get()).build());
-            })
-        .thenApply(
-            response -> {
-              if (response.getOutcome() == Pb.CommitResponse.Outcome.OUTCOME_CONDITION_FAILED
-                  && response.getFailedIndex() < fences.size()) {
-                throw fences.get(response.getFailedIndex()).where.lostError();
-              }
-              return isCommitted(response);
-            });
+        .thenCompose(_ -> {
+          isSent = true;
+          return IdempotentWrite.commit(
+              operation, table, request.setBeganMs(beganMillis.get()).build());
+        })
+        .thenApply(response -> {
+          if (response.getOutcome() == Pb.CommitResponse.Outcome.OUTCOME_CONDITION_FAILED
+              && response.getFailedIndex() < fences.size()) {
+            throw fences.get(response.getFailedIndex()).where.lostError();
+          }
+          return isCommitted(response);
+        });
   }
 
   /**

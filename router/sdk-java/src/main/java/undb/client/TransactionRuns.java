@@ -56,7 +56,7 @@ final class TransactionRuns {
               var transaction = new Transaction(gateways);
               CompletableFuture<T> work =
                   Futures.done()
-                      .thenComposeAsync(unused -> function.apply(transaction), gateways.threads);
+                      .thenComposeAsync(_ -> function.apply(transaction), gateways.threads);
               return Futures.then(
                   operation.waitFor(work),
                   (result, error) ->
@@ -64,7 +64,7 @@ final class TransactionRuns {
                           ? commit(operation, transaction)
                               .thenApply(
                                   isCommitted -> isCommitted ? Optional.ofNullable(result) : null)
-                          : reportOrPause(operation, transaction, error).thenApply(unused -> null));
+                          : reportOrPause(operation, transaction, error).thenApply(_ -> null));
             })
         .thenApply(result -> result.orElse(null));
   }
@@ -91,23 +91,22 @@ final class TransactionRuns {
    */
   private CompletableFuture<Boolean> orPause(
       Operation operation, CompletableFuture<Boolean> outcome) {
-    return outcome.thenCompose(
-        isOver -> {
-          if (isOver) {
-            return completedFuture(true);
-          }
-          Duration pause = backoff.next();
-          conflicts++;
-          if (pause.compareTo(began.plus(retryFor).left()) >= 0) {
-            throw new ConflictException(
-                "the transaction conflicted with other writes "
-                    + conflicts
-                    + " times within "
-                    + Arguments.text(retryFor)
-                    + ", and changed nothing; read fewer busy keys, write them without reading, or raise retryFor");
-          }
-          return operation.sleep(pause).thenApply(unused -> false);
-        });
+    return outcome.thenCompose(isOver -> {
+      if (isOver) {
+        return completedFuture(true);
+      }
+      Duration pause = backoff.next();
+      conflicts++;
+      if (pause.compareTo(began.plus(retryFor).left()) >= 0) {
+        throw new ConflictException(
+            "the transaction conflicted with other writes "
+                + conflicts
+                + " times within "
+                + Arguments.text(retryFor)
+                + ", and changed nothing; read fewer busy keys, write them without reading, or raise retryFor");
+      }
+      return operation.sleep(pause).thenApply(_ -> false);
+    });
   }
 
   /** Returns when the first run began, in the cluster's time. */

@@ -59,11 +59,10 @@ final class TransactionScan {
             ? table.describe(operation).thenApply(Pb.DescribeResponse::getOrdered)
             : completedFuture(true);
     return order
-        .thenCompose(
-            isSorted ->
-                Futures.whileTrue(
-                    () -> !isFinished && records.size() < limit, () -> step(operation, isSorted)))
-        .thenApply(unused -> records.stream().limit(limit).toList());
+        .thenCompose(isSorted ->
+            Futures.whileTrue(
+                () -> !isFinished && records.size() < limit, () -> step(operation, isSorted)))
+        .thenApply(_ -> records.stream().limit(limit).toList());
   }
 
   private CompletableFuture<Void> step(Operation operation, boolean isSorted) {
@@ -72,20 +71,19 @@ final class TransactionScan {
     int wanted = Math.max(limit, seen.size()) - records.size();
     int pageSize = Math.min(Math.max(wanted, pageSizeMin), PAGE_SIZE_MAX);
     return readPage(operation, pageSize, wanted)
-        .thenAccept(
-            page -> {
-              // The hidden pages of a Redis value count towards the size of a page.
-              pageSizeMin = page.keys().isEmpty() ? 2 * pageSize : 1;
-              cursor = page.cursor();
-              isFinished = cursor.isEmpty();
-              synchronized (transaction) {
-                records.addAll(
-                    selection.filter(
-                        pass(page.keys(), isSorted).stream()
-                            .flatMap(key -> state.getAsScanned(key).stream())
-                            .toList()));
-              }
-            });
+        .thenAccept(page -> {
+          // The hidden pages of a Redis value count towards the size of a page.
+          pageSizeMin = page.keys().isEmpty() ? 2 * pageSize : 1;
+          cursor = page.cursor();
+          isFinished = cursor.isEmpty();
+          synchronized (transaction) {
+            records.addAll(
+                selection.filter(
+                    pass(page.keys(), isSorted).stream()
+                        .flatMap(key -> state.getAsScanned(key).stream())
+                        .toList()));
+          }
+        });
   }
 
   /** Moves past a page, and returns the keys that may be in the result, in their order. */
@@ -123,23 +121,22 @@ final class TransactionScan {
     }
     return table
         .scanPage(operation, selection.stored, isReverse, cursor, pageSize)
-        .thenCompose(
-            page -> {
-              if (Math.min(page.getEntriesCount(), pageSize) > wanted) {
-                // The page was enlarged to pass hidden records. Its check would cause conflicts
-                // beyond the result.
-                return readPage(operation, wanted, wanted);
-              }
-              List<KeyValue> found = page.getEntriesList().stream().map(KeyValue::of).toList();
-              synchronized (transaction) {
-                transaction.noteCheck(page.getCheck());
-                found.forEach(record -> state.noteScanned(record.key(), record.message));
-                state.pages.putIfAbsent(
-                    request,
-                    new TransactionTable.PageKeys(
-                        found.stream().map(KeyValue::key).toList(), page.getCursor()));
-                return completedFuture(state.pages.get(request));
-              }
-            });
+        .thenCompose(page -> {
+          if (Math.min(page.getEntriesCount(), pageSize) > wanted) {
+            // The page was enlarged to pass hidden records. Its check would cause conflicts
+            // beyond the result.
+            return readPage(operation, wanted, wanted);
+          }
+          List<KeyValue> found = page.getEntriesList().stream().map(KeyValue::of).toList();
+          synchronized (transaction) {
+            transaction.noteCheck(page.getCheck());
+            found.forEach(record -> state.noteScanned(record.key(), record.message));
+            state.pages.putIfAbsent(
+                request,
+                new TransactionTable.PageKeys(
+                    found.stream().map(KeyValue::key).toList(), page.getCursor()));
+            return completedFuture(state.pages.get(request));
+          }
+        });
   }
 }

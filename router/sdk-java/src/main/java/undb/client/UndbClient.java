@@ -42,7 +42,7 @@ public final class UndbClient implements AutoCloseable {
 
   /** Returns a table. Nothing is sent until its first call. */
   public Table table(String name) {
-    return tables.computeIfAbsent(name, unused -> new Table(TableRef.of(gateways, name)));
+    return tables.computeIfAbsent(name, _ -> new Table(TableRef.of(gateways, name)));
   }
 
   /**
@@ -64,11 +64,10 @@ public final class UndbClient implements AutoCloseable {
 
   /** Is like {@link #transact(Function)} for a function without a result. */
   public void runTransaction(Consumer<Transaction> function) {
-    transact(
-        transaction -> {
-          function.accept(transaction);
-          return null;
-        });
+    transact(transaction -> {
+      function.accept(transaction);
+      return null;
+    });
   }
 
   /**
@@ -118,9 +117,7 @@ public final class UndbClient implements AutoCloseable {
     return OperationFuture.start(
         gateways,
         operation ->
-            new Catalog(operation)
-                .create(table(name).ref, options)
-                .thenApply(unused -> table(name)));
+            new Catalog(operation).create(table(name).ref, options).thenApply(_ -> table(name)));
   }
 
   /**

@@ -68,7 +68,7 @@ public final class Watcher implements AutoCloseable {
   CompletableFuture<Watcher> open(Operation operation) {
     return Retries.open(operation, table.timeout(), GatewayGrpc.getWatchMethod(), request)
         .thenAccept(this::useStream)
-        .thenApply(unused -> this);
+        .thenApply(_ -> this);
   }
 
   /** Waits for the next change. It throws a {@link ClosedException} once the watcher is closed. */
@@ -141,9 +141,9 @@ public final class Watcher implements AutoCloseable {
     read = future;
     future.run(
         operation ->
-            Futures.then(wait.apply(operation), (unused, error) -> offer(future, limit, error))
+            Futures.then(wait.apply(operation), (_, error) -> offer(future, limit, error))
                 .thenApply(shape),
-        unused -> {});
+        _ -> {});
     return future;
   }
 
@@ -207,18 +207,17 @@ public final class Watcher implements AutoCloseable {
     Pb.WatchRequest resumed = request;
     return receiving
         .sleep(reopenPauses.next())
-        .thenCompose(
-            unused -> {
-              var retries = new Retries(receiving, table.timeout(), Set.of());
-              CompletableFuture<Void> opened =
-                  retries
-                      .attempt(table.gateways().current(), GatewayGrpc.getWatchMethod(), resumed)
-                      .thenAccept(this::useStream);
-              return Futures.recover(
-                  Futures.recover(opened, CallFailure.class, retries::pause),
-                  UnavailableException.class,
-                  outage -> Futures.done());
-            });
+        .thenCompose(_ -> {
+          var retries = new Retries(receiving, table.timeout(), Set.of());
+          CompletableFuture<Void> opened =
+              retries
+                  .attempt(table.gateways().current(), GatewayGrpc.getWatchMethod(), resumed)
+                  .thenAccept(this::useStream);
+          return Futures.recover(
+              Futures.recover(opened, CallFailure.class, retries::pause),
+              UnavailableException.class,
+              outage -> Futures.done());
+        });
   }
 
   private synchronized void useStream(Retries.Reply<Pb.WatchResponse> reply) {

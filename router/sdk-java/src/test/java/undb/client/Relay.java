@@ -21,20 +21,19 @@ final class Relay implements AutoCloseable {
 
   Relay(String gateway) throws IOException {
     var target = new Endpoint(gateway);
-    threads.execute(
-        () -> {
-          try {
-            while (true) {
-              Socket client = listener.accept();
-              var server = new Socket(listener.getInetAddress(), target.port);
-              sockets.addAll(List.of(client, server));
-              threads.execute(() -> copy(client, server, false));
-              threads.execute(() -> copy(server, client, true));
-            }
-          } catch (IOException closed) {
-            // The test has ended.
-          }
-        });
+    threads.execute(() -> {
+      try {
+        while (true) {
+          Socket client = listener.accept();
+          var server = new Socket(listener.getInetAddress(), target.port);
+          sockets.addAll(List.of(client, server));
+          threads.execute(() -> copy(client, server, false));
+          threads.execute(() -> copy(server, client, true));
+        }
+      } catch (IOException closed) {
+        // The test has ended.
+      }
+    });
   }
 
   String address() {

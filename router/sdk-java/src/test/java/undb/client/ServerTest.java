@@ -84,30 +84,25 @@ final class ServerTest {
 
   @Test
   void concurrentIncrementsAndTransactionsAreExact() {
-    var sums = IntStream.range(0, 500).mapToObj(unused -> table.incrementAsync("sum", 1)).toList();
+    var sums = IntStream.range(0, 500).mapToObj(_ -> table.incrementAsync("sum", 1)).toList();
     assertEquals(500, sums.stream().map(CompletableFuture::join).distinct().count());
 
     var doublings =
         IntStream.range(0, 4)
-            .mapToObj(
-                unused ->
-                    client.transactAsync(
-                        transaction ->
-                            transaction
-                                .getAsync(table, "sum")
-                                .thenAccept(
-                                    sum ->
-                                        transaction.put(
-                                            table,
-                                            "sum",
-                                            Long.toString(
-                                                2
-                                                    * Long.parseLong(
-                                                        sum.orElseThrow().valueAsString()))))))
+            .mapToObj(_ ->
+                client.transactAsync(transaction ->
+                    transaction
+                        .getAsync(table, "sum")
+                        .thenAccept(sum ->
+                            transaction.put(
+                                table,
+                                "sum",
+                                Long.toString(
+                                    2 * Long.parseLong(sum.orElseThrow().valueAsString()))))))
             .toList();
     doublings.forEach(CompletableFuture::join);
     // A callback may block on another call.
-    assertEquals("8000", table.getAsync("missing").thenApply(unused -> value(table, "sum")).join());
+    assertEquals("8000", table.getAsync("missing").thenApply(_ -> value(table, "sum")).join());
   }
 
   @Test
@@ -117,15 +112,14 @@ final class ServerTest {
         assertThrows(
             IllegalStateException.class,
             () ->
-                client.runTransaction(
-                    transaction -> {
-                      transaction.getMany(table, List.of(Key.of("first"), Key.of("second")));
-                      transaction.put(table, "never", "written");
-                      if (runs.incrementAndGet() == 1) {
-                        table.put("first", "changed");
-                      }
-                      throw new IllegalStateException("run " + runs);
-                    }));
+                client.runTransaction(transaction -> {
+                  transaction.getMany(table, List.of(Key.of("first"), Key.of("second")));
+                  transaction.put(table, "never", "written");
+                  if (runs.incrementAndGet() == 1) {
+                    table.put("first", "changed");
+                  }
+                  throw new IllegalStateException("run " + runs);
+                }));
     assertEquals("run 2", thrown.getMessage());
     assertEquals(Optional.empty(), table.get("never"));
   }
@@ -207,16 +201,14 @@ final class ServerTest {
   @Test
   void aWrongPortIsNamed() {
     Map.of("redis", "Redis", "http", "HTTP", "graphs", "Bolt")
-        .forEach(
-            (printed, protocol) -> {
-              try (UndbClient wrong = connect(addresses.get(printed))) {
-                String message =
-                    assertThrows(
-                            NotSupportedException.class, () -> wrong.table("java").put("a", "1"))
-                        .getMessage();
-                assertTrue(message.contains("port for " + protocol), message);
-              }
-            });
+        .forEach((printed, protocol) -> {
+          try (UndbClient wrong = connect(addresses.get(printed))) {
+            String message =
+                assertThrows(NotSupportedException.class, () -> wrong.table("java").put("a", "1"))
+                    .getMessage();
+            assertTrue(message.contains("port for " + protocol), message);
+          }
+        });
   }
 
   @Test

@@ -76,12 +76,9 @@ public final class Adapter {
     try (var input = new BufferedReader(new InputStreamReader(System.in, UTF_8))) {
       input
           .lines()
-          .forEach(
-              line ->
-                  threads.execute(
-                      () ->
-                          output.println(
-                              adapter.answer(JsonParser.parseString(line).getAsJsonObject()))));
+          .forEach(line ->
+              threads.execute(() ->
+                  output.println(adapter.answer(JsonParser.parseString(line).getAsJsonObject()))));
     }
     System.exit(0);
   }
@@ -143,8 +140,7 @@ public final class Adapter {
       case "holder" -> Json.holder(table.lockHolder(key));
       case "leader" -> Json.holder(table.election(key).leader());
       case "observe" ->
-          Json.holder(
-              observers.computeIfAbsent(name, unused -> table.election(key).observe()).next());
+          Json.holder(observers.computeIfAbsent(name, _ -> table.election(key).observe()).next());
       case "create_table" -> done(() -> client.createTable(table.name(), tableOptions(request)));
       case "list_tables" -> listTables(table.name());
       case "delete_table" ->
@@ -205,38 +201,37 @@ public final class Adapter {
 
   private Map<String, Object> transact(Table table, JsonObject request) {
     List<List<Object>> runs = new ArrayList<>();
-    client.runTransaction(
-        transaction -> {
-          List<Object> reads = new ArrayList<>();
-          for (JsonObject step : Json.list(request, "steps", JsonElement::getAsJsonObject)) {
-            Table used =
-                Json.flag(step, "tagged")
-                    ? table.tagged()
-                    : client.table(Json.string(step, "table").orElse(table.name()));
-            switch (step.get("op").getAsString()) {
-              case "intrude" -> table.batch(runs.isEmpty() ? mutations(step) : List.of());
-              case "fence" -> transaction.fence(locks.get(step.get("name").getAsString()));
-              case "get_many" ->
-                  reads.add(
-                      transaction.getMany(used, Json.list(step, "keys", Json::key)).stream()
-                          .map(Json::found)
-                          .toList());
-              case "scan" -> {
-                int limit = step.get("limit").getAsInt();
-                List<KeyValue> found =
-                    Json.flag(step, "reverse")
-                        ? transaction.scanReverse(used, Json.span(step), limit)
-                        : transaction.scan(used, Json.span(step), limit);
-                reads.add(found.stream().map(Json::record).toList());
-              }
-              default -> mutations(step).forEach(mutation -> transaction.write(used, mutation));
-            }
+    client.runTransaction(transaction -> {
+      List<Object> reads = new ArrayList<>();
+      for (JsonObject step : Json.list(request, "steps", JsonElement::getAsJsonObject)) {
+        Table used =
+            Json.flag(step, "tagged")
+                ? table.tagged()
+                : client.table(Json.string(step, "table").orElse(table.name()));
+        switch (step.get("op").getAsString()) {
+          case "intrude" -> table.batch(runs.isEmpty() ? mutations(step) : List.of());
+          case "fence" -> transaction.fence(locks.get(step.get("name").getAsString()));
+          case "get_many" ->
+              reads.add(
+                  transaction.getMany(used, Json.list(step, "keys", Json::key)).stream()
+                      .map(Json::found)
+                      .toList());
+          case "scan" -> {
+            int limit = step.get("limit").getAsInt();
+            List<KeyValue> found =
+                Json.flag(step, "reverse")
+                    ? transaction.scanReverse(used, Json.span(step), limit)
+                    : transaction.scan(used, Json.span(step), limit);
+            reads.add(found.stream().map(Json::record).toList());
           }
-          runs.add(reads);
-          if (runs.size() == 1) {
-            table.batch(Json.list(request, "intruder", Json::mutation));
-          }
-        });
+          default -> mutations(step).forEach(mutation -> transaction.write(used, mutation));
+        }
+      }
+      runs.add(reads);
+      if (runs.size() == 1) {
+        table.batch(Json.list(request, "intruder", Json::mutation));
+      }
+    });
     return Json.object(
         "runs", runs.size(), "first_reads", runs.get(0), "reads", runs.get(runs.size() - 1));
   }
@@ -245,11 +240,8 @@ public final class Adapter {
     WatchStart start =
         Json.string(request, "cursor")
             .map(WatchStart::cursor)
-            .or(
-                () ->
-                    Json.number(request, "from_ms")
-                        .map(Instant::ofEpochMilli)
-                        .map(WatchStart::since))
+            .or(() ->
+                Json.number(request, "from_ms").map(Instant::ofEpochMilli).map(WatchStart::since))
             .orElse(Json.flag(request, "from_start") ? WatchStart.beginning() : WatchStart.now());
     Watcher watcher = table.watch(Json.span(request), start);
     Optional.ofNullable(watchers.put(name, watcher)).ifPresent(Watcher::close);
@@ -312,17 +304,16 @@ public final class Adapter {
         tables.stream()
             .filter(table -> table.name().equals(name))
             .findFirst()
-            .map(
-                table ->
-                    Json.object(
-                        "id",
-                        table.id(),
-                        "ordered",
-                        table.isOrdered(),
-                        "shards",
-                        table.shards(),
-                        "replicas",
-                        table.replicas()));
+            .map(table ->
+                Json.object(
+                    "id",
+                    table.id(),
+                    "ordered",
+                    table.isOrdered(),
+                    "shards",
+                    table.shards(),
+                    "replicas",
+                    table.replicas()));
     return Json.object(
         "names", tables.stream().map(TableInfo::name).toList(), "table", shown.orElse(null));
   }
