@@ -1,7 +1,5 @@
 """Starts a real `undb dev` behind a stand-in for kubectl, and runs the plugin and `undb` against it."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

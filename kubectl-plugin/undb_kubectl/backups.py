@@ -1,7 +1,5 @@
 """Runs `backup list` in a temporary Pod that has the location's Secret or volume, which the database's Pods lack."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import secrets

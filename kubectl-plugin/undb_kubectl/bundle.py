@@ -10,8 +10,6 @@ pods/NAMESPACE/POD/   The metrics, and the last 2,000 lines (`--tail`) of the cu
                       container's log.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import os

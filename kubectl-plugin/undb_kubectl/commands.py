@@ -4,8 +4,6 @@ Commands run in a Pod because routers and stores advertise addresses that resolv
 neither a shell nor tar, so a local file can pass only through standard input and standard output.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, replace
 

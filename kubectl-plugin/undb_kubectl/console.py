@@ -6,8 +6,6 @@ The token stays in this process. Other users of the machine can reach the port, 
 single-use code for a cookie. The headers with which the console detects cross-site forms are passed on unchanged.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client

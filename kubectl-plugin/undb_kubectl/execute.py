@@ -3,8 +3,6 @@
 kubectl can exit with 0 after a lost connection, so the exit code comes from a message at the end of the output.
 """
 
-from __future__ import annotations
-
 import codecs
 import contextlib
 import errno

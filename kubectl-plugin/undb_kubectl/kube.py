@@ -1,7 +1,5 @@
 """Calls kubectl, and finds a database and its Pods."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Separates a command's messages to the plugin from its output. undb/src/plugin.rs describes them."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

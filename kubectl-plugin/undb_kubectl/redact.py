@@ -10,8 +10,6 @@ The following are replaced with `[removed]`:
 - Passwords and queries in URLs, tokens, private keys, and the webhook's secret path.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """The local file that `link repair` appends to, and that `link replay` reads, from a Pod."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 import threading
+from annotationlib import Format
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
@@ -165,6 +166,10 @@ def test_a_mistake_is_refused_before_anything_is_sent(mistake, error):
 def test_both_apis_have_the_same_methods(name):
     def methods(api):
         public = inspect.getmembers(getattr(api, name), inspect.isfunction)
-        return {name: inspect.signature(method).parameters for name, method in public if not name.startswith("_")}
+        return {
+            name: inspect.signature(method, annotation_format=Format.STRING).parameters
+            for name, method in public
+            if not name.startswith("_")
+        }
 
     assert methods(undb) == methods(undb.aio)

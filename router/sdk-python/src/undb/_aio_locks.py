@@ -1,10 +1,8 @@
 """Locks and elections of the asyncio client."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Coroutine
-from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from undb._locks import Acquisition, BaseLock, Grant, HolderReader, LockHolder, LockKey, LockOptions
 from undb._retry import Operation
@@ -13,7 +11,6 @@ from undb._types import KeyLike
 if TYPE_CHECKING:
     from undb.aio import Client, Table
 
-T = TypeVar("T")
 
 # An event loop keeps only weak references to its tasks.
 _background: set[asyncio.Task[None]] = set()
@@ -26,7 +23,7 @@ def _start(work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
     return task
 
 
-async def acquire(acquisition: Acquisition[Client], operation: Operation[T]) -> T:
+async def acquire[T](acquisition: Acquisition[Client], operation: Operation[T]) -> T:
     """Runs an operation of an acquisition, and removes in the background what it may have left behind."""
     client = acquisition.where.table._client
     try:

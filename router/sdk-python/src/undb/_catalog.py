@@ -1,7 +1,5 @@
 """Creating, listing and deleting tables, without I/O. Each call consists of steps that are safe to repeat."""
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import Sequence

@@ -6,14 +6,11 @@ ordinary one finds a dead gateway by pings, while nothing arrives. The patient o
 connection, so a client with many watchers opens additional channels for them.
 """
 
-from __future__ import annotations
-
 import itertools
 import threading
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Generic, TypeAlias, TypeVar
 from weakref import WeakValueDictionary
 
 import grpc
@@ -21,9 +18,8 @@ import grpc
 from undb._gateways import Gateways
 from undb._retry import PING_SECONDS, Call
 
-ChannelT = TypeVar("ChannelT")
-Options: TypeAlias = Sequence[tuple[str, int]]
-_Key: TypeAlias = tuple[str, bool, int]
+type Options = Sequence[tuple[str, int]]
+type _Key = tuple[str, bool, int]
 """The address, whether the channel is patient, and its number. Only watches use numbers above 0."""
 
 # The rest of a connection's 100 calls is left for reads and writes.
@@ -60,7 +56,7 @@ _PATIENT_OPTIONS = [
 
 
 @dataclass
-class _Entry(Generic[ChannelT]):
+class _Entry[ChannelT]:
     channel: ChannelT
     credentials: grpc.ChannelCredentials | None
     used_until: float = 0.0
@@ -68,7 +64,7 @@ class _Entry(Generic[ChannelT]):
     """By their ids, the calls that are opening a watch, and the streams that watchers keep."""
 
 
-class Channels(Generic[ChannelT]):
+class Channels[ChannelT]:
     """Opens channels on demand, and replaces them when the CA changes. The caller closes them."""
 
     def __init__(

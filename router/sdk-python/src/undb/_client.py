@@ -1,7 +1,5 @@
 """The synchronous client."""
 
-from __future__ import annotations
-
 import inspect
 import threading
 import time
@@ -11,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, nullcontext, suppress
 from datetime import datetime
-from typing import Any, Self, TypeAlias, TypeVar, Unpack, cast
+from typing import Any, Self, Unpack, cast
 
 import grpc
 
@@ -40,8 +38,7 @@ from undb._sync_locks import Election, Lock, acquire
 from undb._transaction import Attempts, BaseTransaction
 from undb._types import Data, Event, KeyLike, Page, Record, Result, Span
 
-T = TypeVar("T")
-TransactionFunction: TypeAlias = Callable[["Transaction"], T]
+type TransactionFunction[T] = Callable[[Transaction], T]
 
 
 @contextmanager
@@ -112,7 +109,7 @@ class Client:
         """
         self._run(_catalog.delete_table(self._gateways, name, now))
 
-    def transact(self, function: TransactionFunction[T], *, retry_for: float | None = None) -> T:
+    def transact[T](self, function: TransactionFunction[T], *, retry_for: float | None = None) -> T:
         """Runs `function` as one strictly serializable transaction over any tables, and returns its result.
 
         After a conflict it runs again, so it must have no other effects. After `retry_for` seconds, or the client's
@@ -140,7 +137,7 @@ class Client:
         """
         return Snapshot(self, self._run(open_snapshot(self._gateways, tables)))
 
-    def _run(self, operation: Operation[T]) -> T:
+    def _run[T](self, operation: Operation[T]) -> T:
         with closing(operation):
             try:
                 step = next(operation)
@@ -226,7 +223,7 @@ class Client:
                 return running.result()
         except grpc.RpcError as failure:
             raise CallError.of(step.address, failure, step.method) from None
-        except (StopIteration, grpc.FutureCancelledError):
+        except StopIteration, grpc.FutureCancelledError:
             raise CallError.lost(f"the gateway at {step.address} sent no response") from None
         except ValueError:
             # gRPC raises this for a channel that another thread has closed.

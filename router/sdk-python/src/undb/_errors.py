@@ -1,7 +1,5 @@
 """The client's exceptions."""
 
-from __future__ import annotations
-
 from undb._types import Record, Result
 from undb.gateway.v1 import gateway_pb2 as pb
 

@@ -1,7 +1,5 @@
 """What the calls of one client share: its endpoints, credentials, clock and retry budget."""
 
-from __future__ import annotations
-
 import math
 import os
 import random

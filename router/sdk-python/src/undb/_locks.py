@@ -4,8 +4,6 @@ Every put that may acquire a lock has a value of its own, so a put that arrives 
 A renewal, a release and a fence are conditional on that value. A renewal keeps it, so it never fails a fence.
 """
 
-from __future__ import annotations
-
 import copy
 import math
 import random
@@ -14,12 +12,12 @@ import time
 import uuid
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Generic, NamedTuple, TypedDict
+from typing import Any, NamedTuple, TypedDict
 
 from undb import _errors as errors
 from undb._gateways import BACKOFF_MAX, check_timeout
 from undb._mutations import Check, Delete, Duration, Expire, Mutation, Put, to_ms
-from undb._operations import BaseTable, ClientT, TableIdentity
+from undb._operations import BaseTable, TableIdentity
 from undb._retry import Operation
 from undb._types import Key, KeyLike, to_key
 from undb.gateway.v1 import gateway_pb2 as pb
@@ -69,7 +67,7 @@ def _deadline(sent: float, ttl: float) -> float:
     return sent + 0.9 * ttl
 
 
-class LockKey(Generic[ClientT]):
+class LockKey[ClientT]:
     """Where a lock is stored. Its calls are linearizable and at the primary site."""
 
     def __init__(self, table: BaseTable[ClientT], key: KeyLike) -> None:
@@ -139,7 +137,7 @@ class Grant(NamedTuple):
     sent: float
 
 
-class Acquisition(Generic[ClientT]):
+class Acquisition[ClientT]:
     """The state of one call that acquires a lock."""
 
     def __init__(self, table: BaseTable[ClientT], key: KeyLike, options: LockOptions) -> None:
@@ -229,7 +227,7 @@ class Acquisition(Generic[ClientT]):
             polls += 1
 
 
-class BaseLock(Generic[ClientT]):
+class BaseLock[ClientT]:
     """The state of a lock that this process has acquired."""
 
     def __init__(self, where: LockKey[ClientT], grant: Grant) -> None:

@@ -1,10 +1,8 @@
 """The changes that a write can make."""
 
-from __future__ import annotations
-
 import math
 from datetime import datetime, timedelta
-from typing import TypeAlias, TypedDict, Unpack
+from typing import TypedDict, Unpack
 
 from undb._errors import check_size, invalid
 from undb._types import Data, KeyLike, to_bytes, to_key, to_time_ms
@@ -13,7 +11,7 @@ from undb.gateway.v1 import gateway_pb2 as pb
 _VALUE_BYTES_MAX = 16 << 20
 _INT64_MAX = (1 << 63) - 1
 
-Duration: TypeAlias = float | timedelta
+type Duration = float | timedelta
 """A number of seconds, or a timedelta."""
 
 

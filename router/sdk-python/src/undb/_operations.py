@@ -1,7 +1,5 @@
 """The operations on a table, shared by the synchronous and the asyncio client."""
 
-from __future__ import annotations
-
 import copy
 import sys
 import time
@@ -12,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from itertools import groupby
-from typing import TYPE_CHECKING, Any, Generic, Literal, Self, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, Self, TypedDict
 
 from undb import _errors as errors
 from undb._gateways import Gateways, check_timeout
@@ -54,8 +52,6 @@ _READS: dict[type, tuple[str, str]] = {
     pb.ScanRequest: ("Scan", "scan"),
 }
 """The method of each read, and its field in the request to a snapshot."""
-
-ClientT = TypeVar("ClientT")
 
 
 class ScanOptions(TypedDict, total=False):
@@ -103,7 +99,7 @@ class ScanState:
     """The gateway checks the table of a cursor. This covers the gets and deletes that follow a page of a search."""
 
 
-class BaseTable(Generic[ClientT]):
+class BaseTable[ClientT]:
     """The settings of a table, and its operations without I/O."""
 
     def __init__(self, client: ClientT, gateways: Gateways, name: str) -> None:
@@ -359,7 +355,7 @@ def all_results(by_index: dict[int, Result | errors.UndbError]) -> list[Result]:
     return [outcome for outcome in outcomes if isinstance(outcome, Result)]
 
 
-class BaseWatcher(Generic[ClientT]):
+class BaseWatcher[ClientT]:
     """The position of a change stream. After an interruption, the stream is opened again from its cursor."""
 
     def __init__(

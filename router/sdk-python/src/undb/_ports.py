@@ -1,7 +1,5 @@
 """Recognises the port of another protocol."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from contextlib import suppress
@@ -23,7 +21,7 @@ def other_protocol(address: str, uses_tls: bool, ca: bytes | None) -> str | None
         reply = _reply(address, uses_tls, ca, _HTTP2_GREETING) or _reply(address, uses_tls, ca, _BOLT_GREETING)
     except TimeoutError:
         return None
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
     if reply[:2] == b"\0\0" and reply[3:] == b"\5":
         return "Bolt"

@@ -4,8 +4,6 @@ An operation is a generator. It yields the calls and pauses that it needs, and t
 carries them out. A failed call is thrown into the generator as a `CallError`.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import threading
@@ -15,7 +13,7 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 import grpc
 from google.protobuf.message import Message
@@ -24,8 +22,6 @@ from undb import _errors as errors
 from undb._gateways import BACKOFF_MAX, Endpoint, Gateways
 from undb._ports import other_protocol
 from undb.gateway.v1 import gateway_pb2 as pb
-
-T = TypeVar("T")
 
 PING_SECONDS = 2
 """The interval and the timeout of pings on an ordinary channel."""
@@ -81,9 +77,9 @@ class Call:
         return getattr(pb, f"{self.method.removeprefix('Snapshot')}Response")
 
 
-Step: TypeAlias = Call | float | Callable[[], object]
+type Step = Call | float | Callable[[], object]
 """A call, a pause in seconds, or a function that blocks."""
-Operation: TypeAlias = Generator[Step, Any, T]
+type Operation[T] = Generator[Step, Any, T]
 
 
 class CallError(Exception):

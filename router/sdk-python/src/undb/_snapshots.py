@@ -1,11 +1,9 @@
 """Snapshots, shared by the synchronous and the asyncio client."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from undb import _errors as errors
 from undb._gateways import Gateways
@@ -15,9 +13,6 @@ from undb.gateway.v1 import gateway_pb2 as pb
 
 RENEWAL_SECONDS = 5.0
 """The stores keep a snapshot for 30 seconds after its last renewal."""
-
-ClientT = TypeVar("ClientT")
-TableT = TypeVar("TableT", bound=BaseTable[Any])
 
 
 @dataclass(frozen=True)
@@ -58,13 +53,13 @@ def open_snapshot(gateways: Gateways, tables: Sequence[BaseTable[Any]]) -> Opera
     return SnapshotLease(gateways, response.snapshot)
 
 
-class BaseSnapshot(Generic[ClientT]):
+class BaseSnapshot[ClientT]:
     """What a snapshot does without I/O."""
 
     def __init__(self, client: ClientT, lease: SnapshotLease) -> None:
         self._client, self._lease = client, lease
 
-    def _table(self, table: TableT) -> TableT:
+    def _table[TableT: BaseTable[Any]](self, table: TableT) -> TableT:
         """Returns a copy of the table that reads this snapshot, and keeps it from being collected."""
         _check_table(self._lease.gateways, table)
         reader = copy.copy(table)

@@ -1,10 +1,8 @@
 """Locks and elections of the synchronous client."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Self, Unpack
 
 from undb._locks import Acquisition, BaseLock, Grant, HolderReader, LockHolder, LockKey, LockOptions
 from undb._retry import Operation
@@ -13,10 +11,8 @@ from undb._types import KeyLike
 if TYPE_CHECKING:
     from undb._client import Client, Table
 
-T = TypeVar("T")
 
-
-def acquire(acquisition: Acquisition[Client], operation: Operation[T]) -> T:
+def acquire[T](acquisition: Acquisition[Client], operation: Operation[T]) -> T:
     """Runs an operation of an acquisition, and removes in the background what it may have left behind."""
     client = acquisition.where.table._client
     try:

@@ -1,7 +1,5 @@
 """Translates between the names of Redis and HTTP, and the keys that store them (docs/reference/protocol.md)."""
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import re

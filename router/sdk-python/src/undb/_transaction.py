@@ -3,8 +3,6 @@
 Reads collect checks, and writes are buffered. One `Commit` call sends both.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import random
 import re
@@ -12,13 +10,13 @@ import time
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterable
-from typing import Generic, Unpack
+from typing import Unpack
 
 from undb import _errors as errors
 from undb._gateways import Gateways, check_timeout
 from undb._locks import BaseLock
 from undb._mutations import Check, Delete, Mutation, Put, PutExpiry
-from undb._operations import BaseTable, ClientT
+from undb._operations import BaseTable
 from undb._retry import Operation, repeatable, write
 from undb._tags import KeyRange, Selection, with_key
 from undb._types import Data, Key, KeyLike, Record, Span, to_datetime, to_key, to_record
@@ -118,7 +116,7 @@ class _TableReads:
         return self.paged_strings.get(key) or self.records.get(key)
 
 
-class BaseTransaction(Generic[ClientT]):
+class BaseTransaction[ClientT]:
     """One attempt of a transaction."""
 
     def __init__(self, client: ClientT, attempts: Attempts) -> None:

@@ -1,10 +1,8 @@
 """Keys, records, spans and events."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Literal, NamedTuple
 
 from undb.gateway.v1 import gateway_pb2 as pb
 
@@ -12,10 +10,11 @@ EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 MILLISECOND = timedelta(milliseconds=1)
 _LATEST_MS = (datetime.max.replace(tzinfo=UTC) - EPOCH) // MILLISECOND
 
-Data: TypeAlias = bytes | bytearray | memoryview | str
+# These two are not `type` statements, because a program may pass `KeyLike` to `isinstance` or `get_args`.
+Data = bytes | bytearray | memoryview | str
 """Bytes, or text that is stored as UTF-8."""
 
-KeyLike: TypeAlias = Data | tuple[Data, Data]
+KeyLike = Data | tuple[Data, Data]
 """A hash key, or a pair of a hash key and a sort key."""
 
 
@@ -109,7 +108,7 @@ class Page:
     """Continues the scan after this page. It is None if the span has no more records."""
 
 
-EventType: TypeAlias = Literal["put", "delete", "expire", "set_expiry"]
+type EventType = Literal["put", "delete", "expire", "set_expiry"]
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,15 +3,13 @@
 A write that is cancelled may still be applied.
 """
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from datetime import datetime
-from typing import Any, Self, TypeAlias, TypeVar, Unpack, cast
+from typing import Any, Self, Unpack, cast
 
 import grpc
 
@@ -40,8 +38,7 @@ from undb._snapshots import RENEWAL_SECONDS, BaseSnapshot, SnapshotLease, open_s
 from undb._transaction import Attempts, BaseTransaction
 from undb._types import Data, Event, KeyLike, Page, Record, Result, Span
 
-T = TypeVar("T")
-TransactionFunction: TypeAlias = Callable[["Transaction"], Awaitable[T]]
+type TransactionFunction[T] = Callable[[Transaction], Awaitable[T]]
 
 __all__ = ["Client", "Election", "Leadership", "Lock", "Snapshot", "Table", "Transaction", "Watcher"]
 
@@ -101,7 +98,7 @@ class Client:
         """
         await self._run(_catalog.delete_table(self._gateways, name, now))
 
-    async def transact(self, function: TransactionFunction[T], *, retry_for: float | None = None) -> T:
+    async def transact[T](self, function: TransactionFunction[T], *, retry_for: float | None = None) -> T:
         """Runs `function` as one strictly serializable transaction over any tables, and returns its result.
 
         After a conflict it runs again, so it must have no other effects. After `retry_for` seconds, or the client's
@@ -126,7 +123,7 @@ class Client:
         """
         return Snapshot(self, await self._run(open_snapshot(self._gateways, tables)))
 
-    async def _run(self, operation: Operation[T]) -> T:
+    async def _run[T](self, operation: Operation[T]) -> T:
         with closing(operation):
             try:
                 step = next(operation)
@@ -462,7 +459,7 @@ class Watcher(BaseWatcher[Client]):
         try:
             async with asyncio.timeout(silence_max):
                 response = await stream.read()
-        except (grpc.RpcError, TimeoutError):
+        except grpc.RpcError, TimeoutError:
             return None
         except asyncio.CancelledError:
             if _is_cancelled():

@@ -2,7 +2,8 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
-from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
@@ -49,7 +50,7 @@ class ReadOptions(_message.Message):
     any_staleness: bool
     site: Site
     with_checks: bool
-    def __init__(self, no_value: bool = ..., max_staleness_ms: _Optional[int] = ..., any_staleness: bool = ..., site: _Optional[_Union[Site, str]] = ..., with_checks: bool = ...) -> None: ...
+    def __init__(self, no_value: _Optional[bool] = ..., max_staleness_ms: _Optional[int] = ..., any_staleness: _Optional[bool] = ..., site: _Optional[_Union[Site, str]] = ..., with_checks: _Optional[bool] = ...) -> None: ...
 
 class IdempotencyKey(_message.Message):
     __slots__ = ("id", "created_ms", "sequence", "link_term")
@@ -71,7 +72,7 @@ class Condition(_message.Message):
     exists: bool
     version: int
     value: bytes
-    def __init__(self, exists: bool = ..., version: _Optional[int] = ..., value: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, exists: _Optional[bool] = ..., version: _Optional[int] = ..., value: _Optional[bytes] = ...) -> None: ...
 
 class Expiry(_message.Message):
     __slots__ = ("ttl_ms", "expire_at_ms", "never", "keep")
@@ -83,7 +84,7 @@ class Expiry(_message.Message):
     expire_at_ms: int
     never: bool
     keep: bool
-    def __init__(self, ttl_ms: _Optional[int] = ..., expire_at_ms: _Optional[int] = ..., never: bool = ..., keep: bool = ...) -> None: ...
+    def __init__(self, ttl_ms: _Optional[int] = ..., expire_at_ms: _Optional[int] = ..., never: _Optional[bool] = ..., keep: _Optional[bool] = ...) -> None: ...
 
 class Span(_message.Message):
     __slots__ = ("prefix", "between", "within", "sort_between")
@@ -179,7 +180,7 @@ class DescribeResponse(_message.Message):
     hash_tags: bool
     active_active: bool
     link_term: int
-    def __init__(self, cluster_id: _Optional[str] = ..., now_ms: _Optional[int] = ..., user: _Optional[str] = ..., table_id: _Optional[int] = ..., ordered: bool = ..., shards: _Optional[int] = ..., hash_tags: bool = ..., active_active: bool = ..., link_term: _Optional[int] = ...) -> None: ...
+    def __init__(self, cluster_id: _Optional[str] = ..., now_ms: _Optional[int] = ..., user: _Optional[str] = ..., table_id: _Optional[int] = ..., ordered: _Optional[bool] = ..., shards: _Optional[int] = ..., hash_tags: _Optional[bool] = ..., active_active: _Optional[bool] = ..., link_term: _Optional[int] = ...) -> None: ...
 
 class GetRequest(_message.Message):
     __slots__ = ("table", "key", "sort_key", "options")
@@ -217,7 +218,7 @@ class MultiGetResponse(_message.Message):
     SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
     results: _containers.RepeatedCompositeFieldContainer[GetResponse]
     snapshot: bool
-    def __init__(self, results: _Optional[_Iterable[_Union[GetResponse, _Mapping]]] = ..., snapshot: bool = ...) -> None: ...
+    def __init__(self, results: _Optional[_Iterable[_Union[GetResponse, _Mapping]]] = ..., snapshot: _Optional[bool] = ...) -> None: ...
 
 class StreamGetsRequest(_message.Message):
     __slots__ = ("table", "options", "gets")
@@ -250,7 +251,7 @@ class StreamGetsResponse(_message.Message):
         record: Record
         error: Error
         too_large: bool
-        def __init__(self, id: _Optional[int] = ..., record: _Optional[_Union[Record, _Mapping]] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., too_large: bool = ...) -> None: ...
+        def __init__(self, id: _Optional[int] = ..., record: _Optional[_Union[Record, _Mapping]] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., too_large: _Optional[bool] = ...) -> None: ...
     RESULTS_FIELD_NUMBER: _ClassVar[int]
     results: _containers.RepeatedCompositeFieldContainer[StreamGetsResponse.Result]
     def __init__(self, results: _Optional[_Iterable[_Union[StreamGetsResponse.Result, _Mapping]]] = ...) -> None: ...
@@ -273,7 +274,7 @@ class PutRequest(_message.Message):
     condition: Condition
     return_previous: bool
     idempotency_key: IdempotencyKey
-    def __init__(self, table: _Optional[str] = ..., key: _Optional[bytes] = ..., sort_key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., expiry: _Optional[_Union[Expiry, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., return_previous: bool = ..., idempotency_key: _Optional[_Union[IdempotencyKey, _Mapping]] = ...) -> None: ...
+    def __init__(self, table: _Optional[str] = ..., key: _Optional[bytes] = ..., sort_key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., expiry: _Optional[_Union[Expiry, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., return_previous: _Optional[bool] = ..., idempotency_key: _Optional[_Union[IdempotencyKey, _Mapping]] = ...) -> None: ...
 
 class DeleteRequest(_message.Message):
     __slots__ = ("table", "key", "sort_key", "condition", "return_previous", "idempotency_key")
@@ -289,7 +290,7 @@ class DeleteRequest(_message.Message):
     condition: Condition
     return_previous: bool
     idempotency_key: IdempotencyKey
-    def __init__(self, table: _Optional[str] = ..., key: _Optional[bytes] = ..., sort_key: _Optional[bytes] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., return_previous: bool = ..., idempotency_key: _Optional[_Union[IdempotencyKey, _Mapping]] = ...) -> None: ...
+    def __init__(self, table: _Optional[str] = ..., key: _Optional[bytes] = ..., sort_key: _Optional[bytes] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., return_previous: _Optional[bool] = ..., idempotency_key: _Optional[_Union[IdempotencyKey, _Mapping]] = ...) -> None: ...
 
 class IncrementRequest(_message.Message):
     __slots__ = ("table", "key", "sort_key", "by", "initial", "ttl_ms", "condition", "idempotency_key")
@@ -337,7 +338,7 @@ class MutationResult(_message.Message):
     existed: bool
     number: int
     previous: Record
-    def __init__(self, version: _Optional[int] = ..., existed: bool = ..., number: _Optional[int] = ..., previous: _Optional[_Union[Record, _Mapping]] = ...) -> None: ...
+    def __init__(self, version: _Optional[int] = ..., existed: _Optional[bool] = ..., number: _Optional[int] = ..., previous: _Optional[_Union[Record, _Mapping]] = ...) -> None: ...
 
 class WriteResponse(_message.Message):
     __slots__ = ("applied", "result", "current")
@@ -347,7 +348,7 @@ class WriteResponse(_message.Message):
     applied: bool
     result: MutationResult
     current: Record
-    def __init__(self, applied: bool = ..., result: _Optional[_Union[MutationResult, _Mapping]] = ..., current: _Optional[_Union[Record, _Mapping]] = ...) -> None: ...
+    def __init__(self, applied: _Optional[bool] = ..., result: _Optional[_Union[MutationResult, _Mapping]] = ..., current: _Optional[_Union[Record, _Mapping]] = ...) -> None: ...
 
 class Mutation(_message.Message):
     __slots__ = ("key", "sort_key", "condition", "return_previous", "local", "put", "delete", "increment", "set_expiry", "check")
@@ -395,7 +396,7 @@ class Mutation(_message.Message):
     increment: Mutation.Increment
     set_expiry: Expiry
     check: Mutation.Check
-    def __init__(self, key: _Optional[bytes] = ..., sort_key: _Optional[bytes] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., return_previous: bool = ..., local: bool = ..., put: _Optional[_Union[Mutation.Put, _Mapping]] = ..., delete: _Optional[_Union[Mutation.Delete, _Mapping]] = ..., increment: _Optional[_Union[Mutation.Increment, _Mapping]] = ..., set_expiry: _Optional[_Union[Expiry, _Mapping]] = ..., check: _Optional[_Union[Mutation.Check, _Mapping]] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., sort_key: _Optional[bytes] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., return_previous: _Optional[bool] = ..., local: _Optional[bool] = ..., put: _Optional[_Union[Mutation.Put, _Mapping]] = ..., delete: _Optional[_Union[Mutation.Delete, _Mapping]] = ..., increment: _Optional[_Union[Mutation.Increment, _Mapping]] = ..., set_expiry: _Optional[_Union[Expiry, _Mapping]] = ..., check: _Optional[_Union[Mutation.Check, _Mapping]] = ...) -> None: ...
 
 class BatchRequest(_message.Message):
     __slots__ = ("table", "mutations", "idempotency_key", "site", "omit_versions", "table_id")
@@ -411,7 +412,7 @@ class BatchRequest(_message.Message):
     site: Site
     omit_versions: bool
     table_id: int
-    def __init__(self, table: _Optional[str] = ..., mutations: _Optional[_Iterable[_Union[Mutation, _Mapping]]] = ..., idempotency_key: _Optional[_Union[IdempotencyKey, _Mapping]] = ..., site: _Optional[_Union[Site, str]] = ..., omit_versions: bool = ..., table_id: _Optional[int] = ...) -> None: ...
+    def __init__(self, table: _Optional[str] = ..., mutations: _Optional[_Iterable[_Union[Mutation, _Mapping]]] = ..., idempotency_key: _Optional[_Union[IdempotencyKey, _Mapping]] = ..., site: _Optional[_Union[Site, str]] = ..., omit_versions: _Optional[bool] = ..., table_id: _Optional[int] = ...) -> None: ...
 
 class BatchResponse(_message.Message):
     __slots__ = ("applied", "results", "failed_index", "current", "now_ms")
@@ -425,7 +426,7 @@ class BatchResponse(_message.Message):
     failed_index: int
     current: Record
     now_ms: int
-    def __init__(self, applied: bool = ..., results: _Optional[_Iterable[_Union[MutationResult, _Mapping]]] = ..., failed_index: _Optional[int] = ..., current: _Optional[_Union[Record, _Mapping]] = ..., now_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, applied: _Optional[bool] = ..., results: _Optional[_Iterable[_Union[MutationResult, _Mapping]]] = ..., failed_index: _Optional[int] = ..., current: _Optional[_Union[Record, _Mapping]] = ..., now_ms: _Optional[int] = ...) -> None: ...
 
 class CommitRequest(_message.Message):
     __slots__ = ("checks", "writes", "idempotency_key", "return_results", "began_ms")
@@ -446,7 +447,7 @@ class CommitRequest(_message.Message):
     idempotency_key: IdempotencyKey
     return_results: bool
     began_ms: int
-    def __init__(self, checks: _Optional[_Iterable[bytes]] = ..., writes: _Optional[_Iterable[_Union[CommitRequest.Write, _Mapping]]] = ..., idempotency_key: _Optional[_Union[IdempotencyKey, _Mapping]] = ..., return_results: bool = ..., began_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, checks: _Optional[_Iterable[bytes]] = ..., writes: _Optional[_Iterable[_Union[CommitRequest.Write, _Mapping]]] = ..., idempotency_key: _Optional[_Union[IdempotencyKey, _Mapping]] = ..., return_results: _Optional[bool] = ..., began_ms: _Optional[int] = ...) -> None: ...
 
 class CommitResponse(_message.Message):
     __slots__ = ("outcome", "version", "results", "failed_index", "current", "now_ms")
@@ -508,7 +509,7 @@ class ScanRequest(_message.Message):
     page_size: int
     page_bytes: int
     cursor: bytes
-    def __init__(self, table: _Optional[str] = ..., span: _Optional[_Union[Span, _Mapping]] = ..., options: _Optional[_Union[ReadOptions, _Mapping]] = ..., reverse: bool = ..., limit: _Optional[int] = ..., page_size: _Optional[int] = ..., page_bytes: _Optional[int] = ..., cursor: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, table: _Optional[str] = ..., span: _Optional[_Union[Span, _Mapping]] = ..., options: _Optional[_Union[ReadOptions, _Mapping]] = ..., reverse: _Optional[bool] = ..., limit: _Optional[int] = ..., page_size: _Optional[int] = ..., page_bytes: _Optional[int] = ..., cursor: _Optional[bytes] = ...) -> None: ...
 
 class ScanResponse(_message.Message):
     __slots__ = ("entries", "cursor", "check")
@@ -541,7 +542,7 @@ class WatchRequest(_message.Message):
     from_start: bool
     from_ms: int
     cursor: str
-    def __init__(self, table: _Optional[str] = ..., span: _Optional[_Union[Span, _Mapping]] = ..., from_start: bool = ..., from_ms: _Optional[int] = ..., cursor: _Optional[str] = ...) -> None: ...
+    def __init__(self, table: _Optional[str] = ..., span: _Optional[_Union[Span, _Mapping]] = ..., from_start: _Optional[bool] = ..., from_ms: _Optional[int] = ..., cursor: _Optional[str] = ...) -> None: ...
 
 class WatchResponse(_message.Message):
     __slots__ = ("events", "cursor", "watermark_ms")
@@ -573,7 +574,7 @@ class WatchResponse(_message.Message):
         position: int
         time_ms: int
         coalesced: bool
-        def __init__(self, type: _Optional[_Union[WatchResponse.Event.Type, str]] = ..., key: _Optional[bytes] = ..., sort_key: _Optional[bytes] = ..., record: _Optional[_Union[Record, _Mapping]] = ..., position: _Optional[int] = ..., time_ms: _Optional[int] = ..., coalesced: bool = ...) -> None: ...
+        def __init__(self, type: _Optional[_Union[WatchResponse.Event.Type, str]] = ..., key: _Optional[bytes] = ..., sort_key: _Optional[bytes] = ..., record: _Optional[_Union[Record, _Mapping]] = ..., position: _Optional[int] = ..., time_ms: _Optional[int] = ..., coalesced: _Optional[bool] = ...) -> None: ...
     EVENTS_FIELD_NUMBER: _ClassVar[int]
     CURSOR_FIELD_NUMBER: _ClassVar[int]
     WATERMARK_MS_FIELD_NUMBER: _ClassVar[int]
@@ -602,7 +603,7 @@ class TableSettings(_message.Message):
     quota_bytes: int
     change_retention_seconds: int
     literal_keys: bool
-    def __init__(self, hashed: bool = ..., shards: _Optional[int] = ..., split_keys: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., store_cluster: _Optional[str] = ..., ttl_seconds: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., change_retention_seconds: _Optional[int] = ..., literal_keys: bool = ...) -> None: ...
+    def __init__(self, hashed: _Optional[bool] = ..., shards: _Optional[int] = ..., split_keys: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., store_cluster: _Optional[str] = ..., ttl_seconds: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., change_retention_seconds: _Optional[int] = ..., literal_keys: _Optional[bool] = ...) -> None: ...
 
 class CreateTableRequest(_message.Message):
     __slots__ = ("table", "settings", "creation_id")
@@ -618,7 +619,7 @@ class CreateTableResponse(_message.Message):
     __slots__ = ("created",)
     CREATED_FIELD_NUMBER: _ClassVar[int]
     created: bool
-    def __init__(self, created: bool = ...) -> None: ...
+    def __init__(self, created: _Optional[bool] = ...) -> None: ...
 
 class ListTablesRequest(_message.Message):
     __slots__ = ("table",)
@@ -642,7 +643,7 @@ class TableInfo(_message.Message):
     replicas: int
     ready: bool
     reason: str
-    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., ordered: bool = ..., shards: _Optional[int] = ..., replicas: _Optional[int] = ..., ready: bool = ..., reason: _Optional[str] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., ordered: _Optional[bool] = ..., shards: _Optional[int] = ..., replicas: _Optional[int] = ..., ready: _Optional[bool] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class ListTablesResponse(_message.Message):
     __slots__ = ("tables",)
@@ -658,7 +659,7 @@ class DeleteTableRequest(_message.Message):
     table: str
     table_id: int
     now: bool
-    def __init__(self, table: _Optional[str] = ..., table_id: _Optional[int] = ..., now: bool = ...) -> None: ...
+    def __init__(self, table: _Optional[str] = ..., table_id: _Optional[int] = ..., now: _Optional[bool] = ...) -> None: ...
 
 class DeleteTableResponse(_message.Message):
     __slots__ = ()
