@@ -14,12 +14,9 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with: {fetch-depth: 0} # the chart tests upgrade from the released charts
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
         with: {components: "clippy, rustfmt"}
-      - uses: actions/setup-go@v5 # for the Go SDK, and the test of Neo4j's Go driver
-        with: {go-version: "1.26", cache: false}
-      - uses: mamba-org/setup-micromamba@v2
-        with: {init-shell: none}
+      - uses: ./.github/toolchains
       - run: sudo --preserve-env=HOME env "PATH=$PATH" .ci/run --all
 
   advisories:
@@ -27,7 +24,7 @@ jobs:
     timeout-minutes: 15
     steps:
       - uses: actions/checkout@v4
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
       - uses: taiki-e/install-action@v2
         with: {tool: cargo-deny}
       - run: cargo deny check advisories
@@ -37,6 +34,6 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v4
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
       - run: cargo build --locked
       - run: "cargo test --locked --package undb --test integration -- cli:: dev:: import::"

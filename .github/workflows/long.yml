@@ -20,11 +20,8 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with: {fetch-depth: 0} # the upgrade cases build earlier releases
-      - uses: dtolnay/rust-toolchain@1.95.0
-      - uses: actions/setup-go@v5
-        with: {go-version: "1.26", cache: false}
-      - uses: mamba-org/setup-micromamba@v2
-        with: {init-shell: none}
+      - uses: dtolnay/rust-toolchain@1.100.1
+      - uses: ./.github/toolchains
       - name: Free disk space for the large tables
         run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
       - name: Resume an earlier attempt of this run
@@ -55,5 +52,5 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
       - run: cargo test --config profile.dev.package.validit.debug-assertions=true -p undb-raft -p undb-store -p undb-server
