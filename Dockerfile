@@ -1,7 +1,7 @@
 # `images/build --docker` builds the targets undb and undb-operator under the names that the chart expects.
 # Each image has a static binary, root certificates and a non-root user.
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 ARG PROFILE=release
 # The build context has no .git, so `images/build` passes the commit.
 ARG UNDB_COMMIT

@@ -9,7 +9,7 @@ use crate::servers::program::Program;
 use crate::shards::cluster::{Cluster, DEFAULT_SETTINGS};
 use crate::shards::table::{median, ratio};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use redis::aio::MultiplexedConnection;
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -2,7 +2,7 @@
 
 use crate::Result;
 use crate::engines::usage::memory_peak_bytes;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::io::Write;
 use std::time::Instant;
 use undb_planner::{

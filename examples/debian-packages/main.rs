@@ -4,7 +4,7 @@
 use clap::{Parser, Subcommand};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, BufWriter, Write};

@@ -24,7 +24,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_eviction_that_is_refused_comes_back_after_one_attempt() {
-        let _installed_before = rustls::crypto::ring::default_provider().install_default();
+        undb_runtime::tls::install_default_provider();
         let attempts = Arc::new(AtomicUsize::new(0));
         let counted = attempts.clone();
         let refuse = move || {

@@ -84,7 +84,7 @@ fn controllers(ctx: &Arc<Ctx>, shutdown: &Shutdown) -> Vec<Controller> {
 /// Runs until told to end, or until leadership is lost.
 pub async fn run(options: Run) -> Result<End, Failure> {
     // kube's own connector takes whatever provider is installed: there is one in the tree.
-    let _installed_before = rustls::crypto::ring::default_provider().install_default();
+    undb_runtime::tls::install_default_provider();
     let shutdown = Shutdown::on_signals(options.grace());
     let _first_recorder = admin::install_metrics();
     let admin_listener = rpc::bind(&options.listen_address(&options.admin), "--admin").await?;

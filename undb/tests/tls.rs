@@ -152,7 +152,7 @@ impl Cluster {
         for certificate in CertificateDer::pem_slice_iter(&bundle) {
             roots.add(certificate.expect("PEM")).expect("a CA");
         }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(undb_runtime::tls::provider());
         let config = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("versions")

@@ -128,7 +128,7 @@ impl HistogramFn for Buckets {
     fn record_many(&self, value: f64, count: usize) {
         self.counts[self.bounds.partition_point(|bound| *bound < value)].fetch_add(count as u64, Relaxed);
         let add = |sum| Some((f64::from_bits(sum) + value * count as f64).to_bits());
-        let _always_updated = self.sum.fetch_update(Relaxed, Relaxed, add);
+        let _always_updated = self.sum.try_update(Relaxed, Relaxed, add);
     }
 }
 

@@ -31,6 +31,12 @@ fn byte_order_marks_directives_and_line_endings_change_nothing() {
 }
 
 #[test]
+fn numbers_may_be_quoted() {
+    let plain = objects(&with_spec("{ttlSeconds: 60, replication: {factor: 3}}"));
+    assert_eq!(objects(&with_spec("{ttlSeconds: \"60\", replication: {factor: '3'}}")), plain);
+}
+
+#[test]
 fn a_list_holds_objects_of_any_kind() {
     let table = objects(&with_spec("{partitioning: {splitKeys: [007, n]}}")).remove(0);
     let stores = objects(&TABLE.replace("Table", "StoreCluster")).remove(0);

@@ -1,7 +1,7 @@
 //! Which key is next.
 
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 
 const THETA: f64 = 0.99;
 
@@ -25,7 +25,7 @@ impl Zipf {
     }
 
     /// The next key's number, 0 to `keys - 1`.
-    pub fn next(&self, rng: &mut impl Rng) -> u64 {
+    pub fn next(&self, rng: &mut impl RngExt) -> u64 {
         self.key_of(self.rank(rng))
     }
 
@@ -36,7 +36,7 @@ impl Zipf {
         (u128::from(rank) * PRIME % u128::from(self.keys)) as u64
     }
 
-    fn rank(&self, rng: &mut impl Rng) -> u64 {
+    fn rank(&self, rng: &mut impl RngExt) -> u64 {
         let u: f64 = rng.random();
         let uz = u * self.zeta;
         if uz < 1.0 {

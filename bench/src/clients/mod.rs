@@ -14,7 +14,7 @@ use crate::shards::cluster::{Cluster, settings_to_cache};
 use crate::shards::table::median;
 use bytes::Bytes;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -98,7 +98,7 @@ impl Stage {
         for number in 0..usize::from(self.args.callers) {
             let (call, keys, is_over) = (call.clone(), self.keys.clone(), is_over.clone());
             callers.spawn(async move {
-                let (mut rng, mut done) = (SmallRng::from_os_rng(), 0_u64);
+                let (mut rng, mut done) = (rand::make_rng::<SmallRng>(), 0_u64);
                 while !is_over.load(Ordering::Relaxed) {
                     call(number, keys[rng.random_range(0..keys.len())].clone()).await?;
                     done += 1;

@@ -5,7 +5,7 @@ use crate::Result;
 use bytes::Bytes;
 use prost::Message;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::HashSet;
 use undb_meta::plan::first_shards;
 use undb_meta::{DEFAULT_NAME, Reject, State};

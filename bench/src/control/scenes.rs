@@ -105,9 +105,7 @@ impl Cluster {
     fn repair(&mut self, scene: Scene) -> Result<Outcome> {
         let stores = self.world.stores.keys().copied();
         let lost: Vec<u64> = match scene {
-            Scene::ThirdOfStores => {
-                stores.choose_multiple(&mut StdRng::seed_from_u64(1), self.world.stores.len() / 3)
-            }
+            Scene::ThirdOfStores => stores.sample(&mut StdRng::seed_from_u64(1), self.world.stores.len() / 3),
             _ => stores.filter(|id| id % ZONES == 0).collect(),
         };
         let (mut broken, hopeless): (Vec<u64>, Vec<u64>) =

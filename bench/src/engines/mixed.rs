@@ -7,7 +7,7 @@ use super::usage::written_bytes;
 use crate::Result;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;

@@ -19,7 +19,7 @@ use super::read_only::ReadCounters;
 use super::usage::{memory_peak_bytes, written_bytes};
 use crate::Result;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};

@@ -286,7 +286,7 @@ fn without_byte_order_mark(bytes: &[u8]) -> Cow<'_, [u8]> {
     let Some(wide) = bytes.strip_prefix(b"\xff\xfe") else {
         return bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes).into();
     };
-    let units: Vec<u16> = wide.chunks_exact(2).map(|pair| u16::from_le_bytes([pair[0], pair[1]])).collect();
+    let units: Vec<u16> = wide.as_chunks().0.iter().map(|pair| u16::from_le_bytes(*pair)).collect();
     String::from_utf16_lossy(&units).into_bytes().into()
 }
 

@@ -3,7 +3,7 @@
 use crate::Result;
 use bytes::Bytes;
 use rand::rngs::SmallRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use std::ops::RangeInclusive;
 use undb_sdk::{Key, ScanOptions, Table};
 

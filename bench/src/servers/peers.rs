@@ -8,7 +8,7 @@
 //!
 //! | Peer | Where it comes from |
 //! |---|---|
-//! | etcd | The benchmark builds etcd 3.7 from the small Go module in `bench/etcd`, which needs Go 1.26. `--etcd PATH` selects another binary. |
+//! | etcd | The benchmark builds etcd 3.7 from the small Go module in `bench/etcd`, which needs Go 1.27. `--etcd PATH` selects another binary. |
 //! | redis-server | It must be on `PATH`, as must `redis-benchmark`. |
 //! | Kvrocks | It is skipped unless it is on `PATH`. Install it with `micromamba create -p DIR -c conda-forge kvrocks`, and append `DIR/bin` to `PATH`. It runs with its default settings, except that it syncs every write. |
 

@@ -3,7 +3,7 @@
 use crate::Result;
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use serde_json::json;
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};

@@ -8,7 +8,7 @@ use super::{Args, MINUTE_MS, temporary};
 use crate::Result;
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use std::sync::atomic::{AtomicU64, Ordering};
 use undb_engine::EngineOptions;
 use undb_log::LogOptions;

@@ -331,7 +331,7 @@ impl FromIterator<u64> for IdSet {
 mod tests {
     use super::*;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use std::collections::{BTreeMap, BTreeSet};
 
     #[test]

@@ -3,7 +3,7 @@
 use crate::world::run::Run;
 use crate::world::seed_count;
 use crate::world::weighed::Weighed;
-use rand::Rng;
+use rand::RngExt;
 use std::collections::BTreeSet;
 use undb_meta::plan::{Action, Observations, View, balance_of_shard, balance_of_store, first_shards};
 use undb_meta::{RollGroup, State, roll_group};

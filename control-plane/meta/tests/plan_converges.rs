@@ -3,7 +3,7 @@
 
 use crate::world::run::Run;
 use crate::world::seed_count;
-use rand::Rng;
+use rand::RngExt;
 use undb_proto::v1::{self, StoreState, TableState};
 
 #[test]

@@ -4,7 +4,7 @@
 use crate::world;
 use crate::world::run::Run;
 use crate::world::seed_count;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IteratorRandom;
 use std::collections::{BTreeMap, BTreeSet};
 use undb_meta::State;
@@ -129,7 +129,7 @@ impl Cluster {
 
     fn somebody_asks_for_a_lease(&mut self) {
         let count = self.run.random.random_range(1..=2);
-        let stores = self.run.world.stores.keys().copied().choose_multiple(&mut self.run.random, count);
+        let stores = self.run.world.stores.keys().copied().sample(&mut self.run.random, count);
         self.acquire(stores);
     }
 

@@ -261,7 +261,7 @@ impl Moving {
             }
             Action::DestroyReplica { store_id, shard_id, replica_id, .. } => {
                 let is_kept = state.trash_ms(*store_id, *shard_id, *replica_id) == TRASH_MS;
-                self.trashed.extend(Some(*replica_id).filter(|_| is_kept));
+                self.trashed.extend(is_kept.then_some(*replica_id));
                 !self.is_away(*store_id)
             }
             _ => is_written,

@@ -3,7 +3,7 @@
 use crate::world::run::Run;
 use crate::world::seed_count;
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IteratorRandom;
 use undb_meta::plan::{Action, Observations, Task, first_shards, plan, plan_and_waits};
 use undb_meta::splits::hold_is_in_effect;

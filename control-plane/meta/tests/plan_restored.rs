@@ -5,7 +5,7 @@ mod rebuilt;
 
 use crate::world::run::Run;
 use crate::world::seed_count;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use undb_meta::plan::{Action, Observations, plan, plan_and_waits};
 use undb_meta::{State, is_reshaping};

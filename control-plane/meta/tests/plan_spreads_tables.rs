@@ -2,7 +2,7 @@
 
 use crate::world::seed_count;
 use crate::world::weighed::Weighed;
-use rand::Rng;
+use rand::RngExt;
 use std::collections::BTreeSet;
 use undb_meta::plan::{Observations, View, balance_of_shard, move_reason};
 use undb_proto::v1::MoveCause;

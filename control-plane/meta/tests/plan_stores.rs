@@ -3,7 +3,7 @@
 
 use crate::world::run::Run;
 use crate::world::seed_count;
-use rand::Rng;
+use rand::RngExt;
 use std::collections::BTreeSet;
 use undb_meta::State;
 use undb_meta::destruction::StoreHolds;

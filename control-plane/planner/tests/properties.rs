@@ -2,7 +2,7 @@
 
 use crate::support::*;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::collections::{BTreeMap, BTreeSet};
 use undb_planner::*;
 

@@ -10,7 +10,7 @@ use crate::support::model::Model;
 use crate::support::world::{Home, MemHome, VERSION_BASE, World};
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 use std::time::Duration;
 use undb_engine::command::*;

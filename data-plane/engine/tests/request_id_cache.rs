@@ -3,7 +3,7 @@
 use crate::support::mem_tree::MemTree;
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use undb_engine::command::*;

@@ -63,7 +63,7 @@ pub fn file_compresses<B: AsRef<[u8]>, E>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rand::{RngCore, SeedableRng};
+    use rand::{Rng, SeedableRng};
 
     #[test]
     fn a_frame_of_another_length_or_with_flipped_bits_never_exceeds_its_bound() {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::support::*;
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use undb_index::{FullCompaction, Index, IndexError, IndexOptions, IndexShared};
 use undb_vfs::{Fs, SimFs};
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::support::*;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use undb_index::{Index, IndexError};
 use undb_vfs::SimFs;
 

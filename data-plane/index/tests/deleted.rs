@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::support::*;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use undb_index::{DELETED_PER_MARKER, Index, IndexError, Range};
 use undb_vfs::SimFs;
 

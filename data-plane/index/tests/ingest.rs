@@ -192,7 +192,7 @@ fn a_full_disk_leaves_no_table_behind() {
 
 #[test]
 fn only_blocks_that_shrink_by_a_third_are_compressed() {
-    use rand::{RngCore, SeedableRng};
+    use rand::{Rng, SeedableRng};
     for (random_bytes, is_compressed) in [(800, false), (100, true)] {
         let dir = fast_dir();
         let index = open(os(), dir.path()).expect("opens");

@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use crate::support::*;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use undb_index::{Index, View, WhileCompacting};
 
 /// Some fill a block alone; many are the beginning of others.

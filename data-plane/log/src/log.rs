@@ -120,10 +120,10 @@ impl Log {
         may_use_reserve: bool,
     ) -> Option<MutexGuard<'_, State>> {
         // Outside the lock: this is most of the work.
-        let crcs: SmallVec<[u32; 8]> = entries.iter().map(|entry| crc32c::crc32c(&entry.payload)).collect();
+        let crcs: SmallVec<u32, 8> = entries.iter().map(|entry| crc32c::crc32c(&entry.payload)).collect();
         let is_cold =
             |entry: &Entry| self.0.shared.is_cold.get().is_some_and(|is_cold| is_cold(group, &entry.payload));
-        let cold: SmallVec<[bool; 8]> = entries.iter().map(is_cold).collect();
+        let cold: SmallVec<bool, 8> = entries.iter().map(is_cold).collect();
         let mut state = self.wait_for_queue();
         if let Some(error) = self.refuse_append(&state, group, &entries, may_use_reserve) {
             self.refuse(state, done, error);

@@ -210,7 +210,7 @@ impl Shared {
 
     /// Has what a command will need read while it is being synced. Never waits.
     pub fn prefetch(&self, command: &Bytes) {
-        if self.prefetches.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err() {
+        if self.prefetches.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err() {
             return;
         }
         let Ok(thread) = self.applying.prefetching.clone().try_acquire_owned() else { return };

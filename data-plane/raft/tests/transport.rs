@@ -338,7 +338,7 @@ async fn a_snapshot_that_entries_have_overtaken_does_not_stop_its_replica() {
     assert!(matches!(exchange(&address, vec![append]).await[&1], Body::AppendReply(_)));
     let last = undb_types::LogId { term: 99, leader: 3, index: 1 };
     let state = State { applied: Some(last), membership: vec![1], ..State::default() };
-    let data = Bytes::from(postcard::to_allocvec(&state).expect("encodes"));
+    let data = Bytes::from(postcard::to_vec(&state).expect("encodes"));
     let chunk = SnapshotChunk { begin, crc32c: crc32c::crc32c(&data), data, last: true };
     assert_eq!(send_snapshot(&address, vec![chunk]).await.expect("an answer").error, None);
     cluster.applied(1, SHARD, last).await;

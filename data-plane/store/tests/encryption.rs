@@ -2,7 +2,7 @@
 
 use crate::support::{Cluster, PATIENCE};
 use prost::Message;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};

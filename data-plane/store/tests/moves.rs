@@ -252,7 +252,7 @@ async fn garbage_collection_moves_the_values_of_a_copy_in_the_trash_and_loses_no
     // What is moved is counted as it is written, compressed.
     let noise = |key: u64| {
         let mut random = <rand::rngs::StdRng as rand::SeedableRng>::seed_from_u64(key);
-        (0..4000).map(|_| rand::Rng::random(&mut random)).collect::<Vec<u8>>()
+        (0..4000).map(|_| rand::RngExt::random(&mut random)).collect::<Vec<u8>>()
     };
     let old = cluster.caller();
     cluster.shard.shard_id += 1;

@@ -2,7 +2,7 @@
 
 use crate::support::Cluster;
 use crate::support::caller::mutation;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use undb_vfs::{
     DataKeys, DeviceFs, DeviceOptions, EncryptedFs, Fault, File, Fs, KeyError, MasterKeys, OpKind, OpenHow,
     OsFs, OsOptions, PageCache, Part, SimFs, WrappedKeys, is_disk_full, is_encrypted, is_unreadable,

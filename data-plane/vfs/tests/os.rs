@@ -1,6 +1,6 @@
 //! The real file system gives the same bytes with and without the page cache.
 
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use std::io::ErrorKind;
 use std::sync::Arc;
 use undb_vfs::{
@@ -13,7 +13,7 @@ fn dir() -> tempfile::TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory")
 }
 
-fn noise(rng: &mut impl RngCore, len: usize) -> Vec<u8> {
+fn noise(rng: &mut impl Rng, len: usize) -> Vec<u8> {
     let mut bytes = vec![0; len];
     rng.fill_bytes(&mut bytes);
     bytes

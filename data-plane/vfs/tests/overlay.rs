@@ -1,7 +1,7 @@
 //! The copy-on-write view behaves like a file system, and leaves the one below it unchanged.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 use undb_vfs::{Fs, OpenHow, OsFs, OverlayFs, read_file};
 

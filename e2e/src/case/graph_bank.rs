@@ -9,7 +9,7 @@
 use super::{Failure, Run, ask_until, say};
 use crate::harness::{Cluster, HarnessError, Process, Shape, hash_table};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 use std::time::{Duration, Instant};

@@ -5,7 +5,7 @@
 
 use super::{Failure, Run, ask_until, say};
 use crate::harness::{Cluster, HarnessError, Shape, hash_table};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};

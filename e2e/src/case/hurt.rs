@@ -7,7 +7,7 @@ use super::moving::{FULL_SECONDS, objects};
 use super::{Failure, Run, say};
 use crate::harness::{Cluster, HarnessError, Network, Process};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;

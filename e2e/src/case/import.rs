@@ -4,7 +4,7 @@
 use super::{Failure, Run, say};
 use crate::harness::{Dev, HarnessError, binary};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};

@@ -10,7 +10,7 @@ use crate::harness::roles::{self, Addresses};
 use crate::harness::{Cluster, HarnessError, Process, Ready, Role, Shape, hash_table};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

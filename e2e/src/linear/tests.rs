@@ -4,7 +4,7 @@ use super::*;
 use proptest::prelude::*;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const STEPS_MAX: u64 = 1_000_000;
 

@@ -4,7 +4,7 @@
 //! value, or one written later (or before, if it was Ambiguous) that was never acknowledged.
 //! A value says which write made it, so a value of another key or a torn one is seen.
 
-use rand::Rng;
+use rand::RngExt;
 
 const VALUE_BYTES_MIN: usize = 300;
 const VALUE_BYTES_MAX: usize = 4096;
@@ -49,7 +49,7 @@ impl Book {
     }
 
     /// A random key without a request in flight; it has one from now on.
-    pub fn take(&mut self, rng: &mut impl Rng) -> Option<usize> {
+    pub fn take(&mut self, rng: &mut impl RngExt) -> Option<usize> {
         for _ in 0..DRAWS_MAX {
             let n = rng.random_range(0..self.entries.len());
             if !self.entries[n].busy {

@@ -6,7 +6,7 @@ use super::report::{Counts, Failed, Line, Second, Verdict, ms, wall_ms};
 use super::{LoadArgs, sampler};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

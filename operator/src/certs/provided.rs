@@ -41,7 +41,7 @@ pub(super) fn has_name(data: &Data, host: &str) -> bool {
 
 /// Returns the entries to use, or says what is wrong with the Secret and what to do.
 pub(super) fn verify(data: &Data, hosts: &[String], now: u64) -> Result<Data, String> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(undb_runtime::tls::provider());
     let chain = certificates(data, "tls.crt")?;
     let key = text(data, "tls.key").and_then(|pem| PrivateKeyDer::from_pem_slice(pem.as_bytes()).ok());
     let key = key.ok_or("tls.key holds no unencrypted PEM private key")?;

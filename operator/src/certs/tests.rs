@@ -24,7 +24,7 @@ fn is_accepted(leaf: &Leaf, bundle: &str, host: &str, now: u64) -> bool {
     for pem in CertificateDer::pem_slice_iter(bundle.as_bytes()) {
         roots.add(pem.expect("a certificate")).expect("an authority");
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(undb_runtime::tls::provider());
     let verifier = rustls::client::WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
         .build()
         .expect("a verifier");

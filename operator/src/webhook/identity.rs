@@ -107,7 +107,7 @@ fn certified(material: &Material) -> Result<CertifiedKey> {
     let chain = chain.map_err(|e| bad(format!("tls.crt: {e}")))?;
     let key = PrivateKeyDer::from_pem_slice(material.key_pem.as_bytes())
         .map_err(|e| bad(format!("tls.key: {e}")))?;
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = undb_runtime::tls::provider();
     CertifiedKey::from_der(chain, key, &provider).map_err(|e| bad(e.to_string()))
 }
 

@@ -20,7 +20,7 @@ pub(super) const STRANGERS_MAX: usize = 128;
 const DRAIN: Duration = Duration::from_secs(5);
 
 fn tls(identity: Identity) -> Result<ServerConfig> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(undb_runtime::tls::provider());
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|e| Error::Fatal(format!("TLS: {e}")))?

@@ -539,7 +539,7 @@ async fn handshake_over(stream: tokio::net::TcpStream, bundle: &str) -> bool {
     for cert in rustls::pki_types::CertificateDer::pem_slice_iter(bundle.as_bytes()) {
         roots.add(cert.expect("a certificate")).expect("an authority");
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(undb_runtime::tls::provider());
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("versions")

@@ -86,7 +86,7 @@ async fn connect() -> Option<Client> {
         eprintln!("SKIPPED: {why}");
         return None;
     };
-    let _installed_before = rustls::crypto::ring::default_provider().install_default();
+    undb_runtime::tls::install_default_provider();
     let config =
         Config::from_custom_kubeconfig(server.kubeconfig.clone(), &KubeConfigOptions::default()).await;
     let mut config = config.expect("a kubeconfig");

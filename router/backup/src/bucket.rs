@@ -24,7 +24,7 @@ pub(crate) struct Bucket {
 /// Opens `SCHEME://BUCKET/PREFIX`, where `rest` is the part after `://`.
 pub(crate) fn open(scheme: &str, rest: &str, variables: &[(String, String)]) -> Result<Bucket, String> {
     // The HTTP client uses the process's default provider.
-    let _already_installed = rustls::crypto::ring::default_provider().install_default();
+    undb_runtime::tls::install_default_provider();
     let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
     let prefix = Path::parse(prefix).map_err(|error| error.to_string())?;
     let (url, timeout) = (format!("{scheme}://{bucket}"), ClientConfigKey::Timeout);

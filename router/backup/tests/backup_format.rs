@@ -6,7 +6,7 @@ use object_store::memory::InMemory;
 use object_store::path::Path;
 use prost::Message;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use undb_backup::chunk::{Cut, Cutter, records};
@@ -225,7 +225,7 @@ async fn backups_that_lack_a_table_do_not_push_out_the_last_that_has_it() {
 
 #[tokio::test]
 async fn a_request_that_fails_says_why() {
-    let _had_one = rustls::crypto::ring::default_provider().install_default();
+    undb_runtime::tls::install_default_provider();
     let store = object_store::aws::AmazonS3Builder::new()
         .with_bucket_name("b")
         .with_skip_signature(true)

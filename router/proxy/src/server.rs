@@ -191,7 +191,8 @@ impl Counted {
             shared.statistics.rejected_connections.add(1);
         }
         // Made in any case, so that its end subtracts again.
-        Some(Self(shared.clone())).filter(|_| before < shared.connections_max)
+        let counted = Self(shared.clone());
+        (before < shared.connections_max).then_some(counted)
     }
 }
 

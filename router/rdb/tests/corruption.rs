@@ -3,7 +3,7 @@
 use crate::versions::FILES;
 use crate::{LIMIT, items, sealed};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use undb_rdb::{Entry, Item, Problem, Reader, decode_payload, encode_payload};
 
 #[test]

@@ -5,7 +5,7 @@ use crate::backup::world::{PATIENCE, World, files, key, memory, named};
 use crate::harness::{Poll, eventually, must, undb, until};
 use object_store::ObjectStoreExt;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::path::Path;

@@ -14,7 +14,7 @@ use crate::harness::roles::Roles;
 use crate::harness::{Dev, Ran, until};
 use boltr::message::ClientMessage;
 use client::{Bolt, dict, encoded, post};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 const JSON: &str = "content-type: application/json\r\n";

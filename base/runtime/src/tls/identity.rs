@@ -53,7 +53,7 @@ impl Identity {
     }
 
     fn new(content: TlsPem, names: &Names) -> Result<Self, RuntimeError> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(super::provider());
         let roots = Arc::new(roots(&content.ca, &names.ca)?);
         let bundle_len = roots.len();
         let own = match (&content.cert, &content.key) {

@@ -184,7 +184,16 @@ impl Tls {
     }
 }
 
+/// Returns the cryptography of every TLS connection, which is that of ring.
+#[allow(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but aws-lc would be a second crypto library"
+)]
+pub fn provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
 /// Makes ring the default TLS provider of the process, for libraries that cannot be given a provider.
 pub fn install_default_provider() {
-    let _already_installed = rustls::crypto::ring::default_provider().install_default();
+    let _already_installed = provider().install_default();
 }

@@ -103,7 +103,7 @@ impl Drive {
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     const PAGES: u32 = 8192;
 

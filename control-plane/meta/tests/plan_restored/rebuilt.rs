@@ -12,7 +12,7 @@ use super::{
 };
 use crate::world::run::Run;
 use crate::world::seed_count;
-use rand::Rng;
+use rand::RngExt;
 use undb_meta::cold::Backup;
 use undb_meta::plan::Observations;
 use undb_meta::rebuild::{Sources, holes_and_copies, rebuild};

@@ -3,7 +3,7 @@
 use super::{Store, World};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use undb_meta::plan::{Action, Now, Observations, Settings, Task, first_shards, plan};
 use undb_meta::{DEFAULT_NAME, State};
 use undb_proto::v1::{self, Role, StoreState, TableState, meta_command::Op};

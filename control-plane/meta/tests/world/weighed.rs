@@ -1,7 +1,7 @@
 //! The cluster under test with shards that have bytes and load, planned as control plans: by what has changed.
 
 use super::run::Run;
-use rand::Rng;
+use rand::RngExt;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use undb_meta::DEFAULT_NAME;
 use undb_meta::plan::{Action, Agenda, Plan};

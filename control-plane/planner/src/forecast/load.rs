@@ -255,7 +255,7 @@ fn shifted(expected: f64, shift: f64, hours_ahead: u32) -> f64 {
 mod tests {
     use super::super::tests::{NOW, days_of};
     use super::*;
-    use rand::{Rng, SeedableRng, rngs::StdRng};
+    use rand::{RngExt, SeedableRng, rngs::StdRng};
 
     fn weekly(hour: u32) -> f64 {
         f64::from(100 + hour % 24 * 10) * if hour / 24 % 7 < 5 { 1.0 } else { 0.25 }

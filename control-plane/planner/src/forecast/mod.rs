@@ -86,7 +86,7 @@ impl BacktestError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rand::{Rng, SeedableRng, rngs::StdRng};
+    use rand::{RngExt, SeedableRng, rngs::StdRng};
 
     /// Midnight in UTC.
     pub(super) const NOW: Hour = Hour(20_000 * 24);

@@ -183,7 +183,7 @@ fn replica_problems(view: &View<'_>, shard_id: u64) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use undb_meta::plan::{Now, Settings};
 
     const TABLES: u64 = 40;

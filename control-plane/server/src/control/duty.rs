@@ -67,7 +67,7 @@ pub(super) async fn keep(control: Control) {
     let disconnected_ms = control.0.tuning.disconnected_ms;
     // In rounds, not by the clock: while metadata is away there are none, and stores are refused.
     let (mut bad_rounds, bad_rounds_max) = (0, (disconnected_ms / (ttl_ms / 3)).max(3));
-    for round in 0.. {
+    for round in 0..usize::MAX {
         if control.0.meta.ready().await.allows(Feature::Motion) {
             let op = v1::KeepWorker { owner: lease.owner().into(), address: lease.address().into(), ttl_ms };
             let asked = Instant::now();

@@ -91,7 +91,7 @@ impl Control {
 pub(super) async fn yield_if_cut_off(control: Control) {
     let patience = Duration::from_millis(control.0.tuning.disconnected_ms);
     let (interval, mut failed_rounds) = ((patience / FAILED_ROUNDS_MAX).max(CALL_INTERVAL_MIN), 0);
-    for round in 0.. {
+    for round in 0..usize::MAX {
         let is_cut_off = async {
             let Some(lease) = control.0.lease.held() else { return false };
             let (heard, _) = control.view(&control.0.meta.state(), heard_stores);

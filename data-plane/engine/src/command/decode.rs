@@ -32,7 +32,7 @@ pub struct DecodedCommand {
     /// The command.
     pub command: Command,
     /// For each mutation, where in the payload its value record begins; none unless it is a put.
-    pub records: SmallVec<[Option<u32>; 2]>,
+    pub records: SmallVec<Option<u32>, 2>,
 }
 
 /// Gives the key and the length of each value in a payload to `visit`, as far as it is a list of commands. Values are not read,

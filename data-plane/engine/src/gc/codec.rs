@@ -153,7 +153,7 @@ impl Unpacker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rand::{RngCore, SeedableRng};
+    use rand::{Rng, SeedableRng};
 
     fn json(n: usize) -> Vec<u8> {
         format!("{{\"id\":{n},\"name\":\"user number {n}\",\"city\":\"Utrecht\",\"active\":true}}")

@@ -25,8 +25,8 @@ impl Run<'_> {
         if !self.sets_joint_positions || !is_linked {
             return;
         }
-        let mut written: SmallVec<[(SlotId, u64); 2]> = SmallVec::new();
-        let mut records: SmallVec<[(&Bytes, u32); 2]> = SmallVec::new();
+        let mut written: SmallVec<(SlotId, u64), 2> = SmallVec::new();
+        let mut records: SmallVec<(&Bytes, u32), 2> = SmallVec::new();
         for (id, before) in self.overlay.replaced() {
             let slot = self.overlay.slot(id);
             let Some(meta) = slot.current.as_ref().map(|current| current.meta) else { return };

@@ -50,7 +50,7 @@ pub(super) struct Overlay {
     /// The keys whose change stands for several commands. It is no part of the replicated state.
     pub skipping: Vec<Bytes>,
     /// What the command that runs has replaced.
-    replaced: SmallVec<[(SlotId, Option<Current>); 1]>,
+    replaced: SmallVec<(SlotId, Option<Current>), 1>,
 }
 
 impl Overlay {

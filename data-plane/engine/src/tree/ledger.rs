@@ -105,7 +105,7 @@ pub struct Counted {
     /// Keys and bytes.
     pub counts: Counts,
     /// For the files that the changes touch, in the order of the files. One put touches at most two.
-    pub live: SmallVec<[(SegmentRef, LiveChange); 2]>,
+    pub live: SmallVec<(SegmentRef, LiveChange), 2>,
 }
 
 /// How the live bytes of a tree in one file change.

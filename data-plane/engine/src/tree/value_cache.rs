@@ -155,7 +155,7 @@ mod tests {
     use super::*;
     use crate::tree::entry::Place;
     use crate::tree::{Origin, RecordMeta, SegmentRef};
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use undb_types::{ReplicaId, ShardId};
 
     static VALUE: Bytes = Bytes::from_static(&[7; 4096]);

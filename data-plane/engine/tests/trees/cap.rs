@@ -3,7 +3,7 @@
 use crate::trees::space::{Store, VALUE_BYTES};
 use crate::trees::world::*;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::time::{Duration, Instant};
 use undb_engine::EngineOptions;
 use undb_engine::gc::Throttle;

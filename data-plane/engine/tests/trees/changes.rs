@@ -5,7 +5,7 @@ use crate::trees::reshape::{Replica, key, range};
 use crate::trees::world::{Case, Failed, THRESHOLD, World, fast_dir, group, log_id, noise, options};
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use undb_engine::command::{Command, Condition, Expiry, Mutation, NewExpiry, Op, Outcome};

@@ -4,7 +4,7 @@
 //! The long form (`../README.md`) has other scripts and other losses of what was not synced.
 
 use crate::trees::world::*;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -79,7 +79,7 @@ impl Run {
     }
 }
 
-fn random_changes(rng: &mut impl Rng) -> Vec<Change> {
+fn random_changes(rng: &mut impl RngExt) -> Vec<Change> {
     (0..rng.random_range(1..4))
         .map(|_| {
             let key = format!("k{:02}", rng.random_range(0..40));

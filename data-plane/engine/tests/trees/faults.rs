@@ -5,7 +5,7 @@ use crate::trees::crash::{
     Run, make_device, open_on_device, open_small, script, seeds, verify, verify_on_device,
 };
 use crate::trees::world::*;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Garbage collection. Each test names the public bug whose like it must not have (scenarios of the engine).
 
 use crate::trees::world::*;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 use undb_engine::tree::{EngineKind, Origin, Tree};
 use undb_engine::{EngineError, EngineOptions};

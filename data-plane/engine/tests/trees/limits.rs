@@ -1,7 +1,7 @@
 //! Very many files, and very large ones.
 
 use crate::trees::world::*;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::path::Path;
 use std::sync::Arc;
 use undb_engine::EngineOptions;

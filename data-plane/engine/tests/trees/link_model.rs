@@ -7,7 +7,7 @@ use crate::trees::links::{NOW_MS, RETENTION_MS, foreign, open, order, replicate,
 use crate::trees::reshape::Replica;
 use crate::trees::world::{Case, World};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use undb_engine::command::{Command, Expiry, Foreign, Mutation, Op, Outcome};
 use undb_engine::tree::{Presence, RecordMeta, Row};

@@ -2,7 +2,7 @@
 
 use crate::trees::world::*;
 use bytes::Bytes;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use undb_engine::command::{self, Command, EntryHeader, Mutation};

@@ -2,7 +2,7 @@
 
 use crate::trees::space::Store;
 use crate::trees::world::*;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 
 const KEYS: u64 = 6000;

@@ -132,7 +132,7 @@ fn encode(plain: &[u8], dictionary: Handle, frame: &[u8], divisor: usize) -> Opt
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rand::{RngCore, SeedableRng};
+    use rand::{Rng, SeedableRng};
 
     #[test]
     fn few_incompressible_blocks_are_tried_and_compression_resumes_after_them() {

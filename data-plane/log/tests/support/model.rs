@@ -159,7 +159,8 @@ impl Model {
             Op::Purge { group, count } => {
                 let g = self.group(group);
                 let mut state = self.now(g);
-                let Some(upto) = state.entries.values().map(|entry| entry.id).take(count as usize).last()
+                let Some(upto) =
+                    state.entries.values().map(|entry| entry.id).take(count as usize).next_back()
                 else {
                     return Ok(());
                 };

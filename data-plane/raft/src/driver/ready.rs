@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use undb_types::ShardId;
 
 /// There is room for the usual tasks of a leader: one for its own sync, and one for each follower's answer.
-pub(super) type Tasks = SmallVec<[Work; 3]>;
+pub(super) type Tasks = SmallVec<Work, 3>;
 
 /// Shards take their turns in the order in which their first tasks became ready. The tasks of a shard keep their order.
 #[derive(Default)]
@@ -32,7 +32,7 @@ impl Ready {
 
     /// Returns tasks that were taken but not run. They precede those that have become ready since.
     pub fn put_back(&mut self, shard: ShardId, tasks: impl IntoIterator<Item = Work>) {
-        self.tasks_of(shard).insert_many(0, tasks);
+        self.tasks_of(shard).splice(..0, tasks);
     }
 
     /// Takes all tasks of the shard that has waited longest.

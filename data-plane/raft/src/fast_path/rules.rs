@@ -47,7 +47,7 @@ impl Positions {
 
     /// Commits what a majority has synced. `matched` has the synced index of each other voter, if it is known.
     pub fn commit_by_majority(&mut self, matched: impl Iterator<Item = Option<u64>>) {
-        let mut synced: SmallVec<[Option<u64>; 5]> = matched.chain([Some(self.durable)]).collect();
+        let mut synced: SmallVec<Option<u64>, 5> = matched.chain([Some(self.durable)]).collect();
         synced.sort_unstable();
         let of_majority = synced[(synced.len() - 1) / 2];
         self.learn_commit(of_majority.unwrap_or(0));

@@ -306,7 +306,7 @@ impl Memory {
     ) -> Option<Instant> {
         let time = |replica: &u64| if *replica == self.replica { Some(now) } else { time(*replica) };
         let of_half = |voters: &BTreeSet<u64>| {
-            let mut times: SmallVec<[Instant; 5]> = voters.iter().filter_map(time).collect();
+            let mut times: SmallVec<Instant, 5> = voters.iter().filter_map(time).collect();
             times.sort_unstable();
             times.iter().rev().nth(voters.len() / 2).copied()
         };

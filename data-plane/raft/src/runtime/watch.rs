@@ -48,7 +48,7 @@ struct Channel<T> {
 struct Waiting {
     ids_given: u64,
     /// There is room for the replication tasks of two followers.
-    wakers: SmallVec<[(u64, Waker); 2]>,
+    wakers: SmallVec<(u64, Waker), 2>,
 }
 
 impl watch::Watch for Watch {

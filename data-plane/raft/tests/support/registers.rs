@@ -19,7 +19,7 @@ pub enum Op {
 
 impl Op {
     pub fn encode(&self) -> Bytes {
-        postcard::to_allocvec(self).expect("encodes").into()
+        postcard::to_vec(self).expect("encodes").into()
     }
 }
 
@@ -101,7 +101,7 @@ impl Machine for Registers {
     fn snapshot(&self) -> io::Result<Box<dyn SnapshotSource>> {
         self.flush();
         let state = self.disk.0.lock().clone();
-        let bytes: Bytes = postcard::to_allocvec(&state).map_err(io::Error::other)?.into();
+        let bytes: Bytes = postcard::to_vec(&state).map_err(io::Error::other)?.into();
         let (membership, background_modes) = (state.membership.into(), self.background_modes.clone());
         Ok(Box::new(Source { log_id: state.applied, membership, rest: bytes, background_modes }))
     }

@@ -87,7 +87,7 @@ impl DiskGate {
         let cost = bytes.saturating_mul(COST_FACTOR);
         let room = self.room.load(Ordering::Relaxed);
         let fits = |since: u64| since.checked_add(cost).filter(|sum| *sum <= room);
-        match self.since.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fits) {
+        match self.since.try_update(Ordering::Relaxed, Ordering::Relaxed, fits) {
             Ok(_) => Admission::Let,
             // Nothing was let in since the measurement: it does not fit, whatever is measured next.
             Err(0) => {

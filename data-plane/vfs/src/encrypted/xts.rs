@@ -5,7 +5,7 @@
 //!
 //! A block of zeros on the disk was never written, and reads as zeros: by them the log knows that nothing was cut off.
 
-use aes::cipher::{BlockDecrypt, BlockEncrypt, KeyInit};
+use aes::cipher::{BlockCipherDecrypt, BlockCipherEncrypt, KeyInit};
 use aes::{Aes256, Block};
 
 /// Bytes that are encrypted together.

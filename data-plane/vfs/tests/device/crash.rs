@@ -1,6 +1,6 @@
 //! The power fails at every operation of the device, from its format on, and again while it is opened.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::*;
 
@@ -23,7 +23,7 @@ fn synced<T>(states: &mut Vec<T>) {
 
 impl Model {
     /// The model changes first: what a crash interrupts may have happened.
-    fn step(&mut self, fs: &DeviceFs, rng: &mut impl Rng) -> io::Result<()> {
+    fn step(&mut self, fs: &DeviceFs, rng: &mut impl RngExt) -> io::Result<()> {
         // Long, so that batches of the journal take several blocks.
         let [name, other] = [(); 2].map(|()| rng.random_range(0..4).to_string().repeat(1500));
         let Some(&id) = self.names.last().and_then(|names| names.get(Path::new(&name))) else {

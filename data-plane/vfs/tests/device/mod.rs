@@ -10,7 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use undb_vfs::{DeviceAccess, DeviceFs, DeviceOptions, File, Fs, OpenHow, SimFs, read_file};
 
 const BLOCK: u64 = 4096;

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use rand::Rng;
+use rand::RngExt;
 use undb_vfs::{OsFs, OsOptions, PageCache};
 
 use super::*;

@@ -159,7 +159,7 @@ impl Load {
             let tally = Arc::new(Mutex::new(Tally::default()));
             tallies.push(tally.clone());
             writers.spawn(async move {
-                for round in 0_u64.. {
+                for round in 0..u64::MAX {
                     match way.write(&format!("load:{number}:{}", round % 100)).await {
                         Ok(()) => tally.lock().written += 1,
                         Err(why) => {

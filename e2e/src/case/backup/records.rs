@@ -5,7 +5,7 @@ use crate::harness::HarnessError;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use rand::rngs::SmallRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use undb_sdk::{Expiry, Key, Mutation, PutOptions, Record, ScanOptions, Table};

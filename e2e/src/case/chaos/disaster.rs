@@ -6,7 +6,7 @@ use super::world::{DATA, World};
 use super::{Result, ensure, eventually};
 use crate::harness::{HarnessError, Process};
 use futures::future::try_join_all;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use std::time::{Duration, Instant};

@@ -2,7 +2,7 @@
 
 use super::plan::{Plan, SITE_NAMES, name, rng_for};
 use crate::harness::Env;
-use rand::Rng;
+use rand::RngExt;
 
 const VARIABLE: &str = "UNDB_FAST_PATH";
 

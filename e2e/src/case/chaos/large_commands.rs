@@ -10,7 +10,7 @@ use super::{Result, ensure, eventually, now_ms};
 use crate::case::{Failure, ask_until, redis_parts};
 use crate::harness::{HarnessError, REDIS_TYPES, RedisClient, RedisValue, wait_for_table};
 use futures::future::{join_all, try_join_all};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use serde_json::json;
 use std::cell::Cell;

@@ -9,7 +9,7 @@ use super::{Options, fast_path, large_commands};
 use clap::ValueEnum;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::fmt;
 use std::time::Duration;
 

@@ -10,7 +10,7 @@ use super::{Options, Result, check, ensure, eventually, fault, play, start_trans
 use crate::case::{Failure, Run};
 use crate::harness::LockLifetime;
 use futures::FutureExt;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::SliceRandom;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;

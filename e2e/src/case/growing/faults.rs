@@ -8,7 +8,7 @@ use crate::case::kill9::Witnesses;
 use crate::case::moving::objects;
 use crate::case::{Failure, Run, say};
 use crate::harness::{Cluster, Network, Role, Shape, hash_table};
-use rand::Rng;
+use rand::RngExt;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Instant;

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
-use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, crypto};
+use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore};
 
 /// A process of this case has room for 128 strangers. Few at a time, because a debug build computes handshakes slowly.
 const FEW: Size = Size { each_port: 160, abreast: 16, stay: Duration::from_millis(500) };
@@ -85,7 +85,7 @@ impl Stranger {
     fn new(ca: &str) -> Result<Self, Box<dyn Error>> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(ca.as_bytes())?)?;
-        let config = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
+        let config = ClientConfig::builder_with_provider(Arc::new(undb_runtime::tls::provider()))
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_no_client_auth();

@@ -116,7 +116,7 @@ async fn again<F>(seen: Arc<Mutex<Seen>>, way: Way, mut ask: impl FnMut(u64) -> 
 where
     F: Future<Output = Result<(), String>>,
 {
-    for n in 0.. {
+    for n in 0..u64::MAX {
         let asked = Instant::now();
         let answer = tokio::time::timeout(SERVED_WITHIN, ask(n)).await;
         seen.lock().note(way, asked.elapsed(), answer.unwrap_or_else(|_| Err("no answer in time".into())));

@@ -30,7 +30,7 @@ impl Load {
         for writer in 0..WRITERS {
             let (table, acknowledged) = (table.clone(), acknowledged.clone());
             writers.spawn(async move {
-                for number in 0_u64.. {
+                for number in 0..u64::MAX {
                     let key = format!("{writer}-{number}");
                     if table.put(key.clone(), value(&key)).await.is_ok() {
                         acknowledged.lock().push(key);

@@ -3,7 +3,7 @@
 use super::{CASE, Shared};
 use crate::case::{ASLEEP_AFTER, Failure, say};
 use crate::harness::{Cluster, Process};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
 use std::collections::BTreeMap;

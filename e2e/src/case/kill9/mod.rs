@@ -17,7 +17,7 @@ pub(super) mod value;
 use super::{Failure, Run, say};
 use crate::harness::{Cluster, HarnessError, Shape, hash_table, wait_for_table};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use registers::Pace;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -5,7 +5,7 @@ use super::{Shared, pause};
 use crate::case::{Failure, say};
 use crate::harness::HarnessError;
 use crate::linear::{Action, Operation, Register, Verdict, check};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -5,7 +5,7 @@ use super::value::{decode, encode};
 use super::{Shared, pause};
 use crate::case::{Failure, say};
 use crate::harness::HarnessError;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::collections::BTreeMap;
 use std::sync::Arc;

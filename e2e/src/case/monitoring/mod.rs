@@ -14,7 +14,7 @@ mod prometheus;
 use super::{Failure, Run, ask_until, say};
 use crate::harness::{Cluster, HarnessError, Process, Role, Shape, Speaks, hash_table, unused_address};
 use prometheus::{Prometheus, Target};
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use std::time::{Duration, Instant};
 use undb_proto::v1::{self, DisruptionKind, DisruptionPhase, ErrorCode};
 use undb_sdk::{Admin, Options, Table};

@@ -6,7 +6,7 @@ use crate::load::histogram::Histogram;
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use undb_sdk::Table;

@@ -5,7 +5,7 @@ use super::script::{self, Command, words};
 use super::templates::{Generator, KEYS};
 use super::{Failure, Pair, Run, SHOWN_MAX, Tally};
 use crate::harness::HarnessError;
-use rand::Rng;
+use rand::RngExt;
 use std::time::Instant;
 
 const ROUNDS_BETWEEN_STATES: usize = 150;

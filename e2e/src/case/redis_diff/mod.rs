@@ -13,7 +13,7 @@ use super::{Failure, Run, say};
 use crate::harness::{Dev, HarnessError, Process, Ready, unused_address, wait_for_table};
 use compare::{difference, known};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use resp::{Connection, Reply};
 use script::{Command, KEYS, shown};
 use std::collections::BTreeMap;

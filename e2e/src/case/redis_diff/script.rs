@@ -1,6 +1,6 @@
 //! Random commands over few keys, so that they meet: right ones, wrong ones, and on keys of the wrong type.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use std::time::Duration;

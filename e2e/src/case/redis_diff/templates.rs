@@ -7,7 +7,7 @@
 use super::script::{self, Command, words};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// The keys that templates use, by type. They have no hash tag.
 pub(super) const KEYS: [&str; 16] = [

@@ -8,7 +8,7 @@ use crate::case::{Failure, Run};
 use crate::harness::{Cluster, Dev, HarnessError, Process, Shape, apply, binary, unused_address};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::json;
 use std::time::{Duration, Instant};
 use tokio::process::Command;

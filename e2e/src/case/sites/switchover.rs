@@ -4,7 +4,7 @@ use super::{CASE, NAMES, STORES, World};
 use crate::case::kill9::Witnesses;
 use crate::case::{Failure, say};
 use crate::harness::Process;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use serde_json::{Value, json};

@@ -16,7 +16,7 @@ use disks::{Disks, MIB};
 use futures::TryStreamExt;
 use futures::future::try_join_all;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -9,7 +9,7 @@ use crate::k8s::objects::STORES;
 use crate::k8s::stage::{CHART, OPERATOR};
 use crate::k8s::{LoadPod, Machines, Stage, state};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

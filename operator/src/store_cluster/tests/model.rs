@@ -3,7 +3,7 @@
 use super::drive::{pass, running, settle};
 use super::sim::{BAD, Sim, World_};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// What a person, a machine or the control plane does meanwhile.
 fn happen(world: &mut World_, rng: &mut StdRng) {

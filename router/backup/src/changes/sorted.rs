@@ -250,7 +250,7 @@ pub(crate) fn sorted_of(values: impl IntoIterator<Item = (Bytes, Option<Bytes>)>
 mod tests {
     use super::*;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     #[test]
     fn a_merge_equals_applying_the_changes_in_order() {

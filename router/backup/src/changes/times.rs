@@ -228,6 +228,7 @@ pub(super) fn unreachable_time(table: &str, time_ms: u64, times: &[Times], advic
 }
 
 #[cfg(test)]
+#[expect(clippy::single_range_in_vec_init, reason = "the results are lists of ranges")]
 mod tests {
     use super::*;
 

@@ -132,7 +132,7 @@ mod tests {
     use bytes::Bytes;
     use object_store::memory::InMemory;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use std::collections::BTreeMap;
     use std::sync::Arc;
 

@@ -30,7 +30,7 @@ pub async fn connect(address: &str, files: &TlsFiles) -> Option<TlsStream<TcpStr
 }
 
 fn connector(files: &TlsFiles) -> Option<TlsConnector> {
-    let provider = Arc::new(crypto::ring::default_provider());
+    let provider = Arc::new(undb_runtime::tls::provider());
     let algorithms = provider.signature_verification_algorithms;
     let verifier = PinnedCertificates { certificates: certificates(&files.ca_file)?, algorithms };
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().ok()?;

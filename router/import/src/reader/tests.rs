@@ -3,7 +3,7 @@
 use super::json::Objects;
 use super::*;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::io::{Cursor, Read};
 
 const ROW_BYTES_MAX: usize = 1 << 20;

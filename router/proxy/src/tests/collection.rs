@@ -25,7 +25,7 @@ use crate::tests::Client;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use undb_sdk::{Batch, Key, Mutation, PutOptions};

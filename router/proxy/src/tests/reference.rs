@@ -10,7 +10,7 @@ use crate::resp::{Protocol, Reply};
 use bytes::{Bytes, BytesMut};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use redis::Value;
 use redis_server::{RedisServer, content, keys_of_every_type};
 use std::sync::Arc;

@@ -158,7 +158,7 @@ fn pairs(args: &[Bytes], name: &str) -> Result<Vec<(Bytes, Option<Bytes>)>, Fail
     if !args.len().is_multiple_of(2) {
         return Err(Failure::new(format!("ERR wrong number of arguments for '{name}' command")));
     }
-    Ok(args[2..].chunks_exact(2).map(|pair| (pair[0].clone(), Some(pair[1].clone()))).collect())
+    Ok(args[2..].as_chunks::<2>().0.iter().map(|pair| (pair[0].clone(), Some(pair[1].clone()))).collect())
 }
 
 /// Sets fields, removes those without a value, and returns how many have come or gone. If one commit cannot hold them,

@@ -216,7 +216,7 @@ fn pairs<'a>(args: &'a [Bytes], name: &str) -> Result<impl Iterator<Item = (&'a 
     }
     // The last of two values of one key wins, also when they are written side by side.
     let mut seen = std::collections::HashSet::new();
-    let mut kept: Vec<_> = args[1..].chunks_exact(2).rev().filter(|p| seen.insert(&p[0])).collect();
+    let mut kept: Vec<_> = args[1..].as_chunks::<2>().0.iter().rev().filter(|p| seen.insert(&p[0])).collect();
     kept.reverse();
     Ok(kept.into_iter().map(|pair| (&pair[0], &pair[1])))
 }

@@ -135,7 +135,7 @@ impl Context {
         // A stale read could get the top record and its pages from different times.
         let current = self.clone().reading(Some(Consistency::Linearizable));
         let (source, mut contender) = (PageSource::new(&current), Contender::reader());
-        let mut known = Some(record).filter(|_| !self.is_stale && !self.is_staged());
+        let mut known = (!self.is_stale && !self.is_staged()).then_some(record);
         loop {
             let staged = self
                 .staged

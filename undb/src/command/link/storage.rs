@@ -115,11 +115,11 @@ fn create_copy() -> Outcome<(PathBuf, File)> {
 /// Opens a file for appending, and ends a line that a crash has cut off.
 fn open_for_append(path: &Path) -> io::Result<File> {
     let mut file = File::options().create(true).read(true).append(true).mode(0o600).open(path)?;
-    let mut last = [b'\n'];
+    let mut last = *b"\n";
     if let Some(at) = file.metadata()?.len().checked_sub(1) {
         file.read_exact_at(&mut last, at)?;
     }
-    if last != [b'\n'] {
+    if last != *b"\n" {
         file.write_all(b"\n")?;
     }
     // The name must survive a power failure too.

@@ -132,7 +132,7 @@ impl Storage {
         let keys: Vec<Key> =
             subjects.iter().flat_map(|subject| [key(subject, fine), key(subject, coarse)]).collect();
         let (records, mut puts) = (self.get(keys).await?, Vec::new());
-        for (subject, records) in subjects.iter().zip(records.chunks_exact(2)) {
+        for (subject, records) in subjects.iter().zip(records.as_chunks::<2>().0) {
             let open = |record, tier: Tier| reopen(record, tier, format::decode_points, GAP);
             let (Some(mut points), Some(mut hours)) = (open(&records[0], fine), open(&records[1], coarse))
             else {

@@ -117,7 +117,7 @@ fn world(seed: u64, broken: Broken) -> Model {
         let width = width.min(if count < 5 { 3 } else { 5 });
         let min_available = random.random_range(0..=width as u32);
         let placements: Vec<Vec<u64>> = (0..random.random_range(1..=3))
-            .map(|_| all.choose_multiple(&mut random, width).copied().collect())
+            .map(|_| all.sample(&mut random, width).copied().collect())
             .collect();
         table(&mut state, name, min_available, &placements);
     }
@@ -331,7 +331,7 @@ impl Model {
             return;
         }
         let count = self.random.random_range(1..=2).min(config.voters.len());
-        let chosen: Vec<u64> = free.choose_multiple(&mut self.random, count).copied().collect();
+        let chosen: Vec<u64> = free.sample(&mut self.random, count).copied().collect();
         for store_id in chosen {
             let learner =
                 v1::Replica { replica_id: self.next_replica, store_id, role: v1::Role::Learner as i32 };
@@ -356,7 +356,7 @@ impl Model {
                 return;
             }
             let mut incoming = config.voters.clone();
-            for leaving in config.voters.iter().copied().choose_multiple(&mut self.random, ids.len()) {
+            for leaving in config.voters.iter().copied().sample(&mut self.random, ids.len()) {
                 incoming.remove(&leaving);
             }
             incoming.extend(ids);
@@ -476,7 +476,7 @@ impl Model {
         let kind = *kinds.choose(&mut self.random).expect("some");
         let ids: Vec<u64> = self.state.stores().map(|s| s.store_id).collect();
         let count = *[1, 1, 1, 2].choose(&mut self.random).expect("some");
-        let stores = ids.choose_multiple(&mut self.random, count).copied().collect();
+        let stores = ids.sample(&mut self.random, count).copied().collect();
         let question = Question { kind, stores, step: Step::Acquire };
         let Decision::Granted(decision) = self.judge(decider, &question) else { return None };
         Some(acquire(&question, &format!("{decider}.{}", self.tick), decision))

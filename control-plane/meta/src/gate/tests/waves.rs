@@ -48,8 +48,7 @@ fn a_store_that_cannot_restart_even_alone_is_named_and_in_no_wave() {
 fn where_each_machine_is_a_zone_the_gate_grants_every_wave_and_none_with_a_later_store_added() {
     let (mut state, mut random) = (cluster(30), StdRng::seed_from_u64(1));
     let all: Vec<u64> = (1..=30).collect();
-    let placements: Vec<Vec<u64>> =
-        (0..40).map(|_| all.choose_multiple(&mut random, 3).copied().collect()).collect();
+    let placements: Vec<Vec<u64>> = (0..40).map(|_| all.sample(&mut random, 3).copied().collect()).collect();
     let mut seen = Observations::new(0);
     for (shard, stores) in table(&mut state, "t", 2, &placements).into_iter().zip(&placements) {
         for at_ms in [500, 900] {

@@ -55,7 +55,7 @@ impl Engine {
             self.relocate(state, &victims, now_ms, report)?;
             // The next job may come before the next measurement.
             let less = |free: u64| Some(free.saturating_sub(moved));
-            let _before = self.free_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+            let _before = self.free_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, less);
         } else if dying().any(|f| !f.is_dead()) {
             self.shared.flush()?;
         }

@@ -157,7 +157,7 @@ impl World {
         }
         let outcome = self.apply(key, command);
         self.delay().await;
-        Some(outcome).filter(|_| !self.fails())
+        (!self.fails()).then_some(outcome)
     }
 }
 

@@ -24,7 +24,7 @@ pub use undb_index::Pair;
 const SYSTEM_BYTES_MAX: u64 = 256 << 10;
 
 /// On the stack, unless it is long.
-type IndexKey = smallvec::SmallVec<[u8; 128]>;
+type IndexKey = smallvec::SmallVec<u8, 128>;
 
 /// Changes of a content on their way into the index.
 #[derive(Default)]
@@ -411,7 +411,7 @@ impl Content {
         let prefix = share
             .map_or(Some(&self.prefix[..]), |share| share.range.contains(key).then(|| share.prefix()))?;
         let mut whole = IndexKey::new();
-        [prefix, &USER_PREFIX, key].iter().for_each(|part| whole.extend_from_slice(part));
+        [prefix, &USER_PREFIX, key].iter().for_each(|part| whole.extend_from_slice_copy(part));
         Some(whole)
     }
 

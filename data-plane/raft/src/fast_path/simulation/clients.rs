@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::task::JoinHandle;

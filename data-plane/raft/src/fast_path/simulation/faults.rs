@@ -6,7 +6,7 @@ use super::network::{Condition, Route};
 use super::{SECOND, Step};
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use undb_types::ShardId;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

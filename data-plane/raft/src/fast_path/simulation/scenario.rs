@@ -9,7 +9,7 @@ use super::{Coverage, SECOND, STEP, Step};
 use crate::{FastPath, Timing};
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeSet;
 use undb_types::ShardId;
 

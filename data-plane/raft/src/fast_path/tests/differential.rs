@@ -8,7 +8,7 @@ use futures::future::join_all;
 use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 type Request = AppendEntriesRequest<Kinds>;
 

@@ -3,7 +3,7 @@
 use super::harness::LEADER;
 use crate::fast_path::rules::Positions;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 #[test]
 fn a_leader_commits_exactly_what_a_majority_has_synced() {

@@ -10,7 +10,7 @@ use crate::kinds::LeaderId;
 use crate::lease::read_lease;
 use crate::pulse::{Ack, Memory};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;

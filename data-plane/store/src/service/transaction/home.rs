@@ -420,7 +420,7 @@ impl Commit {
             Err(error) => return Event::Decide(Response::Refused, Some(Failure::Error(error))),
         };
         // An attempt that has prepared its parts has been admitted, and refusing it now would waste that work.
-        let writes = Some(&self.writes).filter(|_| is_whole);
+        let writes = is_whole.then_some(&self.writes);
         let own = &self.request.parts[0];
         let overdraws = only_overdraws(&own.mutations);
         match propose_part(&self.open, command, writes, overdraws, self.after_ms, self.deadline).await {

@@ -8,7 +8,7 @@ use crate::case::chaos::world::{GRAPH, LEDGER, World};
 use crate::case::chaos::{POLL, Result, check, ensure, eventually, now_ms};
 use crate::harness::HarnessError;
 use futures::future::try_join_all;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::fs::File;
 use std::time::Duration;

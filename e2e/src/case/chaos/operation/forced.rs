@@ -11,7 +11,7 @@ use crate::case::chaos::workload::{Atomicity, Period, Subject};
 use crate::case::chaos::world::{DATA, GRAPH, LEDGER, World};
 use crate::case::chaos::{Result, check, ensure, eventually, now_ms};
 use futures::future::try_join_all;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use std::collections::BTreeMap;

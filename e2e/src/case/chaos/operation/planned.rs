@@ -6,7 +6,7 @@ use crate::case::chaos::world::{DATA, LEDGER, World};
 use crate::case::chaos::{Result, eventually};
 use crate::case::growing::is_at_rest;
 use crate::harness::binary;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use serde_json::Value;

@@ -6,7 +6,7 @@ use crate::case::chaos::site::{EXIT_NOT_FOUND, SPARE_STORE_CLUSTER, STORE_CLUSTE
 use crate::case::chaos::world::World;
 use crate::case::chaos::{Result, ensure, eventually};
 use futures::future::try_join_all;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use serde_json::json;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use super::client::{CallError, Client, Reply, require};
 use super::timeline::{Timeline, Value};
 use super::{State, Subject};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use redis::{cmd, pipe};
 

@@ -10,7 +10,7 @@ use super::{State, Subject};
 use crate::case::chaos::plan::Plan;
 use crate::case::chaos::world::GRAPH;
 use boltr::BoltValue;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 const OPENING_BALANCE: u64 = 1_000_000;

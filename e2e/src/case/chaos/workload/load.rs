@@ -9,7 +9,7 @@ use crate::case::chaos::world::{LEDGER, World};
 use crate::case::chaos::{POLL, Result, eventually};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use rand::Rng;
+use rand::RngExt;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::Path;

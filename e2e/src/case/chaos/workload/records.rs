@@ -6,7 +6,7 @@ use super::{State, Subject};
 use crate::case::chaos::now_ms;
 use crate::case::chaos::plan::Plan;
 use crate::case::kill9::value::{decode, encode};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::time::Duration;
 use undb_sdk::{Batch, Expiry, Key, Mutation, PutOptions, Record};

@@ -9,7 +9,7 @@ use crate::case::kill9::value::encode;
 use crate::linear::{Action, Operation, Register, Verdict, check};
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::cell::{Cell, RefCell};
 use undb_sdk::Expect;

@@ -5,7 +5,7 @@ use super::collections::{element, element_id};
 use super::timeline::{Timeline, Value};
 use super::{State, Subject};
 use crate::case::chaos::plan::{Layout, Plan};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use redis::{cmd, pipe};
 

@@ -5,7 +5,7 @@ use super::timeline::{Timeline, Value};
 use super::{State, Subject};
 use crate::case::chaos::plan::Plan;
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use undb_rows::Value::{Int, Null};
 use undb_rows::{Aggregate, Selection, SortField, Top, Wanted, decode_fields, encode_fields};

@@ -8,7 +8,7 @@ use super::{Atomicity, Model, Period, State, abridged};
 use crate::case::chaos::now_ms;
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

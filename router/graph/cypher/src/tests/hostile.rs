@@ -4,7 +4,7 @@ use std::task::{Context, Waker};
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use undb_graph_model::{self as model, Limit, Transaction};
 
 use super::Watched;
@@ -205,7 +205,7 @@ fn no_jumble_of_clauses_panics() {
     let mut answered = 0;
     for seed in 0..1000 {
         let rng = &mut StdRng::seed_from_u64(seed);
-        let middle: Vec<&str> = clauses.choose_multiple(rng, 3).copied().collect();
+        let middle: Vec<&str> = clauses.sample(rng, 3).copied().collect();
         let mut text: Vec<char> = format!("{} {} RETURN *", clauses[0], middle.join(" ")).chars().collect();
         if rng.random_bool(0.3) {
             text.remove(rng.random_range(0..text.len()));

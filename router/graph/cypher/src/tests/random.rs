@@ -2,7 +2,7 @@
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::{Call, Watched};
 
@@ -195,7 +195,7 @@ fn far_ends_are_the_distinct_ends_of_all_paths() {
     let mut uses = 0;
     for seed in 0..400 {
         let rng = &mut StdRng::seed_from_u64(seed);
-        let [mut graph, mut plain] = [(); 2].map(|()| world(&mut rng.clone()).1);
+        let [mut graph, mut plain] = [(); 2].map(|()| world(&mut StdRng::seed_from_u64(seed)).1);
         let change = "MATCH (x)-[r {n: 0}]->(y) DELETE r CREATE (y)-[:T {k: 1}]->(x) WITH 1 AS one ";
         let mut query = if rng.random_bool(0.2) { change.to_owned() } else { String::new() };
         query +=
@@ -305,7 +305,7 @@ fn merge_of_a_batch_does_what_merge_of_one_row_after_the_other_does() {
     ];
     for (seed, merge) in (0..60).zip(merges.iter().cycle()) {
         let rng = &mut StdRng::seed_from_u64(seed);
-        let [mut at_once, mut in_turn] = [(); 2].map(|()| world(&mut rng.clone()).1);
+        let [mut at_once, mut in_turn] = [(); 2].map(|()| world(&mut StdRng::seed_from_u64(seed)).1);
         let pairs: Vec<[u8; 2]> = (0..12).map(|_| [0; 2].map(|_| rng.random_range(0..4))).collect();
         let query = |pairs: &[[u8; 2]]| {
             format!("UNWIND {pairs:?} AS it WITH it[0] AS x, it[1] AS y {merge} RETURN x, y")

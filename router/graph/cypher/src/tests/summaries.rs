@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use futures::executor::block_on;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use undb_graph_model::{
     self as model, Aggregate, Graph, Lookup, MemoryGraph, Name, Properties, Recorder, Top,
 };
@@ -111,9 +111,9 @@ fn summaries_from_the_graph_equal_those_of_the_executor() {
         [("one".into(), 1.into()), ("list".into(), list), ("nothing".into(), Value::Null)].into();
     let cases = starts.iter().flat_map(|start| ends.iter().map(move |end| (start, end)));
     for (seed, ((start, start_fits), (end, end_fits))) in (0..).zip(cases.clone().chain(cases)) {
-        let (query, rng) = (format!("{start} {end}"), StdRng::seed_from_u64(seed));
-        let mut graph = events(&mut rng.clone());
-        let mut plain = Watched { summarises: false, ..events(&mut rng.clone()) };
+        let query = format!("{start} {end}");
+        let mut graph = events(&mut StdRng::seed_from_u64(seed));
+        let mut plain = Watched { summarises: false, ..events(&mut StdRng::seed_from_u64(seed)) };
         let [found, expected] =
             [&mut graph, &mut plain].map(|it| it.run_with(&query, &parameters).expect(&query));
         assert_eq!(format!("{found:?}"), format!("{expected:?}"), "seed {seed}: {query}");

@@ -41,7 +41,7 @@ pub(crate) fn append(intent: Bytes, vertices: &BTreeMap<VertexId, VertexChange>)
             }
             VertexChange::Delete => Change::Delete,
         };
-        value = postcard::to_extend(&(home(id), change), value).expect("a vector takes any length");
+        postcard::to_extend(&(home(id), change), &mut value).expect("a vector takes any length");
         if value.len() > INTENT_BYTES_MAX {
             return Ok(intent);
         }

@@ -67,15 +67,15 @@ pub enum IndexState {
 impl Catalog {
     pub fn encode(&self) -> Bytes {
         let unique: Vec<u32> = self.indexes.iter().filter(|it| it.is_unique).map(|it| it.id).collect();
-        let value = if self.protocol != Protocol::Intents {
+        let (format, body) = if self.protocol != Protocol::Intents {
             let is_settled = self.protocol == Protocol::Transactions;
-            postcard::to_extend(&(self, unique, is_settled), [MAGIC, &[FORMAT_TRANSACTIONS][..]].concat())
+            (FORMAT_TRANSACTIONS, postcard::to_vec(&(self, unique, is_settled)))
         } else if unique.is_empty() {
-            postcard::to_extend(self, [MAGIC, &[FORMAT][..]].concat())
+            (FORMAT, postcard::to_vec(self))
         } else {
-            postcard::to_extend(&(self, unique), [MAGIC, &[FORMAT_UNIQUE][..]].concat())
+            (FORMAT_UNIQUE, postcard::to_vec(&(self, unique)))
         };
-        value.expect("a vector takes any length").into()
+        [MAGIC, &[format], &body.expect("a vector takes any length")].concat().into()
     }
 
     fn with_unique(mut self, unique: &[u32]) -> Self {

@@ -86,7 +86,7 @@ impl IntentId {
 
 impl Intent {
     pub fn encode(&self) -> Bytes {
-        postcard::to_stdvec(self).expect("a vector takes any length").into()
+        postcard::to_vec(self).expect("a vector takes any length").into()
     }
 
     pub fn decode(value: &[u8]) -> Result<Self> {

@@ -114,7 +114,7 @@ impl Memory {
 
     pub fn take(&self, bytes: u64) -> Result<()> {
         let fits = |held: u64| (bytes <= self.room(held)).then(|| held + bytes);
-        if self.pool.bytes.fetch_update(Relaxed, Relaxed, fits).is_err() {
+        if self.pool.bytes.try_update(Relaxed, Relaxed, fits).is_err() {
             metrics::counter!("undb_graph_memory_refusals_total").increment(1);
             let whose = if self.tenant_bytes.is_some() {
                 "this tenant need more than their share of"

@@ -63,7 +63,7 @@ impl Default for Scripts {
 
 impl Scripts {
     pub(super) fn new(limits: Limits) -> Self {
-        let cache = Cache::with_weighter(1024, CACHE_BYTES_MAX, SourceBytes);
+        let cache = Cache::with_weighter(CACHE_BYTES_MAX, SourceBytes);
         Self {
             pool: Pool::new(limits),
             clock: Clock::default(),

@@ -15,7 +15,7 @@ impl Model {
                 self.migrations.remove(&table.table_id);
             } else if self.chance(1) {
                 let stores = self.state.stores().map(|s| s.store_id);
-                let to = stores.choose_multiple(&mut self.random, table.replication as usize);
+                let to = stores.sample(&mut self.random, table.replication as usize);
                 self.migrations.insert(table.table_id, to.into_iter().collect());
                 let min_available = self.random.random_range(0..=table.replication);
                 let (expected_revision, table) =

@@ -45,7 +45,7 @@ impl Model {
             self.deciders[decider].cut.metadata_until = until;
         } else if self.chance(2) {
             let count = self.random.random_range(1..=3);
-            let stores = self.state.stores().map(|s| s.store_id).choose_multiple(&mut self.random, count);
+            let stores = self.state.stores().map(|s| s.store_id).sample(&mut self.random, count);
             let cut = &mut self.deciders[decider].cut;
             (cut.stores, cut.stores_until) = (stores.into_iter().collect(), until);
         }

@@ -1,6 +1,6 @@
 //! What the transactions do, whichever interface runs them, and the invariants that they keep.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use serde::Serialize;
@@ -61,7 +61,7 @@ impl Intent {
         match kind {
             0..2 => Self::Audit { scans: kind == 0 },
             2..6 => {
-                let accounts: Vec<Name> = ACCOUNTS.choose_multiple(rng, 2).copied().collect();
+                let accounts: Vec<Name> = ACCOUNTS.sample(rng, 2).copied().collect();
                 Self::Transfer { from: accounts[0], to: accounts[1], amount: number, is_blind: kind == 2 }
             }
             6..8 => Self::Leave { doctor: DOCTORS[rng.random_range(0..DOCTORS.len())], token: number },

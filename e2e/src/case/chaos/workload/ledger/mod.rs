@@ -24,7 +24,7 @@ use futures::future::LocalBoxFuture;
 use history::{Call, Checker, History};
 use intent::{Effects, Intent, Values, all_keys, check_invariants};
 use interface::{INTERFACES, Interface, numbers};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

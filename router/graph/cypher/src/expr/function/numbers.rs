@@ -2,7 +2,7 @@
 
 use std::f64::consts;
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Flow, Function, Gives, INT, NUMBER, Run, Type, out_of_range};
 use crate::expr::Clock;

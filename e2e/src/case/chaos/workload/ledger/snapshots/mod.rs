@@ -21,7 +21,7 @@ use crate::harness::roles::{self, Addresses};
 use crate::harness::{Role, binary};
 use futures::FutureExt;
 use futures::future::try_join_all;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use serde_json::json;
 use std::cell::{Cell, RefCell};

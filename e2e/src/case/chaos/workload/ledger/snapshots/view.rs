@@ -10,7 +10,7 @@ use crate::case::chaos::world::LEDGER;
 use crate::case::sdks::processes::SdkProcess;
 use crate::harness::Ran;
 use futures::TryStreamExt;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
 use std::time::Duration;
