@@ -11,8 +11,12 @@ pub fn binary() -> Result<PathBuf> {
         return Ok(path.into());
     }
     let own = std::env::current_exe().map_err(HarnessError::io("finding this program"))?;
-    // Cargo puts test programs into `deps`, one level below the binaries.
-    let path = own.parent().filter(|dir| dir.ends_with("deps")).unwrap_or(&own).with_file_name("undb");
+    // Cargo puts test programs into `build/PACKAGE/HASH/out`, and `build` is beside the binaries.
+    let build = own
+        .ancestors()
+        .nth(4)
+        .filter(|dir| dir.ends_with("build") && own.with_file_name("").ends_with("out"));
+    let path = build.unwrap_or(&own).with_file_name("undb");
     if path.is_file() {
         return Ok(path);
     }
