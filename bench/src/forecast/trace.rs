@@ -297,7 +297,7 @@ fn delimiter(bytes: &[u8]) -> u8 {
     let is_used = |delimiter: &u8| {
         first_line.split(|byte| *byte == b'"').step_by(2).any(|part| part.contains(delimiter))
     };
-    [b'\t', b';'].into_iter().find(is_used).unwrap_or(b',')
+    b"\t;".iter().copied().find(is_used).unwrap_or(b',')
 }
 
 /// Spreadsheets separate fields with semicolons where numbers have a decimal comma.
