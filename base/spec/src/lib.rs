@@ -51,7 +51,7 @@ pub use link::{LinkMode, LinkPrimary, LinkProgress, LinkSite, PeerProgress, Tabl
 pub use manifest::{API_VERSION, Manifest, Metadata, Object, Parsed};
 pub use migration::{MigrationPhase, MigrationProgress, TableMigration, TableMigrationSpec, Window};
 pub use normalize::normalize_yaml;
-pub use parse::{parse_json, parse_stored, parse_yaml, read_yaml};
+pub use parse::{parse_json, parse_stored, parse_yaml};
 pub use planning::{StoreClusterPlanning, TablePlanning};
 pub use quantity::{ByteSize, QuantityError};
 pub use router_group::{RouterGroup, RouterGroupSpec, TenantLimits};

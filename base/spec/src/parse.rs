@@ -192,23 +192,13 @@ fn blank_lines(text: &str) -> usize {
     text.lines().take_while(|line| is_blank(line)).count()
 }
 
-/// Reads one YAML document that a user wrote.
-pub fn read_yaml<'de, T: Deserialize<'de>>(text: &'de str) -> Result<T, serde_yaml::Error> {
-    serde_yaml::from_str_with_options(text, yaml_options())
-}
-
-/// Every release has accepted quoted numbers and booleans, which templates produce, and tags on field names.
-fn yaml_options() -> serde_yaml::Options {
-    serde_yaml::options! { coerce_quoted_scalars: true, reject_tagged_field_names: false }
-}
-
 fn parse_document(document: &Document<'_>) -> Result<Vec<Parsed>, Vec<Problem>> {
-    let tree = read_yaml::<Tree>(document.text).map_err(|e| vec![problem(document, None, &e)])?;
+    let tree = serde_yaml::from_str::<Tree>(document.text).map_err(|e| vec![problem(document, None, &e)])?;
     let unreadable = |error: serde_yaml::Error| vec![problem(document, Some(&tree), &error)];
-    let head: Head = read_yaml(document.text).map_err(unreadable)?;
+    let head: Head = serde_yaml::from_str(document.text).map_err(unreadable)?;
     let is_list = head.kind.as_deref() == Some("List");
     let heads = match is_list {
-        true => read_yaml::<ListHead>(document.text).map_err(unreadable)?.items,
+        true => serde_yaml::from_str::<ListHead>(document.text).map_err(unreadable)?.items,
         false => vec![head],
     };
     let prefix = |index: usize| if is_list { format!("items[{index}]") } else { String::new() };
@@ -219,7 +209,7 @@ fn parse_document(document: &Document<'_>) -> Result<Vec<Parsed>, Vec<Problem>> 
     };
 
     // Unknown fields are reported before the types, which would only say that another field is missing.
-    let value = read_yaml::<Value>(document.text).unwrap_or_default();
+    let value = serde_yaml::from_str::<Value>(document.text).unwrap_or_default();
     let (mut kinds, mut problems) = (Vec::new(), Vec::new());
     for (index, head) in heads.iter().enumerate() {
         match kind_of(head) {
@@ -237,14 +227,10 @@ fn parse_document(document: &Document<'_>) -> Result<Vec<Parsed>, Vec<Problem>> 
         return Err(problems);
     }
 
-    let objects = serde_yaml::with_deserializer_from_str_with_options(
-        document.text,
-        yaml_options(),
-        |yaml| match kinds[..] {
-            [kind] if !is_list => Ok(vec![kind.deserialize(yaml)?]),
-            _ => yaml.deserialize_map(Items(&kinds)),
-        },
-    );
+    let objects = serde_yaml::with_deserializer_from_str(document.text, |yaml| match kinds[..] {
+        [kind] if !is_list => Ok(vec![kind.deserialize(yaml)?]),
+        _ => yaml.deserialize_map(Items(&kinds)),
+    });
     let mut parsed = Vec::new();
     for (index, object) in objects.map_err(unreadable)?.into_iter().enumerate() {
         let violations = object.violations().into_iter();

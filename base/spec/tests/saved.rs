@@ -31,7 +31,9 @@ fn byte_order_marks_directives_and_line_endings_change_nothing() {
 }
 
 #[test]
-fn numbers_may_be_quoted() {
+fn quoted_numbers_and_local_tags_keep_their_meaning() {
+    let split_at = |key: &str| objects(&with_spec(&format!("{{partitioning: {{splitKeys: [{key}]}}}}")));
+    assert_eq!(split_at("!binary aGk="), split_at("hi"));
     let plain = objects(&with_spec("{ttlSeconds: 60, replication: {factor: 3}}"));
     assert_eq!(objects(&with_spec("{ttlSeconds: \"60\", replication: {factor: '3'}}")), plain);
 }
