@@ -206,7 +206,7 @@ fn metadata_that_is_lost_without_a_trace_starts_no_empty_cluster() {
     cluster.roles.start("store");
     cluster.good(&["kv", "put", "ada", "1815"]);
 
-    cluster.restart_after("rm -r meta-1 sql*");
+    cluster.restart_after("rm -rf meta-1 sql*");
     cluster.says(&["status"], "the metadata is empty, but other processes have used this cluster");
     let refused = cluster.recover(&["--yes", "--reason", "lost"]);
     assert!(refused.code == 7 && refused.stderr.contains("begun_file"), "{}", refused.stderr);
@@ -232,7 +232,7 @@ fn empty_metadata_is_noticed_although_a_new_store_registers_first() {
 
     // The default table waits for a second store, so the empty metadata can still be discarded.
     cluster.restart_after(
-        "rm -r meta-1 sql*; sed s/expected.=.1/expected=2/ control.toml > x; mv x control.toml",
+        "rm -rf meta-1 sql*; sed s/expected.=.1/expected=2/ control.toml > x; mv x control.toml",
     );
     cluster.roles.start("store-2");
     let new_store = cluster.addresses["store-2"].clone();
@@ -243,7 +243,7 @@ fn empty_metadata_is_noticed_although_a_new_store_registers_first() {
     // With a table of its own it keeps serving, but is not healthy.
     ["store", "store-2"].into_iter().for_each(|name| cluster.roles.kill(name));
     cluster.restart_after(
-        "rm -r meta-1 store-2 sql*; sed s/expected=2/expected=1/ control.toml > x; mv x control.toml",
+        "rm -rf meta-1 store-2 sql*; sed s/expected=2/expected=1/ control.toml > x; mv x control.toml",
     );
     cluster.roles.start("store-2");
     cluster.good(&["kv", "put", "grace", "1906"]);
