@@ -109,7 +109,9 @@ fn a_bulk_import_beyond_the_quota_loads_nothing_and_one_with_another_ttl_is_not_
     }
 }
 
+/// In the gate, the store's `bulk::a_load_must_fit_the_quota_beside_what_the_other_shards_hold` checks this rule.
 #[tokio::test]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
 async fn loads_of_all_shards_at_once_keep_to_the_quota_of_a_table_that_is_new() {
     let spec =
         json!({"partitioning": {"type": "range", "splitKeys": ["b", "c"]}, "quota": {"bytes": "100k"}});

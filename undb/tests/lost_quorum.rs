@@ -25,7 +25,9 @@ fn expected(outcome: &str) -> Vec<(String, String)> {
         .into()
 }
 
+/// In the gate, the store's `recovery::` tests fence the lost majority, and `chaos` recovers a shard by force.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
 async fn shards_continue_from_the_last_store_and_the_lost_stores_are_fenced() {
     let [meta, control, router, access, stores @ ..] =
         [(); 9].map(|()| undb_runtime::listen::unused_address().expect("a free port").to_string());

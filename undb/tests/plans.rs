@@ -71,7 +71,9 @@ impl Cluster {
     }
 }
 
+/// In the gate, the tests of the planner and the operator run plans, and `moving.rs` moves a table.
 #[test]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
 fn a_plan_adds_stores_and_moves_a_table_with_exactly_the_approved_steps() {
     let dir = tempfile::tempdir().expect("temp dir");
     let runtime = tokio::runtime::Builder::new_multi_thread()

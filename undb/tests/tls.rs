@@ -170,7 +170,9 @@ impl Cluster {
     }
 }
 
+/// In the gate, the runtime's `tls::` tests check peers and replace certificates. `chaos` renews them under load.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
 async fn six_roles_with_tls_are_used_and_change_their_certificates() {
     let (old, new) = (ca(), ca());
     let mut cluster = Cluster::start(&old);

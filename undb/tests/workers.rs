@@ -202,7 +202,9 @@ async fn workers_share_the_tables_and_finish_the_work_of_those_that_are_killed()
     }
 }
 
+/// In the gate, the other tests of this file kill workers, and `moving.rs` moves a table.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
 async fn tables_of_two_workers_split_keep_to_quotas_and_move_also_when_one_is_killed_on_the_way() {
     // A copy for balance that is under way when a move begins gets the new engine, and is not compared.
     let mut cluster = Cluster::start(2, "share_default_stores = true\nbalance_moves_per_store_max = 0").await;

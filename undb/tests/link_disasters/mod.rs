@@ -212,7 +212,9 @@ async fn the_old_primary_of_an_active_link_never_merges_parts_of_a_value() {
     play(active::SCENARIOS, "").await;
 }
 
+/// In the gate, the link's `staging::` tests hold a catch-up back, and `chaos` fails over during one.
 #[tokio::test]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
 async fn a_failover_during_a_catch_up_keeps_the_last_consistent_state() {
     play(catch_up::HELD_BACK, "").await;
 }

@@ -73,7 +73,9 @@ async fn fail_over_after_a_relay(dir: &Path) -> Result<()> {
     Ok(())
 }
 
+/// In the gate, the link's `fork::` tests classify relayed writes. `chaos` checks every repair among three sites.
 #[tokio::test]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
 async fn a_write_that_a_third_site_may_have_relayed_is_not_called_lost() {
     let dir = tempfile::tempdir().expect("temp dir");
     must(fail_over_after_a_relay(dir.path()).await);

@@ -310,7 +310,9 @@ fn tables_whose_stores_were_down_during_a_rebuild_are_named_and_adopted() {
     cluster.good(&["status"]);
 }
 
+/// In the gate, the same recovery runs with PostgreSQL, and `undb dev` recovers from its SQLite copy.
 #[test]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
 fn all_metadata_comes_back_from_sqlite_and_the_stores() {
     let roles = Roles::new();
     let (file, copy) = (roles.file("cold.sqlite"), roles.file("cold.copy"));

@@ -254,7 +254,9 @@ fn empty_metadata_is_noticed_although_a_new_store_registers_first() {
     });
 }
 
+/// In the gate, another test of this file takes the lease over, and the server's `control::takeover::` tests decide when.
 #[test]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
 fn a_holder_that_cannot_call_any_store_lets_another_process_take_the_control_lease() {
     let (mut cluster, runtime) = (Cluster::configured(), tokio::runtime::Runtime::new().expect("a runtime"));
     let (_inside, network) = (runtime.enter(), Network::default());

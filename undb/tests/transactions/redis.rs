@@ -33,7 +33,9 @@ impl World {
     }
 }
 
+/// In the gate, the proxy's `collection::shards::` tests and the `MSET`s of `chaos` check that these commands are atomic.
 #[tokio::test]
+#[ignore = "slow: runs with --ignored, and in the scheduled run"]
 async fn commands_on_several_keys_are_atomic_across_shards_and_hold_no_splits() {
     let world = World::start(8).await;
     let keys = |prefix: &str| {
