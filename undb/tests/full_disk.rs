@@ -85,7 +85,7 @@ fn a_full_disk_refuses_writes_in_words_loses_nothing_and_is_over_when_there_is_r
     assert!(written >= 3, "only {written} values fit");
     let refused = dev.run_fed(&["kv", "put", "one-more"], &value(written));
     assert_eq!(refused.code, EXIT_REFUSED, "{}", refused.stderr);
-    assert!(refused.stderr.contains("full") && refused.stderr.contains("remove data"), "{}", refused.stderr);
+    assert!(refused.stderr.contains("full") && refused.stderr.contains("delete data"), "{}", refused.stderr);
     named_by_status_and_stores(&dev);
     assert!((0..written).all(|n| is_there(&dev, n)), "reads go on");
     graph_deletes_use_the_reserve(&dev, data.parent().expect("the disk"));
