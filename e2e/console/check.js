@@ -27,7 +27,7 @@ async function pages() {
     ["requests", "/requests", /Serving[^]* ms/, /Unavailable/],
     ["requests-by-table", "/requests?view=tables", /shop-orders\s+Serving\s+[\d.]+\/s\s+[\d.]+ ms/, /200 tables[^]*Unavailable/],
     ["processes", "/processes", /router\s+Up\s+\d+\.\d+\.\d+/, /Silent[^]*Silent[^]*Up/],
-    ["events", "/events", /role proxy is running/, /Problem\s+store \d at/],
+    ["events", "/events", /role proxy is running/, /Problem\s+store \d+ at/],
     ["backups", "/backups", /nightly\s+Fresh[^]*backup of table shop-carts/, /hourly\s+Stale[^]*bucket is full/],
     ["keys", "/keys?table=shop-orders", /<img src=x onerror=alert\(2\)>\s+<script>alert\(1\)<\/script>\\x00\\xff/, /not answered in time|cannot be read/],
     ["storeclusters", "/storeclusters", /default\s+Healthy/, /default\s+Unavailable/],
