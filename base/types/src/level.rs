@@ -6,7 +6,10 @@
 
 /// Of this build. Whoever adds a log command, a record of metadata or a format on a disk after a release raises it by
 /// one, and adds a [`Feature`].
-pub const LEVEL: u32 = 5;
+pub const LEVEL: u32 = 6;
+
+/// The lowest cluster level at which this build serves clients. It raises a cluster of a lower level after a full stop.
+pub const MIN_SERVING_LEVEL: u32 = 5;
 
 /// Something that older builds cannot read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,6 +90,8 @@ pub enum Feature {
     LinkRecoveries,
     /// Checks that cover only some keys of their range. An older replica could not read them from the log.
     FilteredChecks,
+    /// Metadata allocates a route number whenever a table takes a name. An older member would not record the number.
+    RouteNumbers,
 }
 
 impl Feature {
@@ -131,6 +136,7 @@ impl Feature {
             Self::TenantQuotas => 5,
             Self::LinkRecoveries => 5,
             Self::FilteredChecks => 5,
+            Self::RouteNumbers => 6,
         }
     }
 
