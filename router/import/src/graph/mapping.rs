@@ -398,7 +398,7 @@ mod tests {
         for (entry, place, why) in [
             ("id: {column: id}\nlabel: [A]", "m.yaml:4: ", "unknown field `label`"),
             ("id: {column: id, type: uuid}", "m.yaml:3: ", "type: uuid"),
-            ("labels: [A]", "m.yaml:3: ", "missing field `id`"),
+            ("labels: [A]", "m.yaml:2: ", "missing field `id`"),
             (
                 "id: {column: key}",
                 "m.yaml:3: vertices[0].id.column: ",
