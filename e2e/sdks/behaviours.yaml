@@ -518,6 +518,8 @@
   steps:
     - {op: write_many, tagged: true, mutations: [{op: put, key: "invoice:{user:42}", value: kept}, {op: put, key: "user:1", value: gone}]}
     - {op: delete_prefix, key: "", expect: {error: INVALID_ARGUMENT}}
+    - {op: delete_range, span: {prefix: ""}, expect: {error: INVALID_ARGUMENT}}
+    - {op: delete_range, tagged: true, span: {prefix: ""}, expect: {error: INVALID_ARGUMENT}}
     - {op: delete_prefix, key: "user:", expect: {deleted: 1}}
     - {op: delete_range, span: {between: [u, v]}, expect: {deleted: 0}}
     - {op: scan, tagged: true, expect: {records: [{value: kept}]}}

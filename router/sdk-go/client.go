@@ -26,13 +26,12 @@ type Client struct {
 	discovery     atomic.Pointer[discovery]
 	rediscovering singleFlight
 	// login is nil unless the client is a user.
-	login           *login
-	clock           clusterClock
-	budget          retryBudget
-	sites           []*otherSite
-	tablesChanged   chan struct{}
-	warnOfUnsetSpan sync.Once
-	changeCalls     changeCalls
+	login         *login
+	clock         clusterClock
+	budget        retryBudget
+	sites         []*otherSite
+	tablesChanged chan struct{}
+	changeCalls   changeCalls
 
 	mu       sync.RWMutex
 	tables   map[string]*liveRoute

@@ -93,14 +93,14 @@ func keyedRecord(hashed bool, sent *pb.Record) (Record, bool) {
 	return recordOf(Key{hash, sort}, sent), ok
 }
 
-// Span is a part of a table. The zero value is the whole table, but [Table.DeleteRange] should get [All] for that.
+// Span is a part of a table. The zero value reads the whole table, but [Table.DeleteRange] needs [All] for that.
 type Span struct {
 	needsOrder bool
 	// hash is the hash key, or the prefix of the hash keys. It is empty for Between.
 	hash   string
 	bounds func(hashed bool) keys.Range
-	// isEmptyPrefix is set if the span selects the whole table without saying so.
-	isEmptyPrefix bool
+	// lacksBounds is set if the span selects the whole table without saying so.
+	lacksBounds bool
 }
 
 // All returns the whole table. The records of a hash table are in the order of their hashes.
@@ -109,13 +109,13 @@ func All() Span { return Span{bounds: func(bool) keys.Range { return keys.Range{
 // Prefix returns the records whose hash key begins with prefix. It needs a table with range partitioning.
 func Prefix(prefix string) Span {
 	bounds := func(bool) keys.Range { return keys.WithPrefix(keys.Escape(prefix)) }
-	return Span{needsOrder: prefix != "", hash: prefix, bounds: bounds, isEmptyPrefix: prefix == ""}
+	return Span{needsOrder: prefix != "", hash: prefix, bounds: bounds, lacksBounds: prefix == ""}
 }
 
 // Between returns the records from start inclusive to end exclusive. A zero end means no upper bound. It needs a table with range
 // partitioning.
 func Between(start, end Key) Span {
-	return Span{needsOrder: true, bounds: func(bool) keys.Range {
+	return Span{needsOrder: true, lacksBounds: start == Key{} && end == Key{}, bounds: func(bool) keys.Range {
 		bounds := keys.Range{Start: keys.Encode(false, start.Hash, start.Sort)}
 		if end != (Key{}) {
 			bounds.End = keys.Encode(false, end.Hash, end.Sort)

@@ -2,12 +2,10 @@ package undb
 
 import (
 	"bufio"
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"net"
 	"net/http"
 	"net/url"
@@ -17,10 +15,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
-
-	"undb.io/sdk-go/internal/pb"
-	"undb.io/sdk-go/internal/route"
 )
 
 // printedAddress returns an address from the site's ready line.
@@ -77,7 +71,7 @@ func TestSitesAlone(t *testing.T) {
 		"concurrent gets have their own records":  testConcurrentGets,
 		"a scan has a limit":                      testScanLimit,
 		"a batch of two hash keys holds splits":   testSplitHold,
-		"an unset span deletes all, and warns":    testUnsetSpan,
+		"an unset span deletes nothing":           testUnsetSpan,
 		"a tagged table selects by visible names": testTagged,
 		"a range delete spares a matching tag":    testDeleteByName,
 		"a range delete keeps the registry":       testDeleteAroundRegistry,
@@ -171,16 +165,15 @@ func testSplitHold(t *testing.T, site *devSite) {
 }
 
 func testUnsetSpan(t *testing.T, site *devSite) {
-	var logged bytes.Buffer
-	defer slog.SetDefault(slog.Default())
-	slog.SetDefault(slog.New(slog.NewTextHandler(&logged, nil)))
 	table := site.create(t, "emptied")
-	for warnings, span := range []Span{All(), {}, Prefix("")} {
-		putNames(t, table, "a")
-		deleted, err := table.DeleteRange(t.Context(), span)
-		check(t, err)
-		equal(t, []int{int(deleted), strings.Count(logged.String(), "undb.All()")}, []int{1, warnings})
+	putNames(t, table, "a")
+	for _, span := range []Span{{}, Prefix(""), Between(Key{}, Key{})} {
+		_, err := table.DeleteRange(t.Context(), span)
+		wantError(t, err, ErrInvalidArgument)
 	}
+	deleted, err := table.DeleteRange(t.Context(), All())
+	check(t, err)
+	equal(t, deleted, 1)
 }
 
 func testDeleteByName(t *testing.T, site *devSite) {

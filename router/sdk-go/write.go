@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"log/slog"
 	"slices"
 	"time"
 
@@ -125,16 +124,12 @@ func resultsOf(batch []encodedMutation, response *pb.WriteResponse) ([]Result, e
 
 // DeleteRange removes all records of a span, and returns their number. It is not atomic, and is safe to repeat after an error.
 //
-// A Redis key is never removed because of its hash tag alone. To empty a table, pass [All]. The zero Span and an empty [Prefix] have
-// the same effect, but those uses are deprecated and log a warning. [Table.DeletePrefix] refuses an empty prefix.
+// A Redis key is never removed because of its hash tag alone. Only [All] empties the table: the zero Span, an empty [Prefix] and a
+// range without bounds are an [ErrInvalidArgument].
 func (t *Table) DeleteRange(ctx context.Context, span Span) (int64, error) {
-	if span.bounds == nil {
-		t.live.client.warnOfUnsetSpan.Do(func() {
-			slog.Warn("undb: DeleteRange with an unset Span deletes the whole table, and is deprecated; pass undb.All() if you mean that", "table", t.Name())
-		})
-	}
-	if span.isEmptyPrefix {
-		slog.Warn("undb: DeleteRange with an empty prefix deletes the whole table, and is deprecated; use DeletePrefix, or pass undb.All() if you mean that", "table", t.Name())
+	if span.bounds == nil || span.lacksBounds {
+		return 0, invalid("an unset span, an empty prefix or a range without bounds would delete every record of table %q; "+
+			"call DeleteRange with undb.All() if you mean that", t.Name())
 	}
 	t = t.pinned()
 	selected, err := t.selectSpan(span)
@@ -170,11 +165,8 @@ func (t *Table) DeleteRange(ctx context.Context, span Span) (int64, error) {
 	return deleted, err
 }
 
-// DeletePrefix is like [Table.DeleteRange] with a [Prefix], but refuses an empty prefix, which would select the whole table.
+// DeletePrefix is like [Table.DeleteRange] with a [Prefix].
 func (t *Table) DeletePrefix(ctx context.Context, prefix string) (int64, error) {
-	if prefix == "" {
-		return 0, invalid("an empty prefix would delete every record of table %q; call DeleteRange with undb.All() if you mean that", t.Name())
-	}
 	return t.DeleteRange(ctx, Prefix(prefix))
 }
 

@@ -89,7 +89,7 @@ async fn sum(stub: &mut Stub, request: gw::IncrementRequest) -> i64 {
 }
 
 fn prefix(prefix: &'static str) -> Option<gw::Span> {
-    Some(gw::Span { span: Some(span::Span::Prefix(prefix.into())) })
+    Some(gw::Span { span: Some(span::Span::Prefix(prefix.into())), all: false })
 }
 
 fn with_checks() -> Option<gw::ReadOptions> {
@@ -301,6 +301,8 @@ async fn an_incomplete_request_is_refused_and_changes_nothing() {
         gw::BatchRequest { table: table(), mutations: vec![Default::default(); 2], ..Default::default() };
     let scan =
         gw::ScanRequest { table: table(), span: prefix("a"), cursor: "k".into(), ..Default::default() };
+    let deletion = |span| gw::DeleteRangeRequest { table: table(), span, ..Default::default() };
+    let unbounded = gw::Span { span: Some(span::Span::Between(Default::default())), all: false };
     for ((status, _, message), expected) in [
         (
             refusal(stub.put(gw::PutRequest { table: String::new(), ..put.clone() }).await),
@@ -329,9 +331,13 @@ async fn an_incomplete_request_is_refused_and_changes_nothing() {
             "expiry: give",
         ),
         (refusal(stub.batch(batch).await), "mutations[0]: a mutation needs"),
+        (refusal(stub.delete_range(deletion(None)).await), "would delete every record"),
+        (refusal(stub.delete_range(deletion(Some(gw::Span::default()))).await), "would delete every record"),
+        (refusal(stub.delete_range(deletion(prefix(""))).await), "set `all` if you mean that"),
+        (refusal(stub.delete_range(deletion(Some(unbounded))).await), "would delete every record"),
         (
-            refusal(stub.delete_range(gw::DeleteRangeRequest { table: table(), ..Default::default() }).await),
-            "span: it is required",
+            refusal(stub.delete_range(deletion(prefix("k").map(|span| gw::Span { all: true, ..span }))).await),
+            "`all` selects the whole table",
         ),
         (
             refusal(

@@ -203,7 +203,6 @@ async fn a_range_delete_spares_keys_whose_tag_alone_matches(table: &Table, redis
         (Span::Between("u".into(), Some("v".into())), in_range),
         (Span::Within("user:42".into(), "".into()), one_key),
         (Span::SortBetween("user:42".into(), "".into(), None), one_key),
-        (Span::Prefix("".into()), &ALL[..]),
         (Span::All, &ALL[..]),
     ] {
         must(redis.run(&format!("MSET {} 1", ALL.join(" 1 "))).await);
@@ -213,10 +212,14 @@ async fn a_range_delete_spares_keys_whose_tag_alone_matches(table: &Table, redis
     }
 
     must(redis.run(&format!("MSET {} 1", ALL.join(" 1 "))).await);
-    assert_eq!(
-        table.delete_prefix("").await.expect_err("an empty prefix").code(),
-        ErrorCode::InvalidArgument
-    );
+    for handle in [table, &table.tagged()] {
+        let refusals = [
+            handle.delete_prefix("").await,
+            handle.delete_range(Span::Prefix("".into())).await,
+            handle.delete_range(Span::Between("".into(), None)).await,
+        ];
+        assert_eq!(refusals.map(|result| result.map_err(|error| error.code())), [Err(ErrorCode::InvalidArgument); 3]);
+    }
     assert_eq!(must(table.tagged().delete_prefix("user:").await), 4);
     assert_eq!(names(table).await, ["invoice:{user:42}"]);
 }

@@ -129,18 +129,18 @@ def test_a_prefix_delete_spares_a_key_whose_tag_alone_matches(client: undb.Clien
     assert names(table.tagged().scan()) == ["invoice:{user:42}"]
 
 
-def test_an_empty_prefix_is_refused_or_warns(client: undb.Client, addresses: dict[str, str]) -> None:
+def test_an_empty_prefix_is_refused(client: undb.Client, addresses: dict[str, str]) -> None:
     table = client.table("default")
     table.put("a", "a")
     with pytest.raises(undb.InvalidArgumentError, match="empty prefix"):
         table.delete_prefix("")
     with pytest.raises(undb.InvalidArgumentError, match="empty prefix"):
         asyncio.run(undb.aio.Client(addresses["grpc"]).table("default").delete_prefix(b""))
-    with pytest.warns(DeprecationWarning, match="empty prefix") as warned:
-        assert table.delete_range(Span.all()) == 1
-        table.put("b", "b")
-        assert table.delete_range(Span.prefix("")) == 1
-    assert [warning.filename for warning in warned if "empty prefix" in str(warning.message)] == [__file__]
+    for span in Span.prefix(""), Span.between(""):
+        for handle in table, table.tagged():
+            with pytest.raises(undb.InvalidArgumentError, match=r"Span\.all"):
+                handle.delete_range(span)
+    assert table.delete_range(Span.all()) == 1
 
 
 def test_hundreds_of_watchers_leave_room_for_other_calls(addresses: dict[str, str], client: undb.Client) -> None:

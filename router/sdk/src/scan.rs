@@ -15,11 +15,10 @@ use crate::{Check, Error, ErrorCode, Key, Record, Result, Table};
 type Page = Vec<(Key, Record)>;
 
 /// A stretch of a table's keys.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Span {
     /// All of them. A hash table's come in the order of their hashes.
-    #[default]
     All,
     /// Those whose hash key begins so. Only range tables are in that order.
     Prefix(Bytes),
@@ -32,6 +31,16 @@ pub enum Span {
 }
 
 impl Span {
+    /// Returns true if the span covers the whole table only because its prefix or its bounds are empty.
+    #[doc(hidden)] // For gateways.
+    pub fn lacks_bounds(&self) -> bool {
+        match self {
+            Span::Prefix(prefix) => prefix.is_empty(),
+            Span::Between(from, None) => from.hash.is_empty() && from.sort.is_empty(),
+            _ => false,
+        }
+    }
+
     /// The range of encoded keys that it is.
     pub fn encode(&self, partitioning: Partitioning) -> Result<KeyRange> {
         let begins = |prefix: Bytes| KeyRange { end: prefix_end(&prefix), start: prefix };

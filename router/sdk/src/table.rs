@@ -421,15 +421,15 @@ impl Table {
     /// Removes all records of a span, shard by shard and in steps of at most 1,000: not atomic as a whole.
     /// Returns how many were removed; after an error some may be.
     ///
-    /// A Redis key is never removed because of its hash tag alone. To empty the table, pass [`Span::All`]. An empty prefix has the
-    /// same effect, but that use is deprecated and logs a warning. [`Table::delete_prefix`] refuses it.
+    /// A Redis key is never removed because of its hash tag alone. Only [`Span::All`] empties the table: an empty prefix, or a range
+    /// without bounds, is refused.
     pub async fn delete_range(&self, span: Span) -> Result<u64> {
-        if matches!(&span, Span::Prefix(prefix) if prefix.is_empty()) {
-            tracing::warn!(
-                table = self.name(),
-                "delete_range with an empty prefix deletes the whole table, and is deprecated; use delete_prefix, or pass \
-                 Span::All if you mean that"
-            );
+        if span.lacks_bounds() {
+            return Err(Error::invalid(format!(
+                "an empty prefix or a range without bounds would delete every record of table {:?}; call delete_range with \
+                 Span::All if you mean that",
+                self.name()
+            )));
         }
         // A gateway compares the names itself.
         let is_direct = self.through_gateway().is_none();
@@ -442,16 +442,9 @@ impl Table {
         }
     }
 
-    /// Like [`Table::delete_range`] with [`Span::Prefix`], but refuses an empty prefix, which would select the whole table.
+    /// Like [`Table::delete_range`] with [`Span::Prefix`].
     pub async fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<u64> {
-        let prefix = Bytes::copy_from_slice(prefix.as_ref());
-        if prefix.is_empty() {
-            return Err(Error::invalid(format!(
-                "an empty prefix would delete every record of table {:?}; call delete_range with Span::All if you mean that",
-                self.name()
-            )));
-        }
-        self.delete_range(Span::Prefix(prefix)).await
+        self.delete_range(Span::Prefix(Bytes::copy_from_slice(prefix.as_ref()))).await
     }
 
     /// Removes all records of a span of stored keys, whatever their names are.

@@ -99,7 +99,7 @@ async fn plain_backup(world: &World) {
     let slow = stepped.place();
     let meanwhile = async {
         let refused =
-            tables[0].changes(Default::default(), Default::default()).await.expect_err("not tracked");
+            tables[0].changes(undb_sdk::Span::All, Default::default()).await.expect_err("not tracked");
         assert_eq!(refused.code(), ErrorCode::InvalidArgument, "{refused}");
         world.reshape(&["split", "shard", &world.shards("a").await[0], "--at", "k00002"]).await;
         let mut random = StdRng::seed_from_u64(0);
@@ -118,7 +118,9 @@ async fn restores_to_times(world: &World) {
     let spec = json!({"partitioning": {"type": "hash", "shards": 2}, "changes": {}});
     let (tables, place) = (bank(world, ["c", "d"], spec).await, memory().1);
     for table in &tables {
-        drop(table.changes(Default::default(), Default::default()).await.expect("all shards record changes"));
+        drop(
+            table.changes(undb_sdk::Span::All, Default::default()).await.expect("all shards record changes"),
+        );
     }
     let (names, pace) = (["c", "d"].map(String::from), Pace::default());
     let stop = Shutdown::new(PATIENCE);

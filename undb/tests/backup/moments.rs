@@ -41,7 +41,7 @@ async fn an_export_has_its_moment_though_all_is_overwritten_split_deleted_and_me
     put(&table, 0..LARGE.0 + 10, 1, 10).await;
     let left = world.shards("t").await.remove(0);
     world.reshape(&["split", "shard", &left, "--at", "k00150"]).await;
-    table.delete_range(Span::default()).await.expect("deleted");
+    table.delete_range(Span::All).await.expect("deleted");
     let right = world.shards("t").await.into_iter().find(|id| *id != left).expect("split");
     world.reshape(&["merge", "shard", &right]).await;
     while let Some(page) = export.next_page().await.expect("a page") {

@@ -106,7 +106,7 @@ async fn a_table_is_restored_to_each_exact_time_and_other_times_are_refused() {
 
     let table = world.table("t", json!({"partitioning": {"type": "hash", "shards": 2}, "changes": {}})).await;
     put(&table, 0..300, 0, 200).await;
-    drop(table.changes(Default::default(), Default::default()).await.expect("all shards record changes"));
+    drop(table.changes(undb_sdk::Span::All, Default::default()).await.expect("all shards record changes"));
     let too_early = undb_runtime::Clock::real().now_ms();
     assert_eq!(location.run(&world, &["backup", "create"], &["--all"]).code, 0);
 

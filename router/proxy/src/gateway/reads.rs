@@ -178,7 +178,7 @@ pub(super) async fn scan(
     let options = request.options.unwrap_or_default();
     let table = caller.open_reading(&request.table, options, token.as_deref()).await?.pinned();
     request.cursor = table.accept_cursor(request.cursor.clone())?;
-    let span = wire::span_from_wire(request.span.take());
+    let span = wire::span_from_wire(request.span.take())?;
     let range = span.encode(table.partitioning())?;
     // A cursor replaces one end of the range, so one outside the span would widen what the caller may read.
     if !request.cursor.is_empty() && !range.contains(&request.cursor) && request.cursor != range.end {

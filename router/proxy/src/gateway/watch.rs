@@ -59,7 +59,7 @@ pub(super) async fn open(
     // Thousands of calls can wait here together. The copy frees the 8 KiB buffer into which the request was read, and the boxes
     // free the state of a login.
     let span = request.span.map(|span| gw::Span::decode(span.encode_to_vec().as_slice()).unwrap_or(span));
-    let (table, span) = (Box::pin(caller.open(&request.table)).await?, wire::span_from_wire(span));
+    let (table, span) = (Box::pin(caller.open(&request.table)).await?, wire::span_from_wire(span)?);
     let range = span.encode(table.partitioning())?;
     Box::pin(caller.allow_range(table.name(), Verb::Read, &range)).await?;
     let from = match request.start {

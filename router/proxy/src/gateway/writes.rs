@@ -8,7 +8,7 @@ use futures::{FutureExt, TryFutureExt};
 use prost::Message;
 use undb_access::Verb;
 use undb_gateway::v1 as gw;
-use undb_sdk::{Batch, Error, Span};
+use undb_sdk::{Batch, Error};
 use undb_types::BATCH_LEN_MAX;
 
 pub(super) async fn single(
@@ -79,17 +79,17 @@ pub(super) async fn delete_range(
     caller: &Caller,
     request: gw::DeleteRangeRequest,
 ) -> Result<gw::DeleteRangeResponse> {
-    if request.span.as_ref().is_none_or(|span| span.span.is_none()) {
-        return Err(invalid("span: it is required; to delete all records, give an empty prefix"));
+    let span = wire::span_from_wire(request.span)?;
+    if span.lacks_bounds() {
+        return Err(invalid(format!(
+            "span: an unset span, an empty prefix or a range without bounds would delete every record of table {:?}; set \
+             `all` if you mean that, as Span.all() does in SDKs after version 0.1.2",
+            request.table
+        )));
     }
     // Only this step has a definite refusal. Once the deletion has begun, a part of the range may be gone.
     let table = caller.deadline.limit(Box::pin(caller.open(&request.table))).await?;
     let table = wire::at_site(table, request.site)?;
-    let span = match wire::span_from_wire(request.span) {
-        // The protocol has no other way to name the whole table, so this is no reason for the SDK's warning.
-        Span::Prefix(prefix) if prefix.is_empty() => Span::All,
-        span => span,
-    };
     caller.allow_range(table.name(), Verb::Write, &span.encode(table.partitioning())?).await?;
     Ok(gw::DeleteRangeResponse { deleted: table.delete_range(span).await? })
 }
@@ -134,7 +134,7 @@ mod tests {
         let request = gw::CommitRequest { writes, ..Default::default() };
         assert_refused_in_time(async move |caller: &Caller| commit(caller, request).await).await;
 
-        let span = Some(gw::Span { span: Some(gw::span::Span::Prefix("k".into())) });
+        let span = Some(gw::Span { span: Some(gw::span::Span::Prefix("k".into())), all: false });
         let request = gw::DeleteRangeRequest { table: table(), span, ..Default::default() };
         assert_refused_in_time(async move |caller: &Caller| delete_range(caller, request).await).await;
     }

@@ -3,7 +3,6 @@
 import copy
 import sys
 import time
-import warnings
 from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
@@ -16,9 +15,8 @@ from undb import _errors as errors
 from undb._gateways import Gateways, check_timeout
 from undb._mutations import Delete, Duration, Mutation, to_ms
 from undb._retry import PING_SECONDS, CallError, IdempotencyKeys, Operation, Retries, repeatable, write
-from undb._tags import Selection, mutation_under_tag, under_tag
+from undb._tags import KeyRange, Selection, mutation_under_tag, under_tag
 from undb._types import (
-    Data,
     Event,
     EventType,
     Key,
@@ -241,24 +239,13 @@ class BaseTable[ClientT]:
             except errors.UndbError as error:
                 outcomes[index] = error
 
-    def _warn_of_empty_prefix(self, span: Span) -> None:
-        if isinstance(span, Span) and span._is_empty_prefix:
-            message = (
-                f"delete_range with an empty prefix deletes the whole table {self.name!r}, and is deprecated; "
-                "use delete_prefix, or pass Span.all() if you mean that"
-            )
-            warnings.warn(message, DeprecationWarning, stacklevel=3)
-
-    def _delete_prefix(self, prefix: Data) -> Operation[int]:
-        if (span := Span.prefix(prefix))._is_empty_prefix:
+    def _delete_range(self, span: Span) -> Operation[int]:
+        message = span_message(span)
+        if not message.all and KeyRange.of(message) == KeyRange(Key(b""), None):
             raise errors.invalid(
-                f"an empty prefix would delete every record of table {self.name!r}; "
+                f"an empty prefix or a range without bounds would delete every record of table {self.name!r}; "
                 "call delete_range with Span.all() if you mean that"
             )
-        return (yield from self._delete_range(span))
-
-    def _delete_range(self, span: Span) -> Operation[int]:
-        span_message(span)
         if not (selection := Selection(span, self._uses_tags)).is_exact:
             return (yield from self._delete_each(span))
         request = pb.DeleteRangeRequest(table=self.name, span=selection.stored.message, site=self._options.site)

@@ -106,7 +106,7 @@ class Selection:
         """`stored` is the whole table, although the span is not."""
         self._names, self._uses_tags = span_message(self.stored), uses_tags
         self._range = KeyRange.of(self._names)
-        if uses_tags and self.stored != Span.all():
+        if uses_tags and self.stored not in (Span.all(), Span.prefix(b"")):
             self._locate(self._names)
 
     def _locate(self, names: pb.Span) -> None:

@@ -1,6 +1,6 @@
 """Keys, records, spans and events."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Literal, NamedTuple
 
@@ -129,18 +129,17 @@ class Span:
     """A part of a table. Create one with a class method."""
 
     message: pb.Span
-    _is_empty_prefix: bool = field(default=False, compare=False, repr=False)
 
     @classmethod
     def all(cls) -> Span:
         """The whole table. The records of a hash table are in the order of their hashes."""
-        return cls(pb.Span(prefix=b""))
+        # A proxy of version 0.1.2 knows the whole table only as an empty prefix.
+        return cls(pb.Span(all=True, prefix=b""))
 
     @classmethod
     def prefix(cls, prefix: Data) -> Span:
         """The records whose hash key begins with `prefix`. It needs a table with range partitioning."""
-        start = to_bytes(prefix, "a prefix")
-        return cls(pb.Span(prefix=start), _is_empty_prefix=not start)
+        return cls(pb.Span(prefix=to_bytes(prefix, "a prefix")))
 
     @classmethod
     def between(cls, start: KeyLike, end: KeyLike | None = None) -> Span:

@@ -270,14 +270,13 @@ class Table(BaseTable[Client]):
     async def delete_range(self, span: Span) -> int:
         """Removes all records of a span, and returns their number. It is not atomic, and is safe to repeat.
 
-        To empty the table, pass `Span.all()`. An empty prefix has the same effect, but that use is deprecated.
+        Only `Span.all()` empties the table. An empty prefix, or a range without bounds, is refused.
         """
-        self._warn_of_empty_prefix(span)
         return await self._client._run(self._delete_range(span))
 
     async def delete_prefix(self, prefix: Data) -> int:
-        """Is like `delete_range` with `Span.prefix`, but refuses an empty prefix, which would select every record."""
-        return await self._client._run(self._delete_prefix(prefix))
+        """Is like `delete_range` with `Span.prefix`."""
+        return await self._client._run(self._delete_range(Span.prefix(prefix)))
 
     async def scan(self, span: Span | None = None, **options: Unpack[ScanOptions]) -> AsyncIterator[Record]:
         """Iterates over records in key order. It is not a snapshot, but returns no record twice."""

@@ -87,7 +87,9 @@ pub fn reading(table: Table, options: gw::ReadOptions) -> Result<Table> {
 }
 
 pub fn span_to_wire(span: &Span) -> gw::Span {
+    let all = *span == Span::All;
     let span = match span.clone() {
+        // A proxy of version 0.1.2 knows the whole table only as an empty prefix.
         Span::All => span::Span::Prefix(Default::default()),
         Span::Prefix(prefix) => span::Span::Prefix(prefix),
         Span::Between(start, end) => span::Span::Between(span::Between {
@@ -97,18 +99,25 @@ pub fn span_to_wire(span: &Span) -> gw::Span {
         Span::Within(key, sort_key_prefix) => span::Span::Within(span::Within { key, sort_key_prefix }),
         Span::SortBetween(key, start, end) => span::Span::SortBetween(span::SortBetween { key, start, end }),
     };
-    gw::Span { span: Some(span) }
+    gw::Span { span: Some(span), all }
 }
 
-pub fn span_from_wire(span: Option<gw::Span>) -> Span {
-    match span.and_then(|span| span.span) {
-        None => Span::All,
+/// An unset span becomes an empty prefix, with which a read covers the whole table and a deletion is refused.
+pub fn span_from_wire(span: Option<gw::Span>) -> Result<Span> {
+    let gw::Span { span, all } = span.unwrap_or_default();
+    let selected = match span {
+        None => Span::Prefix(Default::default()),
         Some(span::Span::Prefix(prefix)) => Span::Prefix(prefix),
         Some(span::Span::Between(span)) => {
             Span::Between(key_from_wire(span.start.unwrap_or_default()), span.end.map(key_from_wire))
         }
         Some(span::Span::Within(span)) => Span::Within(span.key, span.sort_key_prefix),
         Some(span::Span::SortBetween(span)) => Span::SortBetween(span.key, span.start, span.end),
+    };
+    match all {
+        false => Ok(selected),
+        true if selected.lacks_bounds() => Ok(Span::All),
+        true => Err(Error::invalid("span: `all` selects the whole table; remove it, or the other selection")),
     }
 }
 

@@ -65,7 +65,7 @@ type request struct {
 }
 
 type span struct {
-	Prefix      data
+	Prefix      *data
 	Between     []key
 	Within      []data
 	SortBetween []data `json:"sort_between"`
@@ -79,8 +79,10 @@ func (s span) build() undb.Span {
 		return undb.Within(string(s.Within[0]), string(s.Within[1]))
 	case s.SortBetween != nil:
 		return undb.SortBetween(string(s.SortBetween[0]), string(s.SortBetween[1]), string(s.SortBetween[2]))
+	case s.Prefix != nil:
+		return undb.Prefix(string(*s.Prefix))
 	}
-	return undb.Prefix(string(s.Prefix))
+	return undb.All()
 }
 
 type mutation struct {

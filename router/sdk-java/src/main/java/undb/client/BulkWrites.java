@@ -68,8 +68,8 @@ final class BulkWrites {
 
   static CompletableFuture<Long> deleteRange(Operation operation, TableRef table, Span span) {
     Arguments.check(
-        !span.isWholeTable() || span == Span.all(),
-        "an empty prefix would delete every record of table \""
+        !span.isWholeTable() || span.message.getAll(),
+        "an empty prefix or a range without bounds would delete every record of table \""
             + table.name()
             + "\"; pass Span.all() if you mean that");
     var selection = new Selection(span, table.usesTags());

@@ -5,7 +5,9 @@ import undb.client.internal.Pb;
 
 /** A part of a table. It is immutable. */
 public final class Span {
-  private static final Span ALL = new Span(Pb.Span.newBuilder().setPrefix(ByteString.EMPTY));
+  // A proxy of version 0.1.2 knows the whole table only as an empty prefix.
+  private static final Span ALL =
+      new Span(Pb.Span.newBuilder().setAll(true).setPrefix(ByteString.EMPTY));
   final Pb.Span message;
 
   private Span(Pb.Span.Builder message) {
@@ -90,8 +92,9 @@ public final class Span {
                 Pb.Span.SortBetween.newBuilder().setKey(start.hash).setStart(start.sort)));
   }
 
-  /** Returns true for {@link #all} and for an empty prefix. */
+  /** Returns true for {@link #all}, an empty prefix and a range without bounds. */
   boolean isWholeTable() {
-    return message.equals(ALL.message);
+    KeyRange keys = KeyRange.of(message);
+    return keys.end() == null && keys.start().hash.isEmpty() && keys.start().sort.isEmpty();
   }
 }

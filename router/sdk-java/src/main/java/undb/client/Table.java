@@ -182,7 +182,8 @@ public final class Table extends TableReader {
 
   /**
    * Removes all records of a span, and returns their number. It is not atomic, and is safe to
-   * repeat. An empty prefix is refused; to empty the table, pass {@link Span#all}.
+   * repeat. Only {@link Span#all} empties the table. An empty prefix, or a range without bounds, is
+   * refused.
    */
   public long deleteRange(Span span) {
     return OperationFuture.await(deleteRangeAsync(span));

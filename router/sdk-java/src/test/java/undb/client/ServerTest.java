@@ -222,6 +222,7 @@ final class ServerTest {
     assertThrows(InvalidArgumentException.class, () -> UndbClient.builder().caFile(empty).build());
     assertThrows(InvalidArgumentException.class, () -> table.get("\ud800"));
     assertThrows(InvalidArgumentException.class, () -> table.deleteRange(Span.prefix("")));
+    assertThrows(InvalidArgumentException.class, () -> table.deleteRange(Span.from(Key.of(""))));
     assertThrows(
         InvalidArgumentException.class, () -> Mutation.put("a", "1").ifAbsent().ifVersion(1));
   }
