@@ -540,16 +540,26 @@
     - {op: write, mutations: [{op: put, key: paged, value: short, return_previous: true}], expect: {error: WRONG_KIND}}
     - {redis: GETRANGE paged 40000 -1, expect: {reply: end}}
 
-- name: a Redis hash is changed only as a whole
+- name: a Redis collection has a name and a type but no value, and is changed only as a whole
   table: ordered
   steps:
+    - {op: watch, name: hash, span: {prefix: h}}
     - {redis: HSET h a one b two}
-    - {op: scan, span: {prefix: h}, keys_only: true, expect: {records: [{key: [h, ""]}, {key: =field}, "*"]}}
-    - {op: write, mutations: [{op: delete, key: $field}], expect: {error: WRONG_KIND}}
+    - {redis: RPUSH h-list first second}
+    - {op: next, name: hash, count: 2, expect: {events: [{type: put, key: [h, ""], length: 0}, {key: [h-list, ""], length: 0}]}}
+    - {redis: HSET h b changed}
+    - {op: next, name: hash, count: 1, expect: {events: [{type: put, key: [h, ""], length: 0}]}}
+    - {op: get, key: h, expect: {error: WRONG_KIND}}
+    - {op: get_many, keys: [a, h-list], expect: {error: WRONG_KIND}}
+    - {op: scan, expect: {records: &collections [{key: [h, ""], length: 0}, {key: [h-list, ""], length: 0}]}}
+    - {op: scan, tagged: true, span: {prefix: h}, expect: {records: *collections}}
+    - {op: transact, steps: [{op: scan, span: {prefix: h}, limit: 5}], expect: {reads: [*collections]}}
+    - {op: transact, steps: [{op: scan, span: {prefix: h}, limit: 5}, {op: get_many, keys: [h]}], expect: {error: WRONG_KIND}}
+    - {op: read_snapshot, keys: [h-list], expect: {error: WRONG_KIND}}
     - {op: delete_range, span: {within: [h, "\x01"]}, expect: {error: WRONG_KIND}}
     - {redis: HGET h a, expect: {reply: one}}
-    - {op: write, mutations: [{op: put, key: h, value: plain}]}
-    - {op: scan, span: {prefix: h}, eventually: true, expect: {records: [{value: plain}]}}
+    - {op: write, mutations: [{op: put, key: h, value: plain, return_previous: true}], expect: {results: [{previous: {length: 0}}]}}
+    - {op: get, key: h, expect: {record: {value: plain}}}
 
 - name: a cancelled wait for a lock leaves no record
   table: hashed

@@ -23,7 +23,7 @@ const (
 func (t *Table) GetMany(ctx context.Context, keys ...Key) ([]*Record, error) {
 	records, err := t.getManyRaw(ctx, keys)
 	if err == nil {
-		err = t.refusePagedStrings(records...)
+		err = t.refuseRedisValues(records...)
 	}
 	if err != nil {
 		return nil, err
@@ -31,7 +31,7 @@ func (t *Table) GetMany(ctx context.Context, keys ...Key) ([]*Record, error) {
 	return records, nil
 }
 
-// getManyRaw returns a paged string as it is stored.
+// getManyRaw returns the top record of a Redis value as the store has sent it.
 func (t *Table) getManyRaw(ctx context.Context, keys []Key) ([]*Record, error) {
 	encoded, err := t.encodeKeys(keys)
 	if err != nil {

@@ -133,6 +133,10 @@ func predict(before *Record, m encodedMutation, nowMs uint64) (*Record, error) {
 		return nil, nil
 	}
 	after.Size = len(after.Value)
+	if m.wire.GetSetExpiry() != nil {
+		// The value of a Redis collection is not read.
+		after.Size = before.Size
+	}
 	return &after, nil
 }
 

@@ -16,6 +16,9 @@ const (
 	registryHashKey = "\xffundb:paged"
 )
 
+// collectionTypes names the Redis types whose top records the stores send without their values.
+var collectionTypes = map[uint32]string{1: "hash", 3: "list", 4: "set", 5: "zset", 6: "stream"}
+
 // rawRecords is sent in every header, so that the stores hide and protect the internal records of Redis values.
 var rawRecords = false
 
@@ -59,6 +62,18 @@ func optionalRecord(key Key, sent *pb.Record) *Record {
 	}
 	record := recordOf(key, sent)
 	return &record
+}
+
+// refuseRedisValues fails if a get that asked for the values has found a Redis collection or a paged string.
+func (t *Table) refuseRedisValues(records ...*Record) error {
+	for _, record := range records {
+		if record != nil && len(record.Value) == 0 && record.Size > 0 && collectionTypes[record.Kind] != "" {
+			name, _ := nameOf(record.Key)
+			return newError(pb.ErrorCode_WRONG_KIND, "key %q of table %q is a Redis %s; read it with a Redis client",
+				name.Hash, t.Name(), collectionTypes[record.Kind])
+		}
+	}
+	return t.refusePagedStrings(records...)
 }
 
 // refusePagedStrings fails if a record that was read with its value is the top record of a paged string, which only a proxy can

@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 // printedAddress returns an address from the site's ready line.
@@ -281,24 +282,6 @@ func testPagedString(t *testing.T, site *devSite) {
 	for _, event := range events {
 		equal(t, []any{event.Record.Key, len(event.Record.Value)}, []any{key, 0})
 	}
-
-	// Earlier releases leave RawRecords unset, and do not recognize a paged string.
-	earlier := call{live: table.live, started: time.Now(), deadline: time.Now().Add(time.Minute), key: "\x00"}
-	earlier.build = func(_ *route.Shard, request *pb.KvRequest) bool {
-		request.Op = &pb.KvRequest_Scan{Scan: &pb.ScanRequest{Range: &pb.KeyRange{}}}
-		return true
-	}
-	first, err := earlier.run(ctx)
-	check(t, err)
-	request := &pb.KvRequest{Header: first.header}
-	request.Header.RawRecords, request.Header.DeadlineMs = nil, 60_000
-	earlier.build(nil, request)
-	stream, cancel, err := table.live.client.config.openStream(ctx, first.address, "/undb.v1.Kv/Session", "", &pb.KvRequests{Requests: []*pb.KvRequest{request}})
-	check(t, err)
-	defer cancel()
-	var answers pb.KvResponses
-	check(t, stream.RecvMsg(&answers))
-	equal(t, answers.GetResponses()[0].GetError().GetCode(), pb.ErrorCode_WRONG_KIND)
 }
 
 func testTagged(t *testing.T, site *devSite) {

@@ -57,7 +57,7 @@ func (t *Table) at(rule pb.SiteRule) *Table {
 
 func (t *Table) hashed() bool { return t.live.route.Load().Hashed }
 
-// Get returns a record, or [ErrNotFound]. A Redis string that is stored in pages is an [ErrWrongKind].
+// Get returns a record, or [ErrNotFound]. A Redis collection, or a Redis string that is stored in pages, is an [ErrWrongKind].
 func (t *Table) Get(ctx context.Context, key Key) (Record, error) { return t.get(ctx, key, false) }
 
 // Meta is like [Table.Get], but does not read the value.
@@ -76,7 +76,7 @@ func (t *Table) get(ctx context.Context, key Key, noValue bool) (Record, error) 
 		return Record{}, ErrNotFound
 	}
 	record := recordOf(key, found.GetRecords()[0].GetRecord())
-	if err := t.refusePagedStrings(&record); err != nil {
+	if err := t.refuseRedisValues(&record); err != nil && !noValue {
 		return Record{}, err
 	}
 	return record, nil

@@ -167,7 +167,7 @@ func (tx *Tx) GetMany(ctx context.Context, table *Table, keys ...Key) ([]*Record
 			records[i], err = used.get(encoded[i], tx.client.clock.nowMs())
 			records[i] = withKey(records[i], keys[i])
 		}
-		return cmp.Or(err, table.refusePagedStrings(records...))
+		return cmp.Or(err, table.refuseRedisValues(records...))
 	})
 	if err != nil {
 		return nil, err

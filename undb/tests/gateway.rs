@@ -336,7 +336,9 @@ async fn an_incomplete_request_is_refused_and_changes_nothing() {
         (refusal(stub.delete_range(deletion(prefix(""))).await), "set `all` if you mean that"),
         (refusal(stub.delete_range(deletion(Some(unbounded))).await), "would delete every record"),
         (
-            refusal(stub.delete_range(deletion(prefix("k").map(|span| gw::Span { all: true, ..span }))).await),
+            refusal(
+                stub.delete_range(deletion(prefix("k").map(|span| gw::Span { all: true, ..span }))).await,
+            ),
             "`all` selects the whole table",
         ),
         (

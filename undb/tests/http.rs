@@ -119,7 +119,7 @@ fn ttls(dev: &Dev) {
     assert_eq!(ask(dev, "PUT default/ttl/h?ttl=1h").0, 204);
     let records = ask(dev, "GET default/scan?prefix=h").1["records"].take();
     assert!(
-        records[0]["expire_at_ms"] != 0 && records[0]["expire_at_ms"] == records[1]["expire_at_ms"],
+        records[0]["expire_at_ms"] != 0 && records[0]["type"] == "hash" && records[1].is_null(),
         "{records}"
     );
 }
@@ -217,7 +217,7 @@ fn commits_of_redis_values(dev: &Dev) {
         || ask(dev, "GET default/scan?prefix=h&tagged=none").1["records"].as_array().expect("records").len();
     let expire = with(json!({"table": "default", "op": "expire", "key": "h", "ttl_ms": 1}));
     let refusal = commit(dev, "", &expire).1;
-    assert_eq!((&refusal["code"], records()), (&json!("WRONG_KIND"), 2));
+    assert_eq!((&refusal["code"], records()), (&json!("WRONG_KIND"), 1));
     assert!(refusal["message"].to_string().contains("with a Redis client"), "{refusal}");
     let put = with(json!({"table": "default", "op": "put", "key": "h", "value": "plain"}));
     let once = format!(

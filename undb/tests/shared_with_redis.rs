@@ -1,11 +1,12 @@
 //! The Rust SDK neither misreads nor removes the values of Redis clients that share its table.
 
-use crate::harness::{Dev, RedisClient, must, patient_timeouts};
+use crate::harness::{Dev, RedisClient, http_response, must, patient_timeouts};
 use futures::TryStreamExt;
 use undb_rows::{Plan, Wanted};
 use undb_sdk::{
-    Batch, ChangesFrom, Client, Commit, CommitOutcome, Error, ErrorCode, Expect, Expiry, Key, Keys, Mutation,
-    Options, PutOptions, Query, QueryRange, Record, ScanOptions, Span, Table, TableOptions, Transaction,
+    Batch, ChangeKind, ChangeStream, ChangesFrom, Client, Commit, CommitOutcome, Error, ErrorCode, Expect,
+    Expiry, Key, Keys, Mutation, Options, PutOptions, Query, QueryRange, Record, ScanOptions, Span, Table,
+    TableOptions, Transaction,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -39,6 +40,11 @@ async fn the_sdk_leaves_the_values_of_redis_clients_intact() {
                 .await;
         }
     }
+    for (client, table) in [(&direct, &table), (&client, &through_gateway)] {
+        a_collection_has_a_type_but_no_value(client, table, &redis).await;
+        a_stream_reports_a_hash_under_its_name(table, &redis).await;
+    }
+    http_shows_no_stored_form(&dev, &redis).await;
     records_that_an_application_writes_with_kinds_are_its_own(&table, &redis).await;
     a_get_of_a_paged_string_is_refused(&direct, &table, &redis).await;
     assert_eq!(must(through_gateway.get("paged").await).expect("a string").value.len(), 40_003);
@@ -80,7 +86,11 @@ async fn a_hash_changes_only_as_a_whole(table: &Table, raw: &Table, name: &'stat
         assert_wrong_kind(table.write(Batch::new().and(damaging.clone())).await);
         assert_wrong_kind(commit(table, damaging).await);
     }
-    assert_wrong_kind(table.delete_range(Span::Within(name.into(), "\x01".into())).await);
+    // A deletion that scans does not see the fields, and the stores refuse any other.
+    match table.delete_range(Span::Within(name.into(), "\x01".into())).await {
+        Ok(deleted) => assert_eq!(deleted, 0),
+        refused => assert_wrong_kind(refused),
+    }
     assert_eq!(stored().await, records);
 
     must(table.write(records.iter().rev().map(|(key, _)| Mutation::delete(key)).collect()).await);
@@ -103,15 +113,140 @@ async fn a_hash_changes_only_as_a_whole(table: &Table, raw: &Table, name: &'stat
     assert_eq!(stored().await, []);
 }
 
+async fn a_collection_has_a_type_but_no_value(client: &Client, table: &Table, redis: &RedisClient) {
+    let collections = [
+        ("c:hash", 1, "HSET c:hash name Ada city Delft"),
+        ("c:list", 3, "RPUSH c:list first second"),
+        ("c:set", 4, "SADD c:set member"),
+        ("c:stream", 6, "XADD c:stream * field value"),
+        ("c:zset", 5, "ZADD c:zset 1 member"),
+    ];
+    for (_, _, command) in collections {
+        must(redis.run(command).await);
+    }
+    let snapshot = must(client.snapshot(&[table]).await);
+    for (name, kind, _) in collections {
+        let get_in_transaction = |scans_first: bool| {
+            client.transact::<_, Error, _, _>(move |tx: Transaction| async move {
+                if scans_first {
+                    tx.scan(table, ScanOptions::prefix("c:"), 100).await?;
+                }
+                tx.get(table, name).await.map(drop)
+            })
+        };
+        let results = [
+            table.get(name).await.map(drop),
+            table.get_many(["a", name]).await.map(drop),
+            table.get_each([name, "a"]).await.remove(0).map(drop),
+            table.get_checked([name]).await.map(drop),
+            table.get_atomic([name, "z"], true).await.map(drop),
+            snapshot.get(table, name).await.map(drop),
+            get_in_transaction(false).await,
+            get_in_transaction(true).await,
+        ];
+        for (index, result) in results.into_iter().enumerate() {
+            let is_refusal =
+                |error: &Error| error.code() == ErrorCode::WrongKind && error.to_string().contains(name);
+            assert!(result.as_ref().is_err_and(is_refusal), "read {index} of {name}: {result:?}");
+        }
+        assert_eq!(must(table.meta(name).await).expect("a record").kind, kind);
+        assert_wrong_kind(table.put_with("copy", "", PutOptions::new().kind(kind)).await);
+    }
+
+    let expected = collections.map(|(name, kind, _)| (Key::from(name), kind, 0));
+    let options = || ScanOptions::prefix("c:");
+    let scans = [
+        scan(table, options()).await,
+        scan(table, options().page_len(2)).await,
+        scan(&table.tagged(), options()).await,
+        must(must(snapshot.table(table)).scan(options())).into_stream().try_collect().await,
+        client.transact(|tx: Transaction| async move { tx.scan(table, options(), 100).await }).await,
+    ];
+    for records in scans {
+        let shown = must(records).into_iter().map(|(key, record)| (key, record.kind, record.value.len()));
+        assert_eq!(shown.collect::<Vec<_>>(), expected);
+    }
+    must(snapshot.close().await);
+
+    let replace = |name| Mutation::put_with(name, "text", PutOptions::new().return_previous());
+    let previous =
+        must(table.write(Batch::new().and(replace("c:list"))).await).change().and_then(|it| it.previous);
+    assert_eq!(previous.map(|record| (record.kind, record.value.len())), Some((3, 0)));
+    let committed = must(Commit::new().write(table, replace("c:set")).with_results().run().await);
+    let CommitOutcome::Committed { changes, .. } = committed else { panic!("{committed:?}") };
+    assert_eq!(changes[0].previous.as_ref().map(|record| (record.kind, record.value.len())), Some((4, 0)));
+    assert_eq!(must(table.delete_prefix("c:").await), 5);
+}
+
+/// Writes a marker, and returns the type, the kind and the value's length of each event of the key `w` before it.
+async fn events_before_marker(table: &Table, stream: &mut ChangeStream) -> Vec<(ChangeKind, u32, usize)> {
+    let (version, mut events) = (must(table.put("w-marker", "v").await).version, Vec::new());
+    loop {
+        for event in must(stream.next().await).events {
+            if event.key != Key::from("w-marker") {
+                assert_eq!(event.key, Key::from("w"));
+                events.push((event.kind, event.record.kind, event.record.value.len()));
+            } else if event.record.version == version {
+                return events;
+            }
+        }
+    }
+}
+
+async fn a_stream_reports_a_hash_under_its_name(table: &Table, redis: &RedisClient) {
+    let mut stream = must(table.changes(Span::Prefix("w".into()), ChangesFrom::Now).await);
+    // The second command writes only a field.
+    for command in ["HSET w a 1 b 2", "HSET w a 3", "HDEL w b"] {
+        must(redis.run(command).await);
+        assert_eq!(events_before_marker(table, &mut stream).await, [(ChangeKind::Put, 1, 0)], "{command}");
+    }
+
+    // The field of another generation is unused, and must not make a reader take the key for a hash.
+    must(table.put("w", "text").await);
+    let unused = Key::new("w", [&[1; 9][..], b"a"].concat());
+    must(table.put_with(&unused, "1", PutOptions::new().kind(2)).await);
+    assert_eq!(events_before_marker(table, &mut stream).await, [(ChangeKind::Put, 0, 4)]);
+    for key in [unused, "w".into(), "w-marker".into()] {
+        must(table.delete(key).await);
+    }
+}
+
+async fn http_shows_no_stored_form(dev: &Dev, redis: &RedisClient) {
+    for command in ["HSET http:hash a 1 b 2", "HSET http:hash a 3", "RPUSH http:list first"] {
+        must(redis.run(command).await);
+    }
+    let ask = async |path: &str| {
+        let request = format!("GET /v1/tables/shop/{path}&prefix=http:&tagged=none");
+        must(http_response(&dev.http, &request, "", None).await).body
+    };
+    let page: serde_json::Value = must(serde_json::from_str(&ask("scan?encoding=base64").await));
+    let records = page["records"].as_array().expect("records").iter();
+    let shown: Vec<_> = records.map(|record| (record["type"].as_str(), record.get("value"))).collect();
+    assert_eq!(shown, [(Some("hash"), None), (Some("list"), None)]);
+    let changes = ask("changes?from=start&follow=false").await;
+    assert!(changes.contains(r#""redis_type":"hash""#), "{changes}");
+    assert!(!changes.contains("value") && !changes.contains("sort_key"), "{changes}");
+    must(redis.run("DEL http:hash http:list").await);
+}
+
 async fn records_that_an_application_writes_with_kinds_are_its_own(table: &Table, redis: &RedisClient) {
     let span = || Span::Within("kinds".into(), "".into());
-    for kind in [2, 7] {
+    for kind in [1, 2, 3, 7] {
         must(table.put_with("kinds", "v", PutOptions::new().kind(kind)).await);
+        assert_eq!(must(table.get("kinds").await).expect("a record").value, "v");
         assert_eq!(must(table.delete_range(span()).await), 1);
     }
 
     must(redis.run("HSET kinds a 1 b 2").await);
-    let saved = must(scan(table, ScanOptions::over(span())).await).into_iter();
+    let query = |wanted| Query {
+        plans: vec![Plan { wanted, ..Plan::default() }],
+        ranges: vec![QueryRange::new(0, Keys::Span(span()))],
+        ..Query::default()
+    };
+    assert_wrong_kind(table.query(&query(Wanted::Value)).await);
+    assert_eq!(must(table.query(&query(Wanted::Keys)).await).ranges[0].rows.len(), 1);
+
+    let saved = must(scan(&table.reading_raw(), ScanOptions::over(span())).await).into_iter();
     let puts = saved.map(|(key, it)| Mutation::put_with(key, it.value, PutOptions::new().kind(it.kind)));
     must(table.write([Mutation::delete("kinds")].into_iter().chain(puts).collect()).await);
     assert_eq!(must(redis.query::<Vec<String>>("HGETALL kinds").await), ["a", "1", "b", "2"]);
@@ -120,7 +255,7 @@ async fn records_that_an_application_writes_with_kinds_are_its_own(table: &Table
 
 async fn pages_are_hidden_and_protected(table: &Table, raw: &Table) {
     let stored = must(scan(raw, ScanOptions::all()).await);
-    let is_internal = |record: &Record| matches!(record.kind, 7 | 8);
+    let is_internal = |record: &Record| matches!(record.kind, 2 | 7 | 8);
     let visible = stored.iter().filter(|(_, record)| !is_internal(record)).count();
     for options in
         [ScanOptions::all(), ScanOptions::all().page_len(1), ScanOptions::all().page_len(2).reverse()]
@@ -139,6 +274,7 @@ async fn pages_are_hidden_and_protected(table: &Table, raw: &Table) {
     assert_wrong_kind(table.write(Batch::new().and(compare.clone())).await);
     assert!(!must(raw.write(Batch::new().and(compare.clone())).await).is_applied());
     assert_wrong_kind(commit(table, compare).await);
+    assert!(!must(table.compare_and_set("paged", Expect::Value("short".into()), "v").await).is_applied());
     assert!(!must(table.compare_and_set("own", Expect::Value("other".into()), "v").await).is_applied());
 
     let mut stream = must(table.changes(Span::Prefix("paged".into()), ChangesFrom::Start).await);
@@ -218,7 +354,10 @@ async fn a_range_delete_spares_keys_whose_tag_alone_matches(table: &Table, redis
             handle.delete_range(Span::Prefix("".into())).await,
             handle.delete_range(Span::Between("".into(), None)).await,
         ];
-        assert_eq!(refusals.map(|result| result.map_err(|error| error.code())), [Err(ErrorCode::InvalidArgument); 3]);
+        assert_eq!(
+            refusals.map(|result| result.map_err(|error| error.code())),
+            [Err(ErrorCode::InvalidArgument); 3]
+        );
     }
     assert_eq!(must(table.tagged().delete_prefix("user:").await), 4);
     assert_eq!(names(table).await, ["invoice:{user:42}"]);

@@ -53,6 +53,11 @@ pub fn has_pages(kind: u32) -> bool {
     matches!(kind, LIST | SET | SORTED_SET | STREAM | PAGED_STRING)
 }
 
+/// Returns true for the top record of a hash, list, set, sorted set or stream, whose value only a Redis client can read.
+pub fn is_collection(kind: u32) -> bool {
+    matches!(kind, HASH | LIST | SET | SORTED_SET | STREAM)
+}
+
 /// Returns true for a record that means nothing to users.
 pub fn is_internal(kind: u32) -> bool {
     matches!(kind, PAGE | BOOKKEEPING)
@@ -105,12 +110,33 @@ pub fn owner(partitioning: Partitioning, key: &[u8], kind: u32) -> Option<&[u8]>
         .filter(|top| key.len() >= top.len() + GENERATION.end && key[top.len()] == marker)
 }
 
-/// Returns true for a page or an entry of the collector's registry, which applications do not see.
+/// Returns true for a page or an entry of the collector's registry. Replicas apply writes by this, so it must never change.
 pub fn is_hidden(partitioning: Partitioning, key: &[u8], kind: u32) -> bool {
     match kind {
         PAGE => owner(partitioning, key, kind).is_some(),
         BOOKKEEPING => crate::decode_key(partitioning, key).is_ok_and(|(hash, _)| hash == REGISTRY),
         _ => false,
+    }
+}
+
+/// Returns true for a field, a page or an entry of the collector's registry, which applications do not see.
+pub fn is_part(partitioning: Partitioning, key: &[u8], kind: u32) -> bool {
+    is_hidden(partitioning, key, kind) || owner(partitioning, key, kind).is_some()
+}
+
+/// The length of the longest top record of a hash.
+pub const HASH_TOP_BYTES_MAX: usize = 18;
+
+/// Returns true for the top record of a collection that was read with its value.
+pub fn is_collection_top(kind: u32, value: &[u8]) -> bool {
+    match kind {
+        HASH => matches!((value.first(), value.len()), (Some(1), 17) | (Some(2), HASH_TOP_BYTES_MAX)),
+        // The generation is followed by a length of at most 48 bits, and by a flag.
+        _ => {
+            is_collection(kind)
+                && matches!(value.get(GENERATION.end..18), Some([0, 0, .., 0 | 1]))
+                && value[0] == 1
+        }
     }
 }
 

@@ -126,7 +126,7 @@ impl ReplacedHashes {
         for (key, head) in keys.into_iter().zip(heads) {
             let ((cx, name), mut held) = (locate(shared, table, &key), None);
             if head.is_some_and(|head| head.kind == KIND_HASH)
-                && let Some(record) = table.get(&key).await?
+                && let Some(record) = table.reading_raw().get(&key).await?
                 && let Ok(hash) = Hash::decode(&record.value)
             {
                 let entry = register(&name, hash.generation, KIND_HASH, shared.now_ms(table)).overdrawing();

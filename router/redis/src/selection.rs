@@ -48,6 +48,11 @@ impl Selection {
         Ok(Self { range: span.encode(table.partitioning())?, table: table.reading_raw(), span, skips_tagged })
     }
 
+    /// Returns the same selection without the stored forms of Redis values, as an application sees it.
+    pub fn for_application(self) -> Self {
+        Self { table: self.table.for_application(), ..self }
+    }
+
     /// Returns the key that clients see for a stored key.
     pub fn name(&self, stored: &Key) -> Key {
         if self.table.hash_tags() { named(stored.clone()) } else { stored.clone() }

@@ -497,7 +497,7 @@ impl Call<'_> {
             ends_turn: turn.is_some()
                 && matches!(&op, kv_request::Op::Write(write) if ends_turn(&write.mutations)),
             omits_versions: self.table.omits_versions,
-            raw_records: Some(self.table.records == crate::paged_strings::RecordView::Raw),
+            raw_records: Some(self.table.records == crate::redis_values::RecordView::Raw),
             after_ms: (self.table.is_causal && routes.link.site != 0)
                 .then(|| self.core.time.latest_change_ms(routes.table_id)),
             tenant: self.core.options.tenant.clone(),

@@ -113,11 +113,11 @@ mod once;
 mod op;
 mod options;
 mod own_writes;
-mod paged_strings;
 #[doc(hidden)] // For the routing service.
 pub mod probe;
 mod query;
 mod quota_waits;
+mod redis_values;
 mod relay;
 mod replicate;
 mod request_id;

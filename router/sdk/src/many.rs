@@ -43,7 +43,7 @@ impl Table {
         let mut results = self.read("get").get_each(&encoded).await;
         for (key, result) in encoded.iter().zip(&mut results) {
             if let Ok(record) = result
-                && let Err(error) = self.refuse_paged_string(key, record.as_ref())
+                && let Err(error) = self.refuse_redis_value(key, record.as_ref())
             {
                 *result = Err(error);
             }
@@ -113,7 +113,9 @@ impl Table {
             &redirect,
             redirect.as_ref().unwrap_or(self).read_encoded(&keys, wanted, len_max).await,
         )?;
-        self.refuse_paged_strings(&keys, &found.0)?;
+        if matches!(wanted, ValueWanted::Yes) {
+            self.refuse_redis_values(&keys, &found.0)?;
+        }
         Ok(found)
     }
 

@@ -4,7 +4,9 @@ use bytes::Bytes;
 use futures::Stream;
 use std::collections::VecDeque;
 use undb_proto::v1::{self, kv_request, kv_response};
-use undb_types::{KeyPrefixes, KeyRange, Partitioning, decode_key, encode_key, key_prefix, prefix_end};
+use undb_types::{
+    KeyPrefixes, KeyRange, Partitioning, decode_key, encode_key, key_prefix, prefix_end, redis_kind,
+};
 
 use crate::hash_tags::{Coverage, Selection};
 use crate::invoke::{Anchor, Unanswered};
@@ -229,10 +231,7 @@ impl Scan {
         };
         let (mut page, left_after) = self.selected(page, left_after)?;
         if self.needs_values() && !page.is_empty() {
-            let names: Vec<Key> = page.into_iter().map(|(name, _)| name).collect();
-            let records = Box::pin(self.table.get_many(names.clone())).await?;
-            page =
-                names.into_iter().zip(records).filter_map(|(name, record)| Some((name, record?))).collect();
+            page = Box::pin(self.with_values(page)).await?;
         }
         // A gateway compares the table only with a cursor, which the first page and the reads of values do not have.
         if self.coverage() != Coverage::Exact {
@@ -268,6 +267,20 @@ impl Scan {
         self.table.refuse_scanned_paged_strings(&page)?;
         self.advance(page.len(), left_after);
         Ok(Some((page, check)))
+    }
+
+    /// Reads the values of the records that a search has found. A collection stays without one, as in any other scan.
+    async fn with_values(&self, page: Page) -> Result<Page> {
+        let is_direct = self.table.through_gateway().is_none();
+        // A gateway would refuse the get of a collection.
+        let is_read = |record: &Record| is_direct || !redis_kind::is_collection(record.kind);
+        let names: Vec<Key> =
+            page.iter().filter(|(_, record)| is_read(record)).map(|(name, _)| name.clone()).collect();
+        let mut read = self.table.with_tops().get_many(names).await?.into_iter();
+        let with_value = |(name, record): (Key, Record)| {
+            Some((name, if is_read(&record) { read.next().flatten()? } else { record }))
+        };
+        Ok(page.into_iter().filter_map(with_value).collect())
     }
 
     fn coverage(&self) -> Coverage {

@@ -12,7 +12,7 @@ use crate::hash_tags::{Coverage, can_hold_other_names};
 use crate::invoke::{Anchor, Call, Unanswered};
 use crate::op::Change;
 use crate::own_writes::{OwnWrites, Touched, explained};
-use crate::paged_strings::RecordView;
+use crate::redis_values::RecordView;
 use crate::route::LiveRoute;
 use crate::turn::TurnState;
 use crate::{
@@ -157,7 +157,8 @@ impl Table {
         shard(a).is_some_and(|id| shard(b) == Some(id))
     }
 
-    /// The record at `key`. Without a gateway, a Redis string that is stored in pages is an error with the code `WRONG_KIND`.
+    /// The record at `key`. A Redis collection is an error with the code `WRONG_KIND`. Without a gateway, so is a Redis string that
+    /// is stored in pages.
     pub async fn get(&self, key: impl Into<Key>) -> Result<Option<Record>> {
         self.get_one(self.stored_key(key), ValueWanted::Yes).await
     }
@@ -173,7 +174,9 @@ impl Table {
             return Box::pin(gateway.get(key, wanted)).await;
         }
         let record = self.get_encoded(&encoded, wanted).await?;
-        self.refuse_paged_string(&encoded, record.as_ref())?;
+        if matches!(wanted, ValueWanted::Yes) {
+            self.refuse_redis_value(&encoded, record.as_ref())?;
+        }
         Ok(record)
     }
 

@@ -24,6 +24,12 @@ pub(crate) fn needs_whole_values(level: &Level, audience: Audience) -> bool {
     audience.is_application() && level.allows(Feature::WholeValues)
 }
 
+/// Returns true for a put of a top record whose pages or whose value a scan has left out.
+fn is_incomplete_copy(put: &v1::Put) -> bool {
+    redis_kind::refers_to_pages(put.kind, &put.value)
+        || (put.value.is_empty() && redis_kind::type_name(put.kind).is_some())
+}
+
 /// Checks the mutations of a client's request. It marks those of an application's commit, because the other shards of the
 /// transaction do not know the client.
 pub(crate) fn admit(level: &Level, audience: Audience, op: &mut v1::kv_request::Op) -> Result<(), v1::Error> {
@@ -32,10 +38,8 @@ pub(crate) fn admit(level: &Level, audience: Audience, op: &mut v1::kv_request::
         _ if mutation.unless_kinds & mark != 0 => {
             Err(wire_error(ErrorCode::InvalidArgument, "unless_kinds can name only the kinds 1 to 15"))
         }
-        Some(v1::mutation::Op::Put(put))
-            if audience.is_application() && redis_kind::refers_to_pages(put.kind, &put.value) =>
-        {
-            let message = "the value is the top record of a Redis value whose pages a scan does not return, so the copy would be \
+        Some(v1::mutation::Op::Put(put)) if audience.is_application() && is_incomplete_copy(put) => {
+            let message = "the value is the top record of a Redis value whose contents a scan does not return, so the copy would be \
                            incomplete; use `undb export` and `undb import`, or the Rust SDK's option `raw_records`";
             Err(wire_error(ErrorCode::WrongKind, message))
         }

@@ -6,7 +6,7 @@ use crate::support::{Cluster, PATIENCE, START_MS};
 use undb_proto::v1::kv_request::Op;
 use undb_proto::v1::kv_response::Result as Answer;
 use undb_proto::v1::{self, ErrorCode};
-use undb_rows::{Filter, Plan, RANGES_MAX, Wanted, encode_plans, unpack};
+use undb_rows::{Filter, Plan, RANGES_MAX, encode_plans, unpack};
 
 pub fn query(cluster: &Cluster, plan: Plan, ranges: Vec<v1::QueryRange>) -> v1::QueryRequest {
     let part = v1::QueryPart { shard_id: cluster.shard.shard_id, epoch: cluster.shard.epoch, ranges };
@@ -167,16 +167,4 @@ async fn a_range_delete_pays_for_the_deleted_keys_that_it_skips() {
     let range = mutation("k", v1::mutation::Op::DeleteRange(Default::default()));
     assert_eq!(caller.write(vec![range], None).await.expect("deleted").results[0].number, 1200);
     assert_eq!(ask(&cluster, all(&cluster, Plan::default())).await, Ok(vec![Err(ErrorCode::QuotaExceeded)]));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_query_of_an_earlier_sdk_cannot_read_the_top_record_of_a_paged_string() {
-    let cluster = Cluster::start(1).await;
-    let value = [&[1][..], &[0; 17], &[12], &[0; 14]].concat().into();
-    let top = mutation("paged", v1::mutation::Op::Put(v1::Put { kind: 9, value, ..Default::default() }));
-    cluster.caller().write(vec![top], None).await.expect("written");
-
-    let values = all(&cluster, Plan { wanted: Wanted::Value, ..Plan::default() });
-    assert_eq!(ask(&cluster, values).await, Ok(vec![Err(ErrorCode::WrongKind)]));
-    assert_eq!(ask(&cluster, all(&cluster, Plan::default())).await, Ok(vec![Ok(1)]));
 }

@@ -42,7 +42,9 @@ async fn a_guard_stops_its_whole_batch_and_plain_writes_cannot_damage_a_redis_va
         write(&caller, vec![guarded(1 << 1, delete("list")), guarded(0xFFFE, put("new", "v"))]).await,
         Ok(true)
     );
-    assert_eq!(write(&caller, vec![guarded(1 << 16, delete("h"))]).await, Err(ErrorCode::InvalidArgument));
+    for mask in [1, 1 << 16] {
+        assert_eq!(write(&caller, vec![guarded(mask, delete("h"))]).await, Err(ErrorCode::InvalidArgument));
+    }
 
     let unchanged = |one| when(one, Want::Version(version));
     for damaging in [
@@ -79,37 +81,4 @@ async fn a_store_that_restarts_without_the_control_plane_still_knows_the_level()
     assert_eq!(write(&caller, guarded()).await, Ok(true));
     let large = (0..=undb_types::BATCH_LEN_MAX).map(|i| put(&format!("key{i}"), "v")).collect();
     assert_eq!(write(&caller, large).await, Ok(true));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_earlier_sdk_cannot_get_or_compare_the_top_record_of_a_paged_string() {
-    let cluster = Cluster::start(1).await;
-    let caller = cluster.caller();
-    let value = [&[1][..], &[0; 17], &[12], &[0; 14]].concat().into();
-    let top = mutation("paged", v1::mutation::Op::Put(v1::Put { kind: 9, value, ..Default::default() }));
-    assert_eq!(write(&caller, vec![top.clone()]).await, Ok(true));
-
-    let get =
-        |no_value| Op::Get(v1::GetRequest { keys: vec![top.key.clone()], no_value, ..Default::default() });
-    assert_eq!(caller.call(get(false), None).await.expect_err("a top record").code(), ErrorCode::WrongKind);
-    caller.call(get(true), None).await.expect("its metadata");
-    let scan = Op::Scan(v1::ScanRequest { range: Some(Default::default()), ..Default::default() });
-    caller.call(scan, None).await.expect("the scan of an earlier tool");
-
-    let expecting = |key: &str, len: usize| when(delete(key), Want::Value(vec![0; len].into()));
-    let batch = vec![put("other", "v"), expecting("paged", 40_000)];
-    assert_eq!(write(&caller, batch).await, Err(ErrorCode::WrongKind));
-    assert_eq!(caller.get("other").await, None);
-    // These conditions do fail.
-    assert_eq!(write(&caller, vec![expecting("paged", 100)]).await, Ok(false));
-    let batch = vec![when(delete("paged"), Want::Version(0)), expecting("other", 40_000)];
-    assert_eq!(write(&caller, batch).await, Ok(false));
-    assert_eq!(write(&caller, vec![put("other", "v")]).await, Ok(true));
-    assert_eq!(write(&caller, vec![expecting("other", 40_000)]).await, Ok(false));
-    let own = v1::mutation::Op::Put(v1::Put { value: vec![7; 40_000].into(), kind: 9, ..Default::default() });
-    assert_eq!(write(&caller, vec![v1::Mutation { op: Some(own), ..put("own", "") }]).await, Ok(true));
-    assert_eq!(write(&caller, vec![expecting("own", 40_000)]).await, Ok(false));
-
-    let marked = v1::Mutation { unless_kinds: 1, ..delete("paged") };
-    assert_eq!(write(&caller, vec![marked]).await, Err(ErrorCode::InvalidArgument));
 }

@@ -53,7 +53,10 @@ pub(super) async fn record(
         Some(record) if needs_pages(&key, &record) => {
             Ok(Box::pin(read_paged_string(&caller.shared, table, &key)).await?)
         }
-        found => Ok(found),
+        found => {
+            table.refuse_collection(&key, found.as_ref())?;
+            Ok(found)
+        }
     }
 }
 
@@ -132,6 +135,9 @@ pub(super) async fn multi_get(
         bytes += tokens.iter().map(Bytes::len).sum::<usize>();
         // Every change of a paged string rewrites its top record, so its check fails if this later read finds another value.
         for (key, record) in keys[results.len()..].iter().zip(&mut records) {
+            if !options.no_value {
+                table.refuse_collection(key, record.as_ref())?;
+            }
             if bytes <= ANSWER_BYTES_MAX && record.as_ref().is_some_and(|record| needs_pages(key, record)) {
                 *record = Box::pin(read_paged_string(&caller.shared, &table, key)).await?;
                 bytes += record.as_ref().map_or(0, |record| record.value.len());

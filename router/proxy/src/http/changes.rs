@@ -56,7 +56,9 @@ pub async fn changes(
     let from = start(&query, body).await?;
     let table = keys.sdk_table()?;
     let span = Span::Prefix(query.prefix.clone().into());
-    let selection = Selection::new(table, span, query.tagged == TaggedKeys::None).map_err(Failure::from)?;
+    let selection = Selection::new(table, span, query.tagged == TaggedKeys::None)
+        .map_err(Failure::from)?
+        .for_application();
     let stream = selection.watch(from, may_read(&who, &name, b"").await?).await.map_err(Failure::from)?;
     if stream.is_wide() {
         shared.watchers.admit_wide(&mut permit)?;
@@ -171,8 +173,7 @@ impl Sender {
         Ok(Progress { sent, has_watermark, due: sent + self.shared.watchers.idle_progress_interval() })
     }
 
-    async fn send_batch(&self, mut batch: ChangeBatch, permit: ResponsePermit) -> Result<(), Failure> {
-        batch.events.retain(|event| !redis_kind::is_internal(event.record.kind));
+    async fn send_batch(&self, batch: ChangeBatch, permit: ResponsePermit) -> Result<(), Failure> {
         if batch.events.is_empty() {
             return Ok(());
         }
@@ -216,7 +217,7 @@ impl Sender {
         if let Some(name) = redis_kind::type_name(record.kind) {
             line.insert("redis_type".into(), name.into());
         }
-        if event.kind == ChangeKind::Put && !redis_kind::has_pages(record.kind) {
+        if event.kind == ChangeKind::Put && redis_kind::type_name(record.kind).is_none() {
             put_bytes(&mut line, "value", &record.value);
         }
         let numbers = [

@@ -44,9 +44,10 @@ impl Encoding {
         if self == Self::Text { "text" } else { "base64" }
     }
 
-    /// Returns a record in JSON, or `None` if this encoding omits it.
+    /// Returns a record in JSON, or `None` if it is a part of a Redis value.
     pub fn show(self, found: &Found) -> Option<Value> {
-        if self == Self::Text { in_text(found) } else { Some(in_base64(found)) }
+        let show = if self == Self::Text { in_text } else { in_base64 };
+        (!crate::command::is_field(&found.record)).then(|| show(found))
     }
 }
 
@@ -136,8 +137,7 @@ pub async fn scan(
         if who.user.is_some() && from.as_ref().is_some_and(|from| !from.starts_with(&begins)) {
             return Err(bad(NOT_OURS));
         }
-        let skips_parts = query.encoding == Encoding::Text;
-        let walk = Walk { from: from.take(), prefix: prefix.clone(), values, skips_parts };
+        let walk = Walk { from: from.take(), prefix: prefix.clone(), values, skips_parts: true };
         let (found, next) = reader.walk_named(walk, limit).await?;
         (page, cursor) = (found, cursors.after_read(next).await?);
     }
@@ -164,7 +164,6 @@ pub async fn scan(
     if is_incomplete && with_checks {
         return Err(bad(INCOMPLETE));
     }
-    page.retain(|found| !redis_kind::is_internal(found.record.kind));
     let mut records: Vec<Value> = page.iter().filter_map(|found| query.encoding.show(found)).collect();
     if query.values == Some(false) {
         records.iter_mut().filter_map(Value::as_object_mut).for_each(|record| drop(record.remove("value")));
@@ -195,18 +194,16 @@ fn value_len(record: &Record) -> u64 {
     PagedString::len_of(record).unwrap_or(record.value_len.into())
 }
 
-/// A record as it lies in the table. A paged string has no value, because its top record could be mistaken for the string.
+/// Returns a record in base64. A Redis collection or paged string has a type instead of a value.
 fn in_base64(Found { key, record }: &Found) -> Value {
     let mut shown = json!({
         "key": STANDARD.encode(&key.hash), "sort_key": STANDARD.encode(&key.sort),
         "value": STANDARD.encode(&record.value), "version": record.version,
         "expire_at_ms": record.expire_at_ms, "value_len": value_len(record),
     });
-    if let Some(fields) = shown.as_object_mut().filter(|_| PagedString::len_of(record).is_some()) {
+    if let (Some(name), Some(fields)) = (redis_kind::type_name(record.kind), shown.as_object_mut()) {
         fields.remove("value");
-    }
-    if let Some(name) = redis_kind::type_name(record.kind) {
-        shown["type"] = name.into();
+        fields.insert("type".into(), name.into());
     }
     shown
 }
@@ -221,10 +218,7 @@ pub(super) fn put_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8
 
 /// A record for people: bytes that are no text are in base64 under another name. A Redis collection
 /// is named, without its elements.
-fn in_text(Found { key, record }: &Found) -> Option<Value> {
-    if crate::command::is_field(record) {
-        return None;
-    }
+fn in_text(Found { key, record }: &Found) -> Value {
     let mut shown = Map::new();
     let mut add = |name: &str, bytes: &[u8]| put_bytes(&mut shown, name, bytes);
     add("key", &key.hash);
@@ -243,5 +237,5 @@ fn in_text(Found { key, record }: &Found) -> Option<Value> {
     shown.insert("version".into(), record.version.into());
     shown.insert("expire_at_ms".into(), record.expire_at_ms.into());
     shown.insert("value_len".into(), value_len(record).into());
-    Some(Value::Object(shown))
+    Value::Object(shown)
 }

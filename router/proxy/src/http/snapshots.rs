@@ -8,7 +8,7 @@ use super::body::{received, sent};
 use super::key::from_base64;
 use super::scan::Encoding;
 use super::{Asked, Client, NoQuery, Refused, bad, open_in_snapshot};
-use crate::command::{is_field, top};
+use crate::command::top;
 use crate::keyspace::Found;
 use crate::room::Incoming;
 use crate::server::Shared;
@@ -112,9 +112,8 @@ pub(super) async fn multi_get(
     let cx = open_in_snapshot(&shared, &who, &table, &token).await?;
     let stored = cx.records(&keys, top, true).await?;
     let records = cx.with_whole_strings(&keys, stored).await?;
-    let show = |(key, record): (Bytes, Option<Record>)| {
-        encoding.show(&Found { key: top(&key), record: record.filter(|record| !is_field(record))? })
-    };
+    let show =
+        |(key, record): (Bytes, Option<Record>)| encoding.show(&Found { key: top(&key), record: record? });
     let records: Vec<Option<Value>> = keys.into_iter().zip(records).map(show).collect();
     let answer = json!({"encoding": encoding.name(), "records": records});
     let described = [(header::CONTENT_TYPE, "application/json")];

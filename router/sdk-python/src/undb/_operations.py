@@ -40,6 +40,7 @@ CONCURRENT_WRITES_MAX = 32
 _BATCH_LEN_MAX = 1000
 _MULTI_GET_KEYS_MAX = 10_000
 _PAGE_SIZE_MAX = 10_000
+_COLLECTION_KINDS = frozenset({1, 3, 4, 5, 6})
 _PAGE_BYTES = 8 << 20
 _REOPEN_PAUSES = (0.1, 1.0)
 _DELETE_RANGE_TIMEOUT = 60.0
@@ -302,7 +303,10 @@ class BaseTable[ClientT]:
                 break
         records = selection.filter(stored)
         if scan.needs_values:
-            records = list(filter(None, (yield from self._get_many(record.key for record in records))))
+            # A Redis collection stays without a value, as in any other scan. The gateway would refuse its get.
+            names = [record.key for record in records if record.kind not in _COLLECTION_KINDS]
+            read = dict(zip(names, (yield from self._get_many(names)), strict=True))
+            records = list(filter(None, (read.get(record.key, record) for record in records)))
             yield from scan.identity.confirm(self)
         request.cursor, scan.remaining = page.cursor, scan.remaining - len(records) if page.cursor else 0
         return Page(records, page.cursor or None)

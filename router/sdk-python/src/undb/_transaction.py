@@ -23,7 +23,6 @@ from undb._types import Data, Key, KeyLike, Record, Span, to_datetime, to_key, t
 from undb.gateway.v1 import gateway_pb2 as pb
 
 _PAGE_SIZE_MAX = 1000
-_PAGED_STRING_KIND = 9
 _INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 _BACKOFF_FIRST = 0.002
 _BACKOFF_MAX = 0.1
@@ -71,8 +70,8 @@ class _TableReads:
 
     def __init__(self) -> None:
         self.records: dict[Key, Record | None] = {}
-        self.paged_strings: dict[Key, Record] = {}
-        """The records that scans show for paged Redis strings. Only a get returns the strings themselves."""
+        self.collections: dict[Key, Record] = {}
+        """The records that scans show for Redis collections. A get goes to the gateway, which refuses it."""
         self.scanned: list[KeyRange] = []
         """Disjoint ranges in ascending order. Their other keys were absent."""
         self.pages: dict[tuple[bytes, bool, bytes], tuple[list[Key], bytes]] = {}
@@ -80,7 +79,7 @@ class _TableReads:
 
     def knows(self, key: Key) -> bool:
         """Returns True if a get needs no request."""
-        return key in self.records or (key not in self.paged_strings and self._is_scanned(key))
+        return key in self.records or (key not in self.collections and self._is_scanned(key))
 
     def _is_scanned(self, key: Key) -> bool:
         after = bisect_right(self.scanned, key, key=_start)
@@ -106,14 +105,14 @@ class _TableReads:
 
     def note_scanned(self, record: Record) -> None:
         key = record.key
-        if record.kind != _PAGED_STRING_KIND:
-            if key not in self.paged_strings:
+        if record.has_value:
+            if key not in self.collections:
                 self.note_get(key, record)
         elif not self.knows(key) or ((known := self.records.get(key)) and known.version == record.version):
-            self.paged_strings.setdefault(key, record)
+            self.collections.setdefault(key, record)
 
     def as_scanned(self, key: Key) -> Record | None:
-        return self.paged_strings.get(key) or self.records.get(key)
+        return self.collections.get(key) or self.records.get(key)
 
 
 class BaseTransaction[ClientT]:
@@ -210,7 +209,7 @@ class BaseTransaction[ClientT]:
             table=table.name, span=message, options=pb.ReadOptions(with_checks=True), reverse=reverse
         )
         left = KeyRange.of(message)
-        known = sorted({key for of in (reads.records, reads.paged_strings, writes) for key in of if left.has(key)})
+        known = sorted({key for of in (reads.records, reads.collections, writes) for key in of if left.has(key)})
         seen: set[Key] = set()
         records: list[Record] = []
         size_min = 1

@@ -71,7 +71,7 @@ class Record:
 
     @property
     def has_value(self) -> bool:
-        """False if `value` is empty only because it was not read."""
+        """False if `value` is empty only because it was not read, or belongs to a Redis collection."""
         return bool(self.value) or self.size == 0
 
     def __repr__(self) -> str:

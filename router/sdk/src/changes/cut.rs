@@ -28,12 +28,8 @@ impl Table {
     #[doc(hidden)]
     pub fn changes_after(&self, table_id: u64, positions: Positions) -> ChangeStream {
         let cluster_id = self.core.discovery.load().cluster_id.clone();
-        let reader = Reader::new(self.clone(), ChangeCursor { cluster_id, table_id, positions }, true);
-        ChangeStream {
-            source: Source::Stores(Box::new(reader), None),
-            selection: None,
-            records: crate::paged_strings::RecordView::Raw,
-        }
+        let reader = Reader::new(self.reading_raw(), ChangeCursor { cluster_id, table_id, positions }, true);
+        ChangeStream { source: Source::Stores(Box::new(reader), None), selection: None }
     }
 
     /// Makes every shard give later writes a higher stamp, and waits for the transactions that may have a lower one.

@@ -106,6 +106,7 @@ impl Table {
         let header = v1::Header {
             ticket: issued.map(|issued| issued.signed.clone()).unwrap_or_default(),
             tenant: self.core.options.tenant.clone(),
+            raw_records: Some(self.records == crate::redis_values::RecordView::Raw),
             ..self.core.discovery.load().header(routes.table_id, shard.id, shard.epoch.into(), store)
         };
         let address = routes.address(store).unwrap_or_default().to_owned();

@@ -124,7 +124,6 @@ pub struct ChangeBatch {
 pub struct ChangeStream {
     source: Source,
     selection: Option<crate::hash_tags::Selection>,
-    records: crate::paged_strings::RecordView,
 }
 
 enum Source {
@@ -144,7 +143,6 @@ impl ChangeStream {
             Source::Shared(stream) => stream.next().await,
             Source::Gateway(watch) => watch.next().await,
         }?;
-        self.records.filter_events(&mut batch.events);
         if let Some(selection) = &self.selection {
             selection.filter_events(&mut batch.events);
         }
@@ -222,11 +220,7 @@ impl Table {
         }
         if self.through_gateway().is_some() {
             let watch = crate::gateway::Watch::open(self.clone(), &span, from.clone()).await?;
-            return Ok(ChangeStream {
-                source: Source::Gateway(Box::new(watch)),
-                selection,
-                records: self.records,
-            });
+            return Ok(ChangeStream { source: Source::Gateway(Box::new(watch)), selection });
         }
         // The stores check a user's rights and charge the quota for each subscription, so a user's streams share none.
         let is_narrow = may_share && self.core.login.is_none() && narrow::is_narrow(self, &range);
@@ -237,7 +231,7 @@ impl Table {
             let cursor = self.first_cursor(&range, from, None).await?;
             Source::Stores(Box::new(Reader::new(self.clone(), cursor, false)), permit)
         };
-        Ok(ChangeStream { source, selection, records: self.records })
+        Ok(ChangeStream { source, selection })
     }
 
     /// Returns the cursor at which a stream begins, if all its shards can serve it. With `openings`, it shares its requests.

@@ -44,6 +44,7 @@
 use super::catch_up::{CatchUp, CatchUpStep};
 use super::feeds::{Feeds, Membership};
 use super::{ChangeBatch, ChangeCursor, ChangesFrom};
+use crate::redis_values::RecordView;
 use crate::{Error, Result, Table};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -72,8 +73,8 @@ pub(super) struct Sharing {
     /// Streams that need longer turns get only half of them, so that they do not delay new streams.
     long_catch_ups: Semaphore,
     pub queued_bytes: Arc<Semaphore>,
-    /// By table id.
-    tables: Mutex<HashMap<u64, Weak<Feeds>>>,
+    /// By table id, and by whether they read raw records.
+    tables: Mutex<HashMap<(u64, bool), Weak<Feeds>>>,
 }
 
 impl Default for Sharing {
@@ -105,13 +106,13 @@ impl Sharing {
     }
 
     fn feeds_of(&self, table: &Table, table_id: u64) -> Arc<Feeds> {
-        let mut tables = self.tables.lock();
+        let (mut tables, key) = (self.tables.lock(), (table_id, table.records == RecordView::Raw));
         // A handle that has seen its table deleted must not serve a newer handle.
         let has_same_route = |feeds: &Arc<Feeds>| Arc::ptr_eq(&feeds.table.route, &table.route);
-        tables.get(&table_id).and_then(Weak::upgrade).filter(has_same_route).unwrap_or_else(|| {
+        tables.get(&key).and_then(Weak::upgrade).filter(has_same_route).unwrap_or_else(|| {
             let feeds = Arc::new(Feeds::new(table.clone()));
             tables.retain(|_, feeds| feeds.strong_count() > 0);
-            tables.insert(table_id, Arc::downgrade(&feeds));
+            tables.insert(key, Arc::downgrade(&feeds));
             feeds
         })
     }

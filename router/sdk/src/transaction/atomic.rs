@@ -132,7 +132,7 @@ impl Table {
                 CommitOutcome::Committed { changes, .. } => {
                     if matches!(wanted, ValueWanted::Yes) {
                         for (key, change) in keys.iter().zip(&changes) {
-                            self.refuse_paged_string(
+                            self.refuse_redis_value(
                                 &key.encode(self.partitioning())?,
                                 change.previous.as_ref(),
                             )?;

@@ -174,7 +174,9 @@ impl Table {
                 for ((index, read), check) in group.into_iter().zip(answer.records).zip(answer.checks) {
                     let wire = v1::Check { start: encoded[index].clone(), is_point: true, ..check };
                     let record = read.record.map(Record::from);
-                    self.refuse_paged_string(&encoded[index], record.as_ref())?;
+                    if matches!(wanted, ValueWanted::Yes) {
+                        self.refuse_redis_value(&encoded[index], record.as_ref())?;
+                    }
                     found.push((index, (record, Check::new(table_id, link_term, wire))));
                 }
             }

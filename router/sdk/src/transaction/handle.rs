@@ -143,7 +143,7 @@ impl Transaction {
             if !missing.is_empty() {
                 check_records(missing.len())?;
                 let keys = missing.values().cloned().collect();
-                // The refusal of a paged string depends on this read too, so the read's checks are recorded first.
+                // The refusal of a Redis value depends on this read too, so the read's checks are recorded first.
                 let raw = table.with_tops();
                 let (found, is_one_view) = raw.read_checked(keys, ValueWanted::Yes).await?;
                 let (records, checks): (Vec<Option<Record>>, Vec<Check>) = found.into_iter().unzip();
@@ -161,7 +161,7 @@ impl Transaction {
                 let overlay = &work.of(table).overlay;
                 encoded.iter().map(|key| overlay.get(key, now_ms)).collect()
             })?;
-            table.refuse_paged_strings(&encoded, &records)?;
+            table.refuse_redis_values(&encoded, &records)?;
             Ok(records)
         })
     }

@@ -114,7 +114,7 @@ fn apply(before: Option<Record>, op: &Op, now_ms: u64) -> Result<Option<Record>>
         }
         Op::Put(put) => Some(written(put.value.clone(), put.kind, expiry(put.ttl_ms, put.expire_at_ms))),
         Op::SetExpiry(set) => {
-            before.map(|old| written(old.value, old.kind, expiry(set.ttl_ms, set.expire_at_ms)))
+            before.map(|old| Record { version: 0, expire_at_ms: expiry(set.ttl_ms, set.expire_at_ms), ..old })
         }
         Op::Increment(increment) => {
             let (number, expire_at_ms) = match &before {

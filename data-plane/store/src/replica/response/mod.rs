@@ -248,9 +248,9 @@ impl Reply {
         }
         let Outlet { queue, answers, flow, meters, .. } = &*self.outlet;
         let (table_id, took) = (self.table_id, self.began.elapsed());
-        let answer = answer.and_then(|answer| self.comparisons.check(answer));
-        let answer = match answer.and_then(|answer| self.audience.check(answer)) {
-            Ok(answer) => {
+        let answer = match answer.and_then(|answer| self.comparisons.check(answer)) {
+            Ok(mut answer) => {
+                self.audience.hide_values(&mut answer);
                 meters.served(self.kind, took, requests_in(&answer));
                 answer
             }

@@ -12,6 +12,7 @@
 //! - A reader that does not take its messages holds no view of the data, and soon loses its connection.
 
 pub(crate) mod lease;
+mod redis_events;
 pub(crate) mod server;
 mod stream;
 mod subscription;
@@ -184,7 +185,6 @@ pub struct ChangeFeeds {
     pub clock: Clock,
     pub meters: Arc<Meters>,
     pub lifecycle: Arc<Lifecycle>,
-    pub level: Arc<Level>,
     pub host: Host,
     pub guard: Arc<Guard>,
     pub readers: Arc<Readers>,

@@ -100,7 +100,6 @@ impl Service<http::Request<Body>> for ChangesServer {
         let call = Call {
             feeds: self.feeds.clone(),
             caller,
-            is_from_go: crate::admission::audience::is_from_go(request.headers()),
             scanning: Mutex::default(),
             copying: Mutex::default(),
             messages,
@@ -127,7 +126,6 @@ struct Admitted {
 pub(super) struct Call {
     pub feeds: Arc<ChangeFeeds>,
     caller: Caller,
-    pub is_from_go: bool,
     /// A reader scans one shard at a time, which leaves half of the window for the shards that it follows.
     pub scanning: Mutex<()>,
     /// Held over a page of a first copy and its wait for the copy rate. Lock rank: before `scanning`.

@@ -3,10 +3,11 @@
 //! A watermark is taken in three steps: read the time, pass the read barrier, and read the shard's clock. It is sent once the
 //! reader has reached that clock on all its keys, unless the shard has been reshaped in the meantime.
 
+use super::redis_events::{field_writes, hide_stored_forms, report_as_hashes};
 use super::server::{Call, PAGE_BYTES, SendPermit};
 use super::stream::StreamWindow;
 use super::{Outcome, pass_barrier};
-use crate::admission::audience::{Audience, hide_in_events};
+use crate::admission::audience::Audience;
 use crate::protocol::wire::{reshaping, row_to_wire};
 use crate::replica::{Open, Replica};
 use prost::Message;
@@ -24,7 +25,8 @@ use undb_proto::v1::change_event::Kind;
 use undb_proto::v1::{self, ErrorCode};
 use undb_proto::wire_error;
 use undb_raft::CopyWork;
-use undb_types::{POSITION_SPANS_MAX, site_of, stamp_time_ms};
+use undb_types::redis_kind::HASH_TOP_BYTES_MAX;
+use undb_types::{KeyRange, POSITION_SPANS_MAX, site_of, stamp_time_ms};
 
 const WATERMARK_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval for a shard that has had no write for this long. Its barrier may have to wake the Raft group.
@@ -45,6 +47,7 @@ pub(super) struct Subscription<'a> {
     stream: &'a StreamWindow,
     caller: Caller,
     audience: Audience,
+    range: KeyRange,
     gauge: metrics::Gauge,
     id: u64,
     replica: Arc<Replica>,
@@ -82,7 +85,8 @@ impl<'a> Subscription<'a> {
             call,
             stream,
             caller,
-            audience: Audience::of(&header, call.is_from_go, &call.feeds.level),
+            audience: Audience::of(Some(&header)),
+            range,
             gauge,
             id: request.id,
             replica,
@@ -123,7 +127,7 @@ impl<'a> Subscription<'a> {
             } else {
                 let mut response = self.response(&feed, followed.rows);
                 followed.skipping.iter().for_each(|at| response.events[*at].skips_states = true);
-                self.send(v1::ChangesResponse { resolved_ms, ..response }, permit);
+                self.send(v1::ChangesResponse { resolved_ms, ..response }, permit).await?;
             }
             if let Some(refusal) = refusal {
                 return Err(refusal);
@@ -160,7 +164,8 @@ impl<'a> Subscription<'a> {
         }
         let row_count = rows.len() as u64;
         let bytes = rows.iter().map(|row| row.key.len() as u64 + u64::from(row.meta.value_len)).sum();
-        self.send(v1::ChangesResponse { coalesced: !rows.is_empty(), ..self.response(&feed, rows) }, permit);
+        self.send(v1::ChangesResponse { coalesced: !rows.is_empty(), ..self.response(&feed, rows) }, permit)
+            .await?;
         drop((store_scan, call_scan));
         // A reader that has fallen behind is not paced, because it must outrun the writers.
         if is_first_copy {
@@ -209,9 +214,28 @@ impl<'a> Subscription<'a> {
         }
     }
 
-    fn send(&self, mut response: v1::ChangesResponse, (credit, permit): (SemaphorePermit<'_>, SendPermit)) {
+    /// Replaces the stored forms of Redis values by what an application sees of them.
+    async fn present_redis_values(&self, events: &mut Vec<v1::ChangeEvent>) -> Outcome {
+        let writes = field_writes(events, self.replica.partitioning, &self.range);
+        if !writes.is_empty() {
+            let keys: Vec<_> = writes.iter().map(|write| write.top.clone()).collect();
+            let (machine, now_ms) = (self.open.machine.clone(), self.call.feeds.host.now_ms());
+            let read =
+                move || machine.shard().get_where(&keys, now_ms, |len| len <= HASH_TOP_BYTES_MAX as u64);
+            let tops = self.call.feeds.repair.read_on_thread(&self.replica, &self.open, read).await?;
+            report_as_hashes(events, writes, tops.rows);
+        }
+        hide_stored_forms(events, self.replica.partitioning);
+        Ok(())
+    }
+
+    async fn send(
+        &self,
+        mut response: v1::ChangesResponse,
+        (credit, permit): (SemaphorePermit<'_>, SendPermit),
+    ) -> Outcome {
         if self.audience.is_application() {
-            hide_in_events(&mut response.events, self.replica.partitioning);
+            self.present_redis_values(&mut response.events).await?;
         }
         response.credit = self.stream.spend(credit, size_of_val(&response) + response.encoded_len());
         let meters = &self.call.feeds.meters;
@@ -224,6 +248,7 @@ impl<'a> Subscription<'a> {
             self.call.feeds.load.charge_page(&self.replica, &self.open, bytes);
         }
         self.call.send(response, permit);
+        Ok(())
     }
 }
 

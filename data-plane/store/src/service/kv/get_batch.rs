@@ -41,8 +41,8 @@ impl GetBatch {
             );
             return reply.send(Err(wire_error(ErrorCode::InvalidArgument, problem)));
         }
-        // A shared answer has no room for checks or clocks, and cannot refuse one record to a client that would misread it.
-        let may_share = !options.wants_checks && header.after_ms.is_none() && header.raw_records.is_some();
+        // A shared answer has no room for checks or clocks.
+        let may_share = !options.wants_checks && header.after_ms.is_none();
         let (mut records, mut batch_ids) = (Vec::with_capacity(gets.len()), Vec::with_capacity(gets.len()));
         // The vector of keys is reused, so that a get in the shared answer needs no allocation here.
         let mut keys = Vec::new();

@@ -68,16 +68,9 @@ impl Service<http::Request<Body>> for KvServer {
                 Status::internal("the call has not passed the store's access check").into_http()
             ));
         };
-        let is_from_go = crate::admission::audience::is_from_go(request.headers());
         let messages = framing::messages(request.into_body(), REQUESTS_BYTES_MAX.max(COMMIT_BYTES_MAX));
-        let answers = session::begin(
-            &self.kv,
-            peer,
-            caller,
-            limits,
-            is_from_go,
-            messages.map(|message| decode(message?)).boxed(),
-        );
+        let answers =
+            session::begin(&self.kv, peer, caller, limits, messages.map(|message| decode(message?)).boxed());
         let mut response = answers.map_or_else(Status::into_http, framing::response);
         for feature in [undb_proto::SHORT_HEADERS, undb_proto::GET_BATCHES] {
             response.headers_mut().insert(feature, http::HeaderValue::from_static("1"));

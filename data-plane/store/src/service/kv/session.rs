@@ -34,11 +34,10 @@ use crate::service::changes::ChangeBoundsReader;
 use crate::service::snapshot::SnapshotService;
 use crate::service::transaction::home::{CommitScheduler, begin_commit};
 use crate::service::transaction::step::TransactionParticipant;
-use crate::storage::level::Level;
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt, TryStreamExt};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, LazyLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, MissedTickBehavior};
@@ -66,9 +65,6 @@ const TICKETS_LOOK_EVERY: Duration = Duration::from_secs(5);
 /// store would take turns at being idle, and one session would keep others waiting for a thousand gets.
 const ANSWERS_IN_A_ROW: usize = 64;
 
-/// Stands in for a missing header, which names no cluster.
-static NO_HEADER: LazyLock<v1::Header> = LazyLock::new(v1::Header::default);
-
 type Messages<T> = BoxStream<'static, Result<T, Status>>;
 
 /// The limits of the `Kv` sessions, and the handler for each kind of request.
@@ -76,7 +72,6 @@ pub struct KvService {
     pub config: Arc<Config>,
     pub meters: Arc<Meters>,
     pub lifecycle: Arc<Lifecycle>,
-    pub level: Arc<Level>,
     pub host: Host,
     pub guard: Arc<Guard>,
     pub intake: Arc<Intake>,
@@ -108,7 +103,6 @@ pub(super) fn begin(
     peer: Option<Peer>,
     caller: Caller,
     limits: CallerLimits,
-    is_from_go: bool,
     requests: Messages<(KvRequests, usize)>,
 ) -> Result<Messages<(KvResponses, Untaken)>, Status> {
     let new = || Connection::new(&kv.intake.budget, kv.intake.admission.clone());
@@ -148,8 +142,7 @@ pub(super) fn begin(
         repeats: Arc::downgrade(&kv.repeats),
         meters,
     });
-    let session =
-        Session { kv: kv.clone(), outlet, slots, write_memory: connection.write_memory.clone(), is_from_go };
+    let session = Session { kv: kv.clone(), outlet, slots, write_memory: connection.write_memory.clone() };
     kv.lifecycle.tasks.spawn("kv session", session.run(requests, shown));
     let taking = Taking { outgoing, flow, kv: Arc::downgrade(kv), _places: [place, callers_place] };
     Ok(packed(taking).boxed())
@@ -225,7 +218,6 @@ struct Session {
     /// The places of reads.
     slots: Arc<Semaphore>,
     write_memory: Budget,
-    is_from_go: bool,
 }
 
 impl Session {
@@ -341,11 +333,7 @@ impl Session {
                 slot,
                 bytes,
                 kind,
-                audience: Audience::of(
-                    request.header.as_ref().unwrap_or(&NO_HEADER),
-                    self.is_from_go,
-                    &self.kv.level,
-                ),
+                audience: Audience::of(request.header.as_ref()),
                 table_id: request.header.as_ref().map_or(0, |header| header.table_id),
                 is_pinned: false,
                 began: message.received,

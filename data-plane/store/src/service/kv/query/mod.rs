@@ -231,9 +231,8 @@ impl Query {
         while readings < READINGS_MAX {
             // One permit for all that it holds: so a record that is larger than the budget is read when nobody else is there.
             let held = std::mem::replace(&mut reply.bytes, reply.outlet.answers.nothing());
-            let (reading, held) = self
-                .read(&reply.outlet, reply.audience.queries_as_application(), now_ms, held, paid_bytes)
-                .await?;
+            let (reading, held) =
+                self.read(&reply.outlet, reply.audience.is_application(), now_ms, held, paid_bytes).await?;
             reply.bytes = held;
             // The client repeats all its reads anyway.
             if let Some(Err(Trouble::Changed(error))) =
@@ -320,7 +319,7 @@ impl Query {
         match (trouble, &part.source) {
             (None | Some(Trouble::Locked(_)), _) | (Some(Trouble::NeedsTick), Source::Pinned(_)) => Ok(()),
             (Some(Trouble::Changed(error)), _) => Err(error),
-            (Some(Trouble::PagedString), _) => Err(crate::admission::audience::paged_string_refusal()),
+            (Some(Trouble::RedisValue), _) => Err(crate::admission::audience::redis_value_refusal()),
             (Some(Trouble::NeedsTick), Source::Live(_, open)) => tick(open, halfway(self.deadline)).await,
             (Some(Trouble::Failed { error, keys }), Source::Live(replica, open)) => {
                 if is_unreadable(&error) && self.reader.repair.mend(replica, open, keys).await {

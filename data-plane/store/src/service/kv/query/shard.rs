@@ -1,6 +1,7 @@
 //! The records of shards, as the evaluator takes them. All of this blocks.
 
 use super::{COST_BYTES, Part, Plans, Source};
+use crate::admission::audience::is_redis_top;
 use crate::admission::budget::Permit;
 use crate::replica::read::marked::Mark;
 use crate::replica::read::stale::Freshness;
@@ -36,7 +37,7 @@ pub struct Read {
     pub paid_bytes: u64,
     /// The deleted keys that it has skipped.
     pub deleted_keys: usize,
-    /// It skips hidden records, and refuses the values of paged strings.
+    /// It skips the parts of Redis values, and refuses the values of their top records.
     pub is_for_application: bool,
 }
 
@@ -60,8 +61,8 @@ pub enum Trouble {
     Locked(LockHolder),
     /// It is a marked read, and its keys may have changed since the mark.
     Changed(v1::Error),
-    /// It needs the value of a paged Redis string.
-    PagedString,
+    /// It needs the value of a Redis collection or paged string.
+    RedisValue,
     /// `keys`: whose values were being read.
     Failed {
         error: ShardError,
@@ -148,7 +149,7 @@ impl Read {
         let (before, now_ms, mut keys) = (evaluation.spent().examined_bytes, self.now_ms, Vec::new());
         let (partitioning, deleted_before) = (part.source.partitioning(), self.deleted_keys);
         let is_narrow = part.ranges.iter().all(|range| is_of_one_hash_key(partitioning, range));
-        let (mut has_paged_string, mut siblings) = (false, Vec::new());
+        let (mut has_redis_value, mut siblings) = (false, Vec::new());
         let run = |reader: &dyn TreeReader, sight: &mut Sight| {
             let mut records = ShardRecords {
                 read: &mut *self,
@@ -163,7 +164,7 @@ impl Read {
                 hash_key_at: 0,
                 siblings: &mut siblings,
                 unread: &mut keys,
-                has_paged_string: &mut has_paged_string,
+                has_redis_value: &mut has_redis_value,
             };
             match plans {
                 Plans::Rows(_) => evaluation.run(&mut records, part.ranges.iter().map(ask)),
@@ -199,7 +200,7 @@ impl Read {
             Ok((_, Caveats { needs_tick: true, .. })) if self.freshness == Freshness::Now => {
                 Err(Trouble::NeedsTick)
             }
-            Ok(_) if has_paged_string && self.is_for_application => Err(Trouble::PagedString),
+            Ok(_) if has_redis_value && self.is_for_application => Err(Trouble::RedisValue),
             Ok((outcomes, _)) => Ok(PartRows {
                 ranges: outcomes.into_iter().map(to_wire).collect(),
                 examined_bytes: (evaluation.spent().examined_bytes - before
@@ -227,7 +228,7 @@ struct ShardRecords<'a> {
     siblings: &'a mut Vec<Bytes>,
     /// The keys of values of which one could not be read.
     unread: &'a mut Vec<Bytes>,
-    has_paged_string: &'a mut bool,
+    has_redis_value: &'a mut bool,
 }
 
 enum Cursor {
@@ -241,7 +242,7 @@ impl ShardRecords<'_> {
             sort_at: hash_key_start(self.partitioning, &key).map(<[u8]>::len),
             is_live: self.sight.sees(&entry.meta)
                 && !(self.read.is_for_application
-                    && redis_kind::is_hidden(self.partitioning, &key, entry.meta.kind)),
+                    && redis_kind::is_part(self.partitioning, &key, entry.meta.kind)),
             key,
             version: entry.meta.version,
             value_len: entry.meta.value_len as usize,
@@ -280,8 +281,7 @@ impl Records for ShardRecords<'_> {
             ShardError::from(error)
         })?;
         let mut read = records.iter().zip(&values);
-        *self.has_paged_string |=
-            read.any(|(record, value)| redis_kind::is_paged_string(record.place.meta.kind, value));
+        *self.has_redis_value |= read.any(|(record, value)| is_redis_top(record.place.meta.kind, value));
         Ok(values)
     }
 
@@ -317,7 +317,7 @@ impl SummaryRecords for ShardRecords<'_> {
 
     fn inline_value<'r>(&self, record: &'r Record<Entry>) -> Option<&'r [u8]> {
         let Entry { meta, place: Place::Inline(value) } = &record.place else { return None };
-        (record.place.is_whole() && !redis_kind::is_paged_string(meta.kind, value)).then_some(value)
+        (record.place.is_whole() && !is_redis_top(meta.kind, value)).then_some(value)
     }
 }
 

@@ -44,7 +44,7 @@ public final class KeyValue {
     return message.getValue().toStringUtf8();
   }
 
-  /** Returns false if the value is empty only because it was not read. */
+  /** Returns false if the value was not read, or belongs to a Redis collection. */
   public boolean hasValue() {
     return !message.getValue().isEmpty() || size() == 0;
   }

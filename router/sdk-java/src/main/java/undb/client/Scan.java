@@ -3,6 +3,8 @@ package undb.client;
 import static java.util.concurrent.CompletableFuture.completedFuture;
 
 import com.google.protobuf.ByteString;
+import java.util.ArrayList;
+import java.util.Iterator;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
@@ -124,11 +126,27 @@ public final class Scan {
   private CompletableFuture<List<KeyValue>> withValues(
       Operation operation, List<KeyValue> records) {
     return table
-        .getMany(operation, records.stream().map(KeyValue::key).toList())
-        .thenCompose(found ->
-            identity
-                .confirm(operation, table)
-                .thenApply(_ -> found.stream().flatMap(Optional::stream).toList()));
+        .getMany(operation, records.stream().filter(Scan::isReadable).map(KeyValue::key).toList())
+        .thenCompose(
+            found -> identity.confirm(operation, table).thenApply(_ -> merge(records, found)));
+  }
+
+  /** Returns false for a Redis collection, whose get the gateway would refuse. */
+  private static boolean isReadable(KeyValue record) {
+    return switch (record.kind()) {
+      case 1, 3, 4, 5, 6 -> false;
+      default -> true;
+    };
+  }
+
+  /** Replaces each readable record by the result of its get. */
+  private static List<KeyValue> merge(List<KeyValue> records, List<Optional<KeyValue>> found) {
+    Iterator<Optional<KeyValue>> results = found.iterator();
+    List<KeyValue> merged = new ArrayList<>();
+    for (KeyValue record : records) {
+      (isReadable(record) ? results.next() : Optional.of(record)).ifPresent(merged::add);
+    }
+    return List.copyOf(merged);
   }
 
   /**

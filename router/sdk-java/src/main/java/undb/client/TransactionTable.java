@@ -19,8 +19,6 @@ import undb.client.internal.Pb;
  * hold.
  */
 final class TransactionTable {
-  private static final int PAGED_STRING_KIND = 9;
-
   record PageRequest(Pb.Span span, boolean isReverse, ByteString cursor) {}
 
   record PageKeys(List<Key> keys, ByteString cursor) {}
@@ -37,9 +35,9 @@ final class TransactionTable {
   private final NavigableMap<Key, Pb.Record> records = new TreeMap<>();
 
   /**
-   * The records that scans show for paged Redis strings. Only a get returns the strings themselves.
+   * The records that scans show for Redis collections. A get goes to the gateway, which refuses it.
    */
-  private final NavigableMap<Key, Pb.Record> pagedStrings = new TreeMap<>();
+  private final NavigableMap<Key, Pb.Record> collections = new TreeMap<>();
 
   /** Disjoint ranges by their starts. Their other keys were absent. */
   private final NavigableMap<Key, KeyRange> scanned = new TreeMap<>();
@@ -56,7 +54,7 @@ final class TransactionTable {
 
   private boolean knows(Key key) {
     return records.containsKey(key)
-        || (!pagedStrings.containsKey(key) && scannedAround(key) != null);
+        || (!collections.containsKey(key) && scannedAround(key) != null);
   }
 
   private KeyRange scannedAround(Key key) {
@@ -72,12 +70,12 @@ final class TransactionTable {
 
   void noteScanned(Key key, Pb.Record record) {
     Pb.Record known = records.get(key);
-    if (record.getKind() != PAGED_STRING_KIND) {
-      if (!pagedStrings.containsKey(key)) {
+    if (new KeyValue(key, record).hasValue()) {
+      if (!collections.containsKey(key)) {
         noteGet(key, record);
       }
     } else if (!knows(key) || (known != null && known.getVersion() == record.getVersion())) {
-      pagedStrings.putIfAbsent(key, record);
+      collections.putIfAbsent(key, record);
     }
   }
 
@@ -98,7 +96,7 @@ final class TransactionTable {
   /** Returns the keys of a range that the transaction has read or written. */
   NavigableSet<Key> keysIn(KeyRange range) {
     NavigableSet<Key> keys = new TreeSet<>(range.select(records).keySet());
-    keys.addAll(range.select(pagedStrings).keySet());
+    keys.addAll(range.select(collections).keySet());
     keys.addAll(range.select(writes).keySet());
     return keys;
   }
@@ -110,7 +108,7 @@ final class TransactionTable {
 
   /** Returns a record as a scan sees it after the transaction's own writes. */
   Optional<KeyValue> getAsScanned(Key key) {
-    return afterWrites(key, pagedStrings.getOrDefault(key, records.get(key)));
+    return afterWrites(key, collections.getOrDefault(key, records.get(key)));
   }
 
   private Optional<KeyValue> afterWrites(Key key, Pb.Record stored) {
