@@ -104,8 +104,5 @@ async fn ask(
     };
     let query = Query { plans: vec![plan], ranges: (0..SENSORS).map(range).collect(), ..Query::default() };
     let answer = table.query(&query).await?;
-    if let Some(key) = answer.ranges.iter().find_map(|found| found.first_misfit.as_ref()) {
-        return Err(format!("the record {key:?} is not a reading").into());
-    }
     Ok(answer.ranges.into_iter().map(|found| found.rows).collect())
 }

@@ -140,7 +140,10 @@ async fn many_ranges_of_many_shards_are_one_request_a_store_and_bounds_cut_them(
     }
 
     table.put(key(3, 1), "no fields").await.expect("written");
-    let found = table.query(&query).await.expect("an answer").ranges.remove(3);
+    let refusal = table.query(&query).await.expect_err("a record does not decode");
+    assert_eq!(refusal.code(), undb_sdk::ErrorCode::WrongKind, "{refusal}");
+    let accepting = Query { accepts_misfits: true, ..query.clone() };
+    let found = table.query(&accepting).await.expect("an answer").ranges.remove(3);
     assert_eq!((found.rows.len(), found.misfits, found.first_misfit), (3, 1, Some(key(3, 1))));
     let huge = Bytes::from(vec![1; 5 << 20]);
     for n in 0..2 {

@@ -29,7 +29,7 @@ impl Table {
         self.core.require_direct_routing()?;
         let mut work = Work::new(query, self.partitioning())?;
         let cut = self.complete(query, &mut work).await?;
-        work.answer(cut)
+        query.refuse_misfits(self.name(), work.answer(cut)?)
     }
 
     /// Asks the stores until the work is done, or a bound of the query is reached.

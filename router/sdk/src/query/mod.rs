@@ -8,7 +8,7 @@ use bytes::Bytes;
 use std::time::Instant;
 use undb_rows::Plan;
 
-use crate::{Key, Span};
+use crate::{Error, ErrorCode, Key, Result, Span};
 
 pub use summary::{NoSummary, SummaryAnswer, SummaryQuery};
 pub(crate) use work::{Batch, Work};
@@ -29,6 +29,9 @@ pub struct Query {
     pub examined_max: Option<u64>,
     /// When it ends at the latest.
     pub until: Option<Instant>,
+    /// Leaves out the records that do not decode as their plan says, and counts them in [`Rows::misfits`]. Without it, such a record
+    /// fails the query with the code `WRONG_KIND`.
+    pub accepts_misfits: bool,
 }
 
 /// Some keys, and what is asked of them.
@@ -42,6 +45,21 @@ pub struct QueryRange {
     pub limit: Option<u32>,
     /// Go on at a [`Rows::next`]. Limit, sample and distinct begin anew.
     pub resume: Option<Bytes>,
+}
+
+impl Query {
+    /// Fails if an answer from `table` has left out a record that it could not decode, unless the query accepts that.
+    pub(crate) fn refuse_misfits(&self, table: &str, answer: Answer) -> Result<Answer> {
+        let misfit = answer.ranges.iter().find_map(|rows| rows.first_misfit.as_ref());
+        let Some(key) = misfit.filter(|_| !self.accepts_misfits) else { return Ok(answer) };
+        let message = format!(
+            "the record with the key `{}` and the sort key `{}` in table {table:?} does not decode as the query's layout says, \
+             so the result would be incomplete; correct or delete the record, or set `accepts_misfits` to leave such records out",
+            key.hash.escape_ascii(),
+            key.sort.escape_ascii(),
+        );
+        Err(Error::Rejected { code: ErrorCode::WrongKind, message })
+    }
 }
 
 impl QueryRange {
@@ -96,7 +114,7 @@ pub struct Rows {
     pub rows: Vec<Row>,
     /// It was cut here: rows, and a sample too, are of the keys before.
     pub next: Option<Bytes>,
-    /// Records that do not decode as the plan says.
+    /// With [`Query::accepts_misfits`], the records that do not decode as the plan says.
     pub misfits: u64,
     /// One of them.
     pub first_misfit: Option<Key>,

@@ -27,6 +27,9 @@ pub struct SummaryQuery {
     pub examined_per_request: Option<u32>,
     /// When the query ends at the latest.
     pub until: Option<Instant>,
+    /// Leaves out the records that do not decode as the selection says, and counts them in [`SummaryAnswer::misfits`]. Without it,
+    /// such a record fails the query with the code `WRONG_KIND`.
+    pub accepts_misfits: bool,
 }
 
 /// The result of a [`SummaryQuery`], and its cost.
@@ -104,6 +107,7 @@ impl Table {
             ranges: asked.keys.iter().map(|keys| QueryRange::new(0, keys.clone())).collect(),
             examined_max: asked.examined_max,
             until: asked.until,
+            accepts_misfits: asked.accepts_misfits,
             ..Query::default()
         };
         // In a request, 0 means no bound.
@@ -120,7 +124,7 @@ impl Table {
             Some(cut) => Err(NoSummary::Cut(cut)),
             None => finish(work.take_partial().ok_or_else(unfit)?)?.map_err(NoSummary::Refused),
         };
-        let answer = work.answer(cut)?;
+        let answer = query.refuse_misfits(self.name(), work.answer(cut)?)?;
         Ok(SummaryAnswer {
             result,
             misfits: answer.ranges.iter().map(|rows| rows.misfits).sum(),

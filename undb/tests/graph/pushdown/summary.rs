@@ -70,6 +70,17 @@ async fn summaries_count_each_row_once_however_requests_are_cut() {
     let bounded = SummaryQuery { examined_max: Some(10), ..whole.clone() };
     let answer = table.aggregate(&bounded, &[Aggregate::Count]).await.expect("an answer");
     assert_eq!(answer.result, Err(NoSummary::Cut(Cut::Examined)));
+
+    table.put(key(4, 1), "no fields").await.expect("written");
+    let refusals = [
+        table.aggregate(&whole, &aggregates).await.map(drop),
+        table.top(&whole, &top, Wanted::Keys).await.map(drop),
+    ];
+    assert_eq!(refusals.map(|result| result.map_err(|error| error.code())), [Err(ErrorCode::WrongKind); 2]);
+    let accepting = SummaryQuery { accepts_misfits: true, ..whole.clone() };
+    let answer = table.aggregate(&accepting, &aggregates).await.expect("an answer");
+    assert_eq!((answer.result.is_ok(), answer.misfits, answer.first_misfit), (true, 1, Some(key(4, 1))));
+
     let error =
         table.top(&whole, &Top { len: 10_001, ..top }, Wanted::Keys).await.expect_err("too many rows");
     assert_eq!(error.code(), ErrorCode::InvalidArgument);

@@ -81,6 +81,8 @@ impl Reader {
         query.rows_max = Some(page.bytes / 2 / ROW_BYTES);
         query.bytes_max = Some(page.bytes / 4);
         query.until = Some(self.meter.until);
+        // They are reported below, as damage to the graph.
+        query.accepts_misfits = true;
         let in_snapshot = match &self.run {
             Some(run) => self.in_time(run.query(query)).await?,
             None => None,

@@ -97,6 +97,8 @@ impl Reader {
             keys: vec![Keys::Span(span)],
             bytes_max: Some(page_bytes / PAGE_DIVISOR),
             until: Some(self.meter.until),
+            // `summarize` reports them as damage to the graph.
+            accepts_misfits: true,
             ..SummaryQuery::default()
         }
     }
