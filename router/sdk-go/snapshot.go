@@ -66,6 +66,11 @@ func (s *Snapshot) Table(table *Table) (*SnapshotTable, error) {
 	}
 	view := s.views[table.live]
 	if view == nil {
+		for live := range s.views {
+			if live.client == table.live.client && live.name == table.live.name {
+				return nil, snapshotExpired("table %q has been replaced since the snapshot was opened", table.Name())
+			}
+		}
 		return nil, invalid("table %q is not part of this snapshot; name it when you open the snapshot, with the same client", table.Name())
 	}
 	return &SnapshotTable{Table{live: view, consistency: pb.Consistency_PINNED, sites: pb.SiteRule_SITE_RULE_PRIMARY, wantsTags: table.wantsTags}}, nil

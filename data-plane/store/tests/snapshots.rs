@@ -53,7 +53,11 @@ async fn open_unless(
 ) -> Result<v1::SnapshotResponse, v1::Error> {
     let (leader, began, mut attempt) = (caller(cluster, shards[0]), Instant::now(), 0);
     loop {
-        let opening = v1::OpenSnapshot { shards: shards.iter().copied().map(all_of).collect(), attempt };
+        let opening = v1::OpenSnapshot {
+            shards: shards.iter().copied().map(all_of).collect(),
+            attempt,
+            ..Default::default()
+        };
         let mut response = ask(&leader, Action::Open(opening)).await.expect("an answer");
         let Some(error) = response.failure.take() else { return Ok(response) };
         if is_final(&error) {

@@ -179,6 +179,30 @@ async fn assert_the_sdk_only_reads_a_snapshot(client: &Client, orders: &Table) {
     assert_eq!(at.get("1").await.expect_err("closed").code(), ErrorCode::SnapshotExpired);
 }
 
+/// The replaced table is not the first of the snapshots, whose name their tokens have.
+async fn assert_the_snapshot_of_a_replaced_table_expires(cluster: &Cluster, clients: [&Client; 2]) {
+    let mut snapshots = Vec::new();
+    for client in clients {
+        let (carts, orders) = (must(client.table(CARTS).await), must(client.table(ORDERS).await));
+        snapshots.push(must(client.snapshot(&[&carts, &orders]).await));
+    }
+    cluster.run(&["delete", "table", ORDERS], "");
+    cluster.apply("Table", ORDERS, "{replication: {factor: 1}}");
+    for (client, snapshot) in clients.into_iter().zip(snapshots) {
+        let read_later = async || {
+            let orders = client.table(ORDERS).await.map_err(|error| error.to_string())?;
+            // Only the new table lacks this record.
+            match orders.get("1").await {
+                Ok(None) => Ok(orders),
+                found => Err(format!("{found:?}")),
+            }
+        };
+        let orders = eventually("the client reads the new table", read_later).await;
+        let error = snapshot.get(&orders, "1").await.expect_err("the table was replaced");
+        assert_eq!(error.code(), ErrorCode::SnapshotExpired, "{error}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_token_reads_one_moment_through_any_proxy_and_grants_no_rights() {
     let dir = tempfile::tempdir().expect("temp dir");
@@ -225,4 +249,5 @@ async fn a_token_reads_one_moment_through_any_proxy_and_grants_no_rights() {
     let orders = must(direct.table(ORDERS).await);
     must(orders.put("1", "new").await);
     assert_the_sdk_only_reads_a_snapshot(&direct, &orders).await;
+    assert_the_snapshot_of_a_replaced_table_expires(&cluster, [&client, &direct]).await;
 }

@@ -510,7 +510,10 @@ async fn a_snapshot_grants_no_rights_and_takes_no_steps_from_a_user() {
     let of_table_6 = signed(v1::Ticket { table_id: 6, ..ada(1) });
     for (ticket, wanted) in [(signed(ada(1)), DENIED), (Bytes::new(), STALE), (of_table_6, Ok(()))] {
         let shards = vec![all_of(&cluster.shard), v1::SnapshotShard { ticket, ..all_of(&other) }];
-        assert_eq!(session.ask(request(Action::Open(v1::OpenSnapshot { shards, attempt: 0 }))).await, wanted);
+        assert_eq!(
+            session.ask(request(Action::Open(v1::OpenSnapshot { shards, ..Default::default() }))).await,
+            wanted
+        );
     }
     tell(&cluster, 2, 0).await;
     assert_eq!(session.ask(pinned_get(view_id, "price:1")).await, STALE);

@@ -57,7 +57,8 @@ impl Call<'_> {
                     return Err(self.late(&progress));
                 }
                 let Some(shards) = self.shards_of(tables, &mut progress).await? else { continue };
-                let opening = v1::OpenSnapshot { shards, attempt };
+                let table_checksums = tables.iter().map(|(table, _)| table.name_checksum()).collect();
+                let opening = v1::OpenSnapshot { shards, attempt, table_checksums };
                 let Some(response) = self.ask_coordinator(tables, opening, &mut progress).await? else {
                     continue;
                 };

@@ -252,12 +252,32 @@ impl Table {
             table.route = match routes.get(&live.table_id) {
                 Some(route) => route.clone(),
                 None => {
-                    let route = live.of_views(&views.described).map_err(|_| not_included(self))?;
+                    let route =
+                        live.of_views(&views.described).map_err(|_| self.lacks_views(moment, views))?;
                     routes.entry(live.table_id).or_insert(Arc::new(LiveRoute::frozen(route))).clone()
                 }
             };
         }
         Ok(Table { moment: Some(moment.clone()), ..table })
+    }
+
+    /// Returns the checksum by which a pinned snapshot remembers the table's name.
+    pub(crate) fn name_checksum(&self) -> u32 {
+        crc32c::crc32c(self.name().as_bytes())
+    }
+
+    /// Returns the error for a pinned snapshot that has no views of this table.
+    fn lacks_views(&self, moment: &Moment, views: &Views) -> Error {
+        if !views.described.table_checksums.contains(&self.name_checksum()) {
+            return not_included(self);
+        }
+        let message = format!(
+            "table {:?} has been replaced since the snapshot was opened; repeat the reads in a new snapshot",
+            self.name()
+        );
+        let error = Error::Rejected { code: ErrorCode::SnapshotExpired, message };
+        moment.note_failure(&error);
+        error
     }
 
     /// Returns true if the handle reads a snapshot.

@@ -35,6 +35,10 @@ struct Opened {
 }
 
 impl Opened {
+    fn response(&self, id: v1::SnapshotId, table_checksums: Vec<u32>) -> v1::SnapshotResponse {
+        v1::SnapshotResponse { id: Some(id), table_checksums, ..self.described.clone() }
+    }
+
     fn store_ids(&self) -> Vec<u64> {
         self.described.stores.iter().map(|store| store.store_id).collect()
     }
@@ -52,6 +56,7 @@ impl Drop for Opened {
 pub struct Session {
     opened: Arc<Opened>,
     renewed: Instant,
+    table_checksums: Vec<u32>,
 }
 
 /// A request that waits for the next opening of its shards.
@@ -81,6 +86,8 @@ impl SnapshotSessions {
             return Err(busy(&format!("a store already has {SESSIONS_MAX} open snapshots; close some"), 100));
         }
         opening.shards.iter_mut().for_each(|shard| shard.ticket.clear());
+        let table_checksums: Vec<u32> =
+            opening.table_checksums.drain(..).take(opening.shards.len()).collect();
         // The client must get the answer before its own timeout, or it would take this store for unavailable.
         let deadline = deadline - (deadline - halfway(deadline)) / 4;
         let (answer, opened) = oneshot::channel();
@@ -99,8 +106,10 @@ impl SnapshotSessions {
         match timeout_at(deadline, opened).await.ok().and_then(Result::ok).unwrap_or_else(|| Err(late())) {
             Ok(opened) => {
                 let id = v1::SnapshotId { store_id: self.coordinator.names.store_id, nonce: rand::random() };
-                let response = v1::SnapshotResponse { id: Some(id), ..opened.described.clone() };
-                self.sessions.lock().insert(id.nonce, Session { opened, renewed: Instant::now() });
+                let response = opened.response(id, table_checksums.clone());
+                self.sessions
+                    .lock()
+                    .insert(id.nonce, Session { opened, renewed: Instant::now(), table_checksums });
                 Ok(response)
             }
             Err(Failed { table_id, error }) => Ok(v1::SnapshotResponse {
@@ -149,13 +158,13 @@ impl SnapshotSessions {
         }
         let opened = self.sessions.lock().get_mut(&id.nonce).map(|session| {
             session.renewed = Instant::now();
-            session.opened.clone()
+            (session.opened.clone(), session.table_checksums.clone())
         });
-        let opened = opened.ok_or_else(unknown)?;
+        let (opened, table_checksums) = opened.ok_or_else(unknown)?;
         let (view_id, store_ids) = (opened.described.view_id, opened.store_ids());
         let errors = self.coordinator.tell(Kind::Extend, view_id, &store_ids, halfway(deadline)).await;
         match errors.into_iter().max_by_key(|error| error.code() == ErrorCode::SnapshotExpired) {
-            None => Ok(v1::SnapshotResponse { id: Some(id), ..opened.described.clone() }),
+            None => Ok(opened.response(id, table_checksums)),
             Some(error) => Err(of_other_store(error)),
         }
     }
