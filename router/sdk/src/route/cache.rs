@@ -1,59 +1,31 @@
-//! The last good routes on disk, so that a client can start while the control plane is away. Everything in it
-//! can be fetched again: a cache that cannot be opened or read is as good as an empty one, and it may be
-//! deleted at any time. A sled database with `discovery` and `route/TABLE`; one process each.
-//!
-//! With `ticket/OWNER TABLE` and a proxy's `trust` in it, it opens tables: only its owner can read it.
-//!
-//! The format stays sled's, because an upgraded program must be able to start from the cache that an earlier release wrote.
+//! The last good routes, so that a client can start while the control plane is unavailable. Everything in the cache can be fetched
+//! again, so one that cannot be opened or read counts as empty. It also has a user's tickets, and a proxy's trust record.
 
+use super::cache_file::CacheFile;
 use bytes::Bytes;
 use prost::Message;
-use std::io::ErrorKind;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::time::Duration;
+use std::sync::Arc;
 use undb_proto::v1;
 
-const DISCOVERY: &[u8] = b"discovery";
+const DISCOVERY: &str = "discovery";
 /// Of a proxy.
-const GROUPS: &[u8] = b"groups";
+const GROUPS: &str = "groups";
 const ROUTE_PREFIX: &str = "route/";
 const TICKET_PREFIX: &str = "ticket/";
-const TRUST: &[u8] = b"trust";
+const TRUST: &str = "trust";
 
-/// A sled database: `discovery` -> DiscoverResponse, `route/TABLE` -> TableRoute.
+/// The typed entries of a [`CacheFile`]. Without a directory, it keeps nothing.
 #[derive(Clone, Debug)]
-pub(crate) struct Cache(Option<sled::Db>);
-
-/// How often a cache that somebody has open is tried again, and after which time.
-const LOCKED_TRIES: u32 = 10;
-const LOCKED_PAUSE: Duration = Duration::from_millis(50);
+pub(crate) struct Cache(Option<Arc<CacheFile>>);
 
 impl Cache {
     pub async fn open(dir: Option<&Path>) -> Self {
         let Some(dir) = dir else { return Self(None) };
-        let mut tries = 0;
-        loop {
-            match sled::Config::new().path(dir).cache_capacity(1 << 20).open() {
-                Ok(db) => {
-                    undb_runtime::close_directory(&dir.join("blobs"));
-                    // Not the directory itself, which may be somebody else's, as the root of a volume is.
-                    let _theirs =
-                        std::fs::set_permissions(dir.join("db"), std::fs::Permissions::from_mode(0o600));
-                    return Self(Some(db));
-                }
-                // A client of this process that was just dropped has it open until its last call has ended.
-                // sled reports its lock with the kind `Other`, which no error of the operating system has.
-                Err(sled::Error::Io(error)) if tries < LOCKED_TRIES && error.kind() == ErrorKind::Other => {
-                    tries += 1;
-                    tokio::time::sleep(LOCKED_PAUSE).await;
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "cannot open the route cache; continuing without it");
-                    return Self(None);
-                }
-            }
-        }
+        let opened = CacheFile::open(dir).await.inspect_err(|error| {
+            tracing::warn!(%error, dir = %dir.display(), "cannot open the route cache; continuing without it");
+        });
+        Self(opened.ok())
     }
 
     pub fn discovery(&self) -> Option<v1::DiscoverResponse> {
@@ -73,68 +45,62 @@ impl Cache {
     }
 
     pub fn route(&self, table: &str) -> Option<v1::TableRoute> {
-        self.read(format!("{ROUTE_PREFIX}{table}").as_bytes())
+        self.read(&format!("{ROUTE_PREFIX}{table}"))
     }
 
     /// Most clients have no cache, and a route may have a thousand shards: it is made only where it is kept.
     pub fn save_route(&self, route: impl FnOnce() -> v1::TableRoute) {
         if self.0.is_some() {
             let route = route();
-            self.write(format!("{ROUTE_PREFIX}{}", route.name).as_bytes(), &route);
+            self.write(&format!("{ROUTE_PREFIX}{}", route.name), &route);
         }
     }
 
     pub fn forget_route(&self, table: &str) {
-        if let Some(db) = &self.0 {
-            let _ = db.remove(format!("{ROUTE_PREFIX}{table}"));
-        }
+        self.set(&format!("{ROUTE_PREFIX}{table}"), None);
     }
 
     pub fn ticket(&self, owner: &str, table: &str) -> Option<Bytes> {
-        Some(Bytes::copy_from_slice(&self.0.as_ref()?.get(ticket_key(owner, table)).ok()??))
+        self.0.as_ref()?.get(&ticket_key(owner, table))
     }
 
     pub fn save_ticket(&self, owner: &str, table: &str, ticket: &[u8]) {
-        if let Some(Err(error)) = self.0.as_ref().map(|db| db.insert(ticket_key(owner, table), ticket)) {
-            tracing::warn!(%error, "route cache cannot be written");
-        }
+        self.set(&ticket_key(owner, table), Some(Bytes::copy_from_slice(ticket)));
     }
 
     pub fn forget_ticket(&self, owner: &str, table: &str) {
-        if let Some(db) = &self.0 {
-            let _ = db.remove(ticket_key(owner, table));
-        }
+        self.set(&ticket_key(owner, table), None);
     }
 
     pub fn retain_tickets(&self, keeps: impl Fn(&[u8]) -> bool) {
-        let Some(db) = &self.0 else { return };
-        for (key, ticket) in db.scan_prefix(TICKET_PREFIX).map_while(Result::ok) {
-            if !keeps(&ticket) {
-                // Unless it was renewed meanwhile.
-                let _ = db.compare_and_swap(key, Some(ticket), None::<&[u8]>);
-            }
+        if let Some(file) = &self.0 {
+            file.retain(|key, value| !key.starts_with(TICKET_PREFIX) || keeps(value));
         }
     }
 
     pub fn trust(&self) -> Option<Vec<u8>> {
-        Some(self.0.as_ref()?.get(TRUST).ok()??.to_vec())
+        Some(self.0.as_ref()?.get(TRUST)?.to_vec())
     }
 
     /// Blocks until it is durable: a withdrawal must outlive a crash.
-    pub fn save_trust(&self, file: &[u8]) -> std::io::Result<()> {
-        let Some(db) = &self.0 else { return Ok(()) };
-        db.insert(TRUST, file).and_then(|_| db.flush()).map(drop).map_err(std::io::Error::other)
+    pub fn save_trust(&self, trust: &[u8]) -> std::io::Result<()> {
+        self.set(TRUST, Some(Bytes::copy_from_slice(trust)));
+        self.0.as_ref().map_or(Ok(()), |file| file.flush())
     }
 
-    fn read<M: Message + Default>(&self, key: &[u8]) -> Option<M> {
-        let bytes = self.0.as_ref()?.get(key).ok()??;
-        M::decode(&bytes[..]).ok()
+    fn read<M: Message + Default>(&self, key: &str) -> Option<M> {
+        M::decode(self.0.as_ref()?.get(key)?).ok()
     }
 
-    fn write<M: Message>(&self, key: &[u8], message: &M) {
-        let Some(db) = &self.0 else { return };
-        if let Err(error) = db.insert(key, message.encode_to_vec()) {
-            tracing::warn!(%error, "route cache cannot be written");
+    fn write<M: Message>(&self, key: &str, message: &M) {
+        if let Some(file) = &self.0 {
+            file.set(key, Some(message.encode_to_vec().into()));
+        }
+    }
+
+    fn set(&self, key: &str, value: Option<Bytes>) {
+        if let Some(file) = &self.0 {
+            file.set(key, value);
         }
     }
 }
@@ -146,18 +112,29 @@ fn ticket_key(owner: &str, table: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::unix::fs::MetadataExt;
 
     #[tokio::test]
     async fn what_was_saved_is_there_after_reopening() {
         let dir = tempfile::tempdir().expect("a temp dir");
+        // Neither other files, such as those of a sled database, nor a damaged cache are an error.
+        for name in ["db", "conf", "routes.cache"] {
+            std::fs::write(dir.path().join(name), "other contents").expect("writable");
+        }
         let cache = Cache::open(Some(dir.path())).await;
         assert!(cache.discovery().is_none());
+        cache.save_ticket("ada", "t", b"expired");
+        cache.save_ticket("ada", "u", b"valid");
+        cache.retain_tickets(|ticket| ticket == b"valid");
         cache.save_discovery(&v1::DiscoverResponse { cluster_id: "c".into(), ..Default::default() });
         cache.save_route(|| v1::TableRoute { name: "t".into(), table_id: 3, ..Default::default() });
         drop(cache);
         let cache = Cache::open(Some(dir.path())).await;
         assert_eq!(cache.discovery().expect("saved").cluster_id, "c");
         assert_eq!(cache.route("t").expect("saved").table_id, 3);
+        assert_eq!((cache.ticket("ada", "t"), cache.ticket("ada", "u")), (None, Some("valid".into())));
+        let mode = std::fs::metadata(dir.path().join("routes.cache")).expect("written").mode();
+        assert_eq!(mode & 0o077, 0, "only its owner may read the tickets");
         cache.forget_route("t");
         assert!(cache.route("t").is_none());
     }

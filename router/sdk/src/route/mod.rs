@@ -1,6 +1,7 @@
 //! Routes: the pure table, its copy on disk, and the task that keeps it fresh.
 
 mod cache;
+mod cache_file;
 mod discover;
 mod group;
 mod live;
