@@ -31,7 +31,7 @@ type TableOptions struct {
 	// SplitKeys are the keys at which the shards of a range table begin, in ascending order.
 	SplitKeys []string
 	// LiteralKeys stores every key under its own name, so that the SDKs, Redis, HTTP and the command line address the same
-	// records. A hash tag then does not keep keys in one shard. It needs cluster level 4, and cannot be changed later.
+	// records. A hash tag then does not keep keys in one shard. It cannot be changed later.
 	LiteralKeys bool
 	// Replicas is the number of replicas of each shard: 1, 3, 5 or 7.
 	Replicas int
@@ -152,10 +152,6 @@ func (c *Client) CreateTable(ctx context.Context, name string, options TableOpti
 		return nil, err
 	}
 	isCreated := found.Metadata.Annotations[creationIDAnnotation] == creationID
-	if isCreated && options.LiteralKeys && !found.Status.LiteralKeys {
-		return nil, newError(pb.ErrorCode_NOT_SUPPORTED,
-			"literal keys need cluster level 4, and this older control plane has created table %q without them; delete the table, and upgrade the cluster", name)
-	}
 	if options.LiteralKeys && !found.Status.LiteralKeys {
 		return nil, newError(pb.ErrorCode_ALREADY_EXISTS,
 			"table %q exists without literal keys, and its naming cannot be changed; create a table with another name", name)

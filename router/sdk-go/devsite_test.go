@@ -20,8 +20,6 @@ var readyLine = regexp.MustCompile(`(?m)^ready: api ([0-9.:]+),`)
 // devSite is an `undb dev` process, which runs the binary that UNDB_BIN names.
 type devSite struct {
 	binary, dir, api string
-	stores           string
-	environment      []string
 	process          *exec.Cmd
 }
 
@@ -31,23 +29,13 @@ func newSite(t *testing.T) *devSite {
 	if binary == "" {
 		t.Skip("set UNDB_BIN to the absolute path of an undb binary to run this test")
 	}
-	s := &devSite{binary: binary, dir: t.TempDir(), stores: "1"}
+	s := &devSite{binary: binary, dir: t.TempDir()}
 	t.Cleanup(func() {
 		s.kill()
 		if log, err := os.ReadFile(filepath.Join(s.dir, "log")); t.Failed() && err == nil {
 			t.Logf("the end of the log of %s:\n%s", s.api, log[max(len(log)-2000, 0):])
 		}
 	})
-	return s
-}
-
-// newSiteAtLevel3 prepares a site with the data directory of a release at cluster level 3, and holds it at that level.
-func newSiteAtLevel3(t *testing.T) *devSite {
-	s := newSite(t)
-	s.stores, s.environment = "3", []string{"UNDB_HOLD_LEVEL=1"}
-	if output, err := exec.Command("tar", "-xzf", "../../compat/b40cdce1/fixture.tar.gz", "-C", s.dir, "data").CombinedOutput(); err != nil {
-		t.Fatalf("tar: %v\n%s", err, output)
-	}
 	return s
 }
 
@@ -65,9 +53,9 @@ func (s *devSite) start(t *testing.T) {
 	log, err := os.Create(filepath.Join(s.dir, "log"))
 	check(t, err)
 	defer log.Close()
-	s.process = exec.Command(s.binary, "dev", "--dir", filepath.Join(s.dir, "data"), "--stores", s.stores,
+	s.process = exec.Command(s.binary, "dev", "--dir", filepath.Join(s.dir, "data"), "--stores", "1",
 		"--api", anyPort, "--resp", anyPort, "--http", anyPort, "--link", anyPort)
-	s.process.Env, s.process.Stdout, s.process.Stderr = append(os.Environ(), s.environment...), log, log
+	s.process.Stdout, s.process.Stderr = log, log
 	check(t, s.process.Start())
 }
 

@@ -115,7 +115,7 @@ func (t *Table) lockOwnWrites() *ownWrites {
 func (t *Table) rememberWrite(site *liveRoute, f *footprint, result served) {
 	response, committed := result.response.GetWrite(), result.response.GetCommit()
 	position := max(response.GetPosition(), committed.GetVersion())
-	// Only the shards of an active-active table report a position, and only from cluster level 4 on.
+	// Only the shards of an active-active table report a position.
 	if f == nil || position == 0 || len(t.live.client.sites) == 0 {
 		return
 	}
@@ -253,8 +253,7 @@ func (t *Table) stillOnTheirWay(ctx context.Context, from origin, writes []range
 	return missing, failed
 }
 
-// hasArrived reports whether every shard of the receiving site has its part of a write. A site below cluster level 4 cannot tell,
-// and calls then go on without the guarantee.
+// hasArrived reports whether every shard of the receiving site has its part of a write.
 func (t *Table) hasArrived(ctx context.Context, from origin, write rangeWrite, term uint64) (bool, error) {
 	own := t.live.route.Load().Link.GetSite()
 	receiver, rule, source := t.live, pb.SiteRule_SITE_RULE_ANY, primaryOf(term)
@@ -267,9 +266,6 @@ func (t *Table) hasArrived(ctx context.Context, from origin, write rangeWrite, t
 		shard := routes.Locate(left.Start).Range
 		if w.watermark(from, shard) <= write.mark.timeMs {
 			progress, asked, err := t.askProgress(ctx, rule, source, left)
-			if errors.Is(err, ErrNotSupported) {
-				return true, nil
-			}
 			if err != nil {
 				return false, err
 			}
@@ -319,7 +315,7 @@ func (t *Table) awaitLocalClock(ctx context.Context, writes []rangeWrite) error 
 	}
 	for {
 		progress, _, err := t.askProgress(ctx, pb.SiteRule_SITE_RULE_ANY, 0, latest.span)
-		if errors.Is(err, ErrNotSupported) || progress.GetNextVersion() > position {
+		if progress.GetNextVersion() > position {
 			return nil
 		}
 		if err != nil {

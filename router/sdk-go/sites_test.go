@@ -201,24 +201,6 @@ func TestSitesOwnWritesAcrossSwitchovers(t *testing.T) {
 	}
 }
 
-// A site below cluster level 4 cannot report the link's progress, so calls must not wait for it.
-func TestSitesBelowLevel4(t *testing.T) {
-	t.Parallel()
-	older, newer := startSites(t, newSiteAtLevel3(t), newSite(t))
-	for name, sites := range map[string][2]*devSite{"old-primary": {older, newer}, "old-secondary": {newer, older}} {
-		primary, secondary := sites[0], sites[1]
-		primary.link(t, name, secondary, "--active")
-		pause(t, name, primary, secondary)
-		pause(t, name, secondary, primary)
-		table := secondary.open(t, name, primary)
-		wantSum(t, table, "n", 1)
-		wantValue(t, table, "n", "")
-		put(t, table, "n", "10")
-		wantValue(t, table, "n", "10")
-		wantSum(t, table, "n", 2)
-	}
-}
-
 func TestSitesNewClientFindsThePrimary(t *testing.T) {
 	t.Parallel()
 	east, west := startSites(t, newSite(t), newSite(t))

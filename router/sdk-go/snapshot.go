@@ -177,9 +177,5 @@ func (l *snapshotLease) send(ctx context.Context, timeout time.Duration, action 
 		return true
 	}}
 	_, err := c.run(ctx)
-	// During an upgrade, the shard's leader can be older than the stores of the snapshot. Another leader may serve the next request.
-	if codeOf(err) == pb.ErrorCode_NOT_SUPPORTED {
-		return unavailable(snapshotsNotSupported)
-	}
 	return err
 }

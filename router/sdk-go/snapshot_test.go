@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -112,16 +111,14 @@ func TestAnOpeningStopsAtAFinalError(t *testing.T) {
 	for _, test := range []struct {
 		answer *pb.KvResponse
 		want   error
-		hint   string
 	}{
-		{refused(pb.ErrorCode_NOT_SUPPORTED), ErrNotSupported, "finish the upgrade"},
-		{openingFailed(pb.ErrorCode_NOT_SUPPORTED), ErrNotSupported, ""},
-		{openingFailed(pb.ErrorCode_NOT_PRIMARY), ErrNotPrimary, ""},
-		{overQuota, ErrQuotaExceeded, ""},
+		{openingFailed(pb.ErrorCode_NOT_SUPPORTED), ErrNotSupported},
+		{openingFailed(pb.ErrorCode_NOT_PRIMARY), ErrNotPrimary},
+		{overQuota, ErrQuotaExceeded},
 	} {
 		client, table, _ := openSnapshotStore(t, test.answer)
-		if _, err := client.Snapshot(t.Context(), table); !errors.Is(err, test.want) || !strings.Contains(err.Error(), test.hint) {
-			t.Errorf("got %v, want %v with %q", err, test.want, test.hint)
+		if _, err := client.Snapshot(t.Context(), table); !errors.Is(err, test.want) {
+			t.Errorf("got %v, want %v", err, test.want)
 		}
 	}
 	client, table, store := openSnapshotStore(t)

@@ -10,11 +10,8 @@ import (
 	"undb.io/sdk-go/internal/route"
 )
 
-const (
-	// The pause between attempts to open a snapshot grows up to that of this round.
-	openingRoundMax       = 7
-	snapshotsNotSupported = "a store runs a version without snapshots; finish the upgrade"
-)
+// The pause between attempts to open a snapshot grows up to that of this round.
+const openingRoundMax = 7
 
 // snapshotPart is one table of a snapshot that is being opened.
 type snapshotPart struct {
@@ -172,9 +169,6 @@ func (o *opening) request() *pb.SnapshotRequest {
 
 // recoverRefusal prepares the next attempt after a store has not accepted the request, or returns the error that ends the opening.
 func (o *opening) recoverRefusal(ctx context.Context, failed *failure, shard *route.Shard, store uint64) error {
-	if failed.refusal.GetCode() == pb.ErrorCode_NOT_SUPPORTED {
-		return newError(pb.ErrorCode_NOT_SUPPORTED, snapshotsNotSupported)
-	}
 	if failed.refusal.GetLogInAgain() && o.parts[0].ticket != nil {
 		// The store does not say which table's ticket it has refused.
 		for _, part := range o.parts[1:] {

@@ -124,10 +124,6 @@ func (tx *Tx) addChecks(used *txTable, checks ...*pb.Check) error {
 	return checkRecords(tx.checkedRecords)
 }
 
-func checksUnsupported() error {
-	return newError(pb.ErrorCode_NOT_SUPPORTED, "a store is too old for transactions; finish the upgrade of the cluster")
-}
-
 // Get returns a record, or [ErrNotFound].
 func (tx *Tx) Get(ctx context.Context, table *Table, key Key) (Record, error) {
 	records, err := tx.GetMany(ctx, table, key)
@@ -194,7 +190,7 @@ func (tx *Tx) read(ctx context.Context, table *Table, missing map[string]Key) er
 			return err
 		}
 		if len(found.GetChecks()) != len(asked) {
-			return checksUnsupported()
+			return invalidResponse()
 		}
 		return tx.with(table, func(used *txTable) error {
 			for n, key := range asked {
@@ -268,7 +264,7 @@ func (tx *Tx) scanPage(ctx context.Context, table *Table, options *ScanOptions, 
 	}
 	check := result.response.GetScan().GetCheck()
 	if check == nil {
-		return Page{}, false, checksUnsupported()
+		return Page{}, false, invalidResponse()
 	}
 	passed, found, hashed := left, map[string]*Record{}, table.hashed()
 	if page.Cursor != nil && options.Reverse {

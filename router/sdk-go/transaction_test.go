@@ -22,7 +22,6 @@ type txStore struct {
 	commits     []*pb.KvRequest
 	validations int
 	turns       []*pb.TurnRequest
-	isTooOld    bool
 }
 
 func outcome(o pb.CommitResponse_Outcome) *pb.KvResponse {
@@ -68,7 +67,7 @@ func (s *txStore) respond(request *pb.KvRequest) *pb.KvResponse {
 			if i := slices.IndexFunc(stored, func(r *pb.Record) bool { return string(r.GetKey()) == string(key) }); i >= 0 {
 				one.Record = stored[i]
 			}
-			if found.Records = append(found.Records, one); op.Get.GetWantsChecks() && !s.isTooOld {
+			if found.Records = append(found.Records, one); op.Get.GetWantsChecks() {
 				found.Checks = append(found.Checks, &pb.Check{Position: one.GetRecord().GetVersion()})
 			}
 		}
@@ -249,9 +248,8 @@ func TestALargeShareOfOneShardIsDivided(t *testing.T) {
 }
 
 func TestMisuseOfATransactionIsRefusedBeforeTheCommit(t *testing.T) {
-	client, table, store := openTxStore(t)
+	client, table, _ := openTxStore(t)
 	_, foreign, _ := openTxStore(t)
-	store.locked(func() { store.isTooOld = true })
 	var ended *Tx
 	if err := client.Transact(t.Context(), func(tx *Tx) error { ended = tx; return nil }); err != nil {
 		t.Fatal(err)
@@ -262,7 +260,6 @@ func TestMisuseOfATransactionIsRefusedBeforeTheCommit(t *testing.T) {
 		"condition":        func(tx *Tx) error { return tx.Put(table, K("a"), nil, IfAbsent()) },
 		"has ended":        func(*Tx) error { return ended.Delete(table, K("a")) },
 		"in a transaction": func(tx *Tx) error { return tx.Write(table, Put(K("a"), large), Put(K("b"), large), Put(K("z"), large)) },
-		"upgrade":          func(tx *Tx) error { _, err := tx.Get(t.Context(), table, K("a")); return err },
 	} {
 		if err := client.Transact(t.Context(), work); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)

@@ -12,12 +12,8 @@ import (
 	"undb.io/sdk-go/internal/pb"
 )
 
-const (
-	// A store that answers with this metadata key has flow control for each stream of a call.
-	sharedStreamsKey = "undb-shared-streams"
-	// Credit is returned in portions of at least this size, which is a small part of a stream's window.
-	creditPortion = 64 << 10
-)
+// Credit is returned in portions of at least this size, which is a small part of a stream's window.
+const creditPortion = 64 << 10
 
 // changeCalls has the calls of Changes.Read, which all watchers of a client share. There is one for each store.
 type changeCalls struct {
@@ -31,11 +27,10 @@ type changeCall struct {
 	address string
 	ctx     context.Context
 	cancel  context.CancelFunc
-	// stream and isShared are set, or stay zero after a failure, before opened is closed.
-	opened   chan struct{}
-	stream   grpc.ClientStream
-	isShared bool
-	sending  sync.Mutex
+	// stream is set, or stays nil after a failure, before opened is closed.
+	opened  chan struct{}
+	stream  grpc.ClientStream
+	sending sync.Mutex
 	// changeCalls.mu guards these fields.
 	streams map[uint64]*changeStream
 	lastID  uint64
@@ -43,9 +38,8 @@ type changeCall struct {
 
 // changeStream is the part of one watcher in a call.
 type changeStream struct {
-	calls *changeCalls
-	call  *changeCall
-	// id is 0 in a call that is not shared.
+	calls    *changeCalls
+	call     *changeCall
 	id       uint64
 	isClosed atomic.Bool
 	// changeCalls.mu guards queue.
@@ -65,7 +59,7 @@ func (c *changeCalls) isOpen(store uint64) bool {
 	}
 	select {
 	case <-call.opened:
-		return call.isShared
+		return call.stream != nil
 	default:
 		return false
 	}
@@ -76,23 +70,13 @@ func (t *Table) openChangeStream(ctx context.Context, store uint64, address stri
 	s := t.joinChangeCall(store, address)
 	select {
 	case <-s.call.opened:
-		if s.call.isShared {
+		if s.call.stream != nil {
 			return s
 		}
 	case <-ctx.Done():
 	}
 	s.leave()
-	if ctx.Err() != nil || s.call.stream == nil {
-		return nil
-	}
-	// The store is too old to share a call.
-	own := &changeCall{}
-	own.ctx, own.cancel = context.WithCancel(ctx)
-	if own.stream = t.openChangeCall(own.ctx, address); own.stream == nil {
-		own.cancel()
-		return nil
-	}
-	return &changeStream{call: own}
+	return nil
 }
 
 func (t *Table) joinChangeCall(store uint64, address string) *changeStream {
@@ -109,12 +93,9 @@ func (t *Table) joinChangeCall(store uint64, address string) *changeStream {
 		calls.byStore[store] = call
 		go func() {
 			defer call.cancel()
-			if call.stream = t.openChangeCall(call.ctx, address); call.stream != nil {
-				header, _ := call.stream.Header()
-				call.isShared = len(header.Get(sharedStreamsKey)) > 0
-			}
+			call.stream = t.openChangeCall(call.ctx, address)
 			close(call.opened)
-			if call.isShared {
+			if call.stream != nil {
 				calls.distribute(call)
 			}
 		}()
@@ -172,13 +153,6 @@ func (s *changeStream) send(request *pb.ChangesRequest) {
 
 // receive returns nil when the call or the context has ended.
 func (s *changeStream) receive(ctx context.Context) *pb.ChangesResponse {
-	if s.id == 0 {
-		response := &pb.ChangesResponse{}
-		if s.call.stream.RecvMsg(response) != nil {
-			return nil
-		}
-		return response
-	}
 	for hasEnded := false; ctx.Err() == nil; {
 		if response := s.take(); response != nil {
 			if s.credit += response.GetCredit(); s.credit >= creditPortion {
@@ -214,10 +188,6 @@ func (s *changeStream) take() *pb.ChangesResponse {
 // close ends the stream's subscriptions.
 func (s *changeStream) close() {
 	s.isClosed.Store(true)
-	if s.id == 0 {
-		s.call.cancel()
-		return
-	}
 	s.leave()
 	s.send(&pb.ChangesRequest{ClosesStream: true})
 }

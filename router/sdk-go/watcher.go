@@ -242,7 +242,7 @@ func (w *Watcher) endSubscription(f *feed, id uint64, refusal *pb.Error) error {
 		return cursorExpired(refusal.GetWatermarkMs())
 	case code == pb.ErrorCode_INVALID_ARGUMENT:
 		return fromWire(refusal)
-	// A call that is not shared keeps the ticket with which it was opened.
+	// The call may have been opened with a ticket that is no longer valid.
 	case code == pb.ErrorCode_UNAUTHENTICATED || code == pb.ErrorCode_PERMISSION_DENIED || len(f.parts) == 1:
 		w.disconnect(f)
 	default:

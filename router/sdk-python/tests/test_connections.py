@@ -161,7 +161,6 @@ class RecordingLine(SlowLine):
                 target.sendall(data)
 
 
-@pytest.mark.skipif(not _channels.HAS_FIXED_WINDOW, reason="this grpcio is too old for a fixed window")
 @pytest.mark.parametrize("api", [undb, undb.aio])
 def test_a_response_causes_no_ping_that_could_time_out(
     gateway: Gateway, api: Any, monkeypatch: pytest.MonkeyPatch

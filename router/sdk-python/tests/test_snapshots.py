@@ -17,19 +17,17 @@ EXPIRED = pb.Error(code="SNAPSHOT_EXPIRED", kind=pb.Error.KIND_REJECTED)
 
 
 class Gateway:
-    """Has one snapshot, in which every key has the value "old". Without snapshots, it is an earlier release."""
+    """Has one snapshot, in which every key has the value "old"."""
 
     def __init__(self) -> None:
-        self.has_snapshots, self.is_open = True, False
+        self.is_open = False
         self.renewals: queue.Queue[str] = queue.Queue()
         self.server = grpc.server(ThreadPoolExecutor(4), [self])
         self.address = f"127.0.0.1:{self.server.add_insecure_port('127.0.0.1:0')}"
         self.server.start()
 
-    def service(self, details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler | None:
+    def service(self, details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler:
         method = details.method.rpartition("/")[2]
-        if "Snapshot" in method and not self.has_snapshots:
-            return None
         return grpc.unary_unary_rpc_method_handler(lambda request, context: self.answer(method, request, context))
 
     def answer(self, method: str, request: bytes, context: grpc.ServicerContext) -> bytes:
@@ -93,10 +91,3 @@ def test_an_abandoned_snapshot_is_no_longer_renewed(gateway: Gateway) -> None:
         del at
         renewals.join(PATIENCE)
         assert not renewals.is_alive()
-
-
-def test_a_proxy_of_an_earlier_release_never_answers_a_snapshot_read(gateway: Gateway) -> None:
-    with undb.Client(gateway.address, timeout=PATIENCE) as client, client.snapshot(client.table("t")) as at:
-        gateway.has_snapshots = False
-        with pytest.raises(undb.NotSupportedError, match="without snapshots"):
-            at.get(client.table("t"), "k")

@@ -21,7 +21,7 @@ class Gateway:
 
     def __init__(self):
         self.records, self.script, self.commits = {b"a": b"1", b"c": b"3", b"e": b"5"}, [COMMITTED], []
-        self.is_ordered, self.has_checks = True, True
+        self.is_ordered = True
         unary, stream = grpc.unary_unary_rpc_method_handler, grpc.unary_stream_rpc_method_handler
         handlers = {
             "Describe": unary(
@@ -40,7 +40,7 @@ class Gateway:
         return pb.Record(value=self.records[key], version=7) if key in self.records else None
 
     def multi_get(self, request, context):
-        has_checks = self.has_checks and request.options.with_checks
+        has_checks = request.options.with_checks
         results = [pb.GetResponse(record=self.record(k.key), check=k.key if has_checks else b"") for k in request.keys]
         return pb.MultiGetResponse(results=results)
 
@@ -218,10 +218,9 @@ def test_a_mistake_commits_nothing(gateway, client):
     async def forgotten(tx):
         pass
 
-    table, gateway.has_checks = client.table("t"), False
+    table = client.table("t")
     ended = client.transact(lambda tx: tx)
     for mistake, error in [
-        (lambda tx: tx.get(table, "a"), undb.NotSupportedError),
         (lambda tx: tx.write(table, undb.Delete("a", if_exists=True)), undb.InvalidArgumentError),
         (lambda tx: tx.scan(table, limit=0), undb.InvalidArgumentError),
         (lambda tx: tx.delete("t", "a"), undb.InvalidArgumentError),

@@ -188,8 +188,7 @@ impl Admin {
     pub async fn list_disruptions(&self) -> Result<Vec<v1::DisruptionLease>> {
         let v1::ListDisruptionsResponse { mut leases, now_ms, .. } =
             call!(self, list_disruptions, v1::Empty {})?;
-        // Older builds do not say theirs.
-        let here_ms = if now_ms == 0 { 0 } else { Clock::real().now_ms() };
+        let here_ms = Clock::real().now_ms();
         let here = |at_ms: u64| at_ms.saturating_add(here_ms).saturating_sub(now_ms);
         for lease in &mut leases {
             lease.granted_at_ms = here(lease.granted_at_ms);

@@ -51,7 +51,7 @@ impl TableOptions {
     }
 
     /// Stores every key under its own name, so that the SDKs, Redis, HTTP and the command line address the same records.
-    /// A hash tag then does not keep keys in one shard. This needs cluster level 4, and cannot be changed later.
+    /// A hash tag then does not keep keys in one shard. This cannot be changed later.
     pub fn literal_keys(mut self) -> Self {
         self.settings.literal_keys = true;
         self
@@ -338,7 +338,6 @@ impl Admin {
         require_name(table)?;
         crate::op::check_max("bytes of a creation id", request.creation_id.len(), CREATION_ID_BYTES_MAX)?;
         let id = if request.creation_id.is_empty() { creation_id() } else { request.creation_id.clone() };
-        // A control plane from before cluster level 4 ignores `create_only`, so there only this lookup protects the table.
         let (mut found, mut warnings) = (self.table_objects(table).await?, Vec::new());
         if found.is_empty() {
             let object = json!({
@@ -364,13 +363,6 @@ impl Admin {
             found = self.table_objects(table).await.map_err(unknown_outcome)?;
         }
         let own = found.iter().find(|object| object["metadata"]["annotations"][CREATION_ID] == id);
-        if settings.literal_keys && own.is_some_and(|object| object["status"]["literalKeys"] != true) {
-            let message = format!(
-                "literal keys need cluster level 4, and this older control plane has created table {table:?} without them; \
-                 delete the table, and upgrade the cluster"
-            );
-            return Err(Error::Rejected { code: ErrorCode::NotSupported, message });
-        }
         if settings.literal_keys && found.iter().any(|object| object["status"]["literalKeys"] != true) {
             return Err(lacks_literal_keys(table));
         }

@@ -168,7 +168,7 @@ impl Error {
         let message = match (status.message(), status.code()) {
             ("", tonic::Code::Unimplemented) => {
                 "the process at that address does not serve this call: clients need an access address, \
-                 which `undb dev` prints as `api`; or the process runs an older version"
+                 which `undb dev` prints as `api`"
                     .into()
             }
             (why, _) if has_no_answer(status) => {

@@ -180,9 +180,6 @@ async fn answer<T>(store: u64, call: impl Future<Output = Result<T, tonic::Statu
     answer.map_err(|_| broke(store, "no answer in time"))?.map_err(|status| {
         match Error::from_status(&status) {
             Error::Unavailable { .. } => broke(store, status.message()),
-            Error::Rejected { code: code @ ErrorCode::NotSupported, .. } => {
-                Error::Rejected { code, message: format!("store {store} is too old for backups; upgrade it") }
-            }
             other => other,
         }
     })

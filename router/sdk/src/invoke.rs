@@ -133,8 +133,6 @@ struct Progress {
     /// Of the attempts before the last one.
     doubt_before: bool,
     last: Option<Trouble>,
-    /// That of the call, until a store of an older build refuses it.
-    consistency: Consistency,
 }
 
 /// An attempt that has not succeeded.
@@ -225,7 +223,7 @@ impl Call<'_> {
         anchor: &Anchor,
         build: &BuildRequest<'_>,
     ) -> Result<(kv_response::Result, Arc<ShardRoute>), Unanswered> {
-        let mut progress = Progress { consistency: self.consistency, ..Progress::default() };
+        let mut progress = Progress::default();
         let mut partitioning = first.as_ref().map(|first| first.partitioning);
         if let Some(first) = first {
             Box::pin(self.recover(first.failed, &mut progress)).await?;
@@ -268,9 +266,9 @@ impl Call<'_> {
             if leaves_table || *partitioning.get_or_insert(routes.partitioning) != routes.partitioning {
                 return Err(self.stop(self.table.replaced_error(), &progress).into());
             }
-            progress.consistency.stamp(&mut op);
+            self.consistency.stamp(&mut op);
             crate::sites::stamp(self.sites, &mut op);
-            let is_stale = progress.consistency != Consistency::Linearizable;
+            let is_stale = self.consistency != Consistency::Linearizable;
             // Only at first: a replica that is not new enough names the leader.
             let near =
                 (is_stale && progress.last.is_none()).then(|| self.pick_near(&routes, &shard)).flatten();
@@ -387,12 +385,6 @@ impl Call<'_> {
                 tokio::time::sleep(wait).await;
             }
             Step::Turn(_, error) => return Err(self.stop(error, progress).into()),
-            Step::Stop(error)
-                if error.code() == v1::ErrorCode::NotSupported
-                    && progress.consistency != Consistency::Linearizable =>
-            {
-                progress.consistency = Consistency::Linearizable;
-            }
             Step::Stop(error) => {
                 self.table.moment.iter().for_each(|moment| moment.note_failure(&error));
                 let error = self.stop(error, progress);

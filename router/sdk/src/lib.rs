@@ -169,7 +169,6 @@ pub use quota_waits::limit_quota_waits;
 pub use relay::RelayEvents;
 #[doc(hidden)]
 pub use replicate::ReplicatedBatch;
-pub use request_id::LANE_AHEAD_MAX;
 pub use scan::{Scan, ScanOptions, Span};
 #[doc(hidden)] // For proxies.
 pub use snapshot::SnapshotRuns;

@@ -3,7 +3,7 @@
 use crate::invoke::{Anchor, Unanswered};
 use crate::route::ShardRoute;
 use crate::table::unfit;
-use crate::{Admin, Client, Consistency, Error, ErrorCode, Result, Table};
+use crate::{Admin, Client, Consistency, Result, Table};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -29,7 +29,6 @@ impl Admin {
     pub async fn linked_table(&self, table: &str) -> Result<(Option<v1::LinkedTable>, bool)> {
         let request = v1::ExchangeLinksRequest { table: table.into(), ..Default::default() };
         let v1::ExchangeLinksResponse { tables, has_marks, .. } = self.exchange_links(request).await?;
-        // An older cluster lists all tables.
         Ok((tables.into_iter().find(|linked| linked.name == table), has_marks))
     }
 }
@@ -38,14 +37,14 @@ impl Client {
     /// Returns `None` for a table that is not linked, or that only this site writes.
     #[doc(hidden)]
     pub async fn link_copy(&self, table: &str) -> Result<Option<LinkCopy>> {
-        let (found, has_marks) = self.admin().linked_table(table).await?;
+        let (found, _) = self.admin().linked_table(table).await?;
         let Some(v1::LinkedTable { link: Some(link), report, .. }) = found else { return Ok(None) };
         if LinkRole::from(link.role.unwrap_or_default()).access == SiteAccess::Primary {
             return Ok(None);
         }
         let mut is_settled =
             report.as_ref().map_or(link.recovered_ms <= link.joined_ms, |report| !report.is_unsettled);
-        if has_marks && link.stage() == LinkStage::Removed {
+        if link.stage() == LinkStage::Removed {
             // No link process reports on a removed link.
             is_settled &=
                 !self.open_here(table).await?.link_marks().await?.iter().any(LinkMarks::is_unsettled);
@@ -98,8 +97,7 @@ impl Table {
                 let (_, bounds) =
                     self.ask_shard(&KeyRange { start: first.clone(), end: Bytes::new() }, rest).await?;
                 if bounds.versions.is_empty() {
-                    let message = "the stores are too old for this command; upgrade them, or use the `undb` of their release";
-                    return Err(Error::Rejected { code: ErrorCode::NotSupported, message: message.into() });
+                    return Err(unfit());
                 }
                 versions.extend(bounds.versions.iter().map(|version| (*version, bounds.discarded)));
             }

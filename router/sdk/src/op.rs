@@ -276,7 +276,7 @@ impl Mutation {
     }
 
     /// Makes the whole batch fail with `WRONG_KIND` if the live record has one of these kinds. Bit k stands for the kind k, from
-    /// 1 to 15. The guard is evaluated before any condition. A cluster below level 4 refuses it, and so does a gateway.
+    /// 1 to 15. The guard is evaluated before any condition. A gateway refuses it.
     pub fn unless_kinds(mut self, kinds: u16) -> Self {
         self.unless_kinds = kinds;
         self

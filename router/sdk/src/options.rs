@@ -25,9 +25,6 @@ pub struct Options {
     pub tenant: String,
     /// How long to wait for what.
     pub timeouts: Timeouts,
-    /// This field has no effect.
-    #[deprecated(note = "large requests automatically use a second connection; remove this setting")]
-    pub connections_per_store: usize,
     /// Directory for the last good routes and a user's tickets, so that a client can start while the control plane is away.
     /// None: memory only. One process at a time.
     pub cache_dir: Option<PathBuf>,
@@ -53,7 +50,6 @@ pub struct Options {
 
 impl Options {
     /// Defaults, at these addresses.
-    #[allow(deprecated, reason = "every field needs a value")]
     pub fn new<E: Into<String>>(endpoints: impl IntoIterator<Item = E>) -> Self {
         Self {
             endpoints: endpoints.into_iter().map(Into::into).collect(),
@@ -63,7 +59,6 @@ impl Options {
             tls: None,
             tenant: String::new(),
             timeouts: Timeouts::default(),
-            connections_per_store: 1,
             cache_dir: None,
             zone: String::new(),
             sites: Vec::new(),

@@ -125,12 +125,6 @@ async fn receive(store: u64, events: &mut Streaming<Event>) -> Result<Event> {
 
 fn refused(store: u64, status: &tonic::Status) -> Error {
     match Error::from_status(status) {
-        Error::Rejected { code: code @ ErrorCode::NotSupported, .. } => Error::Rejected {
-            code,
-            message: format!(
-                "store {store} is too old to relay messages between proxies; upgrade the stores"
-            ),
-        },
         Error::Unavailable { .. } => interrupted(store, status.message()),
         other => other,
     }

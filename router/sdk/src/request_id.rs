@@ -28,10 +28,6 @@ const AHEAD_MS_MAX: u64 = 5_000;
 /// How far the newest outstanding write of a window may be ahead of its oldest. Half a shard's window.
 const WINDOW_AHEAD_MAX: u64 = 64;
 
-/// The most writes that can be outstanding under one client id. It does not limit an application, because a client uses
-/// as many ids as it needs.
-pub const LANE_AHEAD_MAX: u64 = WINDOW_AHEAD_MAX;
-
 #[derive(Debug)]
 struct Window {
     client: u64,

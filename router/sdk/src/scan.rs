@@ -104,7 +104,7 @@ impl ScanOptions {
         }
     }
 
-    /// Makes the checks of a direct scan ignore changes of all other keys, if the cluster's level allows that.
+    /// Makes the checks of a direct scan ignore changes of all other keys.
     #[doc(hidden)] // For proxies.
     pub fn check_only(self, check_filter: Option<KeyPrefixes>) -> Self {
         Self { check_filter, ..self }
@@ -259,7 +259,7 @@ impl Scan {
                 let link_term = table.link_term();
                 let (page, left_after) = Self::read_page(&table, &options, &left, true).await?;
                 let table_id = table.pinned_id().unwrap_or_else(|| table.id());
-                let check = Check::new(table_id, link_term, page.check.ok_or_else(Check::unsupported)?);
+                let check = Check::new(table_id, link_term, page.check.ok_or_else(unfit)?);
                 (keyed(table.partitioning(), page.records), left_after, check)
             }
         };

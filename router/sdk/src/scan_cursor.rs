@@ -11,7 +11,6 @@
 
 use crate::{Result, Table};
 use bytes::{BufMut, Bytes};
-use undb_types::Feature;
 
 const PADDING_LEN: usize = 8;
 
@@ -45,19 +44,12 @@ impl Table {
     }
 
     /// Returns the cursor for a position in the table of a pinned handle.
-    pub(crate) fn cursor_at(&self, position: Bytes) -> Bytes {
+    #[doc(hidden)] // For proxies.
+    pub fn cursor_at(&self, position: Bytes) -> Bytes {
         match self.pinned_id() {
             Some(id) => encode(&position, self.cursor_scope(), id),
             None => position,
         }
-    }
-
-    /// Returns a cursor for a position in the table of a pinned handle, which every proxy of the cluster reads correctly.
-    #[doc(hidden)] // For proxies.
-    pub async fn proxy_cursor_at(&self, position: Bytes) -> Bytes {
-        let may_be_misread = position.ends_with(&[0])
-            && Box::pin(self.require_level(Feature::TableCursors, "the cursor")).await.is_err();
-        if may_be_misread { position } else { self.cursor_at(position) }
     }
 
     /// Returns the position of a cursor. A pinned handle belongs to the cursor's table from then on.

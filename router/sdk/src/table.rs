@@ -140,7 +140,7 @@ impl Table {
     }
 
     /// What time it is for the stores, in ms since 1970: records expire by it, whatever the clock of this machine says.
-    /// `None` before the first answer of a store, and with stores of older builds.
+    /// `None` before the first answer of a store.
     pub fn now_ms(&self) -> Option<u64> {
         self.core.time.now_ms()
     }
@@ -410,7 +410,7 @@ impl Table {
         mut response: v1::WriteResponse,
         own: Option<&OwnWrites<'_>>,
     ) -> Result<WriteOutcome> {
-        // An older store answers the retry of a shared increment with the version of a later sum.
+        // The version of a shared increment can belong to a later sum.
         if self.omits_versions && response.applied {
             response.results.iter_mut().for_each(|result| result.version = 0);
         }

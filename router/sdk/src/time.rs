@@ -1,8 +1,8 @@
 //! What time it is for the cluster, whatever the clock of this machine says.
 //!
 //! A leader says with each answer what a majority of the stores takes for the time. From there on this process's
-//! monotonic clock goes, so that a wall clock which is wrong, or jumps, changes nothing. Before the first answer, and
-//! with stores of older builds, only the wall clock is there.
+//! monotonic clock goes, so that a wall clock which is wrong, or jumps, changes nothing. Before the first answer,
+//! only the wall clock is there.
 //!
 //! Request ids need the time too (`request_id.rs`). A shard refuses those that may be older than what it has forgotten, and
 //! with many short-lived clients it forgets soon. So an id is never stamped with an earlier time than the cluster's.
@@ -85,7 +85,7 @@ mod tests {
         let clock = Clock::manual(NOW + YEAR);
         let time = ClusterTime::new(clock.clone());
         time.observe(0);
-        assert_eq!(time.now_ms(), None, "older stores do not say it");
+        assert_eq!(time.now_ms(), None);
         time.observe(NOW);
         clock.set_wall_ms(5);
         clock.advance(Duration::from_secs(10));

@@ -6,7 +6,7 @@
 //! The messages are in `base/proto/proto/undb/v1/kv.proto`.
 //!
 //! 1. The client sends a `TurnRequest` with a random id and its prefixes. After `WAITING` it sends the request again at once,
-//!    and keeps its place. After `NONE`, or `NOT_SUPPORTED` from an older store, it continues without a turn.
+//!    and keeps its place. After `NONE`, it continues without a turn.
 //! 2. After `HELD` it reads. It renews the turn by sending the id again within `lease_ms`.
 //! 3. Its writes carry the id in `Header.turn`. The commit also sets `ends_turn`, which saves a round trip. A client that does
 //!    not commit sends a request with `releases`.
@@ -100,7 +100,7 @@ pub(crate) fn ends_turn(mutations: &[v1::Mutation]) -> bool {
 
 impl Table {
     /// Waits for a turn at the records that have the hash key of one of `keys`, and a sort key that begins with its sort key.
-    /// Returns `None` if no leader grants one, as in older releases.
+    /// Returns `None` if no leader grants one.
     #[doc(hidden)] // For proxies.
     pub async fn take_turn(&self, keys: &[Key], mode: TurnMode) -> Result<Option<Turn>> {
         self.take_extended_turn(keys, mode, &TurnExtent::default()).await
@@ -202,7 +202,6 @@ impl Holder {
             match self.send(&request, deadline.saturating_duration_since(Instant::now())).await {
                 Ok(response) if response.state() == State::Waiting => {}
                 Ok(response) => break Ok(Some(response).filter(|response| response.state() == State::Held)),
-                Err(error) if error.code() == v1::ErrorCode::NotSupported => break Ok(None),
                 Err(error) => break Err(error),
             }
         };

@@ -182,7 +182,7 @@ async fn the_time_is_that_of_the_stores_and_not_of_this_machine() {
     let cluster = one_shard().await;
     let table = cluster.client().await.table("default").await.expect("exists");
     table.get("k").await.expect("answers");
-    assert_eq!(table.now_ms(), None, "an older store does not say it");
+    assert_eq!(table.now_ms(), None, "no store has said it");
     cluster.world.lock().now_ms = LATER_MS;
     table.get("k").await.expect("answers");
     let now_ms = table.now_ms().expect("it was said");
@@ -579,16 +579,6 @@ async fn nobody_at_the_endpoints_is_unreachable() {
     let options = undb_sdk::Options::new([address]).timeouts(timeouts);
     let error = Client::connect(options).await.expect_err("nobody");
     assert!(matches!(error, Error::Unreachable { .. }), "{error}");
-}
-
-#[tokio::test]
-async fn a_query_at_a_store_of_an_older_build_says_so() {
-    let cluster = one_shard().await;
-    let table = cluster.client().await.table("default").await.expect("exists");
-    let ranges = vec![undb_sdk::QueryRange::new(0, undb_sdk::Keys::One("k".into()))];
-    let query = undb_sdk::Query { plans: vec![Default::default()], ranges, ..Default::default() };
-    let error = table.query(&query).await.expect_err("it knows none");
-    assert!(error.code() == ErrorCode::NotSupported && error.to_string().contains("upgrade"), "{error}");
 }
 
 #[tokio::test]

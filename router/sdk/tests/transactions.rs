@@ -245,11 +245,4 @@ async fn misuse_and_old_stores_get_clear_errors_before_anything_is_sent() {
     let large = ["a", "b", "z"].map(|key| Mutation::put(key, value.clone())).into_iter().collect();
     says(table.write_atomic(large).await.expect_err("refused"), "in a transaction");
     assert_eq!(request_ids(&cluster), 0);
-
-    cluster.world.lock().transactions.is_too_old = true;
-    says(table.get_checked(["a"]).await.expect_err("no checks"), "upgrade");
-    says(
-        table.scan(ScanOptions::all()).expect("valid").next_page_checked().await.expect_err("no check"),
-        "upgrade",
-    );
 }

@@ -231,7 +231,7 @@ impl Pages {
         self.request.limit = self.request.limit.saturating_sub(records.len() as u64);
         self.request.cursor = early_end.or_else(|| scan.position()).unwrap_or_default();
         // Released Rust clients compare a cursor with the span, and in a transaction with its keys. A check names the table anyway.
-        let cursor = Some(self.table.proxy_cursor_at(self.request.cursor.clone()).await)
+        let cursor = Some(self.table.cursor_at(self.request.cursor.clone()))
             .filter(|cursor| check.is_empty() && self.range.contains(cursor))
             .unwrap_or_else(|| self.request.cursor.clone());
         let page = gw::ScanResponse { entries: records.into_iter().map(entry).collect(), cursor, check };

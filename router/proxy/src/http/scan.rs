@@ -98,9 +98,7 @@ impl Cursors {
     async fn after_read(&self, mut next: Option<Bytes>) -> Result<Option<String>, Failure> {
         if let Some(table) = &self.0 {
             table.confirm_identity().await?;
-            if let Some(position) = next.take() {
-                next = Some(table.proxy_cursor_at(position).await);
-            }
+            next = next.map(|position| table.cursor_at(position));
         }
         Ok(next.map(|next| URL_SAFE_NO_PAD.encode(next)))
     }

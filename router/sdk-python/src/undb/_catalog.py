@@ -28,7 +28,7 @@ class TableOptions(TypedDict, total=False):
     split_keys: Sequence[str]
     """The keys at which the shards of a range table begin, in ascending order."""
     literal_keys: bool
-    """Stores every key under its own name, so that all clients address the same records. It needs cluster level 4."""
+    """Stores every key under its own name, so that all clients address the same records."""
     replicas: int
     """The replicas of each shard: 1, 3, 5 or 7."""
     store_cluster: str

@@ -39,12 +39,10 @@ _ORDINARY_OPTIONS = [
     ("grpc.keepalive_time_ms", PING_SECONDS * 1000),
     ("grpc.keepalive_timeout_ms", PING_SECONDS * 1000),
     ("grpc.http2.ping_timeout_ms", PING_SECONDS * 1000),
+    # gRPC sizes its window by pings during a response, which time out on a slow line. A fixed window needs none.
+    ("grpc.http2.bdp_probe", 0),
+    ("grpc.http2.lookahead_bytes", 4 << 20),
 ]
-# gRPC sizes its receive window by pings during a response, which time out on a slow line. A fixed window needs none.
-# Older versions do not apply it to the whole connection, which would slow down reads from a distant gateway.
-HAS_FIXED_WINDOW = tuple(map(int, grpc.__version__.split(".")[:2])) >= (1, 74)
-if HAS_FIXED_WINDOW:
-    _ORDINARY_OPTIONS += [("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", 4 << 20)]
 _WEEK_MS = 7 * 24 * 3600 * 1000
 _PATIENT_OPTIONS = [
     *_SHARED_OPTIONS,

@@ -222,7 +222,7 @@ class Client:
             with self._supervising(step, running):
                 return running.result()
         except grpc.RpcError as failure:
-            raise CallError.of(step.address, failure, step.method) from None
+            raise CallError.of(step.address, failure) from None
         except StopIteration, grpc.FutureCancelledError:
             raise CallError.lost(f"the gateway at {step.address} sent no response") from None
         except ValueError:

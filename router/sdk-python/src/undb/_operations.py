@@ -156,7 +156,6 @@ class BaseTable[ClientT]:
         return self._with(pb.ReadOptions(no_value=True))._options if no_value else self._options
 
     def _read(self, request: pb.GetRequest | pb.MultiGetRequest | pb.ScanRequest) -> Operation[Any]:
-        """A snapshot is read with separate methods, which a proxy of an earlier release refuses."""
         method, field_name = _READS[type(request)]
         if self._snapshot is not None:
             method = f"Snapshot{method}"

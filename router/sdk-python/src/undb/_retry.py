@@ -95,7 +95,7 @@ class CallError(Exception):
         return cls(pb.Error(code="UNAVAILABLE", kind=kind, message=reason), is_lost=True)
 
     @classmethod
-    def of(cls, address: str, failure: Any, method: str = "") -> CallError:
+    def of(cls, address: str, failure: Any) -> CallError:
         """Converts the `RpcError` of either API."""
         for name, value in failure.trailing_metadata() or ():
             if name == "undb-error-bin":
@@ -104,11 +104,8 @@ class CallError(Exception):
         if code is None:
             is_unsent = failure.code() == grpc.StatusCode.UNAVAILABLE and (details or "").startswith(_UNSENT_DETAILS)
             return cls.lost(f"the gateway at {address}: {details}", is_unsent)
-        if code == "NOT_SUPPORTED" and "Snapshot" in method:
-            details = f"the proxy at {address} runs a version without snapshots, or is not a gateway; upgrade it"
-        elif code == "NOT_SUPPORTED":
+        if code == "NOT_SUPPORTED":
             details = f"{address} is not a gateway; use the `grpc` address of a proxy, which `undb dev` prints"
-            details += ", or upgrade the proxy if it is too old for this call"
         return cls(pb.Error(code=code, kind=pb.Error.KIND_REJECTED, message=details))
 
 

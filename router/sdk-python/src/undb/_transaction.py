@@ -163,12 +163,6 @@ class BaseTransaction[ClientT]:
             raise errors.invalid("a transaction takes tables of its own client, as client.table(name) returns them")
         self._tables.setdefault(table.name, table)
 
-    def _note(self, check: bytes) -> None:
-        if not check:
-            message = "this proxy is too old for transactions; finish the upgrade of the cluster"
-            raise errors.NotSupportedError("NOT_SUPPORTED", message)
-        self._checks.append(check)
-
     def _get_many(self, table: BaseTable[ClientT], keys: Iterable[KeyLike]) -> Operation[list[Record | None]]:
         if isinstance(keys, str | bytes | Key):
             raise TypeError("get_many takes a list of keys, not a single key")
@@ -186,7 +180,7 @@ class BaseTransaction[ClientT]:
         ]
         results = yield from table._get_results(unread, pb.ReadOptions(with_checks=True))
         for key, result in zip(unread, results, strict=True):
-            self._note(result.check)
+            self._checks.append(result.check)
             reads.note_get(key, to_record(key, result.record) if result.HasField("record") else None)
         now_ms = self._gateways.now_ms()
         return [_after(key, reads.records.get(key), writes.get(key, []), now_ms) for key in wanted]
@@ -249,7 +243,7 @@ class BaseTransaction[ClientT]:
                 # The page was enlarged to pass hidden records. Its check would cause conflicts beyond the result.
                 request.limit = request.page_size = wanted
                 return (yield from self._read_page(table, request, wanted))
-            self._note(page.check)
+            self._checks.append(page.check)
             keys = [Key(entry.key, entry.sort_key) for entry in page.entries]
             for key, entry in zip(keys, page.entries, strict=True):
                 reads.note_scanned(to_record(key, entry.record))

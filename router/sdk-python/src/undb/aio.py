@@ -195,7 +195,7 @@ class Client:
                     if (first := await stream.read()) is not grpc.aio.EOF:
                         return first, stream
         except grpc.RpcError as failure:
-            raise CallError.of(call.address, failure, call.method) from None
+            raise CallError.of(call.address, failure) from None
         except TimeoutError:
             pass
         except asyncio.CancelledError:

@@ -4,7 +4,6 @@
 //! - A shared call never waits for a stream. Each stream's queue is bounded by the window that the store gives it, because its
 //!   credit is returned only for responses that have left the queue.
 //! - A call ends with its last stream, and a stream that ends earlier closes its subscriptions.
-//! - A store that has no flow control for streams gets one call for each stream.
 
 use super::locate::unavailable;
 use super::narrow::Sharing;
@@ -20,7 +19,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Response, Streaming};
-use undb_proto::SHARED_STREAMS_KEY;
 use undb_proto::v1::changes_client::ChangesClient;
 use undb_proto::v1::{ChangesRequest, ChangesResponse};
 use undb_runtime::rpc;
@@ -61,8 +59,6 @@ impl ChangeCalls {
 enum CallState {
     Opening,
     Open,
-    /// The store is too old to share a call.
-    Unsupported,
     Failed(Error),
 }
 
@@ -89,8 +85,8 @@ impl SharedCall {
         let receivers = queues.clone();
         // Detached: the call aborts it when its last stream ends.
         let task = tokio::spawn(async move {
-            let end = source.distribute(outgoing, &receivers, &announce).await;
-            announce.send_replace(end.unwrap_or_else(CallState::Failed));
+            let Err(error) = source.distribute(outgoing, &receivers, &announce).await;
+            announce.send_replace(CallState::Failed(error));
         });
         Self { address, requests, queues, state, next_stream_id: 1.into(), task: task.abort_handle() }
     }
@@ -173,12 +169,6 @@ impl StoreSource {
         let call = self.table.core.change_calls.join(self);
         match call.state_when(|state| !matches!(state, CallState::Opening)).await {
             CallState::Failed(error) => Err(error),
-            CallState::Unsupported => {
-                let mut own = self.open(requests).await?.into_inner();
-                loop {
-                    responses.send((self.store, Ok(self.receive(&mut own).await?))).await.map_err(dropped)?;
-                }
-            }
             CallState::Opening | CallState::Open => {
                 let mut stream = SharedStream::new(call, requests);
                 loop {
@@ -188,17 +178,14 @@ impl StoreSource {
         }
     }
 
-    /// Runs a shared call, and returns its final state.
+    /// Runs a shared call until it fails.
     async fn distribute(
         &self,
         requests: Requests,
         queues: &Queues,
         state: &watch::Sender<CallState>,
-    ) -> Result<CallState> {
+    ) -> Result<Infallible> {
         let mut call = self.open(requests).await?;
-        if !call.metadata().contains_key(SHARED_STREAMS_KEY) {
-            return Ok(CallState::Unsupported);
-        }
         state.send_replace(CallState::Open);
         loop {
             let mut response = self.receive(call.get_mut()).await?;

@@ -3,6 +3,7 @@
 use super::locate::{LOCATING_MAX, Located};
 use super::reader::Reader;
 use super::{ChangeCursor, ChangeStream, Source};
+use crate::table::unfit;
 use crate::{Error, ErrorCode, Result, Table};
 use futures::{StreamExt, TryStreamExt, stream};
 use undb_proto::v1::ChangeBoundsRequest;
@@ -10,7 +11,7 @@ use undb_types::{KeyRange, Positions};
 
 impl Table {
     /// Starts or renews a lease, under which every shard records its changes. Returns false if a shard records none,
-    /// because its store is below level 4 or short of disk space.
+    /// because its store is short of disk space.
     #[doc(hidden)]
     pub async fn renew_backup_lease(&self, backup_lease: u64) -> Result<bool> {
         let shards = self.ask_every_shard(ChangeBoundsRequest { backup_lease, ..Default::default() }).await?;
@@ -35,7 +36,7 @@ impl Table {
     /// Makes every shard give later writes a higher stamp, and waits for the transactions that may have a lower one.
     ///
     /// A stream that has reached the returned positions has returned every change with a lower commit stamp, or a later
-    /// change of the same key. Below level 4, the error has the code `NotSupported`.
+    /// change of the same key.
     #[doc(hidden)]
     pub async fn close_cut(&self, stamp: u64) -> Result<Positions> {
         self.await_locks(stamp, false).await
@@ -52,8 +53,7 @@ impl Table {
         let request = ChangeBoundsRequest { close_cut: stamp, keeps_clock, ..Default::default() };
         for Located { range, header, bounds, .. } in self.ask_every_shard(request).await? {
             if bounds.closed_cut != stamp {
-                let message = "a consistent cut needs cluster level 4; finish the upgrade".into();
-                return Err(Error::Rejected { code: ErrorCode::NotSupported, message });
+                return Err(unfit());
             }
             if !bounds.is_tracked && !bounds.is_leased {
                 let message = format!("shard {} no longer records its changes", header.shard_id);

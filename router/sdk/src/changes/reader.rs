@@ -255,7 +255,7 @@ impl Reader {
         }
         let Some(connection) = self.connections.get_mut(&store) else { return Ok(()) };
         let part = connection.subscriptions.remove(&id);
-        // A call that is not shared keeps the signed access token with which it was opened.
+        // The call may have been opened with a signed access token that is no longer valid.
         let has_old_token =
             matches!(refusal.code(), ErrorCode::Unauthenticated | ErrorCode::PermissionDenied);
         if has_old_token || connection.subscriptions.is_empty() {

@@ -60,7 +60,7 @@ impl Table {
                 if began.elapsed() >= self.core.options.timeouts.read {
                     return Err(unavailable(format!(
                         "this site may have only a part of a transaction of table {}, because its link is writing, catching up \
-                         or being repaired, or runs an older version; try again, or see `undb get links`",
+                         or being repaired; try again, or see `undb get links`",
                         self.name()
                     )));
                 }

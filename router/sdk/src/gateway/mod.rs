@@ -84,8 +84,7 @@ impl From<Status> for Failure {
             (None, Code::OutOfRange) => rejected(ErrorCode::TooLarge, status.message()),
             (None, Code::Unimplemented) => rejected(
                 ErrorCode::NotSupported,
-                "that address is not a gateway; use the `grpc` address of a proxy, which `undb dev` prints, \
-                 or upgrade the proxy if it is too old for this call",
+                "that address is not a gateway; use the `grpc` address of a proxy, which `undb dev` prints",
             ),
             (None, _) => Self::Lost { sent: true, reason: status.message().to_owned() },
         }

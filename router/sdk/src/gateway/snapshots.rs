@@ -1,31 +1,23 @@
 //! Opens, reads, renews and closes snapshots through a gateway.
-//!
-//! Snapshot reads are separate calls, so that a proxy of an earlier release refuses them instead of returning current data.
 
 use super::table::GatewayTable;
-use super::{Endpoint, Failure, Gateway, timed, traced, wire};
-use crate::{Error, ErrorCode, Result};
+use super::{Endpoint, Failure, Gateway, timed, traced};
+use crate::Result;
 use std::time::Duration;
-use tonic::{Code, Response, Status};
 use undb_gateway::v1 as gw;
-
-/// Returns the message of a response to a call that earlier releases lack.
-fn answer<T>(response: Result<Response<T>, Status>) -> Result<T, Failure> {
-    response.map(Response::into_inner).map_err(|status| match status.code() {
-        Code::Unimplemented => {
-            let message = "the proxy runs a version without snapshots; upgrade it".into();
-            Failure::Refused(wire::error_to_wire(&Error::Rejected { code: ErrorCode::NotSupported, message }))
-        }
-        _ => status.into(),
-    })
-}
 
 impl Gateway {
     /// Returns the token of a new snapshot. One whose answer is lost ends when its time is over.
     pub async fn open_snapshot(&self, tables: Vec<String>, timeout: Duration) -> Result<String> {
         let request = &gw::OpenSnapshotRequest { tables };
         self.read(timeout, |endpoint| async move {
-            Ok(answer(endpoint.stub.clone().open_snapshot(timed(request.clone(), timeout)).await)?.snapshot)
+            Ok(endpoint
+                .stub
+                .clone()
+                .open_snapshot(timed(request.clone(), timeout))
+                .await?
+                .into_inner()
+                .snapshot)
         })
         .await
     }
@@ -33,7 +25,8 @@ impl Gateway {
     pub async fn renew_snapshot(&self, token: &str, timeout: Duration) -> Result<()> {
         self.read(timeout, |endpoint| async move {
             let request = gw::RenewSnapshotRequest { snapshot: token.into() };
-            answer(endpoint.stub.clone().renew_snapshot(timed(request, timeout)).await).map(drop)
+            endpoint.stub.clone().renew_snapshot(timed(request, timeout)).await?;
+            Ok(())
         })
         .await
     }
@@ -41,7 +34,8 @@ impl Gateway {
     pub async fn close_snapshot(&self, token: &str, timeout: Duration) -> Result<()> {
         self.read(timeout, |endpoint| async move {
             let request = gw::CloseSnapshotRequest { snapshot: token.into() };
-            answer(endpoint.stub.clone().close_snapshot(timed(request, timeout)).await).map(drop)
+            endpoint.stub.clone().close_snapshot(timed(request, timeout)).await?;
+            Ok(())
         })
         .await
     }
@@ -63,7 +57,7 @@ impl GatewayTable<'_> {
         let Some(snapshot) = self.snapshot_token() else {
             return Ok(stub.get(traced(get)).await?.into_inner());
         };
-        answer(stub.snapshot_get(traced(gw::SnapshotGetRequest { snapshot, get: Some(get) })).await)
+        Ok(stub.snapshot_get(traced(gw::SnapshotGetRequest { snapshot, get: Some(get) })).await?.into_inner())
     }
 
     pub(super) async fn send_multi_get(
@@ -76,7 +70,7 @@ impl GatewayTable<'_> {
             return Ok(stub.multi_get(traced(request)).await?.into_inner());
         };
         let request = gw::SnapshotMultiGetRequest { snapshot, multi_get: Some(request) };
-        answer(stub.snapshot_multi_get(traced(request)).await)
+        Ok(stub.snapshot_multi_get(traced(request)).await?.into_inner())
     }
 
     /// Returns the first page.
@@ -88,9 +82,10 @@ impl GatewayTable<'_> {
         let mut stub = endpoint.stub.clone();
         let mut pages = match self.snapshot_token() {
             None => stub.scan(traced(scan)).await?.into_inner(),
-            Some(snapshot) => answer(
-                stub.snapshot_scan(traced(gw::SnapshotScanRequest { snapshot, scan: Some(scan) })).await,
-            )?,
+            Some(snapshot) => {
+                let request = gw::SnapshotScanRequest { snapshot, scan: Some(scan) };
+                stub.snapshot_scan(traced(request)).await?.into_inner()
+            }
         };
         Ok(pages.message().await?)
     }

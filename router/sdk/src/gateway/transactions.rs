@@ -5,7 +5,7 @@ use super::wire::{self, CheckToken};
 use super::{Endpoint, WriteKind, invalid_response, timed};
 use crate::snapshot::refuse_in_snapshot;
 use crate::table::ValueWanted;
-use crate::{Check, Commit, CommitOutcome, Error, ErrorCode, Key, Record, Result, ScanOptions};
+use crate::{Check, Commit, CommitOutcome, Error, Key, Record, Result, ScanOptions};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::time::Duration;
@@ -17,10 +17,6 @@ type CheckedRecord = (Option<Record>, Check);
 
 impl<'a> GatewayTable<'a> {
     fn check_in(self, token: &[u8]) -> Result<Check> {
-        if token.is_empty() {
-            let message = "this proxy is too old for transactions; finish the upgrade of the cluster".into();
-            return Err(Error::Rejected { code: ErrorCode::NotSupported, message });
-        }
         CheckToken::decode(token)?.check_of(self.table)?.ok_or_else(invalid_response)
     }
 

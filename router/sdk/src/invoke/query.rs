@@ -223,13 +223,6 @@ fn troubles(
             Ok(work.take(store, batch, response)?.into_iter().map(|error| error.map(Trouble::Wire)).collect())
         }
         Ok(_) => Err(unfit()),
-        Err(Trouble::Wire(error)) if error.code() == ErrorCode::NotSupported => Err(Error::Rejected {
-            code: ErrorCode::NotSupported,
-            message: format!(
-                "store {store} runs a version that cannot execute this query; upgrade it: {}",
-                error.message
-            ),
-        }),
         Err(trouble) => Ok(vec![Some(trouble); batch.parts.len()]),
     }
 }

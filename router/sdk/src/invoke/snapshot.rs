@@ -27,7 +27,7 @@ impl Table {
     pub(crate) async fn call_snapshot(&self, key: Bytes, action: Action) -> Result<v1::SnapshotResponse> {
         let op = kv_request::Op::Snapshot(v1::SnapshotRequest { action: Some(action) });
         let call = self.call("snapshot", self.core.options.timeouts.read);
-        match call.run(&Anchor::At(key), &|_| Some(op.clone())).await.map_err(explained)? {
+        match call.run(&Anchor::At(key), &|_| Some(op.clone())).await.map_err(Unanswered::into_error)? {
             (kv_response::Result::Snapshot(response), _) => Ok(response),
             _ => Err(unfit()),
         }
@@ -127,7 +127,7 @@ impl Call<'_> {
             }
         }
         let failed = Failed { trouble, shard, store, began, issued, only_asks: false };
-        self.recover(failed, progress).await.map(|()| None).map_err(explained)
+        self.recover(failed, progress).await.map(|()| None).map_err(Unanswered::into_error)
     }
 
     /// Returns the same call on another table of this site.
@@ -168,16 +168,5 @@ impl Call<'_> {
             }));
         }
         Ok(Some(all))
-    }
-}
-
-/// Says what it means that a store does not support a request about a snapshot.
-fn explained(unanswered: Unanswered) -> Error {
-    match unanswered.into_error() {
-        Error::Rejected { code: code @ ErrorCode::NotSupported, .. } => Error::Rejected {
-            code,
-            message: "a store runs a version without snapshots; finish the upgrade".into(),
-        },
-        error => error,
     }
 }

@@ -56,7 +56,7 @@ impl OwnWrites<'_> {
         let (mut rest, request) =
             (range.clone(), v1::SiteWritesRequest { source_site: source.into(), ..Default::default() });
         while !self.is_known_to_have_arrived(from, &rest, mark) {
-            let Some((answer, shard)) = self.ask(receiver, &rest, &request).await? else { break };
+            let (answer, shard) = self.ask(receiver, &rest, &request).await?;
             self.table
                 .route
                 .watermarks
@@ -89,7 +89,7 @@ impl OwnWrites<'_> {
         if self.table.now_ms() > Some(stamp_time_ms(mark.position) + TIME_MARGIN_MS) {
             return Ok(());
         }
-        while let Some((answer, _)) = self.ask(Site::Local, range, &Default::default()).await?
+        while let (answer, _) = self.ask(Site::Local, range, &Default::default()).await?
             && answer.next_version <= mark.position
         {
             let behind = Duration::from_millis(stamp_time_ms(mark.position - answer.next_version) + 1);
@@ -134,7 +134,7 @@ impl OwnWrites<'_> {
             let keys = left.by_ref().take(BATCH_LEN_MAX.min(KEY_BYTES_MAX / longest)).collect();
             let unasked = left.next();
             let request = v1::SiteWritesRequest { records_after: Some(after), keys, ..Default::default() };
-            let Some((answer, _)) = self.ask(Site::Local, &rest, &request).await? else { return Ok(()) };
+            let (answer, _) = self.ask(Site::Local, &rest, &request).await?;
             self.write_at_primary(answer.records, answer.term).await?;
             match Some(answer.next).filter(|next| !next.is_empty()).or(unasked) {
                 Some(next) => rest.start = next,
@@ -159,23 +159,21 @@ impl OwnWrites<'_> {
         self.call(Site::Primary, "forward").run(&anchor, &op).await.map(drop).map_err(Unanswered::into_error)
     }
 
-    /// Asks the first shard of a range, and also returns that shard's keys. Returns `None` for a site below level 4.
+    /// Asks the first shard of a range, and also returns that shard's keys.
     async fn ask(
         &self,
         site: Site,
         range: &KeyRange,
         request: &v1::SiteWritesRequest,
-    ) -> Result<Option<(v1::SiteWritesResponse, KeyRange)>> {
+    ) -> Result<(v1::SiteWritesResponse, KeyRange)> {
         let op = |shard: &ShardRoute| {
             let range = Some(range.intersect(&shard.range).into());
             Some(kv_request::Op::SiteWrites(v1::SiteWritesRequest { range, ..request.clone() }))
         };
         let (call, anchor) = (self.call(site, "site_writes"), Anchor::At(range.start.clone()));
-        match call.run(&anchor, &op).await.map_err(Unanswered::into_error) {
-            Ok((kv_response::Result::SiteWrites(answer), shard)) => Ok(Some((answer, shard.range.clone()))),
-            Ok(_) => Err(unfit()),
-            Err(error) if error.code() == ErrorCode::NotSupported => Ok(None),
-            Err(error) => Err(error),
+        match call.run(&anchor, &op).await.map_err(Unanswered::into_error)? {
+            (kv_response::Result::SiteWrites(answer), shard) => Ok((answer, shard.range.clone())),
+            _ => Err(unfit()),
         }
     }
 

@@ -1,14 +1,14 @@
 //! Batches and multi-gets that are atomic across the shards of one table.
 
 use crate::invoke::Unanswered;
-use crate::table::{ValueWanted, spans_shards, unfit};
+use crate::table::{ValueWanted, unfit};
 use crate::{
     Batch, Check, Client, Commit, CommitOutcome, Error, ErrorCode, Key, Mutation, Record, Result, Table,
     VIEW_KEYS_MAX, WriteOutcome,
 };
 use futures::future::BoxFuture;
 use undb_proto::v1::SiteRule;
-use undb_types::{BATCH_LEN_MAX, Feature};
+use undb_types::BATCH_LEN_MAX;
 
 impl Table {
     /// Like [`Table::write`], for keys of any shards and up to the limits of a transaction. A batch that fits one log entry of
@@ -42,16 +42,12 @@ impl Table {
     /// a Redis collection, or must follow the session's writes there.
     pub(crate) fn write_at_secondary_site(&self, batch: Batch) -> BoxFuture<'_, Result<WriteOutcome>> {
         Box::pin(async move {
-            let refusal = match batch.clone().encode_large(self.partitioning()) {
-                Ok(mutations) => match self.write_encoded(mutations).await {
-                    Err(Unanswered::Regroup) => spans_shards(),
+            if let Ok(mutations) = batch.clone().encode_large(self.partitioning()) {
+                match self.write_encoded(mutations).await {
+                    Err(Unanswered::Regroup) => {}
                     result => return result.map_err(Unanswered::into_error),
-                },
-                Err(too_large) => too_large,
-            };
-            self.require_level(Feature::SecondaryTransactions, "a write to several shards")
-                .await
-                .map_err(|_| refusal)?;
+                }
+            }
             let encode = |mutation: &Mutation| mutation.clone().encode(self.partitioning());
             let mutations: Vec<_> = batch.mutations.iter().map(encode).collect::<Result<_>>()?;
             let sites = match self.own_writes(self.core.options.timeouts.write) {

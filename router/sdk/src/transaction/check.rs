@@ -5,7 +5,7 @@ use crate::many::{SPLIT_ROUNDS_MAX, splitting};
 use crate::own_writes::Touched;
 use crate::route::ShardRoute;
 use crate::table::{ValueWanted, unfit};
-use crate::{Commit, Consistency, Error, ErrorCode, Key, Record, Result, Span, Table, VIEW_KEYS_MAX};
+use crate::{Commit, Consistency, Error, Key, Record, Result, Span, Table, VIEW_KEYS_MAX};
 use bytes::{Buf, BufMut, Bytes};
 use futures::future::{BoxFuture, join_all};
 use prost::Message;
@@ -78,12 +78,6 @@ impl Check {
             "a check was not read from table {:?}, or the table has been created again since; read again",
             table.name()
         )))
-    }
-
-    /// Returns the error for a read that was answered without a check.
-    pub(crate) fn unsupported() -> Error {
-        let message = "a store is too old for transactions; finish the upgrade of the cluster".into();
-        Error::Rejected { code: ErrorCode::NotSupported, message }
     }
 }
 
@@ -169,7 +163,7 @@ impl Table {
                     return Err(unfit());
                 }
                 if answer.checks.len() != group.len() {
-                    return Err(Check::unsupported());
+                    return Err(unfit());
                 }
                 for ((index, read), check) in group.into_iter().zip(answer.records).zip(answer.checks) {
                     let wire = v1::Check { start: encoded[index].clone(), is_point: true, ..check };

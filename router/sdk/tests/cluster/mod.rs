@@ -397,15 +397,18 @@ impl World {
             kv_request::Op::Get(get) => {
                 let record = |k: &Bytes| v1::MaybeRecord { record: self.records.get(k).cloned() };
                 let records = get.keys.iter().map(record).collect();
-                let checked = get.keys.iter().filter(|_| get.wants_checks && !self.transactions.is_too_old);
+                let checked = get.keys.iter().filter(|_| get.wants_checks);
                 let checks = checked.map(|key| self.check_of_key(key)).collect();
                 kv_response::Result::Get(v1::GetResponse { records, checks, batch_ids: Vec::new() })
             }
             kv_request::Op::Validate(validate) => kv_response::Result::Validate(self.validate(&validate)),
             kv_request::Op::Commit(commit) => self.commit(header, commit),
-            // As a store of an older build.
+            // It grants no turns.
+            kv_request::Op::Turn(_) => kv_response::Result::Turn(v1::TurnResponse {
+                state: v1::turn_response::State::None.into(),
+                ..Default::default()
+            }),
             kv_request::Op::Query(_)
-            | kv_request::Op::Turn(_)
             | kv_request::Op::Step(_)
             | kv_request::Op::Snapshot(_)
             | kv_request::Op::GuardedWrite(_)
@@ -457,7 +460,7 @@ impl World {
             (true, false) => undb_types::KeyRange { end: next.clone(), ..range },
             (true, true) => undb_types::KeyRange { start: next.clone(), ..range },
         };
-        let check = (scan.wants_check && !self.transactions.is_too_old).then(|| self.check_of_range(&passed));
+        let check = scan.wants_check.then(|| self.check_of_range(&passed));
         v1::ScanResponse { records, next, check }
     }
 

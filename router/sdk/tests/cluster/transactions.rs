@@ -9,8 +9,6 @@ use undb_types::KeyRange;
 
 #[derive(Default)]
 pub struct Transactions {
-    /// Stores send no checks, as in an older release.
-    pub is_too_old: bool,
     /// Leaders cannot tell whether a record has come and gone.
     pub is_unsure: bool,
     /// For each of the next commits, the error of its last part, if any. The home then does not look up the id.

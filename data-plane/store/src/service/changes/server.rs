@@ -7,7 +7,7 @@
 //!
 //! All streams of a Rust or Go SDK client share these calls. Each stream has a window of 1 MiB at each store, and the client
 //! returns credit as the stream is read. A subscription waits for credit before it takes any shared resource, so a slow stream
-//! delays no other. Stores of level 3 do not announce this flow control, and get one call for each stream.
+//! delays no other.
 //!
 //! Every replica keeps its latest changes in memory, so a new leader can continue a stream. Keys whose position this *history*
 //! covers get every change. For the other keys, the leader scans the index in slices of 256 KiB or 64,000 keys, and reads only

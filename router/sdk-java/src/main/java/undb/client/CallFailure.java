@@ -49,7 +49,7 @@ final class CallFailure extends RuntimeException {
               address
                   + " does not know the call "
                   + method
-                  + "; use the `grpc` address of a proxy, which `undb dev` prints, or upgrade the proxy if it is too old for this call");
+                  + "; use the `grpc` address of a proxy, which `undb dev` prints");
       default -> lost("the gateway at " + address + ": " + reason, isSent);
     };
   }

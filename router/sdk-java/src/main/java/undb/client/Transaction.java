@@ -155,10 +155,6 @@ public final class Transaction {
   }
 
   synchronized void noteCheck(ByteString check) {
-    if (check.isEmpty()) {
-      throw new NotSupportedException(
-          "this proxy is too old for transactions; finish the upgrade of the cluster");
-    }
     checks.add(check);
   }
 
