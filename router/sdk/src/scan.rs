@@ -11,6 +11,7 @@ use undb_types::{
 use crate::hash_tags::{Coverage, Selection};
 use crate::invoke::{Anchor, Unanswered};
 use crate::own_writes::{Touched, explained};
+use crate::redis_values::RecordView;
 use crate::table::{smaller_end, unfit};
 use crate::{Check, Error, ErrorCode, Key, Record, Result, Table};
 
@@ -180,9 +181,15 @@ impl Scan {
         let options = ScanOptions { span, ..options };
         let table = table.pinned();
         let mut range = options.span.encode(table.partitioning())?;
-        if let Some(cursor) = options.resume.clone() {
-            let bound = if options.reverse { &mut range.end } else { &mut range.start };
-            *bound = table.accept_cursor(cursor)?;
+        if let Some(cursor) = options.resume.clone().filter(|cursor| !cursor.is_empty()) {
+            let position = table.accept_cursor(cursor)?;
+            // It replaces one end of the range, so one outside the span would widen the scan. Proxies check their own positions.
+            if table.records == RecordView::Values && !range.contains(&position) && position != range.end {
+                return Err(Error::invalid(
+                    "the cursor belongs to a scan of other keys; give the same span as before",
+                ));
+            }
+            *(if options.reverse { &mut range.end } else { &mut range.start }) = position;
         }
         Ok(Self { is_of_span: true, selection, ..Self::within(table, options, range) })
     }
@@ -200,7 +207,7 @@ impl Scan {
         }
     }
 
-    /// Where the next page begins, for [`ScanOptions::resume`]; `None`: there is none.
+    /// Returns the cursor after the last record that was returned, for [`ScanOptions::resume`], or `None` at the end of the span.
     pub fn cursor(&self) -> Option<Bytes> {
         self.position().map(|position| self.table.cursor_at(position))
     }
@@ -208,12 +215,21 @@ impl Scan {
     /// Like [`Scan::cursor`], but returns an encoded key, which does not name the table.
     #[doc(hidden)] // For proxies.
     pub fn position(&self) -> Option<Bytes> {
+        if let Some((name, _)) = self.buffer.front() {
+            let Key { hash, sort } = self.table.stored_key(name);
+            let key = encode_key(self.table.partitioning(), &hash, &sort);
+            // The position of a reverse scan is an exclusive end.
+            return Some(if self.options.reverse { [&key[..], &[0]].concat().into() } else { key });
+        }
         let left = self.left.as_ref()?;
         Some(if self.options.reverse { left.end.clone() } else { left.start.clone() })
     }
 
     /// The next page, which may be empty in the middle of a scan; `None`: the span is exhausted, or the limit is reached.
     pub async fn next_page(&mut self) -> Result<Option<Vec<(Key, Record)>>> {
+        if !self.buffer.is_empty() {
+            return Ok(Some(std::mem::take(&mut self.buffer).into()));
+        }
         let Some(left) = self.left.clone().filter(|_| self.options.limit > 0) else { return Ok(None) };
         let options = self.page_options();
         let (page, left_after) = match self.table.through_gateway().filter(|_| self.is_of_span) {
@@ -246,6 +262,11 @@ impl Scan {
     /// linearizable and at the primary site, whatever the table's handle says.
     pub async fn next_page_checked(&mut self) -> Result<Option<(Vec<(Key, Record)>, Check)>> {
         self.refuse_search()?;
+        if !self.buffer.is_empty() {
+            return Err(Error::invalid(
+                "`next` has read records without a check; use only `next_page_checked` on this scan",
+            ));
+        }
         let Some(left) = self.left.clone().filter(|_| self.options.limit > 0) else { return Ok(None) };
         let (table, options) = (self.table.for_transaction(), self.page_options());
         let (page, left_after, check) = match table.through_gateway().filter(|_| self.is_of_span) {

@@ -582,6 +582,29 @@ async fn nobody_at_the_endpoints_is_unreachable() {
 }
 
 #[tokio::test]
+async fn a_scan_continues_after_the_last_record_that_it_has_returned() {
+    let cluster = one_shard().await;
+    let table = cluster.client().await.table("default").await.expect("exists");
+    for key in ["a", "k1", "k2", "k3", "z"] {
+        table.put(key, "v").await.expect("written");
+    }
+    let forward = || ScanOptions::prefix("k");
+    for (options, expected) in [(forward(), ["k2", "k3"]), (forward().reverse(), ["k2", "k1"])] {
+        let mut scan = table.scan(options.clone()).expect("valid");
+        scan.next().await.expect("read").expect("a record");
+        let cursor = scan.cursor().expect("records are left");
+        let resumed = table.scan(options.resume(cursor.clone())).expect("its own cursor");
+        for mut rest in [scan, resumed] {
+            let page = rest.next_page().await.expect("read").expect("a page");
+            assert_eq!(page.into_iter().map(|(key, _)| key.hash).collect::<Vec<_>>(), expected);
+        }
+        let foreign =
+            table.scan(ScanOptions::prefix("z").resume(cursor)).expect_err("the cursor of other keys");
+        assert_eq!(foreign.code(), ErrorCode::InvalidArgument);
+    }
+}
+
+#[tokio::test]
 async fn a_handle_follows_its_name_but_a_scan_and_a_range_delete_do_not() {
     let cluster = Cluster::start(vec![shard(1, "", "", 1)]).await;
     let table = cluster.client().await.table("default").await.expect("exists");
