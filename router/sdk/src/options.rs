@@ -7,7 +7,7 @@ use undb_runtime::{Bearer, Credentials, Tls, TlsOptions, Tokens};
 use crate::{Error, Result};
 
 /// How to reach a cluster. Start from [`Options::new`] instead of naming every field, because releases add fields.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Options {
     /// Access addresses, `HOST:PORT`; any one that answers is enough.
     pub endpoints: Vec<String>,
@@ -46,6 +46,20 @@ pub struct Options {
     /// with `Unavailable`.
     #[doc(hidden)]
     pub reports_outages: bool,
+}
+
+/// It leaves out the token and the TLS keys, because clients and tables print their options.
+impl std::fmt::Debug for Options {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Options")
+            .field("endpoints", &self.endpoints)
+            .field("use_gateway", &self.use_gateway)
+            .field("tenant", &self.tenant)
+            .field("timeouts", &self.timeouts)
+            .field("zone", &self.zone)
+            .field("sites", &self.sites)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Options {

@@ -573,6 +573,15 @@ async fn the_control_plane_may_be_away() {
 }
 
 #[tokio::test]
+async fn debug_output_has_no_token() {
+    let cluster = one_shard().await;
+    let options = cluster.options().token(Some("a-secret-token".into()));
+    let client = Client::connect(options.clone()).await.expect("there");
+    let printed = format!("{options:?} {client:?} {:?}", client.table("default").await.expect("exists"));
+    assert!(!printed.contains("a-secret-token"), "{printed}");
+}
+
+#[tokio::test]
 async fn nobody_at_the_endpoints_is_unreachable() {
     let address = undb_runtime::listen::unused_address().expect("a free port").to_string();
     let timeouts = Timeouts { connect: Duration::from_millis(100), ..Timeouts::default() };
