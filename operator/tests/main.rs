@@ -2,8 +2,6 @@
 
 mod api_server;
 mod chart;
-#[path = "../../compat/tests/operator.rs"]
-mod compat;
 mod crds;
 mod crds_doc;
 mod real_objects;

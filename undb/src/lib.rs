@@ -15,9 +15,6 @@ mod allocator;
 mod build_script;
 mod cli;
 mod command;
-#[cfg(test)]
-#[path = "../../compat/tests/undb.rs"]
-mod compat;
 mod connect;
 mod exit;
 mod output;

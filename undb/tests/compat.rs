@@ -1,112 +1,103 @@
-//! Programs written for a release keep working, and its data opens (compat/README.md).
+//! The data of every release opens whole (compat/README.md).
 
+mod files;
 mod level_4;
-#[path = "../../compat/tests/lists.rs"]
-mod lists;
-#[path = "../../compat/4008654c/sdk.rs"]
-mod sdk_4008654c;
-#[path = "../../compat/45de420/sdk.rs"]
-mod sdk_45de420;
-#[path = "../../compat/868feb2e/sdk.rs"]
-mod sdk_868feb2e;
-#[path = "../../compat/b40cdce1/sdk.rs"]
-mod sdk_b40cdce1;
+mod processes;
 
-use crate::harness::roles::Roles;
-use crate::harness::{Dev, undb, until};
+use crate::harness::{Dev, Ran, http, undb, until};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::Value;
-use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Sends `METHOD TARGET` and returns the status and the whole response, or `None` if nothing listens.
-fn http(address: &str, request: &str, body: &str) -> Option<(String, String)> {
-    let mut stream = TcpStream::connect(address).ok()?;
-    let headers = "host: localhost\r\nconnection: close\r\ncontent-type: application/json";
-    let request = format!("{request} HTTP/1.1\r\n{headers}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
-    stream.write_all(request.as_bytes()).expect("the request is sent");
-    let mut response = String::new();
-    stream.read_to_string(&mut response).expect("a response");
-    Some((response.split(' ').nth(1).expect("a status line").to_owned(), response))
+/// Guards the ports 7485 and 7486, which the links of the fixtures have stored.
+const LINK_LOCK_PORT: u16 = 7487;
+
+/// The addresses of a cluster that has opened or restored a fixture.
+struct Endpoints {
+    api: String,
+    resp: String,
+    graph_http: String,
 }
 
-fn create_tracked_table(dev: &Dev) {
-    let manifest =
-        b"{apiVersion: undb.io/v1alpha1, kind: Table, metadata: {name: tracked}, spec: {changes: {}}}";
-    let applied = dev.run_fed(&["apply", "-f", "-"], manifest);
-    assert_eq!(applied.code, 0, "{}", applied.stderr);
-}
+impl Endpoints {
+    fn of(dev: &Dev) -> Self {
+        Self { api: dev.api.clone(), resp: dev.resp.clone(), graph_http: dev.graph_http.clone() }
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_program_for_each_released_sdk_runs() {
-    let dir = tempfile::tempdir().expect("temp dir");
-    let gateway = undb_runtime::listen::unused_address().expect("a free port").to_string();
-    let dev = Dev::start_at(dir.path(), ["127.0.0.1:0"; 3], &["--grpc", &gateway]);
-    // Spawning proves that the future of every call is `Send`.
-    tokio::spawn(sdk_45de420::run(dev.api.clone())).await.expect("no panic").expect("45de420");
-    tokio::spawn(sdk_4008654c::run(dev.api.clone())).await.expect("no panic").expect("4008654c");
-    create_tracked_table(&dev);
-    tokio::spawn(sdk_b40cdce1::run(dev.api.clone(), gateway.clone()))
-        .await
-        .expect("no panic")
-        .expect("b40cdce1");
-    tokio::spawn(sdk_868feb2e::run(dev.api.clone(), gateway)).await.expect("no panic").expect("868feb2e");
-}
+    fn run(&self, args: &[&str]) -> Ran {
+        undb(&[args, &["--endpoint", &self.api]].concat())
+    }
 
-#[test]
-fn every_released_http_request_and_command_form_is_served() {
-    let mut roles = Roles::new();
-    let dev = Dev::start(Path::new(&roles.file("dev")));
-    create_tracked_table(&dev);
-    let admin = undb_runtime::listen::unused_address().expect("a free port").to_string();
-    let store =
-        format!("dir = \"${{TEST_DIR}}/store\"\nlisten = \"127.0.0.1:0\"\ncontrol = [\"{}\"]", dev.api);
-    roles.write("store.toml", &store);
-    roles.start_with("store", &[("UNDB_ADMIN", &admin)]);
-    until("a ready store", || http(&admin, "GET /readyz", "").is_some_and(|(status, _)| status == "200"));
+    /// Returns the replies to the Redis commands in a file, which has one on each line.
+    fn replies(&self, table: &str, commands: &Path) -> String {
+        let flags = ["resp", "--proxy", &self.resp, "--table", table, "--"];
+        let reply = |line: &str| undb(&flags.into_iter().chain(line.split(' ')).collect::<Vec<_>>()).text();
+        read(commands).lines().map(reply).collect()
+    }
 
-    let key = "/v1/tables/default/kv/k";
-    for (release, dir) in lists::releases() {
-        for entry in lists::entries(&dir, "http.txt") {
-            let mut parts = entry.splitn(5, ' ');
-            let [server, method, target, expected, body] = [(); 5].map(|()| parts.next().unwrap_or_default());
-            let address = match server {
-                "proxy" => &dev.http,
-                "graph" => &dev.graph_http,
-                "store" => &admin,
-                _ => panic!("compat/{release}/http.txt names an unknown server: {entry}"),
-            };
-            http(&dev.http, &format!("PUT {key}"), "value").expect("the proxy listens");
-            let (status, response) = http(address, &format!("{method} {target}"), body).expect("it listens");
-            assert_eq!(status, expected, "compat/{release}/http.txt: `{entry}` now fails:\n{response}");
+    /// Checks that a graph answers the fixture's Cypher requests as the release did.
+    #[tokio::main]
+    async fn assert_same_graph(&self, table: &str, release: &str, fixture: &Path) {
+        for name in ["", "lookup-", "indexes-"] {
+            let request = fixture.join(format!("graph/{name}request.json"));
+            if !request.exists() {
+                continue;
+            }
+            let rows = |json: &str| serde_json::from_str::<Value>(json).expect("JSON")["rows"].take();
+            let expected = rows(&read(fixture.join(format!("graph/{name}response.json"))));
+            let target = format!("POST /v1/graphs/{table}/cypher");
+            let response = http(&self.graph_http, &target, &read(request)).await.expect("answered");
+            assert_eq!(rows(&response), expected, "{name}request to the graph of {release}");
         }
     }
-
-    for (ttl, seconds) in [("1h", 3600), ("900s", 900)] {
-        let expiries = [ttl.to_owned(), seconds.to_string()].map(|ttl| {
-            http(&dev.http, &format!("PUT {key}?ttl={ttl}"), "value").expect("the proxy listens");
-            let record: Value = serde_json::from_str(&dev.good(&["kv", "get", "k", "--json"])).expect("JSON");
-            record["expire_at_ms"].as_u64().expect("an expiry")
-        });
-        assert!(expiries[0].abs_diff(expiries[1]) < 300_000, "ttl={ttl} is not {seconds} s: {expiries:?}");
-    }
-
-    // The cluster, and not the parser, refuses to cancel a move that does not exist.
-    let usual = dev.run(&["move", "replica", "--shard", "999", "--cancel"]);
-    let flags_first = undb(&["move", "--endpoint", &dev.api, "--shard", "999", "replica", "--cancel"]);
-    assert_ne!(usual.code, 2, "{}", usual.stderr);
-    assert_eq!((flags_first.code, flags_first.stderr), (usual.code, usual.stderr));
 }
 
-/// Returns the name and archive of the fixture of each release, and of the formats that no release has yet.
+/// Returns the name and archive of the fixture of each release, and of the formats that no release had yet.
 fn fixtures() -> Vec<(String, PathBuf)> {
-    let released = lists::releases().into_iter().map(|(release, dir)| (release, dir.join("fixture.tar.gz")));
-    let level = format!("level-{}", undb_types::LEVEL);
-    let unreleased = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../compat/{level}.tar.gz"));
-    released.chain(unreleased.exists().then_some((level, unreleased))).collect()
+    let entries = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../compat")).expect("compat/");
+    let fixture = |path: PathBuf| {
+        let name = path.file_name()?.to_str()?.to_owned();
+        match name.strip_suffix(".tar.gz") {
+            Some(level) => Some((level.to_owned(), path)),
+            None => path.is_dir().then(|| (name, path.join("fixture.tar.gz"))),
+        }
+    };
+    let mut fixtures: Vec<_> = entries.filter_map(|entry| fixture(entry.expect("an entry").path())).collect();
+    fixtures.sort();
+    assert!(fixtures.len() >= 5, "releases are missing from compat/: {fixtures:?}");
+    fixtures
+}
+
+/// Unpacks each fixture that has the directory `part`. At least one must have it.
+fn fixtures_with(part: &str) -> Vec<(String, tempfile::TempDir)> {
+    let has_part = |(_, archive): &(String, PathBuf)| {
+        Command::new("tar").arg("-tzf").arg(archive).arg(part).output().expect("tar runs").status.success()
+    };
+    let found: Vec<_> = fixtures()
+        .into_iter()
+        .filter(has_part)
+        .map(|(release, archive)| (release, unpack(&archive)))
+        .collect();
+    assert!(!found.is_empty(), "no fixture has {part}");
+    found
+}
+
+fn read(path: impl AsRef<Path>) -> String {
+    let path = path.as_ref();
+    std::fs::read_to_string(path).unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()))
+}
+
+/// Waits until no other test uses the fixed addresses that a fixture has stored, and keeps them until the result is dropped.
+fn reserve_addresses(lock_port: u16) -> TcpListener {
+    let mut lock = None;
+    until(&format!("port {lock_port}"), || {
+        lock = TcpListener::bind(("127.0.0.1", lock_port)).ok();
+        lock.is_some()
+    });
+    lock.expect("it was bound")
 }
 
 fn unpack(archive: &Path) -> tempfile::TempDir {
@@ -146,7 +137,7 @@ fn undo_catalog_migration(found: &mut Value, old: &Value) {
 }
 
 /// Compares every record of every table with what the release read, except for the field `ignored`.
-fn assert_same_records(dev: &Dev, release: &str, fixture: &Path, ignored: Option<&str>) {
+fn assert_same_records(cluster: &Endpoints, release: &str, fixture: &Path, ignored: Option<&str>) {
     let records = |lines: &str| records(lines, ignored);
     let files: Vec<_> = std::fs::read_dir(fixture.join("records")).expect("records").collect();
     assert!(files.len() >= 4, "the fixture of {release} lacks tables");
@@ -154,24 +145,20 @@ fn assert_same_records(dev: &Dev, release: &str, fixture: &Path, ignored: Option
         let table = file.file_stem().expect("a name").to_string_lossy();
         let expected = records(&std::fs::read_to_string(&file).expect("text"));
         assert!(!expected.is_empty(), "the fixture of {release} has no records of {table}");
-        let mut found = records(&dev.good(&["kv", "scan", "--json", "--table", &table]));
+        // The engine sled keeps no snapshots, and nothing writes meanwhile.
+        let scan = cluster.run(&["kv", "scan", "--json", "--allow-inconsistent", "--table", &table]);
+        assert_eq!(scan.code, 0, "table {table} of {release}: {}", scan.stderr);
+        let mut found = records(&scan.text());
         found.iter_mut().zip(&expected).for_each(|(found, old)| undo_catalog_migration(found, old));
         assert_eq!(found, expected, "table {table} of {release}");
     }
-    if let Ok(request) = std::fs::read_to_string(fixture.join("graph/request.json")) {
-        let rows = |json: &str| serde_json::from_str::<Value>(json).expect("JSON")["rows"].take();
-        let expected = rows(&std::fs::read_to_string(fixture.join("graph/response.json")).expect("text"));
-        let (_, response) =
-            http(&dev.graph_http, "POST /v1/graphs/graph/cypher", &request).expect("it listens");
-        assert_eq!(rows(response.split_once("\r\n\r\n").expect("a body").1), expected, "graph of {release}");
-    }
-    if let Ok(commands) = std::fs::read_to_string(fixture.join("redis/commands.txt")) {
-        let reply = |line: &str| {
-            undb(&["resp", "--proxy", &dev.resp, "--"].into_iter().chain(line.split(' ')).collect::<Vec<_>>())
-                .text()
-        };
-        let expected = std::fs::read_to_string(fixture.join("redis/replies.txt")).expect("text");
-        assert_eq!(commands.lines().map(reply).collect::<String>(), expected, "collections of {release}");
+    cluster.assert_same_graph("graph", release, fixture);
+    for (table, name) in [("default", ""), ("tagged", "tagged-")] {
+        let commands = fixture.join(format!("redis/{name}commands.txt"));
+        if commands.exists() {
+            let expected = read(fixture.join(format!("redis/{name}replies.txt")));
+            assert_eq!(cluster.replies(table, &commands), expected, "Redis values in {table} of {release}");
+        }
     }
 }
 
@@ -182,7 +169,8 @@ fn the_data_directory_of_each_release_opens_with_every_record() {
         let data = fixture.path().join("data");
         let dev = Dev::start(&data);
         until("a healthy cluster", || dev.run(&["status"]).code == 0);
-        assert_same_records(&dev, &release, fixture.path(), None);
+        assert_same_records(&Endpoints::of(&dev), &release, fixture.path(), None);
+        files::assert_scans_resume(&dev, &release, fixture.path());
         level_4::assert_keys_and_locks(&dev, &release, fixture.path());
         if let Ok(tenants) = std::fs::read_to_string(fixture.path().join("tenants.txt")) {
             let shown = dev.good(&["get", "tenants"]);
@@ -193,7 +181,7 @@ fn the_data_directory_of_each_release_opens_with_every_record() {
             assert_eq!(dev.good(&["kv", "incr", "counter", "--table", table]).trim(), "3", "{release}");
         }
         dev.stop();
-        let checked = undb(&["inspect", "--check", &data.to_string_lossy()]);
+        let checked = undb(&["inspect", "verify", &data.to_string_lossy()]);
         assert_eq!(checked.code, 0, "{release}: {}{}", checked.text(), checked.stderr);
         assert_eq!(checked.text().matches("live bytes: good").count(), 3, "{}", checked.text());
     }
@@ -206,22 +194,19 @@ fn the_backup_of_each_release_restores_every_record() {
         let fixture = unpack(&archive);
         let dev = Dev::start(&fixture.path().join("empty"));
         dev.good(&["apply", "-f", &fixture.path().join("store-clusters.yaml").to_string_lossy()]);
-        dev.good(&["restore", &fixture.path().join("backup").to_string_lossy(), "latest"]);
+        // These releases read each shard at another time.
+        let is_cut = !["4008654c", "b40cdce1"].contains(&release.as_str());
+        let flags: &[&str] = if is_cut { &[] } else { &["--allow-inconsistent"] };
+        let restore = |args: &[&str]| dev.good(&[&["restore"], args, flags].concat());
+        restore(&[&fixture.path().join("backup").to_string_lossy(), "latest"]);
         // Restored records get new versions.
-        assert_same_records(&dev, &release, fixture.path(), Some("version"));
+        assert_same_records(&Endpoints::of(&dev), &release, fixture.path(), Some("version"));
         level_4::assert_keys_and_locks(&dev, &release, fixture.path());
         if has_level_3(&release) {
             let followed = fixture.path().join("followed");
             let read = |name| std::fs::read_to_string(followed.join(name)).expect("text");
             let location = followed.join("backup");
-            dev.good(&[
-                "restore",
-                &location.to_string_lossy(),
-                "--at",
-                read("time.txt").trim(),
-                "--table",
-                "followed",
-            ]);
+            restore(&[&location.to_string_lossy(), "--at", read("time.txt").trim(), "--table", "followed"]);
             let found = dev.good(&["kv", "scan", "--json", "--table", "followed"]);
             assert_eq!(
                 records(&found, Some("version")),
@@ -234,16 +219,11 @@ fn the_backup_of_each_release_restores_every_record() {
 
 #[test]
 fn the_links_and_cursors_of_each_release_resume() {
-    // The links store the two ports below. This one keeps another run of the test from using them at the same time.
-    let mut lock = None;
-    until("port 7487", || {
-        lock = TcpListener::bind("127.0.0.1:7487").ok();
-        lock.is_some()
-    });
+    let _ports = reserve_addresses(LINK_LOCK_PORT);
     for (release, archive) in fixtures().into_iter().filter(|(release, _)| has_level_3(release)) {
         let fixture = unpack(&archive);
         let sites = fixture.path().join("sites");
-        let clock = clock_of(&sites);
+        let clock = clock_at(&sites.join("active.jsonl"));
         let [east, west] = [("east", "127.0.0.1:7485"), ("west", "127.0.0.1:7486")].map(|(name, link)| {
             let mut program = crate::harness::command();
             program.envs(clock.clone());
@@ -275,13 +255,15 @@ fn the_links_and_cursors_of_each_release_resume() {
             until("the deletion at the other site", || scan(&east, table) == scan(&west, table));
             east.good(&["link", "verify", table]);
         }
+        drop((east, west));
+        files::assert_repair_replays(&release, fixture.path());
     }
 }
 
-/// Returns the environment that sets a server's clock, on Linux, to a minute after the sites of a fixture were stopped. With the
-/// real clock, their links would rightly need a repair once the retention of one year has passed.
-fn clock_of(sites: &Path) -> [(&'static str, PathBuf); 2] {
-    let (library, offset) = (sites.join("clock.so"), sites.join("clock-offset"));
+/// Returns the environment that sets a server's clock, on Linux, to a minute after a file of a fixture was written. With the
+/// real clock, the fixture's links would rightly need a repair once the retention of one year has passed.
+fn clock_at(file: &Path) -> [(&'static str, PathBuf); 2] {
+    let (library, offset) = (file.with_file_name("clock.so"), file.with_file_name("clock-offset"));
     if cfg!(target_os = "linux") {
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/../test-support/src/clock.c");
         let built =
@@ -289,7 +271,7 @@ fn clock_of(sites: &Path) -> [(&'static str, PathBuf); 2] {
         assert!(built.expect("the C compiler runs").success());
     }
     let seconds = |time: SystemTime| time.duration_since(UNIX_EPOCH).expect("after 1970").as_secs() as i64;
-    let stopped = sites.join("active.jsonl").metadata().and_then(|file| file.modified()).expect("a time");
+    let stopped = file.metadata().and_then(|file| file.modified()).expect("a time");
     let ahead = seconds(stopped) + 60 - seconds(SystemTime::now());
     std::fs::write(&offset, ahead.to_ne_bytes()).expect("written");
     [("LD_PRELOAD", library), ("CLOCK_OFFSET_FILE", offset)]

@@ -1,6 +1,6 @@
 //! What the fixtures have from level 4 on: literal keys, locks and unfinished transactions.
 
-use super::{fixtures, unpack};
+use super::fixtures_with;
 use crate::harness::roles::Roles;
 use crate::harness::{Dev, connect, until};
 use std::path::Path;
@@ -31,31 +31,35 @@ pub async fn assert_keys_and_locks(dev: &Dev, release: &str, fixture: &Path) {
 
 #[test]
 fn the_unfinished_transactions_of_each_release_end_whole_although_their_home_is_purged() {
-    let mut checked = 0;
-    for (release, archive) in fixtures() {
-        let fixture = unpack(&archive);
+    for (release, fixture) in fixtures_with("unfinished") {
         let dir = fixture.path().join("unfinished");
-        if !dir.exists() {
-            continue;
-        }
-        let dev = Dev::start_at(&dir.join("dev"), ["127.0.0.1:0"; 3], &["--stores", "1"]);
-        // The store of the table `second` is still down, and needs the commit record in the table `first`.
-        until("the deletion", || dev.run(&["delete", "table", "first", "--now"]).code == 0);
-        let waits = "has committed a transaction that table second has not finished";
-        let is_blocked =
-            |text: String| text.contains("the purge of deleted table first") && text.contains(waits);
-        until("a blocked purge", || is_blocked(dev.run(&["status"]).text()));
-        assert!(is_blocked(dev.good(&["explain", "table", "first"])));
-
+        let api = undb_runtime::listen::unused_address().expect("a free port").to_string();
         let mut roles = Roles::new();
-        for name in ["second", "third"] {
-            let (dir, api) = (dir.join(name), &dev.api);
-            let config = format!(
-                "dir = '{}'\nlisten = '127.0.0.1:0'\ncontrol = ['{api}']\nstore_cluster = '{name}'",
-                dir.display()
-            );
-            roles.write(&format!("store-{name}.toml"), &config);
-            roles.start(&format!("store-{name}"));
+        let mut start_stores = || {
+            for name in ["second", "third"] {
+                let config = format!(
+                    "dir = '{}'\nlisten = '127.0.0.1:0'\ncontrol = ['{api}']\nstore_cluster = '{name}'",
+                    dir.join(name).display()
+                );
+                roles.write(&format!("store-{name}.toml"), &config);
+                roles.start(&format!("store-{name}"));
+            }
+        };
+        // A cluster of level 4 serves only after all its stores have started.
+        let needs_all_stores = release == "868feb2e";
+        if needs_all_stores {
+            start_stores();
+        }
+        let dev = Dev::start_at(&dir.join("dev"), [&api, "127.0.0.1:0", "127.0.0.1:0"], &["--stores", "1"]);
+        until("the deletion", || dev.run(&["delete", "table", "first", "--now"]).code == 0);
+        if !needs_all_stores {
+            // The store of the table `second` is still down, and needs the commit record in the table `first`.
+            let waits = "has committed a transaction that table second has not finished";
+            let is_blocked =
+                |text: String| text.contains("the purge of deleted table first") && text.contains(waits);
+            until("a blocked purge", || is_blocked(dev.run(&["status"]).text()));
+            assert!(is_blocked(dev.good(&["explain", "table", "first"])));
+            start_stores();
         }
         for table in ["second", "third"] {
             // A scan waits for the locks in its range.
@@ -70,7 +74,5 @@ fn the_unfinished_transactions_of_each_release_end_whole_although_their_home_is_
             assert_eq!(dev.good(&["kv", "get", "committed", "--table", table]).trim(), "1", "{release}");
         }
         until("the purge", || dev.run(&["explain", "table", "first"]).code == 5);
-        checked += 1;
     }
-    assert!(checked > 0, "no fixture has unfinished transactions");
 }
