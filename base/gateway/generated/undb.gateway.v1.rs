@@ -113,9 +113,12 @@ pub mod expiry {
         Keep(bool),
     }
 }
-/// A part of a table. If it is unset, it is the whole table.
+/// A part of a table. A scan or watch without one covers the whole table.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Span {
+    /// The whole table. An empty `prefix` may accompany it, but no other selection.
+    #[prost(bool, tag = "5")]
+    pub all: bool,
     #[prost(oneof = "span::Span", tags = "1, 2, 3, 4")]
     pub span: ::core::option::Option<span::Span>,
 }
@@ -648,7 +651,7 @@ pub mod commit_response {
 pub struct DeleteRangeRequest {
     #[prost(string, tag = "1")]
     pub table: ::prost::alloc::string::String,
-    /// Required, so that a forgotten field deletes nothing. An empty prefix means the whole table.
+    /// Required. Only `all` empties the table: an empty prefix, or a range without bounds, is refused.
     #[prost(message, optional, tag = "2")]
     pub span: ::core::option::Option<Span>,
     #[prost(enumeration = "Site", tag = "3")]
@@ -846,7 +849,7 @@ pub struct TableSettings {
     /// Records the table's changes, and keeps them for this long, which must be at least an hour.
     #[prost(uint64, optional, tag = "8")]
     pub change_retention_seconds: ::core::option::Option<u64>,
-    /// Stores every key under its own name, so that all clients address the same records. It needs cluster level 4.
+    /// Stores every key under its own name, so that all clients address the same records.
     #[prost(bool, tag = "9")]
     pub literal_keys: bool,
 }

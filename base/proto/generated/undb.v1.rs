@@ -473,7 +473,7 @@ pub struct Header {
     #[prost(bool, tag = "134")]
     pub omits_versions: bool,
     /// False for an application, from which stores hide and protect the internal records of Redis values. True for a proxy or a tool
-    /// that handles those records itself. Clients before level 5 leave it unset.
+    /// that handles those records itself. Unset means true.
     #[prost(bool, optional, tag = "140")]
     pub raw_records: ::core::option::Option<bool>,
 }
@@ -1632,6 +1632,10 @@ pub struct OpenSnapshot {
     /// The number of attempts that have failed before. Later attempts may delay writers for longer.
     #[prost(uint32, tag = "2")]
     pub attempt: u32,
+    /// The CRC-32C of each table's name, if the client wants them back. With them, a client that has only the snapshot's id can tell a
+    /// table that was replaced from one that the snapshot never had.
+    #[prost(fixed32, repeated, tag = "20")]
+    pub table_checksums: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotShard {
@@ -1680,6 +1684,9 @@ pub struct SnapshotResponse {
     /// One for each shard of a RecentChangesRequest, in its order.
     #[prost(message, repeated, tag = "10")]
     pub recent_changes: ::prost::alloc::vec::Vec<RecentChanges>,
+    /// As in OpenSnapshot. They accompany `shards`.
+    #[prost(fixed32, repeated, tag = "20")]
+    pub table_checksums: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StoreLocation {
