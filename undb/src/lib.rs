@@ -41,7 +41,7 @@ fn run(words: Vec<OsString>) -> u8 {
     undb_runtime::process::set_commit(env!("BUILD_COMMIT"));
     // Sockets and files of a whole cluster do not fit into the usual 1,024.
     undb_runtime::listen::raise_descriptor_limit();
-    let words = command::move_replica::with_subcommand_first(cli::with_command_first(words));
+    let words = cli::with_command_first(words);
     let cli = match cli::Cli::try_parse_from(words) {
         Ok(cli) => cli,
         Err(help_or_error) => {

@@ -134,7 +134,7 @@ fn role_counts<'a>(processes: impl IntoIterator<Item = (&'a String, &'a u32)>) -
     output::one_line(&Vec::from_iter(counts).join(", "))
 }
 
-/// Returns one line for each build that runs. It counts the processes, because those of the first three releases do not report.
+/// Returns one line for each build that runs, with the number of its processes.
 fn version_lines(builds: &[v1::BuildStatus]) -> String {
     let line = |build: &v1::BuildStatus| {
         let name = output::one_line(&format!("{} (commit {})", build.version, build.commit));
@@ -159,9 +159,7 @@ fn level_lines(s: &v1::StatusResponse) -> String {
 /// Of decisions only the last; `undb mode` has all.
 fn mode_lines(s: &v1::StatusResponse) -> String {
     let decided = s.decisions.last().map(|line| format!("  - {line}\n"));
-    // An older cluster control, which sends no version, has only the list of the last hour.
-    let blocked = if s.version.is_empty() { &s.intercepted } else { &s.blocked };
-    let stopped = blocked.iter().map(|line| format!("  - blocked by {}\n", output::one_line(line)));
+    let stopped = s.blocked.iter().map(|line| format!("  - blocked by {}\n", output::one_line(line)));
     let meaning = match s.mode() {
         v1::Mode::Unspecified | v1::Mode::Lively => "normal operation",
         v1::Mode::Steady => "no automatic rebalancing, splits or merges",

@@ -121,7 +121,6 @@ impl Published {
                 cluster.incarnation, self.incarnation
             );
             self.stops.note(Rule::GoesBack, &what);
-            count_refused("incarnation");
             return false;
         }
         let old = self.clone();
@@ -290,11 +289,6 @@ pub(super) async fn publish(routing: Routing) {
     }
 }
 
-/// Counts in a deprecated metric. Its successor is counted by [`Stops::note`].
-fn count_refused(reason: &'static str) {
-    metrics::counter!("undb_router_refused_updates_total", "reason" => reason).increment(1);
-}
-
 /// The old route when the new one says nothing new, or would take something back.
 fn chosen(known: Option<&Arc<v1::TableRoute>>, new: v1::TableRoute, stops: &Stops) -> Arc<v1::TableRoute> {
     let Some(known) = known else { return Arc::new(new) };
@@ -302,14 +296,12 @@ fn chosen(known: Option<&Arc<v1::TableRoute>>, new: v1::TableRoute, stops: &Stop
     if rank(&new) <= rank(known) {
         if rank(&new) < rank(known) {
             stops.note(Rule::GoesBack, &format!("metadata has an older route of table {}", new.name));
-            count_refused("older");
         }
         return known.clone();
     }
     if !is_whole(&new) {
         // Also one without shards: no person can let a route through that leaves keys without one.
         stops.note(Rule::Hole, &format!("the shards of table {} do not cover its whole key range", new.name));
-        count_refused("hole");
         tracing::error!(table = new.name, in_status = true, "rejected a route with a gap in its key ranges");
         return known.clone();
     }

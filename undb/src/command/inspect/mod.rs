@@ -42,9 +42,6 @@ pub struct Args {
     /// For a log segment, list every entry as well as the frames
     #[arg(long)]
     entries: bool,
-    /// Deprecated: the same as `undb inspect verify PATH`
-    #[arg(long)]
-    check: bool,
     #[command(flatten)]
     keys: KeyFlag,
 }
@@ -78,7 +75,7 @@ pub fn run(args: Args) -> Outcome {
     let key_file = keys.encryption_key_file.as_deref().map(KeyFile::read).transpose()?;
     let meta = std::fs::metadata(path).map_err(|e| Failure::file(path, &e))?;
     let parts = if meta.is_dir() { parts_of(path) } else { Vec::new() };
-    if args.action.is_some() || args.check {
+    if args.action.is_some() {
         return verify::run(&parts, path, key_file.as_ref());
     }
     let mut out = String::new();

@@ -94,19 +94,12 @@ fn a_route_that_is_older_or_has_a_hole_does_not_replace_the_last_good_one() {
 }
 
 #[test]
-fn refused_updates_are_counted_by_reason() {
-    let metrics = undb_runtime::admin::install_metrics();
-    let (good, stops) = (Arc::new(route(5, &["", "m"])), Stops::default());
-    chosen(Some(&good), route(4, &["", "k"]), &stops);
-    chosen(Some(&good), route(6, &["a", "m"]), &stops);
+fn metadata_of_an_earlier_incarnation_is_not_followed() {
     let (publisher, state) = publisher();
     let mut ahead = Published { incarnation: 2, ..publisher.now() };
     assert!(!ahead.advance(state, IdMap::new(), true));
-    let page = metrics.render();
-    for reason in ["older", "hole", "incarnation"] {
-        let series = format!("undb_router_refused_updates_total{{reason=\"{reason}\"}} ");
-        assert!(page.contains(&series), "{page}");
-    }
+    let counted: Vec<_> = ahead.stops.take().iter().map(|stopped| stopped.rule()).collect();
+    assert_eq!(counted, [Rule::GoesBack]);
 }
 
 /// Scenario 22: metadata was restored from before a table.
