@@ -17,5 +17,6 @@ mod plan_scenarios;
 mod plan_spreads_tables;
 mod plan_stores;
 mod random_commands;
+mod route_numbers;
 mod tenant_limits;
 mod version_floors;

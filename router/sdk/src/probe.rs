@@ -18,6 +18,9 @@ use undb_runtime::{Credentials, rpc};
 
 use crate::table::probe_op;
 
+/// The position of the table's route number in the version of a route.
+pub const ROUTE_NUMBER_SHIFT: u32 = 40;
+
 const PERCENT_MAX: usize = 30;
 /// One merge, or one move of a single copy, may be half of a small table.
 const SHARDS_MIN: usize = 2;
@@ -28,6 +31,8 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 /// A route, as far as it is compared with another.
 pub struct Outline<'a> {
     pub table_id: u64,
+    /// The route's version, without the incarnation.
+    pub version: u64,
     /// In the order of their keys.
     pub shards: Vec<ShardOutline<'a>>,
     /// Of stores.
@@ -55,6 +60,7 @@ impl<'a> From<&'a v1::TableRoute> for Outline<'a> {
         };
         Self {
             table_id: route.table_id,
+            version: route.version.map_or(0, |version| version.version),
             shards: route.shards.iter().filter_map(shard).collect(),
             addresses: route.stores.iter().map(|store| (store.store_id, &store.address[..])).collect(),
         }
@@ -62,6 +68,11 @@ impl<'a> From<&'a v1::TableRoute> for Outline<'a> {
 }
 
 impl<'a> Outline<'a> {
+    /// Of the tables that have had one name, the last has the highest number. It is never below the table's ID.
+    fn route_number(&self) -> u64 {
+        self.table_id.max(self.version >> ROUTE_NUMBER_SHIFT)
+    }
+
     fn at(&self, key: &[u8]) -> Option<&ShardOutline<'a>> {
         self.shards.get(self.shards.partition_point(|shard| shard.start <= key).checked_sub(1)?)
     }
@@ -128,7 +139,7 @@ impl Doubt {
     /// None: `next` may be taken at once. Without a `next` the table would be no more, and nobody says that it was deleted.
     pub fn of(known: &Outline<'_>, next: Option<&Outline<'_>>) -> Option<Self> {
         // The table was deleted, and another one has its name.
-        if next.is_some_and(|next| next.table_id > known.table_id) {
+        if next.is_some_and(|next| next.table_id != known.table_id && next.route_number() > known.route_number()) {
             return None;
         }
         let lost: Vec<_> =
@@ -249,7 +260,16 @@ mod tests {
             term: 0,
         };
         let shards = vec![shard(first_id, b""), shard(first_id + 1, b"m")];
-        Outline { table_id: 1, shards, addresses: HashMap::new() }
+        Outline { table_id: 1, version: 0, shards, addresses: HashMap::new() }
+    }
+
+    #[test]
+    fn a_name_passes_without_doubt_only_to_a_higher_route_number() {
+        let newer = Outline { table_id: 5, ..outline(20, 1) };
+        let undeleted = Outline { version: 9 << ROUTE_NUMBER_SHIFT, ..outline(10, 1) };
+        assert!(Doubt::of(&newer, Some(&undeleted)).is_none());
+        assert!(Doubt::of(&undeleted, Some(&newer)).is_some());
+        assert!(Doubt::of(&newer, Some(&outline(10, 1))).is_some());
     }
 
     #[tokio::test]

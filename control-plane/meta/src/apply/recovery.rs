@@ -77,6 +77,7 @@ impl State {
         if table.options.as_ref().is_some_and(|options| options.change_retention_ms == 0) {
             self.inherit_version_floor(&mut table);
         }
+        self.allocate_route_number(&mut table);
         let (result, change) = self.finish_table(table)?;
         Ok((result, v1::MetaChange { shards, stores, cluster: Some(self.cluster.clone()), ..change }))
     }

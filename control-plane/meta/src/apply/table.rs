@@ -52,6 +52,8 @@ impl State {
             table.options_revision = revision;
         }
         self.inherit_version_floor(&mut table);
+        // Another table may have had the name since this ID was allocated.
+        let is_renumbered = self.has_outranked_route(&table) && self.allocate_route_number(&mut table);
         table.revision = revision;
         table.created_at_ms = self.now_ms;
         (table.deleted_at_ms, table.purge_after_ms, table.deleted_clock_ms) = (0, 0, 0);
@@ -62,10 +64,9 @@ impl State {
             self.shards.insert(shard_of(shard).shard_id, shard.clone());
         }
         let mut change = self.write_table(table.clone());
-        if table.name == DEFAULT_NAME && !self.cluster.default_table_created {
-            self.cluster.default_table_created = true;
-            change.cluster = Some(self.cluster.clone());
-        }
+        let is_first_default = table.name == DEFAULT_NAME && !self.cluster.default_table_created;
+        self.cluster.default_table_created |= is_first_default;
+        change.cluster = (is_first_default || is_renumbered).then(|| self.cluster.clone());
         change.shards = shards;
         Ok((table_result(table), change))
     }
@@ -186,6 +187,7 @@ impl State {
         }
         self.check_tenant_limits(&known, 0)?;
         self.inherit_version_floor(&mut known);
+        let is_renumbered = self.allocate_route_number(&mut known);
         // A metadata rebuild retains a table again whose purge was being prepared.
         let known = match crate::restore_fence(&known) {
             PURGE_FENCE => v1::TableRecord { closed_at_ms: 0, ..self.with_fence(known, 0) },
@@ -194,7 +196,9 @@ impl State {
         // READY follows when its shards answer: it may have been deleted while it was created.
         let state = TableState::TableCreating as i32;
         let (deleted_at_ms, purge_after_ms, deleted_clock_ms) = (0, 0, 0);
-        self.finish_table(v1::TableRecord { state, deleted_at_ms, purge_after_ms, deleted_clock_ms, ..known })
+        let restored = v1::TableRecord { state, deleted_at_ms, purge_after_ms, deleted_clock_ms, ..known };
+        let (result, change) = self.finish_table(restored)?;
+        Ok((result, v1::MetaChange { cluster: is_renumbered.then(|| self.cluster.clone()), ..change }))
     }
 
     pub(super) fn set_table_state(&mut self, op: v1::SetTableState) -> Done {

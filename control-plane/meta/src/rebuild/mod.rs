@@ -207,7 +207,7 @@ fn cluster(sources: &Sources, counted: &[&v1::Stock], kept: v1::ClusterRecord) -
     let images = || sources.backup.iter().flat_map(|backup| [&backup.image, &backup.left_over]);
     let ids = (of_shards.chain(of_stores).chain(reports().map(|report| report.replica_id)))
         .chain(sources.routes().flat_map(|route| &route.stores).map(|store| store.store_id))
-        .chain(images().flat_map(|image| &image.tables).map(|table| table.table_id))
+        .chain(images().flat_map(|image| &image.tables).map(crate::route_number))
         .chain(images().flat_map(|image| &image.stores).map(|store| store.store_id));
     let mirrors = sources.mirrors.iter().filter(|mirror| mirror.cluster_id == sources.cluster_id);
     let incarnations = stocks().map(|stock| stock.seen_incarnation).chain(mirrors.map(|m| m.incarnation));

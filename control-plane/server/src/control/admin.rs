@@ -353,7 +353,11 @@ impl Control {
             return adopted;
         }
         let name = request.name;
-        let deleted = self.0.meta.state().deleted_table(&name).map(|table| table.table_id);
+        let state = self.0.meta.state();
+        if let (None, Some(deleted)) = (state.live_table(&name), state.deleted_table(&name)) {
+            state.check_route_can_return(deleted)?;
+        }
+        let deleted = state.deleted_table(&name).map(|table| table.table_id);
         let op = Op::UndeleteTable(v1::UndeleteTable { name: name.clone() });
         let result = self.0.meta.propose(epoch, op).await?;
         self.0.reports.stirred.notify_one();

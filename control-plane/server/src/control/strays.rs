@@ -96,6 +96,10 @@ impl Control {
     async fn adopt(&self, epoch: u64, found: FoundTable) -> Result<(), v1::Error> {
         // A metadata member of an older release does not know the command.
         self.0.meta.state().require(Feature::AdoptedTables, "adopting a table")?;
+        let state = self.0.meta.state();
+        if state.has_outranked_route(&found.table) {
+            state.check_route_can_return(&found.table)?;
+        }
         let name = found.table.name.clone();
         let op = v1::AdoptTable { table: Some(found.table), shards: found.shards };
         self.0.meta.propose(epoch, Op::AdoptTable(op)).await?;

@@ -1,16 +1,16 @@
 //! Routes from metadata and leaders. Pure.
 //!
 //! The version of a route is a function of what it says, so that all routing processes number alike and a client
-//! may change between them: `table_id << 40`, plus the newest revision of its records, plus twice each
+//! may change between them: its route number `<< 40`, plus the newest revision of its records, plus twice each
 //! shard's term and one for a known leader. A merge takes a shard's term away, so each counts for more than any term.
 //! So the sum only grows, and does with each change.
 
 use std::collections::{BTreeMap, BTreeSet};
-use undb_meta::{IdMap, State, splits};
+use undb_meta::{IdMap, State, route_number, splits};
 use undb_proto::v1;
+use undb_sdk::probe::ROUTE_NUMBER_SHIFT;
 use xxhash_rust::xxh3::Xxh3;
 
-const TABLE_SHIFT: u32 = 40;
 const MERGE_SHIFT: u32 = 24;
 
 pub(super) fn table_route(
@@ -31,7 +31,7 @@ pub(super) fn table_route(
         .fold(table.revision, u64::max);
     let terms: u64 = shards.iter().map(|s| 2 * s.term + u64::from(s.leader_replica_id != 0)).sum();
     let merges: u64 = records.iter().map(|r| r.merges).sum();
-    let version = (table.table_id << TABLE_SHIFT)
+    let version = (route_number(table) << ROUTE_NUMBER_SHIFT)
         .saturating_add(revision)
         .saturating_add(terms)
         .saturating_add(merges.saturating_mul(1 << MERGE_SHIFT));

@@ -356,7 +356,7 @@ impl RouteTable {
             term: s.term,
         });
         let addresses = self.stores.iter().map(|(id, address)| (*id, &address[..])).collect();
-        Outline { table_id: self.table_id, shards: shards.collect(), addresses }
+        Outline { table_id: self.table_id, version: self.version.1, shards: shards.collect(), addresses }
     }
 
     /// Back to the wire form, for the cache on disk.
