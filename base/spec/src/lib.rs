@@ -35,6 +35,7 @@ mod tree;
 mod unavailable;
 pub mod unknown;
 mod wording;
+mod yaml;
 
 pub use access::{
     AccessPolicy, AccessPolicySpec, AccessRole, AccessRule, Subject, Tenant, TenantSpec, WHICH_KEYS,
@@ -66,3 +67,4 @@ pub use table::{
 pub use tenant_resources::{TenantResource, TenantResources};
 pub use unavailable::MaxUnavailable;
 pub use wording::{paste_hint, toml_cause, yaml_cause};
+pub use yaml::yaml_options;

@@ -5,10 +5,10 @@ use crate::advice::missing;
 use crate::tree::{Tree, field_of};
 use crate::unknown::{self, Unknown};
 use crate::wording::{excerpt, library_message, paste_hint, yaml_cause};
-use crate::{AccessPolicy, TableLink, Tenant};
+use crate::{AccessPolicy, TableLink, Tenant, yaml_options};
 use crate::{Manifest, Object, Parsed, Problem, SpecError, StoreCluster, Table, TableMigration, Violation};
 use serde::Deserialize;
-use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeOwned, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
 use std::sync::LazyLock;
 
@@ -193,12 +193,12 @@ fn blank_lines(text: &str) -> usize {
 }
 
 fn parse_document(document: &Document<'_>) -> Result<Vec<Parsed>, Vec<Problem>> {
-    let tree = serde_yaml::from_str::<Tree>(document.text).map_err(|e| vec![problem(document, None, &e)])?;
+    let tree = document.read::<Tree>().map_err(|e| vec![problem(document, None, &e)])?;
     let unreadable = |error: serde_yaml::Error| vec![problem(document, Some(&tree), &error)];
-    let head: Head = serde_yaml::from_str(document.text).map_err(unreadable)?;
+    let head: Head = document.read().map_err(unreadable)?;
     let is_list = head.kind.as_deref() == Some("List");
     let heads = match is_list {
-        true => serde_yaml::from_str::<ListHead>(document.text).map_err(unreadable)?.items,
+        true => document.read::<ListHead>().map_err(unreadable)?.items,
         false => vec![head],
     };
     let prefix = |index: usize| if is_list { format!("items[{index}]") } else { String::new() };
@@ -209,13 +209,13 @@ fn parse_document(document: &Document<'_>) -> Result<Vec<Parsed>, Vec<Problem>> 
     };
 
     // Unknown fields are reported before the types, which would only say that another field is missing.
-    let value = serde_yaml::from_str::<Value>(document.text).unwrap_or_default();
+    let outline = tree.outline();
+    let outline_of = |index: usize| if is_list { &outline["items"][index] } else { &outline };
     let (mut kinds, mut problems) = (Vec::new(), Vec::new());
     for (index, head) in heads.iter().enumerate() {
         match kind_of(head) {
             Ok(kind) => {
-                let object = if is_list { &value["items"][index] } else { &value };
-                let unknown = unknown::fields(kind.schema(), object);
+                let unknown = unknown::fields(kind.schema(), outline_of(index));
                 problems.extend(unknown.iter().map(|field| located(index, &field.name(), slip(field))));
                 kinds.push(kind);
             }
@@ -227,7 +227,7 @@ fn parse_document(document: &Document<'_>) -> Result<Vec<Parsed>, Vec<Problem>> 
         return Err(problems);
     }
 
-    let objects = serde_yaml::with_deserializer_from_str(document.text, |yaml| match kinds[..] {
+    let objects = serde_yaml::with_deserializer_from_str_with_options(document.text, yaml_options(), |yaml| match kinds[..] {
         [kind] if !is_list => Ok(vec![kind.deserialize(yaml)?]),
         _ => yaml.deserialize_map(Items(&kinds)),
     });
@@ -311,6 +311,10 @@ impl<'de> Visitor<'de> for Items<'_> {
 }
 
 impl Document<'_> {
+    fn read<T: DeserializeOwned>(&self) -> Result<T, serde_yaml::Error> {
+        serde_yaml::from_str_with_options(self.text, yaml_options())
+    }
+
     fn place(&self, (line, column): (usize, usize)) -> (usize, usize) {
         (line + self.first_line - 1, column)
     }

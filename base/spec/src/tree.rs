@@ -1,6 +1,7 @@
 //! Where each field of a YAML document stands, for errors about its meaning.
 
 use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde_json::Value;
 use serde_yaml::Spanned;
 use std::fmt;
 
@@ -20,6 +21,19 @@ fn place<T>(spanned: &Spanned<T>) -> Place {
 }
 
 impl Tree {
+    /// Returns the document's structure, with `true` for each scalar, and null where a field has nothing after its colon.
+    pub(crate) fn outline(&self) -> Value {
+        let below = |node: &Spanned<Tree>| match node.value {
+            Tree::Leaf if node.defined.span().is_empty() => Value::Null,
+            _ => node.value.outline(),
+        };
+        match self {
+            Tree::Map(entries) => entries.iter().map(|(key, node)| (key.value.clone(), below(node))).collect(),
+            Tree::Seq(items) => items.iter().map(below).collect(),
+            Tree::Leaf => Value::Bool(true),
+        }
+    }
+
     /// Where the field of a path like `spec.partitioning.splitKeys[1]` stands, or the nearest field
     /// around it that was written.
     pub(crate) fn find(&self, path: &str) -> Option<Place> {

@@ -73,6 +73,12 @@ fn rewritten(words: &str) -> Option<String> {
     if let Some((_, message)) = MESSAGES.iter().find(|(start, _)| words.starts_with(start)) {
         return Some((*message).to_owned());
     }
+    if let Some(tag) = words.strip_prefix("unsupported tag ") {
+        return Some(format!(
+            "the YAML tag {} is not supported; write the value without a tag, and in quotes if it begins with `!`",
+            excerpt(tag, 40)
+        ));
+    }
     if let Some((value, known)) =
         words.strip_prefix("unknown variant ").and_then(|rest| rest.rsplit_once(", expected "))
     {

@@ -31,9 +31,13 @@ fn byte_order_marks_directives_and_line_endings_change_nothing() {
 }
 
 #[test]
-fn quoted_numbers_and_local_tags_keep_their_meaning() {
-    let split_at = |key: &str| objects(&with_spec(&format!("{{partitioning: {{splitKeys: [{key}]}}}}")));
-    assert_eq!(split_at("!binary aGk="), split_at("hi"));
+fn quoted_numbers_are_numbers_and_local_tags_are_refused() {
+    let split_at = |key: &str| with_spec(&format!("{{partitioning: {{splitKeys: [{key}]}}}}"));
+    assert_eq!(objects(&split_at("!!binary aGk=")), objects(&split_at("hi")));
+    let message = refused(&split_at("!binary aGk="));
+    assert!(message.starts_with("t.yaml:4:") && message.contains("tag `!binary` is not supported"), "{message}");
+    let misspelt = with_spec("{ttl: 1, partitioning: {splitKeys: [100000000000000000000]}}");
+    assert!(refused(&misspelt).contains("unknown field `ttl`"));
     let plain = objects(&with_spec("{ttlSeconds: 60, replication: {factor: 3}}"));
     assert_eq!(objects(&with_spec("{ttlSeconds: \"60\", replication: {factor: '3'}}")), plain);
 }
@@ -67,7 +71,7 @@ fn yaml_errors_name_the_cause_without_library_terms() {
         (with_spec("{replication: {factor: three}}"), "expected a whole number"),
         (with_spec("{storeCluster: }"), "the value is missing"),
         (with_spec("{partitioning: {splitKeys: a}}"), "expected a list"),
-        (with_spec("{partitioning: {type: Hash}}"), "`Hash` is not a valid value; use one of range, hash"),
+        (with_spec("{partitioning: {type: Hash}}"), "`Hash` is not a valid value; use `range` or `hash`"),
         (with_spec("{partitioning: {type: [a]}}"), "expected a single word"),
         (with_spec("{quota: {bytes: [1]}}"), "for example 512Mi, but found a list"),
         (with_spec("{storeCluster: \"C:\\q\"}"), "single quotes"),
