@@ -567,7 +567,7 @@ async fn a_repeated_delete_now_keeps_the_older_table_of_that_name() {
     client.delete(delete(false, false)).await.expect("an answer");
     created(client.clone()).await.expect("a third one");
     let gone = client.delete(delete(true, true)).await.expect("an answer").into_inner();
-    assert!(gone.error.is_none() && gone.message.contains("being removed"), "{gone:?}");
+    assert!(gone.error.is_none() && gone.message.contains("purging 1 deleted table"), "{gone:?}");
     get(&mut client, "tables", "t").await.expect("the live one stays");
 }
 

@@ -1,6 +1,6 @@
 //! `undb describe`: one object with everything that is known of it, and what it depends on.
 
-use super::get::{Kind, fetch, replica_stores, shard_range};
+use super::get::{Kind, deleted_tables, fetch, replica_stores, shard_range};
 use crate::bytes_text::{self, counted};
 use crate::connect::Connect;
 use crate::exit::{Exit, Failure, Outcome};
@@ -33,7 +33,13 @@ pub async fn run(args: Args) -> Outcome {
     }
     let admin = args.connect.admin()?;
     let mut out = String::new();
-    for object in fetch(&admin, kind, &args.name, "").await? {
+    let found = fetch(&admin, kind, &args.name, "").await;
+    let has_answered = found.as_ref().err().is_none_or(|failure| failure.exit == Exit::NotFound);
+    let deleted = if kind == Kind::Tables && has_answered { deleted_tables(&admin, &args.name).await } else { None };
+    if let (Err(_), Some(deleted)) = (&found, &deleted) {
+        output::note(deleted.trim_end());
+    }
+    for object in found? {
         describe(&mut out, &object);
     }
     if kind == Kind::Tables {
@@ -43,6 +49,7 @@ pub async fn run(args: Args) -> Outcome {
             out.push_str(&shard_line(shard));
         }
     }
+    out.extend(deleted);
     output::bytes(out.as_bytes())?;
     Ok(Exit::Ok)
 }

@@ -10,6 +10,7 @@ use undb_spec::{TenantResource, TenantResources};
 const EXAMPLES: &str = "\
 Examples:
   undb get tables
+  undb get deletedtables                              their sizes, and when they are purged
   undb get stores -o wide
   undb get shards --table packages
   undb get table packages -o yaml > packages.yaml     a file that `undb apply -f` accepts
@@ -26,8 +27,8 @@ hash space, such as hash:0%..25%. Use -o json for the exact bounds.";
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// One or more of tables, stores, shards, storeclusters, leases, migrations, links, plans, routergroups,
-    /// tenants, accesspolicies and users, separated by commas
+    /// One or more of tables, deletedtables, stores, shards, storeclusters, leases, migrations, links, plans,
+    /// routergroups, tenants, accesspolicies and users, separated by commas
     #[arg(value_name = "KIND")]
     kinds: String,
     /// Show only the object with this name or ID
@@ -46,6 +47,7 @@ pub struct Args {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Tables,
+    DeletedTables,
     Stores,
     Shards,
     StoreClusters,
@@ -64,6 +66,7 @@ impl Kind {
     pub fn parse(text: &str) -> Outcome<Self> {
         match text.to_ascii_lowercase().as_str() {
             "table" | "tables" | "utb" => Ok(Self::Tables),
+            "deletedtable" | "deletedtables" => Ok(Self::DeletedTables),
             "store" | "stores" | "ust" => Ok(Self::Stores),
             "shard" | "shards" => Ok(Self::Shards),
             "storecluster" | "storeclusters" | "usc" => Ok(Self::StoreClusters),
@@ -86,6 +89,7 @@ impl Kind {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Tables => "tables",
+            Self::DeletedTables => "deletedtables",
             Self::Stores => "stores",
             Self::Shards => "shards",
             Self::StoreClusters => "storeclusters",
@@ -103,6 +107,7 @@ impl Kind {
     pub(super) fn columns(self) -> &'static [Column] {
         match self {
             Self::Tables => TABLES,
+            Self::DeletedTables => DELETED_TABLES,
             Self::Stores => STORES,
             Self::Shards => SHARDS,
             Self::StoreClusters => STORE_CLUSTERS,
@@ -145,8 +150,23 @@ pub async fn run(args: Args) -> Outcome {
     }
     if !columns {
         output::objects(&all, args.output, &[])?;
+    } else if kinds.contains(&Kind::Tables)
+        && !kinds.contains(&Kind::DeletedTables)
+        && let Some(deleted) = deleted_tables(&admin, name).await
+    {
+        // On stderr, because scripts take every row of stdout for a table that exists.
+        output::note(format_args!("\n{}", deleted.trim_end()));
     }
     Ok(Exit::Ok)
+}
+
+/// Returns a list of the deleted tables with this name, or of all if it is empty, to be shown with the existing tables.
+pub(super) async fn deleted_tables(admin: &undb_sdk::Admin, name: &str) -> Option<String> {
+    let deleted = fetch(admin, Kind::DeletedTables, name, "").await.ok().filter(|all| !all.is_empty())?;
+    let columns = || DELETED_TABLES.iter().filter(|column| !column.wide_only);
+    let mut rows = vec![columns().map(|column| column.title.to_owned()).collect::<Vec<_>>()];
+    rows.extend(deleted.iter().map(|table| columns().map(|column| (column.cell)(table)).collect()));
+    Some(format!("deleted tables ({}):\n{}", deleted.len(), output::aligned(&rows)))
 }
 
 /// Objects of a kind; one that was named and is not there is a failure.
@@ -238,6 +258,21 @@ const TABLES: &[Column] = &[
     wide("TTL", |o| field(o, "/spec/ttlSeconds")),
     wide("ID", |o| field(o, "/status/tableId")),
     REASON,
+];
+
+fn time_field(o: &Value, pointer: &str) -> String {
+    o.pointer(pointer).and_then(Value::as_u64).map_or("-".into(), undb_backup::time_text)
+}
+
+const DELETED_TABLES: &[Column] = &[
+    NAME,
+    column("ID", |o| field(o, "/status/tableId")),
+    column("STATE", |o| field(o, "/status/state")),
+    column("KEYS", |o| field(o, "/status/liveKeys")),
+    column("SIZE", |o| bytes_field(o, "/status/liveBytes")),
+    wide("STORECLUSTER", |o| field(o, "/spec/storeCluster")),
+    wide("DELETED", |o| time_field(o, "/status/deletedAtMs")),
+    column("PURGE", |o| time_field(o, "/status/purgeAfterMs")),
 ];
 
 const STORES: &[Column] = &[
@@ -341,7 +376,16 @@ fn tenant_use(tenant: &Value) -> String {
 
 const TENANT: Column = column("TENANT", |o| field(o, "/spec/tenant"));
 const TENANTS: &[Column] =
-    &[NAME, column("TABLES", |o| texts(o, "/spec/tables")), column("USED", tenant_use), REASON];
+    &[
+    NAME,
+    column("TABLES", |o| texts(o, "/spec/tables")),
+    column("USED", tenant_use),
+    column("DELETED", |o| match o["status"]["deleted"]["tables"].as_u64() {
+        Some(count) => format!("{count} ({})", bytes_field(o, "/status/deleted/bytes")),
+        None => "-".into(),
+    }),
+    REASON,
+];
 
 const POLICIES: &[Column] = &[
     NAME,

@@ -150,6 +150,8 @@ impl Asked for v1::GetObjectsRequest {
                 has_any.then_some(()).ok_or("the user is not an admin of any table")
             }
             (kind, name) if is_table(kind) => administers(state, user, name),
+            // The answer is confined to the user's tables.
+            ("deletedtables", _) if self.backup_place.is_empty() => Ok(()),
             ("shards", "") if !self.table.is_empty() => administers(state, user, &self.table),
             (kind, name) if is_tenant(kind) && self.backup_place.is_empty() => {
                 let is_admin = state.rules_of(user).any(|rule| rule.role() == v1::AccessRole::Admin);
@@ -165,7 +167,7 @@ impl Answer for v1::GetObjectsResponse {
         self.objects_json.retain(|text| {
             let object = json(text);
             let table = match object["kind"].as_str() {
-                Some("Table") => object["metadata"]["name"].as_str(),
+                Some("Table" | "DeletedTable") => object["metadata"]["name"].as_str(),
                 Some("Shard") => object["spec"]["table"].as_str(),
                 Some("Tenant") => return object["metadata"]["name"] == user.tenant,
                 _ => None,

@@ -1,5 +1,6 @@
 //! What people and the operator ask for: objects in, objects out.
 
+use super::deleted::DeletedTables;
 use super::kind::Kind;
 use super::migrations::ATTEMPTS_MAX;
 use super::shared::Control;
@@ -229,6 +230,10 @@ impl Control {
         }
         match Kind::parse(&request.kind)? {
             Kind::Tables => self.delete_table(epoch, &request).await,
+            Kind::DeletedTables => {
+                let message = format!("to purge deleted tables, run `undb delete table {name} --now --kept`");
+                Err(wire_error(ErrorCode::NotSupported, message))
+            }
             Kind::StoreClusters => {
                 let op = Op::DeleteStoreCluster(v1::DeleteStoreCluster { name: name.clone() });
                 self.0.meta.propose(epoch, op).await.map_err(v1::Error::from)?;
@@ -275,6 +280,10 @@ impl Control {
                     "the retained data of a deleted table can only be removed immediately; add --now";
                 return Err(wire_error(ErrorCode::InvalidArgument, message));
             }
+            _ if request.kept && kept.is_empty() => {
+                let message = format!("no deleted table {name} is retained; `undb get deletedtables` lists them");
+                return Err(wire_error(ErrorCode::NotFound, message));
+            }
             _ if request.kept => kept,
             (0, Some(live)) => vec![live.table_id],
             (0, None) if !kept.is_empty() => {
@@ -296,6 +305,7 @@ impl Control {
         let clock_ms = self.view(&state, |view| view.clock_ms());
         // A system table is created again at once, so it could not be undeleted, and it must not hold up a drain.
         let now = request.now || ids.iter().all(|id| state.table(*id).is_some_and(system::is_system));
+        let purged = request.kept.then(|| self.view(&state, |view| DeletedTables::find(view, name).summary()));
         let mut left_ms = 0;
         for table_id in ids {
             // IMPORTANT: metadata of an older build goes by the name, and would delete the live table.
@@ -307,6 +317,10 @@ impl Control {
             self.0.reports.stirred.notify_one();
             let table = result.table.unwrap_or_default();
             left_ms = table.purge_after_ms.saturating_sub(self.now().wall_ms);
+        }
+        if let Some(purged) = purged.flatten() {
+            let live = state.live_table(name).map_or("", |_| "; the existing table of this name is unchanged");
+            return Ok(format!("purging {purged} named {name}{live}"));
         }
         Ok(match now || left_ms == 0 {
             true => format!("table {name} deleted; its data is being removed"),
@@ -333,7 +347,7 @@ impl Control {
         let describe =
             |view: &View<'_>| describe::objects(view, &self.0.links, kind, &request.name, &request.table);
         let mut found = match kind {
-            Kind::Tables => self.settled_view(&state, describe)?,
+            Kind::Tables | Kind::DeletedTables => self.settled_view(&state, describe)?,
             _ => self.view(&state, describe)?,
         };
         if matches!(kind, Kind::RouterGroups) {

@@ -1,6 +1,7 @@
 //! Objects as people see them: {apiVersion, kind, metadata, spec, status}; a status says whether it
 //! is fine, and if not why.
 
+use super::deleted::DeletedTables;
 use super::kind::Kind;
 use super::usage::system::is_system;
 use super::{migrations, restoring};
@@ -23,6 +24,7 @@ pub(super) fn objects(
 ) -> Result<Vec<Value>, v1::Error> {
     match kind {
         Kind::Tables => tables(view, name),
+        Kind::DeletedTables => Ok(DeletedTables::find(view, name).objects(view.now.wall_ms)),
         Kind::Stores => stores(view, name),
         Kind::Shards => shards(view, name, table),
         Kind::StoreClusters => store_clusters(view, name),
@@ -30,7 +32,11 @@ pub(super) fn objects(
             let found = super::groups::objects(view.state.router_groups(), name, view.now.wall_ms);
             named(found, ErrorCode::NotFound, "routergroup", name)
         }
-        Kind::Tenants => super::rights::tenants(view.state, name),
+        Kind::Tenants => {
+            let (mut tenants, deleted) = (super::rights::tenants(view.state, name)?, DeletedTables::find(view, ""));
+            tenants.iter_mut().for_each(|tenant| deleted.add_to_tenant(tenant));
+            Ok(tenants)
+        }
         Kind::AccessPolicies => super::rights::policies(view.state, name),
         Kind::Users => super::rights::users(view.state, name),
         Kind::Leases => leases(view, name),

@@ -7,6 +7,7 @@ use undb_proto::wire_error;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Tables,
+    DeletedTables,
     Stores,
     Shards,
     StoreClusters,
@@ -25,6 +26,7 @@ impl Kind {
     pub fn parse(text: &str) -> Result<Self, v1::Error> {
         match &text.to_ascii_lowercase()[..] {
             "table" | "tables" | "utb" => Ok(Self::Tables),
+            "deletedtable" | "deletedtables" => Ok(Self::DeletedTables),
             "store" | "stores" | "ust" => Ok(Self::Stores),
             "shard" | "shards" => Ok(Self::Shards),
             "storecluster" | "storeclusters" | "usc" => Ok(Self::StoreClusters),
@@ -38,7 +40,7 @@ impl Kind {
             "link" | "links" | "tablelink" | "tablelinks" | "utl" => Ok(Self::Links),
             _ => {
                 let message = format!(
-                    "unknown kind `{text}`; ask for tables, stores, shards, storeclusters, leases, \
+                    "unknown kind `{text}`; ask for tables, deletedtables, stores, shards, storeclusters, leases, \
                      migrations, links, plans, routergroups, tenants, accesspolicies or users"
                 );
                 Err(wire_error(ErrorCode::InvalidArgument, message))

@@ -80,6 +80,9 @@ pub(super) fn answer(
         )
     }));
     status.notes.extend(tenant_notes(view));
+    status.notes.extend(super::deleted::DeletedTables::find(view, "").summary().map(|deleted| {
+        format!("the stores still hold {deleted}; `undb get deletedtables` shows when the data is purged")
+    }));
     status
 }
 
