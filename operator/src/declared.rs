@@ -38,11 +38,33 @@ pub fn is_same(wanted: &str, shown: Option<&Value>) -> bool {
     ["/spec", "/metadata/labels"].iter().all(|part| wanted.pointer(part) == shown.pointer(part))
 }
 
-/// Applies it, and tells in events of `about` what the control plane says.
-pub async fn apply<K: Object>(ctx: &Ctx, control: &dyn ControlApi, about: &K, wanted: &str) -> Result<()> {
+/// Applies it, and tells in events of `about` what the control plane says, and which settings of `old_spec` are removed.
+pub async fn apply<K: Object>(
+    ctx: &Ctx,
+    control: &dyn ControlApi,
+    about: &K,
+    wanted: &str,
+    old_spec: Option<&Value>,
+) -> Result<()> {
     let outcome = control.apply(wanted.to_owned()).await?;
     report(ctx, about, &outcome).await;
+    if let Some(removed) =
+        old_spec.filter(|_| outcome.result == "configured").and_then(|old| removals(old, wanted))
+    {
+        ctx.event(about, EventType::Warning, "SettingsRemoved", removed).await;
+    }
     Ok(())
+}
+
+/// Describes the TTL, quotas, limits and change retention that `old_spec` has and the object `wanted` lacks, if there are any.
+fn removals(old_spec: &Value, wanted: &str) -> Option<String> {
+    let mut old: Value = serde_json::from_str(wanted).ok()?;
+    old["spec"] = old_spec.clone();
+    let (old, new) = (undb_spec::parse_stored(&old.to_string()).ok()?, undb_spec::parse_stored(wanted).ok()?);
+    let removed = undb_spec::differences(&old, &new).into_iter().filter(undb_spec::Change::is_removal);
+    let removed: Vec<String> = removed.map(|change| change.to_string()).collect();
+    (!removed.is_empty())
+        .then(|| format!("removed, because the spec does not have them: {}", removed.join(", ")))
 }
 
 /// Records the control plane's answer to an apply as events of `about`.

@@ -74,7 +74,14 @@ impl Reconcile for Links {
                 if !declared::is_same(seen.desired, shown.as_ref())
                     || progress(shown.as_ref()).phase == "Removed"
                 {
-                    declared::apply(ctx, control.as_ref(), link, seen.desired).await?;
+                    declared::apply(
+                        ctx,
+                        control.as_ref(),
+                        link,
+                        seen.desired,
+                        shown.as_ref().map(|shown| &shown["spec"]),
+                    )
+                    .await?;
                     shown = declared::shown(control.as_ref(), LINKS, name).await?;
                 }
                 return Ok(Acted::new(progress(shown.as_ref())));

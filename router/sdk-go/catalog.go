@@ -157,7 +157,7 @@ func (c *Client) CreateTable(ctx context.Context, name string, options TableOpti
 			"table %q exists without literal keys, and its naming cannot be changed; create a table with another name", name)
 	}
 	if !isCreated && !options.IfNotExists {
-		return nil, newError(pb.ErrorCode_ALREADY_EXISTS, "table %q exists, and was not changed; set IfNotExists, or change it with `undb apply`", name)
+		return nil, newError(pb.ErrorCode_ALREADY_EXISTS, "table %q exists, and was not changed; set IfNotExists, or change it with `undb set`", name)
 	}
 	return c.openWhenReady(ctx, name)
 }

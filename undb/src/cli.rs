@@ -44,6 +44,7 @@ pub enum Command {
     /// Create an object from flags
     #[command(subcommand)]
     Create(crate::command::create::Command),
+    Set(crate::command::set::Args),
     Get(get::Args),
     Describe(describe::Args),
     Delete(delete::Args),

@@ -47,7 +47,7 @@ fn a_quota_refuses_says_why_and_ends_when_it_is_taken_away() {
     assert!(http("PUT /v1/tables/default/kv/more").starts_with("HTTP/1.1 507"));
     dev.good(&["kv", "del", "small"]);
 
-    apply(&dev, "{bytesPerSecond: 100}");
+    apply(&dev, "{bytes: null, bytesPerSecond: 100}");
     let mut answer = String::new();
     until("a refused get", || {
         answer = http("GET /v1/tables/default/kv/large");
@@ -59,6 +59,6 @@ fn a_quota_refuses_says_why_and_ends_when_it_is_taken_away() {
             .starts_with("-QUOTA_EXCEEDED the table is at its quota of 100 bytes")
     );
 
-    apply(&dev, "{}");
+    apply(&dev, "null");
     until("a put that passes", || dev.run(&["kv", "put", "more", "v"]).code == 0);
 }

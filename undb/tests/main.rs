@@ -44,6 +44,7 @@ mod slow_line;
 mod split_holds;
 mod storage;
 mod stores;
+mod tables;
 mod tls;
 mod traces;
 mod transactions;

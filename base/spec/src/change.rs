@@ -2,8 +2,12 @@
 //! out.
 
 use crate::{Object, StoreClusterSpec, TableMigrationSpec, TableSpec, Violation};
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Display;
+use std::fmt::{self, Display};
+
+/// Stands for the value of a field that is not set.
+pub(crate) const UNSET: &str = "unset";
 
 /// One field that an update changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,15 +20,41 @@ pub struct Change {
     pub to: String,
 }
 
+impl Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {} -> {}", self.path, self.from, self.to)
+    }
+}
+
 /// The fields that differ, or those that must not. No differences: nothing is to be done. Fields
 /// that only Kubernetes has, labels and annotations do not count, except for the label that assigns a table to a
 /// namespace.
 pub fn changes(old: &Object, new: &Object) -> Result<Vec<Change>, Vec<Violation>> {
+    let diff = compare(old, new);
+    if diff.refused.is_empty() { Ok(diff.changes) } else { Err(diff.refused) }
+}
+
+/// Returns what an accepted update has changed, for people. It includes labels and annotations other than UNDB's own.
+pub fn differences(old: &Object, new: &Object) -> Vec<Change> {
+    let mut diff = compare(old, new);
+    let (old, new) = (json!(old), json!(new));
+    for part in ["labels", "annotations"] {
+        let of_users = |object: &Value| {
+            let mut entries = object["metadata"][part].as_object().cloned().unwrap_or_default();
+            entries.retain(|name, _| !name.starts_with("undb.io/"));
+            Value::Object(entries)
+        };
+        diff.fields(&format!("metadata.{part}"), &of_users(&old), &of_users(&new));
+    }
+    diff.changes
+}
+
+fn compare(old: &Object, new: &Object) -> Diff {
     let mut diff = Diff::default();
     match (old, new) {
         (Object::StoreCluster(a), Object::StoreCluster(b)) => store_cluster(&mut diff, &a.spec, &b.spec),
         (Object::RouterGroup(a), Object::RouterGroup(b)) => {
-            diff.allow("spec", serde_json::json!(a.spec), serde_json::json!(b.spec));
+            diff.fields("spec", &json!(a.spec), &json!(b.spec))
         }
         (Object::Table(a), Object::Table(b)) => {
             table(&mut diff, &a.spec, &b.spec);
@@ -35,17 +65,12 @@ pub fn changes(old: &Object, new: &Object) -> Result<Vec<Change>, Vec<Violation>
         (Object::TableLink(a), Object::TableLink(b)) => {
             let instead = "remove the link and add it again";
             diff.fixed("spec.table", &a.spec.table, &b.spec.table, instead);
-            diff.allow("spec", serde_json::json!(a.spec), serde_json::json!(b.spec));
+            diff.fields("spec", &json!(a.spec), &json!(b.spec));
         }
-        (Object::Tenant(a), Object::Tenant(b)) => {
-            diff.allow("spec.tables", json(&a.spec.tables), json(&b.spec.tables));
-            diff.allow("spec.limits", json(&a.spec.limits), json(&b.spec.limits));
-            diff.allow("spec.defaultQuota", json(&a.spec.default_quota), json(&b.spec.default_quota));
-        }
+        (Object::Tenant(a), Object::Tenant(b)) => diff.fields("spec", &json!(a.spec), &json!(b.spec)),
         (Object::AccessPolicy(a), Object::AccessPolicy(b)) => {
             diff.fixed("spec.tenant", &a.spec.tenant, &b.spec.tenant, "delete the policy and apply it again");
-            diff.allow("spec.subjects", json(&a.spec.subjects), json(&b.spec.subjects));
-            diff.allow("spec.rules", json(&a.spec.rules), json(&b.spec.rules));
+            diff.fields("spec", &json!(a.spec), &json!(b.spec));
         }
         _ => {
             diff.refuse("kind", format!("a {} cannot become a {}; use another name", old.kind(), new.kind()))
@@ -58,7 +83,7 @@ pub fn changes(old: &Object, new: &Object) -> Result<Vec<Change>, Vec<Violation>
             format!("`{}` cannot be renamed; create `{}` as a separate object", old.name(), new.name()),
         );
     }
-    if diff.refused.is_empty() { Ok(diff.changes) } else { Err(diff.refused) }
+    diff
 }
 
 /// What a newer version wrote counts, or it would not be kept.
@@ -92,6 +117,25 @@ impl Diff {
         }
     }
 
+    /// Allows every field below `path` to change, and lists each one separately.
+    fn fields(&mut self, path: &str, old: &Value, new: &Value) {
+        if old.is_object() || new.is_object() {
+            let maps = [old, new].into_iter().filter_map(Value::as_object);
+            for name in maps.flat_map(|map| map.keys()).collect::<BTreeSet<_>>() {
+                self.fields(&format!("{path}.{name}"), &old[name], &new[name]);
+            }
+            return;
+        }
+        let text = |value: &Value| match value {
+            Value::Null => UNSET.to_owned(),
+            Value::String(text) => text.clone(),
+            other => other.to_string(),
+        };
+        if old != new {
+            self.changes.push(Change { path: path.into(), from: text(old), to: text(new) });
+        }
+    }
+
     fn fixed(&mut self, path: &str, old: impl Display, new: impl Display, instead: &str) {
         let (from, to) = (old.to_string(), new.to_string());
         if from != to {
@@ -100,17 +144,13 @@ impl Diff {
     }
 }
 
-fn json(value: &impl serde::Serialize) -> String {
-    serde_json::to_string(value).unwrap_or_default()
-}
-
 fn or_unset(value: Option<impl Display>) -> String {
-    value.map_or("unset".into(), |v| v.to_string())
+    value.map_or(UNSET.into(), |v| v.to_string())
 }
 
 fn store_cluster(diff: &mut Diff, old: &StoreClusterSpec, new: &StoreClusterSpec) {
     diff.allow("spec.replicas", old.replicas, new.replicas);
-    diff.allow("spec.planning", json(&old.planning), json(&new.planning));
+    diff.fields("spec.planning", &json!(old.planning), &json!(new.planning));
     diff.fixed(
         "spec.engine.type",
         old.engine.kind.as_str(),
@@ -178,7 +218,7 @@ fn table(diff: &mut Diff, old: &TableSpec, new: &TableSpec) {
     diff.allow("spec.deletionPolicy", policy(old), policy(new));
     let splits = |spec: &TableSpec| format!("{:?}", spec.split_policy.unwrap_or_default());
     diff.allow("spec.splitPolicy", splits(old), splits(new));
-    diff.allow("spec.planning", json(&old.planning), json(&new.planning));
+    diff.fields("spec.planning", &json!(old.planning), &json!(new.planning));
 }
 
 fn migration(diff: &mut Diff, old: &TableMigrationSpec, new: &TableMigrationSpec) {

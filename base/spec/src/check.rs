@@ -265,6 +265,18 @@ fn split_keys(rules: &mut Rules, keys: &[String]) {
     }
 }
 
+impl crate::StoreCluster {
+    /// Refuses a field that promises protection which only the operator can give.
+    pub fn check_without_kubernetes(&self) -> Result<(), Violation> {
+        let message = "it has no effect outside Kubernetes, so the data would not be encrypted; remove the field, and set \
+                       encryption_key_file in each store's configuration";
+        match self.spec.encryption {
+            Some(_) => Err(Violation { path: "spec.encryption".into(), message: message.into() }),
+            None => Ok(()),
+        }
+    }
+}
+
 pub(crate) fn warnings(object: &Object) -> Vec<String> {
     let mut out = Vec::new();
     match object {
@@ -353,7 +365,7 @@ fn kubernetes_metadata(m: &Metadata) -> [(&'static str, bool); 9] {
     ]
 }
 
-fn kubernetes_store_cluster(s: &StoreClusterSpec) -> [(&'static str, bool); 22] {
+fn kubernetes_store_cluster(s: &StoreClusterSpec) -> [(&'static str, bool); 21] {
     [
         // Elsewhere a store's own configuration says how much it may use.
         ("spec.engine.memory", s.engine.memory.is_some()),
@@ -367,7 +379,6 @@ fn kubernetes_store_cluster(s: &StoreClusterSpec) -> [(&'static str, bool); 22] 
         ("spec.storage.device", s.storage.as_ref().is_some_and(|s| s.device.is_some())),
         ("spec.storage.cache", s.storage.as_ref().is_some_and(|s| s.cache.is_some())),
         ("spec.controlPlaneRef", s.control_plane_ref.is_some()),
-        ("spec.encryption", s.encryption.is_some()),
         ("spec.image", s.image.is_some()),
         ("spec.resources", s.resources.is_some()),
         ("spec.podTemplate", s.pod_template.is_some()),

@@ -11,10 +11,11 @@
 //! and kept with a warning everywhere else: `unknown` says why.
 //!
 //! Never: I/O, other crates of ours. To add a field: the struct in `table` or `store_cluster`, its
-//! rule in `check`, and whether it may change in `change`.
+//! rule in `check`, whether it may change in `change`, and whether a manifest may drop it in `removal`.
 
 mod access;
 mod advice;
+mod assignment;
 mod change;
 mod check;
 mod error;
@@ -27,6 +28,7 @@ mod normalize;
 mod parse;
 mod planning;
 mod quantity;
+mod removal;
 mod router_group;
 mod store_cluster;
 mod table;
@@ -41,7 +43,8 @@ pub use access::{
     AccessPolicy, AccessPolicySpec, AccessRole, AccessRule, Subject, Tenant, TenantSpec, WHICH_KEYS,
     check_name, matches_table,
 };
-pub use change::{Change, changes};
+pub use assignment::{Assignment, assign};
+pub use change::{Change, changes, differences};
 pub use error::{Problem, SpecError, Violation};
 pub use kubernetes::{
     Amount, ControlPlaneRef, DisruptionPolicySpec, EvictionWebhook, OnTimeout, PodMetadata, PodTemplate,

@@ -117,6 +117,8 @@ pub struct Parsed {
     pub warnings: Vec<String>,
     /// Where it begins in its file.
     pub line: usize,
+    /// The fields that its text states. A scalar stands for all fields below it.
+    pub(crate) outline: Value,
 }
 
 impl Object {

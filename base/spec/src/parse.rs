@@ -52,7 +52,7 @@ pub fn parse_json(json: &str) -> Result<Parsed, SpecError> {
     warnings.extend(object.newer().iter().map(|(path, _)| {
         format!("{}: this version does not know the field; it is kept and has no effect yet", path.join("."))
     }));
-    Ok(Parsed { warnings, object, line: 1 })
+    Ok(Parsed { warnings, object, line: 1, outline: Value::Bool(true) })
 }
 
 /// One object as metadata keeps it. Its rules were checked when it was applied, perhaps by a newer version
@@ -209,7 +209,7 @@ fn parse_document(document: &Document<'_>) -> Result<Vec<Parsed>, Vec<Problem>> 
     };
 
     // Unknown fields are reported before the types, which would only say that another field is missing.
-    let outline = tree.outline();
+    let outline = tree.outline(document.text);
     let outline_of = |index: usize| if is_list { &outline["items"][index] } else { &outline };
     let (mut kinds, mut problems) = (Vec::new(), Vec::new());
     for (index, head) in heads.iter().enumerate() {
@@ -227,18 +227,34 @@ fn parse_document(document: &Document<'_>) -> Result<Vec<Parsed>, Vec<Problem>> 
         return Err(problems);
     }
 
-    let objects = serde_yaml::with_deserializer_from_str_with_options(document.text, yaml_options(), |yaml| match kinds[..] {
-        [kind] if !is_list => Ok(vec![kind.deserialize(yaml)?]),
-        _ => yaml.deserialize_map(Items(&kinds)),
-    });
+    let objects = serde_yaml::with_deserializer_from_str_with_options(
+        document.text,
+        yaml_options(),
+        |yaml| match kinds[..] {
+            [kind] if !is_list => Ok(vec![kind.deserialize(yaml)?]),
+            _ => yaml.deserialize_map(Items(&kinds)),
+        },
+    );
     let mut parsed = Vec::new();
     for (index, object) in objects.map_err(unreadable)?.into_iter().enumerate() {
         let violations = object.violations().into_iter();
         problems.extend(violations.map(|Violation { path, message }| located(index, &path, message)));
         let (line, _) = document.place(tree.find(&prefix(index)).unwrap_or(start));
-        parsed.push(Parsed { warnings: object.warnings(), object, line });
+        parsed.push(Parsed { warnings: object.warnings(), object, line, outline: outline_of(index).clone() });
     }
     if problems.is_empty() { Ok(parsed) } else { Err(problems) }
+}
+
+/// Refuses the fields of a partial manifest that objects of this kind do not have.
+pub(crate) fn refuse_unknown_fields(object: &Object, partial: &Value) -> Result<(), SpecError> {
+    let problems = match kind_of(&Head { kind: Some(object.kind().into()) }) {
+        Ok(kind) => {
+            let problem = |field: &Unknown| Problem { at: None, path: field.name(), message: slip(field) };
+            unknown::fields(kind.schema(), partial).iter().map(problem).collect()
+        }
+        Err(problem) => vec![problem],
+    };
+    if problems.is_empty() { Ok(()) } else { Err(SpecError { file: String::new(), problems }) }
 }
 
 fn slip(field: &Unknown) -> String {

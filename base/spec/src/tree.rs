@@ -2,7 +2,7 @@
 
 use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
-use serde_yaml::Spanned;
+use serde_yaml::{Span, Spanned};
 use std::fmt;
 
 /// A document as places only.
@@ -22,13 +22,20 @@ fn place<T>(spanned: &Spanned<T>) -> Place {
 
 impl Tree {
     /// Returns the document's structure, with `true` for each scalar, and null where a field has nothing after its colon.
-    pub(crate) fn outline(&self) -> Value {
+    pub(crate) fn outline(&self, text: &str) -> Value {
+        // The parser locates a missing value at the colon.
+        let is_missing = |span: Span| {
+            let start = span.byte_offset().and_then(|at| text.as_bytes().get(usize::try_from(at).ok()?));
+            span.is_empty() || start == Some(&b':')
+        };
         let below = |node: &Spanned<Tree>| match node.value {
-            Tree::Leaf if node.defined.span().is_empty() => Value::Null,
-            _ => node.value.outline(),
+            Tree::Leaf if is_missing(node.defined.span()) => Value::Null,
+            _ => node.value.outline(text),
         };
         match self {
-            Tree::Map(entries) => entries.iter().map(|(key, node)| (key.value.clone(), below(node))).collect(),
+            Tree::Map(entries) => {
+                entries.iter().map(|(key, node)| (key.value.clone(), below(node))).collect()
+            }
             Tree::Seq(items) => items.iter().map(below).collect(),
             Tree::Leaf => Value::Bool(true),
         }

@@ -2,3 +2,4 @@
 
 mod saved;
 mod spec;
+mod updates;

@@ -35,7 +35,10 @@ fn quoted_numbers_are_numbers_and_local_tags_are_refused() {
     let split_at = |key: &str| with_spec(&format!("{{partitioning: {{splitKeys: [{key}]}}}}"));
     assert_eq!(objects(&split_at("!!binary aGk=")), objects(&split_at("hi")));
     let message = refused(&split_at("!binary aGk="));
-    assert!(message.starts_with("t.yaml:4:") && message.contains("tag `!binary` is not supported"), "{message}");
+    assert!(
+        message.starts_with("t.yaml:4:") && message.contains("tag `!binary` is not supported"),
+        "{message}"
+    );
     let misspelt = with_spec("{ttl: 1, partitioning: {splitKeys: [100000000000000000000]}}");
     assert!(refused(&misspelt).contains("unknown field `ttl`"));
     let plain = objects(&with_spec("{ttlSeconds: 60, replication: {factor: 3}}"));

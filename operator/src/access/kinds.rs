@@ -52,7 +52,14 @@ impl Declared for Tenant {
         let wanted = Object::Tenant(manifest(undb_spec::Tenant::KIND, subject, spec)).to_json();
         let shown = declared::shown(control, TENANTS, &subject.name).await?;
         if !declared::is_same(&wanted, shown.as_ref()) {
-            declared::apply(ctx, control, &subject.object, &wanted).await?;
+            declared::apply(
+                ctx,
+                control,
+                &subject.object,
+                &wanted,
+                shown.as_ref().map(|shown| &shown["spec"]),
+            )
+            .await?;
         }
         Ok(unwatched_namespace(ctx, &subject.object).unwrap_or_else(in_force))
     }
@@ -103,7 +110,8 @@ impl Declared for AccessPolicy {
         let tokens = secret::keep_user(control, policy).await?;
         // Before the Secret: trouble with that must not keep rights from being taken away.
         if !declared::is_same(&wanted, shown.as_ref()) {
-            declared::apply(ctx, control, policy, &wanted).await?;
+            declared::apply(ctx, control, policy, &wanted, shown.as_ref().map(|shown| &shown["spec"]))
+                .await?;
         }
         secret::keep(ctx, control, subject, &tokens).await?;
         // Such a policy is from before there was `allKeys`. It is as it was, so it is never applied, and never refused.

@@ -64,7 +64,14 @@ pub(super) async fn keep(
         finalizer::hold(ctx, &subject.object).await?;
     }
     if !declared::is_same(&wanted, shown.as_ref()) {
-        declared::apply(ctx, control.as_ref(), &subject.object, &wanted).await?;
+        declared::apply(
+            ctx,
+            control.as_ref(),
+            &subject.object,
+            &wanted,
+            shown.as_ref().map(|shown| &shown["spec"]),
+        )
+        .await?;
         shown = declared::shown(control.as_ref(), ROUTER_GROUPS, &subject.name).await?;
     }
     let shown = shown.unwrap_or_default();

@@ -299,6 +299,7 @@ async fn keep(ctx: &Ctx, seen: &Seen<'_, Tables>, control: &dyn ControlApi) -> R
     let Subject { object: table, namespace, name, .. } = seen.subject;
     let found = shown_by(control, name).await?;
     let (grant, is_new) = (seen.observed.grant.as_ref(), found.is_none());
+    let old_spec = found.as_ref().map(|shown| shown.spec.clone());
     if let Some(shown) = &found {
         owner::check(ctx, seen.subject, shown).await?;
     }
@@ -342,7 +343,7 @@ async fn keep(ctx: &Ctx, seen: &Seen<'_, Tables>, control: &dyn ControlApi) -> R
     }
     match grant {
         Some(grant) if is_new => grant.create_table(ctx, control, table, seen.desired).await?,
-        _ => declared::apply(ctx, control, table, seen.desired).await?,
+        _ => declared::apply(ctx, control, table, seen.desired, old_spec.as_ref()).await?,
     }
     let shown = shown_by(control, name).await?;
     // Another namespace may have created the table first.

@@ -11,7 +11,7 @@ use crate::ctx::{Ctx, Settings};
 use crate::driver::{Reported, reconcile};
 use crate::error::Error;
 use crate::read::by_name;
-use crate::testing::{ApiServer, Link};
+use crate::testing::{ApiServer, Key, Link};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use undb_crd::{Table, TableStatus};
@@ -109,6 +109,19 @@ async fn a_table_is_applied_and_its_state_reported() {
     assert_eq!((status.table_id, status.phase.as_deref()), (Some(9), Some("Available")));
     assert!(crate::conditions::is_true(&status.conditions, "FullyReplicated"));
     assert!(world.calls().iter().any(|call| call.starts_with("apply") && call.contains("orders")));
+}
+
+#[tokio::test]
+async fn a_setting_that_the_resource_lacks_is_removed_with_an_event() {
+    let world = world(json!({"quota": {"requestsPerSecond": 9}}));
+    let mut before: Value = serde_json::from_str(&shown_json(2, 2, 0)).expect("JSON");
+    before["spec"] = json!({"ttlSeconds": 60, "quota": {"bytes": "1Gi", "requestsPerSecond": 5}});
+    world.control.with(|state| state.objects = vec![before.to_string()]);
+    world.pass().await.expect("a pass");
+    let events = world.server.with(|cluster| cluster.all(&Key::new("events.events.k8s.io", NS, "")));
+    let (_, event) = events.iter().find(|(_, event)| event["reason"] == "SettingsRemoved").expect("an event");
+    let note = event["note"].as_str().expect("a note");
+    assert!(note.ends_with(": spec.ttlSeconds: 60 -> 0, spec.quota.bytes: 1Gi -> unset"), "{note}");
 }
 
 #[tokio::test]

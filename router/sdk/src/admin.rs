@@ -62,6 +62,17 @@ impl Admin {
         self.send_apply(v1::ApplyRequest { object_json, create_only: true, ..Default::default() }).await
     }
 
+    /// Applies an object unless it differs from `expected_json`, which is what [`Admin::get`] returned, without the status.
+    #[doc(hidden)]
+    pub async fn compare_and_apply(
+        &self,
+        object_json: String,
+        expected_json: String,
+        dry_run: bool,
+    ) -> Result<v1::ApplyResponse> {
+        call!(self, apply, v1::ApplyRequest { object_json, expected_json, dry_run, ..Default::default() })
+    }
+
     pub(crate) async fn send_apply(&self, request: v1::ApplyRequest) -> Result<ApplyOutcome> {
         let response = call!(self, apply, request.clone())?;
         Ok(ApplyOutcome { result: response.result, warnings: response.warnings })
@@ -75,7 +86,7 @@ impl Admin {
         mark: v1::RestoreMark,
         dry_run: bool,
     ) -> Result<()> {
-        let request = v1::ApplyRequest { object_json, dry_run, restore: Some(mark), create_only: false };
+        let request = v1::ApplyRequest { object_json, dry_run, restore: Some(mark), ..Default::default() };
         self.send_apply(request).await.map(drop)
     }
 

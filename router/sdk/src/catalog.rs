@@ -154,7 +154,7 @@ impl Client {
             };
             if !is_created && !options.if_not_exists {
                 let message = format!(
-                    "table {name:?} exists, and was not changed; use `if_not_exists`, or change it with `undb apply`"
+                    "table {name:?} exists, and was not changed; use `if_not_exists`, or change it with `undb set`"
                 );
                 return Err(Error::Rejected { code: ErrorCode::AlreadyExists, message });
             }
@@ -348,8 +348,8 @@ impl Admin {
             let apply = v1::ApplyRequest {
                 object_json: object.to_string(),
                 dry_run,
-                restore: None,
                 create_only: true,
+                ..Default::default()
             };
             let applied = self.send_apply(apply).await;
             if dry_run {

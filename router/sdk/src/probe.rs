@@ -139,7 +139,9 @@ impl Doubt {
     /// None: `next` may be taken at once. Without a `next` the table would be no more, and nobody says that it was deleted.
     pub fn of(known: &Outline<'_>, next: Option<&Outline<'_>>) -> Option<Self> {
         // The table was deleted, and another one has its name.
-        if next.is_some_and(|next| next.table_id != known.table_id && next.route_number() > known.route_number()) {
+        if next
+            .is_some_and(|next| next.table_id != known.table_id && next.route_number() > known.route_number())
+        {
             return None;
         }
         let lost: Vec<_> =

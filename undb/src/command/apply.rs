@@ -1,6 +1,7 @@
 //! `undb apply`: objects from YAML files to the cluster.
 
 use super::get::{Kind, fetch};
+use super::update::{Current, Updated, update};
 use crate::bytes_text::counted;
 use crate::connect::Connect;
 use crate::exit::{Exit, Failure, Outcome};
@@ -11,7 +12,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use undb_import::read_document;
 use undb_sdk::{Admin, Client};
-use undb_spec::{Object, Parsed};
+use undb_spec::{Change, Object, Parsed};
 
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
@@ -22,7 +23,11 @@ Examples:
   cat tables.yaml | undb apply -f -
   undb apply -f examples/ --dry-run           validate against the cluster without changing it
 
-All files are validated before the first object is sent. StoreClusters are applied first.";
+All files are validated before the first object is sent. StoreClusters are applied first.
+
+A manifest replaces the object's spec, and each change is printed. If that would reset a TTL, quota,
+limit, change retention, placement or split policy that the manifest omits, nothing is applied. To
+remove such a setting, state it, as in `ttlSeconds: 0` or `quota: null`, or use `undb set`.";
 
 /// Create or update tables and other objects from YAML or JSON files
 #[derive(Debug, clap::Args)]
@@ -55,9 +60,14 @@ pub async fn run(args: Args) -> Outcome {
             Err(error) => wrong.push(error.to_string()),
         }
     }
-    if !wrong.is_empty() {
-        return Err(Failure::invalid(format!("nothing was applied:\n{}", wrong.join("\n"))));
+    for (file, parsed) in &objects {
+        if let Object::StoreCluster(object) = &parsed.object
+            && let Err(violation) = object.check_without_kubernetes()
+        {
+            wrong.push(format!("{}:{}: {violation}", file.display(), parsed.line));
+        }
     }
+    refuse_all(&wrong)?;
     if objects.is_empty() {
         return Err(Failure::invalid("the files contain no objects; see `undb help apply`"));
     }
@@ -68,28 +78,31 @@ pub async fn run(args: Args) -> Outcome {
         Object::TableMigration(_) | Object::TableLink(_) => 2,
     });
     let admin = args.connect.admin()?;
+    if objects.len() > 1 {
+        refuse_all(&omission_messages(&admin, &objects).await?)?;
+    }
     let mut failed: Vec<Failure> = Vec::new();
     let mut tables = Vec::new();
     let total = objects.len();
     let mut not_yet_created: HashSet<String> = HashSet::new();
-    for (file, Parsed { object, warnings, line }) in objects {
-        let name = format!("{}/{}", object.kind().to_lowercase(), object.name());
-        for warning in &warnings {
+    for (file, parsed) in &objects {
+        let Parsed { object, warnings, line, .. } = parsed;
+        let name = label(object);
+        for warning in warnings {
             output::note(format_args!("warning: {}:{line}: {name}: {warning}", file.display()));
         }
-        if let Some(needed) = references(&object).iter().find(|needed| not_yet_created.contains(*needed)) {
+        if let Some(needed) = references(object).iter().find(|needed| not_yet_created.contains(*needed)) {
             output::line(format!(
                 "{name} is valid, but cannot be checked against the cluster until {needed} exists (dry run)"
             ))?;
             not_yet_created.insert(name);
             continue;
         }
-        match admin.apply(object.to_json(), args.dry_run).await {
+        match apply_object(&admin, parsed, args.dry_run).await {
             Ok(done) => {
                 let new_warnings = done.warnings.iter().filter(|w| !warnings.contains(w));
                 new_warnings.for_each(|w| output::note(format_args!("warning: {name}: {w}")));
-                let dry = if args.dry_run { " (dry run)" } else { "" };
-                output::line(format!("{name} {}{dry}", done.result))?;
+                done.print(&name)?;
                 if args.dry_run && done.result == "created" {
                     not_yet_created.insert(name);
                 }
@@ -97,8 +110,7 @@ pub async fn run(args: Args) -> Outcome {
                     tables.push(object.name().to_owned());
                 }
             }
-            Err(error) => {
-                let failure = Failure::from(error);
+            Err(failure) => {
                 let message = &failure.message;
                 output::note(format_args!("undb: {}:{line}: {name}: {message}", file.display()));
                 let unreachable = failure.exit == Exit::Unavailable || failure.exit == Exit::Denied;
@@ -127,6 +139,67 @@ pub async fn run(args: Args) -> Outcome {
             format!("{} of {total} objects could not be applied", failed.len()),
         )),
     }
+}
+
+fn label(object: &Object) -> String {
+    format!("{}/{}", object.kind().to_lowercase(), object.name())
+}
+
+fn refuse_all(problems: &[String]) -> Outcome<()> {
+    match problems {
+        [] => Ok(()),
+        _ => Err(Failure::invalid(format!("nothing was applied:\n{}", problems.join("\n")))),
+    }
+}
+
+/// Applies one object, unless that would reset a setting which its manifest omits.
+async fn apply_object(admin: &Admin, parsed: &Parsed, dry_run: bool) -> Outcome<Updated> {
+    let object = &parsed.object;
+    let unless_omitted = async |current: &Current| match omission_message(parsed, current) {
+        Some(message) if would_change(admin, object).await? => Err(Failure::invalid(message)),
+        _ => Ok(object.clone()),
+    };
+    update(admin, Kind::parse(object.kind())?, object.name(), dry_run, unless_omitted).await
+}
+
+/// Checks all manifests for omitted settings before the first one is applied.
+async fn omission_messages(admin: &Admin, objects: &[(PathBuf, Parsed)]) -> Outcome<Vec<String>> {
+    let mut messages = Vec::new();
+    for (file, parsed) in objects {
+        let object = &parsed.object;
+        let current = Current::read(admin, Kind::parse(object.kind())?, object.name()).await?;
+        // The dry run can fail for lack of an object that would be applied earlier.
+        if let Some(message) = omission_message(parsed, &current)
+            && would_change(admin, object).await.unwrap_or(true)
+        {
+            messages.push(format!("{}:{}: {}: {message}", file.display(), parsed.line, label(object)));
+        }
+    }
+    Ok(messages)
+}
+
+/// A finished migration and a removed link are still listed, but have no settings to lose.
+async fn would_change(admin: &Admin, object: &Object) -> Outcome<bool> {
+    Ok(admin.apply(object.to_json(), true).await?.result == "configured")
+}
+
+fn omission_message(parsed: &Parsed, current: &Current) -> Option<String> {
+    let omitted = parsed.omissions(current.object.as_ref()?);
+    let lines: String = omitted.iter().map(|change| format!("\n  {change}")).collect();
+    let forms = || omitted.iter().map(Change::explicit_form);
+    let nested = |(field, value): (&str, &str)| match field.split_once('.') {
+        Some((section, field)) => format!("`{section}: {{{field}: {value}}}`"),
+        None => format!("`{field}: {value}`"),
+    };
+    let stated = forms().map(nested).next()?;
+    let assignments: String =
+        forms().map(|(field, value)| format!(" {field}={}", value.replace("[]", "'[]'"))).collect();
+    let command = format!("undb set {} {}", parsed.object.kind().to_lowercase(), parsed.object.name());
+    Some(format!(
+        "not applied, because it would reset settings that the manifest omits:{lines}\n\
+         To keep them, add them to the manifest, or change single settings with `{command} FIELD=VALUE`.\n\
+         To reset them, state the new values, as in {stated}, or run `{command}{assignments}`."
+    ))
 }
 
 /// The objects that must exist before this one is applied, as `kind/name`.

@@ -17,8 +17,8 @@ Examples:
   undb create table sessions --ttl 30m --quota 10Gi
   undb create table config --changes 1d --if-not-exists        for `undb kv watch`
 
-An existing table is not changed, and the exit code is 7. For that, and for all other settings, edit
-the output of `undb get table NAME -o yaml`, and pass it to `undb apply`.";
+An existing table is not changed, and the exit code is 7. `undb set` changes a table, and
+`undb apply` creates one with any other settings.";
 
 /// What can be created.
 #[derive(Debug, clap::Subcommand)]
@@ -104,7 +104,7 @@ pub async fn run(Command::Table(args): Command) -> Outcome {
         None if args.if_not_exists => output::line(format!("table/{name} exists"))?,
         None => {
             let message = format!(
-                "table {name} exists, and was not changed; add --if-not-exists, or change it with `undb apply`"
+                "table {name} exists, and was not changed; add --if-not-exists, or change it with `undb set`"
             );
             return Err(Failure::new(Exit::Condition, message));
         }

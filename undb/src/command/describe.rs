@@ -35,7 +35,8 @@ pub async fn run(args: Args) -> Outcome {
     let mut out = String::new();
     let found = fetch(&admin, kind, &args.name, "").await;
     let has_answered = found.as_ref().err().is_none_or(|failure| failure.exit == Exit::NotFound);
-    let deleted = if kind == Kind::Tables && has_answered { deleted_tables(&admin, &args.name).await } else { None };
+    let deleted =
+        if kind == Kind::Tables && has_answered { deleted_tables(&admin, &args.name).await } else { None };
     if let (Err(_), Some(deleted)) = (&found, &deleted) {
         output::note(deleted.trim_end());
     }

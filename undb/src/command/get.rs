@@ -375,8 +375,7 @@ fn tenant_use(tenant: &Value) -> String {
 }
 
 const TENANT: Column = column("TENANT", |o| field(o, "/spec/tenant"));
-const TENANTS: &[Column] =
-    &[
+const TENANTS: &[Column] = &[
     NAME,
     column("TABLES", |o| texts(o, "/spec/tables")),
     column("USED", tenant_use),

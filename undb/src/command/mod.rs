@@ -37,9 +37,11 @@ pub mod reshape;
 pub mod resp;
 pub mod rollout;
 pub mod run;
+pub mod set;
 pub mod status;
 pub mod store_action;
 pub mod undelete;
+mod update;
 
 use crate::cli::{Command, Move};
 use crate::exit::Outcome;
@@ -52,6 +54,7 @@ pub async fn run(command: Command) -> Outcome {
         Command::Run(args) => run::run(args).await,
         Command::Apply(args) => apply::run(args).await,
         Command::Create(command) => create::run(command).await,
+        Command::Set(args) => set::run(args).await,
         Command::Get(args) => get::run(args).await,
         Command::Describe(args) => describe::run(args).await,
         Command::Delete(args) => delete::run(args).await,

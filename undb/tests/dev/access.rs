@@ -289,6 +289,15 @@ fn a_tenants_admin_stays_within_its_limits_and_a_default_quota_is_enforced() {
     assert!(cluster.run(ADMIN, &["status"]).says("tenant shop: it uses 3 of its limit of 3"));
 
     cluster.good(&ann, &["delete", "table", "shop-test-1"]);
+    cluster.good(ADMIN, &["create", "table", "not-of-shop", "--no-wait"]);
+    cluster.good(ADMIN, &["delete", "table", "not-of-shop"]);
+    let deleted = cluster.good(&ann, &["get", "deletedtables"]);
+    assert!(
+        cluster
+            .good(&ann, &["describe", "tenant", "shop"])
+            .contains("deleted:\n    bytes: 0 (0 B)\n    tables: 1\n")
+    );
+    assert!(deleted.contains("shop-test-1") && deleted.lines().count() == 2, "{deleted}");
     cluster.good(&ann, &["create", "table", "shop-test-5", "--no-wait"]);
     refused(&["undelete", "table", "shop-test-1"], "spec.limits.tables");
     let is_use_of_tables = |line: &str| {
@@ -354,7 +363,8 @@ fn system_tables_are_for_administrators(cluster: &Cluster<'_>, ann: &str) {
 fn an_admin_does_not_shed_a_quota_by_deleting_the_table(cluster: &Cluster<'_>, ann: &str) {
     cluster.denied(ann, &["delete", "table", "shop-test-1"]);
     cluster.denied(ann, &["delete", "table", "shop-test-1", "--now"]);
-    let without = cluster.table("shop-test-1", "ttlSeconds: 9");
+    cluster.denied(ann, &["set", "table", "shop-test-1", "quota=null"]);
+    let without = cluster.table("shop-test-1", "ttlSeconds: 9, quota: null");
     cluster.denied(ann, &["apply", "-f", &without]);
     cluster.good(ADMIN, &["apply", "-f", &without]);
     cluster.good(ann, &["delete", "table", "shop-test-1", "--now"]);

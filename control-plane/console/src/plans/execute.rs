@@ -59,7 +59,7 @@ async fn advance(admin: &Admin) -> Result<()> {
 fn instructions(Scale { store_cluster, from, to }: &Scale) -> String {
     let change = if to > from { "start" } else { "drain and remove" };
     format!(
-        "set spec.replicas of StoreCluster {store_cluster} to {to} with `undb apply`, and {change} {}",
+        "set spec.replicas of StoreCluster {store_cluster} to {to} with `undb set`, and {change} {}",
         undb_types::counted(u64::from(from.abs_diff(*to)), "store")
     )
 }

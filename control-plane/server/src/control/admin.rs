@@ -56,9 +56,17 @@ impl Control {
         if let Object::RouterGroup(object) = &parsed.object {
             self.warn_of_router_group(object, &mut warnings);
         }
+        let was_compared = !request.expected_json.is_empty();
+        let _turn = match was_compared && !dry_run {
+            true => (Some(self.0.applying.write().await), None),
+            false => (None, Some(self.0.applying.read().await)),
+        };
         let mut attempts = 1;
         let result = loop {
             let revision = self.0.meta.state().revision();
+            if was_compared {
+                self.compare(&parsed.object, &request.expected_json)?;
+            }
             let result = match &parsed.object {
                 Object::StoreCluster(object) => {
                     break self.apply_store_cluster(epoch, object, dry_run).await?.word();
@@ -85,7 +93,22 @@ impl Control {
             }
             attempts += 1;
         };
-        Ok(v1::ApplyResponse { result: result.into(), warnings, ..Default::default() })
+        Ok(v1::ApplyResponse { result: result.into(), warnings, was_compared, error: None })
+    }
+
+    /// Refuses an apply whose object has changed since the caller read it.
+    fn compare(&self, object: &Object, expected_json: &str) -> Result<(), v1::Error> {
+        let (kind, name) = (Kind::parse(object.kind())?, object.name());
+        let found =
+            self.view(&self.0.meta.state(), |view| describe::objects(view, &self.0.links, kind, name, ""));
+        let mut current = found.unwrap_or_default().pop().unwrap_or_default();
+        current.as_object_mut().map(|fields| fields.remove("status"));
+        if serde_json::from_str::<serde_json::Value>(expected_json).is_ok_and(|expected| expected == current)
+        {
+            return Ok(());
+        }
+        let message = format!("{} {name} was changed by another client meanwhile; try again", object.kind());
+        Err(wire_error(ErrorCode::Conflict, message))
     }
 
     fn warn_of_table(&self, table: &Table, warnings: &mut Vec<String>) {
@@ -117,6 +140,9 @@ impl Control {
         object: &StoreCluster,
         dry_run: bool,
     ) -> Result<Applied, v1::Error> {
+        object
+            .check_without_kubernetes()
+            .map_err(|why| wire_error(ErrorCode::InvalidArgument, why.to_string()))?;
         let state = self.0.meta.state();
         let known = state.store_cluster(object.name());
         let wanted = Object::StoreCluster(object.clone());
@@ -281,8 +307,9 @@ impl Control {
                 return Err(wire_error(ErrorCode::InvalidArgument, message));
             }
             _ if request.kept && kept.is_empty() => {
-                let message = format!("no deleted table {name} is retained; `undb get deletedtables` lists them");
-                return Err(wire_error(ErrorCode::NotFound, message));
+                let message =
+                    format!("no deleted table {name} is retained; `undb get deletedtables` lists them");
+                return Err(wire_error(ErrorCode::TableNotFound, message));
             }
             _ if request.kept => kept,
             (0, Some(live)) => vec![live.table_id],
@@ -305,7 +332,8 @@ impl Control {
         let clock_ms = self.view(&state, |view| view.clock_ms());
         // A system table is created again at once, so it could not be undeleted, and it must not hold up a drain.
         let now = request.now || ids.iter().all(|id| state.table(*id).is_some_and(system::is_system));
-        let purged = request.kept.then(|| self.view(&state, |view| DeletedTables::find(view, name).summary()));
+        let purged =
+            request.kept.then(|| self.view(&state, |view| DeletedTables::find(view, name).summary()));
         let mut left_ms = 0;
         for table_id in ids {
             // IMPORTANT: metadata of an older build goes by the name, and would delete the live table.
@@ -319,7 +347,8 @@ impl Control {
             left_ms = table.purge_after_ms.saturating_sub(self.now().wall_ms);
         }
         if let Some(purged) = purged.flatten() {
-            let live = state.live_table(name).map_or("", |_| "; the existing table of this name is unchanged");
+            let live =
+                state.live_table(name).map_or("", |_| "; the existing table of this name is unchanged");
             return Ok(format!("purging {purged} named {name}{live}"));
         }
         Ok(match now || left_ms == 0 {

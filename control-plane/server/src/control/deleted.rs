@@ -20,7 +20,8 @@ impl<'a> DeletedTables<'a> {
     /// Finds the deleted tables with this name, or those of all users if the name is empty.
     pub fn find(view: &View<'a>, name: &str) -> Self {
         let deleted = view.state.tables().filter(|table| table.state() == TableState::TableDeleted);
-        let asked = deleted.filter(|table| if name.is_empty() { !is_system(table) } else { table.name == name });
+        let asked =
+            deleted.filter(|table| if name.is_empty() { !is_system(table) } else { table.name == name });
         let measure = |record: &'a v1::TableRecord| {
             let health = health(view, record);
             DeletedTable { record, keys: health.live_keys, bytes: health.live_bytes }

@@ -33,7 +33,8 @@ pub(super) fn objects(
             named(found, ErrorCode::NotFound, "routergroup", name)
         }
         Kind::Tenants => {
-            let (mut tenants, deleted) = (super::rights::tenants(view.state, name)?, DeletedTables::find(view, ""));
+            let (mut tenants, deleted) =
+                (super::rights::tenants(view.state, name)?, DeletedTables::find(view, ""));
             tenants.iter_mut().for_each(|tenant| deleted.add_to_tenant(tenant));
             Ok(tenants)
         }

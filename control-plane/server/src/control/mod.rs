@@ -129,6 +129,7 @@ pub(crate) fn open(tuning: Tuning, shell: &Shell, meta: MetaClient) -> Result<Co
             redirects: parking_lot::Mutex::default(),
             reused_id: parking_lot::Mutex::default(),
             recovering: Default::default(),
+            applying: Default::default(),
             log_marks: Default::default(),
             links: parking_lot::Mutex::default(),
             stopped: parking_lot::Mutex::default(),

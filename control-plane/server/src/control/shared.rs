@@ -37,6 +37,8 @@ pub(super) struct Inner {
     pub log_marks: super::log_marks::LogMarks,
     /// Held during a forced recovery.
     pub recovering: tokio::sync::Mutex<()>,
+    /// Held during every apply, and exclusively by one that compares the object first.
+    pub applying: tokio::sync::RwLock<()>,
     /// What is true.
     pub meta: MetaClient,
     /// Who calls, and the audit log.

@@ -207,7 +207,8 @@ pub fn load(path: &Path) -> Outcome<Mapping> {
     let text =
         reader::bytes::read_document(path, MAPPING_BYTES_MAX, "a mapping; --mapping takes the YAML file")?;
     let text = undb_spec::normalize_yaml(&text);
-    let written: Written = serde_yaml::from_str_with_options(&text, undb_spec::yaml_options()).map_err(|e| unreadable(path, &text, &e))?;
+    let written: Written = serde_yaml::from_str_with_options(&text, undb_spec::yaml_options())
+        .map_err(|e| unreadable(path, &text, &e))?;
     let entry = |list: &'static str, at: usize| Entry { mapping: path, list, at };
     let mut mapping = Mapping { indexes: Vec::new(), parts: Vec::new() };
     for (at, index) in written.indexes.iter().enumerate() {

@@ -119,7 +119,7 @@ def create_table(gateways: Gateways, name: str, options: TableOptions) -> Operat
     except errors.TableNotFoundError:
         is_created = (yield from _change(gateways, "CreateTable", request)).created
     if not is_created and not options.get("if_not_exists"):
-        message = f"table {name!r} exists, and was not changed; pass if_not_exists=True, or change it with `undb apply`"
+        message = f"table {name!r} exists, and was not changed; pass if_not_exists=True, or change it with `undb set`"
         raise errors.TableExistsError("ALREADY_EXISTS", message)
     deadline = time.monotonic() + wait
     while reason := (yield from _why_unusable(gateways, name)):

@@ -406,7 +406,7 @@ async fn make_table(admin: &Admin, name: &str, mut spec: serde_json::Value) -> O
         "apiVersion": model["apiVersion"], "kind": "Table", "metadata": {"name": name},
         "spec": spec,
     });
-    admin.apply(object.to_string(), false).await?;
+    admin.apply_if_absent(object.to_string()).await?;
     Ok(())
 }
 

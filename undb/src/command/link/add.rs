@@ -102,7 +102,7 @@ pub async fn run(args: Args) -> Outcome {
     }
     for Plan { tables, links } in &plans {
         for ((side, table), link) in sides.iter().zip(tables).zip(links) {
-            side.admin.apply(table.to_string(), false).await?;
+            crate::command::set::create_or_track(&side.admin, table).await?;
             link.apply(&side.admin).await?;
         }
     }

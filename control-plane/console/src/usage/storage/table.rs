@@ -38,7 +38,7 @@ impl HistoryTable {
         if found.is_none() && may_create {
             let mut table = Table::new(Table::KIND, &self.name, Default::default());
             table.metadata.annotations.insert(MARKER.0.into(), MARKER.1.into());
-            admin.apply(Object::Table(table).to_json(), false).await?;
+            admin.apply_if_absent(Object::Table(table).to_json()).await?;
             tracing::info!(table = self.name, "created the table for the usage history");
             found = self.find(&admin).await?;
         }

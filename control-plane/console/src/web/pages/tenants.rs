@@ -53,7 +53,7 @@ pub(super) async fn page(context: &Context) -> Result<Page, Problem> {
         section.card { (live(&panel, |_| listed.html)) }
         (commands(&[
             ("List all tenants, including those without limits", "undb get tenants".into()),
-            ("Change spec.limits or spec.defaultQuota", "undb apply -f TENANT.yaml".into()),
+            ("Change spec.limits or spec.defaultQuota", "undb set tenant NAME limits.tables=20".into()),
         ]))
     };
     Ok(Page { title: "Tenants".into(), html, json: json!({"limits": panel.json(listed.json)}) })

@@ -52,7 +52,7 @@ final class Catalog {
         throw new TableExistsException(
             "table \""
                 + table.name()
-                + "\" exists, and was not changed; use the option ifNotExists, or change it with `undb apply`");
+                + "\" exists, and was not changed; use the option ifNotExists, or change it with `undb set`");
       }
       return waitUntilUsable(table, options.readyTimeout)
           .thenAccept(described -> {
