@@ -126,6 +126,8 @@ async fn postgresql_gets_the_same_and_catches_up_after_a_crash() {
     for (parameters, cause) in [
         (format!("{read_only}&target_session_attrs=read-write"), "target_session_attrs=read-write"),
         ("channel_binding=require&sslmode=disable".into(), "channel binding is not supported"),
+        // This address reaches the test's server too, but is not a loopback address.
+        ("host=0.0.0.0".into(), "a URL without sslmode requires"),
         // A role that may read everything but create nothing, in a schema without the tables.
         ("options=-c%20role%3Dpg_read_all_data%20-c%20search_path%3Dpg_toast".into(), "permission denied"),
     ] {
@@ -136,6 +138,22 @@ async fn postgresql_gets_the_same_and_catches_up_after_a_crash() {
     std::fs::write(postgres.password_file(), format!("{PASSWORD}x")).expect("written");
     let denied = database.read().await.expect_err("a wrong password").to_string();
     assert!(denied.contains("authentication failed") && !denied.contains(&PASSWORD[..6]), "{denied}");
+}
+
+#[test]
+fn a_server_on_another_machine_is_verified_unless_the_url_chooses_a_mode() {
+    for (url, is_verified) in [
+        ("postgres://u@db.example/d", true),
+        ("postgres://u@192.0.2.7/d?sslrootcert=/ca.crt", true),
+        ("postgres://u@localhost/d?host=db.example", true),
+        ("postgres://u@db.example/d?sslmode=require", false),
+        ("postgres://u@localhost/d", false),
+        ("postgres://u@127.0.0.1/d", false),
+        ("postgres://u@[::1]:5432/d", false),
+        ("postgres://u@%2Frun%2Fpostgresql/d", false),
+    ] {
+        assert_eq!(Database::at(url, None).expect(url).verifies_by_default(), is_verified, "{url}");
+    }
 }
 
 #[test]

@@ -91,7 +91,7 @@ async fn with_postgres(
 
 async fn set_cold_backup(stage: &Stage, postgres: &Postgres) -> Result<()> {
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": SECRET},
-        "stringData": {"url": postgres.url(), "password": PASSWORD}});
+        "stringData": {"url": postgres.url() + "?sslmode=disable", "password": PASSWORD}});
     stage.kube.apply(&secret).await?;
     let with = json!({"spec": {"metadata": {"coldBackup": {"secretName": SECRET}}}});
     stage.kube.patch("controlplane", CONTROL_PLANE, &with).await?;

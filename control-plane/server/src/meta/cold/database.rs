@@ -89,6 +89,12 @@ impl Database {
         Ok(Self::Postgres { url: url.into(), password_file: password_file.map(Path::to_path_buf) })
     }
 
+    /// Whether its connections use `sslmode=verify-full` only because no other mode was chosen.
+    pub fn verifies_by_default(&self) -> bool {
+        let Self::Postgres { url, .. } = self else { return false };
+        url.parse().is_ok_and(|options| super::postgres::verifies_by_default(&options))
+    }
+
     /// None: it holds no backup.
     pub async fn read(&self) -> Result<Option<Kept>, ColdError> {
         if matches!(self, Self::Sqlite(path) if matches!(path.try_exists(), Ok(false))) {
