@@ -15,7 +15,7 @@ import (
 // awaitGauge waits until a gauge of the site's only store has a value.
 func (s *devSite) awaitGauge(t *testing.T, name string, want int) {
 	t.Helper()
-	address, line := s.printedAddress(t, "http"), regexp.MustCompile(`(?m)^`+name+`\{.*\} (\d+)$`)
+	address, line := s.printedAddress(t, "metrics"), regexp.MustCompile(`(?m)^`+name+`\{.*\} (\d+)$`)
 	eventually(t, func(context.Context) error {
 		response, err := http.Get("http://" + address + "/metrics")
 		check(t, err)

@@ -250,13 +250,13 @@ impl Cluster {
         self.add(&role).await.map(|()| gateway)
     }
 
-    /// Starts `router-NAME` and `proxy-NAME` of a router group, without TLS; says where the two serve.
+    /// Starts `router-NAME` and `proxy-NAME` of a router group, without TLS; returns the addresses of the router, of Redis and of HTTP.
     pub async fn add_group(
         &mut self,
         name: &str,
         tokens: &Tokens,
         change: impl Fn(&mut Role),
-    ) -> Result<(String, String)> {
+    ) -> Result<(String, String, String)> {
         let (meta, access) = (self.addresses.meta.clone(), self.addresses.access.clone());
         let to = Addresses { meta, access, ..Addresses::pick(0)? };
         for mut role in [roles::router(&to, &self.dir.path().join(name))?, roles::proxy(&to)?] {
@@ -266,7 +266,7 @@ impl Cluster {
             change(&mut role);
             self.add(&role).await?;
         }
-        Ok((to.router, to.resp))
+        Ok((to.router, to.resp, to.http))
     }
 
     /// Starts a graph proxy that serves all tables, `graph` first; without TLS.
@@ -275,7 +275,7 @@ impl Cluster {
         self.tokens.iter().for_each(|tokens| tokens.add_to(&mut role, self.dir.path()));
         change(&mut role);
         self.add(&role).await?;
-        Ok(GraphProxy { bolt: role.listen, http: role.admin })
+        Ok(GraphProxy { bolt: role.listen, http: role.http.unwrap_or_default() })
     }
 
     /// Waits until every process is ready; those that were killed are started first.

@@ -20,6 +20,8 @@ pub struct Dev {
     pub bolt: String,
     pub graph_http: String,
     pub console: String,
+    /// The address of /metrics.
+    pub admin: String,
     /// The line with which it reported that it is ready.
     pub ready: String,
     /// Holds the log.
@@ -65,6 +67,7 @@ impl Dev {
             bolt: address("graphs:", "neo4j://"),
             graph_http: address("graphs:", "http://"),
             console: address("console:", "http://"),
+            admin: address("metrics:", "http://"),
             ready,
             scratch,
         })

@@ -14,8 +14,10 @@ pub struct Role {
     pub config: String,
     /// Where it serves.
     pub listen: String,
-    /// HOST:PORT of /readyz.
+    /// HOST:PORT of /readyz and /metrics.
     pub admin: String,
+    /// Where the HTTP clients of a proxy or a graph proxy connect.
+    pub http: Option<String>,
     /// What `undb run ROLE` is given beside its configuration.
     pub flags: Vec<String>,
     /// Commands of the shell that becomes its process, to set limits.
@@ -139,6 +141,7 @@ fn role(role: &'static str, name: String, listen: &str, config: String) -> Resul
         config,
         listen: listen.to_owned(),
         admin,
+        http: None,
         flags,
         limits: Vec::new(),
         program: None,
@@ -193,18 +196,7 @@ pub fn store(to: &Addresses, dir: &Path, number: u64) -> Result<Role> {
 
 pub fn proxy(to: &Addresses) -> Result<Role> {
     let own = format!("resp = {:?}\nhttp = {:?}\nendpoints = [{:?}]\n", to.resp, to.http, to.access);
-    // Its HTTP port answers /readyz too.
-    let (listen, admin) = (to.resp.clone(), to.http.clone());
-    Ok(Role {
-        role: "proxy",
-        name: "proxy".into(),
-        config: own,
-        listen,
-        admin,
-        flags: Vec::new(),
-        limits: Vec::new(),
-        program: None,
-    })
+    Ok(Role { http: Some(to.http.clone()), ..role("proxy", "proxy".into(), &to.resp, own)? })
 }
 
 pub fn graph(to: &Addresses, name: &str) -> Result<Role> {
@@ -213,7 +205,7 @@ pub fn graph(to: &Addresses, name: &str) -> Result<Role> {
         "bolt = {bolt:?}\nhttp = {http:?}\nendpoints = [{:?}]\ntables = [\"graph\", \"*\"]\n",
         to.access
     );
-    Ok(Role { admin: http, flags: Vec::new(), ..role("graph", name.into(), &bolt, own)? })
+    Ok(Role { http: Some(http), ..role("graph", name.into(), &bolt, own)? })
 }
 
 /// A link process for a cluster without tokens and TLS.
@@ -233,8 +225,8 @@ pub fn link(to: &Addresses, dir: &Path, secrets_dir: &Path) -> Result<Role> {
     role("link", "link".into(), &listen, own)
 }
 
-/// Both of its ports speak TLS, so it is asked whether it is ready at a third.
+/// A proxy that requires TLS, also if it is of an earlier release.
 pub fn proxy_with_tls(to: &Addresses) -> Result<Role> {
     let plain = proxy(to)?;
-    role(plain.role, plain.name, &plain.listen, plain.config + "resp_tls = true\n")
+    Ok(Role { config: plain.config + "resp_tls = true\n", ..plain })
 }

@@ -201,9 +201,10 @@ impl From<RuntimeError> for Failure {
             other => other,
         };
         let exit = match &error {
-            RuntimeError::Config { .. } | RuntimeError::Tls { .. } | RuntimeError::Open { .. } => {
-                Exit::Invalid
-            }
+            RuntimeError::Config { .. }
+            | RuntimeError::Tls { .. }
+            | RuntimeError::OneToken { .. }
+            | RuntimeError::NoCertificate { .. } => Exit::Invalid,
             RuntimeError::Address { .. } | RuntimeError::Filter { .. } => Exit::Usage,
             _ => Exit::Local,
         };

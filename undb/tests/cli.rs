@@ -200,34 +200,6 @@ fn a_store_refuses_an_unknown_mode_of_the_fast_path() {
 }
 
 #[test]
-fn dev_refuses_other_machines_without_a_token() {
-    let dir = tempfile::tempdir().expect("temp dir");
-    let ran = undb(&["dev", "--dir", &dir.path().to_string_lossy(), "--api", "0.0.0.0:0"]);
-    assert_eq!(ran.code, 2);
-    assert!(ran.stderr.contains("--token-file"), "{}", ran.stderr);
-}
-
-#[test]
-fn a_role_refuses_other_machines_without_a_token_or_tls() {
-    let dir = tempfile::tempdir().expect("temp dir");
-    let path = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
-    for role in ["meta", "control", "router", "access", "store"] {
-        let own = match role {
-            "meta" => format!("dir = {:?}\n", path("meta")),
-            "store" => format!("dir = {:?}\ncontrol = [\"127.0.0.1:1\"]\n", path("store")),
-            _ => String::new(),
-        };
-        let config = path(&format!("{role}.toml"));
-        std::fs::write(&config, format!("listen = \"0.0.0.0:0\"\n{own}")).expect("write");
-        let ran = undb(&["run", role, "--config", &config]);
-        assert_eq!(ran.code, 6, "{role}: {}", ran.stderr);
-        for part in ["refusing to listen on 0.0.0.0", "token_file", "[tls]", "127.0.0.1"] {
-            assert!(ran.stderr.contains(part), "{role}: {}", ran.stderr);
-        }
-    }
-}
-
-#[test]
 fn a_port_in_use_is_told_by_the_name_of_its_flag() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = taken.local_addr().expect("bound").to_string();

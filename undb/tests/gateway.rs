@@ -12,7 +12,7 @@ use undb_gateway::v1::mutation::Operation;
 use undb_gateway::v1::{self as gw, gateway_client::GatewayClient, span};
 use undb_runtime::{Bearer, Clock, rpc};
 use undb_sdk::gateway_wire::error_in;
-use undb_sdk::{Client, ErrorCode, Options, TableOptions};
+use undb_sdk::{Client, ErrorCode, Options};
 
 const TOKEN: &str = "the-token-of-this-cluster";
 const CARTS: &str = "shop-carts";
@@ -23,6 +23,8 @@ struct Cluster {
     dev: Dev,
     gateway: String,
     token_file: String,
+    /// The token that `undb dev` has generated.
+    admin_token_file: String,
 }
 
 impl Cluster {
@@ -37,14 +39,16 @@ impl Cluster {
             ["127.0.0.1:0"; 3],
             &["--stores", "1", "--grpc", &gateway, "--token-file", &token_file],
         );
-        Self { dev, gateway, token_file }
+        let admin_token_file = dir.join("data/admin-token").display().to_string();
+        Self { dev, gateway, token_file, admin_token_file }
     }
 
     fn run(&self, args: &[&str], input: &str) -> String {
         let mut printed = String::new();
         until(&format!("{args:?} succeeds"), || {
-            let ran =
-                self.dev.run_fed(&[args, &["--token-file", &self.token_file]].concat(), input.as_bytes());
+            let ran = self
+                .dev
+                .run_fed(&[args, &["--token-file", &self.admin_token_file]].concat(), input.as_bytes());
             printed = ran.text();
             ran.code == 0
         });
@@ -484,38 +488,19 @@ async fn a_user_has_its_own_keys_limits_and_loses_its_streams_with_its_rights() 
 }
 
 #[tokio::test]
-async fn the_client_token_purges_a_table_only_if_the_proxy_allows_it() {
+async fn the_client_token_deletes_no_table() {
     let dir = tempfile::tempdir().expect("temp dir");
     let cluster = Cluster::start(dir.path());
-    let connect = async |gateway: &str| {
-        let options = Options::gateway([gateway]).token(Some(TOKEN.into())).timeouts(patient_timeouts());
-        must(Client::connect(options).await)
-    };
-    let client = connect(&cluster.gateway).await;
-    let orders = must(client.create_table("orders", TableOptions::new().replicas(1)).await);
-    must(orders.put("k", "kept").await);
+    let options = Options::gateway([&cluster.gateway]).token(Some(TOKEN.into())).timeouts(patient_timeouts());
+    let client = must(Client::connect(options).await);
+    cluster.run(&["kv", "put", "k", "kept"], "");
 
-    let refused = client.delete_table_now("orders").await.expect_err("a purge");
-    assert_eq!(refused.code(), ErrorCode::PermissionDenied);
-    assert!(refused.to_string().contains("client_token_may_purge"), "{refused}");
-    assert_eq!(must(orders.get("k").await).expect("a record").value, "kept");
-    must(client.delete_table("orders").await);
-    cluster.run(&["undelete", "table", "orders"], "");
-    assert_eq!(cluster.run(&["kv", "get", "--table", "orders", "k"], ""), "kept");
-
-    let any_port = || "127.0.0.1:0".to_owned();
-    let config = undb_proxy::Config {
-        resp: any_port(),
-        http: any_port(),
-        grpc: Some(any_port()),
-        endpoints: vec![cluster.dev.api.clone()],
-        token_file: Some(cluster.token_file.clone().into()),
-        client_token_may_purge: true,
-        tables: vec!["orders".into()],
-        ..Default::default()
-    };
-    let proxy = must(undb_proxy::start(config, Default::default(), crate::harness::store::shutdown()).await);
-    let permissive = connect(proxy.grpc.as_deref().expect("a gateway")).await;
-    must(permissive.delete_table_now("orders").await);
-    assert_eq!(must(permissive.list_tables().await), []);
+    for refused in [client.delete_table_now("default").await, client.delete_table("default").await] {
+        assert_eq!(refused.expect_err("the client token").code(), ErrorCode::PermissionDenied);
+    }
+    let purge =
+        cluster.dev.run(&["delete", "table", "default", "--now", "--token-file", &cluster.token_file]);
+    assert!(purge.code == 4 && purge.stderr.contains("admin-token"), "{}", purge.stderr);
+    assert_eq!(cluster.run(&["kv", "get", "k"], ""), "kept");
+    assert!(cluster.dev.ready.contains("data/admin-token"), "{}", cluster.dev.ready);
 }

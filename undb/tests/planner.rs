@@ -164,7 +164,11 @@ fn the_history_table_is_hidden_and_gives_way_without_a_planner() {
     let dir = tempfile::tempdir().expect("temp dir");
     let dev = Dev::start(&dir.path().join("data"));
     let gauge = "undb_planner_days_until_full{store_cluster=\"default\"} NaN";
-    until("the planner of undb dev", || http_get(&dev.console, "/metrics").contains(gauge));
+    until("the planner of undb dev", || http_get(&dev.admin, "/metrics").contains(gauge));
+    for address in [&dev.console, &dev.http, &dev.graph_http] {
+        assert!(!http_get(address, "/metrics").contains("# TYPE"), "{address} serves metrics");
+        assert!(http_get(address, "/healthz").contains("ok"), "{address}");
+    }
     assert!(dev.run(&["forecast"]).stderr.contains("no usage history"));
 
     let mut roles = Roles::new();

@@ -139,9 +139,10 @@ fn a_user_reaches_only_its_own_channels_and_connections() {
     };
     let (token, policy) = (file("token", "token-of-the-cluster"), file("policy.yaml", POLICY));
     let dev = Dev::start_at(&dir.path().join("data"), ["127.0.0.1:0"; 3], &["--token-file", &token]);
-    let administer = |args: &[&str]| dev.good(&[args, &["--token-file", &token]].concat());
+    let admin_token = dir.path().join("data/admin-token").display().to_string();
+    let administer = |args: &[&str]| dev.good(&[args, &["--token-file", &admin_token]].concat());
     until("the level allows tenants", || {
-        dev.run(&["apply", "-f", &policy, "--token-file", &token]).code == 0
+        dev.run(&["apply", "-f", &policy, "--token-file", &admin_token]).code == 0
     });
     administer(&["access", "add-user", "ann", "--tenant", "shop"]);
     let secret = administer(&["access", "token", "ann", "--ttl", "1d"]);

@@ -15,7 +15,7 @@ use undb_sdk::{ChangeStream, ChangesFrom, Client, ErrorCode, Key, Options, Span,
 async fn await_gauge(dev: &Dev, name: &str, expected: &str) {
     let poll = Poll::new(format!("{name} to be {expected}"));
     loop {
-        let text = http(&dev.http, "GET /metrics", "").await.expect("metrics");
+        let text = http(&dev.admin, "GET /metrics", "").await.expect("metrics");
         match text.lines().find_map(|line| line.strip_prefix(name)?.rsplit(' ').next()) {
             Some(value) if value == expected => return,
             value => poll.pause(format!("{value:?}")).await.expect("in time"),
@@ -95,10 +95,12 @@ async fn a_user_reads_several_tables_in_one_call() {
     let dir = tempfile::tempdir().expect("temp dir");
     let token_file = dir.path().join("token").display().to_string();
     std::fs::write(&token_file, "token-of-admins").expect("written");
+    let client_token_file = dir.path().join("client-token").display().to_string();
+    std::fs::write(&client_token_file, "token-of-clients").expect("written");
     let dev = Dev::start_at(
         &dir.path().join("data"),
         ["127.0.0.1:0"; 3],
-        &["--stores", "1", "--token-file", &token_file],
+        &["--stores", "1", "--token-file", &client_token_file, "--admin-token-file", &token_file],
     );
     let world = World { client: connect(&dev.api, Some("token-of-admins")).await, dev, dir };
     let apply = |kind: &str, name: &str, spec: serde_json::Value| {
@@ -141,7 +143,7 @@ async fn use_up_own_readers(table: &Table) -> Vec<ChangeStream> {
 }
 
 async fn sent_changes(dev: &Dev) -> usize {
-    let page = http(&dev.http, "GET /metrics", "").await.expect("metrics");
+    let page = http(&dev.admin, "GET /metrics", "").await.expect("metrics");
     let count = |line: &str| {
         line.strip_prefix("undb_store_sent_changes_total")?.rsplit(' ').next()?.parse::<usize>().ok()
     };

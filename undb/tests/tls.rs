@@ -1,4 +1,4 @@
-//! A cluster of processes, all roles and three stores, with TLS and a token: it is used through the SDK, the command
+//! A cluster of processes, all roles and three stores, with TLS and tokens: it is used through the SDK, the command
 //! line and Redis over TLS; strangers learn what is missing; a tenant moves to another router group; its certificates change while it runs.
 
 use crate::harness;
@@ -57,13 +57,16 @@ impl Cluster {
         roles.write("ca.crt", &ca.pem());
         identify(&roles, ca);
         roles.write("token", TOKEN);
+        roles.write("admin-token", "token-of-admins");
         let address = |_| undb_runtime::listen::unused_address().expect("a free port");
-        let ports = (0..13).map(address).map(|a| a.port()).collect();
+        let ports = (0..14).map(address).map(|a| a.port()).collect();
         let mut cluster = Self { roles, ports };
         for (name, port) in PROCESSES {
             let role = name.split('-').next().unwrap_or(name);
             cluster.roles.write(&format!("{name}.toml"), &cluster.config(name, role, port));
-            cluster.roles.start(name);
+            let admin = format!("127.0.0.1:{}", cluster.ports[13]);
+            let env = Vec::from_iter((name == "planner").then_some(("UNDB_ADMIN", admin.as_str())));
+            cluster.roles.start_with(name, &env);
         }
         cluster
     }
@@ -81,6 +84,10 @@ impl Cluster {
         let http = format!("127.0.0.1:{}", if name == "proxy" { self.ports[6] } else { 0 });
         let (own, advertise) = (self.file(name), self.at(port));
         let token_file = self.file("token");
+        let admin_token = match role {
+            "proxy" | "graph" => String::new(),
+            _ => format!("admin_token_file = {:?}\n", self.file("admin-token")),
+        };
         let with_token = |fields: String| format!("token_file = {token_file:?}\n{fields}\n");
         let (meta_at, control_at) = (self.at(0), self.at(1));
         let fields = match role {
@@ -96,21 +103,15 @@ impl Cluster {
                 "listen = {listen:?}\nadvertise = {advertise:?}\ncontrol = [{control_at:?}]\ndir = {own:?}\ntoken = {TOKEN:?}\n"
             ),
             "graph" => with_token(format!(
-                "bolt = {listen:?}\nhttp = \"127.0.0.1:0\"\nendpoints = [{:?}]\nclient_tls = true",
+                "bolt = {listen:?}\nhttp = \"127.0.0.1:0\"\nendpoints = [{:?}]",
                 self.at(3)
             )),
-            "planner" => format!(
-                "listen = {listen:?}\nendpoints = [{:?}]\nadmin_token_file = {token_file:?}\nconsole_tls = true\nsample_seconds = 1",
-                self.at(3)
-            ),
-            _ => with_token(format!(
-                "resp = {listen:?}\nhttp = {http:?}\nendpoints = [{:?}]\nresp_tls = true",
-                self.at(3)
-            )),
+            "planner" => format!("listen = {listen:?}\nendpoints = [{:?}]\nsample_seconds = 1", self.at(3)),
+            _ => with_token(format!("resp = {listen:?}\nhttp = {http:?}\nendpoints = [{:?}]", self.at(3))),
         };
         let files = "cert_file = \"${TEST_DIR}/tls.crt\"\nkey_file = \"${TEST_DIR}/tls.key\"\nca_file = \"${TEST_DIR}/ca.crt\"";
         let group = if name.ends_with("-b") { "group = \"b\"\n" } else { "" };
-        format!("{group}{fields}\n[tls]\n{files}\n")
+        format!("{group}{admin_token}{fields}\n[tls]\n{files}\n")
     }
 
     fn options(&self) -> Options {
@@ -131,7 +132,7 @@ impl Cluster {
     }
 
     fn undb(&self, args: &[&str], tls: &[&str]) -> Ran {
-        let (endpoint, token) = (self.at(3), self.file("token"));
+        let (endpoint, token) = (self.at(3), self.file("admin-token"));
         undb(&[args, &["--endpoint", &endpoint, "--token-file", &token, "--timeout", "5"], tls].concat())
     }
 
@@ -207,8 +208,11 @@ async fn six_roles_with_tls_are_used_and_change_their_certificates() {
     a_certificate_is_a_user(&cluster, &old);
     a_tenant_moves_to_a_group_that_answers_and_is_cut_off_by_no_timer(&mut cluster).await;
     let has_sampled = async |c: &Cluster| {
-        let page =
-            c.say(12, b"GET /metrics HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").await?;
+        let health =
+            c.say(12, b"GET /healthz HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").await?;
+        assert!(health.ends_with("ok\n"), "{health}");
+        let admin = format!("127.0.0.1:{}", c.ports[13]);
+        let page = harness::http(&admin, "GET /metrics", "").await.map_err(std::io::Error::other)?;
         if page.contains("days_until_full{") { Ok(()) } else { Err(std::io::Error::other(page)) }
     };
     cluster.until("the planner", has_sampled).await;
@@ -321,7 +325,7 @@ async fn a_tenant_moves_to_a_group_that_answers_and_is_cut_off_by_no_timer(clust
 async fn backed_up_and_restored(cluster: &Cluster) {
     let (ca_file, place, endpoint) = (cluster.file("ca.crt"), cluster.file("backups"), cluster.at(3));
     let good = |args: &[&str]| {
-        let token = cluster.file("token");
+        let token = cluster.file("admin-token");
         let ran =
             undb(&[args, &["--endpoint", &endpoint, "--token-file", &token, "--ca-file", &ca_file]].concat());
         assert_eq!(ran.code, 0, "{args:?}: {}", ran.stderr);
@@ -345,7 +349,7 @@ async fn backed_up_and_restored(cluster: &Cluster) {
 async fn strangers(cluster: &Cluster) {
     let ca_file = cluster.file("ca.crt").into();
     let tls = Tls::open(TlsFiles { ca_file, cert_file: None, key_file: None }).expect("a CA");
-    let bearer = Bearer::new(Some(TOKEN)).expect("visible");
+    let bearer = Bearer::new(Some("token-of-admins")).expect("visible");
     let channel = rpc::auth_channel(&cluster.at(0), Credentials::new(bearer, Some(tls)));
     let mut meta = MetaClient::new(channel.expect("an address"));
     let status = meta.meta_status(undb_proto::v1::Empty {}).await.expect_err("no certificate");

@@ -125,7 +125,7 @@ fn http(address: &str, line: &str, headers: &str, body: &str) -> String {
 
 fn dropped(dev: &Dev, reason: &str) -> u64 {
     let name = format!("undb_trace_spans_dropped_total{{reason=\"{reason}\"}} ");
-    let page = http(&dev.http, "GET /metrics", "", "");
+    let page = http(&dev.admin, "GET /metrics", "", "");
     page.lines()
         .find_map(|line| line.strip_prefix(name.as_str()))
         .map_or(0, |count| count.parse().expect("a count"))
@@ -218,6 +218,7 @@ fn a_stopped_collector_costs_spans_but_no_requests_and_does_not_block_shutdown()
 #[test]
 fn a_malformed_variable_stops_the_start_with_a_clear_error() {
     let dir = tempfile::tempdir().expect("temp dir");
+    std::fs::write(dir.path().join("proxy.toml"), "").expect("written");
     let mut program = command();
     program.args(["run", "proxy", "--config"]).arg(dir.path().join("proxy.toml"));
     let output =

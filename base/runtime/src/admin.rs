@@ -157,7 +157,7 @@ pub fn router_with(readiness: Readiness, pages: Pages) -> Router {
     router(readiness).fallback(get(page))
 }
 
-/// The three endpoints, to be served alone or merged into another router.
+/// The three endpoints of an admin port.
 pub fn router(readiness: Readiness) -> Router {
     let metrics = install_metrics();
     let metrics = Page::new(TEXT, METRICS_FRESH_FOR, move || {
@@ -165,11 +165,13 @@ pub fn router(readiness: Readiness) -> Router {
         crate::process::render(&mut page);
         (StatusCode::OK, page)
     });
+    probes(readiness).route("/metrics", get(move || metrics.answer()))
+}
+
+/// Returns /healthz and /readyz, for a port that clients reach. Metrics name tables and tenants, so they are left out.
+pub fn probes(readiness: Readiness) -> Router {
     let ready = Page::new(TEXT, PAGE_FRESH_FOR, move || readiness.page());
-    Router::new()
-        .route("/metrics", get(move || metrics.answer()))
-        .route("/healthz", get(|| async { "ok\n" }))
-        .route("/readyz", get(move || ready.answer()))
+    Router::new().route("/healthz", get(|| async { "ok\n" })).route("/readyz", get(move || ready.answer()))
 }
 
 /// Serves HTTP until the end begins; calls under way have a moment more. Where only this machine reaches it,

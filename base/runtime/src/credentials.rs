@@ -6,13 +6,12 @@
 //! | Admin | no | opens it | if there is no token |
 //! | Meta, Control, Store, RaftTransport | no | opens it | also needed |
 //!
-//! Where there is only one token, it opens everything.
+//! A role has both tokens or neither.
 
 use crate::listen::{Peer, Standing};
 use crate::token::sent;
-use crate::{Bearer, RuntimeError, Tls, TokenCheck, Tokens, Unlogged};
+use crate::{Bearer, Concern, Concerns, RuntimeError, Tls, TokenCheck, Tokens, Unlogged};
 use std::path::Path;
-use std::sync::Once;
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
 
@@ -43,7 +42,7 @@ impl From<Bearer> for Credentials {
 pub struct RoleTokens {
     /// Opens tables.
     pub client: Option<Tokens>,
-    /// Opens everything. Without one of its own the client's does, as before there were two.
+    /// Opens everything.
     pub admin: Option<Tokens>,
 }
 
@@ -52,6 +51,28 @@ impl RoleTokens {
     pub fn open(client: Option<&Path>, admin: Option<&Path>) -> Result<Self, RuntimeError> {
         let open = |file: Option<&Path>| file.map(Tokens::open).transpose();
         Ok(Self { client: open(client)?, admin: open(admin)? })
+    }
+
+    /// Refuses tokens with which applications would be administrators.
+    ///
+    /// The administrators' file may also hold the client token, because a cluster that has one token needs that overlap to get
+    /// its second without a failed request.
+    pub fn validate(&self) -> Result<(), RuntimeError> {
+        let problem = match (&self.client, &self.admin) {
+            (Some(_), None) => "admin_token_file is not set",
+            (None, Some(_)) => "token_file is not set",
+            (Some(client), Some(admin)) if admin.is_subset_of(client) => {
+                "admin_token_file holds only the client token"
+            }
+            _ => return Ok(()),
+        };
+        Err(RuntimeError::OneToken { problem })
+    }
+
+    /// Returns a warning while the administrators' file accepts a client token.
+    pub fn overlap(&self) -> Option<Concern> {
+        let overlaps = self.client.as_ref()?.overlaps(self.admin.as_ref()?);
+        overlaps.then(|| Concern::warning("shared token", SHARED_TOKEN))
     }
 
     /// What this role shows to others: they ask for the administrator's token.
@@ -69,25 +90,19 @@ pub struct Checks {
     pub admin: CallCheck,
     /// What only the cluster's own processes call: the same, and with TLS a certificate of its CA.
     pub internal: CallCheck,
-    is_open: bool,
 }
 
 impl Checks {
     /// For a listener with `tls`, if any.
-    pub fn new(tokens: &RoleTokens, tls: Option<&Tls>) -> Self {
+    pub fn new(tokens: &RoleTokens, tls: Option<&Tls>) -> Result<Self, RuntimeError> {
+        tokens.validate()?;
         // A metric that is never counted is not shown.
         metrics::counter!(TOKENS_REFUSED).increment(0);
+        let watched = tokens.clone();
+        Concerns::of_process().watch(move || Vec::from_iter(watched.overlap()));
         let RoleTokens { client, admin } = tokens.clone();
-        if client.is_some() && admin.is_none() {
-            // Once, not for each part of a process.
-            static WARNED: Once = Once::new();
-            WARNED.call_once(|| {
-                tracing::warn!(ONE_TOKEN);
-                crate::Concerns::warn_until_restart("one token", ONE_TOKEN);
-            });
-        }
-        let clients = TokenCheck::any(client.clone().into_iter().chain(admin.clone()));
-        let admins = TokenCheck::any(admin.or(client));
+        let clients = TokenCheck::any(client.into_iter().chain(admin.clone()));
+        let admins = TokenCheck::any(admin);
         // Where no token says who calls, a certificate must.
         let instead = tls.is_some() && !clients.is_on();
         let check = |tokens: &TokenCheck, needs_certificate, standing| CallCheck {
@@ -96,22 +111,11 @@ impl Checks {
             needs_certificate,
             standing,
         };
-        Self {
+        Ok(Self {
             client: check(&clients, instead, Standing::Client),
             admin: check(&admins, instead, Standing::Client),
             internal: check(&admins, tls.is_some(), Standing::Peer),
-            is_open: tls.is_none() && !clients.is_on(),
-        }
-    }
-
-    /// Refuses an address that others reach where nothing is asked of them. `what` names the setting.
-    pub fn refuse_open(&self, listener: &tokio::net::TcpListener, what: &str) -> Result<(), RuntimeError> {
-        match listener.local_addr() {
-            Ok(address) if self.is_open && !address.ip().is_loopback() => {
-                Err(RuntimeError::Open { what: what.into(), address })
-            }
-            _ => Ok(()),
-        }
+        })
     }
 }
 
@@ -175,11 +179,11 @@ fn count_guess(peer: Option<&Peer>) {
 }
 
 const TOKENS_REFUSED: &str = "undb_rpc_tokens_refused_total";
-const ONE_TOKEN: &str = "the client token can also delete tables and remove stores; configure an \
-                         administrators' token file to separate the two roles";
+const SHARED_TOKEN: &str = "accepts the client token from administrators too, so applications can delete \
+                            tables; remove that token from admin_token_file";
 const FOR_ADMINISTRATORS: &str = "the client token gives access to tables only; for this call, pass the \
-                                  administrators' token (the servers' admin_token_file) with --token-file \
-                                  FILE or UNDB_TOKEN";
+                                  administrators' token (the servers' admin_token_file, or DIR/admin-token of \
+                                  `undb dev`) with --token-file FILE or UNDB_TOKEN";
 const GUESSING: &str = "too many invalid tokens were sent on this connection; reconnect with a valid token";
 const NEEDS_CERTIFICATE: &str = "this service requires a client certificate signed by the cluster's CA; \
                                  set cert_file and key_file in the caller's [tls] section (undb: \
@@ -202,7 +206,7 @@ mod tests {
 
     #[test]
     fn the_clients_token_opens_tables_and_nothing_else() {
-        let checks = Checks::new(&tokens("for-clients", "for-admins"), None);
+        let checks = Checks::new(&tokens("for-clients", "for-admins"), None).expect("two tokens");
         assert_eq!(call(&checks.client, Some("for-clients"), false), Ok(()));
         for check in [&checks.admin, &checks.internal] {
             assert_eq!(call(check, Some("for-clients"), true), Err(Code::PermissionDenied));
@@ -216,7 +220,7 @@ mod tests {
 
     #[test]
     fn who_keeps_guessing_is_not_listened_to_any_more() {
-        let mut check = Checks::new(&tokens("for-clients", "for-admins"), None).admin;
+        let mut check = Checks::new(&tokens("for-clients", "for-admins"), None).expect("two tokens").admin;
         let peer = Peer::for_test(([127, 0, 0, 1], 1).into(), false);
         let mut call = |token: &str| {
             let mut request =
@@ -233,34 +237,27 @@ mod tests {
     }
 
     #[test]
-    fn one_token_opens_everything_whichever_it_is() {
-        for one in [tokens("the-only-one", ""), tokens("", "the-only-one")] {
-            let checks = Checks::new(&one, None);
-            for check in [&checks.client, &checks.admin, &checks.internal] {
-                assert_eq!(call(check, Some("the-only-one"), false), Ok(()));
-                assert_eq!(call(check, None, false), Err(Code::Unauthenticated));
-            }
+    fn one_token_is_refused_and_an_overlap_is_a_warning_until_it_ends() {
+        for (client, admin) in [("only-one", ""), ("", "only-one"), ("only-one", "only-one")] {
+            let refused = Checks::new(&tokens(client, admin), None);
+            assert!(matches!(refused, Err(RuntimeError::OneToken { .. })), "{client}, {admin}");
         }
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        std::fs::write(&file, "for-clients\nfor-admins\n").expect("written");
+        let admin = Tokens::open(file.path()).expect("two lines");
+        let both = RoleTokens { client: Tokens::fixed("for-clients"), admin: Some(admin.clone()) };
+        assert!(both.validate().is_ok() && both.overlap().is_some());
+        std::fs::write(&file, "for-admins\n").expect("written");
+        admin.reload().expect("one line");
+        assert_eq!(both.overlap(), None);
     }
 
     #[test]
     fn only_a_peer_with_a_certificate_passes_where_one_is_needed() {
-        let open = Checks::new(&RoleTokens::default(), None);
+        let open = Checks::new(&RoleTokens::default(), None).expect("no tokens");
         assert_eq!(call(&open.internal, None, false), Ok(()));
         let check = CallCheck { needs_certificate: true, ..open.internal };
         assert_eq!(call(&check, None, true), Ok(()));
         assert_eq!(call(&check, None, false), Err(Code::Unauthenticated));
-    }
-
-    #[tokio::test]
-    async fn nobody_listens_to_the_world_without_asking_who_calls() {
-        let all = crate::rpc::bind("0.0.0.0:0", "listen").await.expect("a free port");
-        let here = crate::rpc::bind("127.0.0.1:0", "listen").await.expect("a free port");
-        let open = Checks::new(&RoleTokens::default(), None);
-        let refused = open.refuse_open(&all, "listen").expect_err("open to everybody").to_string();
-        assert!(refused.contains("token_file") && refused.contains("127.0.0.1"), "{refused}");
-        assert!(open.refuse_open(&here, "listen").is_ok());
-        let guarded = Checks::new(&tokens("for-clients", ""), None);
-        assert!(guarded.refuse_open(&all, "listen").is_ok());
     }
 }

@@ -20,13 +20,15 @@ pub enum RuntimeError {
     /// The address to listen on is not one.
     #[error("cannot listen on {address}: {source}; {what} must be HOST:PORT of an interface of this machine")]
     Bind { what: String, address: String, source: std::io::Error },
-    /// Anybody could come in from outside.
+    /// A role has one token instead of two.
     #[error(
-        "refusing to listen on {address} ({what}) without authentication: anybody who can reach it could \
-         read, change and delete all data; set token_file and admin_token_file, or [tls], or listen on \
-         127.0.0.1"
+        "{problem}, so applications would have the administrators' rights; give token_file and \
+         admin_token_file different tokens (docs/operate/tls-and-tokens.md)"
     )]
-    Open { what: String, address: std::net::SocketAddr },
+    OneToken { problem: &'static str },
+    /// A TLS setting is on, but the role has no certificate.
+    #[error("{setting} needs a certificate: add [tls] with cert_file, key_file and ca_file")]
+    NoCertificate { setting: &'static str },
     /// An address to connect to that is not one.
     #[error("`{address}` is not an address: {reason}; write HOST:PORT, for example 127.0.0.1:7380")]
     Address { address: String, reason: String },

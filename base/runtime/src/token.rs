@@ -8,7 +8,7 @@
 //! ```
 //! To replace a token without a restart: put the new one on a second line of every file, then make it the first
 //! line (the one that is shown), then remove the old one. A cluster that has one token gets the second likewise:
-//! it begins with an administrators' file that holds the clients' token.
+//! it begins with an administrators' file that holds the client token, followed by the new one.
 
 use crate::RuntimeError;
 use crate::watch::{self, Watch};
@@ -96,6 +96,16 @@ impl Tokens {
 
     fn now(&self) -> Arc<Vec<String>> {
         self.0.now.lock().clone()
+    }
+
+    /// Whether `other` accepts each of these tokens.
+    pub(crate) fn is_subset_of(&self, other: &Self) -> bool {
+        self.now().iter().all(|token| other.has(token))
+    }
+
+    /// Whether `other` accepts any of these tokens.
+    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+        self.now().iter().any(|token| other.has(token))
     }
 
     fn has(&self, token: &str) -> bool {

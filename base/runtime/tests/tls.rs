@@ -111,7 +111,7 @@ impl Server {
     async fn start(tls: Option<Tls>) -> Self {
         let listener = rpc::bind("127.0.0.1:0", "test").await.expect("a free port");
         let port = listener.local_addr().expect("bound").port();
-        let check = Checks::new(&RoleTokens::default(), tls.as_ref()).internal;
+        let check = Checks::new(&RoleTokens::default(), tls.as_ref()).expect("no tokens").internal;
         let routes = Routes::new(Yes::<false>).add_service(InterceptedService::new(Yes::<true>, check));
         let shutdown = Shutdown::new(Duration::from_secs(1));
         tokio::spawn(rpc::serve_over(listener, tls, routes, shutdown.clone()));

@@ -19,7 +19,7 @@ pub struct Config {
     pub listen: String,
     pub endpoints: Vec<String>,
     pub admin_token_file: Option<PathBuf>,
-    pub console_tls: bool,
+    pub console_tls: Option<bool>,
     pub history_table: String,
     pub sample_seconds: u32,
     pub save_seconds: u32,
@@ -36,7 +36,7 @@ impl Default for Config {
             listen: "127.0.0.1:7383".into(),
             endpoints: vec!["127.0.0.1:7380".into()],
             admin_token_file: None,
-            console_tls: false,
+            console_tls: None,
             history_table: HISTORY_TABLE_DEFAULT.into(),
             sample_seconds: 60,
             save_seconds: SAVE_SECONDS_MAX,
@@ -49,14 +49,10 @@ impl Default for Config {
 }
 
 impl Config {
-    pub(crate) fn validate(&self) -> Result<(), String> {
+    /// Refuses a setting with which the planner cannot run.
+    pub fn validate(&self) -> Result<(), String> {
         if self.endpoints.is_empty() {
             return Err("endpoints is empty; give HOST:PORT of at least one access server".into());
-        }
-        if self.console_tls && self.tls.is_none() {
-            return Err(
-                "console_tls needs a certificate: add [tls] with cert_file, key_file and ca_file".into()
-            );
         }
         for (name, seconds, max) in [
             ("sample_seconds", self.sample_seconds, SAMPLE_SECONDS_MAX),
@@ -84,7 +80,6 @@ mod tests {
         assert_eq!(Config::default().validate(), Ok(()));
         for (setting, config) in [
             ("endpoints", Config { endpoints: Vec::new(), ..Config::default() }),
-            ("console_tls", Config { console_tls: true, ..Config::default() }),
             ("sample_seconds", Config { sample_seconds: 0, ..Config::default() }),
             ("save_seconds", Config { save_seconds: 301, ..Config::default() }),
             ("plan_seconds", Config { plan_seconds: 0, ..Config::default() }),

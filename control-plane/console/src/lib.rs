@@ -63,12 +63,7 @@ pub fn start(
         let listener = rpc::bind(&config.listen, "the console").await?;
         let address = listener.local_addr().map_err(|error| RuntimeError::Serve(error.to_string()))?;
         let requires_login = config.admin_token_file.is_some();
-        if !requires_login && !address.ip().is_loopback() {
-            return Err(StartError::Config(format!(
-                "refusing to listen on {address} without a token: set admin_token_file, or listen on 127.0.0.1"
-            )));
-        }
-        let tls = config.tls.as_ref().filter(|_| config.console_tls).map(Tls::open_server).transpose()?;
+        let tls = Tls::open_for_clients(config.tls.as_ref(), "console_tls", config.console_tls)?;
 
         let anonymous = Options::new(config.endpoints.clone()).tls(config.tls.clone().map(TlsOptions::Files));
         let mut own = anonymous.clone();
@@ -79,7 +74,7 @@ pub fn start(
         let usage = usage::start(&config, own, admin.clone(), &tasks);
         plans::start(&config, admin, usage.clone(), &tasks);
 
-        let probes = admin::router(readiness.clone());
+        let probes = admin::probes(readiness.clone());
         let probes = if requires_login { probes } else { listen::http::for_this_machine_only(probes) };
         let router = pages(anonymous, requires_login, tls.is_some(), usage.clone()).merge(probes);
         let listener = Listener::new(listener, tls, Speaks::Http);

@@ -23,7 +23,7 @@ pub struct Config {
     pub dir: PathBuf,
     /// A file with the token that every call must carry; absent: no token.
     pub token_file: Option<PathBuf>,
-    /// The same for what administrators call; absent: the clients' token opens that too.
+    /// The same for what administrators call. It is required with `token_file`.
     pub admin_token_file: Option<PathBuf>,
     /// As in the configuration of a metadata member.
     pub cold_backup_url: Option<String>,

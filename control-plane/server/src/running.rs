@@ -73,8 +73,7 @@ impl Bound {
             source,
         })?;
         let tls = tls.as_ref().map(Tls::open_server).transpose()?;
-        let checks = Checks::new(&tokens, tls.as_ref());
-        checks.refuse_open(&listener, "listen")?;
+        let checks = Checks::new(&tokens, tls.as_ref())?;
         let shell = Shell {
             tasks: Tasks::new(shutdown),
             readiness: Readiness::default(),

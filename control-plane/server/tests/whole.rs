@@ -439,9 +439,12 @@ async fn a_subscriber_gets_a_snapshot_then_what_changes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_the_token_nothing_is_answered() {
     let dir = tempfile::tempdir().expect("a directory");
-    let token = dir.path().join("token");
-    std::fs::write(&token, "correct-horse-battery").expect("writable");
-    let config = undb_server::embedded::Config { token_file: Some(token), ..support::config(dir.path()) };
+    let [token_file, admin_token_file] = ["correct-horse-battery", "token-of-admins"].map(|token| {
+        std::fs::write(dir.path().join(token), token).expect("writable");
+        Some(dir.path().join(token))
+    });
+    let config =
+        undb_server::embedded::Config { token_file, admin_token_file, ..support::config(dir.path()) };
     let running = undb_server::embedded::start(config, support::shutdown()).await.expect("starts");
     let refused = admin(&running).status(v1::Empty {}).await.expect_err("no token");
     assert_eq!(refused.code(), tonic::Code::Unauthenticated);

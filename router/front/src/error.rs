@@ -23,12 +23,6 @@ pub enum StartError {
     /// The cluster refuses us.
     #[error(transparent)]
     Cluster(#[from] undb_sdk::Error),
-    /// Anybody could come in from outside.
-    #[error("refusing to listen on {0} without a token: set token_file, or listen on 127.0.0.1")]
-    Open(String),
-    /// TLS without certificates, by the setting of this name.
-    #[error("{0} needs a certificate: add [tls] with cert_file, key_file and ca_file")]
-    NoCertificate(&'static str),
     /// Told to end before the cluster was found.
     #[error("shut down before the cluster was reached")]
     Ended,

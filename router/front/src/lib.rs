@@ -15,8 +15,7 @@ pub use sites::OtherSite;
 pub use users::{User, Users, is_of_user};
 
 use std::time::Duration;
-use tokio::net::TcpListener;
-use undb_runtime::{Shutdown, TokenCheck};
+use undb_runtime::Shutdown;
 use undb_sdk::{Client, Options};
 
 const CONNECT_AGAIN: Duration = Duration::from_millis(500);
@@ -36,14 +35,4 @@ pub async fn connect(options: Options, shutdown: &Shutdown) -> Result<Client, St
             () = shutdown.begun() => return Err(StartError::Ended),
         }
     }
-}
-
-/// Without a token a proxy listens on this machine only.
-pub fn refuse_open(token: &TokenCheck, listeners: &[&TcpListener]) -> Result<(), StartError> {
-    for address in listeners.iter().map(|listener| listener.local_addr().ok()) {
-        if !token.is_on() && !address.is_some_and(|address| address.ip().is_loopback()) {
-            return Err(StartError::Open(address.map(|address| address.to_string()).unwrap_or_default()));
-        }
-    }
-    Ok(())
 }

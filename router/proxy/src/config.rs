@@ -10,7 +10,7 @@ use undb_sdk::TlsFiles;
 pub struct Config {
     /// Where Redis clients connect, HOST:PORT.
     pub resp: String,
-    /// Where HTTP clients connect, HOST:PORT; /metrics, /healthz and /readyz are here too.
+    /// Where HTTP clients connect, HOST:PORT; /healthz and /readyz are here too.
     pub http: String,
     /// Where gRPC clients connect, HOST:PORT. Without it, the gateway is off.
     pub grpc: Option<String>,
@@ -21,13 +21,11 @@ pub struct Config {
     /// File with the token that the cluster asks for, and that clients must give with AUTH or as a bearer
     /// token. None: everybody may come in, so only listen on loopback.
     pub token_file: Option<PathBuf>,
-    /// Lets gateway clients that have the token of `token_file` delete a table immediately and permanently.
-    pub client_token_may_purge: bool,
     /// Certificates for what it dials; absent: it speaks plain to the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsFiles>,
-    /// Redis, HTTP and gRPC clients speak TLS too, with the certificate of `tls`.
-    pub resp_tls: bool,
+    /// Whether Redis, HTTP and gRPC clients must use TLS. Unset: they must if `tls` has a certificate.
+    pub resp_tls: Option<bool>,
     /// The tables that are served, by their SELECT number: the first is database 0. A name works with SELECT
     /// too. "*" adds every other table, by its name only.
     pub tables: Vec<String>,
@@ -76,9 +74,8 @@ impl Default for Config {
             endpoints: vec!["127.0.0.1:7380".into()],
             group: "default".into(),
             token_file: None,
-            client_token_may_purge: false,
             tls: None,
-            resp_tls: false,
+            resp_tls: None,
             tables: vec!["default".into()],
             connections_max: 10_000,
             require_atomic_multi_key: false,

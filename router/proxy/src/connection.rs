@@ -68,8 +68,7 @@ const HALF_COMMANDS: &str = "undb_proxy_half_commands_total";
 
 /// First byte of a client that tries TLS; no command begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;
-const NO_TLS: &str =
-    "ERR this port does not use TLS: connect with redis://, or set resp_tls in the proxy's configuration";
+const NO_TLS: &str = "ERR this port does not use TLS: connect with redis://, or give the proxy a certificate and set resp_tls = true";
 
 /// A connection's two ways.
 pub trait Stream: AsyncRead + AsyncWrite + Send + 'static {}

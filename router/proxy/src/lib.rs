@@ -105,9 +105,8 @@ pub fn start(
         let address =
             |listener: &TcpListener| listener.local_addr().map(|a| a.to_string()).unwrap_or_default();
         let (resp_address, http_address) = (address(&resp), address(&http));
-        let tls = serving_tls(&config)?;
+        let tls = Tls::open_for_clients(config.tls.as_ref(), "resp_tls", config.resp_tls)?;
         let check = TokenCheck::any(tokens);
-        undb_front::refuse_open(&check, &[&resp, &http].into_iter().chain(&grpc).collect::<Vec<_>>())?;
         let grpc_address = grpc.as_ref().map(address);
 
         let mut options = Options::new(config.endpoints.clone());
@@ -140,7 +139,7 @@ pub fn start(
             tasks.spawn_until_end("proxy zone", zone::read_when_written(file, late_zone));
         }
         tasks.spawn("proxy collector", shared.collector.clone().run(shutdown.clone()));
-        let router = http::router(shared.clone(), admin::router(readiness.clone()));
+        let router = http::router(shared.clone(), admin::probes(readiness.clone()));
         if let Some(grpc) = grpc {
             let access = gateway::AccessService::new(&config);
             tasks.spawn_critical(
@@ -158,15 +157,6 @@ pub fn start(
             readiness,
         ))
     })
-}
-
-/// What clients of the proxy are shown; none: they speak plain.
-fn serving_tls(config: &Config) -> Result<Option<Tls>, StartError> {
-    match (&config.tls, config.resp_tls) {
-        (_, false) => Ok(None),
-        (Some(files), true) => Ok(Some(Tls::open_server(files)?)),
-        (None, true) => Err(StartError::NoCertificate("resp_tls")),
-    }
 }
 
 fn opener(client: Client) -> server::Opener {

@@ -306,7 +306,7 @@ fn a_tenants_admin_stays_within_its_limits_and_a_default_quota_is_enforced() {
             && line.ends_with(" 3")
     };
     until("the use is a metric", || {
-        crate::planner::http_get(&dev.http, "/metrics").lines().any(is_use_of_tables)
+        crate::planner::http_get(&dev.admin, "/metrics").lines().any(is_use_of_tables)
     });
 }
 

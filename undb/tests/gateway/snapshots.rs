@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tonic::Code;
 use undb_gateway::v1 as gw;
 use undb_runtime::{Bearer, rpc};
-use undb_sdk::{ChangesFrom, Client, ErrorCode, Options, ScanOptions, Span, Table, TableOptions};
+use undb_sdk::{ChangesFrom, Client, ErrorCode, Options, ScanOptions, Span, Table};
 
 const ORDERS: &str = "orders";
 
@@ -208,16 +208,18 @@ async fn a_token_reads_one_moment_through_any_proxy_and_grants_no_rights() {
     let dir = tempfile::tempdir().expect("temp dir");
     let cluster = Cluster::start(dir.path());
     cluster.apply("Table", CARTS, "{partitioning: {type: range, splitKeys: [b]}, replication: {factor: 1}}");
+    cluster.apply("Table", ORDERS, "{replication: {factor: 1}}");
     cluster.apply("Tenant", "shop", "{tables: [shop-*]}");
     cluster.apply("AccessPolicy", "ann", "{tenant: shop, subjects: [{user: ann}], rules: [{tables: [shop-carts], prefixes: [ann/], role: read}]}");
     cluster.run(&["access", "add-user", "ann", "--tenant", "shop"], "");
     let ann = cluster.run(&["access", "token", "ann"], "");
     let options = Options::gateway([&cluster.gateway]).token(Some(TOKEN.into())).timeouts(patient_timeouts());
     let client = must(Client::connect(options).await);
-    let orders = must(client.create_table(ORDERS, TableOptions::new().replicas(1)).await);
-    let carts =
-        eventually("the table opens", async || client.table(CARTS).await.map_err(|error| error.to_string()))
-            .await;
+    let open = async |name: &str| {
+        eventually("the table opens", async || client.table(name).await.map_err(|error| error.to_string()))
+            .await
+    };
+    let (orders, carts) = (open(ORDERS).await, open(CARTS).await);
     let set_paged = |end: &str| {
         let flags = ["resp", "--proxy", &cluster.dev.resp, "--token-file", &cluster.token_file];
         let command = [&flags[..], &["setrange", "paged", "40000", end]].concat();

@@ -60,14 +60,14 @@ fn huge_queries_end_by_budget_reset_or_hanging_up_and_the_proxy_goes_on() {
     make_table("doors-huge");
     // Time for a day, so that only a RESET ends a query; and little memory.
     let mut roles = Roles::new();
-    let [bolt_at, http] =
-        [(); 2].map(|()| undb_runtime::listen::unused_address().expect("a port").to_string());
+    let [bolt_at, http, admin] =
+        [(); 3].map(|()| undb_runtime::listen::unused_address().expect("a port").to_string());
     let head = format!("bolt = {bolt_at:?}\nhttp = {http:?}\nendpoints = [{:?}]\n", world::dev().api);
     roles.write(
         "graph.toml",
         &(head + "tables = [\"doors-huge\"]\nmemory_bytes = 33554432\n[budget]\ntime_ms = 86400000\n"),
     );
-    roles.start("graph");
+    roles.start_with("graph", &[("UNDB_ADMIN", &admin)]);
     until("it listens", || std::net::TcpStream::connect(&bolt_at).is_ok());
     let connect = || Bolt::log_in(&bolt_at, "", "", "").expect("it is open");
     let mut bolt = connect();
@@ -100,11 +100,11 @@ fn huge_queries_end_by_budget_reset_or_hanging_up_and_the_proxy_goes_on() {
         client.send(ClientMessage::pull_all());
     }
     let running = |count| format!("undb_graph_queries_running {count}\n");
-    until("both run", || client::metrics(&http).contains(&running(2)));
+    until("both run", || client::metrics(&admin).contains(&running(2)));
     drop(gone);
     bolt.send(ClientMessage::Reset);
     assert_eq!([(); 3].map(|()| bolt.answer().err()), [Some("IGNORED".into()), Some("IGNORED".into()), None]);
-    until("both have ended", || client::metrics(&http).contains(&running(0)));
+    until("both have ended", || client::metrics(&admin).contains(&running(0)));
 
     // Results that nobody fetches fill the room, and no more.
     bolt.begin();

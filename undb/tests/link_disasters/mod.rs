@@ -47,7 +47,8 @@ impl TestSite {
             TempDev::start_with(&["--stores", "1", "--graph-http", &graph_http, "--link", &link_address])
                 .await?;
         let (site, http) = (Site::new("east", &dev.api, &dev.resp, dir)?, dev.http.clone());
-        Ok((dev, Self { site, link_metrics: http.clone(), http, graph_http, link_address }))
+        let link_metrics = dev.admin.clone();
+        Ok((dev, Self { site, link_metrics, http, graph_http, link_address }))
     }
 
     /// West has a process for each role, so that its link process can be configured.

@@ -266,6 +266,7 @@ fn a_holder_that_cannot_call_any_store_lets_another_process_take_the_control_lea
         config: std::fs::read_to_string(cluster.roles.file("store.toml")).expect("its configuration"),
         listen: cluster.addresses["store"].clone(),
         admin: String::new(),
+        http: None,
         flags: Vec::new(),
         limits: Vec::new(),
         program: None,

@@ -18,19 +18,35 @@ const IGNORE: &str = "ignore";
 /// (`#[serde(deny_unknown_fields)]`); each server's does.
 pub fn load<T: DeserializeOwned>(path: impl AsRef<Path>) -> Result<T, RuntimeError> {
     let path = path.as_ref();
+    if !std::env::var("UNDB_UNKNOWN_SETTINGS").is_ok_and(|value| value == IGNORE) {
+        return parse(&read(path)?, path);
+    }
+    load_known(path, |setting, _line| {
+        tracing::warn!(setting, "ignoring a setting that this version does not recognize");
+        let message = "ignores a setting that its version does not recognize; its log names the setting";
+        crate::Concerns::warn_until_restart("unknown setting", message);
+    })
+}
+
+/// Reads a configuration file without the settings that this build does not know. `unknown` gets the name and the line of each.
+pub fn load_known<T: DeserializeOwned>(
+    path: &Path,
+    unknown: impl FnMut(&str, usize),
+) -> Result<T, RuntimeError> {
+    parse_known(read(path)?, path, unknown)
+}
+
+/// Returns the text of a file, with its environment variables expanded.
+fn read(path: &Path) -> Result<String, RuntimeError> {
     let text = std::fs::read_to_string(path).map_err(|source| RuntimeError::Read {
         what: "the configuration",
         path: path.into(),
         source,
     })?;
-    let text = expand::expand(&text, |name| std::env::var(name).ok()).map_err(|refused| {
+    expand::expand(&text, |name| std::env::var(name).ok()).map_err(|refused| {
         let (line, column) = line_and_column(&text, refused.offset);
         RuntimeError::Config { path: path.into(), line, column, message: refused.message }
-    })?;
-    match std::env::var("UNDB_UNKNOWN_SETTINGS") {
-        Ok(value) if value == IGNORE => parse_known(text, path),
-        _ => parse(&text, path),
-    }
+    })
 }
 
 /// Serde gives this error no kind, so only its text identifies it.
@@ -39,18 +55,19 @@ fn is_unknown_field(error: &toml::de::Error) -> bool {
 }
 
 /// Without what this build does not know. Each round takes one setting out, so it ends.
-fn parse_known<T: DeserializeOwned>(mut text: String, path: &Path) -> Result<T, RuntimeError> {
+fn parse_known<T: DeserializeOwned>(
+    mut text: String,
+    path: &Path,
+    mut unknown: impl FnMut(&str, usize),
+) -> Result<T, RuntimeError> {
     loop {
         let Err(error) = toml::from_str::<T>(&text) else { break };
-        let unknown = error.span().filter(|_| is_unknown_field(&error));
-        let Some(unknown) = unknown.and_then(|span| setting_at(&text, span.start)) else { break };
-        tracing::warn!(
-            setting = text[unknown.clone()].lines().next(),
-            "ignoring a setting that this version does not recognize"
-        );
-        let message = "ignores a setting that its version does not recognize; its log names the setting";
-        crate::Concerns::warn_until_restart("unknown setting", message);
-        text.replace_range(unknown, "");
+        let Some(name) = error.span().filter(|_| is_unknown_field(&error)) else { break };
+        let Some(setting) = setting_at(&text, name.start) else { break };
+        unknown(&text[name.clone()], line_and_column(&text, name.start).0);
+        // The line breaks stay, so that later settings keep their line numbers.
+        let blank: String = text[setting.clone()].matches('\n').collect();
+        text.replace_range(setting, &blank);
     }
     parse(&text, path)
 }
@@ -119,11 +136,17 @@ mod tests {
         let text = "newer = [1, 2]\nlisten = \"a:1\"\n\n[log]\nlisten = \"b:1\"\nfuture = true\n\n[admission]\n\
                     bytes = 7\n\n[admission.more]\nx = 1\n";
         assert!(parse::<Nested>(text, "x.toml").is_err(), "a person's slip is an error");
-        let known = parse_known::<Nested>(text.into(), Path::new("x.toml")).expect("the rest fits");
+        let mut unknown = Vec::new();
+        let note = |name: &str, line| unknown.push(format!("{line} {name}"));
+        let known = parse_known::<Nested>(text.into(), Path::new("x.toml"), note).expect("the rest fits");
+        assert!(["1 newer", "6 future"].iter().all(|it| unknown.contains(&it.to_string())), "{unknown:?}");
         let log = Sample { listen: "b:1".into(), stores: 0 };
         assert_eq!(known, Nested { listen: "a:1".into(), log });
         let wrong = "listen = 5\nnewer = 1\n";
-        assert!(parse_known::<Sample>(wrong.into(), Path::new("x.toml")).is_err(), "a wrong value stays one");
+        assert!(
+            parse_known::<Sample>(wrong.into(), Path::new("x.toml"), |_, _| ()).is_err(),
+            "a wrong value stays one"
+        );
     }
 
     #[test]

@@ -138,6 +138,20 @@ impl Tls {
         }
     }
 
+    /// Returns the TLS of a listener for clients, which the role's `setting` has `switched` on or off. If that is unset,
+    /// a role with a certificate requires TLS.
+    pub fn open_for_clients(
+        files: Option<&TlsFiles>,
+        setting: &'static str,
+        switched: Option<bool>,
+    ) -> Result<Option<Self>, RuntimeError> {
+        match (files.filter(|files| files.cert_file.is_some()), switched) {
+            (_, Some(false)) | (None, None) => Ok(None),
+            (Some(files), _) => Self::open_server(files).map(Some),
+            (None, Some(true)) => Err(RuntimeError::NoCertificate { setting }),
+        }
+    }
+
     /// True when there is a certificate to show.
     pub fn has_certificate(&self) -> bool {
         self.now().server.is_some()

@@ -19,8 +19,8 @@ pub struct Config {
     pub router_group: String,
     /// A file with the token that every call must carry; absent: no token.
     pub token_file: Option<PathBuf>,
-    /// The same for everything else: what administrators and the cluster's own processes call. Absent: the
-    /// clients' token opens that too.
+    /// The same for everything else: what administrators and the cluster's own processes call. It is
+    /// required with `token_file`.
     pub admin_token_file: Option<PathBuf>,
     /// Certificates for what it serves and dials; absent: everything is plain.
     #[serde(skip_serializing_if = "Option::is_none")]

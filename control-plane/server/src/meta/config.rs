@@ -41,8 +41,8 @@ pub struct Config {
     pub cold_backup_password_file: Option<PathBuf>,
     /// A file with the token that every call must carry; absent: no token.
     pub token_file: Option<PathBuf>,
-    /// The same for everything else: what administrators and the cluster's own processes call. Absent: the
-    /// clients' token opens that too.
+    /// The same for everything else: what administrators and the cluster's own processes call. It is
+    /// required with `token_file`.
     pub admin_token_file: Option<PathBuf>,
     /// Certificates for what it serves and dials; absent: everything is plain.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -118,7 +118,7 @@ impl Config {
     }
 
     /// The database of the cold backup, if there is one.
-    pub(super) fn cold_backup(&self) -> Result<Option<Database>, ServerError> {
+    pub fn cold_backup(&self) -> Result<Option<Database>, ServerError> {
         let password_file = self.cold_backup_password_file.as_deref();
         let database =
             self.cold_backup_url.as_deref().map(|url| Database::at(url, password_file)).transpose();

@@ -54,7 +54,7 @@ pub struct Config {
     /// A file with the token that clients must show, which opens tables; instead of `token`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token_file: Option<PathBuf>,
-    /// The same for the cluster's own processes; it opens everything. Absent: the clients' does.
+    /// The same for the cluster's own processes; it opens everything. It is required with a client token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub admin_token_file: Option<PathBuf>,
     /// Certificates for what it serves and dials; absent: everything is plain.
@@ -501,7 +501,7 @@ impl Config {
     }
 
     /// What it asks for and shows.
-    pub(crate) fn tokens(&self) -> Result<RoleTokens, RuntimeError> {
+    pub fn tokens(&self) -> Result<RoleTokens, RuntimeError> {
         let mut tokens = RoleTokens::open(self.token_file.as_deref(), self.admin_token_file.as_deref())?;
         tokens.client = tokens.client.or_else(|| Tokens::fixed(&self.token));
         Ok(tokens)

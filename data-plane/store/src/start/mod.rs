@@ -118,12 +118,11 @@ pub fn start_with(
         let refuse = |e: RuntimeError| StoreError::Config(e.to_string());
         let tokens = config.tokens().map_err(refuse)?;
         let tls = config.tls.as_ref().map(Tls::open_server).transpose().map_err(refuse)?;
-        let checks = Checks::new(&tokens, tls.as_ref());
+        let checks = Checks::new(&tokens, tls.as_ref()).map_err(refuse)?;
         let credentials = Credentials::new(tokens.shown(), tls.clone());
         let shutdown = shutdown.child();
         let (config, budgets, mut directory, log, history, engine) = open_disk(config, &env).await?;
         let listener = listen(&config.listen).await?;
-        checks.refuse_open(&listener, "listen").map_err(refuse)?;
         let address = advertised(&config, &listener)?;
         let control = Arc::new(Control::new(&config.control, credentials.clone()).map_err(refuse)?);
         let (fs, dir) = (directory.fs.clone(), directory.path.clone());

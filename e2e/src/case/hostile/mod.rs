@@ -65,8 +65,13 @@ pub async fn run(run: Run) -> Result<String, Failure> {
 
 async fn without_tls(cluster: &mut Cluster, run: Run) -> Result<String, Failure> {
     let options = Options::new([cluster.endpoint()]).token(Some(TOKENS.client.into()));
-    let (ports, resp, http) =
+    let (mut ports, resp, http) =
         (cluster.ports().to_vec(), cluster.resp().to_owned(), cluster.http().to_owned());
+    ports.push(undb_test_support::Port {
+        process: "proxy".into(),
+        address: http.clone(),
+        speaks: Speaks::Http,
+    });
     let mut trial = Trial::begin(cluster, &options).await?;
     one_token_is_not_the_other(&options).await?;
 

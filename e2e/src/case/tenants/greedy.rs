@@ -3,7 +3,7 @@
 use super::clients::{Redis, Routes, User, http_status};
 use super::{Stage, expect, named, open, refusal, until};
 use crate::case::Failure;
-use crate::harness::{Cluster, Speaks};
+use crate::harness::Cluster;
 use serde_json::json;
 
 const VALUE_BYTES: usize = 8 << 10;
@@ -55,10 +55,8 @@ pub(super) async fn inside_a_group(
     .await?;
     redis.ask(&["PING"]).await.map_err(|why| Failure::Found(format!("after a wait: {why}")))?;
 
-    for (proxy, wanted) in [("proxy-b", "200"), ("proxy-a", "421")] {
-        let port = cluster.ports().iter().find(|port| port.process == proxy && port.speaks == Speaks::Http);
-        let status =
-            http_status(port.map_or("", |port| &port.address), neighbour).await.map_err(Failure::Found)?;
+    for (proxy, wanted) in [(&stage.b.http, "200"), (&stage.a.http, "421")] {
+        let status = http_status(proxy, neighbour).await.map_err(Failure::Found)?;
         expect(status == wanted, format!("HTTP at {proxy}: {status}, and not {wanted}"))
             .map_err(Failure::Found)?;
     }

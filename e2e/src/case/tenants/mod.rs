@@ -46,6 +46,7 @@ struct Group {
     name: &'static str,
     router: String,
     proxy: String,
+    http: String,
 }
 
 /// What the steps share.
@@ -133,8 +134,8 @@ async fn add_group(cluster: &mut Cluster, name: &'static str, core: &str) -> Res
             role.config += "tables = [\"default\", \"*\"]\n";
         }
     };
-    let (router, proxy) = cluster.add_group(name, &TOKENS, change).await?;
-    Ok(Group { name, router, proxy })
+    let (router, proxy, http) = cluster.add_group(name, &TOKENS, change).await?;
+    Ok(Group { name, router, proxy, http })
 }
 
 impl Stage {

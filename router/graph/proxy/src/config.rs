@@ -24,7 +24,7 @@ pub struct Config {
     pub token_file: Option<PathBuf>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsFiles>,
-    pub client_tls: bool,
+    pub client_tls: Option<bool>,
     pub tables: Vec<String>,
     pub connections_max: usize,
     pub cache_dir: Option<PathBuf>,
@@ -52,7 +52,7 @@ impl Default for Config {
             group: "default".into(),
             token_file: None,
             tls: None,
-            client_tls: false,
+            client_tls: None,
             tables: vec![DEFAULT_TABLE.into()],
             connections_max: 10_000,
             cache_dir: None,

@@ -70,13 +70,8 @@ pub fn start(
         let address =
             |listener: &TcpListener| listener.local_addr().map(|a| a.to_string()).unwrap_or_default();
         let role = GraphRole { bolt: address(&bolt), http: address(&http) };
-        let tls = match (&config.tls, config.client_tls) {
-            (_, false) => None,
-            (Some(files), true) => Some(Tls::open_server(files)?),
-            (None, true) => return Err(StartError::NoCertificate("client_tls")),
-        };
+        let tls = Tls::open_for_clients(config.tls.as_ref(), "client_tls", config.client_tls)?;
         let token = TokenCheck::any(config.token_file.as_ref().map(Tokens::open).transpose()?);
-        undb_front::refuse_open(&token, &[&bolt, &http])?;
 
         let door = Door::new(Host::Proxy(config.group.clone()));
         let mut options = Options::new(config.endpoints.clone());
@@ -90,7 +85,7 @@ pub fn start(
 
         let tasks = Tasks::new(shutdown.clone());
         let service = Service::start(config, client, token, door, maker, &tasks);
-        let router = http::router(service.clone(), admin::router(readiness.clone()));
+        let router = http::router(service.clone(), admin::probes(readiness.clone()));
         tasks.spawn_lasting(
             "graph bolt",
             bolt::serve(Listener::new(bolt, tls.clone(), Speaks::Bolt), service),

@@ -16,8 +16,6 @@ use undb_sdk::{Admin, Error, ErrorCode, Options, TlsFiles};
 /// How to reach the access service without any credentials.
 pub struct AccessService {
     options: Options,
-    /// Only users may purge a table. If the cluster has one token, the control plane takes every client for an administrator.
-    purge_needs_user: bool,
 }
 
 impl AccessService {
@@ -27,7 +25,6 @@ impl AccessService {
         Self {
             options: Options::new(config.endpoints.clone())
                 .tls(config.tls.as_ref().map(only_ca).map(Into::into)),
-            purge_needs_user: config.token_file.is_some() && !config.client_token_may_purge,
         }
     }
 
@@ -72,19 +69,10 @@ pub(super) async fn list(
 
 pub(super) async fn delete(
     caller: &Caller,
-    access: &AccessService,
     admin: &Admin,
     request: gw::DeleteTableRequest,
 ) -> Result<gw::DeleteTableResponse> {
     require_served(caller, &request.table)?;
-    if request.now && access.purge_needs_user && caller.who.user.is_none() {
-        let message = format!(
-            "the client token may not purge the table {:?} through this proxy, and nothing was deleted; delete it without \
-             `now`, purge it as a user with the role admin, or set the proxy's `client_token_may_purge`",
-            request.table
-        );
-        return Err(Error::Rejected { code: ErrorCode::PermissionDenied, message }.into());
-    }
     admin.delete_table(&request).await?;
     Ok(gw::DeleteTableResponse {})
 }

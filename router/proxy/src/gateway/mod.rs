@@ -310,6 +310,6 @@ impl Gateway for Service {
 
     async fn delete_table(&self, request: Request<gw::DeleteTableRequest>) -> Reply<gw::DeleteTableResponse> {
         let (admin, (caller, request)) = (self.access.as_caller(request.metadata())?, parts(request)?);
-        Ok(Response::new(catalog::delete(&caller, &self.access, &admin, request).await?))
+        Ok(Response::new(catalog::delete(&caller, &admin, request).await?))
     }
 }

@@ -70,8 +70,8 @@ const OPENAPI: &str = include_str!("openapi.json");
 const SERVED: &str = "this proxy serves GET, PUT and DELETE on /v1/tables/TABLE/kv/KEY, POST on \
                       /v1/tables/TABLE/increment/KEY, /v1/tables/TABLE/batch and /v1/commit, PUT and DELETE on \
                       /v1/tables/TABLE/ttl/KEY, and GET on \
-                      /v1/tables/TABLE/scan, /v1/tables/TABLE/changes, /v1/tables, /v1/openapi.json, /healthz, \
-                      /readyz and /metrics; for snapshots, it serves POST on /v1/snapshots and \
+                      /v1/tables/TABLE/scan, /v1/tables/TABLE/changes, /v1/tables, /v1/openapi.json, /healthz \
+                      and /readyz; for snapshots, it serves POST on /v1/snapshots and \
                       /v1/snapshots/TOKEN/tables/TABLE/get, PUT and DELETE on /v1/snapshots/TOKEN, and GET on \
                       /v1/snapshots/TOKEN/tables/TABLE/kv/KEY and /v1/snapshots/TOKEN/tables/TABLE/scan";
 

@@ -1,4 +1,4 @@
-//! The addresses: free, distinct, and on loopback unless there is a token.
+//! The addresses: free, distinct, and on loopback unless there is a token and plaintext is allowed.
 
 use super::Args;
 use crate::exit::{Failure, Outcome};
@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use undb_runtime::rpc;
 
 const GRPC: &str = "127.0.0.1:7384";
+const ADMIN: &str = "127.0.0.1:7386";
 
 /// Checked addresses, as they were given.
 #[derive(Clone, Debug)]
@@ -17,6 +18,7 @@ pub struct Addresses {
     pub bolt: String,
     pub graph_http: String,
     pub console: String,
+    pub admin: String,
     /// What others on this machine dial when --api is on all interfaces.
     pub api_advertise: Option<String>,
 }
@@ -35,6 +37,7 @@ impl Addresses {
         let console =
             given_or_free(args.console.clone(), choose(&None, undb_console::Config::default().listen)).await;
         let grpc = given_or_free(args.grpc.clone(), choose(&None, GRPC.into())).await;
+        let admin = given_or_free(args.admin.clone(), choose(&None, ADMIN.into())).await;
         let named = [
             ("--api", &args.api),
             ("--resp", &args.resp),
@@ -43,14 +46,17 @@ impl Addresses {
             ("--bolt", &bolt),
             ("--graph-http", &graph_http),
             ("--console", &console),
+            ("--admin", &admin),
         ];
         let mut bound = Vec::new();
         for (flag, address) in named.into_iter().chain(args.link.iter().map(|link| ("--link", link))) {
             let resolved = resolve(flag, address).await?;
-            if args.token_file.is_none() && resolved.iter().any(|a| !a.ip().is_loopback()) {
+            // As in `undb run`, the admin port serves no records and takes no token.
+            let is_exposed = flag != "--admin" && resolved.iter().any(|a| !a.ip().is_loopback());
+            if is_exposed && !(args.token_file.is_some() && args.plaintext.allow_plaintext) {
                 return Err(Failure::usage(format!(
-                    "{flag} {address} is reachable from other machines, and without a token anyone \
-                     could read and write; give --token-file FILE, or listen on 127.0.0.1"
+                    "{flag} {address} is reachable from other machines, and `undb dev` has no TLS; listen on \
+                     127.0.0.1, or on a trusted network give both --token-file FILE and --allow-plaintext"
                 )));
             }
             // Held until all are bound, so that two of them on one port are found out too.
@@ -75,6 +81,7 @@ impl Addresses {
             bolt,
             graph_http,
             console,
+            admin,
             api_advertise,
         })
     }

@@ -47,6 +47,17 @@ impl Directory {
         }
         Ok(Self { path, stores, _lock: lock })
     }
+
+    /// Returns the file with the directory's own admin token, which the first call generates.
+    pub fn admin_token_file(&self) -> Outcome<PathBuf> {
+        let file = self.path.join("admin-token");
+        if !file.exists() {
+            let token = format!("{:032x}\n", rand::random::<u128>());
+            undb_vfs::write_file_atomic(&OsFs::new(&self.path), &file, token.as_bytes())
+                .map_err(|error| Failure::file(&file, &error))?;
+        }
+        Ok(file)
+    }
 }
 
 /// A directory with somebody else's files is not ours to fill. A `LOCK` says nothing: RocksDB and our own stores

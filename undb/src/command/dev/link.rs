@@ -27,7 +27,7 @@ pub async fn start(
     let config = undb_link::Config {
         listen,
         endpoints: vec![api.to_owned()],
-        admin_token_file: args.admin_token_file.clone().or_else(|| args.token_file.clone()),
+        admin_token_file: args.admin_token_file.clone(),
         secrets_dir: directory.path.join("link-secrets"),
         ..undb_link::Config::default()
     };

@@ -4,6 +4,7 @@
 //! ```text
 //! DIR/ LOCK        held while a process runs
 //!      dev.json    how many stores there are
+//!      admin-token generated for --token-file without --admin-token-file
 //!      control/    metadata member, last good routes
 //!      metadata.sqlite   its cold backup; recover.toml, once metadata was lost
 //!      store-N/    one store each
@@ -23,7 +24,7 @@ mod start;
 mod storage;
 
 use crate::bytes_text::counted;
-use crate::command::run::LogFlags;
+use crate::command::run::{LogFlags, PlaintextFlag};
 use crate::exit::{Exit, Failure, Outcome};
 use crate::{output, traces};
 use addresses::Addresses;
@@ -39,7 +40,7 @@ Examples:
   undb dev                                   three stores on 127.0.0.1, data in ./undb-data
   undb dev --dir /tmp/try --stores 5
   undb dev --tables default,sessions         redis://localhost:7379/1 selects the table `sessions`
-  undb dev --api 0.0.0.0:7380 --token-file token
+  undb dev --api 0.0.0.0:7380 --token-file token --allow-plaintext
 
 Then, in another terminal:
   undb kv put hello world
@@ -64,7 +65,7 @@ pub struct Args {
     /// Listen address for Redis clients
     #[arg(long, default_value = "127.0.0.1:7379", value_name = "HOST:PORT")]
     pub resp: String,
-    /// Listen address for the HTTP API, /metrics, /healthz and /readyz
+    /// Listen address for the HTTP API, /healthz and /readyz
     #[arg(long, default_value = "127.0.0.1:7381", value_name = "HOST:PORT")]
     pub http: String,
     /// Listen address of the gRPC gateway [default: 127.0.0.1:7384, or a free port if the --api port is not
@@ -83,6 +84,10 @@ pub struct Args {
     /// 7380]
     #[arg(long, value_name = "HOST:PORT")]
     pub console: Option<String>,
+    /// Listen address for /metrics, which needs no token [default: 127.0.0.1:7386, or a free port if the --api
+    /// port is not 7380]
+    #[arg(long, value_name = "HOST:PORT")]
+    pub admin: Option<String>,
     /// Listen address for the link processes of other sites [default: as before; at first 127.0.0.1:7385, or a
     /// free port if the --api port is not 7380]
     #[arg(long, value_name = "HOST:PORT")]
@@ -99,9 +104,11 @@ pub struct Args {
     /// File with the token that clients must present; required for non-loopback addresses
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// File with the administrator token, not valid at the proxy [default: the client token]
+    /// File with the administrator token, not valid at the proxy [default: DIR/admin-token, generated]
     #[arg(long, value_name = "FILE", requires = "token_file")]
     pub admin_token_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub plaintext: PlaintextFlag,
     /// Key file from `undb key new` that encrypts the stores and metadata; set it from the first start
     #[arg(long, value_name = "FILE")]
     pub encryption_key_file: Option<PathBuf>,
@@ -122,7 +129,7 @@ fn table_name(name: &str) -> Result<String, String> {
 const GRACE: Duration = Duration::from_secs(20);
 
 /// Runs until a signal or a failure.
-pub async fn run(args: Args) -> Outcome {
+pub async fn run(mut args: Args) -> Outcome {
     let addresses = Addresses::check(&args).await?;
     // Before anything starts: a bad file is an error of the command line.
     for file in args.token_file.iter().chain(&args.admin_token_file) {
@@ -138,6 +145,9 @@ pub async fn run(args: Args) -> Outcome {
     undb_runtime::make_files_private();
     let directory = Directory::open(&args.dir, args.stores)?;
     undb_runtime::close_directory(&directory.path);
+    if args.token_file.is_some() && args.admin_token_file.is_none() {
+        args.admin_token_file = Some(directory.admin_token_file()?);
+    }
     let member = lost::Member {
         api: addresses.api_advertise.as_deref().unwrap_or(&addresses.api),
         token_file: args.token_file.as_deref(),
@@ -195,6 +205,7 @@ fn announce(cluster: &Cluster, args: &Args) -> Outcome<()> {
         cluster.bolt, cluster.graph_http
     ))?;
     output::line(format!("grpc: {}", cluster.grpc))?;
+    output::line(format!("metrics: http://{}/metrics", cluster.admin))?;
     output::line(format!("console: http://{}", cluster.console))?;
     output::line(format!(
         "ready: api {}, redis {}, http http://{}; next: `{program} kv put hello world{client}`, `redis-cli -p {port} get hello`, `{program} status{admin}`",

@@ -10,8 +10,8 @@ use futures::future::{join_all, select_all};
 use serde_json::json;
 use std::time::Duration;
 use tokio::time::Instant;
-use undb_runtime::Shutdown;
-use undb_runtime::admin::Readiness;
+use undb_runtime::admin::{self, Readiness};
+use undb_runtime::{Shutdown, rpc};
 use undb_sdk::{Admin, Options};
 use undb_server::embedded;
 use undb_server::report::{self, Process};
@@ -35,6 +35,8 @@ pub struct Cluster {
     pub bolt: String,
     pub graph_http: String,
     pub console: String,
+    pub admin: String,
+    admin_port: Part,
     proxy: Part,
     graph: Part,
     planner: Part,
@@ -84,6 +86,7 @@ impl Part {
 /// Starts everything and returns when a client can use it.
 pub async fn start(args: &Args, addresses: &Addresses, directory: &Directory) -> Outcome<Cluster> {
     let readiness = Readiness::default();
+    let (admin_port, admin_address) = start_admin_port(addresses, &readiness).await?;
     let (control, api) = start_control(args, addresses, directory, &readiness).await?;
     let stores = start_stores(args, directory, &api, &readiness).await?;
     let admin = admin(args, &api)?;
@@ -110,7 +113,8 @@ pub async fn start(args: &Args, addresses: &Addresses, directory: &Directory) ->
         tables: args.tables.iter().cloned().chain([undb_proxy::ALL_TABLES.to_owned()]).collect(),
         ..undb_proxy::Config::default()
     };
-    let proxy = undb_proxy::start(config, readiness, shutdown.clone()).await.map_err(proxy_failed)?;
+    let proxy = undb_proxy::start(config, readiness.clone(), shutdown.clone()).await.map_err(proxy_failed)?;
+    readiness.register("started", || Ok(()));
     let (resp, http, grpc) = (proxy.resp.clone(), proxy.http.clone(), proxy.grpc.clone().unwrap_or_default());
     let proxy =
         Part::new("proxy".into(), shutdown, async move { proxy.join().await.map_err(Failure::local) });
@@ -137,6 +141,8 @@ pub async fn start(args: &Args, addresses: &Addresses, directory: &Directory) ->
         bolt,
         graph_http,
         console,
+        admin: admin_address,
+        admin_port,
         proxy,
         graph,
         planner,
@@ -144,6 +150,15 @@ pub async fn start(args: &Args, addresses: &Addresses, directory: &Directory) ->
         stores,
         control,
     })
+}
+
+async fn start_admin_port(addresses: &Addresses, readiness: &Readiness) -> Outcome<(Part, String)> {
+    let listener = rpc::bind(&addresses.admin, "--admin").await?;
+    let address = listener.local_addr().map_err(Failure::local)?.to_string();
+    readiness.register("started", || Err("the cluster is starting".into()));
+    let shutdown = Shutdown::new(GRACE);
+    let serving = admin::serve(listener, admin::router(readiness.clone()), shutdown.clone());
+    Ok((Part::new("admin port".into(), shutdown, async move { Ok(serving.await?) }), address))
 }
 
 /// Lists a part among the cluster's processes.
@@ -172,7 +187,7 @@ async fn start_planner(
     let config = undb_console::Config {
         listen: addresses.console.clone(),
         endpoints: vec![api.to_owned()],
-        admin_token_file: args.admin_token_file.clone().or_else(|| args.token_file.clone()),
+        admin_token_file: args.admin_token_file.clone(),
         sample_seconds: SAMPLE_SECONDS,
         ..undb_console::Config::default()
     };
@@ -372,7 +387,7 @@ fn set_aside(dir: &std::path::Path, name: &str) {
 
 fn admin(args: &Args, api: &str) -> Outcome<Admin> {
     let mut options = Options::new([api]);
-    options.token_file = args.admin_token_file.clone().or_else(|| args.token_file.clone());
+    options.token_file = args.admin_token_file.clone();
     options.timeouts.admin = Duration::from_secs(2);
     Ok(Admin::new(&options)?)
 }
@@ -487,7 +502,7 @@ impl Cluster {
         let mut failures =
             join_all([self.proxy.stop(), self.graph.stop(), self.planner.stop(), self.link.stop()]).await;
         failures.extend(join_all(self.stores.iter().map(Part::stop)).await);
-        failures.push(self.control.stop().await);
+        failures.extend(join_all([self.control.stop(), self.admin_port.stop()]).await);
         let failures: Vec<String> = failures.into_iter().filter_map(Result::err).collect();
         if failures.is_empty() { Ok(()) } else { Err(Failure::local(failures.join("; "))) }
     }

@@ -1,10 +1,13 @@
 //! `undb run`: one role as a process of its own.
 
+pub mod listeners;
 pub mod role;
+pub mod settings;
 
 use crate::exit::{Exit, Failure, Outcome};
 use crate::{output, traces};
 use role::Role;
+use settings::Settings;
 use std::path::PathBuf;
 use std::time::Duration;
 use undb_runtime::admin::{self, Pages, Readiness};
@@ -41,7 +44,17 @@ pub struct Args {
     #[arg(long)]
     encrypted: bool,
     #[command(flatten)]
+    plaintext: PlaintextFlag,
+    #[command(flatten)]
     process: Process,
+}
+
+/// The explicit choice of a network without TLS.
+#[derive(clap::Args, Clone, Copy, Debug)]
+pub struct PlaintextFlag {
+    /// Allow listening beyond loopback without a certificate, so that tokens and values travel in plaintext
+    #[arg(long, env = "UNDB_ALLOW_PLAINTEXT", value_parser = clap::builder::BoolishValueParser::new())]
+    pub allow_plaintext: bool,
 }
 
 /// What every process has beside its role.
@@ -49,7 +62,7 @@ pub struct Args {
 #[command(next_help_heading = "Process")]
 pub struct Process {
     /// Listen address for /metrics, /healthz, /readyz and a store's /replicas; proxy, graph and planner
-    /// serve the first three on their HTTP address
+    /// also serve /healthz and /readyz on their HTTP address
     #[arg(long, env = "UNDB_ADMIN", value_name = "HOST:PORT")]
     pub admin: Option<String>,
     #[command(flatten)]
@@ -87,13 +100,18 @@ pub async fn run(args: Args) -> Outcome {
         return Ok(Exit::Ok);
     }
     let path = args.config.ok_or_else(|| Failure::usage("give --config FILE"))?;
-    if args.encrypted && !args.role.is_encrypted(&path)? {
+    // openraft warns of each message that fails: a thousand lines a second for one store that is away. Our links say it once.
+    args.process.log.start("info,openraft=error")?;
+    let settings = Settings::load(args.role, &path, None)?;
+    if args.encrypted && !settings.is_encrypted() {
         let message = "--encrypted requires a store or metadata member with encryption_key_file in its \
              configuration (docs/operate/encryption.md)";
         return Err(Failure::invalid(message));
     }
-    // openraft warns of each message that fails: a thousand lines a second for one store that is away. Our links say it once.
-    args.process.log.start("info,openraft=error")?;
+    let refusals = settings.listeners().refusals(args.plaintext.allow_plaintext).await;
+    if let Some(refusal) = refusals.into_iter().next() {
+        return Err(refusal);
+    }
     let exporter = match args.role {
         Role::Store => traces::start("store")?,
         Role::Proxy => traces::start("proxy")?,
@@ -111,7 +129,7 @@ pub async fn run(args: Args) -> Outcome {
         let router = admin::router_with(readiness.clone(), pages.clone());
         tasks.spawn_critical("admin", admin::serve(listener, router, shutdown.clone()));
     }
-    let ended = args.role.run(&path, &readiness, &pages, &shutdown).await;
+    let ended = args.role.run(settings, &readiness, &pages, &shutdown).await;
     shutdown.begin();
     let admin_ended = tasks.join().await.map_err(Failure::local);
     if let Some(exporter) = exporter {

@@ -1,9 +1,9 @@
 //! The roles: their configurations and how each is started and waited for.
 
+use super::settings::Settings;
 use crate::exit::{Exit, Failure, Outcome};
-use std::path::Path;
 use undb_runtime::admin::{Pages, Readiness};
-use undb_runtime::{RuntimeError, Shutdown, Tokens, close_directory, config};
+use undb_runtime::{RuntimeError, Shutdown, Tls, close_directory};
 use undb_server::ServerError;
 use undb_server::report::{self, Process};
 use undb_store::StoreError;
@@ -50,25 +50,24 @@ impl Role {
     /// Runs it until it ends. `readiness` gets its checks, `pages` what it has to show.
     pub async fn run(
         self,
-        path: &Path,
+        settings: Settings,
         readiness: &Readiness,
         pages: &Pages,
         shutdown: &Shutdown,
     ) -> Outcome<()> {
-        let server = match self {
-            Self::Meta => {
-                let config: undb_server::meta::Config = config::load(path)?;
+        let server = match settings {
+            Settings::Meta(config) => {
                 close_directory(&config.dir);
                 undb_server::meta::start(config, shutdown.clone()).await
             }
-            Self::Control => undb_server::control::start(config::load(path)?, shutdown.clone()).await,
-            Self::Router => undb_server::routing::start(config::load(path)?, shutdown.clone()).await,
-            Self::Access => undb_server::access::start(config::load(path)?, shutdown.clone()).await,
-            Self::Store => return store(config::load(path)?, readiness, pages, shutdown).await,
-            Self::Proxy => return proxy(config::load(path)?, readiness, shutdown).await,
-            Self::Graph => return graph(config::load(path)?, readiness, shutdown).await,
-            Self::Planner => return planner(config::load(path)?, readiness, shutdown).await,
-            Self::Link => return link(config::load(path)?, readiness, shutdown).await,
+            Settings::Control(config) => undb_server::control::start(config, shutdown.clone()).await,
+            Settings::Router(config) => undb_server::routing::start(config, shutdown.clone()).await,
+            Settings::Access(config) => undb_server::access::start(config, shutdown.clone()).await,
+            Settings::Store(config) => return store(config, readiness, pages, shutdown).await,
+            Settings::Proxy(config) => return proxy(config, readiness, shutdown).await,
+            Settings::Graph(config) => return graph(config, readiness, shutdown).await,
+            Settings::Planner(config) => return planner(config, readiness, shutdown).await,
+            Settings::Link(config) => return link(config, readiness, shutdown).await,
         };
         let running = server.map_err(server_failed)?;
         tracing::info!(role = self.name(), address = %running.address, "role serves");
@@ -76,15 +75,6 @@ impl Role {
         let checks = running.readiness.clone();
         readiness.register(self.name(), move || first_reason(&checks));
         running.join().await.map_err(Failure::local)
-    }
-
-    /// With this configuration.
-    pub fn is_encrypted(self, path: &Path) -> Outcome<bool> {
-        Ok(match self {
-            Self::Store => config::load::<undb_store::Config>(path)?.encryption_key_file.is_some(),
-            Self::Meta => config::load::<undb_server::meta::Config>(path)?.encryption_key_file.is_some(),
-            _ => false,
-        })
     }
 
     fn name(self) -> &'static str {
@@ -149,15 +139,8 @@ async fn store(
 }
 
 fn store_credentials(config: &undb_store::Config) -> Outcome<undb_runtime::Credentials> {
-    let mut credentials = report::credentials(
-        config.token_file.as_deref(),
-        config.admin_token_file.as_deref(),
-        config.tls.clone(),
-    )?;
-    if config.token_file.is_none() && config.admin_token_file.is_none() {
-        credentials.bearer = Tokens::fixed(&config.token).into();
-    }
-    Ok(credentials)
+    let tls = config.tls.clone().map(Tls::open).transpose()?;
+    Ok(undb_runtime::Credentials::new(config.tokens()?.shown(), tls))
 }
 
 async fn proxy(config: undb_proxy::Config, readiness: &Readiness, shutdown: &Shutdown) -> Outcome<()> {
@@ -261,7 +244,6 @@ pub fn proxy_failed(error: undb_proxy::StartError) -> Failure {
         undb_proxy::StartError::Runtime(error) => RuntimeError::into(error),
         undb_proxy::StartError::Cluster(error) => error.into(),
         undb_proxy::StartError::Ended => Failure::new(Exit::Interrupted, error),
-        other => Failure::local(other),
     }
 }
 
@@ -270,6 +252,7 @@ mod tests {
     use super::*;
     use serde::Serialize;
     use serde::de::DeserializeOwned;
+    use undb_runtime::config;
 
     /// The documented file says exactly what the code does without a file, field by field.
     fn documents<T: Serialize + DeserializeOwned>(role: Role, default: &T, optional: &[&str]) {
@@ -355,15 +338,15 @@ mod tests {
         documents(
             Role::Proxy,
             &undb_proxy::Config::default(),
-            &["grpc", "token_file", "cache_dir", "zone_file"],
+            &["grpc", "resp_tls", "token_file", "cache_dir", "zone_file"],
         );
         documents(
             Role::Graph,
             &undb_graph_proxy::Config::default(),
-            &["token_file", "cache_dir", "memory_bytes"],
+            &["client_tls", "token_file", "cache_dir", "memory_bytes"],
         );
         documents(Role::Link, &undb_link::Config::default(), &["advertise", "admin_token_file"]);
-        documents(Role::Planner, &undb_console::Config::default(), &["admin_token_file"]);
+        documents(Role::Planner, &undb_console::Config::default(), &["admin_token_file", "console_tls"]);
         let store = undb_store::Config::new("undb-store", vec!["127.0.0.1:7391".into()]);
         documents(Role::Store, &store, &["snapshot_bytes_per_s"]);
     }

@@ -10,10 +10,11 @@ use boltr::message::ClientMessage;
 fn parsing_and_empty_results_count_as_memory_and_no_answer_repeats_megabytes() {
     make_table("doors-greedy");
     let mut roles = Roles::new();
-    let [at, http] = [(); 2].map(|()| undb_runtime::listen::unused_address().expect("a port").to_string());
+    let [at, http, admin] =
+        [(); 3].map(|()| undb_runtime::listen::unused_address().expect("a port").to_string());
     let head = format!("bolt = {at:?}\nhttp = {http:?}\nendpoints = [{:?}]\n", world::dev().api);
     roles.write("graph.toml", &(head + "tables = [\"doors-greedy\"]\nmemory_bytes = 8388608\n"));
-    roles.start("graph");
+    roles.start_with("graph", &[("UNDB_ADMIN", &admin)]);
     until("it listens", || std::net::TcpStream::connect(&at).is_ok());
     let mut bolt = Bolt::log_in(&at, "", "", "").expect("it is open");
 
@@ -24,7 +25,7 @@ fn parsing_and_empty_results_count_as_memory_and_no_answer_repeats_megabytes() {
     for _ in 0..50 {
         bolt.ask(bolt.statement("UNWIND [] AS x RETURN x")).expect("a result");
     }
-    let page = metrics(&http);
+    let page = metrics(&admin);
     let held = page.lines().find_map(|line| line.strip_prefix("undb_graph_held_bytes ")?.parse::<f64>().ok());
     assert!(held >= Some(50_000.0), "{held:?}");
     bolt.ask(ClientMessage::Reset).expect("reset");

@@ -13,10 +13,11 @@ use std::net::TcpStream;
 fn strangers_take_no_place_and_are_shown_out_and_clients_beyond_the_limit_are_told_to_try_again() {
     make_table("doors-limits");
     let mut roles = Roles::new();
-    let [at, http] = [(); 2].map(|()| undb_runtime::listen::unused_address().expect("a port").to_string());
+    let [at, http, admin] =
+        [(); 3].map(|()| undb_runtime::listen::unused_address().expect("a port").to_string());
     let head = format!("bolt = {at:?}\nhttp = {http:?}\nendpoints = [{:?}]\n", world::dev().api);
     roles.write("graph.toml", &(head + "tables = [\"doors-limits\"]\nconnections_max = 2\n"));
-    roles.start("graph");
+    roles.start_with("graph", &[("UNDB_ADMIN", &admin)]);
     until("it listens", || TcpStream::connect(&at).is_ok());
     let log_in = || Bolt::log_in(&at, "", "", "");
     let mut first = log_in().expect("there is room");
@@ -35,7 +36,7 @@ fn strangers_take_no_place_and_are_shown_out_and_clients_beyond_the_limit_are_to
     let second = log_in().expect("strangers have no place");
     let refusal = log_in().map(drop).expect_err("it is full");
     assert!(refusal.contains("TransientError") && refusal.contains("connections_max"), "{refusal}");
-    assert!(metrics(&http).contains("undb_graph_connections 2\n"));
+    assert!(metrics(&admin).contains("undb_graph_connections 2\n"));
     drop(second);
     until("its place is free", || log_in().is_ok());
 

@@ -37,7 +37,7 @@ const JSON: &str = "application/json";
 /// The names of spans. A path that is not listed here is user input, which spans never contain.
 const OPERATIONS: [&str; 7] = ["cypher", "vertices", "neighbours", "hops", "path", "subgraph", "write"];
 const SERVED: &str = "this proxy serves POST on /v1/graphs/TABLE/ followed by cypher, vertices, \
-                      neighbours, hops, path, subgraph or write, and GET on /healthz, /readyz and /metrics";
+                      neighbours, hops, path, subgraph or write, and GET on /healthz and /readyz";
 
 /// The routes beside those of `pages`, which need no token.
 pub fn router(service: Arc<Service>, pages: Router) -> Router {
