@@ -53,7 +53,10 @@ impl Cluster {
     }
 
     fn run(&self, args: &[&str]) -> Ran {
-        undb(&[args, &["--endpoint", &self.addresses["access"]]].concat())
+        let token = self.roles.file("admin-token");
+        let token: &[&str] =
+            if std::path::Path::new(&token).exists() { &["--token-file", &token] } else { &[] };
+        undb(&[args, &["--endpoint", &self.addresses["access"]], token].concat())
     }
 
     /// On the machine of the first member.

@@ -22,7 +22,7 @@ Examples:
   undb access audit --refusals
   undb get tenants,accesspolicies,users             `undb delete user ann` deletes a user
 
-Permissions are enforced only in a cluster that requires a token from every client.";
+Users and policies need a cluster with tokens.";
 
 /// Manage users and tokens, check permissions, and read the audit log
 #[derive(Debug, clap::Args)]

@@ -33,6 +33,8 @@ impl Cluster {
         let address = |name| (name, undb_runtime::listen::unused_address().expect("a free port").to_string());
         let names = ROLES.into_iter().chain(LATER).chain(["meta-1-admin", "control-2-admin"]);
         let mut cluster = Self { roles, addresses: names.map(address).collect() };
+        let files = ["token", "admin-token"].map(|name| cluster.roles.write(name, &format!("the-{name}")));
+        let tokens = format!("token_file = {:?}\nadmin_token_file = {:?}\n", files[0], files[1]);
         for name in ROLES.into_iter().chain(LATER) {
             let at = |name: &str| format!("{:?}", cluster.addresses[name]);
             let (dir, meta) = (cluster.roles.file(name), format!("meta = [{}]", at("meta-1")));
@@ -48,7 +50,9 @@ impl Cluster {
                 "store-2" => format!("{store}\nstore_cluster = \"store-2\""),
                 _ => format!("{store}\nstore_cluster = \"store-3\""),
             };
-            cluster.roles.write(&format!("{name}.toml"), &format!("listen = {}\n{fields}\n", at(name)));
+            cluster
+                .roles
+                .write(&format!("{name}.toml"), &format!("{tokens}listen = {}\n{fields}\n", at(name)));
         }
         for name in ROLES {
             if name.starts_with("store-") {
@@ -348,26 +352,33 @@ fn all_metadata_comes_back_from_postgresql_and_the_stores() {
 fn undb_dev_keeps_a_backup_and_comes_back_from_it() {
     let dir = tempfile::tempdir().expect("temp dir");
     let (data, config) = (dir.path().join("data"), dir.path().join("data/recover.toml"));
-    let dev = Dev::start(&data);
-    dev.good(&["kv", "put", "ada", "1815"]);
+    let [clients, admins] = ["token-of-clients", "token-of-admins"].map(|token| {
+        std::fs::write(dir.path().join(token), token).expect("written");
+        dir.path().join(token).display().to_string()
+    });
+    let tokens = ["--token-file", &clients, "--admin-token-file", &admins];
+    let run = |dev: &Dev, args: &[&str]| dev.run(&[args, &["--token-file", &admins]].concat());
+    let good = |dev: &Dev, args: &[&str]| dev.good(&[args, &["--token-file", &admins]].concat());
+    let dev = Dev::start_at(&data, ["127.0.0.1:0"; 3], &tokens);
+    good(&dev, &["kv", "put", "ada", "1815"]);
     let shop = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/access/shop.yaml");
-    until("there is a tenant", || dev.run(&["apply", "-f", shop]).code == 0);
-    dev.good(&["access", "add-user", "ann", "--tenant", "shop"]);
+    until("there is a tenant", || run(&dev, &["apply", "-f", shop]).code == 0);
+    good(&dev, &["access", "add-user", "ann", "--tenant", "shop"]);
     let token = dir.path().join("ann").to_string_lossy().into_owned();
-    std::fs::write(&token, dev.good(&["access", "token", "ann"])).expect("written");
-    until("the backup is as metadata", || dev.run(&["meta", "verify-backup"]).code == 0);
+    std::fs::write(&token, good(&dev, &["access", "token", "ann"])).expect("written");
+    until("the backup is as metadata", || run(&dev, &["meta", "verify-backup"]).code == 0);
     let [api, resp, http] = [dev.api.clone(), dev.resp.clone(), dev.http.clone()];
     dev.stop();
     std::fs::remove_dir_all(data.join("control")).expect("its metadata");
     let args = ["meta", "recover", "--config", config.to_str().expect("text"), "--yes", "--reason", "dev"];
     let dev = std::thread::scope(|scope| {
         scope.spawn(|| until("it is rebuilt", || undb(&args).code == 0));
-        Dev::start_at(&data, [&api, &resp, &http], &[])
+        Dev::start_at(&data, [&api, &resp, &http], &tokens)
     });
-    until("the hole has closed", || dev.run(&["kv", "get", "ada"]).text() == "1815");
+    until("the hole has closed", || run(&dev, &["kv", "get", "ada"]).text() == "1815");
     // The token and the policy are back, and there is a new key for its tickets.
     let put = ["kv", "put", "--table", "shop-carts", "ann/1", "soap", "--token-file", &token];
     until("ann writes", || dev.run(&put).code == 0);
-    let acts = dev.good(&["access", "audit", "--acts"]);
+    let acts = good(&dev, &["access", "audit", "--acts"]);
     assert!(acts.contains("add user ann") && acts.contains("recover metadata: dev"), "{acts}");
 }

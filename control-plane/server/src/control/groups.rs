@@ -24,6 +24,9 @@ impl Control {
     ) -> Result<&'static str, v1::Error> {
         let state = self.0.meta.state();
         state.require(Feature::RouterGroups, "a RouterGroup")?;
+        if !undb_spec::is_default(&object.spec.limits) {
+            self.require_tokens("spec.limits of a RouterGroup")?;
+        }
         let wanted = record(object);
         let known = state.router_groups().groups.iter().find(|group| group.name == wanted.name);
         let result = match known {

@@ -63,11 +63,24 @@ impl Control {
         Ok(())
     }
 
+    /// Refuses something that restricts users, in a cluster that gives a client without a token all rights.
+    pub(super) fn require_tokens(&self, what: &str) -> Result<(), v1::Error> {
+        if self.0.asks_for_token {
+            return Ok(());
+        }
+        let message = format!(
+            "{what} would not be enforced, because this cluster has no tokens and gives every client all rights; set \
+             token_file and admin_token_file in its roles, or start `undb dev` with --token-file"
+        );
+        Err(wire_error(ErrorCode::InvalidArgument, message))
+    }
+
     pub(super) async fn apply_policy(
         &self,
         object: &AccessPolicy,
         dry_run: bool,
     ) -> Result<&'static str, v1::Error> {
+        self.require_tokens("an AccessPolicy")?;
         let (state, wanted) = (self.0.meta.state(), Object::AccessPolicy(declared(object)));
         let known = state.policies().get(object.name());
         if let Some(known) = known {
@@ -115,8 +128,8 @@ impl Control {
             wire_error(ErrorCode::NotSupported, "the request contains no change that this version supports")
         };
         let change = match request.change.ok_or_else(unknown)? {
-            Asked::PutUser(op) => Change::PutUser(op),
-            Asked::AddToken(op) => Change::AddToken(op),
+            Asked::PutUser(op) => self.require_tokens("a user's login").map(|()| Change::PutUser(op))?,
+            Asked::AddToken(op) => self.require_tokens("a user's token").map(|()| Change::AddToken(op))?,
             Asked::RevokeToken(op) => Change::RevokeToken(op),
             Asked::RotateKey(op) => Change::AddKey(v1::AddKey { replaces: op.at_once, ..new_key() }),
         };

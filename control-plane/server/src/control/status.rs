@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use undb_meta::plan::View;
 use undb_proto::v1;
 
-pub(super) const TENANTS_WITHOUT_TOKEN: &str = "there are tenants, but the cluster has no token: anybody \
-                                                can read and write all their tables. Configure the token \
-                                                files on every process (docs/operate/access-control.md)";
+/// A cluster without tokens refuses new policies, but it can have been restarted without its tokens.
+pub(super) const POLICIES_WITHOUT_TOKENS: &str = "AccessPolicies are not enforced, because the cluster has no \
+    tokens; set token_file and admin_token_file in its roles, or delete the policies";
 const PROBLEMS_MAX: usize = 50;
 const NOTES_MAX: usize = 50;
 /// Many heartbeats of a leader, also of one that has just begun.

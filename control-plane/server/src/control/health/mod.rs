@@ -148,8 +148,8 @@ impl Control {
         status.notes.extend((!ledger::is_available(&state)).then(|| UNCHECKED_ROLES.to_owned()));
         status.notes.extend(super::links::summary(&state));
         self.tell_interception(&state, &mut status);
-        if !self.0.asks_for_token && !state.tenants().is_empty() {
-            status.notes.push(status::TENANTS_WITHOUT_TOKEN.into());
+        if !self.0.asks_for_token && !state.policies().is_empty() {
+            status.warnings.push(status::POLICIES_WITHOUT_TOKENS.into());
         }
         status
     }
