@@ -71,6 +71,8 @@ pub enum Command {
     Split(reshape::SplitArgs),
     Merge(reshape::MergeArgs),
     Rollout(crate::command::rollout::Args),
+    #[command(subcommand)]
+    Upgrade(crate::command::upgrade::Command),
     Access(crate::command::access::Args),
     Meta(meta::Args),
     Kv(kv::Args),

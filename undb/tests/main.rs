@@ -25,6 +25,7 @@ mod inspect;
 mod limits;
 mod link_disasters;
 mod links;
+mod listeners;
 mod literal_keys;
 mod locks;
 mod lost_quorum;

@@ -42,6 +42,7 @@ pub mod status;
 pub mod store_action;
 pub mod undelete;
 mod update;
+pub mod upgrade;
 
 use crate::cli::{Command, Move};
 use crate::exit::Outcome;
@@ -78,6 +79,7 @@ pub async fn run(command: Command) -> Outcome {
         Command::Split(args) => reshape::split(args).await,
         Command::Merge(args) => reshape::merge(args).await,
         Command::Rollout(args) => rollout::run(args).await,
+        Command::Upgrade(command) => upgrade::run(command).await,
         Command::Access(args) => access::run(args).await,
         Command::Meta(args) => meta::run(args).await,
         Command::Kv(args) => kv::run(args).await,

@@ -53,12 +53,34 @@ fn a_plain_backup_of_encrypted_stores_says_that_it_has_the_table_in_the_clear() 
 }
 
 #[test]
-fn status_says_that_tenants_are_not_kept_apart_without_a_token() {
+fn a_cluster_without_tokens_refuses_what_it_would_not_enforce() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let dev = Dev::start(dir.path());
-    let warns = || dev.run(&["status"]).text().contains("the cluster has no token");
-    assert!(!warns(), "there is no tenant yet");
-    let shop = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/access/shop.yaml");
-    until("the cluster takes tenants", || dev.run(&["apply", "-f", shop]).code == 0);
-    until("the status warns", warns);
+    let (data, token) = (dir.path().join("data"), dir.path().join("token").display().to_string());
+    std::fs::write(&token, "token-of-clients").expect("written");
+    let dev = Dev::start_at(&data, ["127.0.0.1:0"; 3], &["--stores", "1", "--token-file", &token]);
+    let object = |kind: &str, spec: &str| {
+        format!("{{apiVersion: undb.io/v1alpha1, kind: {kind}, metadata: {{name: default}}, spec: {spec}}}")
+    };
+    let rules = "subjects: [{user: ann}], rules: [{tables: [default], allKeys: true, role: read}]";
+    let policy = object("AccessPolicy", &format!("{{tenant: default, {rules}}}"));
+    let admin_token = data.join("admin-token").display().to_string();
+    for object in [&object("Tenant", "{tables: [default]}"), &policy] {
+        let apply = ["apply", "-f", "-", "--token-file", &admin_token];
+        until(object, || dev.run_fed(&apply, object.as_bytes()).code == 0);
+    }
+    let link = dir.path().join("link.toml").display().to_string();
+    std::fs::write(&link, "").expect("written");
+    dev.good(&["upgrade", "check", &link, "--token-file", &admin_token]);
+
+    let dev = dev.restart(&data);
+    let limits = object("RouterGroup", "{limits: {connections: 5}}");
+    let apply = |object: &str| dev.run_fed(&["apply", "-f", "-"], object.as_bytes());
+    for ran in
+        [apply(&policy), apply(&limits), dev.run(&["access", "add-user", "ann", "--tenant", "default"])]
+    {
+        assert!(ran.code == 6 && ran.stderr.contains("would not be enforced"), "{}", ran.stderr);
+    }
+    until("the status warns", || dev.run(&["status"]).text().contains("AccessPolicies are not enforced"));
+    let check = dev.run(&["upgrade", "check", &link]);
+    assert!(check.code == 6 && check.text().contains("AccessPolicies but no tokens"), "{}", check.text());
 }
