@@ -51,7 +51,7 @@ spec:
   proxy:
     replicas: 2
     tables: [default]                      # SELECT 0, SELECT 1 ...
-    tls: {enabled: false}
+    tls: {enabled: true}
     shutdownDelaySeconds: 3                # raise it behind a cloud load balancer
     serviceType: ClusterIP
     serviceAnnotations: {example.com/internal: "true"}   # default: none

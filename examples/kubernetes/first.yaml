@@ -22,7 +22,7 @@ spec:
     requests: {cpu: 250m, memory: 1Gi}
     limits: {memory: 2Gi}
 ---
-# Redis clients connect to undb-proxy:6379.
+# Redis clients connect to undb-proxy:6379, with TLS and the Secret undb-client.
 apiVersion: undb.io/v1alpha1
 kind: Router
 metadata: {name: undb}

@@ -22,6 +22,7 @@ REFUSED_COMMANDS = {
     "import graph": "it reads several files; run it in a Job that mounts them",
     "inspect": "it reads a store's files; name the store's Pod with --pod",
     "meta recover": f"it runs beside a metadata member; name that Pod with --pod, and add --config {FILES}/config.toml",
+    "upgrade": "the Pods have the old build; upgrade the operator first, which reports what to change",
     **dict.fromkeys(["backup delete", "backup prune", "backup verify"], RUN_LOCALLY),
     **dict.fromkeys(["completions", "dev", "key", "run"], RUN_LOCALLY),
 }

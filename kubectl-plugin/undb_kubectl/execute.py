@@ -43,7 +43,8 @@ def exec_arguments(
     files = mounted_files(pod)
     if command.connects and command.name == "resp":
         router = database.shared_router()
-        has_tls = "tls/ca.crt" in files and router["spec"].get("proxy", {}).get("tls", {}).get("enabled", False)
+        running_tls = router.get("status", {}).get("proxyTls", False)
+        has_tls = "tls/ca.crt" in files and router["spec"].get("proxy", {}).get("tls", {}).get("enabled", running_tls)
         host = f"{name_of(router)}-proxy.{database.namespace}.svc"
         command = command.with_defaults(commands.redis_connection(host, has_tls))
     elif command.connects:

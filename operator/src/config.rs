@@ -174,7 +174,7 @@ pub fn proxy(place: &Place<'_>, tables: &[String], client_tls: ClientTls, group:
         "endpoints": [access_endpoint(place.control_plane, place.namespace)],
         "tables": tables,
     });
-    set(&mut fields, "resp_tls", (client_tls == ClientTls::Required && place.has_tls).then_some(true));
+    set(&mut fields, "resp_tls", client_tls.setting(place));
     set(&mut fields, "group", group);
     finish(place, Role::Proxy, fields)
 }
@@ -187,7 +187,7 @@ pub fn graph(place: &Place<'_>, tables: &[String], client_tls: ClientTls, group:
         "endpoints": [access_endpoint(place.control_plane, place.namespace)],
     });
     set(&mut fields, "tables", (!tables.is_empty()).then(|| tables.to_vec()));
-    set(&mut fields, "client_tls", (client_tls == ClientTls::Required && place.has_tls).then_some(true));
+    set(&mut fields, "client_tls", client_tls.setting(place));
     set(&mut fields, "group", group);
     finish(place, Role::Graph, fields)
 }
@@ -242,6 +242,18 @@ pub enum ClientTls {
     Plain,
     /// With TLS only.
     Required,
+    /// In plaintext, without the setting that says so, because adding it would restart the Pods.
+    Undeclared,
+}
+
+impl ClientTls {
+    fn setting(self, place: &Place<'_>) -> Option<bool> {
+        match self {
+            Self::Plain => Some(false),
+            Self::Required => place.has_tls.then_some(true),
+            Self::Undeclared => None,
+        }
+    }
 }
 
 pub fn store(place: &Place<'_>, settings: &StoreSettings<'_>) -> String {
@@ -394,7 +406,8 @@ pub fn unused(found: &[ConfigMap], current: &str, pods: &[Pod], templates: &[&Po
     names.filter(|name| !used.contains(name)).map(String::from).collect()
 }
 
-fn names_in(spec: &PodSpec) -> Vec<&str> {
+/// Returns the names of the ConfigMaps that a Pod mounts.
+pub(crate) fn names_in(spec: &PodSpec) -> Vec<&str> {
     let volumes = spec.volumes.as_deref().unwrap_or_default();
     let projected = volumes.iter().filter_map(|volume| volume.projected.as_ref());
     let sources = projected.flat_map(|projected| projected.sources.as_deref().unwrap_or_default());

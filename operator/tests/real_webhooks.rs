@@ -162,9 +162,10 @@ async fn a_service_takes_the_options_of_a_load_balancer_and_gives_them_up() {
     let Some(ns) = Namespace::new("service-options").await else { return };
     let ctx = ns.ctx(NoControlPlane);
     ns.apply::<ControlPlane>(json!({"metadata": {"name": "undb"}, "spec": {}})).await;
-    Box::pin(ns.reconcile::<undb_operator::control_plane::ControlPlanes>(&ctx, "undb")).await;
     let service = async |proxy: Value| {
         ns.apply::<Router>(json!({"metadata": {"name": "undb"}, "spec": {"proxy": proxy}})).await;
+        // The proxies wait until the ControlPlane has added their name to the certificate.
+        Box::pin(ns.reconcile::<undb_operator::control_plane::ControlPlanes>(&ctx, "undb")).await;
         Box::pin(ns.reconcile::<Routers>(&ctx, "undb")).await;
         json!(ns.api::<Service>().get("undb-proxy").await.expect("a Service").spec)
     };

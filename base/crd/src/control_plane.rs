@@ -301,7 +301,7 @@ pub struct CertificateSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 7), regex(pattern = r"^[1-9][0-9]*h$"))]
     pub duration: Option<String>,
-    /// The type of the private key. Ed25519 locks out the Python SDK, and is deprecated. Default: that of cert-manager, RSA2048.
+    /// The type of the private key. The Python SDK cannot connect with Ed25519. Default: that of cert-manager, RSA2048.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_type: Option<KeyType>,
 }

@@ -142,9 +142,10 @@ impl Default for ProxySpec {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ProxyTlsSpec {
-    /// Whether clients must use TLS.
-    #[serde(default)]
-    pub enabled: bool,
+    /// Whether clients must use TLS. Default: running proxies keep their mode, and new ones require TLS if the
+    /// ControlPlane has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub enabled: Option<bool>,
 }
 
 /// The type of a Service.
@@ -187,6 +188,12 @@ pub struct RouterStatus {
     /// HOST:PORT for Bolt clients inside Kubernetes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub graph_endpoint: Option<String>,
+    /// Whether Redis, HTTP and gRPC clients must use TLS.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proxy_tls: Option<bool>,
+    /// Whether the graph proxies' clients must use TLS.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub graph_tls: Option<bool>,
     /// Ready routing and proxy processes.
     pub ready_replicas: u32,
     /// Ready routing processes.

@@ -5,6 +5,7 @@ The rule is that an upgrade changes a field only if its value has changed. See "
 `undb.database` takes (list ROOT RESULT), and sets these keys of RESULT:
   resources    a list of {kind, name, spec, requested, isServed}. `requested` is the spec according to the values alone.
   kept         the fields that are rendered with their live value, because it differs from an unchanged chart value.
+  proxyHasTls  whether the clients of the Router's proxies must use TLS.
   followsLive  whether this or an earlier manifest of the release contains such a field.
 */}}
 {{- define "undb.database" }}
@@ -75,6 +76,12 @@ live values only if the previous manifest has some. Helm 4 sends the whole manif
     {{- end }}
     {{- include "undb.keepLiveFields" (dict "spec" $spec "live" $live.spec "previous" $previous "isRecorded" (not (empty $recorded))
       "helm" $owners.helm "others" $owners.others "path" (printf "%s/%s spec" (lower .kind) .of.name) "state" $state) }}
+  {{- end }}
+  {{- /* Unless a spec sets it, running proxies keep their mode. An earlier operator reports only an endpoint, and means plaintext. */}}
+  {{- if eq .kind "Router" }}
+    {{- $isNew := empty (dig "status" "endpoint" "" $live) }}
+    {{- $running := dig "status" "proxyTls" (and $isNew (dig "tls" "enabled" true $values.controlPlane.spec)) $live }}
+    {{- $_ := set $result "proxyHasTls" (dig "proxy" "tls" "enabled" (dig "spec" "proxy" "tls" "enabled" $running $live) $spec) }}
   {{- end }}
   {{- $resources = append $resources (dict "kind" .kind "name" .of.name "spec" $spec "requested" $requested "isServed" $isServed) }}
 {{- end }}

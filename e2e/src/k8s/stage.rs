@@ -144,7 +144,8 @@ impl Stage {
             }},
             "router": {"create": true, "name": ROUTER, "spec": {
                 "routing": {"replicas": 2, "resources": small},
-                "proxy": {"replicas": 2, "resources": small, "tables": PROXY_TABLES},
+                // The suite's Redis client has no TLS. The quickstart and `k8s-install` test proxies with it.
+                "proxy": {"replicas": 2, "resources": small, "tables": PROXY_TABLES, "tls": {"enabled": false}},
             }},
         })
     }

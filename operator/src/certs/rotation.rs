@@ -187,12 +187,7 @@ impl Tokens {
         if inputs.request.is_empty() || inputs.request == self.rotated_for {
             return None;
         }
-        let mut next = Pair::generate();
-        // A cluster that began with a single token may still have Pods that mount only that entry.
-        if current.client == current.admin {
-            next.admin.clone_from(&next.client);
-        }
-        Some(next)
+        Some(Pair::generate())
     }
 
     fn trust(&mut self, next: Pair, now: u64) -> &'static str {

@@ -74,7 +74,15 @@ pub(super) async fn ensure(
         let tokens = Tokens::new(client, admin, &wanted.token_rotation);
         (tokens, (!was_in_use).then_some("created tokens"), was_in_use.then_some(("TokensReplaced", warning)))
     };
-    write(ctx, wanted, found, secret(wanted, &name, "Opaque", tokens.data())).await?;
+    let data = tokens.data();
+    if lines(&data, ADMIN).iter().all(|token| lines(&data, CLIENT).contains(token)) {
+        let problem = "it has only one token, with which no Pod of this version starts; rotate the tokens \
+                       before you upgrade the database";
+        ensured
+            .problem
+            .get_or_insert(Error::TokensUnusable { secret: name.clone(), problem: problem.into() });
+    }
+    write(ctx, wanted, found, secret(wanted, &name, "Opaque", data)).await?;
     ensured.done.extend(done.map(String::from));
     ensured.warnings.extend(warning);
     Ok(tokens.current())
@@ -93,7 +101,13 @@ async fn provided(ctx: &Ctx, wanted: &Wanted<'_>) -> Result<Option<Pair>> {
         let token = lines(&data, key).into_iter().next().filter(|line| is_token(line));
         token.ok_or_else(|| unusable(format!("the entry {key} is missing or invalid; {TOKEN_FORMAT}")))
     };
-    Ok(Some(Pair { client: first(CLIENT)?, admin: first(ADMIN)? }))
+    let pair = Pair { client: first(CLIENT)?, admin: first(ADMIN)? };
+    if pair.client == pair.admin {
+        return Err(unusable(format!(
+            "{CLIENT} and {ADMIN} are equal; give administrators a token of their own"
+        )));
+    }
+    Ok(Some(pair))
 }
 
 /// The tokens that the callers' Secrets hold now.

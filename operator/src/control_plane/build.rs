@@ -88,6 +88,7 @@ pub fn template(
         config_map,
         token_secret: &token,
         tls_secret: desired.has_tls.then_some(tls.as_str()),
+        allows_plaintext: !desired.has_tls && desired.declares_plaintext,
         resources: desired.resources(role),
         data: if role == Role::Meta { Data::Template } else { Data::None },
         pod_template: pod_template.as_ref(),

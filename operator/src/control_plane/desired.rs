@@ -34,6 +34,8 @@ pub struct Desired {
     /// The image of all roles.
     pub image: String,
     pub has_tls: bool,
+    /// Without TLS, the Pods are told that plaintext is intended.
+    pub declares_plaintext: bool,
     /// The members of metadata that have a Pod now. `resize` brings this to the number in the spec.
     pub members: u32,
     /// The state of `spec.databaseImage`, with any change of that field.
@@ -116,6 +118,7 @@ pub fn resolve(parent: &ControlPlane, default_image: &str, is_gate_off: GateOff)
         },
         image,
         has_tls: spec.tls.enabled,
+        declares_plaintext: true,
         members: resize::member_count(parent),
         upgrade,
         defaults: PodDefaults::Current { has_ipv6: false },
@@ -167,8 +170,10 @@ impl Desired {
 
     /// Returns the same with the defaults that the Pods of a role without data get, given their existing template.
     pub fn for_workload(&self, role: Role, existing: Option<&PodTemplateSpec>) -> Self {
-        let defaults = PodDefaults::of(existing, &self.template_hash(role, ""), self.platform.has_ipv6);
-        Self { defaults, ..self.clone() }
+        let hash = self.template_hash(role, "");
+        let defaults = PodDefaults::of(existing, &hash, self.platform.has_ipv6);
+        let declares_plaintext = crate::workload::can_declare_plaintext(existing, &hash);
+        Self { defaults, declares_plaintext, ..self.clone() }
     }
 
     /// Where a role finds the others.

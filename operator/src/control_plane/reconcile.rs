@@ -519,6 +519,10 @@ async fn secrets(
     }
     let endpoint = parent.spec.link.as_ref().and_then(|link| link.endpoint.as_ref()?.rsplit_once(':'));
     server_names.extend(endpoint.map(|(host, _port)| host.trim_matches(['[', ']']).to_owned()));
+    if tls.issuer_ref.is_none() {
+        // For clients that name the address of a port-forward. An issuer's policy may forbid it.
+        server_names.extend(["127.0.0.1", "::1"].map(String::from));
+    }
     server_names.sort();
     server_names.dedup();
     let source = match (&tls.secret_name, &tls.issuer_ref) {

@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 use kube::api::{DynamicObject, ListParams};
 use kube::{Api, ResourceExt};
 use serde_json::json;
-use undb_crd::{ControlPlane, KeyType, Router, StoreCluster};
+use undb_crd::{ControlPlane, Router, StoreCluster};
 
 /// Tells these warnings from the verdict's others.
 const PREFIX: &str = "Kubernetes: ";
@@ -35,7 +35,6 @@ pub(super) async fn report(
         deleted_claims(subject, &clusters, claims),
         metadata_zone(ctx, pods).await?,
         ignored_setting(subject, control, &clusters, &routers).await?,
-        deprecated_key_type(&subject.object),
     ];
     let warnings: Vec<String> = found.into_iter().flatten().map(|text| format!("{PREFIX}{text}")).collect();
     if shown.iter().filter(|line| line.starts_with(PREFIX)).eq(warnings.iter()) {
@@ -69,16 +68,6 @@ async fn ignored_setting(
         let field = unknown_at(level, &found["spec"]).into_iter().next()?;
         Some(format!("{field} of {name} has no effect, because the image is too old; upgrade the database, or remove it"))
     }))
-}
-
-/// The proxies present this certificate too, and grpcio cannot negotiate Ed25519.
-fn deprecated_key_type(control_plane: &ControlPlane) -> Option<String> {
-    let key_type = control_plane.spec.tls.certificate.as_ref()?.key_type?;
-    (key_type == KeyType::Ed25519).then(|| {
-        "the key type Ed25519 is deprecated, because the Python SDK cannot connect with it; set \
-         spec.tls.certificate.keyType to an RSA or ECDSA type"
-            .to_owned()
-    })
 }
 
 fn deleted_claims(
@@ -132,24 +121,4 @@ async fn metadata_zone(ctx: &Ctx, pods: &[Pod]) -> Result<Option<String>> {
              spread the members over 3 zones"
         )
     }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_key_type_that_locks_out_the_python_sdk_is_a_warning() {
-        let warning = |certificate: serde_json::Value| {
-            let tls = json!({"issuerRef": {"name": "corp"}, "certificate": certificate});
-            let object = json!({"apiVersion": "undb.io/v1alpha1", "kind": "ControlPlane",
-                "metadata": {"name": "undb"}, "spec": {"tls": tls}});
-            let control_plane: ControlPlane = serde_json::from_value(object).expect("a ControlPlane");
-            deprecated_key_type(&control_plane)
-        };
-        assert!(warning(json!({"keyType": "Ed25519"})).expect("a warning").contains("Python SDK"));
-        for certificate in [json!({"keyType": "ECDSA256"}), json!({}), json!(null)] {
-            assert_eq!(warning(certificate), None);
-        }
-    }
 }

@@ -9,7 +9,7 @@ use crate::store_cluster::desired::image;
 use crate::workload::names::{HTTP_SERVICE_PORT, RESP_SERVICE_PORT};
 use crate::workload::{
     ANNOTATION_RESTART, Data, Instance, Platform, PodDefaults, Replicas, Restart, Role, RolePod, budget,
-    deployment, expose, labels, names, narrow, network_policy, restart_hash, selector,
+    can_declare_plaintext, deployment, expose, labels, names, narrow, network_policy, restart_hash, selector,
 };
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
@@ -44,6 +44,8 @@ pub struct Desired {
     defaults: PodDefaults,
     /// The Pods can learn their zone after they have started.
     has_zone_file: bool,
+    /// Pods that serve without TLS are told that this is intended.
+    declares_plaintext: bool,
     routing_resources: Option<Value>,
     routing_settings: ServerSettings,
     restarted_at: Option<String>,
@@ -89,8 +91,11 @@ pub fn resolve(parent: &Router, control_plane: &ControlPlane, default_image: &st
     config::settings::check(Role::Routing, &spec.routing.settings)?;
     config::settings::check(Role::Proxy, &spec.proxy.settings)?;
     spec.graph.as_ref().map_or(Ok(()), |graph| config::settings::check(Role::Graph, &graph.settings))?;
-    let proxy = proxies("spec.proxy.tls.enabled", &spec.proxy, control_plane)?;
-    let graph = spec.graph.as_ref().map(|graph| proxies("spec.graph.tls.enabled", graph, control_plane));
+    let status = parent.status.as_ref();
+    let (proxy_tls, graph_tls) = status.map_or((None, None), |status| (status.proxy_tls, status.graph_tls));
+    let proxy = proxies("spec.proxy.tls.enabled", &spec.proxy, proxy_tls, control_plane)?;
+    let graph =
+        spec.graph.as_ref().map(|graph| proxies("spec.graph.tls.enabled", graph, graph_tls, control_plane));
     let mut allowed = control_plane.spec.network_policy.clone();
     allowed.routing = spec.network_policy.routing.clone().or(allowed.routing);
     allowed.proxies = spec.network_policy.proxies.clone().or(allowed.proxies);
@@ -111,6 +116,7 @@ pub fn resolve(parent: &Router, control_plane: &ControlPlane, default_image: &st
         platform: Platform::default(),
         defaults: PodDefaults::Current { has_ipv6: false },
         has_zone_file: false,
+        declares_plaintext: true,
         routing_settings: spec.routing.settings.clone(),
         routing_resources: json(spec.routing.resources.as_ref()),
         restarted_at: parent.annotations().get(ANNOTATION_RESTART).cloned(),
@@ -118,16 +124,23 @@ pub fn resolve(parent: &Router, control_plane: &ControlPlane, default_image: &st
     })
 }
 
-fn proxies(tls_field: &str, spec: &ProxySpec, control_plane: &ControlPlane) -> Result<Proxies> {
+/// `running_tls` is the mode of the proxies that the Router has already.
+fn proxies(
+    tls_field: &str,
+    spec: &ProxySpec,
+    running_tls: Option<bool>,
+    control_plane: &ControlPlane,
+) -> Result<Proxies> {
+    let has_tls = spec.tls.enabled.or(running_tls).unwrap_or(control_plane.spec.tls.enabled);
     // Without certificates a proxy would serve in the clear those for whom the user asked for TLS.
-    if spec.tls.enabled && !control_plane.spec.tls.enabled {
-        let problem = "requires certificates, but the ControlPlane has TLS disabled; use a ControlPlane with \
-             spec.tls.enabled";
+    if has_tls && !control_plane.spec.tls.enabled {
+        let problem = "requires certificates, but the ControlPlane has TLS disabled; set it to false, or use a \
+             ControlPlane with spec.tls.enabled";
         return Err(Error::invalid(tls_field, problem));
     }
     Ok(Proxies {
         replicas: spec.replicas,
-        client_tls: if spec.tls.enabled { ClientTls::Required } else { ClientTls::Plain },
+        client_tls: if has_tls { ClientTls::Required } else { ClientTls::Plain },
         tables: spec.tables.clone(),
         resources: json(spec.resources.as_ref()),
         service_type: spec.service_type,
@@ -151,7 +164,13 @@ impl Desired {
         desired.has_zone_file = role == Role::Proxy
             && !desired.proxy.settings.0.contains_key("zone")
             && template.is_none_or(|found| super::zone::can_mount_file(found, &desired.template_hash(role)));
+        desired.declares_plaintext = can_declare_plaintext(template, &desired.template_hash(role));
         desired
+    }
+
+    /// Whether the clients of a kind of proxy must use TLS. Returns `None` if the Router has no such proxies.
+    pub fn requires_client_tls(&self, role: Role) -> Option<bool> {
+        self.proxies(role).map(|proxies| proxies.client_tls == ClientTls::Required)
     }
 
     pub(super) fn with_earlier_defaults(&self) -> Self {
@@ -180,14 +199,16 @@ impl Desired {
             settings: Some(&settings),
         };
         let group = self.has_tenants().then_some(self.instance.name.as_str());
+        let tls = |proxies: &Proxies| match proxies.client_tls {
+            ClientTls::Plain if !self.declares_plaintext => ClientTls::Undeclared,
+            mode => mode,
+        };
         match (role, self.proxies(role)) {
             (Role::Graph, Some(graph)) => {
-                config::other_sites(&self.sites)
-                    + &config::graph(&place, &graph.tables, graph.client_tls, group)
+                config::other_sites(&self.sites) + &config::graph(&place, &graph.tables, tls(graph), group)
             }
             (_, Some(proxy)) => {
-                config::other_sites(&self.sites)
-                    + &config::proxy(&place, &proxy.tables, proxy.client_tls, group)
+                config::other_sites(&self.sites) + &config::proxy(&place, &proxy.tables, tls(proxy), group)
             }
             (_, None) => config::routing(&place, group),
         }
@@ -251,6 +272,8 @@ pub fn pods(parent: &Router, desired: &Desired, role: Role, config_map: &str) ->
         config_map,
         token_secret: &token,
         tls_secret: desired.has_tls.then_some(tls.as_str()),
+        allows_plaintext: desired.declares_plaintext
+            && !desired.requires_client_tls(role).unwrap_or(desired.has_tls),
         resources: desired.resources(role),
         data: Data::Routes,
         pod_template: pod_template.as_ref(),

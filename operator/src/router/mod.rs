@@ -4,9 +4,11 @@
 //! ControlPlane is there --> routing Deployment, proxy Deployment, Service, budgets, policies --> status
 //! changed: routing first, proxies once routing is done
 //! ```
-//! Where to look: the objects -> `build`; the order -> `reconcile`; `spec.tenants` -> `group`.
+//! Where to look: the objects -> `build`; the order -> `reconcile`; `spec.tenants` -> `group`;
+//! the default of TLS -> `client_tls`.
 
 mod build;
+mod client_tls;
 mod group;
 mod reconcile;
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! One pass over one Router.
 
 use super::build::{self, Desired};
-use super::{Routers, group, zone};
+use super::{Routers, client_tls, group, zone};
 use crate::apply::{self, api, apply_if_changed, keep, owner_reference};
 use crate::conditions::{Condition, Status};
 use crate::config;
@@ -111,7 +111,7 @@ impl Reconcile for Routers {
             let image = crate::adopt::running_image::<Deployment>(ctx, &subject.namespace, &name).await?;
             subject.object.status.get_or_insert_default().image = image;
         }
-        Ok(())
+        client_tls::inherit(ctx, subject).await
     }
 
     fn resolve(subject: &Subject<Router>, settings: &Settings) -> Result<Desired> {
@@ -137,6 +137,9 @@ impl Reconcile for Routers {
             group::require_certificate(ctx, desired).await?;
         }
         let proxy = deployments.get_opt(&name(Role::Proxy)).await?;
+        if proxy.is_none() {
+            client_tls::await_certificate(ctx, subject, desired).await?;
+        }
         let graph = deployments.get_opt(&name(Role::Graph)).await?;
         let pods = list_pods(ctx, &subject.namespace, desired).await?;
         let trouble = pods
@@ -206,6 +209,7 @@ impl Reconcile for Routers {
     ) {
         let (routing, proxy) = (plan.routing.progress, plan.proxy.progress);
         status.image = Some(seen.desired.image.clone());
+        client_tls::record(seen.desired, status);
         status.endpoint = Some(build::endpoint(seen.desired, Role::Proxy));
         status.graph_endpoint = plan.graph.as_ref().map(|_| build::endpoint(seen.desired, Role::Graph));
         status.graph_ready_replicas = plan.graph.as_ref().map(|graph| graph.progress.ready);

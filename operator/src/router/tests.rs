@@ -73,6 +73,15 @@ impl World {
         crate::apply::api::<K>(&self.ctx, NS).delete(name, &Default::default()).await.expect("deleted");
     }
 
+    /// Returns `resp_tls` in the configuration of the proxies.
+    fn resp_tls(&self) -> Option<bool> {
+        let object = self.server.get("deployments.apps", NS, "edge-proxy").expect("there");
+        let source = &object["spec"]["template"]["spec"]["volumes"][0]["projected"]["sources"][0];
+        let map = self.server.get("configmaps", NS, source["configMap"]["name"].as_str().expect("a name"));
+        let text = map.expect("there")["data"]["config.toml"].as_str().expect("a text").to_owned();
+        toml::from_str::<toml::Table>(&text).expect("TOML").get("resp_tls").and_then(toml::Value::as_bool)
+    }
+
     fn image_of(&self, name: &str) -> String {
         let found = self.server.get("deployments.apps", NS, name).expect("there");
         found["spec"]["template"]["spec"]["containers"][0]["image"].as_str().unwrap_or_default().into()
@@ -151,6 +160,51 @@ async fn tls_towards_clients_needs_certificates() {
     let world = world(Some(json!({"tls": {"enabled": false}})), json!({"proxy": {"tls": {"enabled": true}}}));
     world.pass().await;
     assert_eq!(world.condition("Stalled"), ("True".into(), "InvalidSpec".into()));
+}
+
+#[tokio::test]
+async fn new_proxies_require_tls_if_there_are_certificates_and_keep_that_without_their_status() {
+    for has_tls in [true, false] {
+        let world = world(Some(json!({"tls": {"enabled": has_tls}})), json!({}));
+        for _ in 0..2 {
+            world.pass().await;
+            assert_eq!(world.resp_tls(), Some(has_tls));
+            assert_eq!(world.parent().status.expect("a status").proxy_tls, Some(has_tls));
+            world.server.change(CRD, NS, "edge", |object| object["status"] = Value::Null);
+        }
+        let routing = world.server.get("deployments.apps", NS, "edge-routing").expect("there");
+        assert_eq!(routing.to_string().contains("UNDB_ALLOW_PLAINTEXT"), !has_tls);
+    }
+}
+
+#[tokio::test]
+async fn plaintext_proxies_of_an_earlier_operator_neither_restart_nor_get_tls() {
+    let world = world(Some(json!({})), json!({"proxy": {"tls": {"enabled": false}}}));
+    world.pass().await;
+    // An earlier operator wrote neither the variable nor the setting, and its status has no mode.
+    world.server.change("deployments.apps", NS, "edge-proxy", |object| {
+        let env = object["spec"]["template"]["spec"]["containers"][0]["env"].as_array_mut().expect("a list");
+        env.retain(|variable| variable["name"] != "UNDB_ALLOW_PLAINTEXT");
+    });
+    world.runs("edge-routing");
+    world.pass().await;
+    assert_eq!(world.resp_tls(), None);
+    world.server.change(CRD, NS, "edge", |object| {
+        (object["spec"], object["status"]) = (json!({}), json!({"image": "undb:7"}));
+    });
+    let template = || world.server.get("deployments.apps", NS, "edge-proxy").expect("there")["spec"].clone();
+    let before = template();
+    world.pass().await;
+    assert_eq!((template(), world.parent().status.expect("a status").proxy_tls), (before, Some(false)));
+
+    // A new image would require TLS by default, so the setting arrives with it. New graph proxies have no clients yet.
+    world.server.change(CRD, NS, "edge", |object| object["spec"] = json!({"image": "undb:8", "graph": {}}));
+    for _ in 0..3 {
+        world.pass().await;
+        world.runs("edge-routing");
+    }
+    assert_eq!((world.image_of("edge-proxy").as_str(), world.resp_tls()), ("undb:8", Some(false)));
+    assert_eq!(world.parent().status.expect("a status").graph_tls, Some(true));
 }
 
 #[tokio::test]

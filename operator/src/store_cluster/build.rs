@@ -120,6 +120,7 @@ pub fn pod(store: &Store, desired: &Desired, config_map: &str, spread: Spread<'_
         config_map,
         token_secret: &token_secret,
         tls_secret: desired.has_tls.then_some(tls_secret.as_str()),
+        allows_plaintext: !desired.has_tls,
         resources: desired.resources.as_ref(),
         data: Data::Claim(names::store_claim(&name)),
         pod_template: desired.pod_template.as_ref(),

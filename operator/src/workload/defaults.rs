@@ -46,6 +46,21 @@ impl PodDefaults {
     }
 }
 
+/// The variable with which a role may listen without TLS.
+pub(super) const ALLOW_PLAINTEXT: &str = "UNDB_ALLOW_PLAINTEXT";
+
+/// Whether Pods that serve plaintext can be told so without an additional restart: they are new, they have been told
+/// already, or the wanted `hash` restarts them. Other Pods keep their image, which serves plaintext without being told.
+pub fn can_declare_plaintext(existing: Option<&PodTemplateSpec>, hash: &str) -> bool {
+    let Some(template) = existing else { return true };
+    let annotations = template.metadata.as_ref().and_then(|metadata| metadata.annotations.as_ref());
+    let containers = template.spec.iter().flat_map(|spec| &spec.containers);
+    annotations.and_then(|all| all.get(ANNOTATION_TEMPLATE_HASH)).is_none_or(|current| current != hash)
+        || containers
+            .flat_map(|own| own.env.iter().flatten())
+            .any(|variable| variable.name == ALLOW_PLAINTEXT)
+}
+
 /// The address on which a process accepts all connections to a port. In a Pod, `[::]` accepts IPv4 too.
 pub fn listen_address(has_ipv6: bool, port: i32) -> String {
     format!("{}:{port}", if has_ipv6 { "[::]" } else { "0.0.0.0" })

@@ -65,6 +65,8 @@ pub struct RolePod<'a> {
     pub token_secret: &'a str,
     /// The Secret with tls.crt, tls.key and ca.crt; `None`: plain.
     pub tls_secret: Option<&'a str>,
+    /// The role serves without TLS, and is told that this is intended.
+    pub allows_plaintext: bool,
     /// CPU and memory, as the user wrote them.
     pub resources: Option<&'a Value>,
     /// Where it keeps data.
@@ -187,6 +189,10 @@ impl RolePod<'_> {
                 ..EnvVar::default()
             },
         ];
+        if self.allows_plaintext {
+            let name = super::defaults::ALLOW_PLAINTEXT.into();
+            env.push(EnvVar { name, value: Some("true".into()), ..EnvVar::default() });
+        }
         if self.role == Role::Meta {
             env.push(field("POD_INDEX", "metadata.labels['apps.kubernetes.io/pod-index']"));
         }

@@ -1,6 +1,8 @@
 {{- if and .Values.controlPlane.create .Values.table.create .Values.router.create }}
 {{- $hasTls := dig "tls" "enabled" true .Values.controlPlane.spec }}
-{{- $proxyHasTls := dig "proxy" "tls" "enabled" false .Values.router.spec }}
+{{- $database := dict }}
+{{- include "undb.database" (list . $database) }}
+{{- $proxyHasTls := $database.proxyHasTls }}
 {{- $tests := .Values.tests | default dict }}
 {{- $labels := merge (dict "app.kubernetes.io/name" "undb-test" "app.kubernetes.io/instance" .Release.Name) (.Values.commonLabels | default dict) }}
 {{- /* These Pods need the same image and the same nodes as the ControlPlane's Pods. */}}

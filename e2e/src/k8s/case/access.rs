@@ -81,8 +81,9 @@ async fn apply(stage: &Stage) -> Result<()> {
     let text = std::fs::read_to_string(EXAMPLE).map_err(HarnessError::io("reading the example"))?;
     let text = text.replace("serviceAccount: undb/", &format!("serviceAccount: {}/", stage.kube.namespace));
     // Its proxies serve all tables, so that only rights keep it from the others.
-    let text =
-        text.replace(&format!("tables: [{OWN}]}}"), &format!("tables: [{OWN}, {}]}}", OTHERS.join(", ")));
+    // The suite's Redis client has no TLS.
+    let proxy = format!("tables: [{OWN}, {}], tls: {{enabled: false}}}}", OTHERS.join(", "));
+    let text = text.replace(&format!("tables: [{OWN}]}}"), &proxy);
     crate::k8s::kube::must("kubectl", &["apply", EXAMPLE], stage.kube.try_apply(&text).await?)?;
     for (kind, name) in [("table", OWN), ("tenant", TENANT), ("accesspolicy", APP), ("router", TENANT)] {
         stage.object_settled(kind, name, WAIT).await?;

@@ -29,7 +29,10 @@ async fn play(stage: &Stage) -> Result<String, Failure> {
 }
 
 async fn add(stage: &Stage) -> Result<(), Failure> {
-    stage.kube.patch("router", ROUTER, &json!({"spec": {"graph": {"replicas": 1}}})).await?;
+    stage
+        .kube
+        .patch("router", ROUTER, &json!({"spec": {"graph": {"replicas": 1, "tls": {"enabled": false}}}}))
+        .await?;
     let ready = ["wait", "--for=jsonpath={.status.graphReadyReplicas}=1", "router", ROUTER, "--timeout=100s"];
     stage.kube.kubectl(&ready).await?;
     Ok(stage.object_settled("router", ROUTER, WAIT).await?)

@@ -20,7 +20,7 @@ pub(super) async fn play(stage: &Stage) -> Result<String, Failure> {
     if left.ok {
         return Err(found("the resource definitions are still there after everything was removed"));
     }
-    stage.steps.step("helm install", stage.install(&[])).await?;
+    stage.steps.step("helm install", stage.install(&["--set", "router.spec.proxy.tls.enabled=true"])).await?;
     stage.steps.step("ready", stage.settled(SETTLE_WAIT)).await?;
     let test = ["test", "undb", "--logs", "--timeout", "120s"];
     let output = stage.steps.step("helm test", stage.kube.helm(&test)).await?;

@@ -68,7 +68,7 @@ async fn extra_names_and_addresses_are_in_the_certificate() {
         json!({"extraDnsNames": ["db.example.com"], "extraIpAddresses": ["192.0.2.7", "2001:db8::1"]}),
     );
     world.pass().await;
-    for host in ["db.example.com", "192.0.2.7", "2001:db8::1", "undb-access.ns.svc"] {
+    for host in ["db.example.com", "192.0.2.7", "2001:db8::1", "undb-access.ns.svc", "127.0.0.1", "::1"] {
         assert!(world.has_name(host), "{host}");
     }
     assert!(!world.has_name("192.0.2.8"));

@@ -117,16 +117,18 @@ async fn a_rotation_trusts_then_switches_then_retires_and_changes_no_pod() {
 }
 
 #[tokio::test]
-async fn a_cluster_with_a_single_token_keeps_a_single_token() {
+async fn a_rotation_gives_a_cluster_with_a_single_token_its_second() {
     let world = with_tokens(json!({}));
     world.pass().await;
     world.server.change("secrets", NS, "undb-token", |secret| {
         secret["data"] = json!({"token": encoded("the-only-token")})
     });
+    world.pass().await;
+    assert!(world.stalled_message().contains("only one token"));
     world.request_rotation(json!({"undb.io/rotate-tokens": "1"}));
     world.pass().await;
     let [client, admin] = world.accepted();
-    assert!(client == admin && client.starts_with("the-only-token\n"));
+    assert!(client != admin && [client, admin].iter().all(|lines| lines.starts_with("the-only-token\n")));
 }
 
 #[tokio::test]
