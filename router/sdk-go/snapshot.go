@@ -11,12 +11,8 @@ import (
 	"undb.io/sdk-go/internal/route"
 )
 
-const (
-	// The stores keep a snapshot for 30 seconds after its last renewal.
-	snapshotRenewInterval = 5 * time.Second
-	// The stores end a snapshot after one hour. The renewals stop soon afterwards, even if no store answers.
-	snapshotRenewalsMax = time.Hour + time.Minute
-)
+// The stores keep a snapshot for 30 seconds after its last renewal.
+const snapshotRenewInterval = 5 * time.Second
 
 // Snapshot is a read-only view of some tables at one moment. It is safe for concurrent use.
 //
@@ -32,7 +28,7 @@ type Snapshot struct {
 // Snapshot opens a snapshot of the tables. The context bounds only this call. Writers of these tables wait for about one round trip
 // while it opens, and never afterwards.
 //
-// The snapshot is renewed in the background, for at most one hour. Close it as soon as possible, because the stores keep overwritten
+// The snapshot is renewed in the background, until an hour after its last read. Close it as soon as possible, because the stores keep overwritten
 // data for it. If neither the snapshot nor any of its tables is reachable any more, it is closed after a garbage collection.
 //
 // A secondary site of an active-active table refuses with [ErrNotPrimary], unless the table is given as [Table.AtPrimary].
@@ -52,7 +48,7 @@ func newSnapshot(parts []snapshotPart, opened *pb.SnapshotResponse, renewInterva
 		view.route.Store(routes)
 		s.views[part.table.live] = view
 	}
-	renewing, stop := context.WithTimeout(s.lease.live.client.ctx, snapshotRenewalsMax)
+	renewing, stop := context.WithCancel(s.lease.live.client.ctx)
 	s.lease.stop = stop
 	go s.lease.keep(renewing, renewInterval)
 	runtime.AddCleanup(s, func(stop context.CancelFunc) { stop() }, stop)

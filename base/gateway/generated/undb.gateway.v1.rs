@@ -1398,7 +1398,7 @@ pub mod gateway_client {
             self.inner.server_streaming(req, path, codec).await
         }
         /// Opens a read-only snapshot of some tables. Any proxy of the cluster can serve it. It ends 30 seconds after it was last renewed
-        /// or read, and after one hour at the latest. Its calls then fail with SNAPSHOT_EXPIRED.
+        /// or read, and one hour after its last read. Its calls then fail with SNAPSHOT_EXPIRED.
         pub async fn open_snapshot(
             &mut self,
             request: impl tonic::IntoRequest<super::OpenSnapshotRequest>,
@@ -1729,7 +1729,7 @@ pub mod gateway_server {
             request: tonic::Request<super::WatchRequest>,
         ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
         /// Opens a read-only snapshot of some tables. Any proxy of the cluster can serve it. It ends 30 seconds after it was last renewed
-        /// or read, and after one hour at the latest. Its calls then fail with SNAPSHOT_EXPIRED.
+        /// or read, and one hour after its last read. Its calls then fail with SNAPSHOT_EXPIRED.
         async fn open_snapshot(
             &self,
             request: tonic::Request<super::OpenSnapshotRequest>,

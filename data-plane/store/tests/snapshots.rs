@@ -202,7 +202,18 @@ async fn a_snapshot_expires_when_it_is_closed_and_when_a_store_restarts() {
         assert!(began.elapsed() < PATIENCE, "the other store keeps its view");
         cluster.control.next_heartbeat().await;
     }
+    // The store that has opened a snapshot keeps it for as long as another store reports reads.
+    let reports_read = async || {
+        let extend =
+            v1::SnapshotStep { kind: Kind::Extend.into(), view_id: kept.view_id, ..Default::default() };
+        match read_at(&cluster, store_of(&kept, &right), &right, request(Action::Step(extend))).await {
+            Ok(Answer::Snapshot(response)) => response.view_id == kept.view_id,
+            other => panic!("a renewal was answered with {other:?}"),
+        }
+    };
+    assert!(!reports_read().await);
     assert_eq!(get(&cluster, &kept, &right, "x").await, Ok(x));
+    assert!(reports_read().await);
     assert_eq!(get(&cluster, &kept, &left, "a").await, Ok(a));
     assert_eq!(get(&cluster, &kept, &left, "x").await, Err(ErrorCode::InvalidArgument));
 

@@ -131,7 +131,7 @@ class Client:
             self._run(attempts.pause())
 
     def snapshot(self, *tables: Table) -> Snapshot:
-        """Opens a read-only view of these tables as of one moment, for at most one hour.
+        """Opens a read-only view of these tables as of one moment, until an hour after its last read.
 
         It has every write that was acknowledged before this call, and all of a transaction or nothing.
         """

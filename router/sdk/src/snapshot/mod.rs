@@ -139,7 +139,7 @@ fn not_included(table: &Table) -> Error {
 }
 
 impl Client {
-    /// Opens a snapshot of these tables. It is renewed in the background until it is closed or dropped, for at most one hour.
+    /// Opens a snapshot of these tables. It is renewed in the background until it is closed, dropped or unread for an hour.
     ///
     /// Writers of these tables wait for about one round trip while it opens, and never afterwards. For a short read,
     /// [`Client::read`] is cheaper.

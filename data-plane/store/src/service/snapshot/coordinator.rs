@@ -165,17 +165,16 @@ impl SnapshotCoordinator {
         });
     }
 
-    /// Sends a step without shards to some stores, and returns their errors.
+    /// Sends a step without shards to some stores, and returns their answers.
     pub(super) async fn tell(
         &self,
         kind: Kind,
         view_id: u64,
         store_ids: &[u64],
         deadline: Instant,
-    ) -> Vec<v1::Error> {
+    ) -> Vec<Answer<v1::SnapshotResponse>> {
         let step = || Action::Step(SnapshotStep { kind: kind.into(), view_id, ..Default::default() });
-        let answers = join_all(store_ids.iter().map(|store_id| self.ask(*store_id, step(), deadline))).await;
-        answers.into_iter().filter_map(Result::err).collect()
+        join_all(store_ids.iter().map(|store_id| self.ask(*store_id, step(), deadline))).await
     }
 
     /// Returns the answers in the order of the stores.

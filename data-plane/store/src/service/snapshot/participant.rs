@@ -83,7 +83,11 @@ impl SnapshotParticipant {
             Kind::Ready => return self.ready(&step.shards, deadline).await,
             Kind::Hold | Kind::HoldHomes => return self.hold(&step).await,
             Kind::Release => self.release(&step, deadline).await?,
-            Kind::Extend => self.views.extend(step.view_id)?,
+            // The response names the view if it was read recently.
+            Kind::Extend => {
+                let view_id = if self.views.extend(step.view_id)? { step.view_id } else { 0 };
+                return Ok(v1::SnapshotResponse { view_id, ..Default::default() });
+            }
             Kind::Discard => {
                 let _held = self.held.lock().remove(&step.view_id);
                 self.views.discard(step.view_id);

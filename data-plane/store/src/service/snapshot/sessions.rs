@@ -2,6 +2,9 @@
 //!
 //! Clients that wait for the same shards share the next opening, so many readers delay writers no more than one does. Each gets an
 //! id and a lease of its own, and the views are dropped when the last one has left.
+//!
+//! A reader can spend hours at one store before it reaches the next. So each renewal asks all stores whether they were read, and
+//! only the store that has opened a snapshot ends it for lack of reads.
 
 use super::LEASE;
 use super::coordinator::{Failed, SnapshotCoordinator};
@@ -14,6 +17,7 @@ use foldhash::{HashMap, HashSet};
 use parking_lot::Mutex;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use undb_proto::v1::snapshot_request::Action;
@@ -24,6 +28,7 @@ use undb_proto::wire_error;
 const SHARDS_MAX: usize = 16_384;
 /// Bounds the memory of clients that share openings. The limits on views are those of `views.rs`.
 const SESSIONS_MAX: usize = 65_536;
+const UNREAD_MAX: Duration = Duration::from_secs(3600);
 
 /// The table id, shard id and range of each shard of a snapshot.
 type Scope = Vec<((u64, u64), Bytes, Bytes)>;
@@ -32,6 +37,8 @@ type Scope = Vec<((u64, u64), Bytes, Bytes)>;
 struct Opened {
     coordinator: Arc<SnapshotCoordinator>,
     described: v1::SnapshotResponse,
+    /// When a store last reported a read, or else the time of the opening. Leaf lock.
+    last_read: Mutex<Instant>,
 }
 
 impl Opened {
@@ -131,8 +138,10 @@ impl SnapshotSessions {
                 (self.coordinator.names.label.clone(), if opened.is_ok() { "ok" } else { "failed" });
             metrics::counter!("undb_store_snapshot_openings_total", "store" => store, "result" => result)
                 .increment(1);
-            let opened =
-                opened.map(|described| Arc::new(Opened { coordinator: self.coordinator.clone(), described }));
+            let opened = opened.map(|described| {
+                let last_read = Mutex::new(Instant::now());
+                Arc::new(Opened { coordinator: self.coordinator.clone(), described, last_read })
+            });
             for waiter in waiters {
                 let _has_left = waiter.answer.send(opened.clone());
             }
@@ -162,8 +171,19 @@ impl SnapshotSessions {
         });
         let (opened, table_checksums) = opened.ok_or_else(unknown)?;
         let (view_id, store_ids) = (opened.described.view_id, opened.store_ids());
-        let errors = self.coordinator.tell(Kind::Extend, view_id, &store_ids, halfway(deadline)).await;
-        match errors.into_iter().max_by_key(|error| error.code() == ErrorCode::SnapshotExpired) {
+        if opened.last_read.lock().elapsed() > UNREAD_MAX {
+            // The other stores end their views when the lease is over.
+            return Err(self.coordinator.participant.views.end_unread(view_id));
+        }
+        let answers = self.coordinator.tell(Kind::Extend, view_id, &store_ids, halfway(deadline)).await;
+        if answers.iter().flatten().any(|answer| answer.view_id == view_id) {
+            *opened.last_read.lock() = Instant::now();
+        }
+        match answers
+            .into_iter()
+            .filter_map(Result::err)
+            .max_by_key(|error| error.code() == ErrorCode::SnapshotExpired)
+        {
             None => Ok(opened.response(id, table_checksums)),
             Some(error) => Err(of_other_store(error)),
         }
@@ -182,7 +202,7 @@ impl SnapshotSessions {
             // The client waits for this, so that its next snapshot does not meet the limit on their number.
             let (view_id, store_ids) = (opened.described.view_id, opened.store_ids());
             opened.described.stores.clear();
-            let _errors = self.coordinator.tell(Kind::Discard, view_id, &store_ids, halfway(deadline)).await;
+            let _answers = self.coordinator.tell(Kind::Discard, view_id, &store_ids, halfway(deadline)).await;
         }
         Ok(v1::SnapshotResponse::default())
     }

@@ -1,7 +1,7 @@
 //! The pinned views of this store, their limits and their end.
 //!
-//! A view keeps garbage collection from deleting the files that existed when it was pinned. So the number and the age of views are
-//! limited, and they give way before the disk fills.
+//! A view keeps garbage collection from deleting the files that existed when it was pinned. So the number of views is
+//! limited, they end when nobody reads them, and they give way before the disk fills.
 
 use super::LEASE;
 use crate::admission::budget::Permit;
@@ -30,7 +30,8 @@ use undb_types::{KeyRange, Partitioning};
 
 const PER_STORE_MAX: usize = 256;
 const PER_TABLE_MAX: usize = 64;
-const AGE_MAX: Duration = Duration::from_secs(3600);
+/// A renewal reports the reads of this period. It is longer than the time between two renewals.
+const RECENT_READ: Duration = LEASE.saturating_mul(2);
 /// Younger views never give way to the disk, so that a full disk can still be read. What they retain is freed soon anyway.
 const YOUNG: Duration = Duration::from_secs(10);
 /// The reasons for this many ends are remembered, for the errors of later reads.
@@ -55,6 +56,7 @@ struct Entry {
     table_ids: HashSet<u64>,
     opened: Instant,
     renewed: Instant,
+    last_read: Option<Instant>,
     /// How full the disk was at the opening: its room, and whether it was tight.
     first_fill: (DiskRoom, bool),
 }
@@ -82,7 +84,7 @@ impl End {
         match self {
             Self::Closed => "the snapshot was closed",
             Self::Abandoned => "the snapshot was not renewed for 30 seconds",
-            Self::Age => "the snapshot has reached the age limit of one hour",
+            Self::Age => "the snapshot was not read for one hour",
             Self::Disk => "the snapshot kept a store from freeing disk space that it needs",
         }
     }
@@ -151,17 +153,26 @@ impl PinnedViews {
 
     pub(super) fn insert(&self, view_id: u64, shards: HashMap<u64, Arc<PinnedView>>) -> Answer {
         let (now, table_ids) = (Instant::now(), shards.values().map(|view| view.table_id).collect());
-        let entry = Entry { shards, table_ids, opened: now, renewed: now, first_fill: self.fill() };
+        let entry =
+            Entry { shards, table_ids, opened: now, renewed: now, last_read: None, first_fill: self.fill() };
         let mut state = self.state.lock();
         state.check_room(&entry.table_ids)?;
         state.entries.insert(view_id, entry);
         Ok(())
     }
 
-    pub(super) fn extend(&self, view_id: u64) -> Answer {
+    /// Renews a snapshot, and returns true if it was read recently at this store.
+    pub(super) fn extend(&self, view_id: u64) -> Answer<bool> {
         let mut state = self.state.lock();
-        let renewed = state.entries.get_mut(&view_id).map(|entry| entry.renewed = Instant::now());
-        renewed.ok_or_else(|| state.expired(view_id))
+        let Some(entry) = state.entries.get_mut(&view_id) else { return Err(state.expired(view_id)) };
+        entry.renewed = Instant::now();
+        Ok(entry.last_read.is_some_and(|read| read.elapsed() <= RECENT_READ))
+    }
+
+    /// Ends a snapshot that none of its stores has read for too long, and returns the error for its client.
+    pub(super) fn end_unread(&self, view_id: u64) -> v1::Error {
+        self.end(view_id, End::Age);
+        snapshot_expired(End::Age.explanation())
     }
 
     pub(super) fn discard(&self, view_id: u64) {
@@ -188,8 +199,9 @@ impl PinnedViews {
 
     /// Returns one shard of a snapshot, if the caller may use its table.
     pub fn find(&self, view_id: u64, shard_id: u64, caller: &Caller) -> Answer<Arc<PinnedView>> {
-        let state = self.state.lock();
-        let entry = state.entries.get(&view_id).ok_or_else(|| state.expired(view_id))?;
+        let mut state = self.state.lock();
+        let Some(entry) = state.entries.get_mut(&view_id) else { return Err(state.expired(view_id)) };
+        entry.last_read = Some(Instant::now());
         let view = entry.shards.get(&shard_id).cloned().ok_or_else(outside)?;
         drop(state);
         self.authorizer.allow_table(caller, view.table_id).map(|()| view)
@@ -263,7 +275,6 @@ impl PinnedViews {
 fn end_of(age: Duration, unrenewed: Duration, needs_space: bool) -> Option<End> {
     match () {
         () if unrenewed > LEASE => Some(End::Abandoned),
-        () if age > AGE_MAX => Some(End::Age),
         () if needs_space && age > YOUNG => Some(End::Disk),
         () => None,
     }
@@ -278,13 +289,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_snapshot_ends_without_renewals_after_an_hour_and_when_the_disk_needs_its_space() {
+    fn a_snapshot_ends_without_renewals_and_when_the_disk_needs_its_space() {
         let end = |age, unrenewed, needs_space| {
             end_of(Duration::from_secs(age), Duration::from_secs(unrenewed), needs_space)
         };
-        assert_eq!([end(3600, 30, false), end(10, 0, true)], [None, None]);
+        assert_eq!([end(86_400, 30, false), end(10, 0, true)], [None, None]);
         assert_eq!(end(31, 31, false), Some(End::Abandoned));
-        assert_eq!(end(3601, 0, false), Some(End::Age));
         assert_eq!(end(11, 0, true), Some(End::Disk));
     }
 }

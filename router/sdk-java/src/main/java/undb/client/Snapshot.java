@@ -14,8 +14,8 @@ import undb.client.internal.Pb;
  * A read-only view of some tables at one moment. It has every write that was acknowledged before it
  * was opened, and all of a transaction or nothing. It is safe to share between threads.
  *
- * <p>The client renews it in the background, for at most one hour. Close it soon, because the
- * stores keep old data for it. Once it has ended, its reads throw a {@link
+ * <p>The client renews it in the background, until an hour after its last read. Close it soon,
+ * because the stores keep old data for it. Once it has ended, its reads throw a {@link
  * SnapshotExpiredException}.
  */
 public final class Snapshot implements AutoCloseable {
