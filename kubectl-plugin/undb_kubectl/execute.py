@@ -29,7 +29,7 @@ from .repair_file import RepairFile
 TERMINATED = re.compile(rb"command terminated with exit code \d+\r?\n$")
 NOT_STARTED = re.compile(r"Error from server|unable to upgrade connection|Unable to connect|connection to the server")
 # The last words of a finished export in the releases that send no messages.
-EXPORTED = re.compile(rb" exported in .*; this is not a snapshot")
+EXPORTED = re.compile(rb" exported in .* snapshot")
 # A command that has panicked or was killed has this code or a higher one, and cannot end its output.
 CRASHED = 101
 CHUNK_BYTES = 1 << 16

@@ -73,7 +73,7 @@ async fn expect_balanced_values(redis: &RedisClient) {
 }
 
 #[tokio::test]
-async fn a_snapshot_export_of_a_bank_has_the_exact_total() {
+async fn an_export_and_a_scan_of_a_bank_have_the_exact_total() {
     let bank = table("export-bank", 4).await;
     let (redis, accounts) = (connect(&bank).await, undb_load::key_of_each_shard(&bank, "account-"));
     must(
@@ -88,8 +88,8 @@ async fn a_snapshot_export_of_a_bank_has_the_exact_total() {
         must(record["value"].as_str().expect("a value").parse::<i64>())
     };
     let exports = async {
-        for _ in 0..3 {
-            let lines = run("export --snapshot --table export-bank".into()).await;
+        for command in ["export", "export --snapshot", "kv scan --json"] {
+            let lines = run(format!("{command} --table export-bank")).await;
             assert_eq!(lines.lines().map(balance).sum::<i64>(), 100 * accounts.len() as i64, "{lines}");
         }
     };
@@ -100,7 +100,7 @@ async fn a_snapshot_export_of_a_bank_has_the_exact_total() {
 async fn exports_and_commands_read_each_busy_value_at_one_moment() {
     let source = table("export-busy", 2).await;
     let redis = connect(&source).await;
-    export_busy_values(&source, expect_balanced_values(&redis)).await;
+    export_busy_values(&source, "--snapshot", expect_balanced_values(&redis)).await;
 }
 
 #[tokio::test]
@@ -110,18 +110,22 @@ async fn on_sled_an_export_reads_each_busy_value_at_one_moment() {
         "spec": {"engine": {"type": "sled"}}});
     client().await.admin().apply(class.to_string(), false).await.expect("applied");
     let spec = json!({"storeCluster": NAME, "partitioning": {"type": "hash", "shards": 1}});
-    export_busy_values(&table_with(NAME, spec).await, async {}).await;
+    export_busy_values(&table_with(NAME, spec).await, "--allow-inconsistent", async {}).await;
+    for command in [&["export"][..], &["export", "graph"], &["kv", "scan", "--count"]] {
+        let ran = dev().run(&[command, &["--table", NAME]].concat());
+        assert!(ran.code == 9 && ran.says("--allow-inconsistent"), "{command:?}: {ran}");
+    }
 }
 
 /// Fills a table, runs `reads` and an export while its values change, and checks a copy that is imported from the export.
-async fn export_busy_values(source: &Table, reads: impl Future<Output = ()>) {
+async fn export_busy_values(source: &Table, flag: &str, reads: impl Future<Output = ()>) {
     let (redis, dir) = (connect(source).await, tempfile::tempdir().expect("temp dir"));
     let copy = table(&format!("{}-copy", source.name()), 1).await;
     fill(&redis).await;
     let file = dir.path().join("dump.rdb").display().to_string();
     let reads = async {
         reads.await;
-        run(format!("export --table {} {file}", source.name())).await;
+        run(format!("export {flag} --table {} {file}", source.name())).await;
     };
     during_writes(redis, move_point, reads).await;
     run(format!("import --table {} {file}", copy.name())).await;
@@ -169,6 +173,7 @@ fn field_totals(lines: &str) -> (usize, i64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_secondary_site_exports_whole_hashes_or_says_what_to_do() -> Result<()> {
+    const EXPORT: &str = "export --allow-inconsistent --table t";
     let dir = tempfile::tempdir().expect("temp dir");
     let [east, west] = ["east", "west"]
         .map(|name| Dev::start_at(&dir.path().join(name), ["127.0.0.1:0"; 3], &["--stores", "1"]));
@@ -182,8 +187,10 @@ async fn a_secondary_site_exports_whole_hashes_or_says_what_to_do() -> Result<()
     fill(&redis).await;
     redis.repeat(&["HSET small a 0 b 0".into()]).await?;
     secondary.catch_up("t").await?;
+    let refused = secondary.run("export --table t").await?;
+    assert!(refused.code != 0 && refused.says("--allow-inconsistent"), "{refused}");
     let whole = (MEMBERS + 2, 0);
-    assert_eq!(field_totals(&secondary.good("export --table t").await?), whole);
+    assert_eq!(field_totals(&secondary.good(EXPORT).await?), whole);
 
     let between = async {
         must(redis.repeat(&["HSET hash player0000 -1 player2999 1".into()]).await);
@@ -193,12 +200,11 @@ async fn a_secondary_site_exports_whole_hashes_or_says_what_to_do() -> Result<()
     assert!(matches!(read, Err(ReadError::Changed)), "{read:?}");
 
     let change_small = |_| vec!["HINCRBY small a -1".to_owned(), "HINCRBY small b 1".to_owned()];
-    let lines =
-        during_writes(primary.redis("t").await?, change_small, secondary.good("export --table t")).await?;
+    let lines = during_writes(primary.redis("t").await?, change_small, secondary.good(EXPORT)).await?;
     assert_eq!(field_totals(&lines), whole);
 
     // Whether a large value ever holds still depends on the pace of the link.
-    let ran = during_writes(redis, move_point, secondary.run("export --table t")).await?;
+    let ran = during_writes(redis, move_point, secondary.run(EXPORT)).await?;
     match ran.code {
         0 => assert_eq!(field_totals(&ran.text()), whole),
         code => assert!(code == 3 && ran.says("pause its writers"), "{ran}"),

@@ -92,7 +92,7 @@ impl ValueReader {
     }
 
     /// Returns true if [`Self::finish`] must read the fields of a hash again, which a snapshot would save.
-    pub fn needs_second_pass(&self) -> bool {
+    fn needs_second_pass(&self) -> bool {
         matches!(self.state, State::Hash { scan: Some(_), .. }) && !self.table.is_at_snapshot()
     }
 

@@ -23,8 +23,7 @@ Examples:
   undb export --format csv | gzip > all.csv.gz
   undb export graph social.jsonl                 vertices, edges and indexes
 
-Without --snapshot, a key that is written meanwhile has its old or its new value. FILE appears only
-when the export has succeeded.
+The export has the data of one moment. FILE appears only when the export has succeeded.
 The export stops with exit code 6 at a record that the format cannot hold, such as one with a sort
 key in an RDB file. In CSV, a cell that a spreadsheet would interpret begins with an apostrophe,
 which `undb import` removes.";
@@ -40,7 +39,7 @@ pub struct Args {
     /// Output format [default: from the file extension, or else jsonl]
     #[arg(long, value_enum)]
     format: Option<Format>,
-    /// How an RDB file encodes the few stream entries on which servers disagree [default: padded, with a warning]
+    /// How an RDB file encodes the few stream entries on which servers disagree [default: refuse such entries]
     #[arg(long, value_enum, value_name = "FORM")]
     stream_encoding: Option<StreamEncoding>,
     /// Export only keys with this prefix, from a range table
@@ -64,9 +63,12 @@ struct Target {
     /// Replace FILE if it exists
     #[arg(long)]
     overwrite: bool,
-    /// Export everything as of one moment, within one hour
-    #[arg(long)]
+    /// Export everything as of one moment, which is the default
+    #[arg(long, conflicts_with = "allow_inconsistent")]
     snapshot: bool,
+    /// Read without a snapshot, although the export can then have a part of a transaction
+    #[arg(long)]
+    allow_inconsistent: bool,
     /// Do not show progress
     #[arg(long, short)]
     quiet: bool,
@@ -131,13 +133,13 @@ pub async fn run(args: Args) -> Outcome {
     let destination = args.target.open(format)?;
     let options = Options {
         format,
-        stream_encoding: match args.stream_encoding {
-            None | Some(StreamEncoding::Padded) => export::StreamEncoding::Padded,
-            Some(StreamEncoding::Compact) => export::StreamEncoding::Compact,
-        },
+        stream_encoding: args.stream_encoding.map(|encoding| match encoding {
+            StreamEncoding::Padded => export::StreamEncoding::Padded,
+            StreamEncoding::Compact => export::StreamEncoding::Compact,
+        }),
         span: args.prefix.clone().map_or(Span::All, |prefix| Span::Prefix(prefix.into_vec().into())),
         skips_tagged: args.skip_tagged,
-        is_snapshot: args.target.snapshot,
+        is_snapshot: args.target.is_snapshot(),
         allows_omissions: args.allow_partial,
         spool_dir: destination.spool_dir(),
     };
@@ -149,7 +151,7 @@ pub async fn run(args: Args) -> Outcome {
     };
     let summary = args.target.write(destination, format, &progress, work).await?;
     args.target.report(&counted(summary.keys, "key"), &progress);
-    report_portability(&summary, &args);
+    report_portability(&summary);
     match summary.first_omission {
         None => Ok(Exit::Ok),
         Some(first) => Err(Failure::new(
@@ -171,7 +173,7 @@ async fn graph(args: &GraphArgs) -> Outcome {
     let progress =
         Progress::new(table_bytes(&args.connect, &table).await, 0, 0, args.target.quiet).counting("element");
     let work = async |to: &mut dyn Write, on_progress: OnProgress<'_>| {
-        export::graph::write_graph(&table, args.target.snapshot, to, on_progress).await
+        export::graph::write_graph(&table, args.target.is_snapshot(), to, on_progress).await
     };
     let summary = args.target.write(destination, export::Format::Jsonl, &progress, work).await?;
     let vertices = if summary.vertices == 1 { "vertex" } else { "vertices" };
@@ -181,7 +183,7 @@ async fn graph(args: &GraphArgs) -> Outcome {
 }
 
 /// Names the keys that other tools may not read as the user expects.
-fn report_portability(summary: &export::Summary, args: &Args) {
+fn report_portability(summary: &export::Summary) {
     if summary.stored_values > 0 {
         output::note(format_args!(
             "the export has {} in their stored form, which only `undb import` reads; use --format rdb for other tools",
@@ -195,14 +197,21 @@ fn report_portability(summary: &export::Summary, args: &Args) {
             counted(summary.tagged_keys.count, "key")
         ));
     }
-    if let (Some(first), None) = (&summary.unportable_streams.first, args.stream_encoding) {
-        output::note(format_args!(
-            "warning: Redis 8.8, Valkey 9.1 and later versions can crash when they read {} of this export, such as \
-             `{first}`, because they encode a field or value of 16,378 or 2,097,146 bytes differently. For these servers, \
-             export again with --stream-encoding compact; --stream-encoding padded confirms the form of Redis 7.0",
-            counted(summary.unportable_streams.count, "stream")
-        ));
-    }
+}
+
+/// Explains why a command that reads a whole table has no snapshot.
+pub fn no_snapshot(error: undb_sdk::Error) -> Failure {
+    let remedy = match error.code() {
+        ErrorCode::NotPrimary => {
+            "; connect to the primary site or, at an active secondary site, add --allow-inconsistent"
+        }
+        ErrorCode::NotSupported | ErrorCode::TooLarge | ErrorCode::ServerBusy => {
+            "; to read without one, stop the writers and add --allow-inconsistent"
+        }
+        _ => "",
+    };
+    let cause = Failure::from(error);
+    Failure::new(cause.exit, format!("cannot open a snapshot: {}{remedy}", cause.message))
 }
 
 fn format_of_name(file: &Path) -> Outcome<Option<Format>> {
@@ -237,6 +246,10 @@ impl Write for Terminal {
 }
 
 impl Target {
+    fn is_snapshot(&self) -> bool {
+        self.snapshot || !self.allow_inconsistent
+    }
+
     fn is_stdout(&self) -> bool {
         self.file.as_os_str() == "-" || self.file.as_os_str() == "/dev/stdout"
     }
@@ -281,11 +294,7 @@ impl Target {
     }
 
     fn report(&self, what: &str, progress: &Progress) {
-        let isolation = if self.snapshot {
-            " from one snapshot"
-        } else {
-            "; this is not a snapshot, so writes during that time may be included only in part"
-        };
+        let isolation = if self.is_snapshot() { " from one snapshot" } else { " without a snapshot" };
         output::note(format_args!(
             "{what} exported in {}{isolation}",
             span(progress.elapsed().as_secs_f64())
@@ -306,16 +315,14 @@ impl Target {
 
     fn failure(&self, error: Error) -> Failure {
         let omission = match error {
-            Error::Table(error) if self.snapshot && error.code() == ErrorCode::SnapshotExpired => {
-                let message =
-                    format!("the export has lost its snapshot: {error}; run it again, or omit --snapshot");
+            Error::Table(error) if error.code() == ErrorCode::SnapshotExpired => {
+                let message = format!(
+                    "the export has lost its snapshot: {error}; run it again, or stop the writers and add --allow-inconsistent"
+                );
                 return Failure::new(Exit::Unavailable, message);
             }
             Error::Table(error) => return error.into(),
-            Error::Snapshot(error) => {
-                let cause = Failure::from(error);
-                return Failure::new(cause.exit, format!("cannot open a snapshot: {}", cause.message));
-            }
+            Error::Snapshot(error) => return no_snapshot(error),
             Error::Graph(error) => return error.into(),
             Error::Write(error) => return self.unwritable(&error),
             Error::Incomplete(omission) => omission,
@@ -324,6 +331,10 @@ impl Target {
             Omission::SortKey(_) | Omission::Kind(_) | Omission::SameName(_) => {
                 (Exit::Invalid, "use --format jsonl")
             }
+            Omission::StreamEncoding(_) => (
+                Exit::Invalid,
+                "add --stream-encoding compact for Redis 8.8, Valkey 9.1 and later, or --stream-encoding padded for Redis 7.0",
+            ),
             Omission::Changing(_) => {
                 (Exit::Unavailable, "pause its writers, export a linked table at its primary site")
             }

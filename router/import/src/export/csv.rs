@@ -3,7 +3,7 @@
 //! A cell that a spreadsheet could take for a formula, a number, a date or a truth value begins with an apostrophe, which is
 //! removed on import. The column `base64` names the columns that are in base64.
 
-use super::NAMING;
+use super::{NAMING, ends};
 use undb_sdk::{Key, Record};
 use undb_terminal::bytes_text::{from_base64, to_base64};
 
@@ -11,13 +11,33 @@ pub const COLUMNS: [&str; 6] = ["key", "sort_key", "value", "expire_at_ms", "kin
 const MONTHS: [&str; 12] =
     ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 
+/// The optional columns of an export, which follow [`COLUMNS`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Header {
+    pub has_naming: bool,
+    pub has_marks: bool,
+}
+
+impl Header {
+    /// Returns the header that has exactly these cells, if there is one.
+    pub fn parse<'a>(cells: impl Iterator<Item = &'a [u8]> + Clone) -> Option<Self> {
+        let all = [(false, true), (true, true), (false, false), (true, false)];
+        let mut all = all.into_iter().map(|(has_naming, has_marks)| Self { has_naming, has_marks });
+        all.find(|header| header.names().map(str::as_bytes).eq(cells.clone()))
+    }
+
+    pub fn names(self) -> impl Iterator<Item = &'static str> {
+        let optional = [self.has_naming.then_some(NAMING), self.has_marks.then_some(ends::FIELD)];
+        COLUMNS.into_iter().chain(optional.into_iter().flatten())
+    }
+}
+
 /// Returns true if a text begins with the header of an export, possibly as a spreadsheet has saved it.
 pub fn has_header(text: &[u8]) -> bool {
     let line = text.split(|byte| matches!(byte, b'\r' | b'\n')).next().unwrap_or_default();
     let line = String::from_utf8_lossy(line);
-    let names =
-        line.trim_start_matches('\u{feff}').split([',', ';', '\t']).map(|name| name.trim_matches('"'));
-    names.clone().eq(COLUMNS) || names.eq(COLUMNS.into_iter().chain([NAMING]))
+    let names = line.trim_start_matches('\u{feff}').split([',', ';', '\t']);
+    Header::parse(names.map(|name| name.trim_matches('"').as_bytes())).is_some()
 }
 
 /// Returns true if a spreadsheet shows this text as it is.
@@ -39,7 +59,7 @@ fn push_cell(row: &mut String, text: &str) {
     row.push(',');
 }
 
-/// Returns the row of a record, with its line feed.
+/// Returns the row of a record, without the optional columns and the line feed.
 pub fn encode(key: &Key, record: &Record) -> String {
     let (mut row, mut encoded) = (String::new(), Vec::new());
     let is_unsafe = |c: char| c.is_control() && c != '\n' && c != '\t';
@@ -56,7 +76,7 @@ pub fn encode(key: &Key, record: &Record) -> String {
         &mut row,
         &if record.expire_at_ms == 0 { String::new() } else { record.expire_at_ms.to_string() },
     );
-    row.push_str(&format!("{},{}\n", record.kind, encoded.join(" ")));
+    row.push_str(&format!("{},{}", record.kind, encoded.join(" ")));
     row
 }
 
@@ -102,11 +122,11 @@ mod tests {
             "=1+1", "+1", "-1", "@a", "\t=1", " =1", "007", "1e5", "'a", "TRUE", "MARCH1", "Sep 2", "＝1",
             "(1)",
         ] {
-            assert_eq!(row(text), format!("\"k\",,\"'{text}\",,0,\n"));
+            assert_eq!(row(text), format!("\"k\",,\"'{text}\",,0,"));
         }
         for text in ["user:1", "Mary", "{}", "Köln"] {
-            assert_eq!(row(text), format!("\"k\",,\"{text}\",,0,\n"));
+            assert_eq!(row(text), format!("\"k\",,\"{text}\",,0,"));
         }
-        assert_eq!(row("\r=1"), "\"k\",,\"DT0x\",,0,value\n");
+        assert_eq!(row("\r=1"), "\"k\",,\"DT0x\",,0,value");
     }
 }

@@ -4,7 +4,8 @@
 //! records.rs  Selection --pages--> json.rs, csv.rs or undb-rdb --> destination.rs
 //!                 `-> undb_redis::export --batches--> spool --^
 //! graph/      scan --> lines of vertices and edges -------------^
-//! snapshot.rs the pinned snapshots that both read
+//! snapshot.rs the pinned snapshot that both read
+//! ends.rs     the marks on the first and the last record, with which an import detects a truncated file
 //! ```
 //! **Invariants.** Memory holds one page of a scan and one batch of a Redis value. A Redis value is written completely or not at
 //! all. A file gets its name only when it is complete.
@@ -13,6 +14,7 @@
 
 pub(crate) mod csv;
 mod destination;
+pub(crate) mod ends;
 pub mod graph;
 mod json;
 mod records;
@@ -21,6 +23,7 @@ mod snapshot;
 pub use destination::Destination;
 pub use json::record_json;
 pub use records::{Format, Options, Summary, write_records};
+pub use snapshot::PinnedTable;
 pub use undb_rdb::StreamEncoding;
 
 /// The field, or the additional CSV column, that is [`LITERAL`] in each record of a table with literal keys.
@@ -57,6 +60,11 @@ pub enum Omission {
         "key `{0}` is stored both under its hash tag and literally, but an RDB file can hold only the former"
     )]
     SameName(String),
+    #[error(
+        "the stream `{0}` has a field or value of 16,378 or 2,097,146 bytes, which Redis versions encode differently, and \
+         the wrong encoding crashes the server"
+    )]
+    StreamEncoding(String),
     #[error("the Redis value `{0}` changed during each attempt to read it")]
     Changing(String),
     #[error("the Redis value `{0}` is corrupt or incomplete")]

@@ -3,11 +3,11 @@
 //! The scan skips the fields and pages of Redis values. Each value is instead read from its top record into a spool, so that it
 //! can start over when a write interferes, and so that its length is known before its elements are written.
 //!
-//! A plain export reads a value from a snapshot of its shard if a write has interfered, or if it is a hash that exceeds the scan's page.
-//! Where nothing can be pinned, it reads the value until the reader finds it unchanged, and later attempts take a turn. Marked reads would
+//! Without a snapshot, a value is read until the reader finds it unchanged, and later attempts take a turn. Marked reads would
 //! save the second pass over a hash, but a secondary site refuses them, and writes to other keys of a busy shard can fail them.
 
-use super::snapshot::{PinnedTable, ShardSnapshot};
+use super::ends::{self, Ends};
+use super::snapshot::PinnedTable;
 use super::{Error, LITERAL, NAMING, Omission, OnProgress, csv, record_json, stored_bytes};
 use futures::future::LocalBoxFuture;
 use std::io::{self, BufWriter, Seek, Write};
@@ -41,12 +41,23 @@ impl Format {
             Self::Rdb => b"",
         }
     }
+
+    /// Returns what completes a line that [`unfinished_line`] has begun.
+    fn line_end(self, ends: Ends) -> String {
+        match (self, ends.mark()) {
+            (Self::Jsonl, "") => "}\n".into(),
+            (Self::Jsonl, mark) => format!(",\"{}\":\"{mark}\"}}\n", ends::FIELD),
+            (Self::Csv, mark) => format!(",{mark}\n"),
+            (Self::Rdb, _) => String::new(),
+        }
+    }
 }
 
 /// What is exported, and how.
 pub struct Options {
     pub format: Format,
-    pub stream_encoding: StreamEncoding,
+    /// Without it, a stream whose two encodings differ is an omission.
+    pub stream_encoding: Option<StreamEncoding>,
     pub span: Span,
     pub skips_tagged: bool,
     /// All records are of one moment.
@@ -64,8 +75,6 @@ pub struct Summary {
     pub stored_values: u64,
     /// The keys that were written under their hash tag, and not under their name.
     pub tagged_keys: NotedKeys,
-    /// The streams that only servers with the chosen [`StreamEncoding`] can read.
-    pub unportable_streams: NotedKeys,
     pub omissions: u64,
     pub first_omission: Option<Omission>,
 }
@@ -107,18 +116,19 @@ impl Write for Output<'_> {
 
 struct Export<'a> {
     table: &'a Table,
-    shard: ShardSnapshot,
     selection: Selection,
     options: &'a Options,
     out: Output<'a>,
+    /// The position of the unfinished line. It is finished when it is known whether another record follows.
+    open_line: Option<Ends>,
     summary: Summary,
 }
 
 /// Why a Redis value was not written.
 #[derive(Debug, thiserror::Error)]
 enum ValueError {
-    #[error("the value should be read from a snapshot")]
-    NeedsSnapshot,
+    #[error("the stream needs a choice of its encoding")]
+    NeedsEncoding,
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error(transparent)]
@@ -137,7 +147,7 @@ pub fn write_records<'a>(
         if !options.is_snapshot {
             return export_records(&live, options, to, on_progress).await;
         }
-        let pinned = PinnedTable::open(&live).await?;
+        let pinned = PinnedTable::open(&live).await.map_err(Error::Snapshot)?;
         let summary = export_records(&pinned.table, options, to, on_progress).await;
         pinned.close().await;
         summary
@@ -152,36 +162,33 @@ async fn export_records(
 ) -> Result<Summary, Error> {
     let selection = Selection::new(table.clone(), options.span.clone(), options.skips_tagged)?;
     let out = Output { to, checksum: (options.format == Format::Rdb).then(FileChecksum::default) };
-    let shard = ShardSnapshot::new(table);
-    let mut export = Export { table, shard, selection, options, out, summary: Summary::default() };
-    match options.format {
-        Format::Jsonl => {}
-        Format::Csv if table.hash_tags() => writeln!(export.out, "{}", csv::COLUMNS.join(","))?,
-        Format::Csv => writeln!(export.out, "{},{NAMING}", csv::COLUMNS.join(","))?,
-        Format::Rdb => export.out.write_all(undb_rdb::FILE_START)?,
+    let mut export = Export { table, selection, options, out, open_line: None, summary: Summary::default() };
+    if options.format == Format::Rdb {
+        export.out.write_all(undb_rdb::FILE_START)?;
     }
-    let scanned = export.write_pages(on_progress).await;
-    export.shard.close().await;
-    scanned?;
+    export.write_pages(on_progress).await?;
+    export.finish_line(true)?;
     if let Some(checksum) = export.out.checksum.take() {
         export.out.write_all(&checksum.end())?;
     }
     Ok(export.summary)
 }
 
-/// Returns the line of a record in a text format. An RDB file has no stored records.
-fn line(format: Format, table: &Table, key: &Key, record: &Record) -> Vec<u8> {
+/// Returns the line of a record in a text format, up to where a mark would follow. An RDB file has no stored records.
+fn unfinished_line(format: Format, table: &Table, key: &Key, record: &Record) -> String {
     match format {
         Format::Jsonl => {
             let mut object = record_json(key, record, true);
             if !table.hash_tags() {
                 object[NAMING] = LITERAL.into();
             }
-            format!("{object}\n").into()
+            let mut line = object.to_string();
+            let _closing_brace = line.pop();
+            line
         }
-        Format::Csv if table.hash_tags() => csv::encode(key, record).into(),
-        Format::Csv => format!("{},{LITERAL}\n", csv::encode(key, record).trim_end_matches('\n')).into(),
-        Format::Rdb => Vec::new(),
+        Format::Csv if table.hash_tags() => csv::encode(key, record),
+        Format::Csv => format!("{},{LITERAL}", csv::encode(key, record)),
+        Format::Rdb => String::new(),
     }
 }
 
@@ -199,10 +206,28 @@ impl Export<'_> {
         Ok(())
     }
 
+    /// Finishes the open line. Before the first record, it writes the CSV header instead.
+    fn finish_line(&mut self, is_last: bool) -> io::Result<()> {
+        let (format, open) = (self.options.format, self.open_line);
+        self.open_line = Some(Ends { is_first: open.is_none(), is_last: false });
+        match open {
+            Some(ends) => self.out.write_all(format.line_end(Ends { is_last, ..ends }).as_bytes()),
+            None if format == Format::Csv => {
+                let header = csv::Header { has_naming: !self.table.hash_tags(), has_marks: !is_last };
+                writeln!(self.out, "{}", header.names().collect::<Vec<_>>().join(","))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn write_line(&mut self, key: &Key, record: &Record) -> io::Result<()> {
+        self.finish_line(false)?;
+        self.out.write_all(unfinished_line(self.options.format, self.table, key, record).as_bytes())
+    }
+
     async fn write_pages(&mut self, on_progress: OnProgress<'_>) -> Result<(), Error> {
         let (mut scan, mut bytes) = (self.selection.scan(false, false, PAGE_LEN)?, 0);
         while let Some(page) = scan.next_page().await? {
-            self.shard.close_if_old().await;
             let unconfirmed = unconfirmed_hashes(self.table, &page).await?;
             for (at, (key, record)) in page.iter().enumerate() {
                 let is_whole = scan.is_page_of_one_moment && !unconfirmed.contains(&key.hash);
@@ -210,9 +235,7 @@ impl Export<'_> {
                 match RedisPart::of(key, record.kind) {
                     None => self.write_key(key, record.clone(), following).await?,
                     // A bulk import loads records as they are, so it needs the registry of collections.
-                    Some(RedisPart::Registry) => {
-                        self.out.write_all(&line(self.options.format, self.table, key, record))?
-                    }
+                    Some(RedisPart::Registry) => self.write_line(key, record)?,
                     Some(RedisPart::Field(_) | RedisPart::Page(_)) => {}
                 }
             }
@@ -232,7 +255,6 @@ impl Export<'_> {
         following: &[(Key, Record)],
     ) -> Result<(), Error> {
         let (name, is_rdb) = (self.selection.name(key), self.options.format == Format::Rdb);
-        let table = self.table;
         let shown = || format!("{:.200}", escaped(&name.hash));
         if is_rdb && !name.sort.is_empty() {
             return self.omit(Omission::SortKey(shown()));
@@ -244,16 +266,10 @@ impl Export<'_> {
                 return self.omit(Omission::SameName(shown()));
             }
         }
-        let mut written = self.write_record(table, key, &name, record, following, None).await;
+        let mut written = self.write_record(key, &name, record, following, None).await;
         for attempt in 1..READ_ATTEMPTS {
             match &written {
-                Err(ValueError::NeedsSnapshot | ValueError::Read(ReadError::Changed)) => {}
-                Err(ValueError::Read(ReadError::Table(error)))
-                    if error.code() == ErrorCode::SnapshotExpired && !table.is_at_snapshot() =>
-                {
-                    self.shard.close().await;
-                }
-                // Other clients have all the places for snapshots.
+                Err(ValueError::Read(ReadError::Changed)) => {}
                 Err(ValueError::Read(ReadError::Table(error))) if error.code() == ErrorCode::ServerBusy => {}
                 _ => break,
             }
@@ -265,32 +281,29 @@ impl Export<'_> {
             Err(ValueError::Write(error)) => Err(error.into()),
             Err(ValueError::Read(ReadError::Table(error))) => Err(error.into()),
             Err(ValueError::Read(ReadError::Corrupt)) => self.omit(Omission::Corrupt(shown())),
-            Err(ValueError::NeedsSnapshot | ValueError::Read(ReadError::Changed)) => {
-                self.omit(Omission::Changing(shown()))
-            }
+            Err(ValueError::Read(ReadError::Changed)) => self.omit(Omission::Changing(shown())),
+            Err(ValueError::NeedsEncoding) => self.omit(Omission::StreamEncoding(shown())),
         }
     }
 
-    /// Reads a key again, from a snapshot if the table can be pinned. Otherwise later attempts make its writers wait.
+    /// Reads a key again. Without a snapshot, later attempts make its writers wait.
     async fn write_again(&mut self, key: &Key, name: &Key, attempt: u32) -> Result<bool, ValueError> {
-        let live = self.table;
-        let pinned = self.shard.table_for(live, key).await.map_err(ReadError::Table)?;
-        let turn = if pinned.is_none() && attempt >= ATTEMPTS_WITHOUT_TURN && !live.is_at_secondary_site() {
-            live.take_turn(std::slice::from_ref(key), TurnMode::Shared).await.ok().flatten()
-        } else {
-            None
-        };
-        let table = pinned.as_ref().unwrap_or(live);
+        let table = self.table;
+        let turn =
+            if attempt >= ATTEMPTS_WITHOUT_TURN && !table.is_at_snapshot() && !table.is_at_secondary_site() {
+                table.take_turn(std::slice::from_ref(key), TurnMode::Shared).await.ok().flatten()
+            } else {
+                None
+            };
         let Some((record, following)) = read_again(table, key).await.map_err(ReadError::Table)? else {
             return Ok(false);
         };
-        self.write_record(table, key, name, record, &following, turn).await
+        self.write_record(key, name, record, &following, turn).await
     }
 
-    /// Writes a key whose record was read from `table`. Returns true if the format loses its kind.
+    /// Writes a key. Returns true if the format loses its kind.
     async fn write_record(
         &mut self,
-        table: &Table,
         key: &Key,
         name: &Key,
         record: Record,
@@ -299,10 +312,7 @@ impl Export<'_> {
     ) -> Result<bool, ValueError> {
         let is_rdb = self.options.format == Format::Rdb;
         let loses_kind = if is_redis_top(key, record.kind, &record.value) {
-            let reader = ValueReader::new(table, key.clone(), record, following)?;
-            if reader.needs_second_pass() && self.shard.can_pin {
-                return Err(ValueError::NeedsSnapshot);
-            }
+            let reader = ValueReader::new(self.table, key.clone(), record, following)?;
             self.write_value(key, name, reader, turn).await?
         } else if is_rdb {
             let string = Value::String(record.value.clone());
@@ -310,7 +320,7 @@ impl Export<'_> {
             parts.iter().try_for_each(|part| self.out.write_all(part))?;
             record.kind != 0
         } else {
-            self.out.write_all(&line(self.options.format, self.table, key, &record))?;
+            self.write_line(key, &record)?;
             false
         };
         self.summary.keys += 1;
@@ -328,20 +338,29 @@ impl Export<'_> {
         mut reader: ValueReader,
         turn: Option<Turn>,
     ) -> Result<bool, ValueError> {
-        let (format, mut encoder) = (self.options.format, KeyEncoder::new(self.options.stream_encoding));
-        let mut is_unportable = false;
+        let (format, encoding) = (self.options.format, self.options.stream_encoding);
+        let mut encoder = KeyEncoder::new(encoding.unwrap_or_default());
+        let check_encoding = |pieces: &[Value]| match encoding {
+            None if pieces.iter().any(StreamEncoding::matters_for) => Err(ValueError::NeedsEncoding),
+            _ => Ok(()),
+        };
+        let mut has_parts = false;
         let mut spool =
             BufWriter::new(tempfile::spooled_tempfile_in(SPOOL_MEMORY_BYTES, &self.options.spool_dir));
         while let Some(batch) = reader.next_batch().await? {
             match format {
                 Format::Rdb => {
-                    is_unportable |= batch.pieces.iter().any(StreamEncoding::matters_for);
+                    check_encoding(&batch.pieces)?;
                     batch.pieces.iter().try_for_each(|piece| spool.write_all(&encoder.piece(piece)))?
                 }
-                _ => batch
-                    .records
-                    .iter()
-                    .try_for_each(|(key, record)| spool.write_all(&line(format, self.table, key, record)))?,
+                _ => {
+                    for (key, record) in &batch.records {
+                        if std::mem::replace(&mut has_parts, true) {
+                            spool.write_all(format.line_end(Ends::default()).as_bytes())?;
+                        }
+                        spool.write_all(unfinished_line(format, self.table, key, record).as_bytes())?;
+                    }
+                }
             }
         }
         let has_content_type = reader.has_content_type();
@@ -349,15 +368,17 @@ impl Export<'_> {
         // Writers must not wait for a slow destination.
         drop(turn);
         let [before, after] = if format == Format::Rdb {
+            check_encoding(&pieces)?;
             let (last, earlier) = pieces.split_last().ok_or(ReadError::Corrupt)?;
             earlier.iter().try_for_each(|piece| spool.write_all(&encoder.piece(piece)))?;
-            if is_unportable || pieces.iter().any(StreamEncoding::matters_for) {
-                self.summary.unportable_streams.add(name);
-            }
             encoder.finish(&name.hash, expiry(&top), last)
         } else {
             self.summary.stored_values += 1;
-            [line(format, self.table, key, &top), Vec::new()]
+            self.write_line(key, &top)?;
+            if has_parts {
+                self.finish_line(false)?;
+            }
+            Default::default()
         };
         let mut spool = spool.into_inner().map_err(io::IntoInnerError::into_error)?;
         spool.rewind()?;

@@ -3,14 +3,16 @@
 use super::io::{self, KeyFlags};
 use super::redis;
 use crate::bytes_text::{escaped, to_base64};
+use crate::command::export::no_snapshot;
 use crate::connect::OnTable;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use bytes::Bytes;
 use std::ffi::OsString;
 use std::io::Write;
+use undb_import::export::PinnedTable;
 use undb_redis::Selection;
-use undb_sdk::{Key, Record, Span};
+use undb_sdk::{Key, Record, Span, Table};
 use undb_types::redis_kind;
 
 const EXAMPLES: &str = "\
@@ -19,12 +21,14 @@ Examples:
   undb kv scan --prefix user: --limit 10
   undb kv scan --from a --to f --reverse
   undb kv scan --key user:1               the records of one key, by sort key
-  undb kv scan --json > table.jsonl       export a file for `undb import`
+  undb kv scan --json > table.jsonl       write a file for `undb import`
   undb kv scan --count
 
 A Redis hash is shown as one line with `(hash)`, and one line per field with KEY, FIELD and VALUE.
 A list, set, sorted set or stream is shown as one line with its type.
 --raw, --base64, --json and --count cover all records as they are stored.
+--json and --count read one snapshot, unless --key, --limit or --stale-ms is given. Other scans
+read each page at its own moment.
 Filters compare the whole name of a key with a hash tag, such as user:{42}:cart, and --key 42 also
 selects it. Such a key is listed in the order of its tag, or after the other keys.";
 
@@ -71,6 +75,9 @@ pub struct Args {
     /// Allow a read from any replica that is at most MS milliseconds stale; `any` for no bound
     #[arg(long, value_name = "MS")]
     stale_ms: Option<undb_sdk::Consistency>,
+    /// Let --json and --count read without a snapshot, although they can then see a part of a transaction
+    #[arg(long)]
+    allow_inconsistent: bool,
     #[command(flatten)]
     on: OnTable,
 }
@@ -78,9 +85,20 @@ pub struct Args {
 /// Prints records page by page.
 pub async fn run(args: Args) -> Outcome {
     let span = span(&args)?;
+    let table = args.on.open().await?.reading(args.stale_ms.unwrap_or_default());
+    let is_one_result = (args.json || args.count) && args.key.is_none() && args.limit.is_none();
+    if !is_one_result || args.stale_ms.is_some() || args.allow_inconsistent {
+        return print(args, table, span).await;
+    }
+    let pinned = PinnedTable::open(&table).await.map_err(no_snapshot)?;
+    let printed = print(args, pinned.table.clone(), span).await;
+    pinned.close().await;
+    printed
+}
+
+async fn print(args: Args, table: Table, span: Span) -> Outcome {
     let keys_only = args.keys_only || args.count;
     let limit = args.limit.unwrap_or(u64::MAX);
-    let table = args.on.open().await?.reading(args.stale_ms.unwrap_or_default());
     let selection = Selection::new(table, span.clone(), args.skip_tagged)?;
     let mut scan =
         selection.scan(args.reverse, keys_only, u32::try_from(limit.clamp(1, 1000)).unwrap_or(1000))?;

@@ -65,9 +65,9 @@ fn records_and_redis_values_come_back_equal_from_each_format() {
     for format in ["jsonl", "csv", "rdb"] {
         let (file, table) = (path(&format!("all.{format}")), format!("export-{format}"));
         let ran = export(&[&file]);
-        assert!(ran.code == 0 && ran.says("19 keys exported") && ran.says("not a snapshot"), "{ran}");
-        let pinned = export(&["--snapshot", "--format", format]);
-        assert!(pinned.code == 0 && pinned.stderr.contains("19 keys exported"), "{}", pinned.stderr);
+        assert!(ran.code == 0 && ran.says("19 keys exported") && ran.says("from one snapshot"), "{ran}");
+        let live = export(&["--allow-inconsistent", "--format", format]);
+        assert!(live.code == 0 && live.stderr.contains("19 keys exported"), "{}", live.stderr);
         dev.good(&["import", "--table", &table, &file]);
         let mut copy = proxy(&table);
         assert!(redis_state(|words| call(&mut copy, words)) == expected, "{format}");
@@ -159,8 +159,8 @@ fn a_graph_comes_back_equal_and_generates_other_ids() {
     let file = dir.path().join("graph.jsonl");
     let lines = exported_graph("export-graph", &file);
     assert_eq!(lines.len(), 2 + 3 + 3 + 1, "{lines:?}");
-    let pinned = dev.good(&["export", "graph", "--snapshot", "--table", "export-graph"]);
-    assert_eq!(pinned.lines().map(str::to_owned).collect::<BTreeSet<_>>(), lines);
+    let live = dev.good(&["export", "graph", "--allow-inconsistent", "--table", "export-graph"]);
+    assert_eq!(live.lines().map(str::to_owned).collect::<BTreeSet<_>>(), lines);
     let import = |flags: &[&str]| {
         dev.run(
             &[&["import", "graph", "--table", "export-graph-copy", &file.display().to_string()], flags]

@@ -15,7 +15,7 @@ pub(super) async fn pin_graph(table: &Table) -> Result<PinnedTable, Error> {
     let (began, mut pauses) =
         (Instant::now(), Backoff::new(Duration::from_millis(50), Duration::from_secs(1)));
     loop {
-        let pinned = PinnedTable::open(table).await?;
+        let pinned = PinnedTable::open(table).await.map_err(Error::Snapshot)?;
         let is_staged = has_staged_commit(&pinned.table).await;
         if matches!(is_staged, Ok(false)) {
             return Ok(pinned);
@@ -37,8 +37,7 @@ pub(super) async fn pin_graph(table: &Table) -> Result<PinnedTable, Error> {
 async fn has_staged_commit(table: &Table) -> undb_sdk::Result<bool> {
     let catalog = table.get(Key::new(HASH, SORT)).await?;
     if catalog.is_some_and(|catalog| catalog.value.starts_with(MAGIC) && !uses_transactions(&catalog.value)) {
-        let message =
-            "the graph's format has no snapshots; finish the upgrade, and query the graph once".into();
+        let message = "the graph has the format of an earlier release, which its first query converts".into();
         return Err(undb_sdk::Error::Rejected { code: ErrorCode::NotSupported, message });
     }
     Ok(table.meta(Key::new(HASH, LOCK_SORT)).await?.is_some_and(|lock| lock.kind == STAGED_KIND))
