@@ -38,8 +38,8 @@ STDIN_ONLY_FLAGS = {"--key-file", "--expect-file"}
 LOCAL_FLAGS = {"--bulk", "--checkpoint", "--csv", "--cursor", "--rejected", "--secrets", "--sort-dir"}
 # The flags of `undb import` that take no value. The words that follow them are files.
 IMPORT_SWITCHES = {
-    *("--allow-splits", "--bulk", "--header", "--literal-keys", "--no-header", "--no-null", "--quiet", "--restart"),
-    "-q",
+    *("--allow-doubtful-rows", "--allow-incomplete", "--allow-inconsistent", "--bulk", "--header", "--last-wins"),
+    *("--literal-keys", "--no-header", "--no-null", "--quiet", "--restart", "-q"),
 }
 # The flags of `undb export` that take a value. Any other word that is no flag is its output file.
 EXPORT_VALUE_FLAGS = {"--format", "--prefix", "--stream-encoding", "--table", "--timeout"}

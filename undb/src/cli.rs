@@ -15,8 +15,8 @@ Examples:
   undb dev                                    run a local cluster, with data in ./undb-data
   undb apply -f examples/                     create StoreClusters and Tables from YAML
   undb kv put greeting 'hello'                write a value; `undb kv get greeting` reads it
-  undb import --table packages --key package packages.jsonl
-  undb export --table packages packages.csv   write a table as JSON Lines, CSV or a Redis RDB file
+  undb import --table users --key id users.jsonl
+  undb export --table users users.csv         write a table as JSON Lines, CSV or a Redis RDB file
   undb backup create /mnt/backups --all       back up all tables; `undb restore` restores them
   undb status                                 show cluster health and any problems
   undb drain store 3 --wait                   move all replicas off a store

@@ -126,22 +126,51 @@ async fn a_truncated_export_is_not_imported_as_complete() {
         let ran = import(format, &whole[..whole.len() - "value\n".len()], &[]);
         assert_eq!(ran.code, 6, "{format}: {ran}");
     }
-    must(source.delete("photo").await);
+    must(source.put("second", "two\nlines").await);
+    must(source.put("third", "").await);
+    for format in ["csv", "jsonl"] {
+        let whole = export(format);
+        let ends = (1..whole.len()).filter(|len| whole[len - 1] == b'\n');
+        for len in ends {
+            let ran = import(format, &whole[..len], &[]);
+            assert_eq!(ran.code, 6, "{format}, {len} bytes: {ran}");
+        }
+    }
+    let [csv, jsonl] = ["csv", "jsonl"].map(export);
+    let first_line = jsonl.split_inclusive(|byte| *byte == b'\n').next().expect("a line");
+    for incomplete in [&jsonl[first_line.len()..], &[first_line, &jsonl].concat()] {
+        let ran = import("jsonl", incomplete, &[]);
+        assert!(ran.code == 6 && ran.says("--allow-incomplete"), "{ran}");
+    }
+    for key in ["photo", "second", "third"] {
+        must(source.delete(key).await);
+    }
     let fields: String = (0..1500).map(|n| format!(" field{n} {n:040}")).collect();
     run(&mut redis_connection(&dev.resp, "files-whole"), &format!("HSET large{fields}"));
     let whole = export("jsonl");
     let cut: Vec<&[u8]> = whole.split_inclusive(|byte| *byte == b'\n').take(3).collect();
-    for flags in [&[][..], &["--bulk"]] {
+    for flags in [&["--allow-incomplete"][..], &["--allow-incomplete", "--bulk"]] {
         let ran = import("jsonl", &cut.concat(), flags);
         assert!(ran.code != 0 && ran.says("Redis value `large`"), "{ran}");
     }
     assert_eq!(dev.good(&["kv", "scan", "--count", "--table", "files-cut"]).trim(), "0");
     let ran = import("jsonl", &whole, &["--bulk"]);
     assert_eq!(ran.code, 0, "{ran}");
+
+    // Exports can be concatenated, also with those of earlier releases, which have no marks.
+    let old_csv = b"key,sort_key,value,expire_at_ms,kind,base64\n\"old\",,\"v\",,0,\n";
+    for (format, content, flags) in [
+        ("csv", [&csv[..], old_csv, &csv].concat(), &[][..]),
+        ("jsonl", [&jsonl[..], b"{\"key\":\"old\",\"value\":\"v\",\"version\":1}\n", &jsonl].concat(), &[]),
+        ("jsonl", first_line.to_vec(), &["--allow-incomplete"]),
+    ] {
+        let ran = import(format, &content, flags);
+        assert_eq!(ran.code, 0, "{format}: {ran}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_export_names_tagged_keys_and_streams_that_depend_on_the_server() {
+async fn an_export_names_tagged_keys_and_refuses_streams_that_depend_on_the_server() {
     const TABLE: &str = "files-notes";
     const PADDED: &[u8] = b"xxx\x00\xff\xff";
     const COMPACT: &[u8] = b"xxx\x7f\xff";
@@ -156,11 +185,11 @@ async fn an_export_names_tagged_keys_and_streams_that_depend_on_the_server() {
     let has = |bytes: &[u8], part: &[u8]| bytes.windows(part.len()).any(|window| window == part);
     assert!(export(&["csv"]).says("1 key with a hash tag, such as `user:{42}:name`"));
     let ran = export(&["rdb"]);
-    assert!(ran.says("1 stream of this export, such as `events`") && !ran.says("hash tag"), "{}", ran.stderr);
-    assert!(ran.code == 0 && has(&ran.stdout, PADDED));
+    assert!(ran.code == 6 && ran.says("`events`") && ran.says("--stream-encoding compact"), "{}", ran.stderr);
+    assert!(!has(&ran.stdout, PADDED));
     for (form, bytes) in [("padded", PADDED), ("compact", COMPACT)] {
         let ran = export(&["rdb", "--stream-encoding", form]);
-        assert!(has(&ran.stdout, bytes) && !ran.says("warning"), "{form}: {}", ran.stderr);
+        assert!(ran.code == 0 && has(&ran.stdout, bytes) && !ran.says("hash tag"), "{form}: {}", ran.stderr);
     }
 
     let config = undb_proxy::Config {

@@ -70,6 +70,7 @@ fn a_bulk_import_fills_empty_shards_may_be_repeated_and_leaves_other_records_alo
     };
     let first = import("a");
     assert!(first.code == 10 && first.stderr.contains("1 row rejected"), "{}", first.stderr);
+    assert!(first.says("1200 rows replaced an earlier row"), "{first}");
     let again = import("a");
     assert_eq!(again.stderr.matches("is already loaded").count(), 3, "{}", again.stderr);
     let other = import("b");
@@ -96,9 +97,14 @@ fn a_bulk_import_beyond_the_quota_loads_nothing_and_one_with_another_ttl_is_not_
         dev.run(&[&["import", "--bulk", "--table", "import-quota", "--key", "id", &file], more].concat())
     };
     // Each shard's rows fit by themselves.
-    apply("quota: {bytes: 100k}");
-    let ran = import(&[]);
-    assert!(ran.code == 6 && ran.stderr.contains("nothing was loaded"), "{}", ran.stderr);
+    let tenant = json!({"apiVersion": "undb.io/v1alpha1", "kind": "Tenant", "metadata": {"name": "import-quota"},
+        "spec": {"tables": ["import-quota"], "defaultQuota": {"bytes": "100k"}}});
+    assert_eq!(dev.run_fed(&["apply", "-f", "-"], tenant.to_string().as_bytes()).code, 0);
+    for quota in ["", "quota: {bytes: 110k}"] {
+        apply(quota);
+        let ran = import(&[]);
+        assert!(ran.code == 6 && ran.says("nothing was loaded"), "{quota}: {ran}");
+    }
     assert_eq!(dev.good(&["kv", "scan", "--count", "--table", "import-quota"]).trim(), "0");
     apply("quota: {bytes: 100M}");
     harness::until("the higher quota", || import(&["--ttl", "1h"]).code == 0);
@@ -163,7 +169,7 @@ fn pipes_reruns_and_hostile_text_through_the_command() {
     let dev = Dev::start(&dir.path().join("data"));
     let piped =
         dev.run_fed(&["import", "--key", "id", "--value", "n", "/dev/stdin"], b"id;n\np;a\np;\xc2\x9b\n");
-    assert!(piped.code == 0 && piped.stderr.contains("1 row replaced an earlier row"), "{}", piped.stderr);
+    assert!(piped.code == 10 && piped.says("/dev/stdin:3 replaced /dev/stdin:2 (`p`)"), "{piped}");
     assert_eq!(dev.good(&["kv", "get", "p"]), "\u{9b}");
     assert!(dev.good(&["kv", "scan", "--json"]).contains(r#""value":"\u009b""#));
 

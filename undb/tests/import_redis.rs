@@ -117,8 +117,9 @@ fn a_replica_that_has_never_synchronized_is_refused() {
     assert!(refused.code == 3 && refused.says("has not finished synchronizing"), "{refused}");
 }
 
-/// Forwards connections to a port, one after the other, and closes the first one that sends DUMP. Returns its own address.
-fn forwarder_that_hangs_up_once(port: &str) -> String {
+/// Forwards connections to a port, one after the other, and closes the first one that sends DUMP, after it has called
+/// `before_hanging_up`. Returns its own address.
+fn forwarder_that_hangs_up_once(port: &str, before_hanging_up: impl Fn() + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let (address, target) = (listener.local_addr().expect("bound").to_string(), format!("127.0.0.1:{port}"));
     std::thread::spawn(move || {
@@ -130,6 +131,7 @@ fn forwarder_that_hangs_up_once(port: &str) -> String {
             while let Ok(len @ 1..) = client.read(&mut request) {
                 if !has_hung_up && request[..len].windows(4).any(|word| word == b"DUMP") {
                     has_hung_up = true;
+                    before_hanging_up();
                     break;
                 }
                 server.write_all(&request[..len]).expect("forwarded");
@@ -183,25 +185,41 @@ fn a_cluster_replica_a_lost_connection_and_a_pinned_certificate_do_not_stop_an_i
     else {
         return;
     };
-    primary.run("CLUSTER ADDSLOTSRANGE 0 16383");
-    replica.run(&format!("CLUSTER MEET 127.0.0.1 {primary_port} {primary_bus}"));
     let dev = shared::dev();
     dev.good(&["create", "table", "import-redis"]);
+    let rejected = path("rejected.jsonl");
+    let import = |args: &[&str]| {
+        dev.run(&[&["import", "--table", "import-redis", "--rejected", &rejected][..], args].concat())
+    };
+    primary.run("CLUSTER ADDSLOTSRANGE 0 5460");
+    let primary_url = format!("redis://127.0.0.1:{primary_port}");
+    let part = import(&[&primary_url]);
+    assert!(part.code == 6 && part.says("lack slots 5461 to 16383"), "{part}");
+    assert_eq!(import(&["--allow-incomplete", &primary_url]).code, 0);
+
+    primary.run("CLUSTER ADDSLOTSRANGE 5461 16383");
+    replica.run(&format!("CLUSTER MEET 127.0.0.1 {primary_port} {primary_bus}"));
     let id: String = redis::from_redis_value(primary.run("CLUSTER MYID")).expect("an id");
     until("the replica knows its primary", || replica.call(&["CLUSTER", "REPLICATE", &id]) == Value::Okay);
     until("the primary takes writes", || primary.call(&["SET", "a", "1"]) == Value::Okay);
     replica.run("READONLY");
     until("the replica has the key", || replica.call(&["EXISTS", "a"]) == Value::Int(1));
 
-    let rejected = path("rejected.jsonl");
-    let import = |args: &[&str]| {
-        dev.run(&[&["import", "--table", "import-redis", "--rejected", &rejected][..], args].concat())
-    };
-    let interrupted = import(&[&format!("redis://{}", forwarder_that_hangs_up_once(&port))]);
+    let interrupted = import(&[&format!("redis://{}", forwarder_that_hangs_up_once(&port, || {}))]);
     assert!(interrupted.code == 0 && interrupted.says("1 key imported"), "{interrupted}");
     let url = format!("rediss://127.0.0.1:{tls_port}");
     let pinned = import(&["--redis-ca-file", &cert, &url]);
     assert!(pinned.code == 0 && pinned.says("1 key imported"), "{pinned}");
     let refused = import(&["--redis-ca-file", &path("other"), &url]);
     assert!(refused.code == 3 && refused.says("its certificate"), "{refused}");
+
+    let twice = import(&[&primary_url, &format!("redis://127.0.0.1:{port}")]);
+    assert!(twice.code == 10 && twice.says(&format!("replaced {primary_url} (`a`)")), "{twice}");
+    let client = redis::Client::open(primary_url.as_str()).expect("a valid URL");
+    let write = move || drop(run(&mut client.get_connection().expect("the primary"), "INCR a"));
+    let written = import(&[&format!("redis://{}", forwarder_that_hangs_up_once(&primary_port, write))]);
+    assert!(written.code == 10 && written.says("got writes during the import"), "{written}");
+    primary.run("ACL SETUSER default -info");
+    let blind = import(&[&primary_url]);
+    assert!(blind.code == 4 && blind.says("allow INFO"), "{blind}");
 }

@@ -34,7 +34,7 @@ use undb_runtime::Backoff;
 use undb_sdk::{
     Batch, BulkRecord, ErrorCode, Expiry, Key, Kind, Loader, Mutation, Partitioning, PutOptions, Table,
 };
-use undb_spec::TableSpec;
+use undb_spec::{QuotaSpec, TableSpec};
 use undb_terminal::bytes_text::{counted, size};
 use undb_terminal::progress::Progress;
 use undb_types::{BATCH_LEN_MAX, decode_key, redis_kind};
@@ -52,6 +52,8 @@ pub struct Bulk {
     pub ttl: Option<Duration>,
     /// None: this client may not read it. The stores keep to it all the same, but refuse only the shard that is too much.
     pub spec: Option<TableSpec>,
+    /// The quota in force, which can be the default of a tenant.
+    pub quota: Option<QuotaSpec>,
     /// How long one shard is tried.
     pub retry_for: Duration,
     pub quiet: bool,
@@ -121,7 +123,7 @@ impl Bulk {
 
     /// Before the first shard: half a table is of use to nobody.
     fn check_quota(&self, sorted: &Sorted, added_bytes: u64) -> Outcome<()> {
-        let quota = self.spec.as_ref().and_then(|spec| spec.quota.as_ref()?.bytes);
+        let quota = self.quota.as_ref().and_then(|quota| quota.bytes);
         let Some(quota) = quota.filter(|quota| added_bytes > quota.bytes()) else { return Ok(()) };
         // The rows may still fit, because replaced rows do not count.
         let (mut cursor, mut bytes) = (sorted.cursor(b"").map_err(|e| self.failed(&e))?, 0);
@@ -132,7 +134,7 @@ impl Bulk {
             let size = size(bytes);
             return Err(Failure::invalid(format!(
                 "the rows total {size}, which exceeds the table's quota of {quota}; nothing was loaded. \
-                 Raise spec.quota.bytes"
+                 Raise spec.quota.bytes, or the defaultQuota of the table's tenant"
             )));
         }
         Ok(())
@@ -148,12 +150,17 @@ impl Bulk {
         let shard_starts = table.shard_ranges().into_iter().map(|range| range.start).collect();
         let mut sorter = Sorter::new(self.dir.clone(), SORT_MEMORY_BYTES, shard_starts);
         let (keys, mut batches) = (table.partitioning(), source.batches());
-        let may_have_ttl = self.spec.as_ref().is_none_or(|spec| spec.ttl_seconds != 0);
-        let (mut expiring_fields, mut unfinished) = (None, None);
+        let may_have_ttl = self.ttl.is_some() || self.spec.as_ref().is_none_or(|spec| spec.ttl_seconds != 0);
+        let mut expiring_fields = None;
         while let Some(batch) = batches.recv().await {
             let mut batch = batch?;
             let expired = remove_expired(table, &mut batch.rows).await;
-            unfinished = crate::redis_values::unfinished_value(&batch.rows);
+            if let Some(key) = crate::redis_values::incomplete_value(&batch.rows) {
+                return Err(Failure::invalid(format!(
+                    "the input lacks records of the Redis value `{:.200}`; nothing was loaded. Export it again",
+                    undb_terminal::bytes_text::escaped(&undb_redis::client_key(key).hash)
+                )));
+            }
             for mut row in batch.rows {
                 if may_have_ttl {
                     spare_field(&mut row, &mut expiring_fields);
@@ -168,13 +175,7 @@ impl Bulk {
             ledger.record(Done { seq, row_count, rejected: batch.rejected, expired, file, end })?;
             progress.at(end.offset, ledger.state().rows, 0);
         }
-        match unfinished {
-            None => Ok(sorter),
-            Some(key) => Err(Failure::invalid(format!(
-                "the input ends inside the Redis value `{:.200}`, so it may be truncated; nothing was loaded. Export it again",
-                undb_terminal::bytes_text::escaped(&undb_redis::client_key(key).hash)
-            ))),
-        }
+        Ok(sorter)
     }
 
     /// The shard of `key`, whose rows begin with that key; leaves `sorted` behind those that it has now.

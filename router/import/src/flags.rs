@@ -17,7 +17,8 @@ pub struct FormatFlags {
     /// Quotes that enclose CSV cells; with none, quotes are ordinary text
     #[arg(long, value_enum, default_value = "double")]
     quote: Quote,
-    /// Escape character in CSV cells; MySQL, Spark and PostgreSQL's text format use backslash
+    /// Backslash escapes in CSV: backslash for the text formats of MySQL and PostgreSQL, or spark for Spark, which escapes
+    /// only in quoted cells
     #[arg(long, value_enum, default_value = "none")]
     escape: Escape,
     /// The first CSV row is a header, even if it looks like data
@@ -44,6 +45,9 @@ pub struct FormatFlags {
     /// Remove spaces around unquoted CSV cells [default: if the first row has a space at each delimiter]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     trim: Option<bool>,
+    /// Import rows that look like a header, a total, joined or shifted rows, or exported records, as they are
+    #[arg(long)]
+    allow_doubtful_rows: bool,
 }
 
 impl FormatFlags {
@@ -59,6 +63,7 @@ impl FormatFlags {
             comment: self.comment.clone(),
             nulls: (self.no_null || !self.null.is_empty()).then(|| self.null.clone()),
             trim: self.trim,
+            allows_doubtful_rows: self.allow_doubtful_rows,
             spelling: Spelling::Flags,
         }
     }

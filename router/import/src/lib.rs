@@ -16,7 +16,7 @@
 //! | `FILE.rejected.jsonl` | line, reason, row; cut to the checkpoint when a run goes on | when a run starts over |
 //!
 //! A run resumes by reading the rows before the checkpoint again. That works for compressed files, detects any change
-//! to those rows, and restores the count of replaced rows. `--restart` ignores a checkpoint; `--bulk` has none (`bulk.rs`).
+//! to those rows, and lets `repeats.rs` see every key. `--restart` ignores a checkpoint; `--bulk` has none (`bulk.rs`).
 
 mod bulk;
 mod checkpoint;
@@ -34,6 +34,7 @@ mod overwrite;
 mod reader;
 mod record;
 mod redis_values;
+mod repeats;
 mod row;
 mod sort;
 mod source;
@@ -59,7 +60,7 @@ use source::{Findings, Plan, Source};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use template::Template;
-use undb_sdk::{Admin, Client, Expiry};
+use undb_sdk::{Admin, Client};
 use undb_terminal::bytes_text::{counted, duration, size, span};
 use undb_terminal::output;
 use undb_terminal::progress::Progress;
@@ -89,9 +90,15 @@ pub struct Args {
     /// Store keys as they are, although Redis and HTTP clients then cannot read a key with a {hash tag}
     #[arg(long, requires = "key")]
     literal_keys: bool,
-    /// Time to live of the records, such as 30s, 10m, 2h or 7d
-    #[arg(long, value_parser = duration, value_name = "TIME", requires = "key")]
+    /// Time to live of the records that have no expiry time, such as 30s, 10m, 2h or 7d
+    #[arg(long, value_parser = duration, value_name = "TIME")]
     ttl: Option<Duration>,
+    /// Let a later row replace an earlier row with the same key, instead of reporting it with exit code 10
+    #[arg(long)]
+    last_wins: bool,
+    /// Accept input that may lack keys, such as a part of an export or of a Redis Cluster
+    #[arg(long)]
+    allow_incomplete: bool,
     /// Maximum number of concurrent batches; reduced automatically when stores are busy
     #[arg(long, default_value_t = 16, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=256))]
     concurrency: u32,
@@ -110,8 +117,8 @@ pub struct Args {
     /// Bulk-load empty shards: sort all rows, then install each shard's data, bypassing the log
     #[arg(long, conflicts_with_all = ["checkpoint", "restart", "concurrency"])]
     bulk: bool,
-    /// Directory in which --bulk sorts; needs twice the size of the data [default: FILE's directory]
-    #[arg(long, value_name = "DIR", requires = "bulk")]
+    /// Directory for sorting the keys; --bulk needs twice the size of the data there [default: FILE's directory]
+    #[arg(long, value_name = "DIR")]
     sort_dir: Option<PathBuf>,
     /// Do not show progress
     #[arg(long, short)]
@@ -120,6 +127,15 @@ pub struct Args {
     format_flags: FormatFlags,
     #[command(flatten)]
     redis: from_redis::Flags,
+}
+
+impl Args {
+    /// Returns the directory for temporary files.
+    fn sort_dir(&self) -> PathBuf {
+        let beside_input =
+            self.file.first().filter(|first| !is_stream(first)).and_then(|first| first.parent());
+        self.sort_dir.clone().unwrap_or_else(|| Path::new(".").join(beside_input.unwrap_or(Path::new(""))))
+    }
 }
 
 /// What a file holds.
@@ -182,12 +198,22 @@ async fn run(args: Args, cluster: undb_sdk::Options, table_name: &str) -> Outcom
         partitioning: table.partitioning(),
         uses_hash_tags,
         restores_names,
+        ttl: args.ttl,
+        repeats_dir: (!args.last_wins).then(|| args.sort_dir()),
+        allows_incomplete: args.allow_incomplete,
     };
     let checkpoint = match (&checkpoint_path, args.restart) {
         (Some(path), false) => Checkpoint::load(path, &print, "--checkpoint with another file")?,
         _ => None,
     };
-    let opening = tokio::task::spawn_blocking(move || resume(plan, checkpoint));
+    let is_bulk = args.bulk;
+    let opening = tokio::task::spawn_blocking(move || {
+        // A bulk load reads all rows before it writes any.
+        if !is_bulk {
+            Source::verify(&plan)?;
+        }
+        resume(plan, checkpoint)
+    });
     let (source, start) = opening.await.map_err(Failure::internal)??;
     let findings = source.findings();
     let progress = Progress::new(source.total_bytes(), start.offset, start.rows, args.quiet);
@@ -199,12 +225,17 @@ async fn run(args: Args, cluster: undb_sdk::Options, table_name: &str) -> Outcom
     }
     let writing = Writing { concurrency: args.concurrency, retry_for: Duration::from_secs(args.retry_for) };
     if args.bulk {
-        let directory = first.parent().filter(|_| !is_stream(first)).unwrap_or(Path::new(""));
-        let dir = args.sort_dir.clone().unwrap_or_else(|| Path::new(".").join(directory));
         let shown = Admin::new(&cluster)?.get("tables", table.name(), "").await.unwrap_or_default();
         let shown = shown.last().and_then(|json| serde_json::from_str::<serde_json::Value>(json).ok());
-        let spec = shown.and_then(|mut object| serde_json::from_value(object["spec"].take()).ok());
-        let bulk = bulk::Bulk { dir, ttl: args.ttl, spec, retry_for: writing.retry_for, quiet: args.quiet };
+        let shown = shown.unwrap_or_default();
+        let bulk = bulk::Bulk {
+            dir: args.sort_dir(),
+            ttl: args.ttl,
+            spec: serde_json::from_value(shown["spec"].clone()).ok(),
+            quota: serde_json::from_value(shown["status"]["quota"]["effective"].clone()).ok(),
+            retry_for: writing.retry_for,
+            quiet: args.quiet,
+        };
         let loaded = identity.guard(bulk.load(source, &table, &mut ledger, &progress)).await;
         progress.finish();
         return loaded.and_then(|()| report(&ledger, &progress, 0, findings.get()));
@@ -284,16 +315,29 @@ fn report(
     let imported = state.imported();
     let (_, bytes) = progress.since_start();
     let mut sentences = vec![summary(imported, imported - imported_before, bytes, progress.elapsed())];
-    sentences.extend(findings.replaced.sentence("row", "replaced an earlier row with the same key"));
     sentences
         .extend((state.expired > 0).then(|| format!("{} skipped", counted(state.expired, "expired row"))));
     output::note(sentences.join("; "));
     ledger.done()?;
-    if state.rejected > 0 {
+    let rejected = (state.rejected > 0).then(|| {
         let (rows, path) = (counted(state.rejected, "row"), ledger.rejected_path().display());
-        return Err(rejection(&format!("{rows} rejected; see {path}"), ledger.first_rejection(), imported));
+        rejection(&format!("{rows} rejected; see {path}"), ledger.first_rejection(), imported)
+    });
+    conclude(
+        rejected,
+        findings.repeats.report("key", "to keep all rows, add a column to --key or --sort-key"),
+    )
+}
+
+/// Fails if an import that has reached the end of its input has rejected rows, or has any of the other problems.
+fn conclude(rejected: Option<Failure>, problems: impl IntoIterator<Item = String>) -> Outcome {
+    let problems = problems.into_iter().collect::<Vec<_>>().join("\n");
+    match rejected {
+        None if problems.is_empty() => Ok(()),
+        None => Err(Failure::new(FailureKind::Partial, problems)),
+        Some(rejected) if problems.is_empty() => Err(rejected),
+        Some(rejected) => Err(Failure { after: format!("\n{problems}"), ..rejected }),
     }
-    Ok(())
 }
 
 /// Returns the failure of an import that has rejected rows. It is a partial success only if it has imported others.
@@ -355,8 +399,7 @@ fn rows_of(args: &Args) -> Outcome<Rows> {
         }
     }
     let Some(key) = args.key.clone() else { return Ok(Rows::Records) };
-    let expiry = args.ttl.map_or(Expiry::Never, Expiry::After);
-    Ok(Rows::Mapped(Mapping::new(key, args.sort_key.clone(), args.value.clone(), expiry)))
+    Ok(Rows::Mapped(Mapping::new(key, args.sort_key.clone(), args.value.clone())))
 }
 
 #[cfg(test)]

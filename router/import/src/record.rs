@@ -2,6 +2,7 @@
 
 use super::reader::Cells;
 use super::row::{Rejected, Row};
+use crate::export::ends::Ends;
 use crate::export::{LITERAL, NAMING, csv};
 use serde::Deserialize;
 use undb_sdk::{Expiry, Key, PutOptions};
@@ -20,22 +21,42 @@ struct Printed {
     /// In place of the value, after a scan with --keys-only.
     value_len: Option<u64>,
     /// The new record gets one of its own.
-    #[serde(rename = "version")]
-    _version: u64,
+    version: Option<u64>,
     #[serde(default)]
     expire_at_ms: u64,
     #[serde(default)]
     kind: u32,
     #[serde(default)]
     naming: String,
+    #[serde(default)]
+    export: String,
 }
 
-/// The record of a line, with everything but its version, and whether its table had literal keys.
-pub fn row(line: u64, text: &[u8]) -> Result<(Row, bool), Rejected> {
+/// What a record says about the export that it comes from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Origin {
+    pub has_literal_keys: bool,
+    pub ends: Ends,
+}
+
+impl Origin {
+    fn parse(naming: &[u8], mark: &[u8]) -> Result<Self, String> {
+        Ok(Self { has_literal_keys: is_literal(naming)?, ends: Ends::parse(mark)? })
+    }
+}
+
+/// Returns true for a line that `undb export` or `undb kv scan --json` has printed.
+pub fn is_printed(text: &[u8]) -> bool {
+    serde_json::from_slice::<Printed>(text).is_ok_and(|printed| printed.version.is_some())
+        && parse(0, text).is_ok()
+}
+
+/// The record of a line, with everything but its version.
+pub fn row(line: u64, text: &[u8]) -> Result<(Row, Origin), Rejected> {
     parse(line, text).map_err(|reason| Rejected { line, reason, row: text.to_vec() })
 }
 
-fn parse(line: u64, text: &[u8]) -> Result<(Row, bool), String> {
+fn parse(line: u64, text: &[u8]) -> Result<(Row, Origin), String> {
     let printed: Printed =
         serde_json::from_slice(text).map_err(|e| format!("not a record from `undb kv scan --json`: {e}"))?;
     if printed.value_len.is_some() {
@@ -45,11 +66,11 @@ fn parse(line: u64, text: &[u8]) -> Result<(Row, bool), String> {
     let sort = bytes("sort_key", printed.sort_key, printed.sort_key_base64)?.unwrap_or_default();
     let value = bytes("value", printed.value, printed.value_base64)?.ok_or("no field `value`")?;
     let row = stored(line, Key::new(hash, sort), value.into(), printed.expire_at_ms, printed.kind);
-    Ok((row, is_literal(printed.naming.as_bytes())?))
+    Ok((row, Origin::parse(printed.naming.as_bytes(), printed.export.as_bytes())?))
 }
 
-/// The record of a row that `undb export` has written as CSV, and whether its table had literal keys.
-pub fn csv_row(cells: &Cells, header_width: usize) -> Result<(Row, bool), String> {
+/// The record of a row that `undb export` has written as CSV.
+pub fn csv_row(cells: &Cells, header: csv::Header) -> Result<(Row, Origin), String> {
     // A row that is cut in its last column still parses, but its base64 would be imported as text. An export quotes every key
     // and ends every row, whereas a spreadsheet may do neither.
     if cells.lacks_line_ending() && cells.raw().starts_with(b"\"") {
@@ -57,10 +78,12 @@ pub fn csv_row(cells: &Cells, header_width: usize) -> Result<(Row, bool), String
                     if the file is complete"
             .into());
     }
-    cells.check_width(header_width)?;
+    cells.check_width(header.names().count())?;
     let (key, record) = csv::decode(cells.iter())?;
     let row = stored(cells.line(), key, record.value, record.expire_at_ms, record.kind);
-    Ok((row, is_literal(cells.get(csv::COLUMNS.len()).unwrap_or_default())?))
+    let mut optional = cells.iter().skip(csv::COLUMNS.len());
+    let naming = if header.has_naming { optional.next() } else { None };
+    Ok((row, Origin::parse(naming.unwrap_or_default(), optional.next().unwrap_or_default())?))
 }
 
 fn is_literal(naming: &[u8]) -> Result<bool, String> {
@@ -114,7 +137,7 @@ mod tests {
                 let wanted = Row { line, key: key.clone(), value: record.value.clone(), options };
                 assert_eq!(
                     row(line, record_json(&key, &record, true).to_string().as_bytes()),
-                    Ok((wanted, false))
+                    Ok((wanted, Origin::default()))
                 );
             }
         }
@@ -128,7 +151,7 @@ mod tests {
             (&without_value[..], "scan without --keys-only"),
             (r#"{"key":"k","value":"v","version":1,"colour":"red"}"#, "unknown field `colour`"),
             (r#"{"key":"k","value":"v","version":1,"naming":"new"}"#, "`naming` is `new`"),
-            (r#"{"key":"k","value":"v"}"#, "missing field `version`"),
+            (r#"{"key":"k","value":"v","export":"middle"}"#, "`export` is `middle`"),
             (r#"{"value":"v","version":1}"#, "no field `key`"),
             (r#"{"key":"k","value":"v","value_base64":"dg==","version":1}"#, "both `value`"),
             (r#"{"key":"k","value_base64":"%","version":1}"#, "not base64"),

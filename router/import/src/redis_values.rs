@@ -32,13 +32,13 @@ pub fn top_key(row: &Row) -> Option<Key> {
     }
 }
 
-/// Returns the stored key of the Redis value that the last row belongs to, if fields or pages of that value are missing.
-pub fn unfinished_value(rows: &[Row]) -> Option<Key> {
-    let key = top_key(rows.last()?)?;
-    let top = rows.iter().rfind(|row| row.key == key).filter(|row| top_key(row).is_some())?;
-    let parts = rows.iter().filter(|row| top_key(row).as_ref() == Some(&key));
-    let parts = parts.map(|row| (row.key.clone(), row.value.clone())).collect();
-    (!RedisPart::are_complete(&key, top.options.kind, &top.value, parts)).then_some(key)
+/// Returns the stored key of a Redis value whose top record is among the rows, but not all its fields or pages.
+pub fn incomplete_value(rows: &[Row]) -> Option<Key> {
+    let (_, values) = separate(rows.iter().filter(|row| top_key(row).is_some()).cloned().collect());
+    values.into_iter().find_map(|RedisValue { top, parts }| {
+        let (top, parts) = (top?, parts.into_iter().map(|row| (row.key, row.value)).collect());
+        (!RedisPart::are_complete(&top.key, top.options.kind, &top.value, parts)).then_some(top.key)
+    })
 }
 
 /// Divides rows with distinct keys into plain records and Redis values.

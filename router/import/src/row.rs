@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 use std::borrow::Cow;
-use undb_sdk::{Expiry, Key, PutOptions};
+use undb_sdk::{Key, PutOptions};
 use undb_terminal::bytes_text::{self, to_base64};
 use undb_types::VALUE_BYTES_MAX;
 
@@ -32,7 +32,6 @@ pub struct Mapping {
     key: Template,
     sort_key: Option<Template>,
     value: Option<String>,
-    expiry: Expiry,
     /// The columns that the key, the sort key and the value use, each once.
     columns: Vec<String>,
     /// `columns`, followed by each of them with the suffix `_base64`.
@@ -113,7 +112,7 @@ impl Rows {
 }
 
 impl Mapping {
-    pub fn new(key: Template, sort_key: Option<Template>, value: Option<String>, expiry: Expiry) -> Self {
+    pub fn new(key: Template, sort_key: Option<Template>, value: Option<String>) -> Self {
         let pieces = std::iter::once(&key).chain(&sort_key).flat_map(|template| &template.pieces);
         let named =
             pieces.filter_map(|piece| if let Piece::Column(name) = piece { Some(name) } else { None });
@@ -122,7 +121,7 @@ impl Mapping {
         columns.dedup();
         let encoded = columns.iter().map(|name| format!("{name}_base64"));
         let json_fields = columns.iter().cloned().chain(encoded).collect();
-        Self { key, sort_key, value, expiry, columns, json_fields }
+        Self { key, sort_key, value, columns, json_fields }
     }
 
     /// What a CSV file must have.
@@ -161,11 +160,11 @@ impl Mapping {
         for (index, name) in self.columns.iter().enumerate() {
             if name.contains('.') && fields[index].or(fields[self.columns.len() + index]).is_none() {
                 fields[index] = json::at_path(text, name)?;
-                if is_array(fields[index]) && self.is_in_key(name) {
-                    return Err(format!(
-                        "field `{name}` is an array, which cannot be a key; name an item of it, such as `{name}.0`"
-                    ));
-                }
+            }
+            if is_array(fields[index]) && self.is_in_key(name) {
+                return Err(format!(
+                    "field `{name}` is an array, which cannot be a key; name an item of it, such as `{name}.0`"
+                ));
             }
             if let Some(object) = fields[index].map(RawValue::get).filter(|json| json.starts_with('{'))
                 && self.is_in_key(name)
@@ -180,13 +179,6 @@ impl Mapping {
             json_column(&self.columns[index], fields[index], fields[self.columns.len() + index])
         };
         self.row(line, column, || text.to_vec())
-    }
-
-    /// Returns a top-level field of the key that is an array. Earlier releases accept such a key, so it is not refused.
-    pub fn array_in_key(&self, text: &[u8]) -> Option<&str> {
-        let fields = json::fields(text, &self.json_fields).ok()?;
-        let mut named = self.columns.iter().zip(fields);
-        named.find(|(name, field)| is_array(*field) && self.is_in_key(name)).map(|(name, _)| name.as_str())
     }
 
     fn is_in_key(&self, name: &str) -> bool {
@@ -221,7 +213,7 @@ impl Mapping {
             None => whole_row(),
         };
         let key = Key::new(hash, sort.unwrap_or_default().0);
-        Ok(Row { line, key, value: value.into(), options: PutOptions::new().expiry(self.expiry) })
+        Ok(Row { line, key, value: value.into(), options: PutOptions::new() })
     }
 }
 
@@ -297,7 +289,7 @@ mod tests {
     use super::*;
 
     fn mapping(key: &str, value: Option<&str>) -> Mapping {
-        Mapping::new(key.parse().expect("template"), None, value.map(Into::into), Expiry::Never)
+        Mapping::new(key.parse().expect("template"), None, value.map(Into::into))
     }
 
     #[test]
@@ -348,6 +340,7 @@ mod tests {
             (b"{\"p\": NaN}", "JSON has no NaN or Infinity"),
             (b"{\"p\": 1}{\"p\": 2}", "not a JSON object"),
             (b"{\"q\": 1}", "no field `p`"),
+            (b"{\"p\": [1]}", "such as `p.0`"),
             (b"{\"p\": null}", "field `p` is null"),
             (b"{\"p\": \"\"}", "the key is empty"),
             (b"{\"p\": 1, \"p\": 2}", "field `p` occurs twice"),

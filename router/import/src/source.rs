@@ -4,18 +4,22 @@ use super::checkpoint::{Checkpoint, Position};
 use super::naming::SeenForms;
 use super::reader::json::{self, Objects};
 use super::reader::{Options, Sheet, Text, Wanted, bytes};
+use super::record::Origin;
+use super::repeats::{Occurrence, RepeatFinder, Repeats};
 use super::row::{CSV_ROW_BYTES_MAX, CsvColumns, JSON_ROW_BYTES_MAX, Rejected, Row, Rows};
-use super::tally::{SeenKeys, Tally};
+use super::tally::Tally;
 use super::{Format, record, redis_values};
 use crate::export::csv;
+use crate::export::ends::SeenEnds;
 use crate::failure::{Failure, Outcome};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tokio::sync::mpsc;
-use undb_sdk::{Key, Partitioning};
-use undb_terminal::output;
-use undb_types::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use undb_redis::RedisPart;
+use undb_sdk::{Expiry, Key, Partitioning};
+use undb_types::{KEY_BYTES_MAX, VALUE_BYTES_MAX, redis_kind};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128_with_seed};
 
 const BATCH_ROWS_MAX: usize = 500;
 const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -39,6 +43,12 @@ pub struct Plan {
     pub uses_hash_tags: bool,
     /// The rows have stored keys and the table has literal keys, so a key that was stored under its tag gets its name back.
     pub restores_names: bool,
+    /// The time to live of the records that have no expiry time.
+    pub ttl: Option<Duration>,
+    /// The directory for the check of repeated keys, unless that check is skipped.
+    pub repeats_dir: Option<PathBuf>,
+    /// An export may lack its first or last record.
+    pub allows_incomplete: bool,
 }
 
 /// Consecutive rows of one file.
@@ -57,7 +67,7 @@ pub struct Batch {
 /// What the summary says about the input.
 #[derive(Clone, Debug, Default)]
 pub struct Findings {
-    pub replaced: Tally,
+    pub repeats: Repeats,
     pub tagged: Tally,
     pub warnings: Vec<String>,
 }
@@ -81,7 +91,8 @@ pub struct Source {
     /// The decoded length of the files before the open one.
     earlier_bytes: u64,
     position: Position,
-    seen: SeenKeys,
+    repeat_finder: Option<RepeatFinder>,
+    ends: SeenEnds,
     forms: SeenForms,
     findings: Findings,
     published: Arc<OnceLock<Findings>>,
@@ -89,8 +100,8 @@ pub struct Source {
 
 enum Reader {
     Csv(Box<Sheet>, CsvColumns),
-    /// The CSV of `undb export`.
-    Exported(Box<Sheet>),
+    /// The CSV of `undb export`, with the last header that was read. Concatenated exports can have different headers.
+    Exported(Box<Sheet>, csv::Header),
     Json(Objects),
 }
 
@@ -106,6 +117,10 @@ impl Source {
                 if bytes::is_stream(path) { None } else { Reader::open(&plan, path)?.text().total_bytes() };
             total_bytes = total_bytes.zip(len).map(|(total, len)| total + len);
         }
+        let names = plan.files.iter().map(|path| bytes::name(path)).collect();
+        let repeat_finder = plan.repeats_dir.as_deref().map(|dir| RepeatFinder::new(dir, names));
+        let mut position = Position::default();
+        position.include(0, format!("{:?}", plan.ttl).as_bytes());
         Ok(Self {
             plan,
             total_bytes,
@@ -113,12 +128,24 @@ impl Source {
             file: 0,
             is_first_row: true,
             earlier_bytes: 0,
-            position: Position::default(),
-            seen: SeenKeys::default(),
+            position,
+            repeat_finder,
+            ends: SeenEnds::default(),
             forms: SeenForms::default(),
             findings: Findings::default(),
             published: Arc::default(),
         })
+    }
+
+    /// Reads an export with marks to its end, so that a truncated one is refused before anything is written. A pipe is left
+    /// unread, and is refused when it ends.
+    pub fn verify(plan: &Plan) -> Outcome {
+        let is_repeatable = !plan.files.iter().any(|path| bytes::is_stream(path));
+        if is_repeatable && matches!(plan.rows, Rows::Records) && !plan.allows_incomplete {
+            let mut source = Self::open(Plan { repeats_dir: None, ..plan.clone() })?;
+            while source.next_row()?.is_some() && source.ends.has_marks() {}
+        }
+        Ok(())
     }
 
     /// The length of all files, if it is known.
@@ -168,17 +195,34 @@ impl Source {
             }
         }
         cutter.send();
-        self.findings.warnings.extend(self.seen.caveat("keys"));
-        self.published.get_or_init(|| self.findings);
+        let published = self.findings();
+        let findings = self.finish()?;
+        published.get_or_init(|| findings);
         Ok(())
     }
 
+    /// Returns the findings after the last row.
+    fn finish(self) -> Outcome<Findings> {
+        let repeats = self.repeat_finder.map(RepeatFinder::finish).transpose()?.unwrap_or_default();
+        Ok(Findings { repeats, ..self.findings })
+    }
+
+    /// Refuses an input that has ended without a mark of its export.
+    fn check_complete(&self) -> Outcome {
+        let Some(mark) = self.ends.missing().filter(|_| !self.plan.allows_incomplete) else { return Ok(()) };
+        let names: Vec<String> = self.plan.files.iter().map(|path| bytes::name(path)).collect();
+        Err(Failure::invalid(format!(
+            "{:.300}: the {mark} record of an export is missing, so the input is truncated; export it again, or add \
+             --allow-incomplete to import a part of an export",
+            names.join(", ")
+        )))
+    }
+
     fn next_row(&mut self) -> Outcome<Option<Result<Row, Rejected>>> {
-        while !self.reader.advance()? {
-            if let Reader::Csv(sheet, _) = &mut self.reader {
-                self.findings.warnings.extend(sheet.take_warnings());
-            }
-            let Some(path) = self.plan.files.get(self.file + 1) else { return Ok(None) };
+        while !self.reader.advance(&mut self.ends)? {
+            let Some(path) = self.plan.files.get(self.file + 1) else {
+                return self.check_complete().map(|()| None);
+            };
             self.earlier_bytes += self.reader.text().offset();
             (self.reader, self.file, self.is_first_row) =
                 (Reader::open(&self.plan, path)?, self.file + 1, true);
@@ -186,22 +230,15 @@ impl Source {
         let (line, raw) = self.reader.row();
         let row = match (&self.reader, &self.plan.rows) {
             (Reader::Csv(sheet, columns), Rows::Mapped(mapping)) => {
-                mapping.csv_row(columns, sheet.row()).map(|row| (row, false))
+                mapping.csv_row(columns, sheet.row()).map(|row| (row, Origin::default()))
             }
-            (Reader::Exported(sheet), _) => record::csv_row(sheet.row(), sheet.names().len()),
-            (_, Rows::Mapped(mapping)) => mapping.json_row(line, raw).map(|row| (row, false)),
+            (Reader::Exported(sheet, header), _) => record::csv_row(sheet.row(), *header),
+            (_, Rows::Mapped(mapping)) => mapping.json_row(line, raw).map(|row| (row, Origin::default())),
             (_, Rows::Records) => record::row(line, raw).map_err(|rejected| rejected.reason),
         };
-        let is_from_literal_table = matches!(row, Ok((_, true)));
-        let row = row.map(|(row, _)| row);
-        if let (Reader::Json(_), Rows::Mapped(mapping), Ok(row)) = (&self.reader, &self.plan.rows, &row)
-            && row.key.hash.contains(&b'[')
-            && let Some(name) = mapping.array_in_key(raw)
-        {
-            self.findings.warn_once(&format!(
-                "field `{name}` is an array, so its JSON text is in the key; to use an item, name it, such as `{name}.0`"
-            ));
-        }
+        let origin = row.as_ref().map(|(_, origin)| *origin).unwrap_or_default();
+        let (row, is_from_literal_table) = (row.map(|(row, _)| row), origin.has_literal_keys);
+        self.ends.add(origin.ends);
         if std::mem::take(&mut self.is_first_row) {
             self.check_first(&row)?;
             if let Reader::Csv(sheet, _) = &self.reader {
@@ -209,13 +246,16 @@ impl Source {
             }
         }
         self.position.include(line, raw);
-        if row.as_ref().is_ok_and(|row| redis_values::top_key(row).is_some()) {
-            // The checkpoint of an earlier release can be in the middle of a value, so it must not match.
-            self.position.include(0, b"whole values");
-        }
         self.position.offset = self.earlier_bytes + self.reader.text().offset();
         let place = || format!("{}:{line}", self.reader.text().name());
         let row = row.and_then(|mut row| {
+            // The fields of a Redis hash expire with its top record.
+            if let Some(ttl) = self.plan.ttl
+                && row.options.expiry == Expiry::Never
+                && row.options.kind != redis_kind::FIELD
+            {
+                row.options.expiry = Expiry::After(ttl);
+            }
             if self.plan.uses_hash_tags {
                 row.key = undb_redis::stored_key(row.key);
                 if !row.key.sort.is_empty() {
@@ -235,10 +275,8 @@ impl Source {
             Ok(row)
         });
         let row = row.and_then(|row| check_sizes(&row, self.plan.partitioning).map(|()| row));
-        if let Ok(row) = &row
-            && self.seen.insert(xxh3_64_with_seed(&row.key.sort, xxh3_64(&row.key.hash)))
-        {
-            self.findings.replaced.add(place);
+        if let (Ok(row), Some(finder)) = (&row, &mut self.repeat_finder) {
+            add_occurrence(finder, row, &self.plan, self.file)?;
         }
         Ok(Some(row.map_err(|reason| Rejected::new(line, reason, raw))))
     }
@@ -246,30 +284,41 @@ impl Source {
     /// The first row tells a file that was taken for another sort of file; better to say it once than of every row.
     fn check_first(&self, row: &Result<Row, String>) -> Outcome<()> {
         let (line, raw) = self.reader.row();
-        match (&self.plan.rows, row) {
-            _ if matches!(self.reader, Reader::Exported(_)) => Ok(()),
-            (Rows::Mapped(_), _) if matches!(&self.reader, Reader::Csv(sheet, _) if csv::has_header(sheet.names().join(",").as_bytes())) =>
-            {
-                output::note(
-                    "warning: this looks like the output of `undb export`; omit --key, --sort-key and --value to \
-                     remove its apostrophes and decode its base64",
-                );
-                Ok(())
+        let is_export = || match &self.reader {
+            Reader::Csv(sheet, _) => csv::has_header(sheet.names().join(",").as_bytes()),
+            _ => record::is_printed(raw),
+        };
+        let cause = match (&self.plan.rows, row) {
+            (Rows::Records, Err(reason)) if matches!(self.reader, Reader::Json(_)) => {
+                format!("{reason}; for any other file give --key COLUMN")
             }
-            (Rows::Records, Err(reason)) => Err(self
-                .reader
-                .text()
-                .invalid(line, format!("{reason}; for any other file give --key COLUMN"))),
-            (Rows::Mapped(_), Ok(_)) if record::row(1, raw).is_ok() => {
-                output::note(
-                    "warning: this looks like the output of `undb kv scan --json`; omit --key, --sort-key \
-                     and --value to preserve expiry times and record kinds",
-                );
-                Ok(())
+            (Rows::Mapped(_), _) if !self.plan.options.allows_doubtful_rows && is_export() => {
+                "this looks like the output of `undb export` or `undb kv scan --json`, whose expiry times, kinds and encoded \
+                 values --key does not restore; omit --key, --sort-key and --value, or add --allow-doubtful-rows"
+                    .to_owned()
             }
-            _ => Ok(()),
-        }
+            _ => return Ok(()),
+        };
+        Err(self.reader.text().invalid(line, cause))
     }
+}
+
+/// Adds a row to the check of repeated keys.
+fn add_occurrence(finder: &mut RepeatFinder, row: &Row, plan: &Plan, input: usize) -> Outcome {
+    // Each export has the registry of its Redis collections.
+    if RedisPart::of(&row.key, row.options.kind) == Some(RedisPart::Registry) {
+        return Ok(());
+    }
+    // Exports that overlap have equal records, whereas equal rows of another file can be separate facts.
+    let content = matches!(plan.rows, Rows::Records).then(|| {
+        let expire_at_ms = if let Expiry::AtMs(at_ms) = row.options.expiry { at_ms } else { 0 };
+        xxh3_64_with_seed(&row.value, expire_at_ms ^ u64::from(row.options.kind).rotate_right(16))
+    });
+    let name = if plan.uses_hash_tags { undb_redis::client_key(row.key.clone()) } else { row.key.clone() };
+    let name =
+        if name.sort.is_empty() { name.hash } else { [&name.hash[..], b" / ", &name.sort].concat().into() };
+    let hash = xxh3_128_with_seed(&row.key.hash, xxh3_64(&row.key.sort));
+    finder.add(&Occurrence { hash, name: &name, content, input, line: row.line })
 }
 
 impl Reader {
@@ -279,13 +328,19 @@ impl Reader {
         let format = plan.format.or_else(|| Format::of_name(path));
         let is_csv = format.map_or(!is_json, |format| format == Format::Csv);
         if matches!(plan.rows, Rows::Records) && csv::has_header(text.sample()?) {
-            let options = Options { header: Some(true), nulls: Some(Vec::new()), ..plan.options.clone() };
-            let wanted = Wanted {
-                columns: csv::COLUMNS.map(Into::into).into(),
-                is_whole_row: false,
-                row_bytes_max: CSV_ROW_BYTES_MAX,
+            // The header is read as a row, because another one can follow.
+            let options = Options {
+                header: Some(false),
+                nulls: Some(Vec::new()),
+                allows_doubtful_rows: true,
+                ..plan.options.clone()
             };
-            return Ok(Self::Exported(Box::new(Sheet::open(text, &options, &wanted)?)));
+            let wanted =
+                Wanted { columns: Vec::new(), is_whole_row: false, row_bytes_max: CSV_ROW_BYTES_MAX };
+            return Ok(Self::Exported(
+                Box::new(Sheet::open(text, &options, &wanted)?),
+                csv::Header::default(),
+            ));
         } else if matches!(plan.rows, Rows::Records) && format == Some(Format::Csv) {
             return Err(Failure::usage(NEEDS_KEY));
         }
@@ -311,14 +366,23 @@ impl Reader {
 
     fn text(&self) -> &Text {
         match self {
-            Self::Csv(sheet, _) | Self::Exported(sheet) => sheet.text(),
+            Self::Csv(sheet, _) | Self::Exported(sheet, _) => sheet.text(),
             Self::Json(objects) => objects.text(),
         }
     }
 
-    fn advance(&mut self) -> Outcome<bool> {
+    fn advance(&mut self, ends: &mut SeenEnds) -> Outcome<bool> {
         match self {
-            Self::Csv(sheet, _) | Self::Exported(sheet) => sheet.advance(),
+            Self::Csv(sheet, _) => sheet.advance(),
+            Self::Exported(sheet, header) => {
+                while sheet.advance()? {
+                    // A spreadsheet gives all rows the same number of cells.
+                    let cells = sheet.row().iter().filter(|cell| !cell.is_empty());
+                    let Some(next) = csv::Header::parse(cells) else { return Ok(true) };
+                    (*header, ends.expects_marks) = (next, ends.expects_marks || next.has_marks);
+                }
+                Ok(false)
+            }
             Self::Json(objects) => objects.advance(),
         }
     }
@@ -326,7 +390,7 @@ impl Reader {
     /// The line and the text of the current row.
     fn row(&self) -> (u64, &[u8]) {
         match self {
-            Self::Csv(sheet, _) | Self::Exported(sheet) => (sheet.row().line(), sheet.row().raw()),
+            Self::Csv(sheet, _) | Self::Exported(sheet, _) => (sheet.row().line(), sheet.row().raw()),
             Self::Json(objects) => (objects.line(), objects.object()),
         }
     }

@@ -1,4 +1,4 @@
-//! Counts rows that deserve a remark in the summary, such as those that replace an earlier row, in bounded memory.
+//! Counts rows that deserve a remark in the summary, and remembers keys in bounded memory.
 
 use std::collections::HashSet;
 use undb_terminal::bytes_text::counted;
@@ -37,12 +37,6 @@ impl SeenKeys {
     pub fn lacks(&self, hash: u64) -> bool {
         !self.is_incomplete && !self.hashes.contains(&hash)
     }
-
-    /// Says that the count of replaced rows is a lower bound, if it is.
-    pub fn caveat(&self, keys: &str) -> Option<String> {
-        self.is_incomplete
-            .then(|| format!("only the first {} {keys} were checked for duplicates", self.hashes.len()))
-    }
 }
 
 /// A number of rows, and where the first of them is.
@@ -72,15 +66,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_set_stops_growing_and_says_so() {
+    fn a_full_set_stops_growing() {
         let mut seen = SeenKeys::default();
         assert_eq!([1, 2, 1].map(|hash| seen.insert_up_to(hash, 2)), [false, false, true]);
-        assert!(seen.lacks(3) && seen.caveat("keys").is_none());
+        assert!(seen.lacks(3));
         assert_eq!([3, 3, 2].map(|hash| seen.insert_up_to(hash, 2)), [false, false, true]);
         assert!(!seen.lacks(3));
-        assert_eq!(
-            seen.caveat("keys").expect("incomplete"),
-            "only the first 2 keys were checked for duplicates"
-        );
     }
 }

@@ -7,7 +7,7 @@ use undb_import::{Cause, FailureKind};
 
 const EXAMPLES: &str = "\
 Examples:
-  undb import --table packages --key package packages.jsonl        the whole line is the value
+  undb import --table users --key id users.jsonl                   the whole line is the value
   undb import --key '{package}/{version}' --value stanza packages.jsonl
   undb import --key user --sort-key date --value amount sales.csv  one column is the value
   undb import --key id part-*.csv.gz                               several files, gzip or zstd
@@ -27,7 +27,8 @@ Without --key, the input must come from Redis, `undb export` or `undb kv scan --
 record keeps its sort key, value, expiry time and kind (Redis type, HTTP content type), and gets a
 new version. In a table with ttlSeconds, records without an expiry time get the table's TTL.
 To resume an interrupted import, run the same command again. Rejected rows are written to
-FILE.rejected.jsonl with the reason, and the exit code is 10, or 6 if every row is rejected.";
+FILE.rejected.jsonl with the reason, and the exit code is 10, or 6 if every row is rejected.
+Of rows with the same key, the last one is kept, and the exit code is 10 without --last-wins.";
 
 const GRAPH_EXAMPLES: &str = "\
 Examples:
@@ -48,7 +49,8 @@ Example mapping; paths are relative to the mapping file (all fields: docs/develo
 Concurrency and batch size adapt to what the cluster can handle; the flags set upper bounds.
 
 To resume an interrupted import, run the same command again. Rejected rows are written to a file
-with their line number and the reason, and the exit code is 10, or 6 if every row is rejected.";
+with their line number and the reason, and the exit code is 10, or 6 if every row is rejected.
+Of rows with the same ID, the last one is kept, and the exit code is 10 without --last-wins.";
 
 /// Load CSV, JSON or Redis data into a table, or vertices and edges into a graph
 #[derive(Debug, clap::Args)]

@@ -136,11 +136,17 @@ async fn of_rows_with_one_id_the_last_stays_at_any_setting() {
     let dir =
         files(rows().map(|(id, n)| format!("{id},{n}\n")), rows().map(|(id, n)| format!("{id},0,0,{n}\n")));
     let ids: Vec<_> = (0..IDS).map(VertexId::Int).collect();
-    for (table, batch_size, buffer) in [("import-tiny", "3", "1"), ("import-huge", "100000", "10000000")] {
+    for (table, batch_size, buffer, flag, code) in
+        [("import-tiny", "3", "1", "--quiet", 10), ("import-huge", "100000", "10000000", "--last-wins", 0)]
+    {
         let graph = world::graph(table, Settings::default()).await;
         let knobs = ["--concurrency", "1000", "--batch-size", batch_size, "--channel-buffer", buffer];
-        let ran = import(dir.path(), table, &[&knobs[..], &["--mapping", "m.yaml"]].concat());
-        assert_eq!(ran.code, 0, "{}", ran.stderr);
+        let ran = import(dir.path(), table, &[&knobs[..], &["--mapping", "m.yaml", flag]].concat());
+        assert_eq!(
+            (ran.code, ran.says("v.csv:3 replaced v.csv:2 (`vertex 0`)")),
+            (code, code == 10),
+            "{ran}"
+        );
         let vertices = reader(&graph).vertices(&ids, &Properties::All).await.expect("read");
         let mut all: Vec<_> = vertices.into_iter().flatten().map(|vertex| vertex.properties).collect();
         for direction in [Direction::Out, Direction::In] {
@@ -160,21 +166,24 @@ async fn a_missing_endpoint_is_created_or_refused() {
     // The row of vertex 2 is rejected, and vertex 3 has no row.
     let dir = files(["1,1\n2,x\n".to_owned()].into_iter(), ["1,2,0,1\n3,1,0,1\n".to_owned()].into_iter());
     let one = [VertexId::Int(1)];
-    let ran = import(dir.path(), TABLE, &["--mapping", "m.yaml", "--check-endpoints"]);
-    assert!(ran.code == 6 && ran.says("of an edge does not exist"), "{ran}");
+    let ran = import(dir.path(), TABLE, &["--mapping", "m.yaml"]);
+    assert!(
+        ran.code == 6 && ran.says("of an edge does not exist") && ran.says("--create-endpoints"),
+        "{ran}"
+    );
     assert_eq!(edges(&graph, &one, Direction::Both).await, []);
 
-    let ran = import(dir.path(), TABLE, &["--mapping", "m.yaml"]);
+    let ran = import(dir.path(), TABLE, &["--mapping", "m.yaml", "--create-endpoints"]);
     assert!(ran.code == 10 && ran.says("2 missing endpoints"), "{ran}");
     assert_eq!(graph.ids(None, 10).await.expect("read").len(), 3);
     assert_eq!(graph.ids(Some("V"), 10).await.expect("read"), one);
 
-    // An export of a changing graph can lack a vertex too. A vertex that comes later keeps its edges.
+    // An export without a snapshot can lack a vertex too. A vertex that comes later keeps its edges.
     let export = r#"{"vertex":{"id":3,"labels":["V"],"properties":{}}}
         {"edge":{"from":1,"type":"E","rank":0,"to":4,"properties":{}}}
         {"end":{}}"#;
     std::fs::write(dir.path().join("g.jsonl"), export).expect("written");
-    let ran = import(dir.path(), TABLE, &["g.jsonl"]);
+    let ran = import(dir.path(), TABLE, &["g.jsonl", "--create-endpoints"]);
     assert_eq!(ran.code, 0, "{ran}");
     assert_eq!(graph.ids(None, 10).await.expect("read").len(), 4);
     assert_eq!(graph.ids(Some("V"), 10).await.expect("read").len(), 2);
@@ -188,7 +197,7 @@ async fn the_checkpoint_of_a_replaced_table_is_not_resumed() {
     let dir = files(["1,1\n".to_owned()].into_iter(), ["1,2,0,1\n".to_owned()].into_iter());
     assert_eq!(import(dir.path(), TABLE, &["--mapping", "m.yaml", "--check-endpoints"]).code, 6);
     crate::files::replace_table(TABLE).await;
-    let ran = import(dir.path(), TABLE, &["--mapping", "m.yaml"]);
+    let ran = import(dir.path(), TABLE, &["--mapping", "m.yaml", "--create-endpoints"]);
     assert!(ran.code == 0 && ran.says("starting from the first row"), "{ran}");
     assert_eq!(open(TABLE).await.ids(Some("V"), 10).await.expect("read"), [VertexId::Int(1)]);
 }

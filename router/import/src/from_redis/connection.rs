@@ -125,6 +125,24 @@ impl Connection<'_> {
         self.info_lines().any(|reported| reported == line)
     }
 
+    /// Returns the number of changes since the server's last save, according to INFO.
+    pub fn changes(&self) -> Option<u64> {
+        self.info_lines().find_map(|line| line.strip_prefix("rdb_changes_since_last_save:")?.parse().ok())
+    }
+
+    /// Sends INFO again.
+    pub async fn refresh_info(&mut self) -> Outcome {
+        if self.info.is_ok() {
+            let (info,) = self.query(redis::pipe().cmd("INFO")).await?;
+            self.info = Ok(info);
+        }
+        Ok(())
+    }
+
+    pub async fn cluster_nodes(&mut self) -> Result<String, RedisError> {
+        redis::cmd("CLUSTER").arg("NODES").query_async(&mut self.redis).await
+    }
+
     fn run_id(&self) -> Option<&str> {
         self.info_lines().find_map(|line| line.strip_prefix("run_id:"))
     }

@@ -1,9 +1,10 @@
 //! Reads the keys of an RDB file.
 
+use super::slots::SlotCoverage;
 use super::{Batch, Remainder, value_bytes_max};
 use crate::expired::now_ms;
 use crate::failure::{Failure, FailureKind, Outcome};
-use crate::reader::bytes::{Stream, is_stream, name, open_binary, read_failure};
+use crate::reader::bytes::{Stream, name, open_binary, read_failure};
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use tokio::sync::mpsc::Sender;
@@ -15,15 +16,16 @@ use undb_terminal::bytes_text::escaped;
 /// Limits the output for a file with many function libraries.
 const WARNINGS_MAX: usize = 20;
 
-/// Reads a file to its end, where the checksum is, and returns the length of its content. A pipe is left unread.
-pub async fn verify(path: PathBuf) -> Outcome<Option<u64>> {
-    if is_stream(&path) {
-        return Ok(None);
-    }
+/// Reads a file to its end, where the checksum is, and returns the length of its content and the slots of its keys.
+pub async fn verify(path: PathBuf) -> Outcome<(u64, SlotCoverage)> {
     on_a_thread(move || {
-        let mut reader = open(&path)?;
-        reader.try_for_each(|item| item.map(drop)).map_err(|error| failure(&path, error))?;
-        Ok(Some(reader.offset()))
+        let (mut reader, mut slots) = (open(&path)?, SlotCoverage::default());
+        for item in reader.by_ref() {
+            if let Item::Key(entry) = item.map_err(|error| failure(&path, error))? {
+                slots.add_key(&entry.key);
+            }
+        }
+        Ok((reader.offset(), slots))
     })
     .await
 }
@@ -34,7 +36,11 @@ pub async fn read(path: PathBuf, selected: u32, table: Table, batches: Sender<Ba
         let mut reader = open(&path)?;
         let (mut batch, mut remainder, mut sent_offset) = (Batch::default(), Remainder::default(), 0);
         while let Some(item) = reader.next() {
-            match item.map_err(|error| failure(&path, error))? {
+            let item = item.map_err(|error| failure(&path, error))?;
+            if let Item::Key(entry) = &item {
+                remainder.slots.add_key(&entry.key);
+            }
+            match item {
                 Item::Skipped { offset, content } if remainder.warnings.len() < WARNINGS_MAX => {
                     remainder.warnings.push(format!("skipped at byte {offset}: {content}"));
                 }

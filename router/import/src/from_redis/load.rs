@@ -3,6 +3,7 @@
 use super::Batch;
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::load::Writing;
+use crate::repeats::{Occurrence, RepeatFinder};
 use crate::window::{Met, SLOW, Window};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -18,6 +19,7 @@ use undb_runtime::Backoff;
 use undb_sdk::{ErrorCode, Kind, Table};
 use undb_terminal::bytes_text::{counted, escaped, put_bytes};
 use undb_terminal::progress::Progress;
+use xxhash_rust::xxh3::xxh3_128;
 
 /// No further batch is started while this much of the input is being written, which bounds the memory for large keys.
 const IN_FLIGHT_BYTES_MAX: u64 = 32 << 20;
@@ -26,6 +28,8 @@ const IN_FLIGHT_BYTES_MAX: u64 = 32 << 20;
 pub struct Load {
     /// The number of keys that are acknowledged.
     pub imported: u64,
+    /// Finds the keys that several inputs have.
+    pub repeat_finder: Option<RepeatFinder>,
     rejected: u64,
     first_rejection: Option<String>,
     rejected_path: PathBuf,
@@ -58,6 +62,7 @@ impl Load {
         }
         Ok(Self {
             imported: 0,
+            repeat_finder: None,
             rejected: 0,
             first_rejection: None,
             rejected_path,
@@ -71,7 +76,7 @@ impl Load {
     pub async fn write_all(
         &mut self,
         mut batches: Receiver<Batch>,
-        input: &str,
+        (index, input): (usize, &str),
         progress: &Progress,
     ) -> Outcome<()> {
         let importer = self.importer.clone();
@@ -93,6 +98,7 @@ impl Load {
                 }
                 batch = batches.recv(), if is_open && has_room => match batch {
                     Some(batch) => {
+                        self.add_occurrences(index, &batch)?;
                         in_flight_bytes += batch.bytes;
                         in_flight.push(write(&importer, batch, self.writing.retry_for, progress));
                     }
@@ -101,6 +107,21 @@ impl Load {
             }
         }
         Ok(())
+    }
+
+    fn add_occurrences(&mut self, input: usize, batch: &Batch) -> Outcome {
+        let Some(finder) = &mut self.repeat_finder else { return Ok(()) };
+        // SCAN can return a key twice, so a key counts once for each input.
+        let content = Some(input as u64);
+        batch.keys.iter().try_for_each(|imported| {
+            finder.add(&Occurrence {
+                hash: xxh3_128(&imported.key),
+                name: &imported.key,
+                content,
+                input,
+                line: 0,
+            })
+        })
     }
 
     /// Fails if a key was rejected.

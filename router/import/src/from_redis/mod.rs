@@ -12,6 +12,7 @@ mod file;
 mod load;
 mod pinned;
 mod server;
+mod slots;
 
 pub use load::is_transient;
 
@@ -20,9 +21,11 @@ use super::reader::bytes::{is_stream, name, open_binary};
 use super::{Args, Format, beside, overwrite};
 use crate::failure::{Failure, FailureKind, Outcome};
 use crate::identity::TargetIdentity;
+use crate::repeats::RepeatFinder;
 use bytes::Bytes;
 use connection::Endpoint;
 use load::Load;
+use slots::SlotCoverage;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -57,9 +60,9 @@ pub struct Flags {
     /// Private key of that client certificate (PEM)
     #[arg(long, value_name = "FILE", requires = "redis_cert_file")]
     redis_key_file: Option<PathBuf>,
-    /// Do not hold the table's splits, which an import does only during an upgrade (docs/operate/upgrades/0.1.1.md)
+    /// Accept that a running server gets writes during the import, which can then have a part of a transaction
     #[arg(long)]
-    allow_splits: bool,
+    allow_inconsistent: bool,
 }
 
 /// Keys that were read together.
@@ -84,13 +87,27 @@ struct Remainder {
     expired: u64,
     /// The number of keys in each database that was not selected.
     other_databases: BTreeMap<u64, u64>,
+    /// The slots of the keys of a file.
+    slots: SlotCoverage,
+    /// A server has had writes since the start of the import.
+    was_written: bool,
     warnings: Vec<String>,
 }
 
 enum Input {
     /// A path, and the length of its content if that is known.
     File(PathBuf, Option<u64>),
-    Server(Box<Endpoint>),
+    /// A server, and its count of changes at the start of the import.
+    Server(Box<Endpoint>, Option<u64>),
+}
+
+impl Input {
+    fn name(&self) -> String {
+        match self {
+            Self::File(path, _) => name(path),
+            Self::Server(server, _) => server.name.clone(),
+        }
+    }
 }
 
 /// Returns true if the inputs come from Redis, and refuses flags and inputs that do not go with them.
@@ -114,8 +131,12 @@ pub fn is_wanted(args: &Args) -> Outcome<bool> {
         }
         _ => {}
     }
-    let flags =
-        [("--key", args.key.is_some()), ("--bulk", args.bulk), ("--checkpoint", args.checkpoint.is_some())];
+    let flags = [
+        ("--key", args.key.is_some()),
+        ("--ttl", args.ttl.is_some()),
+        ("--bulk", args.bulk),
+        ("--checkpoint", args.checkpoint.is_some()),
+    ];
     match flags.iter().find(|(_, is_given)| *is_given) {
         Some((flag, _)) => {
             Err(Failure::usage(format!("{flag} does not apply to an import from Redis; omit it")))
@@ -128,35 +149,29 @@ pub fn is_wanted(args: &Args) -> Outcome<bool> {
 pub async fn run(args: &Args, cluster: undb_sdk::Options, table_name: &str) -> Outcome {
     let rejected_path = rejected_path(args)?;
     let (table, identity) = TargetIdentity::pin(&Client::connect(cluster).await?.table(table_name).await?);
-    // A corrupt file or a wrong password is found before anything is written.
-    let mut inputs = Vec::new();
-    for path in &args.file {
-        inputs.push(if server::is_url(path) {
-            let endpoint = Endpoint::parse(path, &args.redis)?;
-            // The connection is not kept, because the server could close it while earlier inputs are read.
-            endpoint.connect().await?;
-            Input::Server(Box::new(endpoint))
-        } else {
-            Input::File(path.clone(), file::verify(path.clone()).await?)
-        });
-    }
-    if table.shard_count() == 1
-        && !args.redis.allow_splits
-        && table.require_level(undb_types::Feature::Transactions, "a transaction").await.is_err()
-    {
-        // Otherwise the table could split before the application has run its first transaction.
-        table.hold_splits().await?;
-    }
+    let (inputs, mut slots) = check_inputs(args).await?;
     let writing = Writing { concurrency: args.concurrency, retry_for: Duration::from_secs(args.retry_for) };
     let mut load = Load::new(table.clone(), writing, rejected_path, stop_on_signal())?;
+    if inputs.len() > 1 && !args.last_wins {
+        let dir = args.sort_dir.clone().unwrap_or_default();
+        load.repeat_finder = Some(RepeatFinder::new(&dir, inputs.iter().map(Input::name).collect()));
+    }
     let (started, mut expired, mut has_left_databases) = (Instant::now(), 0, false);
-    let mut has_other_databases = false;
-    for input in inputs {
-        let (name, is_selected) = match &input {
-            Input::File(path, _) => (name(path), args.redis.database.is_some()),
-            Input::Server(server) => (server.name.clone(), server.database.is_some()),
+    let (mut has_other_databases, mut problems) = (false, Vec::new());
+    for (index, input) in inputs.into_iter().enumerate() {
+        let name = input.name();
+        let is_selected = match &input {
+            Input::File(..) => args.redis.database.is_some(),
+            Input::Server(server, _) => server.database.is_some(),
         };
-        let remainder = identity.guard(import(input, &name, args, &table, &mut load)).await?;
+        let remainder = identity.guard(import(input, (index, &name), args, &table, &mut load)).await?;
+        slots.merge(remainder.slots);
+        if remainder.was_written && !args.redis.allow_inconsistent {
+            problems.push(format!(
+                "{name} got writes during the import, so the table can lack some, or have a part of a transaction; stop its \
+                 writers and import again, import an RDB file, or add --allow-inconsistent"
+            ));
+        }
         has_other_databases |= !remainder.other_databases.is_empty();
         remainder
             .warnings
@@ -175,12 +190,17 @@ pub async fn run(args: &Args, cluster: undb_sdk::Options, table_name: &str) -> O
         if expired == 0 { String::new() } else { format!("; {} skipped", counted(expired, "expired key")) };
     let elapsed = span(started.elapsed().as_secs_f64());
     output::note(format_args!("{} imported in {elapsed}{skipped}", counted(load.imported, "key")));
-    load.check_rejected()?;
     if has_left_databases {
-        let advice =
-            "only database 0 was imported; import each other database with --database N --table NAME";
-        return Err(Failure::new(FailureKind::Partial, advice));
+        problems.push(
+            "only database 0 was imported; import each other database with --database N --table NAME".into(),
+        );
     }
+    problems.extend(slots.problem().filter(|_| !args.allow_incomplete));
+    if let Some(finder) = load.repeat_finder.take() {
+        let repeats = tokio::task::spawn_blocking(|| finder.finish()).await.map_err(Failure::internal)??;
+        problems.extend(repeats.report("key", "to keep all keys, import each input into its own table"));
+    }
+    crate::conclude(load.check_rejected().err(), problems)?;
     if load.imported + expired == 0 && has_other_databases {
         return Err(Failure::new(
             FailureKind::NotFound,
@@ -190,7 +210,43 @@ pub async fn run(args: &Args, cluster: undb_sdk::Options, table_name: &str) -> O
     Ok(())
 }
 
-async fn import(input: Input, name: &str, args: &Args, table: &Table, load: &mut Load) -> Outcome<Remainder> {
+/// Finds a corrupt file, a wrong password or a missing node of a cluster before anything is written.
+async fn check_inputs(args: &Args) -> Outcome<(Vec<Input>, SlotCoverage)> {
+    let (mut inputs, mut slots, mut has_pipe) = (Vec::new(), SlotCoverage::default(), false);
+    for path in &args.file {
+        inputs.push(if server::is_url(path) {
+            let endpoint = Endpoint::parse(path, &args.redis)?;
+            // The connection is not kept, because the server could close it while earlier inputs are read.
+            let mut connection = endpoint.connect().await?;
+            if !args.allow_incomplete {
+                slots.merge(server::check_complete(&endpoint.name, &mut connection).await?);
+            }
+            let changes = connection.changes();
+            drop(connection);
+            Input::Server(Box::new(endpoint), changes)
+        } else if is_stream(path) {
+            has_pipe = true;
+            Input::File(path.clone(), None)
+        } else {
+            let (len, of_file) = file::verify(path.clone()).await?;
+            slots.merge(of_file);
+            Input::File(path.clone(), Some(len))
+        });
+    }
+    // The slots of a pipe are known only at the end.
+    match slots.problem().filter(|_| !has_pipe && !args.allow_incomplete) {
+        Some(problem) => Err(Failure::invalid(problem).with_state("nothing was imported")),
+        None => Ok((inputs, slots)),
+    }
+}
+
+async fn import(
+    input: Input,
+    index_and_name: (usize, &str),
+    args: &Args,
+    table: &Table,
+    load: &mut Load,
+) -> Outcome<Remainder> {
     let total_bytes = if let Input::File(_, len) = &input { *len } else { None };
     let progress = Progress::new(total_bytes, 0, 0, args.quiet).counting("key");
     // The reader waits while the channel is full, and stops when the channel is closed.
@@ -200,11 +256,11 @@ async fn import(input: Input, name: &str, args: &Args, table: &Table, load: &mut
             Input::File(path, _) => {
                 file::read(path, args.redis.database.unwrap_or(0), table.clone(), sender).await
             }
-            Input::Server(endpoint) => server::read(&endpoint, table, sender).await,
+            Input::Server(endpoint, changes) => server::read(&endpoint, changes, table, sender).await,
         })
     };
     // The keys before a failure of the reader are still written, whereas a failure to write stops the reader.
-    let ended = tokio::try_join!(read, load.write_all(batches, name, &progress));
+    let ended = tokio::try_join!(read, load.write_all(batches, index_and_name, &progress));
     progress.finish();
     ended.and_then(|(read, ())| read).map_err(|failure| {
         let imported = counted(load.imported, "key");

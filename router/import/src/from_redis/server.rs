@@ -1,11 +1,13 @@
 //! Reads the keys of a running Redis with SCAN, DUMP and PTTL, which managed services allow even if they forbid SYNC.
 //!
-//! Each key is copied at one moment, but different keys are copied at different moments.
+//! Each key is copied at one moment, but different keys are copied at different moments. So the copy is consistent only if the
+//! server gets no writes, which its count of changes shows.
 
 use super::connection::{Connection, Endpoint};
+use super::slots::SlotCoverage;
 use super::{Batch, Remainder, value_bytes_max};
 use crate::expired::now_ms;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{Failure, FailureKind, Outcome};
 use bytes::Bytes;
 use redis::Value;
 use std::os::unix::ffi::OsStrExt;
@@ -26,8 +28,40 @@ pub fn is_url(input: &Path) -> bool {
     schemes.iter().any(|scheme| input.as_os_str().as_bytes().starts_with(scheme.as_bytes()))
 }
 
-/// Sends every key of the database.
-pub async fn read(endpoint: &Endpoint, table: &Table, batches: Sender<Batch>) -> Outcome<Remainder> {
+/// Refuses a server that may lack keys or cannot tell, and returns its slots if it is a node of a cluster.
+pub async fn check_complete(name: &str, connection: &mut Connection<'_>) -> Outcome<SlotCoverage> {
+    let refusal = |kind, problem: &str, remedy: &str| {
+        Failure::new(kind, format!("{name}: {problem}; {remedy}, or add --allow-incomplete"))
+    };
+    if let Err(error) = &connection.info {
+        let problem = format!(
+            "INFO failed ({error}), so the import cannot tell whether other databases or nodes have keys"
+        );
+        return Err(refusal(FailureKind::Denied, &problem, "allow INFO for this user"));
+    }
+    if connection.reports("master_link_status:down") {
+        let problem = "this replica is disconnected from its primary, so it may lack the latest writes";
+        return Err(refusal(FailureKind::Unavailable, problem, "import from the primary"));
+    }
+    if !connection.reports("cluster_enabled:1") {
+        return Ok(SlotCoverage::default());
+    }
+    let nodes = connection.cluster_nodes().await.map_err(|error| {
+        let problem =
+            format!("CLUSTER NODES failed ({error}), so the import cannot tell which slots this node has");
+        refusal(FailureKind::Denied, &problem, "allow CLUSTER NODES for this user")
+    })?;
+    SlotCoverage::of_node(&nodes)
+        .map_err(|problem| refusal(FailureKind::Unavailable, problem, "try again later"))
+}
+
+/// Sends every key of the database. `changes` is the server's count of changes at the start of the import.
+pub async fn read(
+    endpoint: &Endpoint,
+    changes: Option<u64>,
+    table: &Table,
+    batches: Sender<Batch>,
+) -> Outcome<Remainder> {
     let mut connection = endpoint.connect().await?;
     let mut remainder = survey(&connection, endpoint.database.unwrap_or(0));
     let (mut batch, mut cursor, mut pipeline_keys) = (Batch::default(), "0".to_owned(), 4);
@@ -62,6 +96,9 @@ pub async fn read(endpoint: &Endpoint, table: &Table, batches: Sender<Batch>) ->
             }
         }
         if next == "0" {
+            connection.refresh_info().await?;
+            // A save resets the count.
+            remainder.was_written = connection.changes().is_some_and(|now| now != 0 && Some(now) != changes);
             batches.send(batch).await.map_err(Failure::internal)?;
             return Ok(remainder);
         }
@@ -93,23 +130,6 @@ async fn dump(
 /// Finds out what SCAN does not show.
 fn survey(connection: &Connection<'_>, selected: u32) -> Remainder {
     let mut remainder = Remainder::default();
-    if let Err(error) = &connection.info {
-        remainder.warnings.push(format!(
-            "INFO failed ({error}), so the import cannot tell whether other databases or other nodes of a cluster \
-             have keys; check that yourself"
-        ));
-    }
-    if connection.reports("master_link_status:down") {
-        remainder
-            .warnings
-            .push("this replica is disconnected from its primary, so its keys may be outdated".into());
-    }
-    if connection.reports("cluster_enabled:1") {
-        remainder.warnings.push(
-            "this is one node of a Redis Cluster; import from every primary, or from one replica of each"
-                .into(),
-        );
-    }
     let sizes = connection.info_lines().filter_map(|line| {
         let (database, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
         Some((database.parse::<u64>().ok()?, rest.split(',').next()?.parse::<u64>().ok()?))

@@ -149,11 +149,6 @@ impl Property {
 }
 
 impl Type {
-    pub fn is_temporal(self) -> bool {
-        use Type::{Date, Datetime, Duration, Localdatetime, Localtime, Time};
-        matches!(self, Date | Time | Localtime | Datetime | Localdatetime | Duration)
-    }
-
     fn value(self, cell: &str) -> Result<Value, String> {
         let word = cell.trim();
         let float = |text: &str| text.parse().ok().filter(|float: &f64| float.is_finite()).map(Value::Float);

@@ -17,6 +17,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub struct SharedAudit(Arc<Mutex<Audit>>);
 
 impl SharedAudit {
+    pub fn new(audit: Audit) -> Self {
+        Self(Arc::new(Mutex::new(audit)))
+    }
+
     pub fn lock(&self) -> MutexGuard<'_, Audit> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -101,23 +105,13 @@ impl Elements {
     }
 
     pub fn read(&mut self) -> Outcome<Option<Parsed>> {
-        let Some(element) = self.reader.advance()? else {
-            let Reader::Csv(sheet, _) = &mut self.reader else { return Ok(None) };
-            let mut audit = self.audit.lock();
-            for warning in sheet.take_warnings() {
-                // Several entries can use one file.
-                if !audit.file_warnings.contains(&warning) {
-                    audit.file_warnings.push(warning);
-                }
-            }
-            return Ok(None);
-        };
+        let Some(element) = self.reader.advance()? else { return Ok(None) };
         let (text, line, raw) = self.reader.current();
         self.position.include(line, raw);
         self.position.offset = text.offset();
         Ok(Some(match element.and_then(checked) {
             Ok(element) => {
-                let hash = self.audit.lock().record(&element, text.name(), line);
+                let hash = self.audit.lock().record(&element, line)?;
                 Ok((element, hash))
             }
             Err(reason) => Err(Rejected::new(line, reason, raw)),

@@ -8,7 +8,7 @@ use crate::export::graph::Line;
 use crate::failure::{Failure, Outcome};
 use std::path::Path;
 use undb_graph::GraphTable;
-use undb_graph_model::{Fields, Name, Result, Value, VertexId};
+use undb_graph_model::{Name, Result, VertexId};
 
 /// What an import must know before it writes the first element.
 #[derive(Debug, Default)]
@@ -16,7 +16,6 @@ pub struct Survey {
     /// The name, label and property of each.
     indexes: Vec<[Name; 3]>,
     constraints: Vec<[Name; 3]>,
-    pub has_temporal: bool,
     /// The highest of the IDs and ranks that the exported graph has generated.
     pub highest_generated: Option<i64>,
 }
@@ -29,13 +28,6 @@ pub fn open(path: &Path) -> Outcome<Objects> {
         )));
     }
     Objects::open(Text::open(path, None)?, JSON_ROW_BYTES_MAX)
-}
-
-fn is_temporal(value: &Value) -> bool {
-    match value {
-        Value::List(items) => items.iter().any(is_temporal),
-        other => matches!(other, Value::Temporal(_)),
-    }
 }
 
 impl Survey {
@@ -51,10 +43,8 @@ impl Survey {
                     survey.indexes.push([name, label, property])
                 }
                 Line::Index { name, label, property, .. } => survey.constraints.push([name, label, property]),
-                Line::Vertex(vertex) => survey.include(&[vertex.id], &vertex.properties),
-                Line::Edge(edge) => {
-                    survey.include(&[edge.id.from, edge.id.to, VertexId::Int(edge.id.rank)], &edge.properties)
-                }
+                Line::Vertex(vertex) => survey.include(&[vertex.id]),
+                Line::Edge(edge) => survey.include(&[edge.id.from, edge.id.to, VertexId::Int(edge.id.rank)]),
                 Line::End => {}
             }
         }
@@ -67,8 +57,7 @@ impl Survey {
         Ok(survey)
     }
 
-    fn include(&mut self, ids: &[VertexId], properties: &Fields) {
-        self.has_temporal |= properties.values().any(is_temporal);
+    fn include(&mut self, ids: &[VertexId]) {
         for id in ids {
             if let VertexId::Int(number @ FRESH_FROM..) = id {
                 self.highest_generated = self.highest_generated.max(Some(*number));
@@ -87,7 +76,7 @@ impl Survey {
         Ok(())
     }
 
-    /// Creates the constraints that the graph lacks. They come last, because a changing graph can be exported with duplicates.
+    /// Creates the constraints that the graph lacks. They come last, because an export without a snapshot can have duplicates.
     pub async fn constrain(&self, graph: &GraphTable) -> Result<()> {
         let present = graph.indexes().await?;
         for [name, label, property] in self.constraints.iter().cloned() {

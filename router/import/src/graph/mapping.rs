@@ -53,10 +53,10 @@ impl CsvFile {
 }
 
 impl Mapping {
-    /// Names the endpoints whose IDs cannot be those of any vertex in the mapping. This is not an error, because the graph
-    /// may have other vertices already.
-    pub fn warnings(&self) -> Vec<String> {
-        let (mut vertices, mut warnings) = (Vec::<&Id>::new(), Vec::new());
+    /// Names the endpoints whose IDs cannot be those of any vertex in the mapping. They explain a missing endpoint, but are
+    /// no error themselves, because the graph may have other vertices already.
+    pub fn unmatched_endpoints(&self) -> Vec<String> {
+        let (mut vertices, mut found) = (Vec::<&Id>::new(), Vec::new());
         let form = |id: &Id| match (id.id_type, id.prefix.as_str()) {
             (IdType::Int, _) => "`type: int`".to_owned(),
             (IdType::Text, "") => "`type: text`".to_owned(),
@@ -73,9 +73,8 @@ impl Mapping {
                         if let Some(first) =
                             vertices.first().filter(|_| !vertices.iter().any(|id| can_match(id, end)))
                         {
-                            warnings.push(format!(
-                                "edges[{}].{field} has {}, which matches no vertex IDs of this mapping (vertices[0] has \
-                                 {}), so these edges will not connect its vertices",
+                            found.push(format!(
+                                "edges[{}].{field} has {}, which matches no vertex IDs of this mapping (vertices[0] has {})",
                                 at - vertices.len(),
                                 form(end),
                                 form(first)
@@ -85,7 +84,7 @@ impl Mapping {
                 }
             }
         }
-        warnings
+        found
     }
 }
 
@@ -128,6 +127,8 @@ macro_rules! entry_with_file {
             comment: Option<Text>,
             nulls: Option<Vec<String>>,
             trim: Option<bool>,
+            #[serde(default)]
+            allow_doubtful_rows: bool,
             $($fields)*
         }
 
@@ -148,6 +149,7 @@ macro_rules! entry_with_file {
                     comment: entry.parse("comment", self.comment.as_ref(), comment)?,
                     nulls: self.nulls.clone(),
                     trim: self.trim,
+                    allows_doubtful_rows: self.allow_doubtful_rows,
                     spelling: Spelling::Mapping,
                 })
             }

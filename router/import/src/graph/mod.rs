@@ -22,8 +22,10 @@ mod tests;
 use super::checkpoint::{Checkpoint, Print};
 use super::ledger::Ledger;
 use super::load::{Ended, stop_on_signal};
-use crate::failure::{Failure, FailureKind, Outcome};
+use crate::failure::{Cause, Failure, FailureKind, Outcome};
 use crate::identity::TargetIdentity;
+use crate::repeats::{RepeatFinder, Repeats};
+use audit::Audit;
 use clap::builder::RangedU64ValueParser;
 use elements::{Elements, SharedAudit};
 use exported::Survey;
@@ -54,9 +56,15 @@ pub struct Args {
     /// Import FILE into a graph that has been used, although its generated IDs can collide with unrelated ones
     #[arg(long, conflicts_with = "mapping")]
     replace: bool,
-    /// Stop at an edge whose vertex does not exist, instead of creating that vertex without labels or properties
+    /// Let a later row replace an earlier row with the same ID, instead of reporting it with exit code 10
     #[arg(long)]
+    last_wins: bool,
+    /// Stop at an edge whose vertex does not exist, which is the default
+    #[arg(long, conflicts_with = "create_endpoints")]
     check_endpoints: bool,
+    /// Create a missing vertex of an edge, without labels or properties
+    #[arg(long)]
+    create_endpoints: bool,
     /// Table that stores the graph
     #[arg(long, default_value = "graph", value_name = "NAME")]
     table: String,
@@ -100,6 +108,11 @@ impl Args {
     fn document(&self) -> &Path {
         self.mapping.as_deref().or(self.file.as_deref()).unwrap_or(Path::new(""))
     }
+
+    /// Returns the directory for checkpoints, rejected rows and temporary files.
+    fn state_dir(&self) -> &Path {
+        self.fail_data_path.as_deref().or(self.document().parent()).unwrap_or(Path::new(""))
+    }
 }
 
 fn count(max: u64) -> RangedU64ValueParser<usize> {
@@ -118,6 +131,14 @@ struct Totals {
     audit: SharedAudit,
 }
 
+impl Totals {
+    fn new(args: &Args, parts: &[Input<'_>]) -> Self {
+        let names = parts.iter().map(|part| part.path().display().to_string()).collect();
+        let finder = (!args.last_wins).then(|| RepeatFinder::new(args.state_dir(), names));
+        Self { audit: SharedAudit::new(Audit::new(finder)), ..Self::default() }
+    }
+}
+
 /// Creates a hash table with this name and number of shards, and waits until it is ready.
 pub type CreateTable = for<'a> fn(&'a Admin, &'a str, u32) -> BoxFuture<'a, undb_sdk::Result<()>>;
 
@@ -127,12 +148,13 @@ pub struct Loaded {
     pub statistics: serde_json::Value,
     ledgers: Vec<Ledger>,
     totals: Totals,
+    repeats: Repeats,
 }
 
 impl Loaded {
-    /// Removes the checkpoints, and fails if rows were rejected.
+    /// Removes the checkpoints, and fails if rows were rejected or have replaced each other.
     pub fn finish(self) -> Outcome {
-        finish(&self.ledgers, &self.totals)
+        finish(&self.ledgers, &self.totals, &self.repeats)
     }
 }
 
@@ -155,13 +177,7 @@ async fn run(args: Args, cluster: undb_sdk::Options, create_table: CreateTable) 
         Some(_) => mapping.parts.iter().map(Input::Mapped).collect(),
         None => [false, true].map(|has_edges| Input::Exported { path, has_edges }).into(),
     };
-    mapping.warnings().iter().for_each(|warning| output::note(format_args!("warning: {warning}")));
     let client = Client::connect(cluster).await?;
-    if survey.has_temporal
-        || mapping.parts.iter().flat_map(|part| &part.rows.properties).any(|it| it.value_type.is_temporal())
-    {
-        undb_graph::require_temporal_level(&client).await.map_err(Failure::invalid)?;
-    }
     let found = match client.table(&args.table).await {
         Err(error) if error.code() == ErrorCode::TableNotFound && args.create_table => None,
         Err(error) if error.code() == ErrorCode::TableNotFound => {
@@ -195,33 +211,58 @@ async fn run(args: Args, cluster: undb_sdk::Options, create_table: CreateTable) 
             Err(error) => attempts.failed(error).await?,
         }
     };
-    let (started, mut totals) = (Instant::now(), Totals::default());
+    let (started, mut totals) = (Instant::now(), Totals::new(&args, &parts));
     let bounds = Knobs {
         concurrency: args.concurrency.unwrap_or(pace::MOST.concurrency),
         batch_size: args.batch_size.unwrap_or(pace::MOST.batch_size),
     };
     let pace = Pace::new(bounds, args.rate_limit, started);
-    let missing_endpoints =
-        if args.check_endpoints { MissingEndpoints::Refuse } else { MissingEndpoints::Create };
+    let missing_endpoints = if args.check_endpoints || !args.create_endpoints {
+        MissingEndpoints::Refuse
+    } else {
+        MissingEndpoints::Create
+    };
     let mut loader =
         Loader { graph, missing_endpoints, created_endpoints: 0, patience, pace, stop: stop_on_signal() };
     let mut next = 0;
     while let Some(&part) = parts.get(next) {
+        totals.audit.lock().part = next;
         if let Some(elements) = resume(part, ledgers[next].state().clone(), totals.audit.clone()).await? {
-            identity
-                .guard(load_part(&args, &mut loader, part, elements, &mut ledgers[next], &mut totals))
-                .await?;
+            let loading = load_part(&args, &mut loader, part, elements, &mut ledgers[next], &mut totals);
+            identity.guard(loading).await.map_err(|failure| match *failure.cause {
+                // Each edge has been checked, so the graph can refuse only its endpoints.
+                Cause::Graph(undb_graph_model::Error::Invalid(_))
+                    if part.has_edges() && missing_endpoints == MissingEndpoints::Refuse =>
+                {
+                    explain_missing_endpoint(failure, &mapping, &ledgers)
+                }
+                _ => failure,
+            })?;
             next += 1;
         } else {
             // All files are written again, because a row of a later file wins over a row of this one.
             output::note(format_args!("{} {}", part.path().display(), super::CHANGED));
             ledgers.iter_mut().rev().try_for_each(Ledger::restart)?;
-            (next, totals) = (0, Totals::default());
+            (next, totals) = (0, Totals::new(&args, &parts));
         }
     }
     identity.guard(constrain(&survey, &loader)).await?;
-    let statistics = report(&totals, &loader, started.elapsed());
-    Ok(Loaded { statistics, ledgers, totals })
+    let audit = totals.audit.clone();
+    let repeats =
+        tokio::task::spawn_blocking(move || audit.lock().finish()).await.map_err(Failure::internal)??;
+    let statistics = report(&totals, &loader, repeats.as_ref(), started.elapsed());
+    Ok(Loaded { statistics, ledgers, totals, repeats: repeats.unwrap_or_default() })
+}
+
+/// Adds the remedy and the likely causes to the failure at an edge whose vertex does not exist.
+fn explain_missing_endpoint(mut failure: Failure, mapping: &Mapping, ledgers: &[Ledger]) -> Failure {
+    let rejected =
+        ledgers.iter().find_map(Ledger::first_rejection).map(|first| format!("a row was rejected: {first}"));
+    let remedy = "to create such vertices without labels or properties, add --create-endpoints".to_owned();
+    for hint in mapping.unmatched_endpoints().into_iter().chain(rejected).chain([remedy]) {
+        failure.after += &format!("\n  {hint:.600}");
+    }
+    failure
 }
 
 async fn constrain(survey: &Survey, loader: &Loader) -> Outcome {
@@ -266,8 +307,7 @@ fn ledger(
     table_id: u64,
     begin: Begin,
 ) -> Outcome<Ledger> {
-    let beside = args.document().parent().unwrap_or(Path::new(""));
-    let dir = args.fail_data_path.as_deref().unwrap_or(beside);
+    let dir = args.state_dir();
     std::fs::create_dir_all(dir).map_err(|e| Failure::file(dir, &e))?;
     let at = |suffix: &str| dir.join(format!("{}.{suffix}", part.name()));
     let print =
@@ -344,46 +384,44 @@ async fn load_part(
 }
 
 /// Reports the import on stderr, and returns its statistics.
-fn report(totals: &Totals, loader: &Loader, elapsed: Duration) -> serde_json::Value {
+fn report(
+    totals: &Totals,
+    loader: &Loader,
+    repeats: Option<&Repeats>,
+    elapsed: Duration,
+) -> serde_json::Value {
     let Loader { pace, created_endpoints, .. } = loader;
     let (rows, found, cuts) = (totals.vertices + totals.edges, pace.knobs(), pace.cuts());
     let summary = super::summary(rows, totals.now, totals.bytes, elapsed);
     let backed_off =
         if cuts == 0 { String::new() } else { format!(", backed off {}", counted(cuts, "time")) };
     let knobs = format!("--concurrency {} --batch-size {}", found.concurrency, found.batch_size);
-    let audit = totals.audit.lock();
-    audit.warnings().iter().for_each(|warning| output::note(format_args!("warning: {warning}")));
-    if *created_endpoints > 0 {
-        output::note(format_args!(
-            "warning: created a vertex without labels or properties for {} of edges; import these vertices to complete \
-             them. --check-endpoints stops at such an edge instead",
-            counted(*created_endpoints as u64, "missing endpoint")
-        ));
-    }
-    let replaced = match audit.replaced() {
+    let created = match *created_endpoints as u64 {
         0 => String::new(),
-        count => format!("; {} replaced an earlier row", counted(count, "row")),
+        count => format!("; {} created", counted(count, "missing endpoint")),
     };
-    output::note(format_args!("{summary} with {knobs}{backed_off}{replaced}"));
+    output::note(format_args!("{summary} with {knobs}{backed_off}{created}"));
     let seconds = elapsed.as_secs_f64().max(0.001);
     serde_json::json!({
         "rows": rows, "vertices": totals.vertices, "edges": totals.edges, "rejected": totals.rejected,
-        "replaced": audit.replaced(), "dangling_edges": audit.dangling(), "created_endpoints": created_endpoints,
+        "replaced": repeats.map(|repeats| repeats.count), "created_endpoints": created_endpoints,
         "seconds": seconds, "rows_per_second": totals.now as f64 / seconds,
         "concurrency": found.concurrency, "batch_size": found.batch_size, "busy": cuts,
     })
 }
 
-fn finish(ledgers: &[Ledger], totals: &Totals) -> Outcome {
+fn finish(ledgers: &[Ledger], totals: &Totals, repeats: &Repeats) -> Outcome {
     // The last first: were an earlier file written again alone, it would replace what a later one has written.
     ledgers.iter().rev().try_for_each(Ledger::done)?;
-    if totals.rejected > 0 {
+    let rejected = (totals.rejected > 0).then(|| {
         let with_rejected = ledgers.iter().filter(|ledger| ledger.state().rejected > 0);
         let files: Vec<_> =
             with_rejected.map(|ledger| ledger.rejected_path().display().to_string()).collect();
         let message = format!("{} rejected; see {}", counted(totals.rejected, "row"), files.join(", "));
         let first = ledgers.iter().find_map(Ledger::first_rejection);
-        return Err(super::rejection(&message, first, totals.vertices + totals.edges));
-    }
-    Ok(())
+        super::rejection(&message, first, totals.vertices + totals.edges)
+    });
+    let remedy = "all labels share one ID space, so give each file of vertices `type: text` and its own `prefix`, and give \
+                  parallel edges a `rank` column";
+    super::conclude(rejected, repeats.report("ID", remedy))
 }

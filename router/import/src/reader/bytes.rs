@@ -9,6 +9,8 @@ use undb_terminal::bytes_text::size;
 
 /// Enough for every signature; that of a tar archive ends here.
 const SIGNATURE_BYTES: u64 = 265;
+/// The largest window that `zstd --long` writes. A file takes only as much of that memory as it fills.
+const ZSTD_WINDOW_LOG_MAX: u32 = 31;
 
 pub type Stream = Box<dyn Read + Send>;
 
@@ -64,7 +66,9 @@ pub fn open_binary(path: &Path) -> Outcome<(Vec<u8>, Stream, Option<u64>)> {
             len = None;
         }
         [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
-            (start, stream) = peek(Box::new(zstd::Decoder::new(stream).map_err(failed)?)).map_err(failed)?;
+            let mut decoder = zstd::Decoder::new(stream).map_err(failed)?;
+            decoder.window_log_max(ZSTD_WINDOW_LOG_MAX).map_err(failed)?;
+            (start, stream) = peek(Box::new(decoder)).map_err(failed)?;
             len = None;
         }
         _ => {}

@@ -3,6 +3,7 @@
 //! The `csv` crate is not used here because it accepts every input by design: it reports neither an unclosed quote nor
 //! text after a closing quote, and both merge rows. It also does not say which cells were quoted, which null markers need.
 
+use super::dialect::Escape;
 use super::text::{BYTE_ORDER_MARK, Line, Text, without_ending};
 use crate::failure::Failure;
 use undb_terminal::bytes_text::counted;
@@ -14,7 +15,7 @@ pub const COLUMNS_MAX: usize = 100_000;
 pub struct Syntax {
     pub delimiter: u8,
     pub quote: Option<u8>,
-    pub has_escapes: bool,
+    pub escape: Escape,
     /// Removes spaces around unquoted cells.
     pub trims: bool,
     pub comment: Option<String>,
@@ -78,7 +79,7 @@ impl Cells {
         self.cells.get(at).map(|cell| &self.content[cell.start..cell.end])
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
+    pub fn iter(&self) -> impl Iterator<Item = &[u8]> + Clone {
         self.cells.iter().map(|cell| &self.content[cell.start..cell.end])
     }
 
@@ -173,7 +174,7 @@ impl Cells {
 
     /// Returns the position after the closing quote.
     fn quoted(&mut self, mut at: usize, quote: u8, text: &mut Text, syntax: &Syntax) -> Result<usize, Fault> {
-        let (opened, escape) = (text.lines(), if syntax.has_escapes { b'\\' } else { quote });
+        let (opened, escape) = (text.lines(), if syntax.escape == Escape::None { quote } else { b'\\' });
         loop {
             let found = memchr::memchr2(quote, escape, &self.raw[at..]).map(|len| at + len);
             self.content.extend_from_slice(&self.raw[at..found.unwrap_or(self.raw.len())]);
@@ -184,6 +185,11 @@ impl Cells {
                         return Err(Fault::Unclosed(opened));
                     }
                     end
+                }
+                Some(found) if self.raw[found] != quote && syntax.escape == Escape::Spark => {
+                    let escaped = self.raw.get(found + 1).filter(|next| [quote, escape].contains(next));
+                    self.content.push(escaped.copied().unwrap_or(escape));
+                    found + 1 + usize::from(escaped.is_some())
                 }
                 Some(found) if self.raw[found] != quote => self.unescape(found + 1),
                 Some(found) if self.raw.get(found + 1) == Some(&quote) => {
@@ -203,7 +209,7 @@ impl Cells {
         text: &mut Text,
         syntax: &Syntax,
     ) -> Result<usize, Fault> {
-        let escape = if syntax.has_escapes { b'\\' } else { syntax.delimiter };
+        let escape = if syntax.escape == Escape::Backslash { b'\\' } else { syntax.delimiter };
         loop {
             let rest = without_ending(&self.raw[at..]);
             let found = memchr::memchr2(syntax.delimiter, escape, rest);

@@ -22,6 +22,8 @@ pub struct Options {
     pub comment: Option<String>,
     pub nulls: Option<Vec<String>>,
     pub trim: Option<bool>,
+    /// Rows that look misplaced or damaged are read as data, instead of being refused.
+    pub allows_doubtful_rows: bool,
     pub spelling: Spelling,
 }
 
@@ -35,13 +37,15 @@ pub enum Quote {
     None,
 }
 
-/// The character that escapes the next one.
+/// Where a backslash escapes the next character.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Escape {
     #[default]
     None,
     Backslash,
+    // Only in quoted cells, and only before a quote or another backslash.
+    Spark,
 }
 
 /// Where the user sets options, which decides how an error names them.
@@ -101,10 +105,10 @@ pub(super) fn detect(
         Quote::Single => Some(b'\''),
         Quote::None => None,
     };
-    let (has_escapes, comment) = (options.escape == Escape::Backslash, &options.comment);
+    let (escape, comment) = (options.escape, &options.comment);
     let attempt = |delimiter: u8| {
         let syntax =
-            Syntax { delimiter, quote, has_escapes, trims: false, comment: comment.clone(), row_bytes_max };
+            Syntax { delimiter, quote, escape, trims: false, comment: comment.clone(), row_bytes_max };
         let mut text = Text::new(String::new(), Box::new(std::io::Cursor::new(sample.to_vec())));
         let rows = std::iter::from_fn(|| {
             let mut row = Cells::default();

@@ -2,15 +2,17 @@
 
 use super::bytes::Encoding;
 use super::csv::{COLUMNS_MAX, Cells, Fault, Syntax};
-use super::dialect::{self, DELIMITERS, Detected, Options, is_named};
+use super::dialect::{self, DELIMITERS, Detected, Escape, Options, is_named};
 use super::text::{Line, Text};
 use crate::failure::{Failure, Outcome};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{HashMap, HashSet};
 use undb_terminal::bytes_text::{counted, escaped, size};
 
 /// Database exports write these for a null, but they could also be text.
 const NULL_MARKERS: [&[u8]; 2] = [b"\\N", b"NULL"];
 const TOTAL_LABELS: [&[u8]; 4] = [b"total", b"totals", b"grand total", b"sum"];
+/// A longer cell is not compared with the names in the header.
+const NAME_BYTES_MAX: usize = 256;
 
 /// What an import needs from a file.
 #[derive(Clone, Debug)]
@@ -32,6 +34,8 @@ pub struct Sheet {
     sample_line: u64,
     /// The cells of the header row, if there is one.
     header: Vec<String>,
+    /// The same cells in lower case, without the empty ones.
+    header_names: HashSet<Vec<u8>>,
     names: Vec<String>,
     /// False if the first row could be data.
     is_header_certain: bool,
@@ -44,18 +48,6 @@ pub struct Sheet {
     is_row_pending: bool,
     /// The line of the last row, if that row starts with a word such as "Total".
     total_line: Option<u64>,
-    warnings: BTreeMap<Warning, String>,
-}
-
-/// Each is reported once per file.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Warning {
-    GuessedHeader,
-    Delimiter,
-    RepeatedHeader,
-    MergedRows,
-    ExtraCells,
-    Total,
 }
 
 impl Sheet {
@@ -86,21 +78,19 @@ impl Sheet {
         let shortest = rows.iter().skip(1).map(Cells::len).min().unwrap_or(0);
         let mut sheet = Self {
             sample_line: text.lines() + 1,
-            is_header_certain: options.header.is_some()
-                || !named.is_empty()
-                || has_names_above_numbers(&rows),
+            is_header_certain: options.header.is_some() || !named.is_empty(),
             text,
             options,
             syntax,
             sample,
             header: Vec::new(),
+            header_names: HashSet::new(),
             names: Vec::new(),
             used: Vec::new(),
             regular_len: 0,
             row: Cells::default(),
             is_row_pending: false,
             total_line: None,
-            warnings: BTreeMap::new(),
         };
         sheet.read_header(has_header)?;
         sheet.regular_len = shortest.max(sheet.row.len());
@@ -108,20 +98,11 @@ impl Sheet {
             true => (0..sheet.names.len()).collect(),
             false => wanted.columns.iter().filter_map(|name| sheet.column(name).ok()).collect(),
         };
-        if sheet.is_header_certain && sheet.options.header.is_none() && named.is_empty() {
-            let header = sheet.options.spell("--header", "header: true");
-            let none = sheet.options.spell("--no-header", "header: false");
-            let cause = format!(
-                "the first row, `{:.100}`, was taken as the header and not imported; use {none} if it is data, or else {header}",
-                escaped(sheet.row.raw())
-            );
-            sheet.warn(Warning::GuessedHeader, sheet.row.line(), &cause);
-        }
         if let Some(rival) = rival {
             let [chosen, rival] = [sheet.syntax.delimiter, rival].map(|delimiter| escaped(&[delimiter]));
             let option = sheet.options.spell("--delimiter", "delimiter");
-            let cause = format!("`{chosen}` was used as the delimiter, but `{rival}` fits too; set {option}");
-            sheet.warn(Warning::Delimiter, sheet.row.line(), &cause);
+            let cause = format!("the delimiter could be `{chosen}` or `{rival}`; set {option}");
+            return Err(sheet.text.invalid(sheet.row.line(), cause));
         }
         Ok(sheet)
     }
@@ -142,6 +123,8 @@ impl Sheet {
             while self.header.last().is_some_and(String::is_empty) {
                 self.header.pop();
             }
+            let named = self.header.iter().filter(|name| !name.is_empty());
+            self.header_names = named.map(|name| name.as_bytes().to_ascii_lowercase()).collect();
         }
         let width = if has_header { self.header.len() } else { self.row.len() };
         let name = |at: usize| self.header.get(at).filter(|name| !name.is_empty()).cloned();
@@ -252,42 +235,26 @@ impl Sheet {
     pub fn advance(&mut self) -> Outcome<bool> {
         loop {
             if !std::mem::take(&mut self.is_row_pending) && !self.read()? {
-                if let Some(line) = self.total_line {
-                    self.warn(Warning::Total, line, "the last row looks like a total, and was read as data");
-                }
-                return Ok(false);
-            }
-            if !self.repeats_header() {
-                break;
+                return match self.total_line {
+                    Some(line) => Err(self.doubtful(line, "the last row looks like a total; remove it")),
+                    None => Ok(false),
+                };
             }
             // In a single column, a value can well be equal to the name.
-            if self.header.len() == 1 {
-                self.warn(
-                    Warning::RepeatedHeader,
-                    self.row.line(),
-                    "the row equals the header, and was read as data",
-                );
+            if self.header.len() < 2 || !self.repeats_header() {
                 break;
             }
-            self.warn(
-                Warning::RepeatedHeader,
-                self.row.line(),
-                "the header is repeated; repetitions were skipped",
-            );
         }
         self.find_nulls()?;
-        self.warn_about_row();
+        if !self.options.allows_doubtful_rows {
+            self.check_row()?;
+        }
         Ok(true)
     }
 
     /// The row that [`Self::advance`] has moved to.
     pub fn row(&self) -> &Cells {
         &self.row
-    }
-
-    /// Describes what was read in one way but may have been meant in another.
-    pub fn take_warnings(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.warnings).into_values().collect()
     }
 
     fn read(&mut self) -> Outcome<bool> {
@@ -305,11 +272,13 @@ impl Sheet {
     fn explain(&self, fault: Fault) -> Failure {
         let spell = |flag: &str, field: &str| self.options.spell(flag, field);
         let has_backslash = self.syntax.quote.is_some_and(|quote| {
-            !self.syntax.has_escapes && memchr::memmem::find(self.row.raw(), &[b'\\', quote]).is_some()
+            self.syntax.escape == Escape::None
+                && memchr::memmem::find(self.row.raw(), &[b'\\', quote]).is_some()
         });
         let remedy = match has_backslash {
             true => format!(
-                "if backslashes escape quotes, use {}",
+                "if backslashes escape quotes, use {} for a file of Spark, or {} for one of MySQL or PostgreSQL",
+                spell("--escape spark", "escape: spark"),
                 spell("--escape backslash", "escape: backslash")
             ),
             false => format!(
@@ -340,13 +309,23 @@ impl Sheet {
     }
 
     fn repeats_header(&self) -> bool {
-        !self.header.is_empty()
-            && self
-                .header
-                .iter()
-                .zip(self.row.iter())
-                .all(|(name, cell)| name.as_bytes() == cell.trim_ascii())
+        let is_name = |(name, cell): (&String, &[u8])| name.as_bytes() == cell.trim_ascii();
+        self.header.iter().zip(self.row.iter()).all(is_name)
             && self.row.check_width(self.header.len()).is_ok()
+    }
+
+    /// Returns true if the row has more than half of the header's names, in any order, and no other number.
+    fn resembles_header(&self) -> bool {
+        let (mut lowercase, mut found) = (Vec::new(), HashSet::new());
+        for cell in self.row.iter().map(<[u8]>::trim_ascii).filter(|cell| cell.len() <= NAME_BYTES_MAX) {
+            cell.clone_into(&mut lowercase);
+            lowercase.make_ascii_lowercase();
+            match self.header_names.get(&lowercase) {
+                None if is_number(cell) => return false,
+                name => found.extend(name),
+            }
+        }
+        2 * found.len() > self.header_names.len()
     }
 
     fn find_nulls(&mut self) -> Outcome<()> {
@@ -373,31 +352,40 @@ impl Sheet {
         Ok(())
     }
 
-    fn warn_about_row(&mut self) {
+    /// Refuses a valid row that is probably not the data that it was meant to be.
+    fn check_row(&mut self) -> Outcome<()> {
         let (line, width) = (self.row.line(), self.header.len());
         let first = self.row.get(0).unwrap_or_default().trim_ascii();
-        self.total_line = TOTAL_LABELS.iter().any(|label| label.eq_ignore_ascii_case(first)).then_some(line);
+        let is_total =
+            self.row.len() > 1 && TOTAL_LABELS.iter().any(|label| label.eq_ignore_ascii_case(first));
+        self.total_line = is_total.then_some(line);
+        if self.resembles_header() {
+            let cause = "the row looks like the header of another file; if files were joined, import them as separate files";
+            return Err(self.doubtful(line, cause));
+        }
         // An unquoted delimiter in a cell shifts the other cells. If the last column is empty, this is the only sign.
         if width > 0 && self.row.len() > self.regular_len && self.row.is_blank_from(width) {
-            let cause =
-                "empty cells after the last column were ignored; check for a delimiter that should be quoted";
-            self.warn(Warning::ExtraCells, line, cause);
+            let cause = "the row has more cells than the others, so its cells may be shifted; quote the cell that contains a delimiter";
+            return Err(self.doubtful(line, cause));
         }
         // Two stray quotes can form a valid cell that swallows the rows between them.
         let (lines, len) = (self.text.lines() + 1 - line, self.row.len());
         let is_like_row = |line: &[u8]| memchr::memchr_iter(self.syntax.delimiter, line).count() + 1 == len;
-        if lines > 1 && len > 1 && self.row.raw().split(|byte| *byte == b'\n').all(is_like_row) {
+        let parts = self.row.raw().split(|byte| matches!(byte, b'\r' | b'\n'));
+        if lines > 1 && len > 1 && parts.filter(|line| !line.is_empty()).all(is_like_row) {
             let option = self.options.spell("--quote none", "quote: none");
             let cause = format!(
                 "quotes join {} that look like rows; if they are, use {option}",
                 counted(lines, "line")
             );
-            self.warn(Warning::MergedRows, line, &cause);
+            return Err(self.doubtful(line, &cause));
         }
+        Ok(())
     }
 
-    fn warn(&mut self, warning: Warning, line: u64, cause: &str) {
-        self.warnings.entry(warning).or_insert_with(|| format!("{}:{line}: {cause}", self.text.name()));
+    fn doubtful(&self, line: u64, cause: &str) -> Failure {
+        let option = self.options.spell("--allow-doubtful-rows", "allowDoubtfulRows: true");
+        self.text.invalid(line, format!("{cause}. To import the row as it is, use {option}"))
     }
 }
 
@@ -408,14 +396,4 @@ pub(super) fn too_long(bytes_max: usize) -> String {
 fn is_number(cell: &[u8]) -> bool {
     let cell = cell.trim_ascii();
     cell.iter().any(u8::is_ascii_digit) && cell.iter().all(|byte| b"0123456789+-.,".contains(byte))
-}
-
-/// True if the first row has no number, and some column has only numbers below its name.
-fn has_names_above_numbers(rows: &[Cells]) -> bool {
-    let [first, rest @ ..] = rows else { return false };
-    let is_numeric = |at: usize| rest.iter().all(|row| row.get(at).is_some_and(is_number));
-    let is_name = |cell: &[u8]| !cell.trim_ascii().is_empty() && !NULL_MARKERS.contains(&cell);
-    !rest.is_empty()
-        && !first.iter().any(is_number)
-        && first.iter().enumerate().any(|(at, cell)| is_name(cell) && is_numeric(at))
 }

@@ -35,7 +35,12 @@ fn what_the_csv_crate_writes_is_read_back() {
         rows.iter().for_each(|row| writer.write_record(row).expect("written"));
         let text =
             Text::new("t".into(), Box::new(Trickle(Cursor::new(writer.into_inner().expect("flushed")))));
-        let options = Options { delimiter: Some(delimiter), header: Some(false), ..Options::default() };
+        let options = Options {
+            delimiter: Some(delimiter),
+            header: Some(false),
+            allows_doubtful_rows: true,
+            ..Options::default()
+        };
         let mut sheet = Sheet::open(text, &options, &wanted()).expect("opens");
         for row in rows {
             assert!(sheet.advance().expect("reads"));

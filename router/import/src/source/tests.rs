@@ -24,6 +24,9 @@ fn plan(dir: &Path, files: &[(&str, &[u8])], flags: &str) -> Plan {
     let args = Command::try_parse_from(words).expect("valid flags").args;
     let (rows, options) = (rows_of(&args).expect("valid flags"), args.format_flags.options());
     Plan {
+        ttl: args.ttl,
+        repeats_dir: (!args.last_wins).then(|| dir.into()),
+        allows_incomplete: args.allow_incomplete,
         files: args.file,
         format: args.format,
         options,
@@ -35,7 +38,7 @@ fn plan(dir: &Path, files: &[(&str, &[u8])], flags: &str) -> Plan {
     }
 }
 
-/// The remaining rows, followed by the warnings.
+/// The remaining rows, followed by the repeats.
 fn rest(mut source: Source) -> Outcome<Vec<String>> {
     let (text, mut lines) = (|bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned(), Vec::new());
     while let Some(row) = source.next_row()? {
@@ -44,8 +47,8 @@ fn rest(mut source: Source) -> Outcome<Vec<String>> {
             Err(rejected) => format!("line {}: {}: {}", rejected.line, rejected.reason, text(&rejected.row)),
         });
     }
-    lines.extend(source.findings.warnings);
-    lines.extend(source.findings.replaced.sentence("row", "replaced"));
+    let repeats = source.finish()?.repeats.report("key", "").unwrap_or_default();
+    lines.extend(repeats.lines().skip(1).map(|line| line.trim().to_owned()));
     Ok(lines)
 }
 
@@ -139,7 +142,7 @@ fn json_as_people_save_it_gives_the_records_of_a_clean_file() {
 
 #[test]
 fn an_ambiguous_file_is_refused_with_its_line_and_the_flag_that_settles_it() {
-    let cases: [(&[u8], &str, &str, &[&str]); 10] = [
+    let cases: [(&[u8], &str, &str, &[&str]); 13] = [
         (
             b"id,n\n1,\"5 inch\n2,b\n",
             "a.csv:2: a quote is never closed",
@@ -164,6 +167,19 @@ fn an_ambiguous_file_is_refused_with_its_line_and_the_flag_that_settles_it() {
             "--escape backslash",
             &["1=a \"b\"", "2=c,\nd\t\\N"],
         ),
+        (
+            b"id,n\n1,\"a \\\"b\\\"\"\n2,C:\\temp\\new\n3,\"x,\\\\y\\n\"\n",
+            "a.csv:2: text follows",
+            "--escape spark",
+            &["1=a \"b\"", "2=C:\\temp\\new", "3=x,\\y\\n"],
+        ),
+        (
+            b"id,n\n1,a\nn,id\n",
+            "a.csv:3: the row looks like the header",
+            "--allow-doubtful-rows",
+            &["1=a", "n=id"],
+        ),
+        (b"id,n,m\n1,a,b\nID,x,N\n", "a.csv:3: the row looks like the header", "", &[]),
         (
             b"id,n\nM\xfcller,K\xf6ln\n",
             "a.csv:2: the text is not UTF-8",
@@ -195,7 +211,7 @@ fn a_damaged_or_foreign_file_is_refused_with_the_cause() {
         ("a.csv", b"{\"id\":1,\"n\":2}\n", "use --format jsonl"),
         ("a.csv", b"id,n,n\n1,a,b\n", "--header --columns"),
         ("a.csv", b"1,Ada\n2,Bob\n", "--no-header"),
-        ("a.csv", b"i\x1b]0;d,n\n", "its header has `i\\x1b]0;d`"),
+        ("a.csv", b"i\x1b]0;d,n\n1,a\n", "its header has `i\\x1b]0;d`"),
         ("a.json", b"[{\"id\":1},\n{\"id\":2}", "a.json:1: the JSON array is never closed"),
         ("a.json", b"[\n{\"id\":1", "a.json:2: the JSON object is never closed"),
         ("a.json", b"[{\"id\":1},\n2]", "a.json:2: expected a JSON object"),
@@ -229,6 +245,7 @@ fn flags_describe_headers_nulls_comments_and_spaces() {
         ("id,n\n1, a \n", "--key id --value n --trim", "1=a"),
         ("id, n\n1, a \n", "--key id --value n --trim=false", "1= a "),
         ("id,n\n1,12\" single\n", "--key id --value n", "1=12\" single"),
+        ("id,n\n1,\"a\rb\"\n", "--key id --value n", "1=a\rb"),
         ("id;price, EUR\n1;2,50\n", "--key id --value 2", "1=2,50"),
     ] {
         assert_eq!(import("a.csv", content, flags), [record], "{content:?} {flags}");
@@ -260,17 +277,66 @@ fn a_rejected_row_has_its_line_and_its_text() {
 }
 
 #[test]
-fn doubtful_rows_are_reported() {
-    for (content, rows, remark) in [
-        ("id,n\n1,a\n\u{feff}id,n\n2,b\n", 2, "a.csv:3: the header is repeated"),
-        ("id,n\n1,a\n1,b\n2,c\n1,d\n", 4, "2 rows replaced (first at a.csv:3)"),
+fn doubtful_rows_are_refused_unless_they_are_allowed() {
+    for (content, rows, cause) in [
+        ("id\n1\nid\n", 2, "a.csv:3: the row looks like the header"),
         ("id,n\n1,\"a\n2,b\n3,c\"\n", 1, "a.csv:2: quotes join 3 lines"),
-        ("id,n,m\n1,a,\n2,Doe, Jane,\n", 2, "a.csv:3: empty cells after the last column"),
+        ("id,n,m\n1,a,\n2,Doe, Jane,\n", 2, "a.csv:3: the row has more cells than the others"),
         ("id,n\n1,2\nTotal,2\n", 2, "a.csv:3: the last row looks like a total"),
     ] {
-        let lines = import("a.csv", content, "--key id");
-        assert!(lines.len() == rows + 1 && lines[rows].starts_with(remark), "{lines:?}");
+        let refusal = import("a.csv", content, "--key id").remove(0);
+        assert!(refusal.starts_with(&format!("refused: {cause}")), "{refusal}");
+        assert_eq!(import("a.csv", content, "--key id --allow-doubtful-rows").len(), rows);
     }
+    assert_eq!(import("a.csv", "id,n\n1,a\n\u{feff}id,n\n2,b\n", "--key id --value n"), ["1=a", "2=b"]);
+    assert!(import("a.csv", "a,b;c\n", "--key 1 --no-header")[0].contains("could be `,` or `;`"));
+}
+
+#[test]
+fn a_repeated_key_is_named_unless_the_last_row_is_meant_to_win() {
+    let content = "id,n\n1,a\n1,a\n2,c\n1,d\n";
+    let repeats = ["a.csv:3 replaced a.csv:2 (`1`)", "a.csv:5 replaced a.csv:3 (`1`)"];
+    assert_eq!(import("a.csv", content, "--key id")[4..], repeats);
+    assert_eq!(import("a.csv", content, "--key id --last-wins").len(), 4);
+    let records = ["a", "a", "b"].map(|value| format!("{{\"key\":\"k\",\"value\":\"{value}\"}}\n")).concat();
+    assert_eq!(import("a.jsonl", records, "")[3..], ["a.jsonl:3 replaced a.jsonl:2 (`k`)"]);
+}
+
+#[test]
+fn records_need_no_version_and_take_a_ttl() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let lines = br#"{"key":"a","value_base64":"/wAB"}
+        {"key":"b","value":"","expire_at_ms":7,"version":1}"#;
+    let mut source = Source::open(plan(dir.path(), &[("a.jsonl", lines)], "--ttl 1h")).expect("opens");
+    for (value, expiry) in
+        [(&b"\xff\0\x01"[..], Expiry::After(Duration::from_secs(3600))), (b"", Expiry::AtMs(7))]
+    {
+        let row = source.next_row().expect("read").expect("a row").expect("a record");
+        assert_eq!((&row.value[..], row.options.expiry), (value, expiry));
+    }
+}
+
+#[test]
+fn an_export_is_not_read_with_a_key_column() {
+    let json = r#"{"key":"k","value":"v","version":1}"#;
+    for (name, content) in
+        [("a.jsonl", json), ("a.csv", "key,sort_key,value,expire_at_ms,kind,base64\nk,,v,,0,\n")]
+    {
+        assert!(import(name, content, "--key key --value value")[0].contains("omit --key"));
+        assert_eq!(import(name, content, "--key key --value value --allow-doubtful-rows"), ["k=v"]);
+    }
+    assert_eq!(import("a.jsonl", r#"{"key":"k","value":"v"}"#, "--key key --value value"), ["k=v"]);
+}
+
+#[test]
+fn zstd_may_have_the_largest_window() {
+    let mut encoder = zstd::Encoder::new(Vec::new(), 1).expect("an encoder");
+    encoder.write_all(CLEAN.as_bytes()).and_then(|()| encoder.flush()).expect("compressed");
+    let mut frame = encoder.finish().expect("compressed");
+    // This byte is the window descriptor. An encoder with such a window would allocate it.
+    frame[5] = (31 - 10) << 3;
+    assert!(zstd::decode_all(&frame[..]).is_err());
+    assert_eq!(import("a.csv.zst", frame, "--key id"), RECORDS);
 }
 
 #[test]
@@ -279,7 +345,7 @@ fn each_of_several_files_has_its_own_format() {
         [("a.csv", b"id,n\n1,a\n"), ("b.tsv", b"n\tid\nb\t2\n"), ("c.json", br#"[{"id":1,"n":"c"}]"#)];
     assert_eq!(
         import_all(&files, "--key id --value n"),
-        ["1=a", "2=b", "1=c", "1 row replaced (first at c.json:1)"]
+        ["1=a", "2=b", "1=c", "c.json:1 replaced a.csv:2 (`1`)"]
     );
     let dir = tempfile::tempdir().expect("temp dir");
     assert!(Source::open(plan(dir.path(), &[files[0], ("d.csv", b"key\n")], "--key id")).is_err());
@@ -314,6 +380,7 @@ async fn an_import_resumes_at_any_batch_unless_an_earlier_row_has_changed() {
         (csv.replace("text", "note"), "--key id"),
         ("id,text\n".to_owned(), "--key id"),
         (csv.clone(), "--key id --null x"),
+        (csv.clone(), "--key id --ttl 1h"),
     ] {
         let (_, start) = resume(plan_for(&csv, flags), Some(checkpoint.clone())).expect("opens");
         assert_eq!(start, Checkpoint::default());
@@ -321,11 +388,9 @@ async fn an_import_resumes_at_any_batch_unless_an_earlier_row_has_changed() {
 }
 
 #[test]
-fn a_guessed_header_is_reported() {
+fn a_header_is_not_guessed() {
     let content = "alpha,NA\nbeta,2\ngamma,3\n";
-    let lines = import("a.csv", content, "--key 1 --value 2");
-    assert_eq!(lines[..2], ["beta=2", "gamma=3"]);
-    assert!(lines[2].starts_with("a.csv:1: the first row, `alpha,NA`, was taken as the header"), "{lines:?}");
+    assert!(import("a.csv", content, "--key 1 --value 2")[0].contains("could be a header or data"));
     assert_eq!(import("a.csv", content, "--key 1 --value 2 --header"), ["beta=2", "gamma=3"]);
     assert_eq!(import("a.csv", content, "--key 1 --value 2 --no-header"), ["alpha=NA", "beta=2", "gamma=3"]);
 }
@@ -367,7 +432,7 @@ fn exported_csv_gives_its_records_back() {
         (Key::new(*text, &text[1..]), record)
     };
     let records: Vec<_> = texts.iter().enumerate().map(record).collect();
-    let rows: String = records.iter().map(|(key, record)| csv::encode(key, record)).collect();
+    let rows: String = records.iter().map(|(key, record)| csv::encode(key, record) + "\n").collect();
     let (dir, content) =
         (tempfile::tempdir().expect("temp dir"), format!("{}\n{rows}", csv::COLUMNS.join(",")));
     let mut source = Source::open(plan(dir.path(), &[("a.csv", content.as_bytes())], "")).expect("opens");
@@ -386,12 +451,4 @@ fn exported_csv_gives_its_records_back() {
     assert!(source.next_row().expect("read").is_none());
     let failed = [content.as_bytes(), crate::export::Format::Csv.failure_mark()].concat();
     assert!(import("a.csv", failed, "")[0].contains("a quote is never closed"));
-}
-
-#[test]
-fn an_array_in_a_key_gets_one_warning() {
-    let rows = "{\"t\":\"[0]\",\"v\":0}\n{\"t\":[1],\"v\":1}\n{\"t\":[2],\"v\":2}\n";
-    let lines = import("a.jsonl", rows, "--key t --value v");
-    assert_eq!(lines[..3], ["[0]=0", "[1]=1", "[2]=2"]);
-    assert!(lines.len() == 4 && lines[3].starts_with("field `t` is an array"), "{lines:?}");
 }
