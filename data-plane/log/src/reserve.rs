@@ -10,17 +10,19 @@
 //! A restart keeps what is left of the file. Another program can take whatever is free, but not what is still held, so the
 //! reserve lasts for many crashes.
 
+use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use undb_vfs::{Fs, OpenHow, is_disk_full};
+use undb_vfs::{File, Fs, OpenHow, is_disk_full};
 
 const FILE_NAME: &str = "reserve";
 const STEPS: u64 = 256;
 const STEP_BYTES_MIN: u64 = 4096;
+const WRITE_BYTES: u64 = 1 << 20;
 
 pub(crate) struct Reserve {
     fs: Arc<dyn Fs>,
@@ -103,7 +105,7 @@ impl Reserve {
     fn grow(&self, target: u64) -> io::Result<()> {
         let path = self.dir.join(FILE_NAME);
         let how = if self.fs.exists(&path)? { OpenHow::Write } else { OpenHow::CreateNew };
-        match self.fs.open(&path, how).and_then(|file| file.allocate(target)) {
+        match self.fs.open(&path, how).and_then(|file| occupy(&*file, target)) {
             Ok(()) => self.held.store(target, Ordering::Relaxed),
             // A failed allocation may keep a part of what it asked for.
             Err(error) if is_disk_full(&error) => self.shrink(self.held()),
@@ -126,4 +128,21 @@ impl Reserve {
         }
         self.held.store(if is_truncated { target } else { 0 }, Ordering::Relaxed);
     }
+}
+
+/// Makes a file take `len` bytes of the disk. If the file system cannot preallocate, the bytes are written.
+fn occupy(file: &dyn File, len: u64) -> io::Result<()> {
+    file.allocate(len)?;
+    let allocated = file.len()?;
+    if allocated >= len {
+        return Ok(());
+    }
+    // A file system that compresses or deduplicates would need no space for zeros.
+    let random = RandomState::new();
+    for start in (allocated..len).step_by(WRITE_BYTES as usize) {
+        let end = len.min(start + WRITE_BYTES);
+        let words = (start..end).step_by(size_of::<u64>()).flat_map(|at| random.hash_one(at).to_le_bytes());
+        file.write_all_at(&words.take((end - start) as usize).collect::<Vec<u8>>(), start)?;
+    }
+    file.sync_data()
 }

@@ -507,9 +507,19 @@ fn a_full_disk_can_be_opened_and_collected() {
 
 #[test]
 fn the_reserve_pays_for_many_starts_although_another_program_takes_all_free_space() {
+    start_many_times_on_a_full_disk(|_| {});
+}
+
+#[test]
+fn the_reserve_holds_its_space_on_a_file_system_without_fallocate() {
+    start_many_times_on_a_full_disk(SimFs::disable_preallocation);
+}
+
+fn start_many_times_on_a_full_disk(prepare: fn(&SimFs)) {
     let dir = tempfile::tempdir().expect("tempdir");
     let options = || LogOptions { reserve_bytes: 1 << 20, ..small() };
     let (g, mut fs) = (group(1), SimFs::new(dir.path()));
+    prepare(&fs);
     let mut log = open_with(&fs, dir.path(), options()).expect("open");
     let append = |log: &undb_log::Log, index: u64| {
         wait(|done| {

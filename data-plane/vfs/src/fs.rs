@@ -157,7 +157,8 @@ pub trait File: Send + Sync + Debug {
     }
     /// Cuts the file, or extends it with zeros.
     fn set_len(&self, len: u64) -> io::Result<()>;
-    /// Takes disk space for `len` bytes and extends the file with zeros to at least that.
+    /// Takes disk space for `len` bytes and extends the file with zeros to at least that. On a file system that cannot
+    /// preallocate, it succeeds and leaves the length unchanged.
     fn allocate(&self, len: u64) -> io::Result<()>;
 }
 

@@ -29,7 +29,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use rand::rngs::StdRng;
@@ -81,6 +81,7 @@ struct Disk {
     /// Lock order: `running`, `files`, a node, `quota`.
     files: Mutex<Files>,
     quota: Mutex<Quota>,
+    can_preallocate: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -112,9 +113,15 @@ impl SimFs {
                     running: RwLock::default(),
                     files: Mutex::new(files),
                     quota: Mutex::new(quota),
+                    can_preallocate: AtomicBool::new(true),
                 }),
             }),
         }
+    }
+
+    /// Makes the disk behave like a file system without `fallocate`, also after a restart.
+    pub fn disable_preallocation(&self) {
+        self.shared.disk.can_preallocate.store(false, Ordering::Relaxed);
     }
 
     /// Number of mutating operations and steps so far: the possible crash points.

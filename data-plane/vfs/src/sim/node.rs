@@ -371,6 +371,9 @@ impl File for SimFile {
 
     fn allocate(&self, len: u64) -> io::Result<()> {
         let shared = &self.fs.shared;
+        if !shared.disk.can_preallocate.load(Ordering::Relaxed) {
+            return Ok(());
+        }
         self.run(OpKind::Resize, |node| {
             node.allocate(len, |want| shared.take(want), |back| shared.give_back(back))
         })
