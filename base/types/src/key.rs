@@ -195,6 +195,14 @@ pub fn split_point(hash_key: &[u8]) -> Bytes {
     key_prefix(hash_key)
 }
 
+/// Returns the shortest split point between two results of [`hash_key_start`], of which `left` is the lower. Every client of a
+/// table sees its shard boundaries, so they should reveal as little of a key as possible. In a hash table it is only the hash.
+pub fn shortest_separator(partitioning: Partitioning, left: &[u8], right: &[u8]) -> Bytes {
+    let common = left.iter().zip(right).take_while(|(a, b)| a == b).count();
+    let len_min = if partitioning == Partitioning::Hash { HASH_LEN } else { 0 };
+    Bytes::copy_from_slice(&right[..(common + 1).max(len_min).min(right.len())])
+}
+
 /// The `shards - 1` split points that cut a hash table into equal shards.
 pub fn hash_split_points(shards: u32) -> Vec<Bytes> {
     (1..u128::from(shards))
@@ -259,6 +267,23 @@ mod tests {
                 assert!(right.iter().all(|r| *r == (hash_key >= at)), "{hash_key:?} at {at:?}");
             }
         }
+    }
+
+    #[test]
+    fn the_shortest_separator_parts_its_keys_and_no_hash_key() {
+        for partitioning in [Partitioning::Range, Partitioning::Hash] {
+            let mut starts = KEYS.map(|hash_key| encode_key(partitioning, hash_key, b""));
+            starts.sort();
+            for [left, right] in starts.array_windows() {
+                let point = shortest_separator(partitioning, left, right);
+                assert!(*left < point && point <= *right, "{point:?} between {left:?} and {right:?}");
+                assert!(starts.iter().all(|start| *start == point || !point.starts_with(start)));
+                assert!(partitioning == Partitioning::Range || point.len() == HASH_LEN);
+            }
+        }
+        let [ann, bob] =
+            [b"user/ann@example", b"user/bob@example"].map(|key| encode_key(Partitioning::Range, key, b""));
+        assert_eq!(shortest_separator(Partitioning::Range, &ann, &bob), "user/b");
     }
 
     #[test]

@@ -22,7 +22,7 @@ mod text;
 pub use id::{ReplicaId, ShardId, StoreId, TableId};
 pub use key::{
     KeyError, KeyRange, Partitioning, decode_key, encode_key, encode_keys, hash_key_start, hash_split_points,
-    is_encoded_key, key_prefix, prefix_end, split_point,
+    is_encoded_key, key_prefix, prefix_end, shortest_separator, split_point,
 };
 pub use key_prefixes::KeyPrefixes;
 pub use level::{Feature, LEVEL, MIN_SERVING_LEVEL};

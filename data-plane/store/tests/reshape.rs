@@ -66,7 +66,7 @@ async fn a_split_sends_no_snapshot_and_the_refusal_of_an_old_route_names_both_ha
     let mut cluster = Cluster::start(3).await;
     prepared(&cluster).await;
     let (_, middle) = cluster.reshape_at_leader(LEFT, 1, Step::FindMiddle(v1::Empty {})).await;
-    assert_eq!(middle.expect("found").key, at("n"));
+    assert_eq!(middle.expect("found").key, "n");
     let before = cluster.caller().get("x").await.expect("there").version;
     let i = split(&cluster).await;
     let error = refusal(&cluster, &cluster.caller(), i, "a").await;

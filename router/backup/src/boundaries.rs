@@ -13,7 +13,7 @@ const SPLIT_KEY_BYTES_MAX: usize = 256;
 /// Returns the boundaries between the shards of a range table that a spec can name.
 pub(crate) fn as_split_keys(shards: &[KeyRange]) -> Vec<String> {
     let as_text = |start: &[u8]| {
-        // An automatic split cuts before the first encoded key of a hash key, and any other at the hash key's bytes.
+        // A boundary is a prefix of a hash key, or the first encoded key of a hash key.
         let hash_key = match decode_key(Partitioning::Range, start) {
             Ok((hash_key, sort_key)) if sort_key.is_empty() => hash_key.to_vec(),
             _ if split_point(start) == start => start.to_vec(),

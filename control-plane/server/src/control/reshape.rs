@@ -10,7 +10,10 @@ use undb_meta::plan::MERGE_LEFT_BYTES_MAX;
 use undb_proto::v1::reshape_shard::Step;
 use undb_proto::v1::{self, ErrorCode, meta_command::Op};
 use undb_proto::wire_error;
-use undb_types::{Feature, KeyRange, MERGE_BYTES_MAX, Partitioning, encode_key, merge_bytes, split_point};
+use undb_types::{
+    Feature, KeyRange, MERGE_BYTES_MAX, Partitioning, encode_key, merge_bytes, shortest_separator,
+    split_point,
+};
 
 fn range_of(record: &v1::ShardRecord) -> KeyRange {
     record.shard.as_ref().and_then(|shard| shard.range.clone()).unwrap_or_default().into()
@@ -39,7 +42,9 @@ impl Control {
         }
         let is_hash = table.partitioning() == v1::Partitioning::Hash;
         let key = match request.hash_key {
-            Some(key) if is_hash => encode_key(Partitioning::Hash, &key, b""),
+            Some(key) if is_hash => {
+                shortest_separator(Partitioning::Hash, b"", &encode_key(Partitioning::Hash, &key, b""))
+            }
             Some(key) => split_point(&key),
             None => self.find_middle(epoch, self.led(&state, id)?.0, id).await?,
         };

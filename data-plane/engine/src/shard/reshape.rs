@@ -303,21 +303,32 @@ impl Shard {
         Ok(Some(export.encode()))
     }
 
-    /// The key nearest to the middle of its bytes at which it may be split; none: there is no such key. `boundary` says
-    /// where the keys begin that must stay together with one. Reads the index, half of it as a rule.
-    pub fn middle(&self, boundary: impl Fn(&Bytes) -> Option<Bytes>) -> Result<Option<Bytes>> {
+    /// Returns the shortest split point that is near the middle of the shard's bytes, or else the nearest one. `boundary`
+    /// returns the prefix of the keys that must stay together with a key, and `separator` a split point between two such
+    /// prefixes. It usually reads half of the index.
+    pub fn middle(
+        &self,
+        boundary: impl Fn(&Bytes) -> Option<Bytes>,
+        separator: impl Fn(&[u8], &[u8]) -> Bytes,
+    ) -> Result<Option<Bytes>> {
         let stats = self.stats();
         let half = merge_bytes(stats.keys, stats.bytes) / 2;
-        let (mut before, mut group, mut best) = (0, None::<Bytes>, None::<(u64, Bytes)>);
+        // Neighbouring keys often differ only at their ends, so the exact middle would reveal a whole key.
+        let tolerance = half / 16;
+        let (mut before, mut group, mut best) = (0, None::<Bytes>, None::<((u64, usize, u64), Bytes)>);
         for row in self.tree.scan(&KeyRange::all(), false, true)? {
             let row = row?;
             let is_new = group.as_ref().is_none_or(|group| !row.key.starts_with(group));
             if let Some(begin) = is_new.then(|| boundary(&row.key)).flatten() {
                 let off = half.abs_diff(before);
-                if group.is_some() && best.as_ref().is_none_or(|(best, _)| off < *best) {
-                    best = Some((off, begin.clone()));
+                if let Some(left) = &group {
+                    let point = separator(left, &begin);
+                    let rank = (off.saturating_sub(tolerance), point.len(), off);
+                    if best.as_ref().is_none_or(|(best, _)| rank < *best) {
+                        best = Some((rank, point));
+                    }
                 }
-                if before >= half && best.is_some() {
+                if before >= half + tolerance && best.is_some() {
                     break;
                 }
                 group = Some(begin);

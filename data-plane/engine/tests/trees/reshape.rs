@@ -433,8 +433,20 @@ fn the_middle_is_by_bytes_and_never_inside_a_hash_key() -> Result<(), Failed> {
     let world = World::new();
     let shard = Replica::open(&world, 1, Separated)?;
     shard.fill(0..40, 0)?;
-    let middle = |len: usize| shard.shard.middle(|key| Some(key.slice(..len))).expect("read");
+    let middle = |len: usize| {
+        shard
+            .shard
+            .middle(|key| Some(key.slice(..len)), |_, right| Bytes::copy_from_slice(right))
+            .expect("read")
+    };
     assert_eq!((middle(3), middle(2), middle(1)), (Some("k28".into()), Some("k3".into()), None));
+
+    let shard = Replica::open(&world, 2, Separated)?;
+    shard.fill(0..42, 0)?;
+    let shortest = |left: &[u8], right: &[u8]| {
+        undb_types::shortest_separator(undb_types::Partitioning::Range, left, right)
+    };
+    assert_eq!(shard.shard.middle(|key| Some(key.clone()), shortest).expect("read"), Some("k3".into()));
     Ok(())
 }
 

@@ -40,7 +40,7 @@ use undb_proto::v1::{self, ErrorCode, ReshapeResponse};
 use undb_proto::wire_error;
 use undb_raft::Host;
 use undb_runtime::rpc;
-use undb_types::{KeyRange, MERGE_BYTES_MAX, hash_key_start, merge_bytes};
+use undb_types::{KeyRange, MERGE_BYTES_MAX, hash_key_start, merge_bytes, shortest_separator};
 
 /// For the right shard's leader to freeze it and answer.
 const FREEZE_WITHIN: Duration = Duration::from_secs(10);
@@ -302,10 +302,11 @@ impl Leading {
         let bytes = self.open.machine.shard().stats().bytes;
         let partitioning = self.replica.partitioning;
         let boundary = move |key: &Bytes| hash_key_start(partitioning, key).map(Bytes::copy_from_slice);
+        let separator = move |left: &[u8], right: &[u8]| shortest_separator(partitioning, left, right);
         let search = async {
             // The shards of a hashed table are too large all at once. This spaces their splits by what one pass takes.
             let _one_at_a_time = searching.lock().await;
-            self.read(move |shard| shard.middle(boundary)).await
+            self.read(move |shard| shard.middle(boundary, separator)).await
         };
         let key = self.replica.middle.find(self.shape.version, search).await?;
         *self.replica.unsplittable_bytes.lock() = key.is_none().then_some(bytes);

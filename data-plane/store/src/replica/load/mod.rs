@@ -163,7 +163,7 @@ impl Watched {
         let counts = load.take_counts();
         self.smoother.look(counts, took);
         if let Some(sample) = load.take_sample() {
-            self.shape.learn(sample);
+            self.shape.learn(self.replica.partitioning, sample);
         }
         let per_s = |count: f64| (count / took.as_secs_f64()).ceil() as u64;
         let take = |count: &AtomicU64| per_s(count.swap(0, Relaxed) as f64);

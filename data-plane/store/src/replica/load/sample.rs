@@ -3,6 +3,7 @@
 //! A sample holds beginnings of hash keys, so nothing that comes of it lies inside one.
 
 use bytes::Bytes;
+use undb_types::{Partitioning, shortest_separator};
 
 /// Keys in a full sample: a share of a half is then known to within 9 points, 19 times in 20.
 pub const SAMPLE_LEN: usize = 128;
@@ -48,10 +49,13 @@ pub struct Shape {
 
 impl Shape {
     /// Takes the next sample in.
-    pub fn learn(&mut self, mut sample: Vec<Bytes>) {
+    pub fn learn(&mut self, partitioning: Partitioning, mut sample: Vec<Bytes>) {
         sample.sort_unstable();
         let best = sample.chunk_by(|a, b| a == b).map(|run| &run[0]).max_by_key(|key| side(&sample, key));
-        let best = best.cloned().unwrap_or_default();
+        let best = best.map_or_else(Bytes::new, |right| {
+            let left = sample[..sample.partition_point(|key| key < right)].last();
+            shortest_separator(partitioning, left.map_or(&[][..], |left| &left[..]), right)
+        });
         let enough = side(&sample, &best).saturating_sub(MEDIAN_SLACK_PERCENT).max(SIDE_PERCENT_MIN);
         let tried = std::mem::replace(&mut self.candidate, best);
         if side(&sample, &self.median) < enough {
@@ -106,7 +110,7 @@ mod tests {
         let (mut shape, mut changes) = (Shape::default(), 0);
         for second in 0..seconds {
             let before = (shape.median.clone(), shape.hot_key.clone(), shape.hot_share);
-            shape.learn(sample(second, |i| asked(second, i)));
+            shape.learn(Partitioning::Range, sample(second, |i| asked(second, i)));
             changes += usize::from(before != (shape.median.clone(), shape.hot_key.clone(), shape.hot_share));
         }
         (shape, changes)
@@ -118,6 +122,15 @@ mod tests {
         let (shape, changes) = shape_after(60, |_, i| if i % 4 == 0 { i / 4 % 1000 } else { i / 4 % 100 });
         assert!(key(45) < shape.median && shape.median < key(85), "{shape:?}");
         assert!(changes <= 2 && shape.hot_key.is_empty(), "{changes} changes to {shape:?}");
+    }
+
+    #[test]
+    fn the_median_is_no_whole_key() {
+        let (mut shape, keys) = (Shape::default(), ["user/ann", "user/bob"].map(Bytes::from));
+        for _ in 0..2 {
+            shape.learn(Partitioning::Range, keys.to_vec());
+        }
+        assert_eq!(shape.median, "user/b");
     }
 
     #[test]
