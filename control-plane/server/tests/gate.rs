@@ -182,25 +182,3 @@ async fn a_store_that_is_back_leaves_the_lease_that_it_shares_with_one_that_is_n
     .await;
     assert!(!acquire(&running, stores[beside(other)].id).await.done);
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_may_be_set_aside_only_while_no_other_voter_may_stop() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let (running, stores) = three_stores(dir.path(), false).await;
-    let shard_id = *stores[0].world.lock().groups.keys().next().expect("a shard");
-    let check = || async {
-        let request = v1::CheckReplicaStopRequest { store_id: stores[0].id, shard_id, ..Default::default() };
-        let answer = v1::control_client::ControlClient::new(channel(running.address))
-            .check_replica_stop(request)
-            .await;
-        answer.expect("an answer").into_inner().error.map_or(Ok(()), |error| Err(error.message))
-    };
-    eventually("the permission", check).await;
-    eventually("a lease", || async {
-        let answer = acquire(&running, stores[1].id).await;
-        answer.done.then_some(()).ok_or_else(|| format!("{answer:?}"))
-    })
-    .await;
-    let refusal = check().await.expect_err("only one voter would remain");
-    assert!(refusal.contains("needs this replica"), "{refusal}");
-}

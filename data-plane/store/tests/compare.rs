@@ -11,7 +11,7 @@ use undb_engine::tree::{EngineKind, Row, TreeBatch, TreeOp};
 use undb_log::Log;
 use undb_proto::v1;
 use undb_runtime::admin::install_metrics;
-use undb_store::{CompareConfig, Config};
+use undb_store::Config;
 use undb_types::{GroupId, Partitioning, ReplicaId, ShardId, encode_key};
 use undb_vfs::OsFs;
 
@@ -29,7 +29,6 @@ fn tune(config: &mut Config, label: &str) {
     config.label = label.into();
     config.compare.interval_ms = INTERVAL.as_millis() as u64;
     config.compare.bytes_per_s = 128 << 10;
-    config.compare.set_aside = true;
 }
 
 pub fn metric(name: &str, labels: &[&str]) -> u64 {
@@ -93,12 +92,31 @@ fn lost(row: Row) -> TreeOp {
     TreeOp::Delete { key: row.key }
 }
 
-async fn assert_only_one_is_set_aside(cluster: &Cluster, i: usize) {
-    cluster.report(i, |report| report.fault.contains("differ") && report.is_set_aside).await;
-    assert!(cluster.caller().get(LAST).await.expect("there").value == vec![1; 4000]);
-    for other in (0..3).filter(|other| *other != i) {
-        cluster.report(other, |report| report.fault.is_empty()).await;
+/// Asks one replica for whatever it has.
+async fn stale_get(cluster: &Cluster, i: usize) -> Result<(), v1::ErrorCode> {
+    let (caller, store) = (cluster.caller(), cluster.nodes[i].store_id);
+    let consistency = v1::Consistency::Any as i32;
+    let get = v1::GetRequest { keys: vec![LAST.into()], consistency, ..Default::default() };
+    loop {
+        if let Some(answer) =
+            caller.attempt(store, caller.header(store), v1::kv_request::Op::Get(get.clone())).await
+        {
+            return answer.map(drop).map_err(|error| error.code());
+        }
     }
+}
+
+/// Waits until a replica is outvoted. It must keep its records, but neither lead nor serve them.
+async fn assert_is_outvoted(cluster: &Cluster, i: usize) {
+    let is_outvoted = |state: &support::control::State| {
+        // A comparison leaves out a replica that its leader has not heard from yet.
+        cluster.clock.advance(INTERVAL);
+        let report = state.report(cluster.nodes[i].store_id, cluster.shard.shard_id)?;
+        (report.is_outvoted && !report.is_leader && report.fault.is_empty() && report.live_keys > 0)
+            .then_some(())
+    };
+    cluster.control.wait("an outvoted follower", is_outvoted).await;
+    assert_eq!(stale_get(cluster, i).await, Err(v1::ErrorCode::NotLeader));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -146,37 +164,40 @@ async fn three_engines_never_differ_under_writes_expiry_garbage_collection_and_a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_with_another_value_is_set_aside_also_after_its_restart_until_that_is_turned_off() {
+async fn an_outvoted_follower_serves_no_read_even_after_a_restart_until_it_agrees_again() {
     let mut cluster = filled(|config| tune(config, "follower")).await;
     let follower = (cluster.leader().await + 1) % 3;
     diverge(&mut cluster, follower, other_value).await;
-    cluster.control.state.lock().denied_stops = Some(0);
-    cluster.clock.advance(INTERVAL);
-    cluster
-        .control
-        .wait("two refusals of the gate", |state| state.denied_stops.filter(|count| *count >= 2))
-        .await;
-    cluster.report(follower, |report| report.fault.is_empty() && report.catching_up).await;
-    cluster.control.state.lock().denied_stops = None;
-    assert_only_one_is_set_aside(&cluster, follower).await;
+    assert_is_outvoted(&cluster, follower).await;
     assert!(metric(DIFFERENCES, &["follower"]) > 0);
-    until(&cluster, "the other two to go on", || metric(COMPARED, &["follower", "some"]) > 0).await;
-    cluster.down(follower).await;
+    let name = format!("replicas/{}-{}.json", cluster.shard.shard_id, 101 + follower);
+    let descriptor = cluster.nodes[follower].dir.join(name);
+    let is_saved = || std::fs::read_to_string(&descriptor).is_ok_and(|text| text.contains("outvoted_from"));
+    until(&cluster, "the verdict on the disk", is_saved).await;
+
+    // Without the others, no comparison can repeat the verdict.
+    for i in 0..3 {
+        cluster.down(i).await;
+    }
     cluster.up_on(follower, None).await.expect("it starts again");
-    assert_only_one_is_set_aside(&cluster, follower).await;
-    cluster.down(follower).await;
-    cluster.tune = |_| {};
-    cluster.up_on(follower, None).await.expect("it starts again");
-    cluster.report(follower, |report| report.fault.is_empty() && !report.catching_up).await;
+    assert!(stale_get(&cluster, follower).await.is_err());
+    for other in (0..3).filter(|other| *other != follower) {
+        cluster.up(other).await.expect("it starts again");
+    }
+    assert!(cluster.caller().get(LAST).await.expect("there").value == vec![1; 4000]);
+
+    cluster.caller().put_once(LAST, "rewritten", 99).await.expect("written");
+    until(&cluster, "the verdict to be cleared", || {
+        cluster.clock.advance(INTERVAL);
+        !is_saved()
+    })
+    .await;
+    assert_eq!(stale_get(&cluster, follower).await, Ok(()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn by_default_two_wrong_replicas_are_an_alarm_and_do_not_cost_the_good_one() {
-    let mut cluster = filled(|config| {
-        tune(config, "two wrong");
-        config.compare.set_aside = CompareConfig::default().set_aside;
-    })
-    .await;
+async fn two_wrong_replicas_are_an_alarm_and_do_not_cost_the_good_one() {
+    let mut cluster = filled(|config| tune(config, "two wrong")).await;
     diverge(&mut cluster, 0, lost).await;
     diverge(&mut cluster, 1, lost).await;
     // Without the good one the others would agree, and the alarms would end.
@@ -189,16 +210,11 @@ async fn by_default_two_wrong_replicas_are_an_alarm_and_do_not_cost_the_good_one
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_outvoted_leader_hands_over_and_is_reported_although_it_is_not_set_aside() {
-    let mut cluster = filled(|config| {
-        tune(config, "hands over");
-        config.compare.set_aside = false;
-    })
-    .await;
+async fn an_outvoted_leader_hands_over_and_is_reported() {
+    let mut cluster = filled(|config| tune(config, "hands over")).await;
     diverge(&mut cluster, 0, lost).await;
     assert_eq!(cluster.get_as_leader(0, LAST).await, None);
-    cluster.clock.advance(INTERVAL);
-    cluster.report(0, |report| report.is_outvoted && !report.is_leader && report.fault.is_empty()).await;
+    assert_is_outvoted(&cluster, 0).await;
     assert!(cluster.caller().get(LAST).await.is_some());
     let differs = |i: usize, state: &support::control::State| {
         state
@@ -214,15 +230,6 @@ async fn an_outvoted_leader_hands_over_and_is_reported_although_it_is_not_set_as
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_has_lost_a_record_sets_itself_aside() {
-    let mut cluster = filled(|config| tune(config, "leader")).await;
-    diverge(&mut cluster, 0, lost).await;
-    assert_eq!(cluster.get_as_leader(0, LAST).await, None);
-    cluster.clock.advance(INTERVAL);
-    assert_only_one_is_set_aside(&cluster, 0).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_against_one_is_an_alarm_and_costs_no_replica_until_the_third_is_back() {
     let mut cluster = filled(|config| tune(config, "tie")).await;
     diverge(&mut cluster, 0, other_value).await;
@@ -231,7 +238,7 @@ async fn one_against_one_is_an_alarm_and_costs_no_replica_until_the_third_is_bac
     until(&cluster, "the alarm to be repeated", || metric(DIFFERENCES, &["tie"]) >= 3).await;
     cluster.caller().put_once("both", "serve", 99).await.expect("written");
     cluster.up(2).await.expect("it starts again");
-    assert_only_one_is_set_aside(&cluster, 0).await;
+    assert_is_outvoted(&cluster, 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -222,18 +222,6 @@ pub fn decide(
     Gate::new(state, observations, settings, now, question).decide()
 }
 
-/// Checks that one shard tolerates the loss of its replicas on the stores in question. Their other shards are ignored.
-pub fn check_shard(
-    state: &State,
-    observations: &Observations,
-    settings: &Settings,
-    now: Now,
-    question: &Question,
-    shard: &v1::ShardRecord,
-) -> Result<(), Reason> {
-    Gate::new(state, observations, settings, now, question).judge(shard).map_err(|(reason, _)| reason)
-}
-
 /// A yes, of this moment and this revision.
 pub fn granted(state: &State, now: Now) -> v1::GateDecision {
     v1::GateDecision { revision: state.revision(), at_ms: now.wall_ms, scoped: state.allows(Feature::Motion) }

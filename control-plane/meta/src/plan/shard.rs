@@ -392,13 +392,12 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Removes a voter whose data is missing or wrong, so that its own store can take the new replica. Returns false if there is
+    /// Removes a voter whose data is missing, so that its own store can take the new replica. Returns false if there is
     /// none, or if the remaining voters would not be a working majority of at least two.
     fn remove_for_rebuild(&mut self, shard: &v1::Shard) -> bool {
         let Some(leader) = self.view.leader(shard.shard_id) else { return false };
         let is_useless = |r: &&v1::Replica| {
-            let is_set_aside = self.view.report(r.store_id, r.replica_id).is_some_and(|r| r.is_set_aside);
-            (is_set_aside || self.view.lost_replica(r) == Some(Lost::Missing))
+            self.view.lost_replica(r) == Some(Lost::Missing)
                 && self.view.may_lead(r.store_id)
                 && !self.caught_up(&leader, r.replica_id)
         };

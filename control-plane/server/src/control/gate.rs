@@ -233,28 +233,6 @@ impl Control {
         v1::ListDisruptionsResponse { leases, error: None, now_ms: self.now().wall_ms }
     }
 
-    /// Refuses unless the shard stays available without the replica on this store.
-    pub(super) async fn allow_replica_stop(
-        &self,
-        request: v1::CheckReplicaStopRequest,
-    ) -> Result<(), v1::Error> {
-        self.wrong_cluster(&request.cluster_id).map_or(Ok(()), Err)?;
-        let epoch = self.owned().map_err(|(error, _)| error)?;
-        let stores = BTreeSet::from([request.store_id]);
-        let question = Question { kind: v1::DisruptionKind::Replace, stores, step: Step::Acquire };
-        let inquiry = self.inquire(epoch, &question, &[]).await;
-        let (state, id) = (self.0.meta.state(), request.shard_id);
-        if state.mode() == v1::Mode::Frozen {
-            return Err(wire_error(ErrorCode::Conflict, "the cluster is frozen; see `undb mode`"));
-        }
-        let shard = state
-            .shard(id)
-            .ok_or_else(|| wire_error(ErrorCode::NotFound, format!("there is no shard {id}")))?;
-        gate::check_shard(&state, inquiry.observations(), &self.0.gate, self.now(), &question, shard).map_err(
-            |reason| wire_error(ErrorCode::Conflict, format!("shard {id} needs this replica: {reason}")),
-        )
-    }
-
     /// Collects the evidence. `stopped`: of the stores asked for, those that the caller sees not running.
     pub(super) async fn ask(&self, epoch: u64, question: Question, stopped: &[u64]) -> Asked {
         if self.0.tuning.unsafe_gate_off {

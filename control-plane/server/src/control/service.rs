@@ -236,14 +236,6 @@ impl v1::control_server::Control for Control {
         Ok(Response::new(v1::Empty {}))
     }
 
-    async fn check_replica_stop(
-        &self,
-        request: Request<v1::CheckReplicaStopRequest>,
-    ) -> Result<Response<v1::CheckReplicaStopResponse>, Status> {
-        let error = self.allow_replica_stop(request.into_inner()).await.err();
-        Ok(Response::new(v1::CheckReplicaStopResponse { error, owner_address: self.owner_address() }))
-    }
-
     async fn locate_key(
         &self,
         request: Request<v1::LocateKeyRequest>,

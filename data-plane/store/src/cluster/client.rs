@@ -138,22 +138,6 @@ impl Control {
         .await
     }
 
-    /// Returns the refusal of the availability gate, or `None` if the replica may stop.
-    pub(crate) async fn check_replica_stop(
-        &self,
-        request: v1::CheckReplicaStopRequest,
-    ) -> Result<Option<v1::Error>, Trouble> {
-        let answer = self.call(
-            request,
-            |mut client, request| async move { client.check_replica_stop(request).await },
-            |a: &v1::CheckReplicaStopResponse| Verdict {
-                error: a.error.clone(),
-                owner_address: a.owner_address.clone(),
-            },
-        );
-        Ok(answer.await?.error)
-    }
-
     /// Asks which shard has a key now.
     pub(crate) async fn locate_key(
         &self,

@@ -283,13 +283,11 @@ pub struct CompareConfig {
     pub interval_ms: u64,
     /// What is compared, all shards together, in bytes a second; 0: enough to compare what the store leads in each interval.
     pub bytes_per_s: u64,
-    /// Stops a replica here that differs from all others, without asking the gate. Turn it on where a wrong answer is worse than none.
-    pub set_aside: bool,
 }
 
 impl Default for CompareConfig {
     fn default() -> Self {
-        Self { interval_ms: 24 * 3600 * 1000, bytes_per_s: 0, set_aside: false }
+        Self { interval_ms: 24 * 3600 * 1000, bytes_per_s: 0 }
     }
 }
 

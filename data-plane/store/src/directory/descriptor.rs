@@ -64,9 +64,9 @@ pub struct Descriptor {
     pub hash_tags: Option<bool>,
     /// Where it is in its life.
     pub state: ReplicaState,
-    /// Why it does not serve while `compare.set_aside` is on, although its files can be read. Older builds pass over it.
+    /// In hex, the first key of the slice on which all other replicas have outvoted this one. Older builds ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub set_aside: Option<String>,
+    pub outvoted_from: Option<String>,
     /// Of a tombstone whose tree is kept for a while (`trash.rs`). Older builds pass over it, and remove the tree.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trash: Option<Trashed>,
@@ -115,7 +115,7 @@ impl Descriptor {
             hash: table.partitioning == v1::Partitioning::Hash as i32,
             state: ReplicaState::Created,
             hash_tags: None,
-            set_aside: None,
+            outvoted_from: None,
             trash: None,
             parent: None,
         }
@@ -140,6 +140,16 @@ impl Descriptor {
     /// The same with other keys.
     pub fn with_range(self, range: &KeyRange) -> Self {
         Self { start: to_hex(&range.start), end: to_hex(&range.end), ..self }
+    }
+
+    /// Returns the key of `outvoted_from`.
+    pub fn outvoted_key(&self) -> Option<bytes::Bytes> {
+        self.outvoted_from.as_deref().map(|hex| from_hex(hex).unwrap_or_default().into())
+    }
+
+    /// Sets or clears `outvoted_from`.
+    pub fn set_outvoted_key(&mut self, key: Option<&[u8]>) {
+        self.outvoted_from = key.map(to_hex);
     }
 
     /// The keys that it was made for.

@@ -174,6 +174,7 @@ impl ReplicaTicker {
             self.lifecycle.beat_now.notify_one();
         }
         open.lacks_quorum.store(leader_term.is_some() && lacks_quorum(&open), Ordering::Relaxed);
+        let is_verdict_saved = self.checker.save_verdict(replica, &open).await;
         let has_yielded = leader_term.is_none() || self.checker.yield_if_outvoted(&open).await;
         let is_compared = open.machine.witness.expire(Instant::now());
         open.writer.expire(Instant::now());
@@ -194,7 +195,12 @@ impl ReplicaTicker {
         let sweeps = leader_term.is_some() && !self.lifecycle.is_stopping() && may_expire;
         let swept = if sweeps { Box::pin(self.sweep(&open)).await } else { Next::default() };
         Next {
-            is_unfinished: !has_yielded || is_compared || !is_noted || has_purged || swept.is_unfinished,
+            is_unfinished: !is_verdict_saved
+                || !has_yielded
+                || is_compared
+                || !is_noted
+                || has_purged
+                || swept.is_unfinished,
             expiry_ms: swept.expiry_ms,
             unflushed_behind: is_unflushed.then_some(retained.durable),
             has_tail: retained.durable > retained.purged,

@@ -61,18 +61,7 @@ pub struct ReplicaFactory {
 
 impl ReplicaFactory {
     /// Opens what a descriptor names; a replica that cannot be opened is there, faulty.
-    pub async fn open_replica(self: &Arc<Self>, mut descriptor: Descriptor) -> Arc<Replica> {
-        // On the disk too: when the setting comes back, an old verdict could stop a second replica of the shard.
-        if !self.config.compare.set_aside
-            && descriptor.set_aside.take().is_some()
-            && let Err(error) = self.home.write_descriptor(descriptor.clone()).await
-        {
-            tracing::warn!(
-                group = %descriptor.group(),
-                error = error.message,
-                "failed to write the replica descriptor"
-            );
-        }
+    pub async fn open_replica(self: &Arc<Self>, descriptor: Descriptor) -> Arc<Replica> {
         let range = match descriptor.range() {
             Ok(range) => range,
             Err(why) => return Arc::new(Replica::faulty(descriptor, KeyRange::all(), why)),
@@ -95,9 +84,6 @@ impl ReplicaFactory {
 
     /// Tree, machine, group and the paths to them.
     async fn open_parts(self: &Arc<Self>, descriptor: &Descriptor) -> Result<Open, OpenError> {
-        if let Some(why) = &descriptor.set_aside {
-            return Err(why.clone().into());
-        }
         let id = descriptor.group();
         let kind = engine_kind(&descriptor.engine, &self.config)?;
         // IMPORTANT: a voter that has forgotten its votes could elect a second leader.
@@ -114,7 +100,7 @@ impl ReplicaFactory {
         let (is_heir, history) = (descriptor.parent.is_some(), self.history.clone());
         let notes = self.replicas.notes.clone();
         let asked = Box::new(move || notes.note(id.shard.0));
-        let witness = Witness::new(self.slices.clone(), &self.config.compare, asked);
+        let witness = Witness::new(self.slices.clone(), descriptor.outvoted_key(), asked);
         let machine = tokio::task::spawn_blocking(move || {
             let tree = engine.open_tree(id, kind, threshold).map_err(|e| to_io(e.into()))?;
             // IMPORTANT: before its group runs. Its own log does not have what it has inherited.

@@ -172,6 +172,19 @@ impl Replica {
         }
     }
 
+    /// Refuses clients if all other replicas have outvoted this one. That includes writes, whose results depend on its records.
+    pub fn refuse_if_outvoted(&self) -> Result<(), v1::Error> {
+        let open = match &*self.serving.read() {
+            Serving::Open(open) if open.machine.witness.is_outvoted() => open.clone(),
+            _ => return Ok(()),
+        };
+        if open.group.leads() {
+            let why = "this replica differs from all others, and is handing its leadership over";
+            return Err(wire_error(ErrorCode::NotLeader, why));
+        }
+        Err(crate::protocol::wire::raft_error(open.group.not_leader()))
+    }
+
     /// True while the right half of a split has its first election, which takes moments.
     pub fn elects_first_leader(&self) -> bool {
         if !self.awaits_first_leader.load(Ordering::Relaxed) {
@@ -337,9 +350,7 @@ impl Replica {
                 );
                 // It may have opened this moment, and is then said to be a little younger than it is.
                 let (is_unborn, catching_up) = (fault.is_empty(), fault.is_empty());
-                let is_set_aside = self.descriptor.lock().set_aside.is_some();
                 return v1::ReplicaReport {
-                    is_set_aside,
                     shard,
                     replica_id,
                     fault,
@@ -389,15 +400,10 @@ impl Replica {
             voters_outgoing: half(&status, 0),
             voters_incoming: half(&status, 1),
             change_pending: status.is_leader && !status.config_committed,
-            // The availability gate must not count on a replica that is waiting to be set aside.
-            catching_up: !self.has_caught_up(&status)
-                || open.machine.witness.outvoted_at().is_some()
-                || has_forgotten
-                || has_diverged,
+            catching_up: !self.has_caught_up(&status) || has_forgotten || has_diverged,
             has_forgotten,
             has_diverged,
             is_outvoted: open.machine.witness.is_outvoted(),
-            is_set_aside: false,
             has_differing_checksums: status.is_leader && open.machine.witness.has_difference(),
             comparison: self.comparison.lock().clone().filter(|_| status.is_leader),
             options_revision: options.revision,

@@ -116,7 +116,7 @@ impl Target {
         if !is_right || !fits(&shape.range) {
             return Err(router.replicas.epoch_error(*table_id, &shape.range));
         }
-        Ok(())
+        replica.refuse_if_outvoted()
     }
 
     /// Returns true if the shard's read barrier was open at some time since the message arrived.
@@ -160,6 +160,7 @@ impl ReplicaRouter {
         if !epoch_matches(header, table_id, shape.version) || !shape.serves_all(range) {
             return Err(self.replicas.epoch_error(table_id, &shape.range));
         }
+        replica.refuse_if_outvoted()?;
         Ok(replica)
     }
 }

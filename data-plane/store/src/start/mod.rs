@@ -386,7 +386,6 @@ fn look_after(
             commands.heartbeat.clone().beat_to_workers(control.clone(), ended.clone()).boxed(),
         ),
         ("transactions", services.lock_resolver.clone().resolve_transactions(control.clone()).boxed()),
-        ("outvoted replicas", maintenance.checker.clone().stop_outvoted(control.clone()).boxed()),
         ("heartbeats", commands.heartbeat.clone().heartbeats(control, identity, ended.clone()).boxed()),
         ("older disk", store.rollback.clone().repair_losses().boxed()),
         ("tend", maintenance.ticker.clone().tend().boxed()),

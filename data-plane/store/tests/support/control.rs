@@ -24,8 +24,6 @@ pub struct State {
     pub is_older: bool,
     /// It answers nobody. Those who wait for heartbeats still hear each attempt.
     pub is_away: bool,
-    /// If set, the availability gate lets no replica stop, and this counts its refusals.
-    pub denied_stops: Option<usize>,
     /// The cluster stays at this level.
     pub held_level: Option<u32>,
     pub lease: u64,
@@ -152,17 +150,6 @@ fn shard_id(report: &v1::ReplicaReport) -> u64 {
 
 #[tonic::async_trait]
 impl Control for Service {
-    async fn check_replica_stop(
-        &self,
-        _: Request<v1::CheckReplicaStopRequest>,
-    ) -> Result<Response<v1::CheckReplicaStopResponse>, Status> {
-        let error = self.0.state.lock().denied_stops.as_mut().map(|count| {
-            *count += 1;
-            undb_proto::wire_error(v1::ErrorCode::Conflict, "another voter is restarting")
-        });
-        Ok(Response::new(v1::CheckReplicaStopResponse { error, ..Default::default() }))
-    }
-
     /// Answers from the reports of the leaders.
     async fn locate_key(
         &self,

@@ -11,19 +11,18 @@
 //! - The mark is an ordinary tick to who does not expect it: to older builds, and to a replay after a restart.
 //! - A store leads one comparison at a time and holds `SLICES_MAX` slices, each for seconds at most. So only a few of its groups
 //!   are awake for that, and each once in its interval.
-//! - A replica is set aside only when all other voters, two at least, agree against it twice. From its verdict on it gives no sum,
-//!   so there is no second one until it is replaced.
-//! - And only where its own store is set to, because two stores of a bad build outvote the last good copy of every shard.
-//! - It stops only when the availability gate agrees. From the verdict on, its reports keep the gate from counting on it, so
-//!   a disruption either has its lease before this check, or is refused at its own second check.
-//! - An outvoted replica hands its leadership over, whether or not it is set aside.
+//! - A replica is outvoted only when all other voters, two at least, agree against it twice.
+//! - An outvoted replica serves no client (`Replica::refuse_if_outvoted`), also after a restart, until it agrees with the others
+//!   on that slice again or is the only voter.
+//! - It keeps its files, because two stores of a bad build can outvote the last good copy of every shard.
+//! - It still votes and replicates the log. It may even win an election, because it can be the only running replica with the
+//!   latest entries, but then hands the leadership over at once.
 
 mod pace;
 mod progress;
 mod round;
 mod whole;
 
-use crate::cluster::client::Control;
 use crate::common::config::Config;
 use crate::common::lifecycle::Lifecycle;
 use crate::common::names::Names;
@@ -38,7 +37,6 @@ use round::{Finding, Round};
 use std::sync::Arc;
 use std::time::Duration;
 use undb_engine::shard::SliceSize;
-use undb_proto::v1;
 use undb_raft::{GroupStatus, Host};
 use undb_runtime::Clock;
 use undb_types::KeyRange;
@@ -47,13 +45,11 @@ use undb_types::KeyRange;
 const LOOK_EVERY: Duration = Duration::from_secs(30);
 /// Each slice costs a log entry, however empty it is: no more than these a second.
 const SLICES_PER_S: u32 = 4;
-/// Outvoted replicas ask the availability gate once in this many heartbeats.
-const ASK_EVERY_HEARTBEATS: u32 = 5;
 const SLICE_BYTES_MAX: u64 = 16 << 20;
 /// With `SLICES_PER_S`, this bounds the rows that a store compares in an interval, so it is not as low as that of a move.
 const SLICE_ROWS_MAX: u64 = 128 << 10;
 
-/// Compares the checksums of replicas, and stops a replica that differs from all others.
+/// Compares the checksums of replicas, and takes a replica that differs from all others out of service.
 pub struct ConsistencyChecker {
     pub config: Arc<Config>,
     pub names: Arc<Names>,
@@ -160,7 +156,7 @@ impl ConsistencyChecker {
         second.end(None, (second.finding() == first.finding()).then_some(wrong)).await;
     }
 
-    /// Moves the leadership away from an outvoted replica, which would serve its wrong records and copy them to new replicas.
+    /// Moves the leadership away from an outvoted replica, which serves no client and would copy its records to new replicas.
     /// Returns false if the replica still leads.
     pub async fn yield_if_outvoted(&self, open: &Open) -> bool {
         if !open.machine.witness.is_outvoted() {
@@ -175,63 +171,31 @@ impl ConsistencyChecker {
         metrics::counter!("undb_store_replica_differences_total", "store" => self.names.label.clone())
     }
 
-    /// The loop that sets outvoted replicas aside, as soon as their shards stay available without them.
-    pub async fn stop_outvoted(self: Arc<Self>, control: Arc<Control>) {
-        let asking = async {
-            loop {
-                tokio::time::sleep(
-                    Duration::from_millis(self.config.heartbeat_ms).saturating_mul(ASK_EVERY_HEARTBEATS),
-                )
-                .await;
-                for replica in self.replicas.all() {
-                    self.stop_if_outvoted(&control, &replica).await;
-                }
-            }
-        };
-        tokio::select! {
-            () = asking, if self.config.compare.set_aside => {}
-            () = self.lifecycle.closing.cancelled() => {}
+    /// Saves in the descriptor whether a replica is outvoted, so that a restart does not put it back into service. Returns false
+    /// if that has to be tried again.
+    pub async fn save_verdict(&self, replica: &Arc<Replica>, open: &Open) -> bool {
+        let witness = &open.machine.witness;
+        // A forced recovery has chosen this replica, and no comparison could clear it.
+        if witness.is_outvoted() && open.group.leads() && open.group.status().voters.len() == 1 {
+            witness.clear_verdict();
         }
-    }
-
-    async fn stop_if_outvoted(self: &Arc<Self>, control: &Control, replica: &Arc<Replica>) {
-        let Some(index) = replica.serving().ok().and_then(|open| open.machine.witness.outvoted_at()) else {
-            return;
-        };
-        let request = v1::CheckReplicaStopRequest {
-            cluster_id: self.names.cluster_id.clone(),
-            store_id: self.names.store_id,
-            shard_id: replica.id.shard.0,
-        };
-        let why = match control.check_replica_stop(request).await {
-            Ok(None) => return self.set_outvoted_aside(replica, index).await,
-            Ok(Some(refusal)) => refusal.message,
-            Err(trouble) => trouble.to_string(),
-        };
-        // The replica takes part in no further comparison, so nothing else would keep the alert active.
-        self.differences().increment(1);
-        tracing::warn!(group = %replica.id, why, "a replica differs from all others, but cannot be stopped yet");
-    }
-
-    /// Takes a replica out of service and writes that down: unlike other damage, this would not show again at a restart.
-    async fn set_outvoted_aside(self: &Arc<Self>, replica: &Arc<Replica>, index: u64) {
-        let _one_at_a_time = self.replicas.changing(replica.id.shard.0).lock().await;
+        let verdict = witness.outvoted_from();
+        if verdict == replica.descriptor.lock().outvoted_key() {
+            return true;
+        }
+        let Ok(_one_at_a_time) = self.replicas.changing(replica.id.shard.0).try_lock() else { return false };
         // IMPORTANT: a tombstone must not be overwritten.
         if self.replicas.get(replica.id.shard.0).is_none_or(|there| !Arc::ptr_eq(&there, replica)) {
-            return;
+            return true;
         }
-        let why = format!(
-            "its records differ from those of all other replicas at log index {index}; it will be recreated \
-             from them; check this store's hardware"
-        );
-        replica.set_retry(false);
-        self.replicas.quarantine(replica, &why);
-        replica.descriptor.lock().set_aside = Some(why);
-        let descriptor = replica.descriptor.lock().clone();
-        if let Err(error) = self.home.write_descriptor(descriptor).await {
-            tracing::warn!(group = %replica.id, error = error.message, "failed to write the replica \
-                                                                        descriptor");
+        let mut descriptor = replica.descriptor.lock().clone();
+        descriptor.set_outvoted_key(verdict.as_deref());
+        if let Err(error) = Box::pin(self.home.write_descriptor(descriptor)).await {
+            tracing::warn!(group = %replica.id, error = error.message, "failed to write the replica descriptor");
+            return false;
         }
+        replica.descriptor.lock().set_outvoted_key(verdict.as_deref());
+        true
     }
 }
 

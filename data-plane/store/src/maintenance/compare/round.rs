@@ -141,7 +141,7 @@ impl<'a> Round<'a> {
         lines.collect::<Vec<_>>().join("; ")
     }
 
-    /// Lets all go, and has the replica `outvoted` set aside.
+    /// Lets all go, and tells the replica `outvoted` that it is.
     pub async fn end(&self, progress: Option<Progress>, outvoted: Option<u64>) {
         let outvoted_at = |id| (outvoted == Some(id)).then_some(self.index);
         self.ask_all(|id| Step::End(End { progress: progress.clone(), outvoted_at: outvoted_at(id) })).await;

@@ -1,10 +1,10 @@
 //! A replica's side of a comparison. It takes part in one round at a time, the latest; all of this is in memory.
 
 use super::compare_message::{End, Expect, Progress, Reply, STEP_WITHIN, Step, mark};
-use crate::common::config::CompareConfig;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use undb_engine::shard::{SUM_FORMAT_VERSION, Shard, ShardError, Slice, Sum};
@@ -16,7 +16,8 @@ pub const SLICES_MAX: usize = 8;
 pub struct Witness {
     /// Of the store.
     places: Arc<Semaphore>,
-    takes_verdicts: bool,
+    /// Whether `State::outvoted_from` is set. Every request reads it.
+    is_outvoted: AtomicBool,
     /// Has the store look at this replica: questions do not wake its group.
     asked: Box<dyn Fn() + Send + Sync>,
     // Rank: before the locks of the engine. Never held while a tree is read.
@@ -30,11 +31,9 @@ struct State {
     since: Option<Instant>,
     held: Option<Held>,
     progress: Option<Progress>,
-    outvoted_at: Option<u64>,
     /// The keys for which this replica has given a sum in this round.
     summed: Option<KeyRange>,
     /// The first key of the slice on which this replica was outvoted, until it has agreed with the others on that key again.
-    /// It does not depend on `compare.set_aside`.
     outvoted_from: Option<Bytes>,
     /// It lasts until the replicas have agreed on a slice again.
     has_difference: bool,
@@ -49,8 +48,14 @@ struct Held {
 }
 
 impl Witness {
-    pub fn new(places: Arc<Semaphore>, config: &CompareConfig, asked: Box<dyn Fn() + Send + Sync>) -> Self {
-        Self { places, takes_verdicts: config.set_aside, asked, state: Mutex::default() }
+    /// `outvoted_from` is the verdict from before a restart.
+    pub fn new(
+        places: Arc<Semaphore>,
+        outvoted_from: Option<Bytes>,
+        asked: Box<dyn Fn() + Send + Sync>,
+    ) -> Self {
+        let is_outvoted = AtomicBool::new(outvoted_from.is_some());
+        Self { places, is_outvoted, asked, state: Mutex::new(State { outvoted_from, ..State::default() }) }
     }
 
     /// Answers the leader. Blocks while it reads a slice.
@@ -64,9 +69,7 @@ impl Witness {
         let mut state = self.state.lock();
         let mut reply = Reply::default();
         match step {
-            Step::Expect(Expect { format_version: SUM_FORMAT_VERSION, start, end })
-                if state.outvoted_at.is_none() =>
-            {
+            Step::Expect(Expect { format_version: SUM_FORMAT_VERSION, start, end }) => {
                 (state.token, state.since, state.held) = (Some(token), Some(Instant::now()), None);
                 state.summed = None;
                 let (mark, range) = (mark(token), KeyRange { start, end });
@@ -102,8 +105,8 @@ impl Witness {
                 };
                 let has_difference = state.has_difference && progress.is_none();
                 let progress = progress.or(state.progress.take());
-                let outvoted_at = outvoted_at.filter(|_| self.takes_verdicts);
-                *state = State { progress, outvoted_at, outvoted_from, has_difference, ..State::default() };
+                self.is_outvoted.store(outvoted_from.is_some(), Ordering::Relaxed);
+                *state = State { progress, outvoted_from, has_difference, ..State::default() };
             }
         }
         Ok(reply)
@@ -136,14 +139,21 @@ impl Witness {
         is_in_round
     }
 
-    /// The log index at which all others agreed against this replica.
-    pub fn outvoted_at(&self) -> Option<u64> {
-        self.state.lock().outvoted_at
+    /// Returns the first key of the slice on which all other replicas have agreed against this one.
+    pub fn outvoted_from(&self) -> Option<Bytes> {
+        self.state.lock().outvoted_from.clone()
     }
 
-    /// Returns true if all other replicas have agreed against this one, even if it is not to be set aside.
+    /// Returns true if all other replicas have agreed against this one.
     pub fn is_outvoted(&self) -> bool {
-        self.state.lock().outvoted_from.is_some()
+        self.is_outvoted.load(Ordering::Relaxed)
+    }
+
+    /// Forgets that this replica was outvoted.
+    pub fn clear_verdict(&self) {
+        let mut state = self.state.lock();
+        state.outvoted_from = None;
+        self.is_outvoted.store(false, Ordering::Relaxed);
     }
 
     /// Returns true if a comparison that this replica led has found a difference, and none has succeeded since.
@@ -175,7 +185,7 @@ mod tests {
     use undb_types::{GroupId, ReplicaId, ShardId};
 
     fn witness(places: Arc<Semaphore>) -> Witness {
-        Witness::new(places, &CompareConfig { set_aside: true, ..CompareConfig::default() }, Box::new(|| {}))
+        Witness::new(places, None, Box::new(|| {}))
     }
 
     fn expect() -> Step {
@@ -199,19 +209,19 @@ mod tests {
     }
 
     #[test]
-    fn a_late_verdict_does_not_count_and_who_is_outvoted_outvotes_nobody() {
+    fn a_late_verdict_does_not_count() {
         let witness = witness(Arc::new(Semaphore::new(1)));
         let verdict = || Step::End(End { progress: None, outvoted_at: Some(9) });
         assert!(ask(&witness, 1, expect()).expects && ask(&witness, 2, expect()).expects);
         ask(&witness, 1, verdict());
-        assert_eq!(witness.outvoted_at(), None);
+        assert!(!witness.is_outvoted());
         ask(&witness, 2, verdict());
-        assert_eq!((witness.outvoted_at(), ask(&witness, 3, expect())), (Some(9), Reply::default()));
+        assert!(witness.is_outvoted());
     }
 
     #[test]
     fn a_comparison_without_its_sum_does_not_clear_an_outvoted_replica() {
-        let witness = Witness::new(Arc::new(Semaphore::new(1)), &CompareConfig::default(), Box::new(|| {}));
+        let witness = witness(Arc::new(Semaphore::new(1)));
         let progress = Some(Progress { ended_ms: 1, next: Bytes::new() });
         for (token, end) in
             [End { progress: None, outvoted_at: Some(9) }, End { progress, outvoted_at: None }]

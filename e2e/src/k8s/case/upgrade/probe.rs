@@ -99,9 +99,9 @@ async fn grpc_accepts(role: &str, channel: AuthChannel) -> Result<bool> {
     let answer = match role {
         "meta" => MetaClient::new(channel).meta_status(v1::Empty {}).await.map(drop),
         "control" => {
-            // The token is checked first. The wrong cluster then keeps the question from reaching the gate.
-            let request = v1::CheckReplicaStopRequest { cluster_id: "none".into(), ..Default::default() };
-            ControlClient::new(channel).check_replica_stop(request).await.map(drop)
+            // The token is checked first. The wrong cluster then ends the request.
+            let request = v1::LocateKeyRequest { cluster_id: "none".into(), ..Default::default() };
+            ControlClient::new(channel).locate_key(request).await.map(drop)
         }
         "access" => AccessClient::new(channel).discover(v1::DiscoverRequest::default()).await.map(drop),
         "routing" => RouterClient::new(channel).resolve(v1::ResolveRequest::default()).await.map(drop),
