@@ -44,8 +44,6 @@ pub enum Work {
 pub struct Take {
     /// It shares no file with earlier ones.
     pub full: bool,
-    /// The backup counts as complete even if it is not a consistent cut.
-    pub allow_inconsistent: bool,
     /// Only where the place is one schedule's own. Then older backups that are unfinished go too: nobody will go on with them.
     pub keep: Option<KeepSpec>,
     /// Ids of which the report says whether they have gone.
@@ -128,8 +126,6 @@ pub struct Report {
     pub cut_ms: Option<u64>,
     /// Why the tables are not one consistent cut.
     pub no_cut: Option<String>,
-    /// The backup is complete despite `no_cut`, because the order allows that or the cluster has no transactions yet.
-    pub is_cut_optional: bool,
 }
 
 impl Report {
@@ -171,7 +167,6 @@ mod tests {
             prune_error: text.clone(),
             cut_ms: Some(n),
             no_cut: text,
-            is_cut_optional: false,
         };
         let json = report.into_json();
         assert!(json.len() <= REPORT_BYTES_MAX, "{}", json.len());

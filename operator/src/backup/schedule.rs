@@ -94,7 +94,7 @@ impl Reconcile for Schedules {
     }
 
     async fn observe(ctx: &Ctx, subject: &Subject<BackupSchedule>, _: &Cron) -> Result<Observed> {
-        // A backup must start even if the report fails. It always does until an upgrade to level 4 is finalized.
+        // A backup must start even if the report fails.
         if let Err(error) = freshness::report(ctx, &subject.object).await {
             tracing::debug!(%error, schedule = subject.name, "cannot report to the health verdict");
         }

@@ -111,8 +111,7 @@ impl Reconcile for Backups {
             status::follow(&mut status.run, job, AFTER_FAILURE, seen.now_ms);
         }
         if let Progress::Succeeded(report) = &job.progress {
-            let is_accepted = report.is_cut_optional || seen.subject.object.spec.allow_inconsistent;
-            if report.no_cut.is_some() && !is_accepted {
+            if report.no_cut.is_some() && !seen.subject.object.spec.allow_inconsistent {
                 status.run.phase = Some(status::PARTIAL.into());
             }
             status.run.started_at = Some(time(report.begun_ms));
@@ -157,7 +156,6 @@ async fn how(ctx: &Ctx, subject: &Subject<Backup>) -> Result<Take> {
     let Subject { object: backup, namespace, .. } = subject;
     let plain = Take {
         full: backup.spec.full,
-        allow_inconsistent: backup.spec.allow_inconsistent,
         ..Take::default()
     };
     let Some(name) = backup.labels().get(LABEL_SCHEDULE) else { return Ok(plain) };

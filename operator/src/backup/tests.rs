@@ -188,13 +188,12 @@ async fn a_backup_is_a_job_whose_report_becomes_its_status_and_outlives_its_cont
 async fn a_backup_that_is_no_consistent_cut_is_partial_unless_that_is_accepted() {
     let world = World::new();
     let allowed = json!({"to": {"claimName": "backups"}, "allowInconsistent": true});
-    for (name, spec, is_cut_optional, phase, ready) in [
-        ("missed", on_volume(), false, "Partial", "False Partial"),
-        ("allowed", allowed, false, "Completed", "True Completed"),
-        ("old-level", on_volume(), true, "Completed", "True Completed"),
+    for (name, spec, phase, ready) in [
+        ("missed", on_volume(), "Partial", "False Partial"),
+        ("allowed", allowed, "Completed", "True Completed"),
     ] {
         world.put::<Backups>(name, spec);
-        world.take(name, Report { is_cut_optional, ..world.inconsistent_report() }).await;
+        world.take(name, world.inconsistent_report()).await;
         let status = world.pass::<Backups>(name).await;
         assert!(status["phase"] == phase && status["consistent"] == false, "{status}");
         assert_eq!(condition(&status, "Ready"), ready);

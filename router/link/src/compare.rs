@@ -2,7 +2,7 @@
 
 use crate::channels::Traffic;
 use crate::peer::{FETCH_KEYS_MAX, Greeting, Peer};
-use crate::records::{digest, read_some, summaries, writer_of};
+use crate::records::{digest, read_some, summaries};
 use crate::site::{Linked, Site};
 use crate::{Error, Result};
 use bytes::Bytes;
@@ -49,8 +49,8 @@ impl Comparison {
         other: Option<&str>,
     ) -> Result<Self> {
         let site = Site::new(options, secrets_dir)?;
-        let (found, has_marks) = site.admin.linked_table(table).await?;
-        let linked = found.and_then(|linked| Linked::of(linked, has_marks, None)).ok_or_else(|| {
+        let found = site.admin.linked_table(table).await?;
+        let linked = found.and_then(|linked| Linked::of(linked, None)).ok_or_else(|| {
             Error::Invalid(format!("table {table} has no link; `undb get links` lists the links"))
         })?;
         let peers: Vec<_> =
@@ -112,20 +112,6 @@ impl Comparison {
                 pair.1 = record;
             }
             pairs.retain(|_, (own, other)| (own.version, &own.value) != (other.version, &other.value));
-            // A site below level 4 sends no checksums, so its values are fetched.
-            let is_undecided = |(own, theirs): &(SiteRecord, SiteRecord)| {
-                !other.has_checksums && own.version == theirs.version && writer_of(own.version) == 0
-            };
-            let keys: Vec<Bytes> =
-                pairs.iter().filter(|(_, pair)| is_undecided(pair)).map(|(key, _)| key.clone()).collect();
-            let mut rest = &keys[..];
-            while !rest.is_empty() {
-                for (own, _) in
-                    self.read_both(&mut rest, false).await?.iter().filter(|(own, other)| own == other)
-                {
-                    pairs.remove(&own.key);
-                }
-            }
             differences.extend(pairs);
         }
         Ok(Some(range.end).filter(|end| !end.is_empty()))

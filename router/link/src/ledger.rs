@@ -15,8 +15,7 @@
 //! - The marks of shards that receive nothing advance every 30 seconds, or every 3 seconds in an active link.
 //! - Cluster control records a forced recovery in the link before it begins, so link processes discard what they remember.
 //!
-//! Marks need cluster level 4. Below it, cursors are saved in the system table `undb-links`, from which each link takes them
-//! over once.
+//! A link without marks takes its cursor over from the system table of old releases (`bookmarks.rs`).
 //!
 //! ## Whole reads and restores
 //!
@@ -44,7 +43,6 @@ use undb_types::{
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// At an active site, clients also consult the marks in order to read their own writes.
 const ACTIVE_REFRESH_INTERVAL: Duration = Duration::from_secs(3);
-const BOOKMARK_INTERVAL: Duration = Duration::from_secs(1);
 const FENCE_RETRY: Duration = Duration::from_millis(100);
 /// The shards get a new fence within about this many attempts.
 const FENCE_ATTEMPTS: u32 = 50;
@@ -103,13 +101,12 @@ pub(crate) async fn replace_mark(table: &Table, site: u8, fence: u64, mark: Link
 
 /// The record of how much this site holds of one other site's changes.
 pub(crate) struct Ledger {
-    site: Arc<Site>,
     linked: Arc<Linked>,
     table: Table,
     peer: u8,
     peer_joined_ms: u64,
-    /// The last update of the marks. It is `None` below cluster level 4.
-    update: Option<MarkUpdate>,
+    /// The last update of the marks.
+    update: MarkUpdate,
     /// When the progress was last recorded for all shards. `None` makes the next group do so.
     refreshed: Option<Instant>,
     /// What has been written.
@@ -119,29 +116,22 @@ pub(crate) struct Ledger {
 
 impl Ledger {
     /// Takes over the record from any other process.
-    pub async fn open(
-        site: Arc<Site>,
-        linked: Arc<Linked>,
-        table: Table,
-        other: &LinkRecord,
-    ) -> Result<Self> {
+    pub async fn open(site: &Site, linked: Arc<Linked>, table: Table, other: &LinkRecord) -> Result<Self> {
         let (peer, peer_joined_ms) = (other.site as u8, other.joined_ms);
+        let update = claim(&table, peer, linked.record.fence, peer_joined_ms).await?;
         let mut ledger = Self {
-            site,
             linked,
             table,
             peer,
             peer_joined_ms,
-            update: None,
+            update,
             refreshed: None,
             reached: None,
             is_unsettled: false,
         };
-        if ledger.linked.has_marks {
-            ledger.read_marks().await?;
-        }
+        ledger.read_marks().await?;
         if ledger.reached.is_none() && ledger.linked.record.recovered_ms == 0 {
-            let bookmark = bookmarks::load(&ledger.site, &ledger.linked, peer).await?;
+            let bookmark = bookmarks::load(site, &ledger.linked, peer).await?;
             let LinkBookmark { cursor, watermark_ms, broken, .. } =
                 bookmark.filter(|bookmark| bookmark.peer_joined_ms == peer_joined_ms).unwrap_or_default();
             if !broken.is_empty() {
@@ -162,7 +152,6 @@ impl Ledger {
 
     async fn read_marks(&mut self) -> Result<()> {
         let own = &self.linked.record;
-        self.update = Some(claim(&self.table, self.peer, own.fence, self.peer_joined_ms).await?);
         let mark = table_marks(&self.table).await?.sites.remove(&self.peer).unwrap_or_default();
         let cursor = cursor_of(&mark).filter(|_| mark.history.starts_with(self.history().as_bytes()));
         let is_needed = self.linked.is_ready() && !self.linked.needs_nothing_of(self.peer);
@@ -191,9 +180,7 @@ impl Ledger {
 
     /// Makes the following writes record that they contain relayed records up to these versions.
     pub fn note_relayed(&mut self, relayed: RelayedVersions) {
-        if let Some(MarkUpdate { mark, .. }) = &mut self.update {
-            mark.relayed = mark.relayed.highest(relayed);
-        }
+        self.update.mark.relayed = self.update.mark.relayed.highest(relayed);
     }
 
     /// Writes a group, of which `latest` has the last change of each key in key order. Returns the version and the outcome of each.
@@ -219,26 +206,19 @@ impl Ledger {
                 Some(outcomes) => (outcomes, Vec::new()),
                 None => self.write_in_parts(latest, is_fragile).await?,
             };
-        let interval = match (&self.update, self.linked.record.is_active) {
-            (None, _) => BOOKMARK_INTERVAL,
-            (Some(_), true) => ACTIVE_REFRESH_INTERVAL,
-            (Some(_), false) => REFRESH_INTERVAL,
-        };
+        let interval = if self.linked.record.is_active { ACTIVE_REFRESH_INTERVAL } else { REFRESH_INTERVAL };
         let is_due = reached.is_some() && self.refreshed.is_none_or(|at| at.elapsed() >= interval);
         if is_due {
             begun = self.table.shard_ranges();
         }
         let is_unsettled = self.is_unsettled && !group.is_complete;
-        if !begun.is_empty()
-            && reached.is_some()
-            && let Some(update) = self.next_update(reached.as_ref(), is_unsettled)
-        {
+        if !begun.is_empty() && reached.is_some() {
+            let update = self.next_update(reached.as_ref(), is_unsettled);
             self.table.mark_shards(begun, &update).await?;
         }
         (self.reached, self.is_unsettled) = (reached, is_unsettled);
         if is_due {
             self.refreshed = Some(Instant::now());
-            self.save_bookmark("");
         }
         Ok(outcomes)
     }
@@ -272,7 +252,7 @@ impl Ledger {
             return Ok(None);
         }
         let update = self.next_update(Some(reached), false);
-        match self.replicate(latest, update.as_ref()).await {
+        match self.replicate(latest, &update).await {
             Err(Error::Cluster(error)) if error.code() == ErrorCode::Splitting => Ok(None),
             written => Ok(Some(written?.0)),
         }
@@ -285,8 +265,8 @@ impl Ledger {
         is_fragile: bool,
     ) -> Result<(Vec<(u64, Replicated)>, Vec<KeyRange>)> {
         self.is_unsettled |= is_fragile;
-        if let Some(MarkUpdate { mark, .. }) = self.update.as_mut().filter(|_| is_fragile) {
-            mark.sequence += LinkMark::GROUP_STEP;
+        if is_fragile {
+            self.update.mark.sequence += LinkMark::GROUP_STEP;
         }
         let (update, mut outcomes, mut begun) =
             (self.next_update(None, self.is_unsettled), Vec::new(), Vec::new());
@@ -297,7 +277,7 @@ impl Ledger {
                 bytes >= WRITE_BYTES
             };
             for part in phase.split_inclusive(ends_part).collect::<Vec<_>>() {
-                let written = self.replicate(part, update.as_ref()).await?;
+                let written = self.replicate(part, &update).await?;
                 outcomes.extend(written.0);
                 begun.extend(written.1);
             }
@@ -310,18 +290,18 @@ impl Ledger {
     async fn replicate(
         &self,
         records: &[SiteRecord],
-        update: Option<&MarkUpdate>,
+        update: &MarkUpdate,
     ) -> Result<(Vec<(u64, Replicated)>, Vec<KeyRange>)> {
-        let write = || self.table.replicate_marked(records, self.linked.record.fence, self.rule(), update);
-        // A claim has already waited for the fence.
-        let written = if update.is_some() { write().await? } else { with_fence(write).await? };
+        // The claim has already waited for the fence.
+        let written =
+            self.table.replicate_marked(records, self.linked.record.fence, self.rule(), Some(update)).await?;
         Ok((records.iter().map(|record| record.version).zip(written.outcomes).collect(), written.shards))
     }
 
     /// Returns an update that advances the marks, or without `reached` one that leaves their progress as it is.
-    fn next_update(&mut self, reached: Option<&Reached>, is_unsettled: bool) -> Option<MarkUpdate> {
+    fn next_update(&mut self, reached: Option<&Reached>, is_unsettled: bool) -> MarkUpdate {
         let history = self.history();
-        let last = self.update.as_mut()?;
+        let last = &mut self.update;
         last.mark.sequence += 1;
         if !is_unsettled && reached.is_some_and(|reached| reached.watermark_ms > 0) {
             last.mark.sequence |= LinkMark::COUNTS_GROUPS;
@@ -334,25 +314,6 @@ impl Ledger {
             (update.step, update.mark.history) = (MarkStep::Advance, format!("{history}{source}").into());
             (update.mark.positions, update.mark.watermark_ms) = (cursor.positions().clone(), *watermark_ms);
         }
-        Some(update)
-    }
-
-    /// Saves the progress in the background, if the cluster has no marks. `broken` says why only a repair can continue.
-    pub fn save_bookmark(&self, broken: &str) {
-        let (None, Some(reached)) = (&self.update, &self.reached) else { return };
-        let bookmark = LinkBookmark {
-            fence: self.linked.record.fence,
-            peer_joined_ms: self.peer_joined_ms,
-            cursor: reached.cursor.to_string(),
-            watermark_ms: reached.watermark_ms,
-            broken: broken.into(),
-        };
-        let (site, linked, peer) = (self.site.clone(), self.linked.clone(), self.peer);
-        // Detached: an unavailable system table must not delay the stream, and the write has a timeout.
-        tokio::spawn(async move {
-            if let Err(error) = bookmarks::save(&site, &linked, peer, &bookmark).await {
-                tracing::debug!(table = linked.spec.table, %error, "cannot save the progress of a link");
-            }
-        });
+        update
     }
 }

@@ -6,7 +6,7 @@
 //! transactions.rs  says which transactions a stream has delivered only in part
 //! worker.rs      looks after one link, with a remote.rs for each other site
 //! pull.rs        receives one site's changes; staging.rs groups them, and ledger.rs writes them with their progress
-//! bookmarks.rs   the progress of a link below cluster level 4, in a system table
+//! bookmarks.rs   reads the progress that old releases saved in a system table
 //! steps.rs       takes a link through joining and switchovers, and rejoin.rs through the return of an active site
 //! fork.rs        which writes a site has seen, and lost.rs which of the others belong together
 //! compare.rs     compares two sites, for verify.rs and repair.rs

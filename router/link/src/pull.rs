@@ -97,8 +97,6 @@ struct Received {
     /// A group that could not be written yet, and whether it is fragile. The other site may be gone, so it is kept.
     unwritten: Option<(Group, bool)>,
     is_graph: bool,
-    /// The other site has transactions, but its link process is too old to say which are incomplete.
-    lacks_open_from: bool,
     /// The next stream skips the changes that the other site no longer has.
     skips: bool,
 }
@@ -124,25 +122,20 @@ impl Pull {
     }
 
     async fn receive(&self) -> Result<()> {
-        let opening = Ledger::open(self.site.clone(), self.linked.clone(), self.table.clone(), &self.other);
-        let Some(mut ledger) = self.stop.run_until_cancelled(opening).await.transpose()? else {
+        let opening = Ledger::open(&self.site, self.linked.clone(), self.table.clone(), &self.other);
+        let Some(ledger) = self.stop.run_until_cancelled(opening).await.transpose()? else {
             return Ok(());
         };
-        ledger.is_unsettled |= !self.linked.has_marks && self.progress().is_unsettled;
         self.publish(&ledger);
         let (staging, is_graph) = (Staging::new(self.site.staging.clone()), is_graph(&self.table).await?);
-        let mut received =
-            Received { ledger, staging, unwritten: None, is_graph, lacks_open_from: false, skips: false };
+        let mut received = Received { ledger, staging, unwritten: None, is_graph, skips: false };
         while let Err(error) = self.follow(&mut received).await {
             match &error {
                 Error::Broken(_) if !self.is_needed() && !received.skips => {
                     received.skips = true;
                     continue;
                 }
-                Error::Broken(why) => {
-                    received.ledger.save_bookmark(why);
-                    return Err(error);
-                }
+                Error::Broken(_) => return Err(error),
                 Error::Cluster(refusal) if refusal.code() == ErrorCode::Conflict => return Err(error),
                 _ => self.progress().failure = explain(&error),
             }
@@ -185,7 +178,6 @@ impl Pull {
         let opened = self.stop.run_until_cancelled(peer.answer(OPENS_WITHIN, client.pull(request))).await;
         let Some(mut responses) = opened.transpose()? else { return Ok(()) };
         let counter = metrics::counter!("undb_link_received_bytes_total", &self.labels());
-        let mut has_watermark = false;
         loop {
             let mut next = tokio::select! {
                 biased;
@@ -199,9 +191,7 @@ impl Pull {
                     Some(Ok(response)) => {
                         counter.increment((response.records.len() + response.cursor.len()) as u64);
                         (count, bytes) = (count + 1, bytes + response.records_len as usize);
-                        has_watermark |= response.watermark_ms > 0;
-                        // A site below level 4 marks no boundaries, so only its first catch-up can be held back.
-                        self.stage(received, &response, response.boundary.unwrap_or(has_watermark))?;
+                        self.stage(received, &response)?;
                     }
                     Some(Err(status)) => ended = Some(peer.failed(&status)),
                     None => ended = Some(Error::Unreachable("it has ended the stream".into())),
@@ -216,7 +206,7 @@ impl Pull {
         }
     }
 
-    fn stage(&self, received: &mut Received, response: &v1::PullResponse, is_boundary: bool) -> Result<()> {
+    fn stage(&self, received: &mut Received, response: &v1::PullResponse) -> Result<()> {
         let records = unpack(response)?;
         received.is_graph |= records.iter().any(|record| {
             record.value.starts_with(graph_catalog::MAGIC)
@@ -226,10 +216,7 @@ impl Pull {
         let cursor = (!response.cursor.is_empty()).then(|| response.cursor.parse()).transpose()?;
         received.skips &= cursor.is_none();
         let reached = cursor.map(|cursor| Reached { cursor, watermark_ms: response.watermark_ms });
-        if response.boundary == Some(true) {
-            received.lacks_open_from = response.open_from.is_none() && self.linked.has_marks;
-        }
-        let open_from = is_boundary.then(|| response.open_from.unwrap_or(NONE_OPEN));
+        let open_from = response.boundary().then(|| response.open_from.unwrap_or(NONE_OPEN));
         received.staging.push(records, reached, open_from, response.scanned_to);
         Ok(())
     }
@@ -253,7 +240,7 @@ impl Pull {
         let is_sealed = self.progress().is_sealed_at(linked.record.term, reached.cursor.positions());
         let cut = match () {
             () if is_sealed => Cut::AtSeal,
-            () if is_graph || received.lacks_open_from => Cut::AtWatermark,
+            () if is_graph => Cut::AtWatermark,
             () => Cut::BeforeOpenTransactions,
         };
         // A primary has the complete writes of all its predecessors.
@@ -337,11 +324,11 @@ impl Pull {
         }
         ledger.note_relayed(self.relayed(&group.records, *is_graph));
         let written = ledger.write(group, &latest, *is_fragile).await;
-        if written.is_ok() || !self.linked.has_marks {
+        if written.is_ok() {
             self.publish(ledger);
         }
         drop(writing);
-        if written.is_err() && ledger.is_unsettled && self.linked.has_marks {
+        if written.is_err() && ledger.is_unsettled {
             // A group that was refused as a whole, for example by a full disk, has damaged nothing.
             let is_settled = table_marks(&self.table).await.is_ok_and(|marks| !marks.is_unsettled());
             self.progress().is_unsettled = !is_settled;

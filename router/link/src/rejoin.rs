@@ -36,8 +36,7 @@ pub(crate) async fn attempt(
     remotes: &[Remote],
 ) -> Result<Option<String>> {
     let own = &linked.record;
-    let may_rejoin =
-        own.is_active && linked.has_marks && own.joined_ms > 0 && own.data_term < own.forced_term;
+    let may_rejoin = own.is_active && own.joined_ms > 0 && own.data_term < own.forced_term;
     let primary = remotes.iter().find(|remote| remote.site.id == site_of(own.forced_term));
     let Some(peer) = primary.and_then(|remote| remote.peer.as_ref()).filter(|_| may_rejoin) else {
         return Ok(None);

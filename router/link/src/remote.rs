@@ -21,8 +21,8 @@ const GREETS_WITHIN: Duration = Duration::from_millis(2500);
 /// A site with many links answers more slowly while all of them change.
 const GREETING_TIME_PER_LINK: Duration = Duration::from_millis(5);
 
-/// A stream starts again when the stage, the rate or the use of marks changes.
-type StreamSettings = (i32, Option<ByteSize>, bool);
+/// A stream starts again when the stage or the rate changes.
+type StreamSettings = (i32, Option<ByteSize>);
 
 pub(crate) struct Remote {
     pub site: LinkSite,
@@ -116,7 +116,7 @@ impl Remote {
         current: &watch::Receiver<Arc<Linked>>,
         table: &Table,
     ) {
-        let settings = (linked.record.stage, linked.spec.bytes_per_second, linked.has_marks);
+        let settings = (linked.record.stage, linked.spec.bytes_per_second);
         if linked.spec.paused || !matches!(linked.record.stage(), LinkStage::Copying | LinkStage::Ready) {
             return self.end_stream();
         }
@@ -132,7 +132,7 @@ impl Remote {
                 Progress { records: progress.records, conflicts: progress.conflicts, ..Progress::default() };
         }
         self.joined_ms = Some(other.joined_ms);
-        if linked.needs_nothing_of(self.site.id) && linked.has_marks {
+        if linked.needs_nothing_of(self.site.id) {
             self.progress().broken.clear();
         }
         let is_current = self.stream.as_ref().is_some_and(|(_, known)| *known == settings);

@@ -77,12 +77,10 @@ impl Comparison {
         if seal(&self.table, self.linked.record.term, Instant::now() + SEALS_WITHIN).await?.is_none() {
             return Err(Error::Unreachable("not every shard at this site has stopped taking writes".into()));
         }
-        if self.linked.has_marks {
-            // An active site takes plain writes until its shards have the new fence. A claimed mark also stops whole reads.
-            let sites: Vec<u8> = self.linked.spec.peers().map(|site| site.id).collect();
-            for site in sites {
-                crate::ledger::claim(&self.table, site, self.linked.record.fence, 0).await?;
-            }
+        // An active site takes plain writes until its shards have the new fence. A claimed mark also stops whole reads.
+        let sites: Vec<u8> = self.linked.spec.peers().map(|site| site.id).collect();
+        for site in sites {
+            crate::ledger::claim(&self.table, site, self.linked.record.fence, 0).await?;
         }
         // Writes up to the seal may have moved the clock again.
         let latest = self.greet(true).await?;
@@ -287,9 +285,6 @@ impl Comparison {
     /// This site now holds the source's history, with its fork points. The source was in use while it was copied, so the copy is
     /// unsettled until the link has caught up.
     async fn adopt_marks(&self, fork: &Fork, copied_from_ms: u64) -> Result<()> {
-        if !self.linked.has_marks {
-            return Ok(());
-        }
         // A site that has left the link may have left an unsettled mark.
         let mut sites: BTreeSet<u8> = table_marks(&self.table).await?.sites.into_keys().collect();
         sites.extend(self.linked.spec.peers().map(|site| site.id));

@@ -230,20 +230,15 @@ impl Link for Service {
         let linked = self.admit(&request, request.get_ref().call.as_ref())?;
         let (table, request) = (self.whole_table(&linked).await?, request.into_inner());
         let mut records = read_some(&table, &request.keys, request.keys_only).await?;
-        if linked.has_marks {
-            // The `position` of an absent record is the version of its deletion, or the highest that this may have had.
-            let absent: Vec<_> = records
-                .iter()
-                .filter(|record| record.version == 0)
-                .map(|record| record.key.clone())
-                .collect();
-            let versions = table.last_versions(&absent).await.map_err(Error::from)?;
-            // A key that was written meanwhile shows the version of that write.
-            let again = read_some(&table, &absent, true).await?;
-            let absent = records.iter_mut().filter(|record| record.version == 0).zip(versions).zip(again);
-            for ((record, (version, discarded)), _) in absent.filter(|(_, again)| again.version == 0) {
-                record.position = if version == 0 { discarded } else { version };
-            }
+        // The `position` of an absent record is the version of its deletion, or the highest that this may have had.
+        let absent: Vec<_> =
+            records.iter().filter(|record| record.version == 0).map(|record| record.key.clone()).collect();
+        let versions = table.last_versions(&absent).await.map_err(Error::from)?;
+        // A key that was written meanwhile shows the version of that write.
+        let again = read_some(&table, &absent, true).await?;
+        let absent = records.iter_mut().filter(|record| record.version == 0).zip(versions).zip(again);
+        for ((record, (version, discarded)), _) in absent.filter(|(_, again)| again.version == 0) {
+            record.position = if version == 0 { discarded } else { version };
         }
         Ok(Response::new(v1::SiteRecords { records }))
     }

@@ -33,13 +33,11 @@ pub(crate) struct Linked {
     pub spec: TableLinkSpec,
     /// The latest report of the link process that works on it.
     pub report: Option<v1::LinkReport>,
-    /// The cluster's level allows link marks.
-    pub has_marks: bool,
 }
 
 impl Linked {
     /// Returns `None` for a removed link, and for one that only a newer version can read. `known` saves parsing the spec again.
-    pub fn of(table: v1::LinkedTable, has_marks: bool, known: Option<&Self>) -> Option<Self> {
+    pub fn of(table: v1::LinkedTable, known: Option<&Self>) -> Option<Self> {
         let record = table.link.filter(|link| link.stage() != LinkStage::Removed)?;
         let spec = match known.filter(|known| known.record.spec_json == record.spec_json) {
             Some(known) => known.spec.clone(),
@@ -48,14 +46,7 @@ impl Linked {
                 _ => return None,
             },
         };
-        Some(Self {
-            table_id: table.table_id,
-            revision: table.revision,
-            record,
-            spec,
-            report: table.report,
-            has_marks,
-        })
+        Some(Self { table_id: table.table_id, revision: table.revision, record, spec, report: table.report })
     }
 
     /// Returns how far this site is behind the others, by the latest report.
@@ -261,7 +252,6 @@ impl Site {
                 report: linked.report.clone(),
                 ..Default::default()
             },
-            linked.has_marks,
             Some(linked),
         );
         let changed = changed.ok_or_else(|| Error::Invalid("the link has been removed".into()))?;
@@ -309,7 +299,7 @@ impl Site {
                     self.reports.lock().retain(|table_id, report| sent.get(table_id) != Some(report));
                     known = Some(answer.version);
                     *self.processes.lock() = answer.processes;
-                    self.take_links(answer.tables, answer.has_marks, &mut workers);
+                    self.take_links(answer.tables, &mut workers);
                     self.knows_links.store(true, Ordering::Release);
                     tokio::time::sleep(
                         self.for_all_links(EXCHANGE_INTERVAL_PER_LINK).clamp(EXCHANGE_INTERVAL_MIN, RETRY),
@@ -325,17 +315,12 @@ impl Site {
         }
     }
 
-    fn take_links(
-        self: &Arc<Self>,
-        tables: Vec<v1::LinkedTable>,
-        has_marks: bool,
-        workers: &mut JoinSet<()>,
-    ) {
+    fn take_links(self: &Arc<Self>, tables: Vec<v1::LinkedTable>, workers: &mut JoinSet<()>) {
         let mut links = self.links.lock();
         let mut before = std::mem::take(&mut *links);
         for table in tables {
             let known = before.get(&table.name).map(|link| link.borrow().clone());
-            let Some(linked) = Linked::of(table, has_marks, known.as_deref()).map(Arc::new) else { continue };
+            let Some(linked) = Linked::of(table, known.as_deref()).map(Arc::new) else { continue };
             let is_running = |link: &watch::Sender<Arc<Linked>>| {
                 link.borrow().table_id == linked.table_id && !link.is_closed()
             };
@@ -378,7 +363,7 @@ mod tests {
             inherited_recovery: Some(inherited),
             ..Default::default()
         };
-        Linked { table_id: 1, revision: 1, record, spec: Default::default(), report: None, has_marks: true }
+        Linked { table_id: 1, revision: 1, record, spec: Default::default(), report: None }
     }
 
     #[test]

@@ -110,16 +110,15 @@ pub(crate) async fn advance(
             let accepts_damage = is_forced(linked) && linked.spec.primary.accept_damage;
             // A planned switchover has read everything, unless the former primary was removed from the link.
             let is_relevant = |other: u8| open.is_forced || linked.may_be_primary(other);
-            let marks = match linked.has_marks {
+            let marks = match accepts_damage {
                 // The last resort must also work while a shard is unavailable.
-                true if accepts_damage => table_marks(table).await.unwrap_or_default(),
-                true => table_marks(table).await?,
-                false => LinkMarks::default(),
+                true => table_marks(table).await.unwrap_or_default(),
+                false => table_marks(table).await?,
             };
             let is_partial = marks.sites.iter().any(|(other, mark)| mark.is_unsettled && is_relevant(*other));
             if !accepts_damage && (is_partial || is_unsettled(linked, remotes)) {
                 // If it stayed forced, it could discard writes of the old primary as soon as that returns.
-                if open.is_forced && linked.has_marks && term_age >= REFUSE_AFTER {
+                if open.is_forced && term_age >= REFUSE_AFTER {
                     site.change(linked, Change::RefusedTerm(open.term)).await?;
                 }
                 return Ok(DAMAGE.into());
@@ -230,7 +229,7 @@ fn open(linked: &Linked, remotes: &[Remote], term_age: Duration) -> Step {
     Step::Record(Change::Open(v1::OpenLink {
         term: own.term,
         is_forced: true,
-        starts_data_term: linked.has_marks,
+        starts_data_term: true,
         ..Default::default()
     }))
 }

@@ -8,7 +8,7 @@ use crate::Result;
 use crate::boundary::has_reached;
 use std::time::Duration;
 use tokio::time::Instant;
-use undb_sdk::{ErrorCode, Table};
+use undb_sdk::Table;
 use undb_types::{KeyRange, Positions};
 
 /// The version from which transactions are open if none is.
@@ -69,11 +69,7 @@ impl OpenTransactions {
             return Ok(());
         }
         let newest = read.spans().map(|(_, position)| position).max().unwrap_or(0);
-        let latest = match table.await_transactions(newest + 1).await {
-            // Below level 4, a cluster has no transactions across shards.
-            Err(error) if error.code() == ErrorCode::NotSupported => Vec::new(),
-            latest => latest?.spans().collect(),
-        };
+        let latest = table.await_transactions(newest + 1).await?.spans().collect();
         self.await_positions(latest);
         let interval = CHECK_INTERVAL_MIN.max(CHECK_INTERVAL_PER_SHARD * table.shard_count() as u32);
         self.next_check = Instant::now() + interval;

@@ -172,14 +172,13 @@ impl Worker {
     /// Reads the recorded progress for the sites that have no stream. A failover needs it when the other site is gone.
     async fn load(&mut self, linked: &Linked, table: &Table) -> Result<()> {
         let is_wanted = |remote: &&Remote| {
-            !remote.is_streaming()
-                && (!self.known.is_loaded || (linked.has_marks && remote.progress().is_unsettled))
+            !remote.is_streaming() && (!self.known.is_loaded || remote.progress().is_unsettled)
         };
         let wanted: Vec<&Remote> = self.known.remotes.iter().filter(is_wanted).collect();
         if wanted.is_empty() || !linked.is_ready() {
             return Ok(());
         }
-        let mut marks = if linked.has_marks { table_marks(table).await? } else { Default::default() };
+        let mut marks = table_marks(table).await?;
         for remote in wanted {
             if let Some(mark) = marks.sites.remove(&remote.site.id) {
                 let mut progress = remote.progress();

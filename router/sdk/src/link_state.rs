@@ -24,12 +24,11 @@ pub struct LinkCopy {
 }
 
 impl Admin {
-    /// Returns the record and the latest report of a table's link, and whether the cluster's level allows link marks.
+    /// Returns the record and the latest report of a table's link.
     #[doc(hidden)]
-    pub async fn linked_table(&self, table: &str) -> Result<(Option<v1::LinkedTable>, bool)> {
+    pub async fn linked_table(&self, table: &str) -> Result<Option<v1::LinkedTable>> {
         let request = v1::ExchangeLinksRequest { table: table.into(), ..Default::default() };
-        let v1::ExchangeLinksResponse { tables, has_marks, .. } = self.exchange_links(request).await?;
-        Ok((tables.into_iter().find(|linked| linked.name == table), has_marks))
+        Ok(self.exchange_links(request).await?.tables.into_iter().find(|linked| linked.name == table))
     }
 }
 
@@ -37,7 +36,7 @@ impl Client {
     /// Returns `None` for a table that is not linked, or that only this site writes.
     #[doc(hidden)]
     pub async fn link_copy(&self, table: &str) -> Result<Option<LinkCopy>> {
-        let (found, _) = self.admin().linked_table(table).await?;
+        let found = self.admin().linked_table(table).await?;
         let Some(v1::LinkedTable { link: Some(link), report, .. }) = found else { return Ok(None) };
         if LinkRole::from(link.role.unwrap_or_default()).access == SiteAccess::Primary {
             return Ok(None);

@@ -186,7 +186,7 @@ async fn a_removal_does_not_complete_the_copy(stage: &Stage<'_>) -> Result<()> {
     tear(stage, Change::MoveJob).await?;
     west.good(&format!("link remove {table}")).await?;
     let poll = Poll::new("the last report of the link process to expire");
-    while must(west.admin.linked_table(table).await).0.is_some_and(|linked| linked.report.is_some()) {
+    while must(west.admin.linked_table(table).await).is_some_and(|linked| linked.report.is_some()) {
         poll.pause("it is still listed").await?;
     }
     west.refuses(&format!("backup create ./backups --table {table}"), "when its link was removed").await?;

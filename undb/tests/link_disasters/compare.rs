@@ -104,7 +104,7 @@ async fn a_removal_does_not_end_a_repair(stage: &Stage<'_>) -> Result<()> {
     east.good(&format!("kv put --table {table} k v")).await?;
     west.catch_up(table).await?;
     // This is the first step of a repair, which is then interrupted.
-    let linked = must(west.admin.linked_table(table).await).0.expect("a link");
+    let linked = must(west.admin.linked_table(table).await).expect("a link");
     let (fence, change) =
         (linked.link.expect("a link").fence, Some(Change::Enter(LinkStage::Repairing.into())));
     must(west.admin.change_link(v1::ChangeLinkRequest { table_id: linked.table_id, fence, change }).await);
@@ -164,7 +164,7 @@ async fn a_graph_write_follows_what_it_has_read(stage: &Stage<'_>) -> Result<()>
         ..Default::default()
     };
     let fence =
-        must(east.admin.linked_table(table).await).0.and_then(|linked| linked.link).expect("a link").fence;
+        must(east.admin.linked_table(table).await).and_then(|linked| linked.link).expect("a link").fence;
     must(handle.replicate(&[tombstone], fence, Replication::Follow).await);
 
     east.cypher(table, "MATCH (a:A) SET a.n = a.n + 1").await?;

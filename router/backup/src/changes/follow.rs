@@ -334,7 +334,7 @@ impl Open {
                 outcome = &mut closing, if closed.is_none() => match outcome {
                     Ok(cut) => closed = Some(cut),
                     Err(Error::Cluster(error))
-                        if matches!(error.code(), ErrorCode::NotSupported | ErrorCode::PermissionDenied) =>
+                        if error.code() == ErrorCode::PermissionDenied =>
                     {
                         return Ok(Closure::Unsupported);
                     }

@@ -19,7 +19,7 @@ const LATER_FILES_MAX: usize = 64;
 const EARLIER_FILES_MAX: usize = 16;
 
 pub(crate) const OTHER_SITES: &str = "other sites write to it, and their transactions arrive in parts";
-const UNSUPPORTED: &str = "its changes were saved by an older undb, below cluster level 4, at a site that is not the \
+const UNSUPPORTED: &str = "its changes were saved by an older undb, at a site that is not the \
                            only writer, or without the right to write";
 const PENDING: &str =
     "the follower had not confirmed that it has all transactions of that time; try an earlier time";

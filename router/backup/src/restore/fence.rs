@@ -1,6 +1,4 @@
 //! Marks and fences tables for one restore, and releases them. Every step can be repeated.
-//!
-//! A cluster that is still being upgraded sets only the mark, and its stores demand no token.
 
 use crate::table_state::TableState;
 use crate::{Error, Result};
@@ -28,10 +26,6 @@ impl<'a> Fence<'a> {
 
     /// Creates a fenced table, unless a table has its name by now.
     pub async fn create(&self, object: &TableObject, dry_run: bool) -> Result<()> {
-        // An older release would change the spec of that table.
-        if TableState::find(self.client, object.name()).await?.is_some() {
-            return Ok(());
-        }
         let mut object = object.clone();
         object.metadata.annotations.insert(RESTORING.into(), self.backup.into());
         let mark = RestoreMark { fence: self.token, ..RestoreMark::default() };
@@ -84,7 +78,7 @@ impl<'a> Fence<'a> {
     pub async fn stamp_versions(&self, table: &Table) -> Result<()> {
         if !table.renew_backup_lease(self.token).await? {
             return Err(Error::unavailable(format!(
-                "a store of table {} is short of disk space, or has not learned the cluster's level; see `undb status`",
+                "a store of table {} is short of disk space; see `undb status`",
                 table.name()
             )));
         }

@@ -28,7 +28,6 @@ use futures::future::LocalBoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use undb_sdk::{Client, Table};
 use undb_spec::{Object, Table as TableObject};
-use undb_types::Feature;
 
 /// What is to be restored, and as what.
 #[derive(Clone, Debug, Default)]
@@ -241,17 +240,6 @@ impl Restoring<'_> {
             let parts = read::parts(self.place, done).await?;
             target::partition(self.place, done, &parts, self.wanted.shards, &mut object.spec.partitioning)
                 .await?;
-            // An older control plane would accept the field and ignore it. A user may lack the right to read the status,
-            // so `carry_out` also checks the naming of the new table before it writes a record.
-            if object.spec.literal_keys == Some(true)
-                && let Ok(status) = self.client.admin().status().await
-                && status.level < Feature::LiteralKeys.level()
-            {
-                let refusal = Feature::LiteralKeys.refusal("a table with literal keys", status.level);
-                return Err(Error::Invalid(format!(
-                    "{refusal}, or add --ignore-hash-tags if no key has a {{tag}}"
-                )));
-            }
             // What the cluster will refuse, it says now and not after hours of reading.
             self.pacer.patiently(|| self.fence.create(&object, true)).await?;
             return Ok(Plan { done, object, found: None, changes, consistency });
@@ -334,14 +322,6 @@ impl Restoring<'_> {
                 confirmed().await?;
                 let (table, state) = self.open(name).await?;
                 let found = self.look_at(&table, state, &object, done, changes).await?;
-                // `look_at` accepts this difference only with --ignore-hash-tags.
-                if object.spec.literal_keys == Some(true) && table.hash_tags() {
-                    self.pacer.warn(format!(
-                        "table {name} was created without literal keys, although the table in the backup has them; \
-                         to keep them, restore into a new table in a cluster at level {} or higher",
-                        Feature::LiteralKeys.level()
-                    ));
-                }
                 // Its owner may have created it while the backup was verified, and so without the fence.
                 if let Found::Fillable(seen) = &found {
                     self.claim(seen).await?;
@@ -358,15 +338,12 @@ impl Restoring<'_> {
         let fenced = confirmed().await?;
         self.fence.check_held(&fenced)?;
         if fenced.fence() == 0 {
-            self.pacer.warn(format!(
-                "table {name} cannot be fenced, because it is linked or the cluster's upgrade is unfinished; keep \
-                 clients away until the restore has finished"
-            ));
+            return Err(Error::Invalid(format!(
+                "table {name} is linked, so clients cannot be kept away from it; run `undb link remove {name}`, and resume"
+            )));
         }
         let table = self.open(name).await?.0.with_restore_fence(fenced.fence());
-        if fenced.fence() != 0 {
-            self.pacer.patiently(|| self.fence.stamp_versions(&table)).await?;
-        }
+        self.pacer.patiently(|| self.fence.stamp_versions(&table)).await?;
         let tally = tokio::select! {
             tally = self.fill(&table, &seen, done, changes) => tally?,
             error = self.fence.lost(&seen) => return Err(error),

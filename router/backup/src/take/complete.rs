@@ -54,11 +54,10 @@ pub(super) async fn link_copy(client: &Client, table: &str) -> Result<Option<Lin
     })
 }
 
-/// Like [`link_copy`], but trusts the route of a table that only this site writes if an older release refuses the question.
+/// Like [`link_copy`], but trusts the route of a table that only this site writes if the client may not ask.
 pub(super) async fn link_copy_of(client: &Client, table: &Table) -> Result<Option<LinkCopy>> {
-    let is_refused = |code| matches!(code, ErrorCode::NotSupported | ErrorCode::PermissionDenied);
     match link_copy(client, table.name()).await {
-        Err(Error::Cluster(error)) if is_refused(error.code()) && table.link_site().1 => Ok(None),
+        Err(Error::Cluster(error)) if error.code() == ErrorCode::PermissionDenied && table.link_site().1 => Ok(None),
         other => other,
     }
 }

@@ -38,8 +38,8 @@ const PATIENCE_MIN: Duration = Duration::from_secs(15);
 /// Catching up may scan the index of every shard. It gets a second more for each this many records.
 const SCANNED_RECORDS_PER_S: u64 = 100_000;
 
-const UNRECORDED: &str = "its shards did not record their changes, which needs cluster level 4, free disk space and the right \
-                          to write";
+const UNRECORDED: &str =
+    "its shards did not record their changes, which needs free disk space and the right to write";
 const EXPIRED: &str = "its shards no longer had all changes since they were read, for example because the backup was \
                        interrupted for over ten minutes; take a new backup";
 

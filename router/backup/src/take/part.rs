@@ -28,7 +28,7 @@ use undb_types::KeyRange;
 const QUEUE_REQUEST_MS: u32 = 120_000;
 /// A store ends every view within eight hours, so a queue that has not moved for this long is a failure.
 const QUEUE_WAIT_MAX: Duration = Duration::from_secs(9 * 3600);
-/// Stores of older releases have no queue, and refuse at once.
+/// The pause after a store has refused an export.
 const QUEUE_PAUSE: Duration = Duration::from_millis(200);
 
 /// One table of a backup that runs.

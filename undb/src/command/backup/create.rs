@@ -1,7 +1,7 @@
 //! `undb backup create`.
 
 use super::place::Keys;
-use super::{AllowInconsistent, needs_cut, pace, report_lacking, report_watermarks, resumable};
+use super::{AllowInconsistent, pace, report_lacking, report_watermarks, resumable};
 use crate::bytes_text::{counted, size, span};
 use crate::connect::Connect;
 use crate::exit::{Exit, Outcome};
@@ -79,7 +79,7 @@ pub async fn run(args: Args) -> Outcome {
     let how = format!("resume with `undb backup create {} --resume {id}`", args.place);
     let done = undb_backup::finish(&client, &place, &id, &args.pace.pace()).await;
     let done = done.map_err(|error| resumable(error, &how))?;
-    let misses_cut = done.cut().why_not().is_some() && needs_cut(&client, args.cut.allow_inconsistent).await;
+    let misses_cut = done.cut().why_not().is_some() && !args.cut.allow_inconsistent;
     let state = match (done.lacking.is_empty(), misses_cut) {
         (true, false) => "complete",
         (true, true) => "INCONSISTENT",

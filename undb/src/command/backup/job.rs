@@ -1,7 +1,7 @@
 //! `undb backup job`: what the Pod of a Backup or a Restore runs. The operator writes the order, and reads the report.
 
 use super::place::Keys;
-use super::{needs_cut, pace, time_basis};
+use super::{pace, time_basis};
 use crate::connect::Connect;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
@@ -76,7 +76,6 @@ async fn take(client: &Client, place: Place, order: &Order, how: &Take, pace: &P
         table_id_max: head.tables.iter().map(|table| table.table_id).max().unwrap_or(0),
         cut_ms: cut.time_ms(),
         no_cut: cut.why_not().map(String::from),
-        is_cut_optional: cut.why_not().is_some() && !needs_cut(client, how.allow_inconsistent).await,
         ..lacking(&done.lacking)
     };
     if let Some(keep) = how.keep {

@@ -14,8 +14,7 @@ use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use undb_backup::format::{Done, Lacking, TableDone};
 use undb_backup::{Error, TimeBasis, time_text};
-use undb_sdk::{Client, ErrorCode};
-use undb_types::Feature;
+use undb_sdk::ErrorCode;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -90,11 +89,6 @@ struct AllowInconsistent {
     /// Accept a backup that is not one consistent cut, and so can have a part of a transaction
     #[arg(long, env = "UNDB_BACKUP_ALLOW_INCONSISTENT", value_parser = clap::builder::BoolishValueParser::new())]
     allow_inconsistent: bool,
-}
-
-/// Returns true if a new backup has to be a consistent cut. A cluster without transactions cannot give one, and needs none.
-async fn needs_cut(client: &Client, allows_inconsistent: bool) -> bool {
-    !allows_inconsistent && client.require_level(Feature::Transactions, "a consistent cut").await.is_ok()
 }
 
 /// Names the tables that could not be read for a backup.

@@ -12,7 +12,7 @@ use undb_sdk::Admin;
 use undb_spec::{
     ByteSize, LinkMode, LinkPrimary, LinkProgress, LinkSite, Object, PeerProgress, TableLink, TableLinkSpec,
 };
-use undb_types::{Feature, SITE_ID_MAX};
+use undb_types::SITE_ID_MAX;
 
 /// A link process that has just started reports within this time.
 const REPORTS_WITHIN: Duration = Duration::from_secs(5);
@@ -195,14 +195,6 @@ impl Args {
             // The spec of a table can omit its naming.
             if !has_tags && !self.ignore_hash_tags {
                 other_table["spec"]["literalKeys"] = true.into();
-            }
-            // An older control plane would accept the field and ignore it.
-            if other_table["spec"]["literalKeys"] == true {
-                let level = sides[1].admin.status().await.map_err(|error| at_other_site(error.into()))?.level;
-                if level < Feature::LiteralKeys.level() {
-                    let refusal = Feature::LiteralKeys.refusal("a table with literal keys", level);
-                    return Err(at_other_site(Failure::invalid(refusal)));
-                }
             }
         } else if other_table["spec"]["partitioning"]["type"] != table["spec"]["partitioning"]["type"] {
             return Err(Failure::invalid(format!(

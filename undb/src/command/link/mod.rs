@@ -256,11 +256,6 @@ async fn pause(selection: Selection, paused: bool) -> Outcome {
     Ok(Exit::Ok)
 }
 
-/// Returns the metadata record and the latest report of a table's link.
-async fn linked_table(admin: &Admin, table: &str) -> Outcome<Option<v1::LinkedTable>> {
-    Ok(admin.linked_table(table).await?.0)
-}
-
 /// Forgets a removed link, which makes its table writable.
 async fn release(admin: &Admin, table_id: u64) -> Outcome<()> {
     let change = Some(Change::Release(v1::Empty {}));
@@ -271,7 +266,7 @@ async fn release(admin: &Admin, table_id: u64) -> Outcome<()> {
 /// Forgets the link of a table if it was lost with the metadata. Such a link has no TableLink to select it by.
 async fn release_lost(admin: &Admin, table: &str) -> Outcome<bool> {
     let is_lost = |linked: &v1::LinkedTable| linked.link.as_ref().is_some_and(v1::LinkRecord::is_lost);
-    let Some(linked) = linked_table(admin, table).await?.filter(is_lost) else { return Ok(false) };
+    let Some(linked) = admin.linked_table(table).await?.filter(is_lost) else { return Ok(false) };
     release(admin, linked.table_id).await?;
     Ok(true)
 }
@@ -304,7 +299,7 @@ async fn remove(args: RemoveArgs) -> Outcome {
             Ok(_) => Some("was in the middle of a copy, a catch-up or a repair".to_owned()),
             Err(failure) => Some(format!("could not be checked ({})", failure.message)),
         };
-        if let Some(linked) = linked_table(&admin, table).await? {
+        if let Some(linked) = admin.linked_table(table).await? {
             release(&admin, linked.table_id).await?;
         }
         if let Some(warning) = warning {

@@ -14,9 +14,8 @@ use futures::{StreamExt, TryStreamExt, stream};
 use std::collections::HashSet;
 use std::path::PathBuf;
 use undb_link::SeenVersions;
-use undb_redis::{ImportError, Importer, StoredValue, Swap};
+use undb_redis::{Importer, StoredValue, Swap};
 use undb_sdk::{ErrorCode, Key, Table};
-use undb_types::Feature;
 
 const VALUES_AT_ONCE: usize = 64;
 const BYTES_AT_ONCE: usize = 16 << 20;
@@ -85,8 +84,6 @@ struct Replay<'a> {
     table: Table,
     importer: Importer,
     known: KnownDeletions,
-    /// The cluster's level allows transactions across shards.
-    has_transactions: bool,
 }
 
 /// A repair copies no tombstones, so a repaired site knows only the deletions since then.
@@ -139,13 +136,11 @@ pub async fn run(args: Args) -> Outcome {
             ),
         ));
     }
-    let linked = super::linked_table(&args.connect.admin()?, name).await?;
+    let linked = args.connect.admin()?.linked_table(name).await?;
     let link = linked.and_then(|linked| linked.link).unwrap_or_default();
     let known =
         KnownDeletions { site: link.site as u8, since: undb_types::first_stamp_at(link.read_from_ms) };
-    let has_transactions = table.require_level(Feature::Transactions, "a transaction").await.is_ok();
-    let replay =
-        Replay { known, has_transactions, args: &args, importer: Importer::new(table.clone()), table };
+    let replay = Replay { known, args: &args, importer: Importer::new(table.clone()), table };
     // Another table serves only for reading the values.
     let mut groups = (!args.accept_damage && args.into.is_none()).then_some(groups);
     let [replayed, present, mut skipped] = replay.all(&source, groups.as_mut()).await?;
@@ -269,7 +264,7 @@ impl Replay<'_> {
             if self.args.dry_run || swaps.is_empty() {
                 return Ok(verdicts);
             }
-            match self.write(&swaps).await {
+            match self.importer.swap(&swaps).await {
                 Ok(true) => return Ok(verdicts),
                 Ok(false) => {}
                 Err(error)
@@ -290,16 +285,6 @@ impl Replay<'_> {
             }
         }
         Ok(skip(verdicts, "it keeps changing at the primary, or a key of its transaction does"))
-    }
-
-    /// Returns false if a key has changed since it was read. Below level 4, values in different shards cannot be written together.
-    async fn write(&self, swaps: &[Swap<'_>]) -> Result<bool, ImportError> {
-        for part in swaps.chunks(if self.has_transactions { swaps.len() } else { 1 }) {
-            if !self.importer.swap(part).await? {
-                return Ok(false);
-            }
-        }
-        Ok(true)
     }
 
     /// Returns what would become of a value on its own, and the write that it needs. `absent` is its key without a value.

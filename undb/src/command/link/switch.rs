@@ -115,14 +115,7 @@ pub async fn failover(args: FailoverArgs) -> Outcome {
         ))?;
     }
     found.retain(|link| link.status.role != "Primary");
-    let v1::ExchangeLinksResponse { tables: records, has_marks, .. } =
-        admin.exchange_links(Default::default()).await?;
-    if !has_marks && !found.is_empty() {
-        output::note(
-            "warning: below cluster level 4, a failover cannot rule out incomplete Redis values and graphs; if a link is active, \
-             keep it paused here until the old primary has been repaired",
-        );
-    }
+    let records = admin.exchange_links(Default::default()).await?.tables;
     let mut failures = Vec::new();
     let record_of = |link: &Link| records.iter().find(|linked| linked.name == link.object.spec.table);
     found.retain(|link| args.check(link, record_of(link)).map_err(|failure| failures.push(failure)).is_ok());
