@@ -107,12 +107,12 @@ def test_an_older_image_works_with_a_warning(tmp_path: Path, monkeypatch: pytest
     assert plugin("link", "repair", "t", "--from", "west", "--save", str(tmp_path / "lost")).returncode == 9
 
 
-def test_a_file_in_the_temporary_volume_of_a_pod_gets_a_warning() -> None:
-    def is_warned(line: str) -> bool:
-        return b"is deleted with Pod" in plugin("--pod", "undb-0", *line.split(), "--no-such-flag").stderr
+def test_a_file_in_the_temporary_volume_of_a_pod_is_refused() -> None:
+    def is_refused(line: str) -> bool:
+        return b"be deleted with Pod" in plugin("--pod", "undb-0", *line.split(), "--no-such-flag").stderr
 
-    assert all(map(is_warned, ["link repair t --save=/tmp/lost", "export tmp/t.csv", "backup create /tmp"]))
-    assert not any(map(is_warned, ["link repair t --save /data/lost", "kv get /tmp/key"]))
+    assert all(map(is_refused, ["link repair t --save=/tmp/lost", "export tmp/t.csv", "backup create /tmp"]))
+    assert not any(map(is_refused, ["link repair t --save /data/lost", "kv get /tmp/key"]))
 
 
 def test_backups_are_listed_from_a_temporary_pod() -> None:

@@ -102,18 +102,9 @@ def test_a_repair_into_a_pipe_keeps_a_durable_copy(sites: tuple[Site, Site]) -> 
     assert value_at(west, table) == VALUE
 
 
-def test_a_repair_warns_of_a_temporary_volume_and_does_not_overfill_it(
-    sites: tuple[Site, Site], tmp_path: Path
-) -> None:
-    in_pod = {**sites[0], "KUBERNETES_SERVICE_HOST": "", "UNDB_UNKNOWN_SETTINGS": "ignore", "TMPDIR": str(tmp_path)}
-    file, other = tmp_path / "lost.jsonl", tmp_path / "other"
-    other.touch()
-    os.truncate(other, 63 << 20)
-    stopped = undb(*repair("temporary", file), env=in_pod)
-    assert stopped.returncode == 11
-    assert b"temporary volume is full" in stopped.stderr
-    other.unlink()
-    warned = undb(*repair("temporary", file), env=in_pod)
-    assert warned.returncode == 0
-    assert b"deleted with this Pod" in warned.stderr
-    assert json.loads(file.read_bytes())["value"].encode() == VALUE
+def test_a_repair_refuses_the_temporary_volume_of_a_pod(sites: tuple[Site, Site], tmp_path: Path) -> None:
+    in_pod = {**sites[0], "KUBERNETES_SERVICE_HOST": "", "TMPDIR": str(tmp_path)}
+    file = tmp_path / "lost.jsonl"
+    refused = undb(*repair("temporary", file), env=in_pod)
+    assert (refused.returncode, file.exists()) == (2, False)
+    assert b"deleted with this Pod" in refused.stderr

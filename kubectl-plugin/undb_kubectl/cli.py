@@ -93,8 +93,9 @@ def run_undb(options: dict[str, str], words: list[str]) -> int:
         raise Failure(Exit.USAGE, f"Pod {name} is not one of the database's Pods; {advice}")
     for path in command.possible_outputs:
         if is_temporary(pod, path):
-            advice = "this is deprecated: leave out --pod, or name a file in a persistent volume"
-            execute.warn(f"{path} is deleted with Pod {name}, and `kubectl cp` cannot fetch it; {advice}")
+            advice = "leave out --pod, or name a file in a persistent volume"
+            why = f"{path} would be deleted with Pod {name}, and `kubectl cp` cannot fetch it"
+            raise Failure(Exit.USAGE, f"{why}; {advice}")
     return execute.run(Database(selection.kubectl, namespace, owner), pod, command)
 
 

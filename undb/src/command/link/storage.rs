@@ -10,8 +10,6 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// The kubelet evicts one of the operator's Pods, and deletes its files, when it has more than 64 MiB in /tmp.
-const POD_TEMPORARY_BYTES_MAX: u64 = 63 << 20;
 const USE_PLUGIN: &str =
     "run `kubectl undb link repair` without --pod, which saves the file on your workstation";
 
@@ -25,14 +23,13 @@ pub(super) struct Destination {
     file: Option<File>,
     /// A pipe cannot confirm that anything is durable, so it receives a copy of the finished file.
     pipe: Option<File>,
-    is_in_limited_volume: bool,
 }
 
 impl Destination {
     /// Checks that the workstation answers.
     pub fn on_workstation(path: &Path) -> Outcome<Self> {
         plugin::append(&[]).map_err(|error| Failure::file(path, &error))?;
-        Ok(Self { path: path.into(), is_stdout: false, file: None, pipe: None, is_in_limited_volume: false })
+        Ok(Self { path: path.into(), is_stdout: false, file: None, pipe: None })
     }
 
     pub fn open(named: &Path) -> Outcome<Self> {
@@ -45,22 +42,18 @@ impl Destination {
         if pipe.as_ref().is_some_and(File::is_terminal) {
             return Err(Failure::usage("a terminal cannot keep the replaced records; give --save a file"));
         }
+        if is_temporary_in_pod(if is_pipe { Path::new(".") } else { named }) {
+            return Err(Failure::usage(format!(
+                "the only copy of the lost writes would be deleted with this Pod; {USE_PLUGIN}, or give --save a file in a \
+                 persistent volume"
+            )));
+        }
         let (path, file) = if is_pipe {
             create_copy()?
         } else {
             (named.into(), open_for_append(named).map_err(unwritable)?)
         };
-        let is_temporary = is_temporary_in_pod(&path);
-        if is_temporary {
-            output::note(format_args!(
-                "warning: {} will be the only copy of the lost writes, and is deleted with this Pod. Saving there is \
-                 deprecated; {USE_PLUGIN}",
-                path.display()
-            ));
-        }
-        // Every release of the operator sets this variable.
-        let is_in_limited_volume = is_temporary && std::env::var_os("UNDB_UNKNOWN_SETTINGS").is_some();
-        Ok(Self { path, is_stdout, file: Some(file), pipe, is_in_limited_volume })
+        Ok(Self { path, is_stdout, file: Some(file), pipe })
     }
 
     pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -68,12 +61,6 @@ impl Destination {
             return Ok(());
         }
         let Some(file) = &mut self.file else { return plugin::append(bytes) };
-        if self.is_in_limited_volume && temporary_bytes()? + bytes.len() as u64 > POD_TEMPORARY_BYTES_MAX {
-            return Err(io::Error::other(format!(
-                "the Pod's temporary volume is full. Copy {} out of the Pod with `kubectl debug`; then, with that copy, {USE_PLUGIN}",
-                self.path.display()
-            )));
-        }
         file.write_all(bytes)?;
         file.sync_data()
     }
@@ -127,17 +114,14 @@ fn open_for_append(path: &Path) -> io::Result<File> {
     file.sync_all().map(|()| file)
 }
 
+/// Returns true if a path, which need not exist yet, is in the temporary volume of a Pod.
 fn is_temporary_in_pod(path: &Path) -> bool {
     let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
     let directory = std::env::temp_dir();
+    let absolute = std::path::absolute(path).unwrap_or_default();
+    let existing = absolute.ancestors().find_map(|ancestor| ancestor.canonicalize().ok());
     std::env::var_os("KUBERNETES_SERVICE_HOST").is_some()
-        && path.canonicalize().is_ok_and(|path| path.starts_with(&directory))
-        && device(path) == device(&directory)
-}
-
-fn temporary_bytes() -> io::Result<u64> {
-    let entries = std::fs::read_dir(std::env::temp_dir())?.flatten();
-    Ok(entries.filter_map(|entry| entry.metadata().ok()).map(|found| found.len()).sum())
+        && existing.is_some_and(|path| path.starts_with(&directory) && device(&path) == device(&directory))
 }
 
 /// The file of a replay, which is read twice.
