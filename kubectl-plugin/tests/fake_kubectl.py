@@ -28,8 +28,6 @@ LISTS = {
 
 def execute(words: list[str]) -> int:
     replaced = {"/etc/undb": str(DIRECTORY), "undb-access.shop.svc:7380": os.environ["FAKE_API"]}
-    if "FAKE_IS_OLDER" in os.environ:
-        replaced["--plugin-mark"] = "--unknown-flag"
     if CREATED.exists():
         spec = json.loads(CREATED.read_text())["spec"]
         claim = spec["volumes"][0]["persistentVolumeClaim"]["claimName"]
@@ -37,7 +35,7 @@ def execute(words: list[str]) -> int:
     for old, new in replaced.items():
         words = [word.replace(old, new) for word in words]
     command = [os.environ["UNDB_BIN"], *words]
-    if (limit := os.environ.get("FAKE_OUTPUT_BYTES")) and "--version" not in words:
+    if limit := os.environ.get("FAKE_OUTPUT_BYTES"):
         lose_connection(command, int(limit))
         return 0
     limit = os.environ.get("FAKE_INPUT_BYTES")

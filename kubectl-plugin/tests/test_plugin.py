@@ -98,15 +98,6 @@ def test_the_end_is_checked_and_hidden_on_a_terminal(cut: str, code: int, shown:
     assert b"exit" not in printed
 
 
-def test_an_older_image_works_with_a_warning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("FAKE_IS_OLDER", "1")
-    assert b"older release" in plugin("kv", "put", "older", stdin=b"value\x1e").stderr
-    assert output(plugin("kv", "get", "older")) == b"value\x1e"
-    assert b"value" in output(plugin("export", "--prefix", "older"))
-    assert plugin("export", "--prefix", "older", env={"FAKE_OUTPUT_BYTES": "5"}).returncode == 8
-    assert plugin("link", "repair", "t", "--from", "west", "--save", str(tmp_path / "lost")).returncode == 9
-
-
 def test_a_file_in_the_temporary_volume_of_a_pod_is_refused() -> None:
     def is_refused(line: str) -> bool:
         return b"be deleted with Pod" in plugin("--pod", "undb-0", *line.split(), "--no-such-flag").stderr

@@ -28,8 +28,6 @@ from .repair_file import RepairFile
 # kubectl reports the command's exit code with this line. Without it, a non-zero code is kubectl's own.
 TERMINATED = re.compile(rb"command terminated with exit code \d+\r?\n$")
 NOT_STARTED = re.compile(r"Error from server|unable to upgrade connection|Unable to connect|connection to the server")
-# The last words of a finished export in the releases that send no messages.
-EXPORTED = re.compile(rb" exported in .* snapshot")
 # A command that has panicked or was killed has this code or a higher one, and cannot end its output.
 CRASHED = 101
 CHUNK_BYTES = 1 << 16
@@ -61,23 +59,9 @@ def warn(text: str) -> None:
     print(f"kubectl undb: warning: {text}", file=sys.stderr)
 
 
-def check_image(database: Database, pod: Object, command: Command, mark: str) -> bool:
-    """Returns whether the Pod's `undb` sends messages. An older one rejects the mark as a usage error."""
-    probe = database.kubectl.run(*exec_arguments(database, pod, commands.parse(["--version"]), mark=mark))
-    if probe.returncode != Exit.USAGE or not TERMINATED.search(probe.stderr.encode()):
-        return True
-    older = f"Pod {name_of(pod)} runs an older release"
-    if command.repair_file is not None:
-        advice = "upgrade the database, or run the command in a Job with a persistent volume"
-        raise Failure(Exit.UNSUPPORTED, f"{older}, which cannot use a file on this machine; {advice}")
-    warn(f"{older}, with which a lost connection can look like success; upgrade the database")
-    return False
-
-
 def run(database: Database, pod: Object, command: Command) -> int:
     """Returns the command's exit code."""
     mark = messages.new_mark()
-    sends_messages = check_image(database, pod, command, mark)
     with contextlib.ExitStack() as stack:
         file = None if command.local_file is None else stack.enter_context(open_input(command.local_file))
         served = None
@@ -89,7 +73,7 @@ def run(database: Database, pod: Object, command: Command) -> int:
         options = ["-it"] if has_terminal else ["-i"] if file or served or not os.isatty(0) else []
         if "-i" in options and command.may_store_input:
             file = stack.enter_context(in_chunks(file.fileno() if file else 0))
-        arguments = exec_arguments(database, pod, command, *options, mark=mark if sends_messages else None)
+        arguments = exec_arguments(database, pod, command, *options, mark=mark)
         output, write_end = open_terminal() if has_terminal else os.pipe()
         stack.callback(os.close, output)
         process = subprocess.Popen(
@@ -116,17 +100,15 @@ def run(database: Database, pod: Object, command: Command) -> int:
         if reported != code:
             warn("the connection was lost after the command had ended; its messages may be incomplete")
         return reported
-    is_export = command.connects and command.name.startswith("export") and not has_terminal
-    lacks_end = sends_messages or (is_export and code == 0 and not errors.has_export_summary)
-    return unconfirmed_exit_code(command, code, errors, lacks_end)
+    return unconfirmed_exit_code(command, code, errors)
 
 
-def unconfirmed_exit_code(command: Command, code: int, errors: Errors, lacks_end: bool) -> int:
+def unconfirmed_exit_code(command: Command, code: int, errors: Errors) -> int:
     """Judges kubectl's exit code when the command has not sent its own."""
     if code < 0:
         return 128 - code
     if code == 0 or errors.has_exit_code:
-        if code >= CRASHED or not lacks_end:
+        if code >= CRASHED:
             return code
     # For `undb`, the code 1 means that a key does not exist, so a failure of kubectl must have another.
     elif NOT_STARTED.search(errors.last_line) or exit_code_of(errors.last_line) == Exit.DENIED:
@@ -175,14 +157,12 @@ class Errors:
     """What kubectl's standard error has shown."""
 
     has_exit_code: bool = False
-    has_export_summary: bool = False
     last_line: str = ""
 
     def copy(self, source: IO[bytes]) -> None:
         for line in source:
             shown, count = TERMINATED.subn(b"", line)
             self.has_exit_code |= count > 0
-            self.has_export_summary |= EXPORTED.search(line) is not None
             self.last_line = shown.decode(errors="replace")
             # kubectl would block if this thread stopped reading.
             with contextlib.suppress(OSError):
