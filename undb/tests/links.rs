@@ -309,7 +309,7 @@ async fn a_standby_is_filled_switched_to_failed_over_to_and_repaired() {
 
     assert!(east.dev.good(&["link", "remove", "t"]).contains("stays read-only"));
     assert_eq!(table.put("k", "v").await.expect_err("read-only").code(), ErrorCode::NotPrimary);
-    east.dev.good(&["link", "remove", "t", "--writable"]);
+    until("a complete copy", || east.dev.run(&["link", "remove", "t", "--writable"]).code == 0);
     until("the table is writable", || east.dev.run(&["kv", "put", "k", "v", "--table", "t"]).code == 0);
 }
 

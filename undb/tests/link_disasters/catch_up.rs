@@ -190,7 +190,7 @@ async fn a_removal_does_not_complete_the_copy(stage: &Stage<'_>) -> Result<()> {
         poll.pause("it is still listed").await?;
     }
     west.refuses(&format!("backup create ./backups --table {table}"), "when its link was removed").await?;
-    let released = west.run(&format!("link remove {table} --writable")).await?;
-    assert!(released.code == 0 && released.says("may hold parts of values"), "{released}");
+    west.refuses(&format!("link remove {table} --writable"), "may hold parts of values").await?;
+    west.good(&format!("link remove {table} --writable --accept-damage")).await?;
     Ok(())
 }

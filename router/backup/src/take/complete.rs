@@ -47,7 +47,7 @@ pub(super) async fn link_copy(client: &Client, table: &str) -> Result<Option<Lin
     Err(match link["status"]["phase"].as_str().filter(|phase| INCOMPLETE_PHASES.contains(phase)) {
         Some("Removed") => Error::conflict(format!(
             "this site's copy of table {table} was incomplete when its link was removed; back up the primary site, or run \
-             `undb link remove {table} --writable` to accept the table as it is"
+             `undb link remove {table} --writable --accept-damage` to accept the table as it is"
         )),
         Some(phase) => Error::conflict(message(&format!("its link is in the phase {phase}"))),
         None => Error::unavailable(message("its link has not finished a copy or a catch-up")),
@@ -57,7 +57,9 @@ pub(super) async fn link_copy(client: &Client, table: &str) -> Result<Option<Lin
 /// Like [`link_copy`], but trusts the route of a table that only this site writes if the client may not ask.
 pub(super) async fn link_copy_of(client: &Client, table: &Table) -> Result<Option<LinkCopy>> {
     match link_copy(client, table.name()).await {
-        Err(Error::Cluster(error)) if error.code() == ErrorCode::PermissionDenied && table.link_site().1 => Ok(None),
+        Err(Error::Cluster(error)) if error.code() == ErrorCode::PermissionDenied && table.link_site().1 => {
+            Ok(None)
+        }
         other => other,
     }
 }

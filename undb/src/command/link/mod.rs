@@ -87,6 +87,9 @@ struct RemoveArgs {
     /// Make a standby writable, as an independent table that may lack the latest writes; otherwise it stays read-only
     #[arg(long)]
     writable: bool,
+    /// With --writable, accept an incomplete copy, which can lack records and hold parts of values and transactions
+    #[arg(long, requires = "writable")]
+    accept_damage: bool,
 }
 
 /// Runs what was typed.
@@ -271,6 +274,28 @@ async fn release_lost(admin: &Admin, table: &str) -> Outcome<bool> {
     Ok(true)
 }
 
+impl RemoveArgs {
+    async fn refuse_incomplete_copy(&self, table: &str) -> Outcome<()> {
+        if self.accept_damage {
+            return Ok(());
+        }
+        let remedy = "to make it writable as it is, add --accept-damage";
+        match self.selection.connect.client().await?.link_copy(table).await.map_err(Failure::from) {
+            Ok(copy) if copy.is_none_or(|copy| copy.is_complete) => Ok(()),
+            Ok(_) => Err(Failure::invalid(format!(
+                "table {table} is in the middle of a copy, a catch-up or a repair, so it may hold parts of values; {remedy}"
+            ))),
+            Err(failure) => Err(Failure {
+                message: format!(
+                    "cannot check that table {table} is complete ({}); {remedy}",
+                    failure.message
+                ),
+                ..failure
+            }),
+        }
+    }
+}
+
 async fn remove(args: RemoveArgs) -> Outcome {
     if let Some(table) = args.selection.table.as_ref().filter(|_| args.writable)
         && release_lost(&args.selection.connect.admin()?, table).await?
@@ -283,27 +308,24 @@ async fn remove(args: RemoveArgs) -> Outcome {
     let (admin, found) = args.selection.links(args.writable).await?;
     for link in found {
         let table = &link.object.spec.table;
+        let releases = args.writable && link.status.role != "Primary";
+        // Once the link is removed, the copy can never become complete.
+        if releases {
+            args.refuse_incomplete_copy(table).await?;
+        }
         let message = if link.is_removed() {
             String::new()
         } else {
             admin.delete("links", link.object.name(), false).await?
         };
-        if !args.writable || link.status.role == "Primary" {
+        if !releases {
             output::line(message)?;
             continue;
         }
-        // A table whose shards are unavailable must be released too.
-        let copy = async { Ok::<_, Failure>(args.selection.connect.client().await?.link_copy(table).await?) };
-        let warning = match copy.await {
-            Ok(copy) if copy.is_none_or(|copy| copy.is_complete) => None,
-            Ok(_) => Some("was in the middle of a copy, a catch-up or a repair".to_owned()),
-            Err(failure) => Some(format!("could not be checked ({})", failure.message)),
-        };
+        // The link may have stopped in the middle of a write.
+        args.refuse_incomplete_copy(table).await?;
         if let Some(linked) = admin.linked_table(table).await? {
             release(&admin, linked.table_id).await?;
-        }
-        if let Some(warning) = warning {
-            output::note(format_args!("warning: table {table} {warning}, so it may hold parts of values"));
         }
         let arrived = switch::arrived(link.watermark_ms());
         output::line(format!("table {table} is no longer linked, and becomes writable; {arrived}"))?;

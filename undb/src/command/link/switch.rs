@@ -169,7 +169,7 @@ impl FailoverArgs {
             .filter(|linked| linked.link.as_ref().is_some_and(|record| record.stage() == LinkStage::Ready))
         {
             None => Err(Failure::invalid(format!(
-                "this site has no complete copy of table {table} (phase {}); to use it as it is, run `undb link remove {table} --writable`",
+                "this site has no complete copy of table {table} (phase {}); to use it as it is, run `undb link remove {table} --writable --accept-damage`",
                 link.status.phase
             ))),
             Some(linked) if is_unsettled(linked) && !self.accept_damage => {
