@@ -466,3 +466,44 @@ async fn a_repair_saves_what_a_site_had_before_it_joined_as_its_own_writes() {
     assert_eq!(east.dev.run(&["kv", "get", "k"]).code, 1, "the write has reached the primary");
     await_equal(&[&east, &west], "default").await;
 }
+
+#[test]
+fn the_token_of_one_site_is_not_sent_to_another() {
+    // The cluster also plays the other site, so it would accept its own token if that were sent.
+    let dir = tempfile::tempdir().expect("temp dir");
+    let [token, admin] = ["token", "admin"].map(|name| dir.path().join(name).display().to_string());
+    std::fs::write(&token, "token-of-the-clients").expect("written");
+    std::fs::write(&admin, "token-of-the-administrator").expect("written");
+    let flags = ["--stores", "1", "--token-file", &token, "--admin-token-file", &admin];
+    let dev = Dev::start_at(&dir.path().join("data"), ["127.0.0.1:0"; 3], &flags);
+    let add = |variable: &str, value: &str, more: &[&str]| {
+        let mut add = crate::harness::command();
+        add.args(["link", "add", "default", "--with-secrets", "--endpoint", &dev.api, "--to", &dev.api])
+            .args(more);
+        String::from_utf8_lossy(&add.env(variable, value).output().expect("it ran").stderr).into_owned()
+    };
+    for said in [add("UNDB_TOKEN_FILE", &admin, &[]), add("UNDB_TOKEN", "token-of-the-administrator", &[])] {
+        assert!(said.contains("at the other site") && said.contains("--to-token-file"), "{said}");
+    }
+    let said = add("UNDB_TOKEN_FILE", &admin, &["--to-token-file", &admin]);
+    assert!(said.contains("names this cluster"), "{said}");
+
+    let refused = crate::harness::undb(
+        &[
+            &[
+                "dev",
+                "--other-site",
+                &dev.api,
+                "--api",
+                "127.0.0.1:0",
+                "--resp",
+                "127.0.0.1:0",
+                "--http",
+                "127.0.0.1:0",
+            ],
+            &flags[..],
+        ]
+        .concat(),
+    );
+    assert!(refused.code == 2 && refused.stderr.contains("--other-site-token-file"), "{}", refused.stderr);
+}

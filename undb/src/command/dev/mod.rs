@@ -95,6 +95,9 @@ pub struct Args {
     /// API address of another site of linked tables, to which the proxies follow a switchover; may be repeated
     #[arg(long, value_name = "HOST:PORT")]
     pub other_site: Vec<String>,
+    /// File with the client token of each --other-site, in the same order; required with --token-file
+    #[arg(long, value_name = "FILE", requires = "other_site")]
+    pub other_site_token_file: Vec<PathBuf>,
     /// Number of stores; can be increased later but not reduced [default: 3, or the previous number]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=16))]
     pub stores: Option<u32>,
@@ -134,6 +137,12 @@ pub async fn run(mut args: Args) -> Outcome {
     // Before anything starts: a bad file is an error of the command line.
     for file in args.token_file.iter().chain(&args.admin_token_file) {
         undb_runtime::read_token_file(file)?;
+    }
+    let needs_site_tokens = args.token_file.is_some() || !args.other_site_token_file.is_empty();
+    if needs_site_tokens && args.other_site_token_file.len() != args.other_site.len() {
+        return Err(crate::exit::Failure::usage(
+            "give one --other-site-token-file for each --other-site, because this cluster's token is not sent to other sites",
+        ));
     }
     if let Some(file) = &args.encryption_key_file {
         KeyFile::read(file)?;

@@ -170,12 +170,12 @@ fn report_part(args: &Args, api: &str, process: Process, shutdown: &Shutdown) ->
 }
 
 fn other_sites(args: &Args) -> Vec<undb_proxy::OtherSite> {
-    let site = |api: &String| undb_proxy::OtherSite {
+    let site = |(nth, api): (usize, &String)| undb_proxy::OtherSite {
         endpoints: vec![api.clone()],
-        token_file: args.token_file.clone(),
+        token_file: args.other_site_token_file.get(nth).cloned(),
         ca_file: None,
     };
-    args.other_site.iter().map(site).collect()
+    args.other_site.iter().enumerate().map(site).collect()
 }
 
 async fn start_planner(

@@ -8,7 +8,7 @@ use crate::output;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
-use undb_sdk::Admin;
+use undb_sdk::{Admin, Client, Options};
 use undb_spec::{
     ByteSize, LinkMode, LinkPrimary, LinkProgress, LinkSite, Object, PeerProgress, TableLink, TableLinkSpec,
 };
@@ -25,12 +25,18 @@ pub struct Args {
     /// Comma-separated HOST:PORT addresses of the other cluster's access servers
     #[arg(long, value_name = "ENDPOINT", value_delimiter = ',', required = true, help_heading = "Link")]
     to: Vec<String>,
-    /// File with the other cluster's administrator token [default: the same token as for this cluster]
+    /// File with the other cluster's administrator token; the token of this cluster is never sent there
     #[arg(long, value_name = "FILE", help_heading = "Link")]
     to_token_file: Option<PathBuf>,
     /// CA certificate of the other cluster [default: the same as for this cluster]
     #[arg(long, value_name = "FILE", help_heading = "Link")]
     to_ca_file: Option<PathBuf>,
+    /// Client certificate for the other cluster (PEM)
+    #[arg(long, value_name = "FILE", help_heading = "Link")]
+    to_cert_file: Option<PathBuf>,
+    /// Private key of that certificate (PEM)
+    #[arg(long, value_name = "FILE", help_heading = "Link")]
+    to_cert_key_file: Option<PathBuf>,
     /// Name of this site, unless the table is already linked
     #[arg(long, value_name = "NAME", default_value = "east", help_heading = "Link")]
     site: String,
@@ -58,7 +64,7 @@ pub struct Args {
 
 /// One of the two clusters.
 struct Side {
-    connect: Connect,
+    client: Client,
     admin: Admin,
     /// The address of its link processes.
     endpoint: String,
@@ -72,16 +78,8 @@ struct Plan {
 
 /// Checks all tables at both sites before it changes any.
 pub async fn run(args: Args) -> Outcome {
-    let own = args.selection.connect.clone();
-    let credentials = Credentials {
-        token_file: args.to_token_file.clone().or(own.credentials.token_file.clone()),
-        ca_file: args.to_ca_file.clone().or(own.credentials.ca_file.clone()),
-        ..own.credentials.clone()
-    };
-    let other = Connect { endpoint: args.to.clone(), credentials, ..own.clone() };
-    let is_secured = own.credentials.token()?.is_some()
-        || other.credentials.token()?.is_some()
-        || other.credentials.ca_file.is_some();
+    let (own, other) = (args.selection.connect.options()?, args.other_options().map_err(at_other_site)?);
+    let is_secured = own.token.is_some() || other.token.is_some() || other.tls.is_some();
     if is_secured && !args.with_secrets {
         return Err(Failure::usage(
             "a cluster with tokens or TLS needs a Secret for each site; create them, and add --with-secrets \
@@ -89,7 +87,7 @@ pub async fn run(args: Args) -> Outcome {
         ));
     }
     let sides = [Side::open(own).await?, Side::open(other).await.map_err(at_other_site)?];
-    if sides[0].connect.client().await?.cluster_id() == sides[1].connect.client().await?.cluster_id() {
+    if sides[0].client.cluster_id() == sides[1].client.cluster_id() {
         return Err(Failure::invalid("--to names this cluster; give the access address of another one"));
     }
     let mut known = links(&sides[0].admin, "").await?;
@@ -149,17 +147,18 @@ fn is_unlisted(peer: &PeerProgress) -> bool {
 fn at_other_site(mut failure: Failure) -> Failure {
     let message = failure.message.replace("--endpoint", "--to").replace(" or set UNDB_TOKEN", "");
     let message = message.replace("--token-file", "--to-token-file").replace("--ca-file", "--to-ca-file");
+    let message = message.replace("--cert-", "--to-cert-");
     failure.message = format!("at the other site: {message}");
     failure
 }
 
 impl Side {
-    async fn open(connect: Connect) -> Outcome<Self> {
-        let (admin, began) = (connect.admin()?, Instant::now());
+    async fn open(options: Options) -> Outcome<Self> {
+        let (admin, began) = (Admin::new(&options)?, Instant::now());
         loop {
             let endpoint = admin.exchange_links(Default::default()).await?.endpoint;
             if !endpoint.is_empty() {
-                return Ok(Self { connect, admin, endpoint });
+                return Ok(Self { client: Client::connect(options).await?, admin, endpoint });
             }
             if began.elapsed() >= REPORTS_WITHIN {
                 let why =
@@ -172,6 +171,21 @@ impl Side {
 }
 
 impl Args {
+    /// Returns the options for the other cluster, which gets only the credentials that were given for it.
+    fn other_options(&self) -> Outcome<Options> {
+        let own = &self.selection.connect;
+        let credentials = Credentials {
+            token_file: self.to_token_file.clone(),
+            ca_file: self.to_ca_file.clone().or(own.credentials.ca_file.clone()),
+            cert_file: self.to_cert_file.clone(),
+            cert_key_file: self.to_cert_key_file.clone(),
+        };
+        let mut options = Connect { endpoint: self.to.clone(), credentials, ..own.clone() }.options()?;
+        // Without a file, the token is that of UNDB_TOKEN, which belongs to this cluster.
+        options.token.take_if(|_| self.to_token_file.is_none());
+        Ok(options)
+    }
+
     async fn plan(&self, sides: &[Side; 2], mut table: Value, known: &[Link]) -> Outcome<Plan> {
         let name = output::field(&table, "/metadata/name");
         let known = known.iter().find(|link| link.object.spec.table == name);
@@ -186,7 +200,7 @@ impl Args {
         };
         let is_resumed = known.is_some_and(|link| link.object.spec.site_named(&self.to_site).is_some())
             && links(&sides[1].admin, link.object.name()).await.is_ok();
-        let has_tags = sides[0].connect.client().await?.table(&name).await?.hash_tags();
+        let has_tags = sides[0].client.table(&name).await?.hash_tags();
         if other_table.is_null() {
             other_table = json!({"apiVersion": table["apiVersion"], "kind": "Table", "metadata": {"name": name}, "spec": table["spec"]});
             if let Some(store_cluster) = &self.store_cluster {
@@ -201,7 +215,7 @@ impl Args {
                 "table {name} has another type of partitioning at the other site; delete it there"
             )));
         } else {
-            let other = sides[1].connect.client().await?.table(&name).await?.at_this_site();
+            let other = sides[1].client.table(&name).await?.at_this_site();
             if other.hash_tags() != has_tags && !self.ignore_hash_tags {
                 return Err(Failure::invalid(format!(
                     "table {name} has literal keys at only one of the two sites, so Redis and HTTP clients would not find \
