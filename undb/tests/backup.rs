@@ -221,7 +221,7 @@ async fn a_backup_of_format_version_1_is_restored_for_ever() {
     assert_eq!(verify(&place, &backups[1].id).await.expect("good").size().records, 4);
     let done = verify(&place, &backups[1].id).await.expect("good");
     assert!(done.cut().why_not().is_some_and(|why| why.contains("an older undb")), "{}", done.cut());
-    let content = world.restored(&place, &backups[1].id, "backup-golden").await;
+    let content = world.restored_without_cut(&place, &backups[1].id, "backup-golden").await;
     let found: Vec<_> =
         content.iter().map(|(key, (value, kind, _))| (&key.hash[..], value.len(), *kind)).collect();
     assert_eq!(found, [(&b"changed"[..], 3, 0), (b"hash", 17, 1), (b"hash", 5, 2), (b"kept", 1000, 0)]);

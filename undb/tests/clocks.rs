@@ -139,7 +139,10 @@ async fn a_jump_of_all_clocks_and_a_store_that_starts_ahead_expire_nothing_and_l
         .await;
     let last = must(table.put("last", "v").await).version;
     assert!(!is_ahead(last));
-    let restore = format!("restore BACKUPS --at {} --table t --as restored", stamp_time_ms(last) + 1);
+    let restore = format!(
+        "restore BACKUPS --at {} --table t --as restored --allow-inconsistent",
+        stamp_time_ms(last) + 1
+    );
     until("the restore", || world.run(&restore).code == 0);
     let found = must(world.open("restored").await.get_many(["kept", "lock", "last"]).await);
     assert!(found.iter().all(Option::is_some), "{found:?}");
@@ -193,7 +196,7 @@ async fn shards_that_a_corrected_clock_leaves_ahead_are_reported_and_versions_ne
     world.good("backup create BACKUPS --table t --allow-inconsistent");
     world.good("delete table t");
     world.good("clock reset-versions t");
-    world.good("restore BACKUPS latest --table t");
+    world.good("restore BACKUPS latest --table t --allow-inconsistent");
     let restored = world.open("t").await;
     assert!(must(restored.get("lock").await).is_some_and(|record| !is_ahead(record.version)));
     world.await_health().await;

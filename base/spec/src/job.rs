@@ -70,6 +70,8 @@ pub struct Target {
     /// The time refers to what the backed-up site of a linked table had received.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub as_received: bool,
+    /// The tables need not be one consistent cut.
+    pub allow_inconsistent: bool,
 }
 
 /// Which backups stay: those that any rule keeps, and always the newest.

@@ -295,6 +295,7 @@ fn create(seen: &Seen<'_, Restores>, place: &PlaceSpec, id: String) -> Result<St
         mark: restore.uid().unwrap_or_default(),
         time_ms: spec.from.time.as_ref().map(time_ms),
         as_received: spec.from.as_received,
+        allow_inconsistent: spec.allow_inconsistent,
     };
     let work = if is_checked(restore) { Work::Fill(target) } else { Work::Check(target) };
     let wanted = job::Wanted {

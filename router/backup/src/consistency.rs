@@ -2,6 +2,7 @@
 
 use crate::changes::time_text;
 use crate::format::{Done, TableDone};
+use crate::{Error, Result};
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -32,6 +33,14 @@ impl Consistency {
             (all, next) if all == next => all,
             _ => Self::NoCut { why: "the tables are of different times".into() },
         })
+    }
+
+    /// Fails unless several tables together are one cut.
+    pub fn require_cut(tables: impl IntoIterator<Item = Consistency>) -> Result<()> {
+        match Self::of_all(tables) {
+            Some(Self::NoCut { why }) => Err(Error::Inconsistent { why }),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the time of the cut, if there is one.

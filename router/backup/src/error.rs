@@ -57,6 +57,15 @@ pub enum Error {
         /// With the next step.
         why: &'static str,
     },
+    /// The restored tables would not be one consistent cut.
+    #[error(
+        "the restored data would not be a consistent cut, and could have a part of a transaction ({why}); choose another backup \
+         or time, or accept that with --allow-inconsistent (spec.allowInconsistent in a Restore)"
+    )]
+    Inconsistent {
+        /// The reason, which names one of the affected tables.
+        why: String,
+    },
     /// What was asked for cannot be, and will be refused again.
     #[error("{0}")]
     Invalid(String),

@@ -76,7 +76,13 @@ async fn restored_total(
 ) -> (i64, Consistency) {
     let restore = async |table: &Table| {
         let name = format!("{}-{suffix}", table.name());
-        let wanted = Restore { tables: vec![table.name().into()], shards: Some(1), time_ms, ..named(&name) };
+        let wanted = Restore {
+            tables: vec![table.name().into()],
+            shards: Some(1),
+            time_ms,
+            allows_inconsistent: time_ms.is_some(),
+            ..named(&name)
+        };
         let restored = world.restore(place, id, &wanted).await.expect("restored").remove(0);
         let total: i64 = world.content(&name).await.values().map(|(value, ..)| number(value)).sum();
         (total, restored.consistency)
@@ -213,8 +219,13 @@ async fn a_backup_that_misses_its_cut_exits_with_10_and_displaces_no_cut() {
     for table in ["a", "b"] {
         dev.good(&["delete", "table", table]);
     }
-    let restored = dev.run(&["restore", &location, "latest"]);
-    assert!(restored.code == 0 && restored.stderr.contains(&id), "{}", restored.stderr);
+    let cut = crate::backup::listed(&location).remove(0)["id"].as_str().expect("an ID").to_owned();
+    for (source, words) in [("latest", cut.as_str()), (id.as_str(), "--allow-inconsistent")] {
+        let refused = dev.run(&["restore", &location, source]);
+        assert!(refused.code == 6 && refused.stderr.contains(words), "{}", refused.stderr);
+    }
+    assert!(world.object("a").await.is_none(), "a refused restore changes nothing");
+    dev.good(&["restore", &location, &cut]);
     let contents = [world.content("a").await, world.content("b").await];
     assert_eq!(
         contents.iter().flat_map(|table| table.values()).map(|(value, ..)| number(value)).sum::<i64>(),

@@ -118,7 +118,7 @@ async fn a_backup_during_splits_and_merges_has_every_row_exactly_once() {
     assert!(backups.len() >= 4, "{}", backups.len());
     // Several at once: the first load of a new table waits for seconds.
     for backups in backups.chunks(6) {
-        let restores = backups.iter().map(|(place, id, name)| world.restored(place, id, name));
+        let restores = backups.iter().map(|(place, id, name)| world.restored_without_cut(place, id, name));
         for (restored, (_, _, name)) in futures::future::join_all(restores).await.iter().zip(backups) {
             assert!(*restored == content, "{name}");
         }
@@ -152,7 +152,11 @@ async fn a_shard_whose_leader_dies_half_way_is_read_again_and_not_pieced_togethe
         stepped.around(undb_backup::finish(&client, &slow, &id, &pace), restart).await.expect("stopped");
     world.dev = dev;
     assert!(taken.expect("taken").tables.len() == 2 && retries.load(Ordering::Relaxed) > 0);
-    let wanted = undb_backup::Restore { tables: vec!["t".into()], ..crate::backup::world::named("again") };
+    let wanted = undb_backup::Restore {
+        tables: vec!["t".into()],
+        allows_inconsistent: true,
+        ..crate::backup::world::named("again")
+    };
     world.restore(&place, &id, &wanted).await.expect("restored");
     assert!(world.content("again").await == world.content("t").await);
 }

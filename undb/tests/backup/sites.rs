@@ -55,7 +55,10 @@ async fn restorable(site: &Site, table: &str) -> Result<u64> {
 }
 
 fn restore(site: &Site, table: &str, time_ms: u64) -> String {
-    format!("restore {}-backups --at {time_ms} --table {table} --as {table}-{time_ms}", site.name)
+    format!(
+        "restore {}-backups --at {time_ms} --table {table} --as {table}-{time_ms} --allow-inconsistent",
+        site.name
+    )
 }
 
 async fn count_at(site: &Site, table: &str, time_ms: u64, flags: &str) -> Result<usize> {
@@ -124,6 +127,7 @@ async fn lagging(east: &Site, west: &Site, table: &str) -> Result<()> {
             name: Some(format!("{table}-job")),
             time_ms: Some(behind),
             as_received,
+            allow_inconsistent: true,
             ..Target::default()
         };
         let order = Order {
@@ -186,8 +190,12 @@ async fn a_restore_of_all_tables_names_new_and_recreated_tables_and_skips_delete
     let after = restorable(&old, "default").await?;
     old.table("later", tracked()).await?;
 
-    let ran =
-        new.refuses(&format!("restore old-backups --at {after}"), "table dropped had been deleted").await?;
+    let ran = new
+        .refuses(
+            &format!("restore old-backups --at {after} --allow-inconsistent"),
+            "table dropped had been deleted",
+        )
+        .await?;
     for table in ["orders", "recreated", "untracked"] {
         assert!(ran.code == 10 && ran.says(&format!("table {table} is NOT restored")), "{ran}");
     }

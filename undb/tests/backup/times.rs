@@ -62,7 +62,8 @@ impl Location {
         self.run(
             world,
             &["restore"],
-            &[&["--at", &time_ms.to_string(), "--table", "t", "--as", name], more].concat(),
+            &[&["--at", &time_ms.to_string(), "--table", "t", "--as", name, "--allow-inconsistent"], more]
+                .concat(),
         )
     }
 

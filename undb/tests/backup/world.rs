@@ -151,6 +151,14 @@ impl<D: Borrow<Dev>> World<D> {
         self.content(name).await
     }
 
+    /// The same for a backup that may have missed its cut.
+    pub async fn restored_without_cut(&self, place: &Place, id: &str, name: &str) -> Content {
+        self.restore(place, id, &Restore { allows_inconsistent: true, ..named(name) })
+            .await
+            .expect("restored");
+        self.content(name).await
+    }
+
     /// `undb split shard` or `undb merge shard`, until it has happened. Gives what it has said.
     pub async fn reshape(&self, args: &[&str]) -> String {
         let (began, dev): (_, &Dev) = (Instant::now(), self.dev.borrow());

@@ -212,6 +212,9 @@ pub struct RestoreSpec {
     /// Replication factor of a newly created table. Default: as in the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_factor: Option<u32>,
+    /// Accepts data that is not one consistent cut. Default: such a Restore fails.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub allow_inconsistent: bool,
     /// Rate limit for keys and values. Default: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes_per_second: Option<ByteSize>,

@@ -50,6 +50,8 @@ pub struct Restore {
     pub skips_verify: bool,
     /// Also into a table in which proxies look for keys with a hash tag elsewhere.
     pub ignores_hash_tags: bool,
+    /// Also if the tables are not one consistent cut.
+    pub allows_inconsistent: bool,
     /// Also applies the saved changes that were made before this time, in milliseconds since 1970.
     pub time_ms: Option<u64>,
     /// What `time_ms` means for a table that other sites write to.
@@ -179,6 +181,9 @@ impl Restoring<'_> {
         let damaged = format!("backup {id} is corrupted");
         let plans = stream::iter(tables).map(|table| self.plan(head, table)).buffered(parallel);
         let plans: Vec<Plan<'_>> = plans.try_collect().await.map_err(|error| error.within(&damaged))?;
+        if !self.wanted.allows_inconsistent {
+            Consistency::require_cut(plans.iter().map(|plan| plan.consistency.clone()))?;
+        }
         if !self.wanted.skips_verify {
             self.pacer.say(format!("verifying backup {id} before anything is changed"));
             verify_tables(self.place, id, tables, &self.pacer).await?;

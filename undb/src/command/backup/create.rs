@@ -102,8 +102,8 @@ pub async fn run(args: Args) -> Outcome {
     let exit = report_lacking(&done)?;
     if misses_cut {
         output::note(format_args!(
-            "undb: backup {id} can be restored, but can have a part of a transaction; remove the cause and take a new \
-             backup, or accept such backups with --allow-inconsistent"
+            "undb: backup {id} can have a part of a transaction; remove the cause and take a new backup, or pass \
+             --allow-inconsistent to this command and to `undb restore`"
         ));
     }
     Ok(if misses_cut { Exit::Partial } else { exit })

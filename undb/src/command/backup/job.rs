@@ -7,7 +7,7 @@ use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use undb_backup::format::{Done, Head, Lacking};
+use undb_backup::format::{Done, Head, Lacking, TableDone};
 use undb_backup::{Backup, Consistency, Error, Pace, Place, Policy, Restore, State, Wanted};
 use undb_runtime::Clock;
 use undb_sdk::Client;
@@ -125,6 +125,11 @@ async fn check(client: &Client, place: Place, order: &Order, target: &Target) ->
     if names.is_empty() {
         names.extend(done.tables.iter().map(|table| table.name.clone()));
     }
+    // Whether a time is a cut shows only when its changes are read.
+    if target.time_ms.is_none() && !target.allow_inconsistent {
+        let chosen = done.tables.iter().filter(|table| names.contains(&table.name));
+        Consistency::require_cut(chosen.map(TableDone::consistency))?;
+    }
     if let Some(name) = &target.name {
         if names.len() != 1 {
             let (id, count) = (&done.id, names.len());
@@ -198,6 +203,7 @@ async fn fill(client: &Client, place: Place, order: &Order, target: &Target, pac
         replication: target.replication,
         labels: vec![(RESTORED_BY.into(), target.mark.clone())],
         resumes: true,
+        allows_inconsistent: target.allow_inconsistent,
         time_ms: target.time_ms,
         basis: time_basis(target.as_received),
         ..Restore::default()

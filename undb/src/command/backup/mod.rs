@@ -77,7 +77,7 @@ impl From<Error> for Failure {
             Error::Damaged(_) | Error::Unfinished { .. } => Exit::Corrupt,
             Error::Newer { .. } => Exit::Unsupported,
             Error::NotFound(_) => Exit::NotFound,
-            Error::Occupied { .. } | Error::Locked { .. } | Error::Invalid(_) => Exit::Invalid,
+            Error::Occupied { .. } | Error::Locked { .. } | Error::Inconsistent { .. } | Error::Invalid(_) => Exit::Invalid,
         };
         Failure::new(exit, error)
     }

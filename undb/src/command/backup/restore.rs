@@ -8,8 +8,8 @@ use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
 use std::collections::BTreeMap;
 use std::time::Instant;
-use undb_backup::format::{Done, Head, Lacking, TableDone};
-use undb_backup::{Backup, Consistency, Place, Restore, Restored, State, TimeBasis};
+use undb_backup::format::{Done, Head, Lacking};
+use undb_backup::{Backup, Consistency, Error, Place, Restore, Restored, State, TimeBasis};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -24,8 +24,7 @@ clients until its restore has finished, and `undb get tables` shows it as not re
 interrupted restore with --resume and the backup's ID, or abandon it by deleting the table.
 Records keep their expiry times and get new versions.
 
-If the newest backup has missed its consistent cut, `latest` is the newest cut of the same tables,
-unless you pass --allow-inconsistent.";
+A restore that would not be one consistent cut is refused, unless you pass --allow-inconsistent.";
 
 /// Restore tables from a backup into this or another cluster
 #[derive(Debug, clap::Args)]
@@ -87,7 +86,7 @@ pub async fn run(args: Args) -> Outcome {
         (None, Some(time_ms)) => undb_backup::backup_for_time(&place, &args.table, time_ms, basis).await?,
         (None, None) => {
             listed = undb_backup::list(&place).await?;
-            latest(&place, &listed, &args.table, args.cut.allow_inconsistent)?
+            latest(&place, &listed, &args.table)?
         }
     };
     let (head, done) = undb_backup::find_whole(&place, &id).await?;
@@ -105,12 +104,16 @@ pub async fn run(args: Args) -> Outcome {
         resumes: args.resume,
         skips_verify: args.no_verify,
         ignores_hash_tags: args.ignore_hash_tags,
+        allows_inconsistent: args.cut.allow_inconsistent,
         time_ms: args.at,
         basis,
     };
     let how = format!("the restore of backup {id} is NOT complete; run it again with this ID and --resume");
     let restored = undb_backup::restore(&client, &place, &id, &wanted, &args.pace.pace()).await;
-    let restored = restored.map_err(|error| resumable(error, &how))?;
+    let restored = restored.map_err(|error| match (&error, newest_cut(&listed, &head, &wanted.tables)) {
+        (Error::Inconsistent { .. }, Some(cut)) => Failure::invalid(format!("{error}. The latest consistent cut is backup {cut}")),
+        _ => resumable(error, &how),
+    })?;
     for Restored { name, shards, tally, was_finished, .. } in &restored {
         if *was_finished {
             output::line(format!(
@@ -173,7 +176,6 @@ fn latest(
     place: &Place,
     backups: &[Backup],
     tables: &[String],
-    allows_inconsistent: bool,
 ) -> Outcome<String> {
     let finished =
         backups.iter().filter(|backup| matches!(backup.state, State::Whole(..) | State::Unreadable(_)));
@@ -199,14 +201,6 @@ fn latest(
             place.name()
         )));
     }
-    if !allows_inconsistent && let Some(cut) = earlier_cut(backups, found, tables) {
-        output::note(format_args!(
-            "warning: restoring backup {cut}, the latest consistent cut. The newer backup {} can have a part of a \
-             transaction; to restore it instead, give its ID or --allow-inconsistent",
-            found.id
-        ));
-        return Ok(cut.to_owned());
-    }
     match newer {
         0 => output::note(format_args!("the latest backup is {}", found.id)),
         _ => output::note(format_args!(
@@ -218,15 +212,9 @@ fn latest(
     Ok(found.id.clone())
 }
 
-/// If `newest` has missed its cut for the selected tables, returns the ID of the newest backup that is a cut of exactly those tables.
-/// A linked copy, and a backup of an `undb` without cuts, have missed nothing: the last cut may be arbitrarily old.
-fn earlier_cut<'a>(backups: &'a [Backup], newest: &Backup, tables: &[String]) -> Option<&'a str> {
-    let State::Whole(head, done) = &newest.state else { return None };
+/// Returns the ID of the newest backup that is a cut of exactly the selected tables of `head`.
+fn newest_cut<'a>(backups: &'a [Backup], head: &Head, tables: &[String]) -> Option<&'a str> {
     let is_selected = |name: &String| tables.is_empty() || tables.contains(name);
-    let has_missed = |table: &TableDone| !table.no_cut.is_empty() && table.link_copy.is_none();
-    if !done.tables.iter().any(|table| is_selected(&table.name) && has_missed(table)) {
-        return None;
-    }
     let identities = |head: &Head| {
         let selected = head.tables.iter().filter(|table| is_selected(&table.name));
         let ids = selected.map(|table| (table.name.clone(), table.table_id, table.created_ms));
