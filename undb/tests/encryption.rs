@@ -1,6 +1,6 @@
 //! `undb dev` with a key, as a person uses it: made, rotated, forgotten, and given to the tools.
 
-use crate::harness::{Dev, undb, until};
+use crate::harness::{Dev, Ran, command, store, undb, until};
 use std::os::unix::fs::PermissionsExt;
 
 /// What it prints.
@@ -73,4 +73,63 @@ fn a_key_is_made_rotated_and_asked_for_by_a_start_and_by_the_tools() {
     let identity = format!("{store}/identity.json");
     assert!(undb(&["key", "new", &identity]).stderr.contains("is not a valid key file"));
     assert!(good(&["inspect", &identity]).contains(&new));
+}
+
+#[track_caller]
+fn assert_refused(ran: Ran) {
+    assert!(ran.code == 6 && ran.stderr.contains("--allow-unencrypted"), "{} {}", ran.code, ran.stderr);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn encrypted_data_reaches_a_plain_backup_store_or_site_only_on_request() {
+    const ALLOW: &str = "--allow-unencrypted";
+    let dir = tempfile::tempdir().expect("temp dir");
+    let [keys, clear, locked] =
+        ["keys", "clear", "locked"].map(|name| dir.path().join(name).display().to_string());
+    good(&["key", "new", &keys]);
+    let key_flag = format!("--encryption-key-file={keys}");
+    let dev = Dev::start_at(&dir.path().join("data"), ["127.0.0.1:0"; 3], &["--stores", "1", &key_flag]);
+    let plain = Dev::start_at(&dir.path().join("plain"), ["127.0.0.1:0"; 3], &["--stores", "1"]);
+    let apply = |kind: &str, name: &str, spec: serde_json::Value| {
+        let object = serde_json::json!({"apiVersion": "undb.io/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": spec});
+        dev.run_fed(&["apply", "-f", "-"], object.to_string().as_bytes())
+    };
+    let table = |store_cluster: &str| serde_json::json!({"storeCluster": store_cluster, "replication": {"factor": 1}, "changes": {}});
+    assert_eq!(apply("Table", "cards", table("default")).code, 0);
+    until("the table", || dev.run(&["kv", "put", "card", "secret", "--table", "cards"]).code == 0);
+
+    assert_refused(dev.run(&["backup", "create", &clear, "--all"]));
+    assert_refused(dev.run(&["backup", "follow", &clear, "--all"]));
+    assert_eq!(std::fs::read_dir(&clear).expect("created").count(), 0);
+    let mut allowed = command();
+    allowed.args(["backup", "create", &clear, "--table", "cards", "--endpoint", &dev.api]);
+    assert!(allowed.env("UNDB_BACKUP_ALLOW_UNENCRYPTED", "true").output().expect("it ran").status.success());
+
+    dev.good(&["backup", "create", &locked, "--table", "cards", &key_flag]);
+    let restore = ["restore", &locked, "latest", "--as", "copy", &key_flag];
+    dev.good(&restore);
+    assert_refused(plain.run(&restore));
+    assert_refused(plain.run(&["restore", &locked, "latest", "--as", "default", &key_flag]));
+    plain.good(&[&restore[..], &[ALLOW]].concat());
+
+    assert_refused(dev.run(&["link", "add", "cards", "--to", &plain.api]));
+    assert_ne!(plain.run(&["get", "tables", "cards"]).code, 0);
+
+    let start_store = async |store_cluster: &str| {
+        let mut config = undb_store::Config::new(
+            dir.path().join(format!("store-of-{store_cluster}")),
+            vec![dev.api.clone()],
+        );
+        config.listen = undb_runtime::listen::unused_address().expect("a free port").to_string();
+        config.store_cluster = store_cluster.into();
+        undb_store::start(config, store::shutdown()).await
+    };
+    let Err(refusal) = start_store("default").await else { panic!("a store without a key has joined") };
+    assert!(refusal.to_string().contains("encryption_key_file"), "{refusal}");
+    assert_eq!(apply("StoreCluster", "plain", serde_json::json!({"replicas": 1})).code, 0);
+    let running = start_store("plain").await.expect("it has a StoreCluster of its own");
+    until("the new store's first heartbeat", || apply("Table", "cards", table("plain")).code == 6);
+    assert_refused(dev.run(&["move", "table", "cards", "--to", "plain"]));
+    dev.good(&["move", "table", "cards", "--to", "plain", "--pause", ALLOW]);
+    store::stop(running).await;
 }

@@ -44,6 +44,9 @@ pub struct TableMigrationSpec {
     /// Stops new copies from starting. Running copies finish. Default: false.
     #[serde(default, skip_serializing_if = "is_default")]
     pub paused: bool,
+    /// Allows a move from encrypted to unencrypted stores. Default: false.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub allow_unencrypted: bool,
     /// Moves the Table back to its source. Cannot be undone. Default: false.
     #[serde(default, skip_serializing_if = "is_default")]
     pub cancel: bool,

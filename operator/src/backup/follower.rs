@@ -47,6 +47,7 @@ fn build(subject: &Subject<BackupSchedule>, settings: &Settings) -> Result<Deplo
     let wanted = job::WantedPod {
         place: &place,
         is_read_only: false,
+        allows_unencrypted: backup.allow_unencrypted,
         bytes_per_second: None,
         resources: backup.resources.as_ref(),
         pod_template: backup.pod_template.as_ref(),

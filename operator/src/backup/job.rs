@@ -108,6 +108,7 @@ pub(super) struct Wanted<'a> {
 pub(super) struct WantedPod<'a> {
     pub place: &'a PlaceSpec,
     pub is_read_only: bool,
+    pub allows_unencrypted: bool,
     pub bytes_per_second: Option<ByteSize>,
     pub resources: Option<&'a ResourcesSpec>,
     pub pod_template: Option<&'a PodTemplate>,
@@ -268,6 +269,10 @@ fn pod(wanted: &WantedPod<'_>, args: &[String], control_plane: &ControlPlane, im
     ];
     if control_plane.spec.tls.enabled {
         env.push(json!({"name": "UNDB_CA_FILE", "value": format!("{FILES_DIR}/ca.crt")}));
+    }
+    // The previous release, which runs this Pod until the database is upgraded, would refuse the flag.
+    if wanted.allows_unencrypted {
+        env.push(json!({"name": "UNDB_BACKUP_ALLOW_UNENCRYPTED", "value": "true"}));
     }
     let mut env_from = Vec::new();
     let mut volumes = vec![json!({"name": "files", "secret": {"secretName": admin, "defaultMode": 0o440}})];

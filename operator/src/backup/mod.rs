@@ -23,9 +23,11 @@ mod status;
 mod take;
 #[cfg(test)]
 mod tests;
+mod unencrypted;
 
 pub(crate) use freshness::REPORT_PREFIX;
 pub(crate) use restore::awaited_restore;
+pub(crate) use unencrypted::check_schedules;
 
 /// On a Backup: the BackupSchedule that made it. That is no owner: Backups outlive it.
 pub const LABEL_SCHEDULE: &str = "undb.io/schedule";

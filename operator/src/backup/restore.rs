@@ -305,6 +305,7 @@ fn create(seen: &Seen<'_, Restores>, place: &PlaceSpec, id: String) -> Result<St
             place,
             // The second Job pins its backup in the location.
             is_read_only: !is_checked(restore),
+            allows_unencrypted: spec.allow_unencrypted,
             bytes_per_second: spec.bytes_per_second,
             resources: spec.resources.as_ref(),
             pod_template: spec.pod_template.as_ref(),

@@ -10,6 +10,7 @@
 //! The first Backup starts immediately, and later ones within 20 s of their time. Only one runs at a time, and missed times
 //! are made up by a single Backup.
 
+use super::unencrypted::{self, EncryptedStores};
 use super::{LABEL_SCHEDULE, Schedules, follower, freshness, status, take};
 use crate::apply::{self, api};
 use crate::conditions::{self, Condition, time, time_ms};
@@ -40,6 +41,8 @@ pub struct Observed {
     /// Oldest first.
     backups: Vec<Backup>,
     follower: Option<Deployment>,
+    /// It would write encrypted tables to a location without a key.
+    lacks_key: bool,
 }
 
 /// What is next.
@@ -99,7 +102,12 @@ impl Reconcile for Schedules {
             tracing::debug!(%error, schedule = subject.name, "cannot report to the health verdict");
         }
         let backups = backups(ctx, &subject.namespace, &subject.name).await?;
-        Ok(Observed { backups, follower: follower::find(ctx, subject).await? })
+        // The Job checks this too, so a failure here must not keep a backup from starting.
+        let lacks_key = lacks_key(ctx, subject).await.unwrap_or_else(|error| {
+            tracing::debug!(%error, schedule = subject.name, "cannot find the encrypted tables");
+            false
+        });
+        Ok(Observed { backups, follower: follower::find(ctx, subject).await?, lacks_key })
     }
 
     fn plan(seen: &Seen<'_, Self>) -> Result<Plan> {
@@ -155,7 +163,11 @@ impl Reconcile for Schedules {
         let whole = backups.iter().rfind(|backup| phase(backup) == status::COMPLETED);
         status.last_successful = whole.map(|backup| backup.name_any());
         status.last_successful_time = whole.and_then(|backup| take::run(backup)?.started_at.clone());
-        status.set_conditions(conditions_of(schedule, &backups), schedule.metadata.generation, seen.now_ms);
+        status.set_conditions(
+            conditions_of(schedule, &backups, seen.observed.lacks_key),
+            schedule.metadata.generation,
+            seen.now_ms,
+        );
         if schedule.spec.continuous || seen.observed.follower.is_some() {
             let continuous = follower::condition(seen.subject, seen.observed.follower.as_ref());
             status.set_conditions([continuous], schedule.metadata.generation, seen.now_ms);
@@ -167,6 +179,13 @@ impl Reconcile for Schedules {
     /// Its Backups wake it.
     fn is_settled(_: &Seen<'_, Self>, _: &Plan, _: &Acted<()>, _: &BackupScheduleStatus) -> bool {
         true
+    }
+}
+
+async fn lacks_key(ctx: &Ctx, subject: &Subject<BackupSchedule>) -> Result<bool> {
+    match EncryptedStores::find(ctx, &subject.namespace).await? {
+        Some(stores) => stores.are_exposed_by(&subject.object.spec.backup).await,
+        None => Ok(false),
     }
 }
 
@@ -202,9 +221,13 @@ fn without_data(backups: &[Backup]) -> Vec<(String, Option<String>)> {
     failed.chain(gone).map(|backup| (backup.name_any(), backup.uid())).collect()
 }
 
-fn conditions_of(schedule: &BackupSchedule, backups: &[&Backup]) -> [Condition; 3] {
+fn conditions_of(schedule: &BackupSchedule, backups: &[&Backup], lacks_key: bool) -> [Condition; 3] {
     let last = backups.iter().rfind(|backup| take::has_ended(backup));
     let (is_ready, reason, message) = match (trouble(backups), last) {
+        _ if lacks_key => {
+            let why = "it backs up tables on encrypted stores to a location without a key, which releases after 0.1.2 refuse";
+            (false, "EncryptionRequired", format!("{why}; {}", unencrypted::REMEDY))
+        }
         (Some((reason, message)), _) => (false, reason, message),
         _ if schedule.spec.suspend => {
             (true, "Suspended", "no Backup starts while spec.suspend is true".into())

@@ -154,10 +154,7 @@ pub(super) fn id(backup: &Backup) -> String {
 /// With the policy of its schedule, as that is now. While a Restore reads the place, the prune is left to the next Backup.
 async fn how(ctx: &Ctx, subject: &Subject<Backup>) -> Result<Take> {
     let Subject { object: backup, namespace, .. } = subject;
-    let plain = Take {
-        full: backup.spec.full,
-        ..Take::default()
-    };
+    let plain = Take { full: backup.spec.full, ..Take::default() };
     let Some(name) = backup.labels().get(LABEL_SCHEDULE) else { return Ok(plain) };
     let Some(schedule) = api::<BackupSchedule>(ctx, namespace).get_opt(name).await? else { return Ok(plain) };
     // IMPORTANT: a copy of a Backup's YAML has the label too. No place is pruned but the schedule's own.
@@ -180,6 +177,7 @@ fn job_of(seen: &Seen<'_, Backups>) -> Result<Job> {
         pod: job::WantedPod {
             place: &spec.to,
             is_read_only: false,
+            allows_unencrypted: spec.allow_unencrypted,
             bytes_per_second: spec.bytes_per_second,
             resources: spec.resources.as_ref(),
             pod_template: spec.pod_template.as_ref(),

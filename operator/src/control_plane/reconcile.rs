@@ -137,6 +137,12 @@ impl Reconcile for ControlPlanes {
 
     async fn observe(ctx: &Ctx, subject: &Subject<ControlPlane>, desired: &Desired) -> Result<Observed> {
         let (namespace, name) = (&subject.namespace, &subject.name);
+        let running = subject.object.status.as_ref().and_then(|status| status.image.as_ref());
+        if running.is_some_and(|image| *image != desired.image)
+            && !desired.upgrade.as_ref().is_some_and(upgrade::is_rollback)
+        {
+            Box::pin(crate::backup::check_schedules(ctx, namespace, name)).await?;
+        }
         let of = |role| names::service_name(name, role);
         let identity = apply::get_ours(ctx, &build::identity(&subject.object, desired, "")?).await?;
         let pods = pods(ctx, namespace, &subject.object).await?;

@@ -57,6 +57,15 @@ pub enum Error {
         /// With the next step.
         why: &'static str,
     },
+    /// Records from encrypted stores would be written to a location without a key.
+    #[error(
+        "table {table} is on encrypted stores, but its backup would not be encrypted; create a key with `undb key new FILE` and \
+         pass --encryption-key-file FILE, or pass --allow-unencrypted (on Kubernetes, set to.encryption or allowUnencrypted)"
+    )]
+    Unencrypted {
+        /// Its name in the cluster.
+        table: String,
+    },
     /// The restored tables would not be one consistent cut.
     #[error(
         "the restored data would not be a consistent cut, and could have a part of a transaction ({why}); choose another backup \

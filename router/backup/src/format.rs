@@ -90,6 +90,9 @@ pub struct TableHead {
     /// When the table was created, by the cluster's clock. It is 0 if that is unknown.
     #[prost(uint64, tag = "5")]
     pub created_ms: u64,
+    /// The table was on encrypted stores. Older releases never set this.
+    #[prost(bool, tag = "6")]
+    pub is_encrypted: bool,
 }
 
 /// `ID/done`: a backup has ended, and the tables that it has are whole.

@@ -28,6 +28,7 @@ pub struct Place {
     name: String,
     is_directory: bool,
     keys: Option<Arc<KeyFile>>,
+    allows_unencrypted: bool,
 }
 
 impl Place {
@@ -79,12 +80,26 @@ impl Place {
             name: name.into(),
             is_directory: false,
             keys: None,
+            allows_unencrypted: false,
         }
     }
 
     /// With keys, new backups are encrypted by the first, and all of them open older ones. Plain ones are not restored.
     pub fn with_keys(self, keys: Option<KeyFile>) -> Place {
         Place { keys: keys.map(Arc::new), ..self }
+    }
+
+    /// Sets whether records from encrypted stores may be written here without a key.
+    pub fn allowing_unencrypted(self, allows_unencrypted: bool) -> Place {
+        Place { allows_unencrypted, ..self }
+    }
+
+    /// Fails if a table that is on encrypted stores must not be written here.
+    pub(crate) fn admit_encrypted_table(&self, table: &str) -> Result<()> {
+        if self.keys.is_some() || self.allows_unencrypted {
+            return Ok(());
+        }
+        Err(Error::Unencrypted { table: table.into() })
     }
 
     /// The key that new backups take; none: they are plain.

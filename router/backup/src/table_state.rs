@@ -46,6 +46,11 @@ impl TableState {
         self.status["restoring"].as_str()
     }
 
+    /// Returns true if the table's StoreCluster is encrypted.
+    pub fn is_encrypted(&self) -> bool {
+        self.status["encrypted"] == true
+    }
+
     /// Returns the token that the table's stores demand, or 0.
     pub fn fence(&self) -> u64 {
         self.status["restoreFence"].as_str().and_then(|token| token.parse().ok()).unwrap_or(0)

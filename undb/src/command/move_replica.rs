@@ -24,6 +24,9 @@ pub struct Args {
     /// Destination store ID
     #[arg(long, value_name = "STORE", required_unless_present = "cancel")]
     to: Option<u64>,
+    /// Allow a move from an encrypted to an unencrypted store
+    #[arg(long)]
+    allow_unencrypted: bool,
     /// Cancel this shard's move
     #[arg(long, conflicts_with_all = ["from", "to"])]
     cancel: bool,
@@ -31,12 +34,32 @@ pub struct Args {
     connect: Connect,
 }
 
+/// A StoreCluster has both kinds of stores while it is being encrypted.
+async fn refuse_unencrypted(admin: &undb_sdk::Admin, from: u64, to: u64) -> Outcome<()> {
+    let stores = super::get::fetch(admin, super::get::Kind::Stores, "", "").await?;
+    let is_encrypted = |id: u64| {
+        let name = id.to_string();
+        stores.iter().find(|store| store["metadata"]["name"] == name)?["status"]["encrypted"].as_bool()
+    };
+    if is_encrypted(from) == Some(true) && is_encrypted(to) == Some(false) {
+        return Err(Failure::invalid(format!(
+            "store {from} is encrypted, but store {to} is not; choose an encrypted store, or add --allow-unencrypted"
+        )));
+    }
+    Ok(())
+}
+
 /// Begins the move, or gives it up.
 pub async fn run(args: Args) -> Outcome {
     let admin = args.connect.admin()?;
     let message = match (args.cancel, args.from, args.to) {
         (true, ..) => admin.cancel_move(args.shard).await?,
-        (false, Some(from), Some(to)) => admin.move_replica(args.shard, from, to).await?,
+        (false, Some(from), Some(to)) => {
+            if !args.allow_unencrypted {
+                refuse_unencrypted(&admin, from, to).await?;
+            }
+            admin.move_replica(args.shard, from, to).await?
+        }
         _ => return Err(Failure::usage("specify both stores: --from A --to B")),
     };
     output::line(message)?;

@@ -49,6 +49,9 @@ pub struct Args {
     /// Maximum number of shards to move at once [default: one per destination store, at least 4]
     #[arg(long, value_name = "N")]
     concurrency: Option<u32>,
+    /// Allow a move from encrypted to unencrypted stores
+    #[arg(long, requires = "to")]
+    allow_unencrypted: bool,
     /// Pause the move: start no new replica copies
     #[arg(long, conflicts_with_all = ["resume", "wait"])]
     pause: bool,
@@ -125,8 +128,13 @@ fn new(args: &Args, table: &serde_json::Value) -> Outcome<TableMigration> {
         return Err(Failure::new(Exit::NotFound, message));
     }
     let to = args.to.clone().unwrap_or_else(|| output::field(table, "/spec/storeCluster"));
-    let spec =
-        TableMigrationSpec { table: name.clone(), to, replication_factor: args.factor, ..Default::default() };
+    let spec = TableMigrationSpec {
+        table: name.clone(),
+        to,
+        replication_factor: args.factor,
+        allow_unencrypted: args.allow_unencrypted,
+        ..Default::default()
+    };
     let part: String = name.chars().take(NAME_PART_LEN_MAX).collect();
     let unique = format!("{part}-{:x}", undb_runtime::Clock::real().now_ms());
     Ok(TableMigration::new(TableMigration::KIND, &unique, spec))

@@ -37,6 +37,9 @@ pub struct BackupSpec {
     /// such a Backup is Partial.
     #[serde(default, skip_serializing_if = "is_default")]
     pub allow_inconsistent: bool,
+    /// Backs up tables on encrypted stores without `to.encryption`. Default: such a Backup fails.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub allow_unencrypted: bool,
     /// How long after its start the backup counts toward the ThreeTwoOne condition of its Tables. Default: two days.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fresh_for_seconds: Option<u64>,
@@ -212,6 +215,9 @@ pub struct RestoreSpec {
     /// Replication factor of a newly created table. Default: as in the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_factor: Option<u32>,
+    /// Restores an encrypted backup of encrypted stores to unencrypted stores. Default: such a Restore fails.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub allow_unencrypted: bool,
     /// Accepts data that is not one consistent cut. Default: such a Restore fails.
     #[serde(default, skip_serializing_if = "is_default")]
     pub allow_inconsistent: bool,

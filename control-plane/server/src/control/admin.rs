@@ -192,7 +192,7 @@ impl Control {
         let quota_bytes = state.quota_of(&wanted).and_then(|quota| quota.bytes).map(|size| size.0);
         self.check_table_change(known, object.spec.replication.factor, quota_bytes)?;
         if self.reaches_replicas(known, object) || fence != undb_meta::restore_fence(known) {
-            let mut record = self.moved_record(known, object)?;
+            let mut record = self.moved_record(known, object, false)?;
             record.options.get_or_insert_default().restore_fence = fence;
             let table = Some(record);
             if !dry_run {

@@ -161,6 +161,9 @@ fn table(view: &View<'_>, record: &v1::TableRecord) -> Value {
     if !record.hash_tags {
         status["literalKeys"] = true.into();
     }
+    if super::encryption::is_encrypted(view, &record.store_cluster) {
+        status["encrypted"] = true.into();
+    }
     if behind > 0 {
         status["shardsWithOldOptions"] = behind.into();
     }
@@ -280,6 +283,7 @@ fn stores(view: &View<'_>, name: &str) -> Result<Vec<Value>, v1::Error> {
             "liveBytes": stats.live_bytes, "diskBytes": stats.disk_bytes,
             "capacityBytes": stats.capacity_bytes, "freeBytes": stats.free_bytes,
             "memoryBytes": stats.memory_bytes, "supersededBy": store.superseded_by,
+            "encrypted": super::encryption::of_store(view, store.store_id),
         });
         object("Store", store.store_id.to_string(), spec, status)
     });
@@ -401,8 +405,10 @@ fn store_clusters(view: &View<'_>, name: &str) -> Result<Vec<Value>, v1::Error> 
             true => String::new(),
             false => format!("InsufficientStores: {up} of {wanted} stores are up"),
         };
-        let status =
-            json!({"ready": ready, "reason": reason, "stores": part.len(), "storesUp": up, "tables": tables});
+        let status = json!({
+            "ready": ready, "reason": reason, "stores": part.len(), "storesUp": up, "tables": tables,
+            "encrypted": super::encryption::is_encrypted(view, &record.name),
+        });
         applied(&record.spec_json, status)
     });
     named(objects.collect(), ErrorCode::NotFound, "storecluster", name)

@@ -63,7 +63,11 @@ impl Control {
             return Ok("unchanged");
         }
         self.check_table_change(known, place.replication, None)?;
-        let table = if stays { known.clone() } else { self.moved_record(known, &placed(known, place)?)? };
+        let table = if stays {
+            known.clone()
+        } else {
+            self.moved_record(known, &placed(known, place)?, spec.allow_unencrypted)?
+        };
         state.require(Feature::Motion, "moving a table")?;
         if !dry_run {
             let op = v1::MoveTable {
@@ -94,6 +98,7 @@ impl Control {
         &self,
         known: &v1::TableRecord,
         table: &Table,
+        allows_unencrypted: bool,
     ) -> Result<v1::TableRecord, v1::Error> {
         let (state, spec) = (self.0.meta.state(), &table.spec);
         // Here too: a member of an older build would not say what to do.
@@ -109,6 +114,9 @@ impl Control {
         let from = under_way(known).and_then(|migration| migration.from.as_ref());
         if from.is_none_or(|from| !is_same_place(from, &place_of(&record))) {
             self.view(&state, |view| check_stores(view, known, &record))?;
+            if !allows_unencrypted {
+                self.view(&state, |view| super::encryption::check_move(view, known, &record.store_cluster))?;
+            }
         }
         Ok(record)
     }
@@ -252,6 +260,7 @@ fn spec_of(table: &v1::TableRecord, migration: &v1::Migration) -> TableMigration
         window: window_of(&pace).map(|window| window.to_string()),
         concurrency: (pace.concurrency > 0).then_some(pace.concurrency),
         paused: pace.paused,
+        allow_unencrypted: false,
         cancel: matches!(
             migration.state(),
             MigrationState::MigrationReturning | MigrationState::MigrationCancelled

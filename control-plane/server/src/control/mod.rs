@@ -22,6 +22,7 @@ mod deleted;
 mod describe;
 mod driver;
 mod duty;
+mod encryption;
 mod execute;
 mod explain;
 mod gate;

@@ -48,6 +48,9 @@ impl Control {
             let disconnected = self.0.reports.disconnected(part, now_ms);
             // Else not named: a member of an older build does not know the field.
             let is_unknown = state.store_by_uuid(&request.uuid).is_none();
+            if is_unknown && request.empty && request.lacks_encryption {
+                self.view(&state, |view| super::encryption::check_unencrypted_store(view, &store_cluster))?;
+            }
             let op = Op::RegisterStore(v1::RegisterStore {
                 uuid: request.uuid.clone(),
                 address: request.address.clone(),

@@ -256,6 +256,7 @@ pub fn registration(
         store_id: store.store_id,
         level: undb_types::LEVEL,
         is_rolled_back: false,
+        lacks_encryption: config.encryption_key_file.is_none(),
     }
 }
 

@@ -65,6 +65,7 @@ impl StatsCollector {
             index_bytes: written_for(WriteCause::Index),
             relocated_bytes: written_for(WriteCause::GarbageCollection),
             other_bytes: written_for(WriteCause::Install) + written_for(WriteCause::Other),
+            is_encrypted: self.config.encryption_key_file.is_some(),
             live_bytes: reported.live_bytes,
             load_per_s: reported.load_per_s,
             disk_bytes: self.disk_bytes(&engine),

@@ -336,6 +336,8 @@ impl Site {
         command.env("UNDB_ENDPOINT", self.endpoint()).env("UNDB_LINK_SECRETS", &self.dir);
         // A standby gives no cut, and neither does a site during some faults. The checks read what each restore claims.
         command.env("UNDB_BACKUP_ALLOW_INCONSISTENT", "true");
+        // Some sites are encrypted, and a backup of one site is restored at any other.
+        command.env("UNDB_BACKUP_ALLOW_UNENCRYPTED", "true");
         command.envs(self.tls.iter().flat_map(|tls| tls.env()));
         command
     }

@@ -288,3 +288,27 @@ async fn a_backup_that_is_no_consistent_cut_is_reported_to_the_verdict_as_a_fail
     assert!(spec["succeededAtMs"].is_null(), "{spec}");
     assert!(spec["error"].as_str().is_some_and(|error| error.contains("NOT a consistent cut")), "{spec}");
 }
+
+#[tokio::test]
+async fn a_schedule_of_encrypted_tables_needs_a_key_or_a_permission_that_an_older_image_ignores() {
+    let world = hourly();
+    let stores =
+        object("StoreCluster", "default", json!({"replicas": 3, "encryption": {"secretName": "keys"}}));
+    world.server.put("storeclusters.undb.io", stores);
+    world.server.put("tables.undb.io", object("Table", "public", json!({"storeCluster": "plain"})));
+    let ready_with = async |more: Value| {
+        let mut backup = on_volume();
+        backup.as_object_mut().expect("an object").extend(more.as_object().cloned().expect("an object"));
+        world.server.change(&resource::<Schedules>(), NS, "s", |s| s["spec"]["backup"] = backup.clone());
+        condition(&world.pass::<Schedules>("s").await, "Ready")
+    };
+    assert_eq!(ready_with(json!({"allowUnencrypted": true})).await, "False NoBackupYet");
+    world.pass::<Backups>(FIRST).await;
+    let container = world.job(FIRST).expect("a Job")["spec"]["template"]["spec"]["containers"][0].take();
+    assert!(container["env"].to_string().contains("UNDB_BACKUP_ALLOW_UNENCRYPTED"), "{container}");
+    assert!(!container["args"].to_string().contains("nencrypted"), "{container}");
+
+    assert_eq!(ready_with(json!({})).await, "False EncryptionRequired");
+    assert_eq!(ready_with(json!({"tables": ["public", "other"]})).await, "False EncryptionRequired");
+    assert_eq!(ready_with(json!({"tables": ["public"]})).await, "False NoBackupYet");
+}

@@ -129,3 +129,24 @@ async fn an_upgrade_names_a_resource_that_has_its_own_image() {
     assert_eq!(world.set("databaseImage", "undb:2").await, [""; 0]);
     assert!(world.upgrade().message.contains("ControlPlane undb keeps undb:1 because of its spec.image"));
 }
+
+#[tokio::test]
+async fn an_upgrade_waits_for_schedules_that_back_up_encrypted_tables_without_a_key() {
+    const SCHEDULES: &str = "backupschedules.undb.io";
+    let world = World::with_database().await;
+    world
+        .server
+        .change(STORES, NS, "a", |cluster| cluster["spec"]["encryption"] = json!({"secretName": "keys"}));
+    world.server.put(
+        SCHEDULES,
+        json!({"apiVersion": "undb.io/v1alpha1", "kind": "BackupSchedule", "metadata": {"name": "nightly", "namespace": NS},
+            "spec": {"schedule": "@daily", "keep": {"last": 1}, "backup": {"to": {"claimName": "backups"}}}}),
+    );
+    assert_eq!(world.set("databaseImage", "undb:2").await, [""; 0]);
+    assert_eq!(world.condition("Stalled").0, "True");
+    assert!(json!(world.parent().status).to_string().contains("allowUnencrypted: nightly"));
+    world.server.change(SCHEDULES, NS, "nightly", |schedule| {
+        schedule["spec"]["backup"]["allowUnencrypted"] = json!(true)
+    });
+    assert_eq!(world.set("databaseImage", "undb:2").await.len(), 5);
+}

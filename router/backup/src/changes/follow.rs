@@ -66,7 +66,7 @@ pub fn follow<'a>(
         let mut rounds = Box::pin(async {
             loop {
                 sleep(period).await;
-                if let Ok(Err(error @ Error::Storage { .. })) =
+                if let Ok(Err(error @ (Error::Storage { .. } | Error::Unencrypted { .. }))) =
                     timeout(LOOKUP_TIMEOUT, follower.tracked(tables)).await
                 {
                     return error;

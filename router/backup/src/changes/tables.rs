@@ -61,6 +61,9 @@ impl TableRecorder {
             }
         }
         live.retain(|_, table| wanted.is_empty() || wanted.contains(&table.name));
+        live.values()
+            .filter(|table| table.is_encrypted())
+            .try_for_each(|table| place.admit_encrypted_table(&table.name))?;
         for (source, table) in &live {
             if !self.recorded.contains_key(source) {
                 let path = source.marker(CREATED, table.status["createdAtMs"].as_u64().unwrap_or(0));

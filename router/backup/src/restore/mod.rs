@@ -52,6 +52,8 @@ pub struct Restore {
     pub ignores_hash_tags: bool,
     /// Also if the tables are not one consistent cut.
     pub allows_inconsistent: bool,
+    /// Also into unencrypted stores, although both the backup and the stores that it came from were encrypted.
+    pub allows_unencrypted: bool,
     /// Also applies the saved changes that were made before this time, in milliseconds since 1970.
     pub time_ms: Option<u64>,
     /// What `time_ms` means for a table that other sites write to.
@@ -86,8 +88,14 @@ pub fn restore<'a>(
         let (head, done) = find_whole(place, id).await?;
         place.refuse_plain(&head)?;
         let mut tables = chosen(&done, wanted)?;
-        let restoring =
-            Restoring { client, place, wanted, pacer: Pacer::new(pace), fence: Fence::new(client, id) };
+        let restoring = Restoring {
+            client,
+            place,
+            head: &head,
+            wanted,
+            pacer: Pacer::new(pace),
+            fence: Fence::new(client, id),
+        };
         if let Some(time_ms) = wanted.time_ms.filter(|_| wanted.tables.is_empty()) {
             for name in dropped_tables(place, &head, time_ms).await? {
                 restoring
@@ -105,7 +113,7 @@ pub fn restore<'a>(
             ));
         });
         let pin = pinned.ok().map(|()| pin);
-        let restored = restoring.run(&head, &tables, pin.as_ref()).await;
+        let restored = restoring.run(&tables, pin.as_ref()).await;
         if let Some(pin) = pin
             && let Err(error) = restoring.unpin(pin, restored.is_ok()).await
         {
@@ -144,6 +152,7 @@ fn chosen(done: &Done, wanted: &Restore) -> Result<Vec<TableDone>> {
 struct Restoring<'a> {
     client: &'a Client,
     place: &'a Place,
+    head: &'a Head,
     wanted: &'a Restore,
     pacer: Pacer<'a>,
     fence: Fence<'a>,
@@ -169,17 +178,12 @@ enum Found {
 }
 
 impl Restoring<'_> {
-    async fn run(
-        &self,
-        head: &Head,
-        tables: &[TableDone],
-        pin: Option<&RestorePin>,
-    ) -> Result<Vec<Restored>> {
-        let (id, parallel) = (&head.id, self.pacer.parallel);
+    async fn run(&self, tables: &[TableDone], pin: Option<&RestorePin>) -> Result<Vec<Restored>> {
+        let (id, parallel) = (&self.head.id, self.pacer.parallel);
         // IMPORTANT: again, now that the pin is written.
         find_whole(self.place, id).await?;
         let damaged = format!("backup {id} is corrupted");
-        let plans = stream::iter(tables).map(|table| self.plan(head, table)).buffered(parallel);
+        let plans = stream::iter(tables).map(|table| self.plan(table)).buffered(parallel);
         let plans: Vec<Plan<'_>> = plans.try_collect().await.map_err(|error| error.within(&damaged))?;
         if !self.wanted.allows_inconsistent {
             Consistency::require_cut(plans.iter().map(|plan| plan.consistency.clone()))?;
@@ -222,7 +226,8 @@ impl Restoring<'_> {
         std::iter::once(self.fence.backup.to_owned()).chain(time).chain(labels).collect::<Vec<_>>().join("/")
     }
 
-    async fn plan<'t>(&self, head: &Head, done: &'t TableDone) -> Result<Plan<'t>> {
+    async fn plan<'t>(&self, done: &'t TableDone) -> Result<Plan<'t>> {
+        let head = self.head;
         let json = head.tables.iter().find(|table| table.name == done.name).map(|table| &table.object_json);
         let Some(Ok(Object::Table(stored))) = json.map(|json| undb_spec::parse_stored(json)) else {
             return Err(Error::Invalid(format!(
@@ -242,6 +247,12 @@ impl Restoring<'_> {
         let Some((table, state)) = self.pacer.patiently(|| target::open(self.client, object.name())).await?
         else {
             target::check_quota(object.name(), target::quota_of_new(self.client, &object).await, done.size)?;
+            // If the client may not see the StoreCluster, `look_at` checks the table once it exists.
+            if self.needs_encryption(done)
+                && target::is_encrypted(self.client, &object.spec.store_cluster).await == Some(false)
+            {
+                return Err(target::unencrypted_target(object.name()));
+            }
             let parts = read::parts(self.place, done).await?;
             target::partition(self.place, done, &parts, self.wanted.shards, &mut object.spec.partitioning)
                 .await?;
@@ -254,6 +265,13 @@ impl Restoring<'_> {
         Ok(Plan { done, object, found: Some(found), changes, consistency })
     }
 
+    /// Returns true if a table may be restored only to encrypted stores.
+    fn needs_encryption(&self, done: &TableDone) -> bool {
+        let was_encrypted =
+            self.head.tables.iter().any(|table| table.name == done.name && table.is_encrypted);
+        was_encrypted && self.head.key.is_some() && !self.wanted.allows_unencrypted
+    }
+
     /// Refuses a table that cannot take these records.
     async fn look_at(
         &self,
@@ -264,6 +282,9 @@ impl Restoring<'_> {
         changes: Option<&Sorted>,
     ) -> Result<Found> {
         target::check_keys(table, object)?;
+        if self.needs_encryption(done) && !state.is_encrypted() {
+            return Err(target::unencrypted_target(table.name()));
+        }
         if table.hash_tags() != done.hash_tags && !self.wanted.ignores_hash_tags {
             return Err(Error::Invalid(format!(
                 "table {} and the table in the backup differ in spec.literalKeys, so proxies would not find keys with a \

@@ -163,6 +163,20 @@ fn quota_bytes(quota: &Value) -> Option<u64> {
     Some(serde_json::from_value::<QuotaSpec>(quota.clone()).ok()?.bytes?.bytes())
 }
 
+/// Returns whether a StoreCluster is encrypted, or `None` if the client may not see it.
+pub(super) async fn is_encrypted(client: &Client, store_cluster: &str) -> Option<bool> {
+    let found = client.admin().get("storeclusters", store_cluster, "").await.ok()?;
+    Some(serde_json::from_str::<Value>(found.first()?).ok()?["status"]["encrypted"] == true)
+}
+
+/// The refusal to restore a table that was encrypted both in its stores and in its backup.
+pub(super) fn unencrypted_target(table: &str) -> Error {
+    Error::Invalid(format!(
+        "table {table} was on encrypted stores, but would be restored to unencrypted ones; choose an encrypted StoreCluster \
+         with --store-cluster, or pass --allow-unencrypted (spec.allowUnencrypted in a Restore)"
+    ))
+}
+
 /// Keys are encoded for one kind of table.
 pub(super) fn check_keys(table: &Table, object: &TableObject) -> Result<()> {
     match (table.partitioning(), object.spec.partitioning.kind) {

@@ -113,11 +113,19 @@ async fn write_head(client: &Client, place: &Place, wanted: &Wanted, id: Option<
                     _retried_later => {}
                 }
             }
+            let is_encrypted = table.is_encrypted();
             let TableState { name, table_id, object, status } = table;
             let created_ms = status["createdAtMs"].as_u64().unwrap_or(0);
             tables.insert(
                 name.clone(),
-                TableHead { name, table_id, object_json: object.to_string(), parent: None, created_ms },
+                TableHead {
+                    name,
+                    table_id,
+                    object_json: object.to_string(),
+                    parent: None,
+                    created_ms,
+                    is_encrypted,
+                },
             );
         }
     }
@@ -136,6 +144,10 @@ async fn write_head(client: &Client, place: &Place, wanted: &Wanted, id: Option<
     let _outdated = crate::update_pins(client, place).await;
     // Also for a full one: a key that was forgotten is noticed there.
     find_parents(place, &cluster_id, &mut tables).await?;
+    tables
+        .values()
+        .filter(|table| table.is_encrypted)
+        .try_for_each(|table| place.admit_encrypted_table(&table.name))?;
     if wanted.is_full {
         tables.values_mut().for_each(|table| table.parent = None);
     }

@@ -19,7 +19,6 @@ use crate::place::parts_path;
 use crate::read::{self, CHUNKS_MAX};
 use crate::{Error, Result};
 use futures::{TryStreamExt, stream};
-use std::sync::Once;
 use std::time::{Duration, Instant};
 use undb_sdk::{BulkRecord, ErrorCode, Export, Table};
 use undb_types::KeyRange;
@@ -38,7 +37,6 @@ pub(super) struct Reading<'a> {
     table: &'a Table,
     parent: &'a [Part],
     link_copy: Option<LinkCopy>,
-    warns: Once,
 }
 
 impl<'a> Reading<'a> {
@@ -49,7 +47,7 @@ impl<'a> Reading<'a> {
         parent: &'a [Part],
         link_copy: Option<LinkCopy>,
     ) -> Self {
-        Self { taking, wanted, table, parent, link_copy, warns: Once::new() }
+        Self { taking, wanted, table, parent, link_copy }
     }
 
     /// Parts that have these keys: several where the shard has been split.
@@ -101,14 +99,9 @@ impl<'a> Reading<'a> {
         if self.table.id() != self.wanted.table_id {
             return Err(Error::Cluster(undb_sdk::Error::TableNotFound { table: self.wanted.name.clone() }));
         }
-        if export.is_encrypted && head.key.is_none() {
-            let name = &self.wanted.name;
-            self.warns.call_once(|| {
-                pacer.warn(format!(
-                    "table {name} is backed up IN THE CLEAR (unencrypted), although its stores are \
-                     encrypted: see --encryption-key-file"
-                ))
-            });
+        // The table may have moved since the backup began, or only some of its stores are encrypted.
+        if export.is_encrypted {
+            place.admit_encrypted_table(&self.wanted.name)?;
         }
         let (range, shard_id, moment_ms) = (export.range.clone(), export.shard_id, export.moment_ms);
         let (position, leased_position) =

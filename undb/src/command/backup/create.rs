@@ -1,7 +1,7 @@
 //! `undb backup create`.
 
 use super::place::Keys;
-use super::{AllowInconsistent, pace, report_lacking, report_watermarks, resumable};
+use super::{AllowInconsistent, AllowUnencrypted, pace, report_lacking, report_watermarks, resumable};
 use crate::bytes_text::{counted, size, span};
 use crate::connect::Connect;
 use crate::exit::{Exit, Outcome};
@@ -19,7 +19,7 @@ Examples:
 Backups are incremental: all records are read, but only changes since the table's last backup in
 the same location are written. Every file is read back before the backup counts as complete.
 Each backup can be restored or deleted independently. It is encrypted only if you pass
---encryption-key-file.
+--encryption-key-file, which tables on encrypted stores require.
 
 The exit code is 10 if the backup lacks tables, or is not one consistent cut. A standby or an
 active-active table never gives a cut; pass --allow-inconsistent to accept that.";
@@ -48,6 +48,8 @@ pub struct Args {
     #[command(flatten)]
     keys: Keys,
     #[command(flatten)]
+    plaintext: AllowUnencrypted,
+    #[command(flatten)]
     pace: pace::Flags,
     #[command(flatten)]
     connect: Connect,
@@ -56,10 +58,11 @@ pub struct Args {
 /// Takes it.
 pub async fn run(args: Args) -> Outcome {
     let (client, started) = (args.connect.client().await?, Instant::now());
+    let allows_unencrypted = args.plaintext.allow_unencrypted;
     let (place, id) = match args.resume {
-        Some(id) => (args.keys.open(&args.place)?, id),
+        Some(id) => (args.keys.open(&args.place)?.allowing_unencrypted(allows_unencrypted), id),
         None => {
-            let place = args.keys.create(&args.place)?;
+            let place = args.keys.create(&args.place)?.allowing_unencrypted(allows_unencrypted);
             let wanted = Wanted { tables: args.table, is_full: args.full, ..Wanted::default() };
             let id = undb_backup::begin(&client, &place, &wanted).await?;
             let name = &args.place;

@@ -1,5 +1,6 @@
 //! `undb backup follow`.
 
+use super::AllowUnencrypted;
 use super::place::Keys;
 use crate::connect::Connect;
 use crate::exit::{Exit, Outcome};
@@ -42,12 +43,15 @@ pub struct Args {
     #[command(flatten)]
     keys: Keys,
     #[command(flatten)]
+    plaintext: AllowUnencrypted,
+    #[command(flatten)]
     connect: Connect,
 }
 
 /// Saves changes until a signal arrives, and then writes the last ones.
 pub async fn run(args: Args) -> Outcome {
     let (client, place) = (args.connect.client().await?, args.keys.create(&args.place)?);
+    let place = place.allowing_unencrypted(args.plaintext.allow_unencrypted);
     let listener = |event: Event| match event {
         Event::Warned(words) => output::note(format_args!("warning: {words}")),
         Event::Said(words) => output::note(words),

@@ -1,7 +1,7 @@
 //! `undb backup job`: what the Pod of a Backup or a Restore runs. The operator writes the order, and reads the report.
 
 use super::place::Keys;
-use super::{pace, time_basis};
+use super::{AllowUnencrypted, pace, time_basis};
 use crate::connect::Connect;
 use crate::exit::{Exit, Failure, Outcome};
 use crate::output;
@@ -26,6 +26,8 @@ pub struct Args {
     report: PathBuf,
     #[command(flatten)]
     keys: Keys,
+    #[command(flatten)]
+    plaintext: AllowUnencrypted,
     #[command(flatten)]
     pace: pace::Flags,
     #[command(flatten)]
@@ -52,11 +54,16 @@ async fn carry_out(args: &Args) -> Outcome<Report> {
         ))
     })?;
     let (client, pace) = (args.connect.client().await?, args.pace.pace());
-    let (keys, place) = (&args.keys, &order.place);
+    let (keys, place, allows_unencrypted) = (&args.keys, &order.place, args.plaintext.allow_unencrypted);
     match &order.work {
-        Work::Take(how) => take(&client, keys.create(place)?, &order, how, &pace).await,
+        Work::Take(how) => {
+            take(&client, keys.create(place)?.allowing_unencrypted(allows_unencrypted), &order, how, &pace)
+                .await
+        }
         Work::Check(target) => check(&client, keys.open(place)?, &order, target).await,
-        Work::Fill(target) => fill(&client, keys.open(place)?, &order, target, &pace).await,
+        Work::Fill(target) => {
+            fill(&client, keys.open(place)?, &order, target, allows_unencrypted, &pace).await
+        }
     }
 }
 
@@ -192,7 +199,14 @@ async fn find(place: &Place, id: &str) -> Outcome<Done> {
     Err(Failure::new(Exit::NotFound, format!("{} has no backup {id}: {offer}", place.name())))
 }
 
-async fn fill(client: &Client, place: Place, order: &Order, target: &Target, pace: &Pace) -> Outcome<Report> {
+async fn fill(
+    client: &Client,
+    place: Place,
+    order: &Order,
+    target: &Target,
+    allows_unencrypted: bool,
+    pace: &Pace,
+) -> Outcome<Report> {
     let begun_ms = Clock::real().now_ms();
     let done = find_for(&place, order, target).await?;
     let wanted = Restore {
@@ -203,6 +217,7 @@ async fn fill(client: &Client, place: Place, order: &Order, target: &Target, pac
         replication: target.replication,
         labels: vec![(RESTORED_BY.into(), target.mark.clone())],
         resumes: true,
+        allows_unencrypted,
         allows_inconsistent: target.allow_inconsistent,
         time_ms: target.time_ms,
         basis: time_basis(target.as_received),

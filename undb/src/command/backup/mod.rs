@@ -33,8 +33,8 @@ GOOGLE_SERVICE_ACCOUNT; AZURE_STORAGE_ACCOUNT_NAME and others. Profiles in ~/.aw
 Set SSL_CERT_FILE to trust a private CA.
 
 A backup is one consistent cut of all its tables. If it cannot be, `create` exits with code 10.
-With --encryption-key-file the backup is encrypted, and every command needs that file. Without it
-the backup is NOT encrypted, even if the stores are: anyone who can read it can read every record.";
+With --encryption-key-file the backup is encrypted, and every command needs that file. Tables on
+encrypted stores need it, unless you pass --allow-unencrypted.";
 
 /// Create, list, verify and prune online backups
 #[derive(Debug, clap::Args)]
@@ -77,7 +77,11 @@ impl From<Error> for Failure {
             Error::Damaged(_) | Error::Unfinished { .. } => Exit::Corrupt,
             Error::Newer { .. } => Exit::Unsupported,
             Error::NotFound(_) => Exit::NotFound,
-            Error::Occupied { .. } | Error::Locked { .. } | Error::Inconsistent { .. } | Error::Invalid(_) => Exit::Invalid,
+            Error::Occupied { .. }
+            | Error::Locked { .. }
+            | Error::Inconsistent { .. }
+            | Error::Unencrypted { .. }
+            | Error::Invalid(_) => Exit::Invalid,
         };
         Failure::new(exit, error)
     }
@@ -89,6 +93,14 @@ struct AllowInconsistent {
     /// Accept a backup that is not one consistent cut, and so can have a part of a transaction
     #[arg(long, env = "UNDB_BACKUP_ALLOW_INCONSISTENT", value_parser = clap::builder::BoolishValueParser::new())]
     allow_inconsistent: bool,
+}
+
+/// Lets a command write encrypted data in plaintext.
+#[derive(Debug, clap::Args)]
+struct AllowUnencrypted {
+    /// Allow data from encrypted stores in a backup without a key, or a restore of it to unencrypted stores
+    #[arg(long, env = "UNDB_BACKUP_ALLOW_UNENCRYPTED", value_parser = clap::builder::BoolishValueParser::new())]
+    allow_unencrypted: bool,
 }
 
 /// Names the tables that could not be read for a backup.

@@ -1,7 +1,9 @@
 //! `undb restore`.
 
 use super::place::Keys;
-use super::{AllowInconsistent, pace, report_lacking, report_watermarks, resumable, time_basis};
+use super::{
+    AllowInconsistent, AllowUnencrypted, pace, report_lacking, report_watermarks, resumable, time_basis,
+};
 use crate::bytes_text::counted;
 use crate::connect::Connect;
 use crate::exit::{Exit, Failure, Outcome};
@@ -71,6 +73,8 @@ pub struct Args {
     #[command(flatten)]
     keys: Keys,
     #[command(flatten)]
+    plaintext: AllowUnencrypted,
+    #[command(flatten)]
     pace: pace::Flags,
     #[command(flatten)]
     connect: Connect,
@@ -105,13 +109,16 @@ pub async fn run(args: Args) -> Outcome {
         skips_verify: args.no_verify,
         ignores_hash_tags: args.ignore_hash_tags,
         allows_inconsistent: args.cut.allow_inconsistent,
+        allows_unencrypted: args.plaintext.allow_unencrypted,
         time_ms: args.at,
         basis,
     };
     let how = format!("the restore of backup {id} is NOT complete; run it again with this ID and --resume");
     let restored = undb_backup::restore(&client, &place, &id, &wanted, &args.pace.pace()).await;
     let restored = restored.map_err(|error| match (&error, newest_cut(&listed, &head, &wanted.tables)) {
-        (Error::Inconsistent { .. }, Some(cut)) => Failure::invalid(format!("{error}. The latest consistent cut is backup {cut}")),
+        (Error::Inconsistent { .. }, Some(cut)) => {
+            Failure::invalid(format!("{error}. The latest consistent cut is backup {cut}"))
+        }
         _ => resumable(error, &how),
     })?;
     for Restored { name, shards, tally, was_finished, .. } in &restored {
@@ -172,11 +179,7 @@ fn parse_time(text: &str) -> Result<u64, &'static str> {
 
 /// The ID of the newest finished backup that has these tables. An unreadable backup counts too, so that a missing key or
 /// corruption fails the restore instead of silently selecting older data.
-fn latest(
-    place: &Place,
-    backups: &[Backup],
-    tables: &[String],
-) -> Outcome<String> {
+fn latest(place: &Place, backups: &[Backup], tables: &[String]) -> Outcome<String> {
     let finished =
         backups.iter().filter(|backup| matches!(backup.state, State::Whole(..) | State::Unreadable(_)));
     let has_tables = |state: &State| match state {

@@ -55,6 +55,9 @@ pub struct Args {
     /// StoreCluster of a table that is created [default: as at this site]
     #[arg(long, value_name = "NAME", help_heading = "Link")]
     store_cluster: Option<String>,
+    /// Allow a link from encrypted to unencrypted stores
+    #[arg(long, help_heading = "Link")]
+    allow_unencrypted: bool,
     /// Link the table even if it has literal keys at only one of the two sites
     #[arg(long, help_heading = "Link")]
     ignore_hash_tags: bool,
@@ -226,6 +229,18 @@ impl Args {
             if !is_resumed && other.scan(first_key)?.next().await?.is_some() {
                 return Err(Failure::invalid(format!(
                     "table {name} has records at the other site; delete the table there first"
+                )));
+            }
+        }
+        if table["status"]["encrypted"] == true && !is_resumed && !self.allow_unencrypted {
+            let store_cluster = output::field(&other_table, "/spec/storeCluster");
+            let found = fetch(&sides[1].admin, Kind::StoreClusters, &store_cluster, "")
+                .await
+                .map_err(at_other_site)?;
+            if !found.iter().any(|found| found["status"]["encrypted"] == true) {
+                return Err(Failure::invalid(format!(
+                    "table {name} is on encrypted stores, but StoreCluster {store_cluster} of the other site is not \
+                     encrypted; choose another with --store-cluster, or add --allow-unencrypted"
                 )));
             }
         }

@@ -167,7 +167,8 @@ impl Control {
             Decision::Keep => {}
             Decision::Move(to) => {
                 let Object::Table(table) = parse_stored(&record.spec_json)? else { return Ok(()) };
-                let table = Some(self.moved_record(record, &to.clone().apply_to(table))?);
+                // A system table has no records of users, and must be able to leave any StoreCluster.
+                let table = Some(self.moved_record(record, &to.clone().apply_to(table), true)?);
                 let op = v1::MoveTable { table, expected_revision: record.revision, ..Default::default() };
                 self.propose_move(epoch, op).await?;
                 let Placement { store_cluster, replication } = to;
