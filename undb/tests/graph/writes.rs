@@ -14,6 +14,7 @@ mod transactions;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use futures::future::join_all;
 use serde_json::json;
@@ -26,17 +27,11 @@ use undb_graph_model::{
 use super::world::{self, PATIENCE};
 use records::Records;
 
-/// Commits go through intents, as below level 4. Nobody is taken for dead, however slow the machine.
+/// Nobody is taken for dead, however slow the machine.
 const PATIENT: Settings =
-    Settings { spread_edges: 100_000, replay_after: PATIENCE, commit_within: PATIENCE, keeps_format: true };
-/// Commits go through the stores' transactions.
-const TRANSACTIONAL: Settings = Settings { keeps_format: false, ..PATIENT };
-
-/// Runs a test with each commit protocol, and gives it the name of a table.
-async fn with_both_protocols(name: &str, test: impl AsyncFn(&str, Settings)) {
-    let other = format!("{name}-intents");
-    tokio::join!(test(name, TRANSACTIONAL), test(&other, PATIENT));
-}
+    Settings { spread_edges: 100_000, replay_after: PATIENCE, commit_within: PATIENCE, keeps_format: false };
+/// Finishes the staged commit of another process at once.
+const HASTY: Settings = Settings { replay_after: Duration::ZERO, ..PATIENT };
 
 fn fields(pairs: &[(&str, i64)]) -> Fields {
     pairs.iter().map(|(name, int)| ((*name).into(), Value::Int(*int))).collect()
@@ -112,11 +107,7 @@ async fn a_table_that_is_unfit_is_refused() {
 
 #[tokio::test]
 async fn what_can_never_be_applied_is_refused_whole() {
-    with_both_protocols("writes-limits", refuse_whole).await;
-}
-
-async fn refuse_whole(name: &str, settings: Settings) {
-    let graph = world::graph(name, settings).await;
+    let graph = world::graph("writes-limits", PATIENT).await;
     let large = |name: &str| Fields::from([(name.into(), Value::Bytes(vec![7u8; 3 << 20].into()))]);
     graph.put_all(&[Vertex { properties: large("a"), ..person(1, &[]) }], &[]).await.expect("it fits");
     let before = Records::whole(&graph).await;
@@ -141,12 +132,8 @@ async fn refuse_whole(name: &str, settings: Settings) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_writers_keep_each_others_properties_and_halves_agree() {
-    with_both_protocols("writes-concurrent", write_concurrently).await;
-}
-
-async fn write_concurrently(name: &str, settings: Settings) {
     const ROUNDS: i64 = 8;
-    let graph = world::graph(name, settings).await;
+    let graph = world::graph("writes-concurrent", PATIENT).await;
     graph
         .commit(&changes(&[(1, Do::Put(&[])), (2, Do::Put(&[]))], &[(1, 2, Do::Put(&[]))]))
         .await
@@ -154,7 +141,7 @@ async fn write_concurrently(name: &str, settings: Settings) {
     let writers = (0..4).map(|writer: i64| {
         let graph = graph.clone();
         tokio::spawn(async move {
-            let graph = another(&graph, settings).await;
+            let graph = another(&graph, PATIENT).await;
             for round in 0..ROUNDS {
                 let name = format!("w{writer}r{round}");
                 let own = [(name.as_str(), 1)];
@@ -162,7 +149,7 @@ async fn write_concurrently(name: &str, settings: Settings) {
                 let back = if (writer + round) % 3 == 0 { Do::Delete } else { Do::Put(&contested) };
                 let both = changes(&[(2, Do::Set(&own)), (3, back)], &[(1, 2, Do::Set(&own)), (2, 1, back)]);
                 graph.commit(&both).await.expect("committed");
-                graph.commit(&changes(&[(1, Do::Set(&own))], &[])).await.expect("committed in place");
+                graph.commit(&changes(&[(1, Do::Set(&own))], &[])).await.expect("committed");
             }
         })
     });
@@ -180,11 +167,7 @@ async fn write_concurrently(name: &str, settings: Settings) {
 
 #[tokio::test]
 async fn an_index_follows_its_vertices_and_goes_without_a_trace() {
-    with_both_protocols("writes-index", keep_an_index).await;
-}
-
-async fn keep_an_index(name: &str, settings: Settings) {
-    let graph = world::graph(name, settings).await;
+    let graph = world::graph("writes-index", PATIENT).await;
     let persons: Vec<Vertex> = (0..30).map(|id| person(id, &[("age", id % 3)])).collect();
     graph.put_all(&persons, &[]).await.expect("put");
     let create =
@@ -208,12 +191,8 @@ async fn keep_an_index(name: &str, settings: Settings) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_supernode_spreads_while_no_reader_misses_or_doubles_an_edge() {
-    with_both_protocols("writes-spread", spread_a_supernode).await;
-}
-
-async fn spread_a_supernode(name: &str, settings: Settings) {
-    let settings = Settings { spread_edges: 20, ..settings };
-    let graph = world::graph(name, settings).await;
+    let settings = Settings { spread_edges: 20, ..PATIENT };
+    let graph = world::graph("writes-spread", settings).await;
     graph.put_all(&[person(0, &[])], &[]).await.expect("put");
     let (unaware, hub) = (another(&graph, settings).await, [VertexId::Int(0)]);
     let edges = |round| -> Vec<Edge> {
@@ -268,8 +247,8 @@ async fn a_large_batch_takes_few_requests_and_may_be_repeated() {
     for _ in 0..2 {
         let (vertices, edges) = (vertices.clone(), edges.clone());
         let put =
-            stall::before(&graph, 40, |graph| async move { graph.put_all(&vertices, &edges).await }).await;
-        assert!(matches!(put, stall::Run::Ended(Ok(()))), "more than 40 requests, or an error");
+            stall::before(&graph, 5, |graph| async move { graph.put_all(&vertices, &edges).await }).await;
+        assert!(matches!(put, stall::Run::Ended(Ok(()))), "more than 5 requests, or an error");
         let (vertices, edges) = Records::whole(&graph).await.content;
         assert_eq!((vertices.len(), edges.len()), (500, ids.len()));
     }

@@ -1,6 +1,6 @@
 //! Tables that are restored or made anew under a process, and values that no request to a store can hold.
 
-use undb_graph::{Budget, GraphTable, Settings};
+use undb_graph::{Budget, GraphTable};
 use undb_graph_model::{
     Changes, EdgeChange, EdgeId, Error, Graph, Lookup, Properties, Result, SchemaFault, Value, Vertex,
     VertexChange, VertexId,
@@ -8,7 +8,7 @@ use undb_graph_model::{
 use undb_sdk::{Key, Span};
 
 use super::records::Records;
-use super::{PATIENT, TRANSACTIONAL, another, edge_id, fields, person, with_both_protocols, world};
+use super::{PATIENT, another, edge_id, fields, person, world};
 
 /// A vertex or an edge, as `CREATE` makes it.
 async fn create(graph: &GraphTable, is_edge: bool, number: i64) -> Result<()> {
@@ -35,21 +35,17 @@ async fn find(graph: &GraphTable, name: &str, value: Value, properties: Properti
 
 #[tokio::test]
 async fn a_backup_that_is_behind_with_its_ids_has_nothing_overwritten() {
-    with_both_protocols("anew-ids", restore_old_ids).await;
-}
-
-async fn restore_old_ids(name: &str, settings: Settings) {
-    let first = world::graph(name, settings).await;
+    let first = world::graph("anew-ids", PATIENT).await;
     first.fresh_id().await.expect("the table is a graph now");
     let last_id = Key::new(&b"g"[..], vec![2]);
     for is_edge in [false, true] {
         let backup = first.table().get(last_id.clone()).await.expect("read").expect("there").value;
-        let graph = another(&first, settings).await;
+        let graph = another(&first, PATIENT).await;
         for number in 0..3 {
             create(&graph, is_edge, number).await.expect("made");
         }
         graph.table().put(last_id.clone(), backup).await.expect("restored");
-        let restored = another(&first, settings).await;
+        let restored = another(&first, PATIENT).await;
         // After a first commit, a process assumes that its IDs are unused, and leaves the check to the stores.
         restored.put_all(&[person(1, &[])], &[]).await.expect("put");
         let before = Records::whole(&first).await.content;
@@ -63,9 +59,9 @@ async fn restore_old_ids(name: &str, settings: Settings) {
 
 #[tokio::test]
 async fn a_commit_that_assumes_an_outdated_catalog_keeps_the_new_index_and_constraint() {
-    let (graph, name) = (world::graph("anew-catalog", TRANSACTIONAL).await, || "Person".into());
+    let (graph, name) = (world::graph("anew-catalog", PATIENT).await, || "Person".into());
     graph.put_all(&[person(1, &[])], &[]).await.expect("put");
-    let (other, ada) = (another(&graph, TRANSACTIONAL).await, [person(2, &[("age", 36), ("seat", 1)])]);
+    let (other, ada) = (another(&graph, PATIENT).await, [person(2, &[("age", 36), ("seat", 1)])]);
     other.create_index(None, name(), "age".into()).await.expect("made");
     graph.put_all(&ada, &[]).await.expect("put");
     assert_eq!(find(&other, "age", Value::Int(36), Properties::All).await, ada);

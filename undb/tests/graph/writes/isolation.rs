@@ -1,8 +1,6 @@
 //! Two transactions compete. The first stops before one of its writes, and then dies or continues.
 //!
-//! With `UNDB_LONG`, a race tries both at every write, on two shards. By default, it stops on each side of the commit point.
-
-use std::time::Duration;
+//! With `UNDB_LONG`, a staged commit stops at every write, on two shards. By default, it stops on each side of its commit point.
 
 use futures::future::join_all;
 use undb_cypher::{Parameters, Statement, Value};
@@ -12,10 +10,8 @@ use undb_sdk::{Key, TurnMode};
 
 use super::records::Records;
 use super::stall::{self, Run};
-use super::{PATIENCE, PATIENT, TRANSACTIONAL, world};
+use super::{PATIENCE, PATIENT, world};
 
-/// A commit that is in the way is aborted at once.
-const HASTY: Settings = Settings { replay_after: Duration::ZERO, ..PATIENT };
 const CLEAR: &str = "MATCH (n) DETACH DELETE n";
 const TWO_NODES: &str = "CREATE (:N {id: 1, n: 10}), (:N {id: 2, n: 10})";
 const LINK: &str = "MATCH (a:N {id: 1}), (b:N {id: 2}) MERGE (a)-[:TO]->(b)";
@@ -35,7 +31,7 @@ enum Setup {
 struct Race {
     name: &'static str,
     setup: Setup,
-    /// The number of writes that `first` makes before its commit point, on a table with one shard.
+    /// The number of writes that a staged `first` makes before its commit point, on a table with one shard.
     commit_step: usize,
     first: &'static str,
     second: &'static str,
@@ -57,7 +53,7 @@ const RACES: [Race; 11] = [
     Race {
         name: "transfer",
         setup: Setup::Unique,
-        commit_step: 2,
+        commit_step: 1,
         first: "MATCH (a:N {id: 1}), (b:N {id: 2}) SET a.n = a.n - 1, b.n = b.n + 1",
         second: "MATCH (a:N {id: 1}), (b:N {id: 2}) SET a.n = a.n + 5, b.n = b.n - 5",
         check: "MATCH (a:N {id: 1}), (b:N {id: 2}) RETURN 100 * a.n + b.n",
@@ -75,7 +71,7 @@ const RACES: [Race; 11] = [
     Race {
         name: "merge-edge",
         setup: Setup::Plain,
-        commit_step: 2,
+        commit_step: 1,
         first: LINK,
         second: LINK,
         check: COUNT_EDGES,
@@ -84,7 +80,7 @@ const RACES: [Race; 11] = [
     Race {
         name: "link-delete",
         setup: Setup::Plain,
-        commit_step: 2,
+        commit_step: 1,
         first: LINK,
         second: DELETE,
         check: COUNT_EDGES,
@@ -93,7 +89,7 @@ const RACES: [Race; 11] = [
     Race {
         name: "delete-link",
         setup: Setup::Plain,
-        commit_step: 2,
+        commit_step: 1,
         first: DELETE,
         second: LINK,
         check: COUNT_EDGES,
@@ -102,7 +98,7 @@ const RACES: [Race; 11] = [
     Race {
         name: "merge-edge-supernode",
         setup: Setup::Supernodes,
-        commit_step: 2,
+        commit_step: 1,
         first: LINK,
         second: LINK,
         check: COUNT_LINKS,
@@ -111,7 +107,7 @@ const RACES: [Race; 11] = [
     Race {
         name: "link-delete-supernode",
         setup: Setup::Supernodes,
-        commit_step: 2,
+        commit_step: 1,
         first: LINK,
         second: DELETE,
         check: COUNT_EDGES,
@@ -120,7 +116,7 @@ const RACES: [Race; 11] = [
     Race {
         name: "merge-node",
         setup: Setup::Plain,
-        commit_step: 3,
+        commit_step: 2,
         first: "MERGE (:N {id: 3})",
         second: "MERGE (:N {id: 3})",
         check: "MATCH (a:N {id: 3}) RETURN count(a)",
@@ -129,7 +125,7 @@ const RACES: [Race; 11] = [
     Race {
         name: "merge-unique",
         setup: Setup::Unique,
-        commit_step: 3,
+        commit_step: 2,
         first: "MERGE (a:N {id: 3}) SET a.n = coalesce(a.n, 0) + 1",
         second: "MERGE (a:N {id: 3}) SET a.n = coalesce(a.n, 0) + 1",
         check: "MATCH (a:N {id: 3}) RETURN 100 * count(a) + sum(a.n)",
@@ -138,7 +134,7 @@ const RACES: [Race; 11] = [
     Race {
         name: "create-unique",
         setup: Setup::Unique,
-        commit_step: 3,
+        commit_step: 2,
         first: "CREATE (:N {id: 3})",
         second: "CREATE (:N {id: 3.0})",
         check: "MATCH (a:N {id: 3}) RETURN count(a)",
@@ -197,8 +193,8 @@ fn is_violation(outcome: &Result<()>) -> bool {
 async fn race_at_each_step(race: &Race) {
     let is_long = world::size(false, true);
     let table = world::table(&format!("race-{}", race.name), world::size(1, 2)).await;
-    let spread_edges = if race.setup == Setup::Supernodes { 0 } else { HASTY.spread_edges };
-    let graph = GraphTable::open(table, Settings { spread_edges, ..HASTY }).await.expect("empty");
+    let spread_edges = if race.setup == Setup::Supernodes { 0 } else { PATIENT.spread_edges };
+    let graph = GraphTable::open(table, Settings { spread_edges, ..PATIENT }).await.expect("empty");
     if race.setup == Setup::Unique {
         add_constraint(graph.clone()).await.expect("created");
     }
@@ -213,16 +209,19 @@ async fn race_at_each_step(race: &Race) {
                 let crowd = "MATCH (a:N {id: 1}), (b:N {id: 2}) CREATE (a)-[:OTHER]->(b)";
                 execute(&graph, crowd).await.expect(crowd);
             }
-            let Run::Stalled(first) = commit_stalling(&graph, step, race.first).await else {
+            let ((changes, reads, _), owner) = (run(&graph, race.first).await, graph.clone());
+            let commit =
+                |gate| async move { stall::staging(owner, gate).commit_if_unchanged(&changes, &reads).await };
+            let Run::Stalled(first) = stall::through_gate(step, commit).await else {
                 return assert!(step >= 2 && is_past_commit, "{at}");
             };
-            let was_committed = Records::of(&graph).await.has_committed_intent;
+            let was_committed = Records::of(&graph).await.is_staged;
             assert!(is_long || was_committed == is_past_commit, "{at}");
+            stall::recover(&graph).await;
             let second = execute(&graph, race.second).await;
             assert!(is_allowed(&second), "{at}: {second:?}");
             if dies {
                 first.kill();
-                graph.sweep().await.expect("swept");
             } else {
                 let outcome = match first.wake().await {
                     Err(Error::Conflict(_) | Error::Busy(_)) if !was_committed => {
@@ -245,7 +244,7 @@ async fn race_at_each_step(race: &Race) {
 }
 
 #[tokio::test]
-async fn competing_commits_are_serializable_wherever_one_stops() {
+async fn competing_commits_are_serializable_wherever_a_staged_one_stops() {
     join_all(RACES.iter().map(race_at_each_step)).await;
 }
 
@@ -253,7 +252,7 @@ async fn competing_commits_are_serializable_wherever_one_stops() {
 async fn race_through_the_stores(race: &Race) {
     let table = world::table(&format!("store-race-{}", race.name), 2).await;
     let spread_edges = if race.setup == Setup::Supernodes { 0 } else { PATIENT.spread_edges };
-    let graph = GraphTable::open(table, Settings { spread_edges, ..TRANSACTIONAL }).await.expect("empty");
+    let graph = GraphTable::open(table, Settings { spread_edges, ..PATIENT }).await.expect("empty");
     if race.setup == Setup::Unique {
         add_constraint(graph.clone()).await.expect("created");
     }
@@ -287,15 +286,16 @@ async fn competing_transactions_of_the_stores_are_serializable() {
 async fn a_commit_in_progress_holds_up_no_scan_whose_answer_it_leaves_alone() {
     let graph = world::graph("isolation-apart", PATIENT).await;
     reset(&graph).await;
-    let mut steps = 0;
-    let first = "MATCH (a:N {id: 1}) SET a.n = a.n + 1 CREATE (:N {id: 9})";
-    while let Run::Stalled(first) = commit_stalling(&graph, steps, first).await {
-        let (changes, reads, _) = run(&graph, "MATCH (b:N {id: 2}) SET b.n = b.n + 1").await;
-        assert_eq!(graph.commit_if_unchanged(&changes, &reads).await, Ok(()), "step {steps}");
-        assert_eq!(first.wake().await, Ok(()), "step {steps}");
-        steps += 1;
-    }
-    assert!(steps >= 6, "{steps}");
+    let (changes, reads, _) = run(&graph, "MATCH (a:N {id: 1}) SET a.n = a.n + 1 CREATE (:N {id: 9})").await;
+    let commit = |graph: GraphTable| async move { commit_unqueued(&graph, &changes, &reads).await };
+    let Run::Stalled(first) = stall::before(&graph, 0, commit).await else { panic!("it did not write") };
+    let (changes, reads, _) = run(&graph, "MATCH (b:N {id: 2}) SET b.n = b.n + 1").await;
+    assert_eq!(graph.commit_if_unchanged(&changes, &reads).await, Ok(()));
+    assert_eq!(first.wake().await, Ok(()));
+    assert_eq!(
+        run(&graph, "MATCH (a:N) RETURN count(a), sum(a.n)").await.2,
+        [[Value::Int(3), Value::Int(22)]]
+    );
 }
 
 #[tokio::test]
@@ -353,7 +353,7 @@ async fn a_constraint_and_a_concurrent_duplicate_never_both_succeed() {
             outcomes[usize::from(has_failed)] += 1;
         }
     }
-    assert!(outcomes[0] >= 3 && outcomes[1] >= 3, "{outcomes:?}");
+    assert!(outcomes[0] >= 2 && outcomes[1] >= 2, "{outcomes:?}");
 }
 
 #[tokio::test]

@@ -6,11 +6,10 @@ use undb_graph::layout::{self, CLAIM, IN, LABELS, OUT, PROPERTIES};
 use undb_graph::{GraphTable, IndexState};
 use undb_graph_model::{Changes, EdgeId, Fields, MemoryGraph, Vertex, VertexId};
 use undb_sdk::{Key, ScanOptions, Span};
+use undb_types::graph_catalog::{LOCK_SORT, STAGED_KIND};
 
 /// Vertices, and edges by their halves at the source.
 pub type Content = (BTreeMap<VertexId, Vertex>, BTreeMap<EdgeId, Fields>);
-
-const COMMITTED: u32 = 2;
 
 #[derive(Default)]
 pub struct Records {
@@ -18,8 +17,9 @@ pub struct Records {
     pub entries: BTreeSet<Key>,
     pub in_parts: usize,
     pub markers: usize,
-    pub has_committed_intent: bool,
-    /// Claims and intents.
+    /// A large commit is decided, and not yet finished.
+    pub is_staged: bool,
+    /// The graph's lock, claims and intents.
     pub under_way: usize,
     in_halves: BTreeMap<EdgeId, Fields>,
 }
@@ -37,7 +37,7 @@ impl Records {
     /// Of a graph at rest: halves agree, no entry is missing, nothing is left of any commit.
     pub async fn whole(graph: &GraphTable) -> Records {
         let records = Records::of(graph).await;
-        assert_eq!(records.under_way, 0, "claims or intents are left");
+        assert_eq!(records.under_way, 0, "a lock, a claim or an intent is left");
         assert_eq!(records.content.1, records.in_halves, "halves differ");
         let indexes = graph.indexes().await.expect("a catalog");
         for Vertex { id, labels, properties } in records.content.0.values() {
@@ -64,12 +64,13 @@ impl Records {
             (graph.table().scan(ScanOptions::all()).expect("a scan"), Records::default());
         while let Some((key, record)) = scan.next().await.expect("a page") {
             match (key.hash[0], key.sort[0]) {
+                (b'g', _) if key.sort == LOCK_SORT => {
+                    records.under_way += 1;
+                    records.is_staged = record.kind == STAGED_KIND;
+                }
                 (b'g', _) => {}
                 (b'l' | b'x', _) => _ = records.entries.insert(key),
-                (b't', _) | (_, CLAIM) => {
-                    records.under_way += 1;
-                    records.has_committed_intent |= record.kind == COMMITTED;
-                }
+                (b't', _) | (_, CLAIM) => records.under_way += 1,
                 _ => records.add(&key, &record.value),
             }
         }

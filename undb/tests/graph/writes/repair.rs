@@ -1,7 +1,5 @@
 //! What crashes and backups leave, and a repair puts right.
 
-use std::time::Duration;
-
 use undb_graph::layout::{self, IN, OUT, Side};
 use undb_graph::{GraphTable, Repaired, Settings};
 use undb_graph_model::{Edge, Fields, VertexId};
@@ -29,24 +27,23 @@ async fn records_where(graph: &GraphTable, is_wanted: impl Fn(&Key) -> bool) -> 
 #[tokio::test]
 async fn entries_of_a_dead_commit_are_removed_and_those_of_a_live_one_stay() {
     let graph = indexed("repair-entries", PATIENT).await;
-    let hasty = another(&graph, Settings { replay_after: Duration::ZERO, ..PATIENT }).await;
     let start = changes(&[(1, Put(&[("age", 1)])), (2, Delete)], &[]);
     let mut removed = 0;
     for step in 1.. {
         for dies in [true, false] {
             graph.commit(&start).await.expect("committed");
             let write = changes(&[(1, Set(&[("age", 10)])), (2, Put(&[("age", 2)]))], &[]);
-            let commit = |graph: GraphTable| async move { graph.commit(&write).await };
-            let Run::Stalled(owner) = stall::before(&graph, step, commit).await else {
+            let Run::Stalled(owner) = stall::staged_before(&graph, step, write).await else {
                 assert_eq!(removed, 4, "one commit has died between its entries and its decision");
                 return;
             };
             if dies {
                 owner.kill();
-                removed += hasty.repair().await.expect("repaired").entries_removed;
+                stall::recover(&graph).await;
+                removed += graph.repair().await.expect("repaired").entries_removed;
             } else {
-                graph.repair().await.expect("repaired");
-                assert_eq!(owner.wake().await, Ok(()), "step {step}");
+                let (repaired, committed) = tokio::join!(graph.repair(), owner.wake());
+                assert_eq!((repaired.map(drop), committed), (Ok(()), Ok(())), "step {step}");
             }
             let records = Records::whole(&graph).await;
             assert_eq!(records.entries.len(), 3 * records.content.0.len(), "step {step}");

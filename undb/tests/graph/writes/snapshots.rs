@@ -8,7 +8,7 @@ use undb_sdk::{ErrorCode, SnapshotRuns};
 use undb_test_support::eventually;
 
 use super::Do::Put;
-use super::{PATIENCE, TRANSACTIONAL, changes, world};
+use super::{PATIENCE, PATIENT, changes, world};
 
 pub const BUDGET: Budget = Budget { edges: 1000, bytes: 64 << 20, time: PATIENCE, cache_age: Duration::ZERO };
 
@@ -47,7 +47,7 @@ pub async fn read_two(graph: &GraphTable, between: impl AsyncFn(i64)) -> TwoAges
 pub async fn open_pinned(graph: &GraphTable) -> Result<GraphTable> {
     let mut runs = SnapshotRuns::new(&[graph.table()]).expect("a table").pinned();
     let snapshot = runs.next().await.expect("pinned");
-    GraphTable::open(graph.table().at(&snapshot).expect("included"), TRANSACTIONAL).await
+    GraphTable::open(graph.table().at(&snapshot).expect("included"), PATIENT).await
 }
 
 async fn set_ages(graph: &GraphTable, age: i64) {
@@ -57,7 +57,7 @@ async fn set_ages(graph: &GraphTable, age: i64) {
 
 #[tokio::test]
 async fn a_read_that_every_commit_disturbs_ends_pinned() {
-    let graph = world::graph("snapshots-disturbed", TRANSACTIONAL).await;
+    let graph = world::graph("snapshots-disturbed", PATIENT).await;
     set_ages(&graph, 0).await;
     let read = read_two(&graph, async |run| set_ages(&graph, run).await).await;
     assert!((2..=3).contains(&read.runs), "{read:?}");
@@ -75,7 +75,7 @@ async fn a_read_that_every_commit_disturbs_ends_pinned() {
 
 #[tokio::test]
 async fn a_long_read_needs_no_place_for_a_snapshot_if_nothing_disturbs_it() {
-    let graph = world::graph("snapshots-full", TRANSACTIONAL).await;
+    let graph = world::graph("snapshots-full", PATIENT).await;
     set_ages(&graph, 7).await;
     let pin = async || SnapshotRuns::new(&[graph.table()]).expect("a table").pinned().next().await;
     let mut open = Vec::new();
@@ -107,7 +107,7 @@ async fn a_long_read_needs_no_place_for_a_snapshot_if_nothing_disturbs_it() {
 
 #[tokio::test]
 async fn a_label_scan_and_an_export_keep_their_vertices_and_indexes() {
-    let graph = world::graph("snapshots-pinned", TRANSACTIONAL).await;
+    let graph = world::graph("snapshots-pinned", PATIENT).await;
     set_ages(&graph, 1).await;
     graph.create_index(Some("ages".into()), "Person".into(), "age".into()).await.expect("made");
     let people = Lookup { labels: vec!["Person".into()], ..Lookup::default() };
@@ -135,7 +135,7 @@ async fn on_sled_a_read_that_every_commit_disturbs_says_that_it_is_no_snapshot()
         "spec": {"engine": {"type": "sled"}}});
     world::client().await.admin().apply(class.to_string(), false).await.expect("applied");
     let spec = json!({"storeCluster": NAME, "partitioning": {"type": "hash", "shards": 1}});
-    let graph = GraphTable::open(world::table_with(NAME, spec).await, TRANSACTIONAL).await.expect("empty");
+    let graph = GraphTable::open(world::table_with(NAME, spec).await, PATIENT).await.expect("empty");
     set_ages(&graph, 0).await;
     let read = read_two(&graph, async |run| set_ages(&graph, run).await).await;
     assert_eq!((read.ages[1], read.isolation), (Some(read.runs), Isolation::Unconfirmed));

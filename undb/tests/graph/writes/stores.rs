@@ -3,20 +3,21 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::join_all;
 use serde_json::{Value, json};
-use undb_graph::{CHANGES_LEN_MAX, GraphTable, Settings, Transport};
+use undb_graph::{CHANGES_LEN_MAX, GraphTable, Transport};
 use undb_graph_model::{Changes, Error, Result};
 use undb_proto::v1::Rule;
-use undb_sdk::{Admin, Batch, Client, Options, Span, Table, Timeouts, WriteOutcome};
+use undb_sdk::{
+    Admin, Batch, Client, Commit, CommitOutcome, ErrorCode, Key, Options, Span, Table, Timeouts, WriteOutcome,
+};
 
 use super::Do::{self, Delete, Put};
 use super::records::{Records, after};
-use super::stall::{self, Run, Stalled};
-use super::{PATIENCE, PATIENT, changes, world};
+use super::stall::{self, Run, Stalled, WRITES_TO_DECIDE};
+use super::{PATIENCE, PATIENT, another, changes, world};
 use crate::harness::roles::Roles;
 use crate::harness::store::{eventually, healthy, start_cluster};
 
@@ -48,7 +49,7 @@ impl Transport for Counting {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_request_of_a_large_commit_waits_behind_all_the_others() {
     let (counting, len) = (Arc::new(Counting::default()), world::size(4000, CHANGES_LEN_MAX as i64));
-    let graph = world::graph("stores-large", PATIENT).await.through(counting.clone());
+    let graph = stall::staging(world::graph("stores-large", PATIENT).await, counting.clone());
     let vertices: Vec<_> = (0..len).map(|id| (id, Put(&[]))).collect();
     assert_eq!(graph.commit(&changes(&vertices, &[])).await, Ok(()));
     let most = counting.most.load(SeqCst);
@@ -63,11 +64,10 @@ struct Losing {
     count: AtomicUsize,
 }
 
-#[async_trait]
-impl Transport for Losing {
-    async fn write(&self, table: &Table, batch: Batch) -> undb_sdk::Result<WriteOutcome> {
+impl Losing {
+    async fn send<T>(&self, request: impl Future<Output = undb_sdk::Result<T>>) -> undb_sdk::Result<T> {
         let is_lost = self.count.fetch_add(1, SeqCst) == self.number;
-        let outcome = table.write(batch).await;
+        let outcome = request.await;
         if is_lost {
             Err(undb_sdk::Error::Ambiguous { reason: "the store is silent".into() })
         } else {
@@ -76,24 +76,39 @@ impl Transport for Losing {
     }
 }
 
+#[async_trait]
+impl Transport for Losing {
+    async fn write(&self, table: &Table, batch: Batch) -> undb_sdk::Result<WriteOutcome> {
+        self.send(table.write(batch)).await
+    }
+
+    async fn commit(&self, commit: Commit) -> undb_sdk::Result<CommitOutcome> {
+        self.send(commit.run()).await
+    }
+}
+
 #[tokio::test]
 async fn the_error_of_a_lost_answer_says_one_thing_and_that_is_true() {
-    let hasty = Settings { replay_after: Duration::ZERO, ..PATIENT };
-    let graph = GraphTable::open(world::table("stores-silent", 1).await, hasty).await.expect("empty");
-    let (write, mut said) = (ring(0, Put(&[])), Vec::new());
-    for number in 0..6 {
-        graph.commit(&ring(0, Delete)).await.expect("committed");
-        let outcome =
-            graph.clone().through(Arc::new(Losing { number, count: 0.into() })).commit(&write).await;
-        graph.sweep().await.expect("swept");
-        let is_unchanged = matches!(outcome, Err(Error::Unavailable(_)));
-        let wanted = if is_unchanged { after(&[]) } else { after(&[&write]) };
-        assert_eq!(Records::whole(&graph).await.content, wanted, "write {number}: {outcome:?}");
-        let text = outcome.err().map(|error| error.to_string()).unwrap_or_default();
-        let words = ["unchanged", "unknown", "is committed", "may have been"];
-        said.push(words.into_iter().filter(|word| text.contains(word)).collect::<String>());
+    let graph = GraphTable::open(world::table("stores-silent", 1).await, PATIENT).await.expect("empty");
+    let write = ring(0, Put(&[]));
+    let staged = ["unchanged", "unchanged", "unknown", "is committed", "is committed", ""];
+    for (is_staged, answers) in [(false, &["unknown", ""][..]), (true, &staged[..])] {
+        for (number, answer) in answers.iter().enumerate() {
+            graph.commit(&ring(0, Delete)).await.expect("committed");
+            let (writer, losing) =
+                (another(&graph, PATIENT).await, Arc::new(Losing { number, count: 0.into() }));
+            let writer = if is_staged { stall::staging(writer, losing) } else { writer.through(losing) };
+            let outcome = writer.commit(&write).await;
+            stall::recover(&graph).await;
+            let is_unchanged = matches!(outcome, Err(Error::Unavailable(_)));
+            let wanted = if is_unchanged { after(&[]) } else { after(&[&write]) };
+            assert_eq!(Records::whole(&graph).await.content, wanted, "write {number}: {outcome:?}");
+            let text = outcome.err().map(|error| error.to_string()).unwrap_or_default();
+            let words = ["unchanged", "unknown", "is committed", "may have been"];
+            let said: String = words.into_iter().filter(|word| text.contains(word)).collect();
+            assert_eq!(said, *answer, "staged: {is_staged}, write {number}");
+        }
     }
-    assert_eq!(said, ["unchanged", "unchanged", "unchanged", "unknown", "is committed", ""]);
 }
 
 #[tokio::test]
@@ -103,8 +118,8 @@ async fn a_graph_at_its_quota_takes_deletes_finishes_what_is_committed_and_refus
     for changes in [&kept, &gone] {
         graph.commit(changes).await.expect("committed");
     }
-    let committed = stalled(&graph, 4, late.clone()).await.expect("it has more writes");
-    assert!(Records::of(&graph).await.has_committed_intent);
+    let committed = stalled(stall::staged_before(&graph, WRITES_TO_DECIDE, late.clone()).await);
+    assert!(Records::of(&graph).await.is_staged);
 
     let client = world::client().await;
     let spec = json!({"partitioning": {"type": "hash", "shards": 1}, "quota": {"bytes": "1Ki"}});
@@ -117,10 +132,9 @@ async fn a_graph_at_its_quota_takes_deletes_finishes_what_is_committed_and_refus
     })
     .await;
     let is_full = |outcome: &Result<()>| matches!(outcome, Err(Error::Invalid(why)) if why.contains("quota"));
-    let update = changes(&[(0, Do::Set(&[]))], &[]);
-    eventually("a full table", async || {
-        let outcome = graph.commit(&update).await;
-        if is_full(&outcome) { Ok(()) } else { Err(format!("{outcome:?}")) }
+    eventually("a full table", async || match graph.table().put(Key::new("g", "probe"), "").await {
+        Err(error) if error.code() == ErrorCode::TableFull => Ok(()),
+        outcome => Err(format!("{outcome:?}")),
     })
     .await;
 
@@ -130,30 +144,35 @@ async fn a_graph_at_its_quota_takes_deletes_finishes_what_is_committed_and_refus
     assert_eq!(Records::whole(&graph).await.content, after(&[&kept, &late]));
 }
 
-async fn stalled(graph: &GraphTable, writes: usize, changes: Changes) -> Option<Stalled<Result<()>>> {
-    match stall::before(graph, writes, |graph| async move { graph.commit(&changes).await }).await {
-        Run::Stalled(owner) => Some(owner),
-        Run::Ended(outcome) => outcome.map(|()| None).expect("committed"),
+fn stalled(run: Run<Result<()>>) -> Stalled<Result<()>> {
+    match run {
+        Run::Stalled(owner) => owner,
+        Run::Ended(outcome) => panic!("it has ended: {outcome:?}"),
     }
 }
 
-/// A commit before each of its writes. Each deletes a ring and makes another, which is added to `made`.
-async fn at_each_step(graph: &GraphTable, made: &mut Vec<Changes>) -> Vec<Stalled<Result<()>>> {
+/// Stalls two transactions that have read their checks, and a staged commit that is decided. Each deletes a ring and makes
+/// another, which is added to `made`.
+async fn commits_under_way(graph: &GraphTable, made: &mut Vec<Changes>) -> Vec<Stalled<Result<()>>> {
     let mut owners = Vec::new();
-    loop {
+    for is_staged in [false, false, true] {
         let first = 20 * made.len() as i64;
         graph.commit(&ring(first, Put(&[]))).await.expect("committed");
         let (mut both, new) = (ring(first, Delete), ring(first + 10, Put(&[("a", 1)])));
         both.vertices.extend(new.vertices.clone());
         both.edges.extend(new.edges.clone());
         made.push(new);
-        let Some(owner) = stalled(graph, owners.len(), both).await else { return owners };
-        owners.push(owner);
+        // Each shard takes one write of index entries.
+        let writes = WRITES_TO_DECIDE + graph.table().shard_count() - 1;
+        owners.push(stalled(match is_staged {
+            true => stall::staged_before(graph, writes, both).await,
+            false => stall::before(graph, 0, |graph| async move { graph.commit(&both).await }).await,
+        }));
     }
+    owners
 }
 
 async fn all_end_whole(graph: &GraphTable, owners: Vec<Stalled<Result<()>>>, made: &[Changes]) {
-    assert!(owners.len() >= 7, "{} steps", owners.len());
     let outcomes = join_all(owners.into_iter().map(Stalled::wake)).await;
     assert!(outcomes.iter().all(Result::is_ok), "{outcomes:?}");
     let records = Records::whole(graph).await;
@@ -176,7 +195,7 @@ async fn shards(admin: &Admin, len: usize) -> Vec<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commits_at_every_step_outlive_a_split_and_the_death_of_a_store() {
+async fn commits_under_way_outlive_a_split_and_the_death_of_a_store() {
     let dir = tempfile::tempdir().expect("temp dir");
     let (control, admin, _) = start_cluster(dir.path(), 600_000, 0).await;
     let (api, mut roles) = (control.address.to_string(), Roles::new());
@@ -207,13 +226,13 @@ async fn commits_at_every_step_outlive_a_split_and_the_death_of_a_store() {
     let table = eventually("a route", async || client.table("graph").await.map_err(|e| e.to_string())).await;
     let (graph, mut made) = (GraphTable::open(table, PATIENT).await.expect("empty"), Vec::new());
 
-    let owners = at_each_step(&graph, &mut made).await;
+    let owners = commits_under_way(&graph, &mut made).await;
     let shard = id_of(&shards(&admin, 1).await[0]);
     eventually("a split", async || admin.split_shard(shard, None).await.map_err(|e| e.to_string())).await;
     shards(&admin, 2).await;
     all_end_whole(&graph, owners, &made).await;
 
-    let owners = at_each_step(&graph, &mut made).await;
+    let owners = commits_under_way(&graph, &mut made).await;
     healthy(&admin).await;
     let leader = shards(&admin, 2).await[0]["status"]["leader"]["store"].as_u64().expect("a leader");
     roles.kill(&names[&leader]);

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::{join, join_all};
@@ -16,9 +15,9 @@ use super::isolation::{commit_unqueued, execute, reset, run};
 use super::records::{Records, after};
 use super::snapshots::{BUDGET, open_pinned, read_two};
 use super::stall::{self, Run};
-use super::{PATIENT, TRANSACTIONAL, another, changes, refusal, world};
+use super::{HASTY, PATIENT, another, changes, refusal, world};
 
-const HASTY: Settings = Settings { replay_after: Duration::ZERO, ..TRANSACTIONAL };
+const INTENTS: Settings = Settings { keeps_format: true, ..PATIENT };
 
 /// Interferes with the transactions of one commit, by their numbers.
 #[derive(Default)]
@@ -60,7 +59,7 @@ impl Transport for Interfering {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_after_validation_fails_the_checks_but_only_a_used_value_fails_the_commit() {
-    let graph = world::graph("transactions-checks", TRANSACTIONAL).await;
+    let graph = world::graph("transactions-checks", PATIENT).await;
     let cases: [(&[&str], bool, usize); 4] = [
         (&[], true, 1),
         (&["MATCH (b:N {id: 2}) SET b.unused = 1"], true, 2),
@@ -83,7 +82,7 @@ async fn a_change_after_validation_fails_the_checks_but_only_a_used_value_fails_
 
 #[tokio::test]
 async fn writers_that_scan_one_label_do_not_fail_each_others_checks() {
-    let graph = world::graph("transactions-scans", TRANSACTIONAL).await;
+    let graph = world::graph("transactions-scans", PATIENT).await;
     execute(&graph, "UNWIND range(1, 4) AS id CREATE (:N {id: id, n: 0})").await.expect("committed");
     // An election or a stall can end a turn, so one round without a failed check is enough.
     for round in 1..=20 {
@@ -106,7 +105,7 @@ async fn writers_that_scan_one_label_do_not_fail_each_others_checks() {
 
 #[tokio::test]
 async fn a_commit_beyond_the_stores_limits_is_all_or_nothing_wherever_it_stops() {
-    let graph = world::graph("transactions-staged", TRANSACTIONAL).await;
+    let graph = world::graph("transactions-staged", PATIENT).await;
     graph.create_index(None, "Person".into(), "age".into()).await.expect("made");
     let hasty = another(&graph, HASTY).await;
     let start = changes(&[(1, Put(&[("age", 1)])), (2, Delete), (3, Put(&[]))], &[(1, 2, Delete)]);
@@ -149,7 +148,7 @@ async fn the_upgrade_settles_an_intent_at_any_step() {
     let table = world::table("transactions-upgrade", 1).await;
     for step in 0.. {
         table.delete_range(undb_sdk::Span::All).await.expect("emptied");
-        let graph = GraphTable::open(table.clone(), PATIENT).await.expect("empty");
+        let graph = GraphTable::open(table.clone(), INTENTS).await.expect("empty");
         graph.commit(&start).await.expect("committed");
         assert_eq!(read_two(&graph, async |_| {}).await.isolation, Isolation::Unsupported);
         let write = old.clone();
@@ -159,7 +158,7 @@ async fn the_upgrade_settles_an_intent_at_any_step() {
             assert!(step >= 5, "{step} writes");
             break;
         };
-        assert_eq!(another(&graph, TRANSACTIONAL).await.commit(&new).await, Ok(()), "step {step}");
+        assert_eq!(another(&graph, PATIENT).await.commit(&new).await, Ok(()), "step {step}");
         let catalog = table.get(Key::new(&b"g"[..], vec![0])).await.expect("read").expect("a catalog");
         assert!(catalog.value.starts_with(b"undb-graph\x03"), "step {step}");
         assert_eq!(owner.wake().await, Ok(()), "step {step}");
@@ -169,7 +168,7 @@ async fn the_upgrade_settles_an_intent_at_any_step() {
 
 #[tokio::test]
 async fn a_commit_without_changes_is_refused_if_its_reads_cannot_be_validated() {
-    let graph = world::graph("transactions-unvalidated", TRANSACTIONAL).await;
+    let graph = world::graph("transactions-unvalidated", PATIENT).await;
     graph.commit(&changes(&[(1, Put(&[]))], &[])).await.expect("committed");
     let recorder = Recorder::default();
     recorder.abandon();
