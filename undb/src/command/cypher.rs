@@ -50,9 +50,6 @@ pub struct Args {
     /// Refuse a statement that writes
     #[arg(long)]
     read_only: bool,
-    /// Fail instead of warning if the result is not a snapshot
-    #[arg(long)]
-    snapshot: bool,
     /// HTTP address of the graph proxy; UNDB_ENDPOINT is not used
     #[arg(long, env = "UNDB_GRAPH_PROXY", default_value = DEFAULT_PROXY, value_name = "HOST:PORT")]
     graph_proxy: String,
@@ -72,7 +69,6 @@ struct Answer {
     rows: Vec<Vec<Value>>,
     #[serde(default)]
     counters: BTreeMap<String, u64>,
-    snapshot: Option<bool>,
     /// The budget that was spent before all rows were found.
     partial: Option<String>,
 }
@@ -115,11 +111,7 @@ pub async fn run(args: Args) -> Outcome {
         ));
     }
     let parameters: Map<String, Value> = args.param.iter().cloned().collect();
-    let mut request = json!({"query": query, "parameters": parameters, "read_only": args.read_only});
-    // Earlier releases refuse this field.
-    if args.snapshot {
-        request["snapshot"] = true.into();
-    }
+    let request = json!({"query": query, "parameters": parameters, "read_only": args.read_only});
     let body = send(&args, &request).await?;
     let answer: Answer = serde_json::from_slice(&body).map_err(|_| not_a_graph_proxy(&args))?;
     if args.json {
@@ -131,11 +123,6 @@ pub async fn run(args: Args) -> Outcome {
         let summary: Vec<String> =
             [counted(answer.rows.len() as u64, "row")].into_iter().chain(changes).collect();
         output::note(summary.join(", "));
-    }
-    if answer.snapshot == Some(false) {
-        output::note(
-            "warning: the stores could not provide a snapshot, so the result may show a part of a transaction; add --snapshot to get an error instead",
-        );
     }
     match answer.partial {
         Some(limit) => Err(Failure::new(

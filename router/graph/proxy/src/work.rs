@@ -8,7 +8,7 @@ use crate::retry::Retries;
 use crate::room::{Buffer, Held};
 use crate::schema::{self, Definition, Report};
 use crate::service::{Caller, Opened, Service};
-use crate::snapshot::{IsSnapshot, SnapshotRead};
+use crate::snapshot::SnapshotRead;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -29,15 +29,16 @@ pub struct Terms {
     pub deadline: Option<Instant>,
     pub takes_partial: bool,
     pub is_read_only: bool,
-    /// A read that cannot get a snapshot fails, instead of returning a warning.
-    pub requires_snapshot: bool,
 }
 
 impl Terms {
+    /// The names that [`Terms::set`] takes.
+    pub const BUDGETS: [&str; 4] = ["edges", "bytes", "time_ms", "cache_age_ms"];
+
     pub fn new(most: BudgetConfig) -> Self {
         let time = Duration::from_millis(most.time_ms);
         let budget = Budget { edges: most.edges, bytes: most.bytes, time, cache_age: Duration::ZERO };
-        Self { budget, deadline: None, takes_partial: false, is_read_only: false, requires_snapshot: false }
+        Self { budget, deadline: None, takes_partial: false, is_read_only: false }
     }
 
     /// One of the budgets, by the name that both protocols have for it; each at most once.
@@ -55,9 +56,10 @@ impl Terms {
             "time_ms" => budget.time = Duration::from_millis(within(budget.time.as_millis() as u64)?),
             "cache_age_ms" => budget.cache_age = Duration::from_millis(value),
             _ => {
-                return Err(Code::ARGUMENT.says(format!(
-                    "{name:?} is not a budget; the budgets are edges, bytes, time_ms and cache_age_ms"
-                )));
+                let budgets = Self::BUDGETS.join(", ");
+                return Err(
+                    Code::ARGUMENT.says(format!("{name:?} is not a budget; the budgets are {budgets}"))
+                );
             }
         }
         Ok(())
@@ -80,7 +82,6 @@ pub struct Summary {
     /// Those that are not 0, by Neo4j's names.
     pub counters: Vec<(&'static str, u64)>,
     pub partial: Option<Limit>,
-    pub is_snapshot: IsSnapshot,
     pub statistics: Statistics,
 }
 
@@ -184,9 +185,8 @@ impl Work {
             let first = execution(self.changes.clone(), Some(self.reads.clone()));
             let run = |reader| first.run(reader);
             let ran = service.read(&self.caller, &self.opened, budget, run).await;
-            // A statement that saw half of a concurrent commit can find a node missing, or still connected.
-            if ran.as_ref().is_err_and(|failure| [Code::NO_ELEMENT, Code::VIOLATION].contains(&failure.code))
-            {
+            // A statement that saw half of a concurrent commit can find a node missing or still connected, or divide by zero.
+            if ran.as_ref().is_err_and(|failure| failure.code.status == Code::ARGUMENT.status) {
                 self.opened.graph.validate(&self.reads.take()).await?;
             }
             let ran = ran?;
@@ -194,15 +194,13 @@ impl Work {
                 // No commit can validate these reads. If the statement changes nothing in a snapshot either, it is only a read.
                 drop(ran);
                 let budget = Budget { time: budget.time.saturating_sub(began.elapsed()), ..budget };
-                let mut read = SnapshotRead::new(&self.opened, budget, false)?;
+                let mut read = SnapshotRead::new(&self.opened, budget)?;
                 loop {
                     let changes = Arc::<Transaction>::default();
                     let execution = execution(changes.clone(), None);
                     let run = |reader| execution.run(reader);
-                    if let Some((ran, is_snapshot)) =
-                        read.attempt(service, &self.caller, &self.opened, run).await?
-                    {
-                        is_one_snapshot = is_snapshot == Some(true) && changes.is_empty();
+                    if let Some(ran) = read.attempt(service, &self.caller, &self.opened, run).await? {
+                        is_one_snapshot = changes.is_empty();
                         repeated_changes = Some(changes);
                         break ran;
                     }
@@ -211,18 +209,16 @@ impl Work {
                 ran
             }
         } else {
-            let mut read = SnapshotRead::new(&self.opened, budget, self.terms.requires_snapshot)?;
+            let mut read = SnapshotRead::new(&self.opened, budget)?;
             loop {
                 let reads = may_write_later.then(Arc::<Recorder>::default);
                 let execution = execution(self.changes.clone(), reads.clone());
                 let run = |reader| execution.run(reader);
-                if let Some(((summary, out), is_snapshot)) =
-                    read.attempt(service, &self.caller, &self.opened, run).await?
-                {
+                if let Some(ran) = read.attempt(service, &self.caller, &self.opened, run).await? {
                     if let Some(reads) = reads {
                         self.reads.add_statement(reads.take());
                     }
-                    break (Summary { is_snapshot, ..summary }, out);
+                    break ran;
                 }
             }
         };
@@ -298,17 +294,7 @@ impl Work {
         let mut out = self.buffer(service);
         render(&rows, &mut out)?;
         let counters = counter.into_iter().map(|name| (name, 1)).collect();
-        Ok((
-            Summary {
-                columns,
-                effect,
-                counters,
-                partial: None,
-                is_snapshot: None,
-                statistics: Statistics::default(),
-            },
-            out,
-        ))
+        Ok((Summary { columns, effect, counters, partial: None, statistics: Statistics::default() }, out))
     }
 
     fn buffer(&self, service: &Service) -> Buffer {
@@ -362,7 +348,7 @@ impl Execution {
         (self.render)(&rows, &mut self.out)?;
         let effect = if self.query.writes() { Effect::Writes } else { Effect::Reads };
         let (counters, statistics) = (named(&counters), reader.statistics());
-        Ok((Summary { columns, effect, counters, partial, is_snapshot: None, statistics }, self.out))
+        Ok((Summary { columns, effect, counters, partial, statistics }, self.out))
     }
 }
 

@@ -31,7 +31,7 @@ use undb_sdk::{Consistency, Table};
 
 pub use layout::{Index, IndexState};
 pub use level::{require_temporal_level, stores_temporal};
-pub use read::{Budget, Isolation, QueryRuns, Reader, Shared, SharedOptions, Statistics};
+pub use read::{Budget, QueryRuns, Reader, Shared, SharedOptions, Statistics};
 pub use write::{CHANGES_LEN_MAX, MissingEndpoints, Transport, TurnKeys, check_edge, check_vertex};
 
 /// How a process writes. Processes on one table need not agree.

@@ -3,7 +3,7 @@
 use boltr::message::ClientMessage;
 use serde_json::{Value, json};
 
-use super::client::{Bolt, post};
+use super::client::{Bolt, dict, post};
 use super::{JSON, make_table, open, world};
 
 const OUTDATED: &str = "Neo.TransientError.Transaction.Outdated";
@@ -126,17 +126,13 @@ fn a_read_sees_no_half_of_a_transfer() {
         while !writer.is_finished() {
             for query in [SUM, "UNWIND range(0, 7) AS id MATCH (a:A {id: id}) RETURN sum(a.n)"] {
                 let answer = cypher(TABLE, query);
-                assert!(answer["rows"] == json!([[80]]) && answer["snapshot"] == true, "{query}: {answer}");
+                assert_eq!(answer["rows"], json!([[80]]), "{query}: {answer}");
             }
         }
     });
-    for (what, body) in
-        [("cypher", json!({"query": SUM, "snapshot": true})), ("vertices", json!({"ids": [1]}))]
-    {
-        let (status, answer) =
-            post(&world::dev().graph_http, &format!("{TABLE}/{what}"), JSON, &body.to_string());
-        assert!(status == 200 && answer["snapshot"] == true, "{answer}");
-    }
+    let mut bolt = open(TABLE);
+    bolt.extra.insert("tx_metadata".into(), dict([("undb.other", true.into())]).into());
+    bolt.refused(SUM, "is unknown; remove it");
 }
 
 fn refuses_all(bolt: &mut Bolt, cases: &[(&str, &str)]) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use undb_graph::{Budget, GraphTable, Isolation, Reader, Settings, Shared, SharedOptions, Statistics};
+use undb_graph::{Budget, GraphTable, Reader, Settings, Shared, SharedOptions, Statistics};
 use undb_graph_model::{
     Answer, Changes, Compare, Cursor, Edge, EdgeChange, Error, Filter, Found, Graph, Limit, Lookup,
     Properties, Result, Step, Value, Vertex, VertexChange, VertexId,
@@ -26,8 +26,7 @@ async fn run<T>(
     loop {
         let reader = runs.reader(None);
         let result = read(&reader).await;
-        if let Some(isolation) = runs.conclude().await.expect("concluded") {
-            assert_eq!(isolation, Isolation::Snapshot);
+        if runs.conclude().await.expect("concluded") {
             return (result.expect("read"), reader.statistics());
         }
     }
@@ -43,7 +42,7 @@ macro_rules! in_a_run {
         loop {
             let $reader = runs.reader(None);
             let result = $read.await;
-            if runs.conclude().await?.is_some() {
+            if runs.conclude().await? {
                 break result;
             }
         }

@@ -2,8 +2,8 @@
 
 use serde_json::json;
 use std::time::Duration;
-use undb_graph::{Budget, GraphTable, Isolation, Reader};
-use undb_graph_model::{Graph, Lookup, Properties, Result, Value, VertexId};
+use undb_graph::{Budget, GraphTable, Reader};
+use undb_graph_model::{Error, Graph, Lookup, Properties, Result, Value, VertexId};
 use undb_sdk::{ErrorCode, SnapshotRuns};
 use undb_test_support::eventually;
 
@@ -16,7 +16,6 @@ pub const BUDGET: Budget = Budget { edges: 1000, bytes: 64 << 20, time: PATIENCE
 #[derive(Debug)]
 pub struct TwoAges {
     pub ages: [Option<i64>; 2],
-    pub isolation: Isolation,
     runs: i64,
 }
 
@@ -30,6 +29,10 @@ async fn age_of(reader: &Reader, id: i64) -> Result<Option<i64>> {
 
 /// Reads the vertices 1 and 2. In between, each run calls `between` with its number.
 pub async fn read_two(graph: &GraphTable, between: impl AsyncFn(i64)) -> TwoAges {
+    try_to_read_two(graph, between).await.expect("a snapshot")
+}
+
+async fn try_to_read_two(graph: &GraphTable, between: impl AsyncFn(i64)) -> Result<TwoAges> {
     let (mut query, mut runs) = (graph.query_runs(BUDGET).expect("a table"), 0);
     loop {
         runs += 1;
@@ -37,8 +40,8 @@ pub async fn read_two(graph: &GraphTable, between: impl AsyncFn(i64)) -> TwoAges
         let first = age_of(&reader, 1).await;
         between(runs).await;
         let second = age_of(&reader, 2).await;
-        if let Some(isolation) = query.conclude().await.expect("concluded") {
-            return TwoAges { ages: [first.expect("read"), second.expect("read")], isolation, runs };
+        if query.conclude().await? {
+            return Ok(TwoAges { ages: [first?, second?], runs });
         }
     }
 }
@@ -61,7 +64,7 @@ async fn a_read_that_every_commit_disturbs_ends_pinned() {
     set_ages(&graph, 0).await;
     let read = read_two(&graph, async |run| set_ages(&graph, run).await).await;
     assert!((2..=3).contains(&read.runs), "{read:?}");
-    assert_eq!((read.ages, read.isolation), ([Some(read.runs - 1); 2], Isolation::Snapshot));
+    assert_eq!(read.ages, [Some(read.runs - 1); 2]);
 
     let others: Vec<_> = (3..20).map(|id| (id, Put(&[]))).collect();
     // A change of leader, or a slow run, also causes another run.
@@ -99,7 +102,7 @@ async fn a_long_read_needs_no_place_for_a_snapshot_if_nothing_disturbs_it() {
     }
     // A run of more than a second asks for a pinned snapshot.
     let read = read_two(&graph, async |_| tokio::time::sleep(Duration::from_millis(1100)).await).await;
-    assert_eq!((read.ages, read.isolation), ([Some(7); 2], Isolation::Snapshot));
+    assert_eq!(read.ages, [Some(7); 2]);
     for snapshot in open {
         snapshot.close().await.expect("closed");
     }
@@ -125,11 +128,11 @@ async fn a_label_scan_and_an_export_keep_their_vertices_and_indexes() {
         assert_eq!(reader.is_indexed(&aged_one).await, Ok(true));
         assert_eq!(reader.find(&aged_one, None).await.expect("read").vertices.len(), 2);
     }
-    assert_eq!(query.conclude().await, Ok(Some(Isolation::Snapshot)));
+    assert_eq!(query.conclude().await, Ok(true));
 }
 
 #[tokio::test]
-async fn on_sled_a_read_that_every_commit_disturbs_says_that_it_is_no_snapshot() {
+async fn on_sled_a_read_that_every_commit_disturbs_fails() {
     const NAME: &str = "snapshots-sled";
     let class = json!({"apiVersion": "undb.io/v1alpha1", "kind": "StoreCluster", "metadata": {"name": NAME},
         "spec": {"engine": {"type": "sled"}}});
@@ -137,11 +140,12 @@ async fn on_sled_a_read_that_every_commit_disturbs_says_that_it_is_no_snapshot()
     let spec = json!({"storeCluster": NAME, "partitioning": {"type": "hash", "shards": 1}});
     let graph = GraphTable::open(world::table_with(NAME, spec).await, PATIENT).await.expect("empty");
     set_ages(&graph, 0).await;
-    let read = read_two(&graph, async |run| set_ages(&graph, run).await).await;
-    assert_eq!((read.ages[1], read.isolation), (Some(read.runs), Isolation::Unconfirmed));
-    eventually("a snapshot of the idle graph", async || {
-        let read = read_two(&graph, async |_| {}).await;
-        if read.isolation == Isolation::Snapshot { Ok(()) } else { Err(format!("{read:?}")) }
+    let read = try_to_read_two(&graph, async |run| set_ages(&graph, run).await).await;
+    assert!(matches!(&read, Err(Error::Conflict(why)) if why.contains("undb move table")), "{read:?}");
+    set_ages(&graph, 99).await;
+    let read = eventually("a snapshot of the idle graph", async || {
+        try_to_read_two(&graph, async |_| {}).await.map_err(|error| error.to_string())
     })
     .await;
+    assert_eq!(read.ages, [Some(99); 2]);
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use async_trait::async_trait;
 use futures::future::{join, join_all};
 use undb_cypher::Value;
-use undb_graph::{GraphTable, Isolation, Settings, Transport};
+use undb_graph::{GraphTable, Settings, Transport};
 use undb_graph_model::{Error, Graph, Properties, Recorder, VertexId};
 use undb_sdk::{Batch, Commit, CommitOutcome, ErrorCode, Key, Table, WriteOutcome};
 
@@ -125,7 +125,7 @@ async fn a_commit_beyond_the_stores_limits_is_all_or_nothing_wherever_it_stops()
         }
         let (read, swept) = join(read_two(&graph, async |_| {}), hasty.sweep()).await;
         let ages = if dies_at > 2 { [Some(2), Some(3)] } else { [Some(1), None] };
-        assert_eq!((read.ages, read.isolation), (ages, Isolation::Snapshot), "{dies_at}");
+        assert_eq!(read.ages, ages, "{dies_at}");
         assert_eq!(swept, Ok(usize::from(is_unfinished)), "{dies_at}");
         let records = Records::whole(&graph).await;
         assert_eq!(records.content, if dies_at > 2 { after(&[&start, &large]) } else { after(&[&start]) });
@@ -150,7 +150,6 @@ async fn the_upgrade_settles_an_intent_at_any_step() {
         table.delete_range(undb_sdk::Span::All).await.expect("emptied");
         let graph = GraphTable::open(table.clone(), INTENTS).await.expect("empty");
         graph.commit(&start).await.expect("committed");
-        assert_eq!(read_two(&graph, async |_| {}).await.isolation, Isolation::Unsupported);
         let write = old.clone();
         let Run::Stalled(owner) =
             stall::before(&graph, step, |graph| async move { graph.commit(&write).await }).await

@@ -45,9 +45,13 @@ pub fn of_transaction(extra: &BoltDict, mut terms: Terms, now: Instant) -> Resul
             (None, _) => {}
             (Some("partial"), BoltValue::Boolean(takes)) => terms.takes_partial = *takes,
             (Some("partial"), _) => return Err(Code::ARGUMENT.says("undb.partial must be true or false")),
-            (Some("snapshot"), BoltValue::Boolean(requires)) => terms.requires_snapshot = *requires,
-            (Some("snapshot"), _) => return Err(Code::ARGUMENT.says("undb.snapshot must be true or false")),
-            (Some(name), _) => terms.set(name, whole(key, value)?)?,
+            (Some(name), _) if Terms::BUDGETS.contains(&name) => terms.set(name, whole(key, value)?)?,
+            (Some(_), _) => {
+                return Err(Code::ARGUMENT.says(format!(
+                    "the transaction metadata {key:?} is unknown; remove it: the prefix {OURS:?} is followed only by partial, {}",
+                    Terms::BUDGETS.join(", ")
+                )));
+            }
         }
     }
     Ok(terms)
@@ -98,7 +102,6 @@ pub fn of_summary(summary: &Summary, database: &str) -> BoltDict {
         stats.insert("contains-updates".into(), true.into());
         fields.insert("stats".into(), stats.into());
     }
-    let mut notifications = Vec::new();
     if let Some(limit) = summary.partial {
         let notification = dict([
             ("code", "Neo.ClientNotification.Statement.PartialAnswer".into()),
@@ -108,21 +111,7 @@ pub fn of_summary(summary: &Summary, database: &str) -> BoltDict {
             ("category", "GENERIC".into()),
         ]);
         fields.insert("partial".into(), limit.to_string().into());
-        notifications.push(BoltValue::from(notification));
-    }
-    if summary.is_snapshot == Some(false) {
-        let description = "The stores could not provide a snapshot for this query, so the result may show a part of a transaction. \
-                           Set the transaction metadata undb.snapshot to true to get an error instead.";
-        notifications.push(BoltValue::from(dict([
-            ("code", "Neo.ClientNotification.Statement.ReadCommitted".into()),
-            ("title", "The result is not a snapshot".into()),
-            ("description", description.into()),
-            ("severity", "WARNING".into()),
-            ("category", "GENERIC".into()),
-        ])));
-    }
-    if !notifications.is_empty() {
-        fields.insert("notifications".into(), notifications.into());
+        fields.insert("notifications".into(), vec![BoltValue::from(notification)].into());
     }
     fields
 }

@@ -110,8 +110,8 @@ async fn serve(service: &Service, request: Request) -> Result<Bytes> {
         "cypher" => span.scope(cypher(service, &caller, opened, asked, terms)).await,
         "write" => span.scope(write::write(service, &caller, &opened, asked, terms)).await,
         _ => {
-            let question = reads::Question::parse(what, asked, &mut terms)
-                .inspect_err(|failure| span.fail(failure.code.name))?;
+            let question =
+                reads::Question::parse(what, asked).inspect_err(|failure| span.fail(failure.code.name))?;
             span.scope(question.answer(service, &caller, &opened, terms)).await
         }
     };
@@ -155,7 +155,6 @@ async fn cypher(
     let query: String = asked.need("query")?;
     let parameters = asked::parameters(asked.take("parameters")?.unwrap_or_default())?;
     terms.is_read_only = asked.take("read_only")?.unwrap_or_default();
-    terms.requires_snapshot = asked.take("snapshot")?.unwrap_or_default();
     terms.takes_partial = true;
     asked.finish()?;
     let (parameters, mut retries) = (Arc::new(parameters), Retries::new(&terms));
@@ -180,7 +179,7 @@ async fn run_and_commit(
         summary.counters.iter().map(|(name, count)| (name.replace('-', "_"), *count)).collect();
     shown::field("columns", &summary.columns, &mut out)?;
     shown::field("counters", &counters, &mut out)?;
-    let answer = shown::end(summary.partial, summary.is_snapshot, summary.statistics, out)?;
+    let answer = shown::end(summary.partial, summary.statistics, out)?;
     // Last: nothing may fail behind it.
     work.commit(service, Some(retries)).await?;
     Ok(answer)

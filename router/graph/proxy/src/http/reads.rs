@@ -4,6 +4,7 @@ use super::asked::{Asked, Object, wrong};
 use super::shown::{self, Show, Shown};
 use crate::dispatch::move_to_own_thread;
 use crate::error::Result;
+use crate::retry::Retries;
 use crate::room::Buffer;
 use crate::service::{Caller, Opened, Service};
 use crate::snapshot::SnapshotRead;
@@ -47,7 +48,7 @@ pub enum Question {
 }
 
 impl Question {
-    pub fn parse(what: &str, mut asked: Asked, terms: &mut Terms) -> Result<Self> {
+    pub fn parse(what: &str, mut asked: Asked) -> Result<Self> {
         let question = match what {
             "vertices" => Self::Vertices(
                 asked.ids("ids")?,
@@ -83,7 +84,6 @@ impl Question {
             }
             _ => return Err(super::no_such_path()),
         };
-        terms.requires_snapshot = asked.take("snapshot")?.unwrap_or_default();
         asked.finish().map(|()| question)
     }
 
@@ -94,19 +94,24 @@ impl Question {
         opened: &Opened,
         terms: Terms,
     ) -> Result<Bytes> {
-        let question = Arc::new(self);
-        let mut read = SnapshotRead::new(opened, terms.budget, terms.requires_snapshot)?;
+        let (question, mut retries) = (Arc::new(self), Retries::new(&terms));
+        let mut read = SnapshotRead::new(opened, terms.budget)?;
         loop {
             let (question, out) = (question.clone(), Buffer::new(service.share(caller), terms.budget.bytes));
             let run = |reader: Arc<Reader>| async move {
                 move_to_own_thread().await;
                 question.run(&reader, out).await
             };
-            if let Some(((partial, statistics, out), is_snapshot)) =
-                read.attempt(service, caller, opened, run).await?
-            {
-                count_partial(partial);
-                return shown::end(partial, is_snapshot, statistics, out);
+            match read.attempt(service, caller, opened, run).await {
+                Ok(None) => {}
+                Ok(Some((partial, statistics, out))) => {
+                    count_partial(partial);
+                    return shown::end(partial, statistics, out);
+                }
+                Err(failure) => {
+                    retries.after(&service.conflict_queues, failure).await?;
+                    read = SnapshotRead::new(opened, terms.budget)?;
+                }
             }
         }
     }

@@ -40,13 +40,7 @@ pub fn begin_with_rows(rows: &[Vec<Value>], out: &mut Buffer) -> Result<()> {
     field("rows", &rows.iter().map(Shown).collect::<Vec<_>>(), out)
 }
 
-pub fn end(
-    partial: Option<Limit>,
-    is_snapshot: Option<bool>,
-    statistics: Statistics,
-    mut out: Buffer,
-) -> Result<Bytes> {
-    field("snapshot", &is_snapshot, &mut out)?;
+pub fn end(partial: Option<Limit>, statistics: Statistics, mut out: Buffer) -> Result<Bytes> {
     field("partial", &partial.map(|limit| limit.to_string()), &mut out)?;
     field("statistics", &statistics, &mut out)?;
     out.bytes.extend_from_slice(b"}\n");

@@ -199,10 +199,8 @@ impl Reader {
     }
 
     async fn learn_indexes(&self) -> Result<Vec<Index>> {
-        if let Some(run) = &self.run
-            && let Some(indexes) = self.in_time(run.indexes()).await?
-        {
-            return Ok(indexes);
+        if let Some(run) = &self.run {
+            return self.in_time(run.indexes()).await;
         }
         self.meter.count(|statistics| statistics.requests += 1);
         let indexes = self.in_time(self.graph.indexes()).await?;

@@ -42,7 +42,7 @@ use vertices::VertexParts;
 pub(crate) use checks::{CHECKED_RECORDS_MAX, Checks};
 pub(crate) use find::{entry_spans, is_served_by};
 pub use meter::{Budget, Statistics};
-pub use runs::{Isolation, QueryRuns};
+pub use runs::QueryRuns;
 pub use shared::{Shared, SharedOptions};
 
 /// A graph as one query sees it: each read shows the table as it is then, unless the reader comes from [`QueryRuns`].

@@ -83,12 +83,8 @@ impl Reader {
         query.until = Some(self.meter.until);
         // They are reported below, as damage to the graph.
         query.accepts_misfits = true;
-        let in_snapshot = match &self.run {
+        let answer = match &self.run {
             Some(run) => self.in_time(run.query(query)).await?,
-            None => None,
-        };
-        let answer = match in_snapshot {
-            Some(answer) => answer,
             None => self.graph.query(query).await.map_err(from_sdk)?,
         };
         self.meter.count(|statistics| {

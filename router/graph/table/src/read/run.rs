@@ -43,16 +43,8 @@ pub(super) enum Fault {
     NotPrimary,
     /// The graph's commits are not transactions of the stores.
     Intents,
-    OldStores,
-    /// The run would need a pin, which the table does not allow.
-    Unpinnable,
-}
-
-impl Fault {
-    /// Returns true if the run continues with ordinary reads, and false if it is interrupted.
-    fn is_tolerated(self) -> bool {
-        matches!(self, Self::Intents | Self::OldStores | Self::Unpinnable)
-    }
+    /// The table has more shards than a pinned snapshot may have.
+    TooManyShards,
 }
 
 /// The requests for snapshots that all runs of one query share.
@@ -61,13 +53,15 @@ pub(super) struct SnapshotSource {
     /// The table at the primary site.
     table: Table,
     pub runs: Arc<Mutex<SnapshotRuns>>,
+    /// The table cannot be pinned, so even a long run is marked.
+    pub has_too_many_shards: bool,
 }
 
 impl SnapshotSource {
     pub fn new(graph: &GraphTable) -> Result<Self> {
         let table = graph.table.at_serving_site();
         let runs = SnapshotRuns::new(&[&table]).map_err(from_sdk)?;
-        Ok(Self { table, runs: Arc::new(Mutex::new(runs)) })
+        Ok(Self { table, runs: Arc::new(Mutex::new(runs)), has_too_many_shards: false })
     }
 }
 
@@ -155,7 +149,7 @@ impl Run {
                 let Some(generation) = self.unchecked_generation().await? else { return Ok(None) };
                 self.read_indexes().await.map(|_| Some(generation))
             });
-            Ok(checked.await?.flatten())
+            checked.await
         })
     }
 
@@ -166,21 +160,19 @@ impl Run {
         }
     }
 
-    /// Returns `None` if the caller must read without the snapshot.
-    pub fn indexes(&self) -> BoxFuture<'_, Result<Option<Vec<Index>>>> {
+    pub fn indexes(&self) -> BoxFuture<'_, Result<Vec<Index>>> {
         Box::pin(self.unless_faulty(async move { self.read_indexes().await.map(<[Index]>::to_vec) }))
     }
 
-    /// Returns `None` if the caller must read without the snapshot.
-    pub fn query<'a>(&'a self, query: &'a Query) -> BoxFuture<'a, Result<Option<Answer>>> {
+    pub fn query<'a>(&'a self, query: &'a Query) -> BoxFuture<'a, Result<Answer>> {
         self.read(|table| table.query(query))
     }
 
-    /// Runs any read on the snapshot's table. Returns `None` if the caller must read without the snapshot.
+    /// Runs any read on the snapshot's table.
     pub fn read<'a, T: Send + 'a, F: Future<Output = undb_sdk::Result<T>> + Send + 'a>(
         &'a self,
         read: impl FnOnce(&'a Table) -> F + Send + 'a,
-    ) -> BoxFuture<'a, Result<Option<T>>> {
+    ) -> BoxFuture<'a, Result<T>> {
         Box::pin(self.unless_faulty(async move {
             let Opened { table, at, cannot_pin, lacks_room, .. } = self.open().await?;
             let is_long = self.is_long.load(SeqCst) || at.elapsed() > MARKED_FOR;
@@ -193,13 +185,9 @@ impl Run {
         }))
     }
 
-    async fn unless_faulty<T>(&self, read: impl Future<Output = Result<T>>) -> Result<Option<T>> {
+    async fn unless_faulty<T>(&self, read: impl Future<Output = Result<T>>) -> Result<T> {
         let result = if self.fault().is_none() { read.await } else { Err(interrupted()) };
-        match self.fault() {
-            None => result.map(Some),
-            Some(fault) if fault.is_tolerated() => Ok(None),
-            Some(_) => Err(interrupted()),
-        }
+        if self.fault().is_none() { result } else { Err(interrupted()) }
     }
 
     async fn open(&self) -> Result<&Opened> {
@@ -215,12 +203,11 @@ impl Run {
         if self.fault().is_some() {
             return Err(interrupted());
         }
-        if self.is_long.load(SeqCst) {
+        if self.is_long.load(SeqCst) && !self.source.has_too_many_shards {
             runs.expect_long();
         }
         let snapshot = runs.next().await.map_err(|error| match error.code() {
-            // The table has more shards than a snapshot may have.
-            ErrorCode::TooLarge => self.interrupt(Fault::Unpinnable),
+            ErrorCode::TooLarge => self.interrupt(Fault::TooManyShards),
             _ => self.failed(error),
         })?;
         // This fails if the table has been recreated, or has another primary site.
@@ -232,8 +219,8 @@ impl Run {
         if generation.is_some() {
             runs.expect_cached();
         }
-        let (cannot_pin, lacks_room) = (runs.cannot_pin(), runs.lacks_room());
-        Ok(Opened { table, at: Instant::now(), cannot_pin, lacks_room, generation })
+        let cannot_pin = runs.cannot_pin() || self.source.has_too_many_shards;
+        Ok(Opened { table, at: Instant::now(), cannot_pin, lacks_room: runs.lacks_room(), generation })
     }
 
     async fn read_indexes(&self) -> Result<&[Index]> {
@@ -262,16 +249,12 @@ impl Run {
 
     /// Notes the fault that an error of the stores stands for, if there is one.
     fn failed(&self, error: undb_sdk::Error) -> Error {
-        let opened = self.opened.get();
-        let cannot_pin = opened.is_some_and(|opened| opened.cannot_pin);
-        let is_pinned = opened.is_some_and(|opened| opened.table.is_at_pinned_snapshot());
+        let is_pinned = self.opened.get().is_some_and(|opened| opened.table.is_at_pinned_snapshot());
         self.interrupt(match error.code() {
-            ErrorCode::SnapshotExpired if cannot_pin && !self.is_repeatable() => Fault::Unpinnable,
             ErrorCode::SnapshotExpired => Fault::Expired,
             // Only one store has each view. A new snapshot uses the next leader.
             ErrorCode::Unavailable | ErrorCode::DeadlineExceeded if is_pinned => Fault::Expired,
             ErrorCode::NotPrimary => Fault::NotPrimary,
-            ErrorCode::NotSupported => Fault::OldStores,
             _ => return from_sdk(error),
         })
     }
@@ -325,8 +308,8 @@ impl GraphTable {
                     .into(),
             )),
             Err(_) => Err(Error::Invalid(
-                "the graph has the format of a cluster below level 4, which allows no snapshot; finish the \
-                 upgrade of the cluster, and query the graph once through a graph proxy"
+                "the graph has an earlier format, which allows no snapshot; query it once through a graph proxy, which \
+                 converts it"
                     .into(),
             )),
         }

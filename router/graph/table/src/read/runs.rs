@@ -1,6 +1,6 @@
 //! Repeats a query until one run has read a snapshot that has only whole commits. A read never takes a lock or a turn.
 //!
-//! The SDK chooses between marked and pinned runs. This file adds what only a graph knows, and the cases without a snapshot.
+//! The SDK chooses between marked and pinned runs. This file adds what only a graph knows. A query that gets no snapshot fails.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,24 +20,10 @@ use crate::layout::catalog::{STAGED, catalog_key, lock_key};
 const RUNS_MAX: u32 = 16;
 /// A query is repeated by choice only within this fraction of its time, so that it does not fail for lack of time.
 const TIME_DIVISOR: u32 = 4;
-const UPGRADED_WITHIN: Duration = Duration::from_secs(5);
 const PAUSE_MIN: Duration = Duration::from_millis(3);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// What the last run of a query has seen.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Isolation {
-    /// All reads were of one moment.
-    Snapshot,
-    /// The graph may have changed between two reads, because its table cannot be pinned.
-    Unconfirmed,
-    /// The graph may have changed between two reads, because a store runs a release without snapshots.
-    OldStores,
-    /// The cluster is below level 4, where commits are not atomic for readers.
-    Unsupported,
-}
-
-/// The runs of one query. Run it on a [`reader`](Self::reader) until [`conclude`](Self::conclude) returns an isolation.
+/// The runs of one query. Run it on a [`reader`](Self::reader) until [`conclude`](Self::conclude) returns true.
 pub struct QueryRuns {
     graph: GraphTable,
     budget: Budget,
@@ -45,8 +31,6 @@ pub struct QueryRuns {
     source: SnapshotSource,
     current: Option<Arc<Run>>,
     runs_len: u32,
-    /// The table cannot be pinned, and its marked runs are used up.
-    is_last: bool,
     /// A run has ended because the store of a view did not answer.
     has_lost_view: bool,
 }
@@ -61,7 +45,6 @@ impl GraphTable {
             source: SnapshotSource::new(self)?,
             current: None,
             runs_len: 0,
-            is_last: false,
             has_lost_view: false,
         })
     }
@@ -79,10 +62,7 @@ impl GraphTable {
 impl QueryRuns {
     /// Returns the reader for the next run, which has the time that earlier runs have left.
     pub fn reader(&mut self, tenant: Option<&str>) -> Reader {
-        let repeatable_for = match self.is_last {
-            true => Duration::ZERO,
-            false => (self.budget.time / TIME_DIVISOR).saturating_sub(self.began.elapsed()),
-        };
+        let repeatable_for = (self.budget.time / TIME_DIVISOR).saturating_sub(self.began.elapsed());
         let cache_age = if self.runs_len == 0 { self.budget.cache_age } else { Duration::ZERO };
         let run = Arc::new(Run::new(&self.graph, self.source.clone(), repeatable_for, cache_age));
         self.current = Some(run.clone());
@@ -92,28 +72,24 @@ impl QueryRuns {
         reader
     }
 
-    /// Returns the isolation of the run that has ended, with a result or an error. `None` means that its outcome is void, and
-    /// that the query must run again. If no run can get a snapshot, the error is one that clients may retry.
-    pub fn conclude(&mut self) -> BoxFuture<'_, Result<Option<Isolation>>> {
+    /// Returns true if the run that has ended, with a result or an error, has read one moment. Otherwise its outcome is void, and
+    /// the query must run again. If no run can get a snapshot, the error is one that clients may retry.
+    pub fn conclude(&mut self) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
             let fault = self.current.take().and_then(|run| run.fault());
             match fault {
-                None => return Ok(Some(Isolation::Snapshot)),
-                Some(Fault::Unpinnable) => return Ok(Some(Isolation::Unconfirmed)),
-                Some(Fault::OldStores) => {
-                    let upgraded = timeout(UPGRADED_WITHIN, self.graph.upgrade()).await;
-                    let is_below_level = matches!(upgraded, Ok(Ok(false)));
-                    return Ok(Some(if is_below_level {
-                        Isolation::Unsupported
-                    } else {
-                        Isolation::OldStores
-                    }));
+                None => return Ok(true),
+                Some(Fault::TooManyShards) if self.source.has_too_many_shards => return Err(unpinnable()),
+                Some(Fault::TooManyShards) => {
+                    self.source = SnapshotSource::new(&self.graph)?;
+                    self.source.has_too_many_shards = true;
                 }
-                Some(Fault::Intents) => match timeout(UPGRADED_WITHIN, self.graph.upgrade_now()).await {
-                    Ok(Ok(true)) => {}
-                    Ok(Ok(false)) => return Ok(Some(Isolation::Unsupported)),
-                    _ => return Err(no_snapshot("the graph's format could not be raised")),
-                },
+                Some(Fault::Intents) => {
+                    let late =
+                        || Err(no_snapshot("the graph is still being converted to the current format"));
+                    timeout(self.time_left(), self.graph.upgrade()).await.unwrap_or_else(|_| late())?;
+                    self.source = SnapshotSource::new(&self.graph)?;
+                }
                 Some(Fault::Uncached) => {}
                 Some(Fault::Long) => self.source.runs.lock().await.expect_long(),
                 Some(Fault::Expired) => self.after_expiry().await?,
@@ -131,7 +107,7 @@ impl QueryRuns {
             if self.runs_len >= RUNS_MAX {
                 return Err(no_snapshot("large transactions or a switchover kept interrupting it"));
             }
-            Ok(None)
+            Ok(false)
         })
     }
 
@@ -142,7 +118,7 @@ impl QueryRuns {
             Ok(true) => {}
             Ok(false) if !self.has_lost_view => self.has_lost_view = true,
             Ok(false) => return Err(Error::Unavailable("a store does not answer; try again".into())),
-            Err(_) if runs.cannot_pin() => self.is_last = true,
+            Err(_) if runs.cannot_pin() => return Err(unpinnable()),
             Err(error) => return Err(no_snapshot(&error.to_string())),
         }
         Ok(())
@@ -157,6 +133,13 @@ impl QueryRuns {
     fn time_left(&self) -> Duration {
         self.budget.time.saturating_sub(self.began.elapsed())
     }
+}
+
+fn unpinnable() -> Error {
+    no_snapshot(
+        "writes kept interrupting it, and a table on the engine sled, or with more than 16,384 shards, cannot be pinned; \
+         read less, pause the writers, or move the table to another engine with `undb move table`",
+    )
 }
 
 fn no_snapshot(cause: &str) -> Error {

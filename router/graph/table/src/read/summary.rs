@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::future::try_join;
 use undb_graph_model::{Filter, Limit, Lookup, Name, Result, Value, Vertex, fields_bytes};
 use undb_rows::{Aggregate, Goal, Layout, Selection, Sibling, Summary, Top, Wanted, encode_summary};
-use undb_sdk::{Cut, ErrorCode, Keys, NoSummary, Span, SummaryAnswer, SummaryQuery, Table};
+use undb_sdk::{Cut, Keys, NoSummary, Span, SummaryAnswer, SummaryQuery, Table};
 
 use super::Reader;
 use super::find::filter_of;
@@ -106,27 +106,15 @@ impl Reader {
     /// Asks the stores in the run's snapshot, if there is one.
     async fn summarize<'a, T: Send + 'a, F>(
         &'a self,
-        ask: impl Fn(&'a Table) -> F + Copy + Send + 'a,
+        ask: impl FnOnce(&'a Table) -> F + Send + 'a,
     ) -> Result<Option<T>>
     where
         F: Future<Output = undb_sdk::Result<SummaryAnswer<T>>> + Send + 'a,
     {
-        // The run must not see this refusal: a store without summaries may still serve its snapshot.
-        let ask = move |table: &'a Table| async move {
-            match ask(table).await {
-                Err(error) if error.code() == ErrorCode::NotSupported => Ok(None),
-                answer => answer.map(Some),
-            }
-        };
-        let in_snapshot = match &self.run {
+        let answer = match &self.run {
             Some(run) => self.in_time(run.read(ask)).await?,
-            None => None,
-        };
-        let answer = match in_snapshot {
-            Some(answer) => answer,
             None => ask(&self.graph.table).await.map_err(from_sdk)?,
         };
-        let Some(answer) = answer else { return Ok(None) };
         self.meter.count(|statistics| {
             statistics.requests += u64::from(answer.requests);
             statistics.rows_read += answer.examined;
