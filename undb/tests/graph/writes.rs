@@ -3,6 +3,7 @@
 mod anew;
 mod crashes;
 mod endpoints;
+mod intents;
 mod isolation;
 mod records;
 mod repair;
@@ -28,8 +29,7 @@ use super::world::{self, PATIENCE};
 use records::Records;
 
 /// Nobody is taken for dead, however slow the machine.
-const PATIENT: Settings =
-    Settings { spread_edges: 100_000, replay_after: PATIENCE, commit_within: PATIENCE, keeps_format: false };
+const PATIENT: Settings = Settings { spread_edges: 100_000, replay_after: PATIENCE, commit_within: PATIENCE };
 /// Finishes the staged commit of another process at once.
 const HASTY: Settings = Settings { replay_after: Duration::ZERO, ..PATIENT };
 

@@ -18,8 +18,7 @@ use super::{Answer, Asked, Draw, Query, Question, Returns, Social};
 use crate::{Progress, TargetError};
 
 const QUERY_PATIENCE: Duration = Duration::from_secs(120);
-/// Some 200 KB of Data2. A commit's intent holds all its values, and where values are not separated one that was flushed
-/// lies in the index as one block, which reads of its neighbours would pay for.
+/// Some 200 KB of Data2.
 const LOAD_VERTICES_LEN: usize = 32;
 const LOAD_EDGES_LEN: usize = 1024;
 const LOAD_AT_ONCE: usize = 4;

@@ -24,7 +24,6 @@ use undb_runtime::trace::{self, Span, with_trace_context};
 use undb_runtime::{Tasks, TokenCheck, Unlogged};
 use undb_sdk::Client;
 use undb_sdk::groups::Door;
-use undb_types::Feature;
 
 /// What a byte of a statement may come to while it is parsed, and in its plan.
 const PARSED_BYTES: usize = 256;
@@ -292,11 +291,6 @@ impl Service {
         dispatch::run(work).await.unwrap_or_else(|| Err(Code::INTERNAL.says(panicked)))
     }
 
-    /// Refuses a constraint while the cluster can be rolled back to a build that would not open the graph.
-    pub async fn admit_constraint(&self) -> Result<()> {
-        Ok(self.client.require_level(Feature::GraphConstraints, "a uniqueness constraint").await?)
-    }
-
     /// Goes on when its client goes away: a commit that is left half done holds up others until it is swept.
     pub async fn commit(
         &self,
@@ -308,9 +302,6 @@ impl Service {
         retries: Option<&mut Retries>,
     ) -> Result<()> {
         self.allow(caller, &opened.name, Verb::Write).await?;
-        if undb_graph::stores_temporal(&changes) {
-            undb_graph::require_temporal_level(&self.client).await?;
-        }
         let (seniority, turn) = match retries {
             Some(retries) => {
                 let turn = retries.pass_turn(&opened.graph, TurnKeys::of(&changes, &reads));

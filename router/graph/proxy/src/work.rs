@@ -279,7 +279,6 @@ impl Work {
                 schema::create_index(graph, Definition { name, label, property, if_not_exists }).await?
             }
             Schema::CreateConstraint { name, label, property, if_not_exists } => {
-                service.admit_constraint().await?;
                 schema::create_constraint(graph, Definition { name, label, property, if_not_exists }).await?
             }
             Schema::DropIndex { name, if_exists } => schema::drop_index(graph, &name, if_exists).await?,

@@ -17,7 +17,6 @@
 pub mod layout;
 
 mod error;
-mod level;
 mod read;
 mod write;
 
@@ -30,7 +29,6 @@ use undb_graph_model::Result;
 use undb_sdk::{Consistency, Table};
 
 pub use layout::{Index, IndexState};
-pub use level::{require_temporal_level, stores_temporal};
 pub use read::{Budget, QueryRuns, Reader, Shared, SharedOptions, Statistics};
 pub use write::{CHANGES_LEN_MAX, MissingEndpoints, Transport, TurnKeys, check_edge, check_vertex};
 
@@ -43,8 +41,6 @@ pub struct Settings {
     pub replay_after: Duration,
     /// A commit that others keep from its elements for so long ends as `Busy`. Default 60 s.
     pub commit_within: Duration,
-    /// The process never raises the graph's format, as if the cluster were below level 4. It is for tests of that level.
-    pub keeps_format: bool,
 }
 
 impl Default for Settings {
@@ -53,7 +49,6 @@ impl Default for Settings {
             spread_edges: 100_000,
             replay_after: Duration::from_secs(10),
             commit_within: Duration::from_secs(60),
-            keeps_format: false,
         }
     }
 }

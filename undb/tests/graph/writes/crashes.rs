@@ -12,14 +12,14 @@ use super::stall::{self, Run};
 use super::{HASTY, PATIENT, another, changes, world};
 
 /// Makes the same graph of whatever the others have left.
-pub fn start() -> Changes {
+fn start() -> Changes {
     changes(
         &[(1, Delete), (2, Put(&[("age", 2)])), (3, Put(&[("age", 3)])), (4, Delete)],
         &[(1, 2, Delete), (2, 1, Put(&[("a", 0)])), (2, 3, Put(&[])), (4, 4, Delete)],
     )
 }
 
-pub fn first() -> Changes {
+fn first() -> Changes {
     changes(
         &[(1, Put(&[("age", 1)])), (2, Set(&[("a", 1), ("age", 20)])), (3, Delete), (4, Put(&[("age", 4)]))],
         &[(1, 2, Put(&[("a", 1)])), (2, 1, Set(&[("a", 1), ("b", 1)])), (2, 3, Delete), (4, 4, Put(&[]))],
@@ -27,7 +27,7 @@ pub fn first() -> Changes {
 }
 
 /// Deletes what [`first`] makes, and brings back what that deletes, entries too. It leaves vertex 4 to the replay.
-pub fn later() -> Changes {
+fn later() -> Changes {
     changes(
         &[(1, Delete), (2, Set(&[("b", 2), ("age", 2)])), (3, Put(&[("age", 3)]))],
         &[(1, 2, Delete), (2, 1, Set(&[("b", 2)])), (2, 3, Put(&[("b", 2)]))],
@@ -175,8 +175,8 @@ async fn a_backfill_that_dies_at_any_step_is_resumed() {
             .commit(&changes(&[(1, Set(&new)), (2, Set(&[("other", 1)])), (4, Put(&new))], &[]))
             .await
             .expect("done");
-        // Each of four vertices costs at most three writes, and the end one. What is noted as done is not done again.
-        let writes_max = 13 - (step - 1) / 3 * 3;
+        // Each of four vertices costs at most two writes, and the end one. What is noted as done is not done again.
+        let writes_max = 9 - (step - 1) / 2 * 2;
         let resumed = stall::before(&graph, writes_max, create(property.clone())).await;
         assert!(matches!(resumed, Run::Ended(Ok(true))), "step {step}");
         Records::whole(&graph).await;

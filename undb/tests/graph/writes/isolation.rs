@@ -358,8 +358,8 @@ async fn a_constraint_and_a_concurrent_duplicate_never_both_succeed() {
 
 #[tokio::test]
 async fn a_builder_that_found_duplicates_keeps_the_constraint_that_another_has_created_since() {
-    /// The declaration, and three writes of the backfill for each of the two nodes.
-    const WRITES_BEFORE_REMOVAL: usize = 7;
+    /// The declaration, and two writes of the backfill for each of the two nodes.
+    const WRITES_BEFORE_REMOVAL: usize = 5;
     let graph = GraphTable::open(world::table("isolation-builders", 1).await, PATIENT).await.expect("empty");
     for (step, is_created) in [(WRITES_BEFORE_REMOVAL + 1, false), (WRITES_BEFORE_REMOVAL, true)] {
         for text in [CLEAR, "CREATE (:N {id: 1}), (:N {id: 1, n: 0})"] {

@@ -1,4 +1,4 @@
-//! Commits through the stores' transactions, staged commits, and the upgrade from intents.
+//! Commits through the stores' transactions, and staged commits.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use async_trait::async_trait;
 use futures::future::{join, join_all};
 use undb_cypher::Value;
-use undb_graph::{GraphTable, Settings, Transport};
+use undb_graph::{GraphTable, Transport};
 use undb_graph_model::{Error, Graph, Properties, Recorder, VertexId};
 use undb_sdk::{Batch, Commit, CommitOutcome, ErrorCode, Key, Table, WriteOutcome};
 
@@ -14,10 +14,7 @@ use super::Do::{Delete, Put, Set};
 use super::isolation::{commit_unqueued, execute, reset, run};
 use super::records::{Records, after};
 use super::snapshots::{BUDGET, open_pinned, read_two};
-use super::stall::{self, Run};
 use super::{HASTY, PATIENT, another, changes, refusal, world};
-
-const INTENTS: Settings = Settings { keeps_format: true, ..PATIENT };
 
 /// Interferes with the transactions of one commit, by their numbers.
 #[derive(Default)]
@@ -138,31 +135,6 @@ async fn a_commit_beyond_the_stores_limits_is_all_or_nothing_wherever_it_stops()
     assert_eq!(graph.clone().through(under_lock).commit(&start).await, Ok(()));
     assert_eq!(graph.table().get(Key::new(&b"g"[..], vec![5])).await.expect("read"), None);
     assert_eq!(Records::whole(&graph).await.content, after(&[&start]));
-}
-
-#[tokio::test]
-async fn the_upgrade_settles_an_intent_at_any_step() {
-    let start = changes(&[(1, Put(&[("n", 1)])), (2, Put(&[("n", 2)]))], &[]);
-    let old = changes(&[(1, Set(&[("old", 1)])), (2, Delete), (3, Put(&[]))], &[(1, 3, Put(&[]))]);
-    let new = changes(&[(1, Set(&[("new", 1)]))], &[]);
-    let table = world::table("transactions-upgrade", 1).await;
-    for step in 0.. {
-        table.delete_range(undb_sdk::Span::All).await.expect("emptied");
-        let graph = GraphTable::open(table.clone(), INTENTS).await.expect("empty");
-        graph.commit(&start).await.expect("committed");
-        let write = old.clone();
-        let Run::Stalled(owner) =
-            stall::before(&graph, step, |graph| async move { graph.commit(&write).await }).await
-        else {
-            assert!(step >= 5, "{step} writes");
-            break;
-        };
-        assert_eq!(another(&graph, PATIENT).await.commit(&new).await, Ok(()), "step {step}");
-        let catalog = table.get(Key::new(&b"g"[..], vec![0])).await.expect("read").expect("a catalog");
-        assert!(catalog.value.starts_with(b"undb-graph\x03"), "step {step}");
-        assert_eq!(owner.wake().await, Ok(()), "step {step}");
-        assert_eq!(Records::whole(&graph).await.content, after(&[&start, &old, &new]), "step {step}");
-    }
 }
 
 #[tokio::test]

@@ -9,8 +9,7 @@ use undb_types::graph_catalog::{HASH, MAGIC, SORT};
 use crate::error::damaged;
 
 const FORMAT: u8 = 1;
-/// Format 1 followed by the IDs of the unique indexes. It is written only while there is one, which keeps out the builds
-/// that would not enforce it.
+/// Format 1 followed by the IDs of the unique indexes. Formats 1 and 2 are only read.
 const FORMAT_UNIQUE: u8 = 2;
 /// Format 2 followed by whether all intents are settled. It keeps out the builds that would commit through intents.
 const FORMAT_TRANSACTIONS: u8 = 3;
@@ -21,10 +20,10 @@ pub(crate) const STAGED: u32 = undb_types::graph_catalog::STAGED_KIND;
 /// How the writers of a graph commit. It only advances.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Protocol {
-    #[default]
     Intents,
     /// No further intent can commit, but earlier ones may be unfinished.
     Settling,
+    #[default]
     Transactions,
 }
 
@@ -67,15 +66,8 @@ pub enum IndexState {
 impl Catalog {
     pub fn encode(&self) -> Bytes {
         let unique: Vec<u32> = self.indexes.iter().filter(|it| it.is_unique).map(|it| it.id).collect();
-        let (format, body) = if self.protocol != Protocol::Intents {
-            let is_settled = self.protocol == Protocol::Transactions;
-            (FORMAT_TRANSACTIONS, postcard::to_vec(&(self, unique, is_settled)))
-        } else if unique.is_empty() {
-            (FORMAT, postcard::to_vec(self))
-        } else {
-            (FORMAT_UNIQUE, postcard::to_vec(&(self, unique)))
-        };
-        [MAGIC, &[format], &body.expect("a vector takes any length")].concat().into()
+        let body = postcard::to_vec(&(self, unique, self.protocol == Protocol::Transactions));
+        [MAGIC, &[FORMAT_TRANSACTIONS], &body.expect("a vector takes any length")].concat().into()
     }
 
     fn with_unique(mut self, unique: &[u32]) -> Self {
@@ -85,11 +77,14 @@ impl Catalog {
 
     pub fn decode(value: &[u8]) -> Result<Self> {
         match value.strip_prefix(MAGIC) {
-            Some([FORMAT, body @ ..]) => postcard::from_bytes(body).map_err(|_| damaged("a catalog")),
+            Some([FORMAT, body @ ..]) => {
+                let catalog: Self = postcard::from_bytes(body).map_err(|_| damaged("a catalog"))?;
+                Ok(Self { protocol: Protocol::Intents, ..catalog })
+            }
             Some([FORMAT_UNIQUE, body @ ..]) => {
                 let (catalog, unique): (Self, Vec<u32>) =
                     postcard::from_bytes(body).map_err(|_| damaged("a catalog"))?;
-                Ok(catalog.with_unique(&unique))
+                Ok(Self { protocol: Protocol::Intents, ..catalog.with_unique(&unique) })
             }
             Some([FORMAT_TRANSACTIONS, body @ ..]) => {
                 let (catalog, unique, is_settled): (Self, Vec<u32>, bool) =

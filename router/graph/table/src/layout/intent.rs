@@ -1,4 +1,4 @@
-//! The record of a commit that is under way. All lie in [`SLOTS`] hash keys, so finding them costs the same in any table.
+//! The stored writes of a commit that is under way: a staged commit, or an intent of formats 1 and 2 (`write/intents.rs`).
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -11,18 +11,8 @@ use crate::error::damaged;
 const SLOTS: u8 = 32;
 const HASH: u8 = b't';
 
-/// The kinds of the record, so that its state is known without its value.
-pub(crate) const OPEN: u32 = 1;
+/// The kind of a committed intent. Any other intent is open.
 pub(crate) const COMMITTED: u32 = 2;
-
-/// Of one attempt of a commit. The smaller one goes first; the times decide nothing else but who waits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct IntentId {
-    /// When the first attempt began: a commit that has to try again does not lose its turn.
-    pub first_ms: u64,
-    pub began_ms: u64,
-    pub random: u64,
-}
 
 /// While it is open, no unit has an effect.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -31,7 +21,7 @@ pub(crate) struct Intent {
     pub stale: Vec<Stale>,
 }
 
-/// What is written in one batch with the removal of one claim.
+/// The change of one vertex, or of one half of an edge.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Unit {
     pub hash: Bytes,
@@ -57,31 +47,9 @@ pub(crate) struct Stale {
     pub version: u64,
 }
 
+/// All intents are in these hash keys. The sort key of an intent is the value of its claims.
 pub(crate) fn intent_spans() -> Vec<Span> {
     (0..SLOTS).map(|slot| Span::Within(vec![HASH, slot].into(), Bytes::new())).collect()
-}
-
-/// The claims on the records of `hash` whose sort keys begin with `prefix`.
-pub(crate) fn claims_span(hash: Bytes, prefix: &[u8]) -> Span {
-    Span::Within(hash, [&[CLAIM][..], prefix].concat().into())
-}
-
-impl IntentId {
-    pub fn key(self) -> Key {
-        Key::new(vec![HASH, self.random as u8 % SLOTS], self.encode())
-    }
-
-    pub fn encode(self) -> Bytes {
-        [self.first_ms, self.began_ms, self.random].map(u64::to_be_bytes).concat().into()
-    }
-
-    pub fn decode(bytes: &[u8]) -> Result<Self> {
-        let (&[first, began, random], &[]) = bytes.as_chunks::<8>() else {
-            return Err(damaged("the id of an intent"));
-        };
-        let [first_ms, began_ms, random] = [first, began, random].map(u64::from_be_bytes);
-        Ok(Self { first_ms, began_ms, random })
-    }
 }
 
 impl Intent {
@@ -97,11 +65,6 @@ impl Intent {
 impl Unit {
     pub fn new(key: Key, effect: Effect) -> Self {
         Self { hash: key.hash, sort: key.sort, effect }
-    }
-
-    /// The record that a key from a [`claims_span`] claims.
-    pub fn of_claim(claim: Key) -> Self {
-        Self { hash: claim.hash, sort: claim.sort.slice(1..), effect: Effect::Nothing }
     }
 
     pub fn key(&self) -> Key {

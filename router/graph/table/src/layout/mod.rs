@@ -8,15 +8,14 @@
 //!                     OUT, and IN                    -                 the markers: it is spread, for ever
 //! v ID, or p PART ID  OUT type rank to               the properties    an edge has both halves
 //!                     IN  type rank from             the properties
-//!                     CLAIM sort-key                 id of an intent   while a commit changes that record
+//!                     CLAIM sort-key                 id of an intent   formats 1 and 2
 //! l BUCKET label      ENTRY ID                       -                 entries.rs
 //! x SLOT index        ENTRY digest ID                -
-//! t SLOT              id of an intent                what it writes    intent.rs, announcement.rs (formats 1 and 2)
+//! t SLOT              id of an intent                what it writes    intent.rs (formats 1 and 2)
 //! g                   0, 1 number, 2, 3 index        catalog, spread vertices, last id, backfills: catalog.rs
 //! g                   5, 6 number                    the lock of the whole graph, and the pieces of a staged commit
 //! ```
 
-pub(crate) mod announcement;
 pub(crate) mod catalog;
 mod entries;
 pub(crate) mod intent;
@@ -108,11 +107,6 @@ pub fn properties_key(id: &VertexId) -> Key {
 /// Sorts before all edges of its side.
 pub fn marker_key(id: &VertexId, side: Side) -> Key {
     Key::new(home(id), vec![side.kind()])
-}
-
-/// Contains one marker if the vertex is spread, and otherwise nothing.
-pub(crate) fn marker_span(id: &VertexId) -> Span {
-    Span::SortBetween(home(id), Bytes::from_static(&[OUT]), Some(Bytes::from_static(&[OUT, 0])))
 }
 
 /// How the sort keys of these edges begin.

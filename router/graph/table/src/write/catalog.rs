@@ -114,19 +114,25 @@ impl GraphTable {
         Ok(scan.next().await.map_err(from_sdk)?.is_none())
     }
 
-    /// The last one that this process has seen; an empty table is made a graph.
+    /// Returns false if the table is still empty.
+    pub(super) async fn has_catalog(&self) -> Result<bool> {
+        let is_known = self.known.view.lock().is_some();
+        Ok(is_known || self.view_now().await?.is_some())
+    }
+
+    /// Like [`GraphTable::view_or_found`], but the last catalog that this process has seen will do.
     pub(super) async fn view_to_write(&self) -> Result<Arc<View>> {
         let known = self.known.view.lock().clone();
         match known {
-            Some(view) => Ok(view),
-            None => self.view_or_found().await,
+            Some(view) if view.catalog.protocol == Protocol::Transactions => Ok(view),
+            _ => self.view_or_found().await,
         }
     }
 
-    /// The one of now; an empty table is made a graph.
+    /// Returns the current catalog. An empty table is made a graph, and a graph of an earlier format is converted.
     pub(super) async fn view_or_found(&self) -> Result<Arc<View>> {
         loop {
-            if let Some(view) = self.view_now().await? {
+            if let Some(view) = self.upgraded_view().await? {
                 return Ok(view);
             }
             self.check_table().await?;
@@ -171,7 +177,7 @@ impl GraphTable {
                     Some(Arc::new(View { catalog, version: record.version, spread, value: record.value }))
                 }
             };
-            // This may replace a newer one. No harm: nothing is committed by a view that was not read under its checks or claims.
+            // This may replace a newer one. No harm: nothing is committed by a view that was not read under its checks.
             self.known.view.lock().clone_from(&view);
             Ok(view)
         })
@@ -213,11 +219,6 @@ impl GraphTable {
 }
 
 impl Known {
-    /// Returns true if the last catalog that this process has seen says so.
-    pub fn uses_transactions(&self) -> bool {
-        self.view.lock().as_ref().is_some_and(|view| view.catalog.protocol == Protocol::Transactions)
-    }
-
     fn next_id(&self, graph: u64) -> Option<i64> {
         let mut ids = self.ids.lock();
         if ids.0 == graph { ids.1.next() } else { None }

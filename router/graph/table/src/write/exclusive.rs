@@ -10,8 +10,7 @@
 //! 3. Anybody applies them, in small transactions that check the lock. A late one thus cannot undo a later write.
 //! 4. One batch removes the lock and the stored writes.
 //!
-//! A reader whose snapshot has the permanent lock waits and runs again (`read/runs.rs`). Steps 2 and 4 also give the catalog a new
-//! version, through which the proxies of version 0.1.1 notice them.
+//! A reader whose snapshot has the permanent lock waits and runs again (`read/runs.rs`).
 //!
 //! ## Why a graph has a lock
 //!
@@ -26,13 +25,13 @@ use bytes::Bytes;
 use undb_graph_model::{Changes, Error, ReadSet, Result};
 use undb_sdk::{Batch, Check, Commit, Expect, Expiry, Mutation, PutOptions, Record};
 
-use super::requests::{Piece, groups, put, side_by_side, touch};
+use super::requests::{Piece, groups, put, side_by_side};
 use super::resolve::Resolved;
 use super::transaction::{Outcome, Plan};
 use super::{check, only_deletes, pauses};
 use crate::GraphTable;
 use crate::error::{cause, damaged, from_sdk, unwritten};
-use crate::layout::catalog::{STAGED, catalog_key, lock_key, staged_key};
+use crate::layout::catalog::{STAGED, lock_key, staged_key};
 use crate::layout::intent::{Effect, Intent, Stale};
 use crate::read::Checks;
 
@@ -156,9 +155,8 @@ impl GraphTable {
         let lock = Bytes::from([&token[..], &self.now_ms().to_be_bytes()[..]].concat());
         let options =
             PutOptions::new().expiry(Expiry::Forever).kind(STAGED).when(Expect::Value(token.clone()));
-        let mut commit = commit
-            .write(&self.table, Mutation::put_with(lock_key(), lock.clone(), options).overdrawing())
-            .write(&self.table, touch(catalog_key()).overdrawing());
+        let mut commit =
+            commit.write(&self.table, Mutation::put_with(lock_key(), lock.clone(), options).overdrawing());
         for (number, piece) in (0..).zip(staged.chunks(PIECE_BYTES)) {
             let piece = put(staged_key(number), staged.slice_ref(piece));
             commit = commit.write(&self.table, if only_deletes { piece.overdrawing() } else { piece });
@@ -178,7 +176,7 @@ impl GraphTable {
             let Some(staged) = self.read_staged(lock).await? else { return Ok(()) };
             if self.apply_staged(&staged, &check).await? {
                 let pieces = (0..PIECES_MAX).map(|number| Mutation::delete(staged_key(number)));
-                let end: Batch = pieces.chain([release(lock), touch(catalog_key()).overdrawing()]).collect();
+                let end: Batch = pieces.chain([release(lock)]).collect();
                 return self.write_batch(end).await.map(drop);
             }
         }

@@ -3,12 +3,6 @@
 //! Once the catalog names an index, writers keep it. A transaction of the stores checks the catalog, so one that has read
 //! an earlier catalog has either committed or fails. A holder of the graph's lock is waited for.
 //!
-//! Below level 4, writers that have read an earlier catalog are of two kinds. One with an
-//! intent had it before it read, so settling all intents ends it. One that updates a vertex in place has read that
-//! vertex before the catalog, and the vertex has its label already: the backfill touches each before it reads it, and
-//! such a write has either happened by then or fails. So each value is seen by the backfill, or written by somebody who
-//! knows the index.
-//!
 //! A unique index is checked for duplicates after its backfill. From then on every writer sees all entries, so no new
 //! duplicate can appear behind the check.
 
@@ -20,7 +14,7 @@ use undb_graph_model::{Error, Name, Result, SchemaFault, VertexId};
 use undb_sdk::{Batch, Key, Mutation, Record, ScanOptions, Span};
 
 use super::check;
-use super::requests::{put, side_by_side, touch};
+use super::requests::{put, side_by_side};
 use crate::GraphTable;
 use crate::error::from_sdk;
 use crate::layout::catalog::{Catalog, backfill_key};
@@ -93,18 +87,12 @@ impl GraphTable {
         })
     }
 
-    /// When this returns, each commit that had an intent or the graph's lock at the call is applied, or never will be.
-    async fn settle_all(&self) -> Result<()> {
-        self.settle_intents().await?;
-        self.outwait_lock(Instant::now()).await
-    }
-
     async fn build(&self, index: &Index) -> Result<()> {
-        self.settle_all().await?;
+        self.outwait_lock(Instant::now()).await?;
         self.backfill(index).await?;
         if index.is_unique {
             // IMPORTANT: a commit in progress may have looked for duplicates before the backfill wrote their entries.
-            self.settle_all().await?;
+            self.outwait_lock(Instant::now()).await?;
             match self.check_no_duplicates(index).await {
                 Err(duplicates @ Error::Schema(..)) => return self.abandon(index, duplicates).await,
                 checked => checked?,
@@ -127,7 +115,7 @@ impl GraphTable {
 
     async fn remove_index(&self, index: &Index) -> Result<()> {
         self.advance(index, Some(IndexState::Dropping), None).await?;
-        self.settle_all().await?;
+        self.outwait_lock(Instant::now()).await?;
         let mut removals = Vec::new();
         for (_, span) in self.occupied(layout::index_spans(index)).await? {
             removals.push(self.remove_span(span));
@@ -239,8 +227,6 @@ impl GraphTable {
     }
 
     async fn fill(&self, index: &Index, ids: &[VertexId]) -> Result<()> {
-        let touches: Vec<Mutation> = ids.iter().map(layout::labels_key).map(touch).collect();
-        self.write_all(touches).await?;
         let (keys, mut entries): (Vec<Key>, _) =
             (ids.iter().map(layout::properties_key).collect(), Vec::new());
         for portion in self.portions(keys).await? {

@@ -1,23 +1,8 @@
 //! Commits, indexes and supernodes.
 //!
 //! A commit is one transaction of the stores (`transaction.rs`). One that is too large for that, or that keeps losing,
-//! locks the whole graph (`exclusive.rs`). Below cluster level 4, the stores have no transactions, and commits use the
-//! protocol in `intents/`.
-//!
-//! ## Formats
-//!
-//! | Format | Commits | Written |
-//! |---|---|---|
-//! | 1, or 2 with a constraint | Through intent records and claims | Below cluster level 4 |
-//! | 3 | Through the stores' transactions | From level 4 on |
-//!
-//! Proxies from before level 4 do not hold the cluster's level back, so the catalog's format keeps out those that would still
-//! write intents. The write that raises the format is itself a transaction, which the stores refuse below level 4. The process
-//! then finishes or undoes all intents, and records that in the catalog before any transaction begins. A graph that is restored
-//! from an older backup takes the same steps.
-//!
-//! The earlier protocol is described and implemented in `write/intents/`. It can be deleted when neither clusters below level 4
-//! nor backups with unfinished intents are supported.
+//! locks the whole graph (`exclusive.rs`). A graph of an earlier format is converted before its first write or snapshot
+//! read (`intents.rs`).
 
 mod catalog;
 mod check;
@@ -44,7 +29,6 @@ use undb_sdk::Turn;
 use undb_types::TRANSACTION_PARTS_MAX;
 
 use crate::GraphTable;
-use crate::error::unwritten;
 
 pub(crate) use catalog::Known;
 pub use check::{CHANGES_LEN_MAX, check_edge, check_vertex};
@@ -62,7 +46,7 @@ const PUTS_BYTES_MAX: usize = 4 << 20;
 
 impl GraphTable {
     /// After `Ok` all of the changes can be read; after [`Error::Ambiguous`] all or none will be; after any other error,
-    /// none. If the future is dropped, writers of the same elements may wait for [`crate::Settings::replay_after`].
+    /// none. If the future is dropped, other writers may wait for [`crate::Settings::replay_after`].
     pub fn commit<'a>(&'a self, changes: &'a Changes) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move { self.commit_if_unchanged(changes, &ReadSet::default()).await })
     }
@@ -104,7 +88,7 @@ impl GraphTable {
         created: &'a mut usize,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let is_wide = self.table.shard_count() > TRANSACTION_PARTS_MAX && self.known.uses_transactions();
+            let is_wide = self.table.shard_count() > TRANSACTION_PARTS_MAX;
             let mut puts =
                 Puts { len_max: if is_wide { WIDE_PUTS_LEN_MAX } else { PUTS_LEN_MAX }, ..Puts::default() };
             for vertex in vertices {
@@ -126,23 +110,22 @@ impl GraphTable {
         })
     }
 
-    /// Finishes or undoes the commits that are older than [`crate::Settings::replay_after`], and says how many. It also
-    /// raises the graph's format once the cluster's level allows that.
+    /// Converts a graph of an earlier format. Finishes a staged commit that is older than [`crate::Settings::replay_after`], and
+    /// returns the number of such commits.
     pub fn sweep(&self) -> BoxFuture<'_, Result<usize>> {
         Box::pin(async move {
-            let intents = self.sweep_intents().await?;
-            let is_transactional = self.upgrade().await?;
-            Ok(intents + usize::from(is_transactional && self.sweep_lock().await?))
+            self.upgrade().await?;
+            Ok(usize::from(self.sweep_lock().await?))
         })
     }
 
     async fn commit_checked(&self, changes: &Changes, reads: &ReadSet, turn: Option<Turn>) -> Result<()> {
         // Without changes, a commit only confirms that the reads were of one moment.
-        if is_empty(changes) && (reads.is_empty() || !self.upgrade().await?) {
+        if is_empty(changes) && (reads.is_empty() || !self.has_catalog().await?) {
             return Ok(());
         }
         check::reads(reads)?;
-        let outcome = self.commit_by_protocol(changes, reads, turn).await;
+        let outcome = self.commit_in_store(changes, reads, turn).await;
         self.commits.fetch_add(1, SeqCst);
         let result = match &outcome {
             Ok(()) => "ok",
@@ -158,26 +141,6 @@ impl GraphTable {
                                     it gets another edge");
         }
         Ok(())
-    }
-
-    async fn commit_by_protocol(
-        &self,
-        changes: &Changes,
-        reads: &ReadSet,
-        mut turn: Option<Turn>,
-    ) -> Result<()> {
-        let first = Instant::now();
-        loop {
-            let (view, turn) = (self.view_to_write().await.map_err(unwritten)?, turn.take());
-            if self.upgrade_from(view).await.map_err(unwritten)? {
-                return self.commit_in_store(changes, reads, turn).await;
-            }
-            drop(turn);
-            if self.commit_by_intent(changes, reads).await? {
-                return Ok(());
-            }
-            self.check_time(first)?;
-        }
     }
 
     /// The stores' time where it is known: all processes have about the same.

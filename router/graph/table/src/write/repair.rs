@@ -1,8 +1,8 @@
-//! What no intent tells of: entries that a commit wrote before it died, and what a backup holds whose shards are of
+//! Repairs the entries that a staged commit wrote before it died, and what a backup holds whose shards are of
 //! different moments. Only a pass over the whole table finds those. Others may write meanwhile.
 //!
 //! - An entry too many harms nobody, so a missing one is just written.
-//! - A stale entry is read, then its vertex is seen without a claim, then seen not to fit. Whoever makes it fit after that
+//! - A stale entry is read, then the graph's lock is seen to be free, then its vertex is seen not to fit. Whoever makes it fit after that
 //!   writes the entry again, and it is removed only in the version that was read.
 //! - An edge is mended by a commit like any other, which makes both halves what the one at its source is.
 //!
@@ -22,7 +22,7 @@ use undb_graph_model::{Changes, EdgeChange, EdgeId, Fields, Result, Vertex, Vert
 use undb_sdk::{Expect, Key, Mutation, Record, ScanOptions};
 
 use crate::error::from_sdk;
-use crate::layout::intent::{Effect, Stale, Unit};
+use crate::layout::intent::Stale;
 use crate::layout::{self, IN, LABELS, OUT, Side};
 use crate::write::catalog::View;
 use crate::write::requests::{Piece, pick};
@@ -38,6 +38,8 @@ impl GraphTable {
         Box::pin(async move {
             let mut repaired = Repaired::default();
             self.sweep().await?;
+            // A backup that is not a cut can have intents next to a catalog that is already converted.
+            self.settle_intents().await?;
             // First: a half in a part that the catalog does not know would be taken for missing, and be written a second time.
             self.repair_supernodes().await?;
             let mut scan = self.table.scan(ScanOptions::all().page_len(PAGE_LEN)).map_err(from_sdk)?;
@@ -88,29 +90,24 @@ impl GraphTable {
         Ok(count)
     }
 
-    pub(super) async fn remove_unfit_entries(&self, page: &[(Key, Record)], view: &View) -> Result<u64> {
-        let (mut entries, mut ids) = (Vec::new(), BTreeSet::new());
+    async fn remove_unfit_entries(&self, page: &[(Key, Record)], view: &View) -> Result<u64> {
+        let (mut entries, mut ids) = (Vec::<Stale>::new(), BTreeSet::new());
         for (key, record) in page {
             if layout::is_ready_entry(key, &view.catalog.indexes) {
-                let id = layout::entry_vertex(key)?;
-                ids.insert(id.clone());
-                entries.push((
-                    id,
-                    Stale { hash: key.hash.clone(), sort: key.sort.clone(), version: record.version },
-                ));
+                ids.insert(layout::entry_vertex(key)?);
+                entries.push(Stale {
+                    hash: key.hash.clone(),
+                    sort: key.sort.clone(),
+                    version: record.version,
+                });
             }
         }
-        // IMPORTANT: the lock and claims before vertices. Their holders write entries before the vertex that they fit.
+        // IMPORTANT: the lock is read before the vertices, because its holder writes entries before the vertices that they fit.
         self.outwait_lock(Instant::now()).await?;
-        let claims: Vec<Key> = ids.iter().map(claim_key).collect();
-        for (claim, _) in self.metas_of(claims).await? {
-            ids.remove(&layout::vertex_of(&claim.hash)?);
-        }
         let fitting = self.entries_of(&ids, view).await?;
-        entries.retain(|(id, entry)| ids.contains(id) && !fitting.contains(&entry.key()));
-        let stale: Vec<Stale> = entries.into_iter().map(|(_, entry)| entry).collect();
-        let count = stale.len() as u64;
-        self.remove_stale(stale).await?;
+        entries.retain(|entry| !fitting.contains(&entry.key()));
+        let count = entries.len() as u64;
+        self.remove_stale(entries).await?;
         Ok(count)
     }
 
@@ -186,10 +183,6 @@ impl GraphTable {
         }
         Ok(count)
     }
-}
-
-fn claim_key(id: &VertexId) -> Key {
-    Unit::new(layout::labels_key(id), Effect::Nothing).claim_key()
 }
 
 /// `None`: it is no half of an edge.

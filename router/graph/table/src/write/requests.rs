@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use undb_graph_model::{Error, Result};
 use undb_rows::Plan;
 use undb_sdk::{
-    Batch, Commit, CommitOutcome, Expect, Expiry, Key, Keys, Mutation, PutOptions, Query, QueryRange, Record,
+    Batch, Commit, CommitOutcome, Expiry, Key, Keys, Mutation, PutOptions, Query, QueryRange, Record,
     ScanOptions, Span, Table, WriteOutcome,
 };
 use undb_types::BATCH_LEN_MAX;
@@ -99,18 +99,6 @@ impl Piece {
         Self { mutations, value_bytes }
     }
 
-    /// The effect of a unit, behind the mutation whose condition allows it.
-    pub fn guarded(guard: Mutation, unit: &Unit) -> Self {
-        let mut piece = Self::of_effect(unit);
-        piece.mutations.insert(0, guard);
-        piece
-    }
-
-    pub fn when(mut self, key: Key, expect: Expect) -> Self {
-        self.mutations.push(Mutation::check(key, expect));
-        self
-    }
-
     pub fn overdrawing(self) -> Self {
         Self { mutations: self.mutations.into_iter().map(Mutation::overdrawing).collect(), ..self }
     }
@@ -180,7 +168,7 @@ impl GraphTable {
     }
 
     /// Mutations without conditions, and with small values.
-    pub(super) async fn write_all(&self, mut left: Vec<Mutation>) -> Result<()> {
+    async fn write_all(&self, mut left: Vec<Mutation>) -> Result<()> {
         while !left.is_empty() {
             let pieces: Vec<Piece> = left.iter().cloned().map(Piece::of).collect();
             let unwritten = self.write_pieces(pieces).await?;
@@ -284,13 +272,7 @@ pub(super) struct KeyPages {
 
 impl KeyPages {
     pub fn new(spans: Vec<Span>) -> Self {
-        let mut pages = Self { left: Vec::new() };
-        pages.add(spans);
-        pages
-    }
-
-    pub fn add(&mut self, spans: Vec<Span>) {
-        self.left.extend(spans.into_iter().map(|span| QueryRange::new(0, Keys::Span(span))));
+        Self { left: spans.into_iter().map(|span| QueryRange::new(0, Keys::Span(span))).collect() }
     }
 
     /// A page can be empty and still be followed by another.

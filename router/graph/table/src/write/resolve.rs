@@ -1,4 +1,4 @@
-//! From changes to records. Pure: what is claimed, what must be read under the claims, and what is written then.
+//! From changes to records. Pure: what must be read, and what is written then.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -26,18 +26,10 @@ pub(super) struct Found {
 
 #[derive(Default)]
 pub(super) struct Resolved {
-    /// One for each claim.
     pub units: Vec<Unit>,
     pub new_entries: Vec<Key>,
     pub stale_entries: Vec<Key>,
     pub unique_values: Vec<UniqueValue>,
-}
-
-/// Of a spread vertex both places of a half are claimed: the home keeps out those who do not know yet that it is spread.
-pub(super) fn claims(changes: &Changes, view: &View) -> Vec<Unit> {
-    let vertices = changes.vertices.keys().map(layout::labels_key);
-    let halves = changes.edges.keys().flat_map(|id| SIDES.map(|side| places(id, side, view))).flatten();
-    vertices.chain(halves).map(|key| Unit::new(key, Effect::Nothing)).collect()
 }
 
 /// The labels of the vertices that may be there.
@@ -154,7 +146,7 @@ fn vertex_before(id: &VertexId, found: &Found) -> Result<Option<Vertex>> {
     Ok(Some(Vertex { id: id.clone(), labels: layout::decode_labels(labels)?, properties }))
 }
 
-pub(super) fn vertex_after(id: &VertexId, change: &VertexChange, before: Option<Vertex>) -> Option<Vertex> {
+fn vertex_after(id: &VertexId, change: &VertexChange, before: Option<Vertex>) -> Option<Vertex> {
     match change {
         VertexChange::Put { labels, properties, .. } => Some(Vertex {
             id: id.clone(),

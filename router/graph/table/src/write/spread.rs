@@ -1,7 +1,7 @@
 //! Supernodes. A vertex is spread by its markers, which send readers to its parts too, and then by the catalog, which
 //! sends writers of new edges there. No edge moves, so there is no moment at which a reader could miss one.
 //!
-//! A half lies in one place only: each writer claims its place at home, and reads the catalog under that claim. So one
+//! A half lies in one place only: each commit checks the catalog, and looks for the half at home. So one
 //! that comes after a writer into a part knows of the parts too.
 //!
 //! Nobody keeps a count, which would cost a write for each edge. Now and then an edge has its vertices counted.

@@ -31,7 +31,7 @@
 //!
 //! Every commit also checks the catalog and the graph's lock. That adds the catalog's shard to most transactions, with a shared
 //! lock and two commands that share log entries with other commits. In return, a change to an index or a supernode needs no
-//! coordination with writers, and no commit writes an intent, claims, or a second copy of its values.
+//! coordination with writers.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -48,7 +48,7 @@ use super::turn::TurnKeys;
 use super::validate::Validator;
 use super::{check, is_empty};
 use crate::GraphTable;
-use crate::error::{from_sdk, recreated};
+use crate::error::{from_sdk, recreated, unwritten};
 use crate::layout::catalog::{Protocol, lock_key};
 use crate::read::{CHECKED_RECORDS_MAX, Checks};
 
@@ -90,6 +90,8 @@ impl GraphTable {
         reads: &ReadSet,
         mut turn: Option<Turn>,
     ) -> Result<()> {
+        // This creates the graph, or converts it from an earlier format.
+        self.view_to_write().await.map_err(unwritten)?;
         let (first, mut conflicts) = (Instant::now(), 0_u32);
         let began_ms = self.now_ms().saturating_sub(self.seniority.as_millis() as u64);
         // When the first wait for the graph's lock ended.
@@ -220,12 +222,7 @@ impl GraphTable {
     }
 
     /// Reads what else the changes need, given the labels of the changed vertices.
-    pub(super) async fn read_changed(
-        &self,
-        changes: &Changes,
-        view: &View,
-        labels: Vec<(Key, Bytes)>,
-    ) -> Result<Found> {
+    async fn read_changed(&self, changes: &Changes, view: &View, labels: Vec<(Key, Bytes)>) -> Result<Found> {
         let mut found = Found { values: labels.into_iter().collect(), ..Found::default() };
         for (key, _) in self.metas_of(resolve::homes_wanted(changes, view)).await? {
             found.at_home.insert(key);

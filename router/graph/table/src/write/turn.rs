@@ -88,7 +88,7 @@ impl TurnKeys {
 impl GraphTable {
     /// Waits for a turn. Returns `None` if there is none to be had. The caller's commit must carry the turn.
     pub async fn take_turn(&self, keys: &TurnKeys) -> Option<Turn> {
-        if keys.0.is_empty() || !self.known.uses_transactions() {
+        if keys.0.is_empty() {
             return None;
         }
         self.table.take_turn(&keys.0, TurnMode::Exclusive).await.ok().flatten()

@@ -5,7 +5,6 @@
 //! decide, and they are read as `validate.rs` reads them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::time::Instant;
 
 use bytes::Bytes;
 use undb_graph_model::{
@@ -84,7 +83,7 @@ impl Validator<'_> {
                 properties: Properties::All,
             };
             for ids in others.chunks(VERTICES_AT_ONCE) {
-                for other in self.settled_matches(&lookup, ids).await?.into_iter().flatten() {
+                for other in self.graph.matches(&lookup, ids).await?.into_iter().flatten() {
                     // The vertex may be deleted again before the reads are validated, which would then miss the conflict.
                     check_reads_against(reads, &other)?;
                     duplicate.get_or_insert(other.id);
@@ -128,10 +127,9 @@ impl GraphTable {
     async fn check_group(&self, index: &Index, ids: &[VertexId]) -> Result<()> {
         let properties = Properties::Named(vec![index.property.clone()]);
         let lookup = Lookup { labels: vec![index.label.clone()], properties, ..Lookup::default() };
-        let validator = Validator::among_claims(self, &[], self.new_intent_id(), Instant::now());
         let mut seen: HashMap<Bytes, Vec<(VertexId, Value)>> = HashMap::new();
         for ids in ids.chunks(VERTICES_AT_ONCE) {
-            for mut vertex in validator.settled_matches(&lookup, ids).await?.into_iter().flatten() {
+            for mut vertex in self.matches(&lookup, ids).await?.into_iter().flatten() {
                 let Some(value) = vertex.properties.remove(&index.property).filter(|it| is_equal(it, it))
                 else {
                     continue;

@@ -1,10 +1,10 @@
 //! Validation of a commit's reads. Each read is repeated, and its answer is compared with the digest of the first answer.
 //!
-//! The caller keeps the repeated answers current until its commit: through the checks of its [`GraphTable`], by holding
-//! the graph's lock, or through claims.
+//! The caller keeps the repeated answers current until its commit: through the checks of its [`GraphTable`], or by holding
+//! the graph's lock.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::{BoxFuture, try_join_all, try_join3};
 use undb_graph_model::{
@@ -12,9 +12,7 @@ use undb_graph_model::{
 };
 use undb_sdk::Key;
 
-use super::intents::Holders;
 use super::requests::KeyPages;
-use crate::layout::intent::IntentId;
 use crate::layout::{self, Index, Side};
 use crate::read::entry_spans;
 use crate::{Budget, GraphTable, Reader};
@@ -28,8 +26,6 @@ pub(super) struct Validator<'a> {
     pub graph: &'a GraphTable,
     /// The indexes of the catalog that the commit uses.
     indexes: &'a [Index],
-    /// Only in a graph that may have claims.
-    holders: Option<Holders<'a>>,
 }
 
 impl GraphTable {
@@ -37,6 +33,15 @@ impl GraphTable {
     pub(super) fn unlimited_reader(&self) -> Reader {
         let time = self.settings.commit_within;
         self.reader(Budget { edges: u64::MAX >> 1, bytes: u64::MAX >> 1, time, cache_age: Duration::ZERO })
+    }
+
+    /// What the lookup finds among `ids`.
+    pub(super) fn matches<'a>(
+        &'a self,
+        lookup: &'a Lookup,
+        ids: &'a [VertexId],
+    ) -> BoxFuture<'a, Result<Vec<Option<Vertex>>>> {
+        Box::pin(async move { self.unlimited_reader().matches(lookup, ids).await })
     }
 
     /// The current version of each element, or 0 if it does not exist. A commit compares [`ReadSet::versions`] with these.
@@ -53,22 +58,18 @@ impl GraphTable {
         })
     }
 
-    /// Fails with [`Error::Conflict`] if one of the reads is outdated. It claims nothing, so success promises nothing.
+    /// Fails with [`Error::Conflict`] if one of the reads is outdated. It locks nothing, so success promises nothing.
     pub fn validate<'a>(&'a self, reads: &'a ReadSet) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let indexes = self.indexes().await?;
-            Validator::among_claims(self, &indexes, self.new_intent_id(), Instant::now()).check(reads).await
+            Validator::new(self, &indexes).check(reads).await
         })
     }
 }
 
 impl<'a> Validator<'a> {
     pub fn new(graph: &'a GraphTable, indexes: &'a [Index]) -> Self {
-        Self { graph, indexes, holders: None }
-    }
-
-    pub fn among_claims(graph: &'a GraphTable, indexes: &'a [Index], id: IntentId, first: Instant) -> Self {
-        Self { graph, indexes, holders: Some(Holders::new(graph, id, first)) }
+        Self { graph, indexes }
     }
 
     pub fn check<'b>(&'b self, reads: &'b ReadSet) -> BoxFuture<'b, Result<()>> {
@@ -125,7 +126,7 @@ impl<'a> Validator<'a> {
 
     async fn compare_vertices(&self, read: &VertexRead, ids: &[VertexId]) -> Result<()> {
         for ids in ids.chunks(VERTICES_AT_ONCE) {
-            for (id, vertex) in ids.iter().zip(self.settled_matches(&read.lookup, ids).await?) {
+            for (id, vertex) in ids.iter().zip(self.graph.matches(&read.lookup, ids).await?) {
                 let before = read.digests.get(id).copied().unwrap_or(Digest::ABSENT);
                 if Digest::of_vertex(vertex.as_ref()) != before {
                     return Err(conflict(&format!("node {id}")));
@@ -133,20 +134,6 @@ impl<'a> Validator<'a> {
             }
         }
         Ok(())
-    }
-
-    /// What the lookup finds among `ids`, once no commit in progress can alter that.
-    pub fn settled_matches<'b>(
-        &'b self,
-        lookup: &'b Lookup,
-        ids: &'b [VertexId],
-    ) -> BoxFuture<'b, Result<Vec<Option<Vertex>>>> {
-        Box::pin(async move {
-            if let Some(holders) = &self.holders {
-                holders.settle_vertex_holders(lookup, ids).await?;
-            }
-            self.graph.unlimited_reader().matches(lookup, ids).await
-        })
     }
 
     async fn check_all_edges(&self, reads: &ReadSet) -> Result<()> {
@@ -164,9 +151,6 @@ impl<'a> Validator<'a> {
     async fn check_edges(&self, read: &EdgeRead) -> Result<()> {
         let all: Vec<VertexId> = read.digests.keys().cloned().collect();
         for from in all.chunks(VERTICES_AT_ONCE) {
-            if let Some(holders) = &self.holders {
-                holders.settle_edge_holders(from, &read.step).await?;
-            }
             let edges = self.graph.unlimited_reader().edges(from, &read.step).await?;
             for (id, edges) in from.iter().zip(edges) {
                 if Digest::of_edges(&edges) != read.digests[id] {
