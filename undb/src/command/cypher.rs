@@ -50,6 +50,9 @@ pub struct Args {
     /// Refuse a statement that writes
     #[arg(long)]
     read_only: bool,
+    /// If a budget is exhausted, print the rows found so far and exit with 10, instead of failing
+    #[arg(long)]
+    allow_partial: bool,
     /// HTTP address of the graph proxy; UNDB_ENDPOINT is not used
     #[arg(long, env = "UNDB_GRAPH_PROXY", default_value = DEFAULT_PROXY, value_name = "HOST:PORT")]
     graph_proxy: String,
@@ -111,7 +114,10 @@ pub async fn run(args: Args) -> Outcome {
         ));
     }
     let parameters: Map<String, Value> = args.param.iter().cloned().collect();
-    let request = json!({"query": query, "parameters": parameters, "read_only": args.read_only});
+    let mut request = json!({"query": query, "parameters": parameters, "read_only": args.read_only});
+    if args.allow_partial {
+        request["partial"] = true.into();
+    }
     let body = send(&args, &request).await?;
     let answer: Answer = serde_json::from_slice(&body).map_err(|_| not_a_graph_proxy(&args))?;
     if args.json {

@@ -11,7 +11,7 @@ mod temporal;
 
 use super::world;
 use crate::harness::roles::Roles;
-use crate::harness::{Dev, Ran, until};
+use crate::harness::{Dev, Ran, undb, until};
 use boltr::message::ClientMessage;
 use client::{Bolt, dict, encoded, post};
 use rand::{RngExt, SeedableRng};
@@ -87,7 +87,7 @@ fn huge_queries_end_by_budget_reset_or_hanging_up_and_the_proxy_goes_on() {
             JSON,
             &json!({"query": query, "budget": {name: most}}).to_string(),
         );
-        assert!(status == 200 && answer["partial"] == limit || answer["code"] == "BUDGET_SPENT", "{answer}");
+        assert!(status == 422 && answer["code"] == "BUDGET_SPENT", "{answer}");
     }
     bolt.extra =
         dict([("tx_metadata", dict([("undb.edges", 50.into()), ("undb.partial", true.into())]).into())]);
@@ -116,6 +116,25 @@ fn huge_queries_end_by_budget_reset_or_hanging_up_and_the_proxy_goes_on() {
     let failure = (0..20).find_map(|_| bolt.ask(large.clone()).err()).expect("20 MiB do not fit");
     assert!(failure.contains("TransientError"), "{failure}");
     assert_eq!(connect().int("MATCH ()-[e]->() RETURN count(e)"), 144);
+}
+
+#[test]
+fn undb_cypher_prints_a_part_of_a_result_only_on_request() {
+    make_table("doors-cli");
+    let mut roles = Roles::new();
+    let [bolt, http] = [(); 2].map(|()| undb_runtime::listen::unused_address().expect("a port").to_string());
+    let head = format!("bolt = {bolt:?}\nhttp = {http:?}\nendpoints = [{:?}]\n", world::dev().api);
+    roles.write("graph.toml", &(head + "tables = [\"doors-cli\"]\n[budget]\nedges = 2\n"));
+    roles.start("graph");
+    let cypher =
+        |args: &[&str]| undb(&[&["cypher", "--graph-proxy", &http, "--table", "doors-cli"], args].concat());
+    until("the proxy knows the table", || cypher(&["RETURN 1"]).code == 0);
+    assert_eq!(cypher(&["CREATE (a) FOREACH (i IN range(1, 5) | CREATE (a)-[:TO]->())"]).code, 0);
+    const ENDS: &str = "MATCH ()-->(b) RETURN id(b)";
+    let refused = cypher(&[ENDS]);
+    assert!(refused.code == 6 && refused.text().is_empty() && refused.says("--allow-partial"), "{refused}");
+    let partial = cypher(&[ENDS, "--allow-partial"]);
+    assert!(partial.code == 10 && partial.says("rows are missing"), "{partial}");
 }
 
 #[test]
@@ -193,7 +212,20 @@ fn http_writes_and_answers_each_kind_of_question() {
         good("hops", json!({"from": "ada", "max": 2, "ends": {"labels": ["End"]}}))["ids"],
         json!([3])
     );
-    assert_eq!(good("hops", json!({"from": "ada", "max": 2, "budget": {"edges": 1}}))["partial"], "edges");
+    let hops = |returns: &str| ("hops", json!({"from": "ada", "max": 2, "return": returns}));
+    let others = [
+        ("cypher", json!({"query": "MATCH ()-->(b) RETURN id(b)"})),
+        ("neighbours", json!({"from": "ada"})),
+        ("path", json!({"from": 3, "to": 4, "direction": "both"})),
+        ("subgraph", json!({"from": "ada", "max": 2})),
+    ];
+    for (what, mut body) in ["ids", "vertices", "edges", "paths"].map(hops).into_iter().chain(others) {
+        body["budget"] = json!({"edges": 1});
+        let (status, refusal) = ask(what, body.clone());
+        assert!(status == 422 && refusal.to_string().contains("partial"), "{what} {body}: {refusal}");
+        body["partial"] = true.into();
+        assert_eq!(good(what, body)["partial"], "edges", "{what}");
+    }
     let path = good("path", json!({"from": 3, "to": 4, "direction": "both"}));
     assert_eq!(path["paths"][0]["vertices"], json!([3, 1, "ada", 2, 4]));
     assert_eq!(good("subgraph", json!({"from": 1, "max": 1}))["edges"].as_array().map(Vec::len), Some(1));
@@ -207,11 +239,20 @@ fn http_writes_and_answers_each_kind_of_question() {
 
     good("write", json!({"delete_vertices": [1]}));
     assert_eq!(good("hops", json!({"from": "ada", "min": 1, "max": 2}))["ids"], json!([2, 4]));
+    let chain: Vec<Value> = (100..112).map(|id| edge(json!(id), id + 1, 1)).collect();
+    good("write", json!({"edges": chain}));
+    assert_eq!(
+        good("path", json!({"from": 100, "to": 112}))["paths"][0]["edges"].as_array().map(Vec::len),
+        Some(12)
+    );
     let wrong = [
-        ("hops", json!({"from": 1, "max": 1, "type": "TO"}), 400, "only budget, from"),
+        ("hops", json!({"from": 1, "max": 1, "type": "TO"}), 400, "only budget, partial, from"),
         ("hops", json!({"from": 1.5, "max": 1}), 400, "whole number"),
         ("hops", json!({"from": 1, "max": 1, "budget": {"edges": u64::MAX}}), 400, "at most"),
         ("cypher", json!({"query": "CREATE ()", "read_only": true}), 400, "is read-only"),
+        ("write", json!({"vertices": [{"id": 7}, {"id": 7, "labels": ["A"]}]}), 400, "7 is listed twice"),
+        ("write", json!({"edges": [edge(json!(7), 8, 1), edge(json!(7), 8, 2)]}), 400, "its own rank"),
+        ("vertices", json!({"ids": ["ada"], "budget": {"time_ms": 0}}), 422, "budget of time"),
         ("walk", json!({}), 404, "this proxy serves"),
     ];
     for (what, body, status, words) in wrong {

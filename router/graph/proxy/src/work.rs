@@ -3,7 +3,7 @@
 
 use crate::BudgetConfig;
 use crate::dispatch::move_to_own_thread;
-use crate::error::{Code, Result};
+use crate::error::{Code, Failure, Result};
 use crate::retry::Retries;
 use crate::room::{Buffer, Held};
 use crate::schema::{self, Definition, Report};
@@ -338,9 +338,7 @@ impl Execution {
         };
         let Answer { columns, rows, counters, partial, .. } =
             self.query.run(&self.changes.over(graph), &self.parameters).await?;
-        if let Some(limit) = partial.filter(|_| !self.takes_partial) {
-            return Err(Error::Spent(limit).into());
-        }
+        refuse_unwanted_partial(partial, self.takes_partial)?;
         if reader.statistics().bytes > SHORT_RENDER_BYTES {
             move_to_own_thread().await;
         }
@@ -349,6 +347,16 @@ impl Execution {
         let (counters, statistics) = (named(&counters), reader.statistics());
         Ok((Summary { columns, effect, counters, partial, statistics }, self.out))
     }
+}
+
+/// Fails if a budget has cut a result short, unless the client has asked for partial results.
+pub fn refuse_unwanted_partial(partial: Option<Limit>, takes_partial: bool) -> Result<()> {
+    let Some(limit) = partial.filter(|_| !takes_partial) else { return Ok(()) };
+    let Failure { code, message } = Error::Spent(limit).into();
+    Err(code.says(format!(
+        "{message}; to accept an incomplete result, send \"partial\": true over HTTP, set undb.partial over Bolt, or pass \
+         --allow-partial to `undb cypher`"
+    )))
 }
 
 pub fn count_partial(partial: Option<Limit>) {

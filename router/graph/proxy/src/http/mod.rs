@@ -102,6 +102,9 @@ async fn serve(service: &Service, request: Request) -> Result<Bytes> {
     for (name, value) in asked.take::<BTreeMap<String, u64>>("budget")?.unwrap_or_default() {
         terms.set(&name, value)?;
     }
+    if what != "write" {
+        terms.takes_partial = asked.take("partial")?.unwrap_or_default();
+    }
     let opened = service.open(&caller, table).await?;
     let operation = OPERATIONS.into_iter().find(|name| *name == what).unwrap_or("unknown");
     let traceparent = head.headers.get("traceparent").and_then(|value| value.to_str().ok());
@@ -155,7 +158,6 @@ async fn cypher(
     let query: String = asked.need("query")?;
     let parameters = asked::parameters(asked.take("parameters")?.unwrap_or_default())?;
     terms.is_read_only = asked.take("read_only")?.unwrap_or_default();
-    terms.takes_partial = true;
     asked.finish()?;
     let (parameters, mut retries) = (Arc::new(parameters), Retries::new(&terms));
     loop {

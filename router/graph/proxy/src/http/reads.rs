@@ -8,7 +8,7 @@ use crate::retry::Retries;
 use crate::room::Buffer;
 use crate::service::{Caller, Opened, Service};
 use crate::snapshot::SnapshotRead;
-use crate::work::{Terms, count_partial};
+use crate::work::{Terms, count_partial, refuse_unwanted_partial};
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::Value as Json;
@@ -17,9 +17,6 @@ use undb_graph::{Reader, Statistics};
 use undb_graph_model::{
     self as model, Answer, Direction, Graph, Hops, Limit, Properties, Search, Step, VertexId, Wanted,
 };
-
-/// Of a shortest path, unless the request says otherwise.
-const PATH_HOPS_MAX: u32 = 10;
 
 #[derive(Clone, Copy, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -69,7 +66,7 @@ impl Question {
             }
             "path" => {
                 let (ends, max) =
-                    ([asked.id("from")?, asked.id("to")?], asked.take("max")?.unwrap_or(PATH_HOPS_MAX));
+                    ([asked.id("from")?, asked.id("to")?], asked.take("max")?.unwrap_or(u32::MAX));
                 let (through, paths_max) =
                     (wanted(&mut asked, "through")?, asked.take("limit")?.unwrap_or(1));
                 Self::Path(ends, Search { through, paths_max, ..Search::one(step(&mut asked)?, max) })
@@ -105,6 +102,7 @@ impl Question {
             match read.attempt(service, caller, opened, run).await {
                 Ok(None) => {}
                 Ok(Some((partial, statistics, out))) => {
+                    refuse_unwanted_partial(partial, terms.takes_partial)?;
                     count_partial(partial);
                     return shown::end(partial, statistics, out);
                 }
