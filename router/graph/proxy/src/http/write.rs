@@ -8,6 +8,7 @@ use crate::service::{Caller, Opened, Service};
 use crate::work::Terms;
 use bytes::Bytes;
 use serde_json::{Value as Json, json};
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
 use std::time::Duration;
 use undb_access::Verb;
@@ -96,15 +97,24 @@ fn parse(mut asked: Asked) -> Result<Changes> {
         |name| asked.take::<Vec<Object>>(name).map(|all| all.unwrap_or_default().into_iter().map(Asked::new));
     for mut vertex in each("vertices")? {
         let (id, labels) = (vertex.id("id")?, vertex.take("labels")?.unwrap_or_default());
-        changes
-            .vertices
-            .insert(id, VertexChange::Put { labels, properties: vertex.properties()?, is_new: false });
+        let put = VertexChange::Put { labels, properties: vertex.properties()?, is_new: false };
+        if !add_once(&mut changes.vertices, id.clone(), put) {
+            return Err(wrong(format!(
+                "vertices: the vertex {id} is listed twice with different contents; merge the two, or change one ID"
+            )));
+        }
         vertex.finish()?;
     }
     for mut edge in each("edges")? {
-        changes
-            .edges
-            .insert(edge_id(&mut edge)?, EdgeChange::Put { properties: edge.properties()?, is_new: false });
+        let (id, put) =
+            (edge_id(&mut edge)?, EdgeChange::Put { properties: edge.properties()?, is_new: false });
+        if !add_once(&mut changes.edges, id.clone(), put) {
+            return Err(wrong(format!(
+                "edges: the {:?} edge from {} to {} is listed twice with different properties; merge the two, or give \
+                 each its own rank",
+                id.edge_type, id.from, id.to
+            )));
+        }
         edge.finish()?;
     }
     let mut is_both = false;
@@ -137,6 +147,17 @@ fn parse(mut asked: Asked) -> Result<Changes> {
         ));
     }
     Ok(changes)
+}
+
+/// Returns false if the element already has a different change, which this one would overwrite.
+fn add_once<K: Ord, V: PartialEq>(changes: &mut BTreeMap<K, V>, id: K, change: V) -> bool {
+    match changes.entry(id) {
+        Entry::Occupied(earlier) => *earlier.get() == change,
+        Entry::Vacant(place) => {
+            place.insert(change);
+            true
+        }
+    }
 }
 
 fn edge_id(edge: &mut Asked) -> Result<EdgeId> {
